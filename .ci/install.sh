@@ -44,6 +44,8 @@ install_conda() {
     for program in "${@:2}"; do ln -sf "$dir/bin/$program" "$programs/bin/"; done
 }
 
+install_duckdb() { install_conda duckdb-cli=1.5.1 duckdb; }
+
 install_seaweedfs() { install_conda seaweedfs=4.18 weed; }
 
 install_azurite() {

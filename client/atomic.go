@@ -9,33 +9,37 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// MaxAtomicAppends is the number of appends that an [AtomicProducer] can have submitted and not completed.
+// MaxAtomicAppends is the maximum number of appends that an [AtomicProducer] can have submitted but not yet completed.
 const MaxAtomicAppends = batch.MaxInFlight
 
-// AtomicProducer makes a sequence of appends, each like [Client.AppendAtomic], with several in flight. It retries appends that may have
-// succeeded, and the servers store them once: see [ProducerOptions.Idempotent]. If an append is not in the log, no later one is.
+// AtomicProducer pipelines a sequence of atomic appends, each of which writes to one or more partitions like
+// [Client.AppendAtomic]. Start each append with Submit, and collect the results in the same order with Complete.
 //
-// It is not safe for concurrent use. It has no goroutine, and need not be closed.
+// The producer is idempotent: it retries appends whose outcome is unknown, and the servers store each one only once
+// (see [ProducerOptions.Idempotent]). If an append does not reach the log, no later append does.
+//
+// An AtomicProducer is not safe for concurrent use. It starts no goroutine, and need not be closed.
 type AtomicProducer struct {
 	client   *Client
 	identity identity
-	next     map[uint32]int32 // the sequence number of each partition
-	pending  []*atomicAppend  // the oldest first
-	failed   error            // of the first append that has failed
+	next     map[uint32]int32 // next sequence number by partition number; nil after Submit has failed
+	pending  []*atomicAppend  // submitted but not completed, oldest first
+	failed   error            // error of the first append that failed
 }
 
-// atomicAppend is an append that was submitted, and is not complete.
+// atomicAppend is an append that has been submitted to an AtomicProducer, and whose result has not been collected.
 type atomicAppend struct {
 	batches []PartitionBatch
 	request *request
 	parse   func([]byte) ([]Receipt, error)
-	// chained means that this append shares a partition with the previous one. The server then keeps their order, so both can be in flight.
-	chained bool
+	// pipelined is true if this append shares a partition with the previous one. That partition's sequence numbers make
+	// the server keep the two in order, so both can be in flight at once.
+	pipelined bool
 
-	answered     chan struct{} // closed when the attempt in flight has a result; nil: there is no such attempt
+	attemptDone  chan struct{} // closed when the attempt in flight has a result; nil: there is no such attempt
 	receipts     []Receipt
 	err          error
-	maybeApplied bool // by an attempt that was given up
+	maybeApplied bool // an abandoned attempt may have reached the log
 }
 
 // AtomicProducer creates an atomic producer.
@@ -43,34 +47,40 @@ func (c *Client) AtomicProducer() *AtomicProducer {
 	return &AtomicProducer{client: c, next: map[uint32]int32{}}
 }
 
-// Submit starts an append. It writes the producer's id into the bodies, and ignores the checksums. The bodies must not share memory, and
-// must not change until the append is complete. An append is sent while the one before is in flight only if both have a partition in common.
+// Submit starts an atomic append of batches without waiting for the result, which [AtomicProducer.Complete] returns.
+// The append is sent while the previous one is still in flight only if the two have a partition in common.
 //
-// ctx limits the wait for the producer id. [Client.AppendAtomic] lists the limits and errors. After an error, the append is
-// not submitted, and the producer accepts no further ones. Submit also fails if [MaxAtomicAppends] are not complete.
+// Submit writes the producer id and sequence numbers into the batch bodies, and computes the checksums itself. The
+// bodies therefore must not share memory, and must not be modified until the append is complete.
+//
+// ctx limits the wait for a producer id. The limits and errors are those of [Client.AppendAtomic], and Submit also
+// fails if [MaxAtomicAppends] appends are pending. After an error, the append has not been submitted, and the producer
+// accepts no further appends.
 func (p *AtomicProducer) Submit(ctx context.Context, batches ...PartitionBatch) error {
 	s := subject{op: OpAppend}
 	if len(batches) == 1 {
 		s.partition = batches[0].Partition
 	}
 	a := &atomicAppend{batches: slices.Clone(batches)}
-	err := p.sign(ctx, a.batches)
+	err := p.assignSequences(ctx, a.batches)
 	if err == nil {
 		a.request, a.parse, err = atomicRequest(s, a.batches)
 	}
 	if err != nil {
-		p.next = nil // its sequence numbers are used up
+		p.next = nil // stop the producer: the failed append may have used up sequence numbers
 		return newOpError(s, p.client.LeaderAddress(), ErrNotApplied, cause(err))
 	}
 	if n := len(p.pending); n > 0 {
-		a.chained = sharePartition(p.pending[n-1].batches, batches)
+		a.pipelined = sharePartition(p.pending[n-1].batches, batches)
 	}
 	p.pending = append(p.pending, a)
 	p.send(ctx)
 	return nil
 }
 
-func (p *AtomicProducer) sign(ctx context.Context, batches []PartitionBatch) (err error) {
+// assignSequences writes the producer id and the partition's next sequence number into each batch, and updates its
+// checksum. The first call requests the id from the leader. It fails if the producer cannot accept another append.
+func (p *AtomicProducer) assignSequences(ctx context.Context, batches []PartitionBatch) (err error) {
 	switch {
 	case p.next == nil || p.failed != nil:
 		return errors.New("an earlier append failed")
@@ -82,16 +92,17 @@ func (p *AtomicProducer) sign(ctx context.Context, batches []PartitionBatch) (er
 		}
 	}
 	for i := range batches {
-		b, signer := &batches[i], p.identity
-		signer.next = p.next[b.Partition.number]
-		if err := signer.sign(b.Batch.Body); err != nil {
+		b, producer := &batches[i], p.identity
+		producer.next = p.next[b.Partition.number]
+		if err := producer.assignSequence(b.Batch.Body); err != nil {
 			return err
 		}
-		p.next[b.Partition.number], b.Batch.Checksum = signer.next, batch.Checksum(b.Batch.Body)
+		p.next[b.Partition.number], b.Batch.Checksum = producer.next, batch.Checksum(b.Batch.Body)
 	}
 	return nil
 }
 
+// sharePartition reports whether a and b have a partition in common.
 func sharePartition(a, b []PartitionBatch) bool {
 	inA := make(map[uint32]bool, len(a))
 	for i := range a {
@@ -100,43 +111,45 @@ func sharePartition(a, b []PartitionBatch) bool {
 	return slices.ContainsFunc(b, func(x PartitionBatch) bool { return inA[x.Partition.number] })
 }
 
-// send starts attempts for the pending appends, in their order, as far as the present connection allows. Complete sends the others.
+// send sends the pending appends that are not in flight yet, in order. It stops if there is no connection to the
+// leader, or at an append that has to wait for the previous one. Complete sends the rest later.
 func (p *AtomicProducer) send(ctx context.Context) {
 	c := p.client.lead.current()
 	for i, a := range p.pending {
-		if a.answered != nil {
+		if a.attemptDone != nil {
 			continue
 		}
-		if c == nil || i > 0 && !a.chained {
+		if c == nil || i > 0 && !a.pipelined {
 			return
 		}
-		answered := make(chan struct{})
-		if c.start(ctx, a.request, &waiting[[]Receipt]{a.parse, func(r []Receipt, err error) {
+		attemptDone := make(chan struct{})
+		if c.start(ctx, a.request, &parsingWaiter[[]Receipt]{a.parse, func(r []Receipt, err error) {
 			a.receipts, a.err = r, err
-			close(answered)
+			close(attemptDone)
 		}}) != nil {
 			return
 		}
-		a.answered = answered
+		a.attemptDone = attemptDone
 	}
 }
 
-// Ready returns a channel that is closed when it is time to call Complete, or nil if no append is pending. Without an answer from the
-// server, that takes up to [Options.StallTimeout].
+// Ready returns a channel that is closed when the caller should call Complete, because the oldest pending append has a
+// result or is not in flight. If the server does not respond, this takes up to [Options.StallTimeout]. Ready returns
+// nil if no append is pending.
 func (p *AtomicProducer) Ready() <-chan struct{} {
 	switch {
 	case len(p.pending) == 0:
 		return nil
-	case p.pending[0].answered != nil && p.failed == nil:
-		return p.pending[0].answered
+	case p.pending[0].attemptDone != nil && p.failed == nil:
+		return p.pending[0].attemptDone
 	}
 	now := make(chan struct{})
 	close(now)
 	return now
 }
 
-// Complete waits for the oldest pending append, which must exist, and retries it until ctx ends. It returns receipts and errors like
-// [Client.AppendAtomic]. After an error, all later appends fail at once.
+// Complete waits for the oldest pending append, which must exist, and retries it until ctx ends. It returns receipts
+// and errors like [Client.AppendAtomic]. After an error, all later appends fail at once.
 func (p *AtomicProducer) Complete(ctx context.Context) ([]Receipt, error) {
 	if len(p.pending) == 0 {
 		return nil, errors.New("client: no append is pending")
@@ -145,7 +158,7 @@ func (p *AtomicProducer) Complete(ctx context.Context) ([]Receipt, error) {
 	p.pending = slices.Delete(p.pending, 0, 1)
 	if p.failed != nil {
 		outcome := ErrNotApplied
-		if errors.Is(p.failed, ErrMaybeApplied) && a.chained && (a.answered != nil || a.maybeApplied) {
+		if errors.Is(p.failed, ErrMaybeApplied) && a.pipelined && (a.attemptDone != nil || a.maybeApplied) {
 			outcome = ErrMaybeApplied
 		}
 		return nil, newOpError(a.request.subject, p.client.LeaderAddress(), outcome, cause(p.failed))
@@ -153,46 +166,49 @@ func (p *AtomicProducer) Complete(ctx context.Context) ([]Receipt, error) {
 	receipts, err := p.finish(ctx, a)
 	p.failed = err
 	if err == nil {
-		learnEnds(a.batches, receipts)
+		observeEnds(a.batches, receipts)
 		p.send(ctx)
 	}
 	return receipts, err
 }
 
-// finish returns the result of an append. If the attempt in flight fails, it abandons all later attempts, and retries alone.
+// finish waits for the result of a, the oldest append. If its attempt in flight fails, finish discards the results of
+// the attempts that were sent after it, and retries a by itself so that the appends stay in order.
 func (p *AtomicProducer) finish(ctx context.Context, a *atomicAppend) (receipts []Receipt, err error) {
-	if a.answered != nil {
+	if a.attemptDone != nil {
 		if a.await(ctx) && a.err == nil {
 			return a.receipts, nil
 		}
 		for _, q := range append([]*atomicAppend{a}, p.pending...) {
-			if q.answered != nil {
+			if q.attemptDone != nil {
 				refused := q.await(ctx) && errors.Is(q.err, ErrNotApplied)
 				q.maybeApplied = q.maybeApplied || !refused
-				q.answered = nil
+				q.attemptDone = nil
 			}
 		}
 	}
 	for pause := (backoff{}); ; {
-		if receipts, err = do(ctx, p.client.lead, a.request, a.parse); err == nil {
+		if receipts, err = doRequest(ctx, p.client.lead, a.request, a.parse); err == nil {
 			return receipts, nil
 		}
 		a.maybeApplied = a.maybeApplied || errors.Is(err, ErrMaybeApplied)
-		hopeless := errors.Is(err, ErrProtocol) || refusedWith(err, wire.CodeDuplicateForgotten) || p.client.opts.NoRetry
+		hopeless := errors.Is(err, ErrProtocol) ||
+			refusedWith(err, wire.CodeDuplicateForgotten) ||
+			p.client.opts.NoRetry
 		if hopeless || !errors.Is(err, ErrMaybeApplied) || pause.wait(ctx, p.client, false) != nil {
 			break
 		}
 	}
 	if a.maybeApplied {
-		err = uncertain(err)
+		err = markMaybeApplied(err)
 	}
 	return nil, err
 }
 
-// await reports whether the attempt in flight has got its result before ctx has ended.
+// await waits until the attempt in flight has a result. It returns false if ctx is done first.
 func (a *atomicAppend) await(ctx context.Context) bool {
 	select {
-	case <-a.answered:
+	case <-a.attemptDone:
 		return true
 	case <-ctx.Done():
 		return false

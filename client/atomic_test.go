@@ -24,7 +24,9 @@ func TestAtomicProducerAndTailInOrder(t *testing.T) {
 	refused.Conditional, refused.End = true, 9
 	p := c.AtomicProducer()
 	require.Nil(t, p.Ready())
-	for _, batches := range [][]PartitionBatch{{to(1, "a"), to(0, "b")}, {to(1, "c")}, {refused}, {to(0, "later")}, {to(1, "elsewhere")}} {
+	for _, batches := range [][]PartitionBatch{
+		{to(1, "a"), to(0, "b")}, {to(1, "c")}, {refused}, {to(0, "later")}, {to(1, "elsewhere")},
+	} {
 		require.NoError(t, p.Submit(t.Context(), batches...))
 	}
 	require.ErrorContains(t, p.Submit(t.Context(), to(0, "sixth")), "too many")
@@ -35,7 +37,7 @@ func TestAtomicProducerAndTailInOrder(t *testing.T) {
 	}
 	require.ErrorIs(t, p.Submit(t.Context(), to(0, "after the error")), ErrNotApplied)
 
-	ends, err := orders.ReadIndex(t.Context())
+	ends, err := orders.EndOffsets(t.Context())
 	require.NoError(t, err)
 	tail := c.TailInOrder([]Position{{Partition: partitions[0]}, {Partition: partitions[1]}}, TailOptions{To: ends})
 	defer tail.Close()

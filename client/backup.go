@@ -16,42 +16,42 @@ import (
 )
 
 const (
-	// backupPart is how many bytes of a file one request of a [Backup] reads, and backupAhead is how many requests are in
-	// flight. Together, they suffice for 1 GB/s over a network with a round trip of 16 ms.
-	backupPart  = 1 << 20
-	backupAhead = 16
+	// A Backup reads a file in chunks of backupChunkSize bytes, with up to backupReadAhead requests in flight. That is
+	// enough for 1 GB/s over a network with a round-trip time of 16 ms.
+	backupChunkSize = 1 << 20
+	backupReadAhead = 16
 )
 
-// Backup is the log of one server as it was at one moment: files with all committed records, which any number of
-// servers and clients can change in the meantime. The server keeps them until Close. It ends the backup early if
-// nothing is read for a minute, or if its disk is almost full.
+// Backup reads a consistent snapshot of one server's log: a set of files with all records that were committed when the
+// backup began. The log may keep changing meanwhile. The server retains the snapshot until Close, but drops it early if
+// nothing is read for a minute or if its disk is almost full.
 //
 // A Backup has its own connection. Its methods may be called concurrently.
 type Backup struct {
-	client  *Client
-	address string
-	conn    net.Conn
-	stall   time.Duration
-	files   []storage.SnapshotFile
-	end     uint64
+	client       *Client
+	address      string
+	conn         net.Conn
+	stallTimeout time.Duration
+	files        []storage.SnapshotFile
+	end          uint64 // global offset after the snapshot's last record
 
 	mu  sync.Mutex // held during a read
-	err error      // of the first read that has failed
+	err error      // error of the first failed read
 }
 
 // Backup starts a backup of the server to which the client is connected. ctx limits this call only.
 //
-// The error is an [*OpError]. Its cause is a *wire.Error of code [wire.CodeOverloaded] if the server has too many backups
-// or is still starting, and [wire.CodeLogFull] if its disk is almost full. Backup does not retry.
+// The error is an [*OpError]. Its cause is a *wire.Error of code [wire.CodeOverloaded] if the server has too many
+// backups or is still starting, and [wire.CodeLogFull] if its disk is almost full. Backup does not retry.
 func (c *Client) Backup(ctx context.Context) (*Backup, error) {
-	b := &Backup{client: c, address: c.Address(), stall: c.opts.StallTimeout}
+	b := &Backup{client: c, address: c.Address(), stallTimeout: c.opts.StallTimeout}
 	dialling, cancel := context.WithTimeout(ctx, c.opts.DialTimeout)
 	defer cancel()
 	var err error
 	if b.conn, err = c.opts.connect(dialling, b.address); err != nil {
 		return nil, err
 	}
-	if err := b.during(ctx, b.start); err != nil {
+	if err := b.withContext(ctx, b.start); err != nil {
 		b.Close()
 		return nil, err
 	}
@@ -73,7 +73,8 @@ func (b *Backup) start() error {
 	}
 }
 
-// receiveFiles adds the files of a snapshot response, and reports whether another one follows.
+// receiveFiles reads one response with part of the snapshot's file list, and adds the files to b.files. It reports
+// whether the list continues in another response.
 func (b *Backup) receiveFiles() (more bool, err error) {
 	payload, err := b.receive(wire.TypeSnapshotResponse)
 	if err != nil {
@@ -93,12 +94,13 @@ func (b *Backup) receiveFiles() (more bool, err error) {
 	return m.Continues(), nil
 }
 
-// EndOffset returns the global offset after the last record of the backup.
+// EndOffset returns the global offset (which counts the records of all partitions) after the backup's last record.
 func (b *Backup) EndOffset() uint64 { return b.end }
 
-// ClusterID asks the server for the id of its cluster, in 16 hexadecimal digits. The backup's [Client] must still be open.
+// ClusterID asks the server for the id of its cluster, in 16 hexadecimal digits. The backup's [Client] must still be
+// open.
 func (b *Backup) ClusterID(ctx context.Context) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, b.stall)
+	ctx, cancel := context.WithTimeout(ctx, b.stallTimeout)
 	defer cancel()
 	st, err := b.client.Status(ctx)
 	if err != nil || st.Cluster == nil {
@@ -116,38 +118,42 @@ func (b *Backup) Files() []storage.SnapshotFile { return b.files }
 
 // Close ends the backup, and closes its connection.
 func (b *Backup) Close() {
-	_ = b.conn.Close() // nothing that matters is on its way
+	_ = b.conn.Close() // the connection only carries read requests, so no data can be lost
 }
 
-// ReadAt fills p from a file, by its position in Files. The contents have not been verified. The error is an [*OpError]; all later calls
-// return it, too.
+// ReadAt fills p from the file Files()[file], starting at the given byte offset. It does not verify checksums. The
+// error is an [*OpError], and all later calls return the same error.
 func (b *Backup) ReadAt(ctx context.Context, file int, p []byte, offset int64) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.err == nil {
-		b.err = b.during(ctx, func() error { return b.readAt(file, p, offset) })
+		b.err = b.withContext(ctx, func() error { return b.readAt(file, p, offset) })
 	}
 	return b.err
 }
 
-// readAt requests p in parts, and reads the responses straight into it.
+// readAt fills p with pipelined requests for one chunk each, and reads the responses directly into p.
 func (b *Backup) readAt(file int, p []byte, offset int64) error {
 	requested := 0
 	for done := 0; done < len(p); {
 		var requests []byte
-		for requested < min(len(p), done+backupAhead*backupPart) {
-			n := min(len(p)-requested, backupPart)
-			requests = wire.SnapshotReadRequest{File: uint32(file), Offset: uint64(offset) + uint64(requested), Length: uint32(n)}.AppendTo(requests)
+		for requested < min(len(p), done+backupReadAhead*backupChunkSize) {
+			n := min(len(p)-requested, backupChunkSize)
+			requests = wire.SnapshotReadRequest{
+				File:   uint32(file),
+				Offset: uint64(offset) + uint64(requested),
+				Length: uint32(n),
+			}.AppendTo(requests)
 			requested += n
 		}
 		if err := b.send(requests); err != nil {
 			return err
 		}
-		size, err := b.expect(wire.TypeSnapshotReadResponse)
+		size, err := b.readHeader(wire.TypeSnapshotReadResponse)
 		if err != nil {
 			return err
 		}
-		part := p[done:min(len(p), done+backupPart)]
+		part := p[done:min(len(p), done+backupChunkSize)]
 		if size != len(part) {
 			return fmt.Errorf("%w: %d bytes instead of %d", ErrProtocol, size, len(part))
 		}
@@ -159,8 +165,8 @@ func (b *Backup) readAt(file int, p []byte, offset int64) error {
 	return nil
 }
 
-// during runs do, and makes its reads and writes fail when ctx ends. It returns an *OpError.
-func (b *Backup) during(ctx context.Context, do func() error) error {
+// withContext runs do, and interrupts it by closing the connection if ctx is done. The error is an *OpError.
+func (b *Backup) withContext(ctx context.Context, do func() error) error {
 	defer context.AfterFunc(ctx, b.Close)()
 	if err := do(); err != nil || ctx.Err() != nil {
 		return newOpError(subject{op: OpBackup}, b.address, nil, cmp.Or(ctx.Err(), err))
@@ -172,7 +178,7 @@ func (b *Backup) send(requests []byte) error {
 	if len(requests) == 0 {
 		return nil
 	}
-	if err := b.conn.SetWriteDeadline(time.Now().Add(b.stall)); err != nil {
+	if err := b.conn.SetWriteDeadline(time.Now().Add(b.stallTimeout)); err != nil {
 		return err
 	}
 	if _, err := b.conn.Write(requests); err != nil {
@@ -183,7 +189,7 @@ func (b *Backup) send(requests []byte) error {
 
 // receive returns the payload of the next response.
 func (b *Backup) receive(want wire.Type) ([]byte, error) {
-	size, err := b.expect(want)
+	size, err := b.readHeader(want)
 	if err != nil {
 		return nil, err
 	}
@@ -191,9 +197,12 @@ func (b *Backup) receive(want wire.Type) ([]byte, error) {
 	return payload, b.read(payload)
 }
 
-// expect reads up to the payload of the next response, and returns its size. It does not use a conn or a wire.Decoder,
-// which would copy large frames: BenchmarkToArchive is then less than half as fast.
-func (b *Backup) expect(want wire.Type) (size int, err error) {
+// readHeader reads the header of the next response, which must be of type want, and returns the size of the payload
+// that follows. If the server sent an error instead, readHeader returns it.
+//
+// Backup parses frames itself because wire.Decoder copies large ones, which more than halves the throughput in
+// BenchmarkToArchive.
+func (b *Backup) readHeader(want wire.Type) (size int, err error) {
 	head := make([]byte, wire.HeaderSize+1)
 	if err := b.read(head); err != nil {
 		return 0, err
@@ -219,10 +228,10 @@ func (b *Backup) expect(want wire.Type) (size int, err error) {
 	return 0, fmt.Errorf("%w: expected %s, but got %s", ErrProtocol, want, got)
 }
 
-// read fills p. The server may take StallTimeout for each part of it that arrives.
+// read fills p from the connection. It fails if no data arrives for Options.StallTimeout.
 func (b *Backup) read(p []byte) error {
 	for len(p) > 0 {
-		if err := b.conn.SetReadDeadline(time.Now().Add(b.stall)); err != nil {
+		if err := b.conn.SetReadDeadline(time.Now().Add(b.stallTimeout)); err != nil {
 			return err
 		}
 		n, err := b.conn.Read(p)

@@ -15,12 +15,14 @@ import (
 	"github.com/zue-log/zue/tests/wiretest"
 )
 
-// backupServer returns a server with a snapshot of two files. Each of their bytes is the position of the file. read returns the answer to a request
-// for a part, or nil for the right one.
+// backupServer returns a server with a snapshot of two files. Each of their bytes is the position of the file. read
+// returns the response to a request for a part, or nil for the right one.
 func backupServer(t *testing.T, stall time.Duration, read func(wire.SnapshotReadRequest) *wiretest.Action) *Client {
 	s := wiretest.Start(t, wiretest.Options{Script: func(_ int, f wire.Frame) *wiretest.Action {
 		if f.Type == wire.TypeSnapshotRequest {
-			m := wire.SnapshotResponse{End: 7, Files: []wire.SnapshotFile{{Name: "a", Size: 9 << 20, ID: 3}, {Name: "b", Size: 1}}}
+			m := wire.SnapshotResponse{
+				End: 7, Files: []wire.SnapshotFile{{Name: "a", Size: 9 << 20, ID: 3}, {Name: "b", Size: 1}},
+			}
 			return &wiretest.Action{Reply: m.AppendTo(nil)}
 		}
 		r, err := wire.Parse[wire.SnapshotReadRequest](f.Payload)
@@ -76,8 +78,8 @@ func TestBackupFails(t *testing.T) {
 		return a
 	}
 	for name, c := range map[string]struct {
-		answer *wiretest.Action
-		want   error
+		response *wiretest.Action
+		want     error
 	}{
 		"too short":    {&wiretest.Action{Reply: wire.SnapshotReadResponse{Data: make([]byte, 5)}.AppendTo(nil)}, ErrProtocol},
 		"wrong type":   {&wiretest.Action{Reply: wire.AppendResponse{}.AppendTo(nil)}, ErrProtocol},
@@ -92,7 +94,7 @@ func TestBackupFails(t *testing.T) {
 			if c.want == ErrStalled {
 				stall = time.Second
 			}
-			b, err := backupServer(t, stall, func(r wire.SnapshotReadRequest) *wiretest.Action { return later(r, c.answer) }).Backup(t.Context())
+			b, err := backupServer(t, stall, func(r wire.SnapshotReadRequest) *wiretest.Action { return later(r, c.response) }).Backup(t.Context())
 			require.NoError(t, err)
 			defer b.Close()
 			err = b.ReadAt(t.Context(), 0, make([]byte, 9<<20), 0)
@@ -115,11 +117,11 @@ func TestBackupFails(t *testing.T) {
 
 func TestBackupIsRefused(t *testing.T) {
 	t.Parallel()
-	for want, answer := range map[error]*wiretest.Action{
+	for want, response := range map[error]*wiretest.Action{
 		ErrElsewhere: wiretest.Refuse(wire.CodeOverloaded, "too many backups"),
 		ErrProtocol:  {Reply: wire.SnapshotResponse{Files: []wire.SnapshotFile{{Name: "a", Size: math.MaxUint64}}}.AppendTo(nil)},
 	} {
-		s := wiretest.Start(t, wiretest.Options{Script: func(int, wire.Frame) *wiretest.Action { return answer }})
+		s := wiretest.Start(t, wiretest.Options{Script: func(int, wire.Frame) *wiretest.Action { return response }})
 		_, err := dialClient(t, Options{}, s.Address()).Backup(t.Context())
 		require.ErrorIs(t, err, want)
 	}

@@ -19,8 +19,8 @@ type Batch struct {
 	Checksum uint32
 }
 
-// EncodeBatch encodes records into a batch. There must be at least one. It does not keep their slices. A Timestamp of 0
-// becomes the current time; offsets are ignored. The batch is not compressed if that would not make it smaller.
+// EncodeBatch encodes one or more records into a batch. It does not retain their slices. A Timestamp of 0 is replaced
+// by the current time, and offsets are ignored. The batch stays uncompressed if codec would not make it smaller.
 //
 // The error is a [*wire.BatchSizeError], an error of [wire.CheckRecord], or wraps [batch.ErrTooLarge] or, for an
 // unknown codec, [batch.ErrUnsupported].
@@ -40,11 +40,11 @@ func EncodeBatch(records []Record, codec batch.Codec) (Batch, error) {
 	return Batch{Body: body, Checksum: batch.Checksum(body)}, nil
 }
 
-// Receipt describes a batch that was appended.
+// Receipt is the server's acknowledgement of an appended batch.
 type Receipt struct {
 	First uint64 // offset of the first record
 	Count uint32 // number of offsets that the batch occupies
-	Term  uint64 // term of the batch's entry
+	Term  uint64 // Raft term (leader epoch) of the log entry that holds the batch
 	// Copies is the number of disks that have the batch; 0 if the server does not wait for any disk.
 	Copies uint32
 	// Duplicate is true if the batch was in the log already.
@@ -56,10 +56,10 @@ func (p *Partition) AppendBatch(ctx context.Context, b Batch) (Receipt, error) {
 	return p.appendBatch(ctx, PartitionBatch{Partition: p, Batch: b})
 }
 
-// AppendBatchAt appends a batch only if the partition ends at offset end. Otherwise the cause is a *wire.Error of code
-// [wire.CodeOffsetMismatch].
+// AppendBatchAt appends a batch only if the partition's end offset equals end, like a compare-and-swap. Otherwise the
+// error wraps a *wire.Error with code [wire.CodeOffsetMismatch].
 //
-// If you retry after [ErrMaybeApplied], this refusal can also mean that the first attempt succeeded. To find out, read
+// If you retry after [ErrMaybeApplied], a mismatch can also mean that the first attempt succeeded. To find out, read
 // the partition from end.
 func (p *Partition) AppendBatchAt(ctx context.Context, end uint64, b Batch) (Receipt, error) {
 	return p.appendBatch(ctx, PartitionBatch{Partition: p, Batch: b, Conditional: true, End: end})
@@ -73,7 +73,7 @@ func (p *Partition) appendBatch(ctx context.Context, b PartitionBatch) (Receipt,
 	return receipts[0], nil
 }
 
-// PartitionBatch is a batch for [Client.AppendAtomic].
+// PartitionBatch is a batch together with the partition to which [Client.AppendAtomic] should append it.
 type PartitionBatch struct {
 	Partition *Partition
 	Batch     Batch
@@ -82,26 +82,28 @@ type PartitionBatch struct {
 	End         uint64
 }
 
-// AppendAtomic appends batches to one or more partitions, all or none: no reader of the log sees only some of them. It
-// returns a receipt for each batch, in the same order. There can be up to [wire.MaxAppendBatches] batches, with up to
-// [wire.MaxBatchBody] bytes together. The rest is as described for [Partition.AppendBatchAt].
+// AppendAtomic appends batches to one or more partitions atomically: readers of the log see all of them or none. It
+// returns a receipt for each batch, in the same order. One call takes up to [wire.MaxAppendBatches] batches, with up to
+// [wire.MaxBatchBody] bytes in total. Conditions, retries and errors are as for [Partition.AppendBatchAt].
 func (c *Client) AppendAtomic(ctx context.Context, batches ...PartitionBatch) ([]Receipt, error) {
 	return c.appendBatches(ctx, subject{op: OpAppend}, batches)
 }
 
+// appendBatches sends batches to the leader in one atomic request, and returns a receipt for each.
 func (c *Client) appendBatches(ctx context.Context, s subject, batches []PartitionBatch) ([]Receipt, error) {
 	r, parse, err := atomicRequest(s, batches)
 	if err != nil {
 		return nil, newOpError(s, c.LeaderAddress(), ErrNotApplied, err)
 	}
-	receipts, err := do(ctx, c.lead, r, parse)
-	learnEnds(batches, receipts)
+	receipts, err := doRequest(ctx, c.lead, r, parse)
+	observeEnds(batches, receipts)
 	return receipts, err
 }
 
-func learnEnds(batches []PartitionBatch, receipts []Receipt) {
+// observeEnds advances the known end offset of each batch's partition past that batch. receipts[i] is for batches[i].
+func observeEnds(batches []PartitionBatch, receipts []Receipt) {
 	for i, r := range receipts {
-		batches[i].Partition.learnEnd(r.First + uint64(r.Count))
+		batches[i].Partition.observeEnd(r.First + uint64(r.Count))
 	}
 }
 
@@ -124,6 +126,7 @@ func atomicRequest(s subject, batches []PartitionBatch) (*request, func([]byte) 
 	return r, parseReceipts(counts), err
 }
 
+// batchRequest checks m against the limits on the number and total size of batches, and returns a request for it.
 func batchRequest(s subject, m wire.BatchAppendRequest) (*request, error) {
 	if n := len(m.Batches); n == 0 || n > wire.MaxAppendBatches {
 		return nil, fmt.Errorf("%d batches: must be 1 to %d", n, wire.MaxAppendBatches)
@@ -138,7 +141,8 @@ func batchRequest(s subject, m wire.BatchAppendRequest) (*request, error) {
 	return &request{subject: s, want: wire.TypeBatchAppendResponse, size: m.Size(), encode: m.AppendTo}, nil
 }
 
-// parseReceipts returns a parser of the receipts for batches with these numbers of records.
+// parseReceipts returns a parser for the response to an append in which batch i had counts[i] records. The parser
+// rejects a response that does not match these counts.
 func parseReceipts(counts []int) func([]byte) ([]Receipt, error) {
 	return func(payload []byte) ([]Receipt, error) {
 		m, err := wire.Parse[wire.BatchAppendResponse](payload)
@@ -151,9 +155,16 @@ func parseReceipts(counts []int) func([]byte) ([]Receipt, error) {
 		receipts := make([]Receipt, len(counts))
 		for i, b := range m.Batches {
 			if int64(b.Count) != int64(counts[i]) || b.First > math.MaxUint64-uint64(b.Count) {
-				return nil, fmt.Errorf("receipt is for %d records, but the batch has %d (first offset %d)", b.Count, counts[i], b.First)
+				return nil, fmt.Errorf("receipt is for %d records, but the batch has %d (first offset %d)",
+					b.Count, counts[i], b.First)
 			}
-			receipts[i] = Receipt{First: b.First, Count: b.Count, Term: m.Term, Copies: m.Copies, Duplicate: b.Duplicate}
+			receipts[i] = Receipt{
+				First:     b.First,
+				Count:     b.Count,
+				Term:      m.Term,
+				Copies:    m.Copies,
+				Duplicate: b.Duplicate,
+			}
 		}
 		return receipts, nil
 	}

@@ -2,42 +2,43 @@ package client
 
 import "github.com/zue-log/zue/net/wire"
 
-// request is a request, and the type of its response.
+// request describes a request to a server: how to encode it, and which response to expect. Retries reuse it.
 type request struct {
 	subject
 	want   wire.Type // the type of a successful response
-	size   int       // of the frame, for MaxInFlightBytes
+	size   int       // length of the encoded frame, which counts towards Options.MaxInFlightBytes
 	encode func(dst []byte) ([]byte, error)
 
-	once     bool // it must not be sent again if it may have been processed
-	repeated bool // set by do if a failed attempt may have been processed
+	atMostOnce     bool // the request must not be retried if it may have been processed
+	maybeProcessed bool // a failed attempt may have been processed; set by doRequest
 }
 
 // message is a request of package wire other than an append.
 type message interface{ AppendTo([]byte) []byte }
 
-// newRequest encodes a message. Appends are encoded only when they are submitted, which saves a copy of their records.
+// newRequest encodes m immediately and returns a request that expects a response of type want. Appends do not use it:
+// they are encoded directly into the connection's buffer, which saves a copy of their records.
 func newRequest(s subject, m message, want wire.Type) *request {
 	frame := m.AppendTo(make([]byte, 0, 64)) // enough for most messages
 	encode := func(dst []byte) ([]byte, error) { return append(dst, frame...), nil }
 	return &request{subject: s, want: want, size: len(frame), encode: encode}
 }
 
-// waiter gets the response to a request. The receiver's goroutine calls either answered or failed, once. If answered
-// returns an error, it also calls failed.
+// waiter receives the outcome of one request. The connection's receiver goroutine calls either onResponse or onError,
+// once. If onResponse returns an error, onError is called as well.
 type waiter interface {
-	// answered gets the payload, which is valid until it returns. It returns an error if the payload is invalid.
-	answered(payload []byte) error
-	failed(err error)
+	// onResponse handles the payload, which is only valid during the call. It returns an error for an invalid payload.
+	onResponse(payload []byte) error
+	onError(err error)
 }
 
-// waiting is a waiter that parses the response and calls done.
-type waiting[T any] struct {
+// parsingWaiter handles the response to a request by decoding it with parse and passing the result to done.
+type parsingWaiter[T any] struct {
 	parse func(payload []byte) (T, error)
 	done  func(T, error)
 }
 
-func (w *waiting[T]) answered(payload []byte) error {
+func (w *parsingWaiter[T]) onResponse(payload []byte) error {
 	v, err := w.parse(payload)
 	if err == nil {
 		w.done(v, nil)
@@ -45,16 +46,16 @@ func (w *waiting[T]) answered(payload []byte) error {
 	return err
 }
 
-func (w *waiting[T]) failed(err error) {
+func (w *parsingWaiter[T]) onError(err error) {
 	var none T
 	w.done(none, err)
 }
 
-// call is a request that waits for its response.
+// call is a request that has been queued on a connection and is waiting for its response.
 type call struct {
 	subject
 	want   wire.Type
-	size   int    // of the request
-	end    uint64 // position of the end of the request in all bytes sent on the connection
+	size   int    // length of the encoded request
+	end    uint64 // position after the request's last byte in the connection's outgoing byte stream
 	waiter waiter
 }

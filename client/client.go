@@ -20,43 +20,43 @@ import (
 // Record is a record: offset, timestamp, key, value and headers. A nil Key or Value is null, which differs from empty.
 type Record = batch.Record
 
-// Client is a client of a server or a cluster. It is also the [Partition] 0 of the topic "default", which always
-// exists. So a program that needs only one log appends and reads with the client itself. [Client.Topic] returns other
-// topics.
+// Client is a client of a single server or a cluster. It embeds partition 0 of the topic "default", which always
+// exists, so a program that needs only one log can call Append and Read on the client itself. Use [Client.Topic] for
+// other topics.
 //
-// A Client is safe for concurrent use. All requests share one connection to a server. If that server does not lead,
-// appends use a second connection, to the leader. Each [Tail], and each [Partition.Fetch] that waits, has its own
-// connection. The client reconnects when it needs a connection that was lost.
+// A Client is safe for concurrent use. Requests share one connection to a server. If that server is not the leader,
+// appends use a second connection, to the leader. Each [Tail], and each [Partition.Fetch] that waits for records, has
+// its own connection. The client replaces a lost connection when it is next needed.
 //
 // [Client.Close] must be called.
 type Client struct {
 	Partition
 	log Log
 
-	given     []string                 // addresses passed to Dial
-	addresses atomic.Pointer[[]string] // the given ones, and the addresses of the cluster's other nodes
+	seeds     []string                 // addresses passed to Dial
+	addresses atomic.Pointer[[]string] // the seeds, followed by the discovered addresses of other nodes
 	opts      Options
-	main      *link // for requests that any server answers
-	lead      *link // for requests that only the leader answers
+	main      *link // for requests that any server can handle
+	lead      *link // for requests that only the leader can handle
 
 	spares sync.Map // has a chan *conn for each address for which dialSpare is running
 
-	closed context.Context // ends with Close
+	closed context.Context // cancelled by Close
 	cancel context.CancelFunc
 	tasks  sync.WaitGroup // goroutines started by spawn
 
 	mu        sync.Mutex
 	conns     []*conn // connections that may still be open; nil after Close
-	idle      []*link // connections for fetches that wait
+	idle      []*link // pool of dedicated connections for slow requests, such as long polls
 	producers map[*Producer]struct{}
 }
 
-// maxIdle is the maximum number of links in Client.idle.
+// maxIdle is the maximum number of unused dedicated connections that a client keeps for later long polls.
 const maxIdle = 4
 
-// Dial connects to a server. addresses are "host:port", with brackets around an IPv6 host. One address of a cluster
-// suffices; with several, Dial also works while a node is down. It tries each address once, in this order, and starts
-// with the next one after a failure or after 250 ms. The first connection wins.
+// Dial connects to a server or a cluster. Addresses have the form "host:port", with brackets around an IPv6 host. One
+// address is enough to find a cluster, but with several, Dial also works while a node is down. Dial tries each address
+// once, in order. It starts the next attempt after a failure or after 250 ms, and uses the first that succeeds.
 //
 // ctx limits Dial only, not the client. The error is that of [Options.Validate], or joins one [*OpError] for each
 // address.
@@ -73,7 +73,7 @@ func Dial(ctx context.Context, addresses []string, opts Options) (*Client, error
 	c.Partition.client, c.Partition.topic = c, "default"
 	c.log.all.client, c.log.all.number = c, wire.WholeLog
 	addresses = slices.Clone(addresses)
-	c.given = addresses
+	c.seeds = addresses
 	c.addresses.Store(&addresses)
 	c.closed, c.cancel = context.WithCancel(context.Background())
 	c.main = c.newLink()
@@ -86,8 +86,8 @@ func Dial(ctx context.Context, addresses []string, opts Options) (*Client, error
 	return c, nil
 }
 
-// Address returns the address of the server that answers reads, or the next one to be tried if the client is not
-// connected.
+// Address returns the address of the server from which the client reads or, if the client is not connected, the next
+// address that it will try.
 func (c *Client) Address() string { return c.main.address() }
 
 // LeaderAddress returns the address to which the client sends appends: the leader's, as far as the client knows.
@@ -124,7 +124,7 @@ func (c *Client) spawn(f func()) bool {
 	return true
 }
 
-// dial makes a new connection within Options.DialTimeout. Close closes it.
+// dial opens a connection within Options.DialTimeout, and registers it to be closed by Client.Close.
 func (c *Client) dial(ctx context.Context, address string) (*conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.opts.DialTimeout)
 	defer cancel()
@@ -139,7 +139,8 @@ func (c *Client) dial(ctx context.Context, address string) (*conn, error) {
 	return cn, nil
 }
 
-// track lets Close close the connection. It returns false if the client is closed.
+// track registers cn to be closed by Client.Close, and forgets connections that have ended. It returns false if the
+// client is already closed.
 func (c *Client) track(cn *conn) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -158,7 +159,8 @@ func (c *Client) track(cn *conn) bool {
 	return true
 }
 
-// borrow returns a link for a request that may wait, and would delay other requests on a shared connection.
+// borrow returns a dedicated link (a reconnecting connection) for a slow request such as a long poll, which would delay
+// other requests on the shared connection. It reuses an idle link if there is one.
 func (c *Client) borrow() *link {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -170,7 +172,8 @@ func (c *Client) borrow() *link {
 	return c.newLink()
 }
 
-// giveBack returns a borrowed link. If a response is still due, its connection is closed.
+// giveBack returns a borrowed link to the idle pool. It closes the link's connection instead if a response may still be
+// due on it, if the pool is full, or if the client is closed.
 func (c *Client) giveBack(l *link, due bool) {
 	c.mu.Lock()
 	keep := !due && c.conns != nil && len(c.idle) < maxIdle
@@ -183,50 +186,52 @@ func (c *Client) giveBack(l *link, due bool) {
 	}
 }
 
-// do sends a request, and retries it until the context ends, as long as it was surely not applied and another attempt
-// may succeed. If a server other than the leader refuses a request, do sends it to the leader.
-func do[T any](ctx context.Context, l *link, r *request, parse func([]byte) (T, error)) (T, error) {
+// doRequest sends r on l and returns the parsed response. It retries until ctx is done, as long as a retry is safe and
+// may succeed. An append is safe to retry only if it was definitely not applied. If the server responds that it is not
+// the leader, doRequest sends the request to the leader.
+func doRequest[T any](ctx context.Context, l *link, r *request, parse func([]byte) (T, error)) (T, error) {
 	var none T
 	var p backoff
-	var before error // the cause of the last attempt's failure
+	var lastErr error // the cause of the last attempt's failure
 	redirects := 0
 	for {
 		cn, err := l.get(ctx)
 		if err != nil {
-			return none, newOpError(r.subject, l.address(), ErrNotApplied, after(err, before))
+			return none, newOpError(r.subject, l.address(), ErrNotApplied, withLastError(err, lastErr))
 		}
 		v, err := roundTrip(ctx, cn, r, parse)
 		if err == nil {
 			return v, nil
 		}
-		r.repeated = r.repeated || mayHaveChanged(err)
+		r.maybeProcessed = r.maybeProcessed || mayHaveChanged(err)
 		stop := ctx.Err()
 		if stop != nil && errors.Is(err, stop) { // the server is not at fault
 			if r.op == OpAppend && !errors.Is(err, ErrMaybeApplied) {
-				return none, newOpError(r.subject, cn.address, ErrNotApplied, after(cause(err), before))
+				return none, newOpError(r.subject, cn.address, ErrNotApplied, withLastError(cause(err), lastErr))
 			}
 			// This attempt may have been sent, so the earlier failure says nothing about its outcome.
 			failed := newOpError(r.subject, cn.address, ErrMaybeApplied, cause(err))
-			failed.Leader = namedLeader(before)
+			failed.Leader = namedLeader(lastErr)
 			return none, failed
 		}
 		if l == l.client.main && refusedWith(err, wire.CodeNotLeader) {
 			if op := (*OpError)(nil); errors.As(err, &op) && op.Leader == "" && !l.client.opts.NoRetry {
-				l.leave(cn, err) // a node without a leader gets no new records
+				l.switchServer(cn, err) // a node without a leader gets no new records
 			}
 			l = l.client.lead
 		}
-		if !l.client.worthRetrying(err) || r.once && r.repeated {
+		if !l.client.worthRetrying(err) || r.atMostOnce && r.maybeProcessed {
 			if errors.Is(err, ErrElsewhere) {
-				l.leave(cn, err) // so that the next request goes to the leader
+				l.switchServer(cn, err) // so that the next request goes to the leader
 			}
-			answered := errors.As(err, new(*wire.Error))
-			if l.client.closed.Err() != nil && !answered && !errors.Is(err, ErrClosed) && !errors.Is(err, ErrMaybeApplied) {
-				err = newOpError(r.subject, cn.address, ErrNotApplied, after(ErrClosed, cause(err)))
+			responded := errors.As(err, new(*wire.Error))
+			clientClosed := l.client.closed.Err() != nil
+			if clientClosed && !responded && !errors.Is(err, ErrClosed) && !errors.Is(err, ErrMaybeApplied) {
+				err = newOpError(r.subject, cn.address, ErrNotApplied, withLastError(ErrClosed, cause(err)))
 			}
 			return none, err
 		}
-		soon := l.leave(cn, err)
+		soon := l.switchServer(cn, err)
 		if stop == nil {
 			stop = p.wait(ctx, l.client, soon)
 		}
@@ -236,25 +241,26 @@ func do[T any](ctx context.Context, l *link, r *request, parse func([]byte) (T, 
 				l.forgetLeader()
 			}
 		}
-		before = cause(err)
+		lastErr = cause(err)
 		if stop != nil {
-			return none, newOpError(r.subject, cn.address, ErrNotApplied, after(stop, before))
+			return none, newOpError(r.subject, cn.address, ErrNotApplied, withLastError(stop, lastErr))
 		}
 	}
 }
 
-// doChange is like do, for a request that changes something and is not an append. Its error has ErrMaybeApplied if any attempt may
-// have been processed.
+// doChange sends an administrative change, such as the creation of a topic, with the retries of doRequest. Its error
+// wraps ErrMaybeApplied if any attempt may have been processed.
 func doChange[T any](ctx context.Context, l *link, r *request, parse func([]byte) (T, error)) (T, error) {
-	v, err := do(ctx, l, r, parse)
-	if r.repeated {
-		err = uncertain(err)
+	v, err := doRequest(ctx, l, r, parse)
+	if r.maybeProcessed {
+		err = markMaybeApplied(err)
 	}
 	return v, err
 }
 
-// uncertain adds ErrMaybeApplied to the error of a request, which may be nil.
-func uncertain(err error) error {
+// markMaybeApplied returns a copy of an *OpError with the outcome ErrMaybeApplied. It returns other errors, including
+// nil, unchanged.
+func markMaybeApplied(err error) error {
 	if op, ok := err.(*OpError); ok {
 		marked := *op
 		marked.Outcome = ErrMaybeApplied
@@ -263,16 +269,16 @@ func uncertain(err error) error {
 	return err
 }
 
-// after adds the error of the previous attempt to err, if there was one. So the message also says why the request was
-// being retried.
-func after(err, before error) error {
-	if before == nil {
+// withLastError adds the error of the previous attempt, if any, to err. This lets a message such as "context deadline
+// exceeded" also say why the request was being retried.
+func withLastError(err, lastErr error) error {
+	if lastErr == nil {
 		return err
 	}
-	return fmt.Errorf("%w; last error: %w", err, before)
+	return fmt.Errorf("%w; last error: %w", err, lastErr)
 }
 
-// refusedWith returns whether err is a refusal by the server with one of these codes.
+// refusedWith reports whether err wraps an error response from the server with one of the given codes.
 func refusedWith(err error, codes ...wire.Code) bool {
 	refusal, ok := errors.AsType[*wire.Error](err)
 	return ok && slices.Contains(codes, refusal.Code)
@@ -286,14 +292,15 @@ func cause(err error) error {
 	return err
 }
 
-// mayHaveChanged returns whether a request that is not an append may have been processed, although it has failed.
+// mayHaveChanged reports whether the server may have processed an administrative request that failed with err: either
+// there was no error response, or its code leaves the outcome open.
 func mayHaveChanged(err error) bool {
 	var refusal *wire.Error
 	return !errors.As(err, &refusal) || refusal.Code.MaybeApplied()
 }
 
-// worthRetrying returns whether a failed request may be sent again, and may then succeed. Requests other than appends
-// may always be sent again.
+// worthRetrying reports whether a request that failed with err is safe to send again, and might then succeed. An append
+// is safe only if it was definitely not applied. All other requests are assumed to be safe.
 func (c *Client) worthRetrying(err error) bool {
 	if c.opts.NoRetry || c.closed.Err() != nil || errors.Is(err, ErrMaybeApplied) || errors.Is(err, ErrProtocol) {
 		return false
@@ -315,8 +322,8 @@ func (c *Client) worthRetrying(err error) bool {
 type Status struct {
 	api.Status
 
-	// Received is the time at which the status arrived. Address is the server's address. JSON is its complete response, which
-	// may have more fields than Status.
+	// Received is the time at which the status arrived. Address is the server's address. JSON is its complete response,
+	// which may have more fields than Status.
 	Received time.Time `json:"-"`
 	Address  string    `json:"-"`
 	JSON     []byte    `json:"-"`
@@ -325,13 +332,14 @@ type Status struct {
 // Status returns the status of the server to which the client is connected, and the cluster's as this node sees it. All
 // errors are [*OpError]s.
 func (c *Client) Status(ctx context.Context) (Status, error) {
-	st, err := do(ctx, c.main, statusRequest(), parseStatus)
+	st, err := doRequest(ctx, c.main, statusRequest(), parseStatus)
 	st.Address, st.Received = c.Address(), time.Now()
 	return st, err
 }
 
 func statusRequest() *request {
-	return newRequest(subject{op: OpStatus}, wire.CallRequest{Operation: api.GetStatus.Name, Argument: []byte("{}")}, wire.TypeCallResponse)
+	m := wire.CallRequest{Operation: api.GetStatus.Name, Argument: []byte("{}")}
+	return newRequest(subject{op: OpStatus}, m, wire.TypeCallResponse)
 }
 
 func parseStatus(payload []byte) (Status, error) {

@@ -67,7 +67,7 @@ func (s *realServer) end() uint64 { return s.member.Status().EndOffset }
 // values returns the values of all records, by offset.
 func (s *realServer) values() []string {
 	c := dialClient(s.t, Options{}, s.address)
-	end, err := c.ReadIndex(s.t.Context())
+	end, err := c.EndOffset(s.t.Context())
 	require.NoError(s.t, err)
 	tail := c.Tail(0, TailOptions{})
 	defer tail.Close()
@@ -83,7 +83,8 @@ func (s *realServer) values() []string {
 // quick are options with short pauses between retries.
 var quick = Options{Backoff: time.Millisecond, MaxBackoff: 5 * time.Millisecond}
 
-// dialClient returns a client that by default tries one address at a time, so that a busy machine cannot change where it connects.
+// dialClient returns a client that by default tries one address at a time, so that a busy machine cannot change where
+// it connects.
 func dialClient(t testing.TB, opts Options, addresses ...string) *Client {
 	t.Helper()
 	opts.fallbackDelay = cmp.Or(opts.fallbackDelay, time.Hour)
@@ -122,7 +123,12 @@ func TestAllRequests(t *testing.T) {
 	day := time.UnixMilli(1_700_000_000_000)
 	b, err := EncodeBatch([]Record{
 		{Timestamp: day.UnixMilli() + 1e9, Value: []byte("a")},
-		{Timestamp: day.UnixMilli() + 2e9, Key: []byte{}, Value: nil, Headers: []storage.RecordHeader{{Key: []byte("h"), Value: []byte("x")}}},
+		{
+			Timestamp: day.UnixMilli() + 2e9,
+			Key:       []byte{},
+			Value:     nil,
+			Headers:   []storage.RecordHeader{{Key: []byte("h"), Value: []byte("x")}},
+		},
 	}, batch.CodecZstd)
 	require.NoError(t, err)
 	receipt, err := c.AppendBatch(ctx, b)
@@ -140,7 +146,7 @@ func TestAllRequests(t *testing.T) {
 	_, err = c.AppendBatch(ctx, Batch{Body: make([]byte, wire.MaxBatchBody+1)})
 	requireOutcome(t, ErrNotApplied, err)
 
-	end, err := c.ReadIndex(ctx)
+	end, err := c.EndOffset(ctx)
 	require.NoError(t, err)
 	require.EqualValues(t, 5, end)
 	offset, err = c.OffsetForTime(ctx, time.Now().Add(time.Hour))
@@ -470,10 +476,13 @@ func TestConnectionBreaksInAResponse(t *testing.T) {
 // The client leaves a server that does not respond.
 func TestClientLeavesStalledServer(t *testing.T) {
 	t.Parallel()
-	s := wiretest.Start(t, wiretest.Options{Script: func(int, wire.Frame) *wiretest.Action { return &wiretest.Action{Ignore: true} }})
+	s := wiretest.Start(t, wiretest.Options{Script: func(int, wire.Frame) *wiretest.Action {
+		return &wiretest.Action{Ignore: true}
+	}})
 	good := wiretest.Start(t, wiretest.Options{})
 	good.Append(nil, []byte("v"))
-	c := dialClient(t, Options{StallTimeout: 20 * time.Millisecond, Backoff: time.Millisecond}, s.Address(), good.Address())
+	c := dialClient(t, Options{StallTimeout: 20 * time.Millisecond, Backoff: time.Millisecond},
+		s.Address(), good.Address())
 	rec, err := c.Read(within(t, time.Minute), 0)
 	require.NoError(t, err)
 	require.Equal(t, "v", string(rec.Value))

@@ -7,12 +7,13 @@ import (
 	"github.com/zue-log/zue/net/api"
 )
 
-// LogPosition describes an entry: see [Client.HashAt].
+// LogPosition identifies an entry of the replicated log, with a hash that covers it and all earlier entries.
+// [Client.HashAt] returns it so that the logs of two nodes can be compared.
 type LogPosition = api.LogHash
 
-// HashAt returns the place of the entry that contains a global offset (see [Log]), in the log of the server to which the
-// client is connected. Two nodes with equal places were sent the same entries; their disks may still have damaged them,
-// which only a read detects.
+// HashAt returns the position and chain hash of the log entry that contains a global offset (see [Log]), on the server
+// to which the client is connected. The chain hash covers all earlier entries, so two nodes with equal results received
+// the same log up to that point. This does not rule out damage on their disks, which only a read detects.
 //
 // All errors are [*OpError]s. If the log does not have the offset, the cause is a *wire.Error of code
 // [wire.CodeInvalidOffset].
@@ -41,9 +42,9 @@ func (c *Client) Remove(ctx context.Context, nodes ...uint16) error {
 	return apply(ctx, c, OpRemove, api.RemoveNodes, api.NodeIDs{Nodes: nodes})
 }
 
-// AddNode asks the leader of a cluster, or a single server, to let a new node join, or changes the address of a node.
-// n.Leader is by default the address at which the client reaches it. [Client.Status] shows when the node has joined.
-// If the leader fails soon after AddNode has returned, the change can be lost: then call AddNode again.
+// AddNode allows a new node to join a cluster or a single server, or changes the address of an existing node. n.Leader
+// defaults to the address at which the client reaches the leader. [Client.Status] shows when the node has joined. If
+// the leader fails soon after AddNode returns, the change can be lost, and you need to call AddNode again.
 //
 // All errors are [*OpError]s. If the node cannot join, the cause is a *wire.Error of code [wire.CodeChangeRefused].
 func (c *Client) AddNode(ctx context.Context, n api.NewNode) error {
@@ -51,8 +52,9 @@ func (c *Client) AddNode(ctx context.Context, n api.NewNode) error {
 	return apply(ctx, c, OpAddNode, api.AddNode, n)
 }
 
-// RaiseLevel raises the format level of a cluster or a single server, and returns when it has this level. The level never
-// falls, and programs that do not know it no longer start. Only administrators may call RaiseLevel. It is safe to repeat.
+// RaiseLevel raises the cluster's format level, the equivalent of Kafka's metadata.version, and returns once the new
+// level is in effect. The level cannot be lowered, and servers that are too old to support it will no longer start.
+// Only administrators may call RaiseLevel. It is safe to repeat.
 //
 // All errors are [*OpError]s. If a member is down or does not know the level, the cause is a *wire.Error of code
 // [wire.CodeChangeRefused].
@@ -60,9 +62,10 @@ func (c *Client) RaiseLevel(ctx context.Context, level uint8) error {
 	return apply(ctx, c, OpRaiseLevel, api.RaiseLevel, api.FormatLevel{Level: level})
 }
 
-// ClaimBucket tells the leader that its bucket belongs to this cluster, although the bucket is empty, or a copy of a data directory has
-// claimed it too: see docs/guides/bucket-mistakes.md. acceptLoss permits a bucket that does not have all tiered records. Only
-// administrators may call ClaimBucket. It is safe to repeat.
+// ClaimBucket confirms that the object storage bucket for backups and tiered storage belongs to this cluster. It is
+// needed when the leader refuses to use the bucket, because the bucket is unexpectedly empty or a clone of a data
+// directory has also claimed it (see docs/guides/bucket-mistakes.md). Set acceptLoss to accept a bucket from which
+// tiered records are missing. Only administrators may call ClaimBucket. It is safe to repeat.
 //
 // All errors are [*OpError]s. If the leader refuses, the cause is a *wire.Error of code [wire.CodeChangeRefused].
 func (c *Client) ClaimBucket(ctx context.Context, acceptLoss bool) error {

@@ -119,7 +119,8 @@ func TestReadsWhatItHasAppended(t *testing.T) {
 	c := dialClient(t, quick, cluster.Addresses()[1])
 	ctx := within(t, time.Minute)
 	_, err := c.Read(ctx, 0)
-	require.ErrorContains(t, err, "from "+cluster.Addresses()[1]+": invalid_offset", "the client does not know that the record exists")
+	require.ErrorContains(t, err, "from "+cluster.Addresses()[1]+": invalid_offset",
+		"the client does not know that the record exists")
 	_, err = c.Append(ctx, nil, []byte("mine"))
 	require.NoError(t, err)
 	rec, err := c.Read(ctx, 0)
@@ -132,7 +133,7 @@ func TestReadsWhatItHasAppended(t *testing.T) {
 }
 
 // If a follower refuses a request because it does not lead, the client sends this request to the leader, and no others.
-func TestBarrierThatNeedsTheLeader(t *testing.T) {
+func TestEndOffsetThatNeedsTheLeader(t *testing.T) {
 	t.Parallel()
 	cluster := wiretest.StartCluster(t, 2)
 	cluster.Nodes[0].Append(nil, nil)
@@ -143,7 +144,7 @@ func TestBarrierThatNeedsTheLeader(t *testing.T) {
 		return nil
 	})
 	c := dialClient(t, quick, cluster.Addresses()[1])
-	end, err := c.ReadIndex(within(t, time.Minute))
+	end, err := c.EndOffset(within(t, time.Minute))
 	require.NoError(t, err)
 	require.EqualValues(t, 1, end)
 	require.Equal(t, cluster.Addresses()[1], c.Address())
@@ -244,7 +245,8 @@ func TestSlowConnectionIsClosed(t *testing.T) {
 	c := dialClient(t, opts, slow.Address(), fast.Address())
 	require.Equal(t, fast.Address(), c.Address())
 	nc := <-slowConn
-	require.Eventually(t, func() bool { return nc.SetDeadline(time.Time{}) != nil }, time.Minute, time.Millisecond, "the slow connection is still open")
+	require.Eventually(t, func() bool { return nc.SetDeadline(time.Time{}) != nil }, time.Minute, time.Millisecond,
+		"the slow connection is still open")
 }
 
 // The leader dies with an append in flight. The append fails as maybe applied, and the next one goes to the new leader.
@@ -289,8 +291,8 @@ func TestIdempotentProducerThroughFailovers(t *testing.T) {
 		return nil
 	})
 	c := dialClient(t, quick, cluster.Addresses()[1], cluster.Addresses()[2])
-	// The small buffer makes Send keep pace with the appends. So the failovers are spread over the whole run, and a record
-	// reaches the producer's timeout only if progress stops.
+	// The small buffer makes Send keep pace with the appends. So the failovers are spread over the whole run, and a
+	// record reaches the producer's timeout only if progress stops.
 	p := newProducer(t, c, ProducerOptions{MaxBytes: 200, MaxBuffered: 2000, Idempotent: true})
 	const records = 3000
 	for i := range records {
@@ -333,9 +335,10 @@ func TestClusterRequests(t *testing.T) {
 
 	at, err := c.HashAt(ctx, 5)
 	require.NoError(t, err)
-	require.Equal(t, LogPosition{Index: 7, Term: 2, First: 5, Next: 6, ChainHash: at.ChainHash}, at, "the log begins with a control entry")
+	require.Equal(t, LogPosition{Index: 7, Term: 2, First: 5, Next: 6, ChainHash: at.ChainHash}, at,
+		"the log begins with a control entry")
 	_, err = c.HashAt(ctx, 10)
-	require.ErrorContains(t, err, "get chain at offset 10 from "+cluster.Addresses()[1]+": invalid_offset")
+	require.ErrorContains(t, err, "get chain hash at offset 10 from "+cluster.Addresses()[1]+": invalid_offset")
 }
 
 // A removed node may still name the former leader, which knows no leader. The client does not go back and forth between

@@ -19,10 +19,10 @@ type conn struct {
 	conn    net.Conn
 	opts    Options
 
-	// submitLock is held while a request is being submitted, also while it waits for room. So small requests cannot
-	// starve a large one.
+	// submitLock is held while a request is being submitted, including any wait for the in-flight limits, so that
+	// small requests cannot starve a large one.
 	submitLock chan struct{}
-	space      chan struct{} // capacity 1: there may be room in the window
+	space      chan struct{} // capacity 1: a request has completed, so another may fit
 	wake       chan struct{} // capacity 1: there are frames to send
 	down       chan struct{} // closed when err is set
 	finished   chan struct{} // closed when the sender has ended and all calls have completed
@@ -39,10 +39,10 @@ type conn struct {
 	offered  uint64 // bytes ever passed to Write
 	sent     uint64 // bytes that Write has accepted
 
-	// The state of the watch; see failover.go.
+	// These fields detect a leader that has stopped responding; see failover.go.
 	onSilence func()        // nil: the connection is not watched
 	checking  bool          // checkProgress is scheduled
-	oldest    uint64        // end of the oldest call at the last check
+	oldest    uint64        // identifies the oldest call at the last check, by its call.end
 	silentFor time.Duration // time without a response, at the last check
 
 	deadline time.Time // for receiving; zero: none
@@ -55,7 +55,8 @@ type conn struct {
 // errRetired is the cause if a request was submitted to a connection that the client has replaced.
 var errRetired = errors.New("the client has connected to another server")
 
-// hello is the first request on a connection. After it, the server's refusals name the leader.
+// hello is the handshake that begins a connection. Once a server has received it, the server includes the leader's
+// address in its error responses.
 var hello = wire.HelloRequest{Version: wire.ProtocolVersion, Client: "zue-go/" + wire.Version}
 
 // dialConn connects to the server at address. ctx limits dialConn only, not the connection.
@@ -112,7 +113,8 @@ func (c *conn) Close() {
 	<-c.finished
 }
 
-// retire makes the connection reject new requests, and close after the last response. It does not wait for that.
+// retire begins a graceful shutdown: the connection rejects new requests, and closes after the last outstanding
+// response. retire does not block.
 func (c *conn) retire() {
 	c.mu.Lock()
 	c.retired = true
@@ -123,11 +125,12 @@ func (c *conn) retire() {
 	}
 }
 
-// start submits a request and returns. w gets the response. start waits while the window is full; ctx limits only this
-// wait. If it returns an error, an *OpError, the request was not submitted, and w is not called.
+// start queues a request without waiting for the response, which is passed to w. It blocks while the connection is at
+// its in-flight limits, and ctx applies only to that wait. If start returns an error, an *OpError, the request was not
+// queued and w is not called.
 //
-// The server processes requests in the order in which they were submitted. w runs in the receiver's goroutine, so it
-// must be quick, and must not wait for another request or for Close. It never runs a function of the user.
+// The server processes requests in the order in which they were queued. w runs in the receiver goroutine, so it must be
+// quick, must not wait for another request or for Close, and must not call application code.
 func (c *conn) start(ctx context.Context, r *request, w waiter) error {
 	if err := c.submit(ctx, r, w); err != nil {
 		return newOpError(r.subject, c.address, ErrNotApplied, err)
@@ -141,36 +144,36 @@ type result[T any] struct {
 	err   error
 }
 
-// send is like conn.start, but returns a channel that gets the result.
+// send queues a request on c, and returns a channel that will receive the parsed response or an error.
 func send[T any](ctx context.Context, c *conn, r *request, parse func([]byte) (T, error)) (<-chan result[T], error) {
-	answer := make(chan result[T], 1)
-	w := &waiting[T]{parse, func(value T, err error) { answer <- result[T]{value, err} }}
-	return answer, c.start(ctx, r, w)
+	response := make(chan result[T], 1)
+	w := &parsingWaiter[T]{parse, func(value T, err error) { response <- result[T]{value, err} }}
+	return response, c.start(ctx, r, w)
 }
 
 // roundTrip sends a request and waits for its response. If the context ends first, the server may still process the
 // request.
 func roundTrip[T any](ctx context.Context, c *conn, r *request, parse func([]byte) (T, error)) (T, error) {
 	var none T
-	answer, err := send(ctx, c, r, parse)
+	response, err := send(ctx, c, r, parse)
 	if err != nil {
 		return none, err
 	}
 	select {
-	case a := <-answer:
+	case a := <-response:
 		return a.value, a.err
 	case <-ctx.Done():
 	}
 	select {
-	case a := <-answer: // both have happened; the response says more
+	case a := <-response: // if the response has arrived too, prefer it to the context's error
 		return a.value, a.err
 	default:
 		return none, newOpError(r.subject, c.address, ErrMaybeApplied, ctx.Err())
 	}
 }
 
-// submit encodes and queues a request. It first waits while the window is full: while MaxInFlight or MaxInFlightBytes
-// is reached. After an error, nothing was queued.
+// submit encodes and queues a request, after waiting until it fits within Options.MaxInFlight and MaxInFlightBytes. If
+// it returns an error, nothing was queued.
 func (c *conn) submit(ctx context.Context, r *request, w waiter) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -183,7 +186,7 @@ func (c *conn) submit(ctx context.Context, r *request, w waiter) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	for !c.hasFreeSpace(r.size) {
+	for !c.hasCapacity(r.size) {
 		select {
 		case <-c.space:
 		case <-c.down:
@@ -219,9 +222,9 @@ func (c *conn) submit(ctx context.Context, r *request, w waiter) error {
 	return nil
 }
 
-// hasFreeSpace returns whether a request of this size fits into the window. Once true, it stays true while c.submitLock is
-// held.
-func (c *conn) hasFreeSpace(size int) bool {
+// hasCapacity reports whether a request of size bytes fits within the connection's in-flight limits. On an idle
+// connection, any request fits. Once true, the result stays true while c.submitLock is held.
+func (c *conn) hasCapacity(size int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.queue) == 0 {

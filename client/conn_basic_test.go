@@ -185,8 +185,11 @@ func TestDialErrorsNameTheAddress(t *testing.T) {
 	require.EqualError(t, err, "connect to "+address+": connection refused")
 	require.ErrorIs(t, err, syscall.ECONNREFUSED)
 
-	_, err = Dial(t.Context(), []string{address}, Options{StallTimeout: -1, MaxInFlight: -1, MaxInFlightBytes: -1, Backoff: -1, MaxBackoff: -1, DialTimeout: -1})
-	for _, field := range []string{"StallTimeout", "MaxInFlight", "MaxInFlightBytes", "Backoff", "MaxBackoff", "DialTimeout"} {
+	_, err = Dial(t.Context(), []string{address},
+		Options{StallTimeout: -1, MaxInFlight: -1, MaxInFlightBytes: -1, Backoff: -1, MaxBackoff: -1, DialTimeout: -1})
+	for _, field := range []string{
+		"StallTimeout", "MaxInFlight", "MaxInFlightBytes", "Backoff", "MaxBackoff", "DialTimeout",
+	} {
 		require.ErrorContains(t, err, field)
 	}
 }
@@ -221,7 +224,7 @@ func TestContexts(t *testing.T) {
 	_, err = c.Append(short, nil, nil)
 	requireOutcome(t, ErrNotApplied, err)
 	require.ErrorIs(t, err, context.DeadlineExceeded)
-	// This one waits for the lock behind an append that waits for room.
+	// This one waits for the lock behind an append that waits for capacity.
 	waiting := make(chan error)
 	go func() {
 		_, err := c.Append(ctx, nil, nil)

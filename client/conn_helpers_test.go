@@ -15,7 +15,7 @@ func (c *conn) AppendAsync(ctx context.Context, key, value []byte, done func(uin
 	if err != nil {
 		return newOpError(subject{op: OpAppend}, c.address, ErrNotApplied, err)
 	}
-	return c.start(ctx, &r, &waiting[uint64]{parseOffset, done})
+	return c.start(ctx, &r, &parsingWaiter[uint64]{parseOffset, done})
 }
 
 func (c *conn) Append(ctx context.Context, key, value []byte) (uint64, error) {

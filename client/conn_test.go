@@ -15,21 +15,21 @@ import (
 	"github.com/zue-log/zue/tests/wiretest"
 )
 
-// brokenConn accepts room bytes, and then breaks in the middle of a write.
+// brokenConn accepts a limited number of bytes, and then breaks in the middle of a write.
 type brokenConn struct {
 	net.Conn
-	room int
+	remaining int
 }
 
 var errBroken = errors.New("cable cut")
 
 func (c *brokenConn) Write(b []byte) (int, error) {
-	if len(b) <= c.room {
-		c.room -= len(b)
+	if len(b) <= c.remaining {
+		c.remaining -= len(b)
 		return c.Conn.Write(b)
 	}
-	n, err := c.Conn.Write(b[:c.room])
-	c.room -= n
+	n, err := c.Conn.Write(b[:c.remaining])
+	c.remaining -= n
 	if err == nil {
 		err = errBroken
 	}
@@ -53,7 +53,7 @@ func partialWrite(t *testing.T, m *server.Member, reply bool) {
 			return nil
 		}
 		return &wiretest.Action{Ignore: true}
-	}}, Options{}, func(conn net.Conn) net.Conn { return &brokenConn{Conn: conn, room: 3*frame + frame/2} })
+	}}, Options{}, func(conn net.Conn) net.Conn { return &brokenConn{Conn: conn, remaining: 3*frame + frame/2} })
 	var errs [6]error
 	var wg sync.WaitGroup
 	for i := range errs {

@@ -9,29 +9,31 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// cursor decodes and verifies fetched records, from an offset on. The offsets of the whole log are global.
+// cursor iterates over the records in a fetch response, starting at the requested offset, and verifies their checksums
+// and order. If the whole log was fetched rather than one partition, its offset fields are global offsets, which count
+// the records of all partitions.
 type cursor struct {
 	rest     []byte // the unread batches
 	wholeLog bool
 
-	records   batch.Reader
-	inBatch   bool   // records was not read completely
-	started   bool   // a batch was read
-	dense     bool   // the current batch has a record at each of its offsets
-	end       uint64 // offset after the current batch
-	offset    uint64 // the lowest valid offset of the next record
-	limit     uint64 // end before this offset
-	last      uint64 // end offset of the partition
-	partition uint32 // partition of the current batch, if the whole log was fetched
-	shift     uint64 // difference between offsets in this partition and global offsets, modulo 2^64
-	err       error
+	records      batch.Reader
+	inBatch      bool   // records was not read completely
+	started      bool   // a batch was read
+	dense        bool   // the current batch has a record at each of its offsets
+	end          uint64 // offset after the current batch
+	offset       uint64 // the lowest valid offset of the next record
+	limit        uint64 // end before this offset
+	partitionEnd uint64 // end offset of the partition
+	partition    uint32 // partition of the current batch, if the whole log was fetched
+	shift        uint64 // difference between offsets in this partition and global offsets, modulo 2^64
+	err          error
 }
 
 func newCursor(f *Fetched) *cursor {
-	return &cursor{rest: f.Batches, wholeLog: f.wholeLog, offset: f.Offset, limit: math.MaxUint64, last: f.End}
+	return &cursor{rest: f.Batches, wholeLog: f.wholeLog, offset: f.Offset, limit: math.MaxUint64, partitionEnd: f.End}
 }
 
-// next decodes the next record. It returns false after the last one. An error is final.
+// next decodes the next record into rec. It returns false after the last one. After an error, it keeps returning it.
 func (c *cursor) next(rec *Record) (bool, error) {
 	for c.err == nil && c.offset < c.limit {
 		if !c.inBatch {
@@ -54,7 +56,8 @@ func (c *cursor) next(rec *Record) (bool, error) {
 		case rec.Offset >= c.limit:
 			c.offset = c.limit
 		case c.dense && rec.Offset != c.offset:
-			c.err = fmt.Errorf("%w: expected the record at offset %d, but got offset %d", ErrCorrupt, c.offset, rec.Offset)
+			c.err = fmt.Errorf("%w: expected the record at offset %d, but got offset %d",
+				ErrCorrupt, c.offset, rec.Offset)
 		default:
 			c.offset = rec.Offset + 1
 			rec.Offset += c.shift
@@ -64,7 +67,7 @@ func (c *cursor) next(rec *Record) (bool, error) {
 	return false, c.err
 }
 
-// open opens the next batch. It returns false after the last one.
+// open verifies the checksum and offsets of the next batch, and prepares to read it. It returns false if none is left.
 func (c *cursor) open() (bool, error) {
 	if len(c.rest) == 0 {
 		return false, nil
@@ -74,8 +77,9 @@ func (c *cursor) open() (bool, error) {
 	case err != nil:
 	case batch.Checksum(b.Body) != b.Checksum:
 		err = fmt.Errorf("the batch at offset %d has a wrong checksum", b.first)
-	case b.end <= max(c.offset, b.first), c.started && b.first < c.offset, b.end > c.last:
-		err = fmt.Errorf("expected records from offset %d to before %d, but got %d to %d", c.offset, c.last, b.first, b.end-1)
+	case b.end <= max(c.offset, b.first), c.started && b.first < c.offset, b.end > c.partitionEnd:
+		err = fmt.Errorf("expected records from offset %d to before %d, but got %d to %d",
+			c.offset, c.partitionEnd, b.first, b.end-1)
 	}
 	if err != nil {
 		return false, fmt.Errorf("%w: %w", ErrCorrupt, err)
@@ -91,14 +95,15 @@ func (c *cursor) open() (bool, error) {
 	return true, nil
 }
 
-// framed is a batch in the response to a fetch.
+// framed is one batch of a fetch response, with the range of offsets that it covers.
 type framed struct {
 	batch.Framed
 	first, end uint64 // its first offset, and the offset after it. In the whole log, these are global offsets
 	partition  uint32 // only in the whole log
 }
 
-// parseFramed returns the first batch in b, without checking its body, and the bytes after it.
+// parseFramed splits the first batch off b, without verifying its records or checksum. wholeLog says that b comes from
+// a fetch of all partitions, in which each batch is preceded by its partition and global offset.
 func parseFramed(b []byte, wholeLog bool) (f framed, rest []byte, err error) {
 	var position wire.BatchPosition
 	if wholeLog {

@@ -52,11 +52,15 @@ func TestFramedBatches(t *testing.T) {
 
 	_, err = decode(&Fetched{Offset: 30, End: 30, Batches: data})
 	require.ErrorIs(t, err, ErrCorrupt, "the batches end before this offset")
-	_, err = decode(&Fetched{Offset: 10, End: 30, Batches: append(framedBatches(t, 10, 13), framedBatches(t, 12, 15)...)})
+	_, err = decode(&Fetched{
+		Offset: 10, End: 30, Batches: append(framedBatches(t, 10, 13), framedBatches(t, 12, 15)...),
+	})
 	require.ErrorIs(t, err, ErrCorrupt, "the batches overlap")
 
 	// Compaction has removed the records 7 to 9, and 13.
-	got, err = decode(&Fetched{Offset: 7, End: 30, Batches: append(framedBatches(t, 10, 13), framedBatches(t, 14, 15)...)})
+	got, err = decode(&Fetched{
+		Offset: 7, End: 30, Batches: append(framedBatches(t, 10, 13), framedBatches(t, 14, 15)...),
+	})
 	require.NoError(t, err)
 	require.Equal(t, []string{"10: record 10", "11: record 11", "12: record 12", "14: record 14"}, got)
 	require.EqualValues(t, 9, (&Fetched{Offset: 7, End: 9}).Next(), "the last records were removed")

@@ -10,36 +10,36 @@ import (
 )
 
 var (
-	// ErrNotApplied is in the tree of an append's error if the records are surely not in the log. Appending them again
-	// cannot duplicate them.
+	// ErrNotApplied is wrapped by the error of an append whose records are definitely not in the log. Appending them
+	// again cannot duplicate them.
 	ErrNotApplied = errors.New("not appended")
 
-	// ErrMaybeApplied is in the tree of an append's error if the records may be in the log, now or later. Appending
-	// them again may duplicate them. Errors of other changes, such as of topics or users, have it if the change may be made.
+	// ErrMaybeApplied is wrapped by the error of an append whose records may be in the log, now or later. Appending
+	// them again may duplicate them. It also marks an administrative change, for example to a topic or a user, whose
+	// outcome is unknown.
 	ErrMaybeApplied = errors.New("may have been appended")
 
-	// ErrElsewhere is in the tree of an error if another server may accept the request. [OpError.Leader] names it, if
-	// it is known.
+	// ErrElsewhere means that another server may accept the request, because this one is overloaded or is not the
+	// leader. [OpError.Leader] has the leader's address, if it is known.
 	ErrElsewhere = errors.New("try another server")
 
-	// ErrUnknownTopic is in the tree of an error if a topic or partition does not exist, or was deleted in the meantime.
+	// ErrUnknownTopic means that a topic or partition does not exist, or has been deleted since it was looked up.
 	// [Client.CreateTopics] creates topics.
 	ErrUnknownTopic = errors.New("unknown topic")
 
-	// ErrClosed is the cause if [Client.Close], [Producer.Close] or [Tail.Close] was called before the request was
-	// complete.
+	// ErrClosed means that [Client.Close], [Producer.Close] or [Tail.Close] was called before the request completed.
 	ErrClosed = errors.New("client is closed")
 
-	// ErrStalled is the cause if responses were due, but the connection carried no data for [Options.StallTimeout].
+	// ErrStalled means that responses were outstanding, but the connection carried no data for [Options.StallTimeout].
 	ErrStalled = errors.New("the server does not respond")
 
-	// ErrProtocol is the cause if the server sent an invalid response. The port may belong to another program.
+	// ErrProtocol means that the server sent an invalid response. The port may belong to another program.
 	ErrProtocol = errors.New("invalid response")
 
-	// ErrOtherCluster is the cause if a tail has reached a node that is not in [TailOptions.Cluster].
+	// ErrOtherCluster means that a [Tail] connected to a node whose cluster id differs from [TailOptions.Cluster].
 	ErrOtherCluster = errors.New("the cluster was restored or replaced, so its offsets may have other records")
 
-	// ErrCorrupt is the cause if fetched records have a wrong checksum, or do not follow each other in the log.
+	// ErrCorrupt means that fetched records have a wrong checksum or unexpected offsets.
 	ErrCorrupt = errors.New("fetched records are damaged")
 )
 
@@ -60,12 +60,12 @@ const (
 	OpOffsetForTime Op = "find offset for time"
 	// OpStatus gets the status of a server.
 	OpStatus Op = "get status"
-	// OpReadIndex gets the current end offset.
-	OpReadIndex Op = "get end offset"
+	// OpEndOffset gets the current end offset.
+	OpEndOffset Op = "get end offset"
 	// OpProducerID gets an id for an idempotent producer.
 	OpProducerID Op = "get producer id"
-	// OpHash gets the place of an entry.
-	OpHash Op = "get chain at"
+	// OpHash gets the hash of the log up to an entry, for comparing nodes.
+	OpHash Op = "get chain hash at"
 	// OpTransfer transfers leadership.
 	OpTransfer Op = "transfer leadership"
 	// OpRemove removes a node from the cluster.
@@ -74,7 +74,7 @@ const (
 	OpAddNode Op = "add node"
 	// OpRaiseLevel raises the format level.
 	OpRaiseLevel Op = "raise format level"
-	// OpClaimBucket ends the leader's refusal of its bucket.
+	// OpClaimBucket confirms that the backup bucket belongs to this cluster.
 	OpClaimBucket Op = "claim bucket"
 	// OpTopics looks up topics.
 	OpTopics Op = "get topics"
@@ -96,8 +96,9 @@ const (
 	OpTrim Op = "remove records before"
 )
 
-// OpError is the error of all requests. It unwraps to its cause; for appends also to [ErrNotApplied] or
-// [ErrMaybeApplied]; to [ErrElsewhere] if another server may accept the request; and to [ErrUnknownTopic].
+// OpError describes a failed request. It wraps the underlying cause, so [errors.As] finds a *wire.Error that the server
+// sent. [errors.Is] also matches [ErrNotApplied] or [ErrMaybeApplied] for every append, and [ErrElsewhere] and
+// [ErrUnknownTopic] where they apply.
 type OpError struct {
 	// Op is the operation.
 	Op Op
@@ -110,14 +111,14 @@ type OpError struct {
 	Partition string
 	// Outcome is ErrNotApplied or ErrMaybeApplied for OpAppend. For other changes, it is ErrMaybeApplied or nil.
 	Outcome error
-	// Leader is the leader's address, if a server named it in the last refusal of the request. Otherwise it is "".
+	// Leader is the leader's address if the last error response included it, and otherwise "".
 	Leader string
 	// Err is the cause: a *wire.Error if the server refused the request, otherwise an error of the connection, the
 	// context or the record.
 	Err error
 }
 
-// subject is what a request does, for error messages.
+// subject names the operation, partition and offset of a request, for use in error messages.
 type subject struct {
 	op        Op
 	partition *Partition // nil: the request concerns no partition, or several
@@ -136,7 +137,7 @@ func newOpError(s subject, address string, outcome, err error) *OpError {
 	return e
 }
 
-// namedLeader returns the leader's address in a refusal, or "".
+// namedLeader returns the leader's address if err wraps an error response that includes it, and otherwise "".
 func namedLeader(err error) string {
 	if refusal, ok := errors.AsType[*wire.Error](err); ok {
 		return refusal.Leader
@@ -167,16 +168,18 @@ func (e *OpError) Error() string {
 	return text + ": " + e.Err.Error()
 }
 
+// preposition returns the word that precedes the server's address in an error message, as in "connect to host:9000".
 func preposition(op Op) string {
 	switch op {
 	case OpDial, OpAppend:
 		return " to "
-	case OpRead, OpFetch, OpOffsetForTime, OpStatus, OpReadIndex, OpProducerID, OpHash, OpTopics, OpUsers, OpBackup:
+	case OpRead, OpFetch, OpOffsetForTime, OpStatus, OpEndOffset, OpProducerID, OpHash, OpTopics, OpUsers, OpBackup:
 		return " from "
 	}
 	return " via "
 }
 
+// partitionPreposition returns the word that precedes the partition in an error message, as in "append for orders/2".
 func partitionPreposition(op Op) string {
 	if op == OpAppend {
 		return " for "

@@ -36,7 +36,7 @@ func Example() {
 	fmt.Printf("%d: %s = %s\n", record.Offset, record.Key, record.Value)
 }
 
-// This transfer is appended only if no other client has appended anything since Barrier. Either both records are
+// This transfer is appended only if no other client has appended anything since EndOffset. Either both records are
 // appended, or none.
 func ExamplePartition_AppendBatchAt() {
 	ctx := context.Background()
@@ -46,7 +46,7 @@ func ExamplePartition_AppendBatchAt() {
 	}
 	defer c.Close()
 
-	end, err := c.ReadIndex(ctx)
+	end, err := c.EndOffset(ctx)
 	if err != nil {
 		log.Fatal(err)
 	}

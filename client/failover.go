@@ -8,47 +8,49 @@ import (
 	"time"
 )
 
-// A leader that is cut off from the other nodes, or whose machine has lost its network, closes no connection, so
-// nothing tells its clients that another node leads now. When the leader has not answered for a while, a client
-// therefore asks another node. If there is a new leader, of a later term, the client closes the connection to the old
-// one. A slow leader keeps its clients, because the other nodes still name it.
+// A leader that is cut off from the other nodes, or whose machine has lost its network, does not close its connections,
+// so nothing tells its clients that another node has taken over. When the leader has not responded for a while, the
+// client therefore asks another node. If that node reports a new leader with a later term, the client closes its
+// connection to the old one. A leader that is merely slow keeps its clients, because the other nodes still follow it.
 
 const (
-	// silence is how long requests to the leader stay without a response before the client asks another node. An
-	// election takes about as long by default.
-	silence = time.Second
-	// askTimeout limits the question to another node, which takes six round trips with TLS and authentication.
-	askTimeout = 3 * time.Second
-	// checkInterval is the shortest time between two checks of a connection with requests in flight.
+	// silenceTimeout is how long the leader may leave requests without a response before the client asks another node
+	// whether there is a new leader. By default, an election takes about as long.
+	silenceTimeout = time.Second
+	// leaderLookupTimeout limits the time to connect to another node and ask it for the current leader, which takes six
+	// round trips with TLS and authentication.
+	leaderLookupTimeout = 3 * time.Second
+	// checkInterval is the minimum time between two checks of whether the leader is still responding.
 	checkInterval = 250 * time.Millisecond
-	// learnDelay is the time after connecting at which a client asks the server about its cluster. Short-lived clients
-	// never ask.
-	learnDelay = 250 * time.Millisecond
-	// learnInterval is the mean time between two such questions. Nodes can be added while a client is connected.
-	learnInterval = 10 * time.Second
+	// discoveryDelay is how long after connecting a client asks the server for the cluster's nodes. Short-lived clients
+	// never send that request.
+	discoveryDelay = 250 * time.Millisecond
+	// discoveryInterval is the average time between refreshes of the list of nodes, which can grow at any time.
+	discoveryInterval = 10 * time.Second
 )
 
-// nextCheck returns the time until the next check of a connection that has been silent for silentFor. The longer the
-// silence, the rarer the checks, because each one asks another node.
+// nextCheck returns when to check again on a leader that has not responded for silentFor. The interval grows with the
+// silence, because each check of a silent leader sends a request to another node.
 func nextCheck(silentFor time.Duration) time.Duration {
-	return min(max(checkInterval, silentFor/8), silence)
+	return min(max(checkInterval, silentFor/8), silenceTimeout)
 }
 
-// followCluster asks the server of a connection about its cluster: soon after connecting, and, if again is set,
-// regularly until the connection is lost.
-func (c *Client) followCluster(cn *conn, again bool) {
-	learn := func() { c.learnCluster(cn) }
+// scheduleDiscovery arranges to fetch the cluster's status and node addresses over cn after discoveryDelay. If again is
+// true, this is repeated periodically until the connection is lost.
+func (c *Client) scheduleDiscovery(cn *conn, again bool) {
+	learn := func() { c.discoverNodes(cn) }
 	var next func()
 	next = func() {
 		if cn.usable() && c.spawn(learn) && again {
-			time.AfterFunc(learnInterval/2+rand.N(learnInterval), next)
+			time.AfterFunc(discoveryInterval/2+rand.N(discoveryInterval), next)
 		}
 	}
-	time.AfterFunc(learnDelay, next)
+	time.AfterFunc(discoveryDelay, next)
 }
 
-// learnCluster asks the server of a connection about its cluster, and learns the addresses of the other nodes.
-func (c *Client) learnCluster(cn *conn) {
+// discoverNodes fetches the cluster's status over cn, stores it in cn.cluster, and updates the client's list of node
+// addresses.
+func (c *Client) discoverNodes(cn *conn) {
 	st, err := roundTrip(c.closed, cn, statusRequest(), parseStatus)
 	if err != nil || st.Cluster == nil {
 		return // a server without a cluster, or the connection was lost
@@ -57,7 +59,7 @@ func (c *Client) learnCluster(cn *conn) {
 	if c.opts.NoRetry {
 		return
 	}
-	all := slices.Clone(c.given)
+	all := slices.Clone(c.seeds)
 	for _, n := range st.Cluster.Nodes {
 		if n.Node == st.Cluster.Node {
 			n.Address = cn.address
@@ -69,7 +71,8 @@ func (c *Client) learnCluster(cn *conn) {
 	c.addresses.Store(&all)
 }
 
-// findNewLeader asks another node which node leads. If there is a new leader, it closes the connection to the old one.
+// findNewLeader is called when the leader has stopped responding on the connection old. It asks a random other node who
+// the leader is and, if a new one has been elected, closes old and directs later appends to the new leader.
 func (c *Client) findNewLeader(old *conn) {
 	if c.lead.current() != old {
 		return // the connection is used for reads only
@@ -79,7 +82,7 @@ func (c *Client) findNewLeader(old *conn) {
 	if before == nil || len(others) == 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(c.closed, askTimeout)
+	ctx, cancel := context.WithTimeout(c.closed, leaderLookupTimeout)
 	defer cancel()
 	other, err := dialConn(ctx, others[rand.IntN(len(others))], c.opts)
 	if err != nil {
@@ -94,20 +97,21 @@ func (c *Client) findNewLeader(old *conn) {
 	if now.Leader == 0 || now.Leader == before.Node || now.Term <= before.Term {
 		return
 	}
-	err = fmt.Errorf("no response for %v, and node %d is the new leader", silence, now.Leader)
-	c.lead.leave(old, &OpError{Leader: now.LeaderAddress, Err: err})
+	err = fmt.Errorf("no response for %v, and node %d is the new leader", silenceTimeout, now.Leader)
+	c.lead.switchServer(old, &OpError{Leader: now.LeaderAddress, Err: err})
 	old.abort(err)
 }
 
-// watch makes the connection call onSilence repeatedly while its requests get no response. The first call comes when
-// the constant silence has passed. onSilence must be quick.
+// watch makes the connection call onSilence when its requests have had no response for silenceTimeout, and then
+// repeatedly until one arrives. onSilence must not block.
 func (c *conn) watch(onSilence func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.onSilence = onSilence
 }
 
-// startChecks is called with each request. The checks end when no request is in flight. c.mu is held.
+// startChecks starts the timer that detects an unresponsive server, if the connection is watched and the timer is not
+// running. It is called for each request, because the timer stops when none is in flight. c.mu must be held.
 func (c *conn) startChecks() {
 	if c.onSilence == nil || c.checking {
 		return
@@ -116,10 +120,12 @@ func (c *conn) startChecks() {
 	time.AfterFunc(nextCheck(0), c.checkProgress)
 }
 
-// checkProgress checks whether there was a response since the last check.
+// checkProgress runs on a timer while requests are in flight. It tracks how long the server has not responded, and
+// calls onSilence if that time has reached silenceTimeout.
 func (c *conn) checkProgress() {
 	c.mu.Lock()
-	if c.checking = c.err == nil && len(c.queue) > 0; !c.checking {
+	c.checking = c.err == nil && len(c.queue) > 0
+	if !c.checking {
 		c.mu.Unlock()
 		return
 	}
@@ -130,7 +136,7 @@ func (c *conn) checkProgress() {
 	}
 	silentFor, onSilence := c.silentFor, c.onSilence
 	c.mu.Unlock()
-	if silentFor >= silence {
+	if silentFor >= silenceTimeout {
 		onSilence()
 	}
 	time.AfterFunc(nextCheck(silentFor), c.checkProgress)

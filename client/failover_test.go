@@ -59,7 +59,8 @@ func TestOneAddress(t *testing.T) {
 	require.Equal(t, m.Addresses()[2], c.LeaderAddress())
 }
 
-// A client learns the addresses of nodes that are added while it is connected, and forgets the addresses of removed ones.
+// A client learns the addresses of nodes that are added while it is connected, and forgets the addresses of removed
+// ones.
 func TestClientFollowsTheNodes(t *testing.T) {
 	inBubble(t, func(t *testing.T, m *server.Member) {
 		var nodes atomic.Pointer[[]api.NodeStatus]
@@ -81,7 +82,7 @@ func TestClientFollowsTheNodes(t *testing.T) {
 				all = append(all, api.NodeStatus{Node: uint16(2 + i), Address: address})
 			}
 			nodes.Store(&all)
-			<-time.After(2 * learnInterval)
+			<-time.After(2 * discoveryInterval)
 			synctest.Wait()
 			require.Equal(t, append([]string{"first"}, others...), *c.addresses.Load())
 			require.Equal(t, "first", c.Address())

@@ -131,8 +131,8 @@ func TestOnlyOneReadAfterTheDeadline(t *testing.T) {
 // A response to a request that was not sent yet is an error.
 func TestResponseBeforeItsRequest(t *testing.T) {
 	for name, reply := range map[string][]byte{
-		"answer": wire.AppendResponse{Offset: 5}.AppendTo(nil),
-		"error":  (&wire.Error{Code: wire.CodeLogFull}).AppendTo(nil),
+		"response": wire.AppendResponse{Offset: 5}.AppendTo(nil),
+		"error":    (&wire.Error{Code: wire.CodeLogFull}).AppendTo(nil),
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -150,7 +150,7 @@ func TestResponseBeforeItsRequest(t *testing.T) {
 				for range 2 {
 					err := <-errs
 					requireOutcome(t, ErrNotApplied, err)
-					if name == "answer" {
+					if name == "response" {
 						require.ErrorIs(t, err, ErrProtocol)
 					} else {
 						require.ErrorContains(t, err, "the server closed the connection: log_full")

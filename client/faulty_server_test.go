@@ -53,7 +53,9 @@ func TestReceiptForOtherRecords(t *testing.T) {
 	t.Parallel()
 	for _, b := range []wire.AppendedBatch{{First: 5, Count: 1}, {First: math.MaxUint64, Count: 3}} {
 		m := wire.BatchAppendResponse{Batches: []wire.AppendedBatch{b}}
-		s := wiretest.Start(t, wiretest.Options{Script: func(int, wire.Frame) *wiretest.Action { return &wiretest.Action{Reply: m.AppendTo(nil)} }})
+		s := wiretest.Start(t, wiretest.Options{Script: func(int, wire.Frame) *wiretest.Action {
+			return &wiretest.Action{Reply: m.AppendTo(nil)}
+		}})
 		c := dialClient(t, Options{}, s.Address())
 		b, err := EncodeBatch(make([]Record, 3), batch.CodecNone)
 		require.NoError(t, err)
@@ -191,7 +193,7 @@ func TestProducerRefusesAnExtremeTimestamp(t *testing.T) {
 	require.NoError(t, p.Flush(t.Context()))
 }
 
-// Lingering records are sent when another record needs their room. The callback may be nil.
+// Lingering records are sent when another record needs their buffer space. The callback may be nil.
 func TestProducerDoesNotLingerWhenFull(t *testing.T) {
 	inBubble(t, func(t *testing.T, m *server.Member) {
 		c, s := bubbled(t, m, wiretest.Options{}, Options{})

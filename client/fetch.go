@@ -16,13 +16,13 @@ type FetchOptions struct {
 	// MaxBytes is the maximum size of the returned batches; 0 means 1 MiB. The first batch is returned even if it is
 	// larger.
 	MaxBytes int
-	// MinBytes is the size of batches for which the server waits; 0 means 1.
+	// MinBytes is the number of bytes that the server waits for before it responds; 0 means 1.
 	MinBytes int
 	// Wait is how long the server waits for MinBytes; 0 means not at all. The server limits it to 60 s, the client to
 	// half of Options.StallTimeout.
 	Wait time.Duration
 
-	inOrder bool // see wire.FetchRequest
+	inOrder bool // return the batches of different partitions in the order in which they were appended
 }
 
 const defaultFetchBytes = 1 << 20
@@ -30,13 +30,13 @@ const defaultFetchBytes = 1 << 20
 // Fetched is the result of a [Partition.Fetch].
 type Fetched struct {
 	Offset uint64 // the requested offset
-	First  uint64 // the first offset of the partition
+	First  uint64 // the log start offset of the partition
 	End    uint64 // the end offset of the partition
-	// Batches has Kafka record batches as the server sent them, and is empty if there are no records up to End. The first batch
-	// may start before Offset. Records that compaction has removed are missing.
+	// Batches has Kafka record batches as the server sent them, and is empty if there are no records up to End. The
+	// first batch may start before Offset. Records that compaction has removed are missing.
 	Batches []byte
 
-	wholeLog bool // each batch follows its wire.BatchPosition
+	wholeLog bool // all partitions were fetched, so each batch is preceded by a wire.BatchPosition
 }
 
 // Next returns the offset after the fetched records, or End if there are none. Fetch from there to continue.
@@ -86,30 +86,33 @@ func (p *Partition) Fetch(ctx context.Context, offset uint64, o FetchOptions) (*
 	f, err := p.fetchHere(ctx, offset, o)
 	if err != nil && p.mayLag(err, offset) {
 		o.Wait = 0 // do not delay appends; the leader has records to return
-		f, err = do(ctx, p.client.lead, p.fetchRequest(offset, o), parseFetched(offset))
+		f, err = doRequest(ctx, p.client.lead, p.fetchRequest(offset, o), parseFetched(offset))
 	}
 	if err == nil {
-		p.learnEnd(f.End)
+		p.observeEnd(f.End)
 	}
 	return f, err
 }
 
-// fetchHere fetches from the server to which the client is connected.
+// fetchHere fetches from the server that the client reads from, without falling back to the leader. A fetch that may
+// wait for records uses a dedicated connection.
 func (p *Partition) fetchHere(ctx context.Context, offset uint64, o FetchOptions) (*Fetched, error) {
 	r := p.fetchRequest(offset, o)
 	if o.Wait <= 0 {
-		return ask(ctx, p.client.main, r, parseFetched(offset))
+		return doWithCatchUp(ctx, p.client.main, r, parseFetched(offset))
 	}
 	l := p.client.borrow()
-	f, err := ask(ctx, l, r, parseFetched(offset))
+	f, err := doWithCatchUp(ctx, l, r, parseFetched(offset))
 	p.client.giveBack(l, err != nil)
 	return f, err
 }
 
 func (p *Partition) fetchRequest(offset uint64, o FetchOptions) *request {
-	return p.client.fetchRequest(subject{op: OpFetch, partition: p, offset: offset}, o, []wire.FetchPartition{{Partition: p.number, Offset: offset}})
+	s := subject{op: OpFetch, partition: p, offset: offset}
+	return p.client.fetchRequest(s, o, []wire.FetchPartition{{Partition: p.number, Offset: offset}})
 }
 
+// fetchRequest builds a request to fetch from the given partitions, applying the defaults and limits of FetchOptions.
 func (c *Client) fetchRequest(s subject, o FetchOptions, partitions []wire.FetchPartition) *request {
 	// The server must respond before the connection counts as stalled.
 	wait := max(0, min(o.Wait, c.opts.StallTimeout/2, math.MaxUint32*time.Millisecond))
@@ -141,6 +144,7 @@ func parseFetched(offset uint64) func([]byte) (*Fetched, error) {
 	}
 }
 
+// newFetched converts one partition of the response to a fetch from offset. The result shares p.Data.
 func newFetched(offset uint64, p *wire.FetchedPartition) *Fetched {
 	return &Fetched{Offset: offset, First: p.First, End: p.End, Batches: p.Data, wholeLog: p.Partition == wire.WholeLog}
 }

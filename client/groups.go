@@ -7,11 +7,11 @@ import (
 	"github.com/zue-log/zue/net/api"
 )
 
-// These methods administer groups and transactions. Package api has their permissions and rules, and [Call] their errors. To be a member
-// of a group, or to write a transaction, use a client of Kafka's protocol.
+// The methods in this file administer groups and transactions. Package api documents the permissions that they need,
+// and [Call] documents their errors. To join a group or write a transaction, use a Kafka client.
 
-// Groups returns the groups that the user may describe, sorted by name. Unless topic is "", it returns only those with offsets in that
-// topic. An error ends the sequence.
+// Groups returns the groups that the user may describe, sorted by name. Unless topic is "", it returns only those with
+// offsets in that topic. An error ends the sequence.
 func (c *Client) Groups(ctx context.Context, topic string) iter.Seq2[api.GroupSummary, error] {
 	return func(yield func(api.GroupSummary, error) bool) {
 		query := api.GroupQuery{Topic: topic, Listing: api.Listing{Limit: groupsPerPage}}
@@ -41,12 +41,12 @@ func (c *Client) Group(ctx context.Context, group string) (api.Group, error) {
 	return Call(ctx, c, api.DescribeGroup, api.GroupSelection{Group: group})
 }
 
-// ResetGroup lets a group without members continue at other offsets.
+// ResetGroup resets the offsets at which a group will continue to read. The group must have no members.
 func (c *Client) ResetGroup(ctx context.Context, r api.Reset) (api.ResetResult, error) {
 	return Call(ctx, c, api.ResetGroup, r)
 }
 
-// DeleteGroup deletes a group without members, with its offsets.
+// DeleteGroup deletes a group and its committed offsets. The group must have no members.
 func (c *Client) DeleteGroup(ctx context.Context, group string) error {
 	_, err := Call(ctx, c, api.DeleteGroup, api.GroupName{Group: group})
 	return err
@@ -58,7 +58,7 @@ func (c *Client) DeleteGroupOffsets(ctx context.Context, group, topic string) er
 	return err
 }
 
-// GroupSettings returns the settings that a group has set. The group need not exist.
+// GroupSettings returns the settings that are overridden for a group, without the defaults. The group need not exist.
 func (c *Client) GroupSettings(ctx context.Context, group string) (Settings, error) {
 	all, err := Call(ctx, c, api.DescribeGroupSettings, api.GroupName{Group: group})
 	own := Settings{}
@@ -83,7 +83,8 @@ func (c *Client) AlterGroup(ctx context.Context, group string, s Settings) error
 	return err
 }
 
-// FailedJobs lists the dropped and dead-lettered jobs of a share group.
+// FailedJobs lists the records ("jobs") on which a share group has given up, whether it dropped them or reported them
+// to a dead-letter topic.
 func (c *Client) FailedJobs(ctx context.Context, q api.JobQuery) (api.FailedJobs, error) {
 	return Call(ctx, c, api.ListFailedJobs, q)
 }
@@ -93,7 +94,8 @@ func (c *Client) RedriveJobs(ctx context.Context, q api.JobQuery) (api.FailedJob
 	return Call(ctx, c, api.RedriveJobs, q)
 }
 
-// ForgetJobs removes jobs from the failed jobs of a share group.
+// ForgetJobs removes records from a share group's list of failed jobs (see [Client.FailedJobs]) without delivering them
+// again.
 func (c *Client) ForgetJobs(ctx context.Context, jobs api.JobsToForget) (api.FailedJobs, error) {
 	return Call(ctx, c, api.ForgetJobs, jobs)
 }

@@ -11,16 +11,17 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// identity identifies an idempotent producer to the servers, and its next batch. The zero value means that it has no id
-// yet.
+// identity holds an idempotent producer's id and the sequence number of its next batch. The zero value means that no id
+// has been assigned yet.
 type identity struct {
 	known bool
 	id    int64
 	next  int32 // sequence number
 }
 
-// sign sets the producer and the sequence number of a batch. It must be called once for each batch, in their order.
-func (p *Producer) sign(b *outBatch) error {
+// assignSequence writes the producer id and the next sequence number into b, after requesting an id if necessary. It
+// must be called once for each batch, in the order of the batches.
+func (p *Producer) assignSequence(b *outBatch) error {
 	if !p.identity.known {
 		ctx, cancel := context.WithDeadline(p.ctx, b.since.Add(p.opts.Timeout))
 		defer cancel()
@@ -29,21 +30,21 @@ func (p *Producer) sign(b *outBatch) error {
 			return err
 		}
 	}
-	return p.identity.sign(b.body)
+	return p.identity.assignSequence(b.body)
 }
 
 // newIdentity gets a producer id from the leader.
 func (c *Client) newIdentity(ctx context.Context) (identity, error) {
 	r := newRequest(subject{op: OpProducerID}, wire.ProducerRequest{}, wire.TypeProducerResponse)
-	m, err := do(ctx, c.lead, r, wire.Parse[wire.ProducerResponse]) // it may retry: an unused id does no harm
+	m, err := doRequest(ctx, c.lead, r, wire.Parse[wire.ProducerResponse]) // it may retry: an unused id does no harm
 	if refusedWith(err, wire.CodeQuorumFailed, wire.CodeReplicationTimeout) {
 		err = newOpError(r.subject, c.LeaderAddress(), nil, unconfirmedID{cause(err)})
 	}
 	return identity{known: err == nil, id: m.ID}, err
 }
 
-// unconfirmedID replaces the text of a failed request for a producer id. The server describes it like an append whose records may be in
-// the log, but the producer has sent none.
+// unconfirmedID wraps the error of a producer id request that the leader could not replicate, and replaces its message.
+// The server's message says that records may be in the log, which is misleading because the producer has sent none.
 type unconfirmedID struct{ error }
 
 func (e unconfirmedID) Unwrap() error { return e.error }
@@ -52,8 +53,9 @@ func (unconfirmedID) Error() string {
 	return "got no producer id, because the leader cannot reach a majority of the nodes"
 }
 
-// sign sets the producer and the sequence number in the body of the next batch of a partition.
-func (i *identity) sign(body []byte) error {
+// assignSequence writes the producer id and the next sequence number into an encoded batch, and advances the sequence
+// number by the batch's record count.
+func (i *identity) assignSequence(body []byte) error {
 	h, err := batch.ParseHeader(body)
 	if err != nil {
 		return err
@@ -61,13 +63,14 @@ func (i *identity) sign(body []byte) error {
 	if err := batch.SetProducer(body, i.id, 0, i.next); err != nil {
 		return fmt.Errorf("%w: %w", ErrProtocol, err)
 	}
-	// Sequence numbers have 31 bits, and continue with 0.
+	// Sequence numbers have 31 bits, and wrap around to 0.
 	i.next = int32((int64(i.next) + int64(h.Count)) & math.MaxInt32)
 	return nil
 }
 
-// dropUnknownID makes the producer sign its batches again with a new id, if err says that the cluster does not know its id.
-// That happens when the cluster was replaced. p.mu is held, and no batch is in flight.
+// dropUnknownID discards the producer id if err says that the cluster does not know it, which happens when the cluster
+// has been replaced. The queued batches are then encoded again with a new id. p.mu must be held, and no batch may be in
+// flight.
 func (p *Producer) dropUnknownID(err error) {
 	if !refusedWith(err, wire.CodeUnknownProducer) {
 		return
@@ -92,7 +95,9 @@ func (p *Producer) worthRetrying(b *outBatch, err error) bool {
 	}
 	switch refusal.Code {
 	case wire.CodeSequenceGap: // retry only if an earlier batch will be retried
-		return slices.ContainsFunc(p.undelivered, func(q *outBatch) bool { return q.sequence < b.sequence && !q.completed })
+		return slices.ContainsFunc(p.undelivered, func(q *outBatch) bool {
+			return q.sequence < b.sequence && !q.completed
+		})
 	case wire.CodeDuplicateForgotten:
 		return false
 	case wire.CodeUnknownProducer: // see dropUnknownID

@@ -17,7 +17,8 @@ import (
 	"github.com/zue-log/zue/tests/wiretest"
 )
 
-// Like TestProducersOverBreakingConnections, but no record fails, and each one is in the log exactly once, in the order of Send.
+// Like TestProducersOverBreakingConnections, but no record fails, and each one is in the log exactly once, in the order
+// of Send.
 func TestIdempotentProducersOverBreakingConnections(t *testing.T) {
 	t.Parallel()
 	s, c := withBreakingConnections(t, 6)
@@ -27,7 +28,9 @@ func TestIdempotentProducersOverBreakingConnections(t *testing.T) {
 	var wg sync.WaitGroup
 	for w := range workers {
 		wg.Go(func() {
-			p, err := c.Producer(ProducerOptions{MaxBytes: 2000, Codec: batch.Codec(w), MaxBuffered: 20_000, Idempotent: true})
+			p, err := c.Producer(ProducerOptions{
+				MaxBytes: 2000, Codec: batch.Codec(w), MaxBuffered: 20_000, Idempotent: true,
+			})
 			if err != nil {
 				t.Error(err)
 				return

@@ -10,29 +10,42 @@ import (
 	"github.com/zue-log/zue/net/wire"
 )
 
-// An import copies topics of another system with their offsets. "zue-client import" uses these methods for Kafka. The changes need an
-// administrator.
+// An import copies topics from another system and preserves their offsets. "zue-client import" uses the methods in this
+// file to copy from Kafka. Only administrators may call those that change something.
 
-// BeginImport creates a topic that accepts only [Client.Import] until [Client.FinishImports]. source names its original, with 1 to 100
-// printable ASCII characters and no space; [Topic.ImportSource] returns it. [Client.CreateTopics] lists the errors.
+// BeginImport creates a topic into which records will be copied from another system, such as Kafka. Until
+// [Client.FinishImports], only [Client.Import] can write to it. source identifies the original topic, in 1 to 100
+// printable ASCII characters without spaces, and is returned by [Topic.ImportSource]. Errors are as for
+// [Client.CreateTopics].
 func (c *Client) BeginImport(ctx context.Context, name, source string, partitions int, s Settings) error {
-	change := api.TopicChange{Op: api.CreateTopic, Partitions: clampUint32(partitions), Settings: s.changes(), Import: true, Source: source}
+	change := api.TopicChange{
+		Op:         api.CreateTopic,
+		Partitions: clampUint32(partitions),
+		Settings:   s.changes(),
+		Import:     true,
+		Source:     source,
+	}
 	return c.changeTopics(ctx, OpCreateTopics, change, []string{name})
 }
 
-// FinishImports turns imported topics into ordinary ones, up to [api.MaxTopics] at the same instant. It can be repeated.
-// topics has the number of each topic's first partition, by name: a topic that was created again has another one, and is refused with
-// [ErrUnknownTopic]. [Client.CreateTopics] lists the errors.
+// FinishImports turns topics created by [Client.BeginImport] into ordinary, writable topics. Up to [api.MaxTopics] of
+// them change at the same instant. It is safe to repeat.
+//
+// topics maps each name to the [Partition.Number] of the topic's first partition. A topic that has been deleted and
+// re-created has a different number, and fails with [ErrUnknownTopic]. Other errors are as for [Client.CreateTopics].
 func (c *Client) FinishImports(ctx context.Context, topics map[string]uint32) error {
 	return c.sendChanges(ctx, OpAlterTopics, importChanges(api.AlterTopic, topics))
 }
 
-// AbortImports is like [Client.DeleteTopics], but refuses topics that are not being imported. topics is as for [Client.FinishImports], except
-// that the number 0 stands for whichever topic has the name.
+// AbortImports deletes topics whose import is unfinished. Unlike [Client.DeleteTopics], it refuses ordinary topics.
+// topics maps each name to the [Partition.Number] of the topic's first partition, which guards against deleting a
+// re-created topic, or to 0 to skip that check.
 func (c *Client) AbortImports(ctx context.Context, topics map[string]uint32) error {
 	return c.sendChanges(ctx, OpDeleteTopics, importChanges(api.DeleteTopic, topics))
 }
 
+// importChanges returns one change of kind op for each topic being imported, sorted by name. topics maps names to the
+// expected number of the topic's first partition.
 func importChanges(op api.TopicOp, topics map[string]uint32) (changes []api.TopicChange) {
 	for _, name := range slices.Sorted(maps.Keys(topics)) {
 		changes = append(changes, api.TopicChange{Op: op, Name: name, Import: true, First: topics[name]})
@@ -40,21 +53,23 @@ func importChanges(op api.TopicOp, topics map[string]uint32) (changes []api.Topi
 	return changes
 }
 
-// ImportSource returns the source from which the topic is or was imported, or "". importing reports that the import is not finished.
-// It needs only the right describe.
+// ImportSource returns the source from which the topic is or was imported, or "". importing reports that the import is
+// not finished. It needs only the describe permission.
 func (t *Topic) ImportSource(ctx context.Context) (source string, importing bool, err error) {
 	found, err := t.find(ctx, true)
 	return found.Source, found.Importing, err
 }
 
-// Import appends batches with their own offsets, all or none. [wire.ImportRequest] has the rules and the limits. The batches must not
-// change until Import returns. All errors are [*OpError]s. After [ErrMaybeApplied], the ends of the partitions show the outcome.
+// Import atomically appends batches to topics created by [Client.BeginImport], preserving the batches' original
+// offsets. See [wire.ImportRequest] for the rules and limits. The batches must not be modified until Import returns.
+// All errors are [*OpError]s. After [ErrMaybeApplied], check the partitions' end offsets to learn the outcome.
 func (c *Client) Import(ctx context.Context, batches ...wire.ImportBatch) error {
 	m, s := wire.ImportRequest{Batches: batches}, subject{op: OpAppend}
 	if n := len(batches); n == 0 || n > wire.MaxAppendBatches {
-		return newOpError(s, c.LeaderAddress(), ErrNotApplied, fmt.Errorf("%d batches: must be 1 to %d", n, wire.MaxAppendBatches))
+		err := fmt.Errorf("%d batches: must be 1 to %d", n, wire.MaxAppendBatches)
+		return newOpError(s, c.LeaderAddress(), ErrNotApplied, err)
 	}
 	r := &request{subject: s, want: wire.TypeBatchAppendResponse, size: m.Size(), encode: m.AppendTo}
-	_, err := do(ctx, c.lead, r, wire.Parse[wire.BatchAppendResponse])
+	_, err := doRequest(ctx, c.lead, r, wire.Parse[wire.BatchAppendResponse])
 	return err
 }

@@ -11,20 +11,22 @@ import (
 	"github.com/zue-log/zue/net/wire"
 )
 
-// link is a connection that reconnects: to one of the client's addresses, or to the leader that a server has named. It
-// is safe for concurrent use.
+// link is a connection that reconnects on demand, either to the next of the client's addresses or to the leader to
+// which a server has redirected it. It is safe for concurrent use.
 type link struct {
-	client      *Client
-	peer        *link         // another link, whose connection this one shares if both have the same address; may be nil
+	client *Client
+	// peer is another link whose connection is reused if both links need the same address. It may be nil.
+	peer        *link
 	connectLock chan struct{} // held while connecting
 
-	mu     sync.Mutex
-	conn   *conn     // the last connection, which may be lost; nil if there was none
-	next   int       // index of the next address to try, modulo their number, which can change
-	leader string    // address to try before that; "" if there is none
-	since  time.Time // time of the first failure since the last connection; zero: no failure
+	mu           sync.Mutex
+	conn         *conn     // the last connection, which may be lost; nil if there was none
+	next         int       // index of the next address to try, modulo the current length of Client.addresses
+	leader       string    // leader's address from a redirect, which is tried first; "" if there is none
+	failingSince time.Time // time of the first failure since the last connection; zero: no failure
 }
 
+// newLink returns a link that is not connected yet. It will first try the server that the client reads from.
 func (c *Client) newLink() *link {
 	l := &link{client: c, connectLock: make(chan struct{}, 1)}
 	if c.main != nil {
@@ -55,10 +57,10 @@ func (l *link) address() string {
 	return l.targets()[0].address
 }
 
-// target is an address to try.
+// target is a server address to which a link may connect.
 type target struct {
 	address string
-	index   int // index in the client's addresses; -1: a leader that a server has named
+	index   int // index in Client.addresses, or -1 for a leader's address from a redirect
 }
 
 // targets returns the addresses to try, in order. l.mu is held.
@@ -81,8 +83,8 @@ func (l *link) get(ctx context.Context) (*conn, error) {
 	return l.connect(ctx, l.client.opts.NoRetry)
 }
 
-// connect is like get; once makes it try each address only once. If ctx has ended, the context's error is in the tree
-// of the returned error, whatever else has failed.
+// connect returns the current connection, or dials the known addresses until one accepts or ctx is done. If once is
+// true, it tries each address only once. If ctx is done, the error wraps the context's error as well as any dial error.
 func (l *link) connect(ctx context.Context, once bool) (*conn, error) {
 	if c := l.current(); c != nil {
 		return c, nil
@@ -112,19 +114,19 @@ func (l *link) connect(ctx context.Context, once bool) (*conn, error) {
 		}
 		stop := contextErr(ctx)
 		if stop != nil && last != nil {
-			return nil, after(stop, last)
+			return nil, withLastError(stop, last)
 		}
 		if stop != nil && !errors.Is(err, stop) {
-			err = after(stop, err)
+			err = withLastError(stop, err)
 		}
 		if stop != nil || once || refusedWith(err, wire.CodeUnauthenticated) {
 			return nil, err
 		}
 		l.mu.Lock()
-		since := l.since
+		since := l.failingSince
 		l.mu.Unlock()
 		if stop := l.client.pause(ctx, since); stop != nil {
-			return nil, after(stop, err)
+			return nil, withLastError(stop, err)
 		}
 		last = err
 	}
@@ -152,14 +154,14 @@ func join(errs []error) error {
 
 // dialResult is the result of one attempt to connect.
 type dialResult struct {
-	target int
+	target int // index in the list of addresses being tried
 	conn   *conn
-	shared bool // it is the connection of the peer
+	shared bool // conn was not dialled, but is reused from the peer link
 	err    error
 }
 
-// dialAll tries each target once, and uses the first connection. It starts with the next target after a failure or
-// after Options.fallbackDelay.
+// dialAll tries each address once, and makes the first connection that succeeds the link's connection. The attempts
+// overlap: the next one starts after a failure or after Options.fallbackDelay.
 func (l *link) dialAll(ctx context.Context) (*conn, error) {
 	l.mu.Lock()
 	targets := l.targets()
@@ -208,13 +210,13 @@ func (l *link) dialAll(ctx context.Context) (*conn, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.leader = ""
-	if l.since.IsZero() {
-		l.since = time.Now()
+	if l.failingSince.IsZero() {
+		l.failingSince = time.Now()
 	}
 	return nil, join(slices.DeleteFunc(errs, func(err error) bool { return err == nil }))
 }
 
-// shared returns the peer's connection if it has this address, otherwise nil.
+// shared returns the peer link's connection for reuse if it is connected to address, and otherwise nil.
 func (l *link) shared(address string) *conn {
 	if l.peer == nil {
 		return nil
@@ -225,7 +227,8 @@ func (l *link) shared(address string) *conn {
 	return nil
 }
 
-// dial tries one address.
+// dial connects to address, or takes a connection that was dialled in the background. It copies target into the result
+// so that the caller can tell concurrent attempts apart.
 func (l *link) dial(ctx context.Context, target int, address string) dialResult {
 	var err error
 	c := l.client.takeSpare(address)
@@ -233,12 +236,13 @@ func (l *link) dial(ctx context.Context, target int, address string) dialResult 
 		c, err = l.client.dial(ctx, address)
 	}
 	if err == nil {
-		l.client.followCluster(c, l == l.client.main)
+		l.client.scheduleDiscovery(c, l == l.client.main)
 	}
 	return dialResult{target: target, conn: c, err: err}
 }
 
-// closeLate closes the connections of the attempts that are still running.
+// closeLate cleans up after one of several concurrent dials has won. It waits in the background for the attempts that
+// are still running, and closes the connections that they made.
 func (l *link) closeLate(results <-chan dialResult, running int) {
 	if running == 0 {
 		return
@@ -256,7 +260,7 @@ func (l *link) closeLate(results <-chan dialResult, running int) {
 func (l *link) use(c *conn, t target) *conn {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.conn, l.since = c, time.Time{}
+	l.conn, l.failingSince = c, time.Time{}
 	if l == l.client.lead {
 		c.watch(func() { l.client.spawn(func() { l.client.findNewLeader(c) }) })
 	}
@@ -266,7 +270,7 @@ func (l *link) use(c *conn, t target) *conn {
 	return c
 }
 
-// advance skips the first target. l.mu is held.
+// advance makes the next connection attempt skip the address that it would have tried first. l.mu must be held.
 func (l *link) advance() {
 	addresses := *l.client.addresses.Load()
 	if l.leader == "" || l.leader == addresses[l.next%len(addresses)] {
@@ -275,10 +279,10 @@ func (l *link) advance() {
 	l.leader = ""
 }
 
-// leave gives up the connection c after a failed request, so that the next attempt connects to another server. It keeps
-// c if the error came from the leader itself. It returns true if the next attempt need not wait, because another server
-// may accept it.
-func (l *link) leave(c *conn, err error) (soon bool) {
+// switchServer gives up the connection c after a request failed with err, so that the retry goes to another server,
+// preferably the leader named in err. It keeps c if err shows that the server is the leader but could not replicate.
+// It returns true if the retry needs no backoff, because another server may accept it immediately.
+func (l *link) switchServer(c *conn, err error) (soon bool) {
 	if refusedWith(err, wire.CodeInsufficientISR, wire.CodeReplicationTimeout) {
 		return false // the server leads, so a retry elsewhere would fail too
 	}
@@ -297,7 +301,7 @@ func (l *link) leave(c *conn, err error) (soon bool) {
 		c.retire()
 	}
 	l.conn = nil
-	l.advance() // also if the server names a leader: it may be wrong, and each address must get its turn
+	l.advance() // even if the server names a leader: it may be wrong, so every address must be tried eventually
 	if leader == "" || leader == c.address {
 		return lost
 	}
@@ -305,18 +309,18 @@ func (l *link) leave(c *conn, err error) (soon bool) {
 	return true
 }
 
-// maxRedirects is the number of redirects after which a request tries the next address instead of the named leader. Followers with
-// outdated knowledge can name each other.
+// maxRedirects is the number of redirects after which a request tries the next known address instead of the supposed
+// leader. This breaks the loop in which followers with stale information redirect to each other.
 const maxRedirects = 4
 
-// forgetLeader makes the next connection ignore the leader that a server has named.
+// forgetLeader discards the leader's address from the last redirect, so that the link next tries the known addresses.
 func (l *link) forgetLeader() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.leader = ""
 }
 
-// drop closes the connection and waits for its end. The link can be used again.
+// drop closes the current connection and waits until it has shut down. The link reconnects when it is used again.
 func (l *link) drop() {
 	l.mu.Lock()
 	c := l.conn
@@ -360,7 +364,8 @@ func (p *backoff) wait(ctx context.Context, c *Client, soon bool) error {
 	if p.since.IsZero() {
 		p.since = time.Now()
 	}
-	if p.skipped = soon && !p.skipped; p.skipped {
+	p.skipped = soon && !p.skipped
+	if p.skipped {
 		return nil
 	}
 	return c.pause(ctx, p.since)

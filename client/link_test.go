@@ -15,8 +15,8 @@ import (
 	"github.com/zue-log/zue/tests/wiretest"
 )
 
-// distantCluster is a cluster in a synctest bubble. Connections to its leader, "far:1", take a long time, those to "dead:1" never
-// succeed, and those to the followers take no time.
+// distantCluster is a cluster in a synctest bubble. Connections to its leader, "far:1", take a long time, those to
+// "dead:1" never succeed, and those to the followers take no time.
 type distantCluster struct {
 	connectTime time.Duration     // of "far:1"
 	followers   map[string]string // the leader that each follower names
@@ -48,7 +48,8 @@ func (d *distantCluster) dial(t *testing.T, m *server.Member, addresses ...strin
 	return c
 }
 
-// The connection to a follower is already open, but it must not win every race against a leader that is far away or busy.
+// The connection to a follower is already open, but it must not win every race against a leader that is far away or
+// busy.
 func TestAppendReachesLeaderThatIsSlowToConnect(t *testing.T) {
 	for name, test := range map[string]struct {
 		addresses []string
@@ -58,7 +59,8 @@ func TestAppendReachesLeaderThatIsSlowToConnect(t *testing.T) {
 		"not named":             {[]string{"near:1", "far:1"}, map[string]string{"near:1": ""}},
 		"named address refuses": {[]string{"near:1", "far:1"}, map[string]string{"near:1": "nowhere:1"}},
 		"named address is dead": {[]string{"near:1", "far:1"}, map[string]string{"near:1": "dead:1"}},
-		"followers disagree":    {[]string{"near:1", "near:2"}, map[string]string{"near:1": "far:1", "near:2": "dead:1"}},
+		"followers disagree": {[]string{"near:1", "near:2"},
+			map[string]string{"near:1": "far:1", "near:2": "dead:1"}},
 	} {
 		for _, connectTime := range []time.Duration{300 * time.Millisecond, defaultDialTimeout - time.Millisecond} {
 			t.Run(fmt.Sprint(name, ",", connectTime), func(t *testing.T) {
@@ -126,10 +128,14 @@ func TestUnusedSpareConnectionIsClosed(t *testing.T) {
 }
 
 func TestAppendEscapesFollowersThatNameEachOther(t *testing.T) {
-	for _, addresses := range [][]string{{"near:1", "near:2", "far:1"}, {"near:1", "far:1", "near:2"}, {"near:1", "far:1"}} {
+	for _, addresses := range [][]string{
+		{"near:1", "near:2", "far:1"}, {"near:1", "far:1", "near:2"}, {"near:1", "far:1"},
+	} {
 		for _, connectTime := range []time.Duration{0, time.Second} {
 			inBubble(t, func(t *testing.T, m *server.Member) {
-				cluster := distantCluster{connectTime: connectTime, followers: map[string]string{"near:1": "near:2", "near:2": "near:1"}}
+				cluster := distantCluster{
+					connectTime: connectTime, followers: map[string]string{"near:1": "near:2", "near:2": "near:1"},
+				}
 				_, err := cluster.dial(t, m, addresses...).Append(within(t, 5*time.Second), nil, nil)
 				require.NoError(t, err, "%v, %v", addresses, connectTime)
 			})

@@ -13,10 +13,10 @@ type Log struct{ all Partition }
 // too.
 func (c *Client) Log() *Log { return &c.log }
 
-// ReadIndex is like [Partition.ReadIndex], for the global end offset.
-func (l *Log) ReadIndex(ctx context.Context) (uint64, error) { return l.all.ReadIndex(ctx) }
+// EndOffset returns the global offset after the last readable record, with the guarantees of [Partition.EndOffset].
+func (l *Log) EndOffset(ctx context.Context) (uint64, error) { return l.all.EndOffset(ctx) }
 
-// OffsetForTime is like [Partition.OffsetForTime], but returns a global offset.
+// OffsetForTime is like [Partition.OffsetForTime], but searches all topics and returns a global offset.
 func (l *Log) OffsetForTime(ctx context.Context, t time.Time) (uint64, error) {
 	return l.all.OffsetForTime(ctx, t)
 }
@@ -26,27 +26,29 @@ func (l *Log) OffsetForTime(ctx context.Context, t time.Time) (uint64, error) {
 // for [Partition.Tail].
 func (l *Log) Tail(offset uint64, o TailOptions) *Tail {
 	t := l.all.Tail(offset, o)
-	t.names = &names{partitions: map[uint32]*Partition{}}
+	t.cache = &partitionCache{partitions: map[uint32]*Partition{}}
 	return t
 }
 
-// names has the partitions of the log by their numbers, which increase.
-type names struct {
+// partitionCache resolves partition numbers to topics for a Tail of the whole log, whose fetch responses contain only
+// the numbers. The cluster assigns the numbers in increasing order.
+type partitionCache struct {
 	partitions map[uint32]*Partition
 	highest    uint32 // the highest number in partitions
 	complete   uint32 // partitions has all partitions below this number, except deleted ones
 	fresh      bool   // partitions has all partitions of the current response, except deleted ones
 }
 
-// name sets the partition of the current record. If it returns false, it has set err or ctxErr.
-func (t *Tail) name(ctx context.Context) bool {
+// resolvePartition sets t.partition from the current record's partition number, and reloads the list of topics if the
+// number is new. On failure, it sets t.err or t.ctxErr and returns false.
+func (t *Tail) resolvePartition(ctx context.Context) bool {
 	number := t.cur.partition
-	if t.of.number == number {
+	if t.partition.number == number {
 		return true
 	}
-	known := t.names.partitions
-	if known[number] == nil && number >= t.names.complete && !t.names.fresh {
-		if err := t.findNames(ctx, number); err != nil {
+	known := t.cache.partitions
+	if known[number] == nil && number >= t.cache.complete && !t.cache.fresh {
+		if err := t.reloadPartitions(ctx, number); err != nil {
 			t.fail(ctx, err)
 			return false
 		}
@@ -54,14 +56,17 @@ func (t *Tail) name(ctx context.Context) bool {
 	if known[number] == nil {
 		known[number] = &Partition{client: t.client, number: number} // its topic was deleted
 	}
-	t.of = known[number]
+	t.partition = known[number]
 	return true
 }
 
-// findNames adds all partitions that exist now. number is one that is or was in use.
-func (t *Tail) findNames(ctx context.Context, number uint32) error {
-	n := t.names
-	complete := max(n.highest, number) + 1 // Topics may miss partitions that are created in the meantime, with higher numbers
+// reloadPartitions lists all topics and adds their partitions to the tail's cache. number is the partition number that
+// was found in the log but not in the cache.
+func (t *Tail) reloadPartitions(ctx context.Context, number uint32) error {
+	n := t.cache
+	// The listing may miss partitions that are created while it runs, so it is only known to be complete up to the
+	// highest number that was in use beforehand.
+	complete := max(n.highest, number) + 1
 	if err := t.client.main.catchUp(ctx); err != nil {
 		return err
 	}

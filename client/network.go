@@ -14,7 +14,7 @@ import (
 // after a power failure. A client notices a new leader sooner; see failover.go.
 const deadPeerTimeout = 8 * time.Second
 
-// dialTCP connects by TCP.
+// dialTCP opens a TCP connection that fails if the other machine is unreachable for deadPeerTimeout.
 func dialTCP(ctx context.Context, address string) (net.Conn, error) {
 	// Probes cover idle connections; the user timeout covers connections with unacknowledged data.
 	probes := net.KeepAliveConfig{Enable: true, Idle: deadPeerTimeout - 3*time.Second, Interval: time.Second, Count: 3}
@@ -27,7 +27,8 @@ func dialTCP(ctx context.Context, address string) (net.Conn, error) {
 	return conn, nil
 }
 
-// connect returns a connection after the TLS handshake and the login, if the options ask for them. The error is an *OpError.
+// connect dials address, and then performs the TLS handshake and authenticates if the options ask for that. The error
+// is an *OpError.
 func (o *Options) connect(ctx context.Context, address string) (net.Conn, error) {
 	dial := o.Dial
 	if dial == nil {
@@ -49,6 +50,7 @@ func (o *Options) connect(ctx context.Context, address string) (net.Conn, error)
 	return conn, nil
 }
 
+// secure wraps conn in TLS if o.TLS is set, and authenticates with SCRAM if o.User is set.
 func (o *Options) secure(conn net.Conn, address string) (net.Conn, error) {
 	if config := o.TLS.Clone(); config != nil {
 		config.DynamicRecordSizingDisabled = true
@@ -64,7 +66,7 @@ func (o *Options) secure(conn net.Conn, address string) (net.Conn, error) {
 	if o.User == "" {
 		return conn, nil
 	}
-	return conn, wire.Login(conn, o.User, o.Password)
+	return conn, wire.Authenticate(conn, o.User, o.Password)
 }
 
 // tlsConn is a TLS connection whose Close does not wait for a server that has stopped reading.

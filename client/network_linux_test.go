@@ -18,10 +18,14 @@ func TestDeadPeerTimeouts(t *testing.T) {
 	defer nc.Close()
 	raw, err := nc.(*net.TCPConn).SyscallConn()
 	require.NoError(t, err)
-	for option, want := range map[int]int{unix.TCP_USER_TIMEOUT: 8000, syscall.TCP_KEEPIDLE: 5, syscall.TCP_KEEPINTVL: 1, syscall.TCP_KEEPCNT: 3} {
+	for option, want := range map[int]int{
+		unix.TCP_USER_TIMEOUT: 8000, syscall.TCP_KEEPIDLE: 5, syscall.TCP_KEEPINTVL: 1, syscall.TCP_KEEPCNT: 3,
+	} {
 		var got int
 		var failed error
-		require.NoError(t, raw.Control(func(fd uintptr) { got, failed = syscall.GetsockoptInt(int(fd), syscall.IPPROTO_TCP, option) }))
+		require.NoError(t, raw.Control(func(fd uintptr) {
+			got, failed = syscall.GetsockoptInt(int(fd), syscall.IPPROTO_TCP, option)
+		}))
 		require.NoError(t, failed)
 		require.Equal(t, want, got, "option %d", option)
 	}

@@ -7,16 +7,17 @@ import (
 	"github.com/zue-log/zue/net/wire"
 )
 
-// Call runs one of the administrative operations that package api declares, on the leader if the operation needs it. Many operations
-// also have a method of [Client].
+// Call runs one of the administrative operations that package api declares, on the leader if the operation needs it.
+// Many operations also have a method of [Client].
 //
-// Call retries until ctx ends, also if a response was lost, unless an [api.Repeater] forbids that. All errors are [*OpError]s. Those of
-// a change have [ErrMaybeApplied] if any attempt may have been processed.
+// Call retries until ctx is done, even after a lost response, unless the argument is an [api.Repeater] that forbids it.
+// All errors are [*OpError]s. For an operation that changes something, the error wraps [ErrMaybeApplied] if any attempt
+// may have been processed.
 func Call[A, R any](ctx context.Context, c *Client, op api.Op[A, R], argument A) (R, error) {
 	return callAs(ctx, c, subject{op: Op(op.Name)}, op, argument)
 }
 
-// callAs is like [Call], with another subject for its errors.
+// callAs runs an administrative operation like [Call], but describes it as s in error messages.
 func callAs[A, R any](ctx context.Context, c *Client, s subject, op api.Op[A, R], argument A) (result R, err error) {
 	l := c.main
 	if op.OnLeader {
@@ -28,11 +29,11 @@ func callAs[A, R any](ctx context.Context, c *Client, s subject, op api.Op[A, R]
 	}
 	if api.Spec(op).Changes() {
 		if a, ok := any(argument).(api.Repeater); ok {
-			r.once = !a.Repeatable()
+			r.atMostOnce = !a.Repeatable()
 		}
 		return doChange(ctx, l, r, op.Result)
 	}
-	return do(ctx, l, r, op.Result)
+	return doRequest(ctx, l, r, op.Result)
 }
 
 // newCall encodes the request for an operation. The error is an [*OpError].
@@ -44,7 +45,7 @@ func newCall[A, R any](l *link, s subject, op api.Op[A, R], argument A) (*reques
 	return newRequest(s, m, wire.TypeCallResponse), nil
 }
 
-// apply is like [Call], for a change without a result. Its errors have this name.
+// apply runs an administrative operation that has no result. Error messages refer to the operation as name.
 func apply[A any](ctx context.Context, c *Client, name Op, op api.Op[A, api.None], argument A) error {
 	_, err := callAs(ctx, c, subject{op: name}, op, argument)
 	return err

@@ -36,21 +36,22 @@ type Options struct {
 	// request, and sends it to the leader if a server has named one. It does not learn the addresses of other nodes.
 	NoRetry bool
 
-	// TLS encrypts all connections; nil means no TLS. Without a ServerName, the certificate of each node must have the host
-	// of its address. A user's certificate in it logs in without User and Password. The client does not modify it.
+	// TLS is the configuration for encrypting all connections; nil means no TLS. If its ServerName is empty, each
+	// node's certificate must match the host in that node's address. If it includes a user's client certificate, User
+	// and Password are not needed. The client does not modify the configuration.
 	TLS *tls.Config
 
-	// User and Password log in on each connection, with SCRAM, which does not send the password. An empty User means no
-	// login. To log in with a key, set Password to the key and User to [api.KeyUser] of it. The client does not retry a
-	// refused login: the cause is a *wire.Error of code [wire.CodeUnauthenticated].
+	// User and Password authenticate each connection with SCRAM, which does not send the password. An empty User
+	// disables this. To authenticate with a key, set Password to the key and User to [api.KeyUser] of the key. Failed
+	// authentication is not retried, and its error wraps a *wire.Error with code [wire.CodeUnauthenticated].
 	User, Password string
 
 	// Dial connects to an address. It must return when its context ends, and must be safe for concurrent use. nil means
 	// TCP, with keep-alive probes that detect a dead machine after 8 s.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
 
-	// fallbackDelay is the time after which the next address is tried, too, so that a machine that is down does not delay
-	// the client by DialTimeout. Only tests set it.
+	// fallbackDelay is the time after which the next address is tried, too, so that a machine that is down does not
+	// delay the client by DialTimeout. Only tests set it.
 	fallbackDelay time.Duration
 }
 

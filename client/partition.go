@@ -18,19 +18,20 @@ import (
 type Partition struct {
 	client *Client
 	topic  string // "" if the topic was deleted before the client learned its name
-	index  int    // in the topic
-	number uint32 // in messages
+	index  int    // within the topic: 0, 1, 2, ...
+	number uint32 // cluster-wide id, used in requests
 
 	knownEnd atomic.Uint64 // the highest end offset that the client has seen
 }
 
-// Topic returns the name of the partition's topic. [Log.Tail] returns "" if the topic was deleted.
+// Topic returns the name of the partition's topic. It is "" for a partition that [Log.Tail] encountered after the topic
+// had been deleted.
 func (p *Partition) Topic() string { return p.topic }
 
-// Index returns the place of the partition in its topic, from 0 on.
+// Index returns the partition's index within its topic, starting at 0. Kafka calls this the partition number.
 func (p *Partition) Index() int { return p.index }
 
-// Number returns the number that identifies the partition in the log. It is never used again.
+// Number returns the partition's cluster-wide id, which is unique across all topics and is never reused.
 func (p *Partition) Number() uint32 { return p.number }
 
 // String returns the topic and the index, such as "orders/2".
@@ -44,8 +45,8 @@ func (p *Partition) String() string {
 	return fmt.Sprintf("%s/%d", p.topic, p.index)
 }
 
-// Via returns the same partition for requests through another client of the same cluster. So a program with several
-// clients needs to look up each topic only once.
+// Via returns a handle for the same partition that sends its requests through c, another client of the same cluster.
+// This lets a program with several clients look up each topic only once.
 func (p *Partition) Via(c *Client) *Partition {
 	return &Partition{client: c, topic: p.topic, index: p.index, number: p.number}
 }
@@ -53,9 +54,9 @@ func (p *Partition) Via(c *Client) *Partition {
 // Append appends a record and returns its offset. A nil key is null. The slices may be reused when Append returns.
 // Concurrent appends share a connection; to append many records from one goroutine, use a [Producer].
 //
-// The client sends the record to the leader. It retries until the context ends, as long as the record was surely not
-// appended: the connection broke before the request was sent, or the server refused it because it does not lead, lacks
-// in-sync replicas, is overloaded, or is shutting down.
+// The client sends the record to the leader. It retries until ctx is done, as long as the record was definitely not
+// appended: the connection broke before the request was sent, or the server refused it because it is not the leader,
+// has too few in-sync replicas, is overloaded, or is shutting down.
 //
 // All errors are [*OpError]s. The error is [ErrMaybeApplied] if the request was sent, and then the context ended, or
 // the connection or the leadership was lost. The record may still be appended later.
@@ -64,9 +65,9 @@ func (p *Partition) Append(ctx context.Context, key, value []byte) (uint64, erro
 	if err != nil {
 		return 0, p.notAppended(err)
 	}
-	offset, err := do(ctx, p.client.lead, &r, parseOffset)
+	offset, err := doRequest(ctx, p.client.lead, &r, parseOffset)
 	if err == nil {
-		p.learnEnd(offset + 1)
+		p.observeEnd(offset + 1)
 	}
 	return offset, err
 }
@@ -76,19 +77,19 @@ func (p *Partition) notAppended(err error) error {
 	return newOpError(subject{op: OpAppend, partition: p}, p.client.LeaderAddress(), ErrNotApplied, err)
 }
 
-// learnEnd records an end offset that a server has returned.
-func (p *Partition) learnEnd(end uint64) {
+// observeEnd raises p.knownEnd to an end offset that a server has reported.
+func (p *Partition) observeEnd(end uint64) {
 	for known := p.knownEnd.Load(); end > known && !p.knownEnd.CompareAndSwap(known, end); known = p.knownEnd.Load() {
 	}
 }
 
-// mayLag returns whether a server may have refused an offset only because it is a lagging follower. This is possible if
-// the client knows that the partition reaches end.
+// mayLag reports whether err is an invalid-offset error that may only mean that the server is a lagging follower,
+// because the client has already seen the partition reach the offset end. It is always false with Options.NoRetry.
 func (p *Partition) mayLag(err error, end uint64) bool {
 	return refusedWith(err, wire.CodeInvalidOffset) && end <= p.knownEnd.Load() && !p.client.opts.NoRetry
 }
 
-// appendRequest returns a value, because that needs less memory.
+// appendRequest builds the request to append a single record. It returns the request by value to allocate less.
 func (p *Partition) appendRequest(key, value []byte) (request, error) {
 	if err := wire.CheckRecord(key, value); err != nil {
 		return request{}, err
@@ -104,15 +105,17 @@ func (p *Partition) appendRequest(key, value []byte) (request, error) {
 	return r, nil
 }
 
+// parseOffset returns the record's offset from the response to a single-record append.
 func parseOffset(payload []byte) (uint64, error) {
 	m, err := wire.Parse[wire.AppendResponse](payload)
 	return m.Offset, err
 }
 
-// Read reads the record at an offset. It does not return the timestamp and the headers; [Partition.Fetch] does. The
-// caller owns the record's slices. The context limits all attempts together. If the client's server is a follower that
-// lacks a record which was appended through this Partition, or which is below an offset that [Partition.ReadIndex] has
-// returned, the client reads it from the leader.
+// Read returns the key and value of the record at an offset. To get the timestamp and headers too, use
+// [Partition.Fetch]. The caller owns the record's slices. ctx limits the total time of all attempts.
+//
+// If the client reads from a lagging follower, Read falls back to the leader for records that are known to exist: those
+// appended through this Partition, and those below an offset that [Partition.EndOffset] has returned.
 //
 // All errors are [*OpError]s. If the offset is beyond the end of the partition, or before its first record, the cause
 // is a *wire.Error of code [wire.CodeInvalidOffset]. If compaction has removed the record, or its transaction was
@@ -130,9 +133,9 @@ func (p *Partition) Read(ctx context.Context, offset uint64) (Record, error) {
 		}
 		return newRecord(offset, m.Key, m.Value), nil
 	}
-	rec, err := ask(ctx, p.client.main, r, parse)
+	rec, err := doWithCatchUp(ctx, p.client.main, r, parse)
 	if err != nil && p.mayLag(err, offset+1) {
-		return do(ctx, p.client.lead, r, parse)
+		return doRequest(ctx, p.client.lead, r, parse)
 	}
 	return rec, err
 }
@@ -161,47 +164,55 @@ func (p *Partition) offsetForTime(ctx context.Context, l *link, t time.Time) (ui
 	}
 	s := subject{op: OpOffsetForTime, partition: p}
 	r := newRequest(s, wire.OffsetForTimeRequest{Partition: p.number, Timestamp: ms}, wire.TypeOffsetForTimeResponse)
-	m, err := ask(ctx, l, r, wire.Parse[wire.OffsetForTimeResponse])
+	m, err := doWithCatchUp(ctx, l, r, wire.Parse[wire.OffsetForTimeResponse])
 	return m.Offset, err
 }
 
-// Trim removes the records before an offset, which must be at most the end offset. It returns the first offset that the
-// partition has then. That is above the given one if the records after it had been removed already. All errors are
-// [*OpError]s; with [ErrMaybeApplied], the records may be removed nevertheless.
+// Trim deletes the records before an offset, like Kafka's DeleteRecords. The offset must not exceed the end offset.
+// Trim returns the new log start offset, which is greater than before if more records had already been removed. All
+// errors are [*OpError]s. After [ErrMaybeApplied], the records may still be deleted.
 func (p *Partition) Trim(ctx context.Context, before uint64) (first uint64, err error) {
 	s := subject{op: OpTrim, partition: p, offset: before}
-	trim := api.Trim{TopicName: api.TopicName{Topic: p.topic}, Partition: int32(p.index), Before: before, Number: &p.number}
+	trim := api.Trim{
+		TopicName: api.TopicName{Topic: p.topic},
+		Partition: int32(p.index),
+		Before:    before,
+		Number:    &p.number,
+	}
 	trimmed, err := callAs(ctx, p.client, s, api.TrimPartition, trim)
 	return trimmed.LogStartOffset, err
 }
 
-// ReadIndex returns the current end offset of the partition: it is above every record that was acknowledged to any client
-// before the call. A follower asks the leader for it, and answers when it has all these records itself. While a
-// transaction is open, the end is the offset of its first record. All errors are [*OpError]s.
-func (p *Partition) ReadIndex(ctx context.Context) (uint64, error) {
-	m, err := ask(ctx, p.client.main, p.readIndexRequest(), wire.Parse[wire.ReadIndexResponse])
+// EndOffset returns the partition's up-to-date end offset, which is above every record that was acknowledged to any
+// client before the call. This also holds on a follower, which asks the leader and responds once it has caught up
+// (Raft's read index). While a transaction is open, EndOffset returns the last stable offset instead: the offset of the
+// transaction's first record. All errors are [*OpError]s.
+func (p *Partition) EndOffset(ctx context.Context) (uint64, error) {
+	m, err := doWithCatchUp(ctx, p.client.main, p.readIndexRequest(), wire.Parse[wire.ReadIndexResponse])
 	if err == nil {
-		p.learnEnd(m.End)
+		p.observeEnd(m.End)
 	}
 	return m.End, err
 }
 
+// readIndexRequest builds a request that makes a server catch up with the leader and return the partition's end offset.
 func (p *Partition) readIndexRequest() *request {
-	return newRequest(subject{op: OpReadIndex, partition: p}, wire.ReadIndexRequest{Partition: p.number}, wire.TypeReadIndexResponse)
+	s := subject{op: OpEndOffset, partition: p}
+	return newRequest(s, wire.ReadIndexRequest{Partition: p.number}, wire.TypeReadIndexResponse)
 }
 
-// ask is like do, but tries again if the server does not know the partition: it may be a lagging follower, and learns
-// of all existing topics by a barrier.
-func ask[T any](ctx context.Context, l *link, r *request, parse func([]byte) (T, error)) (T, error) {
-	v, err := do(ctx, l, r, parse)
+// doWithCatchUp sends a request like doRequest. If the server does not know the topic, it may be a lagging follower, so
+// doWithCatchUp waits for it to catch up with the leader and then tries once more.
+func doWithCatchUp[T any](ctx context.Context, l *link, r *request, parse func([]byte) (T, error)) (T, error) {
+	v, err := doRequest(ctx, l, r, parse)
 	if refusedWith(err, wire.CodeUnknownTopic) && l.catchUp(ctx) == nil {
-		return do(ctx, l, r, parse)
+		return doRequest(ctx, l, r, parse)
 	}
 	return v, err
 }
 
-// catchUp waits until the server knows all topics that exist now.
+// catchUp waits until the link's server has everything that was committed before the call, including new topics.
 func (l *link) catchUp(ctx context.Context) error {
-	_, err := do(ctx, l, l.client.Log().all.readIndexRequest(), wire.Parse[wire.ReadIndexResponse])
+	_, err := doRequest(ctx, l, l.client.Log().all.readIndexRequest(), wire.Parse[wire.ReadIndexResponse])
 	return err
 }

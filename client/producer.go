@@ -55,12 +55,13 @@ const (
 	defaultProducerBuffered = 16 << 20
 	defaultProducerTimeout  = 30 * time.Second
 
-	// maxOverhead is the maximum size of a record without headers, in addition to its key and value: five varints, the
-	// attributes and a timestamp.
+	// maxOverhead is an upper bound on the bytes that a record without headers needs in a batch besides its key and
+	// value: five varints, the attributes and a timestamp.
 	maxOverhead = 32
-	// maxTimestamp limits timestamps, so that the difference of any two fits into a batch.
+	// maxTimestamp bounds the magnitude of timestamps, so that a timestamp delta within a batch cannot overflow.
 	maxTimestamp = int64(1) << 61
-	// eagerBatches is the number of batches in flight below which a batch is sent before it is full.
+	// eagerBatches applies if Linger is 0: while fewer batches than this are in flight, a partly filled batch is sent
+	// immediately.
 	eagerBatches = 2
 )
 
@@ -68,7 +69,8 @@ const (
 func (o ProducerOptions) Validate() error {
 	var errs []error
 	if o.Linger < 0 || o.Timeout < 0 {
-		errs = append(errs, fmt.Errorf("options Linger (%v) and Timeout (%v): must not be negative", o.Linger, o.Timeout))
+		errs = append(errs, fmt.Errorf("options Linger (%v) and Timeout (%v): must not be negative",
+			o.Linger, o.Timeout))
 	}
 	if most := wire.MaxBatchBody - batch.HeaderSize; o.MaxBytes < 0 || o.MaxBytes > most {
 		errs = append(errs, fmt.Errorf("MaxBytes is %d: must be 0 (the default) to %d", o.MaxBytes, most))
@@ -77,46 +79,49 @@ func (o ProducerOptions) Validate() error {
 		errs = append(errs, fmt.Errorf("option Codec is %v: must be at most %v", o.Codec, batch.CodecZstd))
 	}
 	if o.MaxInFlight < 0 || o.MaxBuffered < 0 {
-		errs = append(errs, fmt.Errorf("MaxInFlight is %d and MaxBuffered is %d: must not be negative", o.MaxInFlight, o.MaxBuffered))
+		errs = append(errs, fmt.Errorf("MaxInFlight is %d and MaxBuffered is %d: must not be negative",
+			o.MaxInFlight, o.MaxBuffered))
 	}
 	if o.Idempotent && o.MaxInFlight > batch.MaxInFlight {
-		errs = append(errs, fmt.Errorf("MaxInFlight is %d: must be at most %d with Idempotent", o.MaxInFlight, batch.MaxInFlight))
+		errs = append(errs, fmt.Errorf("MaxInFlight is %d: must be at most %d with Idempotent",
+			o.MaxInFlight, batch.MaxInFlight))
 	}
 	return errors.Join(errs...)
 }
 
-// Producer gathers records into batches, and keeps several batches in flight. It is safe for concurrent use.
+// Producer appends records to one partition asynchronously. It collects them into batches, and keeps several batches in
+// flight. It is safe for concurrent use.
 type Producer struct {
 	client    *Client
 	partition *Partition
 	opts      ProducerOptions
 	ctx       context.Context // ends with the producer
 	cancel    context.CancelFunc
-	tasks     sync.WaitGroup // the sender and the deliverer
+	tasks     sync.WaitGroup // two goroutines: the sender sends batches, and the deliverer runs callbacks
 
 	accepting     context.Context // ends when the producer begins to close
 	stopAccepting context.CancelFunc
 
-	room  *semaphore.Weighted // MaxBuffered bytes, which records hold until they are delivered
-	wake  chan struct{}       // capacity 1: the sender has work
-	ready chan struct{}       // capacity 1: the deliverer has work
+	bufferSpace *semaphore.Weighted // MaxBuffered bytes, which records hold until they are delivered
+	wake        chan struct{}       // capacity 1: the sender has work
+	ready       chan struct{}       // capacity 1: the deliverer has work
 
 	mu          sync.Mutex
 	open        *outBatch   // the batch that gets new records; nil: none
 	queue       []*outBatch // closed batches, to be sent in this order
 	inFlight    int         // number of batches in flight
-	conn        *conn       // their connection
+	conn        *conn       // the connection on which they were sent
 	undelivered []*outBatch // all batches whose callbacks have not returned, in order; the last may be open
-	sequence    uint64      // of the last batch
+	sequence    uint64      // serial number of the newest batch
 	spare       []*outBatch // delivered batches, whose memory is reused
-	failed      *failure    // why batches must be retried; nil: none must
-	backoff     backoff     // of the retries
-	stopped     error       // why the producer has stopped after an error; nil: it has not
+	failed      *failure    // the failure that has paused sending until the retry, or nil
+	backoff     backoff     // paces the retries
+	stopped     error       // the error that has stopped the producer for good, or nil
 
 	identity identity // used by the sender only
 }
 
-// failure is a failed attempt, after which batches are retried.
+// failure records the connection and error of a failed attempt to send a batch, until the producer retries.
 type failure struct {
 	conn *conn
 	err  error
@@ -137,7 +142,7 @@ func (p *Partition) Producer(o ProducerOptions) (*Producer, error) {
 	o.Timeout = cmp.Or(o.Timeout, defaultProducerTimeout)
 	c := p.client
 	out := &Producer{
-		client: c, partition: p, opts: o, room: semaphore.NewWeighted(int64(o.MaxBuffered)),
+		client: c, partition: p, opts: o, bufferSpace: semaphore.NewWeighted(int64(o.MaxBuffered)),
 		wake: make(chan struct{}, 1), ready: make(chan struct{}, 1),
 	}
 	out.ctx, out.cancel = context.WithCancel(context.Background())
@@ -179,14 +184,15 @@ func (p *Producer) Send(ctx context.Context, rec Record, done func(offset uint64
 	return nil
 }
 
-// measure returns an upper limit for the size of a record in a batch. single means that the record is too large for a
-// batch, but fits into an append request; it is an error if batched is true.
-func measure(rec *Record, batched bool) (size int, single bool, err error) {
+// measure validates a record, and returns an upper bound on its encoded size. If the record is too large for a batch
+// but can be sent in a single-record append request, single is true. With mustBatch, such a record is an error.
+func measure(rec *Record, mustBatch bool) (size int, single bool, err error) {
 	if err := wire.CheckRecord(rec.Key, rec.Value); err != nil {
 		return 0, false, err
 	}
 	if rec.Timestamp < -maxTimestamp || rec.Timestamp > maxTimestamp {
-		return 0, false, fmt.Errorf("timestamp %d ms: must be between %d and %d", rec.Timestamp, -maxTimestamp, maxTimestamp)
+		return 0, false, fmt.Errorf("timestamp %d ms: must be between %d and %d",
+			rec.Timestamp, -maxTimestamp, maxTimestamp)
 	}
 	size = maxOverhead + len(rec.Key) + len(rec.Value)
 	for _, h := range rec.Headers {
@@ -196,7 +202,7 @@ func measure(rec *Record, batched bool) (size int, single bool, err error) {
 		return size, false, nil
 	}
 	if exact := batch.Size([]Record{*rec}, time.Now().UnixMilli()); exact > wire.MaxBatchBody {
-		if batched || len(rec.Headers) > 0 || rec.Timestamp != 0 || rec.Value == nil {
+		if mustBatch || len(rec.Headers) > 0 || rec.Timestamp != 0 || rec.Value == nil {
 			return 0, false, &wire.BatchSizeError{Size: exact}
 		}
 		return size, true, nil
@@ -204,26 +210,27 @@ func measure(rec *Record, batched bool) (size int, single bool, err error) {
 	return size, false, nil
 }
 
-// enqueue adds a record to the open batch, when there is room.
+// enqueue waits for size bytes of buffer space, and copies rec into the open batch. If single is true, the record is
+// queued to be sent by itself.
 func (p *Producer) enqueue(ctx context.Context, rec *Record, size int, single bool, done func(uint64, error)) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if !p.room.TryAcquire(p.roomFor(size)) {
+	if !p.bufferSpace.TryAcquire(p.bufferCost(size)) {
 		if p.open != nil {
 			p.closeBatch() // otherwise the lingering batch would delay this record
 		}
-		if err := p.waitForFreeSpace(ctx, size); err != nil {
+		if err := p.waitForBufferSpace(ctx, size); err != nil {
 			return err
 		}
 	}
 	if p.accepting.Err() != nil {
-		return ErrClosed // no Send needs the room any more
+		return ErrClosed // no need to release the buffer space, because no later Send can succeed
 	}
 	if p.stopped != nil {
-		p.room.Release(p.roomFor(size))
+		p.bufferSpace.Release(p.bufferCost(size))
 		return p.stopped
 	}
 	if b := p.open; b != nil && (b.bytes+size > p.opts.MaxBytes || single) {
@@ -241,18 +248,19 @@ func (p *Producer) enqueue(ctx context.Context, rec *Record, size int, single bo
 	return nil
 }
 
-// roomFor returns the room for records of this size. A record larger than MaxBuffered takes all of it, so it is alone in
-// its batch.
-func (p *Producer) roomFor(size int) int64 { return int64(min(size, p.opts.MaxBuffered)) }
+// bufferCost returns how much buffer space to reserve for records of size bytes. It is capped at MaxBuffered so that a
+// larger record can still be sent. Such a record takes the whole buffer, and is therefore alone in its batch.
+func (p *Producer) bufferCost(size int) int64 { return int64(min(size, p.opts.MaxBuffered)) }
 
-// waitForFreeSpace takes room, after the Sends that already wait. p.mu is held, but released while waiting.
-func (p *Producer) waitForFreeSpace(ctx context.Context, size int) error {
+// waitForBufferSpace blocks until it has reserved buffer space for a record of size bytes. Callers are served in order.
+// p.mu must be held, and is released during the wait.
+func (p *Producer) waitForBufferSpace(ctx context.Context, size int) error {
 	p.mu.Unlock()
 	defer p.mu.Lock()
 	waiting, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(p.accepting, cancel)()
-	if p.room.Acquire(waiting, p.roomFor(size)) != nil {
+	if p.bufferSpace.Acquire(waiting, p.bufferCost(size)) != nil {
 		return cmp.Or(ctx.Err(), ErrClosed)
 	}
 	return nil
@@ -300,8 +308,8 @@ func (p *Producer) Flush(ctx context.Context) error {
 	}
 }
 
-// Close accepts no more records, waits like Flush, and ends the producer. To end it sooner, close the client. It always
-// returns nil, and further calls have no effect.
+// Close stops accepting records, flushes those already submitted, and shuts the producer down. To stop without
+// flushing, close the client. Close always returns nil, and further calls have no effect.
 func (p *Producer) Close() error {
 	p.stopAccepting()
 	_ = p.Flush(context.Background()) // this context never ends
@@ -309,8 +317,8 @@ func (p *Producer) Close() error {
 	return nil
 }
 
-// abort ends the producer. Records that were not sent fail. The connection of records in flight must be closed already,
-// or about to be.
+// abort stops the producer, fails the unsent records, and waits for all callbacks. If records are in flight, their
+// connection must be closed or about to close, because abort waits for their results.
 func (p *Producer) abort() {
 	p.stopAccepting()
 	p.cancel()
@@ -320,7 +328,8 @@ func (p *Producer) abort() {
 	p.client.mu.Unlock()
 }
 
-// sendAll is the sender's goroutine.
+// sendAll runs in its own goroutine and sends batches as they become ready. When the producer ends, it fails the unsent
+// batches with ErrClosed.
 func (p *Producer) sendAll() {
 	linger := time.NewTimer(0)
 	defer linger.Stop()
@@ -352,8 +361,8 @@ func (p *Producer) sendAll() {
 	}
 }
 
-// nextBatch returns the next batch to send, and counts it as in flight. If there is none, it returns the time after
-// which a lingering batch is due; 0 means that none is.
+// nextBatch dequeues the next batch to send, and counts it as in flight. If none can be sent now, it returns nil and
+// the open batch's remaining linger time, or 0 if there is no such time to wait for.
 func (p *Producer) nextBatch() (*outBatch, time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -409,15 +418,15 @@ func (p *Producer) send(b *outBatch) {
 	} else if !ok {
 		return
 	}
-	err = c.start(p.ctx, r, &waiting[uint64]{b.parse(), func(first uint64, err error) { p.attemptDone(b, c, first, err) }})
+	done := func(first uint64, err error) { p.attemptDone(b, c, first, err) }
+	err = c.start(p.ctx, r, &parsingWaiter[uint64]{b.parse(), done})
 	if err != nil {
 		p.attemptDone(b, c, 0, err)
 	}
 }
 
-// assign decides whether a batch may be sent on c. If other batches are still in flight on another connection, or must
-// be retried, the batch is queued again, so that it does not overtake them. The error is that of a producer that has
-// stopped.
+// assign reports whether b may be sent on c now. If earlier batches are in flight on another connection or are waiting
+// for a retry, it puts b back in the queue so that b cannot overtake them. It fails if the producer has stopped.
 func (p *Producer) assign(b *outBatch, c *conn) (bool, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -434,16 +443,18 @@ func (p *Producer) assign(b *outBatch, c *conn) (bool, error) {
 	return true, nil
 }
 
-// requeue returns a batch to its place in the queue. p.mu is held.
+// requeue puts a batch back into the send queue, in its original order. p.mu must be held.
 func (p *Producer) requeue(b *outBatch) {
-	at, _ := slices.BinarySearchFunc(p.queue, b.sequence, func(q *outBatch, s uint64) int { return cmp.Compare(q.sequence, s) })
+	at, _ := slices.BinarySearchFunc(p.queue, b.sequence, func(q *outBatch, s uint64) int {
+		return cmp.Compare(q.sequence, s)
+	})
 	p.queue = slices.Insert(p.queue, at, b)
 }
 
 // attemptDone handles the result of one attempt to append a batch. c is nil if there was no connection.
 func (p *Producer) attemptDone(b *outBatch, c *conn, first uint64, err error) {
 	if err == nil {
-		p.partition.learnEnd(first + uint64(len(b.records)))
+		p.partition.observeEnd(first + uint64(len(b.records)))
 	}
 	p.mu.Lock()
 	p.inFlight--
@@ -467,8 +478,8 @@ func (p *Producer) attemptDone(b *outBatch, c *conn, first uint64, err error) {
 	signal(p.wake)
 }
 
-// retry lets the producer send again after a failure. It does so only when no batch is in flight, because a later batch
-// could overtake a retried one.
+// retry resumes sending after a failed attempt: it switches to another server if appropriate, and backs off. It does
+// nothing while batches are still in flight, because one of them could overtake the retried batch.
 func (p *Producer) retry() {
 	p.mu.Lock()
 	failed := p.failed
@@ -479,7 +490,7 @@ func (p *Producer) retry() {
 	p.dropUnknownID(failed.err)
 	backoff := p.backoff
 	p.mu.Unlock()
-	soon := p.client.lead.leave(failed.conn, failed.err)
+	soon := p.client.lead.switchServer(failed.conn, failed.err)
 	_ = backoff.wait(p.ctx, p.client, soon) // sendAll checks whether the producer has ended
 	p.mu.Lock()
 	p.backoff = backoff // nothing was in flight that could have reset it
@@ -491,14 +502,15 @@ func (p *Producer) retry() {
 func (p *Producer) complete(b *outBatch, first uint64, err error) {
 	p.mu.Lock()
 	if err != nil && b.maybeApplied && !errors.Is(err, ErrMaybeApplied) { // an earlier attempt may have been applied
-		err = newOpError(subject{op: OpAppend, partition: p.partition}, p.client.LeaderAddress(), ErrMaybeApplied, cause(err))
+		s := subject{op: OpAppend, partition: p.partition}
+		err = newOpError(s, p.client.LeaderAddress(), ErrMaybeApplied, cause(err))
 	}
 	b.completed, b.first, b.err = true, first, err
 	p.mu.Unlock()
 	signal(p.ready)
 }
 
-// deliverAll is the deliverer's goroutine. It calls the callbacks.
+// deliverAll runs in its own goroutine, and calls the Send callbacks of completed batches in order.
 func (p *Producer) deliverAll() {
 	finished := false
 	defer func() {
@@ -546,11 +558,12 @@ func (p *Producer) nextCompleted() *outBatch {
 	}
 }
 
-// release removes the oldest batch, after its callbacks have returned.
+// release is called when the callbacks of b, the oldest batch, have returned. It frees the batch's buffer space, keeps
+// the batch for reuse, and wakes the Flush calls that were waiting for it.
 func (p *Producer) release(b *outBatch) {
 	p.mu.Lock()
 	p.undelivered = slices.Delete(p.undelivered, 0, 1)
-	p.room.Release(p.roomFor(b.bytes))
+	p.bufferSpace.Release(p.bufferCost(b.bytes))
 	flushers := b.flushers
 	b.reset(p.opts.MaxBytes)
 	if len(p.spare) < 4*p.opts.MaxInFlight {

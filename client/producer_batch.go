@@ -7,25 +7,25 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// outBatch is a batch of a producer.
+// outBatch holds a batch of a Producer, from the Send of its first record until its callbacks have returned.
 type outBatch struct {
-	sequence uint64
+	sequence uint64    // orders the producer's batches; unrelated to idempotent sequence numbers
 	since    time.Time // time of the first Send
 	records  []Record  // their slices are parts of arena
 	done     []func(uint64, error)
 	arena    []byte
 	bytes    int  // upper limit of the records' size
-	single   bool // a record that is too large for a batch
+	single   bool // holds one record that is too large for a batch, and needs a single-record request
 
 	body         []byte
 	request      *request // nil until the batch is encoded
 	maybeApplied bool     // an earlier attempt may have appended the batch
 
 	completed bool
-	first     uint64
+	first     uint64 // offset that the server assigned to the first record
 	err       error
-	called    int // number of callbacks that were called
-	flushers  []chan struct{}
+	called    int             // number of callbacks that were called
+	flushers  []chan struct{} // closed after the callbacks, to wake Flush
 }
 
 // add copies a record into the batch.
@@ -61,7 +61,7 @@ func (b *outBatch) copyHeaders(headers []batch.RecordHeader) []batch.RecordHeade
 	return out
 }
 
-// encode returns the request. It encodes the batch only once.
+// encode returns the request that appends b. The request is cached, so that a retry sends the same bytes.
 func (p *Producer) encode(b *outBatch) (*request, error) {
 	if b.request != nil {
 		return b.request, nil
@@ -78,17 +78,18 @@ func (p *Producer) encode(b *outBatch) (*request, error) {
 		return nil, err
 	}
 	if p.opts.Idempotent {
-		if err := p.sign(b); err != nil {
+		if err := p.assignSequence(b); err != nil {
 			return nil, err
 		}
 	}
-	b.request, err = batchRequest(subject{op: OpAppend, partition: p.partition}, wire.BatchAppendRequest{Batches: []wire.AppendBatch{
+	s := subject{op: OpAppend, partition: p.partition}
+	b.request, err = batchRequest(s, wire.BatchAppendRequest{Batches: []wire.AppendBatch{
 		{Partition: p.partition.number, Checksum: batch.Checksum(b.body), Body: b.body},
 	}})
 	return b.request, err
 }
 
-// parse returns a parser that returns the first offset.
+// parse returns a function that extracts the offset of the batch's first record from the server's response.
 func (b *outBatch) parse() func([]byte) (uint64, error) {
 	if b.single {
 		return parseOffset
@@ -103,7 +104,7 @@ func (b *outBatch) parse() func([]byte) (uint64, error) {
 	}
 }
 
-// deliver calls the callbacks that were not called before.
+// deliver passes each record's offset, or the batch's error, to its Send callback. It skips callbacks that already ran.
 func (b *outBatch) deliver() {
 	for b.called < len(b.done) {
 		i := b.called
@@ -119,7 +120,7 @@ func (b *outBatch) deliver() {
 	}
 }
 
-// reset empties the batch. It keeps the memory, unless that is much more than a full batch needs.
+// reset empties the batch for reuse. It keeps buffers of up to twice full, which is the size of a full batch in bytes.
 func (b *outBatch) reset(full int) {
 	records, done, arena, body := b.records, b.done, b.arena, b.body
 	clear(records)

@@ -65,7 +65,13 @@ func TestProducerKeepsWholeRecords(t *testing.T) {
 	long := bytes.Repeat([]byte("x"), wire.MaxRecord)
 	want := []Record{
 		{Offset: 0, Timestamp: 5, Key: []byte("k"), Value: []byte("v")},
-		{Offset: 1, Timestamp: 6, Key: []byte{}, Value: nil, Headers: []storage.RecordHeader{{Key: []byte("h"), Value: nil}, {Key: []byte{}, Value: []byte("y")}}},
+		{
+			Offset:    1,
+			Timestamp: 6,
+			Key:       []byte{},
+			Value:     nil,
+			Headers:   []storage.RecordHeader{{Key: []byte("h"), Value: nil}, {Key: []byte{}, Value: []byte("y")}},
+		},
 		{Offset: 2, Timestamp: 1, Value: long[:5000]}, // larger than a batch
 	}
 	for _, r := range append(want, Record{Value: long}) {
@@ -248,12 +254,12 @@ func TestProducerGoexitInACallback(t *testing.T) {
 	})
 }
 
-// Send waits for room, in order, until its context ends.
+// Send waits for buffer space, in order, until its context ends.
 func TestProducerLimitsItsMemory(t *testing.T) {
 	inBubble(t, func(t *testing.T, m *server.Member) {
-		answer := make(chan struct{})
+		respond := make(chan struct{})
 		c, _ := bubbled(t, m, wiretest.Options{Script: func(int, wire.Frame) *wiretest.Action {
-			<-answer
+			<-respond
 			return nil
 		}}, Options{})
 		p := newProducer(t, c, ProducerOptions{MaxBuffered: 1000, MaxBytes: 100})
@@ -278,10 +284,10 @@ func TestProducerLimitsItsMemory(t *testing.T) {
 		short, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		require.ErrorIs(t, p.Flush(short), context.DeadlineExceeded)
-		close(answer)
+		close(respond)
 		waiting.Wait()
 		require.NoError(t, p.Flush(t.Context()))
-		require.True(t, p.room.TryAcquire(1000), "all room is free")
+		require.True(t, p.bufferSpace.TryAcquire(1000), "all buffer space is free")
 	})
 }
 
@@ -362,8 +368,8 @@ func BenchmarkProducer(b *testing.B) {
 	b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "records/s")
 }
 
-// restarts restarts a server three times while producers send. Each channel releases a quarter of their records, so that the
-// producers cannot finish before the last restart, however the goroutines are scheduled.
+// restarts restarts a server three times while producers send. Each channel releases a quarter of their records, so
+// that the producers cannot finish before the last restart, however the goroutines are scheduled.
 type restarts [4]chan struct{}
 
 func newRestarts() (r restarts) {

@@ -14,9 +14,9 @@ const (
 	slowSearch = 5 * time.Millisecond
 )
 
-// OffsetsForTime returns the result of [Partition.OffsetForTime] for each of the partitions. A server handles the requests of one
-// connection in order, and a search in a tiered partition waits for the bucket. So if searches are slow, OffsetsForTime runs up to
-// 32 of them at once, on connections of their own.
+// OffsetsForTime returns the result of [Partition.OffsetForTime] for each of the partitions. A search in tiered storage
+// can be slow, and a server handles the requests of one connection in order. If searches are slow, OffsetsForTime
+// therefore opens more connections, and runs up to 32 searches in parallel.
 func (c *Client) OffsetsForTime(ctx context.Context, partitions []*Partition, t time.Time) ([]uint64, error) {
 	offsets := make([]uint64, len(partitions))
 	searches, ctx := errgroup.WithContext(ctx)

@@ -2,14 +2,17 @@ package client
 
 import "time"
 
-// A link uses the first address that accepts a connection, so that a dead machine does not delay a failover. But then a leader that
-// is far away or busy would lose each race against the follower that the client is already connected to. So the client connects
-// to an address that was overtaken in the background, and the next race for this address starts with a spare connection.
+// A link dials several addresses in a race and uses the first that connects, so that a dead machine does not delay a
+// failover. However, a distant or busy leader would lose every race against the follower to which the client is already
+// connected. The client therefore dials the losing address again in the background, and keeps this spare connection
+// ready for the next race.
 
-// spareLifetime is how long a spare connection waits to be used. That suffices to try all other nodes with the default MaxBackoff.
+// spareLifetime is how long a connection that was dialled in the background is kept unused before it is closed. It is
+// long enough for the client to try all other nodes with the default MaxBackoff.
 const spareLifetime = time.Minute
 
-// dialSpare connects to an address in the background, unless a spare connection to it exists or is being made.
+// dialSpare connects in the background to a slow address, so that the next attempt to use it finds a connection ready.
+// It does nothing if such a spare connection already exists or is being made.
 func (c *Client) dialSpare(address string) {
 	offer := make(chan *conn)
 	if _, running := c.spares.LoadOrStore(address, offer); running {
@@ -21,7 +24,7 @@ func (c *Client) dialSpare(address string) {
 		if err != nil {
 			return // the next race tries the address again
 		}
-		c.learnCluster(cn) // findNewLeader needs the term, in case the server dies silently while the connection waits
+		c.discoverNodes(cn) // findNewLeader needs the term, in case the server dies silently while the connection waits
 		select {
 		case offer <- cn:
 		case <-cn.finished: // the server or Client.Close has closed it
@@ -31,7 +34,7 @@ func (c *Client) dialSpare(address string) {
 	})
 }
 
-// takeSpare returns the spare connection to an address, or nil if none is ready.
+// takeSpare hands over the connection to address that dialSpare made in the background, or nil if none is ready.
 func (c *Client) takeSpare(address string) *conn {
 	offer, ok := c.spares.Load(address)
 	if !ok {

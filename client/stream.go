@@ -11,7 +11,8 @@ import (
 )
 
 const (
-	// writeChunk limits one write, so that progress is noticed on a slow network.
+	// writeChunk is the maximum size of one write to the socket. Each write restarts the stall timeout, so that a large
+	// request on a slow network does not time out.
 	writeChunk = 128 << 10
 	// drainTimeout is how long the client still receives after sending has failed. The server may have acknowledged
 	// requests, and may have sent a reason for closing the connection.
@@ -21,8 +22,8 @@ const (
 	rereadTimeout = 100 * time.Millisecond
 )
 
-// sendAll is the sender's goroutine. Each write contains all frames that were queued during the last one. It ends when
-// the connection is lost.
+// sendAll runs in its own goroutine, and writes queued frames to the socket until the connection is lost. Frames that
+// are queued during one write are combined into the next.
 func (c *conn) sendAll(done chan<- struct{}) {
 	defer close(done)
 	var spare []byte
@@ -52,6 +53,7 @@ func (c *conn) sendAll(done chan<- struct{}) {
 	}
 }
 
+// send writes frames to the socket in chunks. After each chunk, it updates the byte counts and the stall timeout.
 func (c *conn) send(frames []byte) error {
 	for len(frames) > 0 {
 		chunk := frames[:min(len(frames), writeChunk)]
@@ -76,13 +78,13 @@ func (c *conn) send(frames []byte) error {
 	return nil
 }
 
-// receiveAll is the receiver's goroutine. It completes calls until the connection is lost, and then fails the remaining
-// ones.
+// receiveAll runs in its own goroutine, and dispatches responses until the connection is lost. It then fails the
+// outstanding requests, marking an append as ErrMaybeApplied if the server may have processed it.
 func (c *conn) receiveAll(senderDone <-chan struct{}) {
 	defer close(c.finished)
 	cause := c.receive()
 	c.abort(cause)
-	// A server that says "overloaded" without a request carries out no more requests, although the sender may just have written some.
+	// After an unsolicited "overloaded" error, the server processes no more requests, even if they were sent in full.
 	refusal, refused := errors.AsType[*wire.Error](cause)
 	ignored := refused && refusal.Code == wire.CodeOverloaded
 	// The number of sent bytes is final only after the sender has ended.
@@ -101,7 +103,7 @@ func (c *conn) receiveAll(senderDone <-chan struct{}) {
 	}
 }
 
-// receive completes calls until the connection is lost, and returns the cause.
+// receive reads responses and passes each to the oldest outstanding request. It returns why the connection ended.
 func (c *conn) receive() error {
 	d := wire.NewDecoder(c.conn, wire.MaxLargeFrame)
 	for {
@@ -119,13 +121,13 @@ func (c *conn) receive() error {
 		if !ok {
 			return unexpected(f)
 		}
-		if err := c.answer(q, f); err != nil {
+		if err := c.handleResponse(q, f); err != nil {
 			return err
 		}
 	}
 }
 
-// fill waits until data has arrived.
+// fill reads more data from the socket into d, subject to the stall timeout.
 func (c *conn) fill(d *wire.Decoder) error {
 	// Start the timeout only after the callbacks have returned, because the server is not responsible for their time.
 	c.mu.Lock()
@@ -144,8 +146,9 @@ func (c *conn) fill(d *wire.Decoder) error {
 	return err
 }
 
-// rereadOnce extends the deadline for one more read, because a read after the deadline does not return data that has
-// already arrived. This happens if the process was stopped for a while, for example by SIGSTOP.
+// rereadOnce is called after a read has timed out. It briefly extends the deadline, and reports whether to read again.
+// A read past its deadline fails even if data has arrived, which happens when this process was suspended for a while,
+// for example by SIGSTOP.
 func (c *conn) rereadOnce() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -171,8 +174,8 @@ func unexpected(f wire.Frame) error {
 	return fmt.Errorf("%w: %s without a request", ErrProtocol, f.Type)
 }
 
-// takeOldest removes the oldest call from the queue, and makes room for others. It returns false if there is no call
-// whose request the server can have received completely.
+// takeOldest dequeues the oldest outstanding request, to which the next response belongs. It returns false if there is
+// none, or if that request has not been written completely, so that the server cannot be responding to it.
 func (c *conn) takeOldest() (call, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -187,11 +190,12 @@ func (c *conn) takeOldest() (call, bool) {
 	return q, true
 }
 
-// answer completes a call with its response. If it returns an error, the following data cannot be trusted.
-func (c *conn) answer(q call, f wire.Frame) error {
+// handleResponse passes the response f to the request q. It returns an error only for a protocol violation, after which
+// the connection must be closed.
+func (c *conn) handleResponse(q call, f wire.Frame) error {
 	refusal, err := f.Refusal()
 	if err != nil {
-		return c.distrust(q, err)
+		return c.failWithProtocolError(q, err)
 	}
 	if refusal != nil {
 		outcome := ErrNotApplied
@@ -202,17 +206,18 @@ func (c *conn) answer(q call, f wire.Frame) error {
 		return nil
 	}
 	if f.Type != q.want {
-		return c.distrust(q, fmt.Errorf("expected %s, but got %s", q.want, f.Type))
+		return c.failWithProtocolError(q, fmt.Errorf("expected %s, but got %s", q.want, f.Type))
 	}
-	if err := q.waiter.answered(f.Payload); errors.As(err, &refusal) {
-		c.fail(q, ErrNotApplied, err) // of the only partition in the request
+	if err := q.waiter.onResponse(f.Payload); errors.As(err, &refusal) {
+		c.fail(q, ErrNotApplied, err) // the payload reports an error for the only partition in the request
 	} else if err != nil {
-		return c.distrust(q, err)
+		return c.failWithProtocolError(q, err)
 	}
 	return nil
 }
 
-func (c *conn) distrust(q call, err error) error {
+// failWithProtocolError fails q because its response was invalid, and returns err wrapped in ErrProtocol.
+func (c *conn) failWithProtocolError(q call, err error) error {
 	err = fmt.Errorf("%w: %w", ErrProtocol, err)
 	c.fail(q, ErrMaybeApplied, err)
 	return err
@@ -220,7 +225,7 @@ func (c *conn) distrust(q call, err error) error {
 
 // fail completes a call with an error. outcome is used for appends only.
 func (c *conn) fail(q call, outcome, err error) {
-	q.waiter.failed(newOpError(q.subject, c.address, outcome, err))
+	q.waiter.onError(newOpError(q.subject, c.address, outcome, err))
 }
 
 // setLost sets why the connection is lost, unless it is lost already. New requests are rejected, and the sender ends.
@@ -236,7 +241,7 @@ func (c *conn) setLost(err error) {
 	c.setDeadline(time.Now().Add(drainTimeout))
 }
 
-// abort is like setLost, but also closes the connection, which ends the sender and the receiver at once.
+// abort marks the connection as lost because of err and closes the socket, which stops both goroutines immediately.
 func (c *conn) abort(err error) {
 	c.setLost(err)
 	// An error would change nothing: no more data is expected.
@@ -259,6 +264,7 @@ func (c *conn) setDeadline(t time.Time) {
 	_ = c.conn.SetReadDeadline(t)
 }
 
+// receiveError converts an error from reading the socket into the error that is reported to the application.
 func receiveError(err error) error {
 	switch {
 	case errors.Is(err, errRetired):

@@ -15,24 +15,25 @@ import (
 type TailOptions struct {
 	// MaxBytes is the approximate size of the records in one fetch; 0 means 1 MiB. The tail holds up to twice as much.
 	MaxBytes int
-	// The server responds when new records have the size MinBytes, or when Wait has passed. 0 means 1, so that each
-	// record is delivered at once.
+	// MinBytes is the number of bytes of new records that the server waits for, up to Wait, before it responds. 0 means
+	// 1, so that each record is delivered immediately.
 	MinBytes int
 	// Wait is how long one request waits at the end of the log; 0 means 10 s. It is limited to half of
 	// Options.StallTimeout.
 	Wait time.Duration
-	// To has the offset for each partition at which the tail ends, such as the current end offset: [Topic.ReadIndex].
-	// When all records before these offsets were read, Next returns false, and Err nil. nil: the tail waits for new
-	// records.
+	// To holds, for each partition, the offset before which the tail stops, for example from [Topic.EndOffsets]. Once
+	// all earlier records have been read, Next returns false and Err returns nil. If To is nil, the tail keeps waiting
+	// for new records.
 	To []uint64
-	// Cluster is the id of the cluster, from [Client.Status]. The tail ends with [ErrOtherCluster] if it connects to a node with another
-	// id, as after a restore. "": it continues at its offsets, whichever records they have there.
+	// Cluster is the expected cluster id, from [Client.Status]. The tail fails with [ErrOtherCluster] if it connects to
+	// a node with a different id, for example after a restore. If Cluster is empty, the tail continues at the same
+	// offsets, even though they may now hold different records.
 	Cluster string
-	// Skipped is called when records were removed before the tail has read them: those from offset first to before
-	// next. The tail continues with next. Next calls Skipped; it must not call methods of the tail. nil: no call.
+	// Skipped, if not nil, is called when the offsets in [first, next) were removed before the tail could read them.
+	// The tail continues at next. Skipped is called from Next, and must not call methods of the tail.
 	Skipped func(p *Partition, first, next uint64)
-	// Waiting is called before Next waits for the server, because all fetched records were read. A program can flush
-	// its output then. An error ends the tail. Next calls Waiting; it must not call methods of the tail. nil: no call.
+	// Waiting, if not nil, is called when Next has run out of records and is about to wait for the server, which is a
+	// good time to flush output. If it returns an error, the tail ends. It must not call methods of the tail.
 	Waiting func() error
 }
 
@@ -43,8 +44,8 @@ const defaultTailWait = 10 * time.Second
 // record exactly once. The records of a partition are in order. Offsets are missing if compaction has removed their
 // records, or their transaction was aborted.
 //
-// [Partition.Tail] reads one partition, [Topic.Tail] all partitions of a topic, [Client.TailInOrder] any partitions in the
-// order of the log, and [Log.Tail] all topics.
+// [Partition.Tail] reads one partition, [Topic.Tail] all partitions of a topic, [Client.TailInOrder] any partitions in
+// the order of the log, and [Log.Tail] all topics.
 //
 // A Tail is not safe for concurrent use, except that Close may be called at any time.
 type Tail struct {
@@ -52,28 +53,30 @@ type Tail struct {
 	link   *link
 	opts   TailOptions
 
-	topics    []*Topic       // the tail also reads the partitions that are added to them
-	positions []position     // one for each partition; Log.Tail has one for the whole log
-	indexes   map[uint32]int // in positions, by the number of the partition
-	turn      int            // index in positions of the first partition in the last request
-	inOrder   bool           // see Client.TailInOrder
-	names     *names         // for Log.Tail, otherwise nil
+	topics    []*Topic        // the tail also reads the partitions that are added to them
+	positions []position      // one for each partition; Log.Tail has one for the whole log
+	indexes   map[uint32]int  // maps a partition number to its index in positions
+	rotation  int             // index in positions of the first partition in the last request
+	inOrder   bool            // return the records of different partitions in the order of the log
+	cache     *partitionCache // for Log.Tail, otherwise nil
 
-	fetched []fetchedPartition // records that were not read yet
-	cur     *cursor            // records that are being read; nil: all were read
-	rec     Record
-	decoded bool       // rec was not returned yet
-	of      *Partition // of rec
-	end     uint64     // its end offset
+	fetched   []fetchedPartition // records that were not read yet
+	cur       *cursor            // records that are being read; nil: all were read
+	rec       Record
+	decoded   bool       // rec has been decoded, but not returned yet
+	partition *Partition // the partition of rec
+	end       uint64     // the end offset of that partition
 
-	checked    *conn         // the last connection that checkCluster has accepted
-	pending    *pendingFetch // the fetch in flight; nil: none
-	backoff    backoff       // of the retries since the last response
-	retried    error         // the last error since then, or nil
-	caughtUp   bool          // the server has caught up since the last response
-	emptySince time.Time     // since when the server has sent only empty responses, without waiting for records; zero: it has not
-	err        error         // final
-	ctxErr     error         // the context's error, from the last Next
+	// emptySince is when the server began to send empty responses without waiting for records, or zero if it has not.
+	emptySince time.Time
+
+	checked  *conn         // the last connection that checkCluster has accepted
+	pending  *pendingFetch // the fetch in flight; nil: none
+	backoff  backoff       // paces the retries since the last response
+	lastErr  error         // the last error since that response, or nil
+	caughtUp bool          // the server has caught up with the leader since the last response
+	err      error         // the error that has ended the tail for good
+	ctxErr   error         // the context's error, from the last Next
 
 	ctx    context.Context // ends with Close
 	cancel context.CancelFunc
@@ -87,7 +90,7 @@ type position struct {
 	atStart   bool   // start with the first record, whatever its offset is
 }
 
-// fetchedPartition has records of one partition.
+// fetchedPartition holds records of one partition that a Tail has fetched but not yet returned.
 type fetchedPartition struct {
 	partition *Partition
 	to        uint64 // ignore records from this offset on
@@ -114,12 +117,13 @@ type Position struct {
 	Offset    uint64
 }
 
-// TailInOrder returns an iterator over the records of up to [wire.MaxFetchPartitions] different partitions, of any topics, in the order
-// in which they were appended. [TailOptions.To] has an offset for each position, and MinBytes is ignored. The tail waits at an open transaction in any
-// partition that it has not finished. The rest is as described for [Partition.Tail].
+// TailInOrder returns an iterator that merges up to [wire.MaxFetchPartitions] distinct partitions, of any topics, in
+// the order in which their records were appended. [TailOptions.To], if set, has one offset for each element of from,
+// and MinBytes is ignored. An open transaction in any unfinished partition holds up the whole tail. See
+// [Partition.Tail] for how to use the iterator.
 //
-// Without TailOptions.To, the tail also reads the partitions that are added to the topics in growing. It finds them within 20 s, so their
-// first records may come late.
+// Unless TailOptions.To is set, the tail also reads partitions that are later added to the topics listed in growing.
+// It takes up to 20 s to discover them, so their first records may arrive out of order.
 func (c *Client) TailInOrder(from []Position, o TailOptions, growing ...*Topic) *Tail {
 	positions := make([]position, len(from))
 	for i, p := range from {
@@ -130,6 +134,7 @@ func (c *Client) TailInOrder(from []Position, o TailOptions, growing ...*Topic) 
 	return t
 }
 
+// tail creates a Tail that starts at the given positions and has a dedicated connection.
 func (c *Client) tail(o TailOptions, positions ...position) *Tail {
 	o.Wait = cmp.Or(max(o.Wait, 0), defaultTailWait)
 	t := &Tail{client: c, link: c.borrow(), opts: o, indexes: map[uint32]int{}}
@@ -144,7 +149,7 @@ func (c *Client) tail(o TailOptions, positions ...position) *Tail {
 	return t
 }
 
-// add adds a partition. It sets err if no fetch can have it.
+// add adds a partition to the tail. It sets t.err if the partition is a duplicate, or one more than a fetch can carry.
 func (t *Tail) add(p position) {
 	if _, twice := t.indexes[p.partition.number]; twice {
 		t.err = fmt.Errorf("tail: %s is given twice", p.partition)
@@ -160,8 +165,8 @@ func (t *Tail) add(p position) {
 //   - when the context ends: call Next again to continue
 //   - when the tail or its client is closed
 //   - at the offsets of [TailOptions.To]
-//   - after an error: an offset is beyond the end of its partition, a record is damaged, or the topic was deleted, which
-//     is [ErrUnknownTopic]
+//   - after an error: an offset is beyond the end of its partition, a record is damaged, or the topic was deleted,
+//     which is [ErrUnknownTopic]
 //
 // [Tail.Err] returns the reason. Next reconnects silently when the connection is lost, unless Options.NoRetry is set.
 func (t *Tail) Next(ctx context.Context) bool {
@@ -172,7 +177,7 @@ func (t *Tail) Next(ctx context.Context) bool {
 		}
 		switch {
 		case t.decoded:
-			if t.names != nil && !t.name(ctx) {
+			if t.cache != nil && !t.resolvePartition(ctx) {
 				return false
 			}
 			t.decoded = false
@@ -180,12 +185,12 @@ func (t *Tail) Next(ctx context.Context) bool {
 		case t.err != nil:
 		case len(t.fetched) > 0:
 			f := &t.fetched[0]
-			t.cur, t.of, t.end = newCursor(f.Fetched), f.partition, f.End
+			t.cur, t.partition, t.end = newCursor(f.Fetched), f.partition, f.End
 			t.cur.limit = f.to
 			clear(t.fetched[:1]) // so that its records are freed when they were read
 			t.fetched = t.fetched[1:]
-			if t.names != nil {
-				t.names.fresh = false
+			if t.cache != nil {
+				t.cache.fresh = false
 			}
 		case t.ctx.Err() != nil:
 			t.fail(ctx, ErrClosed)
@@ -206,18 +211,19 @@ func (t *Tail) ended() bool {
 func (t *Tail) Record() Record { return t.rec }
 
 // Partition returns the partition of the current record.
-func (t *Tail) Partition() *Partition { return t.of }
+func (t *Tail) Partition() *Partition { return t.partition }
 
-// GlobalOffset returns the global offset of the current record. Only [Log.Tail] knows it; other tails return 0.
+// GlobalOffset returns the current record's offset in the whole log, counted across all partitions. It returns 0 unless
+// the tail was created by [Log.Tail].
 func (t *Tail) GlobalOffset() uint64 {
-	if t.names == nil || t.cur == nil {
+	if t.cache == nil || t.cur == nil {
 		return 0
 	}
 	return t.cur.offset - 1
 }
 
-// End returns the end offset of the partition of the current record at the last response. It shows how far the tail
-// lags. For [Log.Tail], it is a global offset.
+// End returns the end offset of the current record's partition as of the last fetch, which shows how far the tail lags
+// behind. For [Log.Tail], it is a global offset.
 func (t *Tail) End() uint64 { return t.end }
 
 // Err returns why Next returned false: the context's error, [ErrClosed], an [*OpError], an error that wraps
@@ -225,14 +231,14 @@ func (t *Tail) End() uint64 { return t.end }
 // of [TailOptions.To].
 func (t *Tail) Err() error { return cmp.Or(t.err, t.ctxErr) }
 
-// Close ends the tail, and a concurrent Next. It always returns nil, and further calls have no effect.
+// Close stops the tail and interrupts a concurrent Next. It always returns nil, and further calls have no effect.
 func (t *Tail) Close() error {
 	t.cancel()
 	t.link.drop()
 	return nil
 }
 
-// fail sets why there is no next record. The error is final, unless only the context has ended.
+// fail records the error for Tail.Err. The error ends the tail, unless ctx is done: then Next may be called again.
 func (t *Tail) fail(ctx context.Context, err error) {
 	switch {
 	case t.ctx.Err() != nil:

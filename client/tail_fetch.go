@@ -15,12 +15,13 @@ import (
 
 // pendingFetch is a fetch that waits for its response.
 type pendingFetch struct {
-	conn   *conn
-	since  time.Time
-	answer <-chan result[wire.FetchResponse]
+	conn     *conn
+	since    time.Time
+	response <-chan result[wire.FetchResponse]
 }
 
-// refill waits for the next response. If it returns false, it has set err or ctxErr.
+// refill waits for the next fetch response, sending the request and retrying as needed. On failure, it sets t.err or
+// t.ctxErr and returns false.
 func (t *Tail) refill(ctx context.Context) bool {
 	if t.opts.Waiting != nil {
 		if t.err = t.opts.Waiting(); t.err != nil {
@@ -39,33 +40,34 @@ func (t *Tail) refill(ctx context.Context) bool {
 				return false
 			}
 			if err := t.request(ctx, conn); err != nil {
-				if t.err != nil || !t.recover(ctx, conn, t.position(0), err) {
+				if t.err != nil || !t.prepareRetry(ctx, conn, t.position(0), err) {
 					return false
 				}
 				continue
 			}
 		}
 		select {
-		case a := <-t.pending.answer:
+		case a := <-t.pending.response:
 			fetch := t.pending
 			t.pending = nil
 			if a.err == nil {
-				ok := t.take(ctx, fetch, a.value.Partitions)
-				if retry := ok && len(t.fetched) == 0 && t.retried != nil; !retry { // a retry is no new wait
+				ok := t.handleFetch(ctx, fetch, a.value.Partitions)
+				// Retry here rather than through Next, so that TailOptions.Waiting is not called again.
+				if retry := ok && len(t.fetched) == 0 && t.lastErr != nil; !retry {
 					return ok
 				}
-			} else if !t.recover(ctx, fetch.conn, t.position(0), a.err) {
+			} else if !t.prepareRetry(ctx, fetch.conn, t.position(0), a.err) {
 				return false
 			}
 		case <-ctx.Done():
-			t.fail(ctx, after(ctx.Err(), t.retried))
+			t.fail(ctx, withLastError(ctx.Err(), t.lastErr))
 			return false
 		}
 	}
 }
 
-// position returns the position of the partition at index i of the last request.
-func (t *Tail) position(i int) *position { return &t.positions[(t.turn+i)%len(t.positions)] }
+// position returns the tail's position in the i-th partition in fetch order, which rotates between requests.
+func (t *Tail) position(i int) *position { return &t.positions[(t.rotation+i)%len(t.positions)] }
 
 // subject describes the last request for error messages. If it concerns several partitions, it names the first one.
 func (t *Tail) subject() subject { return t.position(0).subject() }
@@ -74,7 +76,7 @@ func (p *position) subject() subject {
 	return subject{op: OpFetch, partition: p.partition, offset: p.from}
 }
 
-// request sends a fetch.
+// request sends a fetch for all unfinished partitions on c and stores it in t.pending, without waiting for the result.
 func (t *Tail) request(ctx context.Context, c *conn) error {
 	if err := t.checkCluster(ctx, c); err != nil {
 		return err
@@ -92,15 +94,16 @@ func (t *Tail) request(ctx context.Context, c *conn) error {
 		}
 	}
 	o := FetchOptions{inOrder: t.inOrder, MaxBytes: t.opts.MaxBytes, MinBytes: t.opts.MinBytes, Wait: t.opts.Wait}
-	answer, err := send(ctx, c, t.client.fetchRequest(t.subject(), o, partitions), parseFetches)
+	response, err := send(ctx, c, t.client.fetchRequest(t.subject(), o, partitions), parseFetches)
 	if err != nil {
 		return err
 	}
-	t.pending = &pendingFetch{c, time.Now(), answer}
+	t.pending = &pendingFetch{c, time.Now(), response}
 	return nil
 }
 
-// checkCluster checks a new connection for [TailOptions.Cluster]. It sets err if the node is in another cluster.
+// checkCluster verifies, once per connection, that the node's cluster id matches [TailOptions.Cluster]. On a mismatch,
+// it sets t.err to end the tail.
 func (t *Tail) checkCluster(ctx context.Context, c *conn) error {
 	if t.opts.Cluster == "" || c == t.checked {
 		return nil
@@ -109,14 +112,15 @@ func (t *Tail) checkCluster(ctx context.Context, c *conn) error {
 	if err != nil {
 		return err
 	}
-	if st.Cluster != nil && st.Cluster.ID != "" && st.Cluster.ID != t.opts.Cluster { // a node that waits to join has no id
+	hasID := st.Cluster != nil && st.Cluster.ID != "" // a node that is waiting to join has none
+	if hasID && st.Cluster.ID != t.opts.Cluster {
 		t.err = newOpError(t.subject(), c.address, nil, ErrOtherCluster)
 	}
 	t.checked = c
 	return t.err
 }
 
-// addNewPartitions adds the partitions that the tail's topics have got.
+// addNewPartitions starts reading any partitions that have been added to the tail's topics.
 func (t *Tail) addNewPartitions() {
 	for _, topic := range t.topics {
 		for _, p := range slices.Backward(topic.current(tailRefresh)) {
@@ -133,25 +137,27 @@ func parseFetches(payload []byte) (wire.FetchResponse, error) {
 	return wire.Parse[wire.FetchResponse](bytes.Clone(payload))
 }
 
-// minWait is the time below which an empty response means that the server did not wait for records.
+// minWait keeps a Tail from polling in a busy loop: if an empty fetch response arrives sooner than this, the server did
+// not wait for records, and the tail backs off.
 const minWait = 5 * time.Millisecond
 
-// take prepares the records of a response for Next, and sends the next fetch. If it returns false, it has set err or
-// ctxErr.
-func (t *Tail) take(ctx context.Context, fetch *pendingFetch, response []wire.FetchedPartition) bool {
-	next, empty := t.turn, true
+// handleFetch queues the records of a fetch response for Next, and sends the next fetch. On failure, it sets t.err or
+// t.ctxErr and returns false.
+func (t *Tail) handleFetch(ctx context.Context, fetch *pendingFetch, response []wire.FetchedPartition) bool {
+	next, empty := t.rotation, true
 	for i := range response {
 		f := &response[i]
 		at, requested := t.indexes[f.Partition]
 		if !requested {
-			t.err = newOpError(t.subject(), fetch.conn.address, nil, fmt.Errorf("%w: records of a partition that was not requested", ErrProtocol))
+			err := fmt.Errorf("%w: records of a partition that was not requested", ErrProtocol)
+			t.err = newOpError(t.subject(), fetch.conn.address, nil, err)
 			return false
 		}
 		p := &t.positions[at]
 		next = at + 1
 		if f.Error != nil {
 			if f.Error.Code != wire.CodeInvalidOffset || f.First <= p.from {
-				return t.recover(ctx, fetch.conn, p, newOpError(p.subject(), fetch.conn.address, nil, f.Error))
+				return t.prepareRetry(ctx, fetch.conn, p, newOpError(p.subject(), fetch.conn.address, nil, f.Error))
 			}
 			if !p.atStart && t.opts.Skipped != nil { // the tail should have read these records, but they were removed
 				t.opts.Skipped(p.partition, p.from, min(f.First, p.to))
@@ -162,11 +168,11 @@ func (t *Tail) take(ctx context.Context, fetch *pendingFetch, response []wire.Fe
 		got := newFetched(p.from, f)
 		t.fetched = append(t.fetched, fetchedPartition{p.partition, p.to, got})
 		p.from, p.atStart = got.Next(), p.atStart && len(f.Data) == 0
-		p.partition.learnEnd(f.End)
+		p.partition.observeEnd(f.End)
 		empty = empty && len(f.Data) == 0
 	}
-	t.backoff, t.retried, t.caughtUp = backoff{}, nil, false
-	t.turn = next % len(t.positions) // so that the first partitions cannot starve the others
+	t.backoff, t.lastErr, t.caughtUp = backoff{}, nil, false
+	t.rotation = next % len(t.positions) // so that the first partitions cannot starve the others
 	if empty && time.Since(fetch.since) < minWait {
 		if t.emptySince.IsZero() {
 			t.emptySince = time.Now()
@@ -185,9 +191,9 @@ func (t *Tail) take(ctx context.Context, fetch *pendingFetch, response []wire.Fe
 	return true
 }
 
-// recover prepares a retry after an error, which concerns the partition at p. It returns false if the tail must not
-// retry; it has then set err or ctxErr.
-func (t *Tail) recover(ctx context.Context, c *conn, p *position, err error) bool {
+// prepareRetry handles a failed fetch at p by switching servers and backing off as appropriate. If the fetch should not
+// be retried, it sets t.err or t.ctxErr and returns false.
+func (t *Tail) prepareRetry(ctx context.Context, c *conn, p *position, err error) bool {
 	if refusedWith(err, wire.CodeUnknownTopic) && !t.caughtUp {
 		// A lagging follower may not know the topic yet.
 		t.caughtUp = t.link.catchUp(ctx) == nil
@@ -199,9 +205,9 @@ func (t *Tail) recover(ctx context.Context, c *conn, p *position, err error) boo
 		t.fail(ctx, err)
 		return false
 	}
-	t.retried = cause(err)
-	if stop := t.backoff.wait(ctx, t.client, t.link.leave(c, err)); stop != nil {
-		t.fail(ctx, newOpError(p.subject(), c.address, nil, after(stop, t.retried)))
+	t.lastErr = cause(err)
+	if stop := t.backoff.wait(ctx, t.client, t.link.switchServer(c, err)); stop != nil {
+		t.fail(ctx, newOpError(p.subject(), c.address, nil, withLastError(stop, t.lastErr)))
 		return false
 	}
 	return true
@@ -210,7 +216,8 @@ func (t *Tail) recover(ctx context.Context, c *conn, p *position, err error) boo
 // maxLag is how long a tail waits for a lagging follower.
 const maxLag = 3 * time.Second
 
-// waitForLag returns whether to retry because a lagging follower may have refused the offset.
+// waitForLag reports whether to retry a fetch whose offset may have been rejected only because the server is a lagging
+// follower. Such retries continue for up to maxLag.
 func (t *Tail) waitForLag(p *position, err error) bool {
 	return p.partition.mayLag(err, p.from) && (t.backoff.since.IsZero() || time.Since(t.backoff.since) < maxLag)
 }

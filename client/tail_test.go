@@ -231,7 +231,9 @@ func TestBatchesAtWrongOffsets(t *testing.T) {
 
 func TestTailWithoutRetries(t *testing.T) {
 	t.Parallel()
-	s := wiretest.Start(t, wiretest.Options{Script: func(int, wire.Frame) *wiretest.Action { return &wiretest.Action{Hang: true} }})
+	s := wiretest.Start(t, wiretest.Options{Script: func(int, wire.Frame) *wiretest.Action {
+		return &wiretest.Action{Hang: true}
+	}})
 	c := dialClient(t, Options{NoRetry: true}, s.Address())
 	tail := c.Tail(0, TailOptions{})
 	require.False(t, tail.Next(t.Context()))

@@ -14,24 +14,24 @@ import (
 	"github.com/zue-log/zue/net/wire"
 )
 
-// Topic is a named set of partitions. It is safe for concurrent use, and need not be closed. Within some minutes, it
-// learns of partitions that were added. If the topic was deleted, the methods return errors with [ErrUnknownTopic],
-// also if there is a new topic of this name.
+// Topic is a handle for a named set of partitions. It is safe for concurrent use, and need not be closed. It discovers
+// added partitions within a few minutes. Once the topic has been deleted, the methods fail with [ErrUnknownTopic], even
+// if a new topic has the same name.
 type Topic struct {
 	client     *Client
 	name       string
 	partitions atomic.Pointer[[]*Partition] // never empty
-	learning   sync.Mutex                   // held while partitions changes
+	updateMu   sync.Mutex                   // held while partitions changes
 
-	looked     atomic.Int64 // time of the last look-up, in ms since the Unix epoch
-	refreshing atomic.Bool
-	turn       atomic.Uint32 // chooses the next partition for a null key
+	refreshedAt atomic.Int64 // time of the last look-up, in ms since the Unix epoch
+	refreshing  atomic.Bool
+	roundRobin  atomic.Uint32 // chooses the next partition for a null key
 }
 
 const (
-	// topicRefresh is the age at which a topic looks for new partitions, if it is used.
+	// topicRefresh is the age after which using a Topic refreshes its cached list of partitions.
 	topicRefresh = 5 * time.Minute
-	// tailRefresh is the same for the topic of a [Tail].
+	// tailRefresh is the age after which a [Tail] refreshes the cached lists of partitions of its topics.
 	tailRefresh = 10 * time.Second
 )
 
@@ -47,15 +47,15 @@ func (c *Client) Topic(ctx context.Context, name string) (*Topic, error) {
 
 func (c *Client) newTopic(found api.Topic) *Topic {
 	t := &Topic{client: c, name: found.Name}
-	t.turn.Store(rand.Uint32())
-	t.learn(found)
+	t.roundRobin.Store(rand.Uint32())
+	t.update(found)
 	return t
 }
 
-// learn sets the partitions. It keeps the known ones.
-func (t *Topic) learn(found api.Topic) {
-	t.learning.Lock()
-	defer t.learning.Unlock()
+// update adds the new partitions from a lookup of the topic. Existing Partition values stay the same.
+func (t *Topic) update(found api.Topic) {
+	t.updateMu.Lock()
+	defer t.updateMu.Unlock()
 	var partitions []*Partition
 	if known := t.partitions.Load(); known != nil {
 		partitions = slices.Clone(*known)
@@ -68,27 +68,30 @@ func (t *Topic) learn(found api.Topic) {
 		partitions = append(partitions, p)
 	}
 	t.partitions.Store(&partitions)
-	t.looked.Store(time.Now().UnixMilli())
+	t.refreshedAt.Store(time.Now().UnixMilli())
 }
 
 // current returns the partitions. If the last look-up is older than age, it starts another one in the background.
 func (t *Topic) current(age time.Duration) []*Partition {
-	if time.Now().UnixMilli()-t.looked.Load() > age.Milliseconds() && t.refreshing.CompareAndSwap(false, true) {
+	if time.Now().UnixMilli()-t.refreshedAt.Load() > age.Milliseconds() && t.refreshing.CompareAndSwap(false, true) {
 		t.client.spawn(t.refresh)
 	}
 	return *t.partitions.Load()
 }
 
+// refresh looks the topic up again to discover new partitions. It ignores errors, because the next request that uses
+// the topic will fail too, and report them.
 func (t *Topic) refresh() {
 	defer t.refreshing.Store(false)
-	if found, err := t.find(t.client.closed, false); err == nil { // otherwise the next request that uses the topic fails, too
-		t.learn(found)
+	if found, err := t.find(t.client.closed, false); err == nil {
+		t.update(found)
 	} else {
-		t.looked.Store(time.Now().UnixMilli())
+		t.refreshedAt.Store(time.Now().UnixMilli())
 	}
 }
 
-// find looks the topic up again. A different topic of the same name does not count.
+// find fetches the topic's current description, including offsets, sizes and settings if usage is true. A topic that
+// has been deleted and re-created under the same name is reported as unknown.
 func (t *Topic) find(ctx context.Context, usage bool) (api.Topic, error) {
 	found, err := t.client.findTopic(ctx, t.name, usage)
 	if err == nil && found.Partitions[0].Number != (*t.partitions.Load())[0].number {
@@ -119,37 +122,37 @@ func (t *Topic) Partition(index int) (*Partition, error) {
 	})
 }
 
-// PartitionFor returns the partition for the records with a key. It is the same one that Kafka's clients choose: the
-// murmur2 hash of the key, modulo the number of partitions. So it changes when partitions are added. For a nil key,
-// which is null, PartitionFor returns the partitions in turn.
+// PartitionFor returns the partition for records with the given key. Like Kafka's clients, it takes the murmur2 hash of
+// the key modulo the number of partitions, so the result changes when partitions are added. For a nil key, it chooses
+// the partitions round-robin.
 func (t *Topic) PartitionFor(key []byte) *Partition {
 	partitions := t.Partitions()
 	if key == nil {
-		return partitions[t.turn.Add(1)%uint32(len(partitions))]
+		return partitions[t.roundRobin.Add(1)%uint32(len(partitions))]
 	}
 	return partitions[partitioner.Of(key, len(partitions))]
 }
 
-// Append appends a record to [Topic.PartitionFor] its key, like [Partition.Append]. It returns the partition, and the
-// offset of the record in it.
+// Append appends a record to the partition that [Topic.PartitionFor] chooses for its key, and returns that partition
+// and the record's offset. Retries and errors are as for [Partition.Append].
 func (t *Topic) Append(ctx context.Context, key, value []byte) (*Partition, uint64, error) {
 	p := t.PartitionFor(key)
 	offset, err := p.Append(ctx, key, value)
 	return p, offset, err
 }
 
-// Usage describes the records of a partition that the log has.
+// Usage describes the offset range and size of a partition.
 type Usage struct {
-	First    uint64 // the first offset
-	End      uint64 // the offset of the next record, or of the first record of the oldest open transaction
+	First    uint64 // the log start offset
+	End      uint64 // the last stable offset, which is the end offset unless a transaction is open
 	Withheld uint64 // the number of offsets from End on, which an open transaction holds back
-	Bytes    uint64 // size of the records that readers see; an estimate if the partition has lost records
-	// TieredBytes is the part of Bytes that is only in the bucket.
+	Bytes    uint64 // size of the readable records; an estimate if records have been removed
+	// TieredBytes is the part of Bytes that is only in tiered storage.
 	TieredBytes uint64
 }
 
-// Usage returns the usage of all partitions, in the order of their indexes. If the client's server is a lagging
-// follower, it may lack the last records. All errors are [*OpError]s.
+// Usage returns the offset range and size of each partition, in index order. If the client reads from a lagging
+// follower, the newest records may not be counted. All errors are [*OpError]s.
 func (t *Topic) Usage(ctx context.Context) ([]Usage, error) {
 	found, err := t.find(ctx, true)
 	if err != nil {
@@ -157,22 +160,22 @@ func (t *Topic) Usage(ctx context.Context) ([]Usage, error) {
 	}
 	usage := make([]Usage, len(found.Partitions))
 	for i, p := range found.Partitions {
-		usage[i] = Usage{First: p.First, End: p.End, Withheld: p.Withheld, Bytes: p.Bytes, TieredBytes: p.TieredBytes}
+		usage[i] = Usage{First: p.LogStartOffset, End: p.LastStableOffset, Withheld: p.Withheld, Bytes: p.Bytes, TieredBytes: p.TieredBytes}
 	}
-	t.learn(found)
+	t.update(found)
 	return usage, nil
 }
 
-// Settings returns the topic's own settings, and the defaults for the other ones that have an effect. All errors are
-// [*OpError]s.
+// Settings returns the topic's configuration: the settings that it overrides, and the defaults that have an effect on
+// it. All errors are [*OpError]s.
 func (t *Topic) Settings(ctx context.Context) ([]api.Setting, error) {
 	found, err := t.find(ctx, true)
 	return found.Settings, err
 }
 
-// ReadIndex returns the current end offset of each partition, like [Partition.ReadIndex]. To read only new records, pass it
-// to [Topic.Tail].
-func (t *Topic) ReadIndex(ctx context.Context) ([]uint64, error) {
+// EndOffsets returns the up-to-date end offset of each partition, like [Partition.EndOffset]. To read only new records,
+// pass the result to [Topic.Tail].
+func (t *Topic) EndOffsets(ctx context.Context) ([]uint64, error) {
 	if err := t.client.main.catchUp(ctx); err != nil {
 		return nil, err
 	}

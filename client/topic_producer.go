@@ -9,8 +9,8 @@ import (
 	"sync"
 )
 
-// TopicProducer is a producer for all partitions of a topic. It has a [Producer] for each partition that has got
-// records. It is safe for concurrent use.
+// TopicProducer appends records to a topic asynchronously, choosing the partition by key. It creates a [Producer] for
+// each partition on first use. It is safe for concurrent use.
 type TopicProducer struct {
 	topic *Topic
 	opts  ProducerOptions
@@ -30,8 +30,8 @@ func (t *Topic) Producer(o ProducerOptions) (*TopicProducer, error) {
 	return &TopicProducer{topic: t, opts: o, producers: map[*Partition]*Producer{}}, nil
 }
 
-// Send submits a record to [Topic.PartitionFor] its key, and returns the partition. The rest is as described for
-// [Producer.Send]. Callbacks for different partitions may run concurrently.
+// Send is like [Producer.Send], but chooses the partition with [Topic.PartitionFor] and returns it. Callbacks for
+// different partitions may run concurrently.
 func (p *TopicProducer) Send(ctx context.Context, rec Record, done func(offset uint64, err error)) (*Partition, error) {
 	to := p.topic.PartitionFor(rec.Key)
 	producer, err := p.producer(to)
@@ -41,16 +41,17 @@ func (p *TopicProducer) Send(ctx context.Context, rec Record, done func(offset u
 	return to, producer.Send(ctx, rec, done)
 }
 
-func (p *TopicProducer) producer(of *Partition) (*Producer, error) {
+// producer returns the Producer for a partition, creating it on first use.
+func (p *TopicProducer) producer(partition *Partition) (*Producer, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.producers == nil {
 		return nil, ErrClosed
 	}
-	producer, err := p.producers[of], error(nil)
+	producer, err := p.producers[partition], error(nil)
 	if producer == nil {
-		if producer, err = of.Producer(p.opts); err == nil {
-			p.producers[of] = producer
+		if producer, err = partition.Producer(p.opts); err == nil {
+			p.producers[partition] = producer
 		}
 	}
 	return producer, err
@@ -71,8 +72,8 @@ func (p *TopicProducer) Flush(ctx context.Context) error {
 	return cmp.Or(errs...)
 }
 
-// Close accepts no more records, waits like Flush, and ends the producer. It always returns nil, and further calls have
-// no effect.
+// Close stops accepting records, flushes those already submitted, and shuts the producer down. It always returns nil,
+// and further calls have no effect.
 func (p *TopicProducer) Close() error {
 	var closed sync.WaitGroup
 	p.mu.Lock()

@@ -31,7 +31,8 @@ func TestTopicsOnARealServer(t *testing.T) {
 	producer, err := topic.Producer(ProducerOptions{Idempotent: true, Codec: batch.CodecLZ4})
 	require.NoError(t, err)
 	for i := range 500 {
-		p, err := producer.Send(ctx, Record{Key: fmt.Append(nil, i%20), Value: fmt.Append(nil, i)}, func(_ uint64, err error) { require.NoError(t, err) })
+		p, err := producer.Send(ctx, Record{Key: fmt.Append(nil, i%20), Value: fmt.Append(nil, i)},
+			func(_ uint64, err error) { require.NoError(t, err) })
 		require.NoError(t, err)
 		add(p, fmt.Sprint(i))
 	}
@@ -41,7 +42,8 @@ func TestTopicsOnARealServer(t *testing.T) {
 		require.NoError(t, err)
 		add(p, fmt.Sprint("single ", i))
 	}
-	_, err = c.AppendAtomic(ctx, PartitionBatch{Partition: topic.Partitions()[0], Batch: values(t, "x", "y")}, PartitionBatch{Partition: topic.Partitions()[2], Batch: values(t, "z")})
+	_, err = c.AppendAtomic(ctx, PartitionBatch{Partition: topic.Partitions()[0], Batch: values(t, "x", "y")},
+		PartitionBatch{Partition: topic.Partitions()[2], Batch: values(t, "z")})
 	require.NoError(t, err)
 	want = append(want, "orders/0: x", "orders/0: y", "orders/2: z")
 	s.fill(20, 40)
@@ -111,7 +113,7 @@ func TestTrimOnARealServer(t *testing.T) {
 // checkTopic reads the records of a topic in all ways. The default topic has 40 test records.
 func checkTopic(t *testing.T, topic *Topic, want []string) {
 	c, ctx := topic.client, within(t, time.Minute)
-	ends, err := topic.ReadIndex(ctx)
+	ends, err := topic.EndOffsets(ctx)
 	require.NoError(t, err)
 	require.EqualValues(t, len(want), ends[0]+ends[1]+ends[2])
 	for _, o := range []TailOptions{{}, {MaxBytes: 300}} {

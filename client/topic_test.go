@@ -87,10 +87,10 @@ func TestTopic(t *testing.T) {
 	f, err := p.Fetch(ctx, 1, FetchOptions{})
 	require.NoError(t, err)
 	require.EqualValues(t, 3, f.Next())
-	end, err := p.ReadIndex(ctx)
+	end, err := p.EndOffset(ctx)
 	require.NoError(t, err)
 	require.EqualValues(t, 3, end)
-	ends, err := topic.ReadIndex(ctx)
+	ends, err := topic.EndOffsets(ctx)
 	require.NoError(t, err)
 	require.Equal(t, []uint64{0, 0, 0, 3}, ends)
 	usage, err := topic.Usage(ctx)
@@ -135,15 +135,15 @@ func TestTopicLearnsConcurrently(t *testing.T) {
 		topic := new(Client).newTopic(api.Topic{Name: "t", Partitions: found.Partitions[:1]})
 		var done sync.WaitGroup
 		for _, response := range []api.Topic{found, older, older} {
-			done.Go(func() { topic.learn(response) })
+			done.Go(func() { topic.update(response) })
 		}
 		done.Wait()
 		require.Equal(t, 1000, len(topic.Partitions()))
 	}
 }
 
-// If the response to a change is lost, or the leader cannot tell the outcome, the client tries again. Then it accepts the
-// result of its first attempt.
+// If the response to a change is lost, or the leader cannot tell the outcome, the client tries again. Then it accepts
+// the result of its first attempt.
 func TestChangeOfTopicsIsRepeated(t *testing.T) {
 	t.Parallel()
 	var action *wiretest.Action
@@ -244,15 +244,15 @@ func TestErrorsOfTopics(t *testing.T) {
 	require.ErrorIs(t, err, ErrUnknownTopic)
 	_, err = p.Fetch(ctx, 0, FetchOptions{Wait: time.Second})
 	require.ErrorIs(t, err, ErrUnknownTopic)
-	_, err = p.ReadIndex(ctx)
+	_, err = p.EndOffset(ctx)
 	require.ErrorIs(t, err, ErrUnknownTopic)
 	_, err = topic.Usage(ctx)
 	require.ErrorIs(t, err, ErrUnknownTopic)
-	_, err = topic.ReadIndex(ctx)
+	_, err = topic.EndOffsets(ctx)
 	require.ErrorIs(t, err, ErrUnknownTopic)
 }
 
-// A follower that has not heard of a topic asks the leader, by a barrier, before the client gives up.
+// A follower that has not heard of a topic asks the leader, with a read index request, before the client gives up.
 func TestTopicAtALaggingFollower(t *testing.T) {
 	t.Parallel()
 	cluster := wiretest.StartCluster(t, 2)
@@ -269,7 +269,9 @@ func TestTopicAtALaggingFollower(t *testing.T) {
 		case f.Type == wire.TypeFetchRequest && lags.Load():
 			m, err := wire.Parse[wire.FetchRequest](f.Payload)
 			require.NoError(t, err)
-			return fetched(wire.FetchedPartition{Partition: m.Partitions[0].Partition, Error: &wire.Error{Code: wire.CodeUnknownTopic, Message: "lag"}})
+			return fetched(wire.FetchedPartition{
+				Partition: m.Partitions[0].Partition, Error: &wire.Error{Code: wire.CodeUnknownTopic, Message: "lag"},
+			})
 		}
 		return nil
 	}
@@ -394,7 +396,7 @@ func TestTailOfATopic(t *testing.T) {
 
 	// The tail also reads partitions that are added.
 	require.NoError(t, c.SetPartitions(t.Context(), "orders", 4))
-	topic.looked.Store(0)
+	topic.refreshedAt.Store(0)
 	require.False(t, tail.Next(within(t, 10*time.Millisecond)))
 	require.ErrorIs(t, tail.Err(), context.DeadlineExceeded)
 	_, err := topic.Partitions()[0].Append(t.Context(), nil, []byte("wakes the tail"))
@@ -498,7 +500,7 @@ func TestTailEnds(t *testing.T) {
 		add(0, fmt.Sprint(i), nil)
 		add(1, key, nil)
 	}
-	ends, err := topic.ReadIndex(t.Context())
+	ends, err := topic.EndOffsets(t.Context())
 	require.NoError(t, err)
 	harness.Eventually(t, "the compaction of key x", func() error {
 		add(1, "x", make([]byte, storage.MinSegmentBytes)) // only full segments are compacted
@@ -557,7 +559,9 @@ func TestSettingsAndTrim(t *testing.T) {
 	require.NoError(t, err)
 	settings, err := topic.Settings(ctx)
 	require.NoError(t, err)
-	require.Subset(t, settings, []api.Setting{{Name: "retention.ms", Value: "-1"}, {Name: "cleanup.policy", Value: "compact", Overridden: true}})
+	require.Subset(t, settings, []api.Setting{
+		{Name: "retention.ms", Value: "-1"}, {Name: "cleanup.policy", Value: "compact", Overridden: true},
+	})
 	err = c.AlterTopics(ctx, Settings{"x": "1"}, "a", "lost")
 	require.ErrorContains(t, err, `change topic "a": unknown setting "x"`)
 	require.ErrorIs(t, c.AlterTopics(ctx, week, "a", "lost"), ErrUnknownTopic)
@@ -617,7 +621,7 @@ func TestTailOfTheWholeLog(t *testing.T) {
 	defer tail.Close()
 	require.Equal(t, want, collect(t, tail, len(want)))
 	require.EqualValues(t, len(want)-1, tail.GlobalOffset())
-	end, err := c.Log().ReadIndex(t.Context())
+	end, err := c.Log().EndOffset(t.Context())
 	require.NoError(t, err)
 	require.EqualValues(t, len(want), end)
 

@@ -14,8 +14,8 @@ import (
 
 // This file lists and changes topics.
 
-// Topics returns all topics, in the order of the bytes of their names. It gets them in steps, so it may miss topics
-// that are created in the meantime. The error of a step, an [*OpError], ends the iteration.
+// Topics iterates over all topics, sorted bytewise by name. It fetches them page by page, so it may miss topics that
+// are created meanwhile. An error, which is an [*OpError], ends the iteration.
 func (c *Client) Topics(ctx context.Context) iter.Seq2[*Topic, error] {
 	return func(yield func(*Topic, error) bool) {
 		for t, err := range c.listTopics(ctx, false) {
@@ -28,17 +28,19 @@ func (c *Client) Topics(ctx context.Context) iter.Seq2[*Topic, error] {
 	}
 }
 
-// DescribeTopics is like [Client.Topics], but returns the usage of the partitions and the settings of each topic. A topic has no
-// settings if the user may not see them.
+// DescribeTopics is like [Client.Topics], but returns each topic's settings and the offsets and sizes of its
+// partitions. The settings are omitted if the user is not allowed to see them.
 func (c *Client) DescribeTopics(ctx context.Context) iter.Seq2[api.Topic, error] {
 	return c.listTopics(ctx, true)
 }
 
+// listTopics iterates over all topics page by page, including offsets, sizes and settings if usage is true.
 func (c *Client) listTopics(ctx context.Context, usage bool) iter.Seq2[api.Topic, error] {
 	return func(yield func(api.Topic, error) bool) {
 		after := ""
 		for {
-			found, err := callAs(ctx, c, subject{op: OpTopics}, api.LookUpTopics, api.TopicLookup{After: after, Usage: usage})
+			lookup := api.TopicLookup{After: after, Usage: usage}
+			found, err := callAs(ctx, c, subject{op: OpTopics}, api.LookUpTopics, lookup)
 			if err != nil {
 				yield(api.Topic{}, err)
 				return
@@ -56,13 +58,14 @@ func (c *Client) listTopics(ctx context.Context, usage bool) iter.Seq2[api.Topic
 	}
 }
 
-// findTopic looks up a topic.
+// findTopic looks up a topic by name, including offsets, sizes and settings if usage is true.
 func (c *Client) findTopic(ctx context.Context, name string, usage bool) (api.Topic, error) {
-	r, err := newCall(c.main, subject{op: OpTopics}, api.LookUpTopics, api.TopicLookup{Names: []string{name}, Usage: usage})
+	lookup := api.TopicLookup{Names: []string{name}, Usage: usage}
+	r, err := newCall(c.main, subject{op: OpTopics}, api.LookUpTopics, lookup)
 	if err != nil {
 		return api.Topic{}, err
 	}
-	return ask(ctx, c.main, r, func(payload []byte) (api.Topic, error) {
+	return doWithCatchUp(ctx, c.main, r, func(payload []byte) (api.Topic, error) {
 		m, err := api.LookUpTopics.Result(payload)
 		switch {
 		case err != nil:
@@ -87,25 +90,27 @@ func (e *UnknownTopicError) Unwrap() error {
 	return &wire.Error{Code: wire.CodeUnknownTopic, Message: fmt.Sprintf("topic %q does not exist", e.Topic)}
 }
 
-// Settings are settings of a topic, by Kafka's names, such as "retention.ms". The empty value "" is the server's
-// default. docs/reference/settings-topics.md lists all settings.
+// Settings maps Kafka's config names, such as "retention.ms", to values. An empty value selects the server's default.
+// docs/reference/settings-topics.md lists the settings of topics.
 type Settings map[string]string
 
-// CreateTopics creates topics with this number of partitions, from 1 to 10,000. A name has 1 to 249 of the characters
-// a-z, A-Z, 0-9, ".", "_" and "-". There can be any number of names: the client sends up to 10,000 in a request.
+// CreateTopics creates topics, each with the given number of partitions (1 to 10,000). A name consists of 1 to 249 of
+// the characters a-z, A-Z, 0-9, ".", "_" and "-". Any number of names may be given: the client splits them into
+// requests of up to 10,000.
 //
-// If some topics cannot be created, the others are nevertheless, and the error is [TopicErrors]. Other errors are
-// [*OpError]s; with [ErrMaybeApplied], some topics may have been created.
+// If some topics cannot be created, the others still are, and the error is a [TopicErrors]. Other errors are
+// [*OpError]s. After [ErrMaybeApplied], some topics may have been created.
 //
-// If the response is lost, the client tries again. Then it cannot know whether it has created a topic itself, so it
-// accepts topics that exist with this number of partitions.
+// If a response is lost, the client retries. It then cannot tell whether its first attempt created a topic, so it
+// treats an existing topic with the requested number of partitions as a success.
 func (c *Client) CreateTopics(ctx context.Context, partitions int, names ...string) error {
 	return c.CreateTopicsWith(ctx, partitions, nil, names...)
 }
 
 // CreateTopicsWith is like [Client.CreateTopics], for topics with settings.
 func (c *Client) CreateTopicsWith(ctx context.Context, partitions int, s Settings, names ...string) error {
-	return c.changeTopics(ctx, OpCreateTopics, api.TopicChange{Op: api.CreateTopic, Partitions: clampUint32(partitions), Settings: s.changes()}, names)
+	change := api.TopicChange{Op: api.CreateTopic, Partitions: clampUint32(partitions), Settings: s.changes()}
+	return c.changeTopics(ctx, OpCreateTopics, change, names)
 }
 
 // AlterTopics changes settings of topics. Other settings keep their values. [Client.CreateTopics] lists
@@ -128,11 +133,12 @@ func (c *Client) DeleteTopics(ctx context.Context, names ...string) error {
 	return c.changeTopics(ctx, OpDeleteTopics, api.TopicChange{Op: api.DeleteTopic}, names)
 }
 
-// SetPartitions sets the number of partitions of a topic, which can only grow. Most keys move to other partitions: see
-// [Topic.PartitionFor]. So the records of a key are no longer in one partition, and have no order. Errors are like
-// those of [Client.CreateTopics].
+// SetPartitions increases the number of partitions of a topic. Most keys then map to a different partition (see
+// [Topic.PartitionFor]), so a key's new records are not ordered relative to its old ones. Errors are as for
+// [Client.CreateTopics].
 func (c *Client) SetPartitions(ctx context.Context, name string, partitions int) error {
-	return c.changeTopics(ctx, OpSetPartitions, api.TopicChange{Op: api.GrowTopic, Partitions: clampUint32(partitions)}, []string{name})
+	change := api.TopicChange{Op: api.GrowTopic, Partitions: clampUint32(partitions)}
+	return c.changeTopics(ctx, OpSetPartitions, change, []string{name})
 }
 
 // changeTopics makes the same change to all named topics.
@@ -145,18 +151,20 @@ func (c *Client) changeTopics(ctx context.Context, op Op, change api.TopicChange
 	return c.sendChanges(ctx, op, changes)
 }
 
-// sendChanges sends changes with the same settings, in as few requests as possible.
+// sendChanges sends topic changes in as few requests as possible, and returns those that the server rejects as
+// TopicErrors. All changes must have the same settings, because the first is used to estimate the size of a request.
 func (c *Client) sendChanges(ctx context.Context, op Op, changes []api.TopicChange) error {
 	var refused TopicErrors
 	begun := false // an earlier request has succeeded
 	inRequest := api.MaxTopics
 	if len(changes) > 0 {
-		inRequest = max(inRequest/(1+len(changes[0].Settings)), 1) // so that the request fits in a frame, and in the server's memory
+		// Count the settings too, so that a request fits in a frame and in the server's memory.
+		inRequest = max(inRequest/(1+len(changes[0].Settings)), 1)
 	}
 	for part := range slices.Chunk(changes, inRequest) {
 		errs, err := c.sendPart(ctx, op, part)
 		if err != nil && begun {
-			return uncertain(err)
+			return markMaybeApplied(err)
 		}
 		if err != nil {
 			return err
@@ -174,7 +182,7 @@ func (c *Client) sendChanges(ctx context.Context, op Op, changes []api.TopicChan
 	return nil
 }
 
-// sendPart sends one request, and returns nil or the refusal for each change.
+// sendPart sends topic changes in a single request. It returns the server's error for each change, or nil for success.
 func (c *Client) sendPart(ctx context.Context, op Op, changes []api.TopicChange) ([]*wire.Error, error) {
 	r, err := newCall(c.lead, subject{op: op}, api.ChangeTopics, api.TopicChanges{Changes: changes})
 	if err != nil {
@@ -191,14 +199,15 @@ func (c *Client) sendPart(ctx context.Context, op Op, changes []api.TopicChange)
 		}
 		return errs, err
 	})
-	if err == nil && r.repeated {
-		err = uncertain(c.acceptRepeated(ctx, changes, errs))
+	if err == nil && r.maybeProcessed {
+		err = markMaybeApplied(c.acceptRepeated(ctx, changes, errs))
 	}
 	return errs, err
 }
 
-// acceptRepeated removes the errors of changes that an earlier attempt may have made: topics that are gone, or that
-// exist with the wanted number of partitions, settings and import.
+// acceptRepeated is called after a retried request, and clears the elements of errs that the success of an earlier
+// attempt would explain: "unknown topic" for a deletion, and "topic exists" for a creation if the topic has the
+// requested number of partitions, settings and import state.
 func (c *Client) acceptRepeated(ctx context.Context, changes []api.TopicChange, errs []*wire.Error) error {
 	var exist []int // indexes in changes
 	for i, e := range errs {
@@ -219,7 +228,7 @@ func (c *Client) acceptRepeated(ctx context.Context, changes []api.TopicChange, 
 		if err != nil {
 			return err
 		}
-		topics, err := do(ctx, c.lead, r, func(payload []byte) ([]api.Topic, error) {
+		topics, err := doRequest(ctx, c.lead, r, func(payload []byte) ([]api.Topic, error) {
 			found, err := api.LookUpTopics.Result(payload)
 			if n := len(found.Topics); err == nil && (n == 0 || n > len(exist)) {
 				err = fmt.Errorf("response has %d topics, but the request has %d", n, len(exist))
@@ -232,15 +241,25 @@ func (c *Client) acceptRepeated(ctx context.Context, changes []api.TopicChange, 
 		for k, t := range topics {
 			change := &changes[exist[k]]
 			sameImport := t.Source == change.Source && t.Importing == change.Import
-			if sameImport && len(t.Partitions) == int(change.Partitions) && !slices.ContainsFunc(change.Settings, func(s api.SettingChange) bool {
-				return s.Value != "" && !slices.Contains(t.Settings, api.Setting{Name: s.Name, Value: strings.ReplaceAll(s.Value, " ", ""), Overridden: true})
-			}) {
+			if sameImport && len(t.Partitions) == int(change.Partitions) && hasOverrides(t, change.Settings) {
 				errs[exist[k]] = nil
 			}
 		}
 		exist = exist[len(topics):]
 	}
 	return nil
+}
+
+// hasOverrides reports whether t overrides each of the settings with the given value, ignoring spaces in that value.
+// Settings with an empty value are skipped.
+func hasOverrides(t api.Topic, settings []api.SettingChange) bool {
+	for _, s := range settings {
+		want := api.Setting{Name: s.Name, Value: strings.ReplaceAll(s.Value, " ", ""), Overridden: true}
+		if s.Value != "" && !slices.Contains(t.Settings, want) {
+			return false
+		}
+	}
+	return true
 }
 
 // TopicErrors has an error for each topic that could not be changed, in the order of the names.

@@ -9,22 +9,24 @@ import (
 	"github.com/zue-log/zue/net/scram"
 )
 
-// AddUser adds a user without rights. The server gets a salted hash, not the password. The first user becomes an
-// administrator, and from then on all clients must log in. Only a key can add it: see [Options.User].
+// AddUser adds a user without any permissions. The server receives a salted hash, not the password. The first user
+// becomes an administrator, and from then on all clients must authenticate. To add that first user, the client must
+// authenticate with a key: see [Options.User].
 //
-// All errors of changes of users are [*OpError]s. The cause is a *wire.Error of code [wire.CodeForbidden] unless the
-// client is an administrator, [wire.CodeUnknownUser] if there is no such user, grant or token, and [wire.CodeInvalidUser] if the
-// change is invalid.
+// All methods that change users return [*OpError]s. These wrap a *wire.Error with code [wire.CodeForbidden] if the
+// client is not an administrator, [wire.CodeUnknownUser] if there is no such user, grant or token, and
+// [wire.CodeInvalidUser] if the change is invalid.
 func (c *Client) AddUser(ctx context.Context, name, password string) error {
 	return c.setCredential(ctx, api.AddUser, name, password)
 }
 
-// SetPassword changes a user's password, which ends all logins with the old one. The user keeps its tokens. Users may change
-// their own passwords. [Client.AddUser] lists the errors.
+// SetPassword changes a user's password, and ends all sessions that authenticated with the old one. The user's tokens
+// stay valid. Users may change their own passwords. Errors are as for [Client.AddUser].
 func (c *Client) SetPassword(ctx context.Context, name, password string) error {
 	return c.setCredential(ctx, api.SetPassword, name, password)
 }
 
+// setCredential derives SCRAM credentials from password, and sends them with op, which adds a user or sets a password.
 func (c *Client) setCredential(ctx context.Context, op api.Op[api.Password, api.None], name, password string) error {
 	if password == "" {
 		return &OpError{Op: OpChangeUser, Address: c.Address(), Err: errors.New("the password must not be empty")}
@@ -32,32 +34,34 @@ func (c *Client) setCredential(ctx context.Context, op api.Op[api.Password, api.
 	return apply(ctx, c, OpChangeUser, op, api.Password{User: name, Credentials: scram.NewCredentials(password)})
 }
 
-// DeleteUser deletes a user with its tokens, and ends its logins. [Client.AddUser] lists the errors.
+// DeleteUser deletes a user and their tokens, and ends their sessions. Errors are as for [Client.AddUser].
 func (c *Client) DeleteUser(ctx context.Context, name string) error {
 	return apply(ctx, c, OpChangeUser, api.DeleteUser, api.UserName{User: name})
 }
 
-// Grant gives a user a right, also on open connections. [Client.AddUser] lists the errors.
+// Grant gives a user a permission, which also applies to connections that are already open. Errors are as for
+// [Client.AddUser].
 func (c *Client) Grant(ctx context.Context, name string, g api.Grant) error {
 	return apply(ctx, c, OpChangeUser, api.GrantPermission, api.UserGrant{User: name, Grant: g})
 }
 
-// Revoke removes a grant with exactly this right and pattern, also if it is an ACL. [Client.AddUser] lists the errors.
+// Revoke removes the user's grant with exactly the permission and pattern of g, even if it was created as a Kafka ACL.
+// Errors are as for [Client.AddUser].
 func (c *Client) Revoke(ctx context.Context, name string, g api.Grant) error {
 	return apply(ctx, c, OpChangeUser, api.RevokePermission, api.UserGrant{User: name, Grant: g})
 }
 
 // TokenOptions describe a new token. The zero value is a token without a label that never expires.
 type TokenOptions struct {
-	// Label reminds of the token's purpose. It has at most [api.MaxTokenLabel] bytes of printable text.
+	// Label describes the token's purpose, in at most [api.MaxTokenLabel] bytes of printable text.
 	Label string
 	// Expires is the time at which the token stops working, unless it is zero.
 	Expires time.Time
 }
 
-// CreateToken creates a token that logs in as a user over HTTP, and returns its secret text and its public id. The server gets only
-// a hash, so it cannot show the text again. A user that has logged in with its password may create its own tokens.
-// [Client.AddUser] lists the errors.
+// CreateToken creates a token that authenticates a user over HTTP, and returns the secret token and its public id. The
+// server receives only a hash, so it cannot show the token again. Users who have authenticated with a password may
+// create their own tokens. Errors are as for [Client.AddUser].
 func (c *Client) CreateToken(ctx context.Context, user string, o TokenOptions) (token, id string, err error) {
 	token = api.RandomToken()
 	m := api.NewToken{User: user, Label: o.Label, Hash: api.HashToken(token)}
@@ -71,13 +75,13 @@ func (c *Client) CreateToken(ctx context.Context, user string, o TokenOptions) (
 	return token, created.ID, nil
 }
 
-// RevokeToken deletes the token of a user that has this id, and ends its logins. [Client.Users] lists the ids. Users may revoke
-// their own tokens. [Client.AddUser] lists the errors.
+// RevokeToken deletes the user's token with the given id, and ends the sessions that use it. [Client.Users] lists the
+// ids. Users may revoke their own tokens. Errors are as for [Client.AddUser].
 func (c *Client) RevokeToken(ctx context.Context, user, id string) error {
 	return apply(ctx, c, OpChangeUser, api.RevokeToken, api.TokenID{User: user, ID: id})
 }
 
-// Users returns all users with their grants and tokens, sorted by name. A client that is no administrator gets only its own user.
+// Users returns all users with their grants and tokens, sorted by name. Non-administrators see only themselves.
 // All errors are [*OpError]s.
 func (c *Client) Users(ctx context.Context) ([]api.User, error) {
 	list, err := callAs(ctx, c, subject{op: OpUsers}, api.ListUsers, api.None{})

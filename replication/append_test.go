@@ -39,14 +39,20 @@ func dueEntriesAreProposed(t *testing.T, rng *rand.Rand) {
 	for i := range 12 {
 		think := rand.New(rand.NewPCG(rng.Uint64(), 1))
 		callers.Go(func() {
-			answer := make(chan error, 1)
-			for err := error(nil); err == nil; err = <-answer {
+			response := make(chan error, 1)
+			for err := error(nil); err == nil; err = <-response {
 				<-time.After(time.Duration(think.Int64N(int64(3 * time.Millisecond))))
 				unanswered.Add(1)
 				if i < 2 {
-					n.AppendAsync(newAppend([]byte("x")), func(a *core.Append) { unanswered.Add(-1); answer <- a.Err })
+					n.AppendAsync(newAppend([]byte("x")), func(a *core.Append) {
+						unanswered.Add(-1)
+						response <- a.Err
+					})
 				} else {
-					n.AppendRecords(0, []storage.Record{{Value: []byte("v")}}, gather.Next(i%3), func(_ uint64, _ core.NodeID, err error) { unanswered.Add(-1); answer <- err })
+					n.AppendRecords(0, []storage.Record{{Value: []byte("v")}}, gather.Next(i%3), func(_ uint64, _ core.NodeID, err error) {
+						unanswered.Add(-1)
+						response <- err
+					})
 				}
 			}
 		})
@@ -86,7 +92,8 @@ func TestStalledRecordsAreWritten(t *testing.T) {
 		})
 		responses := make(chan error, 3)
 		for _, value := range []string{"a", "b", "c"} {
-			n.AppendRecords(0, []storage.Record{{Value: []byte(value)}}, gather.NextAtOnce, func(_ uint64, _ core.NodeID, err error) { responses <- err })
+			n.AppendRecords(0, []storage.Record{{Value: []byte(value)}}, gather.NextAtOnce,
+				func(_ uint64, _ core.NodeID, err error) { responses <- err })
 			<-time.After(20 * time.Minute) // longer than TimeoutTicks
 			synctest.Wait()
 		}
@@ -106,7 +113,8 @@ func TestStalledRecordsAreWritten(t *testing.T) {
 	})
 }
 
-// Records that depend on refused ones are refused, too. Records for a wrong end do not share the fate of their neighbours.
+// Records that depend on refused ones are refused, too. Records for a wrong end do not share the fate of their
+// neighbours.
 func TestAppendRecordsAt(t *testing.T) {
 	members := startThree(t)
 	led := leader(t, members)

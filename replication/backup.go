@@ -15,17 +15,19 @@ import (
 )
 
 const (
-	// parallelUploads is the number of pieces that the leader uploads at a time.
+	// parallelUploads is the number of archived segments that the leader uploads at a time.
 	parallelUploads = 4
-	// minArchivedSegmentBytes bounds the number of requests if segments are small.
+	// minArchivedSegmentBytes is the lowest target size of an archived segment. It limits the number of requests to the
+	// bucket if the log's segments are small.
 	minArchivedSegmentBytes = 1 << 20
-	// uploadPause is the time between two writes of a paced upload. It is shorter than most appends take.
+	// uploadPause is the time between two writes of a rate-limited upload. It is shorter than most appends take.
 	uploadPause = 2 * time.Millisecond
-	// tierInterval is the longest time between two looks for records that should move to the bucket.
+	// tierInterval is the longest time between two checks for records that should move to tiered storage.
 	tierInterval = time.Second
 )
 
-// Backup configures a continuous backup, and the place of tiered records: see docs/internals/continuous-backup.md and docs/internals/tiered-storage.md.
+// Backup configures the bucket that holds the continuous backup and the tiered records. See
+// docs/internals/continuous-backup.md and docs/internals/tiered-storage.md.
 type Backup = upload.Config
 
 // BackupStatus describes the upload of a continuous backup.
@@ -47,12 +49,20 @@ func (n *Node) startBackup(ctx context.Context) {
 		return
 	}
 	start := time.Now()
+	// Archived segments follow the size of the log's segments, because a small disk cannot hold back more for the
+	// upload.
+	archivedBytes := min(max(n.opts.Core.SegmentBytes, minArchivedSegmentBytes), upload.MaxArchivedSegmentBytes)
 	n.uploader = upload.New(upload.Options{
-		Config: n.opts.Backup, Log: n.log, Unsynced: n.opts.Core.Unsynced, Node: uploadNode{n}, Parallel: parallelUploads, Logger: n.opts.Logger,
-		ArchivedSegmentBytes: int(min(max(n.opts.Core.SegmentBytes, minArchivedSegmentBytes), upload.MaxArchivedSegmentBytes)), // a small disk cannot hold back more
+		Config:               n.opts.Backup,
+		Log:                  n.log,
+		Unsynced:             n.opts.Core.Unsynced,
+		Node:                 uploadNode{n},
+		Parallel:             parallelUploads,
+		Logger:               n.opts.Logger,
+		ArchivedSegmentBytes: int(archivedBytes),
 		Now:                  func() time.Duration { return time.Since(start) },
 		Tier: upload.TierOptions{
-			Leaving: n.cleaner.Leaving, MinWait: n.opts.MinBound, Pace: n.newUploadPace(),
+			Leaving: n.cleaner.ExpiredLocally, MinWait: n.opts.MinBound, Pace: n.newUploadPace(),
 			DiskBytes: func() int64 { _, size := n.opts.Free(); return size },
 		},
 		Pace: n.newUploadPace(), Random: random,
@@ -83,7 +93,8 @@ func random() uint64 {
 	return binary.LittleEndian.Uint64(b[:])
 }
 
-// newUploadPace returns a function that paces uploads like a lagging follower.
+// newUploadPace returns a function that throttles an upload: it accounts for the given bytes, and blocks as long as
+// necessary to keep to Options.CatchUpRate while clients are appending.
 func (n *Node) newUploadPace() func(ctx context.Context, bytes int) {
 	pace := limiter{rate: n.opts.CatchUpRate, interval: uploadPause}
 	return func(ctx context.Context, bytes int) {
@@ -93,7 +104,8 @@ func (n *Node) newUploadPace() func(ctx context.Context, bytes int) {
 	}
 }
 
-// repeat starts a goroutine that calls work once in each period, and for each token in wake, until ctx ends. wake may be nil.
+// repeat starts a goroutine that calls work once in each period, and for each token in wake, until ctx ends. wake may
+// be nil.
 func (n *Node) repeat(ctx context.Context, period time.Duration, wake <-chan struct{}, work func()) {
 	n.tasks.Go(func() {
 		ticks := time.NewTicker(period)
@@ -109,6 +121,8 @@ func (n *Node) repeat(ctx context.Context, period time.Duration, wake <-chan str
 	})
 }
 
+// ship uploads newly committed entries to the continuous backup, after any earlier call has returned. With flush, it
+// does not wait for the backup interval to pass.
 func (n *Node) ship(ctx context.Context, flush bool) {
 	select {
 	case n.shipping <- struct{}{}:
@@ -118,17 +132,18 @@ func (n *Node) ship(ctx context.Context, flush bool) {
 	}
 }
 
-// FlushBackup uploads the committed entries now, if the node leads or has just led. Call it before Stop. It gives up after an error, which
-// it logs, and when ctx ends.
+// FlushBackup uploads the committed entries now, if the node leads or has just led. Call it before Stop. It gives up
+// after an error, which it logs, and when ctx ends.
 func (n *Node) FlushBackup(ctx context.Context) {
 	if n.uploader != nil && ctx.Err() == nil {
 		n.ship(ctx, true)
 	}
 }
 
-// ClaimBucket is an operator's decision that the leader's bucket belongs to this cluster. It ends the refusal of a bucket that is empty, or that
-// a copy of a data directory has contested: see docs/internals/claims.md. Unless acceptLoss is set, it refuses a bucket without the tiered
-// objects. It is safe to repeat. The error wraps core.ErrNotLeader or [ErrClaimRefused].
+// ClaimBucket records an operator's decision that the leader's bucket belongs to this cluster. The leader otherwise
+// refuses a bucket that is unexpectedly empty, or that a clone of a data directory has also claimed: see
+// docs/internals/claims.md. Unless acceptLoss is set, ClaimBucket fails if the cluster's tiered objects are missing
+// from the bucket. It is safe to repeat. The error wraps core.ErrNotLeader or [ErrClaimRefused].
 func (n *Node) ClaimBucket(ctx context.Context, acceptLoss bool) error {
 	if n.Term() == 0 {
 		return core.ErrNotLeader
@@ -152,18 +167,20 @@ func (n *Node) ClaimBucket(ctx context.Context, acceptLoss bool) error {
 // uploadNode adds the methods to a Node that only its uploader may call.
 type uploadNode struct{ *Node }
 
-// SawClaim implements upload.Node.
+// SawClaim implements upload.Node. It tells the leader that this node has found the leader's claim (the object that
+// marks a bucket as this cluster's) with this serial number in its own bucket.
 func (n uploadNode) SawClaim(ctx context.Context, serial uint64) {
 	_ = n.submit(ctx, func(c *core.Core) { c.SawClaim(serial) }) // it fails only when the node stops
 }
 
-// MajoritySawClaim implements upload.Node.
+// MajoritySawClaim implements upload.Node. It reports whether a majority of the voters have found this leader's claim
+// object with this serial number, which proves that they use the same bucket.
 func (n uploadNode) MajoritySawClaim(ctx context.Context, serial uint64) bool {
 	seen, _ := call(ctx, n.Node, func(c *core.Core) (bool, error) { return c.MajoritySawClaim(serial), nil })
 	return seen
 }
 
-// wakeTiering makes the uploader look at the claims now. It does nothing without a bucket.
+// wakeTiering runs the tiered storage task now instead of at its next interval. It does nothing without a bucket.
 func (n *Node) wakeTiering() {
 	select {
 	case n.claimsChanged <- struct{}{}:
@@ -171,7 +188,8 @@ func (n *Node) wakeTiering() {
 	}
 }
 
-// BackupStatus returns the status of the continuous backup, or the zero value without a bucket. It does not wait for the bucket.
+// BackupStatus returns the status of the continuous backup, or the zero value without a bucket. It does not wait for
+// the bucket.
 func (n *Node) BackupStatus() BackupStatus {
 	if n.uploader == nil {
 		return BackupStatus{}
@@ -182,7 +200,8 @@ func (n *Node) BackupStatus() BackupStatus {
 // HasBucket reports whether the node has a bucket, so that topics can be tiered.
 func (n *Node) HasBucket() bool { return n.uploader != nil }
 
-// Downloads describes the node's reads of tiered records, or returns the zero value without a bucket. It does not wait for the bucket.
+// Downloads describes the node's reads of tiered records, or returns the zero value without a bucket. It does not wait
+// for the bucket.
 func (n *Node) Downloads() partition.CacheStatus {
 	if n.cache == nil {
 		return partition.CacheStatus{}
@@ -190,7 +209,9 @@ func (n *Node) Downloads() partition.CacheStatus {
 	return n.cache.Status()
 }
 
+// MayPruneBucket implements upload.Node. It reports whether a majority of the voters agree that this leader may delete
+// old backups. It returns false if the node is stopping.
 func (n uploadNode) MayPruneBucket(ctx context.Context) bool {
-	may, _ := call(ctx, n.Node, func(c *core.Core) (bool, error) { return c.MayPruneBucket(), nil }) // false if the node stops
+	may, _ := call(ctx, n.Node, func(c *core.Core) (bool, error) { return c.MayPruneBucket(), nil })
 	return may
 }

@@ -14,27 +14,29 @@ import (
 )
 
 const (
-	// cleanRate is how much the cleaner reads and writes per second while clients are appending, or twice what they append
-	// if that is more.
+	// cleanRate limits the bytes per second that the cleaner reads and writes while clients are appending. The limit
+	// rises to twice the rate of appends if that is higher.
 	cleanRate = 16 << 20
-	// reserveSegments is how many segments must fit on the disk. If there is less room, appends of records are refused. Reserved
-	// topics may use half of this reserve, so that they can fill a segment while the one before it is compacted. The rest is needed
-	// to remove old records.
+	// reserveSegments is the size of the disk reserve, in segments. With less free space, appends of records are
+	// refused. Reserved (internal) topics may use half of the reserve, so that they can fill a segment while the
+	// previous one is compacted. The cleaner needs the other half to remove old records.
 	reserveSegments = 4
-	// maxReserve limits the room that is kept free in this way, as a part of the disk.
-	maxReserve = 4
+	// reserveDivisor caps the disk reserve at the size of the disk divided by this number.
+	reserveDivisor = 4
 	// diskChecks is how often the node checks the free space while it appends one segment. It also checks at each tick.
 	diskChecks = 8
-	// fullInterval is the longest time between two runs of the cleaner while the disk has no room for records.
+	// fullInterval is the longest time between two runs of the cleaner while the disk is too full to accept records.
 	fullInterval = time.Second
-	// maxFreeSpaceWait is the longest time that a write waits for the cleaner. One run can take hours, and the cluster may need the write.
+	// maxFreeSpaceWait is the longest time that a write waits for the cleaner. One run can take hours, and the cluster
+	// may need the write.
 	maxFreeSpaceWait = 30 * time.Second
 	// entryOverhead is an upper bound for the bytes that an entry takes in a segment in addition to its body.
 	entryOverhead = 128
 )
 
-// every calls do from time to time, until ctx ends, and logs its errors.
-func (n *Node) every(ctx context.Context, do func() error) {
+// repeatCleaning calls do, a task that removes old records, every CleanInterval until ctx ends, and more often while
+// the disk is full. It logs each error unless the previous call returned the same one.
+func (n *Node) repeatCleaning(ctx context.Context, do func() error) {
 	ticks, whileFull := time.NewTicker(n.opts.CleanInterval), time.NewTicker(fullInterval)
 	defer ticks.Stop()
 	defer whileFull.Stop()
@@ -61,7 +63,7 @@ func (n *Node) every(ctx context.Context, do func() error) {
 	}
 }
 
-// clean runs the cleaner, and reports to the core.
+// clean runs the log cleaner once, and reports its progress to the core.
 func (n *Node) clean(ctx context.Context) error {
 	err := n.cleaner.Run()
 	n.cleanerRuns.Add(1)
@@ -69,21 +71,28 @@ func (n *Node) clean(ctx context.Context) error {
 	return err
 }
 
-// reportCleaned tells the core what the cleaner has done, and what it needs.
+// reportCleaned tells the core how far the cleaner has come, how full the disk is, and which cleaning is urgent. The
+// result says whether this node, as the leader, must look for expired records.
 func (n *Node) reportCleaned(ctx context.Context) (core.Expiry, error) {
 	return call(ctx, n, func(c *core.Core) (core.Expiry, error) {
-		needs, room := n.cleaner.Needs(), n.checkDisk()
-		return c.Clean(core.Cleaned{Progress: n.cleaner.Progress(), Needs: core.Needs{FreeSpace: room, Wanted: needs.Wanted, Wake: needs.Wake}}), nil
+		needs := n.cleaner.Needs()
+		space := n.checkDisk()
+		return c.Clean(core.Cleaned{
+			Progress: n.cleaner.Progress(),
+			Needs:    core.Needs{FreeSpace: space, Wanted: needs.Wanted, Wake: needs.Wake},
+		}), nil
 	})
 }
 
-// Delay says by how much a node has missed a deadline for removing records from its files, and why: see docs/internals/deletion-deadlines.md.
+// Delay says by how much a node has missed a deadline for removing records from its files, and why: see
+// docs/internals/deletion-deadlines.md.
 type Delay = cleaner.Delay
 
-// Delay returns the node's present delay. It does not block.
+// Delay returns how far the node is past its deadline for erasing deleted records from its files. It does not block.
 func (n *Node) Delay() Delay { return n.cleaner.Delay() }
 
-// expire reports to the core. If this node leads, it removes the records that have expired since the last call.
+// expire enforces retention. It reports the cleaner's progress to the core and, if this node leads, advances the log
+// start offsets past the records that have expired.
 func (n *Node) expire(ctx context.Context) error {
 	e, err := n.reportCleaned(ctx)
 	if err != nil {
@@ -104,7 +113,8 @@ func (n *Node) expire(ctx context.Context) error {
 	return nil
 }
 
-// noteDisputes tells the uploader and the operator about the retention limits for which this leader has no majority.
+// noteDisputes tells the uploader, and warns the operator, if this leader must not apply its retention flags because a
+// majority of the voters have not confirmed them.
 func (n *Node) noteDisputes(e core.Expiry) {
 	if n.uploader != nil {
 		n.uploader.DisputeKeep(e.KeepDisputed)
@@ -112,31 +122,33 @@ func (n *Node) noteDisputes(e core.Expiry) {
 	disputed := len(e.Disputed) > 0 || e.KeepDisputed
 	known := n.retentionDisputed.Swap(disputed)
 	if disputed && !known {
-		n.opts.Logger.Warn("retention waits, because no majority of the nodes has confirmed this node's limits: use the same flags on all nodes",
+		n.opts.Logger.Warn("retention waits, because no majority of the nodes has confirmed this node's limits: "+
+			"use the same flags on all nodes",
 			"defaults", e.Disputed, "bucket_keep", e.KeepDisputed)
 	}
 }
 
-// RetentionDisputed reports whether this node leads, and keeps data because no majority has confirmed its retention limits:
-// see [core.RetentionLimits]. The result is that of the last search for expired records. It does not block.
+// RetentionDisputed reports whether this node leads, and keeps data because no majority has confirmed its retention
+// limits: see [core.RetentionLimits]. The result is that of the last search for expired records. It does not block.
 func (n *Node) RetentionDisputed() bool { return n.Term() != 0 && n.retentionDisputed.Load() }
 
-// checkDisk tells the core how much room the disk has, and returns that. The caller holds coreLock.
+// checkDisk measures how full the disk is, passes the result to the core, and returns it. The caller holds coreLock.
 //
-// A node of a cluster fails if a write finds no room, and a cluster without a majority cannot remove records. So the node
-// must notice a full disk before appends have used up the reserve, however fast they are.
+// A node of a cluster fails if a write runs out of space, and a cluster without a majority cannot remove records. So
+// the node must notice a full disk before appends have used up the reserve, however fast they are.
 func (n *Node) checkDisk() core.FreeSpace {
-	room, bytes := n.room()
+	space, bytes := n.freeSpace()
 	n.nextDiskCheck = n.limiter.appended.Load() + bytes/diskChecks
-	n.core.SetFreeSpace(room)
-	return room
+	n.core.SetFreeSpace(space)
+	return space
 }
 
-// room returns for which records the disk has room, and the size of a segment, which determines how often to check again.
+// freeSpace returns which kinds of records still fit on the disk. It also returns the size of a segment, which
+// determines how soon to check again.
 //
-// The log allocates whole segments in advance, and other programs may fill the disk. So reserved topics may also use what the log
-// has allocated, except for a quarter of a segment, which is for the entries that remove records.
-func (n *Node) room() (room core.FreeSpace, bytes int64) {
+// The log preallocates whole segments, and other programs may fill the rest of the disk. So reserved (internal) topics
+// may also use the preallocated space, except for a quarter of a segment that is kept for entries that remove records.
+func (n *Node) freeSpace() (space core.FreeSpace, bytes int64) {
 	segment := n.opts.Core.SegmentBytes
 	free, reserve := n.Reserve()
 	switch {
@@ -147,7 +159,7 @@ func (n *Node) room() (room core.FreeSpace, bytes int64) {
 	}
 	m := n.log.Metrics()
 	allocated := m.UnusedBytes
-	if free < m.PreparedBytes { // otherwise the segment after the prepared one would take the cleaner's room
+	if free < m.PreparedBytes { // otherwise the segment after the prepared one would take the cleaner's space
 		allocated += m.PreparedBytes
 	}
 	segment = min(segment, m.FileBytes) // the first segments are smaller
@@ -160,12 +172,14 @@ func (n *Node) room() (room core.FreeSpace, bytes int64) {
 // entryBytes returns an upper bound for the bytes that the entries of a write take in the log.
 func entryBytes(w *core.Write) int64 { return int64(w.Bytes() + len(w.Entries())*entryOverhead) }
 
-// needsFreeSpace reports whether a write may start a segment. It is false on a single server, which survives a failed write.
+// needsFreeSpace reports whether the free disk space must be checked before a write, because the write may not fit into
+// the active segment. It is always false on a single server, which survives a failed write.
 func (n *Node) needsFreeSpace(w *core.Write) bool {
 	return !w.MayFail() && entryBytes(w) > n.log.Metrics().UnusedBytes
 }
 
-// hasOrdinaryRecords reports whether a write has records of a topic that is not reserved.
+// hasOrdinaryRecords reports whether a write contains records of a user's topic, as opposed to a reserved (internal)
+// one.
 func (n *Node) hasOrdinaryRecords(w *core.Write) bool {
 	for _, e := range w.Entries() {
 		for row := range e.Batches() {
@@ -179,15 +193,16 @@ func (n *Node) hasOrdinaryRecords(w *core.Write) bool {
 
 // wantedFree returns how many bytes should be free before a write starts a segment, or 0 if the write need not wait.
 //
-// The leader accepts ordinary records only while a quorum has room. So they wait rather than use the cleaner's half of the reserve.
-// Other entries continue while all disks are full, and the cleaner needs the marks among them. So they wait only if they would fail.
+// The leader accepts records for users' topics only while a quorum has free space, so such writes wait rather than use
+// the cleaner's half of the disk reserve. Other entries keep arriving while all disks are full, and the cleaner depends
+// on the clock entries among them, so these writes wait only if they would otherwise fail.
 func (n *Node) wantedFree(w *core.Write, free, reserve int64) int64 {
 	prepared, bytes, segment := n.log.Metrics().PreparedBytes, entryBytes(w), n.opts.Core.SegmentBytes
 	left := free + prepared - segment - bytes // without a prepared segment, the log allocates two
 	switch {
 	case left >= reserve/2:
 		return 0
-	case bytes <= prepared && free < prepared: // the log cannot prepare another segment, so the cleaner keeps its room
+	case bytes <= prepared && free < prepared: // the log cannot prepare another segment, so the cleaner keeps its space
 		return 0
 	case n.hasOrdinaryRecords(w):
 		return reserve
@@ -197,17 +212,20 @@ func (n *Node) wantedFree(w *core.Write, free, reserve int64) int64 {
 	return 0
 }
 
-// awaitFreeSpace waits until the disk has wantedFree bytes for a write. It gives up after two runs of the cleaner, after maxFreeSpaceWait, or
-// when the node stops. Earlier writes must be finished: they take space, and their entries say which records the cleaner may remove.
+// awaitFreeSpace waits until the cleaner has freed enough disk space for a write. It gives up after two runs of the
+// cleaner, after maxFreeSpaceWait, or when the node stops. Earlier writes must have finished, because they take space,
+// and their entries say which records the cleaner may remove.
 //
-// The leader accepts appends as soon as a quorum has room. Without the wait, a node that cleans later than the quorum would fail.
+// The leader accepts appends as soon as a quorum has free space. Without the wait, a node that cleans later than the
+// quorum would fail.
 func (n *Node) awaitFreeSpace(ctx context.Context, w *core.Write) {
 	free, reserve := n.Reserve()
 	wanted := n.wantedFree(w, free, reserve)
 	if free >= wanted {
 		return
 	}
-	n.opts.Logger.Warn("the disk is full, so a write waits for the cleaner", "node", n.opts.Core.Self, "free_bytes", free)
+	n.opts.Logger.Warn("the disk is full, so a write waits for the cleaner",
+		"node", n.opts.Core.Self, "free_bytes", free)
 	ctx, cancel := context.WithTimeout(ctx, maxFreeSpaceWait)
 	defer cancel()
 	ticks := time.NewTicker(n.opts.Tick)
@@ -224,22 +242,22 @@ func (n *Node) awaitFreeSpace(ctx context.Context, w *core.Write) {
 	}
 }
 
-// DiskTight reports whether the disk is almost full: it has less than twice the room below which appends are refused. What
-// keeps the disk space of removed records must let go of it then.
+// DiskTight reports whether the disk is almost full: the free space is less than twice the amount at which appends are
+// refused. Callers that keep the disk space of removed records in use must then release it.
 func (n *Node) DiskTight() bool {
 	free, reserve := n.Reserve()
 	return free < 2*reserve
 }
 
-// Reserve returns the free bytes of the disk, and the number below which it has no room for records. Both are 0 if the disk's
-// size is unknown.
+// Reserve returns the free bytes of the disk, and the disk reserve: the number of free bytes below which records are
+// refused. Both are 0 if the disk's size is unknown.
 func (n *Node) Reserve() (free, reserve int64) {
 	free, size := n.opts.Free()
-	return free, min(reserveSegments*n.opts.Core.SegmentBytes, size/maxReserve)
+	return free, min(reserveSegments*n.opts.Core.SegmentBytes, size/reserveDivisor)
 }
 
-// Usage returns how many bytes of records readers can still read, and how many more the log has until it is cleaned. Both
-// are estimates: bytes count as live until the cleaner has found them dead.
+// Usage returns how many bytes of records readers can still read, and how many more the log has until it is cleaned.
+// Both are estimates: bytes count as live until the cleaner has found them dead.
 func (n *Node) Usage() (live, dead int64) {
 	all := n.log.Metrics().EntryBytes
 	_, dead = n.cleaner.Usage()
@@ -247,11 +265,13 @@ func (n *Node) Usage() (live, dead int64) {
 	return all - dead, dead
 }
 
-// Size estimates the length of the batches that readers of a partition get from the disk, from its present usage. It does not block, and is cheap.
-// It falls at once when the start moves, and after a compaction when the cleaner has looked at the log again.
+// Size estimates how many bytes of a partition's batches consumers can read from the local disk. u is the partition's
+// current usage in the catalog. The estimate falls as soon as the log start offset advances, but after a compaction
+// only when the cleaner has scanned the log again. Size is cheap, and does not block.
 func (n *Node) Size(partition uint32, u catalog.Usage) uint64 { return n.cleaner.Size(partition, u) }
 
-// freeForCleaner returns the free bytes of the disk, and whether they are less than a tenth of the disk or less than the reserve.
+// freeForCleaner returns the free bytes of the disk, and whether they are less than a tenth of the disk or less than
+// the reserve.
 func (n *Node) freeForCleaner() (bytes int64, little bool) {
 	free, size := n.opts.Free()
 	if size == 0 { // unknown
@@ -261,6 +281,7 @@ func (n *Node) freeForCleaner() (bytes int64, little bool) {
 	return free, free < max(size/10, reserve)
 }
 
+// newCleaner creates the node's log cleaner, which is throttled while clients are appending, and stops when ctx ends.
 func (n *Node) newCleaner(ctx context.Context) *cleaner.Cleaner {
 	pace := limiter{rate: cleanRate}
 	var now func() time.Duration
@@ -273,7 +294,7 @@ func (n *Node) newCleaner(ctx context.Context) *cleaner.Cleaner {
 		SegmentBytes: n.opts.Core.SegmentBytes, Logger: n.opts.Logger,
 		CompactionMemory: int64(n.opts.MemoryBytes) / 8 * 3, ReservedTopics: n.opts.Core.ReservedTopics,
 		Free:    n.freeForCleaner,
-		Damaged: n.Damaged, // damage keeps tombstones on all nodes
+		Damaged: n.Damaged, // until damage is repaired, it keeps all nodes from removing tombstones
 		Pace: func(bytes int) error {
 			pace.appended.Store(n.limiter.appended.Load())
 			pace.spend(bytes)

@@ -18,7 +18,8 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// The cleaner can work for hours. In the meantime, the node goes on looking for expired records and at the free space.
+// The cleaner can work for hours. In the meantime, the node continues looking for expired records and at the free
+// space.
 func TestExpiryDoesNotWaitForCleaner(t *testing.T) {
 	log, err := storage.Open("log", storage.Options{ManualCommit: true, FS: vfs.NewMem()})
 	require.NoError(t, err)
@@ -56,7 +57,7 @@ func TestExpiryDoesNotWaitForCleaner(t *testing.T) {
 	require.NoError(t, log.Close())
 }
 
-// lateCleaner is a follower with a full disk, whose cleaner does not run yet. The other nodes have room.
+// lateCleaner is a follower with a full disk, whose cleaner does not run yet. The other nodes have space.
 type lateCleaner struct {
 	*member
 	full    atomic.Bool
@@ -73,8 +74,8 @@ func (l *lateCleaner) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// startLateCleaner appends more to the topic "default" than the follower has room for. It returns when the follower waits or has failed.
-// The follower's disk refuses all allocations, but reports that left bytes are free.
+// startLateCleaner appends more to the topic "default" than the follower has space for. It returns when the follower
+// waits or has failed. The follower's disk refuses all allocations, but reports that left bytes are free.
 func startLateCleaner(t *testing.T, left int64, reserved ...string) *lateCleaner {
 	members := startThree(t)
 	led := leader(t, members)
@@ -113,7 +114,8 @@ func startLateCleaner(t *testing.T, left int64, reserved ...string) *lateCleaner
 	return l
 }
 
-// All disks were full, and records were removed. Appends go on as soon as a quorum has cleaned, which must not make the last node fail.
+// All disks were full, and records were removed. Appends continue as soon as a quorum has cleaned, which must not make
+// the last node fail.
 func TestLateCleaner(t *testing.T) {
 	t.Run("frees space", func(t *testing.T) {
 		l := startLateCleaner(t, 0)
@@ -134,7 +136,7 @@ func TestLateCleaner(t *testing.T) {
 	})
 }
 
-// Records of reserved topics go on while all disks are full, so they wait only if they would fail.
+// Records of reserved topics continue while all disks are full, so they wait only if they would fail.
 func TestWhichRecordsWait(t *testing.T) {
 	const oneSegment = storage.DefaultSegmentBytes * 3 / 2 // the cleaner's half of the reserve has two
 	require.True(t, startLateCleaner(t, oneSegment).waits.Load())
@@ -144,7 +146,9 @@ func TestWhichRecordsWait(t *testing.T) {
 
 func TestWhenTheCleanerHurries(t *testing.T) {
 	hurries := func(free, size int64) bool {
-		n := &Node{opts: Options{Core: core.Config{SegmentBytes: 10}, Free: func() (int64, int64) { return free, size }}}
+		n := &Node{opts: Options{
+			Core: core.Config{SegmentBytes: 10}, Free: func() (int64, int64) { return free, size },
+		}}
 		_, little := n.freeForCleaner()
 		return little
 	}

@@ -1,9 +1,13 @@
 // Package replication keeps a log identical on several nodes. It uses go.etcd.io/raft for consensus, and the log of
 // package storage.
 //
-// A [Node] is one member of a cluster. Package core makes its decisions, without goroutines, clock, disk or network.
-// Package conf reads cluster.conf. Package sim tests clusters of cores with simulated disks, networks and clocks. The
-// caller provides the [Transport] that carries messages between nodes.
+// A cluster has one log for all partitions of all topics. The log consists of entries, each of which holds record
+// batches or a change of metadata.
+//
+// A [Node] is one member of a cluster. All its decisions are made by its core (package core), a state machine without
+// goroutines, clock, disk writes or network, which the simulator in server/sim can therefore run too. The Node supplies
+// what the core leaves out: it drives the timers, writes to the disk, and runs the log cleaner and the backup. The
+// caller provides the [Transport] that carries messages between nodes. Package conf reads cluster.conf.
 package replication
 
 // Version is the version of this library.

@@ -8,15 +8,16 @@ import (
 )
 
 const (
-	// maxFeed bounds the messages that wait in a feed. raft has fewer in flight to a node.
+	// maxFeed is the capacity of a feed's queue of messages to one node. raft keeps fewer than that in flight.
 	maxFeed = 256
-	// maxUnsent bounds the bytes that the transport has got from a feed and not sent yet. It keeps the network busy
-	// while the next entries are read. More would be wasted if the connection breaks.
+	// maxUnsent limits the bytes that a feed has passed to the transport and that are not sent yet. It is enough to
+	// keep the network busy while the next entries are read. More would be wasted if the connection breaks.
 	maxUnsent = 4 << 20
 )
 
-// feed sends one node the messages whose entries must be read from the log, and the messages that must stay behind
-// them. It has its own goroutine, so that a slow disk or a lagging follower does not delay messages to the other nodes.
+// feed is the queue of messages to one node, typically a lagging follower, whose entries must first be read from the
+// disk. Later messages that must not overtake them wait in the same queue. Each feed has its own goroutine, so that a
+// slow disk or a lagging follower does not delay messages to the other nodes.
 type feed struct {
 	node  *Node
 	queue chan queuedMessage
@@ -26,11 +27,12 @@ type feed struct {
 	// lost counts how often messages to the node were lost. All messages that were queued before are then useless,
 	// because raft sends their entries again.
 	lost   atomic.Uint64
-	unsent atomic.Int64
+	unsent atomic.Int64  // bytes that the transport has accepted but not sent yet
 	sent   chan struct{} // has a token when unsent has decreased
 }
 
-// queuedMessage is a message, and the value of lost when it was queued.
+// queuedMessage is a message that waits to be sent to another node. lost is the value of feed.lost when the message was
+// queued. If that counter has grown since, the message is dropped, because raft will send its entries again.
 type queuedMessage struct {
 	message *core.Message
 	lost    uint64
@@ -40,7 +42,7 @@ func newFeed(n *Node) *feed {
 	return &feed{node: n, queue: make(chan queuedMessage, maxFeed), sent: make(chan struct{}, 1)}
 }
 
-// put queues a message. It returns false if there is no room.
+// put queues a message. It returns false if the queue is full.
 func (f *feed) put(m *core.Message) bool {
 	f.queued.Add(1)
 	select {
@@ -62,7 +64,7 @@ func (f *feed) run(ctx context.Context) {
 	}
 }
 
-// send loads a message if necessary, and passes it to the transport.
+// send reads a message's entries from the log if necessary, and passes the message to the transport.
 func (f *feed) send(ctx context.Context, m *core.Message) {
 	n := f.node
 	if !m.NeedsLoad() {
@@ -70,7 +72,7 @@ func (f *feed) send(ctx context.Context, m *core.Message) {
 		return
 	}
 	// Wait before loading, so that entries are sent soon after they were verified.
-	if m.CatchUp() && n.limiter.wait(ctx) != nil || !f.waitForFreeSpace(ctx) {
+	if m.CatchUp() && n.limiter.wait(ctx) != nil || !f.waitForTransport(ctx) {
 		return
 	}
 	loaded, release, err := m.Load(n.log)
@@ -96,8 +98,9 @@ func (f *feed) send(ctx context.Context, m *core.Message) {
 	})
 }
 
-// waitForFreeSpace waits until unsent is small enough. It returns false if ctx has ended.
-func (f *feed) waitForFreeSpace(ctx context.Context) bool {
+// waitForTransport waits until the transport holds at most maxUnsent bytes from this feed. It returns false if ctx
+// ends.
+func (f *feed) waitForTransport(ctx context.Context) bool {
 	for f.unsent.Load() > maxUnsent {
 		select {
 		case <-f.sent:

@@ -34,7 +34,8 @@ func (h *heldTransport) Send(messages []*core.Message, done func()) {
 // queued messages when others were lost.
 func TestFeed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		log, err := storage.Open("log", storage.Options{FS: vfs.NewMem(), ManualCommit: true, Sync: storage.SyncNever()})
+		log, err := storage.Open("log",
+			storage.Options{FS: vfs.NewMem(), ManualCommit: true, Sync: storage.SyncNever()})
 		require.NoError(t, err)
 		value := []byte(strings.Repeat("v", 1<<20))
 		for i := range uint64(20) {
@@ -43,7 +44,13 @@ func TestFeed(t *testing.T) {
 			require.NoError(t, err)
 		}
 		to := &heldTransport{}
-		n := &Node{opts: Options{Transport: to}, coreLock: make(chan struct{}, 1), log: log, inputs: make(chan func(*core.Core), 10), limiter: limiter{rate: 1 << 30}}
+		n := &Node{
+			opts:     Options{Transport: to},
+			coreLock: make(chan struct{}, 1),
+			log:      log,
+			inputs:   make(chan func(*core.Core), 10),
+			limiter:  limiter{rate: 1 << 30},
+		}
 		n.coreLock <- struct{}{} // locked for good, because this node has no core
 		f := newFeed(n)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -58,7 +65,9 @@ func TestFeed(t *testing.T) {
 				core.Placeholder(index, 1, len(value)),
 			}}}
 		}
-		inMemory := &core.Message{Kind: core.KindRaft, To: 2, Raft: &raftpb.Message{Type: raftpb.MsgApp.Enum(), Index: new(uint64(99))}}
+		inMemory := &core.Message{
+			Kind: core.KindRaft, To: 2, Raft: &raftpb.Message{Type: raftpb.MsgApp.Enum(), Index: new(uint64(99))},
+		}
 		require.True(t, stored(1).NeedsLoad())
 		indexes := func() (is []uint64) {
 			synctest.Wait()

@@ -43,7 +43,8 @@ func TestServerGrowsUnderLoad(t *testing.T) {
 				if i == 0 {
 					done <- one.Append(context.Background(), newAppend([]byte("value")))
 				} else {
-					one.AppendRecords(0, []storage.Record{{Value: []byte("value")}}, gather.NextWhenDone, func(_ uint64, _ core.NodeID, err error) { done <- err })
+					one.AppendRecords(0, []storage.Record{{Value: []byte("value")}}, gather.NextWhenDone,
+						func(_ uint64, _ core.NodeID, err error) { done <- err })
 				}
 				if err := <-done; err != nil {
 					t.Errorf("after %d appends: %v", appended.Load(), err)

@@ -9,9 +9,9 @@ import (
 )
 
 const (
-	// limiterInterval is the default of limiter.interval.
+	// limiterInterval is the default interval at which a limiter refills its budget.
 	limiterInterval = 20 * time.Millisecond
-	// idleAfter is the time without appends after which there is no limit.
+	// idleAfter is the time without appends after which a limiter stops throttling.
 	idleAfter = time.Second
 	// appendShare is the number of bytes that lagging followers may be sent for each appended byte. With 1, they would
 	// never catch up.
@@ -20,11 +20,12 @@ const (
 
 // limiter limits the bytes per second that are sent to lagging followers while clients are appending, because both
 // share disk, network and processors. The limit is rate, or appendShare times the appended bytes if that is more. So
-// appends keep most of the capacity, and followers always catch up.
+// appends keep most of the capacity, and followers always catch up. Uploads and the cleaner are throttled in the same
+// way.
 type limiter struct {
 	rate     int64         // bytes per second
 	interval time.Duration // at which the budget grows; 0: limiterInterval
-	appended atomic.Int64
+	appended atomic.Int64  // total bytes that the node has appended to its log
 
 	mu         sync.Mutex
 	budget     int64 // bytes that may be sent now; negative after sending too much
@@ -40,7 +41,7 @@ func (l *limiter) spend(n int) {
 	l.budget -= int64(n)
 }
 
-// wait waits until a lagging follower may be sent more. The error is ctx's.
+// wait blocks until the rate limit permits more bytes. If ctx ends first, it returns the context's error.
 func (l *limiter) wait(ctx context.Context) error {
 	for {
 		d := l.pause(time.Now())
@@ -55,7 +56,8 @@ func (l *limiter) wait(ctx context.Context) error {
 	}
 }
 
-// pause returns how long to wait before calling pause again; 0 means that more may be sent now.
+// pause refills the budget, and returns 0 if more bytes may be sent now. Otherwise it returns how long to wait before
+// calling pause again.
 func (l *limiter) pause(now time.Time) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()

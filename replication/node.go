@@ -26,7 +26,7 @@ var ErrStopped = errors.New("the node has stopped")
 
 // Transport sends messages to other nodes. Pass the messages that arrive from them to [Node.Step].
 type Transport interface {
-	// Send sends each message to its To. It must not block; it drops messages for which it has no room. It must keep
+	// Send sends each message to its To. It must not block, and drops messages if its queue is full. It must keep
 	// the messages to a node in order, and must not change them. It may be called concurrently.
 	//
 	// If done is not nil, there is only one message. Send must call done exactly once, when the message and the memory
@@ -38,9 +38,9 @@ type Transport interface {
 type Options struct {
 	// Core configures the core. Core.Log is the log that the node replicates.
 	Core core.Config
-	// Appended is called for each entry with records that this node has acknowledged as the leader. bytes is the size of its
-	// batches, and took the time since its first record arrived. StatusChanged is called when the status has changed. Both
-	// must return quickly, and must not call the node. Default: no calls.
+	// Appended is called for each entry with records that this node has acknowledged as the leader. bytes is the size
+	// of its batches, and took the time since its first record arrived. StatusChanged is called when the status has
+	// changed. Both must return quickly, and must not call the node. Default: no calls.
 	Appended      func(records, bytes int, took time.Duration)
 	StatusChanged func(old, now core.BasicStatus)
 	// Tick is the duration of one tick of the core.
@@ -51,22 +51,23 @@ type Options struct {
 	// appending. If clients append more than that, followers are sent up to twice the appended bytes, so that they
 	// catch up. After a second without appends, there is no bound. Default: DefaultCatchUpRate.
 	CatchUpRate int64
-	// MemoryBytes is about how much memory the node needs under load, at least MinMemoryBytes. [MaxInFlightBytes], the recent
-	// entries, the entries on their way to followers, and the cleaner's table of keys follow from it; docs/internals/replication.md has the shares.
-	// Readers of tiered records use half as much again. Default: DefaultMemoryBytes.
+	// MemoryBytes is roughly how much memory the node uses under load, at least MinMemoryBytes. It is divided among
+	// appends in flight, cached recent entries, entries on their way to followers, and the cleaner's table of keys: see
+	// docs/internals/replication.md. The cache for tiered records takes another 50%. Default: DefaultMemoryBytes.
 	MemoryBytes int
 	// CleanInterval is the time between two attempts to remove old records. Default: 10 s.
 	CleanInterval time.Duration
-	// MinBound is the least value of segment.ms and max.compaction.lag.ms that has an effect: see docs/internals/deletion-deadlines.md. Deadlines hold if it is
-	// at least CleansPerBound times CleanInterval, which is the default.
+	// MinBound is the lowest value of segment.ms and max.compaction.lag.ms that has an effect. The deadlines that these
+	// settings impose are met if MinBound is at least CleansPerBound times CleanInterval, which is the default. See
+	// docs/internals/deletion-deadlines.md.
 	MinBound time.Duration
-	// Free returns the free space and the size of the log's disk, in bytes. If little is free, the node refuses appends of
-	// records, and removes old ones more eagerly. It must return quickly. Default: unknown.
+	// Free returns the free space and the size of the log's disk, in bytes. If little is free, the node refuses appends
+	// of records, and removes old ones more eagerly. It must return quickly. Default: unknown.
 	Free func() (free, size int64)
 	// Compression compresses the records of [Node.AppendRecords], if that makes them smaller. Default: batch.CodecNone.
 	Compression batch.Codec
-	// NodesChanged, if set, is called with the nodes with which this one may exchange messages: when the node starts, and
-	// when they change. See [core.Output.Nodes]. It must return quickly, and must not call the node.
+	// NodesChanged, if set, is called with the nodes with which this one may exchange messages: when the node starts,
+	// and when they change. See [core.Output.Nodes]. It must return quickly, and must not call the node.
 	NodesChanged func([]core.Node)
 	// Backup, if it has a bucket, makes the node keep a continuous backup there while it leads.
 	Backup Backup
@@ -74,11 +75,12 @@ type Options struct {
 	Logger *slog.Logger
 }
 
-// CleansPerBound is how often a node must look for old records within [Options.MinBound]. In the second half of a bound, it needs one
-// interval to notice the deadline, one for the leader's mark, and one to begin the cleaning.
+// CleansPerBound is the number of times that the cleaner must run within the shortest deletion deadline,
+// [Options.MinBound]. Three runs must fit into the second half of that time: one to notice the deadline, one to get the
+// leader's permission in a clock entry, and one to begin the cleaning.
 const CleansPerBound = 6
 
-// DefaultCatchUpRate is 64 MiB per second.
+// DefaultCatchUpRate is the default limit for the traffic to lagging followers, 64 MiB per second.
 const DefaultCatchUpRate = 64 << 20
 
 // The default and the minimum of [Options.MemoryBytes].
@@ -87,16 +89,19 @@ const (
 	MinMemoryBytes     = 32 << 20
 )
 
-// MaxInFlightBytes returns the limit of appends in flight, in bytes, for a node with this [Options.MemoryBytes]. Below the limit,
-// the node accepts an append of any size. At the limit, it refuses appends with core.ErrOverloaded.
+// MaxInFlightBytes returns the limit of appends in flight, in bytes, for a node with this [Options.MemoryBytes]. Below
+// the limit, the node accepts an append of any size. At the limit, it refuses appends with core.ErrOverloaded.
 func MaxInFlightBytes(memoryBytes int) int { return cmp.Or(memoryBytes, DefaultMemoryBytes) / 4 }
 
-// maxInputs bounds the number of queued inputs.
+// maxInputs is the capacity of the queue of messages and requests that wait for the core.
 const maxInputs = 1024
 
-// Node runs a [core.Core]. One goroutine does its writes, one does its repairs, one cleans its log, and for each other node, one reads the
-// entries that the other node lacks. Another goroutine, run, runs the core. Callers with new input run the core
-// themselves, unless it is already running: see runCore. All methods may be called concurrently.
+// Node is a running member of a cluster. It connects a [core.Core], the state machine that makes all replication
+// decisions, to timers, the disk and the network. All methods may be called concurrently.
+//
+// One goroutine writes to the log, one repairs it, one cleans it, and one for each other node reads the entries that
+// this other node is missing. The core itself runs on the goroutine of whichever caller has new input (see runCore), or
+// else on the goroutine of the run method.
 type Node struct {
 	opts     Options
 	log      *storage.Log
@@ -105,8 +110,8 @@ type Node struct {
 	wake     chan struct{} // has a token when run must check for work
 	repairs  chan *core.Repair
 	repaired chan *core.Repair // finished steps of repairs
-	// repairSteps has the unfinished steps, of which only the first is in the channels. coreLock protects it. It stays short, because each
-	// repair and each state transfer waits for its own step.
+	// repairSteps has the unfinished steps, of which only the first is in the channels. coreLock protects it. It stays
+	// short, because each repair and each state transfer waits for its own step.
 	repairSteps []*core.Repair
 	limiter     limiter
 	cleaner     *cleaner.Cleaner
@@ -170,7 +175,8 @@ func Start(o Options) (*Node, error) {
 		o.NodesChanged = func([]core.Node) {}
 	}
 	if o.Tick <= 0 || o.Transport == nil || o.CatchUpRate < 0 {
-		return nil, errors.New("replication: Tick must be positive, CatchUpRate must not be negative, and Transport is required")
+		return nil, errors.New(
+			"replication: Tick must be positive, CatchUpRate must not be negative, and Transport is required")
 	}
 	if o.MemoryBytes < MinMemoryBytes {
 		return nil, fmt.Errorf("replication: MemoryBytes %d: must be at least %d", o.MemoryBytes, MinMemoryBytes)
@@ -186,8 +192,18 @@ func Start(o Options) (*Node, error) {
 		return nil, err
 	}
 	n = &Node{
-		opts: o, log: o.Core.Log, catalog: c.Catalog(), core: c, inputs: make(chan func(*core.Core), maxInputs), wake: make(chan struct{}, 1), coreLock: make(chan struct{}, 1),
-		writer:  writer{log: o.Core.Log, writes: make(chan *core.Write, maxWrites), done: make(chan writeResult, maxWrites+maxBegun+1)},
+		opts:     o,
+		log:      o.Core.Log,
+		catalog:  c.Catalog(),
+		core:     c,
+		inputs:   make(chan func(*core.Core), maxInputs),
+		wake:     make(chan struct{}, 1),
+		coreLock: make(chan struct{}, 1),
+		writer: writer{
+			log:    o.Core.Log,
+			writes: make(chan *core.Write, maxWrites),
+			done:   make(chan writeResult, maxWrites+maxBegun+1),
+		},
 		delayed: delayed{messages: map[core.NodeID]*core.Message{}, timer: time.NewTimer(0)},
 		repairs: make(chan *core.Repair, 1), repaired: make(chan *core.Repair, 1),
 		stop: make(chan struct{}), ended: make(chan struct{}),
@@ -202,8 +218,8 @@ func Start(o Options) (*Node, error) {
 	n.cleaner = n.newCleaner(ctx)
 	n.startBackup(ctx)
 	n.tasks.Go(func() { n.run(endTasks) })
-	n.tasks.Go(func() { n.every(ctx, func() error { return n.clean(ctx) }) })
-	n.tasks.Go(func() { n.every(ctx, func() error { return n.expire(ctx) }) }) // cleaning can take hours
+	n.tasks.Go(func() { n.repeatCleaning(ctx, func() error { return n.clean(ctx) }) })
+	n.tasks.Go(func() { n.repeatCleaning(ctx, func() error { return n.expire(ctx) }) }) // cleaning can take hours
 	n.tasks.Go(func() { n.write(ctx) })
 	n.tasks.Go(n.runRepairs)
 	go func() {
@@ -230,8 +246,8 @@ func (n *Node) Stop() {
 	<-n.ended
 }
 
-// run runs the core for ticks, timers, and input that callers have left. endTasks ends the cleaner, and makes the feeds drop
-// their messages.
+// run is the node's main loop. It runs the core for ticks, timers, and any input that callers have not processed
+// themselves. When the node has stopped, it calls endTasks to cancel the background tasks.
 func (n *Node) run(endTasks func()) {
 	defer n.writer.close()
 	defer close(n.repairs)
@@ -249,7 +265,7 @@ func (n *Node) run(endTasks func()) {
 	for event := func() {}; ; event = func() {} {
 		var more <-chan struct{} // nil blocks
 		if n.hasWork() {
-			more = closed
+			more = closedChan
 		}
 		select {
 		case <-more:
@@ -281,7 +297,7 @@ func (n *Node) run(endTasks func()) {
 		}
 		stopped := n.stopped
 		<-n.coreLock
-		answer(out.Appends, out.ReadIndexRequests)
+		runCallbacks(out.Appends, out.ReadIndexRequests)
 		if stopped {
 			return
 		}
@@ -289,15 +305,17 @@ func (n *Node) run(endTasks func()) {
 }
 
 const (
-	// maxRounds is the maximum number of rounds that runCore does for other callers.
+	// maxRounds limits how many times in a row a caller's goroutine runs the core before it leaves the rest to
+	// Node.run.
 	maxRounds = 4
 	// maxDirect is the number of entries in flight up to which callers run the core. With more in flight, the run
 	// goroutine takes the input of several callers in one round.
 	maxDirect = 2
 )
 
-// runCore runs the core for new input, unless it is already running. In that case, the goroutine that runs it takes the
-// input, or wakes run. Without runCore, each message, write and append would cost two goroutine switches.
+// runCore lets the core process new input on the caller's goroutine, which saves two goroutine switches for each
+// message, write and append. If another goroutine is already running the core, runCore returns at once, and that
+// goroutine takes the input or wakes the main loop.
 func (n *Node) runCore() {
 	if n.queue.Incomplete() > maxDirect {
 		n.wakeRun()
@@ -315,7 +333,7 @@ func (n *Node) runCore() {
 		}
 		stopped := n.stopped
 		<-n.coreLock
-		answer(out.Appends, out.ReadIndexRequests)
+		runCallbacks(out.Appends, out.ReadIndexRequests)
 		if stopped {
 			break // run must return
 		}
@@ -326,7 +344,7 @@ func (n *Node) runCore() {
 	n.wakeRun()
 }
 
-// wakeRun makes run check for work.
+// wakeRun wakes the node's main loop, so that it checks for work. It does not block.
 func (n *Node) wakeRun() {
 	select {
 	case n.wake <- struct{}{}:
@@ -344,9 +362,9 @@ func (n *Node) hasWork() bool {
 	return n.queue.Ready(time.Now())
 }
 
-// round passes all available input to the core, and then handles its output. So inputs that arrive together share a
-// write and a message. The caller holds coreLock. When it has released the lock, it must answer the returned appends
-// and barriers.
+// round passes all available input to the core, and then handles its output, so that inputs that arrive together share
+// a write and a message. The caller holds coreLock. After releasing the lock, it must run the callbacks of the returned
+// appends and read index requests.
 func (n *Node) round() core.Output {
 	c := n.core
 	if n.limiter.appended.Load() >= n.nextDiskCheck {
@@ -382,9 +400,11 @@ func (n *Node) takeInputs(c *core.Core) {
 	}
 }
 
-// handleOutput sends the core's messages, and starts its writes and repairs. streams reports that a caller has more
-// records to append while these are written. A solo node does its writes here, which saves two goroutine switches for
-// each. It may wait for the disk, because it sends no heartbeats.
+// handleOutput sends the core's messages, and starts its writes and repairs. streams says that a caller has more
+// records to append while the current ones are written.
+//
+// A single server writes to the disk directly in this function, which saves two goroutine switches for each write. It
+// can afford to block, because it sends no heartbeats.
 func (n *Node) handleOutput(c *core.Core, streams bool) core.Output {
 	out := c.Ready()
 	n.logConflicts(&out)
@@ -438,16 +458,19 @@ func (n *Node) handleOutput(c *core.Core, streams bool) core.Output {
 // Term returns the term in which the node leads, or else 0. It does not block, and is cheap.
 func (n *Node) Term() uint64 { return n.term.Load() }
 
-// refusals has the core's refusals for reserved topics and for all others.
+// refusals caches the errors with which the leader currently refuses all appends: to reserved (internal) topics, and to
+// users' topics. An error is nil if such appends are accepted.
 type refusals struct{ reserved, records error }
 
-// Refusal returns [core.Core.Refusal] as of the last tick. It does not block, and is cheap.
+// Refusal returns the error with which this leader refuses all appends to reserved (internal) topics as of the last
+// tick, for example because too few replicas are in sync, or nil. It is cheap, and does not block.
 func (n *Node) Refusal() error { return n.refusals.Load().reserved }
 
-// RefusalOfRecords is like Refusal, for [core.Core.RefusalOfRecords].
+// RefusalOfRecords returns the error with which this leader refuses all appends to users' topics as of the last tick,
+// for example because the disks are full, or nil. It is cheap, and does not block.
 func (n *Node) RefusalOfRecords() error { return n.refusals.Load().records }
 
-// updateSolo records whether the node leads without raft.
+// updateSolo tells the append queue whether the node is a single server, which runs without raft.
 func (n *Node) updateSolo(solo bool) {
 	if n.queue.Solo != solo { // only the holder of coreLock changes it
 		n.mu.Lock()
@@ -456,7 +479,7 @@ func (n *Node) updateSolo(solo bool) {
 	}
 }
 
-// updateFeeds starts and ends feeds, so that each other node has one.
+// updateFeeds starts and stops the goroutines that send entries from the disk, so that each other node has exactly one.
 func (n *Node) updateFeeds(nodes []core.Node) {
 	for id, f := range n.feeds {
 		if !slices.ContainsFunc(nodes, func(o core.Node) bool { return o.ID == id }) {
@@ -473,7 +496,7 @@ func (n *Node) updateFeeds(nodes []core.Node) {
 	}
 }
 
-// runRepairs does the repairs on its own goroutine.
+// runRepairs executes the steps that repair damaged segments, one at a time, until the node stops.
 func (n *Node) runRepairs() {
 	for r := range n.repairs {
 		r.Do(n.log)
@@ -496,11 +519,12 @@ func (n *Node) finishRepair(c *core.Core, r *core.Repair) {
 // logConflicts logs where a leader's entries differ from those of this node.
 func (n *Node) logConflicts(out *core.Output) {
 	for _, t := range out.Truncations {
-		n.opts.Logger.Info("the leader replaces entries that this node did not know to be committed", "from_offset", t.From, "end_offset", t.End)
+		n.opts.Logger.Info("the leader replaces entries that this node did not know to be committed",
+			"from_offset", t.From, "end_offset", t.End)
 	}
 	if out.Diverged != nil {
-		n.opts.Logger.Warn("ignoring a leader with another history: keep this node's data directory, which may have the only copy of "+
-			"acknowledged records, and start all other nodes", "err", out.Diverged)
+		n.opts.Logger.Warn("ignoring a leader with another history: keep this node's data directory, "+
+			"which may have the only copy of acknowledged records, and start all other nodes", "err", out.Diverged)
 	}
 }
 
@@ -523,7 +547,7 @@ func (n *Node) startRepairs(out *core.Output) {
 }
 
 // Damaged reports damage in the node's log, which the node repairs: see [core.Core.Damaged]. It does not block. If
-// there is no room in the queue, it ignores the damage, which will be found again.
+// the input queue is full, it ignores the damage, which will be found again.
 func (n *Node) Damaged(e *storage.CorruptionError) {
 	n.damage.Add(1)
 	select {
@@ -538,14 +562,15 @@ func (n *Node) Damaged(e *storage.CorruptionError) {
 	}
 }
 
-// updateDamage updates the core's part of damage.
+// updateDamage brings the count that [Node.Damage] returns up to date with the number of repairs pending in the core.
 func (n *Node) updateDamage(c *core.Core) {
 	known := int64(c.Damage())
 	n.damage.Add(known - n.knownDamage)
 	n.knownDamage = known
 }
 
-// Damage returns the number of damaged places that are known and being repaired. It does not block, and is cheap.
+// Damage returns the number of corruptions in the log that are known and being repaired. It is cheap, and does not
+// block.
 func (n *Node) Damage() int { return int(n.damage.Load()) }
 
 // rejectRemaining records why the node has stopped, and rejects requests that arrived before that.
@@ -558,7 +583,7 @@ func (n *Node) rejectRemaining(c *core.Core, reason error) {
 		n.propose(c)
 		out := c.Ready()
 		n.countCompleted(out.Appends)
-		answer(out.Appends, out.ReadIndexRequests)
+		runCallbacks(out.Appends, out.ReadIndexRequests)
 		select {
 		case do := <-n.inputs:
 			do(c)
@@ -571,7 +596,7 @@ func (n *Node) rejectRemaining(c *core.Core, reason error) {
 // stoppedError returns the error of appends after the node has stopped. The caller holds n.mu.
 func (n *Node) stoppedError() error { return fmt.Errorf("%w: %w", core.ErrNotLeader, n.err) }
 
-// updateStatus reports the node's basic status if it has changed.
+// updateStatus logs a change of the node's role, term, leader or number of voters, and calls Options.StatusChanged.
 func (n *Node) updateStatus(s core.BasicStatus) {
 	if s.Term != n.logged.Term {
 		n.enterTerm(s.Term)
@@ -580,12 +605,13 @@ func (n *Node) updateStatus(s core.BasicStatus) {
 		if n.opts.StatusChanged != nil {
 			n.opts.StatusChanged(n.logged, s)
 		}
-		n.opts.Logger.Info("status changed", "node", s.Self.String(), "role", string(s.Role), "term", s.Term, "leader", uint16(s.Leader.Node()), "voters", s.Voters)
+		n.opts.Logger.Info("status changed", "node", s.Self.String(), "role", string(s.Role),
+			"term", s.Term, "leader", uint16(s.Leader.Node()), "voters", s.Voters)
 	}
 	n.logged = s
 }
 
-// submit passes input to the core. do may run before submit returns.
+// submit queues do to be called with exclusive access to the core. do may run before or after submit returns.
 func (n *Node) submit(ctx context.Context, do func(*core.Core)) error {
 	select {
 	case <-n.ended:
@@ -603,35 +629,36 @@ func (n *Node) submit(ctx context.Context, do func(*core.Core)) error {
 	}
 }
 
-// call is like submit, and returns the result of do.
+// call runs do with exclusive access to the node's core, and waits for its result.
 func call[T any](ctx context.Context, n *Node, do func(*core.Core) (T, error)) (T, error) {
-	answer := make(chan result[T], 1)
-	return await(ctx, n, answer, func(c *core.Core) {
+	response := make(chan result[T], 1)
+	return await(ctx, n, response, func(c *core.Core) {
 		value, err := do(c)
-		answer <- result[T]{value, err}
+		response <- result[T]{value, err}
 	})
 }
 
-// result is an answer of the core.
+// result carries the outcome of a request from the goroutine that runs the core to the waiting caller.
 type result[T any] struct {
 	value T
 	err   error
 }
 
-// await submits do, and waits for the answer. Its own errors are the context's and ErrStopped.
-func await[T any](ctx context.Context, n *Node, answer <-chan result[T], do func(*core.Core)) (none T, err error) {
+// await runs do with exclusive access to the core, and waits for the result that do causes to be sent on response. It
+// also returns if ctx ends, or with ErrStopped if the node stops.
+func await[T any](ctx context.Context, n *Node, response <-chan result[T], do func(*core.Core)) (none T, err error) {
 	if err := n.submit(ctx, do); err != nil {
 		return none, err
 	}
 	select {
-	case r := <-answer:
+	case r := <-response:
 		return r.value, r.err
 	case <-ctx.Done():
 		return none, ctx.Err()
 	case <-n.ended:
 	}
 	select {
-	case r := <-answer: // the node has answered before it stopped
+	case r := <-response: // the node responded before it stopped
 		return r.value, r.err
 	default:
 		return none, ErrStopped
@@ -662,10 +689,10 @@ func (n *Node) Unreachable(ctx context.Context, id core.NodeID) error {
 // context ends first, Append returns the context's error. The batch may still be appended, and the caller must not use
 // a again.
 func (n *Node) Append(ctx context.Context, a *core.Append) error {
-	answer := make(chan error, 1)
-	n.AppendAsync(a, func(a *core.Append) { answer <- a.Err })
+	response := make(chan error, 1)
+	n.AppendAsync(a, func(a *core.Append) { response <- a.Err })
 	select {
-	case err := <-answer:
+	case err := <-response:
 		return err
 	case <-ctx.Done():
 		return ctx.Err()
@@ -691,22 +718,25 @@ func (n *Node) Partitions() partition.Reader {
 	return partition.Reader{Log: n.log, Catalog: n.catalog, Cache: n.cache}
 }
 
-// ReadIndex returns an up-to-date end offset: all records that were acknowledged to any client before the call are below
-// it. The error is the context's, ErrStopped, or one of the core's, such as core.ErrNoLeader.
+// ReadIndex returns an up-to-date end offset: all records that were acknowledged to any client before the call are
+// below it. The error is the context's, ErrStopped, or one of the core's, such as core.ErrNoLeader.
 func (n *Node) ReadIndex(ctx context.Context) (uint64, error) {
 	return n.readIndex(ctx, (*core.Core).ReadIndex)
 }
 
-// Drain is like [Node.ReadIndex], but on the leader it also waits for the entries of appends that have timed out: see [core.Core.Drain].
+// Drain is like [Node.ReadIndex], but on the leader it also waits until all proposed entries are committed, including
+// those of appends that have timed out. See [core.Core.Drain].
 func (n *Node) Drain(ctx context.Context) error {
 	_, err := n.readIndex(ctx, (*core.Core).Drain)
 	return err
 }
 
+// readIndex starts a read index request with start, which is Core.ReadIndex or Core.Drain, and waits for its end
+// offset.
 func (n *Node) readIndex(ctx context.Context, start func(*core.Core, *core.ReadIndex)) (uint64, error) {
-	answer := make(chan result[uint64], 1)
-	b := &core.ReadIndex{Tag: func(b *core.ReadIndex) { answer <- result[uint64]{b.End, b.Err} }}
-	return await(ctx, n, answer, func(c *core.Core) { start(c, b) })
+	response := make(chan result[uint64], 1)
+	b := &core.ReadIndex{Tag: func(b *core.ReadIndex) { response <- result[uint64]{b.End, b.Err} }}
+	return await(ctx, n, response, func(c *core.Core) { start(c, b) })
 }
 
 // Status returns the status of the node.
@@ -714,8 +744,8 @@ func (n *Node) Status(ctx context.Context) (core.Status, error) {
 	return call(ctx, n, func(c *core.Core) (core.Status, error) { return c.Status(), nil })
 }
 
-// Clocks returns two estimates of the present, in Unix milliseconds: see [core.Core.Clocks]. Both are 0 if the node does not
-// know the clocks of a majority, or ctx ends, or the node has stopped.
+// Clocks returns a lower and an upper bound for the current time, in Unix milliseconds, from the clocks of a majority
+// of the voters. Both are 0 if the node does not know that many clocks, or ctx ends, or the node has stopped.
 func (n *Node) Clocks(ctx context.Context) (low, high int64) {
 	both, _ := call(ctx, n, func(c *core.Core) ([2]int64, error) {
 		low, high, _ := c.Clocks()
@@ -746,12 +776,15 @@ func (n *Node) Nodes(ctx context.Context) ([]core.Node, error) {
 	return call(ctx, n, func(c *core.Core) ([]core.Node, error) { return c.Nodes(), nil })
 }
 
-// Judge compares the testimony of another node with this node's log: see [core.Core.Judge]. It also returns the id of this node's cluster.
+// Judge checks whether what another node says about its cluster shows that this node's data directory was emptied or
+// rolled back: see [core.Core.Judge]. It also returns the id of this node's cluster.
 func (n *Node) Judge(ctx context.Context, testimony core.Testimony) (verdict core.Verdict, cluster uint64, err error) {
 	type judgement struct {
 		verdict core.Verdict
 		cluster uint64
 	}
-	j, err := call(ctx, n, func(c *core.Core) (judgement, error) { return judgement{c.Judge(testimony), c.Status().Cluster}, nil })
+	j, err := call(ctx, n, func(c *core.Core) (judgement, error) {
+		return judgement{c.Judge(testimony), c.Status().Cluster}, nil
+	})
 	return j.verdict, j.cluster, err
 }

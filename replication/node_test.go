@@ -52,7 +52,7 @@ func (p port) Send(messages []*core.Message, done func()) {
 		if to := p.nodes[m.To]; to != nil {
 			select {
 			case to <- m:
-			default: // no room
+			default: // no space
 			}
 		}
 	}
@@ -156,7 +156,7 @@ func leader(t *testing.T, members []*member) (led *member) {
 	return led
 }
 
-// A cluster goes on after it loses its leader. At the end, each node has every acknowledged record.
+// A cluster continues after it loses its leader. At the end, each node has every acknowledged record.
 func TestClusterKeepsAcknowledgedRecords(t *testing.T) {
 	members := startThree(t)
 	var mu sync.Mutex
@@ -252,7 +252,8 @@ func TestStopCompletesPendingAppends(t *testing.T) {
 		require.True(t, errors.Is(err, core.ErrStopped) || errors.Is(err, core.ErrNotLeader) || errors.Is(err, core.ErrInsufficientISR) || errors.Is(err, core.ErrQuorumFailed), "%v", err)
 	}
 	require.ErrorIs(t, node.Err(), ErrStopped)
-	node.AppendRecords(0, []storage.Record{{}}, gather.NextUnknown, func(_ uint64, _ core.NodeID, err error) { responses <- err })
+	node.AppendRecords(0, []storage.Record{{}}, gather.NextUnknown,
+		func(_ uint64, _ core.NodeID, err error) { responses <- err })
 	require.ErrorIs(t, <-responses, core.ErrNotLeader)
 	_, err := node.Status(t.Context())
 	require.ErrorIs(t, err, ErrStopped)
@@ -332,7 +333,8 @@ func TestLongRecordsExceedOneEntry(t *testing.T) {
 	release := n.holdCore()
 	responses := make(chan error, 3)
 	for _, size := range []int{3 << 20, 9 << 20, 11 << 20} {
-		n.AppendRecords(0, []storage.Record{{Value: make([]byte, size)}}, gather.NextUnknown, func(_ uint64, _ core.NodeID, err error) { responses <- err })
+		n.AppendRecords(0, []storage.Record{{Value: make([]byte, size)}}, gather.NextUnknown,
+			func(_ uint64, _ core.NodeID, err error) { responses <- err })
 	}
 	release()
 	refused := 0
@@ -346,7 +348,7 @@ func TestLongRecordsExceedOneEntry(t *testing.T) {
 	require.NoError(t, n.Err())
 }
 
-// While the disk stalls under many appends, the node still answers other calls. When the disk then fails, the node
+// While the disk stalls under many appends, the node still responds to other calls. When the disk then fails, the node
 // stops.
 func TestNodeRunsWhileDiskStalls(t *testing.T) {
 	members := startThree(t)
@@ -362,12 +364,12 @@ func TestNodeRunsWhileDiskStalls(t *testing.T) {
 		return &a
 	}
 	require.NoError(t, led.Append(t.Context(), next()))
-	gate := make(chan struct{})
+	unblock := make(chan struct{})
 	led.disk.Inject(func(op vfs.Op, _ string) error {
 		if op != vfs.OpSync {
 			return nil
 		}
-		<-gate
+		<-unblock
 		return syscall.EIO
 	})
 	// Batches of one producer are in separate writes, unless the previous one is done.
@@ -382,8 +384,8 @@ func TestNodeRunsWhileDiskStalls(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	_, err := led.Status(ctx)
-	require.NoError(t, err, "the node must answer")
-	close(gate)
+	require.NoError(t, err, "the node must respond")
+	close(unblock)
 	select {
 	case <-led.Done():
 	case <-ctx.Done():
@@ -403,9 +405,16 @@ func (r *recorder) Send(messages []*core.Message, _ func()) { r.sent = append(r.
 // A message that only says which entries are committed waits for the next entries. Their message replaces it.
 func TestCommitsWaitForEntries(t *testing.T) {
 	to := &recorder{}
-	n := &Node{opts: Options{Transport: to}, delayed: delayed{messages: map[core.NodeID]*core.Message{}, timer: time.NewTimer(time.Hour)}}
+	n := &Node{
+		opts:    Options{Transport: to},
+		delayed: delayed{messages: map[core.NodeID]*core.Message{}, timer: time.NewTimer(time.Hour)},
+	}
 	app := func(node core.NodeID, commit uint64, entries ...*raftpb.Entry) *core.Message {
-		return &core.Message{Kind: core.KindRaft, To: node, Raft: &raftpb.Message{Type: raftpb.MsgApp.Enum(), Commit: &commit, Entries: entries}}
+		return &core.Message{
+			Kind: core.KindRaft,
+			To:   node,
+			Raft: &raftpb.Message{Type: raftpb.MsgApp.Enum(), Commit: &commit, Entries: entries},
+		}
 	}
 	beat := &core.Message{Kind: core.KindRaft, To: 2, Raft: &raftpb.Message{Type: raftpb.MsgHeartbeat.Enum()}}
 	first, second, other := app(2, 1), app(2, 2), app(3, 1)
@@ -459,9 +468,11 @@ func TestTooLargeRecordsFailAlone(t *testing.T) {
 	n := startSolo(t)
 	release := n.holdCore()
 	small, large := make(chan error, 1), make(chan error, 1)
-	n.AppendRecords(0, []storage.Record{{Value: []byte("v")}}, gather.NextAtOnce, func(_ uint64, _ core.NodeID, err error) { small <- err })
+	n.AppendRecords(0, []storage.Record{{Value: []byte("v")}}, gather.NextAtOnce,
+		func(_ uint64, _ core.NodeID, err error) { small <- err })
 	headers := []batch.RecordHeader{{Key: []byte("h"), Value: make([]byte, storage.MaxEntryBytes)}}
-	n.AppendRecords(0, []storage.Record{{Headers: headers}}, gather.NextUnknown, func(_ uint64, _ core.NodeID, err error) { large <- err })
+	n.AppendRecords(0, []storage.Record{{Headers: headers}}, gather.NextUnknown,
+		func(_ uint64, _ core.NodeID, err error) { large <- err })
 	release()
 	require.NoError(t, <-small)
 	require.ErrorIs(t, <-large, storage.ErrTooLarge)
@@ -486,9 +497,10 @@ func TestLeastMemory(t *testing.T) {
 	release := n.holdCore()
 	var responses []chan error
 	for _, size := range []int{MaxInFlightBytes(MinMemoryBytes) - 1000, batch.MaxRecordBytes, 1} {
-		answer := make(chan error, 1)
-		responses = append(responses, answer)
-		n.AppendRecords(0, []storage.Record{{Value: make([]byte, size)}}, gather.NextUnknown, func(_ uint64, _ core.NodeID, err error) { answer <- err })
+		response := make(chan error, 1)
+		responses = append(responses, response)
+		n.AppendRecords(0, []storage.Record{{Value: make([]byte, size)}}, gather.NextUnknown,
+			func(_ uint64, _ core.NodeID, err error) { response <- err })
 	}
 	n.enterTerm(0) // seals the last entry, so that the core gets all three in one round
 	release()
@@ -497,7 +509,8 @@ func TestLeastMemory(t *testing.T) {
 	require.ErrorIs(t, <-responses[2], core.ErrOverloaded)
 }
 
-// The steps of an abandoned repair, a state transfer and a new repair can overlap. They must block neither the core nor Stop.
+// The steps of an abandoned repair, a state transfer and a new repair can overlap. They must block neither the core nor
+// Stop.
 func TestSeveralRepairSteps(t *testing.T) {
 	n := startSolo(t)
 	require.NoError(t, n.Append(t.Context(), newAppend([]byte("v"))))

@@ -8,19 +8,20 @@ import (
 	"github.com/zue-log/zue/replication/core"
 )
 
-// commitDelay is the longest time for which a message is delayed that only tells a follower which entries are
-// committed. Its readers see the entries later by that time.
+// commitDelay is how long the leader may hold back a message that only tells a follower the new commit index, in the
+// hope of sending the index with the next entries. Consumers on the follower see records later by up to this time.
 const commitDelay = time.Millisecond
 
-// delayed holds the delayed messages. If the next entries for a follower come within commitDelay, their message also
-// has the commit index, and replaces the delayed one.
+// delayed holds, for each follower, a postponed raft message that carries only the commit index. If more entries are
+// sent to the follower within commitDelay, their message has the commit index too, and the postponed one is dropped.
 type delayed struct {
 	messages map[core.NodeID]*core.Message
 	timer    *time.Timer // fires when they must be sent
 }
 
-// send sends messages. If entries must be read from the log first, the feed of that node does that. It also sends all
-// later messages with entries, so that they stay in order. Messages that find no room in the feed are lost.
+// send passes the core's messages to the transport. A message whose entries must first be read from the disk goes
+// through the recipient's feed (a queue with its own goroutine), as do later messages with entries, so that they stay
+// in order. If the feed is full, the message is dropped.
 func (n *Node) send(c *core.Core, messages []*core.Message) {
 	now := messages[:0]
 	for _, m := range messages {
@@ -52,7 +53,7 @@ func (n *Node) send(c *core.Core, messages []*core.Message) {
 	}
 }
 
-// sendDelayed sends the delayed messages.
+// sendDelayed sends the updates of the commit index that were held back for commitDelay.
 func (n *Node) sendDelayed() {
 	var messages []*core.Message
 	for id, m := range n.delayed.messages {

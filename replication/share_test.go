@@ -25,8 +25,8 @@ func produced(t *testing.T, partition uint32, producer int64, sequence int32) *c
 	return &a
 }
 
-// together runs calls while the core is busy, so that they can share an entry. A call is an append, or the partition for a single record.
-// together returns the offsets of the single records.
+// together runs calls while the core is busy, so that they can share an entry. A call is an append, or the partition
+// for a single record. together returns the offsets of the single records.
 func together(t *testing.T, n *Node, calls ...any) (offsets []uint64) {
 	var done sync.WaitGroup
 	done.Add(len(calls))
@@ -83,7 +83,9 @@ func TestSharedEntryHasAnOutcomeForEachCaller(t *testing.T) {
 		require.Equal(t, first.Index+1, next.Index, "the producer's sequence is checked against earlier entries")
 
 		for range 2 { // also if the entry has nothing else
-			for a, want := range map[*core.Append]error{gap: catalog.ErrGap, unknown: catalog.ErrUnknown, foreign: catalog.ErrUnknownProducer} {
+			for a, want := range map[*core.Append]error{
+				gap: catalog.ErrGap, unknown: catalog.ErrUnknown, foreign: catalog.ErrUnknownProducer,
+			} {
 				require.NoError(t, a.Err)
 				require.ErrorIs(t, a.Batches[0].Err, want)
 			}

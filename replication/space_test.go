@@ -67,7 +67,9 @@ func startDay(t *testing.T, topics ...*dayTopic) *day {
 		if topic.keys > 0 {
 			setting = catalog.SettingValue{Setting: catalog.CleanupPolicy, Value: "compact"}
 		}
-		change := catalog.Change{Op: catalog.Create, Name: topic.name, Partitions: 1, Settings: []catalog.SettingValue{setting}}
+		change := catalog.Change{
+			Op: catalog.Create, Name: topic.name, Partitions: 1, Settings: []catalog.SettingValue{setting},
+		}
 		require.Eventually(t, func() bool {
 			refused, err := d.ChangeTopics(t.Context(), []catalog.Change{change})
 			return err == nil && refused[0] == nil
@@ -78,8 +80,8 @@ func startDay(t *testing.T, topics ...*dayTopic) *day {
 	return d
 }
 
-// step appends the records of a step in several entries, which have batches of all topics. Then it removes old records, as the
-// node does it every CleanInterval.
+// step appends the records of a step in several entries, which have batches of all topics. Then it removes old records,
+// as the node does it every CleanInterval.
 func (d *day) step() {
 	const entries = 8
 	last := uint64(0)
@@ -89,7 +91,9 @@ func (d *day) step() {
 		for _, topic := range d.topics {
 			records := make([]storage.Record, topic.records/entries)
 			for i := range records {
-				records[i] = storage.Record{Key: fmt.Append(nil, d.rng.IntN(max(topic.keys, 1))), Value: make([]byte, dayRecord-20)}
+				records[i] = storage.Record{
+					Key: fmt.Append(nil, d.rng.IntN(max(topic.keys, 1))), Value: make([]byte, dayRecord-20),
+				}
 			}
 			body := batch.Append(nil, records, 1)
 			bodies = append(bodies, body)
@@ -135,5 +139,6 @@ func TestSpaceOfADay(t *testing.T) {
 		live, used := d.live(), d.log.Metrics().FileBytes
 		require.LessOrEqual(t, used, live*3/2+3*daySegment, "after %v", time.Duration(d.now.Load()))
 	}
-	t.Logf("at the end, the log takes %.2f times the size of the records that are left", float64(d.log.Metrics().FileBytes)/float64(d.live()))
+	t.Logf("at the end, the log takes %.2f times the size of the records that are left",
+		float64(d.log.Metrics().FileBytes)/float64(d.live()))
 }

@@ -14,7 +14,7 @@ const (
 	maxBegun  = 64
 )
 
-// writer does the core's writes, in order, on its own goroutine.
+// writer queues the log writes that the core requests for the goroutine that executes them in order, Node.write.
 type writer struct {
 	log    *storage.Log
 	writes chan *core.Write
@@ -54,9 +54,11 @@ func (w *writer) close() {
 	}
 }
 
-// write does the writes. It begins each write as early as possible, so that writes that arrive together share a sync.
-// After a failed write it begins no more, unless the node leads without raft: then the core goes on, and rejects the
-// appends of the failed write. After each write it runs the core itself, unless more writes are waiting.
+// write is the goroutine that executes the core's log writes. It begins each write as early as possible, so that writes
+// that arrive together share a sync. After each write it runs the core itself, unless more writes are waiting.
+//
+// After a failed write it begins no more, except on a single server, whose core rejects the appends of the failed write
+// and continues.
 func (n *Node) write(ctx context.Context) {
 	w := &n.writer
 	defer close(w.done)
@@ -96,7 +98,7 @@ func (n *Node) write(ctx context.Context) {
 					writes = nil
 				}
 				continue
-			case <-ready(begun[0], failed):
+			case <-finishable(begun[0], failed):
 			}
 		} else if next == nil && len(begun) == 0 {
 			if next = <-writes; next == nil {
@@ -115,15 +117,17 @@ func (n *Node) write(ctx context.Context) {
 	}
 }
 
-// ready returns a channel that is closed when a write can be finished without waiting.
-func ready(w *core.Write, failed error) <-chan struct{} {
+// finishable returns a channel that is closed when a write can be finished without waiting. If an earlier write has
+// failed, the channel is already closed.
+func finishable(w *core.Write, failed error) <-chan struct{} {
 	if failed != nil {
-		return closed
+		return closedChan
 	}
 	return w.Done()
 }
 
-var closed = func() chan struct{} {
+// closedChan is a closed channel, for a case of a select statement that must be ready at once.
+var closedChan = func() chan struct{} {
 	c := make(chan struct{})
 	close(c)
 	return c

@@ -2,9 +2,10 @@ package server
 
 import "context"
 
-// Abort ends the member as clients and other nodes see a crash: it closes the listeners and all connections at once, answers
-// no request, and does not transfer leadership. Then it calls disconnected, and after that it ends the goroutines and closes
-// the log. To leave the files as a crash does, disconnected must make all writes of Storage.FS fail.
+// Abort ends the member in a way that looks like a crash to clients and other nodes: it closes the listeners and all
+// connections at once, sends no more responses, and does not transfer leadership. It then calls disconnected, stops its
+// goroutines and closes the log. To leave the files as a crash would, disconnected must make all writes to Storage.FS
+// fail.
 //
 // If the member has already ended, Abort does not call disconnected. It returns [Member.Err].
 func (m *Member) Abort(disconnected func()) error {
@@ -16,7 +17,8 @@ func (m *Member) Abort(disconnected func()) error {
 	return m.Err()
 }
 
-// abort ends an instance for [Member.Abort].
+// abort drops all connections without responding to pending requests, calls disconnected, and then stops the instance
+// with no grace period. See [Member.Abort].
 func (in *instance) abort(disconnected func()) error {
 	in.conns.StopAccepting()
 	_ = in.member.closeListeners() // run returns the error

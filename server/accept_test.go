@@ -47,7 +47,7 @@ func listenLazily(t *testing.T) *lazyListener {
 	return &lazyListener{TCPListener: harness.Listen(t).(*net.TCPListener), stop: make(chan struct{})}
 }
 
-// Clients that have connected but were not accepted yet get their answers when the server stops. If their connections
+// Clients that have connected but were not accepted yet get their responses when the server stops. If their connections
 // were reset, they could not know whether their records were appended.
 func TestStopAnswersWaitingConnections(t *testing.T) {
 	t.Parallel()
@@ -108,9 +108,9 @@ func TestNodeStopAnswersWaitingConnections(t *testing.T) {
 	require.Error(t, err, "the port is closed")
 }
 
-// When the time to stop is up, the server closes all connections. No client gets an answer that belongs to another
+// When the time to stop is up, the server closes all connections. No client gets a response that belongs to another
 // request, and Stop returns.
-func TestStopTimeoutKeepsAnswersInOrder(t *testing.T) {
+func TestStopTimeoutKeepsResponsesInOrder(t *testing.T) {
 	t.Parallel()
 	for range 20 {
 		m := startSingle(t, harness.Listen(t).(*net.TCPListener), t.TempDir(), storage.Options{})
@@ -140,7 +140,7 @@ func TestStopTimeoutKeepsAnswersInOrder(t *testing.T) {
 						continue
 					}
 					if want := [2]wire.Type{wire.TypeAppendResponse, wire.TypeReadResponse}[n%2]; f.Type != want {
-						t.Errorf("answer %d is %v, not %v", n, f.Type, want)
+						t.Errorf("response %d is %v, not %v", n, f.Type, want)
 						return
 					}
 					if n++; n == 100 {
@@ -152,7 +152,7 @@ func TestStopTimeoutKeepsAnswersInOrder(t *testing.T) {
 		select {
 		case <-answered:
 		case <-time.After(time.Minute):
-			t.Fatal("timed out waiting for answers")
+			t.Fatal("timed out waiting for responses")
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Millisecond)
 		_ = m.Stop(ctx) // closes the connections
@@ -166,8 +166,8 @@ type fullDisk struct{ vfs.OS }
 
 func (fullDisk) Create(string) (vfs.File, error) { return nil, syscall.ENOSPC }
 
-// A server that starts for the first time on a full disk answers reads. It is in no cluster yet, but if its log is damaged,
-// it does not start with an empty one.
+// A server that starts for the first time on a full disk answers reads. It is in no cluster yet, but if its log is
+// damaged, it does not start with an empty one.
 func TestFirstStartOnAFullDisk(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -191,7 +191,11 @@ func TestFirstStartOnAFullDisk(t *testing.T) {
 	require.NoError(t, m.Stop(t.Context()))
 
 	damageHeader(t, dir)
-	_, err = StartMember(MemberOptions{Dir: dir, Listener: harness.Listen(t).(*net.TCPListener), Storage: storage.Options{SegmentBytes: storage.MinSegmentBytes}})
+	_, err = StartMember(MemberOptions{
+		Dir:      dir,
+		Listener: harness.Listen(t).(*net.TCPListener),
+		Storage:  storage.Options{SegmentBytes: storage.MinSegmentBytes},
+	})
 	require.ErrorIs(t, err, storage.ErrCorrupt)
 	require.ErrorContains(t, err, "zue-server salvage "+dir)
 }

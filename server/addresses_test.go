@@ -53,7 +53,9 @@ func TestSingleServerAdvertisesAtEachStart(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	for _, advertise := range []string{"first.example:1", "localhost:5555", ""} {
 		l := harness.Listen(t)
-		m, err := StartMember(MemberOptions{Dir: dir, Listener: l.(Listener), Addresses: Addresses{Advertise: advertise}})
+		m, err := StartMember(MemberOptions{
+			Dir: dir, Listener: l.(Listener), Addresses: Addresses{Advertise: advertise},
+		})
 		require.NoError(t, err)
 		want := advertise
 		if want == "" {
@@ -64,7 +66,8 @@ func TestSingleServerAdvertisesAtEachStart(t *testing.T) {
 	}
 }
 
-// Clients of all nodes get the new address of a node. The nodes keep using its listed address, so a wrong announcement does no harm.
+// Clients of all nodes get the new address of a node. The nodes keep using its listed address, so a wrong announcement
+// does no harm.
 func TestNodeAdvertisesAtEachStart(t *testing.T) {
 	t.Parallel()
 	advertise := map[core.NodeID]string{}
@@ -133,7 +136,8 @@ func TestExternalListener(t *testing.T) {
 	k := dial(t, door)
 	coordinator := askKafka[*kmsg.FindCoordinatorResponse](t, k, &kmsg.FindCoordinatorRequest{CoordinatorKey: "group"})
 	require.Equal(t, outer(led.id), fmt.Sprintf("%s:%d", coordinator.Host, coordinator.Port))
-	require.Equal(t, "outer1", askKafka[*kmsg.DescribeClusterResponse](t, k, &kmsg.DescribeClusterRequest{EndpointType: 1}).Brokers[0].Host)
+	require.Equal(t, "outer1",
+		askKafka[*kmsg.DescribeClusterResponse](t, k, &kmsg.DescribeClusterRequest{EndpointType: 1}).Brokers[0].Host)
 	produced := askKafka[*kmsg.ProduceResponse](t, k, produceRequest("default", producedBy(t, 1, 0)))
 	require.Equal(t, fmt.Sprint("outer", led.id), produced.Brokers[0].Host)
 
@@ -142,12 +146,17 @@ func TestExternalListener(t *testing.T) {
 		var refusal *wire.Error
 		require.ErrorAs(t, err, &refusal)
 		require.Equal(t, leader, refusal.Leader)
-		require.Equal(t, fmt.Sprintf("this node is not the leader: send the request to node %d at %s", led.id, leader), refusal.Message)
+		require.Equal(t, fmt.Sprintf("this node is not the leader: send the request to node %d at %s", led.id, leader),
+			refusal.Message)
 	}
 	st, err := connect(t, c.external[led.id-1], client.Options{NoRetry: true}).Status(t.Context())
 	require.NoError(t, err)
-	require.Equal(t, []string{outer(led.id), outer(led.id), "outer3:3", outer(core.NodeID(st.Cluster.Replicas[0].Node))},
-		[]string{st.Cluster.Address, st.Cluster.LeaderAddress, st.Cluster.Nodes[2].Address, st.Cluster.Replicas[0].Address})
+	require.Equal(t, []string{
+		outer(led.id), outer(led.id), "outer3:3", outer(core.NodeID(st.Cluster.Replicas[0].Node)),
+	},
+		[]string{
+			st.Cluster.Address, st.Cluster.LeaderAddress, st.Cluster.Nodes[2].Address, st.Cluster.Replicas[0].Address,
+		})
 
 	var page struct {
 		Nodes []struct{ Address, Error string }
@@ -206,16 +215,21 @@ func TestConsumersReadInTheirRack(t *testing.T) {
 	}
 	awaitReplica(int32(near.id))
 	require.Empty(t, ask(led, rack(near.id), 0).RecordBatches)
-	require.EqualValues(t, near.id, ask(led, rack(near.id), 1).PreferredReadReplica, "at the end, the answer does not wait")
+	require.EqualValues(t, near.id, ask(led, rack(near.id), 1).PreferredReadReplica,
+		"at the end, the response does not wait")
 	beyond := ask(led, rack(near.id), 2)
-	require.Equal(t, []int32{int32(kerr.OffsetOutOfRange.Code), -1}, []int32{int32(beyond.ErrorCode), beyond.PreferredReadReplica})
-	for _, stays := range []kmsg.FetchResponseTopicPartition{ask(led, rack(led.id), 0), ask(led, "other", 0), ask(led, "", 0), ask(near, rack(led.id), 0)} {
+	require.Equal(t, []int32{int32(kerr.OffsetOutOfRange.Code), -1},
+		[]int32{int32(beyond.ErrorCode), beyond.PreferredReadReplica})
+	for _, stays := range []kmsg.FetchResponseTopicPartition{
+		ask(led, rack(led.id), 0), ask(led, "other", 0), ask(led, "", 0), ask(near, rack(led.id), 0),
+	} {
 		require.EqualValues(t, -1, stays.PreferredReadReplica)
 		require.NotEmpty(t, stays.RecordBatches)
 	}
 
 	var counts fetchCounts
-	consumer := kafkaClient(t, led.addr, kgo.Rack(rack(near.id)), kgo.ConsumeTopics("default"), kgo.WithHooks(&counts), kgo.MetadataMinAge(10*time.Millisecond))
+	consumer := kafkaClient(t, led.addr, kgo.Rack(rack(near.id)), kgo.ConsumeTopics("default"), kgo.WithHooks(&counts),
+		kgo.MetadataMinAge(10*time.Millisecond))
 	next := func() string {
 		for {
 			if records := consumer.PollRecords(t.Context(), 1).Records(); len(records) > 0 {
@@ -232,7 +246,8 @@ func TestConsumersReadInTheirRack(t *testing.T) {
 	require.EqualValues(t, 1, counts[led.id].Load())
 }
 
-// A node without a leader answers a consumer of its rack, and then disconnects it, so that the consumer asks another node.
+// A node without a leader answers a consumer of its rack, and then disconnects it, so that the consumer asks another
+// node.
 func TestRackWithoutLeader(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, func(o *MemberOptions) { o.Rack = "a" })

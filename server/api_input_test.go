@@ -23,7 +23,8 @@ func TestAPIJSONValues(t *testing.T) {
 	a.want(http.StatusOK, "POST "+path, `{"records":[{`+value+`}]}`)
 	a.want(http.StatusOK, "POST /v1/append", `{`+appends+`}`)
 
-	received := a.want(http.StatusOK, "POST /v1/queues/g/receive?values=json", `{"topic":"default","from":"start","wait":"1m"}`)
+	received := a.want(http.StatusOK, "POST /v1/queues/g/receive?values=json",
+		`{"topic":"default","from":"start","wait":"1m"}`)
 	require.Contains(t, received, value)
 	receipt := decoded[struct{ Deliveries []struct{ Receipt string } }](t, received).Deliveries[0].Receipt
 	a.want(http.StatusOK, "POST /v1/queues/g/acknowledge", `{"accept":["`+receipt+`"],`+appends+`}`)
@@ -34,7 +35,8 @@ func TestAPIJSONValues(t *testing.T) {
 	s := a.follow(path + "?values=json&from=end")
 	a.want(http.StatusOK, "POST "+path, "{\"records\":[{\"value\":[1,\r\n\r\n2]},{\"value\":12345}]}")
 	s.want(t, `"value":[1,2],"value_exact":"[1,\r\n\r\n2]"`)
-	require.Contains(t, a.want(http.StatusOK, "GET "+path+"?values=json&offset=4&cut=2", ""), `"value":"12"`, "a part of a number is not a number")
+	require.Contains(t, a.want(http.StatusOK, "GET "+path+"?values=json&offset=4&cut=2", ""), `"value":"12"`,
+		"a part of a number is not a number")
 
 	// The server does not decode the elements of a value, so they must not count against the memory of the request.
 	a.want(http.StatusOK, "POST "+path, `{"records":[{"value":[`+strings.Repeat("0,", 1<<20)+`0]}]}`)
@@ -46,7 +48,8 @@ func TestAPIRefusesAmbiguousInput(t *testing.T) {
 	addr, _, log := start(t, storage.Options{})
 	a := newAPI(t, addr)
 	a.want(http.StatusCreated, "POST /v1/topics", `{"name":"t","partitions":2,"settings":{"cleanup.policy":null}}`)
-	require.Contains(t, a.want(http.StatusOK, "GET /v1/topics/t", ""), `"cleanup.policy","value":"delete"`, "null is not an empty string")
+	require.Contains(t, a.want(http.StatusOK, "GET /v1/topics/t", ""), `"cleanup.policy","value":"delete"`,
+		"null is not an empty string")
 	check := func(a *httpAPI, want int, route, body string) {
 		t.Helper()
 		response, err := a.send(route, body)
@@ -56,7 +59,8 @@ func TestAPIRefusesAmbiguousInput(t *testing.T) {
 	}
 	const post, get, one = "POST /v1/topics/t/records", "GET /v1/topics/t/records", `"records":[{"value":"é"}]`
 	for route, bodies := range map[string][]string{
-		post: {`{"records":[{"value":"\ud83d"}]}`, `{` + one + `,` + one + `}`, `{"Records":[{"value":""}]}`, `{` + one + `}]`},
+		post: {`{"records":[{"value":"\ud83d"}]}`, `{` + one + `,` + one + `}`, `{"Records":[{"value":""}]}`,
+			`{` + one + `}]`},
 		"POST /v1/append": {
 			`{"appends":[{"topic":"default","expected_offset":1e-400,` + one + `}]}`,
 			`{"appends":[{"topic":"default","expected_offset":7,"expected_offset":null,` + one + `}]}`,
@@ -80,11 +84,13 @@ func TestAPIRefusesAmbiguousInput(t *testing.T) {
 			check(a, http.StatusBadRequest, route, body)
 		}
 	}
-	check(a, http.StatusUnprocessableEntity, "POST /v1/append", `{"appends":[{"topic":"t","partition":0,"records":[{"partition":1,"value":""}]}]}`)
+	check(a, http.StatusUnprocessableEntity, "POST /v1/append",
+		`{"appends":[{"topic":"t","partition":0,"records":[{"partition":1,"value":""}]}]}`)
 	check(a, http.StatusUnprocessableEntity, get+"?offset=0&from=end", ``)
 	check(a.with("Accept", "text/event-stream"), http.StatusUnprocessableEntity, get+"?order=newest", ``)
 	check(a.with("Accept", "text/event-stream"), http.StatusUnprocessableEntity, get+"?limit=1", ``)
-	check(a.with("Content-Type", "application/json; charset=ISO-8859-1"), http.StatusUnsupportedMediaType, post, `{`+one+`}`)
+	check(a.with("Content-Type", "application/json; charset=ISO-8859-1"), http.StatusUnsupportedMediaType,
+		post, `{`+one+`}`)
 	check(a.with("Content-Encoding", "gzip"), http.StatusUnsupportedMediaType, post, `{`+one+`}`)
 	twice := a.with("Last-Event-ID", a.page("/v1/topics/t/records").Cursor)
 	twice.header.Add("Last-Event-ID", "another")
@@ -99,7 +105,8 @@ func TestAPITimeBetweenMilliseconds(t *testing.T) {
 	addr, _, _ := start(t, storage.Options{})
 	a := newAPI(t, addr)
 	const between = "1970-01-01T00:00:01.0005Z"
-	a.want(http.StatusOK, "POST /v1/topics/default/records", `{"records":[{"value":"a","timestamp":1000},{"value":"b","timestamp":1001}]}`)
+	a.want(http.StatusOK, "POST /v1/topics/default/records",
+		`{"records":[{"value":"a","timestamp":1000},{"value":"b","timestamp":1001}]}`)
 	require.Equal(t, []string{"b"}, a.page("/v1/topics/default/records?since="+between).values())
 	createGroupAtStart(t, addr, "g")
 	require.Contains(t, a.want(http.StatusOK, "POST /v1/groups/g/reset", `{"to":"`+between+`"}`), `"to":1`)

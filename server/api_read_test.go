@@ -41,11 +41,13 @@ func reversed(values []string) []string {
 	return values
 }
 
-// Pages in both directions, from any cursor and any node, have the committed records in the order of the log. The log has
-// both layouts, compressed batches, aborted transactions, and many segments.
+// Pages in both directions, from any cursor and any node, have the committed records in the order of the log. The log
+// has both layouts, compressed batches, aborted transactions, and many segments.
 func TestAPIReadsInOrder(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, func(o *MemberOptions) { o.Storage.SegmentBytes, o.test.tune = storage.MinSegmentBytes, fullPages })
+	c := startCluster(t, 3, func(o *MemberOptions) {
+		o.Storage.SegmentBytes, o.test.tune = storage.MinSegmentBytes, fullPages
+	})
 	c.whole(0)
 	var nodes []*httpAPI
 	for _, n := range c.nodes {
@@ -59,7 +61,8 @@ func TestAPIReadsInOrder(t *testing.T) {
 	for _, topic := range []string{"a", "other"} {
 		nodes[0].want(http.StatusCreated, "POST /v1/topics", `{"name":"`+topic+`","partitions":5}`)
 	}
-	producer := kafkaClient(t, c.nodes[0].addr, kgo.TransactionalID("order"), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.ZstdCompression()))
+	producer := kafkaClient(t, c.nodes[0].addr, kgo.TransactionalID("order"),
+		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.ZstdCompression()))
 	for round := range 120 {
 		topic, partition, commit := []string{"a", "a", "default", "other"}[rng.IntN(4)], rng.Int32N(5), rng.IntN(4) > 0
 		if topic == "default" {
@@ -67,7 +70,12 @@ func TestAPIReadsInOrder(t *testing.T) {
 		}
 		var records []*kgo.Record
 		for i := range 1 + rng.IntN(12) {
-			records = append(records, &kgo.Record{Topic: topic, Partition: partition, Value: fmt.Append(nil, "Round ", round, i), Timestamp: time.UnixMilli(int64(1000 * (round + 1)))})
+			records = append(records, &kgo.Record{
+				Topic:     topic,
+				Partition: partition,
+				Value:     fmt.Append(nil, "Round ", round, i),
+				Timestamp: time.UnixMilli(int64(1000 * (round + 1))),
+			})
 			if commit && topic != "other" {
 				want = append(want, string(records[i].Value))
 			}
@@ -82,7 +90,9 @@ func TestAPIReadsInOrder(t *testing.T) {
 		require.Equal(t, want[:at], first.values())
 		last := nodes[at%3].page(fmt.Sprint(backward, "&limit=", len(want)-at+1))
 		require.Equal(t, reversed(want[at-1:]), last.values())
-		for cursor, at := range map[string]int{first.Cursor: at, last.Cursor: at - 1, first.StartCursor: 0, last.StartCursor: len(want)} {
+		for cursor, at := range map[string]int{
+			first.Cursor: at, last.Cursor: at - 1, first.StartCursor: 0, last.StartCursor: len(want),
+		} {
 			got := pages(nodes, rng, forward, cursor)
 			require.Equal(t, want[at:], append([]string{}, got...))
 			got = pages(nodes, rng, backward, cursor)
@@ -92,14 +102,17 @@ func TestAPIReadsInOrder(t *testing.T) {
 	matching := slices.DeleteFunc(slices.Clone(want), func(v string) bool { return !strings.HasPrefix(v, "Round 5") })
 	require.Equal(t, matching, nodes[0].page(forward+"&search=rOUND+5").values())
 	require.Equal(t, reversed(matching), nodes[0].page(backward+"&search=rOUND+5").values())
-	require.Equal(t, nodes[0].page("/v1/topics/a/records?since=1970-01-01T00:01:00Z&order=newest&limit=1").StartCursor, nodes[1].page("/v1/topics/a/records?since=1970-01-01T00:01:00Z").StartCursor)
-	require.Regexp(t, `^Round (59|6\d) 0$`, nodes[1].page("/v1/topics/a/records?since=1970-01-01T00:01:00Z").Records[0].Value)
+	require.Equal(t, nodes[0].page("/v1/topics/a/records?since=1970-01-01T00:01:00Z&order=newest&limit=1").StartCursor,
+		nodes[1].page("/v1/topics/a/records?since=1970-01-01T00:01:00Z").StartCursor)
+	require.Regexp(t, `^Round (59|6\d) 0$`,
+		nodes[1].page("/v1/topics/a/records?since=1970-01-01T00:01:00Z").Records[0].Value)
 }
 
 // A search that finds nothing ends with its time, and continues at its cursor. So a client sees progress, and can stop.
 func TestAPISearchInSteps(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := start(t, storage.Options{Sync: storage.SyncNever()}, func(o *broker.Options) { o.Limits.Timeouts.Page = 0 })
+	addr, _, _ := start(t, storage.Options{Sync: storage.SyncNever()},
+		func(o *broker.Options) { o.Limits.Timeouts.Page = 0 })
 	a := newAPI(t, addr)
 	for i := range 5 { // the text lies across two windows of the search
 		a.put("default", 0, strings.Repeat("-", 16<<10-3)+fmt.Sprint("Needle", i)+strings.Repeat("-", 300<<10))
@@ -130,7 +143,11 @@ func TestAPIReadsWaitForTransactions(t *testing.T) {
 	all, end := a.page(path), a.page(path+"&from=end")
 	require.Equal(t, []string{"before"}, all.values())
 	require.Zero(t, all.Remaining, "a client would ask again at once")
-	streams := []*stream{a.follow(path + "&cursor=" + all.Cursor), a.follow(path + "&cursor=" + end.Cursor), a.follow(path + "&from=end")}
+	streams := []*stream{
+		a.follow(path + "&cursor=" + all.Cursor),
+		a.follow(path + "&cursor=" + end.Cursor),
+		a.follow(path + "&from=end"),
+	}
 	require.NoError(t, producer.EndTransaction(t.Context(), kgo.TryCommit))
 	for _, s := range streams {
 		s.want(t, `"topic":"default"`)
@@ -145,12 +162,14 @@ func TestAPICursorAfterRemovals(t *testing.T) {
 		o.Storage.SegmentBytes, o.CleanInterval, o.test.tune = storage.MinSegmentBytes, 10*time.Millisecond, fullPages
 	})
 	a, rng := newAPI(t, c.nodes[0].addr), rand.New(rand.NewPCG(1, 2))
-	a.want(http.StatusCreated, "POST /v1/topics", `{"name":"compacted","partitions":2,"settings":{"cleanup.policy":"compact"}}`)
+	a.want(http.StatusCreated, "POST /v1/topics",
+		`{"name":"compacted","partitions":2,"settings":{"cleanup.policy":"compact"}}`)
 	a.want(http.StatusCreated, "POST /v1/topics", `{"name":"t","partitions":2}`)
 	for i := range 10 {
 		a.put("compacted", i%2, "old")
 		a.put("t", i%2, fmt.Sprint(i))
-		a.want(http.StatusOK, "POST /v1/topics/compacted/records", fmt.Sprintf(`{"records":[{"key":"%d","value":"%[1]d"}]}`, i))
+		a.want(http.StatusOK, "POST /v1/topics/compacted/records",
+			fmt.Sprintf(`{"records":[{"key":"%d","value":"%[1]d"}]}`, i))
 	}
 	const compacted, records = "/v1/records?topics=compacted", "/v1/topics/t/records"
 	const both = "/v1/records?topics=compacted,t"
@@ -193,7 +212,8 @@ func TestAPICursorAfterRemovals(t *testing.T) {
 	require.Contains(t, a.want(http.StatusConflict, "GET "+records+"?cursor="+end, ""), "created again")
 }
 
-// A node that has cleaned aborted records away finds lower offsets for a point than another node. Its cursors are valid there, too.
+// A node that has cleaned aborted records away finds lower offsets for a point than another node. Its cursors are valid
+// there, too.
 func TestAPICursorAfterAbortedRecords(t *testing.T) {
 	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
@@ -210,7 +230,8 @@ func TestAPICursorAfterAbortedRecords(t *testing.T) {
 	const path = "/v1/records?topics=t,default"
 	cursor, err := base64.RawURLEncoding.DecodeString(a.page(path + "&limit=2").Cursor)
 	require.NoError(t, err)
-	require.EqualValues(t, 12, binary.BigEndian.Uint64(cursor[8:]), "the sum of the offsets: see docs/internals/http.md")
+	require.EqualValues(t, 12, binary.BigEndian.Uint64(cursor[8:]),
+		"the sum of the offsets: see docs/internals/http.md")
 	for sum, status := range map[uint64]int{2: http.StatusOK, 1: http.StatusConflict} {
 		binary.BigEndian.PutUint64(cursor[8:], sum)
 		a.want(status, "GET "+path+"&cursor="+base64.RawURLEncoding.EncodeToString(cursor), "")
@@ -234,7 +255,8 @@ func TestAPIFollowsNewPartitions(t *testing.T) {
 	poll.Wait()
 }
 
-// A stream that moves from node to node gets each record once and in order, while writers append and the leader restarts.
+// A stream that moves from node to node gets each record once and in order, while writers append and the leader
+// restarts.
 func TestAPIStreamReconnects(t *testing.T) {
 	t.Parallel()
 	const writers, each = 3, 300

@@ -14,8 +14,8 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// A node without a quorum cannot know what the other nodes have done since. It does not claim that a list is complete, that a
-// topic has ended, or that a partition, a permission or a token does not exist.
+// A node without a quorum cannot know what the other nodes have done since. It does not claim that a list is complete,
+// that a topic has ended, or that a partition, a permission or a token does not exist.
 func TestAPIIsolatedNodeDoesNotGuess(t *testing.T) {
 	t.Parallel()
 	c := startSecure(t, 3, false)
@@ -34,7 +34,9 @@ func TestAPIIsolatedNodeDoesNotGuess(t *testing.T) {
 		})
 	}
 	const records = "/v1/topics/mine/records"
-	for _, path := range []string{"/v1/topics?", "/v1/topics/mine?", "/v1/users?", records + "?", records + "?order=newest&"} {
+	for _, path := range []string{
+		"/v1/topics?", "/v1/topics/mine?", "/v1/users?", records + "?", records + "?order=newest&",
+	} {
 		unavailable(root, "GET "+path, "")
 		requests.Go(func() {
 			response, err := root.send("GET "+path+"stale=true", "")
@@ -56,7 +58,8 @@ func TestAPIIsolatedNodeDoesNotGuess(t *testing.T) {
 	unavailable(a.with("Authorization", "Bearer new"), "GET /v1/cluster", "")
 }
 
-// Aborted records that a cursor has passed in one partition do not hide that unread records of another partition were removed.
+// Aborted records that a cursor has passed in one partition do not hide that unread records of another partition were
+// removed.
 func TestAPICursorNoticesTrimBesideAbortedRecords(t *testing.T) {
 	t.Parallel()
 	addr, _, _ := start(t, storage.Options{}, fullPages)

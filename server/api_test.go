@@ -52,7 +52,7 @@ func (a *httpAPI) as(user string) *httpAPI {
 	return a.with("Authorization", r.Header.Get("Authorization"))
 }
 
-// send sends a request such as "GET /v1/topics". The caller closes the answer's body.
+// send sends a request such as "GET /v1/topics". The caller closes the response's body.
 func (a *httpAPI) send(route, body string) (*http.Response, error) {
 	method, path, _ := strings.Cut(route, " ")
 	r, err := http.NewRequestWithContext(a.t.Context(), method, "http://"+a.addr+path, strings.NewReader(body))
@@ -63,7 +63,7 @@ func (a *httpAPI) send(route, body string) (*http.Response, error) {
 	return a.client.Do(r)
 }
 
-func (a *httpAPI) call(route, body string) (status int, answer string) {
+func (a *httpAPI) call(route, body string) (status int, response string) {
 	a.t.Helper()
 	r, err := a.send(route, body)
 	require.NoError(a.t, err)
@@ -76,12 +76,12 @@ func (a *httpAPI) call(route, body string) (status int, answer string) {
 	return r.StatusCode, string(b)
 }
 
-// want returns the answer to a request, which must have this status.
+// want returns the response to a request, which must have this status.
 func (a *httpAPI) want(status int, route, body string) string {
 	a.t.Helper()
-	got, answer := a.call(route, body)
-	require.Equal(a.t, status, got, "%s: %.1000s", route, answer)
-	return answer
+	got, response := a.call(route, body)
+	require.Equal(a.t, status, got, "%s: %.1000s", route, response)
+	return response
 }
 
 func decoded[T any](t testing.TB, text string) (v T) {
@@ -117,7 +117,8 @@ func (p apiPage) values() (values []string) {
 // put appends a record to a partition.
 func (a *httpAPI) put(topic string, partition int, value string) {
 	a.t.Helper()
-	a.want(http.StatusOK, "POST /v1/topics/"+topic+"/records", fmt.Sprintf(`{"records":[{"partition":%d,"key":"k","value":%q}]}`, partition, value))
+	a.want(http.StatusOK, "POST /v1/topics/"+topic+"/records",
+		fmt.Sprintf(`{"records":[{"partition":%d,"key":"k","value":%q}]}`, partition, value))
 }
 
 // stream is a response with server-sent events.
@@ -175,7 +176,8 @@ func TestAPIAppend(t *testing.T) {
 	c.whole(0)
 	for i, n := range c.nodes {
 		a, other, topic := newAPI(t, n.addr), newAPI(t, c.nodes[(i+1)%3].addr), fmt.Sprint("t", i)
-		other.want(http.StatusCreated, "POST /v1/topics", `{"name":"`+topic+`","partitions":1000,"settings":{"cleanup.policy":"compact"}}`)
+		other.want(http.StatusCreated, "POST /v1/topics",
+			`{"name":"`+topic+`","partitions":1000,"settings":{"cleanup.policy":"compact"}}`)
 		records := "/v1/topics/" + topic + "/records"
 		require.JSONEq(t, `{"offsets":[{"partition":340,"offset":0},{"partition":7,"offset":0},{"partition":340,"offset":1}]}`, a.want(http.StatusOK, "POST "+records,
 			`{"records":[{"key":"21","value":"a"},{"partition":7.0,"key_base64":"/w==","value":null,"headers":[{"key":"h","value":"é"}],"timestamp":0},{"key":"21","value":""}]}`))
@@ -190,7 +192,8 @@ func TestAPIAppend(t *testing.T) {
 			"detail":"partition 340 of %s ends at offset 2, not at 1; nothing was appended","maybe_applied":false,"ends":[
 			{"topic":"default","partition":0,"expected_offset":%d,"end":%[2]d},{"topic":%[1]q,"partition":340,"expected_offset":1,"end":2}]}`, topic, i),
 			a.want(http.StatusConflict, "POST /v1/append", both(1, `{"key":"k","value":"b"}`)))
-		require.Contains(t, a.want(http.StatusUnprocessableEntity, "POST /v1/append", both(2, `{"value":"no key"}`)), `"maybe_applied":false`)
+		require.Contains(t, a.want(http.StatusUnprocessableEntity, "POST /v1/append", both(2, `{"value":"no key"}`)),
+			`"maybe_applied":false`)
 		require.JSONEq(t, fmt.Sprintf(`{"offsets":[{"topic":"default","partition":0,"offset":%d},{"topic":%q,"partition":340,"offset":2}]}`, i, topic),
 			a.want(http.StatusOK, "POST /v1/append", both(2, `{"key":"k","value":"b"}`)))
 	}
@@ -200,7 +203,8 @@ func TestAPIRefusals(t *testing.T) {
 	t.Parallel()
 	addr, _, log := start(t, storage.Options{})
 	a := newAPI(t, addr)
-	a.want(http.StatusCreated, "POST /v1/topics", `{"name":"two","partitions":2,"settings":{"max.message.bytes":"1000"}}`)
+	a.want(http.StatusCreated, "POST /v1/topics",
+		`{"name":"two","partitions":2,"settings":{"max.message.bytes":"1000"}}`)
 	const records, one = "POST /v1/topics/two/records", `"records":[{"value":""}]`
 	for _, c := range []struct {
 		status              int
@@ -218,7 +222,8 @@ func TestAPIRefusals(t *testing.T) {
 		{413, records, `{"records":[{"value":"a","partition":0},{"partition":1,"value":"` + strings.Repeat("v", 1000) + `"}]}`, "max.message.bytes"},
 		{413, records, `{"records":[` + strings.Repeat("{},", 1<<20) + `{}]}`, "too much memory"},
 		{422, records, `{"records":[{"value":"a","timestamp":"2999-01-01T00:00:00Z"}]}`, "timestamp"},
-		{422, "POST /v1/append", `{"appends":[{"topic":"two","expected_offset":0,` + one + `}]}`, `needs \"partition\"`},
+		{422, "POST /v1/append", `{"appends":[{"topic":"two","expected_offset":0,` + one + `}]}`,
+			`needs \"partition\"`},
 		{422, "POST /v1/append", `{"appends":[{"topic":"default",` + one + `},{"topic":"default","expected_offset":0,` + one + `}]}`, "only the first"},
 		{400, "POST /v1/append", `{"appends":[{"topic":"default","expected_offset":-1,` + one + `}]}`, "negative"},
 		{400, "GET /v1/topics/two/records?cursor=", ``, "query.cursor"},
@@ -226,7 +231,8 @@ func TestAPIRefusals(t *testing.T) {
 		{400, "GET /v1/topics/two/records?limt=1", ``, "query.limt"},
 		{409, "GET /v1/topics/two/records?offset=1", ``, "name one of the 2 partitions"},
 		{409, "GET /v1/topics/two/records?partition=0&offset=1", ``, "out-of-range"},
-		{409, "GET /v1/topics/two/records?cursor=" + a.page("/v1/topics/default/records").Cursor, ``, "not for these partitions"},
+		{409, "GET /v1/topics/two/records?cursor=" + a.page("/v1/topics/default/records").Cursor, ``,
+			"not for these partitions"},
 		{404, "GET /v1/records?topics=two,default&partition=1", ``, "default has only"},
 		{409, "POST /v1/topics", `{"name":"two"}`, "topic-exists"},
 		{422, "PATCH /v1/topics/two", `{"partitions":3,"settings":{"retention.ms":"soon"}}`, "retention.ms"},
@@ -259,8 +265,8 @@ func TestAPIFollowerIsCurrent(t *testing.T) {
 	led.want(http.StatusCreated, "POST /v1/topics", `{"name":"missed"}`)
 	led.put("missed", 0, "v")
 	n.start()
-	status, answer := newAPI(t, n.addr).call("GET /v1/topics/missed/records", "")
-	require.True(t, status == http.StatusServiceUnavailable || strings.Contains(answer, `"value":"v"`), answer)
+	status, response := newAPI(t, n.addr).call("GET /v1/topics/missed/records", "")
+	require.True(t, status == http.StatusServiceUnavailable || strings.Contains(response, `"value":"v"`), response)
 }
 
 // Writers on all nodes race for the same offsets. Exactly one gets each.
@@ -275,9 +281,9 @@ func TestAPIConditionalAppendsRace(t *testing.T) {
 		a := newAPI(t, c.nodes[i%3].addr)
 		tasks.Go(func() {
 			for end := 0; end < events; end++ {
-				status, answer := a.call("POST /v1/append", fmt.Sprintf(`{"appends":[{"topic":"events","expected_offset":%d,"records":[{"value":"%[1]d"}]}]}`, end))
+				status, response := a.call("POST /v1/append", fmt.Sprintf(`{"appends":[{"topic":"events","expected_offset":%d,"records":[{"value":"%[1]d"}]}]}`, end))
 				if status == http.StatusConflict {
-					actual := decoded[struct{ Ends []struct{ End int } }](t, answer).Ends[0].End
+					actual := decoded[struct{ Ends []struct{ End int } }](t, response).Ends[0].End
 					assert.Greater(t, actual, end)
 					end = actual - 1
 				} else if status != http.StatusOK { // an election on a busy machine
@@ -294,7 +300,8 @@ func TestAPIConditionalAppendsRace(t *testing.T) {
 	}
 }
 
-// The largest record passes through a follower. Its JSON is six times as long, and more than a request may have of memory.
+// The largest record passes through a follower. Its JSON is six times as long, and more than a request may have of
+// memory.
 func TestAPILargestRecord(t *testing.T) {
 	// Not parallel: on a busy machine, its load would delay the heartbeats of all clusters in this process.
 	c := startCluster(t, 3, func(o *MemberOptions) { o.Server.MaxMemory = 320 << 20 })
@@ -309,7 +316,8 @@ func TestAPILargestRecord(t *testing.T) {
 	post(http.StatusRequestEntityTooLarge, size+200)
 	post(http.StatusOK, size)
 	require.True(t, a.page("/v1/topics/default/records").Records[0].Value == string(make([]byte, size)))
-	require.Contains(t, a.want(http.StatusOK, "GET /v1/topics/default/records?order=newest&cut=1", ""), fmt.Sprintf(`"value":"\u0000","headers":[],"size":%d}`, size))
+	require.Contains(t, a.want(http.StatusOK, "GET /v1/topics/default/records?order=newest&cut=1", ""),
+		fmt.Sprintf(`"value":"\u0000","headers":[],"size":%d}`, size))
 }
 
 // Without a quorum, an append says that it was not applied, stale reads work, and the cluster's state says why.
@@ -325,8 +333,8 @@ func TestAPIWithoutQuorum(t *testing.T) {
 		n.stop()
 	}
 	c.eventually("a certain refusal", func() error {
-		status, answer := a.call("POST /v1/topics/default/records", `{"records":[{"value":"after"}]}`)
-		require.Contains(t, answer, fmt.Sprintf(`"maybe_applied":%t`, status == http.StatusGatewayTimeout))
+		status, response := a.call("POST /v1/topics/default/records", `{"records":[{"value":"after"}]}`)
+		require.Contains(t, response, fmt.Sprintf(`"maybe_applied":%t`, status == http.StatusGatewayTimeout))
 		if status != http.StatusServiceUnavailable {
 			return fmt.Errorf("status %d", status)
 		}
@@ -339,14 +347,16 @@ func TestAPIWithoutQuorum(t *testing.T) {
 	a.want(http.StatusServiceUnavailable, "GET /v1/topics/unknown/records?stale=true", "")
 }
 
-// A follower checks rights as the leader does. Requests of several users share the connection.
+// A follower checks permissions as the leader does. Requests of several users share the connection.
 func TestAPIRights(t *testing.T) {
 	t.Parallel()
 	c := startSecure(t, 3, false)
 	offsets := kadm.Offsets{}
 	offsets.AddOffset("mine", 0, 0, -1)
 	offsets.AddOffset("theirs", 0, 0, -1)
-	require.NoError(t, c.root.Grant(t.Context(), "root", api.Grant{Permission: api.PermissionRead, Pattern: "group:secret"}))
+	require.NoError(t, c.root.Grant(t.Context(), "root", api.Grant{
+		Permission: api.PermissionRead, Pattern: "group:secret",
+	}))
 	for _, group := range []string{"g", "secret"} {
 		require.NoError(t, kadm.NewClient(c.kafka("root")).CommitAllOffsets(t.Context(), group, offsets))
 	}
@@ -376,14 +386,17 @@ func TestAPIRights(t *testing.T) {
 		} {
 			a.want(http.StatusUnauthorized, r.route, r.body)
 			for _, user := range []string{"reader", "writer", "root"} {
-				status, answer := a.as(user).call(r.route, r.body)
+				status, response := a.as(user).call(r.route, r.body)
 				allowed := user == "root" || strings.Contains(r.allowed, user)
-				require.True(t, allowed && status < 300 || !allowed && status == http.StatusForbidden, "%s as %s: %s", r.route, user, answer)
+				require.True(t, allowed && status < 300 || !allowed && status == http.StatusForbidden, "%s as %s: %s",
+					r.route, user, response)
 			}
 		}
 		a.as("writer").want(http.StatusForbidden, "POST /v1/topics/none/records", `{`+record+`}`)
 		a.as("writer").want(http.StatusForbidden, "DELETE /v1/topics/mine", "")
-		for _, route := range []string{"DELETE /v1/groups/g", "DELETE /v1/groups/g/offsets/theirs", "POST /v1/transactions/any/abort"} {
+		for _, route := range []string{
+			"DELETE /v1/groups/g", "DELETE /v1/groups/g/offsets/theirs", "POST /v1/transactions/any/abort",
+		} {
 			a.as("reader").want(http.StatusForbidden, route, "")
 		}
 		a.as("writer").want(http.StatusForbidden, "POST /v1/topics", `{"name":"new"}`)
@@ -391,16 +404,18 @@ func TestAPIRights(t *testing.T) {
 			require.NotRegexp(t, "theirs|secret|root", a.as("reader").want(http.StatusOK, "GET "+path, ""))
 			require.Regexp(t, "theirs|root", a.as("root").want(http.StatusOK, "GET "+path, ""))
 		}
-		require.Contains(t, a.as("reader").want(http.StatusOK, "GET /v1/groups/g", ""), `"history":[],"hidden_offsets":1`)
+		require.Contains(t, a.as("reader").want(http.StatusOK, "GET /v1/groups/g", ""),
+			`"history":[],"hidden_offsets":1`)
 		key := withKey(t, n.dir, nil)
-		_, answer := fetch(t, "http://"+url.UserPassword(key.User, key.Password).String()+"@"+n.addr+"/v1/groups/secret")
-		require.Contains(t, answer, "theirs")
+		_, response := fetch(t, "http://"+url.UserPassword(key.User, key.Password).String()+"@"+n.addr+"/v1/groups/secret")
+		require.Contains(t, response, "theirs")
 	}
-	require.Contains(t, c.led.log.String(), `msg="offsets set" group=g count=1 offsets=mine/0:0 by=reader client=127.0.0.1:`)
+	require.Contains(t, c.led.log.String(),
+		`msg="offsets set" group=g count=1 offsets=mine/0:0 by=reader client=127.0.0.1:`)
 }
 
 // A stream ends with its token or its right, before it sends a further record.
-func TestAPIStreamEndsWithItsLogin(t *testing.T) {
+func TestAPIStreamEndsWithItsAuthentication(t *testing.T) {
 	t.Parallel()
 	c := startSecure(t, 1, false)
 	a, ctx := newAPI(t, c.led.addr), t.Context()
@@ -428,7 +443,9 @@ func TestAPIOrigins(t *testing.T) {
 	t.Parallel()
 	const listed = "https://app.example"
 	n := startCluster(t, 1, func(o *MemberOptions) { o.HTTP.Origins = []string{listed} }).nodes[0]
-	for origin, want := range map[string][2]int{listed: {204, 200}, "https://app.example.evil": {403, 403}, "null": {403, 403}} {
+	for origin, want := range map[string][2]int{
+		listed: {204, 200}, "https://app.example.evil": {403, 403}, "null": {403, 403},
+	} {
 		for i, method := range []string{"OPTIONS", "POST"} {
 			r, err := newAPI(t, n.addr).with("Origin", origin).with("Content-Type", "text/plain").send(method+" /v1/topics/default/records", `{"records":[{"value":"v"}]}`)
 			require.NoError(t, err)
@@ -473,7 +490,8 @@ func TestAPIListsTopics(t *testing.T) {
 	require.NoError(t, connect(t, addr, client.Options{}).CreateTopics(t.Context(), 1, names...))
 	a := newAPI(t, addr)
 	a.want(http.StatusNoContent, "PATCH /v1/topics/T-2500", `{"partitions":3,"settings":{"retention.ms":"12345"}}`)
-	require.Contains(t, a.want(http.StatusOK, "GET /v1/topics/T-2500", ""), `{"name":"retention.ms","value":"12345","default":"-1","overridden":true}`)
+	require.Contains(t, a.want(http.StatusOK, "GET /v1/topics/T-2500", ""),
+		`{"name":"retention.ms","value":"12345","default":"-1","overridden":true}`)
 	a.put("T-0007", 0, strings.Repeat("v", 1000))
 	a.put("T-4000", 0, "v")
 	a.put("T-4000", 0, "v")
@@ -505,7 +523,9 @@ func TestAPIGroups(t *testing.T) {
 	require.NoError(t, kadm.NewClient(kafkaClient(t, c.nodes[0].addr)).CommitAllOffsets(t.Context(), name, offsets))
 	require.JSONEq(t, `{"count":1,"groups":[{"name":"a/b c","type":"classic","state":"Empty","members":0,"lag":2,"topics":["t"]}]}`, a.want(http.StatusOK, "GET /v1/groups?topic=t&search=B", ""))
 	require.JSONEq(t, `{"count":0,"groups":[]}`, a.want(http.StatusOK, "GET /v1/groups?topic=default", ""))
-	for to, want := range map[string][2]int{"start": {0, 0}, "end": {3, 1}, "1": {1, 1}, "1970-01-01T00:00:02Z": {1, 1}} {
+	for to, want := range map[string][2]int{
+		"start": {0, 0}, "end": {3, 1}, "1": {1, 1}, "1970-01-01T00:00:02Z": {1, 1},
+	} {
 		require.JSONEq(t, fmt.Sprintf(`{"offsets":[{"topic":"t","partition":0,"from":1,"to":%d},{"topic":"t","partition":1,"from":null,"to":%d}]}`, want[0], want[1]),
 			a.want(http.StatusOK, "POST "+path+"/reset", `{"dry_run":true,"to":"`+to+`"}`))
 	}
@@ -513,7 +533,8 @@ func TestAPIGroups(t *testing.T) {
 	for _, body := range []string{`{}`, `{"to":"soon"}`, `{"to":"end","shift":1}`, `{"to":"end","share":true}`} {
 		a.want(http.StatusUnprocessableEntity, "POST "+path+"/reset", body)
 	}
-	a.want(http.StatusNoContent, "PATCH "+path+"/settings", `{"settings":{"share.delivery.count.limit":"7","share.isolation.level":null}}`)
+	a.want(http.StatusNoContent, "PATCH "+path+"/settings",
+		`{"settings":{"share.delivery.count.limit":"7","share.isolation.level":null}}`)
 	require.Contains(t, a.want(http.StatusOK, "GET "+path+"/settings", ""), `"value":"7"`)
 	a.want(http.StatusOK, "POST /v1/groups/other/reset", `{"to_group":"a/b c","create":true}`)
 	require.Contains(t, a.want(http.StatusOK, "GET /v1/groups?after=b", ""), `{"count":1,"groups":[{"name":"other"`)
@@ -521,13 +542,16 @@ func TestAPIGroups(t *testing.T) {
 	require.JSONEq(t, `{"count":0,"transactions":[]}`, a.want(http.StatusOK, "GET /v1/transactions", ""))
 	a.want(http.StatusNotFound, "POST /v1/transactions/none/abort", "")
 	a.want(http.StatusOK, "POST "+path+"/reset", `{"to":"start"}`)
-	require.Contains(t, a.want(http.StatusOK, "GET "+path, ""), `"lag":4,"members":[],"offsets":[{"topic":"t","partition":0,"offset":0,"end":3,"lag":3},`)
+	require.Contains(t, a.want(http.StatusOK, "GET "+path, ""),
+		`"lag":4,"members":[],"offsets":[{"topic":"t","partition":0,"offset":0,"end":3,"lag":3},`)
 
 	for kind, options := range map[string][]kgo.Opt{"classic": nil, "consumer": {kgo.ServerSideBalancer()}} {
-		options = append(options, kgo.ConsumerGroup(name), kgo.ConsumeTopics("t"), kgo.ClientID("worker"), kgo.DisableAutoCommit())
+		options = append(options, kgo.ConsumerGroup(name), kgo.ConsumeTopics("t"), kgo.ClientID("worker"),
+			kgo.DisableAutoCommit())
 		member := kafkaClient(t, c.nodes[0].addr, options...)
 		require.NoError(t, member.PollRecords(t.Context(), 1).Err())
-		require.Contains(t, a.want(http.StatusOK, "GET /v1/groups", ""), `"type":"`+kind+`","state":"Stable","members":1,"lag":4`)
+		require.Contains(t, a.want(http.StatusOK, "GET /v1/groups", ""),
+			`"type":"`+kind+`","state":"Stable","members":1,"lag":4`)
 		described := a.want(http.StatusOK, "GET "+path, "")
 		require.Contains(t, described, `"type":"`+kind+`","state":"Stable"`)
 		require.Regexp(t, `"lag":4,.*"client_id":"worker","host":"[^"]+","assignment":\[\{"topic":"t","partitions":\[0,1\]\}\]`, described)
@@ -610,7 +634,7 @@ func TestAPIStop(t *testing.T) {
 	require.NotContains(t, n.log.String(), "unanswered")
 	_, err = s.next()
 	require.ErrorIs(t, err, io.EOF)
-	answer, err := io.ReadAll(poll)
+	response, err := io.ReadAll(poll)
 	require.NoError(t, err)
-	require.Contains(t, string(answer), "Connection: close")
+	require.Contains(t, string(response), "Connection: close")
 }

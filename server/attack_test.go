@@ -37,19 +37,19 @@ func TestThiefCannotUndoLockout(t *testing.T) {
 			_, err := wire.Exchange(conn, m.AppendTo(nil), wire.TypeCallResponse)
 			return err
 		}
-		login := func(user string) net.Conn {
+		connectAs := func(user string) net.Conn {
 			conn := dial(t, n.addr)
-			require.NoError(t, wire.Login(conn, user, passwordOf(user)))
+			require.NoError(t, wire.Authenticate(conn, user, passwordOf(user)))
 			return conn
 		}
-		root := login("root")
+		root := connectAs("root")
 		require.NoError(t, change(root, repeated))
 		var thieves sync.WaitGroup
 		var done atomic.Bool
 		defer thieves.Wait()
 		defer done.Store(true)
 		for range 6 {
-			conn := login(victim)
+			conn := connectAs(victim)
 			require.NoError(t, change(conn, repeated))
 			thieves.Go(func() {
 				for !done.Load() && change(conn, repeated) == nil {
@@ -63,13 +63,14 @@ func TestThiefCannotUndoLockout(t *testing.T) {
 	}
 	for _, n := range []*testNode{c.led, c.followers(c.led)[0]} {
 		race(n, "reader", password(passwordOf("reader")), password("not stolen"))
-		require.NoError(t, wire.Login(dial(t, c.led.addr), "reader", "not stolen"))
-		race(n, "writer", callOf(api.GrantPermission, api.UserGrant{User: "writer", Grant: all}), callOf(api.RevokePermission, api.UserGrant{User: "writer", Grant: all}))
+		require.NoError(t, wire.Authenticate(dial(t, c.led.addr), "reader", "not stolen"))
+		race(n, "writer", callOf(api.GrantPermission, api.UserGrant{User: "writer", Grant: all}),
+			callOf(api.RevokePermission, api.UserGrant{User: "writer", Grant: all}))
 		requireCode(t, wire.CodeUnknownUser, c.root.Revoke(t.Context(), "writer", all))
 	}
 }
 
-func TestGuestsGetFewAnswers(t *testing.T) {
+func TestUnauthenticatedConnsGetFewResponses(t *testing.T) {
 	t.Parallel()
 	c := startSecure(t, 1, false, func(s *broker.Options) { s.Limits.Timeouts.Unauthenticated = time.Hour })
 	for _, request := range [][]byte{
@@ -137,7 +138,9 @@ func TestUsersSurviveCleaning(t *testing.T) {
 			require.NoError(t, os.RemoveAll(n.dir))
 		}
 		n.start()
-		c.eventually("a login", func() error { return wire.Login(dial(t, n.addr), "reader", passwordOf("reader")) })
-		require.ErrorContains(t, wire.Login(dial(t, n.addr), "gone", passwordOf("gone")), conn.ErrAuth.Message)
+		c.eventually("authentication", func() error {
+			return wire.Authenticate(dial(t, n.addr), "reader", passwordOf("reader"))
+		})
+		require.ErrorContains(t, wire.Authenticate(dial(t, n.addr), "gone", passwordOf("gone")), conn.ErrAuth.Message)
 	}
 }

@@ -46,7 +46,9 @@ func TestChangesOfTopicsAndUsersAreLogged(t *testing.T) {
 		local = conn.LocalAddr()
 		return conn, nil
 	}))
-	firstUse := kmsg.MetadataRequest{AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: new("first-use")}}}
+	firstUse := kmsg.MetadataRequest{
+		AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: new("first-use")}},
+	}
 	_, err := k.Broker(int(follower.id)).Request(ctx, &firstUse)
 	require.NoError(t, err)
 	want := `msg="topic created" topic=first-use partitions=1 by=root client=%s global_offset=%d` + "\n"
@@ -73,7 +75,7 @@ func TestChangesOfTopicsAndUsersAreLogged(t *testing.T) {
 	for _, change := range []string{
 		`"settings changed" topic=mine settings="retention.ms=1000000"`, `"partitions added" topic=mine partitions=3`,
 		`"partition trimmed" topic=mine partition=0 before=1`, `"topic created" topic=mine partitions=1`, `"topic deleted" topic=theirs`,
-		`"user added" user=reader`, `"right revoked" user=reader permission=read on=mi*`, `"right granted" user=reader right=read on=acl`,
+		`"user added" user=reader`, `"permission revoked" user=reader permission=read on=mi*`, `"permission granted" user=reader permission=read on=acl`,
 	} {
 		c.requireChange(change)
 	}

@@ -52,9 +52,9 @@ func TestSnapshotOverTheWire(t *testing.T) {
 		p.send(wire.SnapshotReadRequest{File: uint32(i), Offset: uint64(half), Length: uint32(f.Size) - half})
 		var b []byte
 		for range 2 {
-			answer := p.frame()
-			require.Equal(t, wire.TypeSnapshotReadResponse, answer.Type)
-			b = append(b, answer.Payload...)
+			response := p.frame()
+			require.Equal(t, wire.TypeSnapshotReadResponse, response.Type)
+			b = append(b, response.Payload...)
 		}
 		require.EqualValues(t, f.Size, len(b))
 		require.NoError(t, os.WriteFile(filepath.Join(dir, f.Name), b, 0o600))
@@ -80,7 +80,7 @@ func TestSnapshotOverTheWire(t *testing.T) {
 	}
 }
 
-// If the disk cannot read a part of a segment, the client gets zeros, and the session goes on.
+// If the disk cannot read a part of a segment, the client gets zeros, and the session continues.
 func TestBackupOfAFileThatCannotBeRead(t *testing.T) {
 	t.Parallel()
 	addr, s, log := start(t, storage.Options{SegmentBytes: 64 << 10})
@@ -112,7 +112,9 @@ func TestBackupOfAFileThatCannotBeRead(t *testing.T) {
 func TestServerEndsBackups(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var tight atomic.Bool
-		connect, s := startInBubble(t, func(s *broker.Options) { s.Limits.Timeouts.BackupIdle, s.DiskTight = 200*time.Millisecond, tight.Load })
+		connect, s := startInBubble(t, func(s *broker.Options) {
+			s.Limits.Timeouts.BackupIdle, s.DiskTight = 200*time.Millisecond, tight.Load
+		})
 		s.append(t, storage.Record{Value: []byte("v")})
 		read := wire.SnapshotReadRequest{Length: 8}
 
@@ -150,7 +152,8 @@ func TestBackupsAreBounded(t *testing.T) {
 	p.send(wire.SnapshotRequest{})
 	require.Contains(t, p.refused(wire.CodeOverloaded), "4 backups")
 	require.NoError(t, peers[0].c.Close())
-	require.Eventually(t, func() bool { return s.broker.Usage(1).Backups < broker.MaxBackups }, time.Minute, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return s.broker.Usage(1).Backups < broker.MaxBackups }, time.Minute,
+		10*time.Millisecond)
 	p.snapshot()
 	require.EqualValues(t, broker.MaxBackups, s.broker.Usage(1).Backups)
 }

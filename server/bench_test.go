@@ -122,15 +122,16 @@ func BenchmarkHTTPAppend(b *testing.B) {
 	addr, _, _ := start(b, storage.Options{})
 	newPeer(b, addr).create("t", 1)
 	body := `{"records":[{"value":"` + strings.Repeat("v", 100) + `"}]}`
-	request := fmt.Appendf(nil, "POST /v1/topics/t/records HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n%s", len(body), body)
+	request := fmt.Appendf(nil, "POST /v1/topics/t/records HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n%s",
+		len(body), body)
 	b.ReportAllocs()
 	b.SetParallelism(max(64/runtime.GOMAXPROCS(0), 1))
 	b.RunParallel(func(pb *testing.PB) {
-		c, answer := dial(b, addr), make([]byte, 1000)
+		c, response := dial(b, addr), make([]byte, 1000)
 		for pb.Next() {
 			_, _ = c.Write(request) // Read fails, too
-			if n, err := c.Read(answer); !bytes.Contains(answer[:n], []byte(`{"offsets":`)) {
-				b.Errorf("%v: %s", err, answer[:n])
+			if n, err := c.Read(response); !bytes.Contains(response[:n], []byte(`{"offsets":`)) {
+				b.Errorf("%v: %s", err, response[:n])
 				return
 			}
 		}

@@ -17,53 +17,67 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// This file keeps an empty directory from replacing an earlier cluster: see docs/internals/bootstrap.md.
+// This file keeps a node whose data directory is empty, for example after a disk was replaced, from bootstrapping a new
+// cluster in place of an existing one. See docs/internals/bootstrap.md.
 
-// bootstrapRetry is the time between two attempts of a new node to find out whether its bucket is unused.
+// bootstrapRetry is how long a new node waits before it tries again to check that no earlier cluster has used its
+// backup bucket.
 const bootstrapRetry = time.Second
 
 var (
-	// ErrSuperseded is wrapped by the error of a member that has learned from another node that it has lost its cluster's log, and
-	// has started a second history. The member does not start again until [Rejoin] or [StaySeparate] is called.
+	// ErrSuperseded means that another node has shown that this member's log is not the current history of its cluster,
+	// for example because the member lost its disk and bootstrapped a second cluster. The member stops, and refuses to
+	// start until [Rejoin] or [StaySeparate] is called.
 	ErrSuperseded = cluster.ErrSuperseded
-	// ErrNoRefusal says that [Rejoin] or [StaySeparate] has found nothing to resolve.
-	ErrNoRefusal = errors.New("the directory has no refusal that this command resolves, so nothing was changed")
+	// ErrNoRefusal is returned by [Rejoin] and [StaySeparate] if the data directory records no conflict with an earlier
+	// cluster that they could resolve.
+	ErrNoRefusal = errors.New(
+		"the directory has no conflict with an earlier cluster for this command to resolve, so nothing was changed")
 )
 
-// bootstrapFiles are the files in the data directory that remember earlier clusters.
+// bootstrapFiles names the files in the data directory in which a node records the peers that it has seen and any
+// conflict with an earlier cluster, together with the temporary versions of both files.
 var bootstrapFiles = []string{
-	cluster.PeersFile, cluster.PeersFile + cluster.PartSuffix, cluster.SupersededFile, cluster.SupersededFile + cluster.PartSuffix,
+	cluster.PeersFile, cluster.PeersFile + cluster.PartSuffix,
+	cluster.SupersededFile, cluster.SupersededFile + cluster.PartSuffix,
 }
 
-// bootstrapsAlone reports whether the member would start a new cluster in an empty directory without asking any other node.
+// bootstrapsAlone reports whether the member would start a new cluster in an empty directory without asking any other
+// node.
 func (o *MemberOptions) bootstrapsAlone() bool { return !o.Join && len(o.Conf.Nodes) <= 1 }
 
-// mayStartWithoutBucket reports whether the member may start although its bucket does not work. A new node may if it needs other
-// nodes, because it either joins their cluster, or waits for the bucket before it bootstraps.
-func (m *Member) mayStartWithoutBucket(held dirContents, problem error) bool {
-	if !held.member.Member && !held.entries {
+// mayStartWithoutBucket reports whether the member may start although the check of its backup bucket has failed with
+// problem. A new node may start unless it would bootstrap a cluster by itself, because it will either join other nodes
+// or wait for the bucket before it bootstraps. An existing node may start if the same bucket has passed the check
+// before, or is merely empty.
+func (m *Member) mayStartWithoutBucket(contents dirContents, problem error) bool {
+	if !contents.member.Member && !contents.entries {
 		return !m.opts.bootstrapsAlone()
 	}
 	return m.bucketHasPassed() || errors.Is(problem, errEmptyBucket)
 }
 
-// suggestJoin adds the way back into a running cluster to the error of a new single server whose bucket is in use.
+// suggestJoin adds the advice to use --join to err, if the data directory is empty and err says that the bucket belongs
+// to another cluster. This is the error that a node gets after losing its disk.
 func (m *Member) suggestJoin(err error) error {
-	if held, _ := inspectDir(m.opts.Dir); held.entries || !errors.Is(err, repository.ErrForeign) {
+	if contents, _ := inspectDir(m.opts.Dir); contents.entries || !errors.Is(err, repository.ErrForeign) {
 		return err
 	}
-	return fmt.Errorf("%w; if this server is a member of a running cluster and has lost its disk, start it with --join <id>", err)
+	return fmt.Errorf(
+		"%w; if this server is a member of a running cluster and has lost its disk, start it with --join <id>", err)
 }
 
-// holdBootstrap keeps a new node of a cluster.conf from bootstrapping until awaitUnusedBucket has checked its bucket.
+// holdBootstrap keeps a new node of a multi-node configuration from taking part in forming a new cluster, until
+// awaitUnusedBucket has checked that its backup bucket does not belong to an earlier one.
 func (in *instance) holdBootstrap(identity core.Identity) {
 	if o := &in.member.opts; o.Backup.Bucket != nil && !identity.Member && len(o.Conf.Nodes) > 1 {
 		in.cluster.HoldBootstrap("it is checking that no earlier cluster has used its bucket")
 	}
 }
 
-// awaitUnusedBucket allows the bootstrap as soon as the bucket is known to be unused. It also returns when the bucket turns out to be
-// in use, when the node has joined a cluster, and when the server stops.
+// awaitUnusedBucket polls the backup bucket of a new node, and allows the node to bootstrap a cluster once it is
+// certain that no earlier cluster has used the bucket. It returns without allowing the bootstrap if the bucket is in
+// use, the node has joined a cluster, or the server stops.
 func (in *instance) awaitUnusedBucket() {
 	if in.cluster.MayBootstrap() {
 		return
@@ -80,19 +94,22 @@ func (in *instance) awaitUnusedBucket() {
 			in.cluster.RememberUsedBucket(location)
 			break
 		}
-		in.cluster.HoldBootstrap(fmt.Sprintf("it cannot check whether an earlier cluster has used the bucket %s: %v", location, err))
+		in.cluster.HoldBootstrap(fmt.Sprintf("it cannot check whether an earlier cluster has used the bucket %s: %v",
+			location, err))
 		if limit.Sleep(stopping, bootstrapRetry) != nil || in.cluster.Leader() != 0 {
 			return
 		}
 	}
-	reason := fmt.Sprintf("the bucket %s has the backup of an earlier cluster. The node joins that cluster if a member still runs. Otherwise, "+
-		"mount the data volumes, or run \"zue-server restore\" with an empty directory. For a new cluster, choose another prefix, "+
+	reason := fmt.Sprintf("the bucket %s has the backup of an earlier cluster. "+
+		"The node joins that cluster if a member still runs. Otherwise, "+
+		"mount the data volumes, or run \"zue-server restore\" with an empty directory. For a new cluster, "+
+		"choose another prefix, "+
 		"or empty this one and run \"zue-server stay-separate %s\"", location, o.Dir)
 	in.cluster.HoldBootstrap(reason)
 	in.member.logger.Warn("this node does not start a new cluster, because "+reason, "node", o.Self)
 }
 
-// checkUnused returns nil if a bucket works, and belongs to no cluster.
+// checkUnused returns nil if the bucket is accessible and belongs to no cluster.
 func checkUnused(ctx context.Context, b bucket.Bucket) error {
 	ctx, cancel := context.WithTimeout(ctx, bucketCheckTimeout)
 	defer cancel()
@@ -102,8 +119,9 @@ func checkUnused(ctx context.Context, b bucket.Bucket) error {
 	return repository.CheckAccess(ctx, b)
 }
 
-// Rejoin resolves [ErrSuperseded] in favour of the earlier cluster. It moves the log of a stopped member to a subdirectory, whose path
-// it returns. At its next start, the member joins that cluster with an empty log.
+// Rejoin repairs the data directory of a stopped member whose log conflicts with an earlier cluster ([ErrSuperseded]),
+// by giving up that log. It moves the log to a subdirectory, whose path it returns. At its next start, the member joins
+// the earlier cluster with an empty log.
 func Rejoin(dir string) (old string, err error) {
 	if _, err := rebuild.Resume(vfs.OS{}, dir); err != nil {
 		return "", err
@@ -116,12 +134,12 @@ func Rejoin(dir string) (old string, err error) {
 		return "", fmt.Errorf("%s: %w", dir, ErrNoRefusal)
 	}
 	old = rebuild.OldPath(vfs.OS{}, dir, "superseded", time.Now())
-	err = rebuild.Swap(vfs.OS{}, dir, old, func(part string) error {
-		if err := createEmptyLog(dir, part, core.MemberOf(refusal.Cluster, refusal.Node)); err != nil {
+	err = rebuild.Swap(vfs.OS{}, dir, old, func(stagingDir string) error {
+		if err := createEmptyLog(dir, stagingDir, core.MemberOf(refusal.Cluster, refusal.Node)); err != nil {
 			return err
 		}
 		// The empty file replaces the refusal in the same step in which the empty log replaces the refused one.
-		return rebuild.CreateMarker(vfs.OS{}, filepath.Join(part, cluster.SupersededFile))
+		return rebuild.CreateMarker(vfs.OS{}, filepath.Join(stagingDir, cluster.SupersededFile))
 	})
 	if err != nil {
 		return "", fmt.Errorf("move the log to %s: %w", old, err)
@@ -129,15 +147,18 @@ func Rejoin(dir string) (old string, err error) {
 	return old, removeRefusal(dir)
 }
 
-// StaySeparate resolves [ErrSuperseded] in favour of the stopped member's own cluster, which other clusters then no longer stop.
-// It also makes a new node forget that it has found an earlier cluster in its bucket, so that it checks the bucket again.
+// StaySeparate lets a stopped member whose log conflicts with an earlier cluster ([ErrSuperseded]) keep its log and
+// continue as a separate cluster. From then on, nodes of other clusters can no longer make it stop.
+//
+// On a new node that has found an earlier cluster's backup in its bucket, StaySeparate instead clears that finding, so
+// that the node checks the bucket again.
 func StaySeparate(dir string) error {
 	lock, err := vfs.OS{}.Lock(filepath.Join(dir, "lock"), false)
 	if err != nil {
 		return err
 	}
 	defer lock.Close() // it has no data
-	held, err := inspectDir(dir)
+	contents, err := inspectDir(dir)
 	if err != nil {
 		return err
 	}
@@ -145,21 +166,23 @@ func StaySeparate(dir string) error {
 	switch {
 	case err != nil:
 		return err
-	case refusal == nil && !held.member.Member && cluster.ReadSeen(dir).UsedBucket != "":
+	case refusal == nil && !contents.member.Member && cluster.ReadSeen(dir).UsedBucket != "":
 		return cluster.Seen{}.Save(dir)
 	case refusal == nil:
 		return fmt.Errorf("%s: %w", dir, ErrNoRefusal)
-	case refusal.Cluster == held.member.Cluster:
-		return fmt.Errorf("the log in %s has the id of the running cluster, so nodes and clients would confuse the two: "+
-			"give it a new id with \"zue-server restore %s <new_data_dir>\"", dir, dir)
+	case refusal.Cluster == contents.member.Cluster:
+		return fmt.Errorf(
+			"the log in %s has the id of the running cluster, so nodes and clients would confuse the two: "+
+				"give it a new id with \"zue-server restore %s <new_data_dir>\"", dir, dir)
 	}
-	decision := cluster.Seen{Cluster: held.member.Cluster, Separate: true}
+	decision := cluster.Seen{Cluster: contents.member.Cluster, Separate: true}
 	if err := decision.Save(dir); err != nil {
 		return err
 	}
 	return removeRefusal(dir)
 }
 
+// removeRefusal durably deletes the file that marks the log in dir as superseded, so that the server can start again.
 func removeRefusal(dir string) error {
 	if err := os.Remove(filepath.Join(dir, cluster.SupersededFile)); err != nil {
 		return err

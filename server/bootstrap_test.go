@@ -29,7 +29,8 @@ func (c *testCluster) grow() {
 	first := c.nodes[0]
 	for _, n := range c.nodes[1:] {
 		system := first.instance().broker.System()
-		_, err := broker.Call(&system, api.AddNode, api.NewNode{Node: uint16(n.id), Address: n.addr, Leader: first.addr, Force: true})
+		_, err := broker.Call(&system, api.AddNode,
+			api.NewNode{Node: uint16(n.id), Address: n.addr, Leader: first.addr, Force: true})
 		require.NoError(c.t, err)
 	}
 	c.whole(first.Status().EndOffset)
@@ -105,7 +106,8 @@ func (n *testNode) rejoin() string {
 	return old
 }
 
-// requireNotSuperseded checks that the node has not accepted a testimony. A node saves its refusal before it responds to the dialer.
+// requireNotSuperseded checks that the node has not accepted a testimony. A node saves its refusal before it responds
+// to the dialer.
 func (n *testNode) requireNotSuperseded() {
 	n.t.Helper()
 	require.NoError(n.t, cluster.CheckSuperseded(n.dir))
@@ -267,7 +269,9 @@ func TestStrangerCannotStopProtectedServer(t *testing.T) {
 		conn, err := net.Dial("tcp", n.addr)
 		require.NoError(t, err)
 		defer conn.Close()
-		hello := wire.PeerHello{Version: wire.PeerVersion, From: 2, To: 1, Cluster: 7, KnownSince: 1, Nonce: make([]byte, wire.MinNonce)}
+		hello := wire.PeerHello{
+			Version: wire.PeerVersion, From: 2, To: 1, Cluster: 7, KnownSince: 1, Nonce: make([]byte, wire.MinNonce),
+		}
 		_, err = wire.Exchange(conn, hello.AppendTo(nil), wire.TypePeerChallenge)
 		require.NoError(t, err)
 		_, err = wire.Exchange(conn, wire.PeerProof{}.AppendTo(nil), wire.TypePeerWelcome)
@@ -365,7 +369,8 @@ func TestNodeWithTheOnlyCopyRefusesAndKeepsIt(t *testing.T) {
 	c.leader().dial().append("another history")
 	keeper.start()
 	keeper.requireSuperseded()
-	require.ErrorContains(t, cluster.CheckSuperseded(keeper.dir), "the only copy of acknowledged records, from global offset")
+	require.ErrorContains(t, cluster.CheckSuperseded(keeper.dir),
+		"the only copy of acknowledged records, from global offset")
 
 	old := keeper.rejoin()
 	c.whole(2)

@@ -111,15 +111,16 @@ func TestNoWriteAfterFailedWrite(t *testing.T) {
 		require.NoError(t, err)
 		_, err = io.ReadFull(c, make([]byte, 5))
 		require.NoError(t, err)
-		require.Eventually(t, func() bool { return s.conns.Stats().Connections == 0 }, 30*time.Second, 10*time.Millisecond, "the server gives up")
+		require.Eventually(t, func() bool { return s.conns.Stats().Connections == 0 }, 30*time.Second,
+			10*time.Millisecond, "the server gives up")
 		rest, err := io.ReadAll(c)
 		require.NoError(t, err)
 		require.Empty(t, rest)
 	})
 }
 
-// An answer that is not sent from a mapped file takes memory until the client has read it.
-func TestUnreadAnswersTakeMemory(t *testing.T) {
+// A response that is not sent from a mapped file takes memory until the client has read it.
+func TestUnreadResponsesTakeMemory(t *testing.T) {
 	t.Parallel()
 	addr, s, _ := start(t, storage.Options{})
 	const size = 9 << 20

@@ -14,10 +14,12 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// startInBubble is like start, for tests of the server's timeouts that run on the fake clock of synctest. Clients connect through
-// pipes, because that clock stands still while any goroutine waits for a socket. A write to a pipe waits until the server reads it.
+// startInBubble is like start, for tests of the server's timeouts that run on the fake clock of synctest. Clients
+// connect through pipes, because that clock stands still while any goroutine waits for a socket. A write to a pipe
+// waits until the server reads it.
 //
-// The test must not be parallel. Some objects in global pools have channels, and the process dies if a channel leaves its bubble.
+// The test must not be parallel. Some objects in global pools have channels, and the process dies if a channel leaves
+// its bubble.
 func startInBubble(t *testing.T, tune ...func(*broker.Options)) (connect func() net.Conn, s *instance) {
 	emptyPools()
 	t.Cleanup(emptyPools)

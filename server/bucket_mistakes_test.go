@@ -170,7 +170,7 @@ func TestBucketInsideDataDirectory(t *testing.T) {
 		m := &Member{opts: MemberOptions{Dir: dir, Backup: replication.Backup{Bucket: bucket.Dir{Path: path}}}}
 		require.ErrorContains(t, m.checkBucket(), "inside the data directory")
 	}
-	require.NoError(t, checkApart(dir, bucket.Dir{Path: dir + "-bucket"}))
+	require.NoError(t, checkOutsideDataDir(dir, bucket.Dir{Path: dir + "-bucket"}))
 }
 
 func TestForgottenBucketFlag(t *testing.T) {

@@ -20,7 +20,9 @@ import (
 
 // startWithBucket starts a new single server, and stops it again.
 func startWithBucket(t *testing.T, b bucket.Bucket) error {
-	m, err := StartMember(MemberOptions{Dir: t.TempDir(), Listener: harness.Listen(t).(*net.TCPListener), Backup: replication.Backup{Bucket: b}})
+	m, err := StartMember(MemberOptions{
+		Dir: t.TempDir(), Listener: harness.Listen(t).(*net.TCPListener), Backup: replication.Backup{Bucket: b},
+	})
 	if err != nil {
 		return err
 	}
@@ -37,7 +39,8 @@ func TestNewServerRefusesBucketWithBackupsOfClient(t *testing.T) {
 	b := bucket.Dir{Path: t.TempDir()}
 	contents, err := repository.List(t.Context(), b, repository.Transfer{})
 	require.NoError(t, err)
-	_, _, err = contents.WriteBaseBackup(t.Context(), repository.Source{Files: snap.Files(), ReadAt: snap.ReadAt}, repository.BaseBackupOptions{Time: time.Now()})
+	_, _, err = contents.WriteBaseBackup(t.Context(), repository.Source{Files: snap.Files(), ReadAt: snap.ReadAt},
+		repository.BaseBackupOptions{Time: time.Now()})
 	require.NoError(t, err)
 
 	err = startWithBucket(t, b)
@@ -63,6 +66,6 @@ func TestStuckBucketDoesNotBlockTheStart(t *testing.T) {
 		b := stuckBucket{released: make(chan struct{})}
 		defer close(b.released)
 		m := &Member{opts: MemberOptions{Dir: t.TempDir(), Backup: replication.Backup{Bucket: b}}}
-		require.ErrorContains(t, m.checkBucket(), "no answer within 10s")
+		require.ErrorContains(t, m.checkBucket(), "no response within 10s")
 	})
 }

@@ -21,7 +21,7 @@ import (
 	"github.com/zue-log/zue/net/wire"
 )
 
-// certified returns the configuration of a client that shows a certificate, whichever authorities the server names.
+// certified returns the configuration of a client that shows a certificate, whichever CAs the server names.
 func (c *secureCluster) certified(by testCA, r pki.Request) *tls.Config {
 	r.Expires = time.Now().Add(time.Hour)
 	p, err := pki.Issue(by.Pair, r)
@@ -38,7 +38,7 @@ func named(name string, organization ...string) pki.Request {
 	return pki.Request{Subject: pkix.Name{CommonName: name, Organization: organization}}
 }
 
-func TestLoginByCertificate(t *testing.T) {
+func TestAuthByCertificate(t *testing.T) {
 	t.Parallel()
 	ctx, c := t.Context(), startSecure(t, 1, true)
 	whoami := func(o client.Options) (string, error) {
@@ -54,12 +54,16 @@ func TestLoginByCertificate(t *testing.T) {
 		}
 		return users[0].Name, nil
 	}
-	for _, g := range [][2]string{{"CN=till,O=Shop", "theirs"}, {"CN=reader,O=Shop", "theirs"}, {api.Everyone, "default"}} {
+	for _, g := range [][2]string{
+		{"CN=till,O=Shop", "theirs"}, {"CN=reader,O=Shop", "theirs"}, {api.Everyone, "default"},
+	} {
 		require.NoError(t, c.root.Grant(ctx, g[0], api.Grant{Permission: api.PermissionRead, Pattern: g[1], ACL: true}))
 	}
 	reader, shop := c.certified(c.usersCA, named("reader", "Other")), c.certified(c.usersCA, named("till", "Shop"))
 	for want, o := range map[string]client.Options{
-		"reader": {TLS: reader}, "CN=till,O=Shop": {TLS: shop}, "writer": {TLS: reader, User: "writer", Password: passwordOf("writer")},
+		"reader": {TLS: reader}, "CN=till,O=Shop": {TLS: shop}, "writer": {
+			TLS: reader, User: "writer", Password: passwordOf("writer"),
+		},
 	} {
 		name, err := whoami(o)
 		require.NoError(t, err)
@@ -88,7 +92,7 @@ func TestLoginByCertificate(t *testing.T) {
 	_, err = whoami(client.Options{TLS: c.certified(c.usersCA, named("stranger"))})
 	require.ErrorContains(t, err, `the certificate of "CN=stranger" belongs to no user`)
 	_, err = whoami(client.Options{TLS: c.certified(c.ca, named("root"))})
-	require.Error(t, err, "the authority of the nodes vouches for no users")
+	require.Error(t, err, "the CA of the nodes vouches for no users")
 
 	open := connect(t, c.led.addr, client.Options{TLS: reader})
 	requireCode(t, wire.CodeForbidden, open.SetPassword(ctx, "reader", "outlasts the certificate"))
@@ -97,8 +101,8 @@ func TestLoginByCertificate(t *testing.T) {
 	requireCode(t, wire.CodeUnauthenticated, err)
 }
 
-// The authority of the users cannot make nodes.
-func TestUserAuthorityMakesNoNodes(t *testing.T) {
+// The CA of the users cannot make nodes.
+func TestUserCAMakesNoNodes(t *testing.T) {
 	t.Parallel()
 	c := startSecure(t, 1, true)
 	p := peerOn(t, tls.Client(dial(t, c.led.addr), c.certified(c.usersCA, pki.Request{Node: true})))
@@ -106,7 +110,8 @@ func TestUserAuthorityMakesNoNodes(t *testing.T) {
 	require.Contains(t, p.refused(wire.CodeUnauthenticated), "URI:zue:node")
 }
 
-// A node cannot check a certificate before it has copied the users. Afterwards, it must not answer that a login is missing.
+// A node cannot check a certificate before it has copied the users. Afterwards, it must not answer that authentication
+// is missing.
 func TestCertificateBeforeUsers(t *testing.T) {
 	t.Parallel()
 	c := startSecure(t, 3, true)

@@ -68,7 +68,13 @@ func startCluster(t testing.TB, n int, tune ...func(*MemberOptions)) *testCluste
 	c.conf, err = conf.Parse("cluster.conf", []byte(lines.String()))
 	require.NoError(t, err)
 	for i, l := range listeners {
-		node := &testNode{testCluster: c, id: core.NodeID(i + 1), addr: l.Addr().String(), dir: filepath.Join(t.TempDir(), "data"), log: &harness.Output{}}
+		node := &testNode{
+			testCluster: c,
+			id:          core.NodeID(i + 1),
+			addr:        l.Addr().String(),
+			dir:         filepath.Join(t.TempDir(), "data"),
+			log:         &harness.Output{},
+		}
 		c.nodes = append(c.nodes, node)
 		node.startOn(l)
 	}
@@ -172,7 +178,8 @@ func (c *testCluster) whole(end uint64) {
 		for _, n := range c.nodes {
 			st := n.Status()
 			if st.CommittedOffset != end || len(st.Cluster.Voters) != len(c.nodes) || st.Cluster.Changing || len(st.Cluster.Learners) > 0 {
-				return fmt.Errorf("node %d: %s, committed %d, not %d; voters %v", n.id, st.Role, st.CommittedOffset, end, st.Cluster.Voters)
+				return fmt.Errorf("node %d: %s, committed %d, not %d; voters %v", n.id, st.Role, st.CommittedOffset,
+					end, st.Cluster.Voters)
 			}
 			if st.Role == "leader" || st.Role == "standalone" {
 				leaders++
@@ -232,7 +239,7 @@ func (p *peer) value(offset uint64) string {
 	return string(m.Value)
 }
 
-// readIndex returns the end offset of a barrier response.
+// readIndex returns the end offset of a read index response.
 func (p *peer) readIndex() uint64 {
 	p.t.Helper()
 	p.send(wire.ReadIndexRequest{})
@@ -249,7 +256,8 @@ func TestCluster(t *testing.T) {
 	led := c.leader()
 	p := led.dial()
 	require.EqualValues(t, 0, p.append("a"))
-	require.Equal(t, receipt{wire.AppendedBatch{First: 1, Count: 2}, led.Status().Cluster.Term, 2}, upToTwoCopies(p.batch(encoded(batch.CodecZstd, "b", "c"))))
+	require.Equal(t, receipt{wire.AppendedBatch{First: 1, Count: 2}, led.Status().Cluster.Term, 2},
+		upToTwoCopies(p.batch(encoded(batch.CodecZstd, "b", "c"))))
 
 	m := encoded(batch.CodecNone, "d")
 	m.Conditional, m.EndOffset = true, 2
@@ -264,7 +272,7 @@ func TestCluster(t *testing.T) {
 
 	for _, n := range c.nodes {
 		q := n.dial()
-		require.EqualValues(t, 4, q.readIndex(), "a barrier waits until this node has the records")
+		require.EqualValues(t, 4, q.readIndex(), "a read index request waits until this node has the records")
 		for i, want := range []string{"a", "b", "c", "d"} {
 			require.Equal(t, want, q.value(uint64(i)))
 		}
@@ -331,7 +339,8 @@ func TestClusterPipelines(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, func(o *MemberOptions) {
 		o.Storage.SegmentBytes = 16 << 20
-		// With the race detector on a busy machine, this load can occupy the leader for longer than the default timeouts.
+		// With the race detector on a busy machine, this load can occupy the leader for longer than the default
+		// timeouts.
 		o.Conf.Static = true
 		o.Conf.Timeout = patience
 		o.Conf.Heartbeat = 5 * time.Second
@@ -532,7 +541,8 @@ func TestDataDirs(t *testing.T) {
 	o.Self = 3 - n.id
 	_, err := StartMember(o)
 	require.ErrorIs(t, err, ErrDataDir)
-	require.ErrorContains(t, err, fmt.Sprintf("has the log of node %d of cluster %s, not of node %d", n.id, cluster, o.Self))
+	require.ErrorContains(t, err,
+		fmt.Sprintf("has the log of node %d of cluster %s, not of node %d", n.id, cluster, o.Self))
 	_, err = StartMember(MemberOptions{Dir: n.dir, Listener: n.listen().(Listener), Join: true, Self: 3 - n.id})
 	require.ErrorIs(t, err, ErrDataDir)
 
@@ -701,7 +711,9 @@ func TestSingleServerRefusesTransfer(t *testing.T) {
 
 // BenchmarkClusterAppends measures one client with 1,024 appends of 100 B in flight, and three nodes in this process.
 func BenchmarkClusterAppends(b *testing.B) {
-	c := startCluster(b, 3, func(o *MemberOptions) { o.Storage.SegmentBytes, o.Conf.ElectionTimeout = 64<<20, 5*time.Second })
+	c := startCluster(b, 3, func(o *MemberOptions) {
+		o.Storage.SegmentBytes, o.Conf.ElectionTimeout = 64<<20, 5*time.Second
+	})
 	conn := c.leader().dial().c
 	require.NoError(b, conn.SetDeadline(time.Time{}))
 	frame, err := wire.AppendRequest{Value: make([]byte, 100)}.AppendTo(nil)

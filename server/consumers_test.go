@@ -87,7 +87,7 @@ func TestHeartbeatOfAClosedConnection(t *testing.T) {
 	require.Equal(t, []int{0, 1, 1}, []int{b.beat(t, c), a.beat(t, c), b.beat(t, c)})
 }
 
-func TestRightsOfConsumers(t *testing.T) {
+func TestPermissionsOfConsumers(t *testing.T) {
 	t.Parallel()
 	ctx, c := t.Context(), startSecure(t, 1, false)
 	join := func(user string) int {
@@ -177,7 +177,9 @@ func TestSettingsOfGroupsOnFollowers(t *testing.T) {
 	led.stop()
 	for _, n := range append(followers, c.leader()) {
 		c.eventually("the setting", func() error {
-			r := &kmsg.DescribeConfigsRequest{Resources: []kmsg.DescribeConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: "g"}}}
+			r := &kmsg.DescribeConfigsRequest{Resources: []kmsg.DescribeConfigsRequestResource{{
+				ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: "g",
+			}}}
 			a := askKafka[*kmsg.DescribeConfigsResponse](t, dial(t, n.addr), r).Resources[0]
 			if a.ErrorCode == 0 {
 				require.Equal(t, "123", *a.Configs[0].Value)
@@ -187,9 +189,10 @@ func TestSettingsOfGroupsOnFollowers(t *testing.T) {
 	}
 }
 
-// BenchmarkOneMoreConsumer lets a member join 1,000 others with 10,000 partitions, on three nodes. It reports the medians of the time
-// for its first heartbeat, which runs the assignment, and of the bytes in the leader's log until the group is stable. It also reports the slowest
-// heartbeat of another group: during that first heartbeat, and during an equally long time without work.
+// BenchmarkOneMoreConsumer lets a member join 1,000 others with 10,000 partitions, on three nodes. It reports the
+// medians of the time for its first heartbeat, which runs the assignment, and of the bytes in the leader's log until
+// the group is stable. It also reports the slowest heartbeat of another group: during that first heartbeat, and during
+// an equally long time without work.
 func BenchmarkOneMoreConsumer(b *testing.B) {
 	for _, assignor := range []string{"uniform", "range"} {
 		b.Run(assignor, func(b *testing.B) {

@@ -29,29 +29,31 @@ var ErrDataDir = errors.New("data directory belongs to another server")
 type dirContents struct {
 	entries   bool // the log has entries, or had some
 	stateLost bool // there are segments, but no state file
-	member    core.Identity
+	// member is the cluster and node to which the directory belongs, according to its state file.
+	member core.Identity
 }
 
 // Address returns the host:port that the node of a data directory has in its cluster. It is empty if the directory is
-// new, belongs to a single server, or cannot be read; then [StartMember] reports the error. Like StartMember, Address first
-// finishes an interrupted replacement of the log.
+// new, belongs to a single server, or cannot be read; then [StartMember] reports the error. Like StartMember, Address
+// first finishes an interrupted replacement of the log.
 func Address(dir string) string {
 	if _, err := rebuild.Resume(vfs.OS{}, dir); err != nil {
 		return ""
 	}
-	held, err := inspectDir(dir)
-	if err != nil || len(held.member.Nodes) < 2 {
+	contents, err := inspectDir(dir)
+	if err != nil || len(contents.member.Nodes) < 2 {
 		return ""
 	}
-	for _, n := range held.member.Nodes {
-		if n.ID == held.member.Peer.Node() {
+	for _, n := range contents.member.Nodes {
+		if n.ID == contents.member.Peer.Node() {
 			return n.Address
 		}
 	}
 	return ""
 }
 
-// inspectDir returns what a data directory contains; nothing if it does not exist. It changes nothing.
+// inspectDir reports what a data directory contains, without changing it. A directory that does not exist counts as
+// empty.
 func inspectDir(dir string) (dirContents, error) {
 	var h dirContents
 	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {
@@ -79,7 +81,7 @@ func inspectDir(dir string) (dirContents, error) {
 
 var segmentName = regexp.MustCompile(`^\d{20}\.log$`)
 
-// hasSegment reports whether a directory has a segment's file. It stops at the first one, because there may be 200,000.
+// hasSegment reports whether dir contains a segment file. It stops at the first one, because there may be 200,000.
 func hasSegment(dir string) (bool, error) {
 	d, err := os.Open(dir)
 	if err != nil {
@@ -97,35 +99,39 @@ func hasSegment(dir string) (bool, error) {
 	}
 }
 
-// checkMember checks that a node of a cluster can use a data directory.
+// checkMember returns an error that wraps ErrDataDir unless node self can use a data directory with the contents h,
+// that is, unless the directory is empty or already belongs to that node.
 func checkMember(dir string, self core.NodeID, h dirContents) error {
 	switch node := h.member.Peer.Node(); {
 	case node == self:
 		return nil
 	case node != 0:
-		return fmt.Errorf("%w: %s has the log of node %d of cluster %016x, not of node %d: give each node its own directory",
+		return fmt.Errorf(
+			"%w: %s has the log of node %d of cluster %016x, not of node %d: give each node its own directory",
 			ErrDataDir, dir, node, h.member.Cluster, self)
 	case h.entries:
-		return fmt.Errorf("%w: %s has a log that was never in a cluster. To found a cluster with this log, "+
-			"start a single server with it, and add the other nodes (zue-client cluster add). To join an existing cluster, start with an empty directory", ErrDataDir, dir)
+		return fmt.Errorf("%w: %s has a log that was never in a cluster. To bootstrap a cluster with this log, "+
+			"start a single server with it, and add the other nodes (zue-client cluster add). "+
+			"To join an existing cluster, start with an empty directory", ErrDataDir, dir)
 	}
 	return nil
 }
 
-// replaceDamaged moves the damaged log in dir to a subdirectory, whose path it returns. The new log is empty. If the damaged
-// one belongs to a member, the new one joins the same cluster.
+// replaceDamaged moves the damaged log in dir to a subdirectory, whose path it returns, and puts an empty log in its
+// place. If id is a member of a cluster, the node will rejoin that cluster with the empty log.
 func replaceDamaged(dir string, id core.Identity) (old string, err error) {
 	old = rebuild.OldPath(vfs.OS{}, dir, "damaged", time.Now())
-	err = rebuild.Swap(vfs.OS{}, dir, old, func(part string) error { return createEmptyLog(dir, part, id) })
+	err = rebuild.Swap(vfs.OS{}, dir, old, func(stagingDir string) error { return createEmptyLog(dir, stagingDir, id) })
 	if err != nil {
 		return "", fmt.Errorf("move the damaged log to %s: %w; correct that, and start the node again", old, err)
 	}
 	return old, nil
 }
 
-// createEmptyLog writes to the directory part the log that replaces the one in dir. If id is a member, the log joins its cluster.
-func createEmptyLog(dir, part string, id core.Identity) error {
-	log, err := storage.Open(part, storage.Options{ManualCommit: true})
+// createEmptyLog creates an empty log in stagingDir, as a replacement for the log in dir. If id is a member of a
+// cluster, the new log is set up to rejoin that cluster. If dir has AuthRequiredFile, the new log gets it too.
+func createEmptyLog(dir, stagingDir string, id core.Identity) error {
+	log, err := storage.Open(stagingDir, storage.Options{ManualCommit: true})
 	if err != nil {
 		return err
 	}
@@ -138,5 +144,6 @@ func createEmptyLog(dir, part string, id core.Identity) error {
 	if _, err := os.Stat(filepath.Join(dir, AuthRequiredFile)); err != nil {
 		return nil
 	}
-	return rebuild.CreateMarker(vfs.OS{}, filepath.Join(part, AuthRequiredFile)) // so that both logs have the file
+	// Both the old and the new log must have the file.
+	return rebuild.CreateMarker(vfs.OS{}, filepath.Join(stagingDir, AuthRequiredFile))
 }

@@ -14,7 +14,8 @@ import (
 	"github.com/zue-log/zue/tests/harness"
 )
 
-// An operator has removed the state file, with which this server refused the log of an earlier version, and has salvaged the log.
+// An operator has removed the state file, with which this server refused the log of an earlier version, and has
+// salvaged the log.
 func TestFormerUsersAreNotIgnored(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -18,18 +18,21 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// diskSegments is the number of segments that must fit on a disk. The node's reserve takes four, and the warning begins at eight.
-// The log needs room for several more, because only a deadline cleans the newest segments.
+// diskSegments is the minimum number of segments that must fit on the disk. The node keeps the space of four segments
+// in reserve, and warns when there is space for fewer than eight. The log needs several more, because its newest
+// segments are cleaned only when a deadline such as segment.ms requires it.
 const diskSegments = 32
 
-// fitSegments lowers the size of segments if the disk is small. Otherwise the allocation of one segment could take the whole reserve.
+// fitSegments lowers the segment size if the disk is small. Otherwise, allocating one segment could use up all the free
+// space that the node keeps in reserve for a full disk.
 func (o *MemberOptions) fitSegments() {
 	_, size := diskSpace(nearestExisting(o.Dir)) // the log creates the directory later
 	if size == 0 || size/diskSegments >= cmp.Or(o.Storage.SegmentBytes, storage.DefaultSegmentBytes) {
 		return
 	}
 	o.Storage.SegmentBytes = 1 << (bits.Len64(uint64(max(size/diskSegments, storage.MinSegmentBytes))) - 1)
-	o.Server.Logger.Info("the disk is small, so segments are smaller than --segment-size", "disk_bytes", size, "segment_bytes", o.Storage.SegmentBytes)
+	o.Server.Logger.Info("the disk is small, so segments are smaller than --segment-size",
+		"disk_bytes", size, "segment_bytes", o.Storage.SegmentBytes)
 }
 
 // nearestExisting returns dir if it exists, and otherwise its nearest ancestor that exists.
@@ -40,14 +43,14 @@ func nearestExisting(dir string) string {
 	return nearestExisting(filepath.Dir(dir))
 }
 
-// diskStatus returns the part of hostStatus that describes the disk.
+// diskStatus returns a HostStatus in which only the size, the free space and the reserve of the data disk are set.
 func (in *instance) diskStatus() (h api.HostStatus) {
 	h.FreeBytes, h.DiskBytes = diskSpace(in.member.opts.Dir)
 	_, h.ReserveBytes = in.node.Reserve()
 	return h
 }
 
-// spaceProblem returns "" unless the disk is almost full.
+// spaceProblem returns a warning if the data disk is almost full, and "" otherwise.
 func (in *instance) spaceProblem() string {
 	if h := in.diskStatus(); health.DiskAlmostFull(&h) {
 		return health.DiskProblem(&h)
@@ -55,22 +58,31 @@ func (in *instance) spaceProblem() string {
 	return ""
 }
 
-// hostStatus returns the state of the member's machine.
+// hostStatus describes the machine for the node's status: its disk, clock and file descriptor limit, and the settings
+// that should be equal on all nodes.
 func (in *instance) hostStatus() api.HostStatus {
 	o, h := &in.member.opts, in.diskStatus()
 	h.Now, h.MaxFiles = time.Now().UnixMilli(), maxFiles()
 	h.Settings = map[string]string{
-		"sync": o.Storage.Sync.String(), "retention-age": o.RetentionAge.String(), "retention-size": strconv.FormatInt(o.RetentionBytes, 10),
-		"max-downtime": o.MaxDowntime.String(), "max-partitions": strconv.Itoa(o.Server.MaxPartitions),
-		"segment-age": o.Deadlines.SegmentAge.String(), "max-compaction-lag": o.Deadlines.MaxCompactionLag.String(),
-		"min-deadline":           o.Deadlines.Min.String(),
-		"default-partitions":     strconv.Itoa(o.Server.DefaultPartitions),
-		"max-memory":             strconv.FormatInt(o.Server.MaxMemory, 10),
-		"quorum in cluster.conf": strconv.Itoa(o.Conf.Quorum), "election static in cluster.conf": strconv.FormatBool(o.Conf.Static),
-		"election_timeout in cluster.conf": o.Conf.ElectionTimeout.String(), "heartbeat in cluster.conf": o.Conf.Heartbeat.String(),
+		"sync":                             o.Storage.Sync.String(),
+		"retention-age":                    o.RetentionAge.String(),
+		"retention-size":                   strconv.FormatInt(o.RetentionBytes, 10),
+		"max-downtime":                     o.MaxDowntime.String(),
+		"max-partitions":                   strconv.Itoa(o.Server.MaxPartitions),
+		"segment-age":                      o.Deadlines.SegmentAge.String(),
+		"max-compaction-lag":               o.Deadlines.MaxCompactionLag.String(),
+		"min-deadline":                     o.Deadlines.Min.String(),
+		"default-partitions":               strconv.Itoa(o.Server.DefaultPartitions),
+		"max-memory":                       strconv.FormatInt(o.Server.MaxMemory, 10),
+		"quorum in cluster.conf":           strconv.Itoa(o.Conf.Quorum),
+		"election static in cluster.conf":  strconv.FormatBool(o.Conf.Static),
+		"election_timeout in cluster.conf": o.Conf.ElectionTimeout.String(),
+		"heartbeat in cluster.conf":        o.Conf.Heartbeat.String(),
 	}
 	if b := o.Backup; b.Bucket != nil {
-		h.Settings["bucket"], h.Settings["bucket-interval"], h.Settings["bucket-keep"] = b.Bucket.String(), units.Duration(b.Interval), units.Duration(b.Keep)
+		h.Settings["bucket"] = b.Bucket.String()
+		h.Settings["bucket-interval"] = units.Duration(b.Interval)
+		h.Settings["bucket-keep"] = units.Duration(b.Keep)
 		if len(b.Former) > 0 {
 			h.Settings["former-bucket"] = strings.Trim(fmt.Sprint(b.Former), "[]")
 		}
@@ -89,7 +101,7 @@ func maxFiles() uint64 {
 	return limit.Cur
 }
 
-// diskSpace returns the free space and the size of the disk with a directory, in bytes, or 0 if they are unknown.
+// diskSpace returns the free and total bytes of the file system that contains dir, or zeros if they are unknown.
 func diskSpace(dir string) (free, size int64) {
 	var s unix.Statfs_t
 	if unix.Statfs(dir, &s) != nil {

@@ -60,7 +60,9 @@ func TestDoctorReportsExpiringCertificates(t *testing.T) {
 }
 
 func TestDoctorDoesNotAskToStartAnOverloadedNode(t *testing.T) {
-	n := health.Node{ID: 2, Err: &wire.Error{Code: wire.CodeOverloaded, Message: "this server has its maximum of 10 connections"}}
+	n := health.Node{
+		ID: 2, Err: &wire.Error{Code: wire.CodeOverloaded, Message: "this server has its maximum of 10 connections"},
+	}
 	require.Contains(t, n.NoResponse(), "maximum of 10 connections")
 	require.NotContains(t, n.NoResponse(), "start it")
 }

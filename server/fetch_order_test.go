@@ -22,7 +22,7 @@ func TestFetchInOrder(t *testing.T) {
 		}
 		return m
 	}
-	// fetch describes each element of the answer: its partition, and its error or the size of its data.
+	// fetch describes each element of the response: its partition, and its error or the size of its data.
 	fetch := func(m wire.FetchRequest) (runs []string) {
 		for _, f := range p.fetchSeveral(m) {
 			if f.Error != nil {
@@ -50,7 +50,7 @@ func TestFetchInOrder(t *testing.T) {
 	waiting.WaitMillis = 60_000
 	p.send(waiting)
 	newPeer(t, addr).appendTo(a[1], "new")
-	answer, err := wire.Parse[wire.FetchResponse](p.frame().Payload)
+	response, err := wire.Parse[wire.FetchResponse](p.frame().Payload)
 	require.NoError(t, err)
-	require.Equal(t, []string{"new"}, valuesOf(t, answer.Partitions[0], 1))
+	require.Equal(t, []string{"new"}, valuesOf(t, response.Partitions[0], 1))
 }

@@ -104,8 +104,8 @@ func TestFetchInOwnProtocolHasOnlyTheClientsLimits(t *testing.T) {
 		for i := range got {
 			size += got[i].Size()
 		}
-		room := min(int(m.MaxBytes), wire.MaxFetchData) - size
-		require.True(t, room >= 0 && room < b.batch, "%d bytes are left", room)
+		space := min(int(m.MaxBytes), wire.MaxFetchData) - size
+		require.True(t, space >= 0 && space < b.batch, "%d bytes are left", space)
 	}
 }
 
@@ -125,7 +125,7 @@ func TestLongFetchTakesTurns(t *testing.T) {
 		defer f.Release()
 		f.Partitions = append(f.Partitions, broker.FetchPartition{Ref: broker.Numbered(number)})
 		require.NoError(t, f.Read())
-		require.InDelta(t, maxBytes, f.Answer[0].Bytes, float64(b.batch))
+		require.InDelta(t, maxBytes, f.Response[0].Bytes, float64(b.batch))
 		return n
 	}
 	require.Zero(t, turns(25_000))
@@ -140,10 +140,12 @@ func TestLongFetchTakesTurns(t *testing.T) {
 	require.Zero(t, turns(905_000), "with little free memory, the fetch must end first")
 }
 
-// Without spare memory, answers get shorter, and the client still gets all records.
+// Without spare memory, responses get shorter, and the client still gets all records.
 func TestFetchWithLittleMemory(t *testing.T) {
 	t.Parallel()
-	b := newBacklog(t, 10, 1500, 1, func(o *broker.Options) { o.Limits.Requests = limit.NewBudget(1<<10, minRequestMemory) })
+	b := newBacklog(t, 10, 1500, 1, func(o *broker.Options) {
+		o.Limits.Requests = limit.NewBudget(1<<10, minRequestMemory)
+	})
 	fetches := 0
 	for left := 10 * 1500; left > 0; fetches++ {
 		counts, total := b.fetch()
@@ -157,11 +159,13 @@ func TestFetchWithLittleMemory(t *testing.T) {
 	b.awaitMemory(t, 0, 0)
 }
 
-// Clients that do not read their long answers leave most memory to other requests.
+// Clients that do not read their long responses leave most memory to other requests.
 func TestUnreadFetchesTakeOnlySpareMemory(t *testing.T) {
 	t.Parallel()
 	const budget, clients = 16 << 20, 20
-	b := newBacklog(t, 100, 200, 1000, func(o *broker.Options) { o.Limits.Requests = limit.NewBudget(budget, minRequestMemory) })
+	b := newBacklog(t, 100, 200, 1000, func(o *broker.Options) {
+		o.Limits.Requests = limit.NewBudget(budget, minRequestMemory)
+	})
 	for range clients {
 		c := dial(t, b.addr)
 		sendKafka(t, c, b.request)
@@ -172,7 +176,7 @@ func TestUnreadFetchesTakeOnlySpareMemory(t *testing.T) {
 	require.Zero(t, b.reached("request_memory"))
 }
 
-// A client that does not read its answer must not hold all segments that the log can map.
+// A client that does not read its response must not hold all segments that the log can map.
 func TestUnreadFetchLeavesMappings(t *testing.T) {
 	t.Parallel()
 	const mapped = 8
@@ -199,12 +203,14 @@ func TestFetchManyErrors(t *testing.T) {
 	for i := range list {
 		list[i].Partition = uint32(i + 1)
 	}
-	got := newPeer(t, addr).fetchSeveral(wire.FetchRequest{MaxBytes: 10 << 20, MinBytes: 10 << 20, WaitMillis: 60_000, Partitions: list})
+	got := newPeer(t, addr).fetchSeveral(wire.FetchRequest{
+		MaxBytes: 10 << 20, MinBytes: 10 << 20, WaitMillis: 60_000, Partitions: list,
+	})
 	require.Equal(t, len(list), len(got))
 	require.Equal(t, wire.CodeUnknownTopic, got[len(got)-1].Error.Code)
 }
 
-// The batches that the server reads between two fetches of a session change no answer, and do not stay.
+// The batches that the server reads between two fetches of a session change no response, and do not stay.
 func TestPreparedFetch(t *testing.T) {
 	t.Parallel()
 	const partitions, batches = 20, 400

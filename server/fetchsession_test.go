@@ -16,7 +16,8 @@ import (
 	"github.com/zue-log/zue/tests/harness"
 )
 
-// Beyond the memory for sessions, clients fetch without one. The memory of a session is free when its connection has closed.
+// Beyond the memory for sessions, clients fetch without one. The memory of a session is free when its connection has
+// closed.
 func TestFetchSessionLimit(t *testing.T) {
 	t.Parallel()
 	var sessions *limit.Quota
@@ -46,10 +47,11 @@ func TestFetchSessionLimit(t *testing.T) {
 	require.Eventually(t, func() bool { return sessions.Taken() == 0 }, harness.Timeout, harness.Timeout/6000)
 
 	repeated := &kmsg.FetchRequest{Topics: []kmsg.FetchRequestTopic{{Partitions: make([]kmsg.FetchRequestTopicPartition, 100)}}}
-	require.Zero(t, askKafka[*kmsg.FetchResponse](t, second, repeated).SessionID, "a session pays for its spare room")
+	require.Zero(t, askKafka[*kmsg.FetchResponse](t, second, repeated).SessionID,
+		"a session pays for its spare capacity")
 }
 
-// After a change of leader, a session's fetch is fenced, and its answer names the new leader.
+// After a change of leader, a session's fetch is fenced, and its response names the new leader.
 func TestFetchNamesNewLeader(t *testing.T) {
 	t.Parallel()
 	k := startCluster(t, 3)
@@ -57,7 +59,8 @@ func TestFetchNamesNewLeader(t *testing.T) {
 	follower := k.nodes[slices.IndexFunc(k.nodes, func(n *testNode) bool { return n != old })]
 	c := dial(t, follower.addr)
 	describe := func() *kmsg.MetadataResponse {
-		return askKafka[*kmsg.MetadataResponse](t, c, &kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{Topic: new("default")}}})
+		return askKafka[*kmsg.MetadataResponse](t, c,
+			&kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{Topic: new("default")}}})
 	}
 	before := describe().Topics[0]
 	r := &kmsg.FetchRequest{Version: 16, Topics: []kmsg.FetchRequestTopic{{TopicID: before.TopicID, Partitions: []kmsg.FetchRequestTopicPartition{

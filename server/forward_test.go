@@ -39,12 +39,12 @@ func TestStrangerCannotForward(t *testing.T) {
 	frame := append(make([]byte, wire.PeerHeaderSize+8), forgedUser(t)...) // after the number of the request
 	require.NoError(t, wire.SealPeerFrame(wire.TypeForward, [][]byte{frame}))
 	p.send(frameOf(frame))
-	answer := p.frame()
-	for answer.Type == wire.TypePeerWelcome { // a keep-alive
-		answer = p.frame()
+	response := p.frame()
+	for response.Type == wire.TypePeerWelcome { // a keep-alive
+		response = p.frame()
 	}
-	require.Equal(t, wire.TypeError, answer.Type)
-	refusal, err := wire.ParseError(answer.Payload)
+	require.Equal(t, wire.TypeError, response.Type)
+	refusal, err := wire.ParseError(response.Payload)
 	require.NoError(t, err)
 	require.Equal(t, wire.CodeUnknown, refusal.Code)
 	require.Contains(t, refusal.Message, "not in the cluster")
@@ -56,10 +56,11 @@ func TestForwardedUserNeedsSecret(t *testing.T) {
 	t.Parallel()
 	k := startCluster(t, 3)
 	k.whole(0)
-	require.Contains(t, string(k.leader().current.broker.Answer(forgedUser(t))), "needs a secret")
+	require.Contains(t, string(k.leader().current.broker.ServeForwarded(forgedUser(t))), "needs a secret")
 }
 
-// A follower does not pass on names that no topic can have. As JSON, they need six times the memory that the request has paid for.
+// A follower does not pass on names that no topic can have. As JSON, they need six times the memory that the request
+// has paid for.
 func TestLongNamesAreNotForwarded(t *testing.T) {
 	t.Parallel()
 	k := startCluster(t, 3)
@@ -87,7 +88,7 @@ func TestInvalidNamesAreNotForwarded(t *testing.T) {
 	require.Equal(t, kerr.InvalidTopicException.Code, a.Topics[1].ErrorCode)
 }
 
-// A panic in a forwarded request fails that request, and the leader goes on.
+// A panic in a forwarded request fails that request, and the leader continues.
 func TestPanicInForwardedRequest(t *testing.T) {
 	t.Parallel()
 	k := startCluster(t, 3)
@@ -96,15 +97,15 @@ func TestPanicInForwardedRequest(t *testing.T) {
 	follower, b := k.followers(led)[0].current.cluster, led.current.broker
 	keys := b.Keys
 	b.Keys = nil // a change of a user looks at them first
-	answer, err := follower.Forward(t.Context(), led.id, forgedUser(t))
+	response, err := follower.Forward(t.Context(), led.id, forgedUser(t))
 	b.Keys = keys
 	require.NoError(t, err)
-	require.Contains(t, string(answer), "panic")
+	require.Contains(t, string(response), "panic")
 	require.EqualValues(t, 1, led.current.reached("panic"))
 }
 
-// A follower may lag far behind, so the leader checks the permissions for a forwarded request again. Here, the callers keep the
-// permissions that they had at their creation, as if the follower had not received the later changes.
+// A follower may lag far behind, so the leader checks the permissions for a forwarded request again. Here, the callers
+// keep the permissions that they had at their creation, as if the follower had not received the later changes.
 func TestLeaderChecksPermissionsOfForwardedRequests(t *testing.T) {
 	t.Parallel()
 	ctx, secret := t.Context(), writeFile(t, filepath.Join(t.TempDir(), "secret"), testSecret)
@@ -135,9 +136,13 @@ func TestLeaderChecksPermissionsOfForwardedRequests(t *testing.T) {
 	require.NoError(t, admin.Revoke(ctx, "revoked", grant))
 
 	body := batch.Append(nil, []batch.Record{{Value: []byte("v")}}, 1)
-	for name, want := range map[string]error{"anonymous": errcode.Unauthenticated, "deleted": errcode.Unauthenticated, "revoked": errcode.TopicForbidden} {
+	for name, want := range map[string]error{
+		"anonymous": errcode.Unauthenticated, "deleted": errcode.Unauthenticated, "revoked": errcode.TopicForbidden,
+	} {
 		stale := callers[name]
-		err := stale.AppendAndWait([]broker.Batch{{To: broker.Numbered(orders.Partitions[0]), Body: body, Checksum: batch.Checksum(body)}})
+		err := stale.AppendAndWait([]broker.Batch{{
+			To: broker.Numbered(orders.Partitions[0]), Body: body, Checksum: batch.Checksum(body),
+		}})
 		require.ErrorIs(t, err, want, "append of the %s user", name)
 		err = stale.ChangeTopics([]broker.Change{{Op: api.DeleteTopic, Name: "orders"}}, false)
 		require.ErrorIs(t, err, want, "deletion by the %s user", name)

@@ -28,7 +28,13 @@ func newServers(t *testing.T, dir string, n int) *testCluster {
 	c := &testCluster{t: t, tune: func(o *MemberOptions) { o.Conf, o.Join = conf.Conf{}, o.Self > 1 }}
 	for i := range n {
 		l := harness.Listen(t)
-		node := &testNode{testCluster: c, id: core.NodeID(i + 1), addr: l.Addr().String(), dir: filepath.Join(t.TempDir(), "data"), log: &harness.Output{}}
+		node := &testNode{
+			testCluster: c,
+			id:          core.NodeID(i + 1),
+			addr:        l.Addr().String(),
+			dir:         filepath.Join(t.TempDir(), "data"),
+			log:         &harness.Output{},
+		}
 		if i == 0 {
 			node.dir = dir
 		}
@@ -207,7 +213,8 @@ func TestFetchDoesNotWaitWithoutLeader(t *testing.T) {
 	})
 }
 
-// The leader answers before a change of the list is committed. The next change must not bring back the leader's old address.
+// The leader answers before a change of the list is committed. The next change must not bring back the leader's old
+// address.
 func TestAddKeepsNewAddressOfLeader(t *testing.T) {
 	t.Parallel()
 	ctx, c := t.Context(), newServers(t, t.TempDir(), 3) // without cluster.conf, so they announce no addresses

@@ -64,14 +64,18 @@ func TestHTTP(t *testing.T) {
 func TestHTTPGarbage(t *testing.T) {
 	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
-	for _, text := range []string{"GET \x00\xff\r\n\r\n", "GET / HTTP/9.9\r\n\r\n", "POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: -1\r\n\r\n"} {
+	for _, text := range []string{
+		"GET \x00\xff\r\n\r\n",
+		"GET / HTTP/9.9\r\n\r\n",
+		"POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: -1\r\n\r\n",
+	} {
 		c := dial(t, addr)
 		_, err := io.WriteString(c, text)
 		require.NoError(t, err)
-		answer, err := io.ReadAll(c)
+		response, err := io.ReadAll(c)
 		require.NoError(t, err)
-		require.Contains(t, string(answer), "HTTP/1.1 ", "%q", text)
-		require.NotContains(t, string(answer), "200 OK", "%q", text)
+		require.Contains(t, string(response), "HTTP/1.1 ", "%q", text)
+		require.NotContains(t, string(response), "200 OK", "%q", text)
 	}
 	unknown := dial(t, addr)
 	send(t, unknown, "ff ff ff ff ff")
@@ -84,9 +88,9 @@ func TestHTTPGarbage(t *testing.T) {
 	require.Equal(t, http.StatusOK, code)
 	_, err = io.WriteString(slow, "ET /livez HTTP/1.0\r\nHost: a\r\n\r\n")
 	require.NoError(t, err)
-	answer, err := io.ReadAll(slow)
+	response, err := io.ReadAll(slow)
 	require.NoError(t, err)
-	require.Contains(t, string(answer), "200 OK")
+	require.Contains(t, string(response), "200 OK")
 }
 
 // A topic that is not among the busiest must not look idle.
@@ -136,7 +140,9 @@ func TestReadyNeedsMajority(t *testing.T) {
 func TestStuckDisk(t *testing.T) {
 	t.Parallel()
 	mem, stuck := vfs.NewMem(), make(chan struct{})
-	addr, _, _ := start(t, storage.Options{FS: mem}, func(s *broker.Options) { s.Limits.Timeouts.StuckWrite = 100 * time.Millisecond })
+	addr, _, _ := start(t, storage.Options{FS: mem}, func(s *broker.Options) {
+		s.Limits.Timeouts.StuckWrite = 100 * time.Millisecond
+	})
 	p := newPeer(t, addr)
 	p.append("a")
 	release := sync.OnceFunc(func() { close(stuck) })
@@ -157,11 +163,14 @@ func TestStuckDisk(t *testing.T) {
 	awaitHTTP(t, "http://"+addr+"/livez", http.StatusOK, "ok")
 }
 
-// A single server whose disk has failed a write serves reads, also to Kafka's clients. So Kubernetes must neither restart nor hide it.
+// A single server whose disk has failed a write serves reads, also to Kafka's clients. So Kubernetes must neither
+// restart nor hide it.
 func TestFailedSingleServerStaysUp(t *testing.T) {
 	t.Parallel()
 	mem := vfs.NewMem()
-	m, err := StartMember(MemberOptions{Dir: "data", Listener: harness.Listen(t).(Listener), Storage: storage.Options{FS: mem}})
+	m, err := StartMember(MemberOptions{
+		Dir: "data", Listener: harness.Listen(t).(Listener), Storage: storage.Options{FS: mem},
+	})
 	require.NoError(t, err)
 	defer func() { require.ErrorIs(t, m.Stop(t.Context()), storage.ErrFailed) }()
 	addr := m.Addr().String()
@@ -229,9 +238,9 @@ func TestNoHTTP(t *testing.T) {
 	c := dial(t, l.Addr().String())
 	_, err = io.WriteString(c, "GET / HTTP/1.0\r\n\r\n")
 	require.NoError(t, err)
-	answer, err := io.ReadAll(c)
+	response, err := io.ReadAll(c)
 	require.NoError(t, err)
-	require.NotContains(t, string(answer), "HTTP")
+	require.NotContains(t, string(response), "HTTP")
 }
 
 // Only pages of this server may read its records.
@@ -243,16 +252,18 @@ func TestOtherPages(t *testing.T) {
 		require.NoError(t, err)
 		r.Host, r.Close = "127.0.0.1:9000", true
 		change(r)
-		answer, err := http.DefaultTransport.RoundTrip(r)
+		response, err := http.DefaultTransport.RoundTrip(r)
 		require.NoError(t, err)
-		defer answer.Body.Close()
-		return answer.StatusCode
+		defer response.Body.Close()
+		return response.StatusCode
 	}
 	header := func(key, value string) func(*http.Request) {
 		return func(r *http.Request) { r.Header.Set(key, value) }
 	}
 	host := func(name string) func(*http.Request) { return func(r *http.Request) { r.Host = name } }
-	for _, path := range []string{"/metrics", "/status", "/v1/cluster", "/node.json", "/v1/topics", "/v1/topics/default/records"} {
+	for _, path := range []string{
+		"/metrics", "/status", "/v1/cluster", "/node.json", "/v1/topics", "/v1/topics/default/records",
+	} {
 		allowed := status(path, func(*http.Request) {})
 		require.NotEqual(t, http.StatusForbidden, allowed, path)
 		for name, change := range map[string]func(*http.Request){
@@ -272,7 +283,8 @@ func TestOtherPages(t *testing.T) {
 	for _, path := range []string{"/", "/main.js", "/%6Detrics", "//metrics", "/debug/pprof/", "/v1/openapi.json"} {
 		require.Equal(t, http.StatusForbidden, status(path, host("attacker.example")), path)
 	}
-	require.Equal(t, http.StatusMethodNotAllowed, status("/status", func(r *http.Request) { r.Method = http.MethodPost }))
+	require.Equal(t, http.StatusMethodNotAllowed,
+		status("/status", func(r *http.Request) { r.Method = http.MethodPost }))
 }
 
 // Clients that never finish their requests cannot lock out a new client.
@@ -288,9 +300,9 @@ func TestUnfinishedHTTPRequests(t *testing.T) {
 	for range 300 {
 		request("POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n")
 	}
-	answer, err := io.ReadAll(request("GET /status HTTP/1.0\r\nHost: localhost\r\n\r\n"))
+	response, err := io.ReadAll(request("GET /status HTTP/1.0\r\nHost: localhost\r\n\r\n"))
 	require.NoError(t, err)
-	require.Contains(t, string(answer), `"role":"standalone"`)
+	require.Contains(t, string(response), `"role":"standalone"`)
 }
 
 // No bytes after a method make the server panic or hang.

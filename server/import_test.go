@@ -53,7 +53,7 @@ func withBody(p *client.Partition, offset uint64, body []byte) wire.ImportBatch 
 
 func requireEnd(t *testing.T, p *client.Partition, want uint64) {
 	t.Helper()
-	end, err := p.ReadIndex(t.Context())
+	end, err := p.EndOffset(t.Context())
 	require.NoError(t, err)
 	require.Equal(t, want, end)
 }
@@ -146,9 +146,9 @@ func TestImportingTopicRefusesOtherAppends(t *testing.T) {
 
 	post := func(n *testNode, path, body string) func() error {
 		return func() error {
-			if status, answer := newAPI(t, n.addr).call("POST "+path, body); status != http.StatusOK {
-				require.Equal(t, http.StatusUnprocessableEntity, status, answer)
-				return fmt.Errorf("%s", answer)
+			if status, response := newAPI(t, n.addr).call("POST "+path, body); status != http.StatusOK {
+				require.Equal(t, http.StatusUnprocessableEntity, status, response)
+				return fmt.Errorf("%s", response)
 			}
 			return nil
 		}
@@ -175,7 +175,8 @@ func TestImportingTopicRefusesOtherAppends(t *testing.T) {
 		"record": func() error { _, err := p.Append(ctx, nil, []byte("v")); return err },
 		"batch":  func() error { _, err := p.AppendBatch(ctx, one); return err },
 		"atomic": func() error {
-			_, err := c.AppendAtomic(ctx, client.PartitionBatch{Partition: jobs.Partitions()[0], Batch: one}, client.PartitionBatch{Partition: p, Batch: one})
+			_, err := c.AppendAtomic(ctx, client.PartitionBatch{Partition: jobs.Partitions()[0], Batch: one},
+				client.PartitionBatch{Partition: p, Batch: one})
 			return err
 		},
 		"Kafka":              func() error { return produce(kafkaClient(t, led.addr, kgo.DisableIdempotentWrite())) },
@@ -200,7 +201,8 @@ func TestImportingTopicRefusesOtherAppends(t *testing.T) {
 	require.Len(t, a.page("/v1/topics/orders/records?offset=10").Records, len(paths))
 }
 
-// errImportingOf returns the message with which Kafka's protocol refuses a batch for the topic orders. franz-go shows only the code.
+// errImportingOf returns the message with which Kafka's protocol refuses a batch for the topic orders. franz-go shows
+// only the code.
 func errImportingOf(t *testing.T, addr string) error {
 	a := askKafka[*kmsg.ProduceResponse](t, dial(t, addr), produceRequest("orders", encoded(batch.CodecNone, "v").Body))
 	return fmt.Errorf("%s", *a.Topics[0].Partitions[0].ErrorMessage)
@@ -230,7 +232,9 @@ func TestImportStateIsVisibleButNoSetting(t *testing.T) {
 	require.NoError(t, c.CreateTopics(ctx, 1, "plain"))
 	settings := func(topic string) (names []string) {
 		r := kmsg.NewPtrDescribeConfigsRequest()
-		r.Resources = []kmsg.DescribeConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: topic}}
+		r.Resources = []kmsg.DescribeConfigsRequestResource{{
+			ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: topic,
+		}}
 		for _, s := range askKafka[*kmsg.DescribeConfigsResponse](t, dial(t, addr), r).Resources[0].Configs {
 			names = append(names, s.Name)
 		}
@@ -242,7 +246,9 @@ func TestImportStateIsVisibleButNoSetting(t *testing.T) {
 	check := func(importing bool, count int) {
 		t.Helper()
 		replace := kmsg.NewPtrAlterConfigsRequest()
-		replace.Resources = []kmsg.AlterConfigsRequestResource{{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: "orders"}}
+		replace.Resources = []kmsg.AlterConfigsRequestResource{{
+			ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: "orders",
+		}}
 		require.Zero(t, askKafka[*kmsg.AlterConfigsResponse](t, dial(t, addr), replace).Resources[0].ErrorCode)
 		require.NoError(t, c.AlterTopics(ctx, client.Settings{"retention.ms": ""}, "orders"))
 		for _, name := range []string{"the source of the import", "the end of the import"} {
@@ -256,7 +262,8 @@ func TestImportStateIsVisibleButNoSetting(t *testing.T) {
 
 		type state struct{ Importing bool }
 		require.Equal(t, state{importing}, decoded[state](t, a.want(http.StatusOK, "GET /v1/topics/orders", "")))
-		require.Equal(t, []state{{importing}}, decoded[struct{ Topics []state }](t, a.want(http.StatusOK, "GET /v1/topics?search=orders", "")).Topics)
+		require.Equal(t, []state{{importing}},
+			decoded[struct{ Topics []state }](t, a.want(http.StatusOK, "GET /v1/topics?search=orders", "")).Topics)
 		awaitHTTP(t, "http://"+addr+"/metrics", http.StatusOK, fmt.Sprintf("\nzue_topics_importing %d\n", count))
 	}
 	check(true, 2)
@@ -295,8 +302,10 @@ func TestReadersSkipImportedGaps(t *testing.T) {
 					r.IsolationLevel, r.MaxBytes, r.Topics[0].Topic, r.Topics[0].Partitions[0].FetchOffset = level, 1<<20, "orders", at
 					r.Topics[0].Partitions[0].PartitionMaxBytes = 1 + int32(from%2)<<20
 					in := &askKafka[*kmsg.FetchResponse](t, conn, r).Topics[0].Partitions[0]
-					require.EqualValues(t, []int64{int64(end), int64(end)}, []int64{in.HighWatermark, in.LastStableOffset})
-					fetched, next := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{Offset: at}, in, kgo.DefaultDecompressor(), nil)
+					require.EqualValues(t, []int64{int64(end), int64(end)},
+						[]int64{in.HighWatermark, in.LastStableOffset})
+					fetched, next := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{Offset: at}, in,
+						kgo.DefaultDecompressor(), nil)
 					require.NoError(t, fetched.Err)
 					require.Greater(t, next, at, "the consumer's position must advance")
 					require.LessOrEqual(t, next, int64(end))
@@ -315,12 +324,15 @@ func TestReadersSkipImportedGaps(t *testing.T) {
 		list := func(timestamp int64) int64 {
 			r, in := kmsg.NewPtrListOffsetsRequest(), kmsg.NewListOffsetsRequestTopicPartition()
 			in.Timestamp = timestamp
-			r.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: "orders", Partitions: []kmsg.ListOffsetsRequestTopicPartition{in}}}
+			r.Topics = []kmsg.ListOffsetsRequestTopic{{
+				Topic: "orders", Partitions: []kmsg.ListOffsetsRequestTopicPartition{in},
+			}}
 			out := askKafka[*kmsg.ListOffsetsResponse](t, dial(t, addr), r).Topics[0].Partitions[0]
 			require.Zero(t, out.ErrorCode)
 			return out.Offset
 		}
-		require.Equal(t, []int64{int64(end), 0, int64(last), int64(offsets[0]), -1}, []int64{list(-1), list(-2), list(-3), list(0), list(sparse.Time(last) + 1)})
+		require.Equal(t, []int64{int64(end), 0, int64(last), int64(offsets[0]), -1},
+			[]int64{list(-1), list(-2), list(-3), list(0), list(sparse.Time(last) + 1)})
 		for _, offset := range offsets {
 			require.EqualValues(t, offset, list(sparse.Time(offset)))
 			got, err := p.OffsetForTime(ctx, time.UnixMilli(sparse.Time(offset)))
@@ -329,7 +341,7 @@ func TestReadersSkipImportedGaps(t *testing.T) {
 		}
 	})
 	t.Run("native", func(t *testing.T) {
-		logEnd, err := c.Log().ReadIndex(ctx)
+		logEnd, err := c.Log().EndOffset(ctx)
 		require.NoError(t, err)
 		to := client.TailOptions{To: []uint64{end}}
 		for name, tail := range map[string]*client.Tail{
@@ -374,15 +386,19 @@ func TestReadersSkipImportedGaps(t *testing.T) {
 			}
 		}
 		require.Equal(t, want[1:], a.page(fmt.Sprint("/v1/topics/orders/records?offset=", offsets[0]+1)).values())
-		require.Equal(t, want[:1], a.page(fmt.Sprint("/v1/topics/orders/records?order=newest&offset=", offsets[1])).values())
+		require.Equal(t, want[:1],
+			a.page(fmt.Sprint("/v1/topics/orders/records?order=newest&offset=", offsets[1])).values())
 		require.Empty(t, a.page(fmt.Sprint("/v1/topics/orders/records?offset=", last+1)).values())
 		began := a.page("/v1/records?topics=default,orders&limit=1").StartCursor
-		require.Equal(t, want, pages([]*httpAPI{a}, rand.New(rand.NewPCG(1, 1)), "/v1/records?topics=default,orders", began))
+		require.Equal(t, want,
+			pages([]*httpAPI{a}, rand.New(rand.NewPCG(1, 1)), "/v1/records?topics=default,orders", began))
 	})
 	t.Run("Kafka's share group", func(t *testing.T) {
 		reset := &kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{{
 			ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: "shared",
-			Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: "share.auto.offset.reset", Value: new("earliest")}},
+			Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{{
+				Name: "share.auto.offset.reset", Value: new("earliest"),
+			}},
 		}}}
 		require.Zero(t, askKafka[*kmsg.IncrementalAlterConfigsResponse](t, dial(t, addr), reset).Resources[0].ErrorCode)
 		k := kafkaClient(t, addr, kgo.MaxVersions(nil), kgo.ShareGroup("shared"), kgo.ConsumeTopics("orders"))
@@ -431,11 +447,14 @@ func TestImportDropsProducers(t *testing.T) {
 func TestInvalidImportAppendsNothing(t *testing.T) {
 	t.Parallel()
 	mem := vfs.NewMem()
-	m := startSingle(t, harness.Listen(t).(*net.TCPListener), "d", storage.Options{FS: mem, SegmentBytes: storage.MinSegmentBytes})
+	m := startSingle(t, harness.Listen(t).(*net.TCPListener), "d",
+		storage.Options{FS: mem, SegmentBytes: storage.MinSegmentBytes})
 	defer func() { require.NoError(t, m.Stop(context.Background())) }()
 	c, ctx := connect(t, m.Addr().String(), client.Options{NoRetry: true}), t.Context()
 	other := beginImport(t, c, "other", nil)
-	p := beginImport(t, c, "orders", client.Settings{"cleanup.policy": "compact", "max.message.bytes": "100", "message.timestamp.before.max.ms": "1"})
+	p := beginImport(t, c, "orders", client.Settings{
+		"cleanup.policy": "compact", "max.message.bytes": "100", "message.timestamp.before.max.ms": "1",
+	})
 	valid := sparse.Batch(other.Number(), 0, 1)
 	changed := func(change func(body []byte)) wire.ImportBatch {
 		body := encoded(batch.CodecNone, "a", "b").Body
@@ -487,7 +506,8 @@ func TestInvalidImportAppendsNothing(t *testing.T) {
 		}
 		return nil
 	})
-	large := withBody(p, catalog.MaxImportOffset, encoded(batch.CodecNone, string(make([]byte, 3*storage.MinSegmentBytes))).Body)
+	large := withBody(p, catalog.MaxImportOffset,
+		encoded(batch.CodecNone, string(make([]byte, 3*storage.MinSegmentBytes))).Body)
 	requireCode(t, wire.CodeLogFull, c.Import(ctx, valid, large))
 	mem.Inject(nil)
 	requireEnd(t, other, 0)

@@ -34,15 +34,18 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// reloadInterval is the time between two readings of the files with certificates and secrets.
+// reloadInterval is how often the server rereads its certificate and secret files.
 const reloadInterval = time.Second
 
-const unprotectedWarning = "this server listens beyond loopback and has no users, so anyone who can connect can read and write: " +
+const unprotectedWarning = "this server listens beyond loopback and has no users, " +
+	"so anyone who can connect can read and write: " +
 	"add a user with \"zue-client user add\""
 
-// instance is one run of a member, from opening its log to closing it. After a damaged log was moved aside,
-// the member starts a new instance. Its parts are in the order of their start. Each one uses only those before it, except for
-// the callbacks of cluster, which come only after conns has started.
+// instance holds the components of a running [Member], from opening the log to closing it. A member that has to replace
+// a damaged log stops its instance and starts a new one.
+//
+// The components are listed in the order in which they start. Each uses only those before it, except for the callbacks
+// of cluster, which are not called until conns has started.
 type instance struct {
 	member  *Member
 	log     *storage.Log
@@ -54,12 +57,12 @@ type instance struct {
 	web     *web.Server // nil: HTTP is off
 	conns   *conn.Server
 
-	settingUp    atomic.Bool
+	settingUp    atomic.Bool            // the users and topics of MemberOptions.Setup are still being created
 	setupWarning atomic.Pointer[string] // why the setup has failed; nil: it has not
 
-	watching  sync.WaitGroup // the background tasks that serve starts
-	peers     sync.WaitGroup // connections of other nodes
-	peerCount atomic.Int32
+	background sync.WaitGroup // the background tasks that serve starts
+	peers      sync.WaitGroup // connections of other nodes
+	peerCount  atomic.Int32
 }
 
 // open starts an instance: it opens the log, connects to the other nodes, starts the node, and accepts clients.
@@ -84,9 +87,11 @@ func (m *Member) open() (*instance, error) {
 	return in, nil
 }
 
+// openLog opens the log in the data directory, and logs what crash recovery has found.
 func (m *Member) openLog() (*storage.Log, error) {
 	o := m.opts.Storage
-	o.ManualCommit, o.OtherFiles = true, []string{AdminKeyFile, AuthRequiredFile, BucketFile, rebuild.OldDir, rebuild.LostAndFound}
+	o.ManualCommit = true
+	o.OtherFiles = []string{AdminKeyFile, AuthRequiredFile, BucketFile, rebuild.OldDir, rebuild.LostAndFound}
 	o.OtherFiles = append(o.OtherFiles, bootstrapFiles...)
 	o.Events.Synced = func(e storage.SyncEvent) {
 		m.metrics.Synced(e.Duration)
@@ -99,7 +104,8 @@ func (m *Member) openLog() (*storage.Log, error) {
 		return nil, err
 	}
 	recovery := log.Recovery()
-	m.logger.Info("log opened", "node", m.opts.Self, "data_dir", m.opts.Dir, "first_offset", log.FirstOffset(), "end_offset", log.LastPosition().Offset,
+	m.logger.Info("log opened", "node", m.opts.Self, "data_dir", m.opts.Dir, "first_offset", log.FirstOffset(),
+		"end_offset", log.LastPosition().Offset,
 		"sync", o.Sync.String(), "bytes_scanned", recovery.Scanned, "torn_bytes_cut", recovery.Torn)
 	for _, path := range cutFiles(log) {
 		m.logger.Warn(health.CutProblem(path))
@@ -107,7 +113,8 @@ func (m *Member) openLog() (*storage.Log, error) {
 	return log, nil
 }
 
-// startNode starts the cluster and the node.
+// startNode sets up the connections to the other nodes, and starts replication. On a single server, it waits until the
+// node has become the leader.
 func (in *instance) startNode() error {
 	m, o := in.member, &in.member.opts
 	identity, err := core.ReadIdentity(in.log.State().Data)
@@ -118,9 +125,9 @@ func (in *instance) startNode() error {
 		Self: o.Self, Conf: &o.Conf, Dir: o.Dir, Identity: identity, Join: o.Join, Keys: m.keys,
 		Announcement:  transport.Announcement{Address: o.Advertise, External: o.ExternalAdvertise, Rack: o.Rack},
 		InSyncChanges: &m.inSyncChanges, Logger: m.logger,
-		Trust:    func() error { return in.users.CheckSecret() },
-		Admitted: func(c net.Conn) { in.conns.Admit(c) },
-		Answer:   func(request []byte) []byte { return in.broker.Answer(request) },
+		Trust:          func() error { return in.users.CheckSecret() },
+		Admitted:       func(c net.Conn) { in.conns.Admit(c) },
+		ServeForwarded: func(request []byte) []byte { return in.broker.ServeForwarded(request) },
 	})
 	if err != nil {
 		return err
@@ -133,10 +140,12 @@ func (in *instance) startNode() error {
 	if _, exists := in.node.Catalog().Lookup(wire.FormerUsersTopic); exists {
 		in.node.Stop()
 		in.cluster.Close()
-		return fmt.Errorf("%s has users in an earlier format, which this version of Zue cannot enforce: start with an empty directory", o.Dir)
+		return fmt.Errorf("%s has users in an earlier format, which this version of Zue cannot enforce: "+
+			"start with an empty directory", o.Dir)
 	}
 	in.cluster.Start(in.node)
-	// The log of a single server is visible to readers once the node leads. If the node has failed, it still answers reads.
+	// The log of a single server is visible to readers once the node leads. If the node has failed, it still answers
+	// reads.
 	for err := error(core.ErrNoLeader); in.cluster.Alone() && errors.Is(err, core.ErrNoLeader); {
 		_, err = in.node.ReadIndex(context.Background())
 	}
@@ -153,7 +162,7 @@ func newRand() *rand.Rand {
 	return rand.New(rand.NewChaCha8(seed))
 }
 
-// nodeOptions returns the options for the instance's node.
+// nodeOptions translates the member's options into those of the replication layer, which measures most times in ticks.
 func (in *instance) nodeOptions() replication.Options {
 	m, o := in.member, &in.member.opts
 	tick := in.cluster.Tick()
@@ -166,14 +175,31 @@ func (in *instance) nodeOptions() replication.Options {
 		}
 	}
 	if len(nodes) == 1 {
-		nodes[0].Address = "" // the list keeps it, but a single server may have another one at each start
+		// The cluster's list of nodes would store the address, but a single server may have a different one at each
+		// start.
+		nodes[0].Address = ""
 	}
 	c := core.Config{
-		Self: o.Self, Nodes: nodes, Join: o.Join, Preferred: o.Conf.Preferred(), Static: o.Conf.Static, Quorum: o.Conf.Quorum, MaxLag: o.Conf.MaxLag,
-		ElectionTicks: cluster.ElectionTicks, ReportTicks: ticks(o.Conf.Heartbeat), TimeoutTicks: ticks(o.Conf.Timeout),
-		MaxPartitions: o.Server.MaxPartitions, Log: in.log, Rand: newRand(), Now: o.test.now, Defaults: broker.BuiltinPolicy(),
-		SegmentBytes: o.Storage.SegmentBytes, RetentionTicks: ticks(o.CleanInterval), AwayTicks: ticks(o.MaxDowntime),
-		ReservedTopics: []string{wire.UsersTopic, wire.OffsetsTopic}, MayBootstrap: in.cluster.MayBootstrap,
+		Self:           o.Self,
+		Nodes:          nodes,
+		Join:           o.Join,
+		Preferred:      o.Conf.Preferred(),
+		Static:         o.Conf.Static,
+		Quorum:         o.Conf.Quorum,
+		MaxLag:         o.Conf.MaxLag,
+		ElectionTicks:  cluster.ElectionTicks,
+		ReportTicks:    ticks(o.Conf.Heartbeat),
+		TimeoutTicks:   ticks(o.Conf.Timeout),
+		MaxPartitions:  o.Server.MaxPartitions,
+		Log:            in.log,
+		Rand:           newRand(),
+		Now:            o.test.now,
+		Defaults:       broker.BuiltinPolicy(),
+		SegmentBytes:   o.Storage.SegmentBytes,
+		RetentionTicks: ticks(o.CleanInterval),
+		AwayTicks:      ticks(o.MaxDowntime),
+		ReservedTopics: []string{wire.UsersTopic, wire.OffsetsTopic},
+		MayBootstrap:   in.cluster.MayBootstrap,
 	}
 	// Nothing after the newest checkpoint is cleaned, so smaller segments need more checkpoints.
 	c.CheckpointBytes = int(min(cmp.Or(c.SegmentBytes, storage.DefaultSegmentBytes), core.DefaultCheckpointBytes))
@@ -184,22 +210,36 @@ func (in *instance) nodeOptions() replication.Options {
 	}
 	if o.RetentionBytes > 0 {
 		c.Defaults.RetentionBytes = o.RetentionBytes
-		c.CheckpointBytes = int(min(o.RetentionBytes/4, int64(c.CheckpointBytes))) // retention must not wait long for one
+		// Retention frees only what precedes a checkpoint, so a small size limit needs frequent checkpoints.
+		c.CheckpointBytes = int(min(o.RetentionBytes/4, int64(c.CheckpointBytes)))
 	}
-	if o.Backup.Bucket != nil { // a restore to a time ends at a mark
+	// Point-in-time recovery can only stop at a clock entry, so a node with a backup needs one every second.
+	if o.Backup.Bucket != nil {
 		c.RetentionTicks = min(c.RetentionTicks, ticks(time.Second))
 	}
 	if o.Storage.Sync != storage.SyncAlways() {
 		c.Unsynced, c.BootID = true, o.test.bootID
 	}
 	return replication.Options{
-		Core: c, Tick: tick, MemoryBytes: o.Server.nodeMemory(), Transport: in.cluster, CatchUpRate: o.CatchUpRate, CleanInterval: o.CleanInterval,
-		Free: func() (free, size int64) { return diskSpace(o.Dir) }, Compression: o.Storage.Compression, Logger: m.logger,
-		Backup: o.Backup, MinBound: o.Deadlines.Min, NodesChanged: in.cluster.SetNodes, StatusChanged: in.statusChanged, Appended: m.metrics.Appended,
+		Core:          c,
+		Tick:          tick,
+		MemoryBytes:   o.Server.nodeMemory(),
+		Transport:     in.cluster,
+		CatchUpRate:   o.CatchUpRate,
+		CleanInterval: o.CleanInterval,
+		Free:          func() (free, size int64) { return diskSpace(o.Dir) },
+		Compression:   o.Storage.Compression,
+		Logger:        m.logger,
+		Backup:        o.Backup,
+		MinBound:      o.Deadlines.Min,
+		NodesChanged:  in.cluster.SetNodes,
+		StatusChanged: in.statusChanged,
+		Appended:      m.metrics.Appended,
 	}
 }
 
-// statusChanged keeps the status, and counts elections and changes of leader.
+// statusChanged is called when the node's Raft status changes. It passes the new status to the cluster layer, and
+// counts elections and leader changes for the metrics.
 func (in *instance) statusChanged(old, now core.BasicStatus) {
 	in.cluster.SetRole(now)
 	m := in.member
@@ -212,7 +252,8 @@ func (in *instance) statusChanged(old, now core.BasicStatus) {
 	}
 }
 
-// serve starts the layers above the node, and accepts connections.
+// serve starts everything above replication (authentication, the broker, the coordinator, the protocols and the
+// background tasks), and begins to accept connections.
 func (in *instance) serve() {
 	m, o := in.member, &in.member.opts
 	if err := m.keys.WriteAdminKey(o.Dir); err != nil {
@@ -224,10 +265,21 @@ func (in *instance) serve() {
 	}
 	in.settingUp.Store(!o.Setup.empty())
 	parts := broker.Options{
-		Scheduler: scheduler.Goroutines{},
-		Log:       in.log, Dir: o.Dir, Sync: o.Storage.Sync, Node: in.node, Cluster: in.cluster, Keys: m.keys, Users: in.users, Limits: limit.New(o.Server.plan()),
-		SettingUp: in.settingUp.Load,
-		Describe:  in.describe, DiskTight: in.node.DiskTight, ScrubInterval: o.Server.ScrubInterval, ScrubRate: o.Server.ScrubRate, Logger: m.logger,
+		Scheduler:     scheduler.Goroutines{},
+		Log:           in.log,
+		Dir:           o.Dir,
+		Sync:          o.Storage.Sync,
+		Node:          in.node,
+		Cluster:       in.cluster,
+		Keys:          m.keys,
+		Users:         in.users,
+		Limits:        limit.New(o.Server.plan()),
+		SettingUp:     in.settingUp.Load,
+		Describe:      in.describe,
+		DiskTight:     in.node.DiskTight,
+		ScrubInterval: o.Server.ScrubInterval,
+		ScrubRate:     o.Server.ScrubRate,
+		Logger:        m.logger,
 	}
 	if o.test.tune != nil {
 		o.test.tune(&parts)
@@ -249,31 +301,42 @@ func (in *instance) serve() {
 	}
 	if !o.Server.NoKafka {
 		protocols = append(protocols, kafka.Protocol(kafka.Options{
-			Access: in.broker.As, Coordinator: in.groups, AutoCreate: !o.Server.NoAutoCreate, DefaultPartitions: o.Server.DefaultPartitions,
-			CleanInterval: o.CleanInterval,
-			SegmentBytes:  cmp.Or(o.Storage.SegmentBytes, storage.DefaultSegmentBytes),
+			Access:            in.broker.As,
+			Coordinator:       in.groups,
+			AutoCreate:        !o.Server.NoAutoCreate,
+			DefaultPartitions: o.Server.DefaultPartitions,
+			CleanInterval:     o.CleanInterval,
+			SegmentBytes:      cmp.Or(o.Storage.SegmentBytes, storage.DefaultSegmentBytes),
 		}))
 	}
 	protocols = append(protocols, native.Protocol(in.broker.As, "zue-server/"+Version))
 	in.conns = conn.NewServer(o.listeners(), conn.Options{
-		Protocols: protocols, Limits: parts.Limits, Keys: m.keys, Users: in.users, Alone: in.cluster.Alone, Logger: m.logger,
+		Protocols:   protocols,
+		Limits:      parts.Limits,
+		Keys:        m.keys,
+		Users:       in.users,
+		Alone:       in.cluster.Alone,
+		Logger:      m.logger,
 		Descriptors: filesExcept(reservedFiles),
 	})
 	in.conns.Start()
-	in.watching.Go(in.awaitUnusedBucket)
-	in.watching.Go(in.watch)
-	in.watching.Go(in.recheckBucket)
+	in.background.Go(in.awaitUnusedBucket)
+	in.background.Go(in.watch)
+	in.background.Go(in.recheckBucket)
 	if !o.Setup.empty() {
-		in.watching.Go(in.setUp)
+		in.background.Go(in.setUp)
 	}
 }
 
-// describe adds the connections, the machine and the transactions to a status.
+// describe completes a node's status with what the broker does not know itself: connections, the machine, transactions,
+// share groups, the bucket, and warnings.
 func (in *instance) describe(st *api.Status) {
 	stats := in.conns.Stats()
 	st.BootstrapsAlone = in.member.opts.bootstrapsAlone()
 	st.Version, st.Host = Version, in.hostStatus()
-	st.Connections, st.Security.UnauthenticatedConns, st.Security.FailedAuthentications = stats.Connections, stats.UnauthenticatedConns, stats.FailedAuthentications
+	st.Connections = stats.Connections
+	st.Security.UnauthenticatedConns = stats.UnauthenticatedConns
+	st.Security.FailedAuthentications = stats.FailedAuthentications
 	st.Transactions = in.transactionsStatus()
 	for _, n := range in.groups.DroppedJobs() {
 		st.DroppedJobs += n
@@ -298,14 +361,26 @@ func (in *instance) describe(st *api.Status) {
 // transactionsStatus returns what the coordinator knows about transactions.
 func (in *instance) transactionsStatus() api.TransactionsStatus {
 	t := in.groups.TransactionStats()
-	st := api.TransactionsStatus{IDs: t.IDs, Open: t.Open, MemoryBytes: t.Memory, Commits: t.Commits, Aborts: t.Aborts, Timeouts: t.Timeouts}
+	st := api.TransactionsStatus{
+		IDs:         t.IDs,
+		Open:        t.Open,
+		MemoryBytes: t.Memory,
+		Commits:     t.Commits,
+		Aborts:      t.Aborts,
+		Timeouts:    t.Timeouts,
+	}
 	if o := t.Oldest; o.ID != "" {
-		st.Oldest = &api.OpenTransaction{ID: o.ID, AgeSeconds: o.Age.Seconds(), TimeoutSeconds: o.Timeout.Seconds(), Partitions: len(o.Partitions)}
+		st.Oldest = &api.OpenTransaction{
+			ID:             o.ID,
+			AgeSeconds:     o.Age.Seconds(),
+			TimeoutSeconds: o.Timeout.Seconds(),
+			Partitions:     len(o.Partitions),
+		}
 	}
 	return st
 }
 
-// unprotected reports whether other machines can use the server without a login.
+// unprotected reports whether other machines can use the server without authentication.
 func (in *instance) unprotected() bool {
 	return in.users.Open() && slices.ContainsFunc(in.member.opts.listeners(), func(l Listener) bool {
 		address, ok := l.Addr().(*net.TCPAddr)
@@ -313,11 +388,11 @@ func (in *instance) unprotected() bool {
 	})
 }
 
-// watch reloads the keyring and the users, logs a lack of space, and notes when the catalog has forgotten producers, until the
-// server stops.
+// watch does the periodic housekeeping until the server stops. It reloads certificates, secrets and users, warns if the
+// disk is almost full or the server is open to anyone, and updates the count of evicted idempotent producers.
 func (in *instance) watch() {
 	m, limits := in.member, in.broker.Limits
-	space := broker.Episode{StartCursor: "the disk is almost full", Ended: "the disk has room again"}
+	space := broker.Episode{Began: "the disk is almost full", Ended: "the disk has free space again"}
 	for warned := false; ; {
 		space.Log(m.logger, in.spaceProblem())
 		_, _ = in.users.Table(limits.Stopping, 5*reloadInterval) // requests get the error
@@ -335,15 +410,16 @@ func (in *instance) watch() {
 	}
 }
 
-// stop ends an instance. Clients get the answers to their requests first, until ctx ends.
+// stop shuts the instance down and closes its log. Until ctx ends, it waits for clients to receive their pending
+// responses.
 func (in *instance) stop(ctx context.Context) error {
 	in.conns.StopAccepting()
 	if err := in.conns.Shutdown(ctx); err != nil {
-		// No acknowledged record is lost: the clients were too slow to read their answers.
+		// No acknowledged record is lost: the clients were too slow to read their responses.
 		in.member.logger.Warn("connections closed with requests unanswered", "node", in.member.opts.Self, "err", err)
 	}
 	in.broker.Limits.Abort() // ends the waits of the server's own work
-	in.watching.Wait()
+	in.background.Wait()
 	if in.web != nil {
 		in.web.Close()
 	}

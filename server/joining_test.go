@@ -31,8 +31,8 @@ func (f slowFile) Sync() error {
 	return f.File.Sync()
 }
 
-// A new node is a voter as soon as it has applied its promotion, but its log becomes readable only when the membership is saved.
-// In between, it must not conclude from the empty log that the cluster has no users.
+// A new node is a voter as soon as it has applied its promotion, but its log becomes readable only when the membership
+// is saved. In between, it must not conclude from the empty log that the cluster has no users.
 func TestJoiningNodeNeverServesAnonymousClients(t *testing.T) {
 	t.Parallel()
 	c := startSecure(t, 3, false)
@@ -50,7 +50,8 @@ func TestJoiningNodeNeverServesAnonymousClients(t *testing.T) {
 	})
 }
 
-// A node with only a weak secret cannot belong to a cluster with users. That changes when the operator adds the right one to the file.
+// A node with only a weak secret cannot belong to a cluster with users. That changes when the operator adds the right
+// one to the file.
 func TestJoiningNodeWithCorrectedSecretRefusesAnonymousClients(t *testing.T) {
 	t.Parallel()
 	c := startSecure(t, 3, false)

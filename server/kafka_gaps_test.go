@@ -22,7 +22,8 @@ import (
 // importGaps creates topics that end with a gap, and returns their names.
 func importGaps(t *testing.T, c *client.Client) []string {
 	// The batch spans the offsets 0 to 3, and has records only at 0 and 1.
-	body, err := batch.Retain(nil, batch.Append(nil, slices.Repeat([]batch.Record{{Value: make([]byte, 100)}}, 4), 1), []bool{true, true, false, false})
+	body, err := batch.Retain(nil, batch.Append(nil, slices.Repeat([]batch.Record{{Value: make([]byte, 100)}}, 4), 1),
+		[]bool{true, true, false, false})
 	require.NoError(t, err)
 	body, err = batch.Compress(nil, body, batch.CodecGzip)
 	require.NoError(t, err)
@@ -47,7 +48,8 @@ func gapFetch(version int16, topic string, offset int64, maxBytes int32) *kmsg.F
 	return r
 }
 
-// describeBatches checks the batches of a response with one partition, and returns their kinds with their first and last offsets.
+// describeBatches checks the batches of a response with one partition, and returns their kinds with their first and
+// last offsets.
 func describeBatches(t *testing.T, response *kmsg.FetchResponse) string {
 	require.Zero(t, response.ErrorCode)
 	p := response.Topics[0].Partitions[0]
@@ -124,7 +126,14 @@ func checkBatchesAtAGap(t *testing.T, addr string) {
 			version int16
 			level   int8
 			want    string
-		}{{4, 0, c.showing}, {4, 1, c.hiding}, {10, 0, c.showing}, {10, 1, c.showing}, {11, 0, c.hiding}, {12, 1, c.hiding}} {
+		}{
+			{4, 0, c.showing},
+			{4, 1, c.hiding},
+			{10, 0, c.showing},
+			{10, 1, c.showing},
+			{11, 0, c.hiding},
+			{12, 1, c.hiding},
+		} {
 			for _, maxBytes := range []int32{1, 1 << 20} {
 				r := gapFetch(sender.version, c.topic, c.offset, maxBytes)
 				r.IsolationLevel = sender.level

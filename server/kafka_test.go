@@ -47,7 +47,13 @@ func TestKafka(t *testing.T) {
 	var records []*kgo.Record
 	for _, topic := range []string{"orders", "default"} {
 		for range 10 {
-			records = append(records, &kgo.Record{Topic: topic, Key: []byte("k"), Value: []byte("v"), Timestamp: at, Headers: []kgo.RecordHeader{{Key: "h", Value: []byte("x")}}})
+			records = append(records, &kgo.Record{
+				Topic:     topic,
+				Key:       []byte("k"),
+				Value:     []byte("v"),
+				Timestamp: at,
+				Headers:   []kgo.RecordHeader{{Key: "h", Value: []byte("x")}},
+			})
 		}
 	}
 	require.NoError(t, c.ProduceSync(t.Context(), records...).FirstErr())
@@ -68,12 +74,15 @@ func TestKafka(t *testing.T) {
 	}
 	require.Equal(t, "own", string(found["default"][49].Value))
 	last := found["default"][59]
-	require.Equal(t, []string{"k", "v", "h", "x"}, []string{string(last.Key), string(last.Value), last.Headers[0].Key, string(last.Headers[0].Value)})
+	require.Equal(t, []string{"k", "v", "h", "x"},
+		[]string{string(last.Key), string(last.Value), last.Headers[0].Key, string(last.Headers[0].Value)})
 	require.Equal(t, at, last.Timestamp)
 }
 
 // lastByName has the last versions with the fields that these tests fill in: the names of topics, and a single group.
-var lastByName = map[kmsg.Key]int16{kmsg.Produce: 12, kmsg.Fetch: 12, kmsg.OffsetCommit: 9, kmsg.OffsetFetch: 7, kmsg.FindCoordinator: 3}
+var lastByName = map[kmsg.Key]int16{
+	kmsg.Produce: 12, kmsg.Fetch: 12, kmsg.OffsetCommit: 9, kmsg.OffsetFetch: 7, kmsg.FindCoordinator: 3,
+}
 
 // byName keeps a client at the versions of lastByName.
 func byName() kgo.Opt {
@@ -105,7 +114,7 @@ func producedBy(t *testing.T, id int64, sequence int32) []byte {
 	return body
 }
 
-// responses returns the offsets and the errors in the answer to a produce request.
+// responses returns the offsets and the errors in the response to a produce request.
 func responses(t *testing.T, c *kgo.Client, r *kmsg.ProduceRequest) (offsets []int64, errs []error) {
 	a, err := r.RequestWith(t.Context(), c)
 	require.NoError(t, err)
@@ -148,7 +157,8 @@ func TestKafkaRefusals(t *testing.T) {
 	}{
 		{func(r *kmsg.ProduceRequest) { r.Topics[0].Partitions[0].Records[40] ^= 1 }, kerr.CorruptMessage},
 		{func(r *kmsg.ProduceRequest) { r.Topics[0].Partitions[0].Records = nil }, kerr.InvalidRecord},
-		{func(r *kmsg.ProduceRequest) { r.Topics[0].Partitions[0].Records[batch.FrameSize+1] |= 0x10 }, kerr.TransactionalIDAuthorizationFailed},
+		{func(r *kmsg.ProduceRequest) { r.Topics[0].Partitions[0].Records[batch.FrameSize+1] |= 0x10 },
+			kerr.TransactionalIDAuthorizationFailed},
 		{func(r *kmsg.ProduceRequest) { r.Topics[0].Topic = "none" }, kerr.UnknownTopicOrPartition},
 		{func(r *kmsg.ProduceRequest) { r.Topics[0].Partitions[0].Partition = -1 }, kerr.UnknownTopicOrPartition},
 	} {
@@ -173,12 +183,12 @@ func TestKafkaVersions(t *testing.T) {
 	size := make([]byte, 4)
 	_, err = io.ReadFull(c, size)
 	require.NoError(t, err)
-	answer := make([]byte, binary.BigEndian.Uint32(size))
-	_, err = io.ReadFull(c, answer)
+	response := make([]byte, binary.BigEndian.Uint32(size))
+	_, err = io.ReadFull(c, response)
 	require.NoError(t, err)
-	require.True(t, bytes.HasPrefix(answer, []byte{0, 0, 0, 7}))
+	require.True(t, bytes.HasPrefix(response, []byte{0, 0, 0, 7}))
 	a := kmsg.NewPtrApiVersionsResponse()
-	require.NoError(t, a.ReadFrom(answer[4:]))
+	require.NoError(t, a.ReadFrom(response[4:]))
 	require.Equal(t, kerr.UnsupportedVersion.Code, a.ErrorCode)
 	require.Equal(t, []kmsg.ApiVersionsResponseApiKey{versionsOf(new(kmsg.ApiVersionsRequest))}, a.ApiKeys)
 }
@@ -244,7 +254,8 @@ func TestKafkaLargeRequest(t *testing.T) {
 	t.Parallel()
 	addr, _, log := start(t, storage.Options{Sync: storage.SyncNever()})
 	newPeer(t, addr).create("orders", 120)
-	c := kafkaClient(t, addr, kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchMaxBytes(1_000_000), kgo.ProducerBatchCompression(kgo.NoCompression()))
+	c := kafkaClient(t, addr, kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchMaxBytes(1_000_000),
+		kgo.ProducerBatchCompression(kgo.NoCompression()))
 	var records []*kgo.Record
 	for i := range 120 {
 		records = append(records, &kgo.Record{Partition: int32(i), Value: make([]byte, 300_000)})
@@ -270,8 +281,8 @@ func sendKafka(t testing.TB, c io.Writer, r kmsg.Request) {
 	require.NoError(t, err)
 }
 
-// A client that wants no answers learns from the end of the connection that its records were refused.
-func TestKafkaRefusalWithoutAnswer(t *testing.T) {
+// A client that wants no responses learns from the end of the connection that its records were refused.
+func TestKafkaRefusalWithoutResponse(t *testing.T) {
 	t.Parallel()
 	k := startCluster(t, 3)
 	led := k.leader()
@@ -299,14 +310,16 @@ func TestKafkaSmallLimit(t *testing.T) {
 	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	newPeer(t, addr).create("orders", 2)
-	c := kafkaClient(t, addr, kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()))
+	c := kafkaClient(t, addr, kgo.RecordPartitioner(kgo.ManualPartitioner()),
+		kgo.ProducerBatchCompression(kgo.NoCompression()))
 	require.NoError(t, c.ProduceSync(t.Context(), &kgo.Record{Partition: 1, Value: make([]byte, 5000)}).FirstErr())
 	r := kafkaClient(t, addr, kgo.FetchMaxBytes(1000), kgo.FetchMaxPartitionBytes(1000),
 		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{"orders": {0: kgo.NewOffset(), 1: kgo.NewOffset().AtStart()}}))
 	require.Len(t, r.PollFetches(t.Context()).Records(), 1)
 }
 
-// The topic with the offsets of consumer groups belongs to the server. A monitor can ask for it, but no client changes it.
+// The topic with the offsets of consumer groups belongs to the server. A monitor can ask for it, but no client changes
+// it.
 func TestKafkaInternalTopic(t *testing.T) {
 	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
@@ -323,7 +336,8 @@ func TestKafkaInternalTopic(t *testing.T) {
 	require.Len(t, a.Topics, 1)
 	require.Zero(t, a.Topics[0].ErrorCode)
 	require.True(t, a.Topics[0].IsInternal)
-	_, errs := responses(t, c, produceRequest(wire.OffsetsTopic, batch.Append(nil, []storage.Record{{Value: []byte("v")}}, 1)))
+	_, errs := responses(t, c,
+		produceRequest(wire.OffsetsTopic, batch.Append(nil, []storage.Record{{Value: []byte("v")}}, 1)))
 	require.Equal(t, []error{kerr.InvalidTopicException}, errs)
 
 	r := kmsg.NewPtrOffsetCommitRequest()
@@ -333,7 +347,8 @@ func TestKafkaInternalTopic(t *testing.T) {
 	r.Topics = append(r.Topics, topic)
 	committed, err := r.RequestWith(t.Context(), c)
 	require.NoError(t, err)
-	require.Equal(t, kerr.InvalidGroupID.Code, committed.Topics[0].Partitions[0].ErrorCode, "metrics could not show the name")
+	require.Equal(t, kerr.InvalidGroupID.Code, committed.Topics[0].Partitions[0].ErrorCode,
+		"metrics could not show the name")
 }
 
 // Requests are answered in order, however the network splits them, also around a fetch that waits.
@@ -352,9 +367,9 @@ func TestKafkaSplitRequests(t *testing.T) {
 		}[i%3]
 		stream = append(stream, new(kmsg.RequestFormatter).AppendRequest(nil, r, i)...)
 	}
-	for _, piece := range []int{1, 3, 128 - 1, 128 + 1, len(stream)} {
+	for _, chunk := range []int{1, 3, 128 - 1, 128 + 1, len(stream)} {
 		c := dial(t, addr)
-		for b := range slices.Chunk(stream, piece) {
+		for b := range slices.Chunk(stream, chunk) {
 			_, err := c.Write(b)
 			require.NoError(t, err)
 		}

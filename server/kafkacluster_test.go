@@ -29,7 +29,8 @@ func versionsOf(r kmsg.Request) kmsg.ApiVersionsResponseApiKey {
 	return all[slices.IndexFunc(all, func(v kmsg.ApiVersionsResponseApiKey) bool { return v.ApiKey == r.Key() })]
 }
 
-// askKafka sends a request in its newest version that has names, and returns the answer. Unlike a client, it never tries again.
+// askKafka sends a request in its newest version that has names, and returns the response. Unlike a client, it never
+// tries again.
 func askKafka[A kmsg.Response](t testing.TB, c net.Conn, r kmsg.Request) A {
 	t.Helper()
 	require.NoError(t, c.SetDeadline(time.Now().Add(patience)))
@@ -128,7 +129,8 @@ func TestKafkaMetadataOnFollower(t *testing.T) {
 			Topics: []kmsg.CreateTopicsRequestTopic{{Topic: name, NumPartitions: 1, ReplicationFactor: -1}},
 		})
 		require.NoError(t, kerr.ErrorForCode(created.Topics[0].ErrorCode))
-		a := askKafka[*kmsg.MetadataResponse](t, follower, &kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{Topic: &name}}})
+		a := askKafka[*kmsg.MetadataResponse](t, follower,
+			&kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{Topic: &name}}})
 		require.NoError(t, kerr.ErrorForCode(a.Topics[0].ErrorCode), name)
 	}
 }
@@ -152,7 +154,8 @@ func TestKafkaProduceInCluster(t *testing.T) {
 	await(led, kerr.NotEnoughReplicas)
 }
 
-// A new leader reports the lag although no client asks it for a group: the alert matters most when all members are dead.
+// A new leader reports the lag although no client asks it for a group: the alert matters most when all members are
+// dead.
 func TestKafkaLagAfterFailover(t *testing.T) {
 	t.Parallel()
 	k := startCluster(t, 3)
@@ -244,7 +247,9 @@ func TestKafkaOffsetsCannotBeTrimmed(t *testing.T) {
 func TestKafkaHostileCounts(t *testing.T) {
 	addr, _, _ := start(t, storage.Options{})
 	const n = 6 << 20
-	for topics, header := range map[uint32]string{n / 2: "0003 0001 00000007 ffff", n / 6: "0000 0003 00000007 ffff ffff 0001 00000000"} {
+	for topics, header := range map[uint32]string{
+		n / 2: "0003 0001 00000007 ffff", n / 6: "0000 0003 00000007 ffff ffff 0001 00000000",
+	} {
 		body := append(binary.BigEndian.AppendUint32(unhex(t, header), topics), make([]byte, n)...)
 		request := append(binary.BigEndian.AppendUint32(nil, uint32(len(body))), body...)
 		var before, after runtime.MemStats

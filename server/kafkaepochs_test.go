@@ -16,7 +16,10 @@ import (
 
 func epochEndRequest(topic string, current, epoch int32) *kmsg.OffsetForLeaderEpochRequest {
 	return &kmsg.OffsetForLeaderEpochRequest{Topics: []kmsg.OffsetForLeaderEpochRequestTopic{
-		{Topic: topic, Partitions: []kmsg.OffsetForLeaderEpochRequestTopicPartition{{CurrentLeaderEpoch: current, LeaderEpoch: epoch}}},
+		{
+			Topic:      topic,
+			Partitions: []kmsg.OffsetForLeaderEpochRequestTopicPartition{{CurrentLeaderEpoch: current, LeaderEpoch: epoch}},
+		},
 	}}
 }
 
@@ -35,7 +38,7 @@ func TestKafkaFirstEpoch(t *testing.T) {
 	require.Zero(t, describeDefault(t, addr).Partitions[0].LeaderEpoch)
 }
 
-// After a failover, the leader and the follower give the same answers.
+// After a failover, the leader and the follower give the same responses.
 func TestKafkaEpochsAfterFailover(t *testing.T) {
 	t.Parallel()
 	k := startCluster(t, 3)
@@ -67,7 +70,10 @@ func TestKafkaEpochsAfterFailover(t *testing.T) {
 		require.Equal(t, kerr.FencedLeaderEpoch.Code, end(first, first).ErrorCode)
 		require.Equal(t, kerr.UnknownLeaderEpoch.Code, end(second+1000, first).ErrorCode)
 		start := askKafka[*kmsg.ListOffsetsResponse](t, c, &kmsg.ListOffsetsRequest{Topics: []kmsg.ListOffsetsRequestTopic{
-			{Topic: "default", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{CurrentLeaderEpoch: -1, Timestamp: -2}}},
+			{
+				Topic:      "default",
+				Partitions: []kmsg.ListOffsetsRequestTopicPartition{{CurrentLeaderEpoch: -1, Timestamp: -2}},
+			},
 		}})
 		require.Equal(t, first, start.Topics[0].Partitions[0].LeaderEpoch)
 	}
@@ -76,11 +82,14 @@ func TestKafkaEpochsAfterFailover(t *testing.T) {
 // fetchAfterEpoch fetches the topic "default" for a client whose last batch had this epoch.
 func fetchAfterEpoch(offset int64, epoch int32) *kmsg.FetchRequest {
 	return &kmsg.FetchRequest{Version: 12, Topics: []kmsg.FetchRequestTopic{
-		{Topic: "default", Partitions: []kmsg.FetchRequestTopicPartition{{FetchOffset: offset, CurrentLeaderEpoch: -1, LastFetchedEpoch: epoch}}},
+		{
+			Topic:      "default",
+			Partitions: []kmsg.FetchRequestTopicPartition{{FetchOffset: offset, CurrentLeaderEpoch: -1, LastFetchedEpoch: epoch}},
+		},
 	}}
 }
 
-// A session reports a diverging epoch, although the partition has not changed since the last answer.
+// A session reports a diverging epoch, although the partition has not changed since the last response.
 func TestKafkaDivergenceInSession(t *testing.T) {
 	t.Parallel()
 	addr, s, _ := start(t, storage.Options{})
@@ -92,7 +101,8 @@ func TestKafkaDivergenceInSession(t *testing.T) {
 	require.EqualValues(t, 1, a.Topics[0].Partitions[0].DivergingEpoch.EndOffset)
 }
 
-// A node that is cut off may have missed an election. If it took the client's epoch for out of range, the client would reset its offset.
+// A node that is cut off may have missed an election. If it took the client's epoch for out of range, the client would
+// reset its offset.
 func TestKafkaLaterEpochOnLonelyNode(t *testing.T) {
 	t.Parallel()
 	k := startCluster(t, 3)
@@ -106,8 +116,8 @@ func TestKafkaLaterEpochOnLonelyNode(t *testing.T) {
 	require.True(t, kerr.IsRetriable(err), err)
 }
 
-// A node with an empty log has the topic "default", but does not know its id. If the id changed later, clients would assume
-// that the topic was created again.
+// A node with an empty log has the topic "default", but does not know its id. If the id changed later, clients would
+// assume that the topic was created again.
 func TestKafkaTopicIDOnNewNode(t *testing.T) {
 	t.Parallel()
 	k := newServers(t, t.TempDir(), 2)

@@ -225,14 +225,14 @@ func BenchmarkOffsetCommits(b *testing.B) {
 		require.NoError(b, err)
 		defer c.Close()
 		clients.Go(func() {
-			answer := make([]byte, 100)
+			response := make([]byte, 100)
 			for left.Add(-1) >= 0 {
 				_, err := c.Write(commit)
 				if err == nil {
-					_, err = io.ReadFull(c, answer[:4])
+					_, err = io.ReadFull(c, response[:4])
 				}
 				if err == nil {
-					_, err = io.ReadFull(c, answer[:binary.BigEndian.Uint32(answer)])
+					_, err = io.ReadFull(c, response[:binary.BigEndian.Uint32(response)])
 				}
 				if err != nil {
 					b.Error(err)

@@ -84,7 +84,8 @@ func TestKafkaDescribesCluster(t *testing.T) {
 		k.eventually("two nodes", func() error { return check(n, down) })
 		require.InDelta(t, 1150, size(n), 99)
 		elected := ask(n, &kmsg.ElectLeadersRequest{Topics: []kmsg.ElectLeadersRequestTopic{{Topic: "orders", Partitions: []int32{1}}}})
-		require.Equal(t, kerr.ElectionNotNeeded.Code, elected.(*kmsg.ElectLeadersResponse).Topics[0].Partitions[0].ErrorCode)
+		require.Equal(t, kerr.ElectionNotNeeded.Code,
+			elected.(*kmsg.ElectLeadersResponse).Topics[0].Partitions[0].ErrorCode)
 		moved := ask(n, &kmsg.AlterPartitionAssignmentsRequest{Topics: []kmsg.AlterPartitionAssignmentsRequestTopic{{
 			Topic: "orders",
 			Partitions: []kmsg.AlterPartitionAssignmentsRequestTopicPartition{
@@ -97,8 +98,8 @@ func TestKafkaDescribesCluster(t *testing.T) {
 	}
 }
 
-// The size of a compacted or trimmed partition needs its whole index. A monitor that gives up and asks again must not pile up such
-// scans, for which its user's joins would wait.
+// The size of a compacted or trimmed partition needs its whole index. A monitor that gives up and asks again must not
+// pile up such scans, for which its user's joins would wait.
 func TestSizesForClientThatHasGone(t *testing.T) {
 	t.Parallel()
 	addr, s, _ := start(t, storage.Options{})
@@ -115,7 +116,8 @@ func TestSizesForClientThatHasGone(t *testing.T) {
 	require.Error(t, err)
 }
 
-// DeleteRecords must not wait for one sync for each partition, and an invalid offset must not affect the other partitions.
+// DeleteRecords must not wait for one sync for each partition, and an invalid offset must not affect the other
+// partitions.
 func TestTrimsShareAnEntry(t *testing.T) {
 	t.Parallel()
 	const partitions, invalid = 100, 37
@@ -129,12 +131,14 @@ func TestTrimsShareAnEntry(t *testing.T) {
 	}
 	topic.Partitions[invalid].Offset = 1000
 	before := log.LastPosition().Index
-	response := askKafka[*kmsg.DeleteRecordsResponse](t, c, &kmsg.DeleteRecordsRequest{Topics: []kmsg.DeleteRecordsRequestTopic{topic}})
+	response := askKafka[*kmsg.DeleteRecordsResponse](t, c,
+		&kmsg.DeleteRecordsRequest{Topics: []kmsg.DeleteRecordsRequestTopic{topic}})
 	require.Less(t, log.LastPosition().Index-before, uint64(partitions/4))
 	results := response.Topics[0].Partitions
 	require.EqualValues(t, 3, results[0].LowWatermark)
 	for _, p := range results {
-		require.Equal(t, p.Partition == invalid, p.ErrorCode != 0, "partition %d has the error code %d", p.Partition, p.ErrorCode)
+		require.Equal(t, p.Partition == invalid, p.ErrorCode != 0, "partition %d has the error code %d",
+			p.Partition, p.ErrorCode)
 	}
 }
 
@@ -143,7 +147,9 @@ func TestLogDirsOfLargeLog(t *testing.T) {
 	t.Parallel()
 	const batches = 1100
 	disk := vfs.NewMem()
-	addr, _, _ := start(t, storage.Options{FS: disk, Sync: storage.SyncNever(), SegmentBytes: storage.MinSegmentBytes, MappedSegments: 1})
+	addr, _, _ := start(t, storage.Options{
+		FS: disk, Sync: storage.SyncNever(), SegmentBytes: storage.MinSegmentBytes, MappedSegments: 1,
+	})
 	c := dial(t, addr)
 	wideFetch(t, c, 1)
 	body := batch.Append(nil, []storage.Record{{Value: make([]byte, 9000)}}, 1)

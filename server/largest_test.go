@@ -40,13 +40,14 @@ func appendOfSize(partition uint32, size int) *core.Append {
 	return &a
 }
 
-// The largest entry reaches followers, a wiped node and clients. A larger one is refused, and appends go on.
+// The largest entry reaches followers, a wiped node and clients. A larger one is refused, and appends continue.
 func TestLargestEntry(t *testing.T) {
 	// Not parallel: on a busy machine, its load would delay the heartbeats of all clusters in this process.
 	c := startCluster(t, 3, func(o *MemberOptions) { o.Conf.Timeout = patience })
 	led := c.leader()
 	partition := led.dial().create("large", 1)[0]
-	require.ErrorIs(t, led.current.node.Append(t.Context(), appendOfSize(partition, storage.MaxEntryBytes+1)), storage.ErrTooLarge)
+	require.ErrorIs(t, led.current.node.Append(t.Context(), appendOfSize(partition, storage.MaxEntryBytes+1)),
+		storage.ErrTooLarge)
 	require.NoError(t, led.current.node.Append(t.Context(), appendOfSize(partition, storage.MaxEntryBytes)))
 	c.whole(2)
 
@@ -63,7 +64,7 @@ func TestLargestEntry(t *testing.T) {
 	}
 }
 
-// A compressed batch is refused if one of its records would not fit into the answer to a read.
+// A compressed batch is refused if one of its records would not fit into the response to a read.
 func TestLargestCompressedRecord(t *testing.T) {
 	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
@@ -79,8 +80,8 @@ func TestLargestCompressedRecord(t *testing.T) {
 	require.Len(t, p.value(first+1), wire.MaxRecord)
 }
 
-// repeatedValues returns a zstd batch whose records have the keys 0, 1, ..., and the same random value. The producer's window has
-// 16 MiB, so the batch has the value only once.
+// repeatedValues returns a zstd batch whose records have the keys 0, 1, ..., and the same random value. The producer's
+// window has 16 MiB, so the batch has the value only once.
 func repeatedValues(t *testing.T, count, size int) (body, value []byte) {
 	value = make([]byte, size)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(value)
@@ -89,7 +90,8 @@ func repeatedValues(t *testing.T, count, size int) (body, value []byte) {
 		records[i] = storage.Record{Key: fmt.Append(nil, i), Value: value}
 	}
 	plain := batch.Append(nil, records, 1)
-	z, err := zstd.NewWriter(nil, zstd.WithWindowSize(16<<20), zstd.WithEncoderLevel(zstd.SpeedBestCompression), zstd.WithEncoderConcurrency(1))
+	z, err := zstd.NewWriter(nil, zstd.WithWindowSize(16<<20), zstd.WithEncoderLevel(zstd.SpeedBestCompression),
+		zstd.WithEncoderConcurrency(1))
 	require.NoError(t, err)
 	body = z.EncodeAll(plain[batch.HeaderSize:], slices.Clone(plain[:batch.HeaderSize]))
 	body[1] |= byte(batch.CodecZstd)
@@ -118,8 +120,8 @@ func (n *testNode) awaitCompacted(partition uint32, index uint64) {
 	})
 }
 
-// A key in a well compressed batch is deleted. The other records stay readable, and a wiped node can join, also if the cleaner
-// cannot compress the batch well enough to remove the record.
+// A key in a well compressed batch is deleted. The other records stay readable, and a wiped node can join, also if the
+// cleaner cannot compress the batch well enough to remove the record.
 func TestCompactWellCompressedBatch(t *testing.T) {
 	// Not parallel: on a busy machine, its load would delay the heartbeats of all clusters in this process.
 	tests := map[string]struct {
@@ -134,8 +136,11 @@ func TestCompactWellCompressedBatch(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			c := startCluster(t, 3, func(o *MemberOptions) { o.CleanInterval = 20 * time.Millisecond })
 			led := c.leader()
-			settings := []api.SettingChange{{Name: "cleanup.policy", Value: "compact"}, {Name: "delete.retention.ms", Value: "0"}}
-			require.Equal(t, []string{""}, led.dial().change(api.TopicChange{Op: api.CreateTopic, Name: "t", Partitions: 2, Settings: settings}))
+			settings := []api.SettingChange{
+				{Name: "cleanup.policy", Value: "compact"}, {Name: "delete.retention.ms", Value: "0"},
+			}
+			require.Equal(t, []string{""},
+				led.dial().change(api.TopicChange{Op: api.CreateTopic, Name: "t", Partitions: 2, Settings: settings}))
 			const partition, other = 1, 2
 			body, value := repeatedValues(t, test.count, test.size)
 			led.awaitCompacted(other, led.appendBatch(partition, body))
@@ -152,14 +157,16 @@ func TestCompactWellCompressedBatch(t *testing.T) {
 			require.Nil(t, got.Error)
 			require.InDelta(t, test.size, len(got.Data), float64(test.size)/2)
 
-			consumer := kafkaClient(t, led.addr, kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{"t": {0: kgo.NewOffset().AtStart()}}))
+			consumer := kafkaClient(t, led.addr,
+				kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{"t": {0: kgo.NewOffset().AtStart()}}))
 			var offsets []int64
 			for len(offsets) < len(test.want) {
 				f := consumer.PollFetches(t.Context())
 				require.NoError(t, f.Err())
 				f.EachRecord(func(r *kgo.Record) {
 					offsets = append(offsets, r.Offset)
-					require.True(t, r.Offset == int64(test.count) || slices.Equal(value, r.Value), "offset %d", r.Offset)
+					require.True(t, r.Offset == int64(test.count) || slices.Equal(value, r.Value),
+						"offset %d", r.Offset)
 				})
 			}
 			require.Equal(t, test.want, offsets[:len(test.want)])
@@ -177,7 +184,9 @@ func TestKafkaWrongMaxTimestamp(t *testing.T) {
 			id, err := kmsg.NewPtrInitProducerIDRequest().RequestWith(t.Context(), c)
 			require.NoError(t, err)
 			value := make([]byte, 100)
-			records := []storage.Record{{Timestamp: 1000, Value: value}, {Timestamp: 3000, Value: value}, {Timestamp: 2000, Value: value}}
+			records := []storage.Record{
+				{Timestamp: 1000, Value: value}, {Timestamp: 3000, Value: value}, {Timestamp: 2000, Value: value},
+			}
 			right, err := batch.AppendCompressed(nil, records, 1, codec)
 			require.NoError(t, err)
 			require.NoError(t, batch.SetProducer(right, id.ProducerID, 0, 0))
@@ -189,7 +198,10 @@ func TestKafkaWrongMaxTimestamp(t *testing.T) {
 			}
 
 			search := kmsg.NewPtrListOffsetsRequest()
-			search.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: "default", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: 2500, CurrentLeaderEpoch: -1}}}}
+			search.Topics = []kmsg.ListOffsetsRequestTopic{{
+				Topic:      "default",
+				Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: 2500, CurrentLeaderEpoch: -1}},
+			}}
 			found, err := search.RequestWith(t.Context(), c)
 			require.NoError(t, err)
 			require.NoError(t, kerr.ErrorForCode(found.Topics[0].Partitions[0].ErrorCode))

@@ -36,7 +36,7 @@ func (s *instance) reached(name string) uint64 {
 	return all[slices.IndexFunc(all, func(l api.LimitStatus) bool { return l.Name == name })].Count
 }
 
-// A flexible version can have a longer string than any answer can repeat.
+// A flexible version can have a longer string than any response can repeat.
 func TestKafkaLongestString(t *testing.T) {
 	t.Parallel()
 	addr, s, _ := start(t, storage.Options{})
@@ -45,9 +45,9 @@ func TestKafkaLongestString(t *testing.T) {
 	c := dial(t, addr)
 	_, err := c.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(body))), body...))
 	require.NoError(t, err)
-	answer, err := io.ReadAll(c)
+	response, err := io.ReadAll(c)
 	require.NoError(t, err)
-	require.Empty(t, answer)
+	require.Empty(t, response)
 	require.Zero(t, s.reached("panic"))
 }
 
@@ -59,8 +59,8 @@ func createTopic(t *testing.T, c net.Conn, name string, settings ...string) kmsg
 	return askKafka[*kmsg.CreateTopicsResponse](t, c, &kmsg.CreateTopicsRequest{Topics: []kmsg.CreateTopicsRequestTopic{topic}}).Topics[0]
 }
 
-// Java's client needs the settings in the answer, and Kafka Streams sets the size of segments.
-func TestKafkaCreateTopicsAnswer(t *testing.T) {
+// Java's client needs the settings in the response, and Kafka Streams sets the size of segments.
+func TestKafkaCreateTopicsResponse(t *testing.T) {
 	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
 	c := dial(t, addr)
@@ -100,7 +100,9 @@ func TestKafkaLongValues(t *testing.T) {
 func commitRange(group string, first, count, metadata int) *kmsg.OffsetCommitRequest {
 	topic := kmsg.OffsetCommitRequestTopic{Topic: "mine"}
 	for i := range count {
-		topic.Partitions = append(topic.Partitions, kmsg.OffsetCommitRequestTopicPartition{Partition: int32(first + i), Metadata: new(strings.Repeat("m", metadata))})
+		topic.Partitions = append(topic.Partitions, kmsg.OffsetCommitRequestTopicPartition{
+			Partition: int32(first + i), Metadata: new(strings.Repeat("m", metadata)),
+		})
 	}
 	return &kmsg.OffsetCommitRequest{Group: group, Generation: -1, Topics: []kmsg.OffsetCommitRequestTopic{topic}}
 }
@@ -117,13 +119,13 @@ func TestKafkaLargeCommit(t *testing.T) {
 		return kerr.ErrorForCode(askKafka[*kmsg.OffsetCommitResponse](t, c, commitRange(group, first, count, 100)).Topics[0].Partitions[0].ErrorCode)
 	}
 	require.Equal(t, kerr.InvalidCommitOffsetSize, commit(0, 10_000))
-	led.dial().append("appends go on")
+	led.dial().append("appends continue")
 	require.NoError(t, commit(0, 5000))
 	require.NoError(t, commit(5000, 5000))
 	deleted := askKafka[*kmsg.DeleteGroupsResponse](t, c, &kmsg.DeleteGroupsRequest{Groups: []string{group}})
 	require.NoError(t, kerr.ErrorForCode(deleted.Groups[0].ErrorCode))
 	require.Zero(t, led.current.offsetBytes())
-	led.dial().append("appends go on")
+	led.dial().append("appends continue")
 }
 
 // One user cannot take the memory for all offsets, also not on the next leader. Its consumers can still commit.
@@ -157,11 +159,13 @@ func TestKafkaOffsetQuota(t *testing.T) {
 // One user cannot take all connections.
 func TestConnectionsOfOneUser(t *testing.T) {
 	t.Parallel()
-	c := startSecure(t, 1, false, func(s *broker.Options) { s.Limits.Authentications = limit.NewQuota(20, &s.Limits.Reached.Connections) })
+	c := startSecure(t, 1, false, func(s *broker.Options) {
+		s.Limits.UserConnections = limit.NewQuota(20, &s.Limits.Reached.Connections)
+	})
 	var last net.Conn
 	for i := 0; ; i++ {
 		conn := dial(t, c.led.addr)
-		if err := wire.Login(conn, "reader", passwordOf("reader")); err != nil {
+		if err := wire.Authenticate(conn, "reader", passwordOf("reader")); err != nil {
 			require.ErrorContains(t, err, "--max-connections")
 			break
 		}
@@ -172,7 +176,7 @@ func TestConnectionsOfOneUser(t *testing.T) {
 	connect(t, c.led.addr, client.Options{User: "writer", Password: passwordOf("writer")})
 	require.NoError(t, last.Close())
 	c.eventually("the connection no longer counts", func() error {
-		if taken := c.led.current.broker.Limits.Authentications.Taken(); taken > 15 {
+		if taken := c.led.current.broker.Limits.UserConnections.Taken(); taken > 15 {
 			return fmt.Errorf("%d connections", taken)
 		}
 		return nil
@@ -225,13 +229,18 @@ func TestStalledRequestsAreEvicted(t *testing.T) {
 
 // wideFetch creates a topic, and returns a request that waits for a record in any of its partitions.
 func wideFetch(t *testing.T, c net.Conn, partitions int32) *kmsg.FetchRequest {
-	create := &kmsg.CreateTopicsRequest{Topics: []kmsg.CreateTopicsRequestTopic{{Topic: "wide", NumPartitions: partitions, ReplicationFactor: -1}}}
+	create := &kmsg.CreateTopicsRequest{Topics: []kmsg.CreateTopicsRequestTopic{{
+		Topic: "wide", NumPartitions: partitions, ReplicationFactor: -1,
+	}}}
 	require.Zero(t, askKafka[*kmsg.CreateTopicsResponse](t, c, create).Topics[0].ErrorCode)
 	topic := kmsg.FetchRequestTopic{Topic: "wide"}
 	for p := range partitions {
-		topic.Partitions = append(topic.Partitions, kmsg.FetchRequestTopicPartition{Partition: p, CurrentLeaderEpoch: -1})
+		topic.Partitions = append(topic.Partitions,
+			kmsg.FetchRequestTopicPartition{Partition: p, CurrentLeaderEpoch: -1})
 	}
-	return &kmsg.FetchRequest{Version: 11, MaxWaitMillis: math.MaxInt32, MinBytes: 1, Topics: []kmsg.FetchRequestTopic{topic}}
+	return &kmsg.FetchRequest{
+		Version: 11, MaxWaitMillis: math.MaxInt32, MinBytes: 1, Topics: []kmsg.FetchRequestTopic{topic},
+	}
 }
 
 // Requests that wait hold little memory, and end when their connections close.
@@ -277,7 +286,9 @@ func TestKafkaRequestLengths(t *testing.T) {
 // Each reader pays for the batch that it decompresses, in entries with a table and without.
 func TestReadsPayForDecompression(t *testing.T) {
 	t.Parallel()
-	addr, s, _ := start(t, storage.Options{}, func(s *broker.Options) { s.Limits.Requests = limit.NewBudget(1<<20, 1<<20) })
+	addr, s, _ := start(t, storage.Options{}, func(s *broker.Options) {
+		s.Limits.Requests = limit.NewBudget(1<<20, 1<<20)
+	})
 	p := newPeer(t, addr)
 	body, err := batch.AppendCompressed(nil, []storage.Record{{Timestamp: 1}, {Timestamp: 5, Value: make([]byte, 2<<20)}}, 1, batch.CodecZstd)
 	require.NoError(t, err)
@@ -316,7 +327,8 @@ func TestTooManyHeaders(t *testing.T) {
 	}
 }
 
-// A panic in a request ends its connection, also in HTTP. The server goes on. Package kafka has the test for its protocol.
+// A panic in a request ends its connection, also in HTTP. The server continues. Package kafka has the test for its
+// protocol.
 func TestPanicEndsOneConnection(t *testing.T) {
 	t.Parallel()
 	var log harness.Output
@@ -339,7 +351,7 @@ func TestPanicEndsOneConnection(t *testing.T) {
 	_, err = (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}}).Get("http://" + addr + "/status")
 	require.Error(t, err)
 	broken.Store(false)
-	other.append("the server goes on")
+	other.append("the server continues")
 	require.EqualValues(t, 2, s.reached("panic"))
 	require.Equal(t, 2, strings.Count(log.String(), "panic=planted"))
 }
@@ -354,10 +366,13 @@ func TestCommitWithoutFreePartitions(t *testing.T) {
 	require.NoError(t, commitOffset(t, dial(t, k.nodes[0].addr), "g", 1))
 }
 
-// A long poll ends at once if it would keep the overdraft from others. Otherwise each would stop all large requests for a second.
+// A long poll ends at once if it would keep the overdraft from others. Otherwise each would stop all large requests for
+// a second.
 func TestLongPollsPassTheOverdraftOn(t *testing.T) {
 	t.Parallel()
-	addr, s, _ := start(t, storage.Options{}, func(s *broker.Options) { s.Limits.Requests = limit.NewBudget(1<<10, minRequestMemory) })
+	addr, s, _ := start(t, storage.Options{}, func(s *broker.Options) {
+		s.Limits.Requests = limit.NewBudget(1<<10, minRequestMemory)
+	})
 	poll := wideFetch(t, dial(t, addr), 120)
 	s.awaitMemory(t, 0, 0)
 	first := s.broker.Limits.Requests.Open("first")
@@ -365,7 +380,8 @@ func TestLongPollsPassTheOverdraftOn(t *testing.T) {
 	delayed, polls := s.reached("request_memory"), []net.Conn{dial(t, addr), dial(t, addr)}
 	for i, c := range polls {
 		sendKafka(t, c, poll)
-		require.Eventually(t, func() bool { return s.reached("request_memory") > delayed+uint64(i) }, patience, time.Millisecond)
+		require.Eventually(t, func() bool { return s.reached("request_memory") > delayed+uint64(i) }, patience,
+			time.Millisecond)
 	}
 	evicted := s.reached("slow_request")
 	first.Close()

@@ -25,9 +25,10 @@ import (
 )
 
 const (
-	// failedDrain limits how long a failed node waits for its clients to read their answers.
+	// failedDrain limits how long a failed node waits for its clients to read their responses.
 	failedDrain = 2 * time.Second
-	// noLeaderAdvice is for a node that has put its log aside. It cannot join if a majority has done that.
+	// noLeaderAdvice ends the warnings of a node that has replaced its damaged log with an empty one. If a majority of
+	// the nodes has done the same, there is no leader from which to copy the records.
 	noLeaderAdvice = `if the cluster elects no leader, follow "A damaged disk" in docs/guides/disaster-recovery.md`
 )
 
@@ -71,9 +72,10 @@ func StartMember(o MemberOptions) (*Member, error) {
 	return m, nil
 }
 
-// newMember checks the options. It opens nothing.
+// newMember validates the options, fills in their defaults, and loads the keys. It does not open the log.
 func newMember(o MemberOptions) (*Member, error) {
-	if err := errors.Join(o.Storage.Validate(), o.Server.Validate(), o.Addresses.check(), o.Setup.Validate()); err != nil {
+	err := errors.Join(o.Storage.Validate(), o.Server.Validate(), o.Addresses.check(), o.Setup.Validate())
+	if err != nil {
 		return nil, err
 	}
 	o.setDefaults()
@@ -86,7 +88,8 @@ func newMember(o MemberOptions) (*Member, error) {
 		o.Advertise = cmp.Or(o.Advertise, n.Address())
 	}
 	if o.Storage.RetentionAge != 0 || o.Storage.RetentionBytes != 0 || o.RetentionAge < 0 || o.RetentionBytes < 0 {
-		return nil, errors.New("retention: set RetentionAge and RetentionBytes of MemberOptions, not of Storage, to 0 or more")
+		return nil, errors.New(
+			"retention: set RetentionAge and RetentionBytes of MemberOptions, not of Storage, to 0 or more")
 	}
 	if o.Backup.Interval < 0 || o.Backup.Keep < 0 {
 		return nil, errors.New("backup: Interval and Keep must be positive, or 0 for their defaults")
@@ -109,12 +112,19 @@ func newMember(o MemberOptions) (*Member, error) {
 	}
 	keys.Routes = o.Routes
 	return &Member{
-		opts: o, keys: keys, logger: o.Server.Logger, metrics: web.NewMetrics(Version), stopping: make(chan context.Context), done: make(chan struct{}),
-		aborting: make(chan func()), closeListeners: sync.OnceValue(o.closeListeners),
+		opts:           o,
+		keys:           keys,
+		logger:         o.Server.Logger,
+		metrics:        web.NewMetrics(Version),
+		stopping:       make(chan context.Context),
+		done:           make(chan struct{}),
+		aborting:       make(chan func()),
+		closeListeners: sync.OnceValue(o.closeListeners),
 	}, nil
 }
 
-// start starts the first instance. If the log is damaged and moveAside permits it, the instance has an empty log.
+// start checks the data directory and the bucket, opens the log, and starts serving. If the log is damaged and other
+// nodes have a copy, it moves the log aside and starts with an empty one.
 func (m *Member) start() (*instance, error) {
 	if _, err := rebuild.Resume(vfs.OS{}, m.opts.Dir); err != nil {
 		return nil, fmt.Errorf("prepare the data directory: %w", err)
@@ -142,13 +152,16 @@ func (m *Member) start() (*instance, error) {
 // number of the node.
 func (m *Member) checkDir() error {
 	o := &m.opts
-	held, err := inspectDir(o.Dir)
-	if held.stateLost { // storage.Open would create one, which a second attempt to copy the directory might keep
-		return fmt.Errorf("%s: %w. If it is a copy, copy all files again. If other nodes have the log, join them with an empty directory. "+
+	contents, err := inspectDir(o.Dir)
+	// Stop before storage.Open creates a new state file, which a second attempt to copy the directory might not
+	// overwrite.
+	if contents.stateLost {
+		return fmt.Errorf("%s: %w. If it is a copy, copy all files again. If other nodes have the log, "+
+			"join them with an empty directory. "+
 			"Otherwise run \"zue-server salvage %[1]s\"", o.Dir, core.ErrStateLost)
 	}
 	if len(o.Conf.Nodes) > 0 || o.Join {
-		err = cmp.Or(err, checkMember(o.Dir, o.Self, held))
+		err = cmp.Or(err, checkMember(o.Dir, o.Self, contents))
 	} else {
 		if errors.Is(err, core.ErrState) {
 			return fmt.Errorf("%w: %w", ErrDataDir, err)
@@ -157,7 +170,7 @@ func (m *Member) checkDir() error {
 			return err
 		}
 		err = nil // storage.Open describes other errors better
-		o.Self = max(held.member.Peer.Node(), 1)
+		o.Self = max(contents.member.Peer.Node(), 1)
 	}
 	if len(o.Conf.Nodes) == 0 {
 		o.Conf = conf.Alone(o.Self)
@@ -169,14 +182,17 @@ func (m *Member) checkDir() error {
 // closed; cause is the error that reported the damage. If the log must stay, the returned error wraps cause and
 // gives the reason.
 func (m *Member) moveAside(cause error) error {
-	held, err := inspectDir(m.opts.Dir)
+	contents, err := inspectDir(m.opts.Dir)
 	refuse := func(reason string) error {
 		return fmt.Errorf("%w; the node does not start with an empty directory, because %s", cause, reason)
 	}
 	switch {
 	case err != nil:
-		return refuse(fmt.Sprintf("it cannot tell whether another node has a copy (%v). If it has other nodes that work, move the files in %s away, and start the node again with --join or its cluster.conf", err, m.opts.Dir))
-	case held.member.Peer == 0, held.member.Alone, held.entries && !held.member.Member: // there is no other copy
+		return refuse(fmt.Sprintf("it cannot tell whether another node has a copy (%v). "+
+			"If it has other nodes that work, move the files in %s away, "+
+			"and start the node again with --join or its cluster.conf", err, m.opts.Dir))
+	case contents.member.Peer == 0, contents.member.Alone, contents.entries && !contents.member.Member:
+		// No other node has a copy of the log.
 		advice := fmt.Sprintf("run \"zue-server salvage %s\" to keep all undamaged records", m.opts.Dir)
 		if m.opts.Backup.Bucket != nil {
 			advice = "restore from the bucket with \"zue-server restore\", or " + advice
@@ -188,13 +204,14 @@ func (m *Member) moveAside(cause error) error {
 	if len(m.movedAside) > 0 {
 		return refuse("it has already done so since it was started: the disk may be failing")
 	}
-	to, err := replaceDamaged(m.opts.Dir, held.member)
+	to, err := replaceDamaged(m.opts.Dir, contents.member)
 	if err != nil {
 		return errors.Join(cause, err)
 	}
 	m.movedAside = append(m.movedAside, to)
 	m.logger.Warn("the log is damaged: the node has put it aside, and gets the records from other nodes. "+
-		"Keep the damaged log until the node is in sync; "+noLeaderAdvice, "node", m.opts.Self, "data_dir", m.opts.Dir, "moved_to", to, "err", cause)
+		"Keep the damaged log until the node is in sync; "+noLeaderAdvice,
+		"node", m.opts.Self, "data_dir", m.opts.Dir, "moved_to", to, "err", cause)
 	return nil
 }
 
@@ -203,12 +220,14 @@ func (m *Member) warnings() (w []string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, dir := range m.movedAside {
-		w = append(w, fmt.Sprintf("the log was damaged, and was moved to %s: delete it when this node is in sync; %s", dir, noLeaderAdvice))
+		w = append(w, fmt.Sprintf("the log was damaged, and was moved to %s: delete it when this node is in sync; %s",
+			dir, noLeaderAdvice))
 	}
 	return w
 }
 
-// run is the goroutine of a member.
+// run is the member's main goroutine. It supervises the running instance, and any instance that replaces it, until the
+// member stops or fails. Then it records the final error and closes m.done.
 func (m *Member) run(in *instance) {
 	defer close(m.done)
 	var err error
@@ -265,7 +284,7 @@ func (m *Member) restart(in *instance) (*instance, error) {
 		err = nil // the same failure as cause, or its consequence
 	}
 	if !errors.Is(cause, storage.ErrCorrupt) {
-		return nil, errors.Join(explain(cause), err)
+		return nil, errors.Join(explainFailure(cause), err)
 	}
 	if err := m.moveAside(cause); err != nil {
 		return nil, err
@@ -280,17 +299,18 @@ func (m *Member) restart(in *instance) (*instance, error) {
 	return next, nil
 }
 
-// explain wraps the error of a failed node with what to do.
-func explain(cause error) error {
+// explainFailure wraps the error of a failed node, and adds advice if the disk is the cause.
+func explainFailure(cause error) error {
 	if errors.Is(cause, storage.ErrFailed) || storage.IsFull(cause) {
-		return fmt.Errorf("the node has failed: %w; check the disk and its free space, then start the node again", cause)
+		return fmt.Errorf("the node has failed: %w; check the disk and its free space, then start the node again",
+			cause)
 	}
 	return fmt.Errorf("the node has failed: %w", cause)
 }
 
 // Stop stops the member: it accepts the clients that have already connected, makes another node the leader, answers the
 // requests that have arrived, and closes the log. When ctx ends, it closes the remaining connections without waiting
-// for answers. It returns [Member.Err].
+// for responses. It returns [Member.Err].
 func (m *Member) Stop(ctx context.Context) error {
 	select {
 	case m.stopping <- ctx:
@@ -313,6 +333,7 @@ func (m *Member) Err() error {
 // Addr returns the address of the listener.
 func (m *Member) Addr() net.Addr { return m.opts.Listener.Addr() }
 
+// instance returns the member's current components. They are replaced when the member restarts with an empty log.
 func (m *Member) instance() *instance {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -322,14 +343,15 @@ func (m *Member) instance() *instance {
 // Status returns the same status that clients get.
 func (m *Member) Status() api.Status {
 	system := m.instance().broker.System()
-	st, _ := system.Status() // only a missing right makes it fail
+	st, _ := system.Status() // fails only for a caller without permission
 	return st
 }
 
-// Alive returns nil, or the reason why only a restart can help the member. The path /livez answers with the same check.
+// Alive is the liveness check behind /livez. It returns an error if only a restart can help the member.
 func (m *Member) Alive() error { return m.instance().broker.Health(false)[0].Err }
 
-// Ready returns nil if the member knows a leader and has all committed records. The path /readyz answers with the same checks.
+// Ready is the readiness check behind /readyz. It returns nil if the member knows a leader and has all committed
+// records.
 func (m *Member) Ready() error {
 	for _, check := range m.instance().broker.Health(true) {
 		if check.Err != nil {

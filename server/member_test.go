@@ -169,7 +169,9 @@ func TestClusterDamagedWhileRunning(t *testing.T) {
 func TestClusterSecret(t *testing.T) {
 	t.Parallel()
 	secret := "one"
-	c := startCluster(t, 3, func(o *MemberOptions) { o.SecretFile = writeFile(t, filepath.Join(t.TempDir(), "secret"), secret) })
+	c := startCluster(t, 3, func(o *MemberOptions) {
+		o.SecretFile = writeFile(t, filepath.Join(t.TempDir(), "secret"), secret)
+	})
 	led := c.leader()
 	led.dial().append("a")
 	c.whole(1)
@@ -313,7 +315,9 @@ func TestStartMemberFails(t *testing.T) {
 	require.ErrorContains(t, err, "node 2 is not in cluster.conf")
 	_, err = l.Accept()
 	require.ErrorIs(t, err, net.ErrClosed)
-	_, err = StartMember(MemberOptions{Dir: t.TempDir(), Conf: parsed, Self: 1, Listener: listen(), Storage: storage.Options{SegmentBytes: 1}})
+	_, err = StartMember(MemberOptions{
+		Dir: t.TempDir(), Conf: parsed, Self: 1, Listener: listen(), Storage: storage.Options{SegmentBytes: 1},
+	})
 	require.ErrorContains(t, err, "segment size")
 	file := filepath.Join(t.TempDir(), "file")
 	require.NoError(t, os.WriteFile(file, nil, 0o600))

@@ -34,8 +34,20 @@ func TestKafkaOffsetDelete(t *testing.T) {
 	}{
 		{name: "empty", left: -1},
 		{name: "elsewhere", protocolType: "consumer", metadata: subscription("other"), left: -1},
-		{name: "subscribed", protocolType: "consumer", metadata: subscription("default"), ofPartition: kerr.GroupSubscribedToTopic.Code, left: 7},
-		{name: "unreadable", protocolType: "consumer", metadata: []byte{0}, ofPartition: kerr.GroupSubscribedToTopic.Code, left: 7},
+		{
+			name:         "subscribed",
+			protocolType: "consumer",
+			metadata:     subscription("default"),
+			ofPartition:  kerr.GroupSubscribedToTopic.Code,
+			left:         7,
+		},
+		{
+			name:         "unreadable",
+			protocolType: "consumer",
+			metadata:     []byte{0},
+			ofPartition:  kerr.GroupSubscribedToTopic.Code,
+			left:         7,
+		},
 		{name: "workers", protocolType: "connect", ofGroup: kerr.NonEmptyGroup.Code, left: 7},
 	} {
 		require.NoError(t, commitOffset(t, c, g.name, 7))

@@ -88,7 +88,8 @@ func TestKafkaOffsetsOfVisitedGroup(t *testing.T) {
 			Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "p"}},
 		})
 		require.Zero(t, j.ErrorCode)
-		askKafka[*kmsg.LeaveGroupResponse](t, c, &kmsg.LeaveGroupRequest{Group: "g", Members: []kmsg.LeaveGroupRequestMember{{MemberID: j.MemberID}}})
+		askKafka[*kmsg.LeaveGroupResponse](t, c,
+			&kmsg.LeaveGroupRequest{Group: "g", Members: []kmsg.LeaveGroupRequestMember{{MemberID: j.MemberID}}})
 	}
 	require.Equal(t, []string{"g"}, clocks.pass(k, 3*time.Minute))
 	old := k.leader()
@@ -164,7 +165,9 @@ func TestKafkaCommitWithoutQuorum(t *testing.T) {
 func TestPanicInSharedState(t *testing.T) {
 	t.Parallel()
 	m := groups.New(groups.Config{Members: limit.NewQuota(1<<20, new(limit.Counter))})
-	m.Join(time.Now(), "g", groups.JoinRequest{Type: "t", Profile: groups.Profile{Session: time.Second, Protocols: make([]groups.Protocol, 1)}},
+	m.Join(time.Now(), "g", groups.JoinRequest{
+		Type: "t", Profile: groups.Profile{Session: time.Second, Protocols: make([]groups.Protocol, 1)},
+	},
 		func(groups.JoinResponse, error) { panic("planted") })
 	require.PanicsWithValue(t, "planted", func() {
 		defer func() { new(limit.Limits).Survive(recover(), nil, "") }()
@@ -178,13 +181,17 @@ func TestKafkaMonitor(t *testing.T) {
 	ctx, c := t.Context(), startSecure(t, 3, false)
 	require.NoError(t, c.root.Grant(ctx, "reader", api.Grant{Permission: api.PermissionRead, Pattern: "__*"}))
 	ask := func() error {
-		r := &kmsg.MetadataRequest{AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: new(wire.OffsetsTopic)}}}
+		r := &kmsg.MetadataRequest{
+			AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: new(wire.OffsetsTopic)}},
+		}
 		a, err := r.RequestWith(ctx, c.kafka("reader", kgo.SeedBrokers(c.followers(c.led)[0].addr)).SeedBrokers()[0])
 		require.NoError(t, err)
 		return kerr.ErrorForCode(a.Topics[0].ErrorCode)
 	}
 	require.Equal(t, kerr.TopicAuthorizationFailed, ask())
-	require.NoError(t, c.root.Grant(ctx, "reader", api.Grant{Permission: api.PermissionRead, Pattern: wire.OffsetsTopic}))
+	require.NoError(t, c.root.Grant(ctx, "reader", api.Grant{
+		Permission: api.PermissionRead, Pattern: wire.OffsetsTopic,
+	}))
 	c.eventually("the topic", ask)
 
 	admin := kadm.NewClient(c.kafka("root"))
@@ -206,7 +213,9 @@ func TestKafkaMonitor(t *testing.T) {
 		Version: 4, Offset: 7, LeaderEpoch: -1, Metadata: "note", CommitTimestamp: value.CommitTimestamp, ExpireTimestamp: -1,
 		TopicID: topics["mine"].ID,
 	}, value)
-	for i, want := range [][]byte{key.AppendTo(nil), key.AppendTo(nil), (&kmsg.GroupMetadataKey{Version: 2, Group: "g"}).AppendTo(nil)} {
+	for i, want := range [][]byte{
+		key.AppendTo(nil), key.AppendTo(nil), (&kmsg.GroupMetadataKey{Version: 2, Group: "g"}).AppendTo(nil),
+	} {
 		require.Equal(t, want, records[i].Key)
 		require.Equal(t, i > 0, records[i].Value == nil, "a tombstone")
 	}

@@ -8,7 +8,8 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// oldDirectories returns the directories with former logs of the data directory dir. No deadline applies to their records.
+// oldDirectories returns the absolute paths of the directories in dir/old, where logs are kept after they have been
+// replaced, for example because of damage. Retention and compaction never remove records from them.
 func oldDirectories(dir string) []string {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
@@ -23,7 +24,8 @@ func oldDirectories(dir string) []string {
 	return paths
 }
 
-// cutFiles returns the cut files of a log with absolute paths, so that the command in a warning works in any directory.
+// cutFiles returns the files in which crash recovery has saved the bytes that it cut from the end of the log. The paths
+// are absolute, so that a command that a warning suggests works in any directory.
 func cutFiles(log *storage.Log) []string {
 	paths := log.CutFiles()
 	for i, path := range paths {

@@ -29,7 +29,9 @@ var exampleMembers = map[string]any{
 }
 
 // forAllUsers has the operations that need no permission. The lists among them leave out what the user may not see.
-var forAllUsers = []string{"cluster.can-stop", "group.list", "node.status", "topic.list", "topic.lookup", "transaction.list", "user.list"}
+var forAllUsers = []string{
+	"cluster.can-stop", "group.list", "node.status", "topic.list", "topic.lookup", "transaction.list", "user.list",
+}
 
 // exampleOf returns a valid argument of an operation, and the same as an HTTP request.
 func exampleOf(t *testing.T, op *broker.Operation) (argument json.RawMessage, route, body string) {
@@ -65,15 +67,15 @@ func TestEachOperationChecksPermissions(t *testing.T) {
 	require.NoError(t, c.root.AddUser(t.Context(), "nobody", passwordOf("nobody")))
 	end, follower := c.led.Status().EndOffset, c.followers(c.led)[0]
 	c.whole(end)
-	nobody, onLeader, onFollower := c.login(c.led, "nobody"), newAPI(t, c.led.addr), newAPI(t, follower.addr)
+	nobody, onLeader, onFollower := c.connectAs(c.led, "nobody"), newAPI(t, c.led.addr), newAPI(t, follower.addr)
 	for _, op := range c.led.current.broker.Operations() {
 		argument, route, body := exampleOf(t, op)
 		call := wire.CallRequest{Operation: op.Name, Argument: argument}
 		forward := func(by auth.Identity) *errcode.Error {
 			request := marshaled(t, map[string]any{"operation": op.Name, "argument": argument, "by": by})
-			answer, err := follower.current.cluster.Forward(t.Context(), c.led.id, request)
+			response, err := follower.current.cluster.Forward(t.Context(), c.led.id, request)
 			require.NoError(t, err)
-			return decoded[struct{ Error *errcode.Error }](t, string(answer)).Error
+			return decoded[struct{ Error *errcode.Error }](t, string(response)).Error
 		}
 		t.Log(op.Name)
 		anonymous := c.led.dial()
@@ -119,7 +121,8 @@ func TestEachOperationIsDescribedAndGuardedOverHTTP(t *testing.T) {
 		require.Equal(t, op.Name, described.OperationID)
 		require.NotEmpty(t, described.Summary, op.Name)
 		_, route, body := exampleOf(t, op)
-		require.Contains(t, a.with("Origin", "https://evil.example").want(http.StatusForbidden, route, body), "another web page")
+		require.Contains(t, a.with("Origin", "https://evil.example").want(http.StatusForbidden, route, body),
+			"another web page")
 		if op.Changes() {
 			require.Contains(t, a.want(http.StatusForbidden, route, body), "read-only")
 		}
@@ -143,7 +146,8 @@ func TestAdministrationOverHTTP(t *testing.T) {
 	root.want(400, "POST /v1/users/shop/password", `{"password":"short"}`)
 	bearer.want(403, "POST /v1/users/shop/password", `{"password":"outlasts the token"}`)
 	bearer.want(409, "POST /v1/topics/mine/trim", `{"partition":0,"before":2}`)
-	require.JSONEq(t, `{"log_start_offset":1}`, bearer.want(200, "POST /v1/topics/mine/trim", `{"partition":0,"before":1.0}`))
+	require.JSONEq(t, `{"log_start_offset":1}`,
+		bearer.want(200, "POST /v1/topics/mine/trim", `{"partition":0,"before":1.0}`))
 	require.Contains(t, bearer.want(200, "GET /v1/partitions?names=mine,mine&usage=true", ""), `"log_start_offset":1`)
 	root.want(204, "DELETE /v1/users/shop/tokens/"+token.ID, "")
 	bearer.want(401, "GET /v1/topics", "")
@@ -168,7 +172,8 @@ func TestRefusalsOfOperationsWithoutUsers(t *testing.T) {
 	addr, _, _ := start(t, storage.Options{})
 	p, a := newPeer(t, addr), newAPI(t, addr)
 	require.Contains(t, a.want(401, "POST /v1/users", `{"user":"first","password":"password"}`), "--key-file")
-	require.Contains(t, a.want(422, "POST /v1/cluster/add", `{"node":2,"address":"127.0.0.1:1"}`), "would start a new, empty cluster")
+	require.Contains(t, a.want(422, "POST /v1/cluster/add", `{"node":2,"address":"127.0.0.1:1"}`),
+		"would start a new, empty cluster")
 
 	change := func(members string) string { return `topic.change {"changes":[{"name":"a",` + members + "}]}" }
 	setting := `{"name":"a","value":""}`

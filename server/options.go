@@ -22,59 +22,69 @@ import (
 
 // Files in the data directory.
 const (
-	// AdminKeyFile has a key that logs in as an administrator, on this server only. The server writes a new one when it starts.
+	// AdminKeyFile contains a key that authenticates its holder as an administrator, on this server only. The server
+	// writes a new key at each start.
 	AdminKeyFile = auth.AdminKeyFile
-	// AuthRequiredFile makes clients log in, even if the log shows no users. The server writes it when it sees users.
+	// AuthRequiredFile is a marker file that makes the server require authentication even if its log has no users. The
+	// server creates it when it sees users.
 	AuthRequiredFile = auth.AuthRequiredFile
 )
 
-// TLSOptions configure TLS: the files CertFile, KeyFile, CAFile and ClientCAFile, and whether it is Optional. The zero value turns it off.
+// TLSOptions configure TLS: the files CertFile, KeyFile, CAFile and ClientCAFile, and whether it is Optional. The zero
+// value turns it off.
 type TLSOptions = auth.TLSOptions
 
-// ReadSecrets returns the secrets in a file: its lines that are not empty, without white space at their ends. It fails if
-// there are none.
+// ReadSecrets returns the secrets in a file: its lines that are not empty, without white space at their ends. It fails
+// if there are none.
 func ReadSecrets(path string) ([]string, error) { return auth.ReadSecrets(path) }
 
-// Listener accepts the connections of a [Member]: a [net.Listener] with SetDeadline, such as a [net.TCPListener]. A member that
-// stops accepts the connections that still wait in the listener's queue, if the listener is also a [syscall.Conn].
+// Listener accepts the connections of a [Member]: a [net.Listener] with SetDeadline, such as a [net.TCPListener]. A
+// member that stops accepts the connections that still wait in the listener's queue, if the listener is also a
+// [syscall.Conn].
 type Listener = conn.Listener
 
-// Deadlines bound the time until records have left the files of a node: see docs/explanations/erasing.md. Each is at least 1 ms, or 0 for its default.
+// Deadlines limit how long the bytes of deleted or overwritten records may remain in a node's files. See
+// docs/explanations/erasing.md. Each field is at least 1 ms, or 0 for its default.
 type Deadlines struct {
-	// SegmentAge and MaxCompactionLag are the defaults of segment.ms and max.compaction.lag.ms. Default: [DefaultDeadline].
+	// SegmentAge and MaxCompactionLag are the defaults of segment.ms and max.compaction.lag.ms. Default:
+	// [DefaultDeadline].
 	SegmentAge, MaxCompactionLag time.Duration
-	// Min is the least value of these two settings that has an effect. Lower values of SegmentAge and MaxCompactionLag lower it.
-	// Default: [DefaultMinDeadline].
+	// Min is a lower bound for a topic's segment.ms and max.compaction.lag.ms: smaller values are treated as Min. If
+	// SegmentAge or MaxCompactionLag is smaller, it replaces Min. Default: [DefaultMinDeadline].
 	Min time.Duration
 }
 
-// Addresses are what a member announces at each start, and its second listener: see docs/guides/addresses.md. Each field may be zero.
+// Addresses configure how clients and other nodes reach a member, like Kafka's advertised.listeners and broker.rack.
+// The member announces them at each start. All fields are optional. See docs/guides/addresses.md.
 type Addresses struct {
 	// Advertise is the host:port at which other nodes and clients reach this one. Default: the address that it has in
 	// MemberOptions.Conf, or else in the cluster.
 	Advertise string
-	// External is a second listener, for clients in another network; nil: none. Its clients get the external addresses of all
-	// nodes. ExternalAdvertise is the host:port at which they reach this one, and is required with External. The member closes
-	// External together with its first listener.
+	// External is a second listener, for clients in another network; nil: none. Its clients get the external addresses
+	// of all nodes. ExternalAdvertise is the host:port at which they reach this one, and is required with External. The
+	// member closes External together with its first listener.
 	External          Listener
 	ExternalAdvertise string
-	// Rack is the place of the machine, such as its zone. Kafka's consumers with this client.rack read from this node (KIP-392).
+	// Rack is the location of the machine, such as its zone. Kafka consumers with the same client.rack read from this
+	// node (KIP-392).
 	Rack string
-	// Routes maps the address of another node to the address that this node dials instead. Clients do not see routes. Default: none.
+	// Routes maps the address of another node to the address that this node dials instead. Clients do not see routes.
+	// Default: none.
 	Routes map[string]string
 }
 
-// HTTPOptions configure the HTTP of a [Member]. The zero value turns it on.
+// HTTPOptions configure the HTTP server of a [Member]. With the zero value, HTTP is enabled.
 type HTTPOptions struct {
-	// Off turns it off.
+	// Off disables HTTP.
 	Off bool
-	// Hosts are names under which browsers reach this server, besides IP addresses, localhost and the hosts of [Addresses].
+	// Hosts are names under which browsers reach this server, besides IP addresses, localhost and the hosts of
+	// [Addresses].
 	Hosts []string
 	// Origins are the web pages that may use the API, such as "https://app.example". Default: none.
 	Origins []string
 	// ReadOnly refuses all changes over HTTP, also in the console.
 	ReadOnly bool
-	// Pprof adds Go's profiles.
+	// Pprof serves Go's profiles at /debug/pprof/.
 	Pprof bool
 }
 
@@ -94,8 +104,9 @@ type MemberOptions struct {
 	Addresses
 	// Setup has the users and topics that the member creates when it starts.
 	Setup Setup
-	// SecretFile has the cluster's secret, the same on all nodes: see [ReadSecrets]. The member reloads it when it changes.
-	// It proves the first secret to other nodes, and accepts all. Without a secret or TLS, any host can connect as a node.
+	// SecretFile is the file with the secret by which the nodes authenticate each other: see [ReadSecrets]. The member
+	// reloads it when it changes. If it contains several secrets, the member authenticates with the first and accepts
+	// any. Without a secret or TLS, any host can connect as a node.
 	SecretFile string
 	// TLS configures the encryption of all connections.
 	TLS TLSOptions
@@ -109,21 +120,22 @@ type MemberOptions struct {
 	// settings. 0: no limit.
 	RetentionAge   time.Duration
 	RetentionBytes int64
-	// Backup, if it has a bucket, turns on the continuous backup: see docs/guides/continuous-backup.md. Use the same values on all nodes.
+	// Backup, if it has a bucket, turns on the continuous backup: see docs/guides/continuous-backup.md. Use the same
+	// values on all nodes.
 	Backup replication.Backup
 	// Deadlines say how long removed and overwritten records may stay in the files.
 	Deadlines Deadlines
-	// CleanInterval is the time between two decisions on which records to remove. Deadlines hold only if it is at most a sixth
-	// of Deadlines.Min. Default: that, or [DefaultCleanInterval] if it is less.
+	// CleanInterval is how often the member looks for records to remove. Deadlines are met only if it is at most a
+	// sixth of Deadlines.Min. Default: a sixth of Deadlines.Min, but at most [DefaultCleanInterval].
 	CleanInterval time.Duration
-	// MaxDowntime is how long the other nodes keep removed records for a node that is down. After that, it copies what
-	// is left of the log. Default: [DefaultMaxDowntime].
+	// MaxDowntime is how long the other nodes keep removed records so that a node that is down can catch up. A node
+	// that is down for longer must copy the whole remaining log. Default: [DefaultMaxDowntime].
 	MaxDowntime time.Duration
-	// Storage configures the log; the member sets ManualCommit. It must have no retention of its own,
-	// which does not know topics. Logger and Compression also apply to the member. With a Sync other than
-	// storage.SyncAlways, an append is acknowledged when a quorum has it in memory.
+	// Storage configures the log; the member sets ManualCommit. Its retention fields must be 0, because package storage
+	// is unaware of topics. Logger and Compression also apply to the member. With a Sync other than storage.SyncAlways,
+	// an append is acknowledged when a quorum has it in memory.
 	Storage storage.Options
-	// Server configures the sessions.
+	// Server has the limits and defaults for serving clients.
 	Server Options
 	// HTTP configures the API, the console, the metrics and the health checks, which the listeners also serve.
 	HTTP HTTPOptions
@@ -138,31 +150,38 @@ type testHooks struct {
 	tune   func(*broker.Options)               // is called before the broker starts
 }
 
-// Options configure the sessions of a server. The zero value is the default configuration.
+// Options configure the limits and defaults with which a server serves its clients, and its checks for damage. The zero
+// value is the default configuration.
 type Options struct {
 	// Logger gets a line for each event that concerns an operator. Default: no log.
 	Logger *slog.Logger
 	// MaxConnections is the maximum number of client connections. Further ones are refused with an error. Default:
-	// DefaultMaxConnections, or proportionally fewer if MaxMemory is less than DefaultMaxMemory; with TLS, a quarter of that.
-	// The default leaves 500 of the process's file descriptors to the log and the cluster, or half of them if that is less.
+	// DefaultMaxConnections, or proportionally fewer if MaxMemory is less than DefaultMaxMemory; with TLS, a quarter of
+	// that. The default leaves 500 of the process's file descriptors to the log and the cluster, or half of them if
+	// that is less.
 	MaxConnections int
 	// MaxMemory is the memory, in bytes, from which the limits for requests, groups and replication follow: see
-	// docs/reference/limits.md. It does not set the memory limit of Go's runtime. Minimum: MinMaxMemory. Default: DefaultMaxMemory.
+	// docs/reference/limits.md. It does not set the memory limit of Go's runtime. Minimum: MinMaxMemory. Default:
+	// DefaultMaxMemory.
 	MaxMemory int64
 	// MaxPartitions is the maximum number of partitions of all topics together. The leader checks it when topics are
 	// created and extended. Default: DefaultMaxPartitions.
 	MaxPartitions int
-	// NoKafka turns off Kafka's protocol. NoAutoCreate keeps the server from creating topics that Kafka's clients ask for.
+	// NoKafka turns off Kafka's protocol. NoAutoCreate keeps the server from creating topics that Kafka's clients ask
+	// for.
 	NoKafka, NoAutoCreate bool
 	// DefaultPartitions is the number of partitions of a new topic for which Kafka's clients name none. Default: 1.
 	DefaultPartitions int
-	// OffsetsRetention is how long the offsets of a consumer group without members are kept. Default: DefaultOffsetsRetention.
+	// OffsetsRetention is how long the offsets of a consumer group without members are kept. Default:
+	// DefaultOffsetsRetention.
 	OffsetsRetention time.Duration
-	// TransactionalIDRetention is how long an unused transactional id is kept. Default: DefaultTransactionalIDRetention.
+	// TransactionalIDRetention is how long an unused transactional id is kept. Default:
+	// DefaultTransactionalIDRetention.
 	TransactionalIDRetention time.Duration
 	// MaxTransactionTimeout is the longest timeout that a transaction can have. Default: DefaultMaxTransactionTimeout.
 	MaxTransactionTimeout time.Duration
-	// NoBucket says that the node is meant to run without a bucket. Otherwise it warns if it has none, although its log has used one.
+	// NoBucket says that the node is meant to run without a bucket. Otherwise it warns if it has none, although its log
+	// has used one.
 	NoBucket bool
 	// ScrubInterval is the time between two scrubs. A scrub reads the whole log and logs damage, which a node of a
 	// cluster then repairs. Negative: no scrubs. Default: DefaultScrubInterval.
@@ -196,19 +215,24 @@ const (
 func (o *Options) Validate() error {
 	var errs []error
 	if o.MaxConnections < 0 {
-		errs = append(errs, fmt.Errorf("MaxConnections is %d: must be positive, or 0 for the default, %d", o.MaxConnections, DefaultMaxConnections))
+		errs = append(errs, fmt.Errorf("MaxConnections is %d: must be positive, or 0 for the default, %d",
+			o.MaxConnections, DefaultMaxConnections))
 	}
 	if o.MaxMemory != 0 && o.MaxMemory < MinMaxMemory {
-		errs = append(errs, fmt.Errorf("MaxMemory is %d: must be at least %d, or 0 for the default, %d", o.MaxMemory, MinMaxMemory, DefaultMaxMemory))
+		errs = append(errs, fmt.Errorf("MaxMemory is %d: must be at least %d, or 0 for the default, %d",
+			o.MaxMemory, MinMaxMemory, DefaultMaxMemory))
 	}
 	if o.MaxPartitions < 0 {
-		errs = append(errs, fmt.Errorf("MaxPartitions is %d: must be positive, or 0 for the default, %d", o.MaxPartitions, DefaultMaxPartitions))
+		errs = append(errs, fmt.Errorf("MaxPartitions is %d: must be positive, or 0 for the default, %d",
+			o.MaxPartitions, DefaultMaxPartitions))
 	}
 	if o.DefaultPartitions < 0 || o.DefaultPartitions > MaxTopicPartitions {
-		errs = append(errs, fmt.Errorf("DefaultPartitions is %d: must be 1 to %d, or 0 for the default, 1", o.DefaultPartitions, MaxTopicPartitions))
+		errs = append(errs, fmt.Errorf("DefaultPartitions is %d: must be 1 to %d, or 0 for the default, 1",
+			o.DefaultPartitions, MaxTopicPartitions))
 	}
 	if o.ScrubRate < 0 {
-		errs = append(errs, fmt.Errorf("ScrubRate is %d: must be positive, or 0 for the default, %d", o.ScrubRate, DefaultScrubRate))
+		errs = append(errs, fmt.Errorf("ScrubRate is %d: must be positive, or 0 for the default, %d",
+			o.ScrubRate, DefaultScrubRate))
 	}
 	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("server options: %w", err)
@@ -234,7 +258,7 @@ func (o *MemberOptions) closeListeners() (err error) {
 	return err
 }
 
-// check checks what the member announces.
+// check validates the advertised addresses and the rack.
 func (o *Addresses) check() error {
 	if err := CheckAddress(o.Advertise); err != nil && o.Advertise != "" {
 		return fmt.Errorf("address %q of this node: %w", o.Advertise, err)
@@ -257,20 +281,24 @@ func CheckAddress(address string) error {
 	return err
 }
 
-// setDefaults replaces zero values.
+// setDefaults replaces each option that is zero with its default.
 func (o *MemberOptions) setDefaults() {
 	s := &o.Server
 	o.Storage.Logger = cmp.Or(o.Storage.Logger, slog.New(slog.DiscardHandler))
 	o.MaxDowntime = cmp.Or(o.MaxDowntime, DefaultMaxDowntime)
-	o.Backup.Interval, o.Backup.Keep = cmp.Or(o.Backup.Interval, replication.DefaultBackupInterval), cmp.Or(o.Backup.Keep, replication.DefaultBackupKeep)
+	o.Backup.Interval = cmp.Or(o.Backup.Interval, replication.DefaultBackupInterval)
+	o.Backup.Keep = cmp.Or(o.Backup.Keep, replication.DefaultBackupKeep)
 	d := &o.Deadlines
-	d.SegmentAge, d.MaxCompactionLag = cmp.Or(d.SegmentAge, DefaultDeadline), cmp.Or(d.MaxCompactionLag, DefaultDeadline)
+	d.SegmentAge = cmp.Or(d.SegmentAge, DefaultDeadline)
+	d.MaxCompactionLag = cmp.Or(d.MaxCompactionLag, DefaultDeadline)
 	d.Min = min(cmp.Or(d.Min, DefaultMinDeadline), d.SegmentAge, d.MaxCompactionLag)
-	o.CleanInterval = cmp.Or(o.CleanInterval, min(DefaultCleanInterval, max(d.Min/replication.CleansPerBound, time.Millisecond)))
+	cleanInterval := max(d.Min/replication.CleansPerBound, time.Millisecond)
+	o.CleanInterval = cmp.Or(o.CleanInterval, min(DefaultCleanInterval, cleanInterval))
 	s.Logger = cmp.Or(s.Logger, o.Storage.Logger)
 	s.MaxMemory, s.MaxPartitions = cmp.Or(s.MaxMemory, DefaultMaxMemory), cmp.Or(s.MaxPartitions, DefaultMaxPartitions)
 	s.ScrubInterval, s.ScrubRate = cmp.Or(s.ScrubInterval, DefaultScrubInterval), cmp.Or(s.ScrubRate, DefaultScrubRate)
-	s.OffsetsRetention, s.DefaultPartitions = cmp.Or(s.OffsetsRetention, DefaultOffsetsRetention), cmp.Or(s.DefaultPartitions, 1)
+	s.OffsetsRetention = cmp.Or(s.OffsetsRetention, DefaultOffsetsRetention)
+	s.DefaultPartitions = cmp.Or(s.DefaultPartitions, 1)
 	s.TransactionalIDRetention = cmp.Or(s.TransactionalIDRetention, DefaultTransactionalIDRetention)
 	s.MaxTransactionTimeout = cmp.Or(s.MaxTransactionTimeout, DefaultMaxTransactionTimeout)
 	connections := int(DefaultMaxConnections * min(s.MaxMemory, DefaultMaxMemory) / DefaultMaxMemory)
@@ -280,32 +308,43 @@ func (o *MemberOptions) setDefaults() {
 	s.MaxConnections = cmp.Or(s.MaxConnections, min(connections, filesExcept(reservedFiles+otherConnections)))
 }
 
-// filesExcept returns the number of file descriptors that the process may have, less n, but at least half of them.
+// filesExcept returns the process's file descriptor limit minus n, but at least half of the limit.
 func filesExcept(n int) int {
 	files := int(min(cmp.Or(maxFiles(), math.MaxInt32), math.MaxInt32))
 	return max(files-n, files/2)
 }
 
 const (
-	// minRequestMemory is enough for the largest batch, compressed and decompressed.
+	// minRequestMemory is the lowest memory limit for a single request, in bytes. It is enough to hold the largest
+	// batch both compressed and decompressed.
 	minRequestMemory = 56 << 20
 	// tlsConnectionCost is the memory of a connection with TLS, as a multiple of that of a plain one.
 	tlsConnectionCost = 4
-	// reservedFiles is the number of file descriptors that accepted connections never get. The log needs up to 64 for segments that are
-	// not sealed, 32 to map others, and a few to clean and repair. The rest is for connections to other nodes.
+	// reservedFiles is the number of file descriptors that accepted connections never get. The log needs up to 64 for
+	// segments that are not sealed, 32 to map others, and a few to clean and repair. The rest is for connections to
+	// other nodes.
 	reservedFiles = 150
-	// otherConnections is the room for health checks, other nodes, and connections that wait for their refusal.
+	// otherConnections is the number of file descriptors set aside for health checks, other nodes, and connections that
+	// are about to be refused.
 	otherConnections = 350
 )
 
-// nodeMemory returns the bytes of MaxMemory for replication and storage.
+// nodeMemory returns the share of MaxMemory, in bytes, that replication and storage may use.
 func (o *Options) nodeMemory() int { return int(max(o.MaxMemory/4, replication.MinMemoryBytes)) }
 
-// plan divides MaxMemory. The rest is for the node, connections, partitions and garbage. docs/reference/limits.md lists the limits.
+// plan divides MaxMemory into budgets for requests, groups, fetch sessions and transactions. What remains is for
+// replication, connections, partitions and uncollected garbage. docs/reference/limits.md lists the resulting limits.
 func (o *Options) plan() limit.Plan {
 	return limit.Plan{
-		Requests: o.MaxMemory / 8, Request: max(o.MaxMemory/4, minRequestMemory), Members: o.MaxMemory / 16, Offsets: o.MaxMemory / 8,
-		Appends:  int64(replication.MaxInFlightBytes(o.nodeMemory())) / 4 * 3, // the rest is for entries of the node itself
-		Sessions: o.MaxMemory / 32, Transactions: o.MaxMemory / 16, Connections: o.MaxConnections, Partitions: o.MaxPartitions,
+		Requests: o.MaxMemory / 8,
+		Request:  max(o.MaxMemory/4, minRequestMemory),
+		Members:  o.MaxMemory / 16,
+		Offsets:  o.MaxMemory / 8,
+		// A quarter of the bytes in flight is left for the entries that the node appends itself.
+		Appends:      int64(replication.MaxInFlightBytes(o.nodeMemory())) / 4 * 3,
+		Sessions:     o.MaxMemory / 32,
+		Transactions: o.MaxMemory / 16,
+		Connections:  o.MaxConnections,
+		Partitions:   o.MaxPartitions,
 	}
 }

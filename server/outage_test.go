@@ -27,7 +27,9 @@ func TestReasonsOfFailedAppends(t *testing.T) {
 		}
 		return counts, strings.Join(st.Warnings, "\n")
 	}
-	for _, err := range []error{catalog.ErrNoTransaction, catalog.ErrUnknown, storage.ErrTooLarge, core.ErrQuorumFailed, core.ErrNoLeader} {
+	for _, err := range []error{
+		catalog.ErrNoTransaction, catalog.ErrUnknown, storage.ErrTooLarge, core.ErrQuorumFailed, core.ErrNoLeader,
+	} {
 		counts, warnings := fail(err)
 		require.Empty(t, counts, err)
 		require.Empty(t, warnings, err)

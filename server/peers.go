@@ -10,15 +10,19 @@ import (
 )
 
 const (
-	// helloTimeout is how long another node may take for the rest of its first frame.
+	// helloTimeout is how long another node that has begun to send its first frame, the peer hello, may take to finish
+	// it.
 	helloTimeout = 2 * time.Second
-	// maxPeers limits the connections from other nodes. Each node has two; connections that fail the handshake count, too.
+	// maxPeers limits the connections from other nodes. Each node has two; connections that fail the handshake count,
+	// too.
 	maxPeers = 256
 )
 
-var errExternal = errors.New("this is an external listener, which serves only clients: give nodes the address of the other port")
+var errExternal = errors.New(
+	"this is an external listener, which serves only clients: give nodes the address of the other port")
 
-// peerProtocol returns the protocol between nodes. They connect to the same port as clients, and begin with a peer hello.
+// peerProtocol returns the protocol between nodes. They connect to the same port as clients, and begin with a peer
+// hello.
 func (in *instance) peerProtocol() conn.Protocol {
 	return conn.Protocol{
 		Starts: func(start []byte) bool { return len(start) > 4 && wire.Type(start[4]) == wire.TypePeerHello },
@@ -38,7 +42,8 @@ func (in *instance) servePeer(c *conn.Conn) {
 	defer c.Forget()
 	defer stream.Close()
 	defer in.peerCount.Add(-1)
-	if in.peerCount.Add(1) > maxPeers && !c.Unauthenticated() { // guests have their own limit
+	// Unauthenticated connections have their own limit.
+	if in.peerCount.Add(1) > maxPeers && !c.Unauthenticated() {
 		return
 	}
 	_ = stream.SetDeadline(time.Now().Add(helloTimeout)) // if it fails, so does Read
@@ -53,7 +58,8 @@ func (in *instance) servePeer(c *conn.Conn) {
 		err = errExternal
 	}
 	if err != nil {
-		_, _ = stream.Write((&wire.Error{Code: wire.CodeUnauthenticated, Message: err.Error()}).AppendTo(nil)) // the connection ends anyway
+		refusal := &wire.Error{Code: wire.CodeUnauthenticated, Message: err.Error()}
+		_, _ = stream.Write(refusal.AppendTo(nil)) // the connection ends anyway
 		return
 	}
 	_ = stream.SetDeadline(time.Time{})

@@ -63,7 +63,8 @@ func TestKafkaRequestInSeveralEntries(t *testing.T) {
 	good := batch.Append(nil, []storage.Record{{Value: make([]byte, 500_000)}}, 1)
 	bad := good[:len(good)-1]
 	before := log.Metrics().LastIndex
-	_, errs := responses(t, kafkaClient(t, addr, byName()), produceRequest("orders", bad, good, good, bad, good, bad, good, good, bad, bad))
+	_, errs := responses(t, kafkaClient(t, addr, byName()),
+		produceRequest("orders", bad, good, good, bad, good, bad, good, good, bad, bad))
 	invalid := kerr.InvalidRecord
 	require.Equal(t, []error{invalid, nil, nil, invalid, nil, invalid, nil, nil, invalid, invalid}, errs)
 	require.EqualValues(t, 5, log.EndOffset())

@@ -51,7 +51,8 @@ func TestIdempotentAppend(t *testing.T) {
 	a, b := p.producer(), p.producer()
 	require.NotEqual(t, a, b)
 	require.Equal(t, receipt{wire.AppendedBatch{First: 0, Count: 2}, 2, 1}, p.batch(produced(a, 0, 0, "a", "b")))
-	require.Equal(t, receipt{wire.AppendedBatch{First: 0, Count: 2, Duplicate: true}, 2, 1}, p.batch(produced(a, 0, 0, "a", "b")))
+	require.Equal(t, receipt{wire.AppendedBatch{First: 0, Count: 2, Duplicate: true}, 2, 1},
+		p.batch(produced(a, 0, 0, "a", "b")))
 	require.EqualValues(t, 2, p.batch(produced(b, 0, 0, "c")).First)
 	p.sendBatch(produced(a, 0, 3, "x"))
 	require.Contains(t, p.refused(wire.CodeSequenceGap), "next sequence: 2")
@@ -99,15 +100,17 @@ func TestIdempotentAppendAfterRestart(t *testing.T) {
 	})
 }
 
-// A producer id works only for the user that requested it, in both protocols, even if a follower has passed the request on.
+// A producer id works only for the user that requested it, in both protocols, even if a follower has passed the request
+// on.
 func TestProducerIDsBelongToUsers(t *testing.T) {
 	t.Parallel()
 	c := startSecure(t, 3, false)
 	follower := c.followers(c.led)[0]
-	issued, err := kmsg.NewPtrInitProducerIDRequest().RequestWith(t.Context(), c.kafka("writer", kgo.SeedBrokers(follower.addr)).SeedBrokers()[0])
+	issued, err := kmsg.NewPtrInitProducerIDRequest().RequestWith(t.Context(),
+		c.kafka("writer", kgo.SeedBrokers(follower.addr)).SeedBrokers()[0])
 	require.NoError(t, err)
 	require.NoError(t, kerr.ErrorForCode(issued.ErrorCode))
-	writer, root, mine := c.login(c.led, "writer"), c.login(c.led, "root"), []uint32{c.partitions["mine"]}
+	writer, root, mine := c.connectAs(c.led, "writer"), c.connectAs(c.led, "root"), []uint32{c.partitions["mine"]}
 	for _, id := range []int64{root.producer(), issued.ProducerID + 1, issued.ProducerID - 1, 1, math.MaxInt64} {
 		_, errs := responses(t, c.kafka("writer"), produceRequest("mine", producedBy(t, id, 0)))
 		require.Equal(t, []error{kerr.UnknownProducerID}, errs)
@@ -155,7 +158,7 @@ func (p *peer) isDuplicate(m firstBatches) bool {
 func TestOneUserCannotEvictAnother(t *testing.T) {
 	t.Parallel()
 	c := startSecure(t, 1, false)
-	victim, writer := c.login(c.led, "root"), c.login(c.led, "writer")
+	victim, writer := c.connectAs(c.led, "root"), c.connectAs(c.led, "writer")
 	partitions := victim.create("mixed", 1000)
 	id := victim.producer()
 	require.False(t, victim.isDuplicate(firstBatches{id, partitions[:1]}))
@@ -164,7 +167,7 @@ func TestOneUserCannotEvictAnother(t *testing.T) {
 	}
 	require.Positive(t, c.led.current.node.Catalog().Producers().Evicted())
 	for range 2 {
-		victim = c.login(c.led, "root")
+		victim = c.connectAs(c.led, "root")
 		require.True(t, victim.isDuplicate(firstBatches{id, partitions[:1]}))
 		victim.sendBatch(produced(id, 0, 1, "second"))
 		victim.refused(wire.CodeSequenceGap)

@@ -56,7 +56,12 @@ func TestMembersHaveABackoffOnlyIfTheGroupSetsIt(t *testing.T) {
 	caller := s.broker.System()
 	defer caller.Meter.Close()
 	fetchAndCrash := func() (delivered bool) {
-		f := coordinator.ShareFetch{Group: "g", MaxRecords: 1, MaxBytes: 1, Partitions: []coordinator.SharePartition{{Ref: broker.Named("default", 0)}}}
+		f := coordinator.ShareFetch{
+			Group:      "g",
+			MaxRecords: 1,
+			MaxBytes:   1,
+			Partitions: []coordinator.SharePartition{{Ref: broker.Named("default", 0)}},
+		}
 		require.NoError(t, s.groups.ShareFetch(&caller, &f))
 		s.groups.EndShareSession("g", f.Holder)
 		return len(f.Partitions[0].Locked) > 0
@@ -120,7 +125,8 @@ func TestRedriveListsCompactedRecords(t *testing.T) {
 	n := startCluster(t, 1, func(o *MemberOptions) { o.CleanInterval = 20 * time.Millisecond }).nodes[0]
 	settings := []api.SettingChange{{Name: "cleanup.policy", Value: "compact"}}
 	for _, name := range []string{"t", "filler"} {
-		require.Equal(t, []string{""}, n.dial().change(api.TopicChange{Op: api.CreateTopic, Name: name, Partitions: 1, Settings: settings}))
+		require.Equal(t, []string{""},
+			n.dial().change(api.TopicChange{Op: api.CreateTopic, Name: name, Partitions: 1, Settings: settings}))
 	}
 	const partition, filler = 1, 2
 	var records []storage.Record

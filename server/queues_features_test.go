@@ -71,7 +71,8 @@ func TestOffsetsTopicIsNoQueue(t *testing.T) {
 	t.Parallel()
 	a := newAPI(t, startCluster(t, 1).nodes[0].addr)
 	a.receive("default", 1, "0s")
-	require.Contains(t, a.want(http.StatusForbidden, "POST /v1/queues/g/receive", `{"topic":"__consumer_offsets"}`), "cannot be a queue")
+	require.Contains(t, a.want(http.StatusForbidden, "POST /v1/queues/g/receive", `{"topic":"__consumer_offsets"}`),
+		"cannot be a queue")
 }
 
 // A rejection must not decompress a batch once for each of its records. Otherwise it outlasts its own locks.
@@ -87,10 +88,12 @@ func TestRejectionOfALargeBatch(t *testing.T) {
 	a.settle(http.StatusOK, "reject", "", jobs...)
 	runtime.ReadMemStats(&after)
 	require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(1<<30), "the batch has 20 MB")
-	n.eventually("all letters", func() error { return errorUnless(len(a.page("/v1/topics/dead/records?limit=2000").Records) == 1000) })
+	n.eventually("all dead letters", func() error {
+		return errorUnless(len(a.page("/v1/topics/dead/records?limit=2000").Records) == 1000)
+	})
 }
 
-// docs/guides/queues.md: an answer has 4 MiB unless its first batch is larger. zue-client work relies on a bound.
+// docs/guides/queues.md: a response has 4 MiB unless its first batch is larger. zue-client work relies on a bound.
 func TestReceiveBoundsCompressedRecords(t *testing.T) {
 	t.Parallel()
 	n := startCluster(t, 1).nodes[0]
@@ -107,7 +110,7 @@ func TestReceiveBoundsCompressedRecords(t *testing.T) {
 }
 
 // Queues without workers must not take the memory that other groups need.
-func TestAbandonedQueuesLeaveRoomForGroups(t *testing.T) {
+func TestAbandonedQueuesLeaveMemoryForGroups(t *testing.T) {
 	t.Parallel()
 	n := startCluster(t, 1).nodes[0]
 	a, k := newAPI(t, n.addr), kafkaClient(t, n.addr)
@@ -131,7 +134,8 @@ func TestAbandonedQueuesLeaveRoomForGroups(t *testing.T) {
 			})
 		}
 		a.put("jobs", 0, "saves the queue")
-		askKafka[*kmsg.ShareAcknowledgeResponse](t, c, &kmsg.ShareAcknowledgeRequest{GroupID: &group, MemberID: new("m"), ShareSessionEpoch: -1})
+		askKafka[*kmsg.ShareAcknowledgeResponse](t, c,
+			&kmsg.ShareAcknowledgeRequest{GroupID: &group, MemberID: new("m"), ShareSessionEpoch: -1})
 		require.NoError(t, c.Close())
 	}
 	require.NoError(t, commitOffset(t, dial(t, n.addr), "committer", 1))
@@ -141,13 +145,18 @@ func TestAbandonedQueuesLeaveRoomForGroups(t *testing.T) {
 	require.NoError(t, kerr.ErrorForCode(joined.ErrorCode))
 }
 
-// A queue passes the holes of a compressed batch, and keeps its state through the compaction of the offsets and a restart.
+// A queue passes the holes of a compressed batch, and keeps its state through the compaction of the offsets and a
+// restart.
 func TestQueueSurvivesCompaction(t *testing.T) {
 	t.Parallel()
 	n := startCluster(t, 1, func(o *MemberOptions) { o.CleanInterval = 20 * time.Millisecond }).nodes[0]
-	settings := []api.SettingChange{{Name: "cleanup.policy", Value: "compact"}, {Name: "delete.retention.ms", Value: "0"}}
-	require.Equal(t, []string{""}, n.dial().change(api.TopicChange{Op: api.CreateTopic, Name: "t", Partitions: 1, Settings: settings}))
-	require.Equal(t, []string{""}, n.dial().change(api.TopicChange{Op: api.CreateTopic, Name: "filler", Partitions: 1, Settings: settings}))
+	settings := []api.SettingChange{
+		{Name: "cleanup.policy", Value: "compact"}, {Name: "delete.retention.ms", Value: "0"},
+	}
+	require.Equal(t, []string{""},
+		n.dial().change(api.TopicChange{Op: api.CreateTopic, Name: "t", Partitions: 1, Settings: settings}))
+	require.Equal(t, []string{""},
+		n.dial().change(api.TopicChange{Op: api.CreateTopic, Name: "filler", Partitions: 1, Settings: settings}))
 	const partition, filler = 1, 2
 	var records, tombstones []storage.Record
 	for i := range 12 {
@@ -182,8 +191,8 @@ func TestQueueSurvivesCompaction(t *testing.T) {
 	require.Len(t, a.page("/v1/topics/dead/records?wait=60").Records, 1)
 }
 
-// The largest acknowledgement fits into an entry. The test does not run in parallel: with the race detector, the leader needs seconds of
-// processor time to decode the request, and the follower waits for only 10 s.
+// The largest acknowledgement fits into an entry. The test does not run in parallel: with the race detector, the leader
+// needs seconds of processor time to decode the request, and the follower waits for only 10 s.
 func TestLargestAcknowledgement(t *testing.T) {
 	c := startCluster(t, 3)
 	led := c.leader()
@@ -199,8 +208,11 @@ func TestLargestAcknowledgement(t *testing.T) {
 	}
 	jobs := a.receive("jobs", 1000, "0s")
 	require.Len(t, jobs, 1000)
-	a.settle(http.StatusOK, "reject", `,"appends":[{"topic":"results","records":[`+strings.Join(results, ",")+`]}]`, jobs...)
-	c.eventually("all letters", func() error { return errorUnless(len(led.current.groups.UnwrittenDeadLetters()) == 0) })
+	a.settle(http.StatusOK, "reject",
+		`,"appends":[{"topic":"results","records":[`+strings.Join(results, ",")+`]}]`, jobs...)
+	c.eventually("all dead letters", func() error {
+		return errorUnless(len(led.current.groups.UnwrittenDeadLetters()) == 0)
+	})
 }
 
 func TestRevocationEndsAReceive(t *testing.T) {
@@ -219,7 +231,8 @@ func TestRevocationEndsAReceive(t *testing.T) {
 	require.Equal(t, http.StatusForbidden, <-status)
 }
 
-// Each job has one result or one dead letter, although leaders stop, and the topic for further results is deleted again and again.
+// Each job has one result or one dead letter, although leaders stop, and the topic for further results is deleted again
+// and again.
 func TestResultsAreWrittenOnce(t *testing.T) {
 	t.Parallel()
 	const count = 300
@@ -229,12 +242,13 @@ func TestResultsAreWrittenOnce(t *testing.T) {
 	createTopics(t, k, nil, "jobs", "results", "dead", "churn")
 	require.NoError(t, configureGroup(t, k, "errors.deadletterqueue.topic.name=dead", "errors.deadletterqueue.copy.record.enable=true",
 		"share.record.lock.duration.ms=1000", "share.delivery.count.limit=1000", "share.retry.backoff.ms=0"))
-	newAPI(t, led.addr).want(http.StatusOK, "POST /v1/topics/jobs/records", `{"records":[`+strings.Repeat(`{"value":"v"},`, count-1)+`{"value":"v"}]}`)
+	newAPI(t, led.addr).want(http.StatusOK, "POST /v1/topics/jobs/records",
+		`{"records":[`+strings.Repeat(`{"value":"v"},`, count-1)+`{"value":"v"}]}`)
 	var apis []*httpAPI
 	for _, n := range c.nodes {
 		apis = append(apis, newAPI(t, n.addr))
 	}
-	try := func(i int, route, body string) (answer string) {
+	try := func(i int, route, body string) (response string) {
 		if r, err := apis[i%3].send(route, body); err == nil {
 			defer r.Body.Close()
 			if b, err := io.ReadAll(r.Body); err == nil && r.StatusCode == http.StatusOK {
@@ -251,12 +265,13 @@ func TestResultsAreWrittenOnce(t *testing.T) {
 	for w := range 6 {
 		workers.Go(func() {
 			for i := w; ctx.Err() == nil; i++ {
-				answer := try(i, "POST /v1/queues/g/receive", `{"topic":"jobs","from":"start","wait":"100ms"}`)
-				if answer == "" {
+				response := try(i, "POST /v1/queues/g/receive", `{"topic":"jobs","from":"start","wait":"100ms"}`)
+				if response == "" {
 					continue
 				}
-				for _, j := range decoded[struct{ Deliveries []job }](t, answer).Deliveries {
-					body := fmt.Sprintf(`{"accept":[%q],"appends":[{"topic":"results","records":[{"value":"%d"}]}`, j.Receipt, j.Record.Offset)
+				for _, j := range decoded[struct{ Deliveries []job }](t, response).Deliveries {
+					body := fmt.Sprintf(`{"accept":[%q],"appends":[{"topic":"results","records":[{"value":"%d"}]}`,
+						j.Receipt, j.Record.Offset)
 					if j.Count == 1 && j.Record.Offset%4 == 1 {
 						body += `,{"topic":"churn","records":[{"value":"v"}]}`
 					}
@@ -285,7 +300,9 @@ func TestResultsAreWrittenOnce(t *testing.T) {
 	}
 	a := newAPI(t, c.leader().addr)
 	read := func(topic string) []string { return a.page("/v1/topics/" + topic + "/records?limit=1000").values() }
-	harness.AwaitCount(t, "results and dead letters", count, func() int { return len(read("results")) + len(read("dead")) })
+	harness.AwaitCount(t, "results and dead letters", count, func() int {
+		return len(read("results")) + len(read("dead"))
+	})
 	cancel()
 	workers.Wait()
 	seen := map[string]bool{}
@@ -305,12 +322,15 @@ func errorUnless(holds bool) error {
 	return io.ErrNoProgress
 }
 
-// A result for a topic that is being deleted must not make the leader load its machine again, which forgets the members of all share groups.
+// A result for a topic that is being deleted must not make the leader load its machine again, which forgets the members
+// of all share groups.
 func TestDeletedResultTopicKeepsTheMachine(t *testing.T) {
 	t.Parallel()
 	led := startCluster(t, 1).nodes[0]
 	a, c := newAPI(t, led.addr), dial(t, led.addr)
-	beat := &kmsg.ShareGroupHeartbeatRequest{GroupID: "bystander", MemberID: "m", SubscribedTopicNames: []string{"default"}}
+	beat := &kmsg.ShareGroupHeartbeatRequest{
+		GroupID: "bystander", MemberID: "m", SubscribedTopicNames: []string{"default"},
+	}
 	beat.MemberEpoch = askKafka[*kmsg.ShareGroupHeartbeatResponse](t, c, beat).MemberEpoch
 	for round := range 50 {
 		a.want(http.StatusCreated, "POST /v1/topics", `{"name":"results"}`)
@@ -319,10 +339,10 @@ func TestDeletedResultTopicKeepsTheMachine(t *testing.T) {
 		var deleter sync.WaitGroup
 		deleter.Go(func() { a.call("DELETE /v1/topics/results", "") })
 		a.page("/v1/topics/default/records") // the deletion gets a lead
-		status, answer := a.call("POST /v1/queues/g/acknowledge", `{"accept":["`+jobs[0].Receipt+`"]`+oneResult+`}`)
+		status, response := a.call("POST /v1/queues/g/acknowledge", `{"accept":["`+jobs[0].Receipt+`"]`+oneResult+`}`)
 		deleter.Wait()
 		a.receive("default", 1, "0s")
 		err := kerr.ErrorForCode(askKafka[*kmsg.ShareGroupHeartbeatResponse](t, c, beat).ErrorCode)
-		require.NoError(t, err, "round %d: %d %s", round, status, answer)
+		require.NoError(t, err, "round %d: %d %s", round, status, response)
 	}
 }

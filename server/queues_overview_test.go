@@ -33,11 +33,14 @@ func TestQueueOverview(t *testing.T) {
 	a.settle(http.StatusOK, "accept", "", jobs[0])
 	a.settle(http.StatusOK, "reject", "", jobs[1])
 
-	require.Contains(t, a.want(http.StatusOK, "GET /v1/groups?topic=jobs", ""), `"type":"share","state":"Empty","members":0,"lag":3,"topics":["jobs"]`)
+	require.Contains(t, a.want(http.StatusOK, "GET /v1/groups?topic=jobs", ""),
+		`"type":"share","state":"Empty","members":0,"lag":3,"topics":["jobs"]`)
 	described := a.want(http.StatusOK, "GET /v1/groups/g", "")
-	require.Contains(t, described, `"offset":1,"end":4,"lag":3,"queue":{"locked":1,"delayed":0,"dropped":0,"unwritten_dead_letters":1,`)
+	require.Contains(t, described,
+		`"offset":1,"end":4,"lag":3,"queue":{"locked":1,"delayed":0,"dropped":0,"unwritten_dead_letters":1,`)
 	const day = 24 * 3600
-	require.Equal(t, 5, int(*decoded[api.Group](t, described).Offsets[0].Queue.Age/day), "the second record of the batch")
+	require.Equal(t, 5, int(*decoded[api.Group](t, described).Offsets[0].Queue.Age/day),
+		"the second record of the batch")
 	metrics := newAPI(t, led.addr).want(http.StatusOK, "GET /metrics", "")
 	for _, line := range []string{
 		`zue_group_lag_records{group="g",topic="jobs"} 3`, `zue_group_position_records{group="g",topic="jobs"} 1`,
@@ -61,7 +64,8 @@ func TestQueueOverview(t *testing.T) {
 	require.Contains(t, a.want(http.StatusConflict, "POST /v1/groups/g/reset", `{"to":"end"}`), "locked records")
 	a.settle(http.StatusOK, "accept", "", jobs[2])
 	require.Contains(t, a.want(http.StatusOK, "POST /v1/groups/g/reset", `{"to":"end"}`), `"from":3,"to":4`)
-	require.Contains(t, newAPI(t, led.addr).want(http.StatusOK, "GET /metrics", ""), `zue_queue_oldest_record_age_seconds{group="g",topic="jobs"} 0`)
+	require.Contains(t, newAPI(t, led.addr).want(http.StatusOK, "GET /metrics", ""),
+		`zue_queue_oldest_record_age_seconds{group="g",topic="jobs"} 0`)
 }
 
 // A reset in several entries could be interrupted by a failover or a limit.
@@ -69,7 +73,8 @@ func TestResetOfWideQueueIsOneEntry(t *testing.T) {
 	t.Parallel()
 	const partitions = 10_000
 	addr, _, log := start(t, storage.Options{})
-	newAPI(t, addr).want(http.StatusCreated, "POST /v1/topics", fmt.Sprintf(`{"name":"wide","partitions":%d}`, partitions))
+	newAPI(t, addr).want(http.StatusCreated, "POST /v1/topics",
+		fmt.Sprintf(`{"name":"wide","partitions":%d}`, partitions))
 	offsets := kadm.Offsets{}
 	for i := range int32(partitions) {
 		offsets.AddOffset("wide", i, 0, -1)
@@ -110,7 +115,8 @@ func TestAgesHaveABudget(t *testing.T) {
 	require.NoError(t, k.ProduceSync(t.Context(), records...).FirstErr())
 	_, err := kadm.NewClient(k).AlterShareGroupOffsets(t.Context(), "g", offsets)
 	require.NoError(t, err)
-	require.Equal(t, partitions-reads, strings.Count(a.want(http.StatusOK, "GET /v1/groups/g", ""), `"oldest_age_seconds":null`))
+	require.Equal(t, partitions-reads,
+		strings.Count(a.want(http.StatusOK, "GET /v1/groups/g", ""), `"oldest_age_seconds":null`))
 }
 
 func TestShareMemberInOverview(t *testing.T) {
@@ -123,7 +129,8 @@ func TestShareMemberInOverview(t *testing.T) {
 	require.NoError(t, err)
 	defer consumer.Close()
 	require.NoError(t, consumer.PollFetches(t.Context()).Err())
-	require.Regexp(t, `"assignment":\[{"topic":"orders","partitions":\[0.*"oldest_age_seconds":\d`, newAPI(t, addr).want(http.StatusOK, "GET /v1/groups/g", ""))
+	require.Regexp(t, `"assignment":\[{"topic":"orders","partitions":\[0.*"oldest_age_seconds":\d`,
+		newAPI(t, addr).want(http.StatusOK, "GET /v1/groups/g", ""))
 }
 
 func TestQueueOverviewHidesTopics(t *testing.T) {

@@ -39,7 +39,8 @@ func (a *httpAPI) settle(status int, outcome, more string, jobs ...job) string {
 	for _, j := range jobs {
 		receipts = append(receipts, `"`+j.Receipt+`"`)
 	}
-	return a.want(status, "POST /v1/queues/g/acknowledge", fmt.Sprintf(`{%q:[%s]%s}`, outcome, strings.Join(receipts, ","), more))
+	return a.want(status, "POST /v1/queues/g/acknowledge",
+		fmt.Sprintf(`{%q:[%s]%s}`, outcome, strings.Join(receipts, ","), more))
 }
 
 // shown returns the value and the delivery count of each job.
@@ -53,7 +54,9 @@ func shown(jobs []job) (all []string) {
 // configureGroup sets settings of the group "g". Each is name=value.
 func configureGroup(t *testing.T, c *kgo.Client, settings ...string) error {
 	t.Helper()
-	r := kmsg.IncrementalAlterConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: "g"}
+	r := kmsg.IncrementalAlterConfigsRequestResource{
+		ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: "g",
+	}
 	for _, s := range settings {
 		name, value, _ := strings.Cut(s, "=")
 		r.Configs = append(r.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: name, Value: &value})
@@ -81,15 +84,18 @@ func TestQueueOverHTTP(t *testing.T) {
 	a, k := newAPI(t, c.followers(led)[0].addr), kafkaClient(t, led.addr)
 	createTopics(t, k, nil, "jobs", "results", "dead")
 	require.NoError(t, configureGroup(t, k, "share.delivery.count.limit=2", "errors.deadletterqueue.topic.name=dead", "errors.deadletterqueue.copy.record.enable=true"))
-	a.want(http.StatusOK, "POST /v1/topics/jobs/records", `{"records":[{"value":"a"},{"value":"b"},{"value":"c"},{"value":"d"}]}`)
+	a.want(http.StatusOK, "POST /v1/topics/jobs/records",
+		`{"records":[{"value":"a"},{"value":"b"},{"value":"c"},{"value":"d"}]}`)
 
 	first, second := a.receive("jobs", 3, "0s"), a.receive("jobs", 3, "0s")
 	require.Equal(t, []string{"a#1", "b#1", "c#1"}, shown(first))
 	require.Equal(t, []string{"d#1"}, shown(second))
 	require.Empty(t, a.receive("jobs", 3, "10ms"))
 
-	require.Contains(t, a.settle(http.StatusOK, "accept", oneResult, first[0]), `{"topic":"results","partition":0,"offset":0}`)
-	require.Contains(t, a.settle(http.StatusConflict, "accept", oneResult, first[0], first[1]), `"receipts":["`+first[0].Receipt+`"]`)
+	require.Contains(t, a.settle(http.StatusOK, "accept", oneResult, first[0]),
+		`{"topic":"results","partition":0,"offset":0}`)
+	require.Contains(t, a.settle(http.StatusConflict, "accept", oneResult, first[0], first[1]),
+		`"receipts":["`+first[0].Receipt+`"]`)
 	a.settle(http.StatusUnprocessableEntity, "renew", oneResult, first[1])
 	a.settle(http.StatusOK, "renew", "", first[1])
 	a.settle(http.StatusOK, "reject", "", first[1])
@@ -122,7 +128,8 @@ func TestQueueWithFranz(t *testing.T) {
 		records = append(records, kgo.StringRecord(fmt.Sprint(i)))
 	}
 	require.NoError(t, producer.ProduceSync(t.Context(), records...).FirstErr())
-	consumer, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.ShareGroup("g"), kgo.ConsumeTopics("orders"), kgo.ShareMaxRecords(7))
+	consumer, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.ShareGroup("g"), kgo.ConsumeTopics("orders"),
+		kgo.ShareMaxRecords(7))
 	require.NoError(t, err)
 	defer consumer.Close()
 	for accepted := map[int64]bool{}; len(accepted) < len(records); {
@@ -165,7 +172,8 @@ func TestReceiveWaits(t *testing.T) {
 	}
 }
 
-// A worker that takes one record at a time passes long gaps, although an earlier record is locked, and the group has few locks.
+// A worker that takes one record at a time passes long gaps, although an earlier record is locked, and the group has
+// few locks.
 func TestGapsBlockNoQueue(t *testing.T) {
 	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
@@ -222,12 +230,13 @@ func TestUnwritableDeadLetterStaysPending(t *testing.T) {
 	a, k := newAPI(t, n.addr), kafkaClient(t, n.addr)
 	createTopics(t, k, nil, "jobs")
 	require.NoError(t, configureGroup(t, k, "errors.deadletterqueue.topic.name=dead", "errors.deadletterqueue.copy.record.enable=true"))
-	a.want(http.StatusOK, "POST /v1/topics/jobs/records", `{"records":[{"value":"no key"},{"key":"k","value":"key"},{"value":"later"}]}`)
+	a.want(http.StatusOK, "POST /v1/topics/jobs/records",
+		`{"records":[{"value":"no key"},{"key":"k","value":"key"},{"value":"later"}]}`)
 	a.settle(http.StatusOK, "reject", "", a.receive("jobs", 2, "0s")...)
 	require.Equal(t, []string{"later#1"}, shown(a.receive("jobs", 9, "0s")))
 	require.Equal(t, map[string]int{"g": 2}, n.current.groups.UnwrittenDeadLetters())
 
-	// A compacted topic refuses the first letter, which does not hold back the second one.
+	// A compacted topic refuses the first dead letter, which does not hold back the second one.
 	createTopics(t, k, map[string]*string{"cleanup.policy": new("compact")}, "dead")
 	require.Equal(t, []string{"key"}, a.page("/v1/topics/dead/records?wait=60").values())
 	require.Equal(t, map[string]int{"g": 1}, n.current.groups.UnwrittenDeadLetters())
@@ -235,7 +244,7 @@ func TestUnwritableDeadLetterStaysPending(t *testing.T) {
 	require.Equal(t, []string{"no key"}, a.page("/v1/topics/dead/records?offset=1&wait=60").values())
 }
 
-func TestRightsOnQueues(t *testing.T) {
+func TestPermissionsOnQueues(t *testing.T) {
 	t.Parallel()
 	c := startSecure(t, 1, false)
 	a, ctx := newAPI(t, c.led.addr), t.Context()
@@ -243,17 +252,20 @@ func TestRightsOnQueues(t *testing.T) {
 	jobs := a.as("root").receive("theirs", 1, "0s")
 	a.as("reader").settle(http.StatusForbidden, "accept", "", jobs...)
 	own := a.as("reader").receive("mine", 1, "0s")
-	a.as("reader").settle(http.StatusForbidden, "accept", `,"appends":[{"topic":"mine","records":[{"value":"v"}]}]`, own...)
+	a.as("reader").settle(http.StatusForbidden, "accept",
+		`,"appends":[{"topic":"mine","records":[{"value":"v"}]}]`, own...)
 
 	// A user that may alter the group must not get the records of another topic as dead letters.
 	require.NoError(t, c.root.AddUser(ctx, "mallory", passwordOf("mallory")))
 	require.NoError(t, c.root.Grant(ctx, "mallory", api.Grant{Permission: api.PermissionAdmin, Pattern: "mi*"}))
-	require.ErrorIs(t, configureGroup(t, c.kafka("mallory"), "errors.deadletterqueue.topic.name=theirs"), kerr.TopicAuthorizationFailed)
+	require.ErrorIs(t, configureGroup(t, c.kafka("mallory"), "errors.deadletterqueue.topic.name=theirs"),
+		kerr.TopicAuthorizationFailed)
 	require.NoError(t, configureGroup(t, c.kafka("mallory"), "errors.deadletterqueue.topic.name=mine", "errors.deadletterqueue.copy.record.enable=true"))
 	a.as("root").settle(http.StatusOK, "reject", "", jobs...)
 	require.Equal(t, []string{"record of mine"}, a.as("root").page("/v1/topics/mine/records").values())
 	require.NoError(t, c.root.Grant(ctx, "mallory", api.Grant{Permission: api.PermissionRead, Pattern: "theirs"}))
-	require.Equal(t, []string{"record of theirs"}, a.as("root").page("/v1/topics/mine/records?offset=1&wait=60").values())
+	require.Equal(t, []string{"record of theirs"},
+		a.as("root").page("/v1/topics/mine/records?offset=1&wait=60").values())
 }
 
 // A group that began a partition only when it found nothing else would skip the records that arrive until then.

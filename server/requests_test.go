@@ -50,7 +50,7 @@ func (p *peer) send(m message) {
 	require.NoError(p.t, err)
 }
 
-// frame returns the next answer.
+// frame returns the next response.
 func (p *peer) frame() wire.Frame {
 	p.t.Helper()
 	for {
@@ -227,7 +227,8 @@ func TestBatchAppend(t *testing.T) {
 	addr, _, log := start(t, storage.Options{})
 	p := newPeer(t, addr)
 	require.Equal(t, receipt{wire.AppendedBatch{First: 0, Count: 2}, 2, 1}, p.batch(encoded(batch.CodecNone, "a", "b")))
-	require.Equal(t, receipt{wire.AppendedBatch{First: 2, Count: 3}, 2, 1}, p.batch(encoded(batch.CodecZstd, "c", "d", "e")))
+	require.Equal(t, receipt{wire.AppendedBatch{First: 2, Count: 3}, 2, 1},
+		p.batch(encoded(batch.CodecZstd, "c", "d", "e")))
 
 	m := encoded(batch.CodecNone, "f")
 	m.Conditional, m.EndOffset = true, 4
@@ -252,7 +253,7 @@ func TestBatchAppend(t *testing.T) {
 	require.Zero(t, newPeer(t, addr).batch(encoded(batch.CodecNone, "a")).Copies)
 }
 
-// A client sends records, batches and reads in one write, some of them invalid. The answers come in order, and each
+// A client sends records, batches and reads in one write, some of them invalid. The responses come in order, and each
 // read sees the appends before it.
 func TestOrder(t *testing.T) {
 	t.Parallel()
@@ -323,7 +324,7 @@ func TestFetch(t *testing.T) {
 // A fetch waits until there are enough entries, its time is up, or the server stops.
 func TestFetchWaits(t *testing.T) {
 	t.Parallel()
-	// Without syncs, the log starts no new segment early, which would end an answer.
+	// Without syncs, the log starts no new segment early, which would end a response.
 	addr, s, _ := start(t, storage.Options{Sync: storage.SyncNever()})
 	p, q := newPeer(t, addr), newPeer(t, addr)
 	q.batch(encoded(batch.CodecNone, "a"))

@@ -33,7 +33,8 @@ func TestReservedTopics(t *testing.T) {
 		p.send(callOf(api.ChangeTopics, api.TopicChanges{Changes: []api.TopicChange{{Op: api.CreateTopic, Name: name, Partitions: 1}}}))
 		require.Equal(t, wire.TypeError, p.frame().Type, name)
 		require.NotZero(t, createTopic(t, c, name).ErrorCode, name)
-		askKafka[*kmsg.MetadataResponse](t, c, &kmsg.MetadataRequest{AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: &name}}})
+		askKafka[*kmsg.MetadataResponse](t, c,
+			&kmsg.MetadataRequest{AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: &name}}})
 	}
 	require.Equal(t, 2, s.member.Status().Topics.Count, "the server has created only the topic of offsets")
 	for _, name := range []string{"__debezium-heartbeat.db", "_schemas", "__zue", "__zuerich"} {
@@ -50,18 +51,22 @@ func TestReservedTopics(t *testing.T) {
 		p.send(m)
 		require.Contains(t, p.refused(wire.CodeInvalidTopic), "only the server may change")
 	}
-	for _, change := range []api.TopicChange{{Op: api.DeleteTopic}, {Op: api.AlterTopic}, {Op: api.GrowTopic, Partitions: 2}} {
+	for _, change := range []api.TopicChange{
+		{Op: api.DeleteTopic}, {Op: api.AlterTopic}, {Op: api.GrowTopic, Partitions: 2},
+	} {
 		change.Name = wire.OffsetsTopic
 		p.send(callOf(api.ChangeTopics, api.TopicChanges{Changes: []api.TopicChange{change}}))
 		p.refused(wire.CodeInvalidTopic)
 	}
 
 	admin := kadm.NewClient(kafkaClient(t, addr))
-	_, errs := responses(t, kafkaClient(t, addr), produceRequest(wire.OffsetsTopic, batch.Append(nil, []storage.Record{{}}, 1)))
+	_, errs := responses(t, kafkaClient(t, addr),
+		produceRequest(wire.OffsetsTopic, batch.Append(nil, []storage.Record{{}}, 1)))
 	_, deleted := admin.DeleteTopic(t.Context(), wire.OffsetsTopic)
 	grown, err := admin.UpdatePartitions(t.Context(), 2, wire.OffsetsTopic)
 	require.NoError(t, err)
-	altered, err := admin.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Name: "cleanup.policy", Value: new("delete")}}, wire.OffsetsTopic)
+	altered, err := admin.AlterTopicConfigs(t.Context(),
+		[]kadm.AlterConfig{{Name: "cleanup.policy", Value: new("delete")}}, wire.OffsetsTopic)
 	require.NoError(t, err)
 	for _, err := range append(errs, deleted, grown.Error(), altered[0].Err) {
 		require.ErrorIs(t, err, kerr.InvalidTopicException)
@@ -75,7 +80,9 @@ func TestPageOfCompactedTopic(t *testing.T) {
 		o.Storage.SegmentBytes, o.CleanInterval = storage.MinSegmentBytes, 10*time.Millisecond
 	})
 	n := c.nodes[0]
-	compact := api.TopicChange{Op: api.AlterTopic, Name: "default", Settings: []api.SettingChange{{Name: "cleanup.policy", Value: "compact"}}}
+	compact := api.TopicChange{
+		Op: api.AlterTopic, Name: "default", Settings: []api.SettingChange{{Name: "cleanup.policy", Value: "compact"}},
+	}
 	require.Equal(t, []string{""}, n.dial().change(compact))
 	writer := connect(t, n.addr, client.Options{})
 	c.eventually("the removal of the first segment", func() error {
@@ -98,7 +105,8 @@ func TestPageOfCompactedTopic(t *testing.T) {
 func createTopicsRequest(count int, partitions int32, validateOnly bool) *kmsg.CreateTopicsRequest {
 	r := &kmsg.CreateTopicsRequest{ValidateOnly: validateOnly}
 	for i := range count {
-		r.Topics = append(r.Topics, kmsg.CreateTopicsRequestTopic{Topic: fmt.Sprint("t", i), NumPartitions: partitions, ReplicationFactor: -1})
+		r.Topics = append(r.Topics,
+			kmsg.CreateTopicsRequestTopic{Topic: fmt.Sprint("t", i), NumPartitions: partitions, ReplicationFactor: -1})
 	}
 	return r
 }
@@ -127,7 +135,8 @@ func TestKafkaChangesShareAnEntry(t *testing.T) {
 		before := log.LastPosition().Index
 		askKafka[kmsg.Response](t, c, step.Request)
 		require.Equal(t, step.partitions, led.Status().Topics.Partitions)
-		require.InDelta(t, 2, log.LastPosition().Index-before, 1, "%T: one entry, and perhaps a checkpoint and a mark", step.Request)
+		require.InDelta(t, 2, log.LastPosition().Index-before, 1,
+			"%T: one entry, and perhaps a checkpoint and a clock entry", step.Request)
 	}
 }
 
@@ -162,7 +171,9 @@ func TestEachReadRepairs(t *testing.T) {
 	repaired := 0
 	for name, read := range map[string]func(){
 		"record": func() { require.Equal(t, value, n.dial().value(0)) },
-		"fetch":  func() { require.Equal(t, []string{value}, valuesOf(t, n.dial().fetch(fetchOne{MaxBytes: 1000}), 0)) },
+		"fetch": func() {
+			require.Equal(t, []string{value}, valuesOf(t, n.dial().fetch(fetchOne{MaxBytes: 1000}), 0))
+		},
 		"search by time": func() {
 			p := n.dial()
 			p.send(wire.OffsetForTimeRequest{Timestamp: 1})
@@ -170,14 +181,20 @@ func TestEachReadRepairs(t *testing.T) {
 		},
 		"ListOffsets": func() {
 			a := askKafka[*kmsg.ListOffsetsResponse](t, dial(t, n.addr), &kmsg.ListOffsetsRequest{Topics: []kmsg.ListOffsetsRequestTopic{
-				{Topic: "default", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: 1, CurrentLeaderEpoch: -1}}},
+				{
+					Topic:      "default",
+					Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: 1, CurrentLeaderEpoch: -1}},
+				},
 			}})
 			require.NoError(t, kerr.ErrorForCode(a.Topics[0].Partitions[0].ErrorCode))
 			require.Positive(t, a.Topics[0].Partitions[0].Timestamp)
 		},
 		"Kafka's fetch": func() {
 			a := askKafka[*kmsg.FetchResponse](t, dial(t, n.addr), &kmsg.FetchRequest{Topics: []kmsg.FetchRequestTopic{
-				{Topic: "default", Partitions: []kmsg.FetchRequestTopicPartition{{CurrentLeaderEpoch: -1, LastFetchedEpoch: -1}}},
+				{
+					Topic:      "default",
+					Partitions: []kmsg.FetchRequestTopicPartition{{CurrentLeaderEpoch: -1, LastFetchedEpoch: -1}},
+				},
 			}})
 			require.Contains(t, string(a.Topics[0].Partitions[0].RecordBatches), value)
 		},
@@ -210,7 +227,7 @@ func TestFetchVerifiesEachTime(t *testing.T) {
 	}
 }
 
-// Forwarded requests use the connections between the nodes, so they need no place among the leader's clients.
+// Forwarded requests use the connections between the nodes, so they need no slot among the leader's clients.
 func TestForwardingNeedsNoConnection(t *testing.T) {
 	t.Parallel()
 	k := startCluster(t, 3, func(o *MemberOptions) { o.Server.MaxConnections = 3 })

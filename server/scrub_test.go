@@ -43,7 +43,8 @@ func TestScrubLogsDamage(t *testing.T) {
 		Server: Options{ScrubInterval: time.Millisecond, Logger: slog.New(slog.NewTextHandler(&out, nil))},
 	})
 	require.NoError(t, err)
-	require.Eventually(t, func() bool { return bytes.Contains([]byte(out.String()), []byte("damaged=1")) }, time.Minute, time.Millisecond, "%s", &out)
+	require.Eventually(t, func() bool { return bytes.Contains([]byte(out.String()), []byte("damaged=1")) }, time.Minute,
+		time.Millisecond, "%s", &out)
 	require.Contains(t, out.String(), "scrub found damage")
 	require.Contains(t, strings.Join(m.Status().Warnings, "\n"), "zue-server salvage")
 	require.Equal(t, 1, m.Status().Cluster.Damaged)
@@ -61,7 +62,8 @@ func TestScrubRepairsDamage(t *testing.T) {
 	c.whole(100)
 	n := c.followers(c.leader())[0]
 	damage(t, n.dir)
-	require.Eventually(t, func() bool { st := n.Status(); return st.Cluster.Repaired > 0 && st.Cluster.Damaged == 0 }, time.Minute, 5*time.Millisecond)
+	require.Eventually(t, func() bool { st := n.Status(); return st.Cluster.Repaired > 0 && st.Cluster.Damaged == 0 },
+		time.Minute, 5*time.Millisecond)
 }
 
 // The status reports damage of which no running node has a good copy.
@@ -76,6 +78,7 @@ func TestFailedRepairIsReported(t *testing.T) {
 	}
 	damage(t, led.dir)
 	led.current.broker.Scrub()
-	require.Eventually(t, func() bool { return led.Status().Cluster.Damaged == 0 && led.current.node.Damage() == 0 }, patience, 5*time.Millisecond)
+	require.Eventually(t, func() bool { return led.Status().Cluster.Damaged == 0 && led.current.node.Damage() == 0 },
+		patience, 5*time.Millisecond)
 	require.Contains(t, strings.Join(led.Status().Warnings, "\n"), "could not repair")
 }

@@ -70,8 +70,8 @@ func (a testCA) trust() *tls.Config {
 	return c
 }
 
-// secureCluster has a secret, the administrator root, and one record in each of the topics default, mine and theirs. The user
-// reader may read mine, and the user writer may write it.
+// secureCluster has a secret, the administrator root, and one record in each of the topics default, mine and theirs.
+// The user reader may read mine, and the user writer may write it.
 type secureCluster struct {
 	*testCluster
 	ca         testCA // of the nodes
@@ -95,8 +95,8 @@ func startSecure(t testing.TB, nodes int, withTLS bool, tune ...func(*broker.Opt
 	c.testCluster = startCluster(t, nodes, func(o *MemberOptions) {
 		o.TLS, o.HTTP.Pprof, o.SecretFile = files, true, writeFile(t, filepath.Join(c.files, fmt.Sprint("secret", o.Self)), testSecret)
 		if withTLS {
-			// With the race detector on a busy machine, a large append over TLS can exceed the default of 5 s. The timeout stays
-			// below patience, because a test may have to wait for an append to fail.
+			// With the race detector on a busy machine, a large append over TLS can exceed the default of 5 s. The
+			// timeout stays below patience, because a test may have to wait for an append to fail.
 			o.Conf.Timeout = patience / 2
 		}
 		o.test.tune = func(s *broker.Options) {
@@ -115,7 +115,7 @@ func startSecure(t testing.TB, nodes int, withTLS bool, tune ...func(*broker.Opt
 		require.NoError(t, c.root.AddUser(ctx, user, passwordOf(user)))
 		require.NoError(t, c.root.Grant(ctx, user, api.Grant{Permission: right, Pattern: "mi*"}))
 	}
-	p := c.login(c.led, "root")
+	p := c.connectAs(c.led, "root")
 	c.partitions = map[string]uint32{"default": 0, "mine": p.create("mine", 1)[0], "theirs": p.create("theirs", 1)[0]}
 	for name, partition := range c.partitions {
 		p.appendTo(partition, "record of "+name)
@@ -144,8 +144,8 @@ func (c *secureCluster) as(user string) client.Options {
 	return client.Options{TLS: c.tls, User: user, Password: passwordOf(user)}
 }
 
-// login connects as a user, or without a login if user is empty.
-func (c *secureCluster) login(n *testNode, user string) *peer {
+// connectAs connects as a user, or without authentication if user is empty.
+func (c *secureCluster) connectAs(n *testNode, user string) *peer {
 	c.t.Helper()
 	var conn net.Conn = dial(c.t, n.addr)
 	if config := c.tls.Clone(); config != nil {
@@ -153,7 +153,7 @@ func (c *secureCluster) login(n *testNode, user string) *peer {
 		conn = tls.Client(conn, config)
 	}
 	if user != "" {
-		require.NoError(c.t, wire.Login(conn, user, passwordOf(user)))
+		require.NoError(c.t, wire.Authenticate(conn, user, passwordOf(user)))
 	}
 	return peerOn(c.t, conn)
 }
@@ -175,9 +175,16 @@ func TestFirstAdministrator(t *testing.T) {
 	n := startCluster(t, 1).nodes[0]
 	stranger, waiting := connect(t, n.addr, client.Options{}), n.dial()
 	requireCode(t, wire.CodeUnauthenticated, stranger.AddUser(t.Context(), "first", "password"))
-	waiting.send(callOf(api.ChangeTopics, api.TopicChanges{Changes: []api.TopicChange{{Op: api.CreateTopic, Name: wire.UsersTopic, Partitions: 1}}}))
+	waiting.send(callOf(api.ChangeTopics, api.TopicChanges{Changes: []api.TopicChange{{
+		Op: api.CreateTopic, Name: wire.UsersTopic, Partitions: 1,
+	}}}))
 	waiting.refused(wire.CodeForbidden)
-	waiting.send(wire.FetchRequest{WaitMillis: 20_000, MinBytes: 1, MaxBytes: 1 << 20, Partitions: []wire.FetchPartition{{Partition: wire.WholeLog}}})
+	waiting.send(wire.FetchRequest{
+		WaitMillis: 20_000,
+		MinBytes:   1,
+		MaxBytes:   1 << 20,
+		Partitions: []wire.FetchPartition{{Partition: wire.WholeLog}},
+	})
 	info, err := os.Stat(filepath.Join(n.dir, AdminKeyFile))
 	require.NoError(t, err)
 	require.EqualValues(t, 0o600, info.Mode().Perm())
@@ -190,24 +197,26 @@ func TestFirstAdministrator(t *testing.T) {
 	requireCode(t, wire.CodeInvalidUser, local.DeleteUser(t.Context(), "root"))
 
 	// Without a secret, no host is a node.
-	require.ErrorContains(t, local.AddNode(t.Context(), api.NewNode{Node: 2, Address: "127.0.0.1:1", Force: true}), "needs a secret")
+	require.ErrorContains(t, local.AddNode(t.Context(), api.NewNode{Node: 2, Address: "127.0.0.1:1", Force: true}),
+		"needs a secret")
 	p := n.dial()
 	p.send(peerHelloTo(1))
 	require.Equal(t, wire.TypePeerChallenge, p.frame().Type)
 	p.send(wire.PeerProof{})
 	require.Contains(t, p.refused(wire.CodeUnknown), "needs a secret")
 	led := startCluster(t, 3).leader()
-	require.ErrorContains(t, connect(t, led.addr, withKey(t, led.dir, nil)).AddUser(t.Context(), "root", "password"), "needs a secret")
+	require.ErrorContains(t, connect(t, led.addr, withKey(t, led.dir, nil)).AddUser(t.Context(), "root", "password"),
+		"needs a secret")
 }
 
 func peerHelloTo(node uint16) wire.PeerHello {
 	return wire.PeerHello{Version: wire.PeerVersion, From: 9, To: node, Nonce: make([]byte, wire.MaxNonce)}
 }
 
-func TestNothingWithoutLogin(t *testing.T) {
+func TestNothingWithoutAuthentication(t *testing.T) {
 	t.Parallel()
 	c := startSecure(t, 1, false)
-	p := c.login(c.led, "")
+	p := c.connectAs(c.led, "")
 	for i := range 256 {
 		if typ := wire.Type(i); strings.HasSuffix(typ.String(), "_request") && typ != wire.TypeHelloRequest && typ != wire.TypeAuthRequest {
 			p.send(frameOf{1, 0, 0, 0, byte(typ)})
@@ -235,15 +244,15 @@ func TestWrongPassword(t *testing.T) {
 		began, errs := time.Now(), make(chan error)
 		for range guesses {
 			conn := dial(t, c.led.addr)
-			go func() { errs <- wire.Login(conn, user, "a guess") }()
+			go func() { errs <- wire.Authenticate(conn, user, "a guess") }()
 		}
 		for range guesses {
-			require.Equal(t, &wire.Error{Code: wire.CodeUnauthenticated, Message: "login failed: wrong user name or password"}, <-errs)
+			require.Equal(t, &wire.Error{Code: wire.CodeUnauthenticated, Message: "authentication failed: wrong user name or password"}, <-errs)
 		}
 		require.GreaterOrEqual(t, time.Since(began), guesses*delay, "more connections must not guess faster")
 	}
 	require.EqualValues(t, 2*guesses, c.led.Status().Security.FailedAuthentications)
-	require.Contains(t, c.led.log.String(), "login failed")
+	require.Contains(t, c.led.log.String(), "authentication failed")
 	require.NotRegexp(t, "password of|a guess|misplaced", c.led.log.String())
 }
 
@@ -264,8 +273,9 @@ func TestCachedPasswordWaitsForItsTurn(t *testing.T) {
 	require.Equal(t, http.StatusOK, get(passwordOf("reader")))
 
 	began, guesser, failed := time.Now(), dial(t, c.led.addr), make(chan error, 1)
-	go func() { failed <- wire.Login(guesser, "reader", "a guess") }()
-	require.Eventually(t, func() bool { return c.led.Status().Security.FailedAuthentications == 1 }, patience, time.Millisecond)
+	go func() { failed <- wire.Authenticate(guesser, "reader", "a guess") }()
+	require.Eventually(t, func() bool { return c.led.Status().Security.FailedAuthentications == 1 }, patience,
+		time.Millisecond)
 	require.Equal(t, http.StatusOK, get(passwordOf("reader")))
 	require.GreaterOrEqual(t, time.Since(began), c.led.current.broker.Limits.Timeouts.AuthDelay)
 	require.Error(t, <-failed)
@@ -274,26 +284,26 @@ func TestCachedPasswordWaitsForItsTurn(t *testing.T) {
 	require.Equal(t, http.StatusUnauthorized, get(passwordOf("reader")))
 }
 
-func TestReplayedLogin(t *testing.T) {
+func TestReplayedAuthentication(t *testing.T) {
 	t.Parallel()
 	c := startSecure(t, 1, false)
 	var overheard bytes.Buffer
 	conn := dial(t, c.led.addr)
-	require.NoError(t, wire.Login(struct {
+	require.NoError(t, wire.Authenticate(struct {
 		io.Reader
 		io.Writer
 	}{conn, io.MultiWriter(conn, &overheard)}, "root", passwordOf("root")))
 	require.NotContains(t, overheard.String(), passwordOf("root"))
-	p := c.login(c.led, "")
+	p := c.connectAs(c.led, "")
 	p.send(frameOf(overheard.Bytes()))
 	require.Equal(t, wire.TypeAuthResponse, p.frame().Type)
 	p.refused(wire.CodeUnauthenticated)
 }
 
-func TestRights(t *testing.T) {
+func TestPermissions(t *testing.T) {
 	t.Parallel()
 	c := startSecure(t, 1, true)
-	mine, reader, writer, root := c.partitions["mine"], c.login(c.led, "reader"), c.login(c.led, "writer"), c.login(c.led, "root")
+	mine, reader, writer, root := c.partitions["mine"], c.connectAs(c.led, "reader"), c.connectAs(c.led, "writer"), c.connectAs(c.led, "root")
 	forbidden := func(p *peer, requests ...message) {
 		t.Helper()
 		for _, m := range requests {
@@ -302,7 +312,9 @@ func TestRights(t *testing.T) {
 		}
 	}
 	fetch := func(p *peer, partition uint32) wire.FetchedPartition {
-		return p.fetchSeveral(wire.FetchRequest{MaxBytes: 1 << 20, Partitions: []wire.FetchPartition{{Partition: partition}}})[0]
+		return p.fetchSeveral(wire.FetchRequest{
+			MaxBytes: 1 << 20, Partitions: []wire.FetchPartition{{Partition: partition}},
+		})[0]
 	}
 	cannotRead := func(p *peer, partition uint32) {
 		t.Helper()
@@ -324,7 +336,8 @@ func TestRights(t *testing.T) {
 		partition := c.partitions[topic]
 		cannotRead(reader, partition)
 		cannotWrite(writer, topic)
-		forbidden(reader, wire.ReadIndexRequest{Partition: partition}, wire.OffsetForTimeRequest{Partition: partition}, callOf(api.LookUpTopics, api.TopicLookup{Names: []string{topic}}))
+		forbidden(reader, wire.ReadIndexRequest{Partition: partition}, wire.OffsetForTimeRequest{Partition: partition},
+			callOf(api.LookUpTopics, api.TopicLookup{Names: []string{topic}}))
 	}
 	cannotRead(root, c.partitions[wire.UsersTopic])
 	cannotWrite(root, wire.UsersTopic)
@@ -334,7 +347,9 @@ func TestRights(t *testing.T) {
 		callOf(api.RemoveNodes, api.NodeIDs{Nodes: []uint16{1}}), callOf(api.RaiseLevel, api.FormatLevel{Level: 1}),
 		callOf(api.AddNode, api.NewNode{Node: 2, Address: "127.0.0.1:1"}),
 		callOf(api.ChangeTopics, api.TopicChanges{Changes: []api.TopicChange{{Op: api.DeleteTopic, Name: "mine"}}}),
-		callOf(api.GrantPermission, api.UserGrant{User: "reader", Grant: api.Grant{Permission: api.PermissionAdmin, Pattern: "*"}}),
+		callOf(api.GrantPermission, api.UserGrant{
+			User: "reader", Grant: api.Grant{Permission: api.PermissionAdmin, Pattern: "*"},
+		}),
 		callOf(api.SetPassword, api.Password{User: "root", Credentials: scram.NewCredentials("mine now")}))
 	require.Len(t, reader.topics(api.TopicLookup{}).Topics, 1)
 
@@ -373,7 +388,9 @@ func TestHTTPRights(t *testing.T) {
 		return string(body)
 	}
 	const records = "/v1/records?topics="
-	for _, path := range []string{"/", "/status", "/metrics", "/node.json", "/v1/cluster", "/v1/topics", records + "mine"} {
+	for _, path := range []string{
+		"/", "/status", "/metrics", "/node.json", "/v1/cluster", "/v1/topics", records + "mine",
+	} {
 		get("reader", "", path, http.StatusOK)
 		get("", "", path, http.StatusUnauthorized) // on the same connection
 	}
@@ -405,12 +422,14 @@ func TestLostUsers(t *testing.T) {
 	wiped := c.nodes[2]
 	require.NoError(t, os.RemoveAll(wiped.dir))
 	wiped.start()
-	p := c.login(wiped, "")
+	p := c.connectAs(wiped, "")
 	p.send(wire.ReadRequest{})
 	p.refused(wire.CodeOverloaded)
 	c.nodes[0].start()
 	c.nodes[1].start()
-	c.eventually("a login", func() error { return wire.Login(dial(t, wiped.addr), "reader", passwordOf("reader")) })
+	c.eventually("authentication", func() error {
+		return wire.Authenticate(dial(t, wiped.addr), "reader", passwordOf("reader"))
+	})
 	require.FileExists(t, filepath.Join(wiped.dir, AuthRequiredFile))
 
 	// A log that was restored to a time before its users.
@@ -423,12 +442,13 @@ func TestLostUsers(t *testing.T) {
 	p.send(wire.ReadRequest{})
 	p.refused(wire.CodeUnauthenticated)
 	require.NoError(t, connect(t, n.addr, withKey(t, n.dir, nil)).AddUser(t.Context(), "root", passwordOf("root")))
-	require.Equal(t, "v", c.login(n, "root").value(0))
+	require.Equal(t, "v", c.connectAs(n, "root").value(0))
 	require.NotContains(t, n.log.String(), "unknown file")
 }
 
-// A node that has missed the first user must not answer a login with "no users", because clients do not retry that.
-func TestLoginOnNodeThatMissedFirstUser(t *testing.T) {
+// A node that has missed the first user must not answer an auth request with "no users", because clients do not retry
+// that.
+func TestAuthOnNodeThatMissedFirstUser(t *testing.T) {
 	t.Parallel()
 	secretFile := writeFile(t, filepath.Join(t.TempDir(), "secret"), testSecret)
 	c := startCluster(t, 3, func(o *MemberOptions) { o.SecretFile = secretFile })
@@ -440,7 +460,7 @@ func TestLoginOnNodeThatMissedFirstUser(t *testing.T) {
 	c.nodes[0].stop()
 	c.nodes[1].stop()
 	late.start()
-	requireCode(t, wire.CodeOverloaded, wire.Login(dial(t, late.addr), "root", passwordOf("root")))
+	requireCode(t, wire.CodeOverloaded, wire.Authenticate(dial(t, late.addr), "root", passwordOf("root")))
 	c.nodes[0].start()
 	c.nodes[1].start()
 	c.whole(c.leader().Status().EndOffset)
@@ -471,7 +491,7 @@ func TestChangeSecret(t *testing.T) {
 	requireCode(t, wire.CodeUnauthenticated, err)
 }
 
-func TestConnectionsThatNeverLogIn(t *testing.T) {
+func TestConnectionsThatNeverAuthenticate(t *testing.T) {
 	// Not parallel: on a busy machine, its load would delay the heartbeats of all clusters in this process.
 	c := startSecure(t, 3, true, func(s *broker.Options) { s.Limits.Timeouts.Unauthenticated = time.Hour })
 	term, slow := c.led.Status().Cluster.Term, dial(t, c.led.addr)
@@ -496,23 +516,25 @@ func TestConnectionsThatNeverLogIn(t *testing.T) {
 			_, _ = io.Copy(io.Discard, conn)
 		})
 		if i%1000 == 999 {
-			c.login(c.led, "writer").appendTo(c.partitions["mine"], "v")
+			c.connectAs(c.led, "writer").appendTo(c.partitions["mine"], "v")
 			require.LessOrEqual(t, c.led.Status().Security.UnauthenticatedConns, 512)
 		}
 	}
 	t.Cleanup(open.Wait)
-	require.NoError(t, wire.Login(tls.Client(slow, &tls.Config{InsecureSkipVerify: true}), "root", passwordOf("root")), "the oldest guest has another origin")
+	require.NoError(t, wire.Authenticate(tls.Client(slow, &tls.Config{InsecureSkipVerify: true}), "root", passwordOf("root")), "the oldest unauthenticated connection has another origin")
 	require.Equal(t, term, c.led.Status().Cluster.Term)
 	c.led.current.cluster.Disconnect() // nodes get in, too
-	c.login(c.led, "writer").appendTo(c.partitions["mine"], "v")
+	c.connectAs(c.led, "writer").appendTo(c.partitions["mine"], "v")
 	c.whole(c.led.Status().EndOffset)
 }
 
-func TestGuestTimeout(t *testing.T) {
+func TestUnauthenticatedTimeout(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	writeFile(t, filepath.Join(dir, AuthRequiredFile), "")
-	m := startSingle(t, harness.Listen(t).(Listener), dir, storage.Options{}, func(s *broker.Options) { s.Limits.Timeouts.Unauthenticated = 10 * time.Millisecond })
+	m := startSingle(t, harness.Listen(t).(Listener), dir, storage.Options{}, func(s *broker.Options) {
+		s.Limits.Timeouts.Unauthenticated = 10 * time.Millisecond
+	})
 	defer m.Stop(t.Context())
 	_, err := dial(t, m.Addr().String()).Read(make([]byte, 1))
 	require.ErrorIs(t, err, io.EOF)

@@ -208,7 +208,7 @@ func TestLostFraming(t *testing.T) {
 	}
 }
 
-// A client sends many requests before it reads an answer. Its writes are cut at every possible position.
+// A client sends many requests before it reads a response. Its writes are cut at every possible position.
 func TestPipelining(t *testing.T) {
 	t.Parallel()
 	addr, _, log := start(t, storage.Options{})
@@ -296,7 +296,7 @@ func TestShutdownEndsIdleAndHalfSentConnections(t *testing.T) {
 	}
 }
 
-// Shutdown does not wait longer than its context for a client that reads no answers.
+// Shutdown does not wait longer than its context for a client that reads no responses.
 func TestShutdownWithSlowClient(t *testing.T) {
 	t.Parallel()
 	var log harness.Output
@@ -308,7 +308,7 @@ func TestShutdownWithSlowClient(t *testing.T) {
 		require.NoError(t, err)
 	}
 	require.Eventually(t, func() bool {
-		_, err := c.Read(make([]byte, 1)) // a part of the first answer
+		_, err := c.Read(make([]byte, 1)) // a part of the first response
 		return err == nil
 	}, time.Minute, time.Millisecond)
 	ctx, cancel := context.WithTimeout(context.Background(), 50*time.Millisecond)
@@ -415,7 +415,8 @@ func TestFrameTimeout(t *testing.T) {
 	})
 }
 
-// A first request of Kafka's protocol with 16 MiB or more is not recognized as one, and its client cannot read the refusal.
+// A first request of Kafka's protocol with 16 MiB or more is not recognized as one, and its client cannot read the
+// refusal.
 func TestOversizedFirstRequestIsLogged(t *testing.T) {
 	t.Parallel()
 	var out harness.Output

@@ -49,12 +49,14 @@ func TestRulesForRecords(t *testing.T) {
 		require.Equal(t, wire.CodeSerialization, e.Code)
 		require.Contains(t, e.Message, reason)
 	}
-	p := partitionWith(t, n.addr, "users", client.Settings{"cleanup.policy": "compact, delete", "message.timestamp.before.max.ms": "3600000"})
+	p := partitionWith(t, n.addr, "users",
+		client.Settings{"cleanup.policy": "compact, delete", "message.timestamp.before.max.ms": "3600000"})
 	_, err := p.Append(t.Context(), nil, []byte("v"))
 	refused("each record needs a key", err)
 	refused("each record needs a key", sendBatch(t, p, client.Record{}))
 	refused("message.timestamp.before.max.ms", sendBatch(t, p, client.Record{Key: []byte("k"), Timestamp: 5}))
-	refused("message.timestamp.after.max.ms", sendBatch(t, p, client.Record{Key: []byte("k"), Timestamp: time.Now().Add(2 * time.Hour).UnixMilli()}))
+	refused("message.timestamp.after.max.ms",
+		sendBatch(t, p, client.Record{Key: []byte("k"), Timestamp: time.Now().Add(2 * time.Hour).UnixMilli()}))
 	offset, err := p.Append(t.Context(), []byte{}, nil)
 	require.NoError(t, err)
 	require.Zero(t, offset)
@@ -80,7 +82,8 @@ func TestLogAppendTime(t *testing.T) {
 	_, err := p.Append(t.Context(), nil, []byte("single"))
 	require.NoError(t, err)
 	require.NoError(t, sendBatch(t, p, client.Record{Timestamp: 5}))
-	consumer := kafkaClient(t, n.addr, kgo.ConsumeTopics("orders"), kgo.ConsumeResetOffset(kgo.NewOffset().AfterMilli(began.UnixMilli())))
+	consumer := kafkaClient(t, n.addr, kgo.ConsumeTopics("orders"),
+		kgo.ConsumeResetOffset(kgo.NewOffset().AfterMilli(began.UnixMilli())))
 	for count := 0; count < 2; {
 		fetches := consumer.PollFetches(t.Context())
 		require.NoError(t, fetches.Err())
@@ -145,7 +148,8 @@ func TestRetentionFlagNeedsAMajority(t *testing.T) {
 				}
 			}
 			expiredByDefault := fill("orders", nil)
-			k.eventually("the retention of a topic with its own settings", fill("logs", client.Settings{"retention.ms": "1", "retention.bytes": "-1"}))
+			k.eventually("the retention of a topic with its own settings",
+				fill("logs", client.Settings{"retention.ms": "1", "retention.bytes": "-1"}))
 			require.Error(t, expiredByDefault(), "the flag of one node has deleted records")
 			require.Contains(t, leader.log.String(), "retention waits")
 			a := newAPI(t, leader.addr)
@@ -163,8 +167,11 @@ func TestRetentionFlagNeedsAMajority(t *testing.T) {
 func TestDefaultPartitions(t *testing.T) {
 	t.Parallel()
 	c := dial(t, startCluster(t, 1, func(o *MemberOptions) { o.Server.DefaultPartitions = 3 }).leader().addr)
-	require.EqualValues(t, 3, askKafka[*kmsg.CreateTopicsResponse](t, c, createTopicsRequest(1, -1, false)).Topics[0].NumPartitions)
-	used := &kmsg.MetadataRequest{AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: new("used")}}}
+	require.EqualValues(t, 3,
+		askKafka[*kmsg.CreateTopicsResponse](t, c, createTopicsRequest(1, -1, false)).Topics[0].NumPartitions)
+	used := &kmsg.MetadataRequest{
+		AllowAutoTopicCreation: true, Topics: []kmsg.MetadataRequestTopic{{Topic: new("used")}},
+	}
 	require.Len(t, askKafka[*kmsg.MetadataResponse](t, c, used).Topics[0].Partitions, 3)
 	described := askKafka[*kmsg.DescribeConfigsResponse](t, c, &kmsg.DescribeConfigsRequest{Resources: []kmsg.DescribeConfigsRequestResource{
 		{ResourceType: kmsg.ConfigResourceTypeBroker, ResourceName: "1", ConfigNames: []string{"num.partitions"}},
@@ -179,7 +186,8 @@ func TestKafkaTopicsInCluster(t *testing.T) {
 	k.whole(0)
 	led := k.leader()
 	c := dial(t, k.followers(led)[0].addr)
-	require.Equal(t, kerr.InvalidConfig.Code, createTopic(t, c, "u", "min.insync.replicas", "3\x00").ErrorCode, "Java trims control characters")
+	require.Equal(t, kerr.InvalidConfig.Code, createTopic(t, c, "u", "min.insync.replicas", "3\x00").ErrorCode,
+		"Java trims control characters")
 	type assignment = []kmsg.CreateTopicsRequestTopicReplicaAssignment
 	create := createTopicsRequest(4, -1, false)
 	create.Topics[0].Configs = []kmsg.CreateTopicsRequestTopicConfig{{Name: "min.insync.replicas", Value: new("2")}}
@@ -191,11 +199,13 @@ func TestKafkaTopicsInCluster(t *testing.T) {
 		require.Equal(t, want, kerr.ErrorForCode(created[i].ErrorCode), i)
 	}
 
-	metadata := askKafka[*kmsg.MetadataResponse](t, c, &kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{Topic: new("t0")}}})
+	metadata := askKafka[*kmsg.MetadataResponse](t, c,
+		&kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{Topic: new("t0")}}})
 	a := askKafka[*kmsg.ProduceResponse](t, c, produceRequest("t0", batch.Append(nil, []storage.Record{{}}, 1)))
 	want, got := metadata.Topics[0].Partitions[0], a.Topics[0].Partitions[0]
 	require.Equal(t, kerr.NotLeaderForPartition.Code, got.ErrorCode)
-	require.Equal(t, []int32{want.Leader, want.LeaderEpoch}, []int32{got.CurrentLeader.LeaderID, got.CurrentLeader.LeaderEpoch})
+	require.Equal(t, []int32{want.Leader, want.LeaderEpoch},
+		[]int32{got.CurrentLeader.LeaderID, got.CurrentLeader.LeaderEpoch})
 	require.Equal(t, led.addr, fmt.Sprintf("%s:%d", a.Brokers[0].Host, a.Brokers[0].Port))
 
 	byID := &kmsg.DeleteTopicsRequest{Topics: []kmsg.DeleteTopicsRequestTopic{{TopicID: created[0].TopicID}}}
@@ -203,7 +213,8 @@ func TestKafkaTopicsInCluster(t *testing.T) {
 	require.Equal(t, kerr.UnknownTopicID.Code, askKafka[*kmsg.DeleteTopicsResponse](t, c, byID).Topics[0].ErrorCode)
 }
 
-// A short deadline shortens the default interval of cleaning. An operator's interval applies, because it keeps a restored log whole.
+// A short deadline shortens the default interval of cleaning. An operator's interval applies, because it keeps a
+// restored log whole.
 func TestCleanIntervalFollowsDeadlines(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {

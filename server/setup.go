@@ -22,17 +22,18 @@ import (
 // setupPause is the time between two attempts to create the users and topics of a [Setup].
 const setupPause = 50 * time.Millisecond
 
-// Setup is what a member creates at each start, as soon as its cluster has a leader. Existing users and topics stay as they are.
-// Until the setup is done, the member is not ready, and creates no topics for Kafka's clients. The zero value creates nothing.
+// Setup lists the first user and the topics that a member creates at each start, as soon as its cluster has a leader.
+// Existing users and topics are left unchanged. Until the setup is done, the member is not ready, and does not
+// auto-create topics for Kafka clients. The zero value creates nothing.
 type Setup struct {
-	// Admin is the name of the first user, an administrator, and AdminPassword its password. They have no effect on a cluster that
-	// has users. With Admin, clients must log in from the start.
+	// Admin is the name of the first user, an administrator, and AdminPassword is its password. They have no effect on
+	// a cluster that has users. If Admin is set, clients must authenticate from the start.
 	Admin, AdminPassword string
 	// Topics are created if they do not exist.
 	Topics []Topic
 }
 
-// Topic is a topic of a [Setup].
+// Topic describes a topic that the server creates at startup if it does not exist. See [Setup].
 type Topic struct {
 	Name       string
 	Partitions int               // 0: Options.DefaultPartitions
@@ -53,14 +54,15 @@ func (s *Setup) Validate() error {
 	return errors.Join(errs...)
 }
 
-// Validate returns an error if no cluster would create t.
+// Validate checks the topic's name, number of partitions and settings, as far as that is possible without a cluster.
 func (t *Topic) Validate() error {
 	errs := []error{broker.CheckName(t.Name)}
 	if wire.ReservedTopic(t.Name) {
 		errs = append(errs, errors.New("the server keeps this name for itself"))
 	}
 	if t.Partitions < 0 || t.Partitions > MaxTopicPartitions {
-		errs = append(errs, fmt.Errorf("%s: must be 1 to %d", units.Count(t.Partitions, "partition"), MaxTopicPartitions))
+		errs = append(errs, fmt.Errorf("%s: must be 1 to %d", units.Count(t.Partitions, "partition"),
+			MaxTopicPartitions))
 	}
 	for _, name := range slices.Sorted(maps.Keys(t.Settings)) {
 		setting, err := catalog.FindSetting(name)
@@ -77,16 +79,23 @@ func (t *Topic) Validate() error {
 
 func (s *Setup) empty() bool { return s.Admin == "" && len(s.Topics) == 0 }
 
-// transientFaults end when the cluster has a leader and a quorum.
-var transientFaults = []errcode.Kind{errcode.NotLeader, errcode.NotEnoughReplicas, errcode.QuorumFailed, errcode.Timeout, errcode.Overloaded}
+// transientErrors are the errors after which creating the initial user and topics is retried, because they go away once
+// the cluster has a leader and a quorum.
+var transientErrors = []errcode.Kind{
+	errcode.NotLeader,
+	errcode.NotEnoughReplicas,
+	errcode.QuorumFailed,
+	errcode.Timeout,
+	errcode.Overloaded,
+}
 
-// setUp creates the user and the topics of the member's setup. After a fault that is not transient, it gives up and leaves a warning, so
-// that the node still serves the topics that exist.
+// setUp creates the user and the topics of MemberOptions.Setup, and retries after transient errors. Any other error
+// only leaves a warning in the status, so that the node still serves the topics that exist.
 func (in *instance) setUp() {
 	defer in.settingUp.Store(false)
 	for _, step := range []func(*broker.Caller) error{in.createAdmin, in.createTopics} {
 		err := in.trySetup(step)
-		for err != nil && slices.Contains(transientFaults, errcode.Of(err).Kind) {
+		for err != nil && slices.Contains(transientErrors, errcode.Of(err).Kind) {
 			if limit.Sleep(in.broker.Limits.Stopping, setupPause) != nil {
 				return
 			}
@@ -100,7 +109,8 @@ func (in *instance) setUp() {
 	}
 }
 
-// trySetup runs a step of the setup once, when the node has caught up with its cluster.
+// trySetup waits until the node has caught up with its cluster, and then runs step once, with the server's own
+// permissions.
 func (in *instance) trySetup(step func(*broker.Caller) error) error {
 	system := in.broker.System()
 	defer system.Meter.Close()
@@ -110,7 +120,7 @@ func (in *instance) trySetup(step func(*broker.Caller) error) error {
 	return step(&system)
 }
 
-// createAdmin adds the first user, unless there are users.
+// createAdmin adds the administrator of MemberOptions.Setup, unless the cluster already has users.
 func (in *instance) createAdmin(system *broker.Caller) error {
 	setup := &in.member.opts.Setup
 	if setup.Admin == "" {
@@ -119,7 +129,11 @@ func (in *instance) createAdmin(system *broker.Caller) error {
 	if users, err := system.AllUsers(); err != nil || len(users) > 0 {
 		return err
 	}
-	err := system.ChangeUsers(auth.UserChange{Op: auth.UserAdd, Name: setup.Admin, Credentials: scram.NewCredentials(setup.AdminPassword)})
+	err := system.ChangeUsers(auth.UserChange{
+		Op:          auth.UserAdd,
+		Name:        setup.Admin,
+		Credentials: scram.NewCredentials(setup.AdminPassword),
+	})
 	if err == nil {
 		return nil
 	}
@@ -132,7 +146,7 @@ func (in *instance) createAdmin(system *broker.Caller) error {
 	return fmt.Errorf("add user %s: %w", setup.Admin, err)
 }
 
-// createTopics creates the topics that do not exist, and returns the first error.
+// createTopics creates those topics of MemberOptions.Setup that do not exist yet, and returns the first error.
 func (in *instance) createTopics(system *broker.Caller) (err error) {
 	o := &in.member.opts
 	var changes []broker.Change
@@ -140,7 +154,11 @@ func (in *instance) createTopics(system *broker.Caller) (err error) {
 		if _, exists := in.node.Catalog().Lookup(t.Name); exists {
 			continue
 		}
-		change := broker.Change{Op: api.CreateTopic, Name: t.Name, Partitions: uint32(cmp.Or(t.Partitions, o.Server.DefaultPartitions))}
+		change := broker.Change{
+			Op:         api.CreateTopic,
+			Name:       t.Name,
+			Partitions: uint32(cmp.Or(t.Partitions, o.Server.DefaultPartitions)),
+		}
 		for name, value := range t.Settings {
 			change.Settings = append(change.Settings, broker.SettingChange{Name: name, Value: value})
 		}

@@ -19,7 +19,9 @@ func TestSetup(t *testing.T) {
 	setup := Setup{Admin: "root", AdminPassword: "first password", Topics: []Topic{
 		{Name: "orders", Partitions: 4, Settings: map[string]string{"retention.ms": "86400000"}}, {Name: "plain"},
 	}}
-	c := startCluster(t, 3, func(o *MemberOptions) { o.SecretFile, o.Setup, o.Server.DefaultPartitions = secret, setup, 2 })
+	c := startCluster(t, 3, func(o *MemberOptions) {
+		o.SecretFile, o.Setup, o.Server.DefaultPartitions = secret, setup, 2
+	})
 	_, err := connect(t, c.nodes[2].addr, client.Options{NoRetry: true}).Status(t.Context())
 	requireCode(t, wire.CodeUnauthenticated, err) // also before there is a leader
 
@@ -41,7 +43,8 @@ func TestSetup(t *testing.T) {
 		require.NotContains(t, n.log.String(), "the setup has failed")
 	}
 
-	// A follower creates new topics, and changes nothing that exists. A topic that the cluster refuses does not keep it from serving.
+	// A follower creates new topics, and changes nothing that exists. A topic that the cluster refuses does not keep it
+	// from serving.
 	setup = Setup{Admin: "other", AdminPassword: "second password", Topics: []Topic{
 		{Name: "orders", Partitions: 8}, {Name: "unsafe", Settings: map[string]string{"min.insync.replicas": "3"}}, {Name: "new", Partitions: 3},
 	}}
@@ -65,7 +68,9 @@ func TestInvalidSetup(t *testing.T) {
 		"must be a number":  {Topics: []Topic{{Name: "orders", Settings: map[string]string{"retention.ms": "7d"}}}},
 	} {
 		dir := filepath.Join(t.TempDir(), "data")
-		_, err := StartMember(MemberOptions{Dir: dir, Conf: three, Self: 1, Listener: harness.Listen(t).(Listener), Setup: setup})
+		_, err := StartMember(MemberOptions{
+			Dir: dir, Conf: three, Self: 1, Listener: harness.Listen(t).(Listener), Setup: setup,
+		})
 		require.ErrorContains(t, err, want)
 		require.NoDirExists(t, dir)
 	}

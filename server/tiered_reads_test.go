@@ -62,7 +62,9 @@ type tieredServer struct {
 
 func (d tieredTopic) start(t *testing.T, delay time.Duration) tieredServer {
 	b := &meteredBucket{Dir: bucket.Dir{Path: d.bucketDir}, delay: delay}
-	o := MemberOptions{Dir: d.dir, Listener: harness.Listen(t).(*net.TCPListener), Backup: replication.Backup{Bucket: b}}
+	o := MemberOptions{
+		Dir: d.dir, Listener: harness.Listen(t).(*net.TCPListener), Backup: replication.Backup{Bucket: b},
+	}
 	o.Server.MaxMemory = 128 << 20
 	o.Deadlines.Min = time.Second
 	m, err := StartMember(o)
@@ -79,7 +81,8 @@ func newTieredTopic(t *testing.T, partitions, rounds, valueBytes int) tieredTopi
 	d := tieredTopic{t.TempDir(), t.TempDir(), partitions * rounds}
 	s := d.start(t, 0)
 	require.NoError(t, s.client.CreateTopics(t.Context(), partitions, "t"))
-	k := kafkaClient(t, s.addr, kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()))
+	k := kafkaClient(t, s.addr, kgo.RecordPartitioner(kgo.ManualPartitioner()),
+		kgo.ProducerBatchCompression(kgo.NoCompression()))
 	for range rounds {
 		var records []*kgo.Record
 		for p := range int32(partitions) {
@@ -142,7 +145,8 @@ func readPages(order string) func(*testing.T, tieredServer, int) {
 
 func readWithKafka(options ...kgo.Opt) func(*testing.T, tieredServer, int) {
 	return func(t *testing.T, s tieredServer, records int) {
-		k := kafkaClient(t, s.addr, append([]kgo.Opt{kgo.ConsumeTopics("t"), kgo.KeepRetryableFetchErrors()}, options...)...)
+		k := kafkaClient(t, s.addr,
+			append([]kgo.Opt{kgo.ConsumeTopics("t"), kgo.KeepRetryableFetchErrors()}, options...)...)
 		for records > 0 {
 			fetches := k.PollFetches(t.Context())
 			require.NoError(t, fetches.Err())
@@ -159,7 +163,8 @@ var tieredSearches = map[string]func(t *testing.T, s tieredServer){
 		var offsets kadm.Offsets
 		offsets.AddOffset("t", 0, 0, -1)
 		require.NoError(t, kadm.NewClient(kafkaClient(t, s.addr)).CommitAllOffsets(t.Context(), "g", offsets))
-		newAPI(t, s.addr).want(http.StatusOK, "POST /v1/groups/g/reset", `{"to":"2001-01-01T00:00:00Z","topic":"t","dry_run":true}`)
+		newAPI(t, s.addr).want(http.StatusOK, "POST /v1/groups/g/reset",
+			`{"to":"2001-01-01T00:00:00Z","topic":"t","dry_run":true}`)
 	},
 	"zue by time": func(t *testing.T, s tieredServer) {
 		_, err := s.client.OffsetsForTime(t.Context(), s.partitions(t), time.UnixMilli(1))

@@ -32,7 +32,7 @@ func TestNodeCertificates(t *testing.T) {
 		refusal string
 	}{
 		"node":               {c.ca.issue(true, time.Hour), ""},
-		"wrong authority":    {newCA(t).issue(true, time.Hour), "unknown authority"},
+		"wrong CA":           {newCA(t).issue(true, time.Hour), "unknown authority"},
 		"expired":            {c.ca.issue(true, -time.Minute), "expired"},
 		"client certificate": {c.ca.issue(false, time.Hour), "URI:zue:node"},
 		"no certificate":     {pki.Pair{}, "PEM"},
@@ -88,7 +88,8 @@ func TestServerCertificateAndReload(t *testing.T) {
 	n.eventually("the new certificate", func() error { return try(next) })
 	require.ErrorContains(t, try(ca), "unknown authority")
 	writeFile(t, files.CertFile, "half a file")
-	require.Eventually(t, func() bool { return strings.Contains(fmt.Sprint(n.Status().Warnings), "PEM") }, patience, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return strings.Contains(fmt.Sprint(n.Status().Warnings), "PEM") }, patience,
+		10*time.Millisecond)
 	require.NoError(t, try(next))
 }
 
@@ -149,8 +150,8 @@ func TestLargeRecordAndBackupWithTLS(t *testing.T) {
 	require.False(t, bytes.Contains(all, []byte(passwordOf("root"))))
 }
 
-// BenchmarkTLS compares synced appends with TLS and a login to those with neither. Each iteration is a short run of both, so
-// that noise affects them alike.
+// BenchmarkTLS compares synced appends with TLS and authentication to those with neither. Each iteration is a short run
+// of both, so that noise affects them alike.
 func BenchmarkTLS(b *testing.B) {
 	for _, nodes := range []int{1, 3} {
 		for _, load := range []struct{ clients, inFlight, records int }{{1, 1, 100}, {64, 1, 2048}, {1, 1024, 16384}} {
@@ -162,7 +163,8 @@ func BenchmarkTLS(b *testing.B) {
 				require.NoError(b, secure.root.Grant(b.Context(), "writer", api.Grant{Permission: api.PermissionWrite, Pattern: "default"}))
 				var conns [2][]net.Conn
 				for range load.clients {
-					conns[0], conns[1] = append(conns[0], dial(b, plain.addr)), append(conns[1], secure.login(secure.led, "writer").c)
+					conns[0], conns[1] = append(conns[0], dial(b, plain.addr)), append(conns[1],
+						secure.connectAs(secure.led, "writer").c)
 				}
 				var rates [2][]float64
 				b.ReportAllocs()

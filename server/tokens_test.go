@@ -35,7 +35,7 @@ func acceptedConn(t *testing.T, n *testNode) (*conn.Conn, *conn.Server) {
 	return c, s
 }
 
-func TestLoginByToken(t *testing.T) {
+func TestAuthByToken(t *testing.T) {
 	ctx, c := t.Context(), startSecure(t, 3, false)
 	follower := c.followers(c.led)[0]
 	reader := connect(t, follower.addr, c.as("reader"))
@@ -45,24 +45,25 @@ func TestLoginByToken(t *testing.T) {
 	requireCode(t, wire.CodeForbidden, err)
 	require.NoError(t, c.root.SetPassword(ctx, "reader", "another password"))
 
-	login, server := acceptedConn(t, follower)
+	session, server := acceptedConn(t, follower)
 	users := follower.current.users
-	require.NoError(t, login.AuthToken(token))
-	require.False(t, login.Unauthenticated())
-	require.True(t, users.Authorize(ctx, &login.Identity).Allows(api.PermissionRead, "mine"))
-	require.False(t, users.Authorize(ctx, &login.Identity).Allows(api.PermissionRead, "theirs"))
-	require.Zero(t, testing.AllocsPerRun(1000, func() { users.Authorize(ctx, &login.Identity) }))
-	caller := follower.current.broker.As(&login.Identity, new(limit.Meter))
-	require.ErrorIs(t, caller.ChangeUsers(auth.UserChange{Op: auth.UserCreateToken, Name: "reader"}), errcode.ClusterForbidden)
+	require.NoError(t, session.AuthToken(token))
+	require.False(t, session.Unauthenticated())
+	require.True(t, users.Authorize(ctx, &session.Identity).Allows(api.PermissionRead, "mine"))
+	require.False(t, users.Authorize(ctx, &session.Identity).Allows(api.PermissionRead, "theirs"))
+	require.Zero(t, testing.AllocsPerRun(1000, func() { users.Authorize(ctx, &session.Identity) }))
+	caller := follower.current.broker.As(&session.Identity, new(limit.Meter))
+	require.ErrorIs(t, caller.ChangeUsers(auth.UserChange{Op: auth.UserCreateToken, Name: "reader"}),
+		errcode.ClusterForbidden)
 
 	require.NoError(t, c.root.RevokeToken(ctx, "reader", id))
 	requireCode(t, wire.CodeUnknownUser, c.root.RevokeToken(ctx, "reader", id))
 	c.whole(c.led.Status().EndOffset)
-	require.ErrorContains(t, users.Authorize(ctx, &login.Identity).Err, "revoked")
+	require.ErrorContains(t, users.Authorize(ctx, &session.Identity).Err, "revoked")
 	for _, wrong := range []string{token, id, ""} {
-		require.ErrorIs(t, login.AuthToken(wrong), errcode.Unauthenticated)
-		require.True(t, login.Unauthenticated())
-		require.Empty(t, login.Identity.Name)
+		require.ErrorIs(t, session.AuthToken(wrong), errcode.Unauthenticated)
+		require.True(t, session.Unauthenticated())
+		require.Empty(t, session.Identity.Name)
 	}
 	require.EqualValues(t, 3, server.Stats().FailedAuthentications)
 
@@ -74,14 +75,14 @@ func TestLoginByToken(t *testing.T) {
 func TestTokenExpires(t *testing.T) {
 	t.Parallel()
 	ctx, c := t.Context(), startSecure(t, 1, false)
-	login, _ := acceptedConn(t, c.led)
+	session, _ := acceptedConn(t, c.led)
 	_, _, err := c.root.CreateToken(ctx, "reader", client.TokenOptions{Expires: time.UnixMilli(0)})
 	requireCode(t, wire.CodeInvalidUser, err)
 	expires := time.Now().Add(2 * time.Second)
 	token, _, err := c.root.CreateToken(ctx, "reader", client.TokenOptions{Expires: expires})
 	require.NoError(t, err)
-	require.NoError(t, login.AuthToken(token))
+	require.NoError(t, session.AuthToken(token))
 	time.Sleep(time.Until(expires))
-	require.ErrorContains(t, c.led.current.users.Authorize(ctx, &login.Identity).Err, "expired")
-	require.ErrorIs(t, login.AuthToken(token), errcode.Unauthenticated)
+	require.ErrorContains(t, c.led.current.users.Authorize(ctx, &session.Identity).Err, "expired")
+	require.ErrorIs(t, session.AuthToken(token), errcode.Unauthenticated)
 }

@@ -95,7 +95,8 @@ func TestTopicChanges(t *testing.T) {
 	require.Equal(t, []string{"topic_exists", "unknown_topic", "invalid_topic", "unknown_topic", ""}, p.change(
 		create("orders", 2), api.TopicChange{Op: api.DeleteTopic, Name: "lost"}, api.TopicChange{Op: api.DeleteTopic, Name: "default"},
 		api.TopicChange{Op: api.GrowTopic, Name: "lost", Partitions: 3}, api.TopicChange{Op: api.DeleteTopic, Name: "a.b_c-D9"}))
-	require.Equal(t, []string{"invalid_topic"}, p.change(api.TopicChange{Op: api.GrowTopic, Name: "orders", Partitions: 1}))
+	require.Equal(t, []string{"invalid_topic"},
+		p.change(api.TopicChange{Op: api.GrowTopic, Name: "orders", Partitions: 1}))
 	require.Equal(t, []string{""}, p.change(api.TopicChange{Op: api.GrowTopic, Name: "orders", Partitions: 3}))
 
 	p.appendTo(2, "v")
@@ -107,7 +108,7 @@ func TestTopicChanges(t *testing.T) {
 		require.Equal(t, name, a.Topics[i].Name)
 	}
 	require.Len(t, a.Topics[0].Partitions, 3)
-	require.EqualValues(t, 1, a.Topics[0].Partitions[1].End+a.Topics[0].Partitions[0].End)
+	require.EqualValues(t, 1, a.Topics[0].Partitions[1].LastStableOffset+a.Topics[0].Partitions[0].LastStableOffset)
 	require.Empty(t, a.Topics[1].Partitions, "it was deleted")
 	require.Equal(t, []api.TopicPartition{{}}, a.Topics[2].Partitions)
 
@@ -156,12 +157,14 @@ func TestSettings(t *testing.T) {
 		set(api.AlterTopic, "lost", day)), "the errors are those of the invalid changes")
 	require.Equal(t, map[string]string{"retention.ms": "86400000", "cleanup.policy": "compact"}, p.settings("b"))
 	require.Empty(t, p.settings("c"))
-	require.Equal(t, []string{"invalid_topic"}, p.change(set(api.AlterTopic, "c", api.SettingChange{Name: "x"})), "no change is valid")
+	require.Equal(t, []string{"invalid_topic"}, p.change(set(api.AlterTopic, "c", api.SettingChange{Name: "x"})),
+		"no change is valid")
 
 	require.Equal(t, []string{""}, p.change(set(api.AlterTopic, "b", api.SettingChange{Name: "cleanup.policy"}, api.SettingChange{Name: "retention.bytes", Value: "5"})))
 	require.Equal(t, map[string]string{"retention.ms": "86400000", "retention.bytes": "5"}, p.settings("b"))
 	require.Empty(t, p.topics(api.TopicLookup{Names: []string{"b"}}).Topics[0].Settings, "only with usage")
-	require.Contains(t, p.topics(api.TopicLookup{Usage: true}).Topics[0].Settings, api.Setting{Name: "cleanup.policy", Value: "delete"})
+	require.Contains(t, p.topics(api.TopicLookup{Usage: true}).Topics[0].Settings,
+		api.Setting{Name: "cleanup.policy", Value: "delete"})
 }
 
 // Topics without settings have the server's defaults.
@@ -183,17 +186,21 @@ func TestMaxMessageBytes(t *testing.T) {
 	addr, _, _ := start(t, storage.Options{})
 	p := newPeer(t, addr)
 	a := p.create("a", 1)[0]
-	require.Equal(t, []string{""}, p.change(api.TopicChange{Op: api.AlterTopic, Name: "a", Settings: []api.SettingChange{{Name: "max.message.bytes", Value: "200"}}}))
+	require.Equal(t, []string{""}, p.change(api.TopicChange{
+		Op: api.AlterTopic, Name: "a", Settings: []api.SettingChange{{Name: "max.message.bytes", Value: "200"}},
+	}))
 	overhead := batch.FrameSize + batch.Size([]storage.Record{{Value: make([]byte, 100)}}, 1) - 100
 	fits := strings.Repeat("v", 200-overhead)
 
 	require.EqualValues(t, 0, p.appendTo(a, fits))
 	p.send(singleRecord{a, fits + "v"})
-	require.Equal(t, "record too large: its batch has 201 bytes, but max.message.bytes of the topic is 200", p.refused(wire.CodeSerialization))
+	require.Equal(t, "record too large: its batch has 201 bytes, but max.message.bytes of the topic is 200",
+		p.refused(wire.CodeSerialization))
 	require.EqualValues(t, 1, p.batch(encoded(batch.CodecNone, fits).to(a)).First)
 	p.sendBatch(encoded(batch.CodecNone, fits, "v").to(a))
 	p.refused(wire.CodeSerialization)
-	require.EqualValues(t, 2, p.batch(encoded(batch.CodecZstd, strings.Repeat("v", 1000)).to(a)).First, "the compressed length counts")
+	require.EqualValues(t, 2, p.batch(encoded(batch.CodecZstd, strings.Repeat("v", 1000)).to(a)).First,
+		"the compressed length counts")
 	require.EqualValues(t, 0, p.append(fits+"v"), "another topic")
 }
 
@@ -247,7 +254,7 @@ func TestMaxPartitions(t *testing.T) {
 // Each partition has its own offsets. The original messages mean partition 0.
 func TestPartitions(t *testing.T) {
 	t.Parallel()
-	// Without syncs, the log starts no new segment early, which would end an answer.
+	// Without syncs, the log starts no new segment early, which would end a response.
 	addr, _, _ := start(t, storage.Options{Sync: storage.SyncNever()})
 	p := newPeer(t, addr)
 	require.EqualValues(t, 0, p.append("first"))
@@ -273,8 +280,10 @@ func TestPartitions(t *testing.T) {
 	f = p.fetch(fetchOne{Offset: 2, MaxBytes: 1 << 20})
 	require.Equal(t, []uint64{0, 6}, []uint64{f.First, f.End})
 	require.Equal(t, []string{"third", "fourth", "fifth", "sixth"}, valuesOf(t, f, 2))
-	require.Equal(t, []string{"a2", "a3"}, valuesOf(t, p.fetch(fetchOne{Partition: a[0], Offset: 2, MaxBytes: 1}), 2), "within a batch")
-	require.Equal(t, wire.FetchedPartition{Partition: a[1], End: 1, Data: []byte{}}, p.fetch(fetchOne{Partition: a[1], Offset: 1, MaxBytes: 1}))
+	require.Equal(t, []string{"a2", "a3"}, valuesOf(t, p.fetch(fetchOne{Partition: a[0], Offset: 2, MaxBytes: 1}), 2),
+		"within a batch")
+	require.Equal(t, wire.FetchedPartition{Partition: a[1], End: 1, Data: []byte{}},
+		p.fetch(fetchOne{Partition: a[1], Offset: 1, MaxBytes: 1}))
 	whole := valuesOf(t, p.fetch(fetchOne{Partition: wire.WholeLog, MaxBytes: 1 << 20}), 0)
 	require.Equal(t, []string{"first", "second", "a0", "third", "fourth", "b0", "a1", "a2", "a3", "fifth", "sixth"}, whole)
 
@@ -305,7 +314,8 @@ func TestPartitionErrors(t *testing.T) {
 			wire.ReadIndexRequest{Partition: partition}, wire.OffsetForTimeRequest{Partition: partition}, singleRecord{partition, ""},
 		} {
 			p.send(m)
-			require.Equal(t, "unknown topic or partition", p.refused(wire.CodeUnknownTopic), "people do not know the numbers of partitions")
+			require.Equal(t, "unknown topic or partition", p.refused(wire.CodeUnknownTopic),
+				"people do not know the numbers of partitions")
 		}
 	}
 	require.EqualValues(t, 0, p.append("the connection is still usable"))
@@ -372,9 +382,9 @@ func TestFetchSeveralPartitions(t *testing.T) {
 		}
 		return list
 	}
-	numbers := func(answer []wire.FetchedPartition) (n []uint32) {
-		for i := range answer {
-			n = append(n, answer[i].Partition)
+	numbers := func(response []wire.FetchedPartition) (n []uint32) {
+		for i := range response {
+			n = append(n, response[i].Partition)
 		}
 		return n
 	}
@@ -466,7 +476,9 @@ func TestOffsetForTimeInPartition(t *testing.T) {
 		}
 		body, err := batch.AppendCompressed(nil, records, 1, batch.CodecZstd)
 		require.NoError(t, err)
-		p.batch(oneBatch{AppendBatch: wire.AppendBatch{Partition: partition, Checksum: batch.Checksum(body), Body: body}})
+		p.batch(oneBatch{AppendBatch: wire.AppendBatch{
+			Partition: partition, Checksum: batch.Checksum(body), Body: body,
+		}})
 	}
 	at(0, 100, 200)
 	a := p.create("a", 2)
@@ -524,14 +536,15 @@ func TestClusterTopics(t *testing.T) {
 		q.send(wire.ReadIndexRequest{Partition: wire.WholeLog})
 		require.Equal(t, wire.TypeReadIndexResponse, q.frame().Type)
 		topic := q.topics(api.TopicLookup{Usage: true, Names: []string{"a"}}).Topics[0]
-		require.Equal(t, []api.TopicPartition{{Number: a[0]}, {Number: a[1], End: 1, Bytes: topic.Partitions[1].Bytes}}, topic.Partitions)
-		require.Equal(t, []string{"v"}, valuesOf(t, q.fetch(fetchOne{Partition: a[1], MinBytes: 1, WaitMillis: 10_000}), 0))
+		require.Equal(t, []api.TopicPartition{{Number: a[0]}, {Number: a[1], LastStableOffset: 1, Bytes: topic.Partitions[1].Bytes}}, topic.Partitions)
+		require.Equal(t, []string{"v"},
+			valuesOf(t, q.fetch(fetchOne{Partition: a[1], MinBytes: 1, WaitMillis: 10_000}), 0))
 		require.Equal(t, 3, node.Status().Topics.Partitions)
 	}
 	require.Equal(t, []string{""}, p.change(api.TopicChange{Op: api.DeleteTopic, Name: "a"}))
 }
 
-// Answers are in the order of the requests, also if they concern different partitions, and some are refused.
+// Responses are in the order of the requests, also if they concern different partitions, and some are refused.
 func TestPipelinedAppendsToPartitions(t *testing.T) {
 	t.Parallel()
 	addr, _, _ := start(t, storage.Options{})
@@ -614,7 +627,8 @@ func TestIncompleteCatalog(t *testing.T) {
 }
 
 func trimOf(topic string, partition int32, before uint64) message {
-	return callOf(api.TrimPartition, api.Trim{TopicName: api.TopicName{Topic: topic}, Partition: partition, Before: before})
+	return callOf(api.TrimPartition,
+		api.Trim{TopicName: api.TopicName{Topic: topic}, Partition: partition, Before: before})
 }
 
 // trim removes the records of a partition before an offset, and returns its first offset.
@@ -646,13 +660,16 @@ func TestTrim(t *testing.T) {
 	require.EqualValues(t, 3, p.trim("default", 0, 3))
 	p.send(trimOf("a", 1, 5))
 	p.refused(wire.CodeInvalidOffset)
-	p.send(callOf(api.TrimPartition, api.Trim{TopicName: api.TopicName{Topic: "a"}, Partition: 1, Before: 3, Number: new(a + 1)}))
+	p.send(callOf(api.TrimPartition, api.Trim{
+		TopicName: api.TopicName{Topic: "a"}, Partition: 1, Before: 3, Number: new(a + 1),
+	}))
 	require.Contains(t, p.refused(wire.CodeUnknownTopic), "created again")
 	p.send(trimOf("a", 99, 0))
 	p.refused(wire.CodeUnknownTopic)
 	for partition, first := range map[uint32]uint64{0: 3, a: 2} {
 		p.send(wire.PartitionReadRequest{Partition: partition, Offset: first - 1})
-		require.Contains(t, p.refused(wire.CodeInvalidOffset), fmt.Sprintf("offset %d is not in the log, which has %d to ", first-1, first))
+		require.Contains(t, p.refused(wire.CodeInvalidOffset),
+			fmt.Sprintf("offset %d is not in the log, which has %d to ", first-1, first))
 		f := p.fetch(fetchOne{Partition: partition, Offset: first - 1, MinBytes: 1, WaitMillis: 10_000})
 		require.Equal(t, wire.CodeInvalidOffset, f.Error.Code)
 		require.Equal(t, first, f.First)
@@ -662,11 +679,12 @@ func TestTrim(t *testing.T) {
 		require.Equal(t, first, m.Offset)
 	}
 	require.Equal(t, []string{"2", "3"}, valuesOf(t, p.fetch(fetchOne{Partition: a, Offset: 2, MaxBytes: 1000}), 2))
-	require.Equal(t, []string{"plain", "plain", "with a table"}, valuesOf(t, p.fetch(fetchOne{Offset: 3, MaxBytes: 1000}), 3))
+	require.Equal(t, []string{"plain", "plain", "with a table"},
+		valuesOf(t, p.fetch(fetchOne{Offset: 3, MaxBytes: 1000}), 3))
 
 	require.EqualValues(t, 4, p.trim("a", 1, 4), "all records")
 	usage := p.topics(api.TopicLookup{Usage: true, Names: []string{"a"}}).Topics[0].Partitions[1]
-	require.Equal(t, []uint64{4, 4}, []uint64{usage.First, usage.End})
+	require.Equal(t, []uint64{4, 4}, []uint64{usage.LogStartOffset, usage.LastStableOffset})
 	p.send(wire.PartitionReadRequest{Partition: a, Offset: 3})
 	require.Contains(t, p.refused(wire.CodeInvalidOffset), "offset 3")
 	require.EqualValues(t, 4, p.appendTo(a, "next"))

@@ -34,7 +34,9 @@ func beginWithRecords(t *testing.T, producer *kgo.Client, topic string, n int) {
 func TestStatusOfTransactions(t *testing.T) {
 	t.Parallel()
 	ctx, c := t.Context(), startSecure(t, 1, false)
-	require.NoError(t, c.root.Grant(ctx, "writer", api.Grant{Permission: api.PermissionWrite, Pattern: "transaction:hidden-*"}))
+	require.NoError(t, c.root.Grant(ctx, "writer", api.Grant{
+		Permission: api.PermissionWrite, Pattern: "transaction:hidden-*",
+	}))
 	producer := c.kafka("writer", kgo.TransactionalID("hidden-1"))
 	for _, how := range []kgo.TransactionEndTry{kgo.TryCommit, kgo.TryCommit, kgo.TryAbort} {
 		beginWithRecords(t, producer, "mine", 1)
@@ -126,13 +128,19 @@ func TestTailsDuringTransactions(t *testing.T) {
 		}
 	}
 	for id := range producers {
-		producer := kafkaClient(t, c.leader().addr, kgo.TransactionalID(fmt.Sprint(id)), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+		producer := kafkaClient(t, c.leader().addr, kgo.TransactionalID(fmt.Sprint(id)),
+			kgo.RecordPartitioner(kgo.ManualPartitioner()))
 		tasks.Go(func() {
 			for round := range rounds {
 				commit := (id+round)%2 == 0
 				assert.NoError(t, producer.BeginTransaction())
 				for p := range int32(partitions) {
-					r := &kgo.Record{Topic: "orders", Partition: p, Key: fmt.Append(nil, id, round, p), Value: fmt.Append(nil, "commit: ", commit)}
+					r := &kgo.Record{
+						Topic:     "orders",
+						Partition: p,
+						Key:       fmt.Append(nil, id, round, p),
+						Value:     fmt.Append(nil, "commit: ", commit),
+					}
 					assert.NoError(t, producer.ProduceSync(ctx, r).FirstErr())
 				}
 				assert.NoError(t, producer.EndTransaction(ctx, kgo.TransactionEndTry(commit)))

@@ -17,17 +17,17 @@ import (
 )
 
 const (
-	// maxQueued is how many bytes may wait to be written. Further appends wait before they are encoded.
+	// maxQueued is the number of bytes that may be queued for writing. Further appends block before they are encoded.
 	maxQueued = 16 << 20
-	// maxGroup is how many bytes one commit writes at most, unless a single call appends more.
+	// maxGroup is the size limit of one group commit, in bytes. Only a single, larger append can exceed it.
 	maxGroup = 4 << 20
-	// maxSpare is the size, in bytes, of the largest buffer that is kept for the next group: room for a full group.
+	// maxSpare is the size, in bytes, of the largest write buffer that the log keeps for reuse. It fits a full group.
 	maxSpare = maxGroup + maxGroup/4
 	// largeGroup is the size, in bytes, above which a group takes its buffer from largeBuffers.
 	largeGroup = 256 << 10
 
-	// minEarlyRoll is how many bytes must be free in a segment that was not filled with zeros, for the log to start the
-	// next segment early.
+	// minEarlyRoll is the number of bytes that must still be free in an active segment that was not prefilled with
+	// zeros, for the log to roll early to a prefilled one, which makes appends faster.
 	minEarlyRoll = 512 << 10
 
 	standaloneTerm = 1 // the term of all entries in a log that no replica has written to
@@ -36,35 +36,35 @@ const (
 	maxIndex = 1 << 62
 )
 
-// group is a run of entries that are written and synced together.
-type group struct {
-	buf     []byte
-	last    int   // position of the last entry in buf
-	calls   int   // number of calls that appended to it
-	entries int   // number of entries
-	tables  bool  // it has entries of KindBatches
-	maxTime int64 // the largest timestamp in it
-	before  tail  // the log's tail before the group's first entry
-	after   Position
-	newSize int64         // size of the segment that the group starts; 0: none
-	newSeed uint32        // the seed that this segment's header stores
-	done    chan struct{} // closed when err is final; nil if no caller waits for the group
-	err     error
+// writeGroup is one group commit: consecutive entries, possibly of several appends, that share a write and a sync.
+type writeGroup struct {
+	buf            []byte
+	last           int   // position of the last entry in buf
+	calls          int   // number of calls that appended to it
+	entries        int   // number of entries
+	hasBatchTables bool  // it has entries of KindBatches
+	maxTime        int64 // the largest timestamp in it
+	before         tail  // the log's tail before the group's first entry
+	after          Position
+	newSize        int64         // size of the segment that the group starts; 0: none
+	newSeed        uint32        // the seed that this segment's header stores
+	done           chan struct{} // closed when err is final; nil if no caller waits for the group
+	err            error         // the result of the commit
 }
 
-// rolls says whether the group starts a new segment.
-func (g *group) rolls() bool { return g.newSize != 0 }
+// rolls reports whether the group starts a new segment.
+func (g *writeGroup) rolls() bool { return g.newSize != 0 }
 
 // await returns the channel that is closed when the group has been committed or has failed. l.mu is held.
-func (g *group) await() chan struct{} {
+func (g *writeGroup) await() chan struct{} {
 	if g.done == nil {
 		g.done = make(chan struct{})
 	}
 	return g.done
 }
 
-// ended says whether the group has been committed or has failed. await was called before.
-func (g *group) ended() bool {
+// ended reports whether the group has been committed or has failed. await was called before.
+func (g *writeGroup) ended() bool {
 	select {
 	case <-g.done:
 		return true
@@ -73,6 +73,8 @@ func (g *group) ended() bool {
 	}
 }
 
+// committerState says whether a goroutine is writing the queued appends to disk. At most one does so at a time, and it
+// is called the committer.
 type committerState int
 
 const (
@@ -97,12 +99,13 @@ func (l *Log) Append(records ...Record) (first uint64, err error) {
 		return 0, err
 	}
 	if pooled != nil {
-		defer bodies.Put(pooled)
+		defer compressionBuffers.Put(pooled)
 	}
 	return l.appendNow([]payload{w})
 }
 
-// appendNow appends entries and returns when they are as durable as Options.Sync asks.
+// appendNow appends one entry for each payload, and waits until they are as durable as Options.Sync requires. It
+// returns the offset of the first record.
 func (l *Log) appendNow(payloads []payload) (first uint64, err error) {
 	l.mu.Lock()
 	g, first, err := l.enqueue(payloads)
@@ -119,7 +122,7 @@ func (l *Log) appendNow(payloads []payload) (first uint64, err error) {
 	// it wait 27 to 50 % longer.
 	l.queue.state = committerRunning
 	if l.queue.concurrent && l.opts.Sync.always() {
-		l.gather()
+		l.awaitMoreAppends()
 	}
 	l.commitFirst()
 	err = g.err
@@ -134,21 +137,21 @@ func (l *Log) appendNow(payloads []payload) (first uint64, err error) {
 // Pending is an append in progress. Its methods may be called concurrently.
 type Pending struct {
 	log   *Log
-	group *group
+	group *writeGroup
 	first uint64
 	err   error
 }
 
 // AppendAsync is [Log.Append] without waiting: the records get their offsets, and the returned Pending tells when they
 // are as durable as Options.Sync asks. Records become durable in the order of their offsets. If 16 MiB are waiting to
-// be written, AppendAsync blocks until there is room. The caller may reuse the records' slices afterwards.
+// be written, AppendAsync blocks until the queue has space. The caller may reuse the records' slices afterwards.
 func (l *Log) AppendAsync(records ...Record) Pending {
 	w, pooled, err := l.encode(records)
 	if err != nil {
 		return Pending{err: err}
 	}
 	if pooled != nil {
-		defer bodies.Put(pooled)
+		defer compressionBuffers.Put(pooled)
 	}
 	return l.submit([]payload{w})
 }
@@ -170,8 +173,15 @@ func (l *Log) AppendBatch(body []byte, checksum uint32) Pending {
 	if err != nil {
 		return Pending{err: fmt.Errorf("append batch: %w", err)}
 	}
-	return l.submit([]payload{{kind: KindData, span: uint32(h.LastOffsetDelta) + 1, size: len(body), body: body, sum: checksum,
-		born: checksum, maxTime: h.MaxTimestamp}})
+	return l.submit([]payload{{
+		kind:    KindData,
+		span:    uint32(h.LastOffsetDelta) + 1,
+		size:    len(body),
+		body:    body,
+		sum:     checksum,
+		born:    checksum,
+		maxTime: h.MaxTimestamp,
+	}})
 }
 
 // AppendControl appends a control entry with this body (see [KindControl]). Like [Log.AppendAsync], it does not wait
@@ -194,20 +204,20 @@ func (l *Log) AppendControl(body []byte) Pending {
 // MaxSegmentBytes together, the error wraps ErrTooLarge. If the process is killed while they are written, or the
 // machine crashes before they are durable, the log may keep only the first ones.
 func (l *Log) AppendEntries(entries ...Entry) Pending {
-	payloads, err := replicatedAll(nil, entries)
+	payloads, err := payloadsOf(nil, entries)
 	if err != nil {
 		return Pending{err: err}
 	}
 	return l.submit(payloads)
 }
 
-// WriteEntries is [Log.AppendEntries] that waits until the entries are as durable as Options.Sync asks. If no other
-// append is in progress, the caller's goroutine writes them, which is faster than to wait for another one.
+// WriteEntries is like [Log.AppendEntries], but waits until the entries are as durable as Options.Sync requires. If no
+// other append is in progress, the caller's goroutine writes them, which saves a handover to another goroutine.
 //
 // [Log.AppendEntries] and [Log.Append] describe the errors.
 func (l *Log) WriteEntries(entries ...Entry) error {
 	var one [1]payload // avoids an allocation
-	payloads, err := replicatedAll(one[:0], entries)
+	payloads, err := payloadsOf(one[:0], entries)
 	if err != nil {
 		return err
 	}
@@ -215,15 +225,15 @@ func (l *Log) WriteEntries(entries ...Entry) error {
 	return err
 }
 
-// replicatedAll appends the payloads of entries to dst.
-func replicatedAll(dst []payload, entries []Entry) ([]payload, error) {
+// payloadsOf validates replicated entries, which must be consecutive, and appends their payloads to dst.
+func payloadsOf(dst []payload, entries []Entry) ([]payload, error) {
 	if len(entries) == 0 {
 		return nil, errors.New("append: no entries")
 	}
 	dst = slices.Grow(dst, len(entries))
 	var size int64
 	for i := range entries {
-		w, err := replicated(&entries[i])
+		w, err := payloadOf(&entries[i])
 		if err != nil {
 			return nil, fmt.Errorf("append entry %d: %w", entries[i].Index, err)
 		}
@@ -232,17 +242,26 @@ func replicatedAll(dst []payload, entries []Entry) ([]payload, error) {
 				entries[i].Term, entries[i-1].Index, entries[i-1].Term, ErrNotNext)
 		}
 		if size += layout.EntrySize(uint32(w.size)); size > MaxSegmentBytes {
-			return nil, fmt.Errorf("append %d entries: %w (at most %d bytes together)", len(entries), ErrTooLarge, MaxSegmentBytes)
+			return nil, fmt.Errorf("append %d entries: %w (at most %d bytes together)",
+				len(entries), ErrTooLarge, MaxSegmentBytes)
 		}
 		dst = append(dst, w)
 	}
 	return dst, nil
 }
 
-// replicated returns the payload of an entry that was first appended to another log.
-func replicated(e *Entry) (payload, error) {
-	w := payload{kind: e.Kind, index: e.Index, term: e.Term, size: len(e.Body), body: e.Body, sum: e.Checksum, born: e.Born,
-		maxTime: layout.NoTime}
+// payloadOf verifies the size and the checksums of a replicated entry, and converts it to a payload for appending.
+func payloadOf(e *Entry) (payload, error) {
+	w := payload{
+		kind:    e.Kind,
+		index:   e.Index,
+		term:    e.Term,
+		size:    len(e.Body),
+		body:    e.Body,
+		sum:     e.Checksum,
+		born:    e.Born,
+		maxTime: layout.NoTime,
+	}
 	switch {
 	case e.Index == 0 || e.Term == 0:
 		return w, fmt.Errorf("%w: index and term must be at least 1", ErrNotNext)
@@ -252,7 +271,7 @@ func replicated(e *Entry) (payload, error) {
 	var err error
 	switch e.Kind {
 	case KindControl:
-		err = checkSum(e.Body, e.Checksum)
+		err = verifyChecksum(e.Body, e.Checksum)
 	case KindData:
 		err = w.addBatch(e.Body, e.Checksum, false)
 	case KindBatches:
@@ -263,17 +282,17 @@ func replicated(e *Entry) (payload, error) {
 	return w, err
 }
 
-func checkSum(b []byte, want uint32) error {
+func verifyChecksum(b []byte, want uint32) error {
 	if batch.Checksum(b) != want {
 		return fmt.Errorf("%w: checksum mismatch", batch.ErrMalformed)
 	}
 	return nil
 }
 
-// addBatch adds the records of a batch to the payload's span, after verifying the batch's checksum. Unless gaps is set, the
-// records must have consecutive offsets.
+// addBatch verifies a batch against the checksum sum, and accounts for it in the payload's number of offsets and
+// largest timestamp. Unless gaps is true, the batch must have a record at each of its offsets.
 func (w *payload) addBatch(body []byte, sum uint32, gaps bool) error {
-	if err := checkSum(body, sum); err != nil {
+	if err := verifyChecksum(body, sum); err != nil {
 		return err
 	}
 	h, err := batch.ParseHeader(body)
@@ -289,12 +308,13 @@ func (w *payload) addBatch(body []byte, sum uint32, gaps bool) error {
 	return nil
 }
 
-// addBatches is like addBatch, for a body with a table, which has the checksum sum. The table must have the right
-// numbers. Its batches may have gaps, as imported ones do.
+// addBatches calls addBatch for each batch in the body of a KindBatches entry. It also verifies the batch table at the
+// start of the body against the checksum sum, and against each batch's number of offsets. The batches may have offsets
+// without a record, as those imported from Kafka do.
 func (w *payload) addBatches(body []byte, sum uint32) error {
 	t, err := batch.ParseTable(body)
 	if err == nil {
-		err = checkSum(t, sum)
+		err = verifyChecksum(t, sum)
 	}
 	if err != nil {
 		return fmt.Errorf("table: %w", err)
@@ -331,13 +351,13 @@ func (p Pending) Refused() error {
 // Done returns a channel that is closed when Wait will not block.
 func (p Pending) Done() <-chan struct{} {
 	if p.group == nil {
-		return closed
+		return closedChan
 	}
 	return p.group.done
 }
 
-// closed is a closed channel.
-var closed = func() chan struct{} {
+// closedChan is always closed. [Pending.Done] returns it for an append that was rejected at once.
+var closedChan = func() chan struct{} {
 	c := make(chan struct{})
 	close(c)
 	return c
@@ -350,7 +370,7 @@ func (p Pending) Wait() (first uint64, err error) {
 		return 0, cmp.Or(p.err, errEmpty)
 	}
 	if !p.group.ended() {
-		p.log.help(p.group)
+		p.log.helpCommit(p.group)
 		<-p.group.done
 	}
 	return p.first, p.group.err
@@ -358,8 +378,9 @@ func (p Pending) Wait() (first uint64, err error) {
 
 var errEmpty = errors.New("wait for an append: the Pending is empty")
 
-// help commits the groups up to g in the caller's goroutine, unless another goroutine is committing.
-func (l *Log) help(g *group) {
+// helpCommit lets a caller that waits for g write the queued groups up to g itself, instead of waiting for the
+// background task to start. It does nothing if another goroutine is already committing.
+func (l *Log) helpCommit(g *writeGroup) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.queue.state != committerPending {
@@ -383,8 +404,8 @@ func (l *Log) submit(payloads []payload) Pending {
 	return Pending{log: l, group: g, first: first}
 }
 
-// bodies has buffers for compressed bodies.
-var bodies = sync.Pool{New: func() any { return new([]byte) }}
+// compressionBuffers is a pool of *[]byte into which appends compress their batches.
+var compressionBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
 // CheckRecords returns the length of the uncompressed batch that [Log.Append] makes of records at time now. The error
 // wraps ErrTooLarge if the batch exceeds MaxBatchBytes, or if a record exceeds batch.MaxRecordBytes.
@@ -401,8 +422,9 @@ func CheckRecords(records []Record, now int64) (size int, err error) {
 	return size, nil
 }
 
-// encode checks records and makes their payload. Without compression, enqueue encodes the records, directly into the
-// group's buffer. With compression, encode does, into pooled, a buffer that the caller must return to bodies.
+// encode checks the size of records and turns them into a payload. If compression is on, it compresses them into
+// pooled, which the caller must return to compressionBuffers. Otherwise pooled is nil, and the records are encoded
+// later, directly into the write buffer.
 func (l *Log) encode(records []Record) (w payload, pooled *[]byte, err error) {
 	if len(records) == 0 {
 		return w, nil, errors.New("append: no records")
@@ -414,7 +436,7 @@ func (l *Log) encode(records []Record) (w payload, pooled *[]byte, err error) {
 	if l.opts.Compression == batch.CodecNone {
 		return w, nil, nil
 	}
-	pooled = bodies.Get().(*[]byte)
+	pooled = compressionBuffers.Get().(*[]byte)
 	*pooled, err = batch.AppendCompressed((*pooled)[:0], records, w.now, l.opts.Compression)
 	if err != nil {
 		return w, nil, fmt.Errorf("append: %w", err)
@@ -424,10 +446,10 @@ func (l *Log) encode(records []Record) (w payload, pooled *[]byte, err error) {
 	return w, pooled, nil
 }
 
-// enqueue assigns payloads their places in the log and adds them to one group. It returns the group and the offset of
-// the first record. It compares only the first payload's index and term with the log; the caller has checked that the
-// others follow. l.mu is held, and released while there is no room.
-func (l *Log) enqueue(payloads []payload) (*group, uint64, error) {
+// enqueue assigns entry indexes and offsets to payloads, and encodes them into one queued write group. It returns the
+// group and the offset of the first record. Only the first payload's index and term are checked against the log; the
+// caller has checked that the others follow. l.mu is held, and released while the queue is full.
+func (l *Log) enqueue(payloads []payload) (*writeGroup, uint64, error) {
 	var size int64
 	var span uint64
 	for i := range payloads {
@@ -437,9 +459,10 @@ func (l *Log) enqueue(payloads []payload) (*group, uint64, error) {
 	if err := l.admit(size); err != nil {
 		return nil, 0, err
 	}
-	w, p := &payloads[0], l.tail.place
+	w, p := &payloads[0], l.tail.logPos
 	if w.index != 0 && (w.index != p.Index+1 || w.term < p.Term) {
-		return nil, 0, fmt.Errorf("append entry %d of term %d after entry %d of term %d: %w", w.index, w.term, p.Index, p.Term, ErrNotNext)
+		return nil, 0, fmt.Errorf("append entry %d of term %d after entry %d of term %d: %w",
+			w.index, w.term, p.Index, p.Term, ErrNotNext)
 	}
 	if w.index == 0 {
 		w.term = max(p.Term, standaloneTerm)
@@ -461,14 +484,14 @@ func (l *Log) enqueue(payloads []payload) (*group, uint64, error) {
 	return g, p.Offset, nil
 }
 
-// checkKinds returns an error if an entry of KindData would follow one of KindBatches, or if an entry does not come from
-// replication although the log has topics. l.mu is held.
+// checkKinds protects a server's log from appends that belong to no partition. It returns ErrTopics if a KindData entry
+// would follow a KindBatches entry, or if the log has topics and an entry does not come from replication. l.mu is held.
 func (l *Log) checkKinds(payloads []payload) error {
 	last := l.tail.kind
 	for i := range payloads {
 		w := &payloads[i]
 		if w.kind == KindData && last == KindBatches || w.index == 0 && l.topics.Load() {
-			return fmt.Errorf("append at offset %d: %w", l.tail.place.Offset, ErrTopics)
+			return fmt.Errorf("append at offset %d: %w", l.tail.logPos.Offset, ErrTopics)
 		}
 		if w.kind != KindControl {
 			last = w.kind
@@ -477,12 +500,12 @@ func (l *Log) checkKinds(payloads []payload) error {
 	return nil
 }
 
-// largeBuffers has the buffers of written groups that had more than largeGroup bytes, except the log's spare one.
+// largeBuffers is a pool of write buffers (*[]byte) with more than largeGroup bytes.
 var largeBuffers sync.Pool
 
-// reserve makes room for n more bytes. A stream of large appends has several groups at a time, and new memory for each
-// would cost more than writing it.
-func (g *group) reserve(n int) {
+// reserve moves the group to a pooled buffer if n more bytes would make it large and do not fit. A stream of large
+// appends has several groups in flight, and allocating memory for each would cost more than writing it.
+func (g *writeGroup) reserve(n int) {
 	need := len(g.buf) + n
 	if need <= cap(g.buf) || need <= largeGroup {
 		return
@@ -495,12 +518,12 @@ func (g *group) reserve(n int) {
 }
 
 // recycle keeps the buffer of a written group for a later one. l.mu is held.
-func (l *Log) recycle(g *group) {
+func (l *Log) recycle(g *writeGroup) {
 	switch {
 	case cap(g.buf) <= maxSpare && g.done == nil:
 		return // its caller makes g the spare group
 	case cap(g.buf) <= maxSpare && l.queue.spare == nil:
-		l.queue.spare = &group{buf: g.buf} // the waiters keep g itself
+		l.queue.spare = &writeGroup{buf: g.buf} // the waiters keep g itself
 	case cap(g.buf) > largeGroup && cap(g.buf) <= maxQueued:
 		largeBuffers.Put(new(g.buf))
 	}
@@ -508,22 +531,23 @@ func (l *Log) recycle(g *group) {
 }
 
 // add encodes an entry at the end of the group, and moves the log's tail to the entry's end.
-func (g *group) add(w *payload, t *tail, durable uint64) {
+func (g *writeGroup) add(w *payload, t *tail, durable uint64) {
 	g.last = len(g.buf)
-	g.buf, g.after = appendEntry(g.buf, t.seed, t.place, durable, w)
+	g.buf, g.after = appendEntry(g.buf, t.seed, t.logPos, durable, w)
 	if w.kind != KindControl {
 		if w.records != nil {
 			w.maxTime = layout.MaxTime(uint8(w.kind), g.buf[g.last+layout.EntryHeaderSize:])
 		}
 		g.maxTime = max(g.maxTime, w.maxTime)
 		t.kind = w.kind
-		g.tables = g.tables || w.kind == KindBatches
+		g.hasBatchTables = g.hasBatchTables || w.kind == KindBatches
 	}
 	g.entries++
-	t.place = g.after
+	t.logPos = g.after
 }
 
-// admit waits until the queue has room for size bytes. l.mu is held, and released while waiting.
+// admit blocks until appends are not paused and size more bytes fit into the write queue. l.mu is held, and released
+// while waiting.
 func (l *Log) admit(size int64) error {
 	for {
 		if err := l.usable(); err != nil {
@@ -538,15 +562,18 @@ func (l *Log) admit(size int64) error {
 		case l.queue.state == committerRunning:
 			l.changed.Wait()
 		default:
-			l.commitUntil(fits) // no other goroutine does
+			l.commitUntil(fits) // no other goroutine is draining the queue
 		}
 	}
 }
 
-// openGroup returns the group to which entries of size bytes and span offsets are added. l.mu is held.
-func (l *Log) openGroup(size int64, span uint64) *group {
+// openGroup returns the write group for new entries that take size bytes and span offsets: the last queued group if
+// they fit, or else a new one, which starts a new segment if necessary. l.mu is held.
+func (l *Log) openGroup(size int64, span uint64) *writeGroup {
 	// The index stores offsets relative to the segment's first, in 32 bits.
-	fits := l.tail.pos+size <= l.tail.room && l.tail.place.Offset-l.tail.start.Offset <= math.MaxUint32-span && !l.rollsEarly(size)
+	fits := l.tail.pos+size <= l.tail.limit &&
+		l.tail.logPos.Offset-l.tail.start.Offset <= math.MaxUint32-span &&
+		!l.rollsEarly(size)
 	if n := len(l.queue.groups); n > 0 && fits && len(l.queue.groups[n-1].buf)+int(size) <= maxGroup {
 		return l.queue.groups[n-1]
 	}
@@ -556,22 +583,30 @@ func (l *Log) openGroup(size int64, span uint64) *group {
 	if !fits {
 		newSize = l.newSize(size)
 		newSeedValue = l.generateSeed()
-		l.tail = tail{place: before.place, kind: before.kind, pos: layout.SegmentHeaderSize, room: layout.FreeSpace(newSize), seed: layout.NewSeed(newSeedValue),
-			start: before.place, created: l.opts.Executor.Now().UnixMilli(), unfilled: l.next.ready == nil || !l.next.ready.filled || l.next.ready.fileSize() != newSize}
+		l.tail = tail{
+			logPos:   before.logPos,
+			kind:     before.kind,
+			pos:      layout.SegmentHeaderSize,
+			limit:    layout.EntryLimit(newSize),
+			seed:     layout.NewSeed(newSeedValue),
+			start:    before.logPos,
+			created:  l.opts.Executor.Now().UnixMilli(),
+			unfilled: l.next.ready == nil || !l.next.ready.filled || l.next.ready.fileSize() != newSize,
+		}
 	}
 	g := l.queue.spare
 	l.queue.spare = nil
 	if g == nil {
-		g = new(group)
+		g = new(writeGroup)
 	}
-	*g = group{buf: g.buf[:0], before: before, maxTime: layout.NoTime, newSize: newSize, newSeed: newSeedValue}
+	*g = writeGroup{buf: g.buf[:0], before: before, maxTime: layout.NoTime, newSize: newSize, newSeed: newSeedValue}
 	l.queue.groups = append(l.queue.groups, g)
 	return g
 }
 
-// rollsEarly says whether an entry of size bytes starts a new segment although the active one has room: because that
-// one has reached its maximum age, or was not filled with zeros. The new segment's file must be ready, so that a full
-// disk cannot reject the entry. l.mu is held.
+// rollsEarly reports whether an entry of size bytes should start a new segment although it fits into the active one.
+// That is so if Roll was called, if the active segment has reached its maximum age, or if only the next segment is
+// prefilled with zeros. The next file must be preallocated, so that a full disk cannot reject the entry. l.mu is held.
 func (l *Log) rollsEarly(size int64) bool {
 	t := &l.tail
 	if l.next.ready == nil || layout.SizeFor(size) > l.next.ready.fileSize() {
@@ -580,25 +615,26 @@ func (l *Log) rollsEarly(size int64) bool {
 	if l.rollQueued() {
 		return false // the tail's segment will use the prepared file
 	}
-	return t.ending || l.tooOld(t.created) || t.unfilled && l.next.ready.filled && t.room-t.pos >= minEarlyRoll
+	nextIsFaster := t.unfilled && l.next.ready.filled && t.limit-t.pos >= minEarlyRoll
+	return t.rollRequested || l.tooOld(t.created) || nextIsFaster
 }
 
-// tooOld says whether a segment that was created then, in Unix milliseconds, has reached Options.SegmentAge.
+// tooOld reports whether a segment with this creation time, in Unix milliseconds, has reached Options.SegmentAge.
 func (l *Log) tooOld(created int64) bool {
 	return l.opts.SegmentAge > 0 && l.opts.Executor.Now().UnixMilli()-created >= l.opts.SegmentAge.Milliseconds()
 }
 
-// generateSeed returns a seed for a new segment. Clients cannot guess it, since it depends on the log's chain. It
-// depends on nothing but the chain and the clock, so that a simulation can be repeated. l.mu is held.
+// generateSeed returns the seed for the header checksums of a new segment. Clients cannot guess it, because it depends
+// on the log's chain hash. Its only other input is the clock, so that simulations are repeatable. l.mu is held.
 func (l *Log) generateSeed() uint32 {
 	var b [16]byte
 	binary.LittleEndian.PutUint64(b[:], uint64(l.opts.Executor.Now().UnixNano()))
-	binary.LittleEndian.PutUint64(b[8:], l.tail.place.ChainHash)
+	binary.LittleEndian.PutUint64(b[8:], l.tail.logPos.ChainHash)
 	return uint32(xxhash.Sum64(b[:]))
 }
 
-// handOver is called after a goroutine has committed. If more groups are queued, it starts a task that commits until
-// the queue is empty. l.mu is held.
+// handOver gives up the role of writing the queued groups. If the queue is not empty, it starts a background task that
+// commits the rest. l.mu is held.
 func (l *Log) handOver() {
 	l.queue.state = committerIdle
 	if len(l.queue.groups) > 0 {
@@ -623,7 +659,7 @@ func (l *Log) commitUntil(enough func() bool) {
 	l.queue.state = committerRunning
 	for len(l.queue.groups) > 0 && !enough() {
 		if l.opts.Sync.always() {
-			l.gather()
+			l.awaitMoreAppends()
 		}
 		l.commitFirst()
 		l.changed.Broadcast()
@@ -631,9 +667,10 @@ func (l *Log) commitUntil(enough func() bool) {
 	l.handOver()
 }
 
-// gather waits for callers whose appends the last commit completed, and who are about to append again, so that they
-// join the next commit. It yields the processor as long as appends arrive. l.mu is held, and released while waiting.
-func (l *Log) gather() {
+// awaitMoreAppends yields the processor for as long as appends keep joining the only queued group. Callers that the
+// last commit has woken often append again at once, and can then share the next sync. l.mu is held, and released while
+// waiting.
+func (l *Log) awaitMoreAppends() {
 	for n := 0; len(l.queue.groups) > 0 && l.queue.groups[0].calls > n && len(l.queue.groups) == 1; {
 		n = l.queue.groups[0].calls
 		l.mu.Unlock()
@@ -690,14 +727,14 @@ func (l *Log) commitFirst() {
 }
 
 // completeGroup updates the log's state after g was written. l.mu is held.
-func (l *Log) completeGroup(g *group) {
+func (l *Log) completeGroup(g *writeGroup) {
 	l.written = g.after
 	l.queue.concurrent = g.calls > 1
 	l.next.groups++
 	l.prepareNext()
 	l.stats.counts.Groups++
 	l.stats.counts.Entries += uint64(g.entries)
-	l.stats.counts.Records += g.after.Offset - g.before.place.Offset
+	l.stats.counts.Records += g.after.Offset - g.before.logPos.Offset
 	l.stats.counts.Bytes += uint64(len(g.buf))
 	if l.opts.Sync.always() {
 		l.markDurable(g.after.Index)
@@ -708,8 +745,9 @@ func (l *Log) completeGroup(g *group) {
 	l.scheduleSync()
 }
 
-// failGroup removes g, which failed, and all queued groups, since they follow it. l.mu is held.
-func (l *Log) failGroup(g *group) {
+// failGroup undoes the append of g, whose write has failed. All queued groups fail with the same error, because their
+// entries follow those of g. l.mu is held.
+func (l *Log) failGroup(g *writeGroup) {
 	l.tail = g.before
 	for _, next := range l.queue.groups {
 		l.queue.bytes -= len(next.buf)

@@ -108,8 +108,13 @@ func TestAppendBatch(t *testing.T) {
 	l := open(t, t.TempDir(), Options{})
 	defer l.Close()
 	appendValue(t, l, "before")
-	records := []Record{{Timestamp: 7, Key: []byte("k"), Value: bytes.Repeat([]byte("v"), 500)}, {Timestamp: 9, Headers: []RecordHeader{{Key: []byte("h")}}}}
-	for _, codec := range []batch.Codec{batch.CodecNone, batch.CodecGzip, batch.CodecSnappy, batch.CodecLZ4, batch.CodecZstd} {
+	records := []Record{
+		{Timestamp: 7, Key: []byte("k"), Value: bytes.Repeat([]byte("v"), 500)},
+		{Timestamp: 9, Headers: []RecordHeader{{Key: []byte("h")}}},
+	}
+	for _, codec := range []batch.Codec{
+		batch.CodecNone, batch.CodecGzip, batch.CodecSnappy, batch.CodecLZ4, batch.CodecZstd,
+	} {
 		body, err := batch.AppendCompressed(nil, records, 0, codec)
 		require.NoError(t, err)
 		first, err := l.AppendBatch(body, batch.Checksum(body)).Wait()
@@ -148,10 +153,16 @@ func TestAppendBatch(t *testing.T) {
 func TestCompressionIsTransparent(t *testing.T) {
 	var records []Record
 	for i := range 200 {
-		records = append(records, Record{Timestamp: int64(i + 1), Key: fmt.Appendf(nil, "key %d", i%3), Value: fmt.Appendf(nil, "the value of record %d", i)})
+		records = append(records, Record{
+			Timestamp: int64(i + 1),
+			Key:       fmt.Appendf(nil, "key %d", i%3),
+			Value:     fmt.Appendf(nil, "the value of record %d", i),
+		})
 	}
 	var sizes []uint64
-	for _, codec := range []batch.Codec{batch.CodecNone, batch.CodecGzip, batch.CodecSnappy, batch.CodecLZ4, batch.CodecZstd} {
+	for _, codec := range []batch.Codec{
+		batch.CodecNone, batch.CodecGzip, batch.CodecSnappy, batch.CodecLZ4, batch.CodecZstd,
+	} {
 		l := open(t, t.TempDir(), Options{Compression: codec})
 		_, err := l.Append(records...)
 		require.NoError(t, err)
@@ -257,7 +268,7 @@ func TestAppendEntries(t *testing.T) {
 	require.NoError(t, l.Close())
 }
 
-// TestSameEntriesSameChain: the chain must not depend on how entries are appended, or on where segments start.
+// TestSameEntriesSameChain: the chain hash must not depend on how entries are appended, or on where segments start.
 func TestSameEntriesSameChain(t *testing.T) {
 	a := open(t, "a", Options{FS: vfs.NewMem(), SegmentBytes: MinSegmentBytes})
 	b := open(t, "b", Options{FS: vfs.NewMem(), SegmentBytes: 4 * MinSegmentBytes})
@@ -324,7 +335,7 @@ func TestLogOfControlEntries(t *testing.T) {
 	require.Greater(t, len(*l.segments.Load()), 5)
 	require.NoError(t, l.TruncatePrefix(l.LastPosition().Index+1))
 	require.Len(t, *l.segments.Load(), 1)
-	first := l.FirstPosition()
+	first := l.CleanedEnd()
 	require.Greater(t, first.Index, uint64(80))
 	it, err := l.Iterate(0)
 	require.NoError(t, err)
@@ -340,7 +351,7 @@ func TestLogOfControlEntries(t *testing.T) {
 
 	o.Executor = manual()
 	l = open(t, "d", o)
-	require.Equal(t, first, l.FirstPosition())
+	require.Equal(t, first, l.CleanedEnd())
 	require.Equal(t, last, l.LastPosition())
 	require.Equal(t, "a", readValue(t, l, 0))
 	require.Equal(t, "b", readValue(t, l, 1))
@@ -656,7 +667,7 @@ func TestSyncReturnsDuringAppends(t *testing.T) {
 	require.Less(t, n, 5, "Sync committed later appends")
 }
 
-// TestAppendAsyncReturnsDuringAppends: if the queue is full, AppendAsync commits until there is room, and does not
+// TestAppendAsyncReturnsDuringAppends: if the queue is full, AppendAsync commits until there is space, and does not
 // commit later appends.
 func TestAppendAsyncReturnsDuringAppends(t *testing.T) {
 	mem, ex := vfs.NewMem(), manual()
@@ -675,7 +686,7 @@ func TestAppendAsyncReturnsDuringAppends(t *testing.T) {
 		return nil
 	})
 	l.AppendAsync(Record{Value: value})
-	require.LessOrEqual(t, n, 2, "there was room after one write")
+	require.LessOrEqual(t, n, 2, "there was space after one write")
 }
 
 // TestSegmentAgeAcrossRestarts opens a log for one append every two hours, with a segment age of one hour.
@@ -683,7 +694,9 @@ func TestSegmentAgeAcrossRestarts(t *testing.T) {
 	mem, ex := vfs.NewMem(), manual()
 	var l *Log
 	for i := range 10 {
-		l = open(t, "d", Options{FS: mem, Executor: ex, SegmentBytes: MinSegmentBytes, SegmentAge: time.Hour, RetentionAge: 4 * time.Hour})
+		l = open(t, "d", Options{
+			FS: mem, Executor: ex, SegmentBytes: MinSegmentBytes, SegmentAge: time.Hour, RetentionAge: 4 * time.Hour,
+		})
 		ex.Advance(2 * time.Hour)
 		appendValue(t, l, fmt.Sprint(i))
 		if i < 9 {

@@ -9,12 +9,12 @@ import (
 	"github.com/zue-log/zue/storage/internal/layout"
 )
 
-// Batches returns the batches of the entry in order. A row says to which partition a batch belongs, and which offsets
-// it has there. The entry of KindData has one batch, which belongs to partition 0. Batches returns nothing for a
-// control entry, or if the table is invalid, which is impossible after the entry's checksum was verified.
+// Batches iterates over the record batches of the entry. Each comes with a row that gives its partition and its offsets
+// in that partition. A KindData entry has one batch, in partition 0. Batches yields nothing for a control entry, or if
+// the entry's batch table is invalid, which is impossible once the entry's checksum has been verified.
 //
-// In the log, the first batch starts at e.Offset, and each next one after the Count offsets of the row before it. If
-// batches were removed (see [Log.Clean]), there is a gap row without a body for them: see [batch.Row.IsGap].
+// The first batch starts at the global offset e.Offset, and each row advances that offset by its Count. Batches that
+// [Log.Clean] has removed are represented by a gap row without a body: see [batch.Row.IsGap].
 func (e *Entry) Batches() iter.Seq2[batch.Row, []byte] {
 	return func(yield func(batch.Row, []byte) bool) {
 		switch e.Kind {
@@ -44,7 +44,8 @@ func (e *Entry) Records() (RecordReader, error) {
 		h, err := batch.ParseHeader(body)
 		// NewEntry does not set Span, and then row.Count is 0.
 		if err == nil && row.Count > 0 && int64(h.LastOffsetDelta)+1 != int64(row.Count) {
-			err = fmt.Errorf("%w: a batch with %d offsets, where %d are expected", batch.ErrMalformed, int64(h.LastOffsetDelta)+1, row.Count)
+			err = fmt.Errorf("%w: a batch with %d offsets, where %d are expected",
+				batch.ErrMalformed, int64(h.LastOffsetDelta)+1, row.Count)
 		}
 		if err != nil {
 			return r, err
@@ -56,17 +57,17 @@ func (e *Entry) Records() (RecordReader, error) {
 	return r, err
 }
 
-// RecordReader reads the records of an entry in order. Their offsets are those in the log, also if the entry has
-// batches of several partitions. A RecordReader must not be copied after the first call of Next.
+// RecordReader reads the records of an entry in order. It reports global offsets, which count the records of all
+// partitions together. A RecordReader must not be copied after the first call of Next.
 type RecordReader struct {
 	batch batch.Reader // of the current batch
 	count int
-	// The rest are the batches after the current one.
-	table    batch.Table // of all batches; nil if the entry has a single one
-	row      int         // number of the next batch
-	rest     []byte
-	next     uint64 // offset of the first record in rest
-	unzipped []byte // buffer for a decompressed batch
+	// The following fields describe the batches after the current one.
+	table        batch.Table // of all batches; nil if the entry has a single one
+	row          int         // number of the next batch
+	rest         []byte
+	next         uint64 // offset of the first record in rest
+	decompressed []byte // buffer for a decompressed batch
 }
 
 // Count returns the number of records in the entry.
@@ -104,8 +105,7 @@ func (r *RecordReader) start(kind Kind, first uint64, body []byte, from uint64) 
 // more reports whether there are batches after the current one.
 func (r *RecordReader) more() bool { return r.row < r.table.Len() }
 
-// nextBatch makes the next batch with a record at or after offset from the current one. It returns false if there is
-// none.
+// nextBatch advances r to the next batch that reaches offset from. It returns false if there is no such batch.
 func (r *RecordReader) nextBatch(from uint64) (bool, error) {
 	for r.more() {
 		row, first := r.table.Row(r.row), r.next
@@ -118,11 +118,11 @@ func (r *RecordReader) nextBatch(from uint64) (bool, error) {
 	return false, nil
 }
 
-// open makes body, whose first record has the offset first, the current batch.
+// open starts reading the batch in body, whose base offset is first, and decompresses it if necessary.
 func (r *RecordReader) open(body []byte, first uint64) (err error) {
 	if r.batch, err = batch.NewReader(body, first); errors.Is(err, batch.ErrCompressed) {
-		if r.unzipped, err = batch.Decompress(r.unzipped[:0], body, MaxDecompressedBytes); err == nil {
-			r.batch, err = batch.NewReader(r.unzipped, first)
+		if r.decompressed, err = batch.Decompress(r.decompressed[:0], body, MaxDecompressedBytes); err == nil {
+			r.batch, err = batch.NewReader(r.decompressed, first)
 		}
 	}
 	return err

@@ -35,7 +35,13 @@ func batchesBody(parts ...part) []byte {
 			records[i] = Record{Timestamp: int64(p.offset) + int64(i) + 1, Value: []byte(v)}
 		}
 		b := batch.Append(nil, records, 0)
-		rows = append(rows, batch.Row{Partition: p.partition, Count: uint32(len(records)), Offset: p.offset, Length: uint32(len(b)), Checksum: batch.Checksum(b)})
+		rows = append(rows, batch.Row{
+			Partition: p.partition,
+			Count:     uint32(len(records)),
+			Offset:    p.offset,
+			Length:    uint32(len(b)),
+			Checksum:  batch.Checksum(b),
+		})
 		data = append(data, b...)
 	}
 	return append(batch.AppendTable(nil, rows), data...)
@@ -138,7 +144,11 @@ func TestReadBatches(t *testing.T) {
 	l := open(t, "d", Options{FS: vfs.NewMem(), SegmentBytes: MinSegmentBytes, IndexInterval: 512})
 	var want []Record
 	record := func() Record {
-		r := Record{Offset: uint64(len(want)), Timestamp: int64(len(want)/10*10 + 1 + rng.IntN(5)), Value: fmt.Appendf(nil, "%d %s", len(want), strings.Repeat("x", rng.IntN(300)))}
+		r := Record{
+			Offset:    uint64(len(want)),
+			Timestamp: int64(len(want)/10*10 + 1 + rng.IntN(5)),
+			Value:     fmt.Appendf(nil, "%d %s", len(want), strings.Repeat("x", rng.IntN(300))),
+		}
 		want = append(want, r)
 		return r
 	}
@@ -162,7 +172,13 @@ func TestReadBatches(t *testing.T) {
 			}
 			b, err := batch.AppendCompressed(nil, records, 0, batch.Codec(rng.IntN(2)*int(batch.CodecSnappy)))
 			require.NoError(t, err)
-			rows = append(rows, batch.Row{Partition: rng.Uint32(), Count: uint32(len(records)), Offset: rng.Uint64() >> 2, Length: uint32(len(b)), Checksum: batch.Checksum(b)})
+			rows = append(rows, batch.Row{
+				Partition: rng.Uint32(),
+				Count:     uint32(len(records)),
+				Offset:    rng.Uint64() >> 2,
+				Length:    uint32(len(b)),
+				Checksum:  batch.Checksum(b),
+			})
 			data = append(data, b...)
 		}
 		require.NoError(t, l.WriteEntries(NewEntry(p.Index+1, 1, KindBatches, append(batch.AppendTable(nil, rows), data...))))
@@ -240,20 +256,21 @@ func rawRecords(t *testing.T, l *Log, offset, limit uint64) (out []Record) {
 
 func TestKeep(t *testing.T) {
 	ex := executor.NewManual(time.Unix(1, 0))
-	l := open(t, "d", Options{FS: vfs.NewMem(), SegmentBytes: MinSegmentBytes, Executor: ex, RetentionBytes: 3 * MinSegmentBytes})
+	l := open(t, "d",
+		Options{FS: vfs.NewMem(), SegmentBytes: MinSegmentBytes, Executor: ex, RetentionBytes: 3 * MinSegmentBytes})
 	require.NoError(t, l.SetState(State{Topics: true, Keep: 60}))
 	for range 100 {
 		appendParts(t, l, part{values: []string{string(make([]byte, 1000))}})
 	}
 	ex.Advance(0)
-	require.Zero(t, l.FirstPosition().Index, "topics have their own retention")
+	require.Zero(t, l.CleanedEnd().Index, "topics have their own retention")
 	require.NoError(t, l.TruncatePrefix(90))
-	first := l.FirstPosition().Index + 1
+	first := l.CleanedEnd().Index + 1
 	require.Greater(t, first, uint64(40))
 	require.LessOrEqual(t, first, uint64(60))
 
 	require.NoError(t, l.SetState(State{Keep: 60}))
 	require.NoError(t, l.TruncatePrefix(90))
-	require.Greater(t, l.FirstPosition().Index+1, uint64(60), "Keep has no effect without topics")
+	require.Greater(t, l.CleanedEnd().Index+1, uint64(60), "Keep has no effect without topics")
 	require.NoError(t, l.Close())
 }

@@ -18,11 +18,12 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// changingLog is a log whose segments and summaries change all the time. Each batch has one record, and its timestamp is its offset
-// plus 1. Cleaning keeps the batches whose offset is a multiple of 3.
+// changingLog is a log whose segments and summaries change all the time. Each batch has one record, and its timestamp
+// is its offset plus 1. Cleaning keeps the batches whose offset is a multiple of 3.
 type changingLog struct {
 	*Log
-	// A partition has the offsets before its end, which are committed. Retention may have removed those before its start.
+	// A partition has the offsets before its end, which are committed. Retention may have removed those before its
+	// start.
 	starts, ends [5]atomic.Uint64
 	history      [][5]uint64 // the ends after each committed entry
 	term         uint64

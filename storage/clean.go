@@ -12,15 +12,15 @@ import (
 	"github.com/zue-log/zue/storage/internal/layout"
 )
 
-// Segment describes a sealed segment.
+// Segment describes a segment file, usually a sealed one, which receives no more appends.
 type Segment struct {
-	Before Position // the place before its first entry
-	Last   Position // the place after its last entry
+	Before Position // the log position before its first entry
+	Last   Position // the log position after its last entry
 	Bytes  int64    // size of its entries, with their headers
 	// Cleaned says that entries, batches and records may be missing: see [Log.Clean].
 	Cleaned bool
-	// Age is the time since the segment was created; a cleaned segment has the age of the newest segment that it replaces. It is
-	// negative if the clock was set back.
+	// Age is the time since the segment was created; a cleaned segment has the age of the newest segment that it
+	// replaces. It is negative if the clock was set back.
 	Age time.Duration
 }
 
@@ -35,14 +35,15 @@ func (l *Log) describeSealed(segments []*segment) []Segment {
 	return sealed
 }
 
-// SealedFrom returns the first sealed segment that ends with the entry with this index, or later, and whether one exists.
+// SealedFrom returns the first sealed segment whose last entry index is at least index, and whether one exists.
 // Unlike [Log.Sealed], it does not visit all segments.
 func (l *Log) SealedFrom(index uint64) (Segment, bool) { return l.sealedNear(index, 0) }
 
-// SealedBefore is like [Log.SealedFrom], for the last sealed segment that ends before the entry with this index.
+// SealedBefore returns the last sealed segment whose last entry index is less than index, and whether one exists.
 func (l *Log) SealedBefore(index uint64) (Segment, bool) { return l.sealedNear(index, -1) }
 
-// sealedNear returns the sealed segment that is step positions after the result of SealedFrom.
+// sealedNear finds the first sealed segment whose last entry index is at least index, and returns that segment (step 0)
+// or the one before it (step -1).
 func (l *Log) sealedNear(index uint64, step int) (Segment, bool) {
 	segments := l.sealedSegments()
 	i := step + sort.Search(len(segments), func(i int) bool { return segments[i].last.Index >= index })
@@ -52,7 +53,8 @@ func (l *Log) sealedNear(index uint64, step int) (Segment, bool) {
 	return segments[i].describe(segments[i].last, l.opts.Executor.Now()), true
 }
 
-// sealedSegments returns the sealed segments. Their places and sizes do not change, so the caller needs no lock.
+// sealedSegments returns the sealed segments. Their bounds and sizes never change, so the caller needs no lock to read
+// them.
 func (l *Log) sealedSegments() []*segment {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -62,50 +64,60 @@ func (l *Log) sealedSegments() []*segment {
 // describe returns the Segment for s, which ends at last.
 func (s *segment) describe(last Position, now time.Time) Segment {
 	age := time.Duration(now.UnixMilli()-s.created) * time.Millisecond
-	return Segment{Before: s.before, Last: last, Bytes: s.end.Load() - layout.SegmentHeaderSize, Cleaned: s.cleaned, Age: age}
+	return Segment{
+		Before:  s.before,
+		Last:    last,
+		Bytes:   s.end.Load() - layout.SegmentHeaderSize,
+		Cleaned: s.cleaned,
+		Age:     age,
+	}
 }
 
-// KeepFunc decides what [Log.Clean] does with a batch, which is in the entry with this index. row says to which
-// partition the batch belongs, as in [Entry.Batches]. KeepFunc returns body to keep the batch, nil to remove it, or
-// another batch without some of the records. This one must have the same last offset delta; the offsets of the other
-// records do not change.
+// KeepFunc decides what [Log.Clean] does with a batch. index is that of the batch's entry, and row gives its partition
+// and offsets. The function returns body to keep the batch, nil to remove it, or a replacement with fewer records. As
+// in Kafka's compaction, a replacement must preserve the last offset delta and the offsets of the remaining records.
 //
 // body must not be modified, and is valid during the call. The result need only be valid until the next call.
 type KeepFunc func(index uint64, row batch.Row, body []byte) ([]byte, error)
 
-// Clean removes batches and records from old segments. It replaces the sealed segments with the entries after index
-// after, up to index last, by a single one, which is called a cleaned segment. keep decides about each batch, in the
-// order of the log. Control entries are always removed.
+// Clean removes batches and records from old segments. It rewrites the sealed segments with the entry indexes
+// (after, last] as a single segment, which is called a cleaned segment. keep is called for each batch, in log order.
+// Control entries are always removed.
 //
-// Clean makes all committed entries durable before any record goes, because they may be the reason for its removal.
+// Clean syncs all committed entries before it removes any record, because they may be the reason for the removal.
 //
 // The other records keep their offsets. [Log.Read] returns ErrNoRecord for the offset of a removed record, and all
 // methods that return several records skip it. Methods that find entries by their indexes see only those after the
-// newest cleaned segment: see [Log.FirstPosition].
+// newest cleaned segment: see [Log.CleanedEnd].
 //
 // Clean reads and writes sequentially. It verifies what it reads. keep may wait, to limit the load on the disk. Appends
 // and reads do not wait for keep, and leases stay valid. Retention, [Log.Verify], [Log.Repair] and other calls of Clean
 // may run concurrently. Clean releases the old files in the background; a later call waits for that.
 //
-// These errors leave the log as it was: that of keep; ErrNotSealed if after and last are not the ends of sealed
-// segments (see [Log.Sealed]), or not any more when the new segment is complete; ErrTooLarge if the new segment would
-// span 2^32 offsets or entries, or exceed 4 GiB; *CorruptionError; ErrClosed; ErrReadOnly; a full disk (see [IsFull]);
-// and others if entry last is not committed, or protected by [State].Keep. After an error that wraps ErrFailed, the log
-// must be opened again, and may have the old segments or the new one.
+// The following errors leave the log unchanged:
+//   - an error returned by keep;
+//   - ErrNotSealed if after and last are not boundaries of sealed segments (see [Log.Sealed]), or no longer are when
+//     the new segment is complete;
+//   - ErrTooLarge if the new segment would span 2^32 offsets or entries, or exceed 4 GiB;
+//   - *CorruptionError, ErrClosed, ErrReadOnly, or a full disk (see [IsFull]);
+//   - the error for an entry last that is not committed, or is protected by [State].Keep.
+//
+// After an error that wraps ErrFailed, the log must be opened again, and may have the old segments or the new one.
 func (l *Log) Clean(after, last uint64, keep KeepFunc) error {
 	if err := l.clean(after, last, keep); err != nil {
-		l.report(err)
+		l.reportDamage(err)
 		return fmt.Errorf("clean entries %d to %d: %w", after+1, last, err)
 	}
 	return nil
 }
 
+// clean implements [Log.Clean]: it copies what keep retains to a temporary segment, and then swaps that into the log.
 func (l *Log) clean(after, last uint64, keep KeepFunc) error {
-	letGo, err := l.holdOpen()
+	allowClose, err := l.holdOpen()
 	if err != nil {
 		return err
 	}
-	defer letGo()
+	defer allowClose()
 	l.retired.release() // the new segment may need the space of the files that the last call removed
 	l.mu.Lock()
 	old, err := l.cleanable(after, last)
@@ -122,7 +134,7 @@ func (l *Log) clean(after, last uint64, keep KeepFunc) error {
 		return err
 	}
 	c := cleaning{cleanedWriter: w, tableFilter: tableFilter{keep: keep}}
-	defer func() { l.retire(c.held) }()
+	defer func() { l.retire(c.pinned) }()
 	if err = w.fits(0, newest.last); err == nil {
 		err = c.copyAll(old)
 	}
@@ -152,7 +164,8 @@ func (l *Log) retire(segments []*segment) {
 	l.background(0, l.retired.release)
 }
 
-// retiredSegments holds the references that retire has not released yet.
+// retiredSegments holds references to segments that Clean has finished reading, until a background task releases them.
+// Releasing the last reference to a deleted file is slow, because the file system then frees its blocks.
 type retiredSegments struct {
 	mu       sync.Mutex
 	segments []*segment
@@ -168,7 +181,8 @@ func (r *retiredSegments) release() {
 	r.segments = nil
 }
 
-// cleanable returns the segments that Clean replaces. l.mu is held.
+// cleanable returns the sealed segments with the entry indexes (after, last], or an error if they must not be rewritten
+// yet. l.mu is held.
 func (l *Log) cleanable(after, last uint64) ([]*segment, error) {
 	if l.opts.ManualCommit && last > l.visible.committed {
 		return nil, fmt.Errorf("only entries up to %d are committed", l.visible.committed)
@@ -179,15 +193,15 @@ func (l *Log) cleanable(after, last uint64) ([]*segment, error) {
 	return l.sealedRange(after, last)
 }
 
-// cleaning is one call of Clean.
+// cleaning holds the state of one call of [Log.Clean], which filters old segments into a new one.
 type cleaning struct {
 	*cleanedWriter
 	tableFilter
 	source layout.Source
-	held   []*segment // references to the first old segments, for retire
+	pinned []*segment // references to the first old segments, for retire
 }
 
-// copyAll copies the entries of old that remain.
+// copyAll copies the old segments to the new one, without the batches and records that the KeepFunc rejects.
 func (c *cleaning) copyAll(old []*segment) error {
 	for _, s := range old {
 		at, err := c.copy(s)
@@ -204,7 +218,8 @@ func (c *cleaning) copyAll(old []*segment) error {
 // maxRetired is the number of old segments that Clean keeps mapped, to release them in the background.
 const maxRetired = 64
 
-// copy copies the entries of s that remain. It returns the place after the last entry.
+// copy filters the entries of the old segment s into the new segment. It returns the log position after the last entry
+// read.
 func (c *cleaning) copy(s *segment) (Position, error) {
 	if err := s.pin(); errors.Is(err, errGone) {
 		if s = c.log.copyOf(s); s == nil {
@@ -213,16 +228,17 @@ func (c *cleaning) copy(s *segment) (Position, error) {
 	} else if err != nil {
 		return Position{}, err
 	}
-	if len(c.held) < maxRetired {
-		c.held = append(c.held, s)
+	if len(c.pinned) < maxRetired {
+		c.pinned = append(c.pinned, s)
 	} else {
 		defer Lease{s}.Release()
 	}
-	return c.log.readAll(s, &c.source, c.entry)
+	return c.log.readAll(s, &c.source, c.copyEntry)
 }
 
-// entry copies what remains of an entry.
-func (c *cleaning) entry(h layout.EntryHeader, body []byte) error {
+// copyEntry passes the batches of an entry through the KeepFunc, and writes what is left to the new segment. It drops
+// control entries.
+func (c *cleaning) copyEntry(h layout.EntryHeader, body []byte) error {
 	if err := c.log.closing(); err != nil || h.Kind == layout.KindControl {
 		return err
 	}
@@ -234,7 +250,7 @@ func (c *cleaning) entry(h layout.EntryHeader, body []byte) error {
 		return c.add(&h, left)
 	}
 	row := batch.Row{Count: h.Span, Offset: h.Offset, Length: uint32(len(body)), Checksum: h.BodyCRC}
-	left, err := c.ask(h.Index, &row, body)
+	left, err := c.applyKeep(h.Index, &row, body)
 	if err != nil || left == nil {
 		return err
 	}

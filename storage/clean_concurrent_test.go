@@ -17,7 +17,8 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// keptValue returns the value of the record at an offset in TestCleanWhileInUse. Clean never removes every tenth record.
+// keptValue returns the value of the record at an offset in TestCleanWhileInUse. Clean never removes every tenth
+// record.
 func keptValue(offset uint64) string {
 	return fmt.Sprintf("%d %s", offset, strings.Repeat("v", int(offset%100)))
 }
@@ -28,7 +29,9 @@ func isKept(offset uint64) bool { return offset%10 == 0 }
 // that remain, in order, and only right ones.
 func TestCleanWhileInUse(t *testing.T) {
 	disk := vfs.NewMem()
-	l := open(t, "d", Options{FS: disk, SegmentBytes: MinSegmentBytes, Sync: SyncNever(), MappedSegments: 2, summarySizes: tinySummaries})
+	l := open(t, "d", Options{
+		FS: disk, SegmentBytes: MinSegmentBytes, Sync: SyncNever(), MappedSegments: 2, summarySizes: tinySummaries,
+	})
 	stop := time.Now().Add(2 * time.Second)
 	var wg sync.WaitGroup
 	run := func(seed uint64, step func(rng *rand.Rand) error) {

@@ -24,7 +24,7 @@ func logWith(t *testing.T, disk *vfs.Mem, n int) *Log {
 	return l
 }
 
-// contents returns the place at the end of the log, and all its records.
+// contents returns the log position at the end of the log, and all its records.
 func contents(t *testing.T, l *Log) string {
 	t.Helper()
 	out := fmt.Sprintf("%+v\n", l.LastPosition())
@@ -66,7 +66,8 @@ func TestCrashWhileCleaning(t *testing.T) {
 		},
 		"clean one": func(l *Log) error { // the names stay, so only the removal of the summary's file tells Open
 			s := l.Sealed()[1]
-			return l.Clean(s.Before.Index, s.Last.Index, func(uint64, batch.Row, []byte) ([]byte, error) { return nil, nil })
+			return l.Clean(s.Before.Index, s.Last.Index,
+				func(uint64, batch.Row, []byte) ([]byte, error) { return nil, nil })
 		},
 		"extend": func(l *Log) error {
 			w, err := l.Extend()

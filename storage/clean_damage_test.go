@@ -54,12 +54,14 @@ func TestFlipInCleanedSegment(t *testing.T) {
 						value, has := live[offset]
 						right := err == nil && has && value == string(rec.Value) || errors.Is(err, ErrNoRecord) && !has
 						damaged := errors.Is(err, ErrCorrupt) && name == layout.SegmentName(1)
-						require.True(withoutHelper(t), right || damaged && found, "%s at %d: offset %d: %v", name, at, offset, err)
+						require.True(withoutHelper(t), right || damaged && found, "%s at %d: offset %d: %v", name,
+							at, offset, err)
 						lease.Release()
 					}
 					require.NoError(t, l.release())
 				} else {
-					require.True(t, found && (errors.Is(err, ErrCorrupt) || errors.Is(err, ErrVersion)), "%s at %d: %v", name, at, err)
+					require.True(t, found && (errors.Is(err, ErrCorrupt) || errors.Is(err, ErrVersion)),
+						"%s at %d: %v", name, at, err)
 				}
 				flipped(t, disk, name, at)
 			}

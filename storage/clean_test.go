@@ -141,7 +141,9 @@ func (m *cleanModel) clean(l *Log) error {
 		return thin(m.t, body, remove), nil
 	})
 	if err == nil {
-		m.live = slices.DeleteFunc(m.live, func(r cleanRecord) bool { return gone[[2]uint64{uint64(r.partition), r.offset}] })
+		m.live = slices.DeleteFunc(m.live, func(r cleanRecord) bool {
+			return gone[[2]uint64{uint64(r.partition), r.offset}]
+		})
 	}
 	return err
 }
@@ -326,17 +328,17 @@ func (m *cleanModel) copy(l *Log) *Log {
 		}
 		require.NoError(m.t, w.Finish(upto))
 		require.Equal(m.t, upto, c.LastPosition())
-		require.Equal(m.t, upto, c.FirstPosition())
+		require.Equal(m.t, upto, c.CleanedEnd())
 	}
 	m.live = m.from(l.FirstOffset()) // the copy has a gap there
 	m.check(c)
 	return c
 }
 
-// replace replaces a segment before the base by a copy of what it stores.
+// replace replaces a segment before the cleaned end by a copy of what it stores.
 func (m *cleanModel) replace(l *Log) {
 	m.t.Helper()
-	base := l.FirstPosition().Index
+	base := l.CleanedEnd().Index
 	if len(l.Sealed()) == 0 || l.Sealed()[0].Last.Index > base {
 		return
 	}
@@ -360,7 +362,13 @@ func TestCleanModel(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 1))
 			m := &cleanModel{t: t, rng: rng, topics: rng.IntN(2) == 0}
 			disk, ex := vfs.NewMem(), executor.NewManual(time.Unix(1, 0))
-			o := Options{FS: disk, Executor: ex, SegmentBytes: MinSegmentBytes, IndexInterval: 64 << rng.IntN(6), MappedSegments: int(seed % 3)}
+			o := Options{
+				FS:             disk,
+				Executor:       ex,
+				SegmentBytes:   MinSegmentBytes,
+				IndexInterval:  64 << rng.IntN(6),
+				MappedSegments: int(seed % 3),
+			}
 			o.summarySizes = tinySummaries
 			l := open(t, "d", o)
 			for range 400 {
@@ -374,7 +382,7 @@ func TestCleanModel(t *testing.T) {
 				case n < 90:
 					require.NoError(t, m.clean(l))
 				case n < 92:
-					base, last := l.FirstPosition(), l.LastPosition()
+					base, last := l.CleanedEnd(), l.LastPosition()
 					if p, err := l.PositionAfter(base.Index + rng.Uint64N(last.Index-base.Index+1)); !m.topics {
 						require.NoError(t, err)
 						require.NoError(t, l.TruncateSuffix(p.Index))
@@ -460,7 +468,7 @@ func TestCleanRefuses(t *testing.T) {
 	checkAll(t, l, 150)
 	require.NoError(t, l.Clean(0, last.Index, all))
 	checkAll(t, l, 150)
-	require.Equal(t, last, l.FirstPosition())
+	require.Equal(t, last, l.CleanedEnd())
 	require.Equal(t, last, l.Starts()[0])
 	requireNoEntry(t, l, last.Index-1, IndexError{Index: last.Index - 1, First: last.Index + 1, Last: 150})
 	require.ErrorIs(t, l.TruncateSuffix(last.Index-1), ErrCommitted)

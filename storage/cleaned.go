@@ -15,7 +15,8 @@ import (
 // writeChunk is the number of bytes that a cleanedWriter writes at a time.
 const writeChunk = 1 << 20
 
-// cleanedWriter writes a cleaned segment from its beginning to its end. The files have temporary names.
+// cleanedWriter sequentially writes a cleaned segment: one from which entries, batches and records may be missing, as
+// after compaction. The files have temporary names until the segment is added to the log.
 type cleanedWriter struct {
 	log  *Log
 	s    *segment // not mapped yet; its index is on the heap
@@ -25,7 +26,8 @@ type cleanedWriter struct {
 	rows *liveRows
 }
 
-// newCleaned creates the file of a segment that starts after the place before. The caller must call finish, or discard the segment.
+// newCleaned creates a temporary file for a cleaned segment that starts at the log position before, and returns its
+// writer. The caller must call finish, or discard the segment.
 func (l *Log) newCleaned(before Position, created int64, seed uint32) (*cleanedWriter, error) {
 	path := l.tempName()
 	f, err := l.fs.Create(path)
@@ -40,21 +42,24 @@ func (l *Log) newCleaned(before Position, created int64, seed uint32) (*cleanedW
 	return &cleanedWriter{log: l, s: s, buf: buf, pos: int64(len(buf)), at: before, rows: newLiveRows(0)}, nil
 }
 
-// seedAfter returns the seed for a segment that replaces s. It differs from that of s, so that the old index does not
-// fit. l.mu is held.
+// seedAfter returns a checksum seed for the segment that will replace s. It differs from the seed of s, so that the old
+// index files, which record the seed, are recognized as stale. l.mu is held.
 func (l *Log) seedAfter(s *segment) uint32 {
 	seed := l.generateSeed()
-	if seed == s.stored {
+	if seed == s.storedSeed {
 		seed++
 	}
 	return seed
 }
 
-// fits returns an error that wraps ErrTooLarge unless the segment has room for size more bytes of entries, and for a
-// place p after them. Indexes have 32 bits for a position, and for an index or offset relative to the segment's first.
+// fits returns an error that wraps ErrTooLarge unless the segment can grow by size bytes and end at the log position p.
+// The limits come from the index file, which has 32 bits for a file position, a relative entry index or a relative
+// offset.
 func (w *cleanedWriter) fits(size int64, p Position) error {
 	before, end := &w.s.before, w.pos+size
-	if end <= math.MaxUint32-2*layout.FooterSize && max(p.Index-before.Index, p.Offset-before.Offset) <= math.MaxUint32 {
+	sizeFits := end <= math.MaxUint32-2*layout.FooterSize
+	rangeFits := max(p.Index-before.Index, p.Offset-before.Offset) <= math.MaxUint32
+	if sizeFits && rangeFits {
 		return nil
 	}
 	return fmt.Errorf("%w for one segment: entries %d to %d, %d bytes", ErrTooLarge, before.Index+1, p.Index, end)
@@ -100,23 +105,24 @@ func (w *cleanedWriter) flush() error {
 	return err
 }
 
-// finish writes the rest of the segment, which ends at last, and its index. All but the names is durable afterwards.
-// After ErrTooLarge, nothing has changed; after other errors, the caller must discard the segment.
+// finish writes the buffered entries, the footer and the index of the segment, which ends at last. The files are then
+// durable, but still have temporary names. After ErrTooLarge, nothing has changed; after other errors, the caller must
+// discard the segment.
 func (w *cleanedWriter) finish(last Position) (*segment, error) {
 	s := w.s
-	if w.pos > layout.SegmentHeaderSize { // an empty segment may be longer, since its index has no points
+	if w.pos > layout.SegmentHeaderSize { // an empty segment may span any range, because its index has no points
 		if err := w.fits(0, last); err != nil {
 			return nil, err
 		}
 	}
-	s.last, s.sealed, s.foot = last, true, layout.FooterAt(w.pos)
+	s.last, s.sealed, s.footerPos = last, true, layout.FooterAt(w.pos)
 	s.end.Store(w.pos)
-	w.buf = append(w.buf, make([]byte, s.foot-w.pos)...)
-	w.pos = s.foot
+	w.buf = append(w.buf, make([]byte, s.footerPos-w.pos)...)
+	w.pos = s.footerPos
 	if err := w.flush(); err != nil {
 		return nil, err
 	}
-	if err := s.writeFooter(s.foot); err != nil {
+	if err := s.writeFooter(s.footerPos); err != nil {
 		return nil, err
 	}
 	if err := w.log.timedSync(s, s.fileSize()); err != nil {
@@ -149,13 +155,15 @@ func (l *Log) saveIndex(s *segment) error {
 	return ix.seal(s.coverage())
 }
 
-// ErrNotSealed says that the log has no sealed segments with the given ends, or no longer has them. See [Log.Sealed].
-var ErrNotSealed = errors.New("no sealed segments have these ends")
+// ErrNotSealed reports that a range of entries does not, or no longer does, begin and end at boundaries of sealed
+// segments. See [Log.Sealed].
+var ErrNotSealed = errors.New("the range does not match the boundaries of sealed segments")
 
-// sealedRange returns the sealed segments with the entries after index after, up to index last. l.mu is held.
+// sealedRange returns the sealed segments that cover exactly the entry indexes (after, last], or ErrNotSealed. l.mu is
+// held.
 func (l *Log) sealedRange(after, last uint64) ([]*segment, error) {
 	segments := *l.segments.Load()
-	i := positionOf(segments, after+1)
+	i := searchSegments(segments, after+1)
 	for k := i; i >= 0 && segments[i].before.Index == after && k < len(segments) && segments[k].sealed; k++ {
 		if segments[k].last.Index == last {
 			return segments[i : k+1], nil
@@ -164,9 +172,9 @@ func (l *Log) sealedRange(after, last uint64) ([]*segment, error) {
 	return nil, ErrNotSealed
 }
 
-// replaceSealed replaces old, adjacent sealed segments, by the cleaned segment s. Readers with leases keep the old ones.
-// adds says whether s may have batches that they lack. After an error, s and its files are gone. l.mu is held, and released during
-// system calls.
+// replaceSealed replaces the adjacent sealed segments old with the cleaned segment s, and deletes their files. Readers
+// that hold an old segment can keep using it. adds is true if s may contain batches that old does not. After an error,
+// s and its files are gone. l.mu is held, and released during system calls.
 func (l *Log) replaceSealed(old []*segment, s *segment, adds bool) error {
 	l.awaitSync()
 	resume := func() {}
@@ -177,12 +185,13 @@ func (l *Log) replaceSealed(old []*segment, s *segment, adds bool) error {
 	err := l.usable()
 	now, gone := l.sealedRange(s.before.Index, s.last.Index)
 	// A repaired copy of a segment has the same seed and the same entries.
-	same := func(a, b *segment) bool { return a.before == b.before && a.stored == b.stored }
+	same := func(a, b *segment) bool { return a.before == b.before && a.storedSeed == b.storedSeed }
 	if err == nil && (gone != nil || !slices.EqualFunc(now, old, same)) {
 		err = fmt.Errorf("%w any more", ErrNotSealed)
 	}
 	if err == nil {
-		// s gets the names of the first segment before readers find s. If that one is missing, no reader can map it.
+		// s takes the file names of the first old segment before readers can find s, so keep the old one mapped for
+		// them. If its file is missing, no reader can map it anyway.
 		if err = now[0].pin(); err == nil {
 			defer l.releaseUnlocked(now[0])
 		} else if DamageIn(err) != nil {
@@ -202,23 +211,25 @@ func (l *Log) replaceSealed(old []*segment, s *segment, adds bool) error {
 	l.mu.Unlock()
 	defer l.mu.Lock()
 	if err := l.removeAside(now, files); err != nil {
-		l.warnLeft(err)
+		l.warnLeftoverFiles(err)
 	}
 	return nil
 }
 
-// releaseUnlocked releases a reference to s. l.mu is held, and released meanwhile, because it takes long to free a removed file.
+// releaseUnlocked releases a reference to s. l.mu is held, and released meanwhile, because it takes long to free a
+// removed file.
 func (l *Log) releaseUnlocked(s *segment) {
 	l.mu.Unlock()
 	defer l.mu.Lock()
 	Lease{s}.Release()
 }
 
-// moveAside renames the files of segments that readers no longer see, and returns the new names. To remove a large file
-// takes long. Syncs need not wait for it, but no new segment may get the old name before.
+// moveAside gives temporary names to the files of segments that have left the log, deletes their indexes, and returns
+// the new paths. Deleting a large file is slow; renaming frees the name at once, so that syncs need not wait for the
+// deletion.
 func (l *Log) moveAside(segments []*segment) (files []string, err error) {
 	for _, s := range segments {
-		s.leave()
+		s.markGone()
 		path := l.tempName()
 		e := l.fs.Rename(l.path(layout.SegmentName(s.first())), path)
 		if e == nil {
@@ -229,10 +240,10 @@ func (l *Log) moveAside(segments []*segment) (files []string, err error) {
 	return files, err
 }
 
-// removeAside removes the files that moveAside has returned, and releases the segments.
+// removeAside completes the removal of segments: it releases them, and deletes the files that moveAside has renamed.
 func (l *Log) removeAside(segments []*segment, files []string) (err error) {
 	for _, s := range segments {
-		err = errors.Join(err, s.letGo())
+		err = errors.Join(err, s.releaseLogRef())
 	}
 	for _, path := range files {
 		err = errors.Join(err, l.fs.Remove(path))
@@ -240,8 +251,9 @@ func (l *Log) removeAside(segments []*segment, files []string) (err error) {
 	return err
 }
 
-// swap puts s into the log in place of old, and calls resume as soon as appends may continue. It returns the files to
-// remove: see moveAside. l.mu is held, and released during system calls. l.syncing is set.
+// swap gives the cleaned segment s its final name and shows it to readers instead of old. It calls resume as soon as
+// appends may continue, and returns the renamed old files, which the caller must delete. adds is true if s may contain
+// batches that old does not. l.mu is held, and released during system calls. l.syncing is set.
 func (l *Log) swap(old []*segment, s *segment, adds bool, resume func()) (files []string, err error) {
 	l.mu.Unlock()
 	err = l.forgetSummaries(spanOf(s), adds)
@@ -253,8 +265,8 @@ func (l *Log) swap(old []*segment, s *segment, adds bool, resume func()) (files 
 		return nil, err
 	}
 	segments := *l.segments.Load()
-	i := positionOf(segments, s.first())
-	l.raiseBase(new(Position(s.last)))
+	i := searchSegments(segments, s.first())
+	l.advanceCleanedEnd(new(Position(s.last)))
 	l.publish(slices.Concat(segments[:i], []*segment{s}, segments[i+len(old):]))
 	if slices.Contains(old, l.active) {
 		l.active = s
@@ -263,21 +275,23 @@ func (l *Log) swap(old []*segment, s *segment, adds bool, resume func()) (files 
 	resume()
 	l.mu.Unlock()
 	defer l.mu.Lock()
-	old[0].leave()
+	old[0].markGone()
 	l.saveCleanedPartitions(s)
 	l.allowUnmap(s)
 	if files, err = l.moveAside(old[1:]); err != nil { // s has the name of the first one
-		l.warnLeft(err)
+		l.warnLeftoverFiles(err)
 	}
 	return files, nil
 }
 
-func (l *Log) warnLeft(err error) {
-	l.opts.Logger.Warn("could not remove segments after cleaning; the next start removes them", "dir", l.dir, "err", err)
+func (l *Log) warnLeftoverFiles(err error) {
+	l.opts.Logger.Warn("could not remove segments after cleaning; the next start removes them",
+		"dir", l.dir, "err", err)
 }
 
-// nameCleaned gives s, which replaces the old segments, its final name, durably. If the disk has no space for the name, the log is unchanged;
-// after other errors, it has failed. Then s is gone. l.mu is held, and released during system calls. l.syncing is set.
+// nameCleaned records in the state file that the cleaned segment s will replace old, and then durably renames s to its
+// final name. After an error, s is released. If the rename found the disk full, the log is unchanged; any other error
+// fails the log. l.mu is held, and released during system calls. l.syncing is set.
 func (l *Log) nameCleaned(old []*segment, s *segment) error {
 	l.mu.Unlock()
 	fingerprints, err := l.announceFingerprint(old, s)
@@ -285,7 +299,7 @@ func (l *Log) nameCleaned(old []*segment, s *segment) error {
 		l.mu.Lock()
 		return errors.Join(l.fail(fmt.Errorf("announce a cleaned segment: %w", err)), l.discard(s))
 	}
-	named, err := l.name(s)
+	named, err := l.assignFinalNames(s)
 	unchanged := !named && IsFull(err)
 	if err == nil {
 		l.state.settleFingerprint(fingerprints.Next)

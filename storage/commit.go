@@ -9,21 +9,22 @@ import (
 	"github.com/zue-log/zue/storage/internal/layout"
 )
 
-// maxStored is the size, in bytes, of the largest group that is stored through the mapping of a segment that was not
-// filled with zeros. Storing saves a system call, but each new page costs a page fault, so larger groups are written.
-// On a machine with slow page faults, 232 bytes take 1.1 us stored and 2.2 us written; 1.1 KiB take 5.1 us stored and
-// 3.6 us written.
+// maxStored is the size, in bytes, of the largest write that is copied into the memory mapping of a segment that was
+// not prefilled with zeros. Larger writes use pwrite: copying saves a system call, but each new page costs a page
+// fault. On a machine with slow page faults, 232 bytes take 1.1 us through the mapping and 2.2 us with pwrite, whereas
+// 1.1 KiB take 5.1 us and 3.6 us.
 const maxStored = 512
 
-// Under SyncAlways, the log writes zerosAhead bytes of zeros once smallStreak groups in a row have had at most smallGroup
-// bytes. See zeroAhead.
+// Under SyncAlways, once smallStreak writes in a row have had at most smallGroup bytes, the log writes zerosAhead bytes
+// of zeros after its end. Later small syncs are then faster, because they change no file metadata.
 const (
 	zerosAhead  = 512 << 10
 	smallGroup  = 128 << 10
 	smallStreak = 8
 )
 
-// zeroing is the state of zeroAhead. Only the committer uses it.
+// zeroing tracks the zeros that are written ahead of small appends to make their syncs faster (see zeroAhead). Only the
+// goroutine that is committing uses it.
 type zeroing struct {
 	end    int64 // position in the active segment up to which zeros were written
 	streak int   // number of small groups since the last large one, in this segment
@@ -31,11 +32,11 @@ type zeroing struct {
 
 // commit writes g, makes it as durable as Options.Sync asks, and shows it to readers. If it returns an error and final
 // is false, nothing has changed. If final is true, the log has failed.
-func (l *Log) commit(g *group) (final bool, err error) {
+func (l *Log) commit(g *writeGroup) (final bool, err error) {
 	s := l.active
 	if g.rolls() {
 		if s, err = l.newSegment(g); err != nil {
-			return false, fmt.Errorf("start a segment at offset %d: %w", g.before.place.Offset, err)
+			return false, fmt.Errorf("start a segment at offset %d: %w", g.before.logPos.Offset, err)
 		}
 	}
 	if final, err := l.write(g, s); err != nil {
@@ -47,13 +48,13 @@ func (l *Log) commit(g *group) (final bool, err error) {
 		}
 		return final, err
 	}
-	if err := l.index(s, g, s.end.Load()); err != nil {
+	if err := l.indexGroup(s, g, s.end.Load()); err != nil {
 		if g.rolls() {
 			err = errors.Join(err, s.release())
 		}
 		return true, err
 	}
-	if g.tables {
+	if g.hasBatchTables {
 		s.addRows(g.buf, s.end.Load())
 	}
 	if l.opts.ManualCommit && l.opts.Sync.always() {
@@ -71,11 +72,11 @@ func (l *Log) commit(g *group) (final bool, err error) {
 	return false, nil
 }
 
-// write writes g to s, and syncs it under SyncAlways. If it returns an error and final is false, g was to start s, and
-// s has not become a segment.
-func (l *Log) write(g *group, s *segment) (final bool, err error) {
+// write writes g to s, and syncs it under SyncAlways. An error with final set is fatal for the log. The only other
+// error is a full disk while g was starting the new segment s, which has then not become part of the log.
+func (l *Log) write(g *writeGroup, s *segment) (final bool, err error) {
 	// When the group formed, the group before it was not durable yet.
-	layout.Stamp(g.buf[g.last:], s.seed, l.durable.Load())
+	layout.StampDurableIndex(g.buf[g.last:], s.seed, l.durable.Load())
 	final = true
 	switch {
 	case g.rolls():
@@ -92,15 +93,16 @@ func (l *Log) write(g *group, s *segment) (final bool, err error) {
 		}
 	}
 	if err != nil {
-		return final, fmt.Errorf("append at offset %d to %s: %w", g.before.place.Offset, s.path, err)
+		return final, fmt.Errorf("append at offset %d to %s: %w", g.before.logPos.Offset, s.path, err)
 	}
 	return false, nil
 }
 
-// zeroAhead writes zeros after g, which was just written to s, if further small groups are likely, and g has used up the earlier
-// zeros. The file reads as zeros there already. But the first sync of an allocated block also changes the file's metadata, which
-// doubles the time of a small sync. For large groups, writing each block twice would cost more than that.
-func (l *Log) zeroAhead(g *group, s *segment) error {
+// zeroAhead speeds up a series of small syncs by writing zeros after g, which was just written to s, once the previous
+// zeros are used up. Preallocated blocks already read as zeros, but the first sync of each also changes the file's
+// metadata, which doubles the time of a small sync. Large groups get no zeros: writing each block twice would cost
+// more.
+func (l *Log) zeroAhead(g *writeGroup, s *segment) error {
 	z, end := &l.zeroing, s.end.Load()+int64(len(g.buf))
 	if len(g.buf) > smallGroup {
 		z.streak = 0
@@ -110,7 +112,7 @@ func (l *Log) zeroAhead(g *group, s *segment) error {
 	if z.streak < smallStreak || end <= z.end {
 		return nil
 	}
-	z.end = min((end+zerosAhead)&^(zeroChunk-1), g.before.room)
+	z.end = min((end+zerosAhead)&^(zeroChunk-1), g.before.limit)
 	err := writeZeros(s.file, end, z.end-end, zeroChunk, func() error { return nil })
 	if IsFull(err) {
 		return nil // the file system has not reserved the blocks, but it has taken g
@@ -121,17 +123,18 @@ func (l *Log) zeroAhead(g *group, s *segment) error {
 // startSegment writes the header of s and g, its first entries, and then renames s to its final name. It syncs under
 // every policy, so that after any crash a segment with a final name has a header and an entry. Until the rename, a full
 // disk leaves the log usable. Other errors are final, since the disk may be failing.
-func (l *Log) startSegment(g *group, s *segment) (final bool, err error) {
+func (l *Log) startSegment(g *writeGroup, s *segment) (final bool, err error) {
 	b := append(s.ownHeader().Encode(), g.buf...)
 	err = l.timed(s, int64(len(b)), func() error { return s.file.WriteSync(b, 0) })
 	named := false
 	if err == nil {
-		named, err = l.name(s)
+		named, err = l.assignFinalNames(s)
 	}
 	return named || !IsFull(err), err
 }
 
-// store copies b to position pos of the active segment. Its blocks are allocated, so a full disk is no problem.
+// store copies b to file position pos of the active segment, through its writable mapping. The blocks are preallocated,
+// so a full disk is no problem.
 func (s *segment) store(b []byte, pos int64) (err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	s.w.Store(b, pos)
@@ -154,8 +157,8 @@ func (l *Log) timed(s *segment, n int64, sync func() error) error {
 	return err
 }
 
-// index adds index points for the entries of g, which was written to position pos of s.
-func (l *Log) index(s *segment, g *group, pos int64) (err error) {
+// indexGroup updates the sparse index and the largest timestamp of s for g, which was written at file position pos.
+func (l *Log) indexGroup(s *segment, g *writeGroup, pos int64) (err error) {
 	interval := int64(l.opts.IndexInterval)
 	if pos+int64(len(g.buf)) < s.ix.next {
 		// The next point is due after the group.
@@ -228,32 +231,33 @@ func (l *Log) scheduleSync() {
 	})
 }
 
-// idleAfter is how long no entry must have become durable before the durable mark is saved durably. With a current
-// mark, recovery can tell damage from a torn write.
+// idleAfter is how long the log must be idle before it syncs the durable index (the index of the last synced entry) to
+// the state file. With an up-to-date durable index, recovery can tell damage from a torn write.
 const idleAfter = time.Second
 
-// scheduleMark schedules a task that saves the durable mark when the log has been idle for idleAfter. l.mu is held.
-func (l *Log) scheduleMark() {
-	if l.scheduled.mark {
+// scheduleDurableIndexSync schedules a task that syncs the index of the last durable entry to the state file, once that
+// index has not changed for idleAfter. l.mu is held.
+func (l *Log) scheduleDurableIndexSync() {
+	if l.scheduled.durableIndex {
 		return
 	}
-	l.scheduled.mark = true
+	l.scheduled.durableIndex = true
 	seen := l.durable.Load()
 	l.background(idleAfter, func() {
 		l.mu.Lock()
-		l.scheduled.mark = false
+		l.scheduled.durableIndex = false
 		idle := l.durable.Load() == seen
 		if !idle {
-			l.scheduleMark()
+			l.scheduleDurableIndexSync()
 		}
 		idle = idle && l.failed == nil
 		l.mu.Unlock()
 		if !idle {
 			return
 		}
-		if err := l.saveDurable(); err != nil {
-			// Recovery then recognises less damage.
-			l.opts.Logger.Warn("could not save the durable mark", "dir", l.dir, "err", err)
+		if err := l.syncDurableIndex(); err != nil {
+			// The only consequence is that recovery may mistake more damage for a torn write.
+			l.opts.Logger.Warn("could not save the durable index", "dir", l.dir, "err", err)
 		}
 	})
 }

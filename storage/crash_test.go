@@ -38,8 +38,8 @@ type crashRun struct {
 	o    Options
 	l    *Log
 
-	// topics says that all entries are of KindBatches, with a batch for each record. The record at offset n of the log has
-	// offset n/3 in partition n%3.
+	// topics says that all entries are of KindBatches, with a batch for each record. The record at offset n of the log
+	// has offset n/3 in partition n%3.
 	topics bool
 
 	base    int      // the offset of values[0]
@@ -75,7 +75,13 @@ func TestCrash(t *testing.T) {
 	for seed := first; seed < first+n; seed++ {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
 			t.Parallel()
-			r := &crashRun{t: t, rng: rand.New(rand.NewPCG(seed, 0)), disk: vfs.NewMem(), ex: executor.NewManual(time.Unix(1, 0)), user: []string{""}}
+			r := &crashRun{
+				t:    t,
+				rng:  rand.New(rand.NewPCG(seed, 0)),
+				disk: vfs.NewMem(),
+				ex:   executor.NewManual(time.Unix(1, 0)),
+				user: []string{""},
+			}
 			r.o = Options{SegmentBytes: MinSegmentBytes << r.rng.IntN(2), IndexInterval: 64 << r.rng.IntN(6)}
 			switch r.rng.IntN(4) {
 			case 0:
@@ -196,7 +202,8 @@ func (r *crashRun) stop() {
 	r.disk = r.disk.Crash(rng)
 	if r.rng.IntN(4) == 0 {
 		report, _, err := VerifyFiles(r.t.Context(), r.disk, "d")
-		require.True(r.t, err == nil && len(report.Damage) == 0 || errors.Is(err, fs.ErrNotExist), "verify: %v, %v", err, report.Damage)
+		require.True(r.t, err == nil && len(report.Damage) == 0 || errors.Is(err, fs.ErrNotExist), "verify: %v, %v",
+			err, report.Damage)
 	}
 	if r.rng.IntN(4) == 0 {
 		r.flip(r.disk.Crash(nil))
@@ -210,7 +217,8 @@ func (r *crashRun) check() {
 		require.NoError(r.t, r.l.Commit(r.l.LastPosition().Index))
 	}
 	first, end := int(r.l.FirstOffset()), int(r.l.EndOffset())
-	r.logf("opened: %d to %d; model: %d, durable %d, %d to %d; %+v", first, end, r.base, r.durable, r.first, r.end(), r.l.Recovery())
+	r.logf("opened: %d to %d; model: %d, durable %d, %d to %d; %+v", first, end, r.base, r.durable, r.first,
+		r.end(), r.l.Recovery())
 	if first == end && slices.Contains(r.resets, end) {
 		r.base, r.values, r.durable, r.first, r.asked = end, nil, end, end, end
 	}
@@ -467,7 +475,7 @@ func (r *crashRun) appendMany() error {
 
 func (r *crashRun) truncateSuffix() error {
 	last := r.l.LastPosition()
-	begin := r.l.FirstPosition().Index
+	begin := r.l.CleanedEnd().Index
 	if r.o.ManualCommit {
 		begin = r.l.Metrics().CommittedIndex
 		if begin > 0 {
@@ -494,7 +502,7 @@ func (r *crashRun) truncateSuffix() error {
 }
 
 func (r *crashRun) truncatePrefix() error {
-	first, last := r.l.FirstPosition(), r.l.LastPosition()
+	first, last := r.l.CleanedEnd(), r.l.LastPosition()
 	done := r.read()
 	p, err := r.l.PositionAfter(first.Index + r.rng.Uint64N(last.Index-first.Index+1))
 	done()
@@ -531,7 +539,7 @@ func (r *crashRun) reset() error {
 
 // repair replaces some entries with themselves, or rebuilds an index.
 func (r *crashRun) repair() error {
-	first, last := r.l.FirstPosition().Index+1, r.l.LastPosition().Index
+	first, last := r.l.CleanedEnd().Index+1, r.l.LastPosition().Index
 	if last < first {
 		return nil
 	}

@@ -13,20 +13,24 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// Recovery cannot tell a write that a crash has interrupted from an acknowledged write that the disk has damaged since. So before
-// it cuts bytes from the end of the log, it copies them to a cut file, which only an operator deletes.
+// Recovery cannot tell a write that a crash has interrupted from an acknowledged write that the disk has damaged since.
+// So before it cuts bytes from the end of the log, it copies them to a cut file, which only an operator deletes.
 
-// cutNameFormat has the global offset of the first record that was cut, and a hash of the bytes. Because of the hash, a recovery
-// that is repeated adds no second file, and a later cut at the same offset does not overwrite the first one.
+// cutNameFormat is the name of a file in which recovery saves the invalid end of the log before cutting it off. It has
+// the global offset of the first record that was cut, and a hash of the bytes. Because of the hash, a repeated recovery
+// adds no second file, and a later cut at the same offset does not overwrite the first one.
 const cutNameFormat = "cut-%d-%016x.saved"
 
+// cutName matches the names of the files in which recovery has saved bytes that it cut from the end of the log.
 var cutName = regexp.MustCompile(`^cut-\d+-[0-9a-f]{16}\.saved$`)
 
-// IsCutFile reports whether a file name, without its directory, is that of a cut file: see [Log.CutFiles].
+// IsCutFile reports whether name, without a directory, is that of a file in which [Open] has saved bytes that it cut
+// from the end of the log. See [Log.CutFiles].
 func IsCutFile(name string) bool { return cutName.MatchString(name) }
 
-// CutFiles returns the paths of the files in which this or an earlier [Open] has saved bytes that it cut from the end of the log.
-// These bytes may contain acknowledged records. The log never reads or deletes the files, and the caller may delete them at any time.
+// CutFiles returns the paths of the files in which this or an earlier [Open] has saved bytes that it cut from the end
+// of the log. These bytes may contain acknowledged records. The log never reads or deletes the files, and the caller
+// may delete them at any time.
 func (l *Log) CutFiles() (paths []string) {
 	for _, name := range l.cutFiles {
 		f, err := l.fs.Open(l.path(name), false)
@@ -40,7 +44,8 @@ func (l *Log) CutFiles() (paths []string) {
 	return paths
 }
 
-// saveCuts durably saves all that follows the last intact entry, which is in segment i: the next used bytes, and the later segments.
+// saveCuts makes durable copies of everything that recovery is about to cut off: the bytes after the last intact entry,
+// which is in r.segments[i], and all later segments. used is the length of those bytes, without trailing zeros.
 func (r *recovering) saveCuts(i int, used int64) error {
 	if planted("cut bytes not saved") {
 		return nil
@@ -67,7 +72,8 @@ func (r *recovering) saveCuts(i int, used int64) error {
 	return nil
 }
 
-// saveCut copies the bytes of s from pos on to a cut file. before is the end of the entry that precedes them.
+// saveCut copies the bytes of s from file position pos on to a separate file, before recovery cuts them off. before is
+// the log position at pos.
 func (r *recovering) saveCut(s *segment, pos int64, before Position) error {
 	data := s.b[pos:r.endOfData(s, pos)]
 	name := fmt.Sprintf(cutNameFormat, before.Offset, xxhash.Sum64(data))
@@ -82,12 +88,14 @@ func (r *recovering) saveCut(s *segment, pos int64, before Position) error {
 	if err := r.fs.SyncDir(r.dir); err != nil {
 		return err
 	}
-	r.opts.Logger.Warn("cutting off the end of the log, which is incomplete or damaged; its records may have been acknowledged, "+
-		"so the bytes were saved", "saved_to", r.path(name), "bytes", len(data), "offset", before.Offset)
+	r.opts.Logger.Warn("cutting off the end of the log, which is incomplete or damaged; "+
+		"its records may have been acknowledged, so the bytes were saved",
+		"saved_to", r.path(name), "bytes", len(data), "offset", before.Offset)
 	return nil
 }
 
-// endOfData returns the position, from pos on, at which the preallocated zeros of s begin. An entry can end with zeros of its own.
+// endOfData returns the file position, at or after pos, at which the unused, preallocated space of s begins. An entry
+// can end with zeros, so it looks at the lengths in entry headers as well as for the last non-zero byte.
 func (r *recovering) endOfData(s *segment, pos int64) int64 {
 	lastEntryEnd := pos
 	nonZeroEnd := r.walk(s).Beyond(pos, func(at int64, _ uint64) {
@@ -97,7 +105,8 @@ func (r *recovering) endOfData(s *segment, pos int64) int64 {
 	return min(max(lastEntryEnd, nonZeroEnd), int64(len(s.b)))
 }
 
-// createCutFile writes a cut file, which gets its name only when its contents are durable.
+// createCutFile saves data that recovery is about to cut off. The file gets its name only when its contents are
+// durable.
 func (r *recovering) createCutFile(name string, header layout.SegmentHeader, data []byte) error {
 	temp := r.tempName()
 	f, err := r.fs.Create(temp)
@@ -125,15 +134,16 @@ func writeCut(f vfs.File, header layout.SegmentHeader, data []byte) error {
 	return f.Sync()
 }
 
-// noteReplicaSync writes the durable index of a replica to the state file, before the replica confirms the entries up to index.
-// The write is not synced, but it survives kill -9. Recovery then knows that damage to these entries is no torn write. If it cut
-// them off instead, the replica could vote for a leader that does not have them. Only the committer calls noteReplicaSync.
+// noteReplicaSync writes the durable index of a replica to the state file, before the replica confirms the entries up
+// to index. The write is not synced, but it survives kill -9. Recovery then knows that damage to these entries is no
+// torn write. If it cut them off instead, the replica could vote for a leader that does not have them. Only the
+// committer calls noteReplicaSync.
 func (l *Log) noteReplicaSync(index uint64) {
 	if !l.state.mu.TryLock() {
 		return // appends must not wait for a sync of the state file
 	}
 	defer l.state.mu.Unlock()
-	if l.state.now.User.Shared && l.state.mark < index {
-		_ = l.state.saveMark(index, false) // if it fails, recovery recognises less damage
+	if l.state.current.User.Shared && l.state.durableIndex < index {
+		_ = l.state.saveDurableIndex(index, false) // if it fails, recovery recognizes less damage
 	}
 }

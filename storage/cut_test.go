@@ -83,7 +83,9 @@ func TestCutBytesAreSavedFirst(t *testing.T) {
 
 func TestCutSavesLaterSegments(t *testing.T) {
 	dir := t.TempDir()
-	l := open(t, dir, Options{Executor: executor.NewManual(time.Unix(1, 0)), SegmentBytes: MinSegmentBytes, Sync: SyncInterval(time.Hour)})
+	l := open(t, dir, Options{
+		Executor: executor.NewManual(time.Unix(1, 0)), SegmentBytes: MinSegmentBytes, Sync: SyncInterval(time.Hour),
+	})
 	defer l.Close()
 	for i := range 40 {
 		appendValue(t, l, recordValue(i))

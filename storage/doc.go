@@ -9,6 +9,25 @@
 //	lease.Release()
 //	err = log.Close()
 //
+// # Concepts
+//
+// The log is a sequence of entries. An [Entry] is the unit of checksums and of replication: like a Raft entry it has an
+// index and a term, and it holds either Kafka record batches or a control message. Its chain hash covers the entry and
+// all earlier ones, so equal chain hashes mean equal logs. A log position ([Position]) is a point between two entries,
+// whereas a file position is a number of bytes.
+//
+// Entries are stored in segment files. The active segment receives appends. When it is full, it is sealed: synced and
+// closed with a footer. A cleaned segment is one that [Log.Clean] has rewritten without some of its records, and the
+// cleaned end is the log position after the newest cleaned segment. No entry is missing after the cleaned end.
+//
+// Three kinds of caches locate data, and all can be rebuilt from the segments. A segment's sparse index has a point
+// every few KiB, which maps an offset, an entry index and a timestamp to a file position. Its partition index has a row
+// for each batch, sorted by partition and offset. A summary covers many segments, and has a posting for each pair of a
+// partition and a segment that holds batches of that partition.
+//
+// The state file records where the log begins, the caller's [State], and the durable index: an entry index up to which
+// the log is known to have been synced. Recovery uses the durable index to tell damage from a torn write.
+//
 // # Appending
 //
 // [Log.Append] returns when its records are durable, all or none. Concurrent calls share an fdatasync. A [SyncPolicy]

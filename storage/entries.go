@@ -12,14 +12,14 @@ import (
 	"github.com/zue-log/zue/storage/internal/layout"
 )
 
-// ErrNoEntry is wrapped by an *[IndexError].
+// ErrNoEntry means that the log has no entry with the requested index. It is wrapped by an *[IndexError].
 var ErrNoEntry = errors.New("entry is not in the log")
 
 // IndexError reports an entry that the log does not have.
 type IndexError struct {
 	Index uint64 // the index that was asked for
-	First uint64 // index of the first entry after the base (see [Log.FirstPosition]), or of the next one if there is none
-	Last  uint64 // index of the last entry written; First-1 if there is none after the base
+	First uint64 // the lowest index that can be read or will be appended: see [Log.CleanedEnd]
+	Last  uint64 // index of the last entry written; First-1 if no entry can be read
 }
 
 // Error implements error.
@@ -45,7 +45,9 @@ func (e *IndexError) Unwrap() error { return ErrNoEntry }
 // unchanged and no lease. Errors: *IndexError if the log does not have the first entry; *CorruptionError if the first
 // entry is damaged; *FaultError; ErrClosed.
 func (l *Log) ReadEntries(dst []Entry, first, last uint64, maxBytes int) ([]Entry, Lease, error) {
-	return readFrom(l, dst, first, func(s *segment) ([]Entry, error) { return collect(s, dst, first, last, maxBytes, verified) })
+	return readFrom(l, dst, first, func(s *segment) ([]Entry, error) {
+		return collect(s, dst, first, last, maxBytes, verifiedEntry)
+	})
 }
 
 // ReadEntry returns the entry with this index. [Log.ReadEntries] describes the body, the lease and the errors, and is
@@ -63,8 +65,8 @@ func (l *Log) ReadEntry(index uint64) (Entry, Lease, error) {
 // an error, it returns dst and the zero Lease.
 func readFrom[T any](l *Log, dst []T, first uint64, read func(s *segment) ([]T, error)) ([]T, Lease, error) {
 	var out []T
-	s, err := l.consistent(func() (s *segment, err error) {
-		if s, err = l.holderOf(first); err == nil {
+	s, err := l.readConsistent(func() (s *segment, err error) {
+		if s, err = l.pinAfterCleanedEnd(first); err == nil {
 			out, err = read(s)
 		}
 		return s, err
@@ -75,7 +77,7 @@ func readFrom[T any](l *Log, dst []T, first uint64, read func(s *segment) ([]T, 
 	return out, Lease{s}, nil
 }
 
-// Header is an entry, possibly without its body.
+// Header is an entry as [Log.ReadHeaders] returns it: its Body omits the record batches.
 type Header struct {
 	Entry
 	// BodyBytes is the length of the whole body.
@@ -89,45 +91,48 @@ type Header struct {
 //
 // Errors: see ReadEntries.
 func (l *Log) ReadHeaders(dst []Header, first, last uint64, maxBytes int) ([]Header, error) {
-	out, lease, err := readFrom(l, dst, first, func(s *segment) ([]Header, error) { return collect(s, dst, first, last, maxBytes, withoutData) })
+	out, lease, err := readFrom(l, dst, first, func(s *segment) ([]Header, error) {
+		return collect(s, dst, first, last, maxBytes, withoutData)
+	})
 	lease.Release()
 	return out, err
 }
 
-// Starts returns the place at which each segment after the base (see [Log.FirstPosition]) starts, oldest first. Retention,
-// [Log.TruncatePrefix] and [Log.Clean] can only move the base to one of these places, or to the start of a later
-// segment. So a caller that keeps data for each possible base, such as the membership at that index, can delete the
-// rest. Starts returns an empty slice if there is no such segment.
+// Starts returns the log position at which each segment after the newest cleaned one begins, oldest first. The result
+// may be empty. Retention, [Log.TruncatePrefix] and [Log.Clean] work on whole segments, so they can move
+// [Log.CleanedEnd] only to one of these positions, or to the start of a future segment. A caller that needs data as of
+// CleanedEnd, such as the cluster's membership, therefore has to keep it only for these positions.
 func (l *Log) Starts() []Position {
 	segments := *l.segments.Load()
-	base := l.base.Load().Index
+	cleanedEnd := l.cleanedEnd.Load().Index
 	starts := make([]Position, 0, len(segments))
 	for _, s := range segments {
-		if s.before.Index >= base {
+		if s.before.Index >= cleanedEnd {
 			starts = append(starts, s.before)
 		}
 	}
 	return starts
 }
 
-// StartFrom returns the first of [Log.Starts] whose index is at least index, without visiting all of them. It returns false if
-// no such start exists.
+// StartFrom returns the log position at which the first segment after the given entry index begins, or false if there
+// is no such segment. Like [Log.Starts], it ignores segments before [Log.CleanedEnd], but it does not visit all
+// segments.
 func (l *Log) StartFrom(index uint64) (Position, bool) {
 	segments := *l.segments.Load()
-	if i := positionOf(segments, max(index, l.base.Load().Index)) + 1; i < len(segments) {
+	if i := searchSegments(segments, max(index, l.cleanedEnd.Load().Index)) + 1; i < len(segments) {
 		return segments[i].before, true
 	}
 	return Position{}, false
 }
 
-// PositionAfter returns the place after the entry with this index: the entry's index, term and chain, and the next offset.
-// The entry may be written but not yet visible to readers, or the last one before the base: see [Log.FirstPosition].
+// PositionAfter returns the log position after the entry with this index: its index, term and chain hash, and the next
+// offset. index may range from that of [Log.CleanedEnd] to the last written entry, even if readers cannot see it yet.
 // PositionAfter reads and verifies only the entry's header.
 //
 // Errors: *IndexError if the log has no such entry; *CorruptionError; *FaultError; ErrClosed.
 func (l *Log) PositionAfter(index uint64) (Position, error) {
 	var p Position
-	s, err := l.consistent(func() (s *segment, err error) {
+	s, err := l.readConsistent(func() (s *segment, err error) {
 		p, s, err = l.positionAfter(index)
 		return s, err
 	})
@@ -138,10 +143,11 @@ func (l *Log) PositionAfter(index uint64) (Position, error) {
 	return p, nil
 }
 
+// positionAfter is one attempt of [Log.PositionAfter]. The caller must release s if it is not nil.
 func (l *Log) positionAfter(index uint64) (p Position, s *segment, err error) {
-	s, err = l.holderOf(index)
-	if base := l.base.Load(); base.Index == index && !errors.Is(err, ErrClosed) {
-		return *base, s, nil
+	s, err = l.pinAfterCleanedEnd(index)
+	if cleanedEnd := l.cleanedEnd.Load(); cleanedEnd.Index == index && !errors.Is(err, ErrClosed) {
+		return *cleanedEnd, s, nil
 	}
 	if err != nil {
 		return Position{}, nil, err
@@ -166,15 +172,17 @@ func (l *Log) FindEntry(offset uint64) (index uint64, err error) {
 	return index, err
 }
 
-// errNotInSegment says that the log does not have the entry: it comes after the last entry, or not after the base.
+// errNotInSegment means that an entry index is after the last entry or not after [Log.CleanedEnd]. Exported methods
+// turn it into an *IndexError.
 var errNotInSegment = errors.New("no such entry")
 
-// entryError releases s, and returns err with the index that was read. s is nil if no segment was found.
+// entryError ends a failed read of the entry with this index: it releases s, which may be nil, reports any damage, and
+// returns err with the index added.
 func (l *Log) entryError(index uint64, s *segment, err error) error {
 	Lease{s}.Release()
-	l.report(err)
+	l.reportDamage(err)
 	if errors.Is(err, errNotInSegment) {
-		first, last := l.indexes()
+		first, last := l.indexRange()
 		return &IndexError{Index: index, First: first, Last: last}
 	}
 	if s == nil {
@@ -183,11 +191,11 @@ func (l *Log) entryError(index uint64, s *segment, err error) error {
 	return fmt.Errorf("read entry %d: %w", index, err)
 }
 
-// indexes returns the indexes of the first and the last entry in the log, for an error message. If the log is empty, or
-// the last entry cannot be read, last is the index before the last segment, or first-1.
-func (l *Log) indexes() (first, last uint64) {
+// indexRange returns the indexes of the first and the last readable entry, for an error message. If there is none, last
+// is first-1. If the last segment cannot be read, last is the index before that segment.
+func (l *Log) indexRange() (first, last uint64) {
 	segments := *l.segments.Load()
-	first = l.base.Load().Index + 1
+	first = l.cleanedEnd.Load().Index + 1
 	if len(segments) == 0 || segments[len(segments)-1].cleaned {
 		return first, first - 1
 	}
@@ -202,24 +210,25 @@ func (l *Log) indexes() (first, last uint64) {
 	return first, last
 }
 
-// holderOf returns the only segment that can hold the entry with this index, which must be after the base. The caller
-// must release it.
-func (l *Log) holderOf(index uint64) (*segment, error) {
-	s, err := l.segmentHolding(index)
-	if !errors.Is(err, ErrClosed) && index <= l.base.Load().Index {
+// pinAfterCleanedEnd returns the segment whose range includes the entry index, with a reference that the caller must
+// release. It returns errNotInSegment for an index up to the end of the newest cleaned segment.
+func (l *Log) pinAfterCleanedEnd(index uint64) (*segment, error) {
+	s, err := l.pinByIndex(index)
+	if !errors.Is(err, ErrClosed) && index <= l.cleanedEnd.Load().Index {
 		Lease{s}.Release()
 		return nil, errNotInSegment
 	}
 	return s, err
 }
 
-// segmentHolding is like holderOf, but also finds segments before the base, which may lack the entry.
-func (l *Log) segmentHolding(index uint64) (*segment, error) {
+// pinByIndex returns the segment whose range includes the entry index, with a reference that the caller must release.
+// If the segment has been cleaned, the entry itself may be missing.
+func (l *Log) pinByIndex(index uint64) (*segment, error) {
 	for {
 		if l.done.Load() {
 			return nil, ErrClosed
 		}
-		s := segmentWith(*l.segments.Load(), index)
+		s := segmentByIndex(*l.segments.Load(), index)
 		if s == nil {
 			return nil, errNotInSegment
 		}
@@ -231,23 +240,26 @@ func (l *Log) segmentHolding(index uint64) (*segment, error) {
 	}
 }
 
-// segmentWith returns the only segment that can hold the entry with this index, or nil if the index is before all
+// segmentByIndex returns the only segment that can hold the entry with this index, or nil if the index is before all
 // segments.
-func segmentWith(segments []*segment, index uint64) *segment {
-	if i := positionOf(segments, index); i >= 0 {
+func segmentByIndex(segments []*segment, index uint64) *segment {
+	if i := searchSegments(segments, index); i >= 0 {
 		return segments[i]
 	}
 	return nil
 }
 
-// positionOf returns the position of the result of segmentWith, or -1.
-func positionOf(segments []*segment, index uint64) int {
+// searchSegments returns i such that segments[i] is the only segment that can hold the entry with this index, or -1 if
+// the index is before all segments.
+func searchSegments(segments []*segment, index uint64) int {
 	return sort.Search(len(segments), func(i int) bool { return segments[i].before.Index >= index }) - 1
 }
 
-// collect implements ReadEntries and ReadHeaders for a segment: it appends to dst the result of get for each entry. The
-// header that get receives has been verified.
-func collect[T any](s *segment, dst []T, first, last uint64, maxBytes int, get func(h layout.EntryHeader, body []byte) (T, error)) (out []T, err error) {
+// collect implements ReadEntries and ReadHeaders within one segment. For the entries with the indexes first to last, up
+// to maxBytes of bodies, it verifies the header and appends the result of get to dst.
+func collect[T any](
+	s *segment, dst []T, first, last uint64, maxBytes int, get func(h layout.EntryHeader, body []byte) (T, error),
+) (out []T, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	end := s.end.Load()
 	pos, h, err := s.locateIndex(first, end)
@@ -282,15 +294,16 @@ func collect[T any](s *segment, dst []T, first, last uint64, maxBytes int, get f
 	}
 }
 
-// verified verifies the body of an entry whose header has been verified, and returns the entry.
-func verified(h layout.EntryHeader, body []byte) (Entry, error) {
+// verifiedEntry verifies the body of an entry whose header has been verified, and returns the entry.
+func verifiedEntry(h layout.EntryHeader, body []byte) (Entry, error) {
 	if err := layout.CheckBody(h.Kind, body, h.BodyCRC); err != nil {
 		return Entry{}, err
 	}
 	return asEntry(&h, body), nil
 }
 
-// withoutData returns an entry for ReadHeaders. Its header has been verified.
+// withoutData returns an entry without its record batches, for ReadHeaders. It verifies and copies only a batch table
+// or the body of a control entry. h has been verified.
 func withoutData(h layout.EntryHeader, body []byte) (Header, error) {
 	switch h.Kind {
 	case layout.KindData:
@@ -302,12 +315,13 @@ func withoutData(h layout.EntryHeader, body []byte) (Header, error) {
 		}
 		return Header{asEntry(&h, bytes.Clone(t)), len(body)}, nil
 	}
-	e, err := verified(h, bytes.Clone(body))
+	e, err := verifiedEntry(h, bytes.Clone(body))
 	return Header{e, len(body)}, err
 }
 
-// headerOf is like entryWith, but does not verify the body. If a cleaned segment has no such entry, headerOf returns only
-// the position and the index after the segment.
+// headerOf finds the entry that holds the record at offset, or the next entry if cleaning has removed that one, and
+// verifies only its header. If no entry follows, the result has only the file position and the entry index after the
+// segment.
 func (s *segment) headerOf(offset uint64) (e foundEntry, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	end := s.end.Load()
@@ -328,8 +342,8 @@ func (s *segment) headerOf(offset uint64) (e foundEntry, err error) {
 	return e, nil
 }
 
-// RecordKind returns the kind of the newest entry with records: KindData or KindBatches. It returns 0 if there is none. It ignores
-// segments that were damaged when the log was opened.
+// RecordKind returns the kind of the newest entry with records: KindData or KindBatches. It returns 0 if there is none.
+// It ignores segments that were damaged when the log was opened.
 func (l *Log) RecordKind() Kind {
 	l.mu.Lock()
 	defer l.mu.Unlock()

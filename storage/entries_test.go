@@ -18,7 +18,12 @@ import (
 func TestEntriesModel(t *testing.T) {
 	for seed := range uint64(4) {
 		rng := rand.New(rand.NewPCG(seed, 3))
-		o := Options{Sync: SyncNever(), SegmentBytes: MinSegmentBytes << (2 * (seed % 3)), IndexInterval: 64 << (3 * (seed / 2)), ManualCommit: seed%2 == 1}
+		o := Options{
+			Sync:          SyncNever(),
+			SegmentBytes:  MinSegmentBytes << (2 * (seed % 3)),
+			IndexInterval: 64 << (3 * (seed / 2)),
+			ManualCommit:  seed%2 == 1,
+		}
 		l := open(t, t.TempDir(), o)
 		origin := Position{Index: 0}
 		p, err := l.PositionAfter(0)
@@ -32,7 +37,9 @@ func TestEntriesModel(t *testing.T) {
 			index := uint64(i + 1)
 			p, err := l.PositionAfter(index)
 			require.NoError(t, err)
-			require.Equal(t, Position{Index: index, Term: want.Term, Offset: want.Offset + uint64(want.Span), ChainHash: want.ChainHash}, p)
+			require.Equal(t, Position{
+				Index: index, Term: want.Term, Offset: want.Offset + uint64(want.Span), ChainHash: want.ChainHash,
+			}, p)
 			maxBytes := rng.IntN(20_000)
 			prefix := []Entry{{Index: 77}}
 			last := index + rng.Uint64N(20)
@@ -176,7 +183,7 @@ func requireNoEntry(t *testing.T, l *Log, index uint64, want IndexError) {
 	require.Equal(t, want, *missing)
 }
 
-// TestCompactedEntry checks that compaction of an entry does not change the chain.
+// TestCompactedEntry checks that compaction of an entry does not change the chain hash.
 func TestCompactedEntry(t *testing.T) {
 	whole := open(t, "d", Options{FS: vfs.NewMem(), Executor: manual(), SegmentBytes: MinSegmentBytes})
 	compacted := open(t, "d", Options{FS: vfs.NewMem(), Executor: manual(), SegmentBytes: MinSegmentBytes})
@@ -220,10 +227,10 @@ func TestStarts(t *testing.T) {
 	}
 	starts := l.Starts()
 	require.Greater(t, len(starts), 2)
-	require.Equal(t, l.FirstPosition(), starts[0])
+	require.Equal(t, l.CleanedEnd(), starts[0])
 	l.sealRolled()
 	require.NoError(t, l.TruncatePrefix(starts[1].Index+1))
 	require.Equal(t, starts[1:], l.Starts())
-	require.Equal(t, starts[1], l.FirstPosition())
+	require.Equal(t, starts[1], l.CleanedEnd())
 	require.NoError(t, l.Close())
 }

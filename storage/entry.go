@@ -8,10 +8,12 @@ import (
 )
 
 const (
-	// MaxEntryBytes is the maximum length of an entry's body, in bytes: 10 MiB of batches, and 32 KiB for their table and
-	// headers. It holds for every entry of every log, also after cleaning. Zue's frames are sized to carry such an entry.
+	// MaxEntryBytes is the maximum length of an entry's body, in bytes: 10 MiB of batches, and 32 KiB for their table
+	// and headers. It holds for every entry of every log, also after cleaning. Zue's frames are sized to carry such an
+	// entry.
 	MaxEntryBytes = layout.MaxEntryBytes
-	// MaxBatchBytes is the maximum length of a batch, in bytes. It leaves room in an entry for a table with one row.
+	// MaxBatchBytes is the maximum length of a record batch, in bytes: that of an entry, less the table that lists the
+	// batch.
 	MaxBatchBytes = MaxEntryBytes - batch.MinTableBytes
 	// MaxDecompressedBytes is the maximum length of a batch's records after decompression, in bytes.
 	MaxDecompressedBytes = 32 << 20
@@ -21,15 +23,16 @@ const (
 type Kind uint8
 
 const (
-	// KindData is the kind of a plain entry, whose body is a record batch. [Log.Append] writes such entries, and a server never does.
+	// KindData is the kind of a plain entry, whose body is a record batch. [Log.Append] writes such entries, and a
+	// server never does.
 	KindData Kind = layout.KindData
 	// KindControl is the kind of an entry without records, which takes up no offset. The caller of [Log.AppendEntries]
 	// chooses its body, which may be empty. Replication uses control entries for changes of the leader or the
 	// membership.
 	KindControl Kind = layout.KindControl
 	// KindBatches is the kind of an entry with the batches of one or more partitions.
-	// Its body starts with a table (see [batch.Table]); the batches follow.
-	// After such an entry, the log has no entry of KindData any more.
+	// Its body starts with a table that lists the batches (see [batch.Table]), and the batches follow.
+	// No KindData entry may come after such an entry.
 	KindBatches Kind = layout.KindBatches
 )
 
@@ -46,12 +49,13 @@ func (k Kind) String() string {
 	return fmt.Sprintf("kind %d", uint8(k))
 }
 
-// Entry is an entry of the log.
+// Entry is the log's unit of replication and of checksums. Like a Raft entry, it has an index and a term. It holds
+// record batches or a control message.
 type Entry struct {
 	Index uint64 // number of the entry; the first one is 1
 	Term  uint64 // term of the leader that proposed the entry; without replication, see [Log.Append]
-	// Offset is the offset of the first record; for a control entry, the offset of the next record. The log sets Offset,
-	// Span, Chain and Mark: [Log.AppendEntries] ignores them.
+	// Offset is the offset of the first record; for a control entry, the offset of the next record. The log sets
+	// Offset, Span, ChainHash and DurableIndex: [Log.AppendEntries] ignores them.
 	Offset uint64
 	Span   uint32 // number of offsets that the entry takes up; 0 for a control entry
 	Kind   Kind
@@ -60,7 +64,7 @@ type Entry struct {
 	Body     []byte
 	Checksum uint32 // CRC-32C (Castagnoli) of Body or, for KindBatches, of its table, which has that of each batch
 	// Born is the checksum that the body had when the entry was created. It differs from Checksum if the body was
-	// compacted since. The chain includes Born, so that compaction does not change the chain.
+	// compacted since. The chain hash includes Born, so that compaction does not change the chain hash.
 	Born         uint32
 	ChainHash    uint64 // hash of this entry and all entries before it; all nodes compute the same one
 	DurableIndex uint64 // all entries up to this index were durable when this one was written
@@ -79,8 +83,9 @@ func NewEntry(index, term uint64, kind Kind, body []byte) Entry {
 	return Entry{Index: index, Term: term, Kind: kind, Body: body, Checksum: sum, Born: sum}
 }
 
-// WithTable returns a plain entry (KindData) as an entry of KindBatches, in which its batch belongs to partition 0 and keeps its offsets.
-// previousChain is the hash chain of the entry before the result. The new body is a copy. The error wraps ErrTooLarge if the batch exceeds MaxBatchBytes.
+// WithTable converts a KindData entry, which has one batch and no partition, to a KindBatches entry in which the batch
+// belongs to partition 0 and keeps its offsets. previousChain is the chain hash of the entry that will precede the
+// result. The new body is a copy. The error wraps ErrTooLarge if the batch exceeds MaxBatchBytes.
 func (e *Entry) WithTable(previousChain uint64) (Entry, error) {
 	if len(e.Body) > MaxBatchBytes {
 		return Entry{}, tooLarge(len(e.Body), MaxBatchBytes)
@@ -88,25 +93,35 @@ func (e *Entry) WithTable(previousChain uint64) (Entry, error) {
 	row := batch.Row{Count: e.Span, Offset: e.Offset, Length: uint32(len(e.Body)), Checksum: e.Checksum}
 	table := batch.AppendTable(make([]byte, 0, batch.TableBytes(1)+len(e.Body)), []batch.Row{row})
 	sum := batch.Checksum(table)
-	h := layout.EntryHeader{Index: e.Index, Offset: e.Offset, Term: e.Term, DurableIndex: e.DurableIndex, Span: e.Span, Kind: layout.KindBatches, BodyCRC: sum, BornCRC: sum}
+	h := layout.EntryHeader{
+		Index:        e.Index,
+		Offset:       e.Offset,
+		Term:         e.Term,
+		DurableIndex: e.DurableIndex,
+		Span:         e.Span,
+		Kind:         layout.KindBatches,
+		BodyCRC:      sum,
+		BornCRC:      sum,
+	}
 	h.ChainHash = h.Link(previousChain)
 	return asEntry(&h, append(table, e.Body...)), nil
 }
 
-// Position is a point between two entries. It says which entry can come next. The zero Place is the start of the log.
+// Position is a log position: a point between two entries, which determines what entry can come next. The zero Position
+// is the start of a new log.
 type Position struct {
 	Index     uint64 // index of the entry before
 	Term      uint64 // term of the entry before
 	Offset    uint64 // offset of the next record
-	ChainHash uint64 // chain of the entry before
+	ChainHash uint64 // hash of all entries before this point
 }
 
-// payload is the content of an entry that has no place in the log yet.
+// payload is the content of an entry that is about to be appended, and has no header or offsets yet.
 type payload struct {
 	kind  Kind
 	index uint64 // the index that the caller requires, or 0 for the next one
 	term  uint64 // the term that the caller requires, if index is not 0
-	span  uint32
+	span  uint32 // number of offsets that the entry takes up
 	size  int    // length of the body
 	body  []byte // nil if records is set
 	sum   uint32 // Entry.Checksum
@@ -118,9 +133,10 @@ type payload struct {
 	maxTime int64 // the largest timestamp in body
 }
 
-// appendEntry appends to dst the encoded entry with content w that follows p, for a segment with seed s. It returns the
-// place after the entry.
-func appendEntry(dst []byte, s layout.Seed, p Position, mark uint64, w *payload) ([]byte, Position) {
+// appendEntry encodes w as the entry that follows the log position p, and appends it to dst. s is the checksum seed of
+// the segment, and durableIndex the index of the last synced entry. It also returns the log position after the new
+// entry.
+func appendEntry(dst []byte, s layout.Seed, p Position, durableIndex uint64, w *payload) ([]byte, Position) {
 	start := len(dst)
 	var header [layout.EntryHeaderSize]byte
 	dst = append(dst, header[:]...)
@@ -128,7 +144,7 @@ func appendEntry(dst []byte, s layout.Seed, p Position, mark uint64, w *payload)
 		Index:        p.Index + 1,
 		Offset:       p.Offset,
 		Term:         w.term,
-		DurableIndex: mark,
+		DurableIndex: durableIndex,
 		Span:         w.span,
 		Kind:         uint8(w.kind),
 	}

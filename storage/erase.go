@@ -10,8 +10,8 @@ import (
 
 // These methods are for a caller that must remove records from the files by a deadline: see [Log.Clean].
 
-// Segments returns what [Log.Sealed] returns, and the segments after these that have entries: the active one, and those
-// that are being sealed. The active one ends at the last written entry, which may not be committed.
+// Segments describes all segments, oldest first. open has the non-empty segments that are not sealed yet: those that
+// are being sealed, and the active one, which ends at the last written entry, committed or not.
 func (l *Log) Segments() (sealed, open []Segment) {
 	l.mu.Lock()
 	all, n := *l.segments.Load(), l.countSealed()
@@ -35,18 +35,18 @@ func (l *Log) Segments() (sealed, open []Segment) {
 //
 // Errors: a full disk (see [IsFull]) and other errors of the file system, ErrClosed, ErrReadOnly, ErrFailed.
 func (l *Log) Roll() (last uint64, err error) {
-	letGo, err := l.holdOpen()
+	allowClose, err := l.holdOpen()
 	if err != nil {
 		return 0, fmt.Errorf("start a segment: %w", err)
 	}
-	defer letGo()
+	defer allowClose()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.next.ready == nil && !l.next.preparing {
 		size := l.nextSize()
 		l.next.preparing = true
 		l.mu.Unlock()
-		s, err := l.makeReady(size, 0, false)
+		s, err := l.preallocateSegment(size, 0, false)
 		l.mu.Lock()
 		l.next.preparing = false
 		if err != nil {
@@ -54,8 +54,8 @@ func (l *Log) Roll() (last uint64, err error) {
 		}
 		l.next.ready = s
 	}
-	l.tail.ending = true
-	return l.tail.place.Index, nil
+	l.tail.rollRequested = true
+	return l.tail.logPos.Index, nil
 }
 
 // HasTruncated reports whether the file of a sealed segment still has bytes of entries that [Log.TruncateSuffix] has
@@ -65,14 +65,14 @@ func (l *Log) Roll() (last uint64, err error) {
 func (l *Log) HasTruncated(index uint64) (has bool, err error) {
 	err = l.scanSegment(index, func(s *segment) (err error) {
 		defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-		has = s.foot > 0 && !layout.IsZero(s.b[s.end.Load():s.foot])
+		has = s.footerPos > 0 && !layout.IsZero(s.b[s.end.Load():s.footerPos])
 		return nil
 	})
 	return has, err
 }
 
-// HoldsRemoved reports whether a snapshot of the log has a segment that the log has removed or replaced since. Its file has no name
-// any more, but stays on the disk until the snapshot is released.
+// HoldsRemoved reports whether snap refers to a segment that the log has since removed or replaced. The file of such a
+// segment is unlinked, but its bytes stay on the disk until the snapshot is released.
 func (l *Log) HoldsRemoved(snap *Snapshot) bool {
 	return slices.ContainsFunc(snap.files, func(f snapshotFile) bool { return f.s != nil && !l.has(f.s) })
 }

@@ -17,30 +17,30 @@ const (
 	excerptBuffer = 128 << 10
 )
 
-// Excerpt has consecutive entries of a log, including control entries, and writes them as a sealed segment. Its methods must not be
-// called concurrently.
+// Excerpt is a range of consecutive entries of a log, including control entries, that can be written out as a
+// self-contained segment file, for example to archive it. Its methods must not be called concurrently.
 type Excerpt struct {
-	// Before is the place before the first entry, and Last the place after the last one.
+	// Before is the log position before the first entry, and Last the log position after the last one.
 	Before, Last Position
 
 	created int64 // Unix milliseconds
-	runs    []run
+	runs    []entryRun
 	bytes   int64 // of all runs
 }
 
-// run has verified entries of one segment.
-type run struct {
+// entryRun is a part of an [Excerpt]: consecutive, verified entries of one segment, as they are stored.
+type entryRun struct {
 	entries []byte
-	seed    uint32
-	lease   Lease
+	seed    uint32 // the segment's seed for header checksums
+	lease   Lease  // keeps entries mapped; zero if they are on the heap
 }
 
-// Excerpt returns the committed entries after index after, up to index last, until they would exceed maxBytes. It has at least one
-// entry, and may end early. It keeps the entries' segments on the disk until Release. pace, if set, is called with the number
-// of bytes that were verified since its last call, and may wait.
+// Excerpt returns the committed entries with the indexes (after, last], up to maxBytes. The result has at least one
+// entry, and may end early. It keeps the entries' segments on the disk until Release. pace, if set, is called with the
+// number of bytes that were verified since its last call, and may wait.
 //
-// Errors: *IndexError if the first entry is not committed, or is before the base (see [Log.FirstPosition]); *CorruptionError if it is
-// damaged; *FaultError; ErrBusy; ErrClosed.
+// Errors: *IndexError if the first entry is not committed, or is before the cleaned end (see [Log.CleanedEnd]);
+// *CorruptionError if it is damaged; *FaultError; ErrBusy; ErrClosed.
 func (l *Log) Excerpt(after, last uint64, maxBytes int, pace func(bytes int)) (*Excerpt, error) {
 	before, err := l.PositionAfter(after)
 	if err != nil {
@@ -50,7 +50,7 @@ func (l *Log) Excerpt(after, last uint64, maxBytes int, pace func(bytes int)) (*
 	for segments := 0; e.bytes < int64(maxBytes); {
 		stored, lease, err := l.ReadStored(e.Last.Index, last, min(maxBytes-int(e.bytes), excerptBuffer))
 		if err == nil && (len(stored.Bytes) == 0 || stored.Format == FormatCleaned) {
-			err = &IndexError{Index: e.Last.Index + 1, First: l.FirstPosition().Index + 1, Last: last}
+			err = &IndexError{Index: e.Last.Index + 1, First: l.CleanedEnd().Index + 1, Last: last}
 		}
 		if err != nil && len(e.runs) == 0 {
 			lease.Release()
@@ -64,7 +64,7 @@ func (l *Log) Excerpt(after, last uint64, maxBytes int, pace func(bytes int)) (*
 			lease.Release()
 			break
 		}
-		e.runs = append(e.runs, run{stored.Bytes, stored.Seed, lease})
+		e.runs = append(e.runs, entryRun{stored.Bytes, stored.Seed, lease})
 		e.Last, e.bytes = stored.Upto, e.bytes+int64(len(stored.Bytes))
 		if pace != nil {
 			pace(len(stored.Bytes))
@@ -73,13 +73,19 @@ func (l *Log) Excerpt(after, last uint64, maxBytes int, pace func(bytes int)) (*
 	return e, nil
 }
 
-// DescribeSegment reads the header and the footer of a sealed segment of size bytes. The result has no Age. The error is that of f, or
-// wraps ErrCorrupt or ErrVersion.
+// DescribeSegment reads the header and the footer of a sealed segment of size bytes. The result has no Age. The error
+// is that of f, or wraps ErrCorrupt or ErrVersion.
 func DescribeSegment(f io.ReaderAt, size int64) (Segment, error) {
 	h, footer, err := parseEnds(f, size)
-	return Segment{Before: h.Before, Last: footer.Last, Bytes: footer.End - layout.SegmentHeaderSize, Cleaned: h.Flags&layout.FlagCleaned != 0}, err
+	return Segment{
+		Before:  h.Before,
+		Last:    footer.Last,
+		Bytes:   footer.End - layout.SegmentHeaderSize,
+		Cleaned: h.Flags&layout.FlagCleaned != 0,
+	}, err
 }
 
+// parseEnds reads and decodes the header and the footer of a sealed segment file of size bytes.
 func parseEnds(f io.ReaderAt, size int64) (h layout.SegmentHeader, footer layout.Footer, err error) {
 	head, foot, err := readEnds(f, size)
 	if err != nil {
@@ -95,9 +101,10 @@ func parseEnds(f io.ReaderAt, size int64) (h layout.SegmentHeader, footer layout
 	return h, footer, err
 }
 
-// ExcerptOf returns the entries after a place, from a sealed segment of size bytes. It does not read the first skip bytes of entries,
-// and keeps the others in memory. The error is that of f, or wraps ErrVersion or ErrCorrupt. ErrCorrupt also means that no entry follows
-// the place.
+// ExcerptOf reads the sealed segment file f, which has size bytes, and returns its entries from the log position after
+// to the end. To save reading, the caller can skip bytes of entries that it knows to be earlier. The rest is kept in
+// memory. The error is that of f, or wraps ErrVersion or ErrCorrupt. It is also ErrCorrupt if no entry follows the
+// position.
 func ExcerptOf(f io.ReaderAt, size, skip int64, after Position) (*Excerpt, error) {
 	header, footer, err := parseEnds(f, size)
 	if err != nil {
@@ -127,20 +134,28 @@ func ExcerptOf(f io.ReaderAt, size, skip int64, after Position) (*Excerpt, error
 		}
 	}
 	if at == after || at != footer.Last {
-		return nil, fmt.Errorf("entries after %d: %w: they end at %d, and the segment at %d", after.Index, ErrCorrupt, at.Index, footer.Last.Index)
+		return nil, fmt.Errorf("entries after %d: %w: they end at %d, and the segment at %d",
+			after.Index, ErrCorrupt, at.Index, footer.Last.Index)
 	}
-	return &Excerpt{Before: after, Last: at, created: header.Created, runs: []run{{entries: entries, seed: header.Seed}}, bytes: int64(len(entries))}, nil
+	return &Excerpt{
+		Before:  after,
+		Last:    at,
+		created: header.Created,
+		runs:    []entryRun{{entries: entries, seed: header.Seed}},
+		bytes:   int64(len(entries)),
+	}, nil
 }
 
-// Name returns the name of the segment's file.
+// Name returns the name for the segment file that [Excerpt.Write] produces.
 func (e *Excerpt) Name() string { return layout.SegmentName(e.Before.Index + 1) }
 
-// Size returns the length of the segment's file, in bytes.
+// Size returns the number of bytes that [Excerpt.Write] writes.
 func (e *Excerpt) Size() int64 {
 	return layout.FooterAt(layout.SegmentHeaderSize+e.bytes) + layout.FooterSize
 }
 
-// VisitControl calls visit for each control entry. body is valid during the call. The error is a *FaultError or a *CorruptionError.
+// VisitControl calls visit for each control entry. body is valid during the call. The error is a *FaultError or a
+// *CorruptionError.
 func (e *Excerpt) VisitControl(visit func(index uint64, body []byte)) error {
 	return e.each(false, func(h layout.EntryHeader, body []byte) error {
 		if h.Kind == layout.KindControl {
@@ -150,7 +165,7 @@ func (e *Excerpt) VisitControl(visit func(index uint64, body []byte)) error {
 	})
 }
 
-// Write writes the segment's file. The error is that of w, a *FaultError or a *CorruptionError.
+// Write writes the entries to w as a sealed segment file. The error is that of w, a *FaultError or a *CorruptionError.
 func (e *Excerpt) Write(w io.Writer) error {
 	out := bufio.NewWriterSize(w, excerptBuffer)
 	// write always copies, because w may read its argument on another goroutine, which would not survive a fault.
@@ -181,8 +196,8 @@ func (e *Excerpt) Write(w io.Writer) error {
 	return out.Flush()
 }
 
-// each calls visit for each entry, until it returns an error. A mapped file can change at any time, so each verifies control entries again,
-// and the others if verifyAll is set.
+// each calls visit for every entry, and stops at the first error. Because a mapped file can be damaged at any time, it
+// verifies the bodies of control entries again, and all other bodies too if verifyAll is true.
 func (e *Excerpt) each(verifyAll bool, visit func(h layout.EntryHeader, body []byte) error) error {
 	for _, r := range e.runs {
 		if err := r.each(verifyAll, visit); err != nil {
@@ -192,7 +207,8 @@ func (e *Excerpt) each(verifyAll bool, visit func(h layout.EntryHeader, body []b
 	return nil
 }
 
-func (r *run) each(verifyAll bool, visit func(h layout.EntryHeader, body []byte) error) (err error) {
+// each implements Excerpt.each for the entries of one run.
+func (r *entryRun) each(verifyAll bool, visit func(h layout.EntryHeader, body []byte) error) (err error) {
 	path := ""
 	if r.lease.s != nil {
 		path = r.lease.s.path

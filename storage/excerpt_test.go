@@ -165,7 +165,9 @@ func TestExcerptOf(t *testing.T) {
 func FuzzExcerptOf(f *testing.F) {
 	e := excerpt(f, excerptLog(f, vfs.NewMem(), 10), 8, 10, math.MaxInt)
 	file := excerptFile(f, e)
-	for _, end := range []int64{layout.SegmentHeaderSize + e.bytes, layout.SegmentHeaderSize, -1, 1 << 40, math.MaxInt64} {
+	for _, end := range []int64{
+		layout.SegmentHeaderSize + e.bytes, layout.SegmentHeaderSize, -1, 1 << 40, math.MaxInt64,
+	} {
 		f.Add(file[:len(file)-layout.FooterSize], end, int64(0))
 		f.Add(file[:len(file)-layout.FooterSize], end, end)
 	}
@@ -196,8 +198,8 @@ func BenchmarkExcerpt(b *testing.B) {
 	}
 }
 
-// An excerpt is mapped, and an upload may read it long after it was verified. Damage in between must not get into the bucket, where
-// the object's checksum would hide it. (Found by the simulator, seed 6117.)
+// An excerpt is mapped, and an upload may read it long after it was verified. Damage in between must not get into the
+// bucket, where the object's checksum would hide it. (Found by the simulator, seed 6117.)
 func TestExcerptDamagedBeforeWrite(t *testing.T) {
 	disk := vfs.NewMem()
 	l, name := excerptLog(t, disk, 9), "d/"+layout.SegmentName(1)

@@ -7,7 +7,7 @@ import (
 	"runtime/debug"
 )
 
-// ErrFault is wrapped by a *[FaultError].
+// ErrFault means that a page of a memory-mapped file could not be read. It is wrapped by a *[FaultError].
 var ErrFault = errors.New("fault in a mapped file")
 
 // FaultError reports that the operating system could not deliver a part of a mapped file. Outside this package, such an
@@ -24,8 +24,8 @@ func (e *FaultError) Error() string {
 // Unwrap returns ErrFault.
 func (e *FaultError) Unwrap() error { return ErrFault }
 
-// catchFault returns a fault in a mapping as an error in *err; other panics continue. Each function that accesses
-// mapped bytes must start with
+// catchFault turns a memory fault (SIGBUS) in a mapped file into a *FaultError in *err; other panics continue. Each
+// function that accesses mapped bytes must start with
 //
 //	defer catchFault(path, &err, debug.SetPanicOnFault(true))
 //

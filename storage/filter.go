@@ -9,11 +9,13 @@ import (
 	"github.com/zue-log/zue/storage/internal/layout"
 )
 
-// Filter returns the entries as [Log.Clean] would leave them, but asks keep only about the batches of entries with a table. r must
-// come from a read of this process, whose lease is not released. If keep changes no batch, Filter returns r. Otherwise the result
-// is a copy, of [FormatCleaned].
+// Filter returns r without the batches and records that keep rejects, like [Log.Clean] but in memory. keep is called
+// only for the batches of KindBatches entries. r is not verified again, so it must come from a read in this process
+// whose lease is still held. If keep changes nothing, Filter returns r. Otherwise the result is a copy in
+// [FormatCleaned].
 //
-// With an error of keep, the result has the entries before that batch's entry. The other possible error is a *FaultError.
+// If keep fails, the result has the entries before the one that was being filtered. The only other error is a
+// *FaultError.
 func (r RawEntries) Filter(keep KeepFunc) (out RawEntries, err error) {
 	defer catchFault("a segment", &err, debug.SetPanicOnFault(true))
 	tables, seed := tableFilter{keep: keep}, layout.NewSeed(r.Seed)
@@ -41,7 +43,8 @@ func (r RawEntries) Filter(keep KeepFunc) (out RawEntries, err error) {
 	return out, nil
 }
 
-// splitVerified returns the first of some verified entries, and the others.
+// splitVerified decodes the first of the encoded entries, which must already be verified, and returns the others in
+// rest.
 func splitVerified(entries []byte) (h layout.EntryHeader, body, rest []byte) {
 	h = layout.DecodeEntryHeader(entries)
 	return h, entries[layout.EntryHeaderSize:][:h.BodyLen], entries[layout.EntrySize(h.BodyLen):]
@@ -56,7 +59,8 @@ func withoutControl(entries []byte, seed layout.Seed) (out []byte) {
 	return out
 }
 
-// appendRemaining appends an entry, unless a cleaned segment would lack it.
+// appendRemaining encodes a filtered entry and appends it to dst. Like cleaning, it drops control entries and entries
+// of which nothing is left (body is nil).
 func appendRemaining(dst []byte, h *layout.EntryHeader, body []byte, seed layout.Seed) []byte {
 	if body == nil || h.Kind == layout.KindControl {
 		return dst
@@ -69,7 +73,7 @@ func appendRemaining(dst []byte, h *layout.EntryHeader, body []byte, seed layout
 	return dst
 }
 
-// tableFilter removes batches and records from entries of KindBatches.
+// tableFilter applies a KeepFunc to the batches of a KindBatches entry, and rebuilds the table that lists them.
 type tableFilter struct {
 	keep KeepFunc
 
@@ -79,7 +83,8 @@ type tableFilter struct {
 	body    []byte
 }
 
-// filter returns what remains of an entry's body, or nil, and updates the checksum in h. The result is valid until the next call.
+// filter returns the body of an entry without the batches and records that f.keep rejects, or nil if no batch is left.
+// It updates the body checksum in h. The result is valid until the next call.
 func (f *tableFilter) filter(h *layout.EntryHeader, body []byte) (left []byte, changed bool, err error) {
 	t, err := batch.ParseCleaned(body)
 	if err != nil {
@@ -91,7 +96,7 @@ func (f *tableFilter) filter(h *layout.EntryHeader, body []byte) (left []byte, c
 		var left []byte
 		if !row.IsGap() {
 			was := row
-			if left, err = f.ask(h.Index, &row, b); err != nil {
+			if left, err = f.applyKeep(h.Index, &row, b); err != nil {
 				return nil, false, err
 			}
 			changed = changed || left == nil || row != was
@@ -118,7 +123,8 @@ func (f *tableFilter) filter(h *layout.EntryHeader, body []byte) (left []byte, c
 	return f.body, true, nil
 }
 
-// addRow adds the row of a batch that remains, or else a gap.
+// addRow adds a batch to the new batch table. A removed batch becomes a gap row, which only accounts for its offsets,
+// and adjacent gap rows are merged.
 func (f *tableFilter) addRow(row batch.Row, remains bool) {
 	switch n := len(f.rows); {
 	case remains:
@@ -130,8 +136,9 @@ func (f *tableFilter) addRow(row batch.Row, remains bool) {
 	}
 }
 
-// ask calls keep for a batch, and checks the result. If keep has changed the batch, ask updates the row.
-func (f *tableFilter) ask(index uint64, row *batch.Row, body []byte) ([]byte, error) {
+// applyKeep calls f.keep for a batch, and returns what is left of it, or nil. If the batch was rewritten, applyKeep
+// validates it, and updates the length and the checksum in row.
+func (f *tableFilter) applyKeep(index uint64, row *batch.Row, body []byte) ([]byte, error) {
 	left, err := f.keep(index, *row, body)
 	if err != nil || left == nil || len(left) == len(body) && unsafe.SliceData(left) == unsafe.SliceData(body) {
 		return left, err

@@ -86,7 +86,7 @@ func TestFullDiskEntries(t *testing.T) {
 	_, err := l.AppendEntries(entries...).Wait()
 	require.True(t, IsFull(err))
 	require.Equal(t, last, l.LastPosition())
-	require.NoError(t, l.WriteEntries(entries[0]), "there is room for it")
+	require.NoError(t, l.WriteEntries(entries[0]), "there is space for it")
 	mem.Inject(nil)
 	require.NoError(t, l.WriteEntries(entries[1:]...))
 	require.EqualValues(t, 17, l.LastPosition().Index)
@@ -226,7 +226,9 @@ func (c countLines) Enabled(context.Context, slog.Level) bool  { return true }
 func TestFullDiskBacksOff(t *testing.T) {
 	mem, ex := vfs.NewMem(), manual()
 	var lines atomic.Int64
-	l := open(t, "d", Options{FS: mem, Executor: ex, SegmentBytes: 1 << 20, Logger: slog.New(countLines{slog.DiscardHandler, &lines})})
+	l := open(t, "d", Options{
+		FS: mem, Executor: ex, SegmentBytes: 1 << 20, Logger: slog.New(countLines{slog.DiscardHandler, &lines}),
+	})
 	appendValue(t, l, "x")
 	creates := 0
 	mem.Inject(func(op vfs.Op, _ string) error {
@@ -239,7 +241,7 @@ func TestFullDiskBacksOff(t *testing.T) {
 		return nil
 	})
 	for i := range 1000 {
-		appendValue(t, l, fmt.Sprint(i)) // the active segment has room
+		appendValue(t, l, fmt.Sprint(i)) // the active segment has space
 		ex.Advance(0)
 	}
 	require.EqualValues(t, 1, lines.Load())
@@ -332,7 +334,7 @@ type smallDiskFile struct {
 	disk *smallDisk
 }
 
-// canGrow returns an error unless the disk has room for the file to have size bytes.
+// canGrow returns an error unless the disk has space for the file to have size bytes.
 func (f smallDiskFile) canGrow(size int64) error {
 	now, err := f.Size()
 	if err == nil && size-now > f.disk.free() {
@@ -355,9 +357,9 @@ func (f smallDiskFile) WriteAt(p []byte, off int64) (int, error) {
 	return f.File.WriteAt(p, off)
 }
 
-// TestPreparedSegmentLeavesRoomToClean: the next segment's file must not take the last bytes of the disk. Only Clean can
-// free space here, and it needs room for its output.
-func TestPreparedSegmentLeavesRoomToClean(t *testing.T) {
+// TestPreparedSegmentLeavesSpaceToClean: the next segment's file must not take the last bytes of the disk. Only Clean
+// can free space here, and it needs space for its output.
+func TestPreparedSegmentLeavesSpaceToClean(t *testing.T) {
 	const segment = 256 << 10
 	value := strings.Repeat("v", segment/10)
 	keepFirst := func(index uint64, _ batch.Row, body []byte) ([]byte, error) {

@@ -24,11 +24,17 @@ var goldenUpdate = flag.Bool("golden.update", false, "rewrite testdata/golden af
 func goldenValues() []Record {
 	records := []Record{
 		{Timestamp: 1_700_000_000_123, Key: []byte("k"), Value: []byte("hello")},
-		{Timestamp: 1_700_000_000_124, Headers: []RecordHeader{{Key: []byte("h"), Value: []byte("v")}, {Key: []byte{}}}},
+		{
+			Timestamp: 1_700_000_000_124,
+			Headers:   []RecordHeader{{Key: []byte("h"), Value: []byte("v")}, {Key: []byte{}}},
+		},
 		{Timestamp: 1_600_000_000_000, Key: []byte{}, Value: []byte{}},
 	}
 	for i := range 60 {
-		records = append(records, Record{Timestamp: 1_700_000_001_000 + int64(i), Value: fmt.Appendf(nil, "record %d %s", i, bytes.Repeat([]byte("x"), 200))})
+		records = append(records, Record{
+			Timestamp: 1_700_000_001_000 + int64(i),
+			Value:     fmt.Appendf(nil, "record %d %s", i, bytes.Repeat([]byte("x"), 200)),
+		})
 	}
 	return records
 }
@@ -70,7 +76,8 @@ func writeGoldenTopics(t *testing.T) *vfs.Mem {
 	require.NoError(t, l.SetState(State{Data: []byte("state"), Topics: true, Keep: 3}))
 	require.NoError(t, l.WriteEntries(NewEntry(1, 1, KindData, batch.Append(nil, []Record{{Timestamp: 5, Value: []byte("plain")}}, 0))))
 	for i := range uint64(20) {
-		appendParts(t, l, part{70_000, i, []string{"small"}}, part{0, 1 + 2*i, []string{"a", strings.Repeat("b", 1000)}})
+		appendParts(t, l, part{70_000, i, []string{"small"}},
+			part{0, 1 + 2*i, []string{"a", strings.Repeat("b", 1000)}})
 	}
 	ex.Advance(idleAfter)
 	return mem
@@ -120,7 +127,8 @@ func compareGolden(t *testing.T, golden string, mem *vfs.Mem) string {
 }
 
 func TestGoldenTopics(t *testing.T) {
-	l := open(t, compareGolden(t, "golden-topics", writeGoldenTopics(t)), Options{SegmentBytes: MinSegmentBytes, IndexInterval: 512})
+	l := open(t, compareGolden(t, "golden-topics", writeGoldenTopics(t)),
+		Options{SegmentBytes: MinSegmentBytes, IndexInterval: 512})
 	require.Equal(t, State{Data: []byte("state"), Topics: true, Keep: 3}, l.State())
 	require.EqualValues(t, 61, l.EndOffset())
 	for offset := uint64(0); offset < 20; {
@@ -156,14 +164,15 @@ func TestGolden(t *testing.T) {
 	entries, lease, err := l.ReadEntries(nil, 6, math.MaxUint64, 1<<20)
 	require.NoError(t, err)
 	require.Equal(t, "leader", string(entries[0].Body))
-	require.Equal(t, []Kind{KindControl, KindControl, KindData}, []Kind{entries[0].Kind, entries[1].Kind, entries[2].Kind})
+	require.Equal(t, []Kind{KindControl, KindControl, KindData},
+		[]Kind{entries[0].Kind, entries[1].Kind, entries[2].Kind})
 	lease.Release()
 	require.EqualValues(t, 9, l.LastPosition().Term)
 	require.NoError(t, l.Close())
 }
 
-// writeGoldenCleaned creates a log that starts with a cleaned segment: some entries have all batches, some lack one, and
-// some lack records.
+// writeGoldenCleaned creates a log that starts with a cleaned segment: some entries have all batches, some miss one,
+// and some miss records.
 func writeGoldenCleaned(t *testing.T) *vfs.Mem {
 	t.Helper()
 	mem := vfs.NewMem()
@@ -187,12 +196,13 @@ func writeGoldenCleaned(t *testing.T) *vfs.Mem {
 }
 
 func TestGoldenCleaned(t *testing.T) {
-	l := open(t, compareGolden(t, "golden-cleaned", writeGoldenCleaned(t)), Options{SegmentBytes: MinSegmentBytes, IndexInterval: 512})
+	l := open(t, compareGolden(t, "golden-cleaned", writeGoldenCleaned(t)),
+		Options{SegmentBytes: MinSegmentBytes, IndexInterval: 512})
 	require.True(t, l.Sealed()[0].Cleaned)
 	it, err := l.Iterate(0)
 	require.NoError(t, err)
 	var got []uint64
-	for it.Next() && it.Record().Offset < l.FirstPosition().Offset {
+	for it.Next() && it.Record().Offset < l.CleanedEnd().Offset {
 		got = append(got, it.Record().Offset)
 	}
 	it.Close()

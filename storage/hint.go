@@ -10,11 +10,13 @@ import (
 // Replication stores its newest committed entry here.
 type Hint = [layout.HintWords]uint64
 
-// RecoveredHint returns the hint that [Open] has found. It is zero if none was saved, or if it is damaged.
+// RecoveredHint returns the value of [Log.SaveHint] that [Open] found in the state file. It is zero if none was saved,
+// or if it is damaged.
 func (l *Log) RecoveredHint() Hint { return l.state.recoveredHint }
 
-// SaveHint writes h to the state file, without a sync. The hint survives kill -9 at once, and a power failure after the next
-// [Log.SetState] at the latest. It may also survive entries that were appended before it. After an error, the log remains usable.
+// SaveHint writes h to the state file, without a sync. The hint survives kill -9 at once, and a power failure after the
+// next [Log.SetState] at the latest. It may also survive entries that were appended before it. After an error, the log
+// remains usable.
 func (l *Log) SaveHint(h Hint) error {
 	l.state.hintMu.Lock()
 	defer l.state.hintMu.Unlock()

@@ -20,14 +20,22 @@ func TestImportedBatches(t *testing.T) {
 	var want []uint64 // global offsets; each entry has 6, of which 1 and 3 have records
 	for i := range uint64(entries) {
 		r := Record{Timestamp: int64(i + 1), Value: make([]byte, 1000)}
-		sparse, err := batch.Retain(nil, batch.Append(nil, []Record{r, r, r, r, r}, 0), []bool{false, true, false, true, false})
+		sparse, err := batch.Retain(nil, batch.Append(nil, []Record{r, r, r, r, r}, 0),
+			[]bool{false, true, false, true, false})
 		require.NoError(t, err)
 		body := batch.AppendTable(nil, []batch.Row{
 			{Partition: 1, Offset: i * stride, Count: 5, Length: uint32(len(sparse)), Checksum: batch.Checksum(sparse)},
-			{Partition: 1, Offset: i*stride + 100, Count: 1, Length: batch.HeaderSize, Checksum: batch.Checksum(batch.Empty())},
+			{
+				Partition: 1,
+				Offset:    i*stride + 100,
+				Count:     1,
+				Length:    batch.HeaderSize,
+				Checksum:  batch.Checksum(batch.Empty()),
+			},
 		})
 		if i == 0 {
-			require.ErrorIs(t, l.WriteEntries(NewEntry(1, 1, KindData, sparse)), batch.ErrUnsupported, "gaps need a table")
+			require.ErrorIs(t, l.WriteEntries(NewEntry(1, 1, KindData, sparse)), batch.ErrUnsupported,
+				"gaps need a table")
 		}
 		require.NoError(t, l.WriteEntries(NewEntry(i+1, 1, KindBatches, append(append(body, sparse...), batch.Empty()...))))
 		want = append(want, 6*i+1, 6*i+3)

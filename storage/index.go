@@ -15,8 +15,9 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// index is the sparse index of one segment: a mapped file with points in ascending order. The committer adds points
-// while readers search. It writes each point before it increases count, so that readers see only complete points.
+// index is the sparse index of one segment, like Kafka's offset and time indexes combined. It is a mapped file of
+// points in ascending order, each of which gives the file position of one record. The writer adds points while readers
+// search: it writes each point before it increases count, so that readers see only complete points.
 //
 // The kernel may read a page of the file from the disk again at any time. So each search verifies the point that it
 // returns, and skips points with a wrong checksum. That only makes readers walk further, until Open rebuilds the index.
@@ -30,7 +31,8 @@ type index struct {
 	next int64
 }
 
-// indexCapacity returns the size of an index file that has room for all points of a segment.
+// indexCapacity returns the size, in bytes, to preallocate for the index file of a segment with one point per interval
+// bytes.
 func indexCapacity(segmentSize int64, interval int) int64 {
 	n := (segmentSize/int64(interval) + 2) * layout.PointSize
 	const page = 4096
@@ -133,8 +135,7 @@ func (ix *index) inMemory() (*index, error) {
 	return heap, ix.close()
 }
 
-// add appends a point. If there is no room for it, add drops it, which only makes readers walk further. There is room
-// for one point per interval.
+// add appends a point to the index. If the file is full, add drops the point, which only makes readers scan further.
 func (ix *index) add(p layout.Point) {
 	n := ix.count.Load()
 	at := layout.IndexHeaderSize + int(n)*layout.PointSize
@@ -145,7 +146,7 @@ func (ix *index) add(p layout.Point) {
 	ix.count.Store(n + 1)
 }
 
-// capacity returns the number of points that the index has room for.
+// capacity returns the number of points that fit into the index file.
 func (ix *index) capacity() int { return (len(ix.b) - layout.IndexHeaderSize) / layout.PointSize }
 
 // point returns point i, which may be damaged.
@@ -158,7 +159,7 @@ func (ix *index) valid(i int) bool {
 	return layout.ValidPoint(ix.b[layout.IndexHeaderSize+i*layout.PointSize:])
 }
 
-// lastOf returns point n-1. If n is 0, it returns a point for the segment's first entry.
+// lastOf returns the last of the first n index points. If n is 0, it returns a point for the segment's first entry.
 func (ix *index) lastOf(n int) layout.Point {
 	if n == 0 {
 		return layout.Point{Entry: layout.SegmentHeaderSize, Before: layout.NoTime}
@@ -173,9 +174,9 @@ func (ix *index) find(offset uint32) (n int, p layout.Point) {
 	return n, ix.lastOf(n)
 }
 
-// stride returns the size of the records from p, which is point n-1, up to point n if all of them may have the same
-// size. If both points are at the start of entries, it returns the size of the entries instead. It returns 0 if the
-// sizes must differ. stride looks only at the two points, so the caller must check the result.
+// stride guesses the common size, in bytes, of the records between the index points n-1 (which is p) and n, so that a
+// reader can compute a record's position instead of scanning. If both points are at the start of entries, it guesses
+// the size of the entries instead. It returns 0 if the sizes cannot all be equal. The caller must check the guess.
 func (ix *index) stride(n int, p *layout.Point) uint32 {
 	if n == 0 || int64(n) >= ix.count.Load() {
 		return 0
@@ -193,16 +194,16 @@ func (ix *index) stride(n int, p *layout.Point) uint32 {
 	return 0
 }
 
-// firstRecord returns the position of p's record in the body of the entry.
+// firstRecord returns the byte position, within the entry's body, of the record to which the index point p refers.
 func firstRecord(p *layout.Point) uint32 { return max(p.Record, batch.HeaderSize) }
 
-// findIndex returns the position of the last entry that has a point and whose index is at most index. index is relative
-// to the segment's first entry.
+// findIndex returns the file position from which to scan for an entry: that of the last indexed entry at or before it.
+// index is relative to the segment's first entry.
 func (ix *index) findIndex(index uint32) int64 {
 	return int64(ix.lastOf(ix.search(layout.PointIndex, index)).Entry)
 }
 
-// findEntry returns the position of the last entry that has a point and starts at or before pos.
+// findEntry returns the file position of the last indexed entry that starts at or before file position pos.
 func (ix *index) findEntry(pos uint32) int64 {
 	return int64(ix.lastOf(ix.search(layout.PointEntry, pos)).Entry)
 }
@@ -240,8 +241,8 @@ func (ix *index) verify(n, count int, after func(i int) bool) int {
 	return n
 }
 
-// interpolate implements search for n points without damage. Most often the field ascends almost evenly. So interpolate
-// starts at the point where v would be then, which saves most cache misses of a binary search.
+// interpolate returns how many of the first n index points have a field value of at most v, without verifying them. The
+// values usually ascend evenly, so it uses interpolation search, which avoids most cache misses of a binary search.
 func (ix *index) interpolate(n, field int, v uint32) int {
 	if n == 0 {
 		return 0

@@ -96,7 +96,8 @@ func TestIndexDamagedInUse(t *testing.T) {
 			require.Greater(t, points, int64(3))
 			for at := range points * layout.PointSize {
 				flipped(t, disk, layout.IndexName(1), layout.IndexHeaderSize+at)
-				require.Equal(t, want, readEverything(l), "byte %d of point %d", at%layout.PointSize, at/layout.PointSize)
+				require.Equal(t, want, readEverything(l), "byte %d of point %d", at%layout.PointSize,
+					at/layout.PointSize)
 				flipped(t, disk, layout.IndexName(1), layout.IndexHeaderSize+at)
 			}
 			require.NoError(t, l.Close())
@@ -137,7 +138,8 @@ func TestLongBatchDamagedInUse(t *testing.T) {
 	require.NoError(t, err)
 	name := "d/" + layout.SegmentName(1)
 	const lastOffsetDelta = 2 // position in a batch
-	writeMem(t, disk, name, make([]byte, 4), int64(bytes.Index(memFile(t, disk, name), batches[0].Body))+lastOffsetDelta)
+	writeMem(t, disk, name, make([]byte, 4),
+		int64(bytes.Index(memFile(t, disk, name), batches[0].Body))+lastOffsetDelta)
 	lease.Release()
 
 	_, _, err = l.ReadPartition(nil, 1, 1, 2, Limit{})
@@ -183,7 +185,8 @@ func TestUnreadableIndexes(t *testing.T) {
 	require.NoError(t, l.Close())
 }
 
-// ReadRaw must verify a long entry each time, even if an earlier read has found it undamaged. (Found by the simulator, seed 1226371435.)
+// ReadRaw must verify a long entry each time, even if an earlier read has found it undamaged. (Found by the simulator,
+// seed 1226371435.)
 func TestLongDataEntryDamagedInUse(t *testing.T) {
 	disk, name := vfs.NewMem(), "d/"+layout.SegmentName(1)
 	l := open(t, "d", Options{FS: disk, Executor: manual(), SegmentBytes: MinSegmentBytes})

@@ -35,7 +35,7 @@ const readAhead = 32
 // do not delay appends.
 type Iterator struct {
 	log *Log
-	err error // final
+	err error // once set, Next always returns false
 
 	// ahead[:n] are the decoded records, ahead[at] is the current one.
 	at, n int
@@ -43,15 +43,15 @@ type Iterator struct {
 	// next is the offset after the records in ahead.
 	next uint64
 
-	epoch uint64 // Log.epoch when the fields below were set
-	s     *segment
-	pos   int64    // position in s of the entry after place
-	place Position // after the current entry
-	// last is the place after the entry of the record that Next returned last, if returned is true.
+	epoch  uint64 // Log.epoch when the fields below were set
+	s      *segment
+	pos    int64    // file position in s of the next entry
+	logPos Position // after the current entry
+	// last is the log position after the entry of the record that Next returned last, if returned is true.
 	last     Position
 	returned bool
-	records  RecordReader // the remaining ones of the current entry
-	open     bool         // there may be some
+	records  RecordReader // reads the rest of the current entry
+	open     bool         // the current entry may have more records
 }
 
 // Iterate returns an iterator whose first record is at offset from, which may be the end offset. The caller must close
@@ -129,6 +129,7 @@ func (it *Iterator) Close() {
 	it.at, it.n, it.records = 0, 0, RecordReader{}
 }
 
+// leave releases the segment that the iterator is reading.
 func (it *Iterator) leave() {
 	Lease{it.s}.Release()
 	it.s, it.open = nil, false
@@ -142,9 +143,9 @@ func (it *Iterator) advance() bool {
 	if it.n > 0 { // then ahead[at] was returned
 		it.next = it.ahead[it.at].Offset + 1
 		if it.at+1 == it.n && !it.open {
-			it.next = it.place.Offset
+			it.next = it.logPos.Offset
 		}
-		it.last, it.returned = it.place, true
+		it.last, it.returned = it.logPos, true
 		it.at, it.n = 0, 0
 	}
 	for {
@@ -159,7 +160,7 @@ func (it *Iterator) advance() bool {
 			}
 		}
 		if err != nil {
-			it.log.report(err)
+			it.log.reportDamage(err)
 			it.err = fmt.Errorf("iterate from offset %d: %w", it.next, err)
 			it.at, it.n = 0, 0
 			it.leave()
@@ -169,7 +170,7 @@ func (it *Iterator) advance() bool {
 	}
 }
 
-// fill decodes records of one entry into ahead. At the end of the log it decodes none.
+// fill decodes the next records, all from one entry, into the buffer it.ahead. At the end of the log it decodes none.
 func (it *Iterator) fill() error {
 	for it.n == 0 {
 		if it.log.done.Load() {
@@ -181,11 +182,11 @@ func (it *Iterator) fill() error {
 		}
 		ended, err := it.s == nil, error(nil)
 		if !ended {
-			if ended, err = it.read(); err != nil && it.repaired() {
+			if ended, err = it.read(); err != nil && it.switchToReplacement() {
 				continue
 			}
 			if ended && it.s.cleaned { // nothing is left between the last entry and the end of the segment
-				it.place, it.next = it.s.last, max(it.next, it.s.last.Offset)
+				it.logPos, it.next = it.s.last, max(it.next, it.s.last.Offset)
 			}
 			if ended && it.next >= it.log.end.Load() {
 				return nil
@@ -201,16 +202,16 @@ func (it *Iterator) fill() error {
 	return nil
 }
 
-// repaired reports whether the log has replaced the iterator's segment, and moves the iterator to the new one. There
-// the next entry may be repaired.
-func (it *Iterator) repaired() bool {
+// switchToReplacement is called after a read error. If a repair or cleaning has replaced the iterator's segment, it
+// leaves that segment and returns true, because the read may succeed in the replacement.
+func (it *Iterator) switchToReplacement() bool {
 	if it.open {
 		return false // the checksums of this entry were right, so a copy of it has the same records
 	}
 	s := it.log.copyOf(it.s)
 	if s == nil {
 		// If a cleaned segment has replaced it, fill looks up the next record there.
-		if now := segmentOf(*it.log.segments.Load(), it.next); now == nil || now == it.s || !now.cleaned {
+		if now := segmentByOffset(*it.log.segments.Load(), it.next); now == nil || now == it.s || !now.cleaned {
 			return false
 		}
 	}
@@ -219,8 +220,8 @@ func (it *Iterator) repaired() bool {
 	return true
 }
 
-// read decodes records of the current entry, or else of the next entry of the segment that has records. It returns
-// ended if the segment has no more entries.
+// read decodes records into it.ahead, from the current entry or else from the next entry of the segment that has
+// records. ended is true if the segment has no more entries.
 func (it *Iterator) read() (ended bool, err error) {
 	defer catchFault(it.s.path, &err, debug.SetPanicOnFault(true))
 	for {
@@ -235,13 +236,13 @@ func (it *Iterator) read() (ended bool, err error) {
 		}
 		h, body, err := layout.ParseEntry(it.s.b[it.pos:end], it.s.seed)
 		if err == nil {
-			err = h.Continues(it.place, it.s.cleaned)
+			err = h.Continues(it.logPos, it.s.cleaned)
 		}
 		if err == nil {
 			err = it.begin(&h, body)
 		}
 		if err != nil {
-			return false, it.s.corrupt(it.pos, it.place.Index+1, it.place.Offset, err)
+			return false, it.s.corrupt(it.pos, it.logPos.Index+1, it.logPos.Offset, err)
 		}
 	}
 }
@@ -254,7 +255,7 @@ func (it *Iterator) begin(h *layout.EntryHeader, body []byte) error {
 		}
 		it.open = true
 	}
-	it.place = h.After()
+	it.logPos = h.After()
 	it.pos += layout.EntrySize(h.BodyLen)
 	return nil
 }
@@ -277,11 +278,11 @@ func (it *Iterator) decode() error {
 			if it.n > 0 {
 				return nil // return these records first; the next call returns the error
 			}
-			return it.s.corrupt(it.pos, it.place.Index, it.next, err)
+			return it.s.corrupt(it.pos, it.logPos.Index, it.next, err)
 		}
 		if !ok {
 			it.open = false
-			it.next = it.place.Offset
+			it.next = it.logPos.Offset
 			return nil
 		}
 		if rec.Offset >= it.next {
@@ -295,7 +296,7 @@ func (it *Iterator) decode() error {
 // enter moves to the segment that holds the record at it.next, which must be before the end offset. If the iterator
 // comes from the segment before, it continues with the first entry, otherwise with the entry of the record.
 func (it *Iterator) enter() error {
-	s, err := it.log.holder(it.next)
+	s, err := it.log.acquireByOffset(it.next)
 	if err != nil {
 		return err
 	}
@@ -304,27 +305,27 @@ func (it *Iterator) enter() error {
 	it.s, it.open = s, false
 	switch {
 	case s == old:
-		return s.corrupt(it.pos, it.place.Index+1, it.place.Offset, layout.ErrShortEntry)
+		return s.corrupt(it.pos, it.logPos.Index+1, it.logPos.Offset, layout.ErrShortEntry)
 	case old == nil || s.cleaned:
 		return it.seek()
-	case s.before.Offset == it.place.Offset && s.before.Index >= it.place.Index:
+	case s.before.Offset == it.logPos.Offset && s.before.Index >= it.logPos.Index:
 		// Segments between the two have only control entries.
-		it.place, it.pos = s.before, layout.SegmentHeaderSize
+		it.logPos, it.pos = s.before, layout.SegmentHeaderSize
 	case s.before != old.before: // otherwise s is a repaired copy of old
 		return s.corrupt(0, s.before.Index+1, s.before.Offset, layout.ErrBreak)
 	}
 	return nil
 }
 
-// seek moves to the record at it.next. If a cleaned segment lacks it, seek moves to the next one, or to the end of the
-// segment.
+// seek moves to the record at offset it.next. If cleaning has removed that record, seek moves to the next one, or to
+// the end of the segment.
 func (it *Iterator) seek() (err error) {
 	s := it.s
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	e, err := s.entryWith(it.next, s.end.Load())
 	it.pos = e.pos
 	if errors.Is(err, ErrNoRecord) {
-		it.place = s.before
+		it.logPos = s.before
 		return nil
 	}
 	if err != nil {
@@ -345,7 +346,7 @@ func (it *Iterator) resume() error {
 	l := it.log
 	it.leave()
 	it.at, it.n = 0, 0
-	_, err := l.consistent(func() (*segment, error) {
+	_, err := l.readConsistent(func() (*segment, error) {
 		it.epoch = l.epoch.Load()
 		return nil, it.check()
 	})

@@ -27,7 +27,11 @@ func iterate(t testing.TB, l *Log, from uint64) *Iterator {
 func TestIterateModel(t *testing.T) {
 	for seed := range uint64(6) {
 		rng := rand.New(rand.NewPCG(seed, 2))
-		o := Options{Sync: SyncNever(), SegmentBytes: MinSegmentBytes << (2 * (seed % 3)), IndexInterval: 64 << (3 * (seed / 2))}
+		o := Options{
+			Sync:          SyncNever(),
+			SegmentBytes:  MinSegmentBytes << (2 * (seed % 3)),
+			IndexInterval: 64 << (3 * (seed / 2)),
+		}
 		l := open(t, t.TempDir(), o)
 		var m model
 		behind := iterate(t, l, 0) // continues in each round
@@ -109,7 +113,8 @@ func TestIteratorWait(t *testing.T) {
 
 // TestTailing has many iterators follow a log while it grows and starts new segments.
 func TestTailing(t *testing.T) {
-	l := open(t, t.TempDir(), Options{Sync: SyncNever(), SegmentBytes: MinSegmentBytes, IndexInterval: 256, Compression: batch.CodecSnappy})
+	l := open(t, t.TempDir(),
+		Options{Sync: SyncNever(), SegmentBytes: MinSegmentBytes, IndexInterval: 256, Compression: batch.CodecSnappy})
 	const total, readers = 4000, 16
 	var wg sync.WaitGroup
 	for range readers {
@@ -250,7 +255,8 @@ func TestIterateTruncatedStart(t *testing.T) {
 // TestIterateManualCommit checks that an iterator returns only committed records, and continues after uncommitted ones
 // are truncated.
 func TestIterateManualCommit(t *testing.T) {
-	l := open(t, t.TempDir(), Options{FS: vfs.NewMem(), Sync: SyncNever(), SegmentBytes: MinSegmentBytes, ManualCommit: true})
+	l := open(t, t.TempDir(),
+		Options{FS: vfs.NewMem(), Sync: SyncNever(), SegmentBytes: MinSegmentBytes, ManualCommit: true})
 	defer l.Close()
 	it := iterate(t, l, 0)
 	at, index := uint64(0), uint64(0)
@@ -339,7 +345,9 @@ func TestTruncateWhileReading(t *testing.T) {
 	rng := rand.New(rand.NewPCG(9, 9))
 	for round := range 60 {
 		for range 40 {
-			_, err := l.Append(Record{Timestamp: int64(round), Value: fmt.Appendf(nil, "%04d", round), Key: make([]byte, rng.IntN(400))})
+			_, err := l.Append(Record{
+				Timestamp: int64(round), Value: fmt.Appendf(nil, "%04d", round), Key: make([]byte, rng.IntN(400)),
+			})
 			require.NoError(t, err)
 		}
 		last := l.LastPosition().Index

@@ -39,7 +39,7 @@ type Log struct {
 	recovery  Recovery
 	cutFiles  []string      // names: see CutFiles
 	state     *stateFile    // its mutex may be locked while mu is held
-	durable   atomic.Uint64 // the durable mark: all entries up to this index are durable
+	durable   atomic.Uint64 // the durable index: all entries up to this one are synced
 	stats     stats
 	repairing sync.Mutex // held during Repair; mu may be locked while it is held
 	retired   retiredSegments
@@ -61,35 +61,35 @@ type Log struct {
 	failed    error
 	closed    bool
 	tasks     map[*task]struct{}
-	syncing   bool                      // a sync, sealing or removal is in progress
-	scheduled struct{ sync, mark bool } // tasks that are waiting: see scheduleSync and scheduleMark
-	topics    atomic.Bool               // State.Topics, readable without the state's mutex
-	keep      atomic.Uint64             // State.Keep, or 0 if it has no effect
-	active    *segment                  // changed only by the goroutine that commits, while it holds mu
+	syncing   bool                              // a sync, sealing or removal is in progress
+	scheduled struct{ sync, durableIndex bool } // which of the delayed syncs are pending
+	topics    atomic.Bool                       // State.Topics, readable without the state's mutex
+	keep      atomic.Uint64                     // State.Keep, or 0 if it has no effect
+	active    *segment                          // changed only by the goroutine that commits, while it holds mu
 }
 
-// view is the state that readers use without a lock. They may read all records before end.
+// view is the part of a Log's state that readers use without a lock. They may read all records before the offset end.
 type view struct {
-	segments atomic.Pointer[[]*segment] // its elements are never modified
-	end      atomic.Uint64
-	first    atomic.Pointer[Position] // before the first entry: the origin in the state file
-	base     atomic.Pointer[Position] // see FirstPosition; changes before segments gets a cleaned segment
-	epoch    atomic.Uint64            // changes when the end of the log is truncated: see beginCut
-	grown    notifier                 // signals changes of end, epoch and done
-	done     atomic.Bool              // Close was called
-	failure  atomic.Pointer[error]    // see Err
-	unzip    unzipped                 // the last compressed body that was read
+	segments     atomic.Pointer[[]*segment] // its elements are never modified
+	end          atomic.Uint64              // see EndOffset
+	origin       atomic.Pointer[Position]   // see Origin
+	cleanedEnd   atomic.Pointer[Position]   // see CleanedEnd; changes before segments gets a cleaned segment
+	epoch        atomic.Uint64              // changes when the end of the log is truncated: see beginTruncation
+	grown        notifier                   // signals changes of end, epoch and done
+	done         atomic.Bool                // Close was called
+	failure      atomic.Pointer[error]      // see Err
+	decompressed decompressionCache         // the last compressed body that was read
 
 	verified batchCache // for ReadPartitionRecord
 }
 
 // queue holds the groups of entries that are not written yet.
 type queue struct {
-	groups     []*group
+	groups     []*writeGroup
 	bytes      int
 	state      committerState
-	spare      *group // reused for its buffer
-	concurrent bool   // the last written group had appends of several calls
+	spare      *writeGroup // reused for its buffer
+	concurrent bool        // the last written group had appends of several calls
 }
 
 // visible says which entries readers may see, in a log with Options.ManualCommit.
@@ -98,18 +98,19 @@ type visible struct {
 	shown     uint64 // index of the last committed entry that readers see
 }
 
-// tail is the end of the log, after all queued entries.
+// tail describes where the next appended entry will go: after all queued entries, whether they are written yet or not.
 type tail struct {
-	place Position
-	kind  Kind        // of the last data entry; 0 if there is none
-	pos   int64       // position in the active segment
-	room  int64       // position at which the space for entries ends; 0 if the next entry starts a segment
-	seed  layout.Seed // of the active segment
-	// start is the place before the active segment's first entry; created is when it was created, in Unix ms.
-	start   Position
-	created int64
-	ending  bool // see Roll
-	// unfilled says that the active segment's file was not filled with zeros, which makes appends without a sync slower.
+	logPos Position    // after the last queued entry
+	kind   Kind        // of the last data entry; 0 if there is none
+	pos    int64       // position in the active segment
+	limit  int64       // position at which the space for entries ends; 0 if the next entry starts a segment
+	seed   layout.Seed // of the active segment
+	// start is the log position before the active segment's first entry; created is when it was created, in Unix ms.
+	start         Position
+	created       int64
+	rollRequested bool // Roll has asked for a new segment
+	// unfilled says that the active segment's file was not filled with zeros, which makes appends without a sync
+	// slower.
 	unfilled bool
 }
 
@@ -121,8 +122,8 @@ type tail struct {
 //   - ErrShared if the log belongs to a node of a cluster with several members, and Options.ManualCommit is not set.
 //     Nothing is changed.
 //   - vfs.ErrLocked if the log is open already, in this process or another one.
-//   - ErrCorrupt (a *CorruptionError) if Open finds damage in entries that were durable. No segment is changed. Open does
-//     not check all entries; see [Log.Verify].
+//   - ErrCorrupt (a *CorruptionError) if Open finds damage in entries that were durable. No segment is changed. Open
+//     does not check all entries; see [Log.Verify].
 //   - ErrVersion if a file has an unknown format version.
 func Open(dir string, opts Options) (*Log, error) {
 	if err := opts.Validate(); err != nil {
@@ -132,11 +133,11 @@ func Open(dir string, opts Options) (*Log, error) {
 	l := &Log{dir: dir, opts: opts, fs: opts.FS, tasks: map[*task]struct{}{}, disk: newDiskReads(opts.Executor)}
 	l.changed.L = &l.mu
 	l.segments.Store(new([]*segment))
-	l.summaries.directory.Store(&directory{})
+	l.summaries.directory.Store(&summarySet{})
 	l.mapped.limit, l.mapped.opening = int64(opts.MappedSegments)+maxLeased, make(chan struct{}, maxOpening)
 	if err := l.open(); err != nil {
 		l.closed = true // no task may start
-		l.report(err)
+		l.reportDamage(err)
 		return nil, errors.Join(fmt.Errorf("open log in %s: %w", dir, err), l.release())
 	}
 	if hook := opts.Events.Recovered; hook != nil {
@@ -145,6 +146,7 @@ func Open(dir string, opts Options) (*Log, error) {
 	return l, nil
 }
 
+// open locks the directory, recovers the log and schedules its background tasks.
 func (l *Log) open() error {
 	// First without the lock, since locking writes to the directory.
 	if err := l.refuseShared(); err != nil {
@@ -186,25 +188,28 @@ func (l *Log) open() error {
 		l.scheduleSummaries(0)
 	}
 	if l.durable.Load() > 0 {
-		l.scheduleMark()
+		l.scheduleDurableIndexSync()
 	}
 	return nil
 }
 
-// refuseReplacement returns an error if a server has crashed while it was moving the files of two logs (docs/explanations/datadir.md).
-// The directory could look like an empty log, and the server would overwrite the files with new records when it continues.
+// refuseReplacement returns an error if a server crashed while it was replacing the log in this directory with a
+// rebuilt one (docs/explanations/datadir.md). The directory could look like an empty log, and anything appended now
+// would be overwritten when the server finishes the replacement.
 func (l *Log) refuseReplacement() error {
 	if l.opts.ManualCommit {
 		return nil // a server finishes the replacement first, and a listing of a large log takes long
 	}
 	names, err := l.fs.List(l.dir)
-	if slices.ContainsFunc(names, func(name string) bool { return name == "new.moving" || strings.HasPrefix(name, "new.for-") }) {
+	isReplacement := func(name string) bool { return name == "new.moving" || strings.HasPrefix(name, "new.for-") }
+	if slices.ContainsFunc(names, isReplacement) {
 		return fmt.Errorf("%w; it was interrupted while it replaced the log, so start it again", ErrTopics)
 	}
 	return err
 }
 
-// refuseShared returns ErrShared if only a replica may open the log. It changes nothing.
+// refuseShared returns ErrShared if the log is replicated to other nodes, and the caller is not opening it as a replica
+// (Options.ManualCommit). It changes nothing.
 func (l *Log) refuseShared() error {
 	if l.opts.ManualCommit {
 		return nil
@@ -221,24 +226,24 @@ func (l *Log) refuseShared() error {
 
 func (l *Log) path(name string) string { return filepath.Join(l.dir, name) }
 
-// FirstOffset returns the first offset in the log. If the log has no records, that is the end offset. After [Log.Clean],
-// the record at the first offset may be missing, like others.
-func (l *Log) FirstOffset() uint64 { return l.first.Load().Offset }
+// FirstOffset returns the first offset in the log. If the log has no records, that is the end offset. After
+// [Log.Clean], the record at the first offset may be missing, like others.
+func (l *Log) FirstOffset() uint64 { return l.origin.Load().Offset }
 
 // EndOffset returns the offset after the last record that readers see. Under SyncAlways, readers see durable records
 // only. With Options.ManualCommit, they see committed records only.
 func (l *Log) EndOffset() uint64 { return l.end.Load() }
 
-// FirstPosition returns the base: the place after which no entry is missing. That is the end of the newest cleaned segment
-// (see [Log.Clean]) or, if there is none, the place before the first entry in the log. All methods that find entries by
-// their indexes see only the entries after the base.
-func (l *Log) FirstPosition() Position { return *l.base.Load() }
+// CleanedEnd returns the cleaned end: the log position after which no entry is missing. It is the end of the newest
+// segment that [Log.Clean] has rewritten or, if there is none, the beginning of the log. Methods that look up entries
+// by index see only the entries after this position.
+func (l *Log) CleanedEnd() Position { return *l.cleanedEnd.Load() }
 
-// Origin returns the place before the first segment, cleaned or not. Retention has removed everything before it.
-func (l *Log) Origin() Position { return *l.first.Load() }
+// Origin returns the log position before the first segment, cleaned or not. Retention has removed everything before it.
+func (l *Log) Origin() Position { return *l.origin.Load() }
 
-// LastPosition returns the place after the last written entry. It does not count pending appends. Under SyncAlways, all
-// entries before it are durable.
+// LastPosition returns the log position after the last written entry. It does not count pending appends. Under
+// SyncAlways, all entries before it are durable.
 func (l *Log) LastPosition() Position {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -252,7 +257,7 @@ func (l *Log) DurableIndex() uint64 { return l.durable.Load() }
 func (l *Log) State() State {
 	l.state.mu.Lock()
 	defer l.state.mu.Unlock()
-	return State(l.state.now.User).clone()
+	return State(l.state.current.User).clone()
 }
 
 // SetState stores s in the log's directory, next to the entries. After a crash, the log has either s or the previous
@@ -275,7 +280,7 @@ func (l *Log) SetState(s State) error {
 		l.state.mu.Unlock()
 		return ErrClosed // release may have closed the file
 	}
-	next := l.state.now
+	next := l.state.current
 	next.User = s.clone()
 	err = l.state.save(next)
 	if err == nil {
@@ -308,7 +313,7 @@ func (l *Log) Sync() error {
 // drain returns when all groups that are queued now have been committed or have failed. l.mu is held, and released
 // while waiting.
 func (l *Log) drain() {
-	last := l.tail.place.Index
+	last := l.tail.logPos.Index
 	done := func() bool { return l.written.Index >= last }
 	for !done() {
 		switch {
@@ -346,39 +351,41 @@ func (l *Log) syncLocked() error {
 		return l.failed
 	}
 	l.markDurable(target.Index)
-	l.trySaveMark()
+	l.trySaveDurableIndex()
 	return nil
 }
 
-// awaitSync waits until no sync, sealing or removal is in progress. They exclude each other, because the kernel reports
-// a failed write to only one fdatasync. l.mu is held, and released while waiting.
+// awaitSync waits until no segment is being synced, sealed or removed. These operations must not overlap, because the
+// kernel reports a failed write to only one fdatasync. l.mu is held, and released while waiting.
 func (l *Log) awaitSync() {
 	for l.syncing {
 		l.changed.Wait()
 	}
 }
 
-// trySaveMark saves the durable mark without a sync, unless it would have to wait for the state file. The saved mark
-// survives the process, so that the next Open can tell damage to synced entries from a torn write. l.mu is held.
-func (l *Log) trySaveMark() {
+// trySaveDurableIndex writes the index of the last synced entry to the state file, unless that file is busy. The write
+// is not synced, but survives a crash of the process, so that the next Open can tell damage from a torn write. l.mu is
+// held.
+func (l *Log) trySaveDurableIndex() {
 	if !l.state.mu.TryLock() {
 		return
 	}
 	defer l.state.mu.Unlock()
-	if durable := l.durable.Load(); l.state.mark < durable {
-		_ = l.state.saveMark(durable, false) // if it fails, recovery recognises less damage
+	if durable := l.durable.Load(); l.state.durableIndex < durable {
+		_ = l.state.saveDurableIndex(durable, false) // if it fails, recovery recognizes less damage
 	}
 }
 
-// markDurable raises the durable mark. l.mu is held.
+// markDurable records that all entries up to index have been synced. l.mu is held.
 func (l *Log) markDurable(index uint64) {
 	if index > l.durable.Load() {
 		l.durable.Store(index)
-		l.scheduleMark()
+		l.scheduleDurableIndexSync()
 	}
 }
 
-// fail sets l.failed, unless it is set already, and returns it. l.mu is held.
+// fail puts the log into the failed state, in which it refuses all changes until it is reopened. It returns the first
+// failure, which wraps ErrFailed. l.mu is held.
 func (l *Log) fail(err error) error {
 	if l.failed == nil {
 		l.failed = fmt.Errorf("%w: %w", ErrFailed, err)
@@ -399,7 +406,7 @@ func (l *Log) Err() error {
 	return nil
 }
 
-// usable returns the reason if the log cannot be changed. l.mu is held.
+// usable returns an error if the log cannot be changed, because it is closed, read-only or failed. l.mu is held.
 func (l *Log) usable() error {
 	switch {
 	case l.closed:
@@ -437,13 +444,13 @@ func (l *Log) Close() error {
 	return nil
 }
 
-// saveClean completes indexes and footers, so that the next Open need not scan entries. l.mu is held, and all other
-// work has stopped.
+// saveClean writes index headers and segment footers during a clean shutdown, so that the next Open need not scan any
+// entries. l.mu is held, and all other work has stopped.
 func (l *Log) saveClean() error {
 	for _, s := range l.unsealed() {
 		var err error
 		switch {
-		case s == l.active && s.foot == 0:
+		case s == l.active && s.footerPos == 0:
 			err = s.ix.seal(s.coverage())
 		default: // its sealing task was stopped
 			err = l.seal(s)
@@ -452,18 +459,18 @@ func (l *Log) saveClean() error {
 			return err
 		}
 	}
-	return errors.Join(l.dropObsolete(), l.saveDurable())
+	return errors.Join(l.dropObsolete(), l.syncDurableIndex())
 }
 
-// saveDurable saves the durable mark durably, if it has changed.
-func (l *Log) saveDurable() error {
+// syncDurableIndex writes and syncs the index of the last durable entry to the state file, unless it is there already.
+func (l *Log) syncDurableIndex() error {
 	l.state.mu.Lock()
 	defer l.state.mu.Unlock()
 	durable := l.durable.Load()
-	if l.state.mark == durable && l.state.markSynced {
+	if l.state.durableIndex == durable && l.state.durableIndexSynced {
 		return nil
 	}
-	return l.state.saveMark(durable, true)
+	return l.state.saveDurableIndex(durable, true)
 }
 
 // release closes all files. Nothing else is running.
@@ -476,7 +483,7 @@ func (l *Log) release() error {
 	for _, s := range *l.segments.Load() {
 		err = errors.Join(err, s.drop())
 	}
-	for _, x := range l.summaries.directory.Swap(&directory{}).all {
+	for _, x := range l.summaries.directory.Swap(&summarySet{}).all {
 		x.release()
 	}
 	if l.state != nil && l.state.file != nil {
@@ -547,8 +554,8 @@ func (l *Log) publish(segments []*segment) {
 	l.segments.Store(&segments)
 }
 
-// publishNext makes s, which follows the last segment, visible to readers. It may use the array of the old list, whose readers do
-// not see beyond its length. l.mu is held.
+// publishNext appends s to the list of segments that readers see. It may reuse the array of the old list, because
+// readers of that list never look beyond its length. l.mu is held.
 func (l *Log) publishNext(s *segment) { l.segments.Store(new(append(*l.segments.Load(), s))) }
 
 // countSealed returns the number of sealed segments. They come before the others. l.mu is held.
@@ -565,4 +572,4 @@ func (l *Log) countSealed() int {
 func (l *Log) unsealed() []*segment { return (*l.segments.Load())[l.countSealed():] }
 
 // has reports whether s is in the log.
-func (l *Log) has(s *segment) bool { return segmentWith(*l.segments.Load(), s.first()) == s }
+func (l *Log) has(s *segment) bool { return segmentByIndex(*l.segments.Load(), s.first()) == s }

@@ -48,8 +48,8 @@ func checkValues(t *testing.T, l *Log, values ...string) {
 	}
 }
 
-// withoutHelper hides t.Helper from testify, whose assertions would otherwise walk the stack even when they hold. That dominates
-// the time of inner loops. A failure still prints its stack.
+// withoutHelper hides t.Helper from testify, whose assertions would otherwise walk the stack even when they hold. That
+// dominates the time of inner loops. A failure still prints its stack.
 func withoutHelper(t testing.TB) require.TestingT { return struct{ require.TestingT }{t} }
 
 func readValue(t *testing.T, l *Log, off uint64) string {
@@ -65,7 +65,12 @@ func TestAppendAndRead(t *testing.T) {
 	l := open(t, t.TempDir(), Options{})
 	defer l.Close()
 	records := []Record{
-		{Timestamp: 1000, Key: []byte("k"), Value: []byte("v"), Headers: []RecordHeader{{Key: []byte("h"), Value: nil}, {Key: []byte{}, Value: []byte("x")}}},
+		{
+			Timestamp: 1000,
+			Key:       []byte("k"),
+			Value:     []byte("v"),
+			Headers:   []RecordHeader{{Key: []byte("h"), Value: nil}, {Key: []byte{}, Value: []byte("x")}},
+		},
 		{Timestamp: 900, Key: nil, Value: []byte{}},
 		{Timestamp: 5000, Key: []byte{}, Value: nil},
 		{Timestamp: -7, Key: bytes.Repeat([]byte("K"), 70_000), Value: bytes.Repeat([]byte("V"), 1<<20)},
@@ -258,7 +263,7 @@ func TestGroupCommit(t *testing.T) {
 	require.Eventually(t, func() bool {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		return l.tail.place.Index == 22
+		return l.tail.logPos.Index == 22
 	}, time.Minute, time.Millisecond)
 	require.EqualValues(t, 1, l.EndOffset(), "readers see durable records only")
 	close(leave)
@@ -302,7 +307,7 @@ func TestFullDisk(t *testing.T) {
 	require.Equal(t, "a", readValue(t, l, 0))
 	_, err = l.Append(Record{Value: make([]byte, 1000)})
 	require.ErrorIs(t, err, syscall.ENOSPC, "still full")
-	require.Equal(t, n, appendValue(t, l, "small"), "the segment has room for a small record")
+	require.Equal(t, n, appendValue(t, l, "small"), "the segment has space for a small record")
 
 	full = false
 	require.Equal(t, n+1, appendValue(t, l, string(make([]byte, 1000))))
@@ -362,10 +367,10 @@ func TestBackgroundWorkWaitsForItsExecutor(t *testing.T) {
 	has("00000000000000000001.index", "00000000000000000001.log", "state")
 	require.True(t, ex.Step())
 	has("00000000000000000001.index", "00000000000000000001.log", "segment-3.tmp", "segment-4.tmp", "state")
-	// When the log is idle, the durable mark is saved.
-	require.Zero(t, l.state.mark)
+	// When the log is idle, the durable index is saved.
+	require.Zero(t, l.state.durableIndex)
 	ex.Advance(idleAfter)
-	require.EqualValues(t, 1, l.state.mark)
+	require.EqualValues(t, 1, l.state.durableIndex)
 	require.NoError(t, l.Close())
 }
 

@@ -15,23 +15,25 @@ import (
 
 // This file maps sealed segments on demand: see docs/internals/large-logs.md.
 
-// maxLeased is the number of segments that leases may keep mapped, besides Options.MappedSegments. Linux allows a process
-// 65,530 mappings by default, a segment has three, and Go ends the process if it cannot get one.
+// maxLeased is the number of segments that readers may keep memory-mapped, in addition to Options.MappedSegments. Linux
+// allows a process 65,530 mappings by default, a segment takes three, and the Go runtime crashes if it cannot get one.
 const maxLeased = 12288
 
-// maxOpening is the number of goroutines that may have files open to map them, so that readers leave descriptors for appends.
+// maxOpening is the number of goroutines that may have files open to map them, so that readers leave descriptors for
+// appends.
 const maxOpening = 16
 
-// mappedSegments decides which sealed segments stay mapped while no reader uses them.
+// mappedSegments bounds the number of memory-mapped segments. It is a CLOCK cache of the sealed segments that stay
+// mapped while no reader uses them.
 type mappedSegments struct {
 	count atomic.Int64 // of all mapped segments
 	limit int64        // readers map no segment if count has reached it
 
-	opening chan struct{} // has a token for each goroutine that has opened files to map them
+	opening chan struct{} // semaphore for the goroutines that have files open to map them
 
 	mu   sync.Mutex
 	ring []*segment // at most Options.MappedSegments; some may have left the log
-	hand int
+	hand int        // index in ring of the next candidate for eviction
 }
 
 // enter waits until the caller may open files. It must call leave when it has closed them.
@@ -40,7 +42,7 @@ func (m *mappedSegments) enter() (leave func()) {
 	return func() { <-m.opening }
 }
 
-// mapState has the references to the mappings of a segment.
+// mapState is the reference count that keeps a segment's files memory-mapped.
 type mapState struct {
 	// refs counts the users of the mappings. While it is 0, the mappings change under mu.
 	refs atomic.Int64
@@ -48,18 +50,18 @@ type mapState struct {
 	// points is the number of points in the index of a sealed segment.
 	points atomic.Int64
 
-	mu        sync.Mutex
-	kept      bool // one of refs is the log's
-	gone      bool // it has left the log, so its names may belong to other files
-	snapshots int  // number of snapshots that have it
-	saved     bool // one of refs is theirs
+	mu             sync.Mutex
+	hasLogRef      bool // one of refs is the log's
+	gone           bool // it has left the log, so its names may belong to other files
+	snapshots      int  // number of snapshots that include the segment
+	hasSnapshotRef bool // one of refs keeps the removed segment readable for those snapshots
 }
 
 // indexSize returns the bytes that the header and the points take in the index of a sealed segment.
 func (s *segment) indexSize() int64 { return layout.IndexHeaderSize + s.points.Load()*layout.PointSize }
 
-// acquire adds a reference, and maps the segment if necessary. Errors: errGone if the segment has left the log and is not
-// mapped; ErrBusy; *FaultError if its file is missing.
+// acquire adds a reference, and maps the segment if necessary. Errors: errGone if the segment has left the log and is
+// not mapped; ErrBusy; *FaultError if its file is missing.
 func (s *segment) acquire() error {
 	if s.addRef() {
 		return nil
@@ -70,28 +72,28 @@ func (s *segment) acquire() error {
 	return s.pin()
 }
 
-// CanSpareLeases reports whether there is room for leases that a reader could do without. A reader that holds many for a slow
-// client must stop without that room, so that other readers do not get ErrBusy.
+// CanSpareLeases reports whether the number of memory-mapped segments is well below its limit. If it is not, a reader
+// that holds many leases for a slow client must not take more, so that other readers do not get ErrBusy.
 func (l *Log) CanSpareLeases() bool {
 	kept := l.opts.MappedSegments
 	return l.mapped.count.Load() < int64(kept+min(4*kept, maxLeased/3))
 }
 
-// pin is like acquire, but ignores the limit for leases. It is for replication and maintenance, which hold few segments, and
-// which slow readers must not stop.
+// pin adds a reference to s, and maps it if necessary. Unlike acquire, it ignores the limit on mapped segments: it is
+// for replication and maintenance, which hold few segments and must not be stopped by slow consumers.
 func (s *segment) pin() error {
 	if s.addRef() {
 		return nil
 	}
 	s.mu.Lock()
-	if s.gone && s.addRef() { // leave has just mapped it for a snapshot
+	if s.gone && s.addRef() { // markGone has just mapped it for a snapshot
 		s.mu.Unlock()
 		return nil
 	}
 	err := s.mapAndRef()
-	keep := err == nil && !s.kept
+	keep := err == nil && !s.hasLogRef
 	if keep {
-		s.kept = true
+		s.hasLogRef = true
 		s.refs.Add(1)
 	}
 	s.mu.Unlock()
@@ -149,7 +151,7 @@ func (s *segment) mapSealed() error {
 	if err := s.mapFile(s.sealedSize()); err != nil {
 		return err
 	}
-	if s.ix, err = s.mapSealedIndex(); err != nil && !isScarce(err) {
+	if s.ix, err = s.mapSealedIndex(); err != nil && !isResourceExhausted(err) {
 		err = s.rebuildSealedIndex(err)
 	}
 	if err != nil {
@@ -158,7 +160,8 @@ func (s *segment) mapSealed() error {
 	return s.closeFiles()
 }
 
-// mapSealedIndex maps the index of a sealed segment. It does not verify it, because searches verify the points that they use.
+// mapSealedIndex maps the index of a sealed segment. It does not verify it, because searches verify the points that
+// they use.
 func (s *segment) mapSealedIndex() (*index, error) {
 	f, size, err := openIndexFile(s.log.fs, s.indexPath(), false)
 	if err != nil {
@@ -172,7 +175,7 @@ func (s *segment) mapSealedIndex() (*index, error) {
 		return nil, err
 	}
 	if s.log.opts.ReadOnly { // Open could not replace the index of another segment, which a crash may have left
-		if h, err := ix.parse(); err != nil || h.Seed != s.stored || h.Last != s.last {
+		if h, err := ix.parse(); err != nil || h.Seed != s.storedSeed || h.Last != s.last {
 			return nil, errors.Join(cmp.Or(err, errors.New("the index belongs to another segment")), ix.close())
 		}
 	}
@@ -191,7 +194,7 @@ func (s *segment) rebuildSealedIndex(reason error) error {
 	if s.ix == nil {
 		s.ix = &index{path: s.indexPath(), b: make([]byte, capacity)}
 	}
-	// Readers use the largest timestamp of s without a reference, so the points are made for a stand-in.
+	// Readers use s.maxTime without holding a reference, so it must not be reset. Build the index on a stand-in.
 	twin := &segment{log: l, path: s.path, b: s.b, ix: s.ix}
 	twin.begin(s.ownHeader())
 	twin.maxTime.Store(layout.NoTime)
@@ -205,14 +208,14 @@ func (s *segment) rebuildSealedIndex(reason error) error {
 	return s.ix.seal(s.coverage())
 }
 
-// isScarce reports whether err says that the process has no file descriptor or mapping left.
-func isScarce(err error) bool {
+// isResourceExhausted reports whether err says that the process has no file descriptor or mapping left.
+func isResourceExhausted(err error) bool {
 	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) || errors.Is(err, syscall.ENOMEM)
 }
 
-// asBusy wraps ErrBusy around err if isScarce is true for it.
+// asBusy wraps err in ErrBusy if it says that the process has run out of file descriptors or mappings.
 func asBusy(err error) error {
-	if isScarce(err) {
+	if isResourceExhausted(err) {
 		return fmt.Errorf("%w: %w", ErrBusy, err)
 	}
 	return err
@@ -253,13 +256,15 @@ func (s *segment) unmap() error {
 	return err
 }
 
-// allowUnmap lets the log unmap s, which is sealed, has its final names, and was mapped all its life.
+// allowUnmap hands s, which has been mapped since it was created or opened, to the cache of mapped segments, which may
+// evict it. s must be sealed, and its files must have their final names, so that it can be mapped again.
 func (l *Log) allowUnmap(s *segment) {
 	s.points.Store(s.ix.count.Load())
 	l.addToRing(s)
 }
 
-// addToRing adds s, which the log keeps, to the ring. If that is full, s replaces a segment that was not used lately.
+// addToRing adds s to the CLOCK cache of mapped segments. If the cache is full, it evicts a segment that was not used
+// recently. The log must hold a reference to s.
 func (l *Log) addToRing(s *segment) {
 	m := &l.mapped
 	m.mu.Lock()
@@ -278,14 +283,14 @@ func (l *Log) addToRing(s *segment) {
 	m.ring[m.hand] = s
 	m.hand = (m.hand + 1) % len(m.ring)
 	m.mu.Unlock()
-	_ = old.letGo() // the log has synced the file's bytes
+	_ = old.releaseLogRef() // the log has synced the file's bytes
 }
 
-// letGo releases the log's reference, if it has one.
-func (s *segment) letGo() error {
+// releaseLogRef releases the reference with which the log itself keeps s mapped, if it holds one.
+func (s *segment) releaseLogRef() error {
 	s.mu.Lock()
-	kept := s.kept
-	s.kept = false
+	kept := s.hasLogRef
+	s.hasLogRef = false
 	s.mu.Unlock()
 	if !kept {
 		return nil
@@ -293,30 +298,32 @@ func (s *segment) letGo() error {
 	return s.release()
 }
 
-// leave must be called when readers no longer find s in the log, and before its files are removed. Then s is not mapped again.
-// If a snapshot has s, leave maps it for the snapshot, unless half of the room for leases is taken. letGo must follow.
-func (s *segment) leave() {
+// markGone prevents s from being mapped again. Call it after s was taken out of the log and before its files are
+// deleted, and then call releaseLogRef. If a snapshot includes s, markGone first maps s to keep it readable, unless
+// half of the maxLeased mappings are in use.
+func (s *segment) markGone() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	m := &s.log.mapped
 	if s.snapshots > 0 && !s.gone && m.count.Load() < m.limit-maxLeased/2 {
-		s.saved = s.mapAndRef() == nil // otherwise Snapshot.Read fails
+		s.hasSnapshotRef = s.mapAndRef() == nil // otherwise Snapshot.Read fails
 	}
 	s.gone = true
 }
 
-// drop is leave and letGo.
+// drop marks s as no longer part of the log, and releases the log's reference to it.
 func (s *segment) drop() error {
-	s.leave()
-	return s.letGo()
+	s.markGone()
+	return s.releaseLogRef()
 }
 
-// countSnapshots adds n to the number of snapshots that have s.
+// countSnapshots adds n, which may be negative, to the number of snapshots that include s. At zero, it releases the
+// reference that has kept a removed segment readable for them.
 func (s *segment) countSnapshots(n int) {
 	s.mu.Lock()
 	s.snapshots += n
-	release := s.saved && s.snapshots == 0
-	s.saved = s.saved && !release
+	release := s.hasSnapshotRef && s.snapshots == 0
+	s.hasSnapshotRef = s.hasSnapshotRef && !release
 	s.mu.Unlock()
 	if release {
 		Lease{s}.Release()

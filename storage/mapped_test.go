@@ -25,7 +25,8 @@ func segmentValue(offset int) string { return fmt.Sprintf("%09000d", offset) }
 // openUnmapped returns a log of n segments with a record each, of which only two sealed ones stay mapped.
 func openUnmapped(t *testing.T, fsys vfs.FS, dir string, n int) *Log {
 	ex := manual()
-	l := open(t, dir, Options{FS: fsys, Executor: ex, Sync: SyncNever(), SegmentBytes: MinSegmentBytes, MappedSegments: 2})
+	l := open(t, dir,
+		Options{FS: fsys, Executor: ex, Sync: SyncNever(), SegmentBytes: MinSegmentBytes, MappedSegments: 2})
 	for i := range n {
 		appendValue(t, l, segmentValue(i))
 		ex.Advance(0)
@@ -143,7 +144,8 @@ func TestFilesOfUnmappedSegmentAreMissing(t *testing.T) {
 // TestReadOnlyLogWithForeignIndex opens the files that a crash leaves between the two renames of Clean.
 func TestReadOnlyLogWithForeignIndex(t *testing.T) {
 	disk := vfs.NewMem()
-	l := open(t, "d", Options{FS: disk, Executor: manual(), SegmentBytes: MinSegmentBytes, IndexInterval: 64, MappedSegments: 1})
+	l := open(t, "d",
+		Options{FS: disk, Executor: manual(), SegmentBytes: MinSegmentBytes, IndexInterval: 64, MappedSegments: 1})
 	var values []string
 	for i := range 60 {
 		values = append(values, fmt.Sprintf("%0*d", 1000+8*i, i))
@@ -189,7 +191,7 @@ func TestSnapshotKeepsUnmappedSegments(t *testing.T) {
 		require.Equal(t, segmentValue(i), readValue(t, c, uint64(i)))
 	}
 
-	l.mapped.limit = maxLeased / 2 // no room for further ones
+	l.mapped.limit = maxLeased / 2 // no space for further ones
 	require.NoError(t, l.TruncatePrefix(math.MaxUint64))
 	_, err = copySnapshot(snap)
 	require.ErrorIs(t, err, ErrOutdated)
@@ -217,7 +219,7 @@ func TestSnapshotReadWhileSegmentLeaves(t *testing.T) {
 	for stack := make([]byte, 1<<20); !bytes.Contains(stack[:runtime.Stack(stack, true)], []byte("(*segment).pin(")); {
 		runtime.Gosched()
 	}
-	s.saved, s.gone = s.mapAndRef() == nil, true // as in leave, which cannot be interrupted there
+	s.hasSnapshotRef, s.gone = s.mapAndRef() == nil, true // as in leave, which cannot be interrupted there
 	s.mu.Unlock()
 	require.NoError(t, <-read)
 }

@@ -11,11 +11,11 @@ import (
 	"github.com/zue-log/zue/storage/internal/layout"
 )
 
-// mergeRows returns the number of rows that ReadMerged keeps of each range.
+// mergeRows returns how many partition index rows ReadMerged buffers for each range: the more ranges, the fewer rows.
 func mergeRows(ranges []PartitionRange) int { return max(4, 2*maxRead/len(ranges)) }
 
-// PartitionRange selects batches of a partition for [Log.ReadMerged]. The first batch has the record at Offset, and the last batch starts
-// before End.
+// PartitionRange selects batches of a partition for [Log.ReadMerged]. The first batch has the record at Offset, and the
+// last batch starts before End.
 type PartitionRange struct {
 	Partition   uint32
 	Offset, End uint64
@@ -23,34 +23,35 @@ type PartitionRange struct {
 	Empty, Failed bool
 }
 
-// has reports whether the range has the batch of a head.
-func (r *PartitionRange) has(h *head) bool { return max(h.Offset, r.Offset) < r.End }
+// has reports whether the batch at the cursor h is within the range.
+func (r *PartitionRange) has(h *mergeCursor) bool { return max(h.Offset, r.Offset) < r.End }
 
 // MergedBatch is a batch that [Log.ReadMerged] returns. Its Term is 0.
 type MergedBatch struct {
 	PartitionBatch
-	Range int // the position of its range in the argument
+	Range int // index of the batch's PartitionRange in the argument of ReadMerged
 }
 
-// ReadMerged returns the first batches of different partitions in the order of the log. It stops before the first batch of one of these
-// partitions that is beyond its range, so it skips no batch. The caller must know that the records before each End are committed.
+// ReadMerged reads from several partitions at once, and returns their batches interleaved in the order in which they
+// were appended. It stops at the first batch of any of these partitions that is beyond its range, so that no batch is
+// skipped. The caller must know that the records before each End are committed.
 //
 // The batches come from one segment. [Log.ReadPartition] describes the limit, the lease and the errors.
 func (l *Log) ReadMerged(ranges []PartitionRange, limit Limit) ([]MergedBatch, Lease, error) {
 	var out []MergedBatch
-	s, err := l.consistent(func() (*segment, error) {
+	s, err := l.readConsistent(func() (*segment, error) {
 		out = nil
 		for i := range ranges {
 			ranges[i].Failed = false
 		}
-		s, heads, err := l.firstHeads(ranges)
+		s, heads, err := l.firstCursors(ranges)
 		if err == nil && s != nil {
 			out, err = l.merge(s, heads, ranges, limit)
 		}
 		return s, err
 	})
 	if err != nil && !errors.Is(err, ErrBeyondLimit) {
-		l.report(err)
+		l.reportDamage(err)
 		err = fmt.Errorf("read partitions in order: %w", err)
 	}
 	if err != nil || len(out) == 0 {
@@ -61,34 +62,36 @@ func (l *Log) ReadMerged(ranges []PartitionRange, limit Limit) ([]MergedBatch, L
 	return out, Lease{s}, nil
 }
 
-// head is the next batch of a range.
-type head struct {
+// mergeCursor points at the next unread batch of one partition during [Log.ReadMerged].
+type mergeCursor struct {
 	layout.PartitionRow
-	rest partitionRows // some of the partition's rows after it
-	of   int           // the position of the range
+	rest       partitionRows // buffered index rows of the partition's following batches
+	rangeIndex int           // index of the partition's PartitionRange
 }
 
-// heads is a heap, whose first element has the lowest position in a segment.
-type heads []head
+// mergeHeap is a min-heap of per-partition cursors within one segment, ordered by the file position of their next
+// batch.
+type mergeHeap []mergeCursor
 
-func (h heads) Len() int           { return len(h) }
-func (h heads) Less(i, j int) bool { return h[i].Position < h[j].Position }
-func (h heads) Swap(i, j int)      { h[i], h[j] = h[j], h[i] }
-func (h *heads) Push(x any)        { *h = append(*h, x.(head)) }
+func (h mergeHeap) Len() int           { return len(h) }
+func (h mergeHeap) Less(i, j int) bool { return h[i].Position < h[j].Position }
+func (h mergeHeap) Swap(i, j int)      { h[i], h[j] = h[j], h[i] }
+func (h *mergeHeap) Push(x any)        { *h = append(*h, x.(mergeCursor)) }
 
-func (h *heads) Pop() any {
+func (h *mergeHeap) Pop() any {
 	*h = (*h)[:len(*h)-1]
 	return nil // no caller needs the element
 }
 
-// firstHeads returns the first segment with the next batch of a range, and the heads in it. It sets Empty in the ranges. The caller
-// must release the segment, also after an error.
-func (l *Log) firstHeads(ranges []PartitionRange) (first *segment, found heads, err error) {
+// firstCursors finds the next batch of each range. It returns the oldest segment that holds one of these batches, and a
+// cursor for each range that continues in that segment. It also sets Empty in the ranges. The caller must release the
+// segment, even after an error.
+func (l *Log) firstCursors(ranges []PartitionRange) (first *segment, found mergeHeap, err error) {
 	segments := *l.segments.Load()
 	for i := range ranges {
 		r := &ranges[i]
 		s, rows, err := l.rowsFrom(segments, r.Partition, r.Offset, mergeRows(ranges))
-		h := head{of: i}
+		h := mergeCursor{rangeIndex: i}
 		if err == nil && s != nil {
 			err = h.take(s, rows, mergeRows(ranges))
 		}
@@ -110,8 +113,9 @@ func (l *Log) firstHeads(ranges []PartitionRange) (first *segment, found heads, 
 	return first, found, nil
 }
 
-// take moves the head to the first of the rows of findRows. It copies up to n further rows, so that it holds on to no long list.
-func (h *head) take(s *segment, rows partitionRows, n int) (err error) {
+// take points the cursor at the first of rows, which come from the partition index of s. It buffers a copy of up to n
+// further rows, so that it does not keep a long list alive.
+func (h *mergeCursor) take(s *segment, rows partitionRows, n int) (err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	h.PartitionRow = rows.row(0)
 	end := min(1+n, rows.search(h.Partition, math.MaxUint64))
@@ -119,8 +123,9 @@ func (h *head) take(s *segment, rows partitionRows, n int) (err error) {
 	return nil
 }
 
-// advance moves a head to the next batch of its partition in s. It reports whether there is one.
-func (l *Log) advance(s *segment, h *head, n int) (bool, error) {
+// advance moves the cursor h to its partition's next batch in s, and reports whether there is one. When the cursor's
+// buffer is empty, it fetches up to n more rows from the partition index.
+func (l *Log) advance(s *segment, h *mergeCursor, n int) (bool, error) {
 	if len(h.rest) == 0 {
 		rows, _, err := l.findRows(s, h.Partition, h.Offset, n)
 		if err == nil && len(rows) > 0 {
@@ -134,13 +139,14 @@ func (l *Log) advance(s *segment, h *head, n int) (bool, error) {
 	return true, nil
 }
 
-// merge returns the batches of s in order, from the heads on.
-func (l *Log) merge(s *segment, next heads, ranges []PartitionRange, limit Limit) (out []MergedBatch, err error) {
+// merge does a k-way merge of the partitions' cursors in next, and returns their batches of s in file order, up to
+// limit.
+func (l *Log) merge(s *segment, next mergeHeap, ranges []PartitionRange, limit Limit) (out []MergedBatch, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	end := s.end.Load()
 	pages := l.disk.loader(s.m, &s.resident, end)
-	var chosen []head
-	for heap.Init(&next); len(next) > 0 && ranges[next[0].of].has(&next[0]); {
+	var chosen []mergeCursor
+	for heap.Init(&next); len(next) > 0 && ranges[next[0].rangeIndex].has(&next[0]); {
 		h := &next[0]
 		if !limit.take(len(chosen), int(h.Length)) {
 			if len(chosen) == 0 {
@@ -153,7 +159,7 @@ func (l *Log) merge(s *segment, next heads, ranges []PartitionRange, limit Limit
 		more, err := l.advance(s, h, mergeRows(ranges))
 		if err != nil {
 			pages.wait()
-			ranges[h.of].Failed = true
+			ranges[h.rangeIndex].Failed = true
 			return nil, err
 		}
 		if more {
@@ -170,10 +176,10 @@ func (l *Log) merge(s *segment, next heads, ranges []PartitionRange, limit Limit
 			break // a read that starts at this batch returns the error
 		}
 		if err != nil {
-			ranges[h.of].Failed = true
+			ranges[h.rangeIndex].Failed = true
 			return nil, s.corruptBatch(&h.PartitionRow, err)
 		}
-		out = append(out, MergedBatch{PartitionBatch{Offset: h.Offset, Checksum: h.Checksum, Body: body}, h.of})
+		out = append(out, MergedBatch{PartitionBatch{Offset: h.Offset, Checksum: h.Checksum, Body: body}, h.rangeIndex})
 	}
 	return out, nil
 }

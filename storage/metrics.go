@@ -23,7 +23,7 @@ type Metrics struct {
 	FileBytes      int64 // size of the segments' files, including preallocated space
 	EntryBytes     int64 // size of the entries in these files
 	QueuedBytes    int   // bytes that wait to be written
-	// UnusedBytes is the room that is left in the active segment, and PreparedBytes the size of the next segment's file, or 0.
+	// UnusedBytes is the free space in the active segment, and PreparedBytes the size of the next segment's file, or 0.
 	// The disk has allocated both already.
 	UnusedBytes, PreparedBytes int64
 
@@ -38,7 +38,8 @@ type Metrics struct {
 	Seals    uint64 // segments sealed
 	// RemovedSegments counts the segments that retention and TruncatePrefix removed.
 	RemovedSegments uint64
-	// LoadedBytes counts the bytes that reads of batches and raw entries did not find in memory, and LoadTime how long they waited.
+	// LoadedBytes counts the bytes that reads of batches and raw entries did not find in memory, and LoadTime how long
+	// they waited.
 	LoadedBytes uint64
 	LoadTime    time.Duration
 	// Corruptions counts reads that found damage. Each read of the same damaged entry counts.
@@ -49,8 +50,8 @@ type Metrics struct {
 	Failed error
 }
 
-// Metrics returns a snapshot. It may block for as long as TruncateSuffix, Reset, or a Repair of the active segment
-// takes.
+// Metrics returns the log's current gauges and counters. It may block for as long as TruncateSuffix, Reset, or a Repair
+// of the active segment takes.
 func (l *Log) Metrics() Metrics {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -59,8 +60,8 @@ func (l *Log) Metrics() Metrics {
 	m.FirstOffset, m.EndOffset = l.FirstOffset(), l.EndOffset()
 	m.LastIndex, m.DurableIndex, m.CommittedIndex = l.written.Index, l.durable.Load(), l.visible.committed
 	m.Segments, m.QueuedBytes = len(segments), l.queue.bytes
-	if !l.tail.ending {
-		m.UnusedBytes = max(l.tail.room-l.tail.pos, 0)
+	if !l.tail.rollRequested {
+		m.UnusedBytes = max(l.tail.limit-l.tail.pos, 0)
 	}
 	if l.next.ready != nil {
 		m.PreparedBytes = l.next.ready.fileSize()
@@ -73,13 +74,14 @@ func (l *Log) Metrics() Metrics {
 	return m
 }
 
-// sizes has the sums of the first segments of a log, in bytes.
+// sizes is the total size of a log's oldest segments.
 type sizes struct {
-	segments       int
-	files, entries int64
+	segments       int   // number of segments counted
+	files, entries int64 // bytes of their files, and of the entries in them
 }
 
-// sizes returns the sums of all segments. It visits a sealed segment only once after each call of publish. l.mu is held.
+// sizes returns the total size of all segments. The sum for the sealed ones is cached until the list of segments is
+// replaced. l.mu is held.
 func (l *Log) sizes() sizes {
 	all := l.stats.sealed
 	for _, s := range (*l.segments.Load())[all.segments:] {

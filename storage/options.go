@@ -32,15 +32,16 @@ type Options struct {
 	Sync SyncPolicy
 	// SegmentBytes is the size of a segment file, from MinSegmentBytes to MaxSegmentBytes. An entry that does not fit
 	// gets a segment of its size. A log starts with a segment of 1 MiB. Each new segment is four times as large as the
-	// one before, up to SegmentBytes. Its file is allocated when a sixteenth of the active segment is used. If a segment
-	// ends before that, the next one has 1 MiB again. Sizes are multiples of 512 bytes. Default: DefaultSegmentBytes.
+	// one before, up to SegmentBytes. Its file is allocated when a sixteenth of the active segment is used. If a
+	// segment ends before that, the next one has 1 MiB again. Sizes are multiples of 512 bytes. Default:
+	// DefaultSegmentBytes.
 	SegmentBytes int64
 	// IndexInterval is the number of bytes of log for each index point, from MinIndexInterval to MaxIndexInterval. To
 	// find a record, a reader scans half of that on average. Default: DefaultIndexInterval.
 	IndexInterval int
-	// MappedSegments is the number of sealed segments that stay mapped while no lease holds them. A read of another one maps
-	// it first. Leases may hold 12,288 more; then such reads fail with ErrBusy. A segment takes up to three of the process's
-	// mappings (vm.max_map_count). Default: DefaultMappedSegments.
+	// MappedSegments is the number of sealed segments that stay mapped while no lease holds them. A read of another one
+	// maps it first. Leases may hold 12,288 more; then such reads fail with ErrBusy. A segment takes up to three of the
+	// process's mappings (vm.max_map_count). Default: DefaultMappedSegments.
 	MappedSegments int
 	// ReadOnly opens an existing log without changing anything. Missing indexes are built in memory, and a partly
 	// written end is ignored. Several processes may have a log open for reading, unless one has it open for writing.
@@ -85,10 +86,12 @@ type Options struct {
 func (o *Options) Validate() error {
 	var errs []error
 	if n := o.SegmentBytes; n != 0 && (n < MinSegmentBytes || n > MaxSegmentBytes) {
-		errs = append(errs, fmt.Errorf("segment size of %d bytes: must be from %d to %d", n, MinSegmentBytes, MaxSegmentBytes))
+		errs = append(errs, fmt.Errorf("segment size of %d bytes: must be from %d to %d",
+			n, MinSegmentBytes, MaxSegmentBytes))
 	}
 	if n := o.IndexInterval; n != 0 && (n < MinIndexInterval || n > MaxIndexInterval) {
-		errs = append(errs, fmt.Errorf("index interval of %d bytes: must be from %d to %d", n, MinIndexInterval, MaxIndexInterval))
+		errs = append(errs, fmt.Errorf("index interval of %d bytes: must be from %d to %d",
+			n, MinIndexInterval, MaxIndexInterval))
 	}
 	for _, age := range []struct {
 		of string
@@ -145,7 +148,7 @@ func SyncInterval(d time.Duration) SyncPolicy { return SyncPolicy{interval: max(
 // when their segment is sealed, or when the operating system writes them to disk.
 func SyncNever() SyncPolicy { return SyncPolicy{never: true} }
 
-// always says whether appends wait until they are durable.
+// always reports whether appends wait until they are durable.
 func (p SyncPolicy) always() bool { return !p.never && p.interval == 0 }
 
 // String returns the policy in the form that ParseSyncPolicy reads.
@@ -173,5 +176,6 @@ func ParseSyncPolicy(s string) (SyncPolicy, error) {
 			return SyncInterval(d), nil
 		}
 	}
-	return SyncPolicy{}, fmt.Errorf("sync policy %q: must be always, never, or interval=<duration> such as interval=50ms", s)
+	return SyncPolicy{}, fmt.Errorf(
+		"sync policy %q: must be always, never, or interval=<duration> such as interval=50ms", s)
 }

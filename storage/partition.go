@@ -16,14 +16,16 @@ type PartitionBatch = batch.Framed
 // maxRead is the maximum number of batches that ReadPartition returns.
 const maxRead = 1000
 
-// Limit bounds the batches of a read.
+// Limit bounds the size of a read, like max_bytes in a Kafka fetch.
 type Limit struct {
-	// Bytes is their maximum length together, with [batch.FrameSize] for each one. The first batch may exceed it, unless Strict is set.
+	// Bytes is the maximum total length of the batches, including [batch.FrameSize] for each. The first batch may
+	// exceed it, unless Strict is set.
 	Bytes  int
 	Strict bool
 }
 
-// take reports whether a read that has this many batches may get another one, whose body has n bytes. It subtracts that batch.
+// take subtracts a batch with a body of n bytes from the limit, and reports whether the read may include it. batches is
+// the number of batches that the read has so far.
 func (l *Limit) take(batches, n int) bool {
 	l.Bytes -= batch.FrameSize + n
 	return batches < maxRead && (l.Bytes >= 0 || batches == 0 && !l.Strict)
@@ -34,9 +36,9 @@ func (l *Limit) take(batches, n int) bool {
 // before offset end. The caller must know that the records before end are committed, because ReadPartition also finds
 // entries that are written but not yet visible to readers.
 //
-// All batches come from one segment, and there are at most 1,000. If ReadPartition returns neither a batch nor an error, the log
-// has none in this range, and there is no lease. It finds only batches in entries of KindBatches. It reads only their pages from
-// the disk, many at a time.
+// All batches come from one segment, and there are at most 1,000. If ReadPartition returns neither a batch nor an
+// error, the log has none in this range, and there is no lease. It finds only batches in entries of KindBatches. It
+// reads only their pages from the disk, many at a time.
 //
 // The bodies point into the mapped file, must not be modified, and stay valid until the lease is released. See
 // [Log.Read] for failures of the disk. ReadPartition verifies the checksums of the batches.
@@ -44,15 +46,17 @@ func (l *Limit) take(batches, n int) bool {
 // If a batch after the first one is damaged, ReadPartition returns the batches before it. With an error, it returns dst
 // unchanged and no lease. Errors: *CorruptionError if the first batch is damaged; its Offset is that of the damaged
 // entry in the log; *FaultError; ErrBeyondLimit; ErrClosed.
-func (l *Log) ReadPartition(dst []PartitionBatch, partition uint32, offset, end uint64, limit Limit) ([]PartitionBatch, Lease, error) {
+func (l *Log) ReadPartition(
+	dst []PartitionBatch, partition uint32, offset, end uint64, limit Limit,
+) ([]PartitionBatch, Lease, error) {
 	r := partitionRead{dst: dst, partition: partition, offset: offset, end: end, limit: limit}
 	out := dst
-	s, err := l.consistent(func() (s *segment, err error) {
+	s, err := l.readConsistent(func() (s *segment, err error) {
 		s, out, err = l.readPartition(&r)
 		return s, err
 	})
 	if err != nil && !errors.Is(err, ErrBeyondLimit) {
-		l.report(err)
+		l.reportDamage(err)
 		err = fmt.Errorf("read offset %d of the partition: %w", offset, err)
 	}
 	if err != nil || len(out) == len(dst) {
@@ -63,11 +67,12 @@ func (l *Log) ReadPartition(dst []PartitionBatch, partition uint32, offset, end 
 	return out, Lease{s}, nil
 }
 
-// Locate finds the batch with which [Log.ReadPartition] would begin, without reading its records. It returns the offset of the batch
-// in the partition, and its global offset. found is false if there is no such batch. The batch may be uncommitted: then its global
-// offset is at least [Log.EndOffset]. Errors are those of ReadPartition.
+// Locate finds the batch with which [Log.ReadPartition] would begin, without reading its records. It returns the
+// batch's base offset in the partition, and its global offset, which counts the records of all partitions. found is
+// false if there is no such batch. If the batch is uncommitted, global is at least [Log.EndOffset]. Errors are those of
+// ReadPartition.
 func (l *Log) Locate(partition uint32, offset uint64) (first, global uint64, found bool, err error) {
-	s, err := l.consistent(func() (*segment, error) {
+	s, err := l.readConsistent(func() (*segment, error) {
 		s, rows, err := l.rowsFrom(*l.segments.Load(), partition, offset, 1)
 		if err == nil && s != nil {
 			first, global, err = s.globalOffset(rows)
@@ -76,13 +81,14 @@ func (l *Log) Locate(partition uint32, offset uint64) (first, global uint64, fou
 	})
 	Lease{s}.Release()
 	if err != nil {
-		l.report(err)
+		l.reportDamage(err)
 		return 0, 0, false, fmt.Errorf("locate offset %d of the partition: %w", offset, err)
 	}
 	return first, global, s != nil, nil
 }
 
-// globalOffset returns the offset and the global offset of the batch in the first row. The table of its entry has the latter.
+// globalOffset returns the base offset of the first batch in rows, both in its partition (first) and in the whole log
+// (global). The partition index does not store global offsets, so it reads the batch table of the batch's entry.
 func (s *segment) globalOffset(rows partitionRows) (first, global uint64, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	r := rows.row(0)
@@ -128,9 +134,12 @@ func (l *Log) readPartition(r *partitionRead) (s *segment, out []PartitionBatch,
 	return s, out, err
 }
 
-// rowsFrom finds the batch of a partition with the record at offset or, if that was removed, the next batch. It returns the segment
-// and its rows from this batch on, like findRows, or nil if there is no such batch. The caller must release the segment, also after an error.
-func (l *Log) rowsFrom(segments []*segment, partition uint32, offset uint64, limit int) (s *segment, rows partitionRows, err error) {
+// rowsFrom finds the batch of a partition that holds offset or, if that batch was removed, the next one. It returns the
+// batch's segment, and that segment's partition index rows from the batch on; s is nil if there is no such batch. limit
+// is the most batches that the caller will read. The caller must release the segment, even after an error.
+func (l *Log) rowsFrom(
+	segments []*segment, partition uint32, offset uint64, limit int,
+) (s *segment, rows partitionRows, err error) {
 	search := partitionSearch{log: l, segments: segments, partition: partition, offset: offset, limit: limit}
 	if err := search.run(); err != nil {
 		return search.best, nil, err
@@ -157,7 +166,8 @@ func (l *Log) rowsFrom(segments []*segment, partition uint32, offset uint64, lim
 	}
 }
 
-// rowsReaching drops the first of the rows of findRows if its batch ends before offset. The result is empty if the partition has no further row.
+// rowsReaching drops the first of the partition index rows if its batch ends before offset. A row has only the base
+// offset, so it reads the batch's header to find out. The result is empty if the partition has no further batch in s.
 func (s *segment) rowsReaching(rows partitionRows, offset uint64, disk *diskReads) (_ partitionRows, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	r := rows.row(0)
@@ -177,19 +187,22 @@ func (s *segment) rowsReaching(rows partitionRows, offset uint64, disk *diskRead
 	return rows[layout.PartitionRowSize:].from(r.Partition, 0), nil
 }
 
-// partitionSearch finds the last segment in which a partition starts at or before offset.
+// partitionSearch finds the segment in which a read of a partition begins: the last one that has a batch of the
+// partition with a base offset of at most offset.
 type partitionSearch struct {
 	log       *Log
 	segments  []*segment
 	partition uint32
 	offset    uint64
-	limit     int // see findRows
+	limit     int // the most batches that the caller will read
 
-	best *segment // acquired, also after an error; nil if there is no such segment
-	rows partitionRows
-	next int // the position after best, or 0
+	best *segment      // acquired, also after an error; nil if there is no such segment
+	rows partitionRows // of the partition index of best, from the batch that was found
+	next int           // index in segments after best, or 0
 }
 
+// run performs the search, and leaves the result in p.best. It tries the newest segment first. Then it consults the
+// summaries, which list the segments of each partition, and searches the segments that no summary covers.
 func (p *partitionSearch) run() error {
 	if p.log.done.Load() {
 		return ErrClosed
@@ -205,15 +218,16 @@ func (p *partitionSearch) run() error {
 		}
 	}
 	d := p.log.summaries.directory.Load()
-	// The loop repeats only if cleaning has removed the batches at which a posting begins. The segments from position end on are done.
+	// The loop repeats only if cleaning has removed the batches at which a posting begins. p.segments[end:] have been
+	// searched.
 	for offset := p.offset; end > 0; {
 		b, err := p.log.bracket(d, p.partition, offset)
 		if err != nil {
 			return err
 		}
-		from, entries := -1, span{0, b.until}
+		from, entries := -1, entrySpan{0, b.until}
 		if b.from != nil {
-			from, entries.after = positionOf(p.segments, b.from.first()), b.from.last.Index
+			from, entries.after = searchSegments(p.segments, b.from.first()), b.from.last.Index
 		}
 		if err := p.searchGaps(d.gaps, entries, end); err != nil || p.best != nil || from < 0 {
 			return err
@@ -226,21 +240,25 @@ func (p *partitionSearch) run() error {
 	return nil
 }
 
-// searchGaps searches the segments before position end that have entries in a gap and in entries.
-func (p *partitionSearch) searchGaps(gaps []span, entries span, end int) error {
+// searchGaps searches segments that no summary (multi-segment index) covers. gaps are their ranges of entries. It tries
+// the gaps that overlap entries, newest first, and only within p.segments[:end].
+func (p *partitionSearch) searchGaps(gaps []entrySpan, entries entrySpan, end int) error {
 	for _, gap := range slices.Backward(gaps) {
 		if !gap.overlaps(entries) || gap.after >= p.segments[end].before.Index {
 			continue
 		}
 		segments := p.segments[:end]
-		if err := p.bisect(max(positionOf(segments, gap.after+1), 0), positionOf(segments, gap.last)+1); err != nil || p.best != nil {
+		lo := max(searchSegments(segments, gap.after+1), 0)
+		hi := searchSegments(segments, gap.last) + 1
+		if err := p.bisect(lo, hi); err != nil || p.best != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// bisect searches the segments from position lo up to and excluding position hi.
+// bisect does a binary search of p.segments[lo:hi], and updates p.best. A segment without batches of the partition
+// gives no direction, so it steps back from the middle to one that has some.
 func (p *partitionSearch) bisect(lo, hi int) (err error) {
 	for lo < hi {
 		middle, found := (lo+hi)/2, false
@@ -260,7 +278,8 @@ func (p *partitionSearch) bisect(lo, hi int) (err error) {
 	return nil
 }
 
-// try reports whether the segment at position i has the partition. It becomes the best one if that starts at or before offset.
+// try reports whether p.segments[i] has batches of the partition. If one of them starts at or before p.offset, the
+// segment becomes p.best.
 func (p *partitionSearch) try(i int) (found bool, err error) {
 	s := p.segments[i]
 	if err := s.acquire(); err != nil {
@@ -275,7 +294,8 @@ func (p *partitionSearch) try(i int) (found bool, err error) {
 	return len(rows) > 0, err
 }
 
-// readRows implements ReadPartition for a segment.
+// readRows loads and verifies the batches to which the partition index rows point, within the bounds of read, and
+// appends them to read.dst.
 func (s *segment) readRows(rows partitionRows, read *partitionRead, disk *diskReads) (out []PartitionBatch, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	end := s.end.Load()
@@ -316,7 +336,8 @@ func (r *partitionRead) wants(rows partitionRows, i int) bool {
 	return i < rows.count() && rows.row(i).Partition == r.partition && rows.row(i).Offset < r.end
 }
 
-// setTerms sets the terms of batches, which have these rows.
+// setTerms sets the Raft term of each batch. rows gives the file position of each batch, and terms the file position at
+// which each term begins.
 func setTerms(batches []PartitionBatch, rows partitionRows, terms []layout.TermStart) {
 	term := uint64(0)
 	for i := range batches {
@@ -327,7 +348,7 @@ func setTerms(batches []PartitionBatch, rows partitionRows, terms []layout.TermS
 	}
 }
 
-// entryAt returns the position and the header of the entry that contains a position.
+// entryAt returns the file position and the header of the entry that contains the byte at the given file position.
 func (s *segment) entryAt(position uint32) (int64, layout.EntryHeader, error) {
 	pos, h, err := s.seek(s.ix.findEntry(position), func(pos int64, h *layout.EntryHeader) bool {
 		return pos+layout.EntrySize(h.BodyLen) > int64(position)
@@ -344,7 +365,8 @@ func reaches(body []byte, delta uint64) bool {
 	return err != nil || uint64(h.LastOffsetDelta) >= delta // readers report a malformed batch
 }
 
-// batchAt returns a batch after verifying it.
+// batchAt returns the batch to which the partition index row r points, after verifying its checksum. end is the file
+// position after the segment's last entry.
 func (s *segment) batchAt(r *layout.PartitionRow, end int64) ([]byte, error) {
 	to := int64(r.Position) + int64(r.Length)
 	if to > end {
@@ -357,7 +379,7 @@ func (s *segment) batchAt(r *layout.PartitionRow, end int64) ([]byte, error) {
 	return body, nil
 }
 
-// corruptBatch returns the error for a damaged batch, with the place of its entry.
+// corruptBatch returns a *CorruptionError for the damaged batch r, which names the entry that contains the batch.
 func (s *segment) corruptBatch(r *layout.PartitionRow, reason error) error {
 	reason = fmt.Errorf("%w in the batch at offset %d of its partition", reason, r.Offset)
 	pos, h, err := s.entryAt(r.Position)
@@ -367,8 +389,11 @@ func (s *segment) corruptBatch(r *layout.PartitionRow, reason error) error {
 	return s.corrupt(min(pos, int64(r.Position)), h.Index, max(h.Offset, s.before.Offset), reason)
 }
 
-// eachSegment calls visit for the segments from position i on that nextWith returns, until it is done or fails.
-func (l *Log) eachSegment(segments []*segment, i int, partition uint32, ms int64, visit func(*segment) (done bool, err error)) (err error) {
+// eachSegment calls visit for each of segments[i:] that may have a batch of the partition with a timestamp of at least
+// ms. It stops when visit returns done or an error.
+func (l *Log) eachSegment(
+	segments []*segment, i int, partition uint32, ms int64, visit func(*segment) (done bool, err error),
+) (err error) {
 	for done := false; !done && err == nil; i++ {
 		if i, err = l.nextWith(segments, i, partition, ms); err != nil || i == len(segments) {
 			return err
@@ -381,8 +406,8 @@ func (l *Log) eachSegment(segments []*segment, i int, partition uint32, ms int64
 	return err
 }
 
-// eachRow calls visit for the rows of a partition in s, in order, until it returns false. It omits the rows before the last
-// one that starts at or before offset.
+// eachRow calls visit with the index row of each of a partition's batches in s, in order, until visit returns false. It
+// begins with the last batch that starts at or before offset, or else with the first one.
 func (l *Log) eachRow(s *segment, partition uint32, offset uint64, visit func(layout.PartitionRow) bool) (err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	for next, more := uint64(0), true; more; {

@@ -27,7 +27,12 @@ func newEntryMaker(partitions, n, records, size int) *entryMaker {
 	for i := range list {
 		list[i] = Record{Timestamp: 1, Value: make([]byte, size)}
 	}
-	return &entryMaker{rng: rand.New(rand.NewPCG(1, 1)), ends: make([]uint64, partitions), body: batch.Append(nil, list, 0), rows: make([]batch.Row, n)}
+	return &entryMaker{
+		rng:  rand.New(rand.NewPCG(1, 1)),
+		ends: make([]uint64, partitions),
+		body: batch.Append(nil, list, 0),
+		rows: make([]batch.Row, n),
+	}
 }
 
 func (m *entryMaker) next(index uint64) Entry {
@@ -37,7 +42,9 @@ func (m *entryMaker) next(index uint64) Entry {
 	}
 	for i := range m.rows {
 		p := m.rng.IntN(len(m.ends))
-		m.rows[i] = batch.Row{Partition: uint32(p), Count: count, Offset: m.ends[p], Length: uint32(len(m.body)), Checksum: sum}
+		m.rows[i] = batch.Row{
+			Partition: uint32(p), Count: count, Offset: m.ends[p], Length: uint32(len(m.body)), Checksum: sum,
+		}
 		m.ends[p] += uint64(count)
 	}
 	m.buf = batch.AppendTable(m.buf[:0], m.rows)
@@ -105,7 +112,8 @@ func BenchmarkReadPartition(b *testing.B) {
 				if next == m.ends[partition] {
 					partition, next = (partition+1)%1000, 0
 				}
-				got, lease, err := l.ReadPartition(batches[:0], partition, next, m.ends[partition], Limit{Bytes: 1 << 20})
+				got, lease, err := l.ReadPartition(batches[:0], partition, next, m.ends[partition],
+					Limit{Bytes: 1 << 20})
 				if err != nil || len(got) == 0 {
 					b.Fatal(partition, next, err)
 				}

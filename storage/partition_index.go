@@ -17,10 +17,10 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// partitionIndex is the partition index of a segment: a row for each batch in an entry of KindBatches. While the
-// segment gets entries, live has the rows. Afterwards, the rows are sorted. Then they are in a file, which is read when
-// the index is first used, and built again from the segment if it is missing, is damaged, or belongs to an older
-// version of the segment.
+// partitionIndex locates the batches of each partition within a segment, which all partitions share. It has one row for
+// each batch of a KindBatches entry. While the segment receives appends, the rows are in live. Afterwards they are
+// sorted and written to a file, which is mapped on first use, and rebuilt from the segment if it is missing, damaged or
+// stale.
 type partitionIndex struct {
 	live    atomic.Pointer[liveRows]
 	sorted  atomic.Pointer[sortedRows]
@@ -28,7 +28,8 @@ type partitionIndex struct {
 	m       vfs.Mapping // of the file, or nil
 }
 
-// partitionRows are encoded rows, sorted by partition and offset.
+// partitionRows is a sequence of encoded layout.PartitionRow values, sorted by partition and offset. Each locates one
+// batch.
 type partitionRows []byte
 
 func (r partitionRows) count() int { return len(r) / layout.PartitionRowSize }
@@ -37,7 +38,7 @@ func (r partitionRows) row(i int) layout.PartitionRow {
 	return layout.ParsePartitionRow(r[i*layout.PartitionRowSize:])
 }
 
-// find returns the rows of a partition, from the last one whose offset is at most offset, or else from the first one.
+// find returns the rows from the partition's last batch that starts at or before offset, or else from its first batch.
 // Rows of other partitions may follow. If the partition has no rows, the result is empty.
 func (r partitionRows) find(partition uint32, offset uint64) partitionRows {
 	return r.from(partition, r.search(partition, offset))
@@ -66,7 +67,7 @@ func (r partitionRows) from(partition uint32, n int) partitionRows {
 	return r[n*layout.PartitionRowSize:]
 }
 
-// sortedRows are all rows of a segment that gets no more entries.
+// sortedRows is the complete partition index of a segment that receives no more appends: one row for each batch.
 //
 // The kernel may read a page of a mapped file from the disk again at any time, and a damaged row would look like a
 // removed batch. So each use of mapped rows verifies their blocks.
@@ -74,23 +75,26 @@ type sortedRows struct {
 	rows  partitionRows
 	terms []layout.TermStart
 	// The rest is zero if the rows are on the heap.
-	fences   []byte
+	fences   []byte      // an encoded layout.Fence for each block of rows: its first key and its checksum
 	m        vfs.Mapping // of the file, which ends with the fences and the rows
 	resident residency   // of m
 }
 
+// blocks returns the number of checksummed blocks into which the rows are divided. It is 0 if the rows are on the heap.
 func (x *sortedRows) blocks() int { return len(x.fences) / layout.FenceSize }
 
+// fence returns the first key and the checksum of block i of the rows.
 func (x *sortedRows) fence(i int) layout.Fence {
 	return layout.ParseFence(x.fences[i*layout.FenceSize:])
 }
 
-// block returns the rows of fence i.
+// block returns block i of the rows. The rows of a block share one checksum.
 func (x *sortedRows) block(i int) partitionRows {
 	const size = layout.BlockRows * layout.PartitionRowSize
 	return x.rows[i*size : min((i+1)*size, len(x.rows))]
 }
 
+// valid reports whether block i of the rows matches its checksum.
 func (x *sortedRows) valid(i int) bool { return batch.Checksum(x.block(i)) == x.fence(i).Checksum }
 
 // all returns all rows, or layout.ErrPartitions if one is damaged.
@@ -103,8 +107,9 @@ func (x *sortedRows) all() (partitionRows, error) {
 	return x.rows, nil
 }
 
-// find is like partitionRows.find, but may cut the result after limit+1 rows. limit must be positive. find
-// returns layout.ErrPartitions if the result depends on a damaged row.
+// find returns the index rows from the partition's last batch that starts at or before offset, or else from its first
+// batch. It loads and verifies only the blocks that it needs, so it may cut the result after limit+1 rows; limit must
+// be positive. It returns layout.ErrPartitions if the result depends on a damaged row.
 func (x *sortedRows) find(partition uint32, offset uint64, limit int, disk *diskReads) (partitionRows, error) {
 	if x.m == nil {
 		return x.rows.find(partition, offset), nil
@@ -131,7 +136,8 @@ func (x *sortedRows) find(partition uint32, offset uint64, limit int, disk *disk
 			break
 		}
 	}
-	// The rows n-1 and n are undamaged. If the offset is between them, n is right, whatever the fences and the other rows are.
+	// The rows n-1 and n are undamaged. If the offset is between them, n is right, whatever the fences and the other
+	// rows are.
 	if n > 0 && x.rows.after(n-1, partition, offset) || n < end && !x.rows.after(n, partition, offset) {
 		return nil, layout.ErrPartitions
 	}
@@ -140,16 +146,19 @@ func (x *sortedRows) find(partition uint32, offset uint64, limit int, disk *disk
 
 const (
 	rowChunk = 1 << 9 // number of rows that are allocated at a time
-	// maxRowWalk is the number of rows that a reader follows in a list, before it sorts all rows instead.
+	// maxRowWalk is the number of links that a reader follows in the active segment's partition index (see liveRows),
+	// before it sorts the index instead.
 	maxRowWalk = 4096
-	// A lookup of one batch has no use for the rows on its way, so it sorts sooner: after lookupWalk rows, and one more for each
-	// lookupWalk rows that it would have to sort. With 4,000 rows, BenchmarkReadPartitionRecord takes eight times as long without this.
+	// lookupWalk makes a lookup of a single batch sort the index sooner, because it has no use for the rows that it
+	// passes: after lookupWalk + n/lookupWalk links in an index of n rows. With 4,000 rows,
+	// BenchmarkReadPartitionRecord takes eight times as long without this rule.
 	lookupWalk = 32
 )
 
-// liveRows are the rows of a segment that gets entries, in the order of the log. An append must not cost a cache miss
-// per partition, so the rows of all partitions with the same hash form a list, from the newest to the oldest. Most
-// readers want the newest. For the others, all rows are sorted.
+// liveRows is the in-memory partition index of a segment that still receives appends. It has one row for each batch, in
+// log order, so that an append does not cost a cache miss per partition. The rows of all partitions with the same hash
+// are linked from the newest to the oldest, which suits consumers at the end of the log. For lagging consumers, a
+// sorted copy is made on demand.
 type liveRows struct {
 	hashes int // number of lists
 
@@ -165,30 +174,32 @@ type liveRows struct {
 	terms   atomic.Pointer[[]layout.TermStart] // never nil; its elements are never modified
 }
 
+// liveRow locates one batch of the active segment, and is a node in one of the linked lists of liveRows.
 type liveRow struct {
 	layout.PartitionRow
 	older uint32 // number of the next older row with the same hash, plus 1; 0: none
 }
 
-// newLiveRows returns the rows of a segment without entries. size is that of the segment's file.
+// newLiveRows returns an empty in-memory partition index, dimensioned for a segment file of size bytes.
 func newLiveRows(size int) *liveRows {
 	x := &liveRows{hashes: size/1024 + 1}
 	x.terms.Store(new([]layout.TermStart))
 	return x
 }
 
+// hash returns the number of the linked list that holds the rows of a partition.
 func (x *liveRows) hash(partition uint32) int {
 	return int(uint64(partition*0x9e3779b1) * uint64(x.hashes) >> 32)
 }
 
 func (x *liveRows) row(i uint32) *liveRow { return &x.chunks[i/rowChunk][i%rowChunk] }
 
-// unknownTime is the timestamp in the row of a batch that was damaged when the row was made. It is the greatest possible one, so that
-// searches by time do not skip the batch.
+// unknownTime is the timestamp that the partition index records for a batch that was damaged when it was indexed. It is
+// the greatest possible value, so that searches by time do not skip the batch.
 const unknownTime = math.MaxInt64
 
-// add adds the rows of the entry at position pos, whose body starts with the table t. If verify is set, a batch may be damaged,
-// and its row then has unknownTime.
+// add indexes the batches of the entry at file position pos. t is the batch table at the start of body. If verify is
+// true, add checks each batch's checksum, and records unknownTime as the timestamp of a damaged one.
 func (x *liveRows) add(pos int64, term uint64, t batch.Table, body []byte, verify bool) {
 	if terms := *x.terms.Load(); len(terms) == 0 || terms[len(terms)-1].Term != term {
 		x.terms.Store(new(append(terms, layout.TermStart{Position: uint32(pos), Term: term})))
@@ -215,15 +226,25 @@ func (x *liveRows) add(pos int64, term uint64, t batch.Table, body []byte, verif
 		if *newest == 0 {
 			x.oldest[hash] = x.count + 1
 		}
-		*x.row(x.count) = liveRow{layout.PartitionRow{Partition: r.Partition, Length: r.Length, Offset: r.Offset, Position: at,
-			Checksum: r.Checksum, MaxTime: maxTime}, *newest}
+		*x.row(x.count) = liveRow{
+			PartitionRow: layout.PartitionRow{
+				Partition: r.Partition,
+				Length:    r.Length,
+				Offset:    r.Offset,
+				Position:  at,
+				Checksum:  r.Checksum,
+				MaxTime:   maxTime,
+			},
+			older: *newest,
+		}
 		x.count++
 		*newest = x.count
 		at += r.Length
 	}
 }
 
-// find is like partitionRows.find, but may return only the first ones of the rows. limit is as for findRows.
+// find returns the index rows from the partition's last batch that starts at or before offset, or else from its first
+// batch. Later rows may be omitted. limit is the most batches that the caller will read.
 func (x *liveRows) find(partition uint32, offset uint64, limit int) partitionRows {
 	rows, ok := x.walk(partition, offset, limit)
 	if !ok {
@@ -232,7 +253,8 @@ func (x *liveRows) find(partition uint32, offset uint64, limit int) partitionRow
 	return rows
 }
 
-// startsAfter reports whether the partition's first row is known to start after offset. That spares a lagging reader the whole list.
+// startsAfter reports whether the partition's first batch in this segment is known to start after offset. A lagging
+// consumer can then skip the segment without searching its index.
 func (x *liveRows) startsAfter(partition uint32, offset uint64) bool {
 	x.mu.RLock()
 	defer x.mu.RUnlock()
@@ -243,7 +265,8 @@ func (x *liveRows) startsAfter(partition uint32, offset uint64) bool {
 	return r.Partition == partition && r.Offset > offset
 }
 
-// walk implements find. It returns false if there are too many rows to follow.
+// walk tries to serve find without sorting: from the rows that are already sorted, and by following the partition's
+// linked list back to offset. It returns false if that would take too many steps.
 func (x *liveRows) walk(partition uint32, offset uint64, limit int) (rows partitionRows, ok bool) {
 	x.mu.RLock()
 	defer x.mu.RUnlock()
@@ -305,11 +328,11 @@ func (x *liveRows) sort() partitionRows {
 	return sorted
 }
 
-// sealed returns all rows. No more may be added.
+// sealed returns the final, sorted form of the partition index. No rows may be added afterwards.
 func (x *liveRows) sealed() *sortedRows { return &sortedRows{rows: x.sort(), terms: *x.terms.Load()} }
 
-// orderByPartition returns the numbers below count in the order of their partitions, which are the upper halves of the results.
-// The numbers of one partition stay in order. A radix sort takes a fifth of the time of slices.Sort.
+// orderByPartition stably sorts the numbers 0 to count-1 by partition(i). Each element of the result has the partition
+// in its upper 32 bits, and i in the lower ones. It uses a radix sort, which takes a fifth of the time of slices.Sort.
 func orderByPartition(count uint32, partition func(i uint32) uint32) []uint64 {
 	const digit = 11 // bits
 	keys, next := make([]uint64, count), make([]uint64, count)
@@ -342,7 +365,8 @@ func (s *segment) partitionsPath() string {
 	return filepath.Join(filepath.Dir(s.path), layout.PartitionsName(s.first()))
 }
 
-// terms returns the starts of terms, after rows of s were found.
+// terms returns the file positions at which Raft terms begin in s. A lookup must already have loaded the partition
+// index.
 func (s *segment) terms() []layout.TermStart {
 	if live := s.partitions.live.Load(); live != nil {
 		return *live.terms.Load()
@@ -350,15 +374,20 @@ func (s *segment) terms() []layout.TermStart {
 	return s.partitions.sorted.Load().terms
 }
 
-// findRows returns the rows of a partition in s, like partitionRows.find, and the offset of the first one. It may
-// omit rows at the end, but never the first two. limit is the most batches that the caller will read; a low limit saves
+// findRows searches the partition index of s. It returns the rows from the partition's last batch that starts at or
+// before offset, or else from its first batch, and the base offset of that batch. Rows of other partitions may follow,
+// and rows after the first two may be omitted. limit is the most batches that the caller will read; a low limit saves
 // checksums.
-func (l *Log) findRows(s *segment, partition uint32, offset uint64, limit int) (rows partitionRows, first uint64, err error) {
+func (l *Log) findRows(
+	s *segment, partition uint32, offset uint64, limit int,
+) (rows partitionRows, first uint64, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	if live := s.partitions.live.Load(); live != nil {
 		rows = live.find(partition, offset, limit)
 	} else {
-		rows, err = l.selectRows(s, func(x *sortedRows) (partitionRows, error) { return x.find(partition, offset, limit, l.disk) })
+		rows, err = l.selectRows(s, func(x *sortedRows) (partitionRows, error) {
+			return x.find(partition, offset, limit, l.disk)
+		})
 	}
 	if len(rows) > 0 {
 		first = rows.row(0).Offset
@@ -366,8 +395,8 @@ func (l *Log) findRows(s *segment, partition uint32, offset uint64, limit int) (
 	return rows, first, err
 }
 
-// selectRows calls query with the sorted rows of s, which gets no more entries. If query fails, the rows are damaged or
-// unreadable; then selectRows builds them again, and repeats the call.
+// selectRows runs query on the partition index of s, which receives no more appends. An error of query means that the
+// index is damaged or unreadable, so selectRows then rebuilds the index and runs query again.
 func (l *Log) selectRows(s *segment, query func(*sortedRows) (partitionRows, error)) (rows partitionRows, err error) {
 	x := s.partitions.sorted.Load()
 	if x == nil {
@@ -388,7 +417,8 @@ func (l *Log) selectRows(s *segment, query func(*sortedRows) (partitionRows, err
 	return query(x)
 }
 
-// loadPartitions sets the sorted rows of s, which gets no more entries.
+// loadPartitions loads the partition index of s from its file or, if the file is unusable, rebuilds it from the
+// entries. s must no longer receive appends.
 func (l *Log) loadPartitions(s *segment) (sorted *sortedRows, err error) {
 	x := &s.partitions
 	x.loading.Lock()
@@ -401,7 +431,7 @@ func (l *Log) loadPartitions(s *segment) (sorted *sortedRows, err error) {
 			x.sorted.Store(sorted)
 		}
 	}()
-	if sorted, err = l.openPartitions(s); err == nil || isScarce(err) {
+	if sorted, err = l.openPartitions(s); err == nil || isResourceExhausted(err) {
 		return sorted, asBusy(err)
 	}
 	if kind, err := s.kindOfLast(); err != nil || kind != KindBatches {
@@ -413,8 +443,8 @@ func (l *Log) loadPartitions(s *segment) (sorted *sortedRows, err error) {
 	return l.savePartitions(s, sorted), nil
 }
 
-// replacePartitions replaces the mapped rows of s, which are damaged, by rows on the heap, and writes a new file. The
-// old mapping stays until s is unmapped, because other readers may use it.
+// replacePartitions rebuilds the damaged partition index of s on the heap, and writes a new file. The old mapping stays
+// until s is unmapped, because other readers may be using it.
 func (l *Log) replacePartitions(s *segment, damage error) (*sortedRows, error) {
 	x := &s.partitions
 	x.loading.Lock()
@@ -432,10 +462,10 @@ func (l *Log) replacePartitions(s *segment, damage error) (*sortedRows, error) {
 	return x.sorted.Load(), nil
 }
 
-// buildPartitions builds the sorted rows from the entries of s. reason says why the file cannot be used.
+// buildPartitions rebuilds the partition index of s by reading its entries. reason says why the index file is unusable.
 func (l *Log) buildPartitions(s *segment, reason error) (*sortedRows, error) {
 	if !errors.Is(reason, fs.ErrNotExist) {
-		l.opts.Logger.Warn("building a partition index again", "file", s.partitionsPath(), "reason", reason)
+		l.opts.Logger.Warn("rebuilding a partition index", "file", s.partitionsPath(), "reason", reason)
 	}
 	live := newLiveRows(len(s.b))
 	if err := s.collectRows(live, s.end.Load()); err != nil {
@@ -444,7 +474,7 @@ func (l *Log) buildPartitions(s *segment, reason error) (*sortedRows, error) {
 	return live.sealed(), nil
 }
 
-// openPartitions maps the file with the sorted rows of s. x.loading is held.
+// openPartitions maps the partition index file of s, and checks its header. s.partitions.loading is held.
 func (l *Log) openPartitions(s *segment) (*sortedRows, error) {
 	m, err := l.mapWhole(s.partitionsPath())
 	if err != nil {
@@ -460,7 +490,7 @@ func (l *Log) openPartitions(s *segment) (*sortedRows, error) {
 	return x, nil
 }
 
-// mapWhole maps a file of the caches for reading.
+// mapWhole maps a whole file, such as a partition index, for reading. It keeps no file descriptor open.
 func (l *Log) mapWhole(path string) (vfs.Mapping, error) {
 	defer l.mapped.enter()()
 	f, err := l.fs.Open(path, false)
@@ -478,23 +508,23 @@ func (l *Log) mapWhole(path string) (vfs.Mapping, error) {
 	return f.Map(int(size), false)
 }
 
-// parsePartitions sets the other fields of x from x.m, the partition index of s.
+// parsePartitions decodes the mapped partition index x.m into x, and checks that it belongs to this version of s.
 func (s *segment) parsePartitions(x *sortedRows) (err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	h, p, err := layout.ParsePartitions(x.m.Bytes())
 	if err != nil {
 		return err
 	}
-	if h.Seed != s.stored || h.Last != s.last || h.Count == 0 || h.Terms == 0 {
+	if h.Seed != s.storedSeed || h.Last != s.last || h.Count == 0 || h.Terms == 0 {
 		return errors.New("it belongs to an older version of the segment")
 	}
 	x.rows, x.terms, x.fences = p.Rows, p.Terms, p.Fences
 	return nil
 }
 
-// savePartitions writes the sorted rows of s to a file, and returns them in a mapping of this file. If that fails, or
-// if there are no rows, it returns rows. The file need not be durable, because checksums cover everything.
-// x.loading is held.
+// savePartitions writes the partition index of s to a file, and returns a version that is mapped from the file. If that
+// fails or is unnecessary, it returns rows. The file is not synced, because its checksums reveal a partial write.
+// s.partitions.loading is held.
 func (l *Log) savePartitions(s *segment, rows *sortedRows) *sortedRows {
 	if !l.maySave(s, rows) {
 		return rows
@@ -510,15 +540,15 @@ func (l *Log) savePartitions(s *segment, rows *sortedRows) *sortedRows {
 	return rows
 }
 
-// maySave reports whether the rows of s need a file, and the log may write it. A lease can outlive the log.
+// maySave reports whether to write the partition index of s to a file: the index is not empty, the log is writable, and
+// s is still in the log. A reader can hold s after it was removed or the log was closed.
 func (l *Log) maySave(s *segment, rows *sortedRows) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(rows.rows) > 0 && !l.opts.ReadOnly && !s.gone
 }
 
-// writePartitions writes rows to the partition index of s, and replaces an existing one. After an error there is no
-// file.
+// writePartitions writes x to the partition index file of s, replacing any existing one. It leaves no partial file.
 func (l *Log) writePartitions(s *segment, x *sortedRows) error {
 	path := s.partitionsPath()
 	if err := l.fs.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -528,7 +558,7 @@ func (l *Log) writePartitions(s *segment, x *sortedRows) error {
 	if err != nil {
 		return err
 	}
-	head := layout.PartitionsHeader{Seed: s.stored, Last: s.last}.Encode(x.terms, x.rows)
+	head := layout.PartitionsHeader{Seed: s.storedSeed, Last: s.last}.Encode(x.terms, x.rows)
 	if _, err = f.WriteAt(x.rows, int64(len(head))); err == nil {
 		_, err = f.WriteAt(head, 0)
 	}
@@ -538,8 +568,8 @@ func (l *Log) writePartitions(s *segment, x *sortedRows) error {
 	return nil
 }
 
-// collectRows adds the rows of the entries of s before position end. A damaged header or table is an error, but a
-// damaged batch is not.
+// collectRows adds the batches of s before file position end to the partition index live. A damaged entry header or
+// batch table is an error, but a damaged batch is not.
 func (s *segment) collectRows(live *liveRows, end int64) (err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	p := s.before
@@ -576,7 +606,7 @@ func (l *Log) sealPartitions(s *segment) {
 	x.live.Store(nil)
 }
 
-// addRows adds the rows of the entries in buf, which were written to position pos of s.
+// addRows updates the partition index of s for the encoded entries in buf, which were written at file position pos.
 func (s *segment) addRows(buf []byte, pos int64) {
 	live := s.partitions.live.Load()
 	for len(buf) > 0 {

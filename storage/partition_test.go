@@ -67,7 +67,7 @@ func (m *partitionModel) truncate(last uint64) {
 
 // of returns the batches of a partition that are in the log.
 func (m *partitionModel) of(l *Log, partition uint32) (out []modelBatch) {
-	first := l.FirstPosition().Index
+	first := l.CleanedEnd().Index
 	for _, b := range m.batches {
 		if b.partition == partition && b.index > first {
 			out = append(out, b)
@@ -125,7 +125,7 @@ func (m *partitionModel) checkMerged(l *Log) {
 	}
 	for _, b := range m.batches {
 		i := slices.IndexFunc(ranges, func(r PartitionRange) bool { return r.Partition == b.partition })
-		if i < 0 || b.index <= l.FirstPosition().Index || b.offset+uint64(len(b.values)) <= ranges[i].Offset {
+		if i < 0 || b.index <= l.CleanedEnd().Index || b.offset+uint64(len(b.values)) <= ranges[i].Offset {
 			continue
 		}
 		if max(b.offset, ranges[i].Offset) >= ranges[i].End {
@@ -173,7 +173,13 @@ func TestPartitions(t *testing.T) {
 	for seed := range uint64(60) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		ex := executor.NewManual(time.Unix(1, 0))
-		o := Options{FS: vfs.NewMem(), Executor: ex, SegmentBytes: MinSegmentBytes, IndexInterval: 64 << rng.IntN(6), MappedSegments: int(seed % 3)}
+		o := Options{
+			FS:             vfs.NewMem(),
+			Executor:       ex,
+			SegmentBytes:   MinSegmentBytes,
+			IndexInterval:  64 << rng.IntN(6),
+			MappedSegments: int(seed % 3),
+		}
 		if seed%2 == 0 {
 			o.summarySizes = tinySummaries
 		}
@@ -202,14 +208,14 @@ func TestPartitions(t *testing.T) {
 				}
 			case n < 185 && last > plain:
 				last -= rng.Uint64N(min(last-plain, 1+rng.Uint64N(60)) + 1)
-				if last >= l.FirstPosition().Index {
+				if last >= l.CleanedEnd().Index {
 					require.NoError(t, l.TruncateSuffix(last))
 					m.truncate(last)
 				}
 			case n < 187:
-				require.NoError(t, l.TruncatePrefix(l.FirstPosition().Index+rng.Uint64N(last-l.FirstPosition().Index+1)))
-			case n < 190 && last > l.FirstPosition().Index:
-				require.NoError(t, l.Repair(1+l.FirstPosition().Index+rng.Uint64N(last-l.FirstPosition().Index), nil))
+				require.NoError(t, l.TruncatePrefix(l.CleanedEnd().Index+rng.Uint64N(last-l.CleanedEnd().Index+1)))
+			case n < 190 && last > l.CleanedEnd().Index:
+				require.NoError(t, l.Repair(1+l.CleanedEnd().Index+rng.Uint64N(last-l.CleanedEnd().Index), nil))
 			case n < 196:
 				l = m.reopen(l, &o)
 				ex = o.Executor.(*executor.Manual)
@@ -331,7 +337,9 @@ func FuzzPartitionIndex(f *testing.F) {
 		rows = rows[:n*layout.PartitionRowSize]
 		b := append(layout.PartitionsHeader{}.Encode([]layout.TermStart{{Position: 64, Term: 1}}, rows), rows...)
 		x, disk := &sortedRows{m: &coldMapping{bytes: b}}, newDiskReads(executor.System{})
-		s := &segment{m: &coldMapping{bytes: make([]byte, 1000)}, b: make([]byte, 1000), ix: &index{b: make([]byte, 4096)}}
+		s := &segment{
+			m: &coldMapping{bytes: make([]byte, 1000)}, b: make([]byte, 1000), ix: &index{b: make([]byte, 4096)},
+		}
 		if s.parsePartitions(x) != nil {
 			require.Zero(t, n)
 			return
@@ -357,7 +365,8 @@ func TestReadPartitionDamage(t *testing.T) {
 	o := Options{FS: mem, SegmentBytes: MinSegmentBytes, Executor: ex}
 	l := open(t, "d", o)
 	for i := range uint64(40) {
-		appendParts(t, l, part{1, i, []string{fmt.Sprintf("one %d", i)}}, part{2, 2 * i, []string{fmt.Sprintf("two %d", i), strings.Repeat("x", 900)}})
+		appendParts(t, l, part{1, i, []string{fmt.Sprintf("one %d", i)}},
+			part{2, 2 * i, []string{fmt.Sprintf("two %d", i), strings.Repeat("x", 900)}})
 	}
 	ex.Advance(0)
 	require.NoError(t, l.Close())
@@ -384,7 +393,8 @@ func TestReadPartitionDamage(t *testing.T) {
 	require.ErrorAs(t, err, &damage)
 	require.EqualValues(t, 6, damage.Index)
 	require.EqualValues(t, 15, damage.Offset)
-	merged, lease, err := l.ReadMerged([]PartitionRange{{Partition: 2, End: 80}, {Partition: 1, End: 40}}, Limit{Bytes: 1 << 20})
+	merged, lease, err := l.ReadMerged([]PartitionRange{{Partition: 2, End: 80}, {Partition: 1, End: 40}},
+		Limit{Bytes: 1 << 20})
 	lease.Release()
 	require.NoError(t, err)
 	require.Len(t, merged, 11, "all batches before the damaged one")
@@ -408,7 +418,8 @@ func TestReadPartitionDamage(t *testing.T) {
 
 	// A damaged table matters only for Locate, or if the index is missing, too.
 	b = memFile(t, mem, name)
-	writeMem(t, mem, name, []byte{b[layout.SegmentHeaderSize+layout.EntryHeaderSize+5] ^ 1}, layout.SegmentHeaderSize+layout.EntryHeaderSize+5)
+	writeMem(t, mem, name, []byte{b[layout.SegmentHeaderSize+layout.EntryHeaderSize+5] ^ 1},
+		layout.SegmentHeaderSize+layout.EntryHeaderSize+5)
 	l = open(t, "d", o)
 	_, err = read(1, 1)
 	require.NoError(t, err)
@@ -495,7 +506,7 @@ func TestReadPartitionWhileAppending(t *testing.T) {
 	require.NoError(t, l.Close())
 }
 
-// The sorted rows of the active segment may lack the newest batches of a partition.
+// The sorted rows of the active segment may not include the newest batches of a partition.
 func TestReadMergedAcrossSortedRows(t *testing.T) {
 	l := open(t, "d", Options{FS: vfs.NewMem()})
 	defer l.Close()

@@ -2,6 +2,6 @@
 
 package storage
 
-// planted reports whether to run with this bug, which the simulator must then find. It is always false without the
-// build tag planted.
+// planted reports whether the named deliberate bug is switched on, to test that the simulator finds it. It is always
+// false without the build tag planted.
 func planted(string) bool { return false }

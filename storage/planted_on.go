@@ -4,8 +4,8 @@ package storage
 
 import "os"
 
-// plantedBug is read only once, because some switches are on the path of every record.
+// plantedBug names the deliberate bug that this test build runs with. It is read once, because hot paths check it.
 var plantedBug = os.Getenv("ZUE_PLANTED")
 
-// planted reports whether to run with this bug, that is, whether the process was started with its name in ZUE_PLANTED.
+// planted reports whether ZUE_PLANTED has switched on this deliberate bug, to test that the simulator finds it.
 func planted(bug string) bool { return bug == plantedBug }

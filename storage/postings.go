@@ -11,26 +11,31 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// This file makes the postings of a summary. It merges sorted sources into the file, so its memory does not depend on the summary's size.
+// This file builds the postings of a summary (see summary.go). It merges sorted sources straight into the file, so that
+// its memory use does not depend on the summary's size.
 
 const (
-	// maxNewPostings limits the postings that a draft takes from segments. Sorting them takes about 120 bytes of memory for each.
+	// maxNewPostings limits the postings, or (partition, segment) pairs, that are read from segments to build one
+	// summary. Sorting them takes about 120 bytes of memory for each.
 	maxNewPostings = 1 << 18
-	// postingBuffer is the number of bytes of postings that are written at once.
+	// postingBuffer is the size, in bytes, of the buffer for writing a summary file.
 	postingBuffer = 1 << 20
 )
 
-// draft is a summary without its postings.
-type draft struct {
+// summaryDraft is a summary (an index of the partitions in many segments) under construction. Its segments are chosen,
+// but its postings, one for each partition in each segment, have yet to be merged from the sources.
+type summaryDraft struct {
 	*summary
 	sources []*summary // have the postings, and maybe postings of other segments
 	total   int        // number of postings
 }
 
-// planSummary returns the draft of a summary of segments. It takes postings from the old summaries if it can. The summary ends before a
-// damaged segment, which becomes suspect, and when it has limit postings, or maxNewPostings new ones. It is nil if the first segment is damaged.
-func (l *Log) planSummary(segments []*segment, old []*summary, limit int) (*draft, error) {
-	d, known := &draft{summary: &summary{}}, map[*segment]int{}
+// planSummary prepares a summary, which lists the partitions in each segment, for a prefix of segments. Where it can,
+// it reuses the postings, or (partition, segment) pairs, of the old summaries instead of reading partition indexes. The
+// prefix ends at limit postings, at maxNewPostings newly read ones, or before a damaged segment, which is marked as
+// suspect. The result is nil if the first segment is damaged.
+func (l *Log) planSummary(segments []*segment, old []*summary, limit int) (*summaryDraft, error) {
+	d, known := &summaryDraft{summary: &summary{}}, map[*segment]int{}
 	for _, o := range old {
 		if o.overlaps(spanOf(segments...)) && !o.unusable.Load() {
 			if err := l.countPostings(o, known); err != nil {
@@ -72,7 +77,8 @@ func (l *Log) planSummary(segments []*segment, old []*summary, limit int) (*draf
 	return d, l.setFilter(d)
 }
 
-// countPostings adds the number of postings of each segment of x to known.
+// countPostings stores in known, for each segment of the summary x, its number of postings: one per partition in the
+// segment.
 func (l *Log) countPostings(x *summary, known map[*segment]int) (err error) {
 	var r postingReader
 	if !r.open(x, l.disk) {
@@ -95,7 +101,8 @@ func (l *Log) countPostings(x *summary, known map[*segment]int) (err error) {
 	return nil
 }
 
-// postingsOf returns the postings of a sealed segment, and adds the number of its rows to *count.
+// postingsOf returns a posting (first offset and largest timestamp) for each partition with batches in the sealed
+// segment s. It adds the segment's number of batches to *count.
 func (l *Log) postingsOf(s *segment, count *int) (postings []layout.Posting, err error) {
 	if err := s.pin(); err != nil {
 		return nil, err
@@ -118,7 +125,8 @@ func (l *Log) postingsOf(s *segment, count *int) (postings []layout.Posting, err
 	return postings, nil
 }
 
-// newSource returns a source for a draft. postings are in the order of the segments.
+// newSource sorts postings, which are in segment order, by partition. It wraps them in an in-memory summary, so that
+// they can be merged with existing summaries.
 func newSource(segments []*segment, postings []layout.Posting) *summary {
 	x := &summary{segments: segments, postings: make([]byte, 0, len(postings)*layout.PostingSize)}
 	for _, k := range orderByPartition(uint32(len(postings)), func(i uint32) uint32 { return postings[i].Partition }) {
@@ -128,8 +136,8 @@ func newSource(segments []*segment, postings []layout.Posting) *summary {
 	return x
 }
 
-// setFilter sets the filter of d.
-func (l *Log) setFilter(d *draft) error {
+// setFilter builds d.filter, the bitmap with which a search can tell that the summary does not contain a partition.
+func (l *Log) setFilter(d *summaryDraft) error {
 	var partitions []uint32
 	var highest uint32
 	err := l.mergePostings(d, func(postings []layout.Posting) error {
@@ -145,7 +153,8 @@ func (l *Log) setFilter(d *draft) error {
 	return err
 }
 
-// postingCursor goes through the postings of a source that belong to the segments of a draft.
+// postingCursor is one input of the k-way merge that builds a summary. It iterates over the postings, or (partition,
+// segment) pairs, of a source summary, and skips segments that the new summary does not cover.
 type postingCursor struct {
 	postingReader
 	numbers []int          // for each segment of the source, its number in the draft, or -1
@@ -154,6 +163,7 @@ type postingCursor struct {
 	valid   bool           // current is set
 }
 
+// advance moves to the next posting whose segment belongs to the new summary. At the end, it clears c.valid.
 func (c *postingCursor) advance() {
 	for {
 		if c.current, c.valid = c.posting(c.next); !c.valid {
@@ -167,8 +177,9 @@ func (c *postingCursor) advance() {
 	}
 }
 
-// mergePostings calls visit with the postings of each partition of d, in order, until it fails. It returns errGone if a source is damaged.
-func (l *Log) mergePostings(d *draft, visit func([]layout.Posting) error) (err error) {
+// mergePostings merges the source summaries of d. For each partition, in ascending order, it calls visit with one
+// posting per segment that contains the partition. It stops if visit fails, and returns errGone if a source is damaged.
+func (l *Log) mergePostings(d *summaryDraft, visit func([]layout.Posting) error) (err error) {
 	var cursors []*postingCursor
 	var fault error // of any source
 	defer func() {
@@ -186,7 +197,7 @@ func (l *Log) mergePostings(d *draft, visit func([]layout.Posting) error) (err e
 		}
 		cursors = append(cursors, c)
 		for _, s := range x.segments {
-			n := positionOf(d.segments, s.first())
+			n := searchSegments(d.segments, s.first())
 			if n < 0 || d.segments[n] != s {
 				n = -1
 			}
@@ -205,7 +216,8 @@ func (l *Log) mergePostings(d *draft, visit func([]layout.Posting) error) (err e
 	}
 }
 
-// nextPartition appends the postings of the lowest partition that the cursors have to postings, which is empty.
+// nextPartition is one step of a merge of summaries. It takes all postings of the lowest remaining partition from the
+// cursors, sorts them by segment, and computes their MaxLater. postings is an empty buffer for the result.
 func nextPartition(postings []layout.Posting, cursors []*postingCursor) []layout.Posting {
 	partition := ^uint32(0)
 	for _, c := range cursors {
@@ -236,11 +248,19 @@ func appendPostings(dst []byte, postings []layout.Posting) []byte {
 }
 
 // writeSummary writes d to a new file, and maps its postings. After an error there is no file.
-func (l *Log) writeSummary(d *draft, path string) error {
+func (l *Log) writeSummary(d *summaryDraft, path string) error {
 	s := layout.Summary{Before: d.segments[0].before, Filter: d.filter}
 	for _, g := range d.segments {
-		s.Segments = append(s.Segments, layout.Summarized{Last: g.last, Created: g.created, MaxTime: g.maxTime.Load(), End: uint32(g.end.Load()),
-			Footer: uint32(g.footer()), Points: uint32(g.points.Load()), Seed: g.stored, Flags: g.ownHeader().Flags})
+		s.Segments = append(s.Segments, layout.Summarized{
+			Last:    g.last,
+			Created: g.created,
+			MaxTime: g.maxTime.Load(),
+			End:     uint32(g.end.Load()),
+			Footer:  uint32(g.footer()),
+			Points:  uint32(g.points.Load()),
+			Seed:    g.storedSeed,
+			Flags:   g.ownHeader().Flags,
+		})
 	}
 	f, err := l.fs.Create(path)
 	if err != nil {
@@ -261,7 +281,7 @@ func (l *Log) writeSummary(d *draft, path string) error {
 }
 
 // writePostings writes the postings of d to f, from position pos on.
-func (l *Log) writePostings(d *draft, f vfs.File, pos int64) error {
+func (l *Log) writePostings(d *summaryDraft, f vfs.File, pos int64) error {
 	var buf []byte
 	flush := func() error {
 		_, err := f.WriteAt(buf, pos)

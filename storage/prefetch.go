@@ -9,30 +9,37 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// A page fault reads up to half a megabyte around its page, and blocks a thread without Go's scheduler knowing. So a reader
-// first loads the pages that it needs, with system calls. docs/internals/large-logs.md has the design.
+// A page fault reads up to half a megabyte around its page, and blocks a thread without Go's scheduler knowing. So a
+// reader first loads the pages that it needs, with system calls. docs/internals/large-logs.md has the design.
 const (
-	// A reader loads a whole block of blockPages once readers have asked for denseReads ranges in it. These ranges have then cost
-	// the disk about as much time as the block does.
+	// A mapped file is divided into blocks of blockPages pages. Once readers have loaded denseReads separate ranges of
+	// a block, the next one loads the whole block, because the ranges have already cost about as much disk time as
+	// that.
 	blockPages = 256
 	denseReads = 32
-	// A reader has at most loadRanges ranges and loadPages pages in flight, so that a sync does not wait long behind them.
+	// A reader has at most loadRanges ranges and loadPages pages in flight, so that a sync does not wait long behind
+	// them.
 	loadRanges = 64
 	loadPages  = 2 * blockPages
-	// aheadBytes is what the task that reads ahead has in flight. It keeps the disk busy, so nearly each sync waits for these bytes.
+	// aheadBytes is the size of each read of the background read-ahead. That task keeps the disk busy, so nearly every
+	// sync has to wait behind one such read.
 	aheadBytes = 256 << 10
-	// maxLoaders is the number of readers that wait for the disk at a time. Each blocks a thread. Reads from memory pass them.
+	// maxLoaders is the number of readers that may wait for the disk at a time, because each blocks a thread. Readers
+	// whose pages are in memory are not limited.
 	maxLoaders = 16
-	// loadedFor is how long a loaded page counts as being in memory. If the kernel evicts it sooner, a page fault reads it again.
+	// loadedFor is how long a loaded page counts as being in memory. If the kernel evicts it sooner, a page fault reads
+	// it again.
 	loadedFor = 10 * time.Second
 )
 
-// residency remembers which pages of a mapping were loaded lately, so that reads from memory need no system calls. The zero value
-// knows of none. It is safe for concurrent use.
+// residency remembers which pages of a mapping were loaded lately, so that reads from memory need no system calls. The
+// zero value knows of none. It is safe for concurrent use.
 type residency struct {
 	current atomic.Pointer[loadedPages]
 }
 
+// loadedPages is a bitmap of the pages of a mapped file that were loaded into memory, or found there, after the time
+// since.
 type loadedPages struct {
 	since  time.Time
 	blocks []loadedBlock
@@ -40,11 +47,14 @@ type loadedPages struct {
 	ahead  atomic.Bool  // the next segment was read ahead
 }
 
+// loadedBlock records which pages of one block of a mapped file are in memory, and how many ranges of it were
+// requested.
 type loadedBlock struct {
 	pages [blockPages / 64]atomic.Uint64 // a bit for each page
 	reads atomic.Int32
 }
 
+// word returns the word of the bitmap that holds the bit for page.
 func (p *loadedPages) word(page int) *atomic.Uint64 {
 	return &p.blocks[page/blockPages].pages[page%blockPages/64]
 }
@@ -59,19 +69,20 @@ func (p *loadedPages) add(r pageRange) {
 	}
 }
 
-// diskReads is what the readers of a log share.
+// diskReads limits and measures the disk reads of all readers of a log.
 type diskReads struct {
-	turns         chan struct{} // has a token for each reader that waits for the disk
+	semaphore     chan struct{} // has a token for each reader that waits for the disk
 	ahead         atomic.Bool   // a task reads ahead
 	clock         executor.Executor
 	bytes, waited atomic.Int64 // for Metrics
 }
 
 func newDiskReads(clock executor.Executor) *diskReads {
-	return &diskReads{turns: make(chan struct{}, maxLoaders), clock: clock}
+	return &diskReads{semaphore: make(chan struct{}, maxLoaders), clock: clock}
 }
 
-// loader returns a loader for the bytes of m before position end. r belongs to m.
+// loader returns a loader, which reads pages into memory, for the first end bytes of m. r tracks the loaded pages of m,
+// and is reset if it is older than loadedFor.
 func (d *diskReads) loader(m vfs.Mapping, r *residency, end int64) loader {
 	p, now := r.current.Load(), d.clock.Now()
 	if p == nil || now.Sub(p.since).Abs() > loadedFor {
@@ -81,7 +92,8 @@ func (d *diskReads) loader(m vfs.Mapping, r *residency, end int64) loader {
 	return loader{disk: d, m: m, loaded: p, end: end}
 }
 
-// loader brings ranges of a mapping into memory, many at a time. Its user calls want for each range, in ascending order, and then wait.
+// loader brings ranges of a mapping into memory, many at a time. Its user calls want for each range, in ascending
+// order, and then wait.
 type loader struct {
 	disk   *diskReads
 	m      vfs.Mapping
@@ -92,9 +104,10 @@ type loader struct {
 	pages  int         // in ranges
 }
 
+// pageRange is the pages [from, to) of a mapped file.
 type pageRange struct{ from, to int }
 
-// want asks for n bytes from position pos on. It may wait for earlier ranges.
+// want queues the n bytes at file position pos for loading. If many ranges are queued, it loads them before it returns.
 func (l *loader) want(pos, n int64) {
 	last := int((l.end + pageSize - 1) / pageSize)
 	stop := int((min(pos+n, l.end) + pageSize - 1) / pageSize)
@@ -126,7 +139,7 @@ func (l *loader) want(pos, n int64) {
 	}
 }
 
-// wait returns when the wanted ranges are in memory, or cannot be read. The access to them reports that.
+// wait loads the queued ranges into memory. It reports no I/O errors: they surface when the caller accesses the bytes.
 func (l *loader) wait() {
 	missing := l.ranges[:0]
 	for _, r := range l.ranges {
@@ -141,7 +154,7 @@ func (l *loader) wait() {
 		return
 	}
 	began := l.disk.clock.Now()
-	l.disk.turns <- struct{}{}
+	l.disk.semaphore <- struct{}{}
 	for _, r := range missing {
 		l.m.Prefetch(l.bytesOf(r))
 	}
@@ -151,22 +164,24 @@ func (l *loader) wait() {
 		l.loaded.add(r)
 		l.disk.bytes.Add(n)
 	}
-	<-l.disk.turns
+	<-l.disk.semaphore
 	l.disk.waited.Add(int64(l.disk.clock.Now().Sub(began)))
 }
 
+// bytesOf converts a range of pages to a file position and a length, limited to l.end.
 func (l *loader) bytesOf(r pageRange) (pos, n int64) {
 	pos = int64(r.from) * pageSize
 	return pos, min(int64(r.to)*pageSize, l.end) - pos
 }
 
-// load loads one range.
+// load brings the n bytes at file position pos into memory, and waits for them.
 func (l *loader) load(pos, n int64) {
 	l.want(pos, n)
 	l.wait()
 }
 
-// readAhead loads the segment after s in the background, if readers have lately loaded half of s. The caller has acquired s.
+// readAhead loads the segment after s in the background, if readers have lately loaded half of s. The caller has
+// acquired s.
 func (l *Log) readAhead(s *segment) {
 	p, segments := s.resident.current.Load(), *l.segments.Load()
 	if p == nil || p.count.Load() < max(s.end.Load()/pageSize/2, loadPages) || p.ahead.Load() {
@@ -191,7 +206,8 @@ func (l *Log) readAhead(s *segment) {
 	})
 }
 
-// loadSegment brings all entries of s into memory. It leaves s.resident to the readers, so that it shows whether they come.
+// loadSegment reads all of s into the page cache. It does not update s.resident, so that further read-ahead starts only
+// if readers actually reach s.
 func (l *Log) loadSegment(s *segment) {
 	if s.acquire() != nil {
 		return // the readers will get the error

@@ -163,7 +163,9 @@ func TestReadWithStrictLimit(t *testing.T) {
 	l := open(t, "d", Options{FS: vfs.NewMem()})
 	require.NoError(t, l.WriteEntries(newEntryMaker(1, 3, 1, 100).next(1)))
 	const framed = 170
-	for limit, want := range map[Limit]int{{0, false}: 1, {framed - 1, true}: 0, {framed, true}: 1, {2*framed - 1, false}: 1, {2 * framed, true}: 2} {
+	for limit, want := range map[Limit]int{
+		{0, false}: 1, {framed - 1, true}: 0, {framed, true}: 1, {2*framed - 1, false}: 1, {2 * framed, true}: 2,
+	} {
 		got, lease, err := l.ReadPartition(nil, 0, 0, 3, limit)
 		lease.Release()
 		require.Len(t, got, want, "%v", limit)
@@ -222,7 +224,8 @@ func TestReadAhead(t *testing.T) {
 	}
 	next := make([]uint64, partitions)
 	readSegment := func(partition uint32) (batches int) {
-		got, lease, err := l.ReadPartition(nil, partition, next[partition], m.ends[partition], Limit{Bytes: segmentBytes})
+		got, lease, err := l.ReadPartition(nil, partition, next[partition], m.ends[partition],
+			Limit{Bytes: segmentBytes})
 		require.NoError(t, err)
 		lease.Release()
 		next[partition] += uint64(len(got))

@@ -29,8 +29,8 @@ type RawEntries struct {
 // entries may be missing before, between and after them.
 const FormatCleaned = 3
 
-// Entries returns the entries without verifying them again. So r must come from a read of this process, whose lease is not released.
-// The iteration accesses the mapped file, so it belongs inside [Lease.Access].
+// Entries returns the entries without verifying them again. So r must come from a read of this process, whose lease is
+// not released. The iteration accesses the mapped file, so it belongs inside [Lease.Access].
 func (r RawEntries) Entries() iter.Seq[Entry] {
 	return func(yield func(Entry) bool) {
 		for rest := r.Bytes; len(rest) > 0; {
@@ -43,11 +43,11 @@ func (r RawEntries) Entries() iter.Seq[Entry] {
 	}
 }
 
-// ReadRaw returns the entry that holds the record at offset or, if this entry was removed (see [Log.Clean]), the next
-// one, and the entries after it in the same segment, as they are stored. [RawEntries.Entries] decodes them. The entries have only records that are visible to
-// readers, and come before offset limit, which must be the first offset of an entry. They take up at most maxBytes
-// together; but ReadRaw returns at least one entry, even if that is longer. Each call verifies their
-// checksums. The bytes are in the mapped file and stay valid until the lease is released.
+// ReadRaw returns entries of one segment in their on-disk encoding, which [RawEntries.Entries] decodes. It starts with
+// the entry that holds the record at offset or, if [Log.Clean] has removed that entry, with the next one. It returns
+// only records that are visible to readers and before the offset limit, which must be the first offset of an entry. The
+// entries take up at most maxBytes, except that the first one is always returned. Each call verifies their checksums.
+// The bytes point into the mapped file, and stay valid until the lease is released.
 //
 // If offset is the end offset, or at least limit, ReadRaw returns no entries, and the lease need not be released. The
 // same holds if all entries from offset to limit were removed; then RawEntries.Next is limit, or the end offset if that
@@ -57,14 +57,14 @@ func (r RawEntries) Entries() iter.Seq[Entry] {
 // damaged; *FaultError; ErrClosed.
 func (l *Log) ReadRaw(offset, limit uint64, maxBytes int) (RawEntries, Lease, error) {
 	var raw RawEntries
-	s, err := l.consistent(func() (*segment, error) {
+	s, err := l.readConsistent(func() (*segment, error) {
 		end := l.end.Load()
 		raw = RawEntries{Next: offset}
 		if offset >= min(end, limit) && offset <= end && offset >= l.FirstOffset() && !l.done.Load() {
 			return nil, nil
 		}
 		for {
-			s, err := l.holder(raw.Next)
+			s, err := l.acquireByOffset(raw.Next)
 			if err == nil {
 				raw, err = s.raw(raw.Next, min(end, limit), maxBytes, l.disk)
 			}
@@ -86,8 +86,8 @@ func (l *Log) ReadRaw(offset, limit uint64, maxBytes int) (RawEntries, Lease, er
 	return raw, Lease{s}, nil
 }
 
-// raw implements ReadRaw for a segment. It returns entries before offset end. Only from a cleaned segment, it may return
-// none; then Next is larger than offset.
+// raw implements ReadRaw for a segment. It returns entries before offset end. Only from a cleaned segment, it may
+// return none; then Next is larger than offset.
 func (s *segment) raw(offset, end uint64, maxBytes int, disk *diskReads) (raw RawEntries, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	limit := s.end.Load()
@@ -111,7 +111,7 @@ func (s *segment) raw(offset, end uint64, maxBytes int, disk *diskReads) (raw Ra
 	}
 	stop := pos + layout.EntrySize(h.BodyLen)
 	for stop+layout.EntryHeaderSize <= limit {
-		bodyLen, first, span := layout.Hop(s.b[stop:])
+		bodyLen, first, span := layout.PeekEntryHeader(s.b[stop:])
 		if first >= end || uint64(span) > end-first || stop+layout.EntrySize(bodyLen)-pos > int64(maxBytes) {
 			break
 		}
@@ -121,7 +121,7 @@ func (s *segment) raw(offset, end uint64, maxBytes int, disk *diskReads) (raw Ra
 		}
 		h, stop = next, stop+layout.EntrySize(next.BodyLen)
 	}
-	raw = RawEntries{Bytes: s.b[pos:stop:stop], Format: layout.Version, Seed: s.stored, Next: h.After().Offset}
+	raw = RawEntries{Bytes: s.b[pos:stop:stop], Format: layout.Version, Seed: s.storedSeed, Next: h.After().Offset}
 	if s.cleaned {
 		raw.Format = FormatCleaned
 		if stop == limit {
@@ -147,21 +147,22 @@ func (l *Log) WaitFor(ctx context.Context, offset uint64) error {
 	return err
 }
 
-// entryReader decodes the entries that [Log.ReadStored] has returned, possibly on another machine. For each entry, it verifies the checksums of the
-// header and the body, and that the entry follows the one before it. Entries of a cleaned segment need only have
-// ascending offsets.
+// entryReader decodes the entries that [Log.ReadStored] has returned, possibly on another machine. For each entry, it
+// verifies the checksums of the header and the body, and that the entry follows the one before it. Entries of a cleaned
+// segment need only have ascending offsets.
 type entryReader struct {
-	b    []byte
-	seed layout.Seed
-	gaps bool
-	last Position
-	any  bool
+	b       []byte
+	seed    layout.Seed
+	gaps    bool     // entries may be missing, because they come from a cleaned segment
+	last    Position // after the previous entry
+	hasLast bool     // last is set
 }
 
 // newEntryReader returns a reader of raw. The error wraps ErrVersion if this library does not know the format.
 func newEntryReader(raw RawEntries) (*entryReader, error) {
 	if len(raw.Bytes) > 0 && raw.Format != layout.Version && raw.Format != FormatCleaned {
-		return nil, fmt.Errorf("%w: the entries have format %d, but this library reads format %d", ErrVersion, raw.Format, layout.Version)
+		return nil, fmt.Errorf("%w: the entries have format %d, but this library reads format %d",
+			ErrVersion, raw.Format, layout.Version)
 	}
 	return &entryReader{b: raw.Bytes, seed: layout.NewSeed(raw.Seed), gaps: raw.Format == FormatCleaned}, nil
 }
@@ -173,16 +174,17 @@ func (r *entryReader) Next() (Entry, bool, error) {
 		return Entry{}, false, nil
 	}
 	h, body, err := layout.ParseEntry(r.b, r.seed)
-	if err == nil && r.any {
+	if err == nil && r.hasLast {
 		err = h.Continues(r.last, r.gaps)
 	}
 	if err == nil && layout.EntrySize(h.BodyLen) > int64(len(r.b)) {
 		err = layout.ErrShortEntry
 	}
 	if err != nil {
-		return Entry{}, false, fmt.Errorf("entry after index %d, offset %d: %w: %w", r.last.Index, r.last.Offset, ErrCorrupt, err)
+		return Entry{}, false, fmt.Errorf("entry after index %d, offset %d: %w: %w",
+			r.last.Index, r.last.Offset, ErrCorrupt, err)
 	}
 	r.b = r.b[layout.EntrySize(h.BodyLen):]
-	r.last, r.any = h.After(), true
+	r.last, r.hasLast = h.After(), true
 	return asEntry(&h, body), true, nil
 }

@@ -142,7 +142,7 @@ func TestEntryReaderFindsDamage(t *testing.T) {
 			require.ErrorIs(t, err, ErrCorrupt)
 		}
 	}
-	bodyLen, _, _ := layout.Hop(raw.Bytes)
+	bodyLen, _, _ := layout.PeekEntryHeader(raw.Bytes)
 	for cut := range raw.Bytes {
 		r, err := newEntryReader(RawEntries{Bytes: raw.Bytes[:cut], Format: raw.Format, Seed: raw.Seed})
 		require.NoError(t, err)
@@ -158,7 +158,8 @@ func TestEntryReaderFindsDamage(t *testing.T) {
 }
 
 func FuzzEntryReader(f *testing.F) {
-	b, p := appendEntry(nil, layout.NewSeed(7), Position{}, 0, &payload{kind: KindData, span: 1, records: []Record{{Value: []byte("v")}}, now: 1})
+	b, p := appendEntry(nil, layout.NewSeed(7), Position{}, 0,
+		&payload{kind: KindData, span: 1, records: []Record{{Value: []byte("v")}}, now: 1})
 	b, _ = appendEntry(b, layout.NewSeed(7), p, 0, &payload{kind: KindControl, body: []byte("c")})
 	f.Add(b, uint32(7))
 	f.Fuzz(func(t *testing.T, b []byte, seed uint32) {

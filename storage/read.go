@@ -13,7 +13,8 @@ import (
 	"github.com/zue-log/zue/storage/internal/layout"
 )
 
-// Lease keeps the bytes that a read returned valid until Release is called. The zero Lease holds nothing.
+// Lease is a reference to a memory-mapped segment. It keeps the slices that a read has returned valid until Release is
+// called. The zero Lease holds nothing.
 type Lease struct{ s *segment }
 
 // Release ends the lease. The slices that came with it must not be accessed any more. Each successful read needs
@@ -36,8 +37,8 @@ func (l Lease) Append(dst, b []byte) (out []byte, err error) {
 	return append(dst, b...), nil
 }
 
-// Access calls read, which accesses slices that came with the lease, and returns its error. If the disk fails to deliver the mapped bytes,
-// read is interrupted as by a panic, and Access returns a *FaultError.
+// Access calls read, which accesses slices that came with the lease, and returns its error. If the disk fails to
+// deliver the mapped bytes, read is interrupted as by a panic, and Access returns a *FaultError.
 func (l Lease) Access(read func() error) (err error) {
 	if l.s != nil {
 		defer catchFault(l.s.path, &err, debug.SetPanicOnFault(true))
@@ -62,7 +63,7 @@ func (l Lease) Access(read func() error) (err error) {
 // the record's entry is damaged; *FaultError; ErrClosed.
 func (l *Log) Read(offset uint64) (Record, Lease, error) {
 	var rec Record
-	lease, err := l.readAt(offset, func(s *segment) error { return s.read(offset, &l.unzip, &rec) })
+	lease, err := l.readAt(offset, func(s *segment) error { return s.read(offset, &l.decompressed, &rec) })
 	if err != nil {
 		return Record{}, Lease{}, err
 	}
@@ -76,7 +77,7 @@ func (l *Log) ReadInto(offset uint64, dst []byte) (Record, []byte, error) {
 	out := dst
 	lease, err := l.readAt(offset, func(s *segment) (err error) {
 		defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-		if err := s.read(offset, &l.unzip, &rec); err != nil {
+		if err := s.read(offset, &l.decompressed, &rec); err != nil {
 			return err
 		}
 		out = copyRecord(&rec, dst)
@@ -92,10 +93,10 @@ func (l *Log) ReadInto(offset uint64, dst []byte) (Record, []byte, error) {
 // errGone says that a segment was removed or replaced before a read could acquire it.
 var errGone = errors.New("the segment is gone")
 
-// consistent calls read, and repeats the call if TruncateSuffix or Reset changed the log in the meantime: then read may
-// have seen the log partly as it was before and partly as it was after. It also repeats the call after errGone. read
-// returns the segment that it holds, or nil.
-func (l *Log) consistent(read func() (*segment, error)) (*segment, error) {
+// readConsistent runs a lock-free read, and retries it if TruncateSuffix or Reset ran concurrently, because read may
+// then have seen a mix of the old and the new log. It also retries if a segment was removed under the read (errGone).
+// read returns the segment that it holds, or nil. The caller must release the segment of the last attempt.
+func (l *Log) readConsistent(read func() (*segment, error)) (*segment, error) {
 	for {
 		epoch := l.epoch.Load()
 		s, err := read()
@@ -106,11 +107,11 @@ func (l *Log) consistent(read func() (*segment, error)) (*segment, error) {
 	}
 }
 
-// readAt calls read with the segment that holds the record at offset, and repeats the call like consistent. It returns
-// a lease of that segment, or the zero Lease with an error.
+// readAt calls read with the segment that holds the record at offset, and retries after a concurrent truncation. It
+// returns a lease on that segment, or the zero Lease with an error.
 func (l *Log) readAt(offset uint64, read func(s *segment) error) (Lease, error) {
-	s, err := l.consistent(func() (*segment, error) {
-		s, err := l.holder(offset)
+	s, err := l.readConsistent(func() (*segment, error) {
+		s, err := l.acquireByOffset(offset)
 		if err == nil {
 			err = read(s)
 		}
@@ -122,30 +123,33 @@ func (l *Log) readAt(offset uint64, read func(s *segment) error) (Lease, error) 
 	return Lease{s}, nil
 }
 
-// beginCut must be called after the end offset was lowered and before the segments change. endCut must be called when
-// the segments no longer have the removed entries, and before the next append. If a reader finds the epoch unchanged,
-// the end and the segments that it has loaded belong together, and the segments have no removed entries.
-func (l *Log) beginCut() { l.epoch.Add(1) }
+// beginTruncation increments l.epoch, which works like a sequence lock: readers retry if it changes during their read.
+// Call it after lowering the end offset, and before changing the segments.
+func (l *Log) beginTruncation() { l.epoch.Add(1) }
 
-func (l *Log) endCut() {
+// endTruncation increments l.epoch again, so that reads that overlapped a truncation retry, and wakes waiting readers.
+// Call it once the segments no longer have the removed entries, and before the next append.
+func (l *Log) endTruncation() {
 	l.epoch.Add(1)
 	l.grown.notify()
 }
 
-// readError releases s, and returns err with the offset that was read. s is nil if no segment was found.
+// readError ends a failed read of offset in s: it reports any damage, releases s, and adds the offset to err. If s is
+// nil, it returns err unchanged.
 func (l *Log) readError(offset uint64, s *segment, err error) error {
 	if s == nil {
 		return err
 	}
-	l.report(err)
+	l.reportDamage(err)
 	return errors.Join(fmt.Errorf("read offset %d: %w", offset, err), s.release())
 }
 
-// report counts the damage in err, if there is any, and calls the hook for it.
-func (l *Log) report(err error) {
+// reportDamage does nothing unless err is a *CorruptionError. Then it counts the damage, stops trusting cached
+// information about the segment, and calls Events.Corrupted.
+func (l *Log) reportDamage(err error) {
 	if damage, ok := errors.AsType[*CorruptionError](err); ok {
 		l.stats.corruptions.Add(1)
-		l.suspect(damage.Path)
+		l.markSuspect(damage.Path)
 		l.verified.clear()
 		if hook := l.opts.Events.Corrupted; hook != nil {
 			hook(damage)
@@ -153,15 +157,15 @@ func (l *Log) report(err error) {
 	}
 }
 
-// holder returns the segment that holds the record at offset. The caller must release it.
-func (l *Log) holder(offset uint64) (*segment, error) {
+// acquireByOffset returns the segment that holds the record at offset. The caller must release it.
+func (l *Log) acquireByOffset(offset uint64) (*segment, error) {
 	for {
 		if l.done.Load() {
 			return nil, ErrClosed
 		}
 		// Load end before segments, so that segments holds all records before end.
 		end := l.end.Load()
-		s := segmentOf(*l.segments.Load(), offset)
+		s := segmentByOffset(*l.segments.Load(), offset)
 		if offset >= end || s == nil {
 			return nil, &OffsetError{Offset: offset, First: l.FirstOffset(), End: end}
 		}
@@ -173,9 +177,9 @@ func (l *Log) holder(offset uint64) (*segment, error) {
 	}
 }
 
-// segmentOf returns the only segment that can hold the record at offset, or nil if offset is before all segments. If
-// several segments start at the same offset, only the last of them can have records.
-func segmentOf(segments []*segment, offset uint64) *segment {
+// segmentByOffset returns the only segment that can hold the record at offset, or nil if offset is before all segments.
+// If several segments start at the same offset, only the last of them can have records.
+func segmentByOffset(segments []*segment, offset uint64) *segment {
 	n := sort.Search(len(segments), func(i int) bool { return segments[i].before.Offset > offset })
 	if n == 0 {
 		return nil
@@ -184,11 +188,12 @@ func segmentOf(segments []*segment, offset uint64) *segment {
 }
 
 // copyOf returns the segment that has replaced s after a repair or truncation, or nil if s is still in the log, or was
-// removed or cleaned, or if the copy cannot be mapped. The entries that both have are at the same positions. The caller must release it.
+// removed or cleaned, or if the copy cannot be mapped. The entries that both have are at the same positions. The caller
+// must release it.
 func (l *Log) copyOf(s *segment) *segment {
 	for {
-		now := segmentWith(*l.segments.Load(), s.first())
-		if now == nil || now == s || now.before != s.before || now.stored != s.stored || l.done.Load() {
+		now := segmentByIndex(*l.segments.Load(), s.first())
+		if now == nil || now == s || now.before != s.before || now.storedSeed != s.storedSeed || l.done.Load() {
 			return nil
 		}
 		if err := now.pin(); err == nil {
@@ -222,8 +227,9 @@ func copyRecord(rec *Record, dst []byte) []byte {
 	return dst
 }
 
-// read decodes the record at offset. Only a cleaned segment, or an imported batch, may lack it.
-func (s *segment) read(offset uint64, z *unzipped, rec *Record) (err error) {
+// read decodes the record at offset into rec. It returns ErrNoRecord if cleaning has removed the record, or if its
+// batch was imported without it. Anywhere else, a missing record is corruption.
+func (s *segment) read(offset uint64, z *decompressionCache, rec *Record) (err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	e, err := s.entryWith(offset, s.end.Load())
 	if err != nil {
@@ -242,16 +248,16 @@ func (s *segment) read(offset uint64, z *unzipped, rec *Record) (err error) {
 	return s.corrupt(e.pos, e.h.Index, offset, err)
 }
 
-// foundEntry is an entry that was found by an offset.
+// foundEntry is the entry that a search for an offset has found in a segment.
 type foundEntry struct {
-	pos    int64
-	record int // see locate
+	pos    int64 // file position of the entry
+	record int   // position in body from which to scan for the record; 0 stands for the first record
 	h      layout.EntryHeader
 	body   []byte
 }
 
-// entryWith returns the verified entry that holds the record at offset or, if a cleaned segment lacks it, the next one
-// before position end. Without such an entry, the error is ErrNoRecord.
+// entryWith returns the verified entry that holds the record at offset or, if cleaning has removed that entry, the next
+// one before file position end. Without such an entry, the error is ErrNoRecord.
 func (s *segment) entryWith(offset uint64, end int64) (e foundEntry, err error) {
 	if e.pos, e.record, err = s.locate(offset, end); err != nil {
 		return e, err
@@ -266,7 +272,7 @@ func (s *segment) entryWith(offset uint64, end int64) (e foundEntry, err error) 
 }
 
 // read decodes the record at offset, or returns ErrNoRecord.
-func (e *foundEntry) read(offset uint64, z *unzipped, rec *Record) error {
+func (e *foundEntry) read(offset uint64, z *decompressionCache, rec *Record) error {
 	body, first, err := batchWith(&e.h, e.body, offset)
 	if err != nil {
 		return err
@@ -278,7 +284,8 @@ func (e *foundEntry) read(offset uint64, z *unzipped, rec *Record) error {
 	return findRecord(&r, e.record, offset, rec)
 }
 
-// findRecord decodes the record at offset, or returns ErrNoRecord. It looks from a position in the batch on; 0 stands for the first record.
+// findRecord decodes the record at offset, or returns ErrNoRecord. It looks from a position in the batch on; 0 stands
+// for the first record.
 func findRecord(r *batch.Reader, position int, offset uint64, rec *Record) error {
 	if position > 0 {
 		if err := r.Seek(position); err != nil {
@@ -317,7 +324,7 @@ func (s *segment) locate(offset uint64, end int64) (pos int64, record int, err e
 		return s.locateNext(offset, &p, n > 0, end)
 	}
 	for pos+layout.EntryHeaderSize <= end {
-		bodyLen, first, span := layout.Hop(s.b[pos:])
+		bodyLen, first, span := layout.PeekEntryHeader(s.b[pos:])
 		if offset < first {
 			return 0, 0, s.corrupt(pos, 0, offset, layout.ErrBreak)
 		}
@@ -332,9 +339,9 @@ func (s *segment) locate(offset uint64, end int64) (pos int64, record int, err e
 	return 0, 0, s.corrupt(pos, 0, offset, layout.ErrShortEntry)
 }
 
-// locateNext implements locate for a cleaned segment, from the index point p on. exact says that p is a point of the
-// index, so that its entry does not start after the offset. locateNext verifies the header of each entry, to tell a
-// missing entry from a damaged one.
+// locateNext scans a cleaned segment from the index point p for the first entry that ends after offset, and returns the
+// same results as locate. exact is false if p only stands for the start of the segment. Each header is verified, so
+// that a damaged entry is not mistaken for a removed one.
 func (s *segment) locateNext(offset uint64, p *layout.Point, exact bool, end int64) (pos int64, record int, err error) {
 	start := int64(p.Entry)
 	for pos = start; pos < end; {
@@ -374,9 +381,9 @@ func (s *segment) isEntry(pos int64, offset uint64, end int64) bool {
 	return err == nil && h.Holds(offset) == nil
 }
 
-// checkedBlock is the number of bytes of a segment for which segment.checked has one bit. The bit says that the body of
-// the entry that starts in this block has been verified. Only bodies of at least this length set a bit, so that one bit
-// cannot stand for two entries. Verifying a shorter body takes less than half a microsecond.
+// checkedBlock is the size, in bytes, from which the log remembers that it has verified a body, instead of computing
+// the checksum at each read; a shorter body takes less than half a microsecond. segment.checked has one bit for each
+// block of this size, which is unambiguous because at most one such entry can start in a block.
 const checkedBlock = 4096
 
 // entry returns the header and the body of the entry at pos after verifying both.
@@ -398,7 +405,8 @@ func (s *segment) entry(pos, end int64) (h layout.EntryHeader, body []byte, err 
 	return h, body, nil
 }
 
-// noteUniform finds the index points of an entry from which on all records up to the next point have the same size.
+// noteUniform records in s.uniform the index intervals, within the entry at pos, whose records all have the same size.
+// Later reads can then compute the position of a record instead of scanning for it.
 func (s *segment) noteUniform(pos int64, h *layout.EntryHeader, body []byte) {
 	if h.Kind != layout.KindData {
 		return
@@ -418,8 +426,8 @@ func (s *segment) noteUniform(pos int64, h *layout.EntryHeader, body []byte) {
 	}
 }
 
-// isUniform reports whether all records from p, which is point n-1, up to point n have this size. r reads the body of
-// p's entry.
+// isUniform reports whether all records between the index points n-1 (which is p) and n have size bytes and consecutive
+// offsets. r reads the batch that contains p.
 func (s *segment) isUniform(r batch.Reader, n int, p *layout.Point, size uint32) bool {
 	q := s.ix.point(n)
 	if !s.ix.valid(n-1) || !s.ix.valid(n) || q.Entry != p.Entry || r.Seek(int(firstRecord(p))) != nil {
@@ -457,20 +465,20 @@ func (b *bitSet) has(i int) bool {
 	return words != nil && (*words)[uint(i)/32].Load()>>(uint(i)%32)&1 != 0
 }
 
-// unzipped caches the compressed batch that was read last, so that reading its records one by one decompresses it only
-// once. The garbage collector empties the cache, because the batch can have MaxDecompressedBytes. It is safe for concurrent use.
-type unzipped struct {
-	last atomic.Pointer[weak.Pointer[unzippedBody]]
+// decompressionCache holds the most recently decompressed batch, so that reading its records one by one decompresses it
+// only once. The pointer is weak, because the batch can take MaxDecompressedBytes. It is safe for concurrent use.
+type decompressionCache struct {
+	last atomic.Pointer[weak.Pointer[decompressedBatch]]
 }
 
-type unzippedBody struct {
+type decompressedBatch struct {
 	id   batchID
 	body []byte // decompressed
 }
 
 // batchID identifies a batch for a cache, either by its entry or by its segment.
 type batchID struct {
-	container uint64 // the hash chain of the entry, or the first index of the segment
+	container uint64 // the chain hash of the entry, or the first index of the segment
 	position  uint64 // the batch's global offset, or its position in the segment
 	seed      uint32 // of the segment, which changes when it is cleaned
 	checksum  uint32 // of the entry's body, or of the batch
@@ -481,12 +489,16 @@ func batchIn(h *layout.EntryHeader, first uint64) batchID {
 	return batchID{container: h.ChainHash, position: first, checksum: h.BodyCRC}
 }
 
-// errReserve marks an error of a reader's reserve function, which is no damage.
+// errReserve wraps a caller's refusal to reserve memory for decompressing a batch, so that it is not mistaken for
+// corruption.
 var errReserve = errors.New("decompress")
 
-// reader returns a reader of the records of a verified batch, which starts at offset first.
-// If reserve is not nil, it can refuse the decompression: see [Log.ReadPartitionRecord].
-func (z *unzipped) reader(id batchID, first uint64, body []byte, reserve func(bytes int) error) (batch.Reader, error) {
+// reader returns a reader for the verified batch body, whose base offset is first. A compressed batch is decompressed,
+// or taken from the cache. Before that, reserve, if not nil, is called with the decompressed size, and can refuse with
+// an error.
+func (z *decompressionCache) reader(
+	id batchID, first uint64, body []byte, reserve func(bytes int) error,
+) (batch.Reader, error) {
 	r, err := batch.NewReader(body, first)
 	if err == nil || !errors.Is(err, batch.ErrCompressed) {
 		return r, err
@@ -504,6 +516,6 @@ func (z *unzipped) reader(id batchID, first uint64, body []byte, reserve func(by
 	if body, err = batch.Decompress(nil, body, MaxDecompressedBytes); err != nil {
 		return batch.Reader{}, err
 	}
-	z.last.Store(new(weak.Make(&unzippedBody{id, body})))
+	z.last.Store(new(weak.Make(&decompressedBatch{id, body})))
 	return batch.NewReader(body, first)
 }

@@ -65,7 +65,9 @@ func (m *model) batch(t testing.TB, rng *rand.Rand) []byte {
 			r.Key, r.Value = []byte{}, fmt.Appendf(nil, "%d", rng.Uint64())
 		case 2:
 			r.Key, r.Value = fmt.Appendf(nil, "key %d", i), []byte{}
-			r.Headers = []RecordHeader{{Key: []byte{}, Value: nil}, {Key: []byte("h"), Value: []byte{}}, {Key: []byte("x"), Value: r.Key}}
+			r.Headers = []RecordHeader{
+				{Key: []byte{}, Value: nil}, {Key: []byte("h"), Value: []byte{}}, {Key: []byte("x"), Value: r.Key},
+			}
 		case 3:
 			r.Key = bytes.Repeat([]byte("k"), rng.IntN(size))
 		}
@@ -93,7 +95,11 @@ func TestReadModel(t *testing.T) {
 	for seed := range uint64(6) {
 		rng := rand.New(rand.NewPCG(seed, 1))
 		dir := t.TempDir()
-		o := Options{Sync: SyncNever(), SegmentBytes: MinSegmentBytes << (2 * (seed % 3)), IndexInterval: 64 << (3 * (seed / 2))}
+		o := Options{
+			Sync:          SyncNever(),
+			SegmentBytes:  MinSegmentBytes << (2 * (seed % 3)),
+			IndexInterval: 64 << (3 * (seed / 2)),
+		}
 		l := open(t, dir, o)
 		var m model
 		for round := range 2 {
@@ -266,7 +272,8 @@ func TestBitFlips(t *testing.T) {
 	}
 }
 
-// checkFlipped reads everything in l, whose first segment is damaged at position pos and ends at the place after.
+// checkFlipped reads everything in l, whose first segment is damaged at position pos and ends at the log position
+// after.
 func checkFlipped(t *testing.T, l *Log, m *model, pos int64, after Position) {
 	t.Helper()
 	var damage *CorruptionError
@@ -359,7 +366,7 @@ func TestReadWhileAppending(t *testing.T) {
 					return
 				}
 				_, err = l.FindEntry(offset)
-				entries, lease, err2 := l.ReadEntries(nil, l.FirstPosition().Index+1, math.MaxUint64, 1000)
+				entries, lease, err2 := l.ReadEntries(nil, l.CleanedEnd().Index+1, math.MaxUint64, 1000)
 				if err := errors.Join(err, err2); err != nil && !errors.Is(err, ErrOutOfRange) && !errors.Is(err, ErrNoEntry) {
 					t.Errorf("read entries %d: %v, %v", len(entries), err, err2)
 					return

@@ -15,15 +15,19 @@ import (
 	"github.com/zue-log/zue/storage/internal/layout"
 )
 
-// ReadPartitionRecord returns the record at an offset of a partition, and the batch that holds it, without its Term. The caller must know that
-// the record is committed. Both results stay valid until the lease is released, as described for [Log.Read].
+// ReadPartitionRecord returns the record at an offset of a partition, and the batch that holds it, without its Term.
+// The caller must know that the record is committed. Both results stay valid until the lease is released, as described
+// for [Log.Read].
 //
-// If the batch is compressed, ReadPartitionRecord first calls reserve with the bytes that the decompressed batch takes. It verifies the
-// batch's checksum, unless the batch is long and an earlier call has verified it in the last 10 seconds.
+// If the batch is compressed, ReadPartitionRecord first calls reserve with the bytes that the decompressed batch takes.
+// It verifies the batch's checksum, unless the batch is long and an earlier call has verified it in the last 10
+// seconds.
 //
 // Errors: ErrNoRecord if the log does not have the record; the error of reserve; and those of [Log.ReadPartition].
-func (l *Log) ReadPartitionRecord(partition uint32, offset uint64, reserve func(bytes int) error) (rec Record, b PartitionBatch, _ Lease, err error) {
-	s, err := l.consistent(func() (*segment, error) {
+func (l *Log) ReadPartitionRecord(
+	partition uint32, offset uint64, reserve func(bytes int) error,
+) (rec Record, b PartitionBatch, _ Lease, err error) {
+	s, err := l.readConsistent(func() (*segment, error) {
 		s, found, err := l.findBatch(partition, offset)
 		if err == nil {
 			b, err = s.readRecord(&found, offset, reserve, &rec)
@@ -32,13 +36,14 @@ func (l *Log) ReadPartitionRecord(partition uint32, offset uint64, reserve func(
 	})
 	if err != nil {
 		Lease{s}.Release()
-		l.report(err)
+		l.reportDamage(err)
 		return Record{}, PartitionBatch{}, Lease{}, fmt.Errorf("read offset %d of the partition: %w", offset, err)
 	}
 	return rec, b, Lease{s}, nil
 }
 
-// verifiedBatch is a batch whose checksum was right a short time ago.
+// verifiedBatch locates a batch whose checksum was verified recently, so that reads of its single records can skip that
+// work.
 type verifiedBatch struct {
 	row     layout.PartitionRow
 	end     uint64      // the offset after it
@@ -48,17 +53,19 @@ type verifiedBatch struct {
 	epoch   uint64      // of the log, which changes when the log is truncated
 }
 
-// acquireSegment returns the batch's segment, which the caller must release, or nil if it has been removed or cleaned since.
+// acquireSegment returns the batch's segment, which the caller must release, or nil if it has been removed or cleaned
+// since.
 func (b *verifiedBatch) acquireSegment(segments []*segment) *segment {
-	s := segmentWith(segments, b.segment)
-	unchanged := s != nil && s.first() == b.segment && s.stored == b.seed
+	s := segmentByIndex(segments, b.segment)
+	unchanged := s != nil && s.first() == b.segment && s.storedSeed == b.seed
 	if !unchanged || s.acquire() != nil {
 		return nil
 	}
 	return s
 }
 
-// findBatch returns the last batch of a partition that starts at or before offset. The caller must release the segment, also after an error.
+// findBatch returns the last batch of a partition that starts at or before offset. The caller must release the segment,
+// also after an error.
 func (l *Log) findBatch(partition uint32, offset uint64) (*segment, verifiedBatch, error) {
 	epoch := l.epoch.Load()
 	segments := *l.segments.Load()
@@ -80,10 +87,11 @@ func (l *Log) findBatch(partition uint32, offset uint64) (*segment, verifiedBatc
 	return search.best, b, err
 }
 
-// verifyBatch verifies the batch in the first row, and indexes it if it is long.
+// verifyBatch loads and verifies the batch to which the first of rows points. For a long batch, it also builds an index
+// of its records.
 func (s *segment) verifyBatch(rows partitionRows) (b verifiedBatch, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	b = verifiedBatch{row: rows.row(0), segment: s.first(), seed: s.stored}
+	b = verifiedBatch{row: rows.row(0), segment: s.first(), seed: s.storedSeed}
 	end := s.end.Load()
 	pages := s.log.disk.loader(s.m, &s.resident, end)
 	pages.load(int64(b.row.Position), int64(b.row.Length))
@@ -99,12 +107,14 @@ func (s *segment) verifyBatch(rows partitionRows) (b verifiedBatch, err error) {
 }
 
 // readRecord decodes the record at offset from a batch of s, and returns that batch.
-func (s *segment) readRecord(b *verifiedBatch, offset uint64, reserve func(bytes int) error, rec *Record) (_ PartitionBatch, err error) {
+func (s *segment) readRecord(
+	b *verifiedBatch, offset uint64, reserve func(bytes int) error, rec *Record,
+) (_ PartitionBatch, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	row := &b.row
 	body := s.b[row.Position:][:row.Length:row.Length]
 	id := batchID{container: b.segment, seed: b.seed, position: uint64(row.Position), checksum: row.Checksum}
-	records, err := s.log.unzip.reader(id, row.Offset, body, reserve)
+	records, err := s.log.decompressed.reader(id, row.Offset, body, reserve)
 	if err == nil {
 		err = findRecord(&records, b.index.positionBefore(offset-row.Offset), offset, rec)
 	}
@@ -128,9 +138,11 @@ const (
 // recordIndex is a sparse index of the records in one batch, in ascending order.
 type recordIndex []recordPoint
 
+// recordPoint maps the offset delta of a record to its byte position within the batch.
 type recordPoint struct{ offsetDelta, position uint32 }
 
-// newRecordIndex returns the index of a batch. A compressed batch has an empty one, and the index of a malformed batch ends early.
+// newRecordIndex returns the index of a batch. A compressed batch has an empty one, and the index of a malformed batch
+// ends early.
 func newRecordIndex(body []byte) recordIndex {
 	records, err := batch.NewReader(body, 0)
 	if err != nil {
@@ -150,7 +162,8 @@ func newRecordIndex(body []byte) recordIndex {
 	}
 }
 
-// positionBefore returns the position in the batch from which to look for the record with this offset delta, or 0 for the first record.
+// positionBefore returns the position in the batch from which to look for the record with this offset delta, or 0 for
+// the first record.
 func (x recordIndex) positionBefore(delta uint64) int {
 	n := sort.Search(len(x), func(i int) bool { return uint64(x[i].offsetDelta) > delta })
 	if n == 0 {
@@ -159,9 +172,9 @@ func (x recordIndex) positionBefore(delta uint64) int {
 	return int(x[n-1].position)
 }
 
-// batchCache has the long batches that were verified recently, so that reading one record does not cost as much as finding and
-// reading its whole batch. It starts again after loadedFor, because the kernel may have read a batch from a failing disk since then.
-// It is safe for concurrent use.
+// batchCache remembers long batches that were verified recently, so that reading one record does not cost as much as
+// finding and checksumming its whole batch. It expires after loadedFor, because the kernel may have reread a batch from
+// a failing disk. It is safe for concurrent use.
 type batchCache struct {
 	mu      sync.RWMutex
 	batches map[cacheKey][]verifiedBatch // each list is sorted by offset
@@ -169,6 +182,7 @@ type batchCache struct {
 	since   time.Time                    // when batches was empty
 }
 
+// cacheKey selects a list of batches in a batchCache. offsetRange is the offset divided by cacheRange.
 type cacheKey struct{ partition, offsetRange uint64 }
 
 func (c *batchCache) expired(now time.Time) bool { return now.Sub(c.since).Abs() > loadedFor }

@@ -25,7 +25,9 @@ func appendNumbered(t testing.TB, l *Log, n int, codec batch.Codec) {
 	}
 	body, err := batch.AppendCompressed(nil, records, 1, codec)
 	require.NoError(t, err)
-	table := batch.AppendTable(nil, []batch.Row{{Partition: 7, Count: uint32(n), Offset: last.Offset, Length: uint32(len(body)), Checksum: batch.Checksum(body)}})
+	table := batch.AppendTable(nil, []batch.Row{{
+		Partition: 7, Count: uint32(n), Offset: last.Offset, Length: uint32(len(body)), Checksum: batch.Checksum(body),
+	}})
 	require.NoError(t, l.WriteEntries(NewEntry(last.Index+1, 1, KindBatches, append(table, body...))))
 }
 

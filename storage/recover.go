@@ -28,28 +28,28 @@ type Recovery struct {
 // Recovery returns what Open found and did.
 func (l *Log) Recovery() Recovery { return l.recovery }
 
-// recovering is the state of one run of recovery.
+// recovering holds the temporary state of Open while it finds the segments and recovers from a crash.
 type recovering struct {
 	*Log
-	starts   []uint64 // indexes of the segments' first entries, from the file names
-	obsolete []uint64 // the same for the segments before the origin
-	segments []*segment
-	limit    uint64   // the highest index that the current segment can have: truncated entries may follow it
-	at       Position // after the last intact entry
-	mark     uint64   // the largest durable mark seen
-	dirty    bool     // files were changed
-	source   layout.Source
+	starts       []uint64 // indexes of the segments' first entries, from the file names
+	obsolete     []uint64 // like starts, for leftover segments from before the beginning of the log
+	segments     []*segment
+	limit        uint64   // the highest index that the current segment can have: truncated entries may follow it
+	at           Position // after the last intact entry
+	durableIndex uint64   // the largest durable index seen
+	dirty        bool     // files were changed
+	source       layout.Source
 
-	indexed      map[uint64]bool // the starts of segments with an index file
-	summaryFiles map[uint64]bool // the starts of summaries with a file that is not in use
-	used         []*summary
+	indexed      map[uint64]bool // by first entry index: the segments that have an index file
+	summaryFiles map[uint64]bool // by first entry index: the summary files that are not in use
+	used         []*summary      // the summaries that were loaded
 }
 
 // recover opens the segments and scans those without a footer. It cuts off the end of the log if that is invalid
 // and not known to have been durable, and makes all other entries durable.
 func (l *Log) recover() (err error) {
 	defer catchFault(l.dir, &err, debug.SetPanicOnFault(true))
-	r := &recovering{Log: l, mark: l.state.mark}
+	r := &recovering{Log: l, durableIndex: l.state.durableIndex}
 	if err := r.list(); err != nil {
 		return err
 	}
@@ -70,25 +70,25 @@ func (l *Log) recover() (err error) {
 	if err != nil {
 		return err
 	}
-	l.first.Store(new(Position(r.state.now.Origin)))
-	l.base.Store(l.first.Load())
+	l.origin.Store(new(Position(r.state.current.Origin)))
+	l.cleanedEnd.Store(l.origin.Load())
 	for _, s := range r.segments {
 		if s.cleaned {
-			l.raiseBase(&s.last)
+			l.advanceCleanedEnd(&s.last)
 		}
 	}
 	l.written = r.at
 	l.durable.Store(r.at.Index)
-	l.tail = tail{place: r.at}
+	l.tail = tail{logPos: r.at}
 	if l.tail.kind, err = kindOfLast(r.segments); err != nil {
 		return err
 	}
-	l.setKeep((*State)(&l.state.now.User))
+	l.setKeep((*State)(&l.state.current.User))
 	l.end.Store(r.at.Offset)
 	if l.opts.ManualCommit {
-		base := l.base.Load()
-		l.visible.committed, l.visible.shown = base.Index, base.Index
-		l.end.Store(base.Offset)
+		cleanedEnd := l.cleanedEnd.Load()
+		l.visible.committed, l.visible.shown = cleanedEnd.Index, cleanedEnd.Index
+		l.end.Store(cleanedEnd.Offset)
 	}
 	n := len(r.segments)
 	if n == 0 {
@@ -146,13 +146,14 @@ func (r *recovering) list() error {
 	return nil
 }
 
-// begin sets r.at to the place before the log's first entry, and finishes an interrupted Reset.
+// begin sets r.at to the log position before the log's first entry, and finishes an interrupted Reset.
 func (r *recovering) begin() error {
-	now := r.state.now
+	now := r.state.current
 	switch {
 	case now.Sequence == 0:
 		if len(r.starts) > 0 {
-			r.opts.Logger.Warn("the state file is missing; the log starts with the first existing segment", "dir", r.dir)
+			r.opts.Logger.Warn("the state file is missing; the log starts with the first existing segment",
+				"dir", r.dir)
 			s, err := r.openSegment(r.starts[0])
 			if err != nil {
 				return r.badHeader(r.starts[0], err)
@@ -170,13 +171,13 @@ func (r *recovering) begin() error {
 				return err
 			}
 		}
-		r.state.now.Origin = now.Origin
+		r.state.current.Origin = now.Origin
 	case now.Reset:
 		if err := r.drop(0, len(r.starts)); err != nil {
 			return err
 		}
 		if r.opts.ReadOnly {
-			r.state.mark = now.Origin.Index
+			r.state.durableIndex = now.Origin.Index
 		} else if err := r.endReset(); err != nil {
 			return err
 		}
@@ -186,18 +187,19 @@ func (r *recovering) begin() error {
 		r.obsolete = r.starts[:n]
 		r.starts = r.starts[n:]
 	}
-	r.at = r.state.now.Origin
-	r.mark = r.state.mark
+	r.at = r.state.current.Origin
+	r.durableIndex = r.state.durableIndex
 	return nil
 }
 
-// endReset saves that all segments from before the reset are gone.
+// endReset completes a [Log.Reset] whose segments have been deleted: it syncs the directory, and clears the state
+// file's flag for a reset in progress.
 func (l *Log) endReset() error {
 	if err := l.fs.SyncDir(l.dir); err != nil {
 		return err
 	}
-	next := l.state.now
-	if err := l.state.saveMark(next.Origin.Index, true); err != nil {
+	next := l.state.current
+	if err := l.state.saveDurableIndex(next.Origin.Index, true); err != nil {
 		return err
 	}
 	next.Reset = false
@@ -256,12 +258,18 @@ var errName = errors.New("the file's name is not the index of its first entry")
 // was durable before the file got its name.
 func (r *recovering) badHeader(first uint64, err error) error {
 	if isBadHeader(err) {
-		return &CorruptionError{Path: r.path(layout.SegmentName(first)), Index: first, Offset: r.at.Offset, Reason: err.Error()}
+		return &CorruptionError{
+			Path:   r.path(layout.SegmentName(first)),
+			Index:  first,
+			Offset: r.at.Offset,
+			Reason: err.Error(),
+		}
 	}
 	return err
 }
 
-// openAll opens the segments in order, until the log ends.
+// openAll opens the segments in order, and checks that each continues the previous one. It scans the unsealed ones, and
+// cuts off a torn write at the end of the log.
 func (r *recovering) openAll() error {
 	for i := 0; i < len(r.starts); i++ {
 		if n := r.useSummary(i); n > 0 {
@@ -316,26 +324,28 @@ func (r *recovering) openAll() error {
 			return r.cut(i, stop)
 		}
 	}
-	if r.mark > r.at.Index {
+	if r.durableIndex > r.at.Index {
 		return &CorruptionError{Path: r.dir, Index: r.at.Index + 1, Offset: r.at.Offset,
-			Reason: fmt.Sprintf("entries up to %d are missing, although they were durable", r.mark)}
+			Reason: fmt.Sprintf("entries up to %d are missing, although they were durable", r.durableIndex)}
 	}
 	return nil
 }
 
-// dropCovered removes the segments from number i on that s, the cleaned segment before them, has replaced. The process
-// was killed before it removed them.
+// dropCovered removes the segments in r.starts[i:] that were merged into the cleaned segment s. They are left over if
+// the process was killed during Clean.
 func (r *recovering) dropCovered(s *segment, i int) error {
 	if !s.sealed {
-		return s.corrupt(int64(len(s.b)), s.first(), s.before.Offset, errors.New("the footer and the index of a cleaned segment are damaged"))
+		reason := errors.New("the footer and the index of a cleaned segment are damaged")
+		return s.corrupt(int64(len(s.b)), s.first(), s.before.Offset, reason)
 	}
 	r.limit = math.MaxUint64 // no truncated entries follow
 	n, _ := slices.BinarySearch(r.starts[i:], s.last.Index+1)
 	return r.drop(i, i+n)
 }
 
-// restoreFooter writes the footer of s again, if s is the last segment: the footer may be in the page cache only, and
-// without it truncated entries would be back. If the footer is damaged, it is restored from the segment's index.
+// restoreFooter rewrites and syncs the footer of s in two cases. If the footer is damaged, it is rebuilt from the
+// index. And if s is the last segment, its footer may be only in the page cache, where losing it would bring truncated
+// entries back.
 func (r *recovering) restoreFooter(s *segment, last bool) error {
 	if !s.sealed {
 		if err := r.remakeFooter(s); err != nil {
@@ -346,7 +356,7 @@ func (r *recovering) restoreFooter(s *segment, last bool) error {
 	if !s.sealed || !last || r.opts.ReadOnly {
 		return nil
 	}
-	if err := s.writeFooter(s.foot); err != nil {
+	if err := s.writeFooter(s.footerPos); err != nil {
 		return err
 	}
 	return s.file.Sync()
@@ -364,15 +374,15 @@ func (r *recovering) remakeFooter(s *segment) error {
 	}
 	if r.checkIndex(s, ix, cov) == nil && s.footerBehind(cov.End) == at {
 		r.opts.Logger.Warn("segment footer is damaged; using the index instead", "file", s.path)
-		s.last, s.foot, s.sealed = cov.Last, at, true
+		s.last, s.footerPos, s.sealed = cov.Last, at, true
 		s.end.Store(cov.End)
 		s.maxTime.Store(cov.MaxTime)
 	}
 	return ix.close()
 }
 
-// footerBehind returns the position of the footer of a sealed segment whose entries end at pos. If truncated entries
-// follow, the footer comes after them. In a segment that is not sealed, the file is longer.
+// footerBehind returns the file position at which the footer belongs if the segment's entries end at pos. It skips any
+// entries that TruncateSuffix has left in the file after pos.
 func (s *segment) footerBehind(pos int64) int64 {
 	for {
 		h, err := layout.ParseEntryHeader(s.b[min(pos, int64(len(s.b))):], s.seed)
@@ -387,7 +397,7 @@ func (s *segment) footerBehind(pos int64) int64 {
 func (r *recovering) openSealed(s *segment) error {
 	ix, cov, err := openIndex(r.fs, s.indexPath(), !r.opts.ReadOnly)
 	if err == nil {
-		if cov.Seed == s.stored && cov.End == s.end.Load() && cov.Last == s.last {
+		if cov.Seed == s.storedSeed && cov.End == s.end.Load() && cov.Last == s.last {
 			s.ix = ix
 			return r.cutToSize(s)
 		}
@@ -410,19 +420,20 @@ func (r *recovering) openSealed(s *segment) error {
 	return r.cutToSize(s)
 }
 
-// cutToSize closes the files of s, a sealed segment. If entries were truncated from its end, and the process was killed
-// before it truncated the file, cutToSize does that first.
+// cutToSize closes the files of the sealed segment s. Before that, it trims the unused preallocated space from the file
+// if the process was killed between a TruncateSuffix and the trimming.
 func (r *recovering) cutToSize(s *segment) error {
-	if end := s.end.Load(); s.foot > layout.FooterAt(end) && !r.opts.ReadOnly {
-		if foot := s.footerBehind(end); foot < s.foot {
-			s.foot = foot
+	if end := s.end.Load(); s.footerPos > layout.FooterAt(end) && !r.opts.ReadOnly {
+		if foot := s.footerBehind(end); foot < s.footerPos {
+			s.footerPos = foot
 			return r.seal(s)
 		}
 	}
 	return s.closeFiles()
 }
 
-// rebuild gives s a new index, and scans the whole segment like scanFrom. reason is the error of the old index.
+// rebuild creates a new index for s by scanning all its entries. reason says why the old index is unusable. stop
+// describes the invalid entry at which the scan ended, and is nil if only unused space follows.
 func (r *recovering) rebuild(s *segment, reason error) (stop, err error) {
 	r.opts.Logger.Info("rebuilding index", "file", s.indexPath(), "reason", reason)
 	r.recovery.IndexesRebuilt++
@@ -444,8 +455,8 @@ func (r *recovering) rebuild(s *segment, reason error) (stop, err error) {
 	return r.scanFrom(s, layout.SegmentHeaderSize)
 }
 
-// scan checks the entries of a segment that is not sealed, except those that its index covers. It returns in stop why
-// the entries end; nil means that unused space follows.
+// scan verifies and indexes the entries of the unsealed segment s that its index file does not cover yet. stop
+// describes the invalid entry at which the scan ended, and is nil if only unused space follows.
 func (r *recovering) scan(s *segment) (stop, err error) {
 	ix, cov, err := openIndex(r.fs, s.indexPath(), !r.opts.ReadOnly)
 	if err == nil {
@@ -471,8 +482,8 @@ func (r *recovering) scan(s *segment) (stop, err error) {
 	return r.scanFrom(s, cov.End)
 }
 
-// collectCovered builds the partition index of s for the entries that its index covers. If one of them is damaged, s
-// gets no partition index, and therefore no more entries.
+// collectCovered rebuilds the in-memory partition index of s for the entries that recovery does not scan, because the
+// index header cov covers them. If one of them is damaged, s gets no partition index, and therefore no more appends.
 func (r *recovering) collectCovered(s *segment, cov layout.IndexHeader) {
 	s.last = cov.Last
 	s.end.Store(cov.End)
@@ -491,7 +502,7 @@ func (r *recovering) collectCovered(s *segment, cov layout.IndexHeader) {
 // checkIndex checks that an index belongs to the segment: the entries from its last point on must end where its header
 // says.
 func (r *recovering) checkIndex(s *segment, ix *index, cov layout.IndexHeader) error {
-	if cov.Seed != s.stored {
+	if cov.Seed != s.storedSeed {
 		return errors.New("the index belongs to another segment")
 	}
 	if cov.Last.Index > r.limit && !s.cleaned {
@@ -526,8 +537,8 @@ func (r *recovering) walk(s *segment) *layout.Walk {
 	return w
 }
 
-// scanFrom checks the entries from position pos on, which follow r.at, and adds their index points. It moves r.at and
-// s.end behind the last intact entry. It returns in stop why the entries end; nil means that unused space follows.
+// scanFrom verifies and indexes the entries of s from file position pos on, and advances r.at and s.end past the last
+// intact one. stop describes the invalid entry at which the scan ended, and is nil if only unused space follows.
 func (r *recovering) scanFrom(s *segment, pos int64) (stop, err error) {
 	start, w := pos, r.walk(s)
 	for pos+layout.EntryHeaderSize <= w.Limit && w.At.Index < r.limit {
@@ -551,7 +562,7 @@ func (r *recovering) scanFrom(s *segment, pos int64) (stop, err error) {
 				live.add(pos, h.Term, t, body, false)
 			}
 		}
-		r.mark = max(r.mark, h.DurableIndex)
+		r.durableIndex = max(r.durableIndex, h.DurableIndex)
 		w.At = h.After()
 		pos += layout.EntrySize(h.BodyLen)
 	}
@@ -562,7 +573,7 @@ func (r *recovering) scanFrom(s *segment, pos int64) (stop, err error) {
 	return stop, nil
 }
 
-// footerFollows says whether a footer follows the entries that end at pos.
+// footerFollows reports whether a footer follows the entries that end at pos.
 func (s *segment) footerFollows(pos int64) bool {
 	at := layout.FooterAt(pos)
 	if at > int64(len(s.b)) || !layout.IsZero(s.b[pos:at]) {
@@ -572,12 +583,13 @@ func (s *segment) footerFollows(pos int64) bool {
 	return err == nil && f.End == pos
 }
 
-// cut ends the log at r.at, in segment i. If any entry after it is known to have been durable, cut fails and changes nothing.
-// Otherwise it saves the bytes after r.at, removes the later segments, and overwrites the rest of segment i with zeros.
+// cut discards a torn write after r.at, the end of the last intact entry, which is in r.segments[i]. It saves the bytes
+// to separate files, removes the later segments, and zeroes the rest of the segment. If a later entry is known to have
+// been durable, this is damage instead: cut then changes nothing, and returns a *CorruptionError with the reason why.
 func (r *recovering) cut(i int, why error) error {
 	s := r.segments[i]
 	pos := s.end.Load()
-	used, err := r.beyond(s, pos)
+	used, err := r.scanBeyond(s, pos)
 	if err != nil {
 		return err
 	}
@@ -589,23 +601,24 @@ func (r *recovering) cut(i int, why error) error {
 		}
 		if later.sealed {
 			// A segment is sealed when it and all segments before it are durable.
-			r.mark = max(r.mark, later.last.Index)
+			r.durableIndex = max(r.durableIndex, later.last.Index)
 		}
-		n, err := r.beyond(later, layout.SegmentHeaderSize)
+		n, err := r.scanBeyond(later, layout.SegmentHeaderSize)
 		if err := errors.Join(err, later.release()); err != nil {
 			return err
 		}
 		torn += n
 	}
 	// A segment gets its name when its first entry is durable, so a segment without entries is damaged.
-	if r.mark > r.at.Index || pos == layout.SegmentHeaderSize {
+	if r.durableIndex > r.at.Index || pos == layout.SegmentHeaderSize {
 		return s.corrupt(pos, r.at.Index+1, r.at.Offset, cmp.Or(why, layout.ErrNoEntry))
 	}
 	if r.opts.ReadOnly {
 		return nil // readers see nothing after the end
 	}
 	if err := r.saveCuts(i, used); err != nil {
-		return fmt.Errorf("save the invalid end of the log: %w; nothing was cut off: check the disk and its free space", err)
+		return fmt.Errorf("save the invalid end of the log: %w; "+
+			"nothing was cut off: check the disk and its free space", err)
 	}
 	r.recovery.Torn += torn
 	if err := r.drop(i+1, len(r.starts)); err != nil {
@@ -615,12 +628,14 @@ func (r *recovering) cut(i int, why error) error {
 	return writeZeros(s.file, pos, used, zeroChunk, r.closing)
 }
 
-// finish makes all entries durable, since they may be in the page cache only.
+// finish completes recovery. It deletes obsolete files, seals all segments but the last, and syncs the recovered
+// entries, which may be only in the page cache.
 func (r *recovering) finish() error {
 	if r.opts.ReadOnly {
 		return nil
 	}
-	// Only now is it known that the state file fits the segments. That of another log must not make recovery remove any.
+	// Only now is the state file known to match the segments. One from another log must not make recovery delete
+	// segments.
 	for _, first := range slices.Backward(r.obsolete) {
 		if err := r.removeFiles(first); err != nil {
 			return err
@@ -635,12 +650,12 @@ func (r *recovering) finish() error {
 			}
 			continue
 		}
-		mustSync := r.mark < s.last.Index || r.dirty
+		mustSync := r.durableIndex < s.last.Index || r.dirty
 		if planted("recovery not synced") {
 			mustSync = false
 		}
 		if mustSync {
-			if err := rewrite(s, r.mark); err != nil {
+			if err := rewrite(s, r.durableIndex); err != nil {
 				return err
 			}
 			if err := s.file.Sync(); err != nil {
@@ -682,30 +697,32 @@ func (r *recovering) syncIndex(s *segment) (err error) {
 	return s.closeFiles()
 }
 
-// rewrite writes the entries after the durable mark again, with the same bytes. If an fdatasync failed before the
+// rewrite writes the entries of s after durableIndex again, with the same bytes. If an fdatasync failed before the
 // crash, the kernel may have marked their pages clean although they are not on disk. Only a write makes them dirty
 // again.
-func rewrite(s *segment, mark uint64) error {
-	pos, err := s.positionAfter(mark)
+func rewrite(s *segment, durableIndex uint64) error {
+	pos, err := s.positionAfter(durableIndex)
 	if err != nil {
 		return err
 	}
 	return s.copyTo(s.file, pos, s.end.Load())
 }
 
-// beyond raises r.mark to the highest durable mark in headers that are in s from pos on and belong to entries after
-// r.at. The entries need not follow one another. beyond returns the number of bytes from pos to the last one that is
-// not zero.
-func (r *recovering) beyond(s *segment, pos int64) (used int64, err error) {
+// scanBeyond looks for proof that the invalid bytes at pos were once synced. Each entry header records the last synced
+// index at the time of its write, so it searches the rest of s for headers of later entries, and raises r.durableIndex
+// to the highest such value. It returns the number of bytes from pos to the last non-zero one.
+func (r *recovering) scanBeyond(s *segment, pos int64) (used int64, err error) {
 	w := r.walk(s)
-	used = w.Beyond(pos, func(_ int64, mark uint64) { r.mark = max(r.mark, mark) }) - pos
+	raise := func(_ int64, durableIndex uint64) { r.durableIndex = max(r.durableIndex, durableIndex) }
+	used = w.Beyond(pos, raise) - pos
 	if w.Unreadable != nil {
 		return 0, fmt.Errorf("%s: %w", s.path, w.Unreadable)
 	}
 	return used, nil
 }
 
-// zeroBytes is never modified. Appends write zeros so often that a new buffer each time would keep the garbage collector busy.
+// zeroBytes is never modified. Appends write zeros so often that a new buffer each time would keep the garbage
+// collector busy.
 var zeroBytes [zeroChunk]byte
 
 // writeZeros overwrites n bytes from pos on, chunk by chunk. It calls stop before each chunk, and returns its error.

@@ -75,8 +75,8 @@ func crcOf(b []byte) []byte { return binary.LittleEndian.AppendUint32(nil, batch
 // seedOf returns the seed of a segment, given its bytes.
 func seedOf(b []byte) layout.Seed { return layout.NewSeed(binary.LittleEndian.Uint32(b[56:])) }
 
-// forget makes a closed log look as if its process was killed: without the durable mark, and without the last segment's
-// index.
+// forget makes a closed log look as if its process was killed: without the durable index, and without the last
+// segment's index.
 func forget(t *testing.T, dir, last string) {
 	t.Helper()
 	edit(t, filepath.Join(dir, layout.StateName), func(b []byte) []byte {
@@ -185,7 +185,10 @@ var damages = map[string]func(t *testing.T, dir string, logs []string){
 	},
 	"a header in the middle wiped": func(t *testing.T, dir string, logs []string) {
 		forget(t, dir, logs[len(logs)-1])
-		edit(t, logs[len(logs)-1], func(b []byte) []byte { clear(b[layout.SegmentHeaderSize:][:layout.EntryHeaderSize]); return b })
+		edit(t, logs[len(logs)-1], func(b []byte) []byte {
+			clear(b[layout.SegmentHeaderSize:][:layout.EntryHeaderSize])
+			return b
+		})
 	},
 	"a segment missing": func(t *testing.T, dir string, logs []string) {
 		require.NoError(t, os.Remove(logs[1]))
@@ -271,8 +274,12 @@ func TestIndexesAreRebuilt(t *testing.T) {
 		"flipped": func(t *testing.T, path string, _ []byte) {
 			edit(t, path, func(b []byte) []byte { b[layout.IndexHeaderSize+5] ^= 1; return b })
 		},
-		"zeros":     func(t *testing.T, path string, _ []byte) { edit(t, path, func(b []byte) []byte { clear(b); return b }) },
-		"another's": func(t *testing.T, path string, other []byte) { require.NoError(t, os.WriteFile(path, other, 0o644)) },
+		"zeros": func(t *testing.T, path string, _ []byte) {
+			edit(t, path, func(b []byte) []byte { clear(b); return b })
+		},
+		"another's": func(t *testing.T, path string, other []byte) {
+			require.NoError(t, os.WriteFile(path, other, 0o644))
+		},
 		"version": func(t *testing.T, path string, _ []byte) {
 			edit(t, path, func(b []byte) []byte { b[12] = 99; return b })
 		},
@@ -390,7 +397,8 @@ func TestDirectoryThatIsAFile(t *testing.T) {
 // TestValueThatLooksLikeAnEntry stores a valid entry as a record's value, and damages the entry around it. Recovery
 // must not take the value for an entry.
 func TestValueThatLooksLikeAnEntry(t *testing.T) {
-	forged, _ := appendEntry(nil, 0, Position{Index: 1000}, 999, &payload{kind: KindData, span: 1, records: []Record{{Value: []byte("forged")}}, now: 1})
+	forged, _ := appendEntry(nil, 0, Position{Index: 1000}, 999,
+		&payload{kind: KindData, span: 1, records: []Record{{Value: []byte("forged")}}, now: 1})
 	dir := t.TempDir()
 	l := open(t, dir, small)
 	appendValue(t, l, "first")
@@ -474,18 +482,18 @@ func TestStateCopies(t *testing.T) {
 		want := layout.State{Sequence: uint64(n) + 1, Origin: Position{1, 2, 3, uint64(n)}, Reset: n%2 == 1,
 			User: State{Data: bytes.Repeat([]byte{n}, int(n)*1000), Shared: n >= 2}}
 		require.NoError(t, sf.save(want))
-		require.NoError(t, sf.saveMark(uint64(n)+10, true))
+		require.NoError(t, sf.saveDurableIndex(uint64(n)+10, true))
 		want.User = State(want.User).clone()
 		again, err := stateIn(mem.Crash(nil), true)
 		require.NoError(t, err)
-		require.Equal(t, want, again.now)
-		require.EqualValues(t, n+10, again.mark)
+		require.Equal(t, want, again.current)
+		require.EqualValues(t, n+10, again.durableIndex)
 		for _, at := range []int64{0, layout.StateSlot} {
 			_, err = sf.file.WriteAt([]byte{0xff}, at+30)
 			require.NoError(t, err)
 			again, err = stateIn(mem, true)
 			require.NoError(t, err)
-			require.Equal(t, want, again.now)
+			require.Equal(t, want, again.current)
 		}
 		_, err = sf.file.WriteAt([]byte{0xff}, 30)
 		require.NoError(t, err)
@@ -493,13 +501,13 @@ func TestStateCopies(t *testing.T) {
 		require.NoError(t, err)
 		_, err = stateIn(mem, true)
 		require.ErrorIs(t, err, ErrCorrupt)
-		require.NoError(t, sf.write(sf.now))
+		require.NoError(t, sf.write(sf.current))
 	}
 	_, err = sf.file.WriteAt([]byte{0xff}, layout.DurableIndexAt+17)
 	require.NoError(t, err)
 	again, err := stateIn(mem, false)
 	require.NoError(t, err)
-	require.Zero(t, again.mark)
+	require.Zero(t, again.durableIndex)
 }
 
 // TestStateTornAtAnyWrite crashes while the state is saved: afterwards the log has the old state or the new one.
@@ -521,7 +529,7 @@ func TestStateTornAtAnyWrite(t *testing.T) {
 		mem.Inject(nil)
 		again, err := stateIn(mem.Crash(rng), true)
 		require.NoError(t, err)
-		got := string(again.now.User.Data)
+		got := string(again.current.User.Data)
 		require.True(t, got == string(bytes.Repeat([]byte("b"), 3000)) || !saved && got == string(bytes.Repeat([]byte("a"), 3000)))
 	}
 }
@@ -619,8 +627,8 @@ func TestLaterHeaderIsDamaged(t *testing.T) {
 	require.ErrorIs(t, err, ErrCorrupt)
 }
 
-// TestFirstEntryIsDamaged damages the only entry of a segment. No durable mark says that the entry was durable, but the
-// segment's name does.
+// TestFirstEntryIsDamaged damages the only entry of a segment. No durable index says that the entry was durable, but
+// the segment's name does.
 func TestFirstEntryIsDamaged(t *testing.T) {
 	for _, value := range []byte{0, 0x55} {
 		mem := vfs.NewMem()

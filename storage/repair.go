@@ -18,17 +18,17 @@ type IndexRange struct{ First, Last uint64 }
 // entries from another replica and passes them to [Log.Repair]. Each range starts at an entry that cannot be verified.
 // It ends before the next undamaged entry, or with the last entry of the segment.
 //
-// Damaged returns no ranges if all entries are undamaged. Then the segment's index is damaged, which RepairIndex rebuilds,
-// or the entries have been repaired since. Damaged also returns no ranges if the log no longer has the damaged place,
-// or if e is nil.
+// Damaged returns no ranges if all entries are undamaged. Then the segment's index is damaged, which RepairIndex
+// rebuilds, or the entries have been repaired since. Damaged also returns no ranges if the damaged part has left the
+// log, or if e is nil.
 //
 // Damaged checks the segment with the path e.Path. If the log has no such segment, it checks the one that holds the
 // entry e.Index or, if that is 0, the record at e.Offset. It reads and verifies all entries of the segment, like
 // [Log.Verify]. It ignores damage in the segment's header and footer, because an open log does not need them. Appends
 // and reads may run concurrently; but if the segment is not sealed, appends wait for a moment.
 //
-// Errors: ErrClosed; *IndexError if entries of a segment before the base (see [Log.FirstPosition]) are damaged. Its Index
-// is the segment's first one. [Log.Replace] replaces this segment.
+// Errors: ErrClosed; *IndexError if entries of a segment before the cleaned end (see [Log.CleanedEnd]) are damaged. Its
+// Index is the segment's first one. [Log.Replace] replaces this segment.
 func (l *Log) Damaged(e *CorruptionError) ([]IndexRange, error) {
 	if e == nil {
 		return nil, nil
@@ -62,9 +62,9 @@ func (l *Log) segmentOfDamage(e *CorruptionError) *segment {
 		return segments[i]
 	}
 	if e.Index > 0 {
-		return segmentWith(segments, e.Index)
+		return segmentByIndex(segments, e.Index)
 	}
-	return segmentOf(segments, e.Offset)
+	return segmentByOffset(segments, e.Offset)
 }
 
 // damagedIn implements Damaged for s. The caller holds a reference to s.
@@ -73,10 +73,10 @@ func (l *Log) damagedIn(s *segment, e *CorruptionError) (ranges []IndexRange, er
 	if s.path != e.Path && (e.Index > last.Index || e.Index == 0 && e.Offset >= last.Offset) {
 		return nil, nil
 	}
-	whole := s.before.Index // index of the last undamaged entry
+	lastIntact := s.before.Index // index of the last undamaged entry
 	until := func(index uint64) {
-		if index > whole {
-			ranges = append(ranges, IndexRange{First: whole + 1, Last: index})
+		if index > lastIntact {
+			ranges = append(ranges, IndexRange{First: lastIntact + 1, Last: index})
 		}
 	}
 	w := s.walk(end)
@@ -87,15 +87,16 @@ func (l *Log) damagedIn(s *segment, e *CorruptionError) (ranges []IndexRange, er
 	}
 	w.Entry = func(_ int64, h layout.EntryHeader, _ []byte) error {
 		until(h.Index - 1)
-		whole = h.Index
+		lastIntact = h.Index
 		return l.closing()
 	}
 	if _, _, err := w.Run(layout.SegmentHeaderSize); err != nil {
 		return nil, err
 	}
-	if base := l.base.Load().Index; last.Index <= base {
+	if cleanedEnd := l.cleanedEnd.Load().Index; last.Index <= cleanedEnd {
 		if damaged {
-			return nil, &IndexError{Index: s.first(), First: base + 1, Last: max(base, l.LastPosition().Index)}
+			lastIndex := max(cleanedEnd, l.LastPosition().Index)
+			return nil, &IndexError{Index: s.first(), First: cleanedEnd + 1, Last: lastIndex}
 		}
 		return nil, nil
 	}
@@ -103,7 +104,7 @@ func (l *Log) damagedIn(s *segment, e *CorruptionError) (ranges []IndexRange, er
 	return ranges, nil
 }
 
-// extent returns the position and the place after the last entry of s.
+// extent returns the file position and the log position after the last entry of s.
 func (l *Log) extent(s *segment) (end int64, last Position) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -116,16 +117,16 @@ func (l *Log) extent(s *segment) (end int64, last Position) {
 // Repair replaces damaged entries with copies from another replica. The copies have the indexes first, first+1 and so
 // on. Nothing else in the log changes.
 //
-// Without entries, Repair rebuilds the index of the segment that holds entry first, or held it before [Log.Clean]. While
-// an index is unreadable or wrong, reads may fail. ([Log.Starts] and [Log.Sealed] return the place before each
-// segment's first entry.)
+// Without entries, Repair rebuilds the index of the segment that holds entry first, or held it before [Log.Clean].
+// While an index is unreadable or wrong, reads may fail. ([Log.Starts] and [Log.Sealed] return the log position before
+// each segment's first entry.)
 //
 // The other replica need not be trusted: Repair accepts only the entries that the log had before the damage. It
-// computes their offsets and their chain, starting from the header of entry first-1. The result must match the header
-// and the position of the entry after them or, if they end with the segment, the place and the position where the log
-// knows that the segment ends. Therefore the entries must extend to the end of a damaged range, and must belong to one
-// segment; they may include undamaged entries. The ranges that [Log.Damaged] returns fulfill this. Repair ignores the
-// fields Offset, Span, Chain and Mark. If an entry was compacted, so that Born differs from Checksum, Repair accepts it
+// computes their offsets and chain hashes, starting from the header of entry first-1. The result must match the header
+// and the file position of the entry after them or, if they end with the segment, the known end of the segment.
+// Therefore the entries must extend to the end of a damaged range, and must belong to one segment; they may include
+// undamaged entries. The ranges that [Log.Damaged] returns meet these conditions. Repair ignores the fields Offset,
+// Span, ChainHash and DurableIndex. If an entry was compacted, so that Born differs from Checksum, Repair accepts it
 // only if the entry's header in this log is undamaged.
 //
 // Repair writes a copy of the segment, which takes disk space, syncs it, and renames it over the old file. Other damage
@@ -142,10 +143,15 @@ func (l *Log) extent(s *segment) (end int64, last Position) {
 // full disk (see IsFull). ErrFailed means that the log failed, either before or while Repair was replacing the segment.
 // Then only the next Open finds out which version of the segment is on the disk.
 func (l *Log) Repair(first uint64, entries []Entry) error {
-	r := repair{log: l, first: first, last: first + uint64(len(entries)) - 1, want: make([]payload, len(entries))}
+	r := repair{
+		log:          l,
+		first:        first,
+		last:         first + uint64(len(entries)) - 1,
+		replacements: make([]payload, len(entries)),
+	}
 	for i := range entries {
 		var err error
-		if r.want[i], err = replicated(&entries[i]); err != nil {
+		if r.replacements[i], err = payloadOf(&entries[i]); err != nil {
 			return r.failed(fmt.Errorf("%w: entry %d: %w", ErrNotProven, first+uint64(i), err))
 		}
 	}
@@ -156,7 +162,7 @@ func (l *Log) Repair(first uint64, entries []Entry) error {
 	if err := l.usable(); err != nil {
 		return r.failed(err)
 	}
-	defer l.hold()()
+	defer l.delayClose()()
 	for {
 		if again, err := r.try(); !again {
 			return r.failed(err)
@@ -179,8 +185,8 @@ func (l *Log) RepairIndex(path string) error {
 	return err
 }
 
-// hold makes Close wait until letGo is called. l.mu must be held during both calls.
-func (l *Log) hold() (letGo func()) {
+// delayClose makes Close wait until allowClose is called. l.mu must be held during both calls.
+func (l *Log) delayClose() (allowClose func()) {
 	t := &task{stop: func() bool { return false }}
 	l.tasks[t] = struct{}{}
 	return func() {
@@ -189,26 +195,27 @@ func (l *Log) hold() (letGo func()) {
 	}
 }
 
-// holdOpen is like hold, but locks l.mu itself. It fails if the log cannot be changed.
-func (l *Log) holdOpen() (letGo func(), err error) {
+// holdOpen makes Close wait until allowClose is called. It fails if the log is closed, read-only or failed. l.mu must
+// not be held.
+func (l *Log) holdOpen() (allowClose func(), err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err := l.usable(); err != nil {
 		return nil, err
 	}
-	let := l.hold()
+	allowCloseLocked := l.delayClose()
 	return func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		let()
+		allowCloseLocked()
 	}, nil
 }
 
-// repair is one call of Repair.
+// repair holds the arguments of one call of [Log.Repair].
 type repair struct {
-	log         *Log
-	first, last uint64
-	want        []payload
+	log          *Log
+	first, last  uint64    // indexes of the entries to replace
+	replacements []payload // the intact copies; empty if only the index is rebuilt
 }
 
 // failed adds to err what could not be repaired. It returns nil if err is nil.
@@ -216,7 +223,7 @@ func (r *repair) failed(err error) error {
 	switch {
 	case err == nil:
 		return nil
-	case len(r.want) == 0:
+	case len(r.replacements) == 0:
 		return fmt.Errorf("rebuild the index for entry %d: %w", r.first, err)
 	}
 	return fmt.Errorf("repair entries %d to %d: %w", r.first, r.last, err)
@@ -228,26 +235,26 @@ func (r *repair) repairable() (*segment, error) {
 	if err := l.usable(); err != nil {
 		return nil, err
 	}
-	first, last := l.base.Load().Index+1, l.written.Index
-	if len(r.want) == 0 {
-		first = l.first.Load().Index + 1
+	first, last := l.cleanedEnd.Load().Index+1, l.written.Index
+	if len(r.replacements) == 0 {
+		first = l.origin.Load().Index + 1
 	}
-	s := segmentWith(*l.segments.Load(), index)
+	s := segmentByIndex(*l.segments.Load(), index)
 	if s == nil || index < first || index > last {
 		return nil, &IndexError{Index: index, First: first, Last: last}
 	}
 	return s, nil
 }
 
-// try repairs the segment. If another call has replaced the segment in the meantime, try changes nothing and returns
-// again. l.mu must be held; try releases it while it copies a sealed segment.
+// try makes one attempt to repair the segment. If the segment was replaced in the meantime, try changes nothing and
+// sets again, so that the caller retries. l.mu must be held; try releases it while it copies a sealed segment.
 func (r *repair) try() (again bool, err error) {
 	l := r.log
 	old, err := r.repairable()
 	if err != nil {
 		return false, err
 	}
-	// old stays mapped until readers find the copy, which gets its name before.
+	// The copy takes the file name of old before readers can find the copy, so old must stay mapped until then.
 	if err := old.pin(); err != nil {
 		return false, err
 	}
@@ -292,8 +299,9 @@ func (r *repair) try() (again bool, err error) {
 	return false, nil
 }
 
-// swap replaces old with s, which has taken its names. Readers with a lease keep old. After an error, the log must fail: only opening it
-// again can tell which of the two it has. l.mu must be held, and no write or sync may be running.
+// swap shows readers the repaired copy s, whose files have been renamed over those of old. Readers that hold old can
+// keep using it. After an error, the caller must fail the log, because only reopening can tell which version is on
+// disk. l.mu must be held, and no write or sync may be running.
 func (r *repair) swap(old, s *segment) error {
 	l := r.log
 	// The batches stay where they are.
@@ -312,20 +320,20 @@ func (r *repair) swap(old, s *segment) error {
 	if err := l.fs.SyncDir(l.dir); err != nil {
 		return err
 	}
-	l.stats.counts.Repaired += uint64(len(r.want))
-	l.opts.Logger.Info("repaired a segment", "file", s.path, "first", r.first, "entries", len(r.want))
+	l.stats.counts.Repaired += uint64(len(r.replacements))
+	l.opts.Logger.Info("repaired a segment", "file", s.path, "first", r.first, "entries", len(r.replacements))
 	if hook := l.opts.Events.Repaired; hook != nil {
-		hook(RepairEvent{Path: s.path, First: r.first, Entries: len(r.want)})
+		hook(RepairEvent{Path: s.path, First: r.first, Entries: len(r.replacements)})
 	}
 	return nil
 }
 
-// build returns the replacement of old, with temporary names for its new files. It is a durable copy that has the new
-// entries. Without entries, it is old's file with a new index. old must be sealed, or no write or sync may be running.
+// build returns a durable copy of old, under temporary names, in which the damaged entries are replaced. If only the
+// index is being repaired, the result shares the file of old. old must be sealed, or no write or sync may be running.
 // After an error, build removes the files that it has created.
 func (r *repair) build(old *segment) (*segment, error) {
 	l := r.log
-	if len(r.want) == 0 {
+	if len(r.replacements) == 0 {
 		return l.reopen(old)
 	}
 	at, err := r.prove(old)
@@ -334,10 +342,10 @@ func (r *repair) build(old *segment) (*segment, error) {
 	}
 	var s *segment
 	if !old.sealed {
-		s = l.takeReady(old.fileSize())
+		s = l.takePreallocated(old.fileSize())
 	}
 	if s == nil {
-		if s, err = l.makeReady(old.fileSize(), 0, false); err != nil {
+		if s, err = l.preallocateSegment(old.fileSize(), 0, false); err != nil {
 			return nil, err
 		}
 	}
@@ -349,8 +357,9 @@ func (r *repair) build(old *segment) (*segment, error) {
 	return s, nil
 }
 
-// fill makes s a durable copy of old, with the new entries at at.
-func (r *repair) fill(s, old *segment, at location) error {
+// fill copies old to the empty segment s, with the replacement entries in the range that at describes. It then indexes
+// and syncs s.
+func (r *repair) fill(s, old *segment, at repairLocation) error {
 	// The header is encoded again, since the one in the file may be damaged.
 	if _, err := s.file.WriteAt(s.ownHeader().Encode(), 0); err != nil {
 		return err
@@ -413,7 +422,7 @@ func (l *Log) mapAgain(old *segment) (*segment, error) {
 		return nil, errors.Join(err, s.release())
 	}
 	s.begin(old.ownHeader())
-	s.filled, s.foot = old.filled, old.foot
+	s.filled, s.footerPos = old.filled, old.footerPos
 	return s, nil
 }
 
@@ -435,8 +444,8 @@ func (l *Log) reopen(old *segment) (*segment, error) {
 		if s.sealed {
 			err = errors.Join(s.ix.seal(s.coverage()), s.closeFiles())
 		} else {
-			// The entries may not be durable yet. So the index gets its header only at Close, like that of every segment
-			// that is not sealed.
+			// The entries may not be durable yet. So the index gets its header only at Close, like that of every
+			// segment that is not sealed.
 			err = l.mapForStores(s)
 		}
 	}
@@ -446,27 +455,29 @@ func (l *Log) reopen(old *segment) (*segment, error) {
 	return s, nil
 }
 
-// location says where in a segment the new entries go: after the place before, between the positions from and to.
-type location struct {
+// repairLocation says where in a segment the replacement entries of a repair go. They follow the log position before,
+// and occupy the file positions [from, to).
+type repairLocation struct {
 	before   Position
 	from, to int64
 }
 
-// encode encodes the entries for s and calls use with each of them and its position, starting at at.from. It stops at
-// the first error. It returns the place after the last entry.
+// encode encodes the replacement entries for s, and calls use with each one and its file position, starting at at.from.
+// It stops at the first error, and returns the log position after the last entry.
 //
-// The entries get the durable mark that they would get if they were appended now. It is at least as high as the mark
-// that was damaged, and correct, so recovery can use it in the same way.
-func (r *repair) encode(s *segment, at location, use func(pos int64, b []byte) error) (Position, error) {
+// The original DurableIndex of a damaged header is unknown, so each entry gets the value that it would get if it were
+// appended now. That value is correct and at least as high, so recovery can use it in the same way.
+func (r *repair) encode(s *segment, at repairLocation, use func(pos int64, b []byte) error) (Position, error) {
 	var b []byte
 	p, pos := at.before, at.from
-	for i := range r.want {
-		w := &r.want[i]
+	for i := range r.replacements {
+		w := &r.replacements[i]
 		if w.index != p.Index+1 || w.term < p.Term {
-			return p, notProven("entry %d of term %d cannot follow entry %d of term %d", w.index, w.term, p.Index, p.Term)
+			return p, notProven("entry %d of term %d cannot follow entry %d of term %d",
+				w.index, w.term, p.Index, p.Term)
 		}
-		mark := min(r.log.durable.Load(), p.Index)
-		b, p = appendEntry(b[:0], s.seed, p, mark, w)
+		durableIndex := min(r.log.durable.Load(), p.Index)
+		b, p = appendEntry(b[:0], s.seed, p, durableIndex, w)
 		if err := use(pos, b); err != nil {
 			return p, err
 		}
@@ -475,15 +486,17 @@ func (r *repair) encode(s *segment, at location, use func(pos int64, b []byte) e
 	return p, nil
 }
 
+// notProven returns an error that wraps ErrNotProven, and says why a repair has rejected the replacement entries.
 func notProven(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrNotProven, fmt.Sprintf(format, args...))
 }
 
-// prove returns where in s the new entries go. It returns an error unless they are the entries that were there.
-func (r *repair) prove(s *segment) (at location, err error) {
+// prove checks that the replacement entries are the ones that s had before the damage: they must fit between their
+// intact neighbours, both in size and in the hash chain. It returns where in s they go.
+func (r *repair) prove(s *segment) (at repairLocation, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	end := s.end.Load()
-	at = location{before: s.before, from: layout.SegmentHeaderSize}
+	at = repairLocation{before: s.before, from: layout.SegmentHeaderSize}
 	if r.first > s.before.Index+1 {
 		pos, h, err := s.findHeader(r.first-1, end)
 		if err != nil {
@@ -511,14 +524,15 @@ func (r *repair) prove(s *segment) (at location, err error) {
 		err = next.Follows(p)
 	}
 	if err != nil {
-		return at, fmt.Errorf("%w: the next entry in the log does not follow them: %w", ErrNotProven, s.corrupt(at.to, p.Index+1, p.Offset, err))
+		return at, fmt.Errorf("%w: the next entry in the log does not follow them: %w",
+			ErrNotProven, s.corrupt(at.to, p.Index+1, p.Offset, err))
 	}
 	return at, nil
 }
 
-// proveBody returns an error unless the body of the encoded entry b is proven. b goes to position pos of s. The chain
-// proves the body's Born checksum. If the body was compacted, its current checksum differs, and only the entry's
-// undamaged header in s can prove that.
+// proveBody checks that the encoded replacement entry b has the body that s had at file position pos. The hash chain
+// covers only the checksum with which the body was created (BornCRC). If compaction has changed the body since, only an
+// intact header at pos can confirm the current checksum.
 func (s *segment) proveBody(pos int64, b []byte) error {
 	h := layout.DecodeEntryHeader(b)
 	if h.BodyCRC == h.BornCRC {

@@ -222,7 +222,8 @@ func TestPowerLossDuringRepair(t *testing.T) {
 				require.ErrorAs(t, e, &damage)
 				require.NotEqual(t, 1, c.segment)
 				require.False(t, err == nil && !c.index, "Open must not check entries that the new index covers")
-				require.True(t, err != nil && damage.Index == before[0].First || c.other && damage.Index == other.First, "%v after %v", e, err)
+				require.True(t, err != nil && damage.Index == before[0].First || c.other && damage.Index == other.First,
+					"%v after %v", e, err)
 				continue
 			}
 			got := m.ranges(l, first)
@@ -439,7 +440,7 @@ func TestRepairUnderLoad(t *testing.T) {
 	for i := range rounds {
 		repairOne(t, l, rng)
 		if i%10 == 9 {
-			require.NoError(t, l.TruncatePrefix((l.FirstPosition().Index+l.LastPosition().Index)/2))
+			require.NoError(t, l.TruncatePrefix((l.CleanedEnd().Index+l.LastPosition().Index)/2))
 		}
 	}
 	close(stop)
@@ -455,7 +456,7 @@ func TestRepairUnderLoad(t *testing.T) {
 // repairOne damages a random entry and repairs it.
 func repairOne(t *testing.T, l *Log, rng *rand.Rand) {
 	t.Helper()
-	first, last := l.FirstPosition().Index+1, l.LastPosition().Index
+	first, last := l.CleanedEnd().Index+1, l.LastPosition().Index
 	if last < first {
 		return
 	}
@@ -477,7 +478,8 @@ func repairOne(t *testing.T, l *Log, rng *rand.Rand) {
 	require.Empty(t, ranges)
 }
 
-// A full disk can also refuse a rename. If that is the first rename of a repair, nothing has changed, so the log must keep working.
+// A full disk can also refuse a rename. If that is the first rename of a repair, nothing has changed, so the log must
+// keep working.
 func TestRepairCannotRename(t *testing.T) {
 	for _, i := range []uint64{3, 99} {
 		m := newRepairTest(t, vfs.NewMem(), Options{})

@@ -68,7 +68,8 @@ func (m *repairTest) append(i int) {
 	case 1:
 		e = data(index, term, recordValue(i), "second", "third")
 	case 2:
-		body, err := batch.AppendCompressed(nil, []Record{{Timestamp: int64(1000 - i), Value: []byte(recordValue(i))}}, 5, batch.CodecSnappy)
+		body, err := batch.AppendCompressed(nil, []Record{{Timestamp: int64(1000 - i), Value: []byte(recordValue(i))}},
+			5, batch.CodecSnappy)
 		require.NoError(m.t, err)
 		e = NewEntry(index, term, KindData, body)
 	default:
@@ -95,7 +96,7 @@ func (m *repairTest) segment(i int) *segment {
 // from its end if negative.
 func (m *repairTest) flip(index uint64, at int64) {
 	m.t.Helper()
-	s := segmentWith(*m.l.segments.Load(), index)
+	s := segmentByIndex(*m.l.segments.Load(), index)
 	pos, h, err := s.findHeader(index, s.end.Load())
 	require.NoError(m.t, err)
 	if at < 0 {
@@ -261,7 +262,7 @@ func (m *repairTest) reopened() {
 	require.Zero(m.t, m.l.Recovery())
 }
 
-// sameBut checks that the files are as before, except the durable marks of the entries from first to last, and the
+// sameBut checks that the files are as before, except the durable indexes of the entries from first to last, and the
 // checksums that include these marks.
 func (m *repairTest) sameBut(before map[string][]byte, first, last uint64) {
 	m.t.Helper()
@@ -279,7 +280,8 @@ func (m *repairTest) sameBut(before map[string][]byte, first, last uint64) {
 			}
 			if got, err := layout.ParseEntryHeader(after[name][pos:], sum); err == nil && first <= h.Index && h.Index <= last {
 				require.Less(m.t, got.DurableIndex, h.Index)
-				require.GreaterOrEqual(m.t, got.DurableIndex, h.DurableIndex, "a repair must not lower the durable mark")
+				require.GreaterOrEqual(m.t, got.DurableIndex, h.DurableIndex,
+					"a repair must not lower the durable index")
 				got.DurableIndex = h.DurableIndex
 				got.Put(after[name][pos:], sum)
 			}
@@ -561,16 +563,18 @@ func TestRepairNotProven(t *testing.T) {
 		first   uint64
 		entries []Entry
 	}{
-		"other bytes":          {i, changed(func(e *Entry) { *e = same(*e) })},
-		"other last":           {last, []Entry{same(m.peer[last-1])}},
-		"other term":           {i, changed(func(e *Entry) { e.Term++ })},
-		"other term of last":   {last, []Entry{NewEntry(last, 1000, m.peer[last-1].Kind, m.peer[last-1].Body)}},
-		"no term":              {i, changed(func(e *Entry) { e.Term = 0 })},
-		"smaller term":         {i, changed(func(e *Entry) { e.Term = 1 })},
-		"other kind":           {i, changed(func(e *Entry) { e.Kind = 3 - e.Kind })},
-		"unknown kind":         {i, changed(func(e *Entry) { e.Kind = 7 })},
-		"no kind":              {i, changed(func(e *Entry) { e.Kind = 0 })},
-		"longer":               {i, changed(func(e *Entry) { *e = control(e.Index, e.Term, strings.Repeat("x", 2000)) })},
+		"other bytes":        {i, changed(func(e *Entry) { *e = same(*e) })},
+		"other last":         {last, []Entry{same(m.peer[last-1])}},
+		"other term":         {i, changed(func(e *Entry) { e.Term++ })},
+		"other term of last": {last, []Entry{NewEntry(last, 1000, m.peer[last-1].Kind, m.peer[last-1].Body)}},
+		"no term":            {i, changed(func(e *Entry) { e.Term = 0 })},
+		"smaller term":       {i, changed(func(e *Entry) { e.Term = 1 })},
+		"other kind":         {i, changed(func(e *Entry) { e.Kind = 3 - e.Kind })},
+		"unknown kind":       {i, changed(func(e *Entry) { e.Kind = 7 })},
+		"no kind":            {i, changed(func(e *Entry) { e.Kind = 0 })},
+		"longer": {i, changed(func(e *Entry) {
+			*e = control(e.Index, e.Term, strings.Repeat("x", 2000))
+		})},
 		"shorter":              {i, changed(func(e *Entry) { *e = control(e.Index, e.Term, "") })},
 		"much too long":        {i, changed(func(e *Entry) { e.Body = make([]byte, MaxEntryBytes+1) })},
 		"checksum":             {i, changed(func(e *Entry) { e.Checksum++ })},
@@ -584,7 +588,9 @@ func TestRepairNotProven(t *testing.T) {
 		"much more":            {i, m.of(i, uint64(len(m.peer)))},
 		"up to another damage": {i, m.of(i, last-1)},
 		"of elsewhere":         {i, m.of(i+2, i+3)},
-		"of no batch":          {i, changed(func(e *Entry) { *e = NewEntry(e.Index, e.Term, KindData, []byte("no batch")) })},
+		"of no batch": {i, changed(func(e *Entry) {
+			*e = NewEntry(e.Index, e.Term, KindData, []byte("no batch"))
+		})},
 	} {
 		err := m.l.Repair(c.first, c.entries)
 		require.ErrorIs(t, err, ErrNotProven, name)
@@ -757,10 +763,10 @@ func TestReadDuringRepair(t *testing.T) {
 	require.Zero(t, m.mem.InUse())
 }
 
-// TestRepairMark checks the durable marks of repaired entries.
-func TestRepairMark(t *testing.T) {
+// TestRepairDurableIndex checks the durable indexes of repaired entries.
+func TestRepairDurableIndex(t *testing.T) {
 	m := newRepairTest(t, vfs.NewMem(), Options{Sync: SyncNever()})
-	mark := func(index uint64) uint64 {
+	durableIndex := func(index uint64) uint64 {
 		t.Helper()
 		e, lease, err := m.l.ReadEntries(nil, index, index, MaxEntryBytes)
 		require.NoError(t, err)
@@ -771,18 +777,19 @@ func TestRepairMark(t *testing.T) {
 	require.Equal(t, m.segment(2).last.Index, durable)
 	require.NoError(t, m.l.Repair(7, m.of(7, 8)))
 	require.NoError(t, m.l.Repair(98, m.of(98, 99)))
-	require.EqualValues(t, 6, mark(7))
-	require.EqualValues(t, 7, mark(8))
-	require.Equal(t, durable, mark(98), "entries that are not synced are not durable")
+	require.EqualValues(t, 6, durableIndex(7))
+	require.EqualValues(t, 7, durableIndex(8))
+	require.Equal(t, durable, durableIndex(98), "entries that are not synced are not durable")
 	require.NoError(t, m.l.Sync())
 	require.NoError(t, m.l.Repair(repairEntries, m.of(repairEntries, repairEntries)))
-	require.EqualValues(t, repairEntries-1, mark(repairEntries))
-	require.Equal(t, durable, mark(99))
+	require.EqualValues(t, repairEntries-1, durableIndex(repairEntries))
+	require.Equal(t, durable, durableIndex(99))
 }
 
 func TestRepairEvent(t *testing.T) {
 	var events []RepairEvent
-	m := newRepairTest(t, vfs.NewMem(), Options{Events: Events{Repaired: func(e RepairEvent) { events = append(events, e) }}})
+	m := newRepairTest(t, vfs.NewMem(),
+		Options{Events: Events{Repaired: func(e RepairEvent) { events = append(events, e) }}})
 	require.NoError(t, m.l.Repair(3, m.of(3, 5)))
 	require.NoError(t, m.l.Repair(repairEntries, m.of(repairEntries, repairEntries)))
 	require.NoError(t, m.l.Repair(repairEntries, nil))

@@ -15,11 +15,10 @@ import (
 
 const (
 	pageSize  = 4 << 10
-	zeroChunk = 64 << 10
-	// hugePage is how many bytes of a new segment one write fills with zeros, if appends will be stored through its
-	// mapping. Linux then uses a huge page, if the file system supports it, so that only the first store in 2 MiB
-	// causes a page fault. If appends will be written, pages must be small, because ext4 visits all blocks of a page at
-	// each write.
+	zeroChunk = 64 << 10 // bytes per write when a file is zeroed or copied
+	// hugePage is the size of the writes that prefill a new segment with zeros, if appends will go through its mapping.
+	// Linux then uses huge pages, if the file system supports them, so that only one append per 2 MiB causes a page
+	// fault. If appends will use pwrite, pages must be small, because ext4 visits all blocks of a page at each write.
 	hugePage = 2 << 20
 
 	// maxUnsealed is the number of unsealed segments at which appends wait for sealing. Each has two file descriptors.
@@ -33,14 +32,14 @@ const (
 // Options.SegmentBytes. So a small log takes little space, and a large log has few segments. After a segment that ends
 // nearly empty, the sizes begin again. l.mu is held.
 func (l *Log) nextSize() int64 {
-	if l.tail.room == 0 || l.tail.nearlyEmpty() {
+	if l.tail.limit == 0 || l.tail.nearlyEmpty() {
 		return min(firstSegment, l.opts.SegmentBytes)
 	}
-	return min(max(firstSegment, 4*(l.tail.room+2*layout.FooterSize)), l.opts.SegmentBytes)
+	return min(max(firstSegment, 4*(l.tail.limit+2*layout.FooterSize)), l.opts.SegmentBytes)
 }
 
-// nearlyEmpty says whether less than a sixteenth of the active segment is used.
-func (t *tail) nearlyEmpty() bool { return t.pos < t.room/16 }
+// nearlyEmpty reports whether less than a sixteenth of the active segment is used.
+func (t *tail) nearlyEmpty() bool { return t.pos < t.limit/16 }
 
 // newSize returns the size of the segment that starts with an entry of size bytes. It is that of the prepared file, if
 // the entry fits. l.mu is held.
@@ -51,17 +50,18 @@ func (l *Log) newSize(size int64) int64 {
 	return max(l.nextSize(), layout.SizeFor(size))
 }
 
-// nextSegment is the preparation of the next segment's file.
+// nextSegment tracks the file that is preallocated in the background, so that rolling to a new segment is fast.
 type nextSegment struct {
-	ready     *segment     // made by makeReady; nil if there is no prepared file
+	ready     *segment     // made by preallocateSegment; nil if there is no prepared file
 	preparing bool         // a task is preparing one
 	retry     backoff      // after a failure
 	groups    int64        // groups that this process wrote to the active segment
 	temps     atomic.Int64 // number of temporary files so far
 }
 
-// takeReady returns the prepared segment if its file has size bytes; otherwise nil. l.mu is held.
-func (l *Log) takeReady(size int64) *segment {
+// takePreallocated hands the preallocated next segment to the caller if its file has size bytes, and otherwise returns
+// nil. l.mu is held.
+func (l *Log) takePreallocated(size int64) *segment {
 	s := l.next.ready
 	if s == nil || s.fileSize() != size {
 		return nil
@@ -72,25 +72,26 @@ func (l *Log) takeReady(size int64) *segment {
 
 // newSegment returns the segment that g starts, without a header yet, and with an empty index. The files have temporary
 // names. After an error no file is left.
-func (l *Log) newSegment(g *group) (s *segment, err error) {
+func (l *Log) newSegment(g *writeGroup) (s *segment, err error) {
 	l.mu.Lock()
-	s = l.takeReady(g.newSize)
+	s = l.takePreallocated(g.newSize)
 	behind := len(l.unsealed()) >= maxUnsealed
 	l.mu.Unlock()
 	if behind {
 		l.sealRolled()
 	}
 	if s == nil {
-		if s, err = l.makeReady(g.newSize, 0, false); err != nil {
+		if s, err = l.preallocateSegment(g.newSize, 0, false); err != nil {
 			return nil, err
 		}
 	}
-	s.begin(layout.SegmentHeader{Before: g.before.place, Created: l.opts.Executor.Now().UnixMilli(), Seed: g.newSeed})
+	s.begin(layout.SegmentHeader{Before: g.before.logPos, Created: l.opts.Executor.Now().UnixMilli(), Seed: g.newSeed})
 	s.partitions.live.Store(newLiveRows(len(s.b)))
 	return s, nil
 }
 
-// discard closes s and removes its files: a new segment, or a new index for an existing segment, whose .log file stays.
+// discard closes a segment that never joined the log, and deletes its files. If s only provides a new index for an
+// existing .log file, that file stays.
 func (l *Log) discard(s *segment) error {
 	ix := s.ix
 	err := s.release()
@@ -103,8 +104,8 @@ func (l *Log) discard(s *segment) error {
 	return err
 }
 
-// mapForStores maps an active segment for writing, if single appends are stored through a mapping. Only SyncNever does
-// that, because a sync writes each huge page as a whole. Readers have a separate, read-only mapping.
+// mapForStores gives the active segment a writable mapping, so that appends need no system call. It does so only under
+// SyncNever, because a sync writes each huge page as a whole. Readers have a separate, read-only mapping.
 func (l *Log) mapForStores(s *segment) error {
 	if !l.opts.Sync.never {
 		return nil
@@ -114,10 +115,10 @@ func (l *Log) mapForStores(s *segment) error {
 	return err
 }
 
-// name renames s, whose first entry is durable, and its index to their final names, durably. The index comes first, to
-// replace an old index of that name, which would describe another segment. If name fails, named says whether the
-// segment has its final name.
-func (l *Log) name(s *segment) (named bool, err error) {
+// assignFinalNames durably renames s, whose first entry is durable, and its index from their temporary names. The index
+// comes first, to replace any old index of that name, which would describe another segment. After an error, named says
+// whether the segment file was renamed.
+func (l *Log) assignFinalNames(s *segment) (named bool, err error) {
 	path := l.path(layout.SegmentName(s.first()))
 	if err := l.fs.Rename(s.ix.path, s.indexPath()); err != nil {
 		return false, err
@@ -158,23 +159,25 @@ func (l *Log) prepareNext() {
 		return
 	}
 	size := l.nextSize()
-	if l.next.ready != nil && (l.next.ready.fileSize() >= size || l.rollQueued()) || !l.next.retry.due(l.opts.Executor) {
+	haveFile := l.next.ready != nil && (l.next.ready.fileSize() >= size || l.rollQueued())
+	if haveFile || !l.next.retry.due(l.opts.Executor) {
 		return
 	}
 	l.next.preparing = true
 	// Small writes to the page cache are faster if its pages exist. For SyncAlways, see zeroAhead.
 	fill := !l.opts.Sync.always() && l.next.groups > 0 && l.tail.pos/l.next.groups <= pageSize
 	l.background(0, func() {
-		// No append needs the file yet, so it must leave room for the output of Clean, which frees space.
-		s, err := l.makeReady(size, size/4, fill)
-		if unused := l.setReady(s, err); unused != nil {
+		// No append needs the file yet, so it must leave disk space for the output of Clean, which frees more.
+		s, err := l.preallocateSegment(size, size/4, fill)
+		if unused := l.setPreallocated(s, err); unused != nil {
 			_ = l.discard(unused) // Open removes a file that is left
 		}
 	})
 }
 
-// setReady records the result of a preparation. It returns the prepared segment that the log no longer needs, or nil.
-func (l *Log) setReady(s *segment, err error) (unused *segment) {
+// setPreallocated records the result of preallocating the next segment in the background. If the log now has two such
+// segments, it returns the one that the caller must discard.
+func (l *Log) setPreallocated(s *segment, err error) (unused *segment) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.next.preparing = false
@@ -194,7 +197,8 @@ func (l *Log) setReady(s *segment, err error) (unused *segment) {
 	return unused
 }
 
-// rollQueued says whether the tail is in a segment that has not been started yet. l.mu is held.
+// rollQueued reports whether the next entry goes to a segment that does not exist yet, because the write that starts
+// the segment is still to come. l.mu is held.
 func (l *Log) rollQueued() bool { return l.active == nil || l.active.before != l.tail.start }
 
 // backoff spaces out the attempts of an operation that fails. The zero value means that the last attempt did not fail.
@@ -215,7 +219,7 @@ func (l *Log) tempName() string {
 	return l.path(tempPrefix + strconv.FormatInt(l.next.temps.Add(1), 10) + tempSuffix)
 }
 
-// isTemp says whether name has the form that tempName returns.
+// isTemp reports whether name has the form that tempName returns.
 func isTemp(name string) bool {
 	n, ok := strings.CutPrefix(name, tempPrefix)
 	n, dot := strings.CutSuffix(n, tempSuffix)
@@ -223,10 +227,10 @@ func isTemp(name string) bool {
 	return ok && dot && err == nil
 }
 
-// makeReady creates a segment with allocated blocks and an empty index, both with temporary names. The caller must call
-// begin, and write the header. If fill is true, makeReady fills the file with zeros, which brings its pages into the page
-// cache. It fails unless the disk has spare bytes more than the segment needs. After an error no file is left.
-func (l *Log) makeReady(size, spare int64, fill bool) (*segment, error) {
+// preallocateSegment creates a segment file of size bytes and an empty index, both with temporary names. The caller
+// must call begin, and write the header. If fill is true, the file is filled with zeros, which brings its pages into
+// the page cache. The call fails unless spare more bytes remain free on the disk. After an error no file is left.
+func (l *Log) preallocateSegment(size, spare int64, fill bool) (*segment, error) {
 	path := l.tempName()
 	f, err := l.fs.Create(path)
 	if err != nil {
@@ -279,8 +283,8 @@ func (l *Log) sealRolled() {
 	l.retain()
 }
 
-// sealBeforeActive seals the segments before the active one, oldest first. So a footer proves that all entries before it are
-// durable. An error fails the log. l.mu is held, and released during system calls. No sync is in progress.
+// sealBeforeActive seals the segments before the active one, oldest first. So a footer proves that all entries before
+// it are durable. An error fails the log. l.mu is held, and released during system calls. No sync is in progress.
 func (l *Log) sealBeforeActive() {
 	// After a failed sync, do not sync again: the next sync could succeed although data was lost.
 	for _, s := range l.unsealed() {
@@ -319,7 +323,7 @@ func (l *Log) seal(s *segment) error {
 	if err := s.writeFooter(s.footer()); err != nil {
 		return err
 	}
-	if s.foot > 0 {
+	if s.footerPos > 0 {
 		// The file ends with another footer, which hides truncated entries. It must stay until this footer is durable.
 		if err := s.file.Sync(); err != nil {
 			return err

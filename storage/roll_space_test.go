@@ -59,7 +59,8 @@ func TestZerosOnlyAheadOfSmallAppends(t *testing.T) {
 	require.NoError(t, l.Close())
 }
 
-// TestFullDiskRefusesZeros: a file system that copies on write can have room for an entry, but not for the zeros after it.
+// TestFullDiskRefusesZeros: a file system that copies on write can have space for an entry, but not for the zeros after
+// it.
 func TestFullDiskRefusesZeros(t *testing.T) {
 	mem := vfs.NewMem()
 	l := open(t, "d", Options{FS: mem, Executor: manual()})

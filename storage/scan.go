@@ -14,19 +14,20 @@ import (
 )
 
 // The methods in this file read batches by segment, for retention and compaction. They never assume that entries or
-// batches are consecutive, because a cleaned segment lacks some. Except for ReadBatches, they use the partition indexes, so they
-// find only batches in entries of KindBatches.
+// batches are consecutive, because cleaning removes some. Except for ReadBatches, they use the partition indexes, so
+// they find only batches in entries of KindBatches.
 
-// PartitionEnds finds out where partitions end at a place in the log. It looks at the entries after index after, up to
-// index last. For each partition that has batches there and that wanted accepts, it calls visit with the offset after
-// the last of these batches. It calls visit once per partition and segment, so several times with ascending offsets if
-// the entries are in several segments.
+// PartitionEnds reports the end offsets that partitions reach within the entry indexes (after, last]. For each
+// partition that has batches there and that wanted accepts, it calls visit with the offset after the last of these
+// batches. If the range spans several segments, visit is called once per partition and segment, with ascending offsets.
 //
 // All these entries must be committed. PartitionEnds reads and verifies only the last batches, and the partition
 // indexes.
 //
 // Errors: *CorruptionError, *FaultError, ErrClosed.
-func (l *Log) PartitionEnds(after, last uint64, wanted func(partition uint32) bool, visit func(partition uint32, end uint64)) error {
+func (l *Log) PartitionEnds(
+	after, last uint64, wanted func(partition uint32) bool, visit func(partition uint32, end uint64),
+) error {
 	for after < last {
 		s, end, err := l.acquireNext(after, last)
 		if err != nil || s == nil {
@@ -35,7 +36,7 @@ func (l *Log) PartitionEnds(after, last uint64, wanted func(partition uint32) bo
 		err = l.partitionEnds(s, after, end, wanted, visit)
 		Lease{s}.Release()
 		if err != nil {
-			l.report(err)
+			l.reportDamage(err)
 			return fmt.Errorf("find the ends of partitions: %w", err)
 		}
 		after = end
@@ -43,8 +44,8 @@ func (l *Log) PartitionEnds(after, last uint64, wanted func(partition uint32) bo
 	return nil
 }
 
-// acquireNext returns the first segment that can have entries after index after, and the index up to which it has them,
-// at most last. It returns nil if there is none. The caller must release the segment.
+// acquireNext returns the first segment that overlaps the entry indexes (after, last], and the index at which the
+// overlap ends. It returns nil if there is none. The caller must release the segment.
 func (l *Log) acquireNext(after, last uint64) (s *segment, end uint64, err error) {
 	for !l.done.Load() {
 		segments := *l.segments.Load()
@@ -65,7 +66,10 @@ func (l *Log) acquireNext(after, last uint64) (s *segment, end uint64, err error
 	return nil, 0, ErrClosed
 }
 
-func (l *Log) partitionEnds(s *segment, after, last uint64, wanted func(uint32) bool, visit func(uint32, uint64)) (err error) {
+// partitionEnds calls visit with the end offset of each wanted partition among the entries (after, last] of s.
+func (l *Log) partitionEnds(
+	s *segment, after, last uint64, wanted func(uint32) bool, visit func(uint32, uint64),
+) (err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	rows, err := l.allRows(s)
 	if err != nil {
@@ -96,7 +100,7 @@ func (l *Log) partitionEnds(s *segment, after, last uint64, wanted func(uint32) 
 	return nil
 }
 
-// newest returns the last row of each wanted partition among the rows of batches between the positions from and to.
+// newest returns, for each wanted partition, the row of its last batch within the file positions [from, to).
 func (r partitionRows) newest(from, to int64, wanted func(partition uint32) bool) (out []layout.PartitionRow) {
 	for i := range r.count() {
 		row := r.row(i)
@@ -111,9 +115,10 @@ func (r partitionRows) newest(from, to int64, wanted func(partition uint32) bool
 	return slices.DeleteFunc(out, func(row layout.PartitionRow) bool { return !wanted(row.Partition) })
 }
 
-// StartForSize returns the greatest offset from which on the batches of a partition take up at least minBytes together, or else
-// the offset of its first batch. At least the last batch stays. StartForSize ignores batches from offset end on; the
-// caller must know that the records before end are committed. If the log has no batch of the partition before end, StartForSize returns end.
+// StartForSize computes a partition's log start offset for retention by size: the greatest offset that keeps at least
+// minBytes of batches, and at least one batch. If the partition is smaller, it returns the offset of its first batch.
+// Only batches before the offset end count, and the caller must know that they are committed. If there are none, it
+// returns end.
 //
 // Errors: *CorruptionError, *FaultError, ErrClosed.
 func (l *Log) StartForSize(partition uint32, end uint64, minBytes int64) (start uint64, err error) {
@@ -131,21 +136,21 @@ func (l *Log) StartForSize(partition uint32, end uint64, minBytes int64) (start 
 		}
 	}
 	if err != nil {
-		l.report(err)
+		l.reportDamage(err)
 		return 0, fmt.Errorf("find the start of partition %d: %w", partition, err)
 	}
 	return start, nil
 }
 
-// PartitionBytes returns the length of a partition's batches that begin at or after offset start, and before offset end. So the results for
-// adjacent ranges add up. It reads indexes, and no batches.
+// PartitionBytes returns the length of a partition's batches that begin at or after offset start, and before offset
+// end. So the results for adjacent ranges add up. It reads indexes, and no batches.
 //
 // Errors: *CorruptionError, *FaultError, ErrClosed.
 func (l *Log) PartitionBytes(partition uint32, start, end uint64) (bytes int64, err error) {
 	for end > start {
 		rows, err := l.rowsBefore(partition, end)
 		if err != nil {
-			l.report(err)
+			l.reportDamage(err)
 			return 0, fmt.Errorf("measure partition %d: %w", partition, err)
 		}
 		if len(rows) == 0 {
@@ -161,10 +166,11 @@ func (l *Log) PartitionBytes(partition uint32, start, end uint64) (bytes int64, 
 	return bytes, nil
 }
 
-// rowsBefore returns the rows of a partition in the segment with its last batch that starts before offset end, up to
-// this batch. It returns nothing if there is none.
+// rowsBefore finds the newest segment with batches of the partition that start before the offset end, and returns the
+// index rows of those batches. Repeated calls walk a partition backwards, one segment at a time, until the result is
+// empty.
 func (l *Log) rowsBefore(partition uint32, end uint64) (out []layout.PartitionRow, err error) {
-	s, err := l.consistent(func() (*segment, error) {
+	s, err := l.readConsistent(func() (*segment, error) {
 		search := partitionSearch{log: l, segments: *l.segments.Load(), partition: partition, offset: end - 1, limit: 1}
 		err := search.run()
 		return search.best, err
@@ -183,7 +189,8 @@ func (l *Log) rowsBefore(partition uint32, end uint64) (out []layout.PartitionRo
 }
 
 // VisitRows calls visit for each batch in the segment that holds the entry with this index, with the offset of its
-// first record and its length. The batches are sorted by partition and offset. VisitRows reads the partition index only.
+// first record and its length. The batches are sorted by partition and offset. VisitRows reads the partition index
+// only.
 //
 // Errors: *IndexError if the log has no such segment; *CorruptionError, *FaultError, ErrClosed.
 func (l *Log) VisitRows(index uint64, visit func(partition uint32, offset uint64, bytes int)) error {
@@ -192,18 +199,19 @@ func (l *Log) VisitRows(index uint64, visit func(partition uint32, offset uint64
 
 // scanSegment calls scan with the segment that holds the entry with this index.
 func (l *Log) scanSegment(index uint64, scan func(s *segment) error) error {
-	s, err := l.segmentHolding(index)
+	s, err := l.pinByIndex(index)
 	if err != nil {
 		return l.entryError(index, nil, err)
 	}
 	defer Lease{s}.Release()
 	if err := scan(s); err != nil {
-		l.report(err)
+		l.reportDamage(err)
 		return fmt.Errorf("read the segment with entry %d: %w", index, err)
 	}
 	return nil
 }
 
+// visitRows calls visit for each batch that the partition index of s lists.
 func (l *Log) visitRows(s *segment, visit func(partition uint32, offset uint64, bytes int)) (err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	end := s.end.Load() // before the rows, so that there is a row for each batch before end
@@ -243,9 +251,11 @@ func (l *Log) ReadBatches(index uint64, visit func(index uint64, r batch.Row, bo
 	})
 }
 
-// readAll calls visit for each entry of s, in order, until there is damage or visit fails. It returns the place after the
-// last entry. The caller holds a reference to s.
-func (l *Log) readAll(s *segment, source *layout.Source, visit func(h layout.EntryHeader, body []byte) error) (Position, error) {
+// readAll calls visit for each entry of s, in order, until there is damage or visit fails. It returns the log position
+// after the last entry. The caller holds a reference to s.
+func (l *Log) readAll(
+	s *segment, source *layout.Source, visit func(h layout.EntryHeader, body []byte) error,
+) (Position, error) {
 	w, done := l.walkFile(s, s.end.Load(), source)
 	defer done()
 	for pos := int64(layout.SegmentHeaderSize); pos < w.Limit; {
@@ -264,7 +274,9 @@ func (l *Log) readAll(s *segment, source *layout.Source, visit func(h layout.Ent
 
 // seek returns the position and the header of the first entry from pos on for which found returns true. If there is
 // none, it returns the end of the entries. It verifies the headers.
-func (s *segment) seek(pos int64, found func(pos int64, h *layout.EntryHeader) bool) (int64, layout.EntryHeader, error) {
+func (s *segment) seek(
+	pos int64, found func(pos int64, h *layout.EntryHeader) bool,
+) (int64, layout.EntryHeader, error) {
 	end := s.end.Load()
 	for pos < end {
 		h, err := layout.ParseEntryHeader(s.b[pos:end], s.seed)
@@ -289,7 +301,7 @@ func (s *segment) entryAfter(index uint64) (int64, layout.EntryHeader, error) {
 	return s.seek(from, func(_ int64, h *layout.EntryHeader) bool { return h.Index > index })
 }
 
-// allRows returns the rows of all partitions in s.
+// allRows returns the whole partition index of s: one row for each batch, sorted by partition and offset.
 func (l *Log) allRows(s *segment) (partitionRows, error) {
 	if live := s.partitions.live.Load(); live != nil {
 		return live.sort(), nil

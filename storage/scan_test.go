@@ -38,7 +38,8 @@ func (m *partitionModel) scan(l *Log) (segments [][]scanned) {
 			require.Len(t, body, int(r.Length))
 			b := want[0]
 			require.Equal(t, b.index, index)
-			require.Equal(t, b.part, decodePart(m.t, r.Partition, PartitionBatch{Offset: r.Offset, Checksum: r.Checksum, Body: body}))
+			require.Equal(t, b.part,
+				decodePart(m.t, r.Partition, PartitionBatch{Offset: r.Offset, Checksum: r.Checksum, Body: body}))
 			want = want[1:]
 			out = append(out, scanned{r, index, int64(r.Length)})
 			return nil
@@ -149,7 +150,7 @@ func TestScan(t *testing.T) {
 			case 0, 1:
 				l = m.reopen(l, &o)
 			case 2:
-				require.NoError(t, l.TruncatePrefix(l.FirstPosition().Index+rng.Uint64N(l.LastPosition().Index-l.FirstPosition().Index+1)))
+				require.NoError(t, l.TruncatePrefix(l.CleanedEnd().Index+rng.Uint64N(l.LastPosition().Index-l.CleanedEnd().Index+1)))
 			case 3, 4, 5:
 				o.Executor.(*executor.Manual).Step()
 			}
@@ -165,7 +166,8 @@ func TestScanCleaned(t *testing.T) {
 	for seed := range uint64(8) {
 		rng := rand.New(rand.NewPCG(seed, 2))
 		ex := executor.NewManual(time.Unix(1, 0))
-		l := open(t, "d", Options{FS: vfs.NewMem(), Executor: ex, SegmentBytes: MinSegmentBytes, IndexInterval: 64 << rng.IntN(6)})
+		l := open(t, "d",
+			Options{FS: vfs.NewMem(), Executor: ex, SegmentBytes: MinSegmentBytes, IndexInterval: 64 << rng.IntN(6)})
 		m := &partitionModel{t: t, rng: rng, ends: map[uint32]uint64{}}
 		for range 20 {
 			for range rng.IntN(60) {
@@ -244,7 +246,8 @@ func TestScanDamage(t *testing.T) {
 	o := Options{FS: mem, Executor: executor.NewManual(time.Unix(1, 0))}
 	l := open(t, "d", o)
 	for i := range uint64(10) {
-		appendParts(t, l, part{1, i, []string{fmt.Sprintf("one %d", i)}}, part{2, i, []string{fmt.Sprintf("two %d", i)}})
+		appendParts(t, l, part{1, i, []string{fmt.Sprintf("one %d", i)}},
+			part{2, i, []string{fmt.Sprintf("two %d", i)}})
 	}
 	require.NoError(t, l.Close())
 	name := "d/" + layout.SegmentName(1)
@@ -278,8 +281,8 @@ func TestScanDamage(t *testing.T) {
 	require.Zero(t, mem.InUse())
 }
 
-// TestScanDamagedPartitionIndex damages a partition index while it is in use. Retention would otherwise remove records that
-// are too young.
+// TestScanDamagedPartitionIndex damages a partition index while it is in use. Retention would otherwise remove records
+// that are too young.
 func TestScanDamagedPartitionIndex(t *testing.T) {
 	mem := vfs.NewMem()
 	o := Options{FS: mem, Executor: executor.NewManual(time.Unix(1, 0)), SegmentBytes: MinSegmentBytes}

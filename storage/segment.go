@@ -12,8 +12,8 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// segment is one .log file and its index. Its mappings, and all that is derived from them, are valid only for the holder
-// of a reference: see acquire. The log holds one while the segment is not sealed.
+// segment is one .log file and its index. Its mappings, and all that is derived from them, are valid only for the
+// holder of a reference: see acquire. The log holds one while the segment is not sealed.
 type segment struct {
 	log  *Log
 	path string
@@ -23,18 +23,18 @@ type segment struct {
 	w    vfs.Mapping // the file mapped for writing, so that small appends need no system call; may be nil
 	ix   *index
 	mapState
-	suspect atomic.Bool // see Log.suspect
+	suspect atomic.Bool // damage was found in it, so it is kept out of summaries
 
 	resident   residency // of m
 	partitions partitionIndex
 
-	stored uint32      // the seed in its header
-	seed   layout.Seed // starts the checksums of its entries' headers
+	storedSeed uint32      // the seed in its header
+	seed       layout.Seed // starts the checksums of its entries' headers
 	// cleaned says that entries, batches and records may be missing: see [Log.Clean]. Such a segment is always sealed.
 	cleaned bool
 	before  Position     // before the first entry
 	end     atomic.Int64 // position after the last readable entry
-	// checked has the number of each block of checkedBlock bytes in which a long entry starts whose body was verified.
+	// checked records the long entries whose bodies have been verified, by file position divided by checkedBlock.
 	checked bitSet
 	// uniform has the number of each index point from which on all records up to the next point have the same size.
 	uniform bitSet
@@ -44,9 +44,10 @@ type segment struct {
 	created int64 // when it was created, in Unix milliseconds
 	size    int64 // of the file when it was first mapped
 	filled  bool  // this process has filled the file with zeros
-	// foot is the position of the footer, or of the future footer, if entries after the last one were truncated. Then
-	// nothing is appended to the segment any more, and the footer goes after the truncated entries. Otherwise foot is 0.
-	foot int64
+	// footerPos is the file position of the footer, or 0 if it is simply the next sector after the last entry. It is
+	// always set after a truncation: the segment then gets no more appends, and the footer goes after the truncated
+	// entries.
+	footerPos int64
 
 	// Only the committer accesses these without Log.mu.
 	last   Position // after the last entry
@@ -56,8 +57,8 @@ type segment struct {
 // first returns the index of the segment's first entry, which is also the name of its files.
 func (s *segment) first() uint64 { return s.before.Index + 1 }
 
-// openSegmentFile maps an existing segment file, and reads its header and its footer, if it has one. It does not open the
-// index.
+// openSegmentFile maps an existing segment file, and reads its header and its footer, if it has one. It does not open
+// the index.
 func (l *Log) openSegmentFile(path string, writable bool) (*segment, error) {
 	f, err := l.fs.Open(path, writable)
 	if err != nil {
@@ -85,7 +86,7 @@ func (l *Log) openSegmentFile(path string, writable bool) (*segment, error) {
 			s.end.Store(f.End)
 			s.last = f.Last
 			s.maxTime.Store(f.MaxTime)
-			s.foot, s.sealed = at, true
+			s.footerPos, s.sealed = at, true
 		} else if errors.Is(err, ErrVersion) {
 			return nil, errors.Join(fmt.Errorf("%s: %w", path, err), s.release())
 		}
@@ -96,7 +97,7 @@ func (l *Log) openSegmentFile(path string, writable bool) (*segment, error) {
 // segmentIn returns a segment for a file that is not mapped yet, with one reference, which the log holds.
 func (l *Log) segmentIn(f vfs.File, path string) *segment {
 	s := &segment{log: l, path: path, file: f}
-	s.kept = true
+	s.hasLogRef = true
 	s.maxTime.Store(layout.NoTime)
 	s.refs.Store(1)
 	return s
@@ -118,14 +119,14 @@ func (s *segment) mapFile(size int64) error {
 
 // begin sets the fields that the segment's header determines.
 func (s *segment) begin(h layout.SegmentHeader) {
-	s.before, s.last, s.created, s.stored, s.seed = h.Before, h.Before, h.Created, h.Seed, layout.NewSeed(h.Seed)
+	s.before, s.last, s.created, s.storedSeed, s.seed = h.Before, h.Before, h.Created, h.Seed, layout.NewSeed(h.Seed)
 	s.cleaned = h.Flags&layout.FlagCleaned != 0
 	s.end.Store(layout.SegmentHeaderSize)
 }
 
 // ownHeader returns the segment's header, made from memory and not read from the file.
 func (s *segment) ownHeader() layout.SegmentHeader {
-	h := layout.SegmentHeader{Before: s.before, Created: s.created, Seed: s.stored}
+	h := layout.SegmentHeader{Before: s.before, Created: s.created, Seed: s.storedSeed}
 	if s.cleaned {
 		h.Flags = layout.FlagCleaned
 	}
@@ -154,8 +155,8 @@ func (s *segment) closeStores() error {
 
 // footer returns the position of the segment's footer, or of its future footer.
 func (s *segment) footer() int64 {
-	if s.foot > 0 {
-		return s.foot
+	if s.footerPos > 0 {
+		return s.footerPos
 	}
 	return layout.FooterAt(s.end.Load())
 }
@@ -187,11 +188,12 @@ func (s *segment) closeFiles() error {
 
 // coverage returns the index header that says that the index covers the whole segment.
 func (s *segment) coverage() layout.IndexHeader {
-	return layout.IndexHeader{Seed: s.stored, End: s.end.Load(), Last: s.last, MaxTime: s.maxTime.Load()}
+	return layout.IndexHeader{Seed: s.storedSeed, End: s.end.Load(), Last: s.last, MaxTime: s.maxTime.Load()}
 }
 
-// addPoints adds the index points for the entry at position pos: one at its start if a point is due, and more inside a
-// long body that is not compressed.
+// addPoints updates the sparse index and the largest timestamp of s for the entry at file position pos. It adds an
+// index point every interval bytes: at the start of the entry if one is due, and at records inside a long, uncompressed
+// KindData body.
 func (s *segment) addPoints(pos int64, h *layout.EntryHeader, body []byte, interval int64) {
 	entry := layout.Point{
 		Offset: uint32(h.Offset - s.before.Offset),

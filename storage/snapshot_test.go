@@ -20,7 +20,7 @@ import (
 
 func sameData(saved []byte) ([]byte, error) { return saved, nil }
 
-// copySnapshot reads the files of a snapshot in small pieces, and returns a disk with a copy in the directory "copy".
+// copySnapshot reads the files of a snapshot in small chunks, and returns a disk with a copy in the directory "copy".
 func copySnapshot(snap *Snapshot) (*vfs.Mem, error) {
 	disk := vfs.NewMem()
 	if err := disk.MkdirAll("copy"); err != nil {
@@ -119,7 +119,9 @@ func TestSnapshotErrors(t *testing.T) {
 	snap, err := l.Snapshot(sameData)
 	require.NoError(t, err)
 	size := snap.Files()[0].Size
-	for _, r := range [][3]int64{{-1, 0, 1}, {9, 0, 1}, {0, -1, 1}, {0, 0, -1}, {0, 0, size + 1}, {0, size + 1, 0}, {0, 1, 1<<63 - 1}} {
+	for _, r := range [][3]int64{
+		{-1, 0, 1}, {9, 0, 1}, {0, -1, 1}, {0, 0, -1}, {0, 0, size + 1}, {0, size + 1, 0}, {0, 1, 1<<63 - 1},
+	} {
 		_, _, _, err := snap.Read(int(r[0]), r[1], r[2])
 		require.Error(t, err, r)
 	}
@@ -225,7 +227,8 @@ func checkSnapshot(t *testing.T, l *Log, wait time.Duration) error {
 		return err
 	}
 	if end := c.EndOffset(); end < least || end != snap.EndOffset() {
-		return fmt.Errorf("the copy ends at %d, the snapshot at %d, and the log ended at %d", end, snap.EndOffset(), least)
+		return fmt.Errorf("the copy ends at %d, the snapshot at %d, and the log ended at %d", end,
+			snap.EndOffset(), least)
 	}
 	next := c.FirstOffset()
 	it, err := c.Iterate(next)
@@ -240,7 +243,8 @@ func checkSnapshot(t *testing.T, l *Log, wait time.Duration) error {
 	return errors.Join(err, c.Close())
 }
 
-// TestSnapshotOfNewlyCleanedSegment takes a snapshot when readers find a cleaned segment, and Clean has not returned yet.
+// TestSnapshotOfNewlyCleanedSegment takes a snapshot when readers find a cleaned segment, and Clean has not returned
+// yet.
 func TestSnapshotOfNewlyCleanedSegment(t *testing.T) {
 	disk, ex := vfs.NewMem(), manual()
 	l := open(t, "d", Options{FS: disk, Executor: ex, SegmentBytes: MinSegmentBytes})

@@ -14,19 +14,19 @@ import (
 // MaxStateBytes is the largest length of State.Data.
 const MaxStateBytes = layout.MaxStateBytes
 
-// State is kept in a log's directory for the program that uses the log, next to the entries. The zero value is the
-// state of a new log.
+// State is a small piece of metadata that the log stores durably for its caller: see [Log.SetState]. The zero value is
+// the state of a new log.
 type State struct {
 	// Data belongs to the program, and has at most MaxStateBytes. Replication stores its term and vote here.
 	Data []byte
 	// Shared says that other nodes have, or may have, entries of this log. Appends outside of replication would make
 	// the replicas diverge, so [Open] fails with ErrShared, unless Options.ManualCommit is set.
 	Shared bool
-	// Topics says that the log has topics, as each log does that a server has used. Then only replication can append: [Log.Append] and the like fail with
-	// ErrTopics.
+	// Topics says that the log has topics, as each log does that a server has used. Then only replication can append:
+	// [Log.Append] and the like fail with ErrTopics.
 	Topics bool
-	// Keep is the index of the first entry that replication needs at the next start. Retention removes no entry from here
-	// on. Without Options.ManualCommit, Keep has an effect only if Topics is set. 0 means no limit.
+	// Keep is the index of the first entry that replication needs at the next start. Retention removes no entry from
+	// here on. Without Options.ManualCommit, Keep has an effect only if Topics is set. 0 means no limit.
 	Keep uint64
 }
 
@@ -36,24 +36,25 @@ func (s State) clone() State {
 	return s
 }
 
-// stateFile is the file that has two copies of the state, and the durable mark. The mark may be lost: without it,
-// recovery recognises less damage.
+// stateFile is the log's open metadata file. It holds two copies of the state, so that a crash can damage only one, and
+// the durable index, with which recovery tells damage from a torn write. Losing the durable index only weakens that
+// check.
 type stateFile struct {
 	recoveredHint Hint       // does not change after Open
 	hintMu        sync.Mutex // keeps file open for SaveHint, which must not wait for the syncs under mu
 
-	mu   sync.Mutex // guards the fields below
-	file vfs.File
-	path string
-	now  layout.State
-	// mark is the durable mark: all entries up to this index were durable once. markSynced says that the mark in the
-	// file is durable. maxMark is the highest mark that a crash can leave, since not every save is synced, by this
-	// process or an earlier one.
-	mark, maxMark uint64
-	markSynced    bool
+	mu      sync.Mutex // guards the fields below
+	file    vfs.File
+	path    string
+	current layout.State
+	// durableIndex is the saved index up to which all entries have been synced. durableIndexSynced says that the saved
+	// value is itself on disk. maxDurableIndex is the highest value that the file can hold after a crash, given that
+	// this process or an earlier one has not synced every save.
+	durableIndex, maxDurableIndex uint64
+	durableIndexSynced            bool
 }
 
-// openState opens the state file, or creates it. Also after an error, release closes it.
+// openState opens the state file, or creates it. Log.release must close it, even after an error.
 func (l *Log) openState() (err error) {
 	sf := &stateFile{path: l.path(layout.StateName)}
 	l.state = sf
@@ -85,10 +86,11 @@ func (l *Log) openState() (err error) {
 }
 
 // refuseLostState returns an error if the directory has segments but no saved state. A crash cannot cause that, because
-// the state is durable before the first segment is created, so the directory is probably an incomplete copy. A new state
-// would make the log start at the first segment so far, and the next Open would delete older ones that arrive later.
+// the state is durable before the first segment is created, so the directory is probably an incomplete copy. A new
+// state would make the log start at the first segment so far, and the next Open would delete older ones that arrive
+// later.
 func (l *Log) refuseLostState() error {
-	if l.state.now.Sequence > 0 || l.opts.ReadOnly || l.opts.AdoptSegments {
+	if l.state.current.Sequence > 0 || l.opts.ReadOnly || l.opts.AdoptSegments {
 		return nil
 	}
 	names, err := l.fs.List(l.dir)
@@ -120,7 +122,7 @@ func (sf *stateFile) read(repair bool) error {
 	if s.Copies[0] != nil && s.Copies[1] != nil {
 		return &CorruptionError{Path: sf.path, Reason: "both copies of the state are damaged"}
 	}
-	sf.now, sf.mark, sf.maxMark = s.State, s.DurableIndex, math.MaxUint64
+	sf.current, sf.durableIndex, sf.maxDurableIndex = s.State, s.DurableIndex, math.MaxUint64
 	sf.recoveredHint = s.Hint
 	if !repair {
 		return nil
@@ -129,18 +131,19 @@ func (sf *stateFile) read(repair bool) error {
 	if err := sf.file.Allocate(layout.StateFileSize); err != nil {
 		return fmt.Errorf("allocate state: %w", err)
 	}
-	if sf.now.Sequence > 0 {
-		return sf.write(sf.now)
+	if sf.current.Sequence > 0 {
+		return sf.write(sf.current)
 	}
 	return nil
 }
 
 // save replaces the state with next, durably.
 func (sf *stateFile) save(next layout.State) error {
-	next.Sequence = sf.now.Sequence + 1
+	next.Sequence = sf.current.Sequence + 1
 	return sf.write(next)
 }
 
+// write writes and syncs the two copies of the state one after the other, so that a crash can damage at most one.
 func (sf *stateFile) write(next layout.State) error {
 	b := next.Encode()
 	for _, at := range []int64{0, layout.StateSlot} {
@@ -151,23 +154,24 @@ func (sf *stateFile) write(next layout.State) error {
 			return fmt.Errorf("write state: %w", err)
 		}
 	}
-	sf.now = next
+	sf.current = next
 	return nil
 }
 
-// saveMark saves that all entries up to index mark are durable. If durably is false, the mark survives this process,
-// but a crash of the machine may undo the save. After an error, the file may have either mark.
-func (sf *stateFile) saveMark(mark uint64, durably bool) error {
-	sf.maxMark, sf.markSynced = max(sf.maxMark, mark), false
-	if _, err := sf.file.WriteAt(layout.EncodeDurableIndex(mark), layout.DurableIndexAt); err != nil {
-		return fmt.Errorf("write durable mark: %w", err)
+// saveDurableIndex records in the file that all entries up to durableIndex are synced. If durably is false, the value
+// survives a crash of the process, but perhaps not one of the machine. After an error, the file may have the old value
+// or the new one.
+func (sf *stateFile) saveDurableIndex(durableIndex uint64, durably bool) error {
+	sf.maxDurableIndex, sf.durableIndexSynced = max(sf.maxDurableIndex, durableIndex), false
+	if _, err := sf.file.WriteAt(layout.EncodeDurableIndex(durableIndex), layout.DurableIndexAt); err != nil {
+		return fmt.Errorf("write durable index: %w", err)
 	}
 	if durably {
 		if err := sf.file.Sync(); err != nil {
-			return fmt.Errorf("write durable mark: %w", err)
+			return fmt.Errorf("write durable index: %w", err)
 		}
-		sf.maxMark, sf.markSynced = mark, true
+		sf.maxDurableIndex, sf.durableIndexSynced = durableIndex, true
 	}
-	sf.mark = mark
+	sf.durableIndex = durableIndex
 	return nil
 }

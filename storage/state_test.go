@@ -115,9 +115,9 @@ func TestStateSurvivesFailedSync(t *testing.T) {
 	}
 }
 
-// TestFirstPlaceSurvivesFailedSync is the same for the place at which the log begins. If it is lost, Open reports
+// TestOriginSurvivesFailedSync is the same for the log position at which the log begins. If it is lost, Open reports
 // corruption.
-func TestFirstPlaceSurvivesFailedSync(t *testing.T) {
+func TestOriginSurvivesFailedSync(t *testing.T) {
 	mem, ex := vfs.NewMem(), manual()
 	o := Options{FS: mem, Executor: ex, SegmentBytes: MinSegmentBytes}
 	l := open(t, "d", o)
@@ -132,7 +132,7 @@ func TestFirstPlaceSurvivesFailedSync(t *testing.T) {
 	mem.Inject(nil)
 	_ = l.Close()
 	mem.UnlockAll()
-	l = open(t, "d", o) // removes the segments before the new first place, durably
+	l = open(t, "d", o) // removes the segments before the new origin, durably
 	require.Positive(t, l.FirstOffset())
 	tearNextState(mem)
 	require.Error(t, l.SetState(State{Data: state("two")}))
@@ -248,7 +248,7 @@ func TestLogBecomesSharedDuringOpen(t *testing.T) {
 // termsOf returns the terms of all entries.
 func termsOf(t *testing.T, l *Log) (terms []uint64) {
 	t.Helper()
-	for index := l.FirstPosition().Index + 1; index <= l.LastPosition().Index; index++ {
+	for index := l.CleanedEnd().Index + 1; index <= l.LastPosition().Index; index++ {
 		p, err := l.PositionAfter(index)
 		require.NoError(t, err)
 		terms = append(terms, p.Term)
@@ -277,7 +277,9 @@ func TestTermsWithoutReplication(t *testing.T) {
 			l := open(t, "d", o)
 			body := batch.Append(nil, []Record{{Value: []byte("batch")}}, 5)
 			appendValue(t, l, strings.Repeat("x", MinSegmentBytes)) // fills a segment
-			for _, p := range []Pending{l.AppendAsync(Record{}), l.AppendBatch(body, batch.Checksum(body)), l.AppendControl(nil)} {
+			for _, p := range []Pending{
+				l.AppendAsync(Record{}), l.AppendBatch(body, batch.Checksum(body)), l.AppendControl(nil),
+			} {
 				_, err := p.Wait()
 				require.NoError(t, err)
 			}

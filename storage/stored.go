@@ -8,20 +8,21 @@ import (
 	"github.com/zue-log/zue/storage/internal/layout"
 )
 
-// Stored are entries as a log has stored them, for a log on another node. See [Log.ReadStored].
+// Stored is a range of entries in their on-disk encoding, for copying to the log of another node. See [Log.ReadStored].
 type Stored struct {
 	RawEntries // without Next
-	// Through is the index after which the next call of ReadStored continues. All other entries up to there were removed.
+	// Through is the index after which the next call of ReadStored continues. Any entry up to Through that is not in
+	// Bytes has been removed.
 	Through uint64
-	// Upto is the last place up to there that the log knows, at which a copy of the log can end. It is zero if the log knows
-	// none after the index that was asked for.
+	// Upto is the last known log position up to Through, at which a copy of the log can end. It is zero if the log
+	// knows no position after the requested index.
 	Upto Position
 }
 
-// ReadStored returns entries as they are stored, with all gaps, to copy them to another log: those after index after, up
-// to index last, until they would exceed maxBytes together. They come from one segment. It returns at least one entry,
-// even if that is longer, unless all were removed up to Stored.Through. Without entries, the lease need not be released.
-// Unlike other methods, ReadStored also finds entries before the base: see [Log.FirstPosition].
+// ReadStored returns the remaining entries with the indexes (after, last] in their on-disk encoding, for copying to
+// another log. Unlike [Log.ReadEntries], it also reads cleaned segments, in which entries may be missing. The entries
+// come from one segment, and take up at most maxBytes, except that the first one is always returned. If all entries up
+// to Stored.Through were removed, the result has none, and the lease need not be released.
 //
 // ReadStored returns only committed entries. If there are none after index after, Through is after. Entries that
 // retention has removed count as a gap. The checksums are verified, as in [Log.ReadEntries]. ReadStored stops
@@ -36,8 +37,8 @@ func (l *Log) ReadStored(after, last uint64, maxBytes int) (Stored, Lease, error
 	}
 	l.mu.Unlock()
 	var out Stored
-	s, err := l.consistent(func() (s *segment, err error) {
-		first := l.first.Load()
+	s, err := l.readConsistent(func() (s *segment, err error) {
+		first := l.origin.Load()
 		switch {
 		case after >= last:
 			out = Stored{Through: after}
@@ -46,7 +47,7 @@ func (l *Log) ReadStored(after, last uint64, maxBytes int) (Stored, Lease, error
 		case after < first.Index:
 			out = Stored{Through: first.Index, Upto: *first}
 		default:
-			if s, err = l.segmentHolding(after + 1); err == nil {
+			if s, err = l.pinByIndex(after + 1); err == nil {
 				out, err = s.readStored(after, last, maxBytes)
 			}
 		}
@@ -62,7 +63,7 @@ func (l *Log) ReadStored(after, last uint64, maxBytes int) (Stored, Lease, error
 	return out, Lease{s}, nil
 }
 
-// readStored implements ReadStored for the segment that holds the entry after index after, or would hold it.
+// readStored implements [Log.ReadStored] for s, the segment whose range includes the entry index after+1.
 func (s *segment) readStored(after, last uint64, maxBytes int) (out Stored, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	end := s.end.Load()
@@ -103,7 +104,7 @@ func (s *segment) readStored(after, last uint64, maxBytes int) (out Stored, err 
 		}
 		p, pos = h.After(), next
 	}
-	out = Stored{RawEntries: RawEntries{Format: layout.Version, Seed: s.stored}, Through: p.Index, Upto: p}
+	out = Stored{RawEntries: RawEntries{Format: layout.Version, Seed: s.storedSeed}, Through: p.Index, Upto: p}
 	if s.cleaned {
 		out.Format = FormatCleaned
 		if through > 0 {
@@ -124,8 +125,8 @@ func (s *segment) readStored(after, last uint64, maxBytes int) (out Stored, err 
 	return out, nil
 }
 
-// skipDamage returns the position of the next undamaged header after the damaged one at pos. It returns false if
-// the entries in between may have an index above after.
+// skipDamage returns the file position of the next intact entry header after the damaged one at pos. ok is true only if
+// all skipped entries have an index of at most after, which means that the caller does not need them.
 func (s *segment) skipDamage(pos int64, after uint64) (next int64, ok bool) {
 	end := s.end.Load()
 	s.walk(end).Resume(pos+layout.EntryAlign, &next)
@@ -133,8 +134,9 @@ func (s *segment) skipDamage(pos int64, after uint64) (next int64, ok bool) {
 	return next, err == nil && h.Index <= after+1
 }
 
-// SegmentWriter writes a cleaned segment with entries that another log has stored. Its methods must not be called
-// concurrently. The caller must call Finish or Discard at the end, before it closes the log.
+// SegmentWriter builds a segment from entries of another log, to copy that log or to replace a damaged segment. The
+// result is a cleaned segment, so entries may be missing. Its methods must not be called concurrently. The caller must
+// call Finish or Discard before it closes the log.
 type SegmentWriter struct {
 	w   *cleanedWriter // nil after the end
 	old *segment       // the segment to be replaced, or nil
@@ -159,7 +161,7 @@ func (l *Log) Extend() (*SegmentWriter, error) {
 	if err := l.sealAllBut(nil); err != nil {
 		return nil, l.fail(fmt.Errorf("extend log: %w", err))
 	}
-	l.tail = tail{place: l.written, kind: l.tail.kind}
+	l.tail = tail{logPos: l.written, kind: l.tail.kind}
 	l.markDurable(l.written.Index)
 	w, err := l.newCleaned(l.written, l.opts.Executor.Now().UnixMilli(), l.generateSeed())
 	if err != nil {
@@ -168,9 +170,10 @@ func (l *Log) Extend() (*SegmentWriter, error) {
 	return &SegmentWriter{w: w}, nil
 }
 
-// Replace begins a segment that replaces the one with the entry index, which must be sealed. Use it if [Log.Damaged]
-// returns an *IndexError with this index, or if other logs have cleaned the damaged entries. The caller adds what another
-// log has stored after Segment.Before, up to Segment.Last, and finishes at Segment.Last.
+// Replace returns a writer for a replacement of the sealed segment that holds the entry with this index. Use it when
+// damaged entries cannot be repaired one by one: if [Log.Damaged] returns an *IndexError, or if the other replicas have
+// cleaned them. The caller adds another replica's entries from Segment.Before to Segment.Last, and calls Finish with
+// Segment.Last.
 //
 // Errors: *IndexError if there is no such segment; ErrClosed, ErrReadOnly, ErrFailed, and others, after which the log
 // is unchanged. As with [Log.Clean], the segment's last entry must be committed, and not protected by [State].Keep.
@@ -178,9 +181,9 @@ func (l *Log) Replace(index uint64) (*SegmentWriter, Segment, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	err := l.usable()
-	s := segmentWith(*l.segments.Load(), index)
+	s := segmentByIndex(*l.segments.Load(), index)
 	if err == nil && (s == nil || !s.sealed) {
-		err = &IndexError{Index: index, First: l.base.Load().Index + 1, Last: l.written.Index}
+		err = &IndexError{Index: index, First: l.cleanedEnd.Load().Index + 1, Last: l.written.Index}
 	}
 	if err == nil {
 		_, err = l.cleanable(s.before.Index, s.last.Index)
@@ -206,8 +209,8 @@ func (w *SegmentWriter) Bytes() int64 {
 	return w.w.pos
 }
 
-// Add adds entries, which must come after the ones added before. It verifies their checksums and their order, and leaves
-// out control entries. The caller may reuse s.Bytes afterwards.
+// Add adds entries, which must come after the ones added before. It verifies their checksums and their order, and
+// leaves out control entries. The caller may reuse s.Bytes afterwards.
 //
 // After these errors, nothing was added: ErrCorrupt if an entry is damaged or out of order; ErrVersion; ErrTooLarge if
 // the segment would become too large or span too many offsets: then finish it, and extend the log again; ErrClosed.
@@ -219,6 +222,7 @@ func (w *SegmentWriter) Add(s *Stored) error {
 	return nil
 }
 
+// add implements [SegmentWriter.Add]. It verifies all entries before it writes any, so that invalid input adds nothing.
 func (w *SegmentWriter) add(s *Stored) error {
 	if w.w == nil {
 		return errFinished
@@ -230,7 +234,7 @@ func (w *SegmentWriter) add(s *Stored) error {
 	if err != nil {
 		return err
 	}
-	entries.gaps, entries.any, entries.last = true, true, w.w.at
+	entries.gaps, entries.hasLast, entries.last = true, true, w.w.at
 	for ok := true; ok; {
 		if _, ok, err = entries.Next(); err != nil {
 			return err
@@ -238,7 +242,7 @@ func (w *SegmentWriter) add(s *Stored) error {
 	}
 	if s.Upto.Index > entries.last.Index {
 		if err := layout.CanEnd(entries.last, s.Upto, true); err != nil {
-			return fmt.Errorf("%w: place %+v after %+v: %w", ErrCorrupt, s.Upto, entries.last, err)
+			return fmt.Errorf("%w: log position %+v cannot follow %+v: %w", ErrCorrupt, s.Upto, entries.last, err)
 		}
 		entries.last = s.Upto
 	}
@@ -259,8 +263,8 @@ func (w *SegmentWriter) add(s *Stored) error {
 	return nil
 }
 
-// AddEntry is like [SegmentWriter.Add], for one entry with all its fields, such as one that package inspect has found in
-// the files of another log. The caller may reuse e.Body afterwards.
+// AddEntry is like [SegmentWriter.Add], for one entry with all its fields, such as one that package inspect has found
+// in the files of another log. The caller may reuse e.Body afterwards.
 func (w *SegmentWriter) AddEntry(e *Entry) error {
 	if w.w == nil {
 		return errFinished
@@ -268,8 +272,17 @@ func (w *SegmentWriter) AddEntry(e *Entry) error {
 	if err := w.w.log.closing(); err != nil {
 		return err
 	}
-	h := layout.EntryHeader{Index: e.Index, Offset: e.Offset, Term: e.Term, ChainHash: e.ChainHash, DurableIndex: e.DurableIndex, Span: e.Span,
-		BodyCRC: e.Checksum, BornCRC: e.Born, Kind: uint8(e.Kind)}
+	h := layout.EntryHeader{
+		Index:        e.Index,
+		Offset:       e.Offset,
+		Term:         e.Term,
+		ChainHash:    e.ChainHash,
+		DurableIndex: e.DurableIndex,
+		Span:         e.Span,
+		BodyCRC:      e.Checksum,
+		BornCRC:      e.Born,
+		Kind:         uint8(e.Kind),
+	}
 	err := h.Continues(w.w.at, true)
 	if err == nil {
 		err = layout.CheckBody(h.Kind, e.Body, h.BodyCRC)
@@ -283,14 +296,14 @@ func (w *SegmentWriter) AddEntry(e *Entry) error {
 	return w.w.add(&h, e.Body)
 }
 
-// Finish makes the segment durable and a part of the log. last is the place at which it ends, after the last entry or,
-// if later ones were removed, after these. If it extends the log, all its entries are committed and visible to readers
-// then, and the log ends at last.
+// Finish makes the segment durable and adds it to the log. last is the log position at which the segment ends, which is
+// beyond its last entry if the following entries were removed. If the writer comes from [Log.Extend], the log then ends
+// at last, and all its entries are committed and visible to readers.
 //
-// After ErrTooLarge, the segment would span too many offsets; call Finish again with an earlier place. After all other
-// errors, the segment was discarded. The log is unchanged, except after ErrFailed: then it must be opened again, and may
-// have the segment. ErrNotNext means that last is not possible, or that the end of the log has changed since Extend.
-// ErrNotSealed means that the segment to be replaced was removed or cleaned.
+// After ErrTooLarge, the segment would span too many offsets; call Finish again with an earlier log position. After all
+// other errors, the segment was discarded. The log is unchanged, except after ErrFailed: then it must be opened again,
+// and may have the segment. ErrNotNext means that last is not possible, or that the end of the log has changed since
+// Extend. ErrNotSealed means that the segment to be replaced was removed or cleaned.
 func (w *SegmentWriter) Finish(last Position) error {
 	c := w.w
 	if c == nil {
@@ -307,13 +320,14 @@ func (w *SegmentWriter) Finish(last Position) error {
 	return nil
 }
 
+// finish completes the segment's files, and either replaces the old segment with it or appends it to the log.
 func (w *SegmentWriter) finish(last Position) error {
 	l, c := w.w.log, w.w
-	letGo, err := l.holdOpen()
+	allowClose, err := l.holdOpen()
 	if err != nil {
 		return err
 	}
-	defer letGo()
+	defer allowClose()
 	if layout.CanEnd(c.at, last, true) != nil || last == c.s.before || w.old != nil && last != w.old.last {
 		return fmt.Errorf("%w: it cannot end at %+v after %+v", ErrNotNext, last, c.at)
 	}
@@ -349,10 +363,10 @@ func (l *Log) extend(s *segment) error {
 	if err := l.nameCleaned(nil, s); err != nil {
 		return err
 	}
-	l.raiseBase(new(Position(s.last)))
+	l.advanceCleanedEnd(new(Position(s.last)))
 	l.publishNext(s)
 	l.active, l.written = s, s.last
-	l.tail = tail{place: s.last, kind: l.tail.kind}
+	l.tail = tail{logPos: s.last, kind: l.tail.kind}
 	if kind, err := s.kindOfLast(); err == nil && kind != 0 {
 		l.tail.kind = kind
 	}

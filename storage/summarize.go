@@ -14,25 +14,27 @@ import (
 )
 
 const (
-	// summarizeAfter is the time from a change of the segments to the task that summarizes them, so that it sees many changes at once.
+	// summarizeAfter is the delay between a change of the segments and the update of the summaries, which index the
+	// partitions of many segments. The delay lets one update handle many changes.
 	summarizeAfter = 5 * time.Second
-	// A summary has at most maxPostings postings, so that it is quickly made again. But each summary takes a mapping, so the limit grows
-	// with a log that has more than fullSummaries times as many.
+	// maxPostings limits the (partition, segment) pairs in one summary, so that it can be rebuilt quickly. Each summary
+	// takes a memory mapping, however, so the limit grows once the log would need more than fullSummaries summaries.
 	maxPostings   = 1 << 19
 	fullSummaries = 2048
-	// fileRows is the number of rows in the partition indexes of a summary's segments from which on it gets a file.
+	// fileRows is the number of batches that a summary must cover to be written to a file, even if it has few segments.
 	fileRows = 1 << 16
 )
 
-// summarySizes has numbers of segments.
+// summarySizes configures how many segments a summary (an index of the partitions in adjacent segments) covers.
 type summarySizes struct {
-	most int // in a summary
-	file int // a summary with this many gets a file
+	maxSegments int // maximum number of segments
+	minForFile  int // from this number of segments on, a summary is written to a file
 }
 
-var defaultSummarySizes = summarySizes{most: 4096, file: 64}
+var defaultSummarySizes = summarySizes{maxSegments: 4096, minForFile: 64}
 
-// scheduleSummaries makes a task bring the summaries up to date with the segments. l.mu is held.
+// scheduleSummaries schedules a background update of the summaries, which list the segments of each partition. If an
+// update is already running, another one follows. l.mu is held.
 func (l *Log) scheduleSummaries(after time.Duration) {
 	s := &l.summaries
 	s.again = true
@@ -58,7 +60,7 @@ func (l *Log) scheduleSummaries(after time.Duration) {
 	})
 }
 
-// requestSummaries is like scheduleSummaries, for callers that may or may not hold l.mu.
+// requestSummaries calls scheduleSummaries asynchronously, so that it does not matter whether the caller holds l.mu.
 func (l *Log) requestSummaries(after time.Duration) {
 	l.opts.Executor.After(0, func() {
 		l.mu.Lock()
@@ -67,11 +69,12 @@ func (l *Log) requestSummaries(after time.Duration) {
 	})
 }
 
-// suspect keeps the segment with this path out of summaries, so that the next Open checks its files. They may be damaged, or may
-// have been exchanged while the log was closed.
-func (l *Log) suspect(path string) {
+// markSuspect makes the next Open check the files of the segment with this path, which may be damaged or may have been
+// swapped while the log was closed. Open skips segments that a summary file describes, so the segment is kept out of
+// summaries.
+func (l *Log) markSuspect(path string) {
 	first, _, _ := layout.ParseName(filepath.Base(path))
-	s := segmentWith(*l.segments.Load(), first)
+	s := segmentByIndex(*l.segments.Load(), first)
 	if s == nil || s.first() != first || s.suspect.Swap(true) {
 		return
 	}
@@ -83,7 +86,8 @@ func (l *Log) suspect(path string) {
 	}
 }
 
-// summarize makes and merges summaries, until each sealed segment that is not suspect has a current one.
+// summarize builds and merges summaries, which list the segments of each partition, until an up-to-date one covers
+// every sealed segment in which no damage was found.
 func (l *Log) summarize() error {
 	if err := l.exclusively(l.dropObsolete); err != nil {
 		return err
@@ -112,7 +116,8 @@ func (l *Log) summarize() error {
 	}
 }
 
-// exclusively calls do without l.mu, while no sync, sealing or other change of the sealed segments is in progress. Appends continue.
+// exclusively calls do without l.mu, while no sync, sealing or other change of the sealed segments is in progress.
+// Appends continue.
 func (l *Log) exclusively(do func() error) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -129,7 +134,8 @@ func (l *Log) exclusively(do func() error) error {
 	return err
 }
 
-// dropObsolete drops the summaries that are unusable or before the log, and removes the files of outdated ones. See summaries.unsynced.
+// dropObsolete discards the summaries that are unusable or cover only removed segments, and deletes the files of
+// outdated ones. The caller has set l.syncing, or holds l.mu while it is not set.
 func (l *Log) dropObsolete() error {
 	for _, x := range l.summaries.directory.Load().all {
 		if x.outdated.Load() {
@@ -138,12 +144,13 @@ func (l *Log) dropObsolete() error {
 			}
 		}
 	}
-	origin := l.first.Load().Index
+	origin := l.origin.Load().Index
 	return l.replaceSummaries(nil, func(x *summary) bool { return x.unusable.Load() || x.last <= origin })
 }
 
-// replaceSummaries removes the summaries for which drop is true, with their files, and adds with, unless that is nil. After an error,
-// all summaries stay, but some may be outdated. See summaries.unsynced.
+// replaceSummaries removes the summaries for which drop returns true, including their files, and inserts the summary
+// with, if it is not nil. After an error, all summaries stay, but some may be marked as outdated. The caller has set
+// l.syncing, or holds l.mu while it is not set.
 func (l *Log) replaceSummaries(with *summary, drop func(*summary) bool) error {
 	var kept, dropped []*summary
 	for _, x := range l.summaries.directory.Load().all {
@@ -170,7 +177,8 @@ func (l *Log) replaceSummaries(with *summary, drop func(*summary) bool) error {
 	return nil
 }
 
-// removeSummaryFile removes the file of x, if it has one, and marks x as outdated. See summaries.unsynced.
+// removeSummaryFile deletes the file of x, if it has one, and marks x for rebuilding. The caller has set l.syncing, or
+// holds l.mu while it is not set.
 func (l *Log) removeSummaryFile(x *summary) error {
 	x.outdated.Store(true)
 	if x.file == "" {
@@ -184,16 +192,18 @@ func (l *Log) removeSummaryFile(x *summary) error {
 	return nil
 }
 
-// What a change does to the batches of segments: see forgetSummaries.
+// Values for the argument adds of forgetSummaries, which says whether a change can put new batches into a range of
+// entries.
 const (
 	addsBatches = true
 	addsNothing = false
 )
 
-// forgetSummaries must be called before the files of the segments with these entries change. It removes the files of their summaries,
-// durably. After an error, the segments must stay as they are. See summaries.unsynced; the caller must stay the owner until readers
-// see the change.
-func (l *Log) forgetSummaries(entries span, adds bool) error {
+// forgetSummaries durably deletes the summary files that cover entries, so that Open never trusts a stale one. It must
+// succeed before the segment files with those entries change. If the change can add batches (adds), readers also stop
+// using the summaries in memory. Until readers see the change, the caller must keep l.syncing set, or hold l.mu while
+// it is not set.
+func (l *Log) forgetSummaries(entries entrySpan, adds bool) error {
 	for _, x := range l.summaries.directory.Load().all {
 		if !x.overlaps(entries) {
 			continue
@@ -216,28 +226,30 @@ func (l *Log) forgetSummaries(entries span, adds bool) error {
 	return nil
 }
 
-// positionIn returns the position of the first segment of x in segments, or -1 unless all its segments are there.
-func (x *summary) positionIn(segments []*segment) int {
-	i := positionOf(segments, x.after+1)
+// indexIn returns the slice index at which the segments that x covers begin in segments, or -1 if any of them is not
+// there.
+func (x *summary) indexIn(segments []*segment) int {
+	i := searchSegments(segments, x.after+1)
 	if i < 0 || !slices.Equal(segments[i:min(i+len(x.segments), len(segments))], x.segments) {
 		return -1
 	}
 	return i
 }
 
-// chooseSummary returns the segments of the next summary to make: the first ones without a current summary, or else the segments of two
-// neighbours that can be merged. limit is the most postings for a summary.
+// chooseSummary returns the segments for the next summary to build: the oldest run without an up-to-date summary, or
+// else those of two adjacent summaries that are worth merging. It returns none if there is nothing to do. limit is the
+// maximum number of (partition, segment) pairs in a summary.
 func (l *Log) chooseSummary(sealed []*segment, all []*summary, limit int) (merge []*segment) {
-	most := l.opts.summarySizes.most
+	most := l.opts.summarySizes.maxSegments
 	weight := func(x *summary) int { return max(len(x.segments)*limit, x.count()*most) }
 	var previous *summary
 	next := 0 // the position after the segments of previous
 	for _, x := range all {
-		i := x.positionIn(sealed)
+		i := x.indexIn(sealed)
 		if i < 0 || x.outdated.Load() {
 			continue
 		}
-		if loose := firstLoose(sealed[next:i], all, most); len(loose) > 0 {
+		if loose := firstSummarizable(sealed[next:i], all, most); len(loose) > 0 {
 			return loose
 		}
 		// As in a binary counter, a posting is copied about once for each doubling.
@@ -246,15 +258,16 @@ func (l *Log) chooseSummary(sealed []*segment, all []*summary, limit int) (merge
 		}
 		previous, next = x, i+len(x.segments)
 	}
-	if loose := firstLoose(sealed[next:], all, most); len(loose) > 0 {
+	if loose := firstSummarizable(sealed[next:], all, most); len(loose) > 0 {
 		return loose
 	}
 	return merge
 }
 
-// firstLoose returns the first run of at most n segments that are not suspect. It does not reach into a further outdated summary,
-// so that the postings of that one can be used again.
-func firstLoose(segments []*segment, all []*summary, n int) []*segment {
+// firstSummarizable returns the first run of at most n segments in which no damage was found. The run ends where the
+// next of the existing summaries in all begins, so that the contents of that summary can still be reused when it is
+// rebuilt.
+func firstSummarizable(segments []*segment, all []*summary, n int) []*segment {
 	suspect := func(s *segment) bool { return s.suspect.Load() }
 	for len(segments) > 0 && suspect(segments[0]) {
 		segments = segments[1:]
@@ -265,26 +278,27 @@ func firstLoose(segments []*segment, all []*summary, n int) []*segment {
 	}
 	for _, x := range all {
 		if len(segments) > 0 && x.after >= segments[0].first() {
-			return segments[:positionOf(segments, x.after)+1]
+			return segments[:searchSegments(segments, x.after)+1]
 		}
 	}
 	return segments
 }
 
-// begin sets the fields that the segments determine, and gives x the directory's reference.
+// begin initializes the entry range and the largest timestamp of x from its segments, and sets its reference count to
+// 1.
 func (x *summary) begin() {
-	x.span, x.maxTime = spanOf(x.segments...), layout.NoTime
+	x.entrySpan, x.maxTime = spanOf(x.segments...), layout.NoTime
 	for _, s := range x.segments {
 		x.maxTime = max(x.maxTime, s.maxTime.Load())
 	}
 	x.refs.Store(1)
 }
 
-// addSummary completes a draft, in a file if it is large, and puts it in place of the summaries that it overlaps. It returns errGone
-// if one of its segments has left the log, or one of its sources is damaged.
-func (l *Log) addSummary(d *draft) (err error) {
+// addSummary builds the summary that d plans, in a file if it is large, and replaces the summaries that it overlaps. It
+// returns errGone if one of its segments has left the log, or if a summary from which it is merged is damaged.
+func (l *Log) addSummary(d *summaryDraft) (err error) {
 	x, temp := d.summary, ""
-	if len(x.segments) >= l.opts.summarySizes.file || x.rows >= fileRows {
+	if len(x.segments) >= l.opts.summarySizes.minForFile || x.rows >= fileRows {
 		temp = l.tempName()
 		err = l.writeSummary(d, temp)
 	} else {
@@ -298,10 +312,10 @@ func (l *Log) addSummary(d *draft) (err error) {
 	}
 	added := false
 	err = l.exclusively(func() error {
-		if x.positionIn(*l.segments.Load()) < 0 {
+		if x.indexIn(*l.segments.Load()) < 0 {
 			return errGone
 		}
-		if err := l.replaceSummaries(x, func(o *summary) bool { return o.overlaps(x.span) }); err != nil {
+		if err := l.replaceSummaries(x, func(o *summary) bool { return o.overlaps(x.entrySpan) }); err != nil {
 			return err
 		}
 		added = true
@@ -328,7 +342,9 @@ func (l *Log) addSummary(d *draft) (err error) {
 	return err
 }
 
-// useSummary adds the segments from number i on to r.segments without opening them, if they have a summary. It returns their number.
+// useSummary speeds up Open with the summary file that begins at segment r.starts[i], if there is a valid one. The file
+// has the headers and footers of its segments, so they are added to r.segments without being opened. It returns their
+// number, or 0.
 func (r *recovering) useSummary(i int) int {
 	if !r.summaryFiles[r.starts[i]] {
 		return 0
@@ -351,7 +367,8 @@ func (r *recovering) useSummary(i int) int {
 	return len(x.segments)
 }
 
-// parseSummary sets the segments, the filter and the postings of x from x.m. The segments must follow r.at, and be the first of starts.
+// parseSummary decodes the mapped summary file x.m into x. It fails unless the summary continues the log at r.at and
+// matches the next segment files in the directory, whose first entry indexes are starts.
 func (r *recovering) parseSummary(x *summary, starts []uint64) (err error) {
 	defer catchFault(x.file, &err, debug.SetPanicOnFault(true))
 	pages := r.disk.loader(x.m, &x.resident, int64(len(x.m.Bytes())))
@@ -365,9 +382,9 @@ func (r *recovering) parseSummary(x *summary, starts []uint64) (err error) {
 	}
 	for i, g := range file.Segments {
 		if starts[i] != at.Index+1 || !r.indexed[starts[i]] {
-			return fmt.Errorf("the directory lacks the segment after entry %d, or its index", at.Index)
+			return fmt.Errorf("the segment after entry %d, or its index, is missing from the directory", at.Index)
 		}
-		s := &segment{log: r.Log, path: r.path(layout.SegmentName(starts[i])), sealed: true, foot: int64(g.Footer)}
+		s := &segment{log: r.Log, path: r.path(layout.SegmentName(starts[i])), sealed: true, footerPos: int64(g.Footer)}
 		s.begin(layout.SegmentHeader{Before: at, Created: g.Created, Seed: g.Seed, Flags: g.Flags})
 		s.last, at = g.Last, g.Last
 		s.end.Store(int64(g.End))
@@ -379,7 +396,7 @@ func (r *recovering) parseSummary(x *summary, starts []uint64) (err error) {
 	return nil
 }
 
-// removeUnusedSummaries removes the files that useSummary has not used. The caller must sync the directory.
+// removeUnusedSummaries deletes the summary files that Open found stale or damaged. The caller must sync the directory.
 func (r *recovering) removeUnusedSummaries() error {
 	for _, first := range slices.Sorted(maps.Keys(r.summaryFiles)) {
 		if err := r.fs.Remove(r.path(layout.SummaryName(first))); err != nil {

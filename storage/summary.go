@@ -14,69 +14,74 @@ import (
 
 // This file searches summaries; summarize.go makes them. docs/internals/large-logs.md has the design.
 
-// summary says which of some adjacent sealed segments have batches of a partition. After cleaning, it names too many.
+// summary is an inverted index over adjacent sealed segments, with which a reader finds a partition's batches without
+// opening each segment. It has a posting, with the first offset and the largest timestamp, for each partition in each
+// segment. A posting is only a hint, because cleaning may have removed its batches.
 type summary struct {
-	span
-	filter   []uint64   // see layout.Summary
+	entrySpan
+	filter   []uint64   // bitmap of the partitions: see mayHave
 	segments []*segment // some may have left the log
 	maxTime  int64      // of all segments
-	rows     int        // in their partition indexes; the cost of making the summary again
+	rows     int        // number of batches in the segments; a measure of the cost of rebuilding
 
-	refs     atomic.Int64 // users of postings; the directory is one
-	postings []byte
-	m        vfs.Mapping // of the file, which ends with the postings; nil if they are on the heap
-	head     int         // number of bytes in the file before the postings
-	resident residency   // of m
+	refs     atomic.Int64 // users of postings, including the log's summarySet
+	postings []byte       // encoded layout.Posting values, sorted by partition and segment
+	m        vfs.Mapping  // of the file, which ends with the postings; nil if they are on the heap
+	head     int          // number of bytes in the file before the postings
+	resident residency    // of m
 
 	outdated atomic.Bool // it must be made again
 	unusable atomic.Bool // it is outdated, and readers must not use it
 	file     string      // path of its file, unless that was removed; see summaries.unsynced
 }
 
-// span stands for the entries after index after, up to index last.
-type span struct{ after, last uint64 }
+// entrySpan is the range of entry indexes (after, last].
+type entrySpan struct{ after, last uint64 }
 
-func (a span) overlaps(b span) bool { return a.after < b.last && b.after < a.last }
+func (a entrySpan) overlaps(b entrySpan) bool { return a.after < b.last && b.after < a.last }
 
-// spanOf returns the span of adjacent sealed segments.
-func spanOf(segments ...*segment) span {
-	return span{segments[0].before.Index, segments[len(segments)-1].last.Index}
+// spanOf returns the range of entry indexes that adjacent sealed segments cover.
+func spanOf(segments ...*segment) entrySpan {
+	return entrySpan{segments[0].before.Index, segments[len(segments)-1].last.Index}
 }
 
-// directory has the summaries of a log in order. It is never modified.
-type directory struct {
+// summarySet is an immutable list of a log's summaries (indexes of the partitions in adjacent segments), in log order.
+type summarySet struct {
 	all    []*summary
 	usable []*summary
-	gaps   []span // all entries without a usable summary, including future ones
+	gaps   []entrySpan // all entries without a usable summary, including future ones
 }
 
-// summaries is the state of a log's summaries.
+// summaries holds the current summaries of a log, which list the segments of each partition, and the state of the
+// background task that updates them.
 type summaries struct {
-	directory atomic.Pointer[directory]
+	directory atomic.Pointer[summarySet]
 	mu        sync.Mutex // held while directory is replaced
 
-	// unsynced says that a file was removed after the last sync of the directory. It and summary.file belong to the goroutine that
-	// has set Log.syncing, or else to the holder of Log.mu.
+	// unsynced says that a file was removed after the last sync of the directory. It and summary.file belong to the
+	// goroutine that has set Log.syncing, or else to the holder of Log.mu.
 	unsynced bool
-	// scheduled says that a task is waiting or running, and again that it must look at the segments once more. Log.mu guards both.
+	// scheduled says that a task is waiting or running, and again that it must look at the segments once more. Log.mu
+	// guards both.
 	scheduled, again bool
 }
 
-// update replaces the list of summaries by what change makes of it. change must not modify the list.
+// update publishes the list of summaries that change returns, and recomputes which entries have no usable summary.
+// change must not modify its argument.
 func (s *summaries) update(change func(all []*summary) []*summary) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	d, at := &directory{all: change(s.directory.Load().all)}, uint64(0)
+	d, at := &summarySet{all: change(s.directory.Load().all)}, uint64(0)
 	for _, x := range d.all {
 		if x.unusable.Load() {
 			continue
 		}
 		if x.after > at {
-			d.gaps = append(d.gaps, span{at, x.after})
+			d.gaps = append(d.gaps, entrySpan{at, x.after})
 		}
 		d.usable, at = append(d.usable, x), x.last
 	}
-	d.gaps = append(d.gaps, span{at, math.MaxUint64})
+	d.gaps = append(d.gaps, entrySpan{at, math.MaxUint64})
 	s.directory.Store(d)
 }
 
@@ -87,11 +92,13 @@ func (s *summaries) disable(x *summary) {
 	s.update(func(all []*summary) []*summary { return all })
 }
 
-// mayHave reports whether x may have postings of a partition.
+// mayHave reports whether the segments of x may contain batches of a partition. Like a Bloom filter, it has no false
+// negatives.
 func (x *summary) mayHave(partition uint32) bool {
 	return x.filter[int(partition/64)&(len(x.filter)-1)]>>(partition%64)&1 != 0
 }
 
+// count returns the number of postings, or (partition, segment) pairs, in x.
 func (x *summary) count() int { return len(x.postings) / layout.PostingSize }
 
 func (x *summary) release() {
@@ -100,33 +107,36 @@ func (x *summary) release() {
 	}
 }
 
-// postingReader reads the postings of a summary.
+// postingReader reads the postings of a summary, each of which describes one partition in one segment. It loads pages
+// from disk on demand, and verifies checksums.
 type postingReader struct {
 	*summary
 	disk *diskReads
 	err  error // layout.ErrSummary after a damaged posting
 }
 
-// open makes r read the postings of x. If it returns true, closePostings must follow. Otherwise x was replaced.
+// open takes a reference to the summary x, which the caller must release with closePostings. It returns false if x has
+// already been replaced and released.
 func (r *postingReader) open(x *summary, disk *diskReads) bool {
 	r.summary, r.disk = x, disk
 	return addRef(&x.refs)
 }
 
-// closePostings ends the use of r. If *err or r reports damage, it disables the summary. Then *err is errGone, so that the caller
-// starts again.
+// closePostings releases the summary that r reads. If *err or r.err is set, the summary is damaged: closePostings
+// disables it, schedules a rebuild, and sets *err to errGone, so that the caller retries without it.
 func (l *Log) closePostings(r *postingReader, err *error) {
 	r.release()
 	if *err == nil && r.err == nil {
 		return
 	}
-	l.opts.Logger.Warn("a summary is damaged; making it again", "first_entry", r.after+1, "err", errors.Join(*err, r.err))
+	l.opts.Logger.Warn("a summary is damaged; rebuilding it", "first_entry", r.after+1, "err", errors.Join(*err, r.err))
 	l.summaries.disable(r.summary)
 	l.requestSummaries(0)
 	*err = errGone
 }
 
-// encoded returns the bytes from posting i on. A search calls it at each step, so it makes a loader only for a page that was not loaded.
+// encoded returns the summary's bytes from posting i on, after loading that posting from disk if necessary. A binary
+// search calls it at each step, so it first checks cheaply whether the page is loaded.
 func (r *postingReader) encoded(i int) []byte {
 	b := r.postings[i*layout.PostingSize:]
 	if r.m == nil {
@@ -158,8 +168,9 @@ func (r *postingReader) posting(i int) (s layout.Posting, ok bool) {
 	return s, r.err == nil
 }
 
-// search returns the number of the first posting of a later partition, or of this partition with at least this segment and this offset.
-// The result is right if this posting and the one before it are undamaged.
+// search does a binary search for the partition's first posting with at least the given segment number and offset, or
+// else the first posting of a later partition. It checks no checksums, so the caller must verify that posting and the
+// one before it.
 func (r *postingReader) search(partition, segment uint32, offset uint64) int {
 	lo, hi := 0, r.count()
 	for page := false; lo < hi; {
@@ -182,16 +193,19 @@ func (r *postingReader) search(partition, segment uint32, offset uint64) int {
 	return lo
 }
 
-// bracket is the result of a search for an offset in a partition's postings.
+// bracket bounds the part of the log in which a given offset of a partition can be. It is the result of a search in the
+// summaries.
 type bracket struct {
-	// from is the segment of the last posting that starts at or before the offset, namely at first. It is nil without such a posting.
+	// from is the last summarized segment in which the partition starts at or before the offset, or nil. first is the
+	// partition's first offset in that segment.
 	from  *segment
 	first uint64
-	// The batches after the entry with index until start after the offset.
+	// until is an entry index after which all batches of the partition start after the offset.
 	until uint64
 }
 
-// narrow moves the ends of b to the postings of x that are next to the offset. It reports whether there is one on each side.
+// narrow uses the summary x to tighten the bounds b of a search for a partition's offset. The results report whether x
+// lists a segment in which the partition starts at or before the offset, and one in which it starts after the offset.
 func (l *Log) narrow(b *bracket, x *summary, partition uint32, offset uint64) (before, after bool, err error) {
 	var r postingReader
 	if !r.open(x, l.disk) {
@@ -209,8 +223,8 @@ func (l *Log) narrow(b *bracket, x *summary, partition uint32, offset uint64) (b
 	return before, after, nil
 }
 
-// bracket searches the summaries of d for an offset in a partition.
-func (l *Log) bracket(d *directory, partition uint32, offset uint64) (b bracket, err error) {
+// bracket does a binary search of the summaries in d for the segments between which an offset of a partition must lie.
+func (l *Log) bracket(d *summarySet, partition uint32, offset uint64) (b bracket, err error) {
 	b.until = math.MaxUint64
 	for lo, hi := 0, len(d.usable); lo < hi; {
 		middle, before, after := (lo+hi)/2, false, false
@@ -236,8 +250,9 @@ func (l *Log) bracket(d *directory, partition uint32, offset uint64) (b bracket,
 	return b, nil
 }
 
-// skipIn returns the index of an entry, at least after, up to which the entries of x after that one have no batch of the partition
-// with a timestamp of at least ms. It returns the end of x if there is no such batch at all.
+// skipIn uses the summary x to skip segments in which the partition has no batch with a timestamp of at least ms.
+// Starting from the entry index after, it returns the index of the last entry that can be skipped, which is x.last if
+// no segment qualifies.
 func (l *Log) skipIn(x *summary, after uint64, partition uint32, ms int64) (index uint64, err error) {
 	var r postingReader
 	if !r.open(x, l.disk) {
@@ -245,7 +260,7 @@ func (l *Log) skipIn(x *summary, after uint64, partition uint32, ms int64) (inde
 	}
 	defer l.closePostings(&r, &err)
 	defer catchFault(l.dir, &err, debug.SetPanicOnFault(true))
-	n := r.search(partition, uint32(positionOf(x.segments, after+1)), 0)
+	n := r.search(partition, uint32(searchSegments(x.segments, after+1)), 0)
 	r.posting(n - 1) // only to verify it
 	for ; ; n++ {
 		s, ok := r.posting(n)
@@ -258,8 +273,9 @@ func (l *Log) skipIn(x *summary, after uint64, partition uint32, ms int64) (inde
 	}
 }
 
-// nextWith returns the first position from i on whose segment may have a batch of the partition with a timestamp of at least ms,
-// or len(segments). The caller must have loaded segments before the call, and must start again after errGone.
+// nextWith returns the slice index of the first of segments[i:] that may have a batch of the partition with a timestamp
+// of at least ms, or len(segments). The caller must have loaded segments before the call, and must start again after
+// errGone.
 func (l *Log) nextWith(segments []*segment, i int, partition uint32, ms int64) (_ int, err error) {
 	usable := l.summaries.directory.Load().usable
 	for ; i < len(segments); i++ {
@@ -276,7 +292,7 @@ func (l *Log) nextWith(segments []*segment, i int, partition uint32, ms int64) (
 			}
 		}
 		if at > segments[i].before.Index {
-			i += positionOf(segments[i:], at+1)
+			i += searchSegments(segments[i:], at+1)
 		}
 		if segments[i].maxTime.Load() >= ms {
 			break

@@ -18,7 +18,7 @@ import (
 )
 
 // tinySummaries gives the small logs of tests several summaries, with and without files.
-var tinySummaries = summarySizes{most: 4, file: 2}
+var tinySummaries = summarySizes{maxSegments: 4, minForFile: 2}
 
 // The partitions of a summarizedLog. Each segment has a batch of the first two. quiet has one in each tenth segment.
 const busy, future, quiet = 1, 2, 70_000
@@ -60,7 +60,13 @@ func (l *summarizedLog) open() {
 		}
 		return nil
 	})
-	l.Log = open(l.t, "d", Options{FS: l.disk, Executor: manual(), SegmentBytes: MinSegmentBytes, MappedSegments: 1, summarySizes: summarySizes{8, 2}})
+	l.Log = open(l.t, "d", Options{
+		FS:             l.disk,
+		Executor:       manual(),
+		SegmentBytes:   MinSegmentBytes,
+		MappedSegments: 1,
+		summarySizes:   summarySizes{8, 2},
+	})
 }
 
 func (l *summarizedLog) reopen() {
@@ -109,7 +115,8 @@ func segmentPaths(first ...uint64) (paths []string) {
 
 func TestSummariesSpareSegments(t *testing.T) {
 	l := newSummarizedLog(t)
-	require.ElementsMatch(t, segmentPaths(40, 41), l.opened, "Open maps only the last sealed segment and the active one")
+	require.ElementsMatch(t, segmentPaths(40, 41), l.opened,
+		"Open maps only the last sealed segment and the active one")
 
 	l.opened = nil
 	require.Equal(t, []uint64{0, 1, 2, 3}, l.offsets(quiet))
@@ -224,7 +231,13 @@ func TestMergeOfSummariesTakesLittleMemory(t *testing.T) {
 	require.Len(t, file.Postings, segments*partitions*layout.PostingSize)
 	for n := range segments * partitions {
 		i := n % segments
-		want := layout.Posting{Partition: uint32(n / segments), Segment: uint32(i), Offset: uint64(i), MaxTime: int64(i % 10), MaxLater: 9}
+		want := layout.Posting{
+			Partition: uint32(n / segments),
+			Segment:   uint32(i),
+			Offset:    uint64(i),
+			MaxTime:   int64(i % 10),
+			MaxLater:  9,
+		}
 		if i >= 10 {
 			want.MaxLater = 5
 		}
@@ -255,7 +268,9 @@ func TestUnsealedSegmentsAreBounded(t *testing.T) {
 
 // FuzzSummary parses arbitrary files.
 func FuzzSummary(f *testing.F) {
-	s := layout.Summary{Segments: []layout.Summarized{{Last: Position{Index: 1}, End: 128, Footer: 512}}, Filter: []uint64{1}}
+	s := layout.Summary{
+		Segments: []layout.Summarized{{Last: Position{Index: 1}, End: 128, Footer: 512}}, Filter: []uint64{1},
+	}
 	s.Postings = (&layout.Posting{}).AppendTo(nil)
 	f.Add(append(s.EncodeHead(len(s.Postings)/layout.PostingSize), s.Postings...))
 	f.Fuzz(func(t *testing.T, b []byte) {

@@ -21,21 +21,21 @@ func (l *Log) OffsetForTime(ms int64) (offset uint64, err error) {
 	return l.OffsetForTimeReserving(ms, nil)
 }
 
-// OffsetForTimeReserving is like [Log.OffsetForTime], and calls reserve for each batch that it decompresses: see
-// [Log.ReadPartitionRecord]. It has one such batch at a time.
+// OffsetForTimeReserving is like [Log.OffsetForTime], but lets the caller limit memory. Before it decompresses a batch,
+// it calls reserve with the decompressed size, and stops if that fails. It holds one decompressed batch at a time.
 func (l *Log) OffsetForTimeReserving(ms int64, reserve func(bytes int) error) (offset uint64, err error) {
-	_, err = l.consistent(func() (_ *segment, err error) {
-		offset, err = l.offsetForTime(ms, unzipper{&l.unzip, reserve})
+	_, err = l.readConsistent(func() (_ *segment, err error) {
+		offset, err = l.offsetForTime(ms, decompressor{&l.decompressed, reserve})
 		return nil, err
 	})
 	if err != nil {
-		l.report(err)
+		l.reportDamage(err)
 		return 0, fmt.Errorf("offset for time %d: %w", ms, err)
 	}
 	return offset, nil
 }
 
-func (l *Log) offsetForTime(ms int64, z unzipper) (offset uint64, err error) {
+func (l *Log) offsetForTime(ms int64, z decompressor) (offset uint64, err error) {
 	if l.done.Load() {
 		return 0, ErrClosed
 	}
@@ -57,15 +57,16 @@ func (l *Log) offsetForTime(ms int64, z unzipper) (offset uint64, err error) {
 	return end, nil
 }
 
-// FindTimeInPartition returns the first offset of a partition's first batch that may have a record at or after offset from, with a
-// timestamp of at least ms. Earlier batches have no such record. The batch may be written but not yet visible to readers. Without
-// such a batch, found is false. FindTimeInPartition finds only batches in entries of KindBatches. It reads only the partition's parts
-// of summaries and indexes, and the batches that were damaged when they were indexed. If such a batch is still damaged, it may be the
-// result whatever its timestamps are.
+// FindTimeInPartition searches a partition by timestamp. It returns the base offset of the first batch that may have a
+// record at or after the offset from with a timestamp of at least ms. found is false if there is no such batch. The
+// batch may be written but not yet visible to readers. Only batches in KindBatches entries are found.
+//
+// The search reads only the partition's parts of the indexes, and any batch that was damaged when it was indexed. If
+// such a batch is still damaged, it may be returned whatever its timestamps are.
 //
 // Errors: *CorruptionError, *FaultError, ErrBusy, ErrClosed.
 func (l *Log) FindTimeInPartition(partition uint32, from uint64, ms int64) (offset uint64, found bool, err error) {
-	_, err = l.consistent(func() (*segment, error) {
+	_, err = l.readConsistent(func() (*segment, error) {
 		search := partitionSearch{log: l, segments: *l.segments.Load(), partition: partition, offset: from, limit: 1}
 		err := search.run()
 		Lease{search.best}.Release()
@@ -73,7 +74,8 @@ func (l *Log) FindTimeInPartition(partition uint32, from uint64, ms int64) (offs
 			return nil, err
 		}
 		found = false
-		return nil, l.eachSegment(search.segments, max(search.next-1, 0), partition, ms, func(s *segment) (bool, error) {
+		start := max(search.next-1, 0)
+		return nil, l.eachSegment(search.segments, start, partition, ms, func(s *segment) (bool, error) {
 			err := l.eachRow(s, partition, from, func(r layout.PartitionRow) bool {
 				offset, found = r.Offset, s.maxTimeOf(&r) >= ms
 				return !found
@@ -82,14 +84,15 @@ func (l *Log) FindTimeInPartition(partition uint32, from uint64, ms int64) (offs
 		})
 	})
 	if err != nil {
-		l.report(err)
+		l.reportDamage(err)
 		return 0, false, fmt.Errorf("find time %d in the partition: %w", ms, err)
 	}
 	return offset, found, nil
 }
 
-// maxTimeOf returns the greatest timestamp of a row's batch, or unknownTime. A repair does not update the rows, so a batch whose row has
-// no timestamp may be readable by now. The caller must catch faults of the mapped file.
+// maxTimeOf returns the largest timestamp of the batch to which the index row r points. If the batch was damaged when
+// it was indexed, maxTimeOf reads it, since it may have been repaired, and returns unknownTime if it is still damaged.
+// The caller must catch faults of the mapped file.
 func (s *segment) maxTimeOf(r *layout.PartitionRow) int64 {
 	if r.MaxTime != unknownTime {
 		return r.MaxTime
@@ -102,7 +105,7 @@ func (s *segment) maxTimeOf(r *layout.PartitionRow) int64 {
 }
 
 // offsetForTime finds the segment's first record before offset end with a timestamp of at least ms.
-func (s *segment) offsetForTime(ms int64, end uint64, z unzipper) (offset uint64, found bool, err error) {
+func (s *segment) offsetForTime(ms int64, end uint64, z decompressor) (offset uint64, found bool, err error) {
 	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
 	limit := s.end.Load()
 	p := s.ix.findTime(ms)
@@ -131,7 +134,9 @@ func (s *segment) offsetForTime(ms int64, end uint64, z unzipper) (offset uint64
 
 // firstSince finds the first record of an entry with a timestamp of at least ms. It starts at position record of the
 // body; 0 stands for the first record. Only an entry of KindData has index points for other records.
-func firstSince(ms int64, h *layout.EntryHeader, body []byte, record int, z unzipper) (offset uint64, found bool, err error) {
+func firstSince(
+	ms int64, h *layout.EntryHeader, body []byte, record int, z decompressor,
+) (offset uint64, found bool, err error) {
 	e := asEntry(h, body)
 	first := h.Offset
 	for row, b := range e.Batches() {
@@ -145,8 +150,11 @@ func firstSince(ms int64, h *layout.EntryHeader, body []byte, record int, z unzi
 	return 0, false, nil
 }
 
-// firstInBatch is like firstSince, for a batch of the entry that starts at offset first.
-func firstInBatch(ms int64, h *layout.EntryHeader, first uint64, body []byte, record int, z unzipper) (offset uint64, found bool, err error) {
+// firstInBatch finds the first record with a timestamp of at least ms in the batch body, which belongs to the entry h
+// and has the base offset first. It starts at byte position record; 0 stands for the first record.
+func firstInBatch(
+	ms int64, h *layout.EntryHeader, first uint64, body []byte, record int, z decompressor,
+) (offset uint64, found bool, err error) {
 	b, err := batch.ParseHeader(body)
 	if err != nil || b.MaxTimestamp < ms {
 		return 0, false, err
@@ -168,8 +176,8 @@ func firstInBatch(ms int64, h *layout.EntryHeader, first uint64, body []byte, re
 	return 0, false, err
 }
 
-// unzipper has what a search needs to decompress batches.
-type unzipper struct {
-	cache   *unzipped
+// decompressor bundles the cache and the caller's memory limit with which a search by timestamp decompresses batches.
+type decompressor struct {
+	cache   *decompressionCache
 	reserve func(bytes int) error // may be nil
 }

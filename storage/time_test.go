@@ -11,7 +11,11 @@ func TestOffsetForTimeModel(t *testing.T) {
 	for seed := range uint64(6) {
 		rng := rand.New(rand.NewPCG(seed, 4))
 		dir := t.TempDir()
-		o := Options{Sync: SyncNever(), SegmentBytes: MinSegmentBytes << (2 * (seed % 3)), IndexInterval: 64 << (3 * (seed / 2))}
+		o := Options{
+			Sync:          SyncNever(),
+			SegmentBytes:  MinSegmentBytes << (2 * (seed % 3)),
+			IndexInterval: 64 << (3 * (seed / 2)),
+		}
 		l := open(t, dir, o)
 		offset, err := l.OffsetForTime(0)
 		require.NoError(t, err)

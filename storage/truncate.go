@@ -19,9 +19,9 @@ import (
 // It copies no entries and needs no disk space. It takes as long as a few syncs. The next append starts a new segment.
 // The bytes of removed entries may stay in their segment's file, unreachable, until the segment is removed.
 //
-// Errors: after ErrCommitted (an entry to be removed is committed), *IndexError (last is before the base, see
-// [Log.FirstPosition]), ErrClosed, ErrReadOnly, and most others, nothing has changed. After ErrFailed, the log must be opened again,
-// and may still have some of the entries.
+// Errors: after ErrCommitted (an entry to be removed is committed), *IndexError (last is before the cleaned end, see
+// [Log.CleanedEnd]), ErrClosed, ErrReadOnly, and most others, nothing has changed. After ErrFailed, the log must be
+// opened again, and may still have some of the entries.
 func (l *Log) TruncateSuffix(last uint64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -49,7 +49,7 @@ func (l *Log) TruncateSuffix(last uint64) error {
 	return nil
 }
 
-// truncateAfter makes p the end of the log. It lowers the durable mark first, so that recovery does not report the
+// truncateAfter makes p the end of the log. It lowers the durable index first, so that recovery does not report the
 // removed entries as lost. Then it removes the segments after p, newest first, and writes a footer to the segment that
 // contains p. A crash in between leaves a log that ends at p or later. No entry is overwritten, since readers may have
 // leases. If it returns an error and final is false, nothing has changed. l.mu is held all the time, and nothing else
@@ -60,7 +60,7 @@ func (l *Log) truncateAfter(p Position) (final bool, err error) {
 	for n > 0 && segments[n-1].before.Index >= p.Index {
 		n--
 	}
-	if err := l.forgetSummaries(span{p.Index, math.MaxUint64}, addsBatches); err != nil {
+	if err := l.forgetSummaries(entrySpan{p.Index, math.MaxUint64}, addsBatches); err != nil {
 		return false, err
 	}
 	var short *segment
@@ -73,17 +73,17 @@ func (l *Log) truncateAfter(p Position) (final bool, err error) {
 			return false, err
 		}
 	}
-	if err := l.lowerMark(p.Index); err != nil {
+	if err := l.lowerDurableIndex(p.Index); err != nil {
 		Lease{short}.Release()
 		return true, err
 	}
 	if !l.opts.ManualCommit {
 		l.end.Store(p.Offset)
 	}
-	l.beginCut()
-	defer l.endCut()
+	l.beginTruncation()
+	defer l.endTruncation()
 	l.written = p
-	l.active, l.tail = nil, tail{place: p}
+	l.active, l.tail = nil, tail{logPos: p}
 	for k := len(segments); k > n; k-- {
 		l.publish(segments[:k-1])
 		if err := l.dropSegment(segments[k-1]); err != nil {
@@ -106,7 +106,7 @@ func (l *Log) truncateAfter(p Position) (final bool, err error) {
 	return false, nil
 }
 
-// shorten returns a segment with the file of old that ends at p. It writes nothing.
+// shorten returns a second view of the files of old, which ends at the log position p. It writes nothing.
 func (l *Log) shorten(old *segment, p Position) (s *segment, err error) {
 	end, err := old.positionAfter(p.Index)
 	if err != nil {
@@ -115,7 +115,7 @@ func (l *Log) shorten(old *segment, p Position) (s *segment, err error) {
 	if s, err = l.mapAgain(old); err != nil {
 		return nil, err
 	}
-	s.last, s.foot = p, old.footer()
+	s.last, s.footerPos = p, old.footer()
 	if planted("stale partition index") {
 		s.partitions.live.Store(old.partitions.live.Load())
 	}
@@ -144,15 +144,15 @@ func (s *segment) keepPoints(old *segment) (err error) {
 	return err
 }
 
-// replaceShortened replaces old with short, which shorten has made, and makes its end durable with a footer in the
-// file's last sector, where no entry is. The segment is sealed when the next one starts, because truncating the file
-// takes long.
+// replaceShortened replaces old with short, a view of the same file without the truncated entries. It makes the new end
+// durable by writing a footer to the file's last sector, which never holds entries. Trimming the file is slow, so that
+// is left until the next segment starts.
 func (l *Log) replaceShortened(old, short *segment) error {
 	if err := l.exchange(old, short); err != nil {
 		return err
 	}
 	if planted("suffix stays") {
-		short.foot = 0
+		short.footerPos = 0
 		return nil
 	}
 	if err := l.sealAllBut(short); err != nil {
@@ -188,28 +188,37 @@ func (l *Log) sealAllBut(except *segment) error {
 
 // dropSegment removes the files of s, which readers no longer see, durably.
 func (l *Log) dropSegment(s *segment) error {
-	s.leave()
-	return errors.Join(l.removeFiles(s.first()), l.fs.SyncDir(l.dir), s.letGo())
+	s.markGone()
+	return errors.Join(l.removeFiles(s.first()), l.fs.SyncDir(l.dir), s.releaseLogRef())
 }
 
-// tailOf returns the tail of a log whose active segment is s. l.tail.kind must be right already.
+// tailOf returns where the next entry goes if s is the last segment: at the end of s or, if s cannot take appends, into
+// a new segment. l.tail.kind must be up to date.
 func (l *Log) tailOf(s *segment) tail {
-	if s.sealed || s.foot > 0 || s.partitions.live.Load() == nil {
-		return tail{place: s.last, kind: l.tail.kind}
+	if s.sealed || s.footerPos > 0 || s.partitions.live.Load() == nil {
+		return tail{logPos: s.last, kind: l.tail.kind}
 	}
-	return tail{place: s.last, kind: l.tail.kind, pos: s.end.Load(), room: layout.FreeSpace(int64(len(s.b))), seed: s.seed,
-		start: s.before, created: s.created}
+	return tail{
+		logPos:  s.last,
+		kind:    l.tail.kind,
+		pos:     s.end.Load(),
+		limit:   layout.EntryLimit(int64(len(s.b))),
+		seed:    s.seed,
+		start:   s.before,
+		created: s.created,
+	}
 }
 
-// lowerMark lowers the durable mark in the file to index, durably, unless it is lower already.
-func (l *Log) lowerMark(index uint64) error {
+// lowerDurableIndex ensures that neither memory nor the state file claims that entries after index are durable. A
+// truncation must do that first, or recovery would report the removed entries as lost.
+func (l *Log) lowerDurableIndex(index uint64) error {
 	l.durable.Store(min(l.durable.Load(), index))
 	l.state.mu.Lock()
 	defer l.state.mu.Unlock()
-	if l.state.maxMark <= index {
+	if l.state.maxDurableIndex <= index {
 		return nil
 	}
-	return l.state.saveMark(l.durable.Load(), true)
+	return l.state.saveDurableIndex(l.durable.Load(), true)
 }
 
 // exchange makes readers see s instead of old.
@@ -220,8 +229,9 @@ func (l *Log) exchange(old, s *segment) error {
 	return old.drop()
 }
 
-// takeNames gives the files of s, a copy, the names of the segment that it replaces. The .log file is renamed durably,
-// unless s has the segment's own. renamed reports whether any file has its new name, also after an error.
+// takeNames renames the files of s, a repaired copy, over those of the original segment. The rename of the .log file is
+// synced; it is skipped if only the index is new. renamed reports whether any file has its new name, even after an
+// error.
 func (l *Log) takeNames(s *segment) (renamed bool, err error) {
 	if path := l.path(layout.SegmentName(s.first())); s.path != path {
 		if err := l.fs.Rename(s.path, path); err != nil {
@@ -264,7 +274,7 @@ func (s *segment) ReadAt(b []byte, pos int64) (n int, err error) {
 	return copy(b, s.b[pos:]), nil
 }
 
-// walk returns a walk through the mapped entries of s before position end.
+// walk returns a scanner for the entries of s before file position end, which reads from the mapping.
 func (s *segment) walk(end int64) *layout.Walk {
 	var src layout.Source
 	src.Reset(io.NewSectionReader(s, 0, end), end)
@@ -290,7 +300,7 @@ func (s *segment) positionAfter(index uint64) (pos int64, err error) {
 }
 
 // Reset removes all entries and makes p the beginning of the log, durably: the next entry gets the index after p.Index
-// and the offset p.Offset. In the same step, state replaces the log's State. A replica needs Reset when it lacks
+// and the offset p.Offset. In the same step, state replaces the log's State. A replica needs Reset when it is missing
 // entries that no other replica has any more. A crash leaves either the log and state as they were, or an empty log
 // that begins at p, and the new state. Leases stay valid.
 //
@@ -304,12 +314,14 @@ func (l *Log) Reset(p Position, state State) error {
 		return err
 	}
 	if p.Index > maxIndex || p.Offset > maxIndex {
-		return fmt.Errorf("reset to entry %d, offset %d: neither may be larger than %d", p.Index, p.Offset, uint64(maxIndex))
+		return fmt.Errorf("reset to entry %d, offset %d: neither may be larger than %d",
+			p.Index, p.Offset, uint64(maxIndex))
 	}
 	if len(state.Data) > MaxStateBytes {
-		return fmt.Errorf("reset with a state of %d bytes: %w (at most %d bytes)", len(state.Data), ErrTooLarge, MaxStateBytes)
+		return fmt.Errorf("reset with a state of %d bytes: %w (at most %d bytes)",
+			len(state.Data), ErrTooLarge, MaxStateBytes)
 	}
-	if err := l.forgetSummaries(span{0, math.MaxUint64}, addsBatches); err != nil {
+	if err := l.forgetSummaries(entrySpan{0, math.MaxUint64}, addsBatches); err != nil {
 		return l.fail(fmt.Errorf("reset to entry %d: %w", p.Index, err))
 	}
 	reset := func(s *layout.State) {
@@ -321,21 +333,21 @@ func (l *Log) Reset(p Position, state State) error {
 	}
 	names, err := l.fs.List(l.dir) // includes files that could not be removed earlier
 	segments := *l.segments.Load()
-	l.beginCut()
-	defer l.endCut()
+	l.beginTruncation()
+	defer l.endTruncation()
 	// Segments first: a reader must not look for offsets before the new end in the old segments.
 	l.publish(nil)
 	l.end.Store(p.Offset)
-	l.first.Store(&p)
-	l.base.Store(&p)
+	l.origin.Store(&p)
+	l.cleanedEnd.Store(&p)
 	l.durable.Store(p.Index)
-	l.written, l.tail, l.active = p, tail{place: p}, nil
+	l.written, l.tail, l.active = p, tail{logPos: p}, nil
 	l.setKeep(&state)
 	if l.opts.ManualCommit {
 		l.visible.committed, l.visible.shown = p.Index, p.Index
 	}
 	for _, s := range segments {
-		s.leave()
+		s.markGone()
 	}
 	for _, name := range slices.Backward(names) {
 		if first, ext, ok := layout.ParseName(name); ok && ext == ".log" {
@@ -343,7 +355,7 @@ func (l *Log) Reset(p Position, state State) error {
 		}
 	}
 	for _, s := range segments {
-		err = errors.Join(err, s.letGo())
+		err = errors.Join(err, s.releaseLogRef())
 	}
 	if err == nil {
 		l.state.mu.Lock()
@@ -358,8 +370,9 @@ func (l *Log) Reset(p Position, state State) error {
 
 // TruncatePrefix removes old segments, as long as all their entries are before index. So it may keep entries before
 // index, but removes none from index on. ([Log.FindEntry] returns the index for an offset.) It never removes the active
-// segment, or an entry from [State].Keep on. With Options.ManualCommit, it removes only committed entries. It may seal full
-// segments first, which syncs them. Leases stay valid; the disk space is free when the last of them is released. Appends continue.
+// segment, or an entry from [State].Keep on. With Options.ManualCommit, it removes only committed entries. It may seal
+// full segments first, which syncs them. Leases stay valid; the disk space is free when the last of them is released.
+// Appends continue.
 //
 // After an error that wraps ErrFailed, the log must be opened again. After any other error, some files may be left,
 // which the next Open removes.
@@ -383,18 +396,19 @@ func (l *Log) TruncatePrefix(index uint64) error {
 	return nil
 }
 
-// removable says whether s may be removed when it is the oldest segment. l.mu is held.
+// removable reports whether s may be removed when it is the oldest segment. l.mu is held.
 func (l *Log) removable(s *segment) bool {
 	return s.sealed && s != l.active && (!l.opts.ManualCommit || s.last.Index <= l.visible.committed)
 }
 
-// keeps says whether State.Keep protects an entry of s.
+// keeps reports whether s must stay because it has entries that replication needs at its next start (see State.Keep).
 func (l *Log) keeps(s *segment) bool {
 	keep := l.keep.Load()
 	return keep > 0 && s.last.Index >= keep
 }
 
-// setKeep applies State.Topics and State.Keep.
+// setKeep copies s.Topics and s.Keep to atomic fields, so that appends and retention can read them without the state
+// file's lock.
 func (l *Log) setKeep(s *State) {
 	l.topics.Store(s.Topics)
 	keep := s.Keep
@@ -404,10 +418,12 @@ func (l *Log) setKeep(s *State) {
 	l.keep.Store(keep)
 }
 
-// retain removes the segments that are beyond RetentionBytes or RetentionAge. It does nothing in a log with topics, whose
-// settings say what expires. l.mu is held, and released during system calls. No sync is in progress.
+// retain removes the segments that are beyond RetentionBytes or RetentionAge. It does nothing in a log with topics,
+// whose settings say what expires. l.mu is held, and released during system calls. No sync is in progress.
 func (l *Log) retain() {
-	if l.closed || l.failed != nil || l.opts.ReadOnly || l.opts.RetentionBytes == 0 && l.opts.RetentionAge == 0 || l.topics.Load() {
+	writable := !l.closed && l.failed == nil && !l.opts.ReadOnly
+	unlimited := l.opts.RetentionBytes == 0 && l.opts.RetentionAge == 0
+	if !writable || unlimited || l.topics.Load() {
 		return
 	}
 	segments := *l.segments.Load()
@@ -452,13 +468,13 @@ func (l *Log) scheduleRetention() {
 }
 
 // dropFirst removes the k oldest segments; at least one must stay. First it saves the new beginning of the log in the
-// state, so that recovery does not report the segments as missing, and removes files that a crash has left. Syncs do not
-// wait until the files are removed. l.mu is held, and released during system calls. No sync is in progress.
+// state, so that recovery does not report the segments as missing, and removes files that a crash has left. Syncs do
+// not wait until the files are removed. l.mu is held, and released during system calls. No sync is in progress.
 func (l *Log) dropFirst(k int) error {
 	if k == 0 {
 		return nil
 	}
-	defer l.hold()()
+	defer l.delayClose()()
 	segments := *l.segments.Load()
 	gone, origin := segments[:k], segments[k].before
 	l.syncing = true
@@ -470,8 +486,8 @@ func (l *Log) dropFirst(k int) error {
 	l.mu.Lock()
 	var files []string
 	if err == nil {
-		l.first.Store(&origin)
-		l.raiseBase(&origin)
+		l.origin.Store(&origin)
+		l.advanceCleanedEnd(&origin)
 		l.publish(slices.Clone((*l.segments.Load())[k:]))
 		l.scheduleSummaries(summarizeAfter)
 		l.stats.counts.RemovedSegments += uint64(k)
@@ -496,10 +512,11 @@ func (l *Log) dropFirst(k int) error {
 	return err
 }
 
-// raiseBase makes p the base, unless that is later already. l.mu is held.
-func (l *Log) raiseBase(p *Position) {
-	if p.Index > l.base.Load().Index {
-		l.base.Store(p)
+// advanceCleanedEnd moves the cleaned end, the log position after which no entry is missing, forward to p. It never
+// moves it back. l.mu is held.
+func (l *Log) advanceCleanedEnd(p *Position) {
+	if p.Index > l.cleanedEnd.Load().Index {
+		l.cleanedEnd.Store(p)
 	}
 }
 
@@ -507,7 +524,7 @@ func (l *Log) raiseBase(p *Position) {
 func (l *Log) saveState(change func(s *layout.State)) error {
 	l.state.mu.Lock()
 	defer l.state.mu.Unlock()
-	next := l.state.now
+	next := l.state.current
 	change(&next)
 	return l.state.save(next)
 }

@@ -56,7 +56,7 @@ func TestTruncateSuffixCopiesNothing(t *testing.T) {
 	for range 100 {
 		appendValue(t, l, string(make([]byte, 5000)))
 	}
-	ex.Advance(2 * idleAfter) // saves the durable mark
+	ex.Advance(2 * idleAfter) // saves the durable index
 	ops := map[vfs.Op]int{}
 	mem.Inject(func(op vfs.Op, _ string) error { ops[op]++; return nil })
 	require.NoError(t, l.TruncateSuffix(98))
@@ -229,7 +229,7 @@ func TestTruncateSuffixAtEachStep(t *testing.T) {
 		for i := range 100 {
 			appendValue(t, l, recordValue(i))
 		}
-		o.Executor.(*executor.Manual).Advance(time.Minute) // seals segments, and saves the durable mark
+		o.Executor.(*executor.Manual).Advance(time.Minute) // seals segments, and saves the durable index
 		left := step
 		mem.Inject(func(op vfs.Op, _ string) error {
 			if left--; left <= 0 {
@@ -318,7 +318,8 @@ func TestTruncatePrefixSeals(t *testing.T) {
 func TestRetention(t *testing.T) {
 	t.Run("by size", func(t *testing.T) {
 		ex := executor.NewManual(time.Unix(1, 0))
-		l := open(t, "d", Options{FS: vfs.NewMem(), Executor: ex, SegmentBytes: MinSegmentBytes, RetentionBytes: 3 * MinSegmentBytes})
+		l := open(t, "d",
+			Options{FS: vfs.NewMem(), Executor: ex, SegmentBytes: MinSegmentBytes, RetentionBytes: 3 * MinSegmentBytes})
 		for i := range 200 {
 			appendValue(t, l, recordValue(i))
 			ex.Advance(0)
@@ -329,7 +330,8 @@ func TestRetention(t *testing.T) {
 	})
 	t.Run("by age", func(t *testing.T) {
 		ex := executor.NewManual(time.Unix(1, 0))
-		l := open(t, "d", Options{FS: vfs.NewMem(), Executor: ex, SegmentBytes: MinSegmentBytes, RetentionAge: time.Hour})
+		l := open(t, "d",
+			Options{FS: vfs.NewMem(), Executor: ex, SegmentBytes: MinSegmentBytes, RetentionAge: time.Hour})
 		for i := range 100 {
 			appendValue(t, l, recordValue(i))
 			ex.Advance(time.Minute)
@@ -344,19 +346,22 @@ func TestRetention(t *testing.T) {
 	})
 	t.Run("by age, without a record", func(t *testing.T) {
 		ex := executor.NewManual(time.Unix(1, 0))
-		l := open(t, "d", Options{FS: vfs.NewMem(), Executor: ex, SegmentBytes: MinSegmentBytes, RetentionAge: time.Hour})
+		l := open(t, "d",
+			Options{FS: vfs.NewMem(), Executor: ex, SegmentBytes: MinSegmentBytes, RetentionAge: time.Hour})
 		for range 100 {
 			require.NoError(t, appendControl(l, 1000))
 		}
 		ex.Advance(30 * time.Minute)
-		require.Zero(t, l.FirstPosition().Index)
+		require.Zero(t, l.CleanedEnd().Index)
 		ex.Advance(time.Hour)
-		require.Greater(t, l.FirstPosition().Index, uint64(50))
+		require.Greater(t, l.CleanedEnd().Index, uint64(50))
 		require.NoError(t, l.Close())
 	})
 	t.Run("keeps uncommitted entries", func(t *testing.T) {
 		ex := executor.NewManual(time.Unix(1, 0))
-		l := open(t, "d", Options{FS: vfs.NewMem(), Executor: ex, SegmentBytes: MinSegmentBytes, RetentionBytes: 1, ManualCommit: true})
+		l := open(t, "d", Options{
+			FS: vfs.NewMem(), Executor: ex, SegmentBytes: MinSegmentBytes, RetentionBytes: 1, ManualCommit: true,
+		})
 		for i := range 100 {
 			appendValue(t, l, recordValue(i))
 			ex.Advance(0)
@@ -382,11 +387,13 @@ func TestReset(t *testing.T) {
 	rec, lease, err := l.Read(7)
 	require.NoError(t, err)
 	require.NoError(t, l.SetState(State{Data: []byte("old")}))
-	for _, p := range []Position{{Index: 1000, Term: 9, Offset: 5000, ChainHash: 77}, {Index: 500, Term: 7, Offset: 20, ChainHash: 3}} {
+	for _, p := range []Position{
+		{Index: 1000, Term: 9, Offset: 5000, ChainHash: 77}, {Index: 500, Term: 7, Offset: 20, ChainHash: 3},
+	} {
 		state := fmt.Sprint("of ", p.Index)
 		require.NoError(t, l.Reset(p, State{Data: []byte(state)}))
 		require.Equal(t, p, l.LastPosition())
-		require.Equal(t, p, l.FirstPosition())
+		require.Equal(t, p, l.CleanedEnd())
 		require.Equal(t, recordValue(7), string(rec.Value), "under a lease")
 		_, _, err = l.Read(7)
 		require.ErrorIs(t, err, ErrOutOfRange)
@@ -413,13 +420,18 @@ func TestRejectedTruncations(t *testing.T) {
 	appendValue(t, l, "a")
 	require.ErrorIs(t, l.TruncateSuffix(9), ErrNoEntry)
 	require.NoError(t, l.TruncateSuffix(10))
-	require.Equal(t, l.FirstPosition(), l.LastPosition())
+	require.Equal(t, l.CleanedEnd(), l.LastPosition())
 	require.Error(t, l.SetState(State{Data: make([]byte, MaxStateBytes+1)}))
 	require.NoError(t, l.SetState(State{Data: make([]byte, MaxStateBytes)}))
 	require.ErrorIs(t, l.Reset(Position{}, State{Data: make([]byte, MaxStateBytes+1)}), ErrTooLarge)
 	require.EqualValues(t, 10, l.LastPosition().Index)
 	require.NoError(t, l.Close())
-	for name, err := range map[string]error{"suffix": l.TruncateSuffix(0), "prefix": l.TruncatePrefix(0), "reset": l.Reset(Position{}, State{}), "state": l.SetState(State{})} {
+	for name, err := range map[string]error{
+		"suffix": l.TruncateSuffix(0),
+		"prefix": l.TruncatePrefix(0),
+		"reset":  l.Reset(Position{}, State{}),
+		"state":  l.SetState(State{}),
+	} {
 		require.ErrorIs(t, err, ErrClosed, name)
 	}
 }
@@ -495,11 +507,11 @@ func TestTruncateUnderLoad(t *testing.T) {
 	}
 	for i := range 60 {
 		last := l.LastPosition()
-		begin := l.FirstPosition()
+		begin := l.CleanedEnd()
 		if last.Index > begin.Index+20 {
 			require.NoError(t, l.TruncateSuffix(last.Index-uint64(i%20)))
 		}
-		require.NoError(t, l.TruncatePrefix((l.FirstPosition().Index+l.LastPosition().Index)/2))
+		require.NoError(t, l.TruncatePrefix((l.CleanedEnd().Index+l.LastPosition().Index)/2))
 	}
 	close(stop)
 	for range 3 {

@@ -56,10 +56,13 @@ func (l *Log) Verify(ctx context.Context, report func(*CorruptionError)) (Report
 // and at the end, it calls pace with the number of bytes read since the last call. pace may wait. If it returns an
 // error, VerifyPaced stops and returns this error. pace may be nil.
 //
-// start is the fraction of the segments that it checks last. For example, with 0.75 it checks the newest quarter, and then continues
-// with the oldest segment. A caller that is often interrupted can vary start, so that it does not always miss the same segments.
-func (l *Log) VerifyPaced(ctx context.Context, start float64, pace func(bytes int64) error, report func(*CorruptionError)) (Report, error) {
-	v := logVerify{log: l, ctx: ctx, pace: pace, tell: report}
+// start is the fraction of the segments that it checks last. For example, with 0.75 it checks the newest quarter, and
+// then continues with the oldest segment. A caller that is often interrupted can vary start, so that it does not always
+// miss the same segments.
+func (l *Log) VerifyPaced(
+	ctx context.Context, start float64, pace func(bytes int64) error, report func(*CorruptionError),
+) (Report, error) {
+	v := logVerify{log: l, ctx: ctx, pace: pace, onDamage: report}
 	segments := *l.segments.Load()
 	first := int(start * float64(len(segments)))
 	if first < 0 || first >= len(segments) {
@@ -82,19 +85,21 @@ func (l *Log) VerifyPaced(ctx context.Context, start float64, pace func(bytes in
 	return v.report, nil
 }
 
-// logVerify is one call of Log.Verify.
+// logVerify holds the state of one call of [Log.Verify], which scans the whole log for damage.
 type logVerify struct {
-	log    *Log
-	ctx    context.Context
-	pace   func(bytes int64) error // may be nil
-	paced  int64                   // report.Bytes at the last call of pace
-	tell   func(*CorruptionError)
-	report Report
-	at     Position // after the last entry read
-	known  bool     // at is valid: the entry before was neither removed nor damaged
-	file   layout.Source
+	log      *Log
+	ctx      context.Context
+	pace     func(bytes int64) error // may be nil
+	paced    int64                   // report.Bytes at the last call of pace
+	onDamage func(*CorruptionError)
+	report   Report
+	at       Position // after the last entry read
+	known    bool     // at is valid: the entry before was neither removed nor damaged
+	file     layout.Source
 }
 
+// segment verifies s or, if a repair or truncation has replaced s, its replacement. It skips a segment that was
+// removed.
 func (v *logVerify) segment(s *segment) error {
 	if err := v.stop(); err != nil {
 		return err
@@ -155,9 +160,9 @@ func (v *logVerify) walk(s *segment) error {
 	return err
 }
 
-// walkFile is like s.walk, but reads the file of s through source, unless the file may differ from the mapping. Reading a
-// file takes a fraction of the time of accessing each page of a mapping for the first time, and needs no memory for page
-// tables. The caller holds a reference to s, and must call done after the walk.
+// walkFile returns a scanner for the entries of s before file position end. It reads the file through source, which is
+// much faster than faulting in mapped pages, and needs no page tables. If the path may now name another file, it uses
+// the mapping instead. The caller holds a reference to s, and must call done afterwards.
 func (l *Log) walkFile(s *segment, end int64, source *layout.Source) (w *layout.Walk, done func()) {
 	w, done = s.walk(end), func() {}
 	// During and after a truncation of the log's end, the file name may belong to a shorter copy.
@@ -172,13 +177,14 @@ func (l *Log) walkFile(s *segment, end int64, source *layout.Source) (w *layout.
 	// Clean may have given the name to another segment, which has another seed.
 	var b [layout.SegmentHeaderSize]byte
 	_, err = f.ReadAt(b[:], 0)
-	if h, _ := layout.ParseSegmentHeader(b[:]); err == nil && h.Seed == s.stored && l.epoch.Load() == epoch {
+	if h, _ := layout.ParseSegmentHeader(b[:]); err == nil && h.Seed == s.storedSeed && l.epoch.Load() == epoch {
 		source.Reset(f, end)
 		w.Source = source
 	}
 	return w, func() { _ = f.Close() } // only read, so the error does not matter
 }
 
+// entry counts an intact entry. After every verifyStep bytes, it lets the caller throttle or cancel the verification.
 func (v *logVerify) entry(_ int64, h layout.EntryHeader, body []byte) error {
 	e := asEntry(&h, body)
 	v.report.AddEntry(&e)
@@ -201,11 +207,12 @@ func (v *logVerify) wait() error {
 	return v.pace(n)
 }
 
+// damage adds e to the report, and notifies the log and the caller.
 func (v *logVerify) damage(e *CorruptionError) {
 	v.report.Damage = append(v.report.Damage, e)
-	v.log.report(e)
-	if v.tell != nil {
-		v.tell(e)
+	v.log.reportDamage(e)
+	if v.onDamage != nil {
+		v.onDamage(e)
 	}
 }
 

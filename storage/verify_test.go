@@ -181,7 +181,8 @@ func TestVerifyWrapsAround(t *testing.T) {
 	m.flip(99, 10)
 	for start, want := range map[float64][]uint64{0: {3, 99}, 0.5: {99, 3}, 0.99: {99, 3}, 1: {3, 99}, -1: {3, 99}} {
 		var found []uint64
-		report, err := m.l.VerifyPaced(t.Context(), start, nil, func(e *CorruptionError) { found = append(found, e.Index) })
+		report, err := m.l.VerifyPaced(t.Context(), start, nil,
+			func(e *CorruptionError) { found = append(found, e.Index) })
 		require.NoError(t, err)
 		require.Equal(t, want, found, start)
 		require.EqualValues(t, repairEntries-2, report.Entries, start)

@@ -4,8 +4,8 @@
 //	defer from.Close()
 //	result, err := backup.ToBucket(ctx, from, bucket.Dir{Path: "/backups"}, backup.Options{Keep: 7})
 //
-// A directory or a bucket has the format of a continuous backup: see package storage/repository. All records are verified while they
-// are written.
+// A directory or a bucket has the format of a continuous backup: see package storage/repository. All records are
+// verified while they are written.
 package backup
 
 import (
@@ -41,8 +41,8 @@ type Options struct {
 	// Keep is the number of backups to keep in the bucket, with the new one. Older ones are removed after it is
 	// complete. 0 keeps all.
 	Keep int
-	// Progress, if it is not nil, is called before the first byte and after each part. done and total are bytes that the server sends. The
-	// first call returns before all others; these may be concurrent.
+	// Progress, if it is not nil, is called before the first byte and after each part. done and total are bytes that
+	// the server sends. The first call returns before all others; these may be concurrent.
 	Progress func(done, total int64)
 }
 
@@ -72,8 +72,9 @@ func (e *DamageError) Error() string {
 // Unwrap returns Err.
 func (e *DamageError) Unwrap() error { return e.Err }
 
-// blame makes damage that was found in the files of a backup a *DamageError.
-func blame(from *client.Backup, err error) error {
+// wrapDamage turns an error about corrupt log files into a *DamageError that names the server. It returns other errors
+// unchanged.
+func wrapDamage(from *client.Backup, err error) error {
 	if damage := storage.DamageIn(err); damage != nil {
 		return &DamageError{from.Address(), damage}
 	}
@@ -92,7 +93,7 @@ func sourceOf(ctx context.Context, from *client.Backup) (repository.Source, erro
 	return source, nil
 }
 
-// counter reports progress.
+// counter counts the copied bytes, and reports them to Options.Progress.
 type counter struct {
 	report func(done, total int64) // may be nil
 	done   atomic.Int64
@@ -117,13 +118,15 @@ func (c *counter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// ToBucket adds a backup to a bucket or a directory. It sends only what the newest backup there lacks. The backup exists when it is complete
-// and durable. If ToBucket fails, or the process is killed, the next call uses the segments that are complete.
+// ToBucket adds a backup to a bucket or a directory. It copies only what the newest backup there does not have. The
+// backup becomes visible once it is complete and durable. If ToBucket fails, or the process is killed, the next call
+// reuses the segments that are complete.
 //
-// A directory is locked during the call. In other buckets, calls must not overlap: one of them may fail, or leave a backup that lacks objects.
+// A directory is locked during the call. For other buckets, calls must not overlap: one of them could fail, or leave a
+// backup with missing objects.
 //
-// Errors: *DamageError, [ErrBehind], [repository.ErrForeign] if a server uploads to the bucket or it has backups of another cluster,
-// and errors of the bucket and of [client.Backup.ReadAt].
+// Errors: *DamageError, [ErrBehind], [repository.ErrForeign] if a server uploads to the bucket or it has backups of
+// another cluster, and errors of the bucket and of [client.Backup.ReadAt].
 func ToBucket(ctx context.Context, from *client.Backup, to bucket.Bucket, o Options) (Result, error) {
 	began := time.Now()
 	source, err := sourceOf(ctx, from)
@@ -150,10 +153,13 @@ func ToBucket(ctx context.Context, from *client.Backup, to bucket.Bucket, o Opti
 	}
 	count := &counter{report: o.Progress}
 	base, sent, err := contents.WriteBaseBackup(ctx, source, repository.BaseBackupOptions{
-		Transfer: repository.Transfer{Parallel: parallel, Progress: count.add}, Time: began, Origin: origin, Sending: count.begin,
+		Transfer: repository.Transfer{Parallel: parallel, Progress: count.add},
+		Time:     began,
+		Origin:   origin,
+		Sending:  count.begin,
 	})
 	if err != nil {
-		return Result{}, blame(from, fmt.Errorf("write to %s: %w", to, err))
+		return Result{}, wrapDamage(from, fmt.Errorf("write to %s: %w", to, err))
 	}
 	r := Result{Path: pathOf(to, base), EndOffset: from.EndOffset(), Bytes: base.Size(), Copied: sent}
 	first := firstKept(contents.BaseBackups, o.Keep)
@@ -179,8 +185,8 @@ func clusterOf(ctx context.Context, from *client.Backup) (cluster repository.Clu
 	return cluster, err
 }
 
-// checkAhead refuses a backup that has fewer records than an earlier one of its cluster. A restore would prefer the new backup, and
-// Options.Keep would remove the only copy of the later records.
+// checkAhead refuses a backup that has fewer records than an earlier one of its cluster. A restore would prefer the new
+// backup, and Options.Keep would remove the only copy of the later records.
 func checkAhead(contents *repository.Contents, from *client.Backup, origin repository.Cluster) error {
 	for _, base := range contents.BaseBackups {
 		if base.Origin() == origin && base.End.Offset > from.EndOffset() {
@@ -195,7 +201,8 @@ func pathOf(b bucket.Bucket, base *repository.BaseBackup) string {
 	return b.String() + "/" + base.Key()
 }
 
-// firstKept returns the position of the oldest of the last keep undamaged bases. If keep is 0, that is the oldest of all.
+// firstKept returns the index of the oldest base backup to retain so that keep undamaged ones remain. If keep is 0, all
+// are retained.
 func firstKept(baseBackups []*repository.BaseBackup, keep int) int {
 	for i := len(baseBackups) - 1; i > 0; i-- {
 		if baseBackups[i].Err == nil {
@@ -217,9 +224,9 @@ func lock(dir string) (unlock func(), err error) {
 	if err := (vfs.OS{}).MkdirAll(dir); err != nil {
 		return nil, err
 	}
-	held, err := vfs.OS{}.Lock(filepath.Join(dir, lockName), false)
+	fileLock, err := vfs.OS{}.Lock(filepath.Join(dir, lockName), false)
 	if errors.Is(err, vfs.ErrLocked) {
 		return nil, fmt.Errorf("%s: %w", dir, errInUse)
 	}
-	return func() { _ = held.Close() }, err // the file has no data
+	return func() { _ = fileLock.Close() }, err // the file has no data
 }

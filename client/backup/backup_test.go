@@ -53,8 +53,8 @@ func toDirectory(t *testing.T, c *client.Client, dir string, o Options) (Result,
 	return ToBucket(t.Context(), from, bucket.Dir{Path: dir}, o)
 }
 
-// survey returns the contents of a directory, and the paths of its backups.
-func survey(t *testing.T, dir string) (c *repository.Contents, paths []string) {
+// listBackups returns the contents of a directory, and the paths of its backups.
+func listBackups(t *testing.T, dir string) (c *repository.Contents, paths []string) {
 	c, err := repository.List(t.Context(), bucket.Dir{Path: dir}, repository.Transfer{})
 	require.NoError(t, err)
 	for _, base := range c.BaseBackups {
@@ -69,7 +69,7 @@ func open(t *testing.T, path string) (*rebuild.Source, error) {
 	if base == "" {
 		return rebuild.Open(t.Context(), path, rebuild.Options{})
 	}
-	c, _ := survey(t, dir)
+	c, _ := listBackups(t, dir)
 	plan, err := c.Plan(repository.Point{BaseBackup: base})
 	require.NoError(t, err)
 	return rebuild.Inspect(t.Context(), plan, rebuild.Options{})
@@ -112,12 +112,12 @@ func TestToBucket(t *testing.T) {
 			require.Equal(t, paths[:1], r.Removed)
 		}
 	}
-	_, left := survey(t, dir)
+	_, left := listBackups(t, dir)
 	require.Equal(t, paths[1:], left)
 	verify(t, paths[1], 600)
 	r, err := toDirectory(t, c, dir, Options{})
 	require.NoError(t, err)
-	require.Less(t, r.Copied, int64(2000), "at most a mark of the time")
+	require.Less(t, r.Copied, int64(2000), "at most a clock entry")
 }
 
 func TestKeepDoesNotCountDamagedBackups(t *testing.T) {
@@ -128,7 +128,7 @@ func TestKeepDoesNotCountDamagedBackups(t *testing.T) {
 		_, err := toDirectory(t, c, dir, Options{})
 		require.NoError(t, err)
 	}
-	_, paths := survey(t, dir)
+	_, paths := listBackups(t, dir)
 	require.NoError(t, os.Truncate(paths[2], 10))
 	r, err := toDirectory(t, c, dir, Options{Keep: 2})
 	require.NoError(t, err)
@@ -159,7 +159,7 @@ func TestInterrupted(t *testing.T) {
 		require.NoError(t, err)
 		defer from.Close()
 		_, err = ToBucket(ctx, from, to, o)
-		_, complete := survey(t, dir)
+		_, complete := listBackups(t, dir)
 		require.Empty(t, complete)
 		return err
 	}
@@ -181,7 +181,7 @@ func TestInterrupted(t *testing.T) {
 	require.Less(t, r.Copied, r.Bytes-8*60_000)
 	verify(t, r.Path, 1200)
 	require.NoFileExists(t, killed)
-	contents, _ := survey(t, dir)
+	contents, _ := listBackups(t, dir)
 	require.InDelta(t, r.Bytes, contents.Size(), 1000, "only the objects of the backup are left")
 }
 
@@ -215,7 +215,7 @@ func TestDamageEndsABackup(t *testing.T) {
 	require.ErrorAs(t, err, &damage)
 	require.ErrorIs(t, err, storage.ErrCorrupt)
 	require.Equal(t, filepath.Base(paths[2]), damage.Err.Path)
-	_, complete := survey(t, dir)
+	_, complete := listBackups(t, dir)
 	require.Empty(t, complete)
 
 	from, err := c.Backup(t.Context())
@@ -250,7 +250,8 @@ type failingWriter struct{ err error }
 
 func (w failingWriter) Write([]byte) (int, error) { return 0, w.err }
 
-// A server that has lost its disk starts as a new, empty cluster. Its nightly backups must not push out those of the old cluster.
+// A server that has lost its disk starts as a new, empty cluster. Its nightly backups must not push out those of the
+// old cluster.
 func TestBackupOfAnotherClusterIsRefused(t *testing.T) {
 	old, data := start(t)
 	appendRecords(t, old, 1)

@@ -77,7 +77,8 @@ func TestBackupCommand(t *testing.T) {
 	require.Equal(t, []string{archive, piped}, left, "no temporary files")
 
 	var stderr bytes.Buffer
-	require.Equal(t, exitFailed, run(t.Context(), []string{"backup", "--nodes", "127.0.0.1:" + port, "-"}, nil, brokenWriter{}, &stderr))
+	require.Equal(t, exitFailed,
+		run(t.Context(), []string{"backup", "--nodes", "127.0.0.1:" + port, "-"}, nil, brokenWriter{}, &stderr))
 	require.Contains(t, stderr.String(), "disk full")
 }
 
@@ -118,7 +119,7 @@ func TestListBackups(t *testing.T) {
 	backup(exitOK, "--nodes", "127.0.0.1:"+port, dir)
 	path, _, _ := strings.Cut(backup(exitOK, "--nodes", "127.0.0.1:"+port, "file://"+dir), ": ")
 	for _, location := range []string{dir + "/", "file://" + dir, path} {
-		require.Regexp(t, "^"+dir+` has 2 backups, in .*\n\nbase +time +end offset +size\n(00000[12]-\S+ +\S+Z +2 +.*B\n){2}$`, backup(exitOK, "list", location))
+		require.Regexp(t, "^"+dir+` has 2 backups, in .*\n\nbase backup +time +end offset +size\n(00000[12]-\S+ +\S+Z +2 +.*B\n){2}$`, backup(exitOK, "list", location))
 	}
 	require.Contains(t, backup(exitUsage, "verify", dir), "zue-server verify")
 	require.Regexp(t, `^{"location":"[^"]+","bytes":\d+,"base_backups":\[{"name":"000001-[^"]+","time":"[^"]+","end_offset":2,"bytes":\d+},.*"problems":\[]}\n$`,
@@ -127,7 +128,8 @@ func TestListBackups(t *testing.T) {
 	segments, err := filepath.Glob(dir + "/segments/000001*/*")
 	require.NoError(t, err)
 	require.NoError(t, os.Remove(segments[0]))
-	require.Contains(t, backup(exitFailed, "list", dir, "--json"), `"damaged":true}],"restorable":[],"problems":["an object is missing: `)
+	require.Contains(t, backup(exitFailed, "list", dir, "--json"),
+		`"damaged":true}],"restorable":[],"problems":["an object is missing: `)
 	backup(exitOK, "--nodes", "127.0.0.1:"+port, dir)
 	require.Regexp(t, `has 1 problem\n$`, backup(exitFailed, "list", dir))
 	backup(exitOK, "--nodes", "127.0.0.1:"+port, dir, "--keep", "2")
@@ -137,7 +139,8 @@ func TestListBackups(t *testing.T) {
 func TestListContinuousBackup(t *testing.T) {
 	t.Parallel()
 	b := bucket.Dir{Path: t.TempDir()}
-	log, err := storage.Open(t.TempDir(), storage.Options{Sync: storage.SyncNever(), SegmentBytes: storage.MinSegmentBytes})
+	log, err := storage.Open(t.TempDir(),
+		storage.Options{Sync: storage.SyncNever(), SegmentBytes: storage.MinSegmentBytes})
 	require.NoError(t, err)
 	defer log.Close()
 	_, err = log.Append(storage.Record{})
@@ -178,7 +181,8 @@ func TestBackupWithTieredRecords(t *testing.T) {
 		require.Regexp(t, `does not include \d+ B of tiered records, which are only in `+o.Backup.Bucket.String(), r.stderr)
 	}
 	member.Stop(t, m)
-	require.Regexp(t, `\ntiered: \d+ B in 1 object;`, runCommand(t.Context(), nil, "backup", "list", o.Backup.Bucket.String()).stdout)
+	require.Regexp(t, `\ntiered: \d+ B in 1 object;`,
+		runCommand(t.Context(), nil, "backup", "list", o.Backup.Bucket.String()).stdout)
 }
 
 func TestAlterAsksBeforeItDeletesTieredRecords(t *testing.T) {

@@ -73,7 +73,8 @@ func TestAppendsGoToTheLeader(t *testing.T) {
 	c.Lead(0) // an election
 	time.AfterFunc(200*time.Millisecond, func() { c.Lead(2) })
 	before := len(c.Nodes[0].Records())
-	require.Equal(t, ok(fmt.Sprintf("stored 3 records in default/0, at offsets %d to %d\n", before, before+2)), at(t, c.Nodes[0], "produce", "default"))
+	require.Equal(t, ok(fmt.Sprintf("stored 3 records in default/0, at offsets %d to %d\n", before, before+2)),
+		at(t, c.Nodes[0], "produce", "default"))
 	require.Equal(t, exitOK, at(t, c.Nodes[0], "append", "k v").code)
 
 	c.Lead(0)
@@ -86,7 +87,7 @@ func TestAppendsGoToTheLeader(t *testing.T) {
 	require.Equal(t, exitFailed, got.code)
 	// The timeout ends either the pause before an attempt, or the attempt to connect.
 	const timedOut = "append( to .*)?: not appended: (connect to .*: )?(context deadline exceeded|i/o timeout)"
-	require.Regexp(t, "^zue-client: gave up after 2s: "+timedOut+"; last error: not_leader: no leader is known\nhint: start more nodes: a leader needs most of them", got.stderr)
+	require.Regexp(t, "^zue-client: gave up after 2s: "+timedOut+"; last error: not_leader: no leader is known\nhint: start more nodes: electing a leader needs a majority", got.stderr)
 	got = at(t, c.Nodes[0], "produce", "default --timeout 2s")
 	require.Equal(t, exitFailed, got.code)
 	require.Contains(t, got.stderr, "\nstored: no line\nnot stored: line 1 and later\n")
@@ -110,7 +111,8 @@ func TestHintNamesUnreachableLeader(t *testing.T) {
 		})
 		got := at(t, c.Nodes[0], command[0], command[1]+" --timeout 2s")
 		require.Contains(t, got.stderr, "hint: this machine cannot reach the leader at "+leader)
-		require.Equal(t, strings.Contains(got.stderr, "may have been appended"), strings.Contains(got.stderr, "before you append again"), got.stderr)
+		require.Equal(t, strings.Contains(got.stderr, "may have been appended"),
+			strings.Contains(got.stderr, "before you append again"), got.stderr)
 	}
 }
 
@@ -155,8 +157,9 @@ func TestStatusOfACluster(t *testing.T) {
 	c.Nodes[2].Close()
 	got = at(t, c.Nodes[1], "status", "")
 	require.Equal(t, exitOK, got.code, got.stderr)
-	require.Regexp(t, `(?m)^3 +\S+ +no answer `, got.stdout)
-	require.Contains(t, got.stdout, "WARNING: node 3 does not answer (connection refused): start it, or check its address\n")
+	require.Regexp(t, `(?m)^3 +\S+ +no response `, got.stdout)
+	require.Contains(t, got.stdout,
+		"WARNING: node 3 does not respond (connection refused): start it, or check its address\n")
 	require.Equal(t, exitFailed, at(t, c.Nodes[1], "status", "--check").code)
 	require.Empty(t, got.stderr)
 
@@ -199,8 +202,10 @@ func TestStatusOfNodesWithOtherConfigurations(t *testing.T) {
 	got := at(t, c.Nodes[0], "status", "--check")
 	require.Equal(t, exitFailed, got.code)
 	require.Regexp(t, `(?m)^3 .* follower `, got.stdout)
-	require.Contains(t, got.stdout, "node 4 does not answer ("+c.Nodes[2].Address()+" is node 3): start it, or check its address\n")
-	require.Contains(t, got.stdout, "node 5 does not answer (no node knows the address of this member): start it, or check its address\n")
+	require.Contains(t, got.stdout,
+		"node 4 does not respond ("+c.Nodes[2].Address()+" is node 3): start it, or check its address\n")
+	require.Contains(t, got.stdout,
+		"node 5 does not respond (no node knows the address of this member): start it, or check its address\n")
 	require.Contains(t, got.stdout, "WARNING: nodes 1, 2, 3: cluster.conf lacks node 5\n")
 }
 
@@ -218,12 +223,17 @@ func TestStatusCheckStandalone(t *testing.T) {
 func TestCanStopCommand(t *testing.T) {
 	t.Parallel()
 	c := wiretest.StartCluster(t, 3)
-	require.Equal(t, ok("yes: without node 2, 2 of 3 voters are in sync, and appends need 2\n"), at(t, c.Nodes[1], "cluster can-stop", "2"))
+	require.Equal(t, ok("yes: without node 2, 2 of 3 voters are in sync, and appends need 2\n"),
+		at(t, c.Nodes[1], "cluster can-stop", "2"))
 	require.Equal(t, ok("yes: without node 1, 2 of 3 voters are in sync, and appends need 2; it leads, and hands over to another node when you stop it\n"),
 		at(t, c.Nodes[1], "cluster can-stop", "1"))
 	c.ChangeStatus(func(node int, s *api.Status) { s.Cluster.Changing = node == 3 })
-	require.Equal(t, result{code: exitFailed, stdout: "no: node 3 has not completed a change of the membership\n"}, at(t, c.Nodes[1], "cluster can-stop", "2"))
-	require.Equal(t, result{code: exitFailed, stdout: `{"node":2,"can_stop":false,"reasons":["node 3 has not completed a change of the membership"]}` + "\n"},
+	require.Equal(t, result{code: exitFailed, stdout: "no: node 3 has not completed a change of the membership\n"},
+		at(t, c.Nodes[1], "cluster can-stop", "2"))
+	require.Equal(t, result{
+		code:   exitFailed,
+		stdout: `{"node":2,"can_stop":false,"reasons":["node 3 has not completed a change of the membership"]}` + "\n",
+	},
 		at(t, c.Nodes[1], "cluster can-stop", "2 --json"))
 	for _, args := range []string{"", "0", "two", "65535"} {
 		require.Equal(t, exitUsage, at(t, c.Nodes[1], "cluster can-stop", args).code, args)
@@ -237,7 +247,8 @@ func TestChangesOfAClusterCommands(t *testing.T) {
 	c := wiretest.StartCluster(t, 3)
 	require.Equal(t, ok("node 3 leads\n"), at(t, c.Nodes[1], "cluster transfer", "3"))
 	require.Equal(t, ok("{\"leader\":1}\n"), at(t, c.Nodes[1], "cluster transfer", "0 --json"))
-	require.Equal(t, ok("removed: 3. Stop these nodes, if they are running\n"), at(t, c.Nodes[1], "cluster remove", "3"))
+	require.Equal(t, ok("removed: 3. Stop these nodes, if they are running\n"),
+		at(t, c.Nodes[1], "cluster remove", "3"))
 	require.Equal(t, ok("not in the cluster: 3\n"), at(t, c.Nodes[1], "cluster remove", "3"))
 	require.Equal(t, ok("{\"removed\":[3,4]}\n"), at(t, c.Nodes[1], "cluster remove", "3 4 --json"))
 	got := at(t, c.Nodes[1], "cluster transfer", "9")
@@ -267,7 +278,8 @@ func TestVerifyFindsADifference(t *testing.T) {
 	direct, err := client.Dial(t.Context(), []string{c.Member.Addr().String()}, client.Options{})
 	require.NoError(t, err)
 	defer direct.Close()
-	require.Equal(t, ok("the same: nodes 1, 2, 3, at global offsets 0 to 999\n"), at(t, c.Nodes[1], "cluster verify", ""))
+	require.Equal(t, ok("the same: nodes 1, 2, 3, at global offsets 0 to 999\n"),
+		at(t, c.Nodes[1], "cluster verify", ""))
 	require.Equal(t, ok(`{"same":true,"from":100,"to":200,"nodes":[1,2,3],"not_compared":[]}`+"\n"),
 		at(t, c.Nodes[1], "cluster verify", "--from 100 --to 200 --json"))
 	for _, planted := range []uint64{0, 3, 4, 517, 998, 999} {
@@ -277,8 +289,8 @@ func TestVerifyFindsADifference(t *testing.T) {
 		require.Empty(t, got.stderr)
 		first := planted / 4 * 4 // of its entry
 		require.Regexp(t, fmt.Sprintf(`^nodes 1, 2, 3 DIFFER from global offset %d on \(compared 0 to 999\)
-  nodes 1, 3: entry %d of term 2, global offsets %d to %d, chain [0-9a-f]{16}
-  node 2: entry %d of term 2, global offsets %d to %d, chain [0-9a-f]{16}
+  nodes 1, 3: entry %d of term 2, global offsets %d to %d, chain hash [0-9a-f]{16}
+  node 2: entry %d of term 2, global offsets %d to %d, chain hash [0-9a-f]{16}
   first copy the data directories`, first, planted/4+2, first, first+3, planted/4+2, first, first+3), got.stdout)
 	}
 
@@ -311,7 +323,8 @@ func TestVerifyChoosesOffsets(t *testing.T) {
 	})
 	got := at(t, c.Nodes[0], "cluster verify", "")
 	require.Equal(t, result{exitOK, "the same: nodes 1, 2, 3, at global offsets 10 to 86\n", "zue-client: node 4 not compared: it is joining\n"}, got)
-	require.Contains(t, at(t, c.Nodes[0], "cluster verify", "--to 5").stderr, "nothing to compare: node 1 has global offsets 10 to before 89, node 2 ")
+	require.Contains(t, at(t, c.Nodes[0], "cluster verify", "--to 5").stderr,
+		"nothing to compare: node 1 has global offsets 10 to before 89, node 2 ")
 
 	asked := 0
 	c.Hook(func(node int, f wire.Frame) *wiretest.Action { // as if retention had removed the offset
@@ -325,9 +338,10 @@ func TestVerifyChoosesOffsets(t *testing.T) {
 	require.Equal(t, exitOK, at(t, c.Nodes[0], "cluster verify", "").code)
 	c.Nodes[2].Close()
 	got = at(t, c.Nodes[0], "cluster verify", "")
-	require.Equal(t, exitFailed, got.code, "a node did not answer")
+	require.Equal(t, exitFailed, got.code, "a node did not respond")
 	require.Equal(t, "the same: nodes 1, 2, at global offsets 10 to 87\n", got.stdout)
 	require.Contains(t, got.stderr, "node 3 not compared: connect to ")
 	c.Nodes[1].Close()
-	require.Contains(t, at(t, c.Nodes[0], "cluster verify", "").stderr, "cannot compare: only 1 of 4 nodes responded with a log")
+	require.Contains(t, at(t, c.Nodes[0], "cluster verify", "").stderr,
+		"cannot compare: only 1 of 4 nodes responded with a log")
 }

@@ -63,9 +63,11 @@ func TestAppendPrintsTheOffsetAlone(t *testing.T) {
 		{[]string{"", "value"}, "2\n", wiretest.Record{Key: []byte{}, Value: []byte("value")}},
 		{[]string{"key", ""}, "3\n", wiretest.Record{Key: []byte("key"), Value: []byte{}}},
 		{[]string{"key", "-"}, "4\n", wiretest.Record{Key: []byte("key"), Value: []byte("-")}},
-		{[]string{"--json", "key", "value"}, "{\"offset\":5}\n", wiretest.Record{Key: []byte("key"), Value: []byte("value")}},
+		{[]string{"--json", "key", "value"}, "{\"offset\":5}\n",
+			wiretest.Record{Key: []byte("key"), Value: []byte("value")}},
 		{[]string{"--", "--json", "-v"}, "6\n", wiretest.Record{Key: []byte("--json"), Value: []byte("-v")}},
-		{[]string{"key", strings.Repeat("long ", 20_000)}, "7\n", wiretest.Record{Key: []byte("key"), Value: []byte(strings.Repeat("long ", 20_000))}},
+		{[]string{"key", strings.Repeat("long ", 20_000)}, "7\n",
+			wiretest.Record{Key: []byte("key"), Value: []byte(strings.Repeat("long ", 20_000))}},
 	} {
 		args := append([]string{"append", "127.0.0.1", s.Port()}, c.args...)
 		require.Equal(t, ok(c.stdout), runCommand(t.Context(), nil, args...))
@@ -111,7 +113,8 @@ func TestWrongUsageExitsWith2AndShowsAnExample(t *testing.T) {
 		{[]string{"append", "h", "65536", "k", "v"}, `port "65536"`},
 		{[]string{"append", "h", "http", "k", "v"}, `port "http"`},
 		{[]string{"append", "h", "1", "k", "v", "--timeout", "0s"}, "--timeout 0s: must be more than 0"},
-		{[]string{"append", "h", "1", "k", "v", "--timeout", "soon"}, "--timeout soon: must be a duration, such as 10s"},
+		{[]string{"append", "h", "1", "k", "v", "--timeout", "soon"},
+			"--timeout soon: must be a duration, such as 10s"},
 		{[]string{"append", "h", "1", "k", "-v1"}, `write "--" before the key`},
 		{[]string{"append", "h", "1", "k", "v", "--raw"}, "unknown flag: --raw"},
 		{[]string{"read", "h", "1"}, "missing: <offset>"},
@@ -187,17 +190,19 @@ func TestRefusedConnection(t *testing.T) {
 	}
 }
 
-// TestServerThatDoesNotAnswer uses a timeout that suffices to connect on a busy machine.
-func TestServerThatDoesNotAnswer(t *testing.T) {
+// TestServerThatDoesNotRespond uses a timeout that suffices to connect on a busy machine.
+func TestServerThatDoesNotRespond(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		command, args, want string
 		code                int
 	}{
-		{"append", "k v", "no answer for 5s: append to %s: may have been appended", cli.ExitMaybeApplied},
-		{"topic create", "orders", "no answer for 5s: create topic via %s: may have been applied", cli.ExitMaybeApplied},
-		{"grant", "ann read orders", "no answer for 5s: change user via %s: may have been applied", cli.ExitMaybeApplied},
-		{"read", "0", "no answer for 5s: read offset 0 from %s: ", exitFailed},
+		{"append", "k v", "no response for 5s: append to %s: may have been appended", cli.ExitMaybeApplied},
+		{"topic create", "orders", "no response for 5s: create topic via %s: may have been applied",
+			cli.ExitMaybeApplied},
+		{"grant", "ann read orders", "no response for 5s: change user via %s: may have been applied",
+			cli.ExitMaybeApplied},
+		{"read", "0", "no response for 5s: read offset 0 from %s: ", exitFailed},
 	} {
 		t.Run(c.command, func(t *testing.T) {
 			t.Parallel()
@@ -231,7 +236,8 @@ func TestPortOfAnotherProgram(t *testing.T) {
 	}})
 	for _, args := range []string{"read 0", "append k v"} {
 		command, rest, _ := strings.Cut(args, " ")
-		got := runCommand(t.Context(), nil, append([]string{command, "127.0.0.1", s.Port()}, strings.Fields(rest)...)...)
+		got := runCommand(t.Context(), nil,
+			append([]string{command, "127.0.0.1", s.Port()}, strings.Fields(rest)...)...)
 		require.NotEqual(t, exitOK, got.code)
 		require.Contains(t, got.stderr, "hint: check the port: another program may be listening on it")
 	}

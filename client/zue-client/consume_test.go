@@ -37,7 +37,8 @@ func follow(t *testing.T, address, args string) *follower {
 	ctx, interrupt := context.WithCancel(t.Context())
 	f := &follower{t: t, interrupt: interrupt, code: make(chan int, 1)}
 	go func() {
-		f.code <- run(ctx, harness.ClientArgs("consume --follow", address, strings.Fields(args)...), nil, &f.stdout, &f.stderr)
+		f.code <- run(ctx, harness.ClientArgs("consume --follow", address, strings.Fields(args)...), nil,
+			&f.stdout, &f.stderr)
 	}()
 	return f
 }
@@ -45,7 +46,8 @@ func follow(t *testing.T, address, args string) *follower {
 // await waits until the output is as long as want, and compares them.
 func (f *follower) await(want string) {
 	f.t.Helper()
-	require.Eventually(f.t, func() bool { return len(f.stdout.String()) >= len(want) || len(f.code) > 0 }, time.Minute, time.Millisecond)
+	require.Eventually(f.t, func() bool { return len(f.stdout.String()) >= len(want) || len(f.code) > 0 }, time.Minute,
+		time.Millisecond)
 	require.Equal(f.t, want, f.stdout.String(), f.stderr.String())
 }
 
@@ -69,7 +71,8 @@ func TestConsumeSelectsRecords(t *testing.T) {
 		{"orders", "17", "a", 2, 1}, {"orders", "18", "b", 0, 9}, {"default", "17", "c", 0, 3}, {"deleted", "17", "x", 0, 3},
 		{"orders", "17", "d", 0, 4}, {"orders", "", "e", 2, 5}, {"orders", "18", "f", 0, 2},
 	} {
-		line := fmt.Sprintf(`{"key":%q,"value":%q,"partition":%d,"timestamp":"2026-01-0%dT00:00:00Z"}`, r.key, r.value, r.partition, r.day)
+		line := fmt.Sprintf(`{"key":%q,"value":%q,"partition":%d,"timestamp":"2026-01-0%dT00:00:00Z"}`, r.key, r.value,
+			r.partition, r.day)
 		require.Equal(t, exitOK, lines(t, s, line, "produce", r.topic, "--json").code)
 	}
 	require.Equal(t, exitOK, at(t, s, "topic delete", "deleted -y").code)
@@ -98,7 +101,8 @@ func TestConsumeSelectsRecords(t *testing.T) {
 		"orders -p 2 -f %t/%p@%o:%k\\n":       "orders/2@0:17 orders/2@1:",
 	} {
 		got := at(t, s, "consume", args)
-		require.Equal(t, result{exitOK, want, ""}, result{got.code, strings.Join(strings.Fields(got.stdout), " "), got.stderr}, args)
+		require.Equal(t, result{exitOK, want, ""},
+			result{got.code, strings.Join(strings.Fields(got.stdout), " "), got.stderr}, args)
 	}
 	requireFailure(t, s, "--from 4: orders/0 ends at offset 3", at(t, s, "consume", "orders -p 0 --from 4"))
 	requireFailure(t, s, `topic "orders" has no partition 3`, at(t, s, "consume", "orders -p 3"))
@@ -177,7 +181,7 @@ func TestConsumeGivesUp(t *testing.T) {
 		return nil
 	}})
 	s.Append(nil, []byte("v"))
-	requireFailure(t, s, "no answer for 5s: ", at(t, s, "consume", "default --timeout 5s"))
+	requireFailure(t, s, "no response for 5s: ", at(t, s, "consume", "default --timeout 5s"))
 }
 
 // After "consume --follow | head", the shell waits for consume, which must not wait for another record.
@@ -247,7 +251,8 @@ func TestConsumeDuringCompaction(t *testing.T) {
 			return nil
 		})
 	}}
-	require.Equal(t, exitOK, run(t.Context(), harness.ClientArgs(`consume table -f %k\n`, s.Address()), nil, stdout, os.Stderr))
+	require.Equal(t, exitOK,
+		run(t.Context(), harness.ClientArgs(`consume table -f %k\n`, s.Address()), nil, stdout, os.Stderr))
 	require.Equal(t, numbers(keys), stdout.String())
 }
 
@@ -262,7 +267,8 @@ func TestFollowNoticesAnotherCluster(t *testing.T) {
 	require.NoError(t, err)
 	member.Start(t, zueserver.MemberOptions{Listener: l.(zueserver.Listener)})
 	appendValues(t, port, "b", "c")
-	require.Eventually(t, func() bool { return len(following.code) > 0 || following.stdout.String() != "a\n" }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return len(following.code) > 0 || following.stdout.String() != "a\n" },
+		time.Minute, time.Millisecond)
 	require.Equal(t, "a\n", following.stdout.String())
 	require.Equal(t, exitFailed, <-following.code)
 	require.Contains(t, following.stderr.String(), "was restored or replaced")
@@ -283,7 +289,8 @@ func TestConsumeNoticesAnotherCluster(t *testing.T) {
 		appendValues(t, port, values("b")...)
 	}}
 	var stderr strings.Builder
-	require.Equal(t, exitFailed, run(t.Context(), harness.ClientArgs("consume default", "127.0.0.1:"+port), nil, stdout, &stderr))
+	require.Equal(t, exitFailed,
+		run(t.Context(), harness.ClientArgs("consume default", "127.0.0.1:"+port), nil, stdout, &stderr))
 	require.Contains(t, stderr.String(), "was restored or replaced")
 	require.Zero(t, strings.Count(stdout.String(), "b"))
 }
@@ -301,7 +308,8 @@ func TestInterruptEndsConsumeWithBlockedOutput(t *testing.T) {
 		interrupt()
 	}()
 	var stderr strings.Builder
-	code := run(ctx, []string{"consume", "default", "--follow", "--group", "g", "--nodes", "127.0.0.1:" + port}, nil, stdout, &stderr)
+	code := run(ctx, []string{"consume", "default", "--follow", "--group", "g", "--nodes", "127.0.0.1:" + port}, nil,
+		stdout, &stderr)
 	require.Equal(t, exitFailed, code)
 	require.Contains(t, stderr.String(), "standard output was blocked")
 	require.Equal(t, ok("unread\n"), runOn(t, port)("", "consume default --group g"), "the record was not committed")

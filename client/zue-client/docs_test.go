@@ -8,16 +8,18 @@ import (
 	"github.com/zue-log/zue/tests/harness/reference"
 )
 
-const flagsHead = `# Which flags does zue-client have for records?
+const flagsHead = `# zue-client reference: producing and consuming
 
-The flags in the first table apply to all commands, also to [those for administration](flags-client-admin.md).
-[The command line](../start/command-line.md) has examples, units and exit codes.
+This page lists the commands of zue-client that write and read records, with their flags. The flags in the first table
+apply to every command, including the [administration commands](flags-client-admin.md).
+For examples, units and exit codes, see [the command-line guide](../start/command-line.md).
 `
 
-const adminFlagsHead = `# Which commands and flags does zue-client have for administration?
+const adminFlagsHead = `# zue-client reference: administration
 
-All commands also have [the common flags](flags-client.md#zue-client).
-[The command line](../start/command-line.md) has examples, units and exit codes.
+This page lists the commands of zue-client that manage topics, groups, users, backups and clusters, with their flags.
+Every command also accepts [the common flags](flags-client.md#zue-client).
+For examples, units and exit codes, see [the command-line guide](../start/command-line.md).
 `
 
 func TestFlagsReferencePage(t *testing.T) {

@@ -30,8 +30,10 @@ func TestBrokenPipeIsReported(t *testing.T) {
 		args []string
 		want string
 	}{
-		{harness.ClientArgs("append", s.Address(), "k", "v"), "the record is stored at offset 0, but printing the offset failed: "},
-		{harness.ClientArgs("produce", s.Address(), "default"), "stored 2 records in default/0, at offsets 1 to 2, but: "},
+		{harness.ClientArgs("append", s.Address(), "k", "v"),
+			"the record is stored at offset 0, but printing the offset failed: "},
+		{harness.ClientArgs("produce", s.Address(), "default"),
+			"stored 2 records in default/0, at offsets 1 to 2, but: "},
 	} {
 		stdout, output, err := os.Pipe()
 		require.NoError(t, err)

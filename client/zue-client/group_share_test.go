@@ -23,7 +23,8 @@ func TestShareGroupCommands(t *testing.T) {
 	require.Contains(t, run("", "group reset audit --to 1 --create --share").stderr, "is not a share group")
 	require.Contains(t, run("", "group reset g default --to 1 --create --share --json").stdout, `"old":-1,"new":1`)
 	require.Equal(t, ok("group  type     state  members  lag\naudit  classic  Empty  0        1\ng      share    Empty  0        2\n"), run("", "group list"))
-	require.Equal(t, exitOK, run("", "group alter g share.record.lock.duration.ms=1h share.auto.offset.reset=by_duration:PT2H").code)
+	require.Equal(t, exitOK,
+		run("", "group alter g share.record.lock.duration.ms=1h share.auto.offset.reset=by_duration:PT2H").code)
 
 	gate, open := newGate(t)
 	w := startWork(t.Context(), "127.0.0.1:"+port, "-n 1", gate)
@@ -61,7 +62,8 @@ func TestShareGroupWithAMemberAndWithoutHTTP(t *testing.T) {
 	run := runOn(t, port)
 	appendValues(t, port, "a")
 	require.Equal(t, exitOK, run("", "group reset g default --to 0 --create --share").code)
-	c, err := kgo.NewClient(kgo.SeedBrokers(address), kgo.ShareGroup("g"), kgo.ConsumeTopics("default"), kgo.ClientID("worker"))
+	c, err := kgo.NewClient(kgo.SeedBrokers(address), kgo.ShareGroup("g"), kgo.ConsumeTopics("default"),
+		kgo.ClientID("worker"))
 	require.NoError(t, err)
 	defer c.Close()
 	require.NoError(t, c.PollFetches(t.Context()).Err())
@@ -137,7 +139,11 @@ func TestResetDoesNotHideExpiredJobs(t *testing.T) {
 	t.Parallel()
 	port, _ := startServer(t, "a", "b", "c")
 	run := runOn(t, port)
-	for _, command := range []string{"group reset g default --to 0 --create --share", "topic trim default --before 2 --yes", "group reset g --to earliest"} {
+	for _, command := range []string{
+		"group reset g default --to 0 --create --share",
+		"topic trim default --before 2 --yes",
+		"group reset g --to earliest",
+	} {
 		require.Equal(t, exitOK, run("", command).code, command)
 	}
 	require.Contains(t, run("", "group failed g").stdout, "0-1      expired")

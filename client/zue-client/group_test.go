@@ -53,7 +53,8 @@ func joinGroup(t *testing.T, port, group string, more ...kgo.Opt) *kgo.Client {
 // runOn returns a function that runs a line of arguments on a server.
 func runOn(t *testing.T, port string) func(stdin, line string) result {
 	return func(stdin, line string) result {
-		return runCommand(t.Context(), strings.NewReader(stdin), append(strings.Fields(line), "--nodes", "127.0.0.1:"+port)...)
+		return runCommand(t.Context(), strings.NewReader(stdin),
+			append(strings.Fields(line), "--nodes", "127.0.0.1:"+port)...)
 	}
 }
 
@@ -63,18 +64,22 @@ func TestGroupCommands(t *testing.T) {
 	run := runOn(t, port)
 	require.Equal(t, ok("group  type  state  members  lag\n"), run("", "group list"))
 	commitOffset(t, port, "billing", 1)
-	require.Equal(t, ok("group    type     state  members  lag\nbilling  classic  Empty  0        2\n"), run("", "group ls"))
+	require.Equal(t, ok("group    type     state  members  lag\nbilling  classic  Empty  0        2\n"),
+		run("", "group ls"))
 	require.Equal(t, ok(`billing has 0 members, and is in the state Empty
 
 topic    partition  committed  end  lag  member
 default  0          1          3    2    -
 `), run("", "group describe billing"))
-	require.Contains(t, run("", "group delete billing --topic other").stderr, `group "billing" has no offsets in topic "other"`)
-	require.Equal(t, ok("deleted the offsets of group billing in topic default\n"), run("", "group delete billing --topic default"))
+	require.Contains(t, run("", "group delete billing --topic other").stderr,
+		`group "billing" has no offsets in topic "other"`)
+	require.Equal(t, ok("deleted the offsets of group billing in topic default\n"),
+		run("", "group delete billing --topic default"))
 	require.Equal(t, ok("a\nb\nc\n"), run("", "consume default --group billing"))
 	require.Equal(t, ok("deleted group billing\n"), run("", "group rm billing"))
 	for _, command := range []string{"describe", "delete"} {
-		require.Equal(t, result{exitFailed, "", "zue-client: group \"billing\" does not exist\n"}, run("", "group "+command+" billing"))
+		require.Equal(t, result{exitFailed, "", "zue-client: group \"billing\" does not exist\n"},
+			run("", "group "+command+" billing"))
 	}
 	require.Equal(t, exitUsage, run("", "group dance").code)
 }
@@ -90,7 +95,8 @@ func TestGroupWithConsumerProtocol(t *testing.T) {
 audit    classic   Empty   0        0
 billing  consumer  Stable  1        2
 `), run("", "group list"))
-	require.Contains(t, run("", "group list --json").stdout, `{"group":"billing","type":"consumer","state":"Stable","members":1,"lag":2}`)
+	require.Contains(t, run("", "group list --json").stdout,
+		`{"group":"billing","type":"consumer","state":"Stable","members":1,"lag":2}`)
 	require.Equal(t, ok(`billing has 1 member, and is in the state Stable
 
 topic    partition  committed  end  lag  member
@@ -100,13 +106,16 @@ consumer protocol, assignor uniform
 member            partitions  to give up  to get  subscription
 worker/127.0.0.1  1           0           0       default
 `), run("", "group describe billing"))
-	require.Contains(t, run("", "group describe billing --json").stdout, `"lag":2,"client":"worker","host":"/127.0.0.1"}`)
+	require.Contains(t, run("", "group describe billing --json").stdout,
+		`"lag":2,"client":"worker","host":"/127.0.0.1"}`)
 	for _, command := range []string{"reset billing --to 0", "delete billing", "delete billing --topic default"} {
-		require.Contains(t, run("", "group "+command).stderr, `zue-client: group "billing" has members: stop them first`, command)
+		require.Contains(t, run("", "group "+command).stderr,
+			`zue-client: group "billing" has members: stop them first`, command)
 	}
 	require.Contains(t, run("", "group reset billing --to 0 --dry-run").stderr, "has members")
 	require.Contains(t, run("", "group reset audit --to-group billing --json").stdout, `"old":3,"new":1`)
-	require.Contains(t, run("", "consume default -g billing").stderr, `the other members of group "billing" have all partitions`)
+	require.Contains(t, run("", "consume default -g billing").stderr,
+		`all partitions are assigned to other members of group "billing"`)
 
 	require.NoError(t, member.LeaveGroupContext(t.Context()))
 	require.Contains(t, run("", "group reset billing --to 2 --json").stdout, `"old":1,"new":2`)
@@ -152,7 +161,8 @@ b/127.0.0.1               0           0           2       pattern ord.*
 	}
 	_, err = join.RequestWith(t.Context(), c)
 	require.NoError(t, err)
-	require.Contains(t, run("", "group describe g").stdout, "c/127.0.0.1 (classic)     1           0           0       default\n")
+	require.Contains(t, run("", "group describe g").stdout,
+		"c/127.0.0.1 (classic)     1           0           0       default\n")
 	require.Contains(t, run("", "group describe g --json").stdout, `"classic":true`)
 }
 
@@ -164,13 +174,16 @@ func TestGroupAlter(t *testing.T) {
 	got := run("", "group alter a=b "+session+"=10s")
 	require.Equal(t, "changed group a=b: "+session+"=10s\n", got.stdout)
 	require.Contains(t, got.stderr, `group "a=b" does not exist`)
-	require.Contains(t, run("", "group describe a=b").stderr, "does not exist, but its name has settings: "+session+"=10s")
+	require.Contains(t, run("", "group describe a=b").stderr,
+		"does not exist, but its name has settings: "+session+"=10s")
 
 	commitOffset(t, port, "a=b", 0)
-	require.Equal(t, ok(`{"group":"a=b","settings":{"`+heartbeat+`":"1000"}}`+"\n"), run("", "group alter a=b --json "+heartbeat+"=1s"))
+	require.Equal(t, ok(`{"group":"a=b","settings":{"`+heartbeat+`":"1000"}}`+"\n"),
+		run("", "group alter a=b --json "+heartbeat+"=1s"))
 	require.Contains(t, run("", "group describe a=b").stdout, "\n\nsettings: "+heartbeat+"=1s "+session+"=10s\n")
 	require.Equal(t, exitOK, run("", "group alter a=b "+session+"=").code)
-	require.Contains(t, run("", "group alter a=b "+session+"=1s").stderr, `group "a=b": `+session+"=1000 must be greater than "+heartbeat+"=1000")
+	require.Contains(t, run("", "group alter a=b "+session+"=1s").stderr,
+		`group "a=b": `+session+"=1000 must be greater than "+heartbeat+"=1000")
 	require.Contains(t, run("", "group describe a=b --json").stdout, "}\n"+`{"settings":{"`+heartbeat+`":"1000"}}`+"\n")
 	for _, args := range []string{"", "g", "g other", "g " + session + "=soon"} {
 		require.Equal(t, exitUsage, run("", "group alter "+args).code, args)
@@ -184,8 +197,10 @@ func TestGroupReset(t *testing.T) {
 	require.Equal(t, exitOK, run("", "topic create orders -p 2").code)
 	require.Equal(t, exitOK, run(strings.Repeat("v\n", 200), "produce orders").code)
 	require.Equal(t, exitOK, run("", "topic trim orders -p 1 --before 10 -y").code)
-	require.Equal(t, result{exitFailed, "", "zue-client: group \"g\" does not exist; --create creates it\n"}, run("", "group reset g orders --to 50"))
-	require.Equal(t, ok("topic   partition  old  new\norders  0          -    50\norders  1          -    50\n"), run("", "group reset g orders --to 50 --create"))
+	require.Equal(t, result{exitFailed, "", "zue-client: group \"g\" does not exist; --create creates it\n"},
+		run("", "group reset g orders --to 50"))
+	require.Equal(t, ok("topic   partition  old  new\norders  0          -    50\norders  1          -    50\n"),
+		run("", "group reset g orders --to 50 --create"))
 	commitOffset(t, port, "other", 2)
 
 	// Each case starts where the one before has ended, unless that was a dry run.
@@ -231,24 +246,31 @@ func TestGroupReset(t *testing.T) {
 	require.Equal(t, before, run("", "group describe g"))
 }
 
-// The command line refused an offset beyond the end, while HTTP skipped the backlog; and only the command line knew "earliest".
+// The command line refused an offset beyond the end, while HTTP skipped the backlog; and only the command line knew
+// "earliest".
 func TestResetHasOneRule(t *testing.T) {
 	t.Parallel()
 	port, _ := startServer(t, "a", "b", "c")
 	run := runOn(t, port)
 	overHTTP := func(to string) string {
-		response, err := http.Post("http://127.0.0.1:"+port+"/v1/groups/g/reset", "application/json", strings.NewReader(`{"to":"`+to+`"}`))
+		response, err := http.Post("http://127.0.0.1:"+port+"/v1/groups/g/reset", "application/json",
+			strings.NewReader(`{"to":"`+to+`"}`))
 		require.NoError(t, err)
 		defer response.Body.Close()
 		body, err := io.ReadAll(response.Body)
 		require.NoError(t, err)
 		return string(body)
 	}
-	for _, reset := range []func(string) string{overHTTP, func(to string) string { return run("", "group reset g --to "+to).stderr }} {
+	for _, reset := range []func(string) string{overHTTP, func(to string) string {
+		return run("", "group reset g --to "+to).stderr
+	}} {
 		commitOffset(t, port, "g", 1)
-		require.Contains(t, reset("500"), "offset 500 of default/0: must be between its first offset, 0, and its end, 3")
+		require.Contains(t, reset("500"),
+			"offset 500 of default/0: must be between its first offset, 0, and its end, 3")
 		require.Contains(t, run("", "group describe g --json").stdout, `"committed":1,`)
-		for _, c := range []struct{ to, want string }{{"earliest", "0"}, {"latest", "3"}, {"start", "0"}, {"end", "3"}, {"2", "2"}} {
+		for _, c := range []struct{ to, want string }{
+			{"earliest", "0"}, {"latest", "3"}, {"start", "0"}, {"end", "3"}, {"2", "2"},
+		} {
 			reset(c.to)
 			require.Contains(t, run("", "group describe g --json").stdout, `"committed":`+c.want, c.to)
 		}
@@ -285,7 +307,7 @@ func TestGroupResetReadsItsInputFirst(t *testing.T) {
 }
 
 // The server accepts or refuses each topic of a commit by itself, but a reset must change all topics or none.
-func TestGroupsWithFewRights(t *testing.T) {
+func TestGroupsWithFewPermissions(t *testing.T) {
 	const password = "a password"
 	c := zuetest.Start(t, zuetest.Topic("open", 1), zuetest.Topic("closed", 1), zuetest.User("root", password),
 		zuetest.User("ann", password, api.Grant{Permission: api.PermissionRead, Pattern: "open"}, api.Grant{Permission: api.PermissionDescribe, Pattern: "closed"},
@@ -304,9 +326,9 @@ func TestGroupsWithFewRights(t *testing.T) {
 	require.Equal(t, exitOK, run("", "group reset reserved open --to latest --create --user root").code)
 	require.Equal(t, exitOK, run("", "grant root read group:reserved --user root").code)
 	for group, want := range map[string]string{
-		"g":        `user ann lacks the right read on topic "closed"`,
-		"queue":    `user ann lacks the right read on topic "closed"`,
-		"reserved": `user ann lacks the right read on group "reserved"`,
+		"g":        `user "ann" is not allowed to read topic "closed"`,
+		"queue":    `user "ann" is not allowed to read topic "closed"`,
+		"reserved": `user "ann" is not allowed to read group "reserved"`,
 	} {
 		before := run("", "group describe --user root "+group)
 		for _, flag := range []string{"", " --dry-run"} {
@@ -317,21 +339,25 @@ func TestGroupsWithFewRights(t *testing.T) {
 		}
 		require.Equal(t, before, run("", "group describe --user root "+group))
 	}
-	require.Equal(t, ok("topic  partition  old  new\nopen   0          1    0\n"), run("", "group reset g open --to earliest --user ann"))
+	require.Equal(t, ok("topic  partition  old  new\nopen   0          1    0\n"),
+		run("", "group reset g open --to earliest --user ann"))
 	require.Equal(t, ok("a\n"), run("", "consume open closed -g g --user root"))
 
 	got := run("", "consume closed -g other --user ann")
 	require.Equal(t, exitFailed, got.code)
-	require.Contains(t, got.stderr, "lacks the right read")
+	require.Contains(t, got.stderr, "is not allowed to read")
 	require.NotContains(t, got.stderr, "again")
 
 	require.Equal(t, exitOK, run("", "group reset hidden default --to earliest --create --user root").code)
-	joinGroup(t, port, "hidden", kgo.ServerSideBalancer(), kgo.SASL(scram.Auth{User: "root", Pass: password}.AsSha256Mechanism()))
-	require.Regexp(t, `\ng +classic +Empty +0 +0\nhidden +consumer +Stable +1 +\?\n`, run("", "group list --user ann").stdout)
+	joinGroup(t, port, "hidden", kgo.ServerSideBalancer(),
+		kgo.SASL(scram.Auth{User: "root", Pass: password}.AsSha256Mechanism()))
+	require.Regexp(t, `\ng +classic +Empty +0 +0\nhidden +consumer +Stable +1 +\?\n`,
+		run("", "group list --user ann").stdout)
 	got = run("", "group describe hidden --user ann")
 	require.Contains(t, got.stderr, "uses a topic that the user may not describe")
 	require.NotContains(t, got.stdout, "default")
-	require.Contains(t, run("", "group alter hidden consumer.session.timeout.ms=9s --user ann").stderr, "needs the right admin")
+	require.Contains(t, run("", "group alter hidden consumer.session.timeout.ms=9s --user ann").stderr,
+		"needs the admin permission")
 }
 
 // Two members share the partitions, and print each record once.
@@ -360,10 +386,12 @@ func TestConsumeInAGroup(t *testing.T) {
 	shows(`"lag":0`)
 	first.stop()
 	second.stop()
-	require.Contains(t, []string{"2\n3\n4\n5\n 6\n", "2\n3\n4\n6\n 5\n"}, first.stdout.String()+" "+second.stdout.String())
+	require.Contains(t, []string{"2\n3\n4\n5\n 6\n", "2\n3\n4\n6\n 5\n"},
+		first.stdout.String()+" "+second.stdout.String())
 	require.Equal(t, ok(""), run("", "consume orders -g g"))
 
 	commitOffset(t, port, "ahead", 9)
-	require.Contains(t, run("", "consume default -g ahead").stderr, `group "ahead" has committed offset 9, but default/0 ends at offset 0`)
+	require.Contains(t, run("", "consume default -g ahead").stderr,
+		`group "ahead" has committed offset 9, but default/0 ends at offset 0`)
 	require.Contains(t, run("", "consume lost -g g").stderr, `topic "lost" does not exist`)
 }

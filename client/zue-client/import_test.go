@@ -43,9 +43,12 @@ func TestImportCommands(t *testing.T) {
 	}
 
 	require.Contains(t, command(program.ExitUsage, "import", "run"), "missing: --from")
-	require.Contains(t, command(program.ExitUsage, "import", "run", "--from", from, "--topics", "("), "missing closing )")
-	require.Contains(t, command(program.ExitUsage, "import", "run", "--from", from, "--from-tls-key", "key"), "--from-tls-cert and --from-tls-key need")
-	require.Contains(t, command(exitFailed, "import", "plan", "--from", from), "topic default: Zue always has a topic with this name")
+	require.Contains(t, command(program.ExitUsage, "import", "run", "--from", from, "--topics", "("),
+		"missing closing )")
+	require.Contains(t, command(program.ExitUsage, "import", "run", "--from", from, "--from-tls-key", "key"),
+		"--from-tls-cert and --from-tls-key need")
+	require.Contains(t, command(exitFailed, "import", "plan", "--from", from),
+		"topic default: Zue always has a topic with this name")
 	require.Contains(t, command(exitFailed, "import", "finish", "--from", from), `begin with "import run"`)
 	for _, abort := range []bool{true, false} {
 		require.Contains(t, command(0, "import", "run", "--from", from, "--topics", "ord.*"), "copied 2 records")
@@ -56,7 +59,8 @@ func TestImportCommands(t *testing.T) {
 	}
 	require.Contains(t, command(0, "import", "finish", "--from", from, "--quiet-for", "1ms", "--json"),
 		`{"topics":["orders"],"groups":["billing"],"acls":0,"other_topics":["default","other"],"records":0,"bytes":0,"lag":0,"refused_topics":0,"compared":2}`)
-	require.Equal(t, "4\n", runCommand(ctx, nil, "append", "127.0.0.1", port, "key", "value", "--topic", "orders").stdout)
+	require.Equal(t, "4\n",
+		runCommand(ctx, nil, "append", "127.0.0.1", port, "key", "value", "--topic", "orders").stdout)
 }
 
 func TestFinishRefusesToExpireUnreadRecords(t *testing.T) {

@@ -1,8 +1,9 @@
 // Command zue-client writes and reads the records of a Zue log, and manages topics, groups, users and a cluster.
 // docs/start/command-line.md lists its commands.
 //
-// Results go to standard output, everything else to standard error. The exit code is 0 for success, 1 for a failure,
-// 2 for wrong usage, 3 if a change may have been applied, and 141 if the reader of standard output has gone, as after "| head".
+// Results go to standard output, and everything else to standard error. The exit code is 0 for success, 1 for a
+// failure, 2 for a usage error, 3 if it is unknown whether a change was applied, and 141 if the reader of standard
+// output has closed it, as "head" does.
 package main
 
 import (
@@ -36,6 +37,7 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	return a.Run(ctx, newRoot(a), args)
 }
 
+// newRoot returns the root command with all of its subcommands.
 func newRoot(a *cli.App) *cobra.Command {
 	root := a.RootCommand()
 	root.AddCommand(records.Commands(a)...)

@@ -36,7 +36,8 @@ func TestAddReplaceRemove(t *testing.T) {
 	third, gone := startNewNode(t, 3)
 	cluster := func(command string, args ...string) result {
 		t.Helper()
-		return runCommand(t.Context(), nil, append([]string{"cluster", command, "--nodes", "127.0.0.1:" + port}, args...)...)
+		return runCommand(t.Context(), nil,
+			append([]string{"cluster", command, "--nodes", "127.0.0.1:" + port}, args...)...)
 	}
 	for range 2 {
 		got := cluster("add", "2", second, "--force")
@@ -51,7 +52,8 @@ func TestAddReplaceRemove(t *testing.T) {
 	fresh, m := startNewNode(t, 3)
 	got := cluster("add", "3", fresh)
 	require.Equal(t, exitFailed, got.code)
-	require.Contains(t, got.stderr, "node 3 is in the cluster already, at "+third+": choose another number, or use \"cluster replace\"")
+	require.Contains(t, got.stderr,
+		"node 3 is in the cluster already, at "+third+": choose another number, or use \"cluster replace\"")
 	got = cluster("replace", "3", fresh)
 	require.Equal(t, exitFailed, got.code)
 	require.Contains(t, got.stderr, "node 3 still runs at "+third+": stop it first")
@@ -67,17 +69,20 @@ func TestAddReplaceRemove(t *testing.T) {
 	require.Equal(t, "standalone", first.Status().Role)
 }
 
-// The node with the lowest number is replaced while it does not answer.
+// The node with the lowest number is replaced while it does not respond.
 func TestReplaceFirstNode(t *testing.T) {
 	t.Parallel()
 	port, first := startServer(t, "a")
 	second, _ := startNewNode(t, 2)
 	third, _ := startNewNode(t, 3)
-	require.Equal(t, exitOK, runCommand(t.Context(), nil, "cluster", "add", "--force", "--nodes", "127.0.0.1:"+port, "2", second).code)
-	require.Equal(t, exitOK, runCommand(t.Context(), nil, "cluster", "add", "--force", "--nodes", "127.0.0.1:"+port, "3", third).code)
+	require.Equal(t, exitOK,
+		runCommand(t.Context(), nil, "cluster", "add", "--force", "--nodes", "127.0.0.1:"+port, "2", second).code)
+	require.Equal(t, exitOK,
+		runCommand(t.Context(), nil, "cluster", "add", "--force", "--nodes", "127.0.0.1:"+port, "3", third).code)
 	require.NoError(t, first.Stop(t.Context()))
 	fresh, _ := startNewNode(t, 1)
-	require.Equal(t, ok("node 1 has joined; voters: 1, 2, 3\n"), runCommand(t.Context(), nil, "cluster", "replace", "--nodes", second, "1", fresh))
+	require.Equal(t, ok("node 1 has joined; voters: 1, 2, 3\n"),
+		runCommand(t.Context(), nil, "cluster", "replace", "--nodes", second, "1", fresh))
 }
 
 // The commands say why a node cannot join.
@@ -87,7 +92,7 @@ func TestAddFails(t *testing.T) {
 	other, _ := startServer(t, "b")
 	second, _ := startNewNode(t, 2)
 	for _, c := range []struct{ command, id, address, want string }{
-		{"add", "2", "127.0.0.1:1", "no server answers at 127.0.0.1:1: start it there with zue-server --join 2 1 <data_dir>; it accepts connections from other machines only with --listen"},
+		{"add", "2", "127.0.0.1:1", "no server responds at 127.0.0.1:1: start it there with zue-server --join 2 1 <data_dir>; it accepts connections from other machines only with --listen"},
 		{"add", "1", "127.0.0.1:" + other, "node 1 is in the cluster already"},
 		{"add", "2", "127.0.0.1:" + other, "is a single server with another log: stop it, move its data directory away, and start it with zue-server --join 2 " + other},
 		{"add", "3", second, "the server at " + second + " is node 2: check the address"},
@@ -100,7 +105,8 @@ func TestAddFails(t *testing.T) {
 	require.Equal(t, "standalone", first.Status().Role, fmt.Sprintf("%+v", first.Status().Cluster))
 
 	secret, _ := startNewNode(t, 2, []byte("secret")...)
-	got := runCommand(t.Context(), nil, "cluster", "add", "--force", "--nodes", "127.0.0.1:"+port, "2", secret, "--timeout", "2s")
+	got := runCommand(t.Context(), nil, "cluster", "add", "--force", "--nodes", "127.0.0.1:"+port, "2", secret,
+		"--timeout", "2s")
 	require.Equal(t, exitFailed, got.code)
 	require.Contains(t, got.stderr, "node 2 has not joined: node 1, the leader, cannot connect to it (node 2 has a cluster secret, but node 1 has none: give all nodes the same secret)")
 }
@@ -114,7 +120,8 @@ func TestAddGivesUpWithoutCluster(t *testing.T) {
 	defer cancel()
 	ended := make(chan result, 1)
 	go func() {
-		ended <- runCommand(ctx, nil, "cluster", "add", "--force", "--nodes", "127.0.0.1:"+port, "2", neverJoins, "--timeout", "2s")
+		ended <- runCommand(ctx, nil, "cluster", "add", "--force", "--nodes", "127.0.0.1:"+port, "2", neverJoins,
+			"--timeout", "2s")
 	}()
 	require.Eventually(t, func() bool { return len(first.Status().Cluster.Nodes) == 2 }, time.Minute, time.Millisecond)
 	require.NoError(t, first.Stop(t.Context()))
@@ -157,7 +164,8 @@ func TestReplaceRefusesANodeThatIsCutOff(t *testing.T) {
 	o := zueserver.MemberOptions{Join: true, Self: 2, Dir: t.TempDir()}
 	second := member.Start(t, o)
 	cutOff := second.Addr().String()
-	require.Equal(t, exitOK, runCommand(t.Context(), nil, "cluster", "add", "--force", "--nodes", "127.0.0.1:"+port, "2", cutOff).code)
+	require.Equal(t, exitOK,
+		runCommand(t.Context(), nil, "cluster", "add", "--force", "--nodes", "127.0.0.1:"+port, "2", cutOff).code)
 	require.NoError(t, second.Stop(t.Context()))
 
 	o.SecretFile = filepath.Join(t.TempDir(), "secret") // which the leader does not have

@@ -24,7 +24,8 @@ import (
 // produceLines appends each line in its own request, so that a test can choose its result.
 func produceLines(t *testing.T, s *wiretest.Server, stdin io.Reader, flags ...string) result {
 	t.Helper()
-	return runCommand(t.Context(), stdin, harness.ClientArgs("produce default --batch-bytes 1", s.Address(), flags...)...)
+	return runCommand(t.Context(), stdin,
+		harness.ClientArgs("produce default --batch-bytes 1", s.Address(), flags...)...)
 }
 
 // onLines starts a server that calls action for each attempt to append a batch, with the number of its first line.
@@ -67,7 +68,8 @@ func TestProduceAppendsEveryLine(t *testing.T) {
 	}{
 		{"", nil, "stored 0 records in default\n"},
 		{"one\n", []string{"one"}, "stored 1 record in default/0, at offset 0\n"},
-		{"\n\r\n\xff\x00\nlast", []string{"", "\r", "\xff\x00", "last"}, "stored 4 records in default/0, at offsets 0 to 3\n"},
+		{"\n\r\n\xff\x00\nlast", []string{"", "\r", "\xff\x00", "last"},
+			"stored 4 records in default/0, at offsets 0 to 3\n"},
 	} {
 		s := wiretest.Start(t, wiretest.Options{ReplyChunk: 5})
 		require.Equal(t, ok(c.stdout), produceLines(t, s, iotest.OneByteReader(strings.NewReader(c.input))))
@@ -83,7 +85,8 @@ func TestProduceSpreadsLinesWithoutKeys(t *testing.T) {
 	for _, c := range []struct{ partitions, lines int }{{6, 6}, {6, 63_440}, {100, 63_440}, {1500, 30_000}} {
 		name := fmt.Sprint("t", c.partitions, "-", c.lines)
 		require.Equal(t, exitOK, at(t, s, "topic create", fmt.Sprint(name, " -p ", c.partitions)).code)
-		require.Equal(t, ok(fmt.Sprintf("stored %d records in %d partitions of %s\n", c.lines, c.partitions, name)), lines(t, s, numbers(c.lines), "produce", name))
+		require.Equal(t, ok(fmt.Sprintf("stored %d records in %d partitions of %s\n", c.lines, c.partitions, name)),
+			lines(t, s, numbers(c.lines), "produce", name))
 		require.True(t, ok(numbers(c.lines)) == at(t, s, "consume", name), "the order of the input")
 		if c.partitions == 6 {
 			require.InDelta(t, c.lines/6, len(s.RecordsOf(name, 5)), float64(c.lines/1000))
@@ -101,12 +104,15 @@ func TestProduceWithKeys(t *testing.T) {
 		fmt.Fprintf(&stdin, "k%d\tv%d\n", i%7, i)
 		require.Equal(t, exitOK, at(t, s, "append", fmt.Sprintf("-t single k%d v%d", i%7, i)).code)
 	}
-	require.Equal(t, exitOK, lines(t, s, stdin.String(), "produce", "lines", "-K", `\t`, "--batch-bytes", "500", "-z", "lz4").code)
+	require.Equal(t, exitOK,
+		lines(t, s, stdin.String(), "produce", "lines", "-K", `\t`, "--batch-bytes", "500", "-z", "lz4").code)
 	for p := range 4 {
 		require.Equal(t, s.RecordsOf("single", p), s.RecordsOf("lines", p))
 	}
-	require.Equal(t, exitOK, lines(t, s, "a::1::2\n::3\nnone\n", "produce", "default", "-K", "::", "-H", "x=1=2", "-H", "x=").code)
-	require.Equal(t, ok("1 a 1::2 x=1=2,x=|0  3 x=1=2,x=|-1  none x=1=2,x=|"), lines(t, s, "", "consume", "default", "-f", "%K %k %v %h|"))
+	require.Equal(t, exitOK,
+		lines(t, s, "a::1::2\n::3\nnone\n", "produce", "default", "-K", "::", "-H", "x=1=2", "-H", "x=").code)
+	require.Equal(t, ok("1 a 1::2 x=1=2,x=|0  3 x=1=2,x=|-1  none x=1=2,x=|"),
+		lines(t, s, "", "consume", "default", "-f", "%K %k %v %h|"))
 
 	require.Equal(t, exitOK, at(t, s, "topic create", "wide -p 1500").code)
 	require.Equal(t, exitOK, lines(t, s, strings.ReplaceAll(numbers(5000), "\n", ":v\n"), "produce", "wide", "-K", ":").code, "more partitions than a request can have")
@@ -125,7 +131,8 @@ func TestProduceFiles(t *testing.T) {
 	require.Equal(t, ok("1\n2\n3\n"), at(t, s, "get", "default f -f %v"))
 	for _, size := range []int64{wire.MaxRecord, wire.MaxRecord + 1} {
 		require.NoError(t, os.Truncate(path, size))
-		requireFailure(t, s, path+": too long: a record must be smaller than 10 MiB", at(t, s, "produce", "default --file "+path))
+		requireFailure(t, s, path+": too long: a record must be smaller than 10 MiB",
+			at(t, s, "produce", "default --file "+path))
 		require.Equal(t, result{exitFailed, "", "zue-client: line 2: too long: a record must be smaller than 10 MiB\n"},
 			firstLineOfError(lines(t, s, "one\n"+strings.Repeat("x", int(size))+"\nafter\n", "produce", "default")))
 	}
@@ -152,7 +159,12 @@ func TestJSONRoundTrip(t *testing.T) {
 	require.NoError(t, err)
 	body := batch.Append(nil, []client.Record{
 		{Key: []byte("abc"), Timestamp: 0}, {Key: []byte{}, Value: []byte{}, Timestamp: -1},
-		{Key: []byte{0xff}, Value: []byte("\x00\n\xfe"), Timestamp: 1767607200005, Headers: []batch.RecordHeader{{Key: []byte("h")}, {Key: []byte("h"), Value: []byte{0x80}}}},
+		{
+			Key:       []byte{0xff},
+			Value:     []byte("\x00\n\xfe"),
+			Timestamp: 1767607200005,
+			Headers:   []batch.RecordHeader{{Key: []byte("h")}, {Key: []byte("h"), Value: []byte{0x80}}},
+		},
 	}, 0)
 	_, err = topic.Partitions()[1].AppendBatch(t.Context(), client.Batch{Body: body, Checksum: batch.Checksum(body)})
 	require.NoError(t, err)
@@ -202,8 +214,10 @@ func TestExpectOffset(t *testing.T) {
 	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	require.Equal(t, exitOK, at(t, s, "topic create", "orders -p 2").code)
-	require.Equal(t, ok("stored 3 records in orders/1, at offsets 0 to 2\n"), at(t, s, "produce", "orders -p 1 --expect-offset 0 --batch-bytes 1"))
-	requireFailure(t, s, "it ends at offset 3, not at 2\nstored: no line\n", at(t, s, "produce", "orders -p 1 --expect-offset 2 --batch-bytes 1"))
+	require.Equal(t, ok("stored 3 records in orders/1, at offsets 0 to 2\n"),
+		at(t, s, "produce", "orders -p 1 --expect-offset 0 --batch-bytes 1"))
+	requireFailure(t, s, "it ends at offset 3, not at 2\nstored: no line\n",
+		at(t, s, "produce", "orders -p 1 --expect-offset 2 --batch-bytes 1"))
 	torn := io.MultiReader(strings.NewReader("4\n5\n"), iotest.ErrReader(errors.New("tape torn")))
 	got := runCommand(t.Context(), torn, harness.ClientArgs("produce orders -p 1 --expect-offset 3", s.Address())...)
 	require.Contains(t, got.stderr, "tape torn\nstored: no line\n")
@@ -223,7 +237,12 @@ func TestExpectOffset(t *testing.T) {
 func TestProduceRetries(t *testing.T) {
 	t.Parallel()
 	attempts := 0
-	faults := []*wiretest.Action{{ApplyAndHang: true}, {Hang: true}, wiretest.Refuse(wire.CodeInsufficientISR, ""), wiretest.Refuse(wire.CodeReplicationTimeout, "")}
+	faults := []*wiretest.Action{
+		{ApplyAndHang: true},
+		{Hang: true},
+		wiretest.Refuse(wire.CodeInsufficientISR, ""),
+		wiretest.Refuse(wire.CodeReplicationTimeout, ""),
+	}
 	s := onLines(t, func(int) *wiretest.Action {
 		if attempts++; attempts%13 == 0 {
 			return faults[attempts/13%len(faults)]
@@ -263,8 +282,9 @@ func TestProduceReportsUnknownLines(t *testing.T) {
 	})
 	got := produceLines(t, s, strings.NewReader(numbers(100)), "--timeout", "5s")
 	require.Equal(t, cli.ExitMaybeApplied, got.code)
-	require.Contains(t, got.stderr, "no answer for 5s: append to "+s.Address()+": may have been appended")
-	require.Contains(t, got.stderr, "\nstored: line 1 in default/0, at offset 0\nunknown: lines 2 to 6\nnot stored: line 7 and later\n")
+	require.Contains(t, got.stderr, "no response for 5s: append to "+s.Address()+": may have been appended")
+	require.Contains(t, got.stderr,
+		"\nstored: line 1 in default/0, at offset 0\nunknown: lines 2 to 6\nnot stored: line 7 and later\n")
 }
 
 func TestInputThatCannotBeRead(t *testing.T) {
@@ -308,7 +328,8 @@ func TestInterruptStopsReadingAndReports(t *testing.T) {
 func TestRefusalWhileWaitingForInput(t *testing.T) {
 	t.Parallel()
 	s := onLines(t, func(int) *wiretest.Action { return wiretest.Refuse(wire.CodeLogFull, "") })
-	requireFailure(t, s, "append to HOST: not appended: log_full\nstored: no line\nnot stored: line 1 and later\n", produceLines(t, s, openInput(t, "one\n")))
+	requireFailure(t, s, "append to HOST: not appended: log_full\nstored: no line\nnot stored: line 1 and later\n",
+		produceLines(t, s, openInput(t, "one\n")))
 }
 
 // Without a majority, the request for a producer id fails like an append. But no record was sent.

@@ -33,7 +33,8 @@ func TestProfiles(t *testing.T) {
 	require.Equal(t, ok("one\n"), run("consume default --profile two --nodes 127.0.0.1:"+one))
 
 	require.Equal(t, ok("saved profile one\n"), run("profile set one --tls --user ann --save-password"))
-	require.Regexp(t, `^profile +current +nodes +tls +user\none +yes +\S+ +yes +ann\ntwo +no +\S+ +no +-\n$`, run("profile ls").stdout)
+	require.Regexp(t, `^profile +current +nodes +tls +user\none +yes +\S+ +yes +ann\ntwo +no +\S+ +no +-\n$`,
+		run("profile ls").stdout)
 	require.Equal(t, ok("two\n"), run("consume default"), "the current profile does not count")
 	require.Equal(t, ok("one\n"), run("read 127.0.0.1 "+one+" 0"), "the current profile does not count")
 	for _, name := range []string{"zue", "zue/profiles.json", "zue/one.saved-password"} {
@@ -50,7 +51,8 @@ func TestProfiles(t *testing.T) {
 	require.Contains(t, run("profile set two --user bob --password-file secret").stderr, "other users can read")
 	require.NoError(t, os.Chmod("secret", 0o600))
 	require.Equal(t, exitOK, run("profile set two --user bob --password-file secret").code)
-	require.Contains(t, run("profile list --json").stdout, `"user":"bob","password_file":"`+filepath.Join(config, "secret")+`"}`)
+	require.Contains(t, run("profile list --json").stdout,
+		`"user":"bob","password_file":"`+filepath.Join(config, "secret")+`"}`)
 	require.Equal(t, exitOK, run("profile set two --user carl").code)
 	require.Contains(t, run("profile list --json").stdout, `"user":"carl"}`, "the password belongs to bob")
 	require.Equal(t, exitOK, run("profile set two --user=").code)
@@ -85,7 +87,8 @@ func TestProfiles(t *testing.T) {
 func TestCompletion(t *testing.T) {
 	port, _ := startServer(t)
 	t.Setenv(cli.NodesVariable, "127.0.0.1:"+port)
-	require.Equal(t, exitOK, runCommand(t.Context(), strings.NewReader("orders\norigins\n"), "topic", "create", "--stdin").code)
+	require.Equal(t, exitOK,
+		runCommand(t.Context(), strings.NewReader("orders\norigins\n"), "topic", "create", "--stdin").code)
 	commitOffset(t, port, "billing", 0)
 	for line, want := range map[string]string{
 		"consume ": "default orders origins", "consume orders or": "origins", "produce ord": "orders", "produce orders ": "", "topic rm ori": "origins",

@@ -77,7 +77,8 @@ func TestHintsOfOffsets(t *testing.T) {
 		{"read", empty, "0", later(0)},
 	} {
 		t.Run(c.command+" "+c.args, func(t *testing.T) {
-			got := runCommand(t.Context(), nil, append([]string{c.command, "127.0.0.1", c.port}, strings.Fields(c.args)...)...)
+			got := runCommand(t.Context(), nil,
+				append([]string{c.command, "127.0.0.1", c.port}, strings.Fields(c.args)...)...)
 			require.Equal(t, exitFailed, got.code)
 			require.Empty(t, got.stdout)
 			require.Contains(t, got.stderr, "invalid_offset: ")
@@ -86,7 +87,7 @@ func TestHintsOfOffsets(t *testing.T) {
 	}
 }
 
-// If records were removed, consume goes on with the first one that is left.
+// If records were removed, consume continues with the first one that is left.
 func TestRemovedRecordsAreSkipped(t *testing.T) {
 	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{Member: wiretest.StartCompacting(t)})
@@ -114,7 +115,8 @@ func TestRemovedRecordsAreSkipped(t *testing.T) {
 	skipped := "zue-client: skipped offsets 0 to 1 of default/0: retention has removed them\n"
 	require.Equal(t, result{exitOK, "c\n", skipped}, at(t, s, "consume", "default --follow --from 0 --count 1"))
 	require.Equal(t, result{exitOK, "c\n", skipped}, at(t, s, "consume", "default --from 0"))
-	require.Equal(t, result{exitOK, "", "zue-client: skipped offset 0 of default/0: retention has removed them\n"}, at(t, s, "consume", "default --from 0 --to 1"))
+	require.Equal(t, result{exitOK, "", "zue-client: skipped offset 0 of default/0: retention has removed them\n"},
+		at(t, s, "consume", "default --from 0 --to 1"))
 	require.Equal(t, ok("c\n"), at(t, s, "consume", "default"))
 	require.Equal(t, ok("c\n"), at(t, s, "consume", "default --last 1"))
 	require.Equal(t, ok(""), at(t, s, "consume", "default --from 3"))
@@ -178,7 +180,8 @@ func TestBenchCommand(t *testing.T) {
 		"--workload produce --rate 5000 --clients 1",
 	} {
 		before := server.Status().EndOffset
-		args := append([]string{"bench", "--nodes", "127.0.0.1:" + port, "--duration", "100ms", "--json"}, strings.Fields(args)...)
+		args := append([]string{"bench", "--nodes", "127.0.0.1:" + port, "--duration", "100ms", "--json"},
+			strings.Fields(args)...)
 		got := runCommand(t.Context(), nil, args...)
 		require.Equal(t, exitOK, got.code, got.stderr)
 		var result struct {
@@ -198,5 +201,6 @@ func TestBenchCommand(t *testing.T) {
 	require.Regexp(t, `(?m)^throughput +\d+ records/s`, got.stdout)
 	got = runCommand(t.Context(), nil, "bench", "--nodes", "127.0.0.1:"+port, "--workload", "dance", "--clients", "0")
 	require.Equal(t, exitUsage, got.code)
-	require.Contains(t, got.stderr, "--workload dance: must be append, produce or read; --clients 0: must be at least 1\n")
+	require.Contains(t, got.stderr,
+		"--workload dance: must be append, produce or read; --clients 0: must be at least 1\n")
 }

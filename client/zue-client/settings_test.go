@@ -12,7 +12,8 @@ func TestTopicSettings(t *testing.T) {
 	t.Parallel()
 	s := wiretest.Start(t, wiretest.Options{})
 	require.Equal(t, ok("created topic orders\n"), at(t, s, "topic create", "orders retention.ms=1000"))
-	require.Equal(t, ok("changed topic orders: cleanup.policy=compact,delete retention.ms=\n"), at(t, s, "topic alter", "orders cleanup.policy=compact,delete retention.ms="))
+	require.Equal(t, ok("changed topic orders: cleanup.policy=compact,delete retention.ms=\n"),
+		at(t, s, "topic alter", "orders cleanup.policy=compact,delete retention.ms="))
 	require.Equal(t, ok(`partition  first  end  bytes
 0          0      0    0 B
 
@@ -36,16 +37,23 @@ local.retention.bytes            -2 (default)
 remote.log.copy.disable          false (default)
 remote.log.delete.on.disable     false (default)
 `), at(t, s, "topic describe", "orders"))
-	require.Equal(t, ok(`{"topic":"orders","partitions":8,"settings":{"retention.ms":"5"}}`+"\n"), ignoreStderr(at(t, s, "topic alter", "orders retention.ms=5 --partitions 8 --json")))
-	require.Contains(t, at(t, s, "topic describe", "orders --json").stdout, `"settings":[{"name":"retention.ms","value":"5","default":false},`)
+	require.Equal(t, ok(`{"topic":"orders","partitions":8,"settings":{"retention.ms":"5"}}`+"\n"),
+		ignoreStderr(at(t, s, "topic alter", "orders retention.ms=5 --partitions 8 --json")))
+	require.Contains(t, at(t, s, "topic describe", "orders --json").stdout,
+		`"settings":[{"name":"retention.ms","value":"5","default":false},`)
 
-	requireFailure(t, s, `change topic "orders": retention.ms=-2: must be a number from 0 on, or -1 for no limit`, at(t, s, "topic alter", "orders retention.ms=-2"))
-	requireFailure(t, s, `create topic "a": remote.storage.enable=true: the server has no bucket`, at(t, s, "topic create", "a remote.storage.enable=true"))
+	requireFailure(t, s, `change topic "orders": retention.ms=-2: must be a number of at least 0, or -1 for no limit`,
+		at(t, s, "topic alter", "orders retention.ms=-2"))
+	requireFailure(t, s, `create topic "a": remote.storage.enable=true: the server has no bucket`,
+		at(t, s, "topic create", "a remote.storage.enable=true"))
 	requireFailure(t, s, `create topic "a": unknown setting "retention"`, at(t, s, "topic create", "a retention=5"))
 	requireFailure(t, s, `the settings were changed, but not the number of partitions: add partitions to topic "orders"`, at(t, s, "topic alter", "orders retention.ms=6 --partitions 1"))
-	require.Equal(t, ok("created 2 topics\n"), lines(t, s, "a\nb\n", "topic create", "--stdin", "retention.ms=7d", "retention.bytes=10GiB"))
-	require.Contains(t, at(t, s, "topic describe", "b").stdout, "retention.ms                     7d\nretention.bytes                  10GiB\n")
-	require.Contains(t, at(t, s, "topic list", "--json").stdout, `"retention_ms":604800000,"retention_bytes":10737418240}`)
+	require.Equal(t, ok("created 2 topics\n"),
+		lines(t, s, "a\nb\n", "topic create", "--stdin", "retention.ms=7d", "retention.bytes=10GiB"))
+	require.Contains(t, at(t, s, "topic describe", "b").stdout,
+		"retention.ms                     7d\nretention.bytes                  10GiB\n")
+	require.Contains(t, at(t, s, "topic list", "--json").stdout,
+		`"retention_ms":604800000,"retention_bytes":10737418240}`)
 }
 
 func ignoreStderr(r result) result {
@@ -60,10 +68,14 @@ func TestTrim(t *testing.T) {
 	for range 5 {
 		require.Equal(t, exitOK, at(t, s, "append", "--topic orders --partition 1 k v").code)
 	}
-	require.Equal(t, ok("orders/1 starts at offset 2\n"), at(t, s, "topic trim", "orders --partition 1 --before 2 --yes"))
-	require.Equal(t, ok("orders/1 starts at offset 2\n"), at(t, s, "topic trim", "orders --partition 1 --before 0 --yes"), "these records were removed already")
-	requireFailure(t, s, "remove records before offset 6 of orders/1 via HOST: invalid_offset", at(t, s, "topic trim", "orders --partition 1 --before 6 --yes"))
-	require.Equal(t, ok(`{"topic":"orders","partition":1,"log_start_offset":5}`+"\n"), at(t, s, "topic trim", "orders --partition 1 --before end --yes --json"))
+	require.Equal(t, ok("orders/1 starts at offset 2\n"),
+		at(t, s, "topic trim", "orders --partition 1 --before 2 --yes"))
+	require.Equal(t, ok("orders/1 starts at offset 2\n"),
+		at(t, s, "topic trim", "orders --partition 1 --before 0 --yes"), "these records were removed already")
+	requireFailure(t, s, "remove records before offset 6 of orders/1 via HOST: invalid_offset",
+		at(t, s, "topic trim", "orders --partition 1 --before 6 --yes"))
+	require.Equal(t, ok(`{"topic":"orders","partition":1,"log_start_offset":5}`+"\n"),
+		at(t, s, "topic trim", "orders --partition 1 --before end --yes --json"))
 	require.Contains(t, at(t, s, "topic describe", "orders").stdout, "1          5      5    0 B\n")
 	require.Equal(t, ok("default/0 starts at offset 0\n"), at(t, s, "topic trim", "default --before end --yes"))
 	requireFailure(t, s, `topic "lost" does not exist`, at(t, s, "topic trim", "lost --before 1 --yes"))

@@ -68,7 +68,8 @@ func TestCommandsReadImportedGaps(t *testing.T) {
 	for _, args := range []string{"orders", "--all"} {
 		require.Equal(t, all, output("consume "+args))
 		for n := 1; n <= len(lines)+1; n++ {
-			require.Equal(t, strings.Join(lines[max(0, len(lines)-n):], ""), output(fmt.Sprintf("consume %s --last %d", args, n)), args)
+			require.Equal(t, strings.Join(lines[max(0, len(lines)-n):], ""),
+				output(fmt.Sprintf("consume %s --last %d", args, n)), args)
 		}
 	}
 	require.Equal(t, strings.Join(lines[1:3], ""), output("consume orders --from 1000000000001 --to 1000000000007"))

@@ -18,9 +18,10 @@ func TestTokenCommands(t *testing.T) {
 	port, _ := startServerIn(t, dir)
 	t.Setenv("ZUE_NODES", "127.0.0.1:"+port)
 	key, shop := []string{"--key-file", filepath.Join(dir, "admin.key")}, []string{"--user", "shop", "--password-file", passwordFile}
-	as := func(login []string, code int, command string) result {
+	as := func(authFlags []string, code int, command string) result {
 		t.Helper()
-		got := runCommand(t.Context(), strings.NewReader("battery-staple\n"), append(strings.Fields(command), login...)...)
+		got := runCommand(t.Context(), strings.NewReader("battery-staple\n"),
+			append(strings.Fields(command), authFlags...)...)
 		require.Equal(t, code, got.code, "%s: %s", command, got.stderr)
 		return got
 	}
@@ -35,7 +36,8 @@ func TestTokenCommands(t *testing.T) {
 	require.NoError(t, json.Unmarshal([]byte(as(key, exitOK, "token create root --expires 720h --json").stdout), &other))
 	require.Equal(t, api.HashToken(other.Token).ID(), other.ID)
 
-	require.Regexp(t, `^id +user +created +expires +label\n`+id+` +shop +\S+Z +never +till\n$`, as(shop, exitOK, "token list").stdout)
+	require.Regexp(t, `^id +user +created +expires +label\n`+id+` +shop +\S+Z +never +till\n$`,
+		as(shop, exitOK, "token list").stdout)
 	require.Regexp(t, `(?s)`+other.ID+`.*`+id, as(key, exitOK, "token list").stdout)
 	require.Regexp(t, `^\[{"id":"`+other.ID+`","user":"root","created":"\S+","expires":"`+other.Expires+`","expired":false}]\n$`,
 		as(key, exitOK, "token list root --json").stdout)

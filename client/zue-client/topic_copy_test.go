@@ -37,7 +37,13 @@ func TestCopyTopic(t *testing.T) {
 	from, err := source.Topic(ctx, "orders")
 	require.NoError(t, err)
 	want := []client.Record{
-		{Offset: 1, Timestamp: 5, Key: []byte("a"), Value: []byte("two\nlines\xff"), Headers: []batch.RecordHeader{{Key: []byte("h"), Value: []byte("v")}}},
+		{
+			Offset:    1,
+			Timestamp: 5,
+			Key:       []byte("a"),
+			Value:     []byte("two\nlines\xff"),
+			Headers:   []batch.RecordHeader{{Key: []byte("h"), Value: []byte("v")}},
+		},
 		{Offset: 2, Timestamp: 6, Key: []byte("deleted")},
 		{Offset: 3, Timestamp: 7, Value: make([]byte, 1<<20)},
 	}
@@ -50,7 +56,9 @@ func TestCopyTopic(t *testing.T) {
 	_, err = from.Partitions()[1].Trim(ctx, 1)
 	require.NoError(t, err)
 	// The records break each of these rules.
-	rules := client.Settings{"cleanup.policy": "compact", "max.message.bytes": "1000", "message.timestamp.type": "LogAppendTime"}
+	rules := client.Settings{
+		"cleanup.policy": "compact", "max.message.bytes": "1000", "message.timestamp.type": "LogAppendTime",
+	}
 	require.NoError(t, source.AlterTopics(ctx, rules, "orders"))
 
 	args := []string{"topic", "copy", "--nodes", "127.0.0.1:" + port, "orders", "--from", source.Address()}
@@ -62,7 +70,7 @@ func TestCopyTopic(t *testing.T) {
 
 	to, err := target.Topic(ctx, "orders")
 	require.NoError(t, err)
-	ends, err := to.ReadIndex(ctx)
+	ends, err := to.EndOffsets(ctx)
 	require.NoError(t, err)
 	require.Equal(t, []uint64{0, 4, 0}, ends)
 	usage, err := to.Usage(ctx)
@@ -107,7 +115,15 @@ func TestCopyTopicWithGroups(t *testing.T) {
 	trim.AddOffset("orders", 1, 2, -1)
 	_, err = source.DeleteRecords(ctx, trim)
 	require.NoError(t, err)
-	want := map[string][2]int64{"trimmed": {1, 2}, "first": {2, 2}, "aborted": {4, 4}, "middle": {6, 6}, "end": {8, 8}, "beyond": {99, 8}, "running": {2, 2}}
+	want := map[string][2]int64{
+		"trimmed": {1, 2},
+		"first":   {2, 2},
+		"aborted": {4, 4},
+		"middle":  {6, 6},
+		"end":     {8, 8},
+		"beyond":  {99, 8},
+		"running": {2, 2},
+	}
 	for group, at := range want {
 		var offsets kadm.Offsets
 		offsets.Add(kadm.Offset{Topic: "orders", Partition: 1, At: at[0], LeaderEpoch: 1, Metadata: group})
@@ -147,7 +163,8 @@ func TestCopyRefusesToExpireRecords(t *testing.T) {
 	require.Equal(t, ok("created topic young with 1 record\n"), run("", copyAs+"young"))
 
 	require.Equal(t, exitOK, run(`{"value":"old","timestamp":5,"partition":1}`, "produce orders --json").code)
-	require.Contains(t, run("", copyAs+"old").stderr, "nothing was copied: the records of orders/1 before offset 1 have timestamps beyond")
+	require.Contains(t, run("", copyAs+"old").stderr,
+		"nothing was copied: the records of orders/1 before offset 1 have timestamps beyond")
 	require.Equal(t, ok("created topic old with 2 records\n"), run("", copyAs+"old --allow-expired"))
 }
 
@@ -165,7 +182,8 @@ func TestCopyTieredTopicToServerWithoutBucket(t *testing.T) {
 	require.Equal(t, ok("created topic copy with 1 record\n"), got)
 }
 
-// The first request is lost in one run, and its response in the other. No other client can slip a record into the copy meanwhile.
+// The first request is lost in one run, and its response in the other. No other client can slip a record into the copy
+// meanwhile.
 func TestCopySurvivesLostConnection(t *testing.T) {
 	t.Parallel()
 	source, _ := startServer(t, "a", "b")
@@ -176,11 +194,13 @@ func TestCopySurvivesLostConnection(t *testing.T) {
 			if f.Type != wire.TypeImportRequest || lost.Swap(true) {
 				return nil
 			}
-			foreign <- runCommand(t.Context(), strings.NewReader("foreign"), "produce", "copy", "--nodes", m.Addr().String())
+			foreign <- runCommand(t.Context(), strings.NewReader("foreign"), "produce", "copy", "--nodes",
+				m.Addr().String())
 			return action
 		}})
 		run := runOn(t, target.Port())
-		require.Equal(t, ok("created topic copy with 2 records\n"), run("", "topic copy default --as copy --from 127.0.0.1:"+source))
+		require.Equal(t, ok("created topic copy with 2 records\n"),
+			run("", "topic copy default --as copy --from 127.0.0.1:"+source))
 		require.Contains(t, (<-foreign).stderr, "being imported")
 		require.Equal(t, ok("a\nb\n"), run("", "consume copy"))
 	}
@@ -190,7 +210,8 @@ func TestCopyRefusesLowerSizeLimit(t *testing.T) {
 	t.Parallel()
 	source, _ := startServer(t, strings.Repeat("a", 2000), strings.Repeat("b", 2000))
 	target := member.Start(t, zueserver.MemberOptions{RetentionBytes: 1000}).Addr().String()
-	got := runCommand(t.Context(), nil, "topic", "copy", "default", "--as", "copy", "--from", "127.0.0.1:"+source, "--nodes", target)
+	got := runCommand(t.Context(), nil, "topic", "copy", "default", "--as", "copy", "--from", "127.0.0.1:"+source,
+		"--nodes", target)
 	require.Contains(t, got.stderr, "nothing was copied: default/0 is larger than retention.bytes")
 }
 
@@ -203,7 +224,8 @@ func TestFailedCopySparesAnotherImport(t *testing.T) {
 	require.NoError(t, err)
 	defer operator.Close()
 	replace := sync.OnceValue(func() error {
-		return errors.Join(operator.DeleteTopics(t.Context(), "copy"), operator.BeginImport(t.Context(), "copy", "another", 1, nil))
+		return errors.Join(operator.DeleteTopics(t.Context(), "copy"),
+			operator.BeginImport(t.Context(), "copy", "another", 1, nil))
 	})
 	target := wiretest.Start(t, wiretest.Options{Member: m, Script: func(_ int, f wire.Frame) *wiretest.Action {
 		if f.Type == wire.TypeImportRequest {
@@ -211,7 +233,8 @@ func TestFailedCopySparesAnotherImport(t *testing.T) {
 		}
 		return nil
 	}})
-	require.Contains(t, runOn(t, target.Port())("", "topic copy default --as copy --from 127.0.0.1:"+source).stderr, "nothing was copied")
+	require.Contains(t, runOn(t, target.Port())("", "topic copy default --as copy --from 127.0.0.1:"+source).stderr,
+		"nothing was copied")
 	require.NoError(t, replace())
 	_, err = operator.Topic(t.Context(), "copy")
 	require.NoError(t, err)

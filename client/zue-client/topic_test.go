@@ -33,7 +33,8 @@ func TestTopicCommands(t *testing.T) {
 	require.Equal(t, ok(`{"created":1,"refused":[]}`+"\n"), at(t, s, "topic create", "users --json"))
 	requireFailure(t, s, `zue-client: create topic "orders": `, at(t, s, "topic create", "orders"))
 	require.Equal(t, ok("default\norders\nusers\n"), at(t, s, "topic ls", "--names"))
-	require.Equal(t, exitOK, at(t, s, "topic alter", "users cleanup.policy=compact,delete retention.ms=7d retention.bytes=1GiB").code)
+	require.Equal(t, exitOK,
+		at(t, s, "topic alter", "users cleanup.policy=compact,delete retention.ms=7d retention.bytes=1GiB").code)
 	require.Equal(t, ok("0 in partition 3\n"), at(t, s, "append", "--topic orders abc v"))
 	require.Equal(t, ok(`topic    partitions  records  bytes  retention
 default  1           0        0 B    forever
@@ -56,7 +57,8 @@ users    1           0        0 B    compact, 7d, 1GiB
 		"zue-client: most keys have moved to other partitions: their new records are not in order with the old ones\n"},
 		at(t, s, "topic alter", "orders --partitions 8"))
 	require.Len(t, s.RecordsOf("orders", 7), 0)
-	require.Equal(t, ok("topic orders has 8 partitions\n"), at(t, s, "topic alter", "orders --partitions 8"), "no key has moved")
+	require.Equal(t, ok("topic orders has 8 partitions\n"), at(t, s, "topic alter", "orders --partitions 8"),
+		"no key has moved")
 	for _, n := range []string{"0", "-5"} {
 		for _, command := range []string{"topic create", "topic alter"} {
 			got := at(t, s, command, "orders --partitions "+n)
@@ -112,7 +114,7 @@ func TestTopicsFromStdin(t *testing.T) {
 		return nil
 	}})
 	var names strings.Builder
-	for i := range cli.TopicStep + 1 {
+	for i := range cli.TopicsPerRequest + 1 {
 		fmt.Fprintf(&names, "device-%d\n", i)
 	}
 	require.Equal(t, ok("created 5001 topics\n"), lines(t, s, names.String(), "topic create", "--stdin"))
@@ -157,20 +159,25 @@ func TestRecordsOfATopic(t *testing.T) {
 	require.Equal(t, exitOK, at(t, s, "topic create", "one").code)
 	require.Equal(t, ok("0 in partition 3\n"), at(t, s, "append", "--topic orders abc a"))
 	require.Equal(t, ok("1\n"), at(t, s, "append", "--topic orders --partition 3 abc b"))
-	require.Equal(t, ok(`{"topic":"orders","partition":3,"offset":2}`+"\n"), at(t, s, "append", "--topic orders --json abc c"))
+	require.Equal(t, ok(`{"topic":"orders","partition":3,"offset":2}`+"\n"),
+		at(t, s, "append", "--topic orders --json abc c"))
 	require.Equal(t, ok("0\n"), at(t, s, "append", "--topic one k v"))
 	require.Equal(t, ok("0\n"), at(t, s, "append", "--partition 0 k default"))
 
 	require.Equal(t, ok("b\n"), at(t, s, "read", "--topic orders --partition 3 1"))
 	require.Equal(t, ok("v\n"), at(t, s, "read", "--topic one 0"))
-	require.Equal(t, ok(`{"topic":"one","partition":0,"offset":0,"key":"k","value":"v"}`+"\n"), at(t, s, "read", "--topic one 0 --json"))
+	require.Equal(t, ok(`{"topic":"one","partition":0,"offset":0,"key":"k","value":"v"}`+"\n"),
+		at(t, s, "read", "--topic one 0 --json"))
 	got := at(t, s, "read", "--topic orders 0")
 	require.Equal(t, exitUsage, got.code)
 	require.Contains(t, got.stderr, `missing: --partition, from 0 to 3, because topic "orders" has 4 partitions`)
-	requireFailure(t, s, `topic "orders" has no partition 4: it has partitions 0 to 3`, at(t, s, "read", "--topic orders --partition 4 0"))
-	requireFailure(t, s, `topic "one" has no partition -1: it has only partition 0`, at(t, s, "append", "--topic one --partition -1 k v"))
+	requireFailure(t, s, `topic "orders" has no partition 4: it has partitions 0 to 3`,
+		at(t, s, "read", "--topic orders --partition 4 0"))
+	requireFailure(t, s, `topic "one" has no partition -1: it has only partition 0`,
+		at(t, s, "append", "--topic one --partition -1 k v"))
 	for _, command := range []string{"append", "read", "bench"} {
-		requireFailure(t, s, `topic "lost" does not exist`, at(t, s, command, map[string]string{"append": "k v", "read": "0"}[command]+" --topic lost"))
+		requireFailure(t, s, `topic "lost" does not exist`,
+			at(t, s, command, map[string]string{"append": "k v", "read": "0"}[command]+" --topic lost"))
 	}
 	requireFailure(t, s, `hint: committed records end before offset 1; to wait for more, run "zue-client consume one --partition 0 --from 1 --follow"`,
 		at(t, s, "read", "--topic one 9"))
@@ -183,7 +190,7 @@ func TestBenchWithTopics(t *testing.T) {
 	harness.Eventually(t, "records in most topics", func() error {
 		got := at(t, s, "bench", "--topics 50 --clients 4 --duration 50ms")
 		require.Equal(t, exitOK, got.code, got.stderr)
-		require.Regexp(t, `(?m)^work +append, 100 B, 4 clients, pipeline 1, closed loop, 50 topics$`, got.stdout)
+		require.Regexp(t, `(?m)^workload +append, 100 B, 4 clients, pipeline 1, closed loop, 50 topics$`, got.stdout)
 		runs++
 		used := 0
 		for i := range 50 {
@@ -198,12 +205,18 @@ func TestBenchWithTopics(t *testing.T) {
 	})
 	require.Empty(t, s.Records())
 	require.Equal(t, exitOK, at(t, s, "append", "--topic bench-1 k v").code) // the random appends may have missed this topic
-	for _, args := range []string{"--topics 50 --workload produce", "--topic bench-1 --workload read", "--topic bench-1", "--topic bench-1 --partition 0 --workload produce"} {
+	for _, args := range []string{
+		"--topics 50 --workload produce",
+		"--topic bench-1 --workload read",
+		"--topic bench-1",
+		"--topic bench-1 --partition 0 --workload produce",
+	} {
 		got := at(t, s, "bench", args+" --clients 2 --duration 20ms --json")
 		require.Equal(t, exitOK, got.code, got.stderr)
 	}
 	require.Equal(t, exitOK, at(t, s, "topic create", "empty").code)
-	requireFailure(t, s, "empty/0 is empty: append records before you read", at(t, s, "bench", "--topic empty --workload read"))
+	requireFailure(t, s, "empty/0 is empty: append records before you read",
+		at(t, s, "bench", "--topic empty --workload read"))
 }
 
 func TestStatusShowsTopics(t *testing.T) {

@@ -43,10 +43,12 @@ func (s transactionServer) run(command string, args ...string) result {
 	return runCommand(ctx, nil, harness.ClientArgs(command, "127.0.0.1:"+s.port, args...)...)
 }
 
-// begin begins a transaction, and appends each value to partition 0 of a topic, in its own batch. It returns a function that ends it.
+// begin begins a transaction, and appends each value to partition 0 of a topic, in its own batch. It returns a function
+// that ends it.
 func (s transactionServer) begin(id, topic string, values ...string) (end func(kgo.TransactionEndTry) error) {
 	c, err := kgo.NewClient(kgo.SeedBrokers("127.0.0.1:"+s.port), kgo.TransactionalID(id), kgo.TransactionTimeout(time.Hour),
-		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.ProducerLinger(0))
+		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()),
+		kgo.ProducerLinger(0))
 	require.NoError(s.t, err)
 	s.t.Cleanup(c.Close)
 	require.NoError(s.t, c.BeginTransaction())
@@ -65,10 +67,13 @@ func TestTransactionCommands(t *testing.T) {
 	endOther := s.begin("other", "default", "a")
 	require.Regexp(t, `\nstuck +\d+s +1h +orders/0\nother +\d+s +1h +default/0\n$`, s.run("transaction list").stdout)
 	require.NoError(t, endOther(kgo.TryCommit))
-	require.Regexp(t, `^{"id":"stuck","age_ms":\d+,"timeout_ms":3600000,"partitions":{"orders":\[0\]}}\n$`, s.run("transaction list", "--json").stdout)
+	require.Regexp(t, `^{"id":"stuck","age_ms":\d+,"timeout_ms":3600000,"partitions":{"orders":\[0\]}}\n$`,
+		s.run("transaction list", "--json").stdout)
 
-	require.Equal(t, result{exitFailed, "", "zue-client: transactional id \"other\" has no open transaction\n"}, s.run("transaction abort", "other"))
-	require.Equal(t, result{exitFailed, "", "zue-client: transactional id \"none\" does not exist\n"}, s.run("transaction abort", "none"))
+	require.Equal(t, result{exitFailed, "", "zue-client: transactional id \"other\" has no open transaction\n"},
+		s.run("transaction abort", "other"))
+	require.Equal(t, result{exitFailed, "", "zue-client: transactional id \"none\" does not exist\n"},
+		s.run("transaction abort", "none"))
 	require.Equal(t, ok("aborted the transaction of stuck\n"), s.run("transaction abort", "stuck"))
 	require.Error(t, endStuck(kgo.TryCommit))
 	require.Equal(t, ok(""), s.run("transaction list", "--json"))
@@ -97,9 +102,9 @@ func (s transactionServer) requireReadable(topic string, values ...string) {
 	defer c.Close()
 	found, err := c.Topic(ctx, topic)
 	require.NoError(t, err)
-	ends, err := found.ReadIndex(ctx)
+	ends, err := found.EndOffsets(ctx)
 	require.NoError(t, err)
-	logEnd, err := c.Log().ReadIndex(ctx)
+	logEnd, err := c.Log().EndOffset(ctx)
 	require.NoError(t, err)
 	st, err := c.Status(ctx)
 	require.NoError(t, err)
@@ -128,13 +133,13 @@ func (s transactionServer) requireReadable(topic string, values ...string) {
 	target := startTransactionServer(t)
 	copied := target.run("topic copy", topic, "--from", "127.0.0.1:"+s.port, "--as", "copy")
 	if st.Transactions.Open > 0 {
-		require.Regexp(t, `^(zue-client: an open transaction holds back .*: the copy lacks them\n)+$`, copied.stderr)
+		require.Regexp(t, `^(zue-client: an open transaction holds back .*: they were not copied\n)+$`, copied.stderr)
 		copied.stderr = ""
 	}
 	require.Equal(t, ok("created topic copy with "+units.Count(len(values), "record")+"\n"), copied)
 }
 
-// Commands about a whole topic must not take its stable end for its end.
+// Commands about a whole topic must not take its last stable offset for its end offset.
 func TestCommandsBehindAnOpenTransaction(t *testing.T) {
 	t.Parallel()
 	s := startTransactionServer(t)
@@ -142,7 +147,8 @@ func TestCommandsBehindAnOpenTransaction(t *testing.T) {
 	end := s.begin("stuck", "orders", "open")
 	require.Equal(t, ok("1\n"), s.run("append", "--topic", "orders", "--partition", "0", "-", "plain"))
 	require.Regexp(t, `\nopen transactions: 1; the oldest, "stuck", began \d+s ago\n`, s.run("status").stdout)
-	require.Contains(t, s.run("topic describe", "orders").stdout, "an open transaction holds back offsets 0 to 1 of partition 0\n")
+	require.Contains(t, s.run("topic describe", "orders").stdout,
+		"an open transaction holds back offsets 0 to 1 of partition 0\n")
 	require.Contains(t, s.run("topic describe", "orders", "--json").stdout, `"end_offset":0,"withheld":2,`)
 	const hint = "zue-client: an open transaction holds back the records of orders/0 from offset 0 on: see \"zue-client transaction list\"\n"
 	require.Equal(t, result{exitOK, "", hint}, s.run("consume", "orders"))
@@ -152,7 +158,8 @@ func TestCommandsBehindAnOpenTransaction(t *testing.T) {
 	require.Equal(t, ok(""), s.run("consume", "orders", "--partition", "0", "--to", "0"))
 	require.Equal(t, exitOK, s.run("topic trim", "orders", "--partition", "0", "--before", "end", "--yes").code)
 	require.NoError(t, end(kgo.TryCommit))
-	require.Contains(t, s.run("topic describe", "orders", "--json").stdout, `"log_start_offset":2,"end_offset":2,"bytes"`)
+	require.Contains(t, s.run("topic describe", "orders", "--json").stdout,
+		`"log_start_offset":2,"end_offset":2,"bytes"`)
 }
 
 func TestReadersSeeOnlyCommittedTransactions(t *testing.T) {
@@ -164,7 +171,9 @@ func TestReadersSeeOnlyCommittedTransactions(t *testing.T) {
 			run := func(command string, args ...string) result {
 				return s.run(command, append(args, "--topic", topic, "--partition", "0")...)
 			}
-			consume := func(args ...string) result { return s.run("consume", append(args, topic, "--partition", "0")...) }
+			consume := func(args ...string) result {
+				return s.run("consume", append(args, topic, "--partition", "0")...)
+			}
 			end := s.begin("first", topic, long...)
 			s.requireReadable(topic)
 			require.NoError(t, end(kgo.TryAbort))
@@ -220,7 +229,8 @@ func TestGroupLagWithOpenTransaction(t *testing.T) {
 	require.Contains(t, s.run("group list", "--json").stdout, `"lag":2}`)
 }
 
-// With --follow, an open transaction holds back the later records of all partitions that are read. Without --follow, it holds back only its partitions.
+// With --follow, an open transaction holds back the later records of all partitions that are read. Without --follow, it
+// holds back only its partitions.
 func TestConsumeInOrderWithTransactions(t *testing.T) {
 	t.Parallel()
 	s := startTransactionServer(t)
@@ -246,7 +256,8 @@ func TestConsumeInOrderWithTransactions(t *testing.T) {
 	require.Contains(t, s.run("group list", "--json").stdout, `"lag":0}`)
 }
 
-// startWithUsers starts a server with the administrator root and the user ann, who has no permissions. Both have the password userPassword.
+// startWithUsers starts a server with the administrator root and the user ann, who has no permissions. Both have the
+// password userPassword.
 func startWithUsers(t *testing.T) (address string, run func(stdin, line string) result) {
 	address = zuetest.Start(t, zuetest.User("root", userPassword), zuetest.User("ann", userPassword)).Addrs()[0]
 	file := filepath.Join(t.TempDir(), "password")

@@ -16,7 +16,8 @@ import (
 func TestWorkOutlastsAnOutage(t *testing.T) {
 	t.Parallel()
 	port, _ := startServer(t, slices.Repeat([]string{"x"}, 4)...)
-	require.Equal(t, exitOK, runOn(t, port)("", "group alter g share.delivery.count.limit=2 share.retry.backoff.ms=1").code)
+	require.Equal(t, exitOK,
+		runOn(t, port)("", "group alter g share.delivery.count.limit=2 share.retry.backoff.ms=1").code)
 	attempts := filepath.Join(t.TempDir(), "attempts")
 	got := drain(t, port, "--give-up-after 1h", fmt.Sprintf("echo >>%q; [ $(wc -l <%[1]q) -gt 8 ] && cat", attempts))
 	require.Equal(t, exitOK, got.code, got.stderr)

@@ -26,5 +26,5 @@ func TestWorkSendsNoPlainPassword(t *testing.T) {
 	defer l.Close()
 	password := filepath.Join(t.TempDir(), "password")
 	require.NoError(t, os.WriteFile(password, []byte("secret"), 0o600))
-	require.Contains(t, startWork(t.Context(), l.Addr().String(), "--user ann --password-file "+password, "true").wait().stderr, "a login over HTTP needs TLS")
+	require.Contains(t, startWork(t.Context(), l.Addr().String(), "--user ann --password-file "+password, "true").wait().stderr, "authentication over HTTP needs TLS")
 }

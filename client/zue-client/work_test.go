@@ -59,7 +59,8 @@ func awaitText(t *testing.T, o *harness.Output, text string) {
 	})
 }
 
-// newGate returns a script that says "waiting" on standard error and waits, and a function that lets n runs of it go on.
+// newGate returns a script that says "waiting" on standard error and waits, and a function that lets n runs of it go
+// on.
 func newGate(t *testing.T) (script string, open func(n int)) {
 	path := filepath.Join(t.TempDir(), "gate")
 	require.NoError(t, syscall.Mkfifo(path, 0o600))
@@ -81,7 +82,8 @@ func TestWorkAcknowledgesByExitCode(t *testing.T) {
 	require.Equal(t, exitOK, run("", "group alter g share.retry.backoff.ms=0 "+settings).code)
 	got := drain(t, port, "", `echo $ZUE_TOPIC/$ZUE_PARTITION@$ZUE_OFFSET#$ZUE_DELIVERY_COUNT; eval "$(cat)"`)
 	require.Equal(t, exitOK, got.code, got.stderr)
-	require.Equal(t, "default/0@0#1 default/0@1#1 default/0@2#1 default/0@2#2 default/0@3#1 default/0@3#2", strings.Join(strings.Fields(got.stdout), " "))
+	require.Equal(t, "default/0@0#1 default/0@1#1 default/0@2#1 default/0@2#2 default/0@3#1 default/0@3#2",
+		strings.Join(strings.Fields(got.stdout), " "))
 	require.Contains(t, got.stderr, "offset 1 of default/0: exit status 65: rejecting the record\n")
 	require.Contains(t, got.stderr, "offset 3 of default/0: signal: killed in delivery 2, the last one")
 	require.Equal(t, ok("exit 65\nexit 1\nkill -9 $$\n"), run("", "consume dead"))
@@ -108,7 +110,8 @@ func TestWorkAppendsOutput(t *testing.T) {
 {"key":"silent","value":null}
 {"key":"bad","value":"c"}`
 	require.Equal(t, exitOK, run(records, "produce default --json").code)
-	got := drain(t, port, "--output results", `[ "$ZUE_KEY" = silent ] && exit; printf %s "${ZUE_KEY-none}"; cat; [ "$ZUE_KEY" != bad ] || exit 65`)
+	got := drain(t, port, "--output results",
+		`[ "$ZUE_KEY" = silent ] && exit; printf %s "${ZUE_KEY-none}"; cat; [ "$ZUE_KEY" != bad ] || exit 65`)
 	require.Equal(t, exitOK, got.code, got.stderr)
 	require.Empty(t, got.stdout)
 	require.Contains(t, got.stderr, "offset 2 of default/0: ZUE_KEY is not set")
@@ -148,7 +151,8 @@ func TestWorkFinishesItsCommandsAfterASignal(t *testing.T) {
 	require.NoError(t, err)
 	gate, open := newGate(t)
 	var stdout, stderr harness.Output
-	cmd := exec.CommandContext(t.Context(), program, workArgs("127.0.0.1:"+port, "--from start --parallel 2", "sh", "-c", gate+"cat")...)
+	cmd := exec.CommandContext(t.Context(), program,
+		workArgs("127.0.0.1:"+port, "--from start --parallel 2", "sh", "-c", gate+"cat")...)
 	cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), asCommand+"=1"), &stdout, &stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	require.NoError(t, cmd.Start())
@@ -178,7 +182,8 @@ func TestWorkOutlivesTheLeader(t *testing.T) {
 	c := zuetest.Start(t, zuetest.Nodes(3), zuetest.Topic("results", 1))
 	leader := c.Leader()
 	nodes := c.Addrs()[leader-1] + "," + strings.Join(c.Addrs(), ",")
-	require.Equal(t, exitOK, runCommand(t.Context(), strings.NewReader("a\nb\n"), "produce", "default", "-b", nodes).code)
+	require.Equal(t, exitOK,
+		runCommand(t.Context(), strings.NewReader("a\nb\n"), "produce", "default", "-b", nodes).code)
 	gate, open := newGate(t)
 	w := startWork(t.Context(), nodes, "--from start --until-empty --output results --timeout 1m", gate+"cat")
 	awaitText(t, &w.stderr, "waiting")
@@ -188,7 +193,8 @@ func TestWorkOutlivesTheLeader(t *testing.T) {
 	require.Equal(t, exitOK, got.code, got.stderr)
 	require.Equal(t, 2, strings.Count(got.stderr, "waiting"), "each job runs once: %s", got.stderr)
 	address := c.Addrs()[c.Leader()-1]
-	require.ElementsMatch(t, []string{"a", "b"}, strings.Fields(runCommand(t.Context(), nil, "consume", "results", "-b", address).stdout))
+	require.ElementsMatch(t, []string{"a", "b"},
+		strings.Fields(runCommand(t.Context(), nil, "consume", "results", "-b", address).stdout))
 }
 
 // The fake server has TLS, fails the first renewal, accepts the second, and refuses the third.
@@ -206,12 +212,13 @@ func TestWorkRenewsItsLock(t *testing.T) {
 		fmt.Fprint(w, `{"type":"urn:zue:problem:invalid-receipt","lock_ms":3,"deliveries":[{"receipt":"r","record":{"partition":0,"value":""}}]}`)
 	}))
 	defer s.Close()
-	authority, password := filepath.Join(t.TempDir(), "ca"), filepath.Join(t.TempDir(), "password")
-	require.NoError(t, os.WriteFile(authority, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.Certificate().Raw}), 0o600))
+	caFile, password := filepath.Join(t.TempDir(), "ca"), filepath.Join(t.TempDir(), "password")
+	require.NoError(t, os.WriteFile(caFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.Certificate().Raw}), 0o600))
 	require.NoError(t, os.WriteFile(password, []byte("secret"), 0o600))
 	gate, open := newGate(t)
 	ctx, interrupt := context.WithCancel(t.Context())
-	w := startWork(ctx, s.Listener.Addr().String(), "--timeout 1m --user ann --tls-ca "+authority+" --password-file "+password, gate)
+	w := startWork(ctx, s.Listener.Addr().String(),
+		"--timeout 1m --user ann --tls-ca "+caFile+" --password-file "+password, gate)
 	awaitText(t, &w.stderr, "the lock is lost, or the group allows no renewals")
 	interrupt()
 	open(1)
@@ -240,7 +247,9 @@ func TestWorkExplainsRefusals(t *testing.T) {
 	got := startWork(t.Context(), fmt.Sprint("127.0.0.1:", harness.FreePorts(t, 1)[0]), "--timeout 1ms", "true").wait()
 	require.Equal(t, exitFailed, got.code)
 	require.Contains(t, got.stderr, "connection refused")
-	for _, args := range []string{"t -g g", "t -g g cat", "t -- cat", "t -g g --from 5 -- cat", "t -g g --parallel 0 -- cat"} {
+	for _, args := range []string{
+		"t -g g", "t -g g cat", "t -- cat", "t -g g --from 5 -- cat", "t -g g --parallel 0 -- cat",
+	} {
 		require.Equal(t, exitUsage, runCommand(t.Context(), nil, strings.Fields("work "+args)...).code, args)
 	}
 }

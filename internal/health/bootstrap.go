@@ -2,8 +2,8 @@ package health
 
 import "fmt"
 
-// BootstrapRisks describes each node whose command line would start a new cluster if its disk were empty. That is right for a
-// single server, but dangerous as soon as it has other nodes.
+// BootstrapRisks returns a warning for each node whose command line would start a new cluster if its disk were empty.
+// Such a command line is correct for a single server, but dangerous once the cluster has other nodes.
 func (c *Cluster) BootstrapRisks() (risks []string) {
 	for _, n := range c.Nodes {
 		if n.Status != nil && n.Status.BootstrapsAlone {
@@ -14,7 +14,7 @@ func (c *Cluster) BootstrapRisks() (risks []string) {
 	return risks
 }
 
-// bootstrapProblems returns the risks of a cluster that has several nodes.
+// bootstrapProblems reports each node of a multi-node cluster that would start a new cluster if it lost its disk.
 func (c *Cluster) bootstrapProblems() (found []Problem) {
 	if len(c.Nodes) < 2 {
 		return nil

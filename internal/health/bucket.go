@@ -9,7 +9,7 @@ import (
 	"github.com/zue-log/zue/net/api"
 )
 
-// Bucket returns the problems of the continuous backup that are not urgent. [Cluster.Warnings] returns an urgent problem.
+// Bucket returns the non-urgent problems of the continuous backup. [Cluster.Warnings] returns the urgent ones.
 func (c *Cluster) Bucket() (found []Problem) {
 	b := c.upload()
 	if b == nil {
@@ -21,33 +21,41 @@ func (c *Cluster) Bucket() (found []Problem) {
 	case b.LogDamaged:
 		add("%s", damagedLog(b))
 	case b.Problem != "":
-		add("a request to the bucket %s has failed (%s): if this lasts, check the bucket, and the rights to write, list and delete", b.Location, b.Problem)
+		add("a request to the bucket %s has failed (%s): if this lasts, check the bucket, "+
+			"and the permissions to write, list and delete", b.Location, b.Problem)
 	case isLate(b) && b.NewestBaseBackup == 0:
-		add("the first base for the bucket %s is still being uploaded after %s, so no restore is possible yet: let it finish", b.Location, lag(b))
+		add("the first base backup for the bucket %s is still being uploaded after %s, "+
+			"so no restore is possible yet: let it finish", b.Location, lag(b))
 	case isLate(b):
-		add("a restore from the bucket %s lacks the last %s, until a new base is uploaded: let it finish", b.Location, lag(b))
+		add("a restore from the bucket %s would be missing the last %s, until a new base backup is uploaded: "+
+			"let it finish", b.Location, lag(b))
 	}
 	if b.Damage != "" {
-		add(`the bucket %s is damaged (%s): run "zue-server verify", and find out what else deletes or changes its objects`, b.Location, b.Damage)
+		add(`the bucket %s is damaged (%s): run "zue-server verify", `+
+			`and find out what else deletes or changes its objects`, b.Location, b.Damage)
 	}
 	return found
 }
 
-// bucketWarnings returns the urgent problems of the bucket.
+// bucketWarnings returns the urgent problems of the continuous backup and of tiered storage.
 func (c *Cluster) bucketWarnings() []string {
 	hasBucket := func(n Node) bool { return n.Status != nil && n.Status.Bucket != nil }
 	if c.Leader != nil && c.Leader.Bucket == nil && slices.ContainsFunc(c.Nodes, hasBucket) {
-		return []string{fmt.Sprintf("node %d leads without --bucket, so no node uploads the log: use the same --bucket on all nodes", c.Leader.Cluster.Node)}
+		return []string{fmt.Sprintf(
+			"node %d leads without --bucket, so no node uploads the log: use the same --bucket on all nodes",
+			c.Leader.Cluster.Node)}
 	}
 	return BucketWarnings(c.upload())
 }
 
-// BucketWarnings returns the urgent problems in the status of a leader. b may be nil.
+// BucketWarnings returns the urgent problems of the continuous backup and of tiered storage, given the leader's bucket
+// status. b may be nil.
 func BucketWarnings(b *api.BucketStatus) []string {
 	return slices.DeleteFunc([]string{uploadWarning(b), tierWarning(b)}, func(text string) bool { return text == "" })
 }
 
-// uploadWarning returns why acknowledged records do not reach the bucket in time, or "". A long base is no warning. b may be nil.
+// uploadWarning returns why acknowledged records do not reach the backup bucket in time, or "" if they do. A delay that
+// is caused only by a pending base backup gets no warning. b may be nil.
 func uploadWarning(b *api.BucketStatus) string {
 	switch {
 	case b == nil:
@@ -56,20 +64,24 @@ func uploadWarning(b *api.BucketStatus) string {
 	case isLate(b) && b.LogDamaged:
 		return damagedLog(b)
 	case isLate(b) && b.Problem != "":
-		return fmt.Sprintf("the upload to the bucket %s lags by %s (%s): check the bucket, the credentials and the network", b.Location, lag(b), b.Problem)
+		return fmt.Sprintf(
+			"the upload to the bucket %s lags by %s (%s): check the bucket, the credentials and the network",
+			b.Location, lag(b), b.Problem)
 	case isLate(b) && !b.NeedsBaseBackup:
-		return fmt.Sprintf("the upload to the bucket %s lags by %s: if this lasts, check the speed of the bucket and the network, or raise --bucket-interval", b.Location, lag(b))
+		return fmt.Sprintf("the upload to the bucket %s lags by %s: if this lasts, "+
+			"check the speed of the bucket and the network, or raise --bucket-interval", b.Location, lag(b))
 	}
 	return ""
 }
 
-// damagedLog describes an upload that fails although the bucket works.
+// damagedLog returns the message for a backup upload that fails because the leader's own log is damaged.
 func damagedLog(b *api.BucketStatus) string {
 	return fmt.Sprintf("the upload to the bucket %s fails because the leader's own log is damaged (%s): "+
-		`a cluster repairs that by itself, and a single server needs "zue-server salvage" or a restore`, b.Location, b.Problem)
+		`a cluster repairs that by itself, and a single server needs "zue-server salvage" or a restore`,
+		b.Location, b.Problem)
 }
 
-// upload returns the status of the leader's upload, or nil.
+// upload returns the leader's bucket status, or nil if no leader is uploading to a bucket.
 func (c *Cluster) upload() *api.BucketStatus {
 	if c.Leader == nil || c.Leader.Bucket == nil || !c.Leader.Bucket.Uploading {
 		return nil
@@ -77,8 +89,10 @@ func (c *Cluster) upload() *api.BucketStatus {
 	return c.Leader.Bucket
 }
 
+// isLate reports whether the continuous backup lags by more than --bucket-interval.
 func isLate(b *api.BucketStatus) bool { return b.LagSeconds > b.IntervalSeconds }
 
+// lag formats the lag of the continuous backup in whole seconds, at least 1s.
 func lag(b *api.BucketStatus) string {
 	return units.Duration(max(time.Duration(b.LagSeconds)*time.Second, time.Second))
 }

@@ -2,13 +2,17 @@ package health
 
 import "fmt"
 
-// CutProblem describes a file with bytes that recovery has cut from a log, and what to do.
+// CutProblem returns the warning about a file in which crash recovery has saved the bytes that it cut from the end of
+// the log.
 func CutProblem(path string) string {
-	return fmt.Sprintf("after a crash, the end of the log was incomplete or damaged, and was cut off; its records may have been acknowledged: "+
-		`inspect the saved bytes with "zuedump --records" (see docs/guides/cut-log.md), then run "zue-server dismiss-cut %s" on the node`, path)
+	return fmt.Sprintf("after a crash, the end of the log was incomplete or damaged, and was cut off; "+
+		"its records may have been acknowledged: "+
+		`inspect the saved bytes with "zuedump --records" (see docs/guides/cut-log.md), `+
+		`then run "zue-server dismiss-cut %s" on the node`, path)
 }
 
-// cuts returns a problem for each cut that no operator has dismissed. Only a single server had the only copy for certain.
+// cuts returns a problem for each node whose log was truncated by crash recovery, one per saved file that the operator
+// has not dismissed. The problem is urgent only on a single server, where no other node can have the records.
 func (c *Cluster) cuts() (found []Problem) {
 	for _, n := range c.Nodes {
 		if n.Status == nil {

@@ -12,7 +12,7 @@ import (
 	"github.com/zue-log/zue/net/api"
 )
 
-// erasure returns what keeps removed records on the disks of the nodes.
+// erasure returns the problems that keep the bytes of deleted or overwritten records on the nodes' disks.
 func (c *Cluster) erasure() (found []Problem) {
 	add := func(format string, args ...any) { found = append(found, Problem{false, fmt.Sprintf(format, args...)}) }
 	for _, n := range c.Nodes {
@@ -22,16 +22,20 @@ func (c *Cluster) erasure() (found []Problem) {
 		e := &n.Status.Erasure
 		if e.OverdueSeconds > 0 {
 			late := max(time.Duration(e.OverdueSeconds)*time.Second, time.Second)
-			add("node %d: removed or overwritten records are still in its files, %s after their deadline: %s", n.ID, units.Duration(late), c.delayCause(&n))
+			add("node %d: removed or overwritten records are still in its files, %s after their deadline: %s",
+				n.ID, units.Duration(late), c.delayCause(&n))
 		}
 		if e.TombstoneSeconds > 0 {
 			wait := max(time.Duration(e.TombstoneSeconds)*time.Second, time.Second)
-			add("node %d: tombstones, with their keys, have waited for %s until all nodes have compacted their topic: %s",
+			add("node %d: tombstones, with their keys, "+
+				"have waited for %s until all nodes have compacted their topic: %s",
 				n.ID, units.Duration(wait), c.tombstoneCause(e.TombstoneSeconds))
 		}
 		for _, t := range e.SlowTopics {
-			if t.Reason != api.SlowManyKeys || e.OverdueSeconds > 0 { // a large topic is no problem as long as it keeps its deadline
-				add("node %d: topic %q %s", n.ID, t.Name, cmp.Or(slowTopicProblems[t.Reason], "is hard to compact: see the server's log"))
+			// A topic with many keys is not a problem as long as compaction meets its deadline.
+			if t.Reason != api.SlowManyKeys || e.OverdueSeconds > 0 {
+				add("node %d: topic %q %s", n.ID, t.Name, cmp.Or(slowTopicProblems[t.Reason],
+					"is hard to compact: see the server's log"))
 			}
 		}
 		if e.BackupHolds {
@@ -46,14 +50,16 @@ func (c *Cluster) erasure() (found []Problem) {
 	return found
 }
 
-// slowTopicProblems continues a sentence about a topic, by api.SlowTopic.Reason.
+// slowTopicProblems maps each api.SlowTopic.Reason why a topic is hard to compact to a message, which follows the
+// topic's name.
 var slowTopicProblems = map[string]string{
 	api.SlowStuck:    "has a compressed batch that compaction cannot rewrite, so its later tombstones stay: overwrite or delete all keys of that batch, which the server's log names",
 	api.SlowExpands:  "is expensive to compact, because its batches grow more than 32-fold when they are decompressed: check its producers, or delete the topic",
 	api.SlowManyKeys: "is expensive to compact, because its keys do not fit into memory: raise --max-memory, or the topic's max.compaction.lag.ms",
 }
 
-// oldDirectoryProblem says what to do with a former log. Its name begins with the reason why it was replaced.
+// oldDirectoryProblem tells the operator what to do with dir, which holds a log that the node has replaced. The
+// directory's name begins with the reason for the replacement.
 func oldDirectoryProblem(dir string) string {
 	if strings.HasPrefix(path.Base(dir), "superseded-") {
 		return dir + ` may have the only copy of acknowledged records: read them with "zue-server restore" before you delete it`
@@ -61,13 +67,13 @@ func oldDirectoryProblem(dir string) string {
 	return dir + " is a former data directory, and keeps records that were removed since: delete it when you have checked that no records are missing"
 }
 
-// delayCause returns why a node has missed a deadline, and what to do.
+// delayCause explains why node n has not erased deleted records from its files by their deadline, and what to do.
 func (c *Cluster) delayCause(n *Node) string {
 	e := &n.Status.Erasure
 	switch {
 	case e.CleanerError != "":
 		return fmt.Sprintf("it cannot clean its log (%s): free disk space, or repair the damage", e.CleanerError)
-	case !e.Waiting && c.openFor(e.OverdueSeconds):
+	case !e.Waiting && c.hasTransactionOpenFor(e.OverdueSeconds):
 		return transactionCause
 	case !e.Waiting && len(e.SlowTopics) > 0:
 		return fmt.Sprintf("see the problem with topic %q", e.SlowTopics[0].Name)
@@ -80,33 +86,36 @@ func (c *Cluster) delayCause(n *Node) string {
 	case c.upload() != nil && c.upload().HoldsCleaning:
 		return "cleaning waits for the upload to the bucket, for up to 6 hours: repair the upload"
 	}
-	absent := c.absent()
+	absent := c.absentNodes()
 	if absent == "" {
 		return "it waits for the leader's permission: if this lasts, look at the leader's disk, and at the clocks of all nodes"
 	}
-	return fmt.Sprintf("cleaning waits for node %s, for up to --max-downtime: start it and let it catch up, or remove it from the cluster", absent)
+	return fmt.Sprintf("cleaning waits for node %s, for up to --max-downtime: start it and let it catch up, "+
+		"or remove it from the cluster", absent)
 }
 
 const transactionCause = `compaction waits for open transactions in compacted topics: see "zue-client transaction list"`
 
-// openFor reports whether a transaction has been open for this many seconds, so that it can have caused a delay of that length.
-func (c *Cluster) openFor(seconds float64) bool {
+// hasTransactionOpenFor reports whether a transaction has been open for at least the given number of seconds, and so
+// may have delayed compaction for that long.
+func (c *Cluster) hasTransactionOpenFor(seconds float64) bool {
 	return c.Leader != nil && c.Leader.Transactions.Oldest != nil && c.Leader.Transactions.Oldest.AgeSeconds >= seconds
 }
 
 // tombstoneCause returns what to do about tombstones that have waited for a compaction for this many seconds.
 func (c *Cluster) tombstoneCause(seconds float64) string {
-	if absent := c.absent(); absent != "" {
+	if absent := c.absentNodes(); absent != "" {
 		return fmt.Sprintf("start node %s and let it catch up, or remove it from the cluster", absent)
 	}
-	if c.openFor(seconds) {
+	if c.hasTransactionOpenFor(seconds) {
 		return transactionCause
 	}
 	return "repair damaged segments, or lower min.compaction.lag.ms, which delays other topics if more than 64 topics have it"
 }
 
-// absent lists the nodes that are down or lag, for a sentence that continues after "node". It returns "" without a leader.
-func (c *Cluster) absent() string {
+// absentNodes returns the ids of the nodes that are down or out of sync, as text to follow the word "node": "2 and node
+// 3". It returns "" if there are none, or there is no leader.
+func (c *Cluster) absentNodes() string {
 	if c.Leader == nil {
 		return ""
 	}

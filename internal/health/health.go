@@ -1,5 +1,8 @@
-// Package health judges a cluster by the statuses of its nodes. zue-client, zue-deploy and the server's page share these
-// rules. Texts may contain what a server has sent, so escape them before you print them.
+// Package health diagnoses a cluster from the statuses of its nodes. It lists problems with advice for the operator,
+// and decides whether a node can safely be stopped, added or removed. zue-client, zue-deploy and the web console share
+// these rules.
+//
+// The returned texts may contain strings that a server has sent, so escape them before printing them.
 package health
 
 import (
@@ -17,43 +20,47 @@ import (
 	"github.com/zue-log/zue/net/wire"
 )
 
-// Node is a node with its own status.
+// Node is the result of asking one node for its status.
 type Node struct {
 	ID      uint16
 	Address string // "" if unknown
-	// Status is nil if the node does not answer. Then Err says why.
+	// Status is nil if the node did not respond, in which case Err says why.
 	Status *api.Status
 	Err    error
-	// JSON is the whole answer, which may have more fields than Status. It came from the address Dialed, at the time Received.
+	// JSON is the raw response, which may have more fields than Status. It came from the address Dialed, at the time
+	// Received.
 	JSON     []byte
 	Dialed   string
 	Received time.Time
 }
 
-// AddressAdvice is for a client that cannot reach a node that other nodes can reach.
-const AddressAdvice = "start the nodes with an --advertise that it can reach, or with --external-listen and --external-advertise, and connect to that port"
+// AddressAdvice is the advice to print when a client cannot reach a node although other nodes can.
+const AddressAdvice = "start the nodes with an --advertise that it can reach, " +
+	"or with --external-listen and --external-advertise, and connect to that port"
 
-// NoResponse describes the problem of a node without a status.
+// NoResponse returns a message that says why the node did not return its status, and what to do. n.Err must not be nil.
 func (n *Node) NoResponse() string {
 	if refusal, ok := errors.AsType[*wire.Error](n.Err); ok && refusal.Code == wire.CodeOverloaded {
-		return fmt.Sprintf("node %d is running, but refuses the request (%s): if this lasts, look at its log and its metrics", n.ID, refusal.Message)
+		return fmt.Sprintf(
+			"node %d is running, but refuses the request (%s): if this lasts, look at its log and its metrics",
+			n.ID, refusal.Message)
 	}
 	cause := n.Err.Error()
 	if errno := syscall.Errno(0); errors.As(n.Err, &errno) {
 		cause = errno.Error() // without the address, which the error repeats
 	}
-	return fmt.Sprintf("node %d does not answer (%s): start it, or check its address", n.ID, cause)
+	return fmt.Sprintf("node %d does not respond (%s): start it, or check its address", n.ID, cause)
 }
 
-// failed describes the problem of a node whose log has failed.
-func (n *Node) failed() string {
+// failureMessage returns the message for a node that refuses appends because its log has failed.
+func (n *Node) failureMessage() string {
 	return fmt.Sprintf("node %d refuses appends (%s): correct the cause and restart it", n.ID, n.Status.Failed)
 }
 
 // Cluster holds the statuses of all nodes of a cluster. A single server leads a cluster of one node.
 type Cluster struct {
-	Nodes  []Node      // ascending
-	Leader *api.Status // status of the leader with the latest term; nil if no leader answers
+	Nodes  []Node      // sorted by ID
+	Leader *api.Status // status of the leader with the latest term; nil if no leader has responded
 }
 
 // NewCluster sorts the nodes, and finds their leader. Status.Cluster must be set in each status.
@@ -79,7 +86,7 @@ func (c *Cluster) Node(id uint16) *Node {
 	return nil
 }
 
-// Replica returns the leader's view of a node, or nil.
+// Replica returns a node's replication progress as the leader sees it, or nil if it is unknown.
 func (c *Cluster) Replica(id uint16) (found *api.ReplicaStatus) {
 	if c.Leader == nil {
 		return nil
@@ -113,8 +120,9 @@ func (c *Cluster) Unready(ids ...uint16) string {
 		return "the leader refuses appends: " + c.Leader.Failed
 	case c.Leader.Role == api.RoleAlone:
 		return ""
-	case c.InSync() < c.needed():
-		return fmt.Sprintf("%s in sync, and appends need %d", english.Plural(c.InSync(), "node is", "nodes are"), c.needed())
+	case c.InSync() < c.requiredInSync():
+		return fmt.Sprintf("%s in sync, and appends need %d", english.Plural(c.InSync(), "node is", "nodes are"),
+			c.requiredInSync())
 	}
 	for _, id := range ids {
 		switch r := c.Replica(id); {
@@ -122,14 +130,14 @@ func (c *Cluster) Unready(ids ...uint16) string {
 		case r == nil || r.Lag == nil || !c.follows(id):
 			return fmt.Sprintf("node %d is not connected to the leader", id)
 		case !r.InSync:
-			return fmt.Sprintf("node %d lacks %s", id, units.Count(*r.Lag, "record"))
+			return fmt.Sprintf("node %d is behind by %s", id, units.Count(*r.Lag, "record"))
 		}
 	}
 	return ""
 }
 
-// follows reports whether a node itself knows the leader. After a quick restart, the leader counts a node as in sync
-// because of the reports of its old process.
+// follows reports whether a node's own status names the current leader. The leader's view is not enough: after a quick
+// restart, it still counts the node as in sync because of what the previous process reported.
 func (c *Cluster) follows(id uint16) bool {
 	n := c.Node(id)
 	return n != nil && n.Status != nil && n.Status.Cluster.Leader == c.Leader.Cluster.Node

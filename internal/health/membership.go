@@ -8,8 +8,8 @@ import (
 	"github.com/zue-log/zue/net/api"
 )
 
-// Listed returns the address that the leader has for a node, which is empty if the leader is a single server. It returns false if
-// the leader does not know the node. There must be a leader.
+// Listed returns the address that the leader has for a node, which is empty if the leader is a single server. It
+// returns false if the leader does not know the node. There must be a leader.
 func (c *Cluster) Listed(node uint16) (address string, known bool) {
 	for _, n := range c.Leader.Cluster.Nodes {
 		if n.Node == node {
@@ -19,12 +19,14 @@ func (c *Cluster) Listed(node uint16) (address string, known bool) {
 	return "", false
 }
 
-// AgainstNumber returns why a new node cannot have its number, or why there is no node to replace, or "". There must be a leader.
+// AgainstNumber returns a reason to reject the node id in a request to add or replace a node: the id of a new node is
+// taken, or the node to replace does not exist. It returns "" if the id is acceptable. There must be a leader.
 func (c *Cluster) AgainstNumber(n api.NewNode) string {
 	listed, known := c.Listed(n.Node)
 	switch {
 	case !n.Replace && known && listed != n.Address:
-		return fmt.Sprintf(`node %d is in the cluster already, at %s: choose another number, or use "cluster replace" if that machine is gone`,
+		return fmt.Sprintf(`node %d is in the cluster already, at %s: choose another number, `+
+			`or use "cluster replace" if that machine is gone`,
 			n.Node, cmp.Or(listed, c.Node(n.Node).Address, n.Leader, "this server"))
 	case n.Replace && !known && !c.IsMember(n.Node):
 		return fmt.Sprintf(`node %d is not in the cluster: use "cluster add" for a new node`, n.Node)
@@ -32,7 +34,8 @@ func (c *Cluster) AgainstNumber(n api.NewNode) string {
 	return ""
 }
 
-// AgainstAdding returns why a node must not be added or replaced, or "". There must be a leader.
+// AgainstAdding returns a reason to reject a request to add or replace a node, or "" if there is none. There must be a
+// leader.
 func (c *Cluster) AgainstAdding(n api.NewNode) string {
 	if listed, known := c.Listed(n.Node); known && listed == n.Address { // a repeated request
 		return ""
@@ -43,17 +46,20 @@ func (c *Cluster) AgainstAdding(n api.NewNode) string {
 	if old := c.Node(n.Node); old != nil && old.Status != nil {
 		sameMachine := old.Address == n.Address || old.Status.Cluster.Incarnation == n.Incarnation
 		if !sameMachine {
-			return fmt.Sprintf("node %d still runs at %s: stop it first. To have all copies at any time, add the new machine with another number "+
+			return fmt.Sprintf("node %d still runs at %s: stop it first. To have all copies at any time, "+
+				"add the new machine with another number "+
 				"instead, and remove node %d afterwards", n.Node, cmp.Or(old.Address, n.Leader, "this server"), n.Node)
 		}
 	}
 	if risks := c.BootstrapRisks(); !n.Replace && !n.Force && len(risks) > 0 {
-		return fmt.Sprintf("node %d was not added, because %s. To add it anyway, pass --force (in the API, \"force\": true)", n.Node, strings.Join(risks, "; "))
+		return fmt.Sprintf(
+			"node %d was not added, because %s. To add it anyway, pass --force (in the API, \"force\": true)",
+			n.Node, strings.Join(risks, "; "))
 	}
 	return ""
 }
 
-// AgainstRemoving returns why nodes must not be removed, or "".
+// AgainstRemoving returns a reason not to remove the given nodes from the cluster, or "" if there is none.
 func (c *Cluster) AgainstRemoving(nodes []uint16) string {
 	if reason := c.OnlyAccessToBucket(nodes...); reason != "" {
 		return "no node was removed, because " + reason

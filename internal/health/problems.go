@@ -20,33 +20,35 @@ import (
 // Problem is something that an operator should look at.
 type Problem struct {
 	Urgent bool   `json:"urgent"`  // data or availability is at risk now
-	Text   string `json:"problem"` // with what to do
+	Text   string `json:"problem"` // what is wrong, and what to do
 }
 
 const (
 	// maxClockDifference is how far the clocks of two nodes may differ. Retention tolerates more, but timestamps become
 	// confusing.
 	maxClockDifference = 5 * time.Second
-	// recentLimit is how long a limit that has refused or delayed a client is a problem.
+	// recentLimit is how long a server limit is reported as a problem after it last refused or delayed a client.
 	recentLimit = time.Hour
-	// A disk with less free space than a tenth is a problem. One with less than a twentieth is almost full.
+	// A disk is reported if less than 1/lowDisk of it is free, and counts as almost full below 1/urgentDisk.
 	lowDisk, urgentDisk = 10, 20
 )
 
-// DiskAlmostFull reports whether a disk is an urgent problem, as for the alert ZueDiskAlmostFull. On a small disk, the reserve
-// at which refusals begin is more than a twentieth.
+// DiskAlmostFull reports whether less than a twentieth of the disk is free, or less than twice the reserve at which the
+// node refuses appends. The second bound matters on small disks. The alert ZueDiskAlmostFull uses the same rule.
 func DiskAlmostFull(h *api.HostStatus) bool {
 	return h.FreeBytes < max(h.DiskBytes/urgentDisk, 2*h.ReserveBytes)
 }
 
 // DiskProblem describes a disk with little free space, and what to do.
 func DiskProblem(h *api.HostStatus) string {
-	return fmt.Sprintf("the disk has only %s of %s left, and is full at %s: shorten the retention of large topics, trim them, or use a larger disk",
-		humanize.IBytes(uint64(h.FreeBytes)), humanize.IBytes(uint64(h.DiskBytes)), humanize.IBytes(uint64(h.ReserveBytes)))
+	return fmt.Sprintf("the disk has only %s of %s left, and is full at %s: shorten the retention of large topics, "+
+		"trim them, or use a larger disk",
+		humanize.IBytes(uint64(h.FreeBytes)), humanize.IBytes(uint64(h.DiskBytes)),
+		humanize.IBytes(uint64(h.ReserveBytes)))
 }
 
-// Warnings returns the problems that an operator should look at: the warnings of all nodes, with identical ones merged,
-// and problems between nodes.
+// Warnings returns the urgent problems: the warnings of all nodes, with identical ones merged, and problems of the
+// cluster as a whole, such as a missing leader.
 func (c *Cluster) Warnings() []string {
 	var out []string
 	add := func(format string, args ...any) {
@@ -65,7 +67,8 @@ func (c *Cluster) Warnings() []string {
 	}
 	for _, n := range c.Nodes {
 		if n.Err != nil && c.outOfReach(n.ID) {
-			add("this machine cannot reach node %d at %s, but other nodes can (%v): %s", n.ID, cmp.Or(n.Address, "any address"), n.Err, AddressAdvice)
+			add("this machine cannot reach node %d at %s, but other nodes can (%v): %s",
+				n.ID, cmp.Or(n.Address, "any address"), n.Err, AddressAdvice)
 			continue
 		}
 		if n.Err != nil {
@@ -73,7 +76,7 @@ func (c *Cluster) Warnings() []string {
 			continue
 		}
 		if n.Status.Failed != "" {
-			add("%s", n.failed())
+			add("%s", n.failureMessage())
 		}
 		for _, w := range n.Status.Warnings {
 			if nodes := from[w]; len(nodes) > 1 {
@@ -90,7 +93,9 @@ func (c *Cluster) Warnings() []string {
 		}
 	}
 	waitsAlone := len(c.Nodes) == 1 && c.Nodes[0].Status != nil && c.Nodes[0].Status.Role == api.RoleWaiting
-	leaderOutOfReach := slices.ContainsFunc(c.Nodes, func(n Node) bool { return n.Status != nil && c.outOfReach(n.Status.Cluster.Leader) })
+	leaderOutOfReach := slices.ContainsFunc(c.Nodes, func(n Node) bool {
+		return n.Status != nil && c.outOfReach(n.Status.Cluster.Leader)
+	})
 	if c.Leader == nil && !waitsAlone && !leaderOutOfReach {
 		add("no node leads, so appends fail: an election takes a few seconds; if this lasts longer, start more nodes")
 	}
@@ -107,9 +112,11 @@ func (c *Cluster) outOfReach(id uint16) bool {
 		return false
 	}
 	unresolved := errors.As(n.Err, new(*net.DNSError))
-	unroutable := errors.Is(n.Err, syscall.ENETUNREACH) // a refused connection more often means that the node has just stopped
+	// A refused connection does not count, because it more often means that the node has just stopped.
+	unroutable := errors.Is(n.Err, syscall.ENETUNREACH)
+	isConnected := func(s api.NodeStatus) bool { return s.Node == id && s.Connected }
 	return (unresolved || unroutable || n.Address == "") && slices.ContainsFunc(c.Nodes, func(other Node) bool {
-		return other.Status != nil && slices.ContainsFunc(other.Status.Cluster.Nodes, func(s api.NodeStatus) bool { return s.Node == id && s.Connected })
+		return other.Status != nil && slices.ContainsFunc(other.Status.Cluster.Nodes, isConnected)
 	})
 }
 
@@ -137,19 +144,22 @@ func (c *Cluster) Problems() (found []Problem) {
 		}
 		for _, l := range n.Status.Limits {
 			if ago := time.Duration(l.SecondsAgo) * time.Second; l.Count > 0 && ago < recentLimit {
-				add(false, "node %d: %s (limit %s: %s since the start, last %s ago)", n.ID, l.Problem, l.Name, units.Count(l.Count, "time"), units.Duration(ago))
+				add(false, "node %d: %s (limit %s: %s since the start, last %s ago)",
+					n.ID, l.Problem, l.Name, units.Count(l.Count, "time"), units.Duration(ago))
 			}
 		}
 		// Only segments that are not sealed, or are being mapped, have descriptors.
-		if least := uint64(n.Status.MaxConnections + 2*min(n.Status.Segments, 50) + 100); h.MaxFiles > 0 && h.MaxFiles < least {
-			add(false, "node %d: it may open only %d files, and needs up to %d: raise the limit (ulimit -n, or LimitNOFILE in its systemd unit)", n.ID, h.MaxFiles, least)
+		least := uint64(n.Status.MaxConnections + 2*min(n.Status.Segments, 50) + 100)
+		if h.MaxFiles > 0 && h.MaxFiles < least {
+			add(false, "node %d: it may open only %d files, and needs up to %d: raise the limit (ulimit -n, "+
+				"or LimitNOFILE in its systemd unit)", n.ID, h.MaxFiles, least)
 		}
 	}
-	return slices.Concat(found, c.droppedJobs(), c.cuts(), c.Bucket(), c.Tier(), c.Transactions(), c.delayedJobs(), minor,
-		c.certificates(), c.bootstrapProblems(), c.erasure(), c.Lagging(), c.differences())
+	return slices.Concat(found, c.droppedJobs(), c.cuts(), c.Bucket(), c.Tier(), c.Transactions(), c.delayedJobs(),
+		minor, c.certificates(), c.bootstrapProblems(), c.erasure(), c.Lagging(), c.differences())
 }
 
-// Lagging returns the members that are not in sync.
+// Lagging returns a problem for each node that responds, but is not in sync with the leader.
 func (c *Cluster) Lagging() (found []Problem) {
 	if c.Leader == nil {
 		return nil
@@ -157,21 +167,23 @@ func (c *Cluster) Lagging() (found []Problem) {
 	for i := range c.Leader.Cluster.Replicas {
 		r := &c.Leader.Cluster.Replicas[i]
 		if n := c.Node(r.Node); r.InSync || n == nil || n.Status == nil {
-			continue // a node that does not answer is a problem already
+			continue // a node that does not respond is a problem already
 		}
 		lag := "an unknown number of records"
 		if r.Lag != nil {
 			lag = units.Count(*r.Lag, "record")
 		}
-		found = append(found, Problem{false, fmt.Sprintf("node %d lacks %s: if this lasts, look at its disk and its network", r.Node, lag)})
+		text := fmt.Sprintf("node %d is behind by %s: if this lasts, look at its disk and its network", r.Node, lag)
+		found = append(found, Problem{false, text})
 	}
 	return found
 }
 
-// deletingFlags decide what the leader deletes, so a difference can stop retention, and a wrong value on one more node can lose data.
+// deletingFlags are the server flags that decide what the leader deletes. A difference between nodes is urgent, because
+// it can stop retention, and the wrong value on one more node can lose data.
 var deletingFlags = []string{"--retention-age", "--retention-size", "--bucket-keep"}
 
-// differences returns what should be equal on all nodes, and is not.
+// differences returns a problem for each version or setting that differs between nodes, and for clocks that disagree.
 func (c *Cluster) differences() (found []Problem) {
 	differ := func(what, advice string, value func(*api.Status) string) {
 		nodes := map[string][]string{}
@@ -186,7 +198,8 @@ func (c *Cluster) differences() (found []Problem) {
 			for _, v := range slices.Sorted(maps.Keys(nodes)) {
 				parts = append(parts, fmt.Sprintf("%s on node %s", v, strings.Join(nodes[v], ", ")))
 			}
-			found = append(found, Problem{slices.Contains(deletingFlags, what), fmt.Sprintf("%s differs: %s: %s", what, strings.Join(parts, "; "), advice)})
+			text := fmt.Sprintf("%s differs: %s: %s", what, strings.Join(parts, "; "), advice)
+			found = append(found, Problem{Urgent: slices.Contains(deletingFlags, what), Text: text})
 		}
 	}
 	differ("the version", "install the same release on all nodes", func(st *api.Status) string { return st.Version })
@@ -206,7 +219,9 @@ func (c *Cluster) differences() (found []Problem) {
 		if !strings.HasSuffix(name, " in cluster.conf") {
 			label = "--" + name
 		}
-		differ(label, "use the same value on all nodes", func(st *api.Status) string { return cmp.Or(st.Host.Settings[name], "not set") })
+		differ(label, "use the same value on all nodes", func(st *api.Status) string {
+			return cmp.Or(st.Host.Settings[name], "not set")
+		})
 	}
 	if problem := ClockProblem(clocks); problem != "" {
 		found = append(found, Problem{false, problem})
@@ -214,13 +229,15 @@ func (c *Cluster) differences() (found []Problem) {
 	return found
 }
 
-// ClockProblem returns "" if clocks agree, and otherwise what to do. clocks says how far each one is ahead of any fixed clock.
+// ClockProblem returns a warning if the nodes' clocks differ by more than 5 s, and "" otherwise. clocks has the offset
+// of each node's clock from a common reference.
 func ClockProblem(clocks []time.Duration) string {
 	if len(clocks) == 0 {
 		return ""
 	}
 	if d := slices.Max(clocks) - slices.Min(clocks); d > maxClockDifference {
-		return fmt.Sprintf("the clocks of the nodes differ by %s: set up a time service such as chrony on all of them", units.Duration(d.Round(time.Second)))
+		return fmt.Sprintf("the clocks of the nodes differ by %s: set up a time service such as chrony on all of them",
+			units.Duration(d.Round(time.Second)))
 	}
 	return ""
 }

@@ -19,9 +19,9 @@ func (c *Cluster) CanStop(node uint16) api.StopVerdict {
 
 // Obstacles returns the reasons why a node must not be stopped, or nil if it may.
 func (c *Cluster) Obstacles(node uint16) (reasons []string) {
-	no := func(format string, args ...any) { reasons = append(reasons, fmt.Sprintf(format, args...)) }
+	addReason := func(format string, args ...any) { reasons = append(reasons, fmt.Sprintf(format, args...)) }
 	if c.Node(node) == nil {
-		no("node %d is not in this cluster", node)
+		addReason("node %d is not in this cluster", node)
 		return reasons
 	}
 	for _, n := range c.Nodes {
@@ -32,65 +32,68 @@ func (c *Cluster) Obstacles(node uint16) (reasons []string) {
 		case c.Leader != nil && !slices.Contains(c.Leader.Cluster.Voters, n.ID):
 			// The cluster does not need it. A fourth node remains a learner until there is a fifth.
 		case n.Err != nil:
-			no("%s", n.NoResponse())
+			addReason("%s", n.NoResponse())
 		case n.Status.Failed != "":
-			no("%s", n.failed())
+			addReason("%s", n.failureMessage())
 		case n.Status.Role == api.RoleWaiting || n.Status.Role == api.RoleJoining:
-			no("node %d is still %s", n.ID, n.Status.Role)
+			addReason("node %d is still %s", n.ID, n.Status.Role)
 		case n.Status.Cluster.Changing:
 			// It still votes with the old membership.
-			no("node %d has not completed a change of the membership", n.ID)
+			addReason("node %d has not completed a change of the membership", n.ID)
 		}
 	}
 	if c.Leader == nil {
-		no("no node leads")
+		addReason("no node leads")
 		return reasons
 	}
 	if reason := c.OnlyAccessToBucket(node); reason != "" {
-		no("%s", reason)
+		addReason("%s", reason)
 	}
-	led := c.Leader.Cluster
+	leader := c.Leader.Cluster
 	for _, n := range c.Nodes {
 		if n.ID == node || n.Err != nil || !c.IsMember(n.ID) {
 			continue
 		}
-		if other := n.Status.Cluster; other.ID != led.ID {
-			no("node %d belongs to another cluster, %s: check its data directory", n.ID, other.ID)
-		} else if n.Status.Role != api.RoleRemoved && !sameNodes(other.Voters, led.Voters) {
-			no("node %d does not know the latest membership (its voters are %v, the leader's %v)", n.ID, other.Voters, led.Voters)
-		} else if !c.follows(n.ID) && slices.Contains(led.Voters, n.ID) {
-			no("node %d has not heard from the leader", n.ID)
+		if other := n.Status.Cluster; other.ID != leader.ID {
+			addReason("node %d belongs to another cluster, %s: check its data directory", n.ID, other.ID)
+		} else if n.Status.Role != api.RoleRemoved && !sameNodes(other.Voters, leader.Voters) {
+			addReason("node %d does not know the latest membership (its voters are %v, the leader's %v)",
+				n.ID, other.Voters, leader.Voters)
+		} else if !c.follows(n.ID) && slices.Contains(leader.Voters, n.ID) {
+			addReason("node %d has not heard from the leader", n.ID)
 		}
 	}
 	left := 0
-	for _, v := range led.Voters {
+	for _, v := range leader.Voters {
 		r := c.Replica(v)
 		switch {
 		case v == node:
-		case v == led.Node || r != nil && r.InSync:
+		case v == leader.Node || r != nil && r.InSync:
 			left++
 		case r == nil:
-			no("the leader has not heard from node %d", v)
+			addReason("the leader has not heard from node %d", v)
 		case r.Lag == nil:
-			no("node %d is not in sync: its lag is unknown", v)
+			addReason("node %d is not in sync: its lag is unknown", v)
 		default:
-			no("node %d is not in sync: lag %s, last contact %s ago", v, units.Count(*r.Lag, "record"), units.Duration(time.Duration(r.LastContactMillis)*time.Millisecond))
+			addReason("node %d is not in sync: lag %s, last contact %s ago",
+				v, units.Count(*r.Lag, "record"), units.Duration(time.Duration(r.LastContactMillis)*time.Millisecond))
 		}
 	}
-	if need := c.needed(); left < need {
-		no("without node %d, %d of %s would be in sync, and appends need %d", node, left, units.Count(len(led.Voters), "voter"), need)
+	if need := c.requiredInSync(); left < need {
+		addReason("without node %d, %d of %s would be in sync, and appends need %d",
+			node, left, units.Count(len(leader.Voters), "voter"), need)
 	}
 	return reasons
 }
 
 // IsMember reports whether a node is in the leader's membership. There must be a leader.
 func (c *Cluster) IsMember(node uint16) bool {
-	led := c.Leader.Cluster
-	return slices.Contains(led.Voters, node) || slices.Contains(led.Learners, node)
+	leader := c.Leader.Cluster
+	return slices.Contains(leader.Voters, node) || slices.Contains(leader.Learners, node)
 }
 
-// needed returns how many voters must be in sync for appends: the quorum, and at least a majority.
-func (c *Cluster) needed() int {
+// requiredInSync returns how many voters must be in sync for appends: the configured quorum, but at least a majority.
+func (c *Cluster) requiredInSync() int {
 	return max(c.Leader.Cluster.Quorum, len(c.Leader.Cluster.Voters)/2+1)
 }
 
@@ -99,15 +102,18 @@ func sameNodes(a, b []uint16) bool {
 	return slices.Equal(a, b)
 }
 
-// Remaining says how many voters are in sync without a node that may be stopped.
+// Remaining returns a sentence that says how many voters stay in sync after node is stopped. It assumes that
+// [Cluster.Obstacles] has found no reason against stopping the node.
 func (c *Cluster) Remaining(node uint16) string {
-	led := c.Leader.Cluster
-	if !slices.Contains(led.Voters, node) {
-		return fmt.Sprintf("node %d is not a voter; %s, and appends need %d", node, VotersInSync(c.InSync(), len(led.Voters)), c.needed())
+	leader := c.Leader.Cluster
+	if !slices.Contains(leader.Voters, node) {
+		return fmt.Sprintf("node %d is not a voter; %s, and appends need %d",
+			node, VotersInSync(c.InSync(), len(leader.Voters)), c.requiredInSync())
 	}
-	left := len(led.Voters) - 1 // all others are in sync
-	text := fmt.Sprintf("without node %d, %s, and appends need %d", node, VotersInSync(left, len(led.Voters)), c.needed())
-	if led.Node == node {
+	left := len(leader.Voters) - 1 // all others are in sync
+	text := fmt.Sprintf("without node %d, %s, and appends need %d",
+		node, VotersInSync(left, len(leader.Voters)), c.requiredInSync())
+	if leader.Node == node {
 		text += "; it leads, and hands over to another node when you stop it"
 	}
 	return text

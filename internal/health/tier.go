@@ -9,15 +9,16 @@ import (
 	"github.com/zue-log/zue/net/api"
 )
 
-// longTierLag is the lag from which on tiering counts as slow.
+// longTierLag is how far uploads to tiered storage may lag before they are reported as a problem.
 const longTierLag = 5 * time.Minute
 
-// Tier returns the problems of tiered topics that are not urgent. [Cluster.Warnings] returns an urgent problem.
+// Tier returns the non-urgent problems of tiered storage. [Cluster.Warnings] returns the urgent ones.
 func (c *Cluster) Tier() (found []Problem) {
 	add := func(format string, args ...any) { found = append(found, Problem{false, fmt.Sprintf(format, args...)}) }
 	for _, n := range c.Nodes {
 		if n.Status != nil && n.Status.Bucket != nil && n.Status.Bucket.Tier.ReadProblem != "" {
-			add("node %d: its last read of tiered records has failed (%s): check the bucket, the credentials and the network", n.ID, n.Status.Bucket.Tier.ReadProblem)
+			add("node %d: its last read of tiered records has failed (%s): check the bucket, "+
+				"the credentials and the network", n.ID, n.Status.Bucket.Tier.ReadProblem)
 		}
 	}
 	b := c.upload()
@@ -26,31 +27,37 @@ func (c *Cluster) Tier() (found []Problem) {
 	}
 	t := &b.Tier
 	if t.Problem != "" {
-		add("tiering has failed (%s): if this lasts, the disks fill; check the bucket, and the rights to read, write, list and delete", t.Problem)
+		add("tiering has failed (%s): if this lasts, the disks fill; check the bucket, and the permissions to read, "+
+			"write, list and delete", t.Problem)
 	}
 	if lag := time.Duration(t.LagSeconds) * time.Second; lag >= longTierLag {
-		add("tiering has lagged for %s, and %s wait on the disks: check the speed of the bucket and the network", units.Duration(lag), units.Size(t.BacklogBytes))
+		add("tiering has lagged for %s, and %s wait on the disks: check the speed of the bucket and the network",
+			units.Duration(lag), units.Size(t.BacklogBytes))
 	}
 	if t.MaxObjects > 0 && t.KeptObjects >= t.MaxObjects/2 {
-		add("the cluster has %d tiered objects, and tiering stops at %d: shorten the retention of tiered topics", t.KeptObjects, t.MaxObjects)
+		add("the cluster has %d tiered objects, and tiering stops at %d: shorten the retention of tiered topics",
+			t.KeptObjects, t.MaxObjects)
 	}
 	if t.Copying > 0 {
-		add("the former bucket is still needed, with %s left to copy: keep it, and --former-bucket", units.Count(t.Copying, "object"))
+		add("the former bucket is still needed, with %s left to copy: keep it, and --former-bucket",
+			units.Count(t.Copying, "object"))
 	}
 	return found
 }
 
-// tierWarning returns why tiered records are unreadable, or "". b may be nil.
+// tierWarning returns a warning if tiered objects are missing from the bucket, and "" otherwise. b may be nil.
 func tierWarning(b *api.BucketStatus) string {
 	if b == nil || b.Tier.Missing == 0 {
 		return ""
 	}
-	return fmt.Sprintf("the bucket %s lacks %s (%s): put them back, name their prefix in --former-bucket, or trim past them",
+	return fmt.Sprintf(
+		"the bucket %s is missing %s (%s): put them back, name their prefix in --former-bucket, or trim past them",
 		b.Location, units.Count(b.Tier.Missing, "tiered object"), b.Tier.Damage)
 }
 
-// OnlyAccessToBucket returns why the cluster would lose its tiered records together with some nodes, or "". That happens after a server
-// whose bucket is a local directory has grown into a cluster.
+// OnlyAccessToBucket returns a warning if only the leaving nodes can access the bucket with the tiered records, so that
+// the cluster would lose the records with them. Otherwise it returns "". This can happen after a single server whose
+// bucket is a local directory has grown into a cluster.
 func (c *Cluster) OnlyAccessToBucket(leaving ...uint16) string {
 	var last uint16 // a leaving node that sees tiered records
 	othersDiffer := false
@@ -59,7 +66,8 @@ func (c *Cluster) OnlyAccessToBucket(leaving ...uint16) string {
 			continue
 		}
 		b, leaves := n.Status.Bucket, slices.Contains(leaving, n.ID)
-		// A leader without a refusal has found its claim, although it may report that the other nodes do not.
+		// A leader that uploads without being refused has found its own claim in the bucket. It may still set Differs,
+		// to report that other nodes do not see the claim.
 		sees := b != nil && (!b.Differs || b.Uploading && !b.Refused)
 		switch {
 		case sees && !leaves:
@@ -73,5 +81,6 @@ func (c *Cluster) OnlyAccessToBucket(leaving ...uint16) string {
 	if last == 0 || !othersDiffer {
 		return ""
 	}
-	return fmt.Sprintf("node %d sees the bucket with the only copy of the tiered records, and the remaining nodes do not: give them the same bucket first", last)
+	return fmt.Sprintf("node %d sees the bucket with the only copy of the tiered records, "+
+		"and the remaining nodes do not: give them the same bucket first", last)
 }

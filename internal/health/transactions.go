@@ -9,14 +9,16 @@ import (
 	"github.com/zue-log/zue/net/api"
 )
 
-// LongTransaction is the age from which an open transaction is a problem, as for the alert ZueLongTransaction. A Flink job keeps a
-// transaction open from one checkpoint to the next, often for minutes. Kafka's default limit is 15 minutes.
+// LongTransaction is the age from which an open transaction is a problem, as for the alert ZueLongTransaction. A Flink
+// job keeps a transaction open from one checkpoint to the next, often for minutes. Kafka's default limit is 15 minutes.
 const LongTransaction = 15 * time.Minute
 
-// plainID matches the ids that are safe in a command that an operator copies into a shell. Clients choose their ids.
+// plainID matches the transactional ids that are safe to print in a command that an operator will copy into a shell.
+// Clients choose these ids, so they cannot be trusted.
 var plainID = regexp.MustCompile(`^\w[\w.:-]*$`)
 
-// Transactions returns the transaction that has held readers back for too long, and aborted transactions that pile up.
+// Transactions returns a problem if the oldest open transaction has blocked consumers for too long, and another if
+// aborted transactions are piling up.
 func (c *Cluster) Transactions() (found []Problem) {
 	if c.Leader == nil {
 		return nil
@@ -28,11 +30,12 @@ func (c *Cluster) Transactions() (found []Problem) {
 	// Nodes hurry to clean at a quarter of the limit, so a healthy cluster stays below half of it.
 	if t.AbortedRanges > t.MaxAbortedRanges/2 {
 		remedy := "look for a client that aborts in a loop, and for a node that cannot clean its log"
-		if absent := c.absent(); absent != "" {
+		if absent := c.absentNodes(); absent != "" {
 			remedy = fmt.Sprintf("start node %s and let it catch up, or remove it from the cluster", absent)
 		}
 		found = append(found, Problem{false, fmt.Sprintf(
-			"%d aborted transactions wait until all nodes have removed their records, and new transactions are refused before there are %d: %s",
+			"%d aborted transactions wait until all nodes have removed their records, "+
+				"and new transactions are refused before there are %d: %s",
 			t.AbortedRanges, t.MaxAbortedRanges, remedy)})
 	}
 	return found
@@ -52,5 +55,8 @@ func (c *Cluster) longTransaction(t *api.OpenTransaction) string {
 	}
 	return fmt.Sprintf("%s has been open for %s, with a timeout of %s, and holds back the readers of %s: "+
 		`restart its application, or discard its records with "zue-client transaction abort %s%s"`,
-		name, units.Duration(time.Duration(t.AgeSeconds)*time.Second), units.Duration(time.Duration(t.TimeoutSeconds)*time.Second), units.Count(t.Partitions, "partition"), argument, nodes)
+		name,
+		units.Duration(time.Duration(t.AgeSeconds)*time.Second),
+		units.Duration(time.Duration(t.TimeoutSeconds)*time.Second),
+		units.Count(t.Partitions, "partition"), argument, nodes)
 }

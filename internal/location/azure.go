@@ -18,8 +18,8 @@ import (
 	"github.com/zue-log/zue/storage/bucket"
 )
 
-// azureAPIVersion has all that Zue needs, including uploads of 5,000 MiB in one request. The SDK would ask for the newest version,
-// which reaches Azure's regions and Azurite only months later.
+// azureAPIVersion has all that Zue needs, including uploads of 5,000 MiB in one request. The SDK would ask for the
+// newest version, which reaches Azure's regions and Azurite only months later.
 const azureAPIVersion = "2021-12-02"
 
 // azureService is a container of Azure Blob Storage. Each object is a block blob.
@@ -79,7 +79,8 @@ type sequentialReader struct {
 	offset int64
 }
 
-// ReadAt implements io.ReaderAt. If the HTTP client rewinds the body to send it again, the error makes remote.try start a new stream.
+// ReadAt implements io.ReaderAt. If the HTTP client rewinds the body to send it again, the error makes remote.try start
+// a new stream.
 func (r *sequentialReader) ReadAt(p []byte, offset int64) (int, error) {
 	if offset != r.offset {
 		return 0, io.ErrUnexpectedEOF
@@ -95,7 +96,8 @@ func (s azureService) get(ctx context.Context, key string, offset, length int64)
 	if err != nil {
 		return objectResponse{}, azureError(err)
 	}
-	return objectResponse{out.Body, string(valueOf(out.ETag)), valueOf(out.ContentRange), valueOf(out.ContentEncoding)}, nil
+	etag := string(valueOf(out.ETag))
+	return objectResponse{out.Body, etag, valueOf(out.ContentRange), valueOf(out.ContentEncoding)}, nil
 }
 
 func (s azureService) delete(ctx context.Context, key string) error {
@@ -103,9 +105,13 @@ func (s azureService) delete(ctx context.Context, key string) error {
 	return azureError(err)
 }
 
-// list always begins at the prefix, because azureAPIVersion cannot begin after a key.
+// list returns one page of a listing. It ignores the key to start after, because azureAPIVersion has no such parameter.
 func (s azureService) list(ctx context.Context, prefix, _ string, token pageToken) (page, error) {
-	options := &container.ListBlobsFlatOptions{Prefix: &prefix, Marker: optional(token.marker), Include: container.ListBlobsInclude{Metadata: true}}
+	options := &container.ListBlobsFlatOptions{
+		Prefix:  &prefix,
+		Marker:  optional(token.marker),
+		Include: container.ListBlobsInclude{Metadata: true},
+	}
 	out, err := s.client().NewListBlobsFlatPager(options).NextPage(ctx)
 	if err != nil {
 		return page{}, azureError(err)
@@ -115,12 +121,15 @@ func (s azureService) list(ctx context.Context, prefix, _ string, token pageToke
 	}
 	p := page{next: pageToken{marker: valueOf(out.NextMarker)}}
 	for _, item := range out.Segment.BlobItems {
-		if valueOf(item.Metadata["hdi_isfolder"]) == "true" { // an account with a hierarchical namespace lists its directories
+		// An account with a hierarchical namespace also lists its directories.
+		if valueOf(item.Metadata["hdi_isfolder"]) == "true" {
 			continue
 		}
 		properties := valueOf(item.Properties)
 		p.objects = append(p.objects, bucket.Object{
-			Key: valueOf(item.Name), Size: valueOf(properties.ContentLength), Modified: valueOf(properties.LastModified),
+			Key:      valueOf(item.Name),
+			Size:     valueOf(properties.ContentLength),
+			Modified: valueOf(properties.LastModified),
 		})
 	}
 	return p, nil

@@ -15,7 +15,7 @@ import (
 	"github.com/Azure/azure-sdk-for-go/sdk/storage/azblob/container"
 )
 
-// The variables that name a storage account, in the order of their precedence.
+// The environment variables that name an Azure storage account, in order of precedence.
 const (
 	connectionFileVariable = "AZURE_STORAGE_CONNECTION_STRING_FILE"
 	connectionVariable     = "AZURE_STORAGE_CONNECTION_STRING"
@@ -27,10 +27,11 @@ var (
 	connectionSecret = regexp.MustCompile(`(?:AccountKey|sig)=([^;&]+)`)
 
 	// errConnectionString replaces the errors of the SDK, which can contain parts of the connection string.
-	errConnectionString = errors.New("the connection string must have AccountName and AccountKey, or BlobEndpoint and SharedAccessSignature")
+	errConnectionString = errors.New(
+		"the connection string must have AccountName and AccountKey, or BlobEndpoint and SharedAccessSignature")
 )
 
-// azureAccount provides a client for a container that has the current credentials.
+// azureAccount provides the client for an Azure container, and replaces it when the credentials are rotated.
 type azureAccount struct {
 	containerName string
 	options       *container.ClientOptions
@@ -50,7 +51,8 @@ func openAzureAccount(containerName string, options *container.ClientOptions) (*
 	case os.Getenv(connectionVariable) != "":
 		return a, a.useConnectionString(os.Getenv(connectionVariable))
 	case !accountName.MatchString(account):
-		return nil, fmt.Errorf("set %s to the name of the storage account, or set %s or %s", accountVariable, connectionVariable, connectionFileVariable)
+		return nil, fmt.Errorf("set %s to the name of the storage account, or set %s or %s",
+			accountVariable, connectionVariable, connectionFileVariable)
 	case key != "":
 		return a, a.useConnectionString("AccountName=" + account + ";AccountKey=" + key)
 	}
@@ -59,12 +61,15 @@ func openAzureAccount(containerName string, options *container.ClientOptions) (*
 
 // useIdentity authenticates with Microsoft Entra ID, for example as the managed identity of the machine.
 func (a *azureAccount) useIdentity(account string) error {
-	options := &azidentity.DefaultAzureCredentialOptions{ClientOptions: azcore.ClientOptions{Transport: a.options.Transport}}
+	options := &azidentity.DefaultAzureCredentialOptions{
+		ClientOptions: azcore.ClientOptions{Transport: a.options.Transport},
+	}
 	identity, err := azidentity.NewDefaultAzureCredential(options)
 	if err != nil {
 		return fmt.Errorf("find an Azure identity: %w", err)
 	}
-	a.current, err = container.NewClient("https://"+account+".blob.core.windows.net/"+a.containerName, identity, a.options)
+	address := "https://" + account + ".blob.core.windows.net/" + a.containerName
+	a.current, err = container.NewClient(address, identity, a.options)
 	return err
 }
 
@@ -76,7 +81,8 @@ func (a *azureAccount) readFile() error {
 	return a.useConnectionString(strings.TrimSpace(string(data)))
 }
 
-// useConnectionString replaces the client. It refuses to move to another account, where the objects that were stored so far are missing.
+// useConnectionString replaces the client. It refuses to move to another account, where the objects that were stored so
+// far are missing.
 func (a *azureAccount) useConnectionString(text string) error {
 	if a.current != nil && text == a.connectionString {
 		return nil
@@ -105,8 +111,9 @@ func (a *azureAccount) client() *container.Client {
 	return a.current
 }
 
-// authenticate keeps the previous credentials while the file is unusable, for example half written. It reports the file's problem
-// only when Azure refuses the previous credentials.
+// authenticate reloads the file with the connection string, if there is one, and returns the secrets to redact from
+// errors. While the file is unusable, for example half written, the previous credentials stay in use. The file's error
+// is returned only once Azure has refused them.
 func (a *azureAccount) authenticate(_ context.Context, refused bool) (secrets []string, err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -46,7 +46,8 @@ func TestAzure(t *testing.T) {
 		}))
 		defer proxy.Close()
 		endpoint := proxy.URL + strings.TrimSuffix(signedURL.Path, "/tests")
-		t.Setenv("AZURE_STORAGE_CONNECTION_STRING", fmt.Sprintf("BlobEndpoint=%s;SharedAccessSignature=%s", endpoint, signedURL.RawQuery))
+		t.Setenv("AZURE_STORAGE_CONNECTION_STRING",
+			fmt.Sprintf("BlobEndpoint=%s;SharedAccessSignature=%s", endpoint, signedURL.RawQuery))
 		require.Empty(t, failedChecks(t, openAzure(t, "tests/signed")))
 	})
 }

@@ -18,13 +18,14 @@ import (
 )
 
 const (
-	// checkDir is where a server also puts the object of its check at startup. The leader's garbage collection deletes old objects
-	// there whose names have checkNameLength characters of base 32, so a killed check leaves nothing behind for good.
+	// checkDir is the prefix of the test objects, which a server's startup check uses too. The leader deletes old
+	// objects there whose names have checkNameLength base-32 characters, so the objects of a killed check are
+	// eventually removed.
 	checkDir        = "check"
 	checkNameLength = 26
-	// maxClockDifference is the difference at which S3 and Azure refuse signatures.
+	// maxClockDifference is the clock skew at which S3 and Azure reject signed requests.
 	maxClockDifference = 15 * time.Minute
-	// cleanupTimeout limits the deletion of the objects, which also runs after an interrupt.
+	// cleanupTimeout limits the time for deleting the test objects, which happens even after an interrupt.
 	cleanupTimeout = 2 * time.Minute
 )
 
@@ -43,8 +44,9 @@ type CheckResult struct {
 	Err       error
 }
 
-// Check tries each operation that Zue needs from a bucket, and reports each result. It writes and deletes only objects with new random
-// names, so it is harmless on a prefix that a cluster uses. If the first write fails, it tries only what a restore needs.
+// Check tries each operation that Zue needs from a bucket, and reports each result. It writes and deletes only objects
+// with new random names, so it is harmless on a prefix that a cluster uses. If the first write fails, it tries only
+// what a restore needs.
 func Check(ctx context.Context, b bucket.Bucket, o CheckOptions, report func(CheckResult)) {
 	c := &checker{bucket: b, options: o, stem: checkDir + "/" + rand.Text()[:checkNameLength-3]}
 	run := func(ctx context.Context, operation string, try func(context.Context) error) bool {
@@ -76,7 +78,7 @@ func Check(ctx context.Context, b bucket.Bucket, o CheckOptions, report func(Che
 	run(cleanup, "delete all objects of this check", c.deleteWritten)
 }
 
-// sample is the contents of the small objects.
+// sample is the contents of the small test objects that [Check] writes.
 const sample = "This object was written by zue-server check-bucket, and can be deleted.\n"
 
 // checker has the state of one call of Check.
@@ -89,8 +91,8 @@ type checker struct {
 
 // key returns the key of the object with a number. The keys sort like the numbers.
 func (c *checker) key(n int) string {
-	const deadLetters = 26
-	return fmt.Sprintf("%s%c%c%c", c.stem, 'A'+n/deadLetters/deadLetters, 'A'+n/deadLetters%deadLetters, 'A'+n%deadLetters)
+	const letters = 26
+	return fmt.Sprintf("%s%c%c%c", c.stem, 'A'+n/letters/letters, 'A'+n/letters%letters, 'A'+n%letters)
 }
 
 func (c *checker) put(ctx context.Context, key string, data []byte) error {
@@ -100,7 +102,7 @@ func (c *checker) put(ctx context.Context, key string, data []byte) error {
 	})
 }
 
-// expectRange checks a range of the first object.
+// expectRange reads a byte range of the first test object, and returns an error unless it equals want.
 func (c *checker) expectRange(ctx context.Context, offset, length int, want []byte) error {
 	body, err := c.bucket.Get(ctx, c.key(0), int64(offset), int64(length))
 	if err != nil {
@@ -112,12 +114,14 @@ func (c *checker) expectRange(ctx context.Context, offset, length int, want []by
 		return err
 	}
 	if !bytes.Equal(got, want) {
-		return fmt.Errorf("a read from byte %d did not return the %d bytes that the last complete upload stored there", offset, len(want))
+		return fmt.Errorf("a read from byte %d did not return the %d bytes that the last complete upload stored there",
+			offset, len(want))
 	}
 	return nil
 }
 
-// expectListing checks the keys of this check's objects after a key, and returns the objects.
+// expectListing lists the test objects whose keys are greater than after, and returns an error unless their keys equal
+// want.
 func (c *checker) expectListing(ctx context.Context, after string, want []string) ([]bucket.Object, error) {
 	objects, err := c.bucket.List(ctx, checkDir, after)
 	if err != nil {
@@ -125,7 +129,8 @@ func (c *checker) expectListing(ctx context.Context, after string, want []string
 	}
 	objects = slices.DeleteFunc(objects, func(o bucket.Object) bool { return !strings.HasPrefix(o.Key, c.stem) })
 	if !slices.EqualFunc(objects, want, func(o bucket.Object, key string) bool { return o.Key == key }) {
-		return nil, fmt.Errorf("the listing has %s, which are not the expected %d: it must show each write and deletion at once", units.Count(len(objects), "object"), len(want))
+		return nil, fmt.Errorf("the listing has %s, which are not the expected %d: it must show each write and deletion at once",
+			units.Count(len(objects), "object"), len(want))
 	}
 	return objects, nil
 }
@@ -179,11 +184,13 @@ func (c *checker) listOne(ctx context.Context) error {
 		return fmt.Errorf("the listed size is %d bytes instead of %d", o.Size, len(sample))
 	}
 	if time.Since(o.Modified).Abs() > maxClockDifference {
-		return fmt.Errorf("the new object has the time %s: check the clocks of this machine and of the provider", o.Modified.UTC().Format(time.RFC3339))
+		return fmt.Errorf("the new object has the time %s: check the clocks of this machine and of the provider",
+			o.Modified.UTC().Format(time.RFC3339))
 	}
 	return nil
 }
 
+// interrupt verifies that an upload that fails halfway leaves the existing object unchanged.
 func (c *checker) interrupt(ctx context.Context) error {
 	interrupted := errors.New("the upload was interrupted on purpose")
 	err := c.bucket.Put(ctx, c.key(0), int64(c.options.LargeBytes), func(w io.Writer) error {
@@ -214,7 +221,9 @@ func (c *checker) listMany(ctx context.Context) error {
 	for i := range c.written {
 		c.written[i] = c.key(i)
 	}
-	err := forEachKey(ctx, c.written, func(ctx context.Context, key string) error { return c.put(ctx, key, []byte(sample)) })
+	err := forEachKey(ctx, c.written, func(ctx context.Context, key string) error {
+		return c.put(ctx, key, []byte(sample))
+	})
 	if err != nil {
 		return err
 	}

@@ -73,7 +73,8 @@ func TestRotatedAzureConnectionString(t *testing.T) {
 	defer server.Close()
 	file := filepath.Join(t.TempDir(), "file")
 	rotate := func(account, signature string) {
-		writeFile(t, file, fmt.Sprintf("BlobEndpoint=%s/%s;SharedAccessSignature=sp=r&sig=%s%%3D\n", server.URL, account, signature))
+		writeFile(t, file,
+			fmt.Sprintf("BlobEndpoint=%s/%s;SharedAccessSignature=sp=r&sig=%s%%3D\n", server.URL, account, signature))
 		valid.Store(signature + "=")
 	}
 	clearEnvironment(t)

@@ -16,7 +16,7 @@ type objectResponse struct {
 	etag, contentRange, contentEncoding string
 }
 
-// Get implements [bucket.Bucket]. If a body is cut short, the result asks for the rest.
+// Get implements [bucket.Bucket]. If the response is cut short, the returned reader resumes the download.
 func (b *remote) Get(ctx context.Context, key string, offset, length int64) (io.ReadCloser, error) {
 	d := &download{bucket: b, ctx: ctx, key: key, offset: offset, left: length}
 	err := b.try(ctx, "read", key, d.open)
@@ -33,7 +33,7 @@ func (b *remote) Get(ctx context.Context, key string, offset, length int64) (io.
 	return nil, fmt.Errorf("read %s/%s: %w", b, key, fs.ErrNotExist)
 }
 
-// download reads a range of an object.
+// download reads a byte range of an object, and resumes with a new request if the connection breaks.
 type download struct {
 	bucket *remote
 	ctx    context.Context
@@ -60,9 +60,11 @@ func (d *download) open() error {
 	return nil
 }
 
-// seek checks that a response continues the download, and skips its bytes before the offset, because HTTP allows a server to ignore Range.
+// seek checks that a response continues the download, and skips its bytes before the offset, because HTTP allows a
+// server to ignore Range.
 func (d *download) seek(response objectResponse) error {
-	// Comparing ETags here, instead of sending If-Match, does not depend on the provider's support for conditional requests.
+	// Comparing ETags here, instead of sending If-Match, does not depend on the provider's support for conditional
+	// requests.
 	if d.etag != "" && response.etag != d.etag {
 		return errors.New("the object was replaced during the download")
 	}
@@ -73,7 +75,8 @@ func (d *download) seek(response objectResponse) error {
 	if response.contentRange != "" {
 		fields, _ := fmt.Sscanf(response.contentRange, "bytes %d-%d/%d", &first, &last, &d.size) // the size may be "*"
 		if fields < 2 || first > d.offset {
-			return fmt.Errorf("the response has the range %q instead of one that begins at byte %d", response.contentRange, d.offset)
+			return fmt.Errorf("the response has the range %q instead of one that begins at byte %d",
+				response.contentRange, d.offset)
 		}
 	}
 	_, err := io.CopyN(io.Discard, response.body, d.offset-first)
@@ -108,7 +111,8 @@ func (d *download) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// readBody reads from the current response, and closes it after an error. It returns the error only if there was no progress.
+// readBody reads from the current response, and closes it after an error. It returns the error only if there was no
+// progress.
 func (d *download) readBody(p []byte) (int, error) {
 	n, err := d.body.Read(p)
 	d.offset += int64(n)

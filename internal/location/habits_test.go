@@ -170,7 +170,9 @@ func TestProvidersWithOddResponses(t *testing.T) {
 		"version 1 instead of version 2": ignores("list-type", "start-after", "continuation-token"),
 		"URL-encoded keys":               encodesKeys("url"),
 		"unsorted pages":                 editsListings(func(_ *http.Request, l *listing) { slices.Reverse(l.Contents) }),
-		"repeated keys":                  editsListings(func(_ *http.Request, l *listing) { l.Contents = slices.Repeat(l.Contents, 2) }),
+		"repeated keys": editsListings(func(_ *http.Request, l *listing) {
+			l.Contents = slices.Repeat(l.Contents, 2)
+		}),
 		"folders": editsListings(func(r *http.Request, l *listing) {
 			l.Contents = append(l.Contents, listedObject{Key: r.URL.Query().Get("prefix") + "folder/"})
 		}),
@@ -199,7 +201,9 @@ func TestMissingBucketIsNeitherEmptyNorAMissingObject(t *testing.T) {
 func requireUnusable(t *testing.T, b bucket.Bucket) {
 	_, getErr := b.Get(t.Context(), "a/1", 0, -1)
 	_, listErr := b.List(t.Context(), "a", "")
-	for _, err := range []error{getErr, listErr, put(t, b, "a/1", []byte{1}), b.Delete(t.Context(), []string{"a/1", "a/2"})} {
+	for _, err := range []error{
+		getErr, listErr, put(t, b, "a/1", []byte{1}), b.Delete(t.Context(), []string{"a/1", "a/2"}),
+	} {
 		require.ErrorContains(t, err, "404")
 		require.NotErrorIs(t, err, fs.ErrNotExist)
 	}
@@ -265,7 +269,9 @@ func TestAddressingStyleSetting(t *testing.T) {
 
 func TestTigrisIsAskedForConsistency(t *testing.T) {
 	startProvider(t, wellBehaved) // for its environment; its certificate is not valid for Tigris
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Header.Get("X-Tigris-Consistent")) }))
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		fmt.Fprint(w, r.Header.Get("X-Tigris-Consistent"))
+	}))
 	defer server.Close()
 	t.Setenv("AWS_ENDPOINT_URL", "http://fly.storage.tigris.dev")
 	require.Equal(t, "true", string(get(t, openProvider(t, server.Listener.Addr().String()), "a/1", 0, -1)))

@@ -15,7 +15,7 @@ import (
 const (
 	// stallTimeout ends a request that sends and receives nothing for this long.
 	stallTimeout = 30 * time.Second
-	// idleConnections covers the parallel requests of a restore.
+	// idleConnections is the size of the HTTP connection pool, enough for the parallel requests of a restore.
 	idleConnections = 32
 	// errorPageBytes is how much of a body is compared with errorPage.
 	errorPageBytes = 512
@@ -27,7 +27,7 @@ var errorPage = regexp.MustCompile(`(?i)^\x{FEFF}?\s*(<\?xml[^>]*>\s*)?<(error|h
 // dialFunc opens a connection. Tests replace it to reach their server under any host name.
 type dialFunc func(ctx context.Context, network, address string) (net.Conn, error)
 
-// configure makes a transport use the function, and give up on connections that stall.
+// configure makes t open its connections with dial, and give up on connections that stall.
 func (dial dialFunc) configure(t *http.Transport) {
 	t.MaxIdleConnsPerHost = idleConnections
 	t.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
@@ -44,8 +44,8 @@ type objectClient struct {
 	send func(*http.Request) (*http.Response, error)
 }
 
-// Do sends a request. It corrects the status of an error that arrives with 200 OK, which would otherwise pass for a stored object,
-// or for an empty listing.
+// Do sends a request. It corrects the status of an error that arrives with 200 OK, which would otherwise pass for a
+// stored object, or for an empty listing.
 func (c objectClient) Do(request *http.Request) (*http.Response, error) {
 	request.Header.Set("Accept-Encoding", "identity") // otherwise Go asks for gzip, which changes lengths and ETags
 	response, err := c.send(request)

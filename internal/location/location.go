@@ -1,5 +1,5 @@
-// Package location opens the bucket that a user has named: s3://name/prefix, azblob://container/prefix, file:///dir, or the path of
-// a directory.
+// Package location opens the bucket that a user has named: s3://name/prefix, azblob://container/prefix, file:///dir, or
+// the path of a directory.
 package location
 
 import (
@@ -23,15 +23,18 @@ var (
 // ErrSyntax says that a text is not the URL of a bucket.
 var ErrSyntax = errors.New("must be s3://name/prefix, azblob://container/prefix or file:///directory")
 
-// services has the function that opens a bucket for each scheme of an object store.
-var services = map[string]func(ctx context.Context, name string, dial dialFunc) (service, error){"s3": openS3, "azblob": openAzure}
+// services maps the URL scheme of each object store to the function that opens a bucket in it.
+var services = map[string]func(ctx context.Context, name string, dial dialFunc) (service, error){
+	"s3":     openS3,
+	"azblob": openAzure,
+}
 
 // IsURL reports whether a location has a scheme. Otherwise it is a path.
 func IsURL(location string) bool { return scheme.MatchString(location) }
 
-// Open returns the bucket at a location, without a request to it. If private is set, only their owner can read new files in a directory.
-// Endpoints and credentials come from the environment: see docs/guides/providers.md. Errors do not repeat the location,
-// because a wrong one may contain a secret.
+// Open returns the bucket at a location, without a request to it. If private is set, only their owner can read new
+// files in a directory. Endpoints and credentials come from the environment: see docs/guides/providers.md. Errors do
+// not repeat the location, because a wrong one may contain a secret.
 func Open(ctx context.Context, location string, private bool) (bucket.Bucket, error) {
 	dialer := &net.Dialer{Timeout: stallTimeout}
 	return open(ctx, location, private, dialer.DialContext)
@@ -43,7 +46,8 @@ func open(ctx context.Context, location string, private bool, dial dialFunc) (bu
 	}
 	u, err := url.Parse(location)
 	switch {
-	case strings.Contains(location, "@") && !strings.HasPrefix(location, "file:///"), strings.ContainsAny(location, "?#"):
+	case strings.Contains(location, "@") && !strings.HasPrefix(location, "file:///"),
+		strings.ContainsAny(location, "?#"):
 		return nil, errors.New("must not have credentials or options: set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL instead, " +
 			"or AZURE_STORAGE_CONNECTION_STRING for Azure")
 	case err != nil:

@@ -42,8 +42,8 @@ type fakeS3 struct {
 	objects map[string][]byte
 }
 
-// startProvider starts an S3 server with a habit, points the environment at it, and returns its address. It uses TLS, because only
-// then does the SDK use trailing checksums.
+// startProvider starts an S3 server with a habit, points the environment at it, and returns its address. It uses TLS,
+// because only then does the SDK use trailing checksums.
 func startProvider(t *testing.T, h habit) string {
 	store := &fakeS3{objects: map[string][]byte{}}
 	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { h(w, r, store) }))
@@ -163,7 +163,8 @@ func (s *fakeS3) list(r *http.Request) *listing {
 	after := cmp.Or(query.Get("continuation-token"), query.Get("start-after"), query.Get("marker"))
 	for _, key := range slices.Sorted(maps.Keys(s.objects)) {
 		if key > after && strings.HasPrefix(key, query.Get("prefix")) {
-			l.Contents = append(l.Contents, listedObject{key, len(s.objects[key]), time.Now().UTC().Format(time.RFC3339)})
+			l.Contents = append(l.Contents,
+				listedObject{key, len(s.objects[key]), time.Now().UTC().Format(time.RFC3339)})
 		}
 	}
 	if len(l.Contents) > 2 {

@@ -23,16 +23,17 @@ const (
 	maxBatchKeys = 1000
 )
 
-// service is the API of an object store. Its methods take whole keys, including the location's prefix. They leave retries to [remote],
-// and return a *responseError if the provider has responded with an error.
+// service is the API of an object store. Its methods take whole keys, including the location's prefix. They leave
+// retries to [remote], and return a *responseError if the provider has responded with an error.
 type service interface {
-	// authenticate updates the credentials for the following requests, and returns their secret parts. refused says that the provider
-	// has just rejected the credentials.
+	// authenticate updates the credentials for the following requests, and returns their secret parts. refused says
+	// that the provider has just rejected the credentials.
 	authenticate(ctx context.Context, refused bool) (secrets []string, err error)
 	put(ctx context.Context, key string, size int64, write func(io.Writer) error) error
 	// get requests a range of an object. A length of 0 means up to the end.
 	get(ctx context.Context, key string, offset, length int64) (objectResponse, error)
-	// list returns the page of a listing that begins at a token, which is empty for the first page. The page may ignore after.
+	// list returns the page of a listing that begins at a token, which is empty for the first page. The page may ignore
+	// after.
 	list(ctx context.Context, prefix, after string, token pageToken) (page, error)
 	delete(ctx context.Context, key string) error
 }
@@ -55,8 +56,8 @@ type pageToken struct {
 	marker       string // of S3's ListObjects, and of Azure
 }
 
-// remote is a prefix in an object store. It has everything that does not depend on the store's API: retries, resumed downloads, and the
-// checks that keep an odd response from looking like a missing object.
+// remote implements [bucket.Bucket] for a prefix in S3 or Azure. It contains the logic that does not depend on the
+// store's API: retries, resumed downloads, and the checks that keep an odd response from looking like a missing object.
 type remote struct {
 	service              service
 	scheme, name, prefix string
@@ -87,8 +88,8 @@ func (b *remote) Put(ctx context.Context, key string, size int64, write func(io.
 	return cmp.Or(sourceErr, err)
 }
 
-// stream lets send read what write writes, so that an upload needs no copy of the object in memory. It fails if send succeeds without
-// having read everything.
+// stream lets send read what write writes, so that an upload needs no copy of the object in memory. It fails if send
+// succeeds without having read everything.
 func stream(write func(io.Writer) error, send func(body io.Reader) error) error {
 	body, w := io.Pipe()
 	written := make(chan error)
@@ -113,7 +114,9 @@ func (b *remote) List(ctx context.Context, dir, after string) ([]bucket.Object, 
 		return nil, err
 	}
 	// Web consoles and stores that are built on a file system list folders as objects whose keys end with a slash.
-	objects = slices.DeleteFunc(objects, func(o bucket.Object) bool { return o.Key <= after || strings.HasSuffix(o.Key, "/") })
+	objects = slices.DeleteFunc(objects, func(o bucket.Object) bool {
+		return o.Key <= after || strings.HasSuffix(o.Key, "/")
+	})
 	for i, o := range objects {
 		objects[i].Key = dir + "/" + strings.TrimPrefix(o.Key, prefix)
 	}
@@ -122,7 +125,7 @@ func (b *remote) List(ctx context.Context, dir, after string) ([]bucket.Object, 
 	return slices.CompactFunc(objects, func(x, y bucket.Object) bool { return x.Key == y.Key }), nil
 }
 
-// listPages returns the objects on all pages of a listing, with their whole keys. Errors call the listing name.
+// listPages returns the objects on all pages of a listing, with their full keys. name identifies the listing in errors.
 func (b *remote) listPages(ctx context.Context, name, prefix, after string) ([]bucket.Object, error) {
 	var objects []bucket.Object
 	var token pageToken
@@ -146,8 +149,8 @@ func (b *remote) listPages(ctx context.Context, name, prefix, after string) ([]b
 	return nil, fmt.Errorf("list %s/%s: the provider returns the same page again and again", b, name)
 }
 
-// check refuses a page from which garbage collection would draw wrong conclusions. For example, an object without a time would look
-// old enough to be deleted.
+// check refuses a page from which garbage collection would draw wrong conclusions. For example, an object without a
+// time would look old enough to be deleted.
 func (p page) check(prefix string) error {
 	for _, o := range p.objects {
 		if !strings.HasPrefix(o.Key, prefix) {
@@ -160,8 +163,9 @@ func (p page) check(prefix string) error {
 	return nil
 }
 
-// confirmMissing returns nil if the error of a request means that the object does not exist, and an error otherwise. The status 404 is
-// not enough, because it also comes for a missing bucket, and from a proxy that has lost its backend. So a listing must agree.
+// confirmMissing returns nil if the error of a request means that the object does not exist, and an error otherwise.
+// The status 404 is not enough, because it also comes for a missing bucket, and from a proxy that has lost its backend.
+// So a listing must agree.
 func (b *remote) confirmMissing(ctx context.Context, key string, err error) error {
 	response := responseIn(err)
 	if response.status != http.StatusNotFound || response.isMissingBucket() {
@@ -180,8 +184,9 @@ func (b *remote) confirmMissing(ctx context.Context, key string, err error) erro
 	return nil
 }
 
-// Delete implements [bucket.Bucket]. What a batch has not deleted, for whatever reason, is deleted object by object, because no form of
-// S3's DeleteObjects works everywhere: Oracle demands Content-MD5, Tigris has refused that header, and Google the whole operation.
+// Delete implements [bucket.Bucket]. What a batch has not deleted, for whatever reason, is deleted object by object,
+// because no form of S3's DeleteObjects works everywhere: Oracle demands Content-MD5, Tigris has refused that header,
+// and Google the whole operation.
 func (b *remote) Delete(ctx context.Context, keys []string) error {
 	for batch := range slices.Chunk(keys, maxBatchKeys) {
 		if err := b.deleteEach(ctx, b.deleteBatch(ctx, batch)); err != nil {
@@ -191,7 +196,8 @@ func (b *remote) Delete(ctx context.Context, keys []string) error {
 	return nil
 }
 
-// deleteBatch tries once to delete several objects in one request, and returns the keys whose deletion the provider has not confirmed.
+// deleteBatch tries once to delete several objects in one request, and returns the keys whose deletion the provider has
+// not confirmed.
 func (b *remote) deleteBatch(ctx context.Context, keys []string) []string {
 	deleter, ok := b.service.(batchDeleter)
 	if !ok || len(keys) == 1 {

@@ -17,14 +17,16 @@ import (
 )
 
 const (
-	// attempts is how often a request is sent. The pause after the first attempt is firstPause, and doubles up to maxPause.
+	// attempts is how often a request is sent. The pause after the first attempt is firstPause, and doubles up to
+	// maxPause.
 	attempts   = 8
 	firstPause = 25 * time.Millisecond
 	maxPause   = time.Second
 )
 
 // errNotListing is the error for a successful response that an SDK would take for an empty listing.
-var errNotListing = errors.New("the response is not a listing of objects: check the endpoint, which must not contain the bucket's name")
+var errNotListing = errors.New(
+	"the response is not a listing of objects: check the endpoint, which must not contain the bucket's name")
 
 // responseError is an error response of a provider.
 type responseError struct {
@@ -49,30 +51,38 @@ func (e *responseError) isMissingBucket() bool { return e.hasCode("NoSuchBucket"
 
 // mayNeedNewCredentials reports whether the request might succeed with other credentials.
 func (e *responseError) mayNeedNewCredentials() bool {
-	return e.status == http.StatusUnauthorized || e.status == http.StatusForbidden || e.hasCode("ExpiredToken", "InvalidToken")
+	return e.status == http.StatusUnauthorized || e.status == http.StatusForbidden ||
+		e.hasCode("ExpiredToken", "InvalidToken")
 }
 
 // isTransient reports whether the same request may succeed a moment later.
 func (e *responseError) isTransient() bool {
 	switch e.status {
-	case http.StatusRequestTimeout, http.StatusTooManyRequests: // Tigris sheds load with 408; Google, Oracle and R2 with 429
+	case http.StatusRequestTimeout, http.StatusTooManyRequests:
+		// Tigris sheds load with 408; Google, Oracle and R2 with 429.
 		return true
 	case http.StatusNotImplemented, http.StatusInsufficientStorage:
 		return false
 	}
-	return e.status >= http.StatusInternalServerError || e.hasCode("RequestTimeout", "SlowDown", "OperationAborted", "InternalError")
+	return e.status >= http.StatusInternalServerError ||
+		e.hasCode("RequestTimeout", "SlowDown", "OperationAborted", "InternalError")
 }
 
-// isTransient reports whether a request should be repeated. A timeout is not repeated, so that the caller learns of it soon.
+// isTransient reports whether a request should be repeated. A timeout is not repeated, so that the caller learns of it
+// soon.
 func isTransient(err error) bool {
 	if network, ok := errors.AsType[net.Error](err); ok && network.Timeout() {
 		return false
 	}
-	connectionBroke := errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, io.EOF) || errors.As(err, new(*net.OpError))
-	return connectionBroke || responseIn(err).isTransient() || retry.RetryableConnectionError{}.IsErrorRetryable(err).Bool()
+	connectionBroke := errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, io.EOF) ||
+		errors.As(err, new(*net.OpError))
+	return connectionBroke ||
+		responseIn(err).isTransient() ||
+		retry.RetryableConnectionError{}.IsErrorRetryable(err).Bool()
 }
 
-// try makes a request, and repeats it after transient errors, or with new credentials. The SDKs cannot do that for a body that is a stream.
+// try makes a request, and repeats it after transient errors, or with new credentials. The SDKs cannot do that for a
+// body that is a stream.
 func (b *remote) try(ctx context.Context, verb, key string, request func() error) error {
 	for attempt, pause := 1, firstPause; ; attempt, pause = attempt+1, min(2*pause, maxPause) {
 		secrets, err := b.service.authenticate(ctx, false)
@@ -99,8 +109,8 @@ func (b *remote) try(ctx context.Context, verb, key string, request func() error
 	}
 }
 
-// explain returns a short error without secrets, which some providers repeat in their responses. The result wraps nothing but a
-// *responseError, so that a missing credentials file, for example, cannot pass for a missing object.
+// explain returns a short error without secrets, which some providers repeat in their responses. The result wraps
+// nothing but a *responseError, so that a missing credentials file, for example, cannot pass for a missing object.
 func (b *remote) explain(verb, key string, err error, secrets []string) error {
 	redact := func(text string) string {
 		for _, secret := range secrets {

@@ -31,7 +31,8 @@ import (
 	"github.com/zue-log/zue/storage/bucket"
 )
 
-// addressingVariable says whether the bucket's name goes into the path or into the host name. The AWS SDK for Go has no such setting.
+// addressingVariable is the environment variable that chooses between path-style and virtual-hosted S3 URLs. The AWS
+// SDK for Go has no such setting.
 const addressingVariable = "AWS_S3_ADDRESSING_STYLE"
 
 var (
@@ -40,8 +41,8 @@ var (
 	errNoNextPage = errors.New("the listing is incomplete, but does not say where it continues")
 )
 
-// s3Service is a bucket behind the S3 API. It sends the plainest form of each request, because the SDK's defaults follow Amazon's
-// newest features, which other providers refuse. docs/guides/providers.md lists the differences.
+// s3Service is a bucket behind the S3 API. It sends the plainest form of each request, because the SDK's defaults
+// follow Amazon's newest features, which other providers refuse. docs/guides/providers.md lists the differences.
 type s3Service struct {
 	client      *s3.Client
 	name        string
@@ -53,11 +54,12 @@ type s3Service struct {
 	listV1      fallback // listings use ListObjects instead of ListObjectsV2
 }
 
-// fallback remembers that a provider needs the alternative form of a request.
+// fallback remembers that an S3-compatible provider rejects the usual form of a request and needs an alternative, such
+// as ListObjects instead of ListObjectsV2.
 type fallback struct{ needed atomic.Bool }
 
-// run makes a request in its usual form, and in the alternative form if isRefusal accepts the error. Once the alternative has succeeded,
-// later calls use it at once.
+// run makes a request in its usual form, and in the alternative form if isRefusal accepts the error. Once the
+// alternative has succeeded, later calls use it at once.
 func (f *fallback) run(isRefusal func(error) bool, request func(alternative bool) error) error {
 	if !f.needed.Load() {
 		if err := request(false); !isRefusal(err) {
@@ -71,12 +73,15 @@ func (f *fallback) run(isRefusal func(error) bool, request func(alternative bool
 	return nil
 }
 
-// refusesPathStyle recognizes the errors with which Alibaba, Tencent and Huawei ask for the bucket's name in the host name.
+// refusesPathStyle recognizes the errors with which Alibaba, Tencent and Huawei ask for the bucket's name in the host
+// name.
 func refusesPathStyle(err error) bool {
-	return responseIn(err).hasCode("SecondLevelDomainForbidden", "PathStyleDomainForbidden", "VirtualHostDomainRequired")
+	return responseIn(err).hasCode(
+		"SecondLevelDomainForbidden", "PathStyleDomainForbidden", "VirtualHostDomainRequired")
 }
 
-// refusesForm reports whether a provider may have objected to the form of a request. Providers do not agree on an error code for that.
+// refusesForm reports whether a provider may have objected to the form of a request. Providers do not agree on an error
+// code for that.
 func refusesForm(err error) bool {
 	response := responseIn(err)
 	switch response.status {
@@ -89,7 +94,8 @@ func refusesForm(err error) bool {
 func openS3(ctx context.Context, name string, dial dialFunc) (service, error) {
 	client := awshttp.NewBuildableClient().WithTransportOptions(dial.configure)
 	credentials, cfg, err := newS3Credentials(ctx, func(ctx context.Context) (aws.Config, error) {
-		return config.LoadDefaultConfig(ctx, config.WithHTTPClient(client), config.WithLogger(logging.Nop{}), config.WithDefaultRegion("us-east-1"))
+		return config.LoadDefaultConfig(ctx,
+			config.WithHTTPClient(client), config.WithLogger(logging.Nop{}), config.WithDefaultRegion("us-east-1"))
 	})
 	if err != nil {
 		return nil, fmt.Errorf("read the configuration of the AWS SDK: %w", err)
@@ -109,7 +115,8 @@ func openS3(ctx context.Context, name string, dial dialFunc) (service, error) {
 }
 
 func (s *s3Service) configure(o *s3.Options) {
-	// By default, the SDK sends bodies in the aws-chunked encoding with a trailing checksum. Zue's objects have their own checksums.
+	// By default, the SDK sends bodies in the aws-chunked encoding with a trailing checksum. Zue's objects have their
+	// own checksums.
 	o.RequestChecksumCalculation = aws.RequestChecksumCalculationWhenRequired
 	o.ResponseChecksumValidation = aws.ResponseChecksumValidationWhenRequired
 	o.Retryer = aws.NopRetryer{} // see remote.try
@@ -117,12 +124,16 @@ func (s *s3Service) configure(o *s3.Options) {
 	o.Credentials = s.credentials
 	o.HTTPClient = objectClient{o.HTTPClient.Do}
 	o.APIOptions = append(o.APIOptions, func(stack *middleware.Stack) error {
-		return stack.Finalize.Insert(middleware.FinalizeMiddlewareFunc("ZuePortableRequest", makePortable), "Signing", middleware.Before)
+		portable := middleware.FinalizeMiddlewareFunc("ZuePortableRequest", makePortable)
+		return stack.Finalize.Insert(portable, "Signing", middleware.Before)
 	})
 }
 
-// makePortable adjusts a request before it is signed.
-func makePortable(ctx context.Context, in middleware.FinalizeInput, next middleware.FinalizeHandler) (middleware.FinalizeOutput, middleware.Metadata, error) {
+// makePortable adjusts a request's headers and parameters before it is signed, so that S3-compatible providers other
+// than Amazon accept it.
+func makePortable(
+	ctx context.Context, in middleware.FinalizeInput, next middleware.FinalizeHandler,
+) (middleware.FinalizeOutput, middleware.Metadata, error) {
 	request := in.Request.(*smithyhttp.Request)
 	// Google and many proxies change or drop these headers, which would invalidate the signature.
 	for _, header := range []string{"Accept-Encoding", "Amz-Sdk-Invocation-Id", "Amz-Sdk-Request"} {
@@ -142,7 +153,9 @@ func makePortable(ctx context.Context, in middleware.FinalizeInput, next middlew
 
 // withPayloadHash signs a request with the given hash, so that the SDK does not try to read the body twice.
 func withPayloadHash(hash string) func(*s3.Options) {
-	set := func(ctx context.Context, in middleware.FinalizeInput, next middleware.FinalizeHandler) (middleware.FinalizeOutput, middleware.Metadata, error) {
+	set := func(
+		ctx context.Context, in middleware.FinalizeInput, next middleware.FinalizeHandler,
+	) (middleware.FinalizeOutput, middleware.Metadata, error) {
 		return next.HandleFinalize(v4.SetPayloadHash(ctx, hash), in)
 	}
 	return s3.WithAPIOptions(func(stack *middleware.Stack) error {
@@ -185,8 +198,8 @@ func (s *s3Service) authenticate(ctx context.Context, refused bool) ([]string, e
 	return append(secrets, c.SessionToken, c.SecretAccessKey, c.AccessKeyID), err
 }
 
-// put sends the hashes of the body only to providers that demand them, as Amazon does for a bucket with Object Lock. The hashes go
-// into headers, so computing them means reading the source twice.
+// put sends the hashes of the body only to providers that demand them, as Amazon does for a bucket with Object Lock.
+// The hashes go into headers, so computing them means reading the source twice.
 func (s *s3Service) put(ctx context.Context, key string, size int64, write func(io.Writer) error) error {
 	return s.digests.run(refusesForm, func(withDigests bool) error {
 		in := &s3.PutObjectInput{Bucket: &s.name, Key: &key, ContentLength: &size}
@@ -241,7 +254,8 @@ func (s *s3Service) deleteBatch(ctx context.Context, keys []string) map[string]b
 	}
 	var out *s3.DeleteObjectsOutput
 	err := s.call(func(addressing func(*s3.Options)) (err error) {
-		out, err = s.client.DeleteObjects(ctx, in, addressing, s3.WithAPIOptions(smithyhttp.AddContentChecksumMiddleware))
+		out, err = s.client.DeleteObjects(ctx, in, addressing,
+			s3.WithAPIOptions(smithyhttp.AddContentChecksumMiddleware))
 		return err
 	})
 	if err != nil {
@@ -254,7 +268,8 @@ func (s *s3Service) deleteBatch(ctx context.Context, keys []string) map[string]b
 	return deleted
 }
 
-// list starts again from the beginning if it falls back to version 1 in the middle of a listing. remote.List removes the duplicates.
+// list returns one page of a listing. If it has to fall back from ListObjectsV2 to ListObjects midway, it starts again
+// from the beginning, and remote.List removes the duplicates.
 func (s *s3Service) list(ctx context.Context, prefix, after string, token pageToken) (p page, err error) {
 	err = s.listV1.run(refusesForm, func(v1 bool) error {
 		return s.call(func(addressing func(*s3.Options)) (err error) {
@@ -269,7 +284,9 @@ func (s *s3Service) list(ctx context.Context, prefix, after string, token pageTo
 	return p, err
 }
 
-func (s *s3Service) listObjectsV2(ctx context.Context, prefix, after, token string, addressing func(*s3.Options)) (page, error) {
+func (s *s3Service) listObjectsV2(
+	ctx context.Context, prefix, after, token string, addressing func(*s3.Options),
+) (page, error) {
 	in := &s3.ListObjectsV2Input{Bucket: &s.name, Prefix: &prefix, ContinuationToken: optional(token)}
 	if token == "" {
 		in.StartAfter = optional(after)
@@ -292,8 +309,11 @@ func (s *s3Service) listObjectsV2(ctx context.Context, prefix, after, token stri
 	return p, nil
 }
 
-func (s *s3Service) listObjectsV1(ctx context.Context, prefix, marker string, addressing func(*s3.Options)) (page, error) {
-	out, err := s.client.ListObjects(ctx, &s3.ListObjectsInput{Bucket: &s.name, Prefix: &prefix, Marker: optional(marker)}, addressing)
+func (s *s3Service) listObjectsV1(
+	ctx context.Context, prefix, marker string, addressing func(*s3.Options),
+) (page, error) {
+	in := &s3.ListObjectsInput{Bucket: &s.name, Prefix: &prefix, Marker: optional(marker)}
+	out, err := s.client.ListObjects(ctx, in, addressing)
 	if err != nil {
 		return page{}, err
 	}
@@ -316,12 +336,17 @@ func (s *s3Service) listObjectsV1(ctx context.Context, prefix, marker string, ad
 func listedObjects(contents []types.Object, encoding types.EncodingType) []bucket.Object {
 	objects := make([]bucket.Object, len(contents))
 	for i, o := range contents {
-		objects[i] = bucket.Object{Key: decodeKey(valueOf(o.Key), encoding), Size: valueOf(o.Size), Modified: valueOf(o.LastModified)}
+		objects[i] = bucket.Object{
+			Key:      decodeKey(valueOf(o.Key), encoding),
+			Size:     valueOf(o.Size),
+			Modified: valueOf(o.LastModified),
+		}
 	}
 	return objects
 }
 
-// decodeKey decodes a listed key if the listing says that it is URL-encoded. Zue never asks for that, because many providers get it wrong.
+// decodeKey decodes a listed key if the listing says that it is URL-encoded. Zue never asks for that, because many
+// providers get it wrong.
 func decodeKey(key string, encoding types.EncodingType) string {
 	if decoded, err := url.QueryUnescape(key); err == nil && encoding == types.EncodingTypeUrl {
 		return decoded

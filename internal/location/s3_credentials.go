@@ -15,23 +15,28 @@ import (
 	"golang.org/x/sync/semaphore"
 )
 
-// refusalInterval is the least time between two reloads because of refused requests. Without it, a missing permission would start
-// credential_process, or call STS, for each request.
+// refusalInterval is the least time between two reloads because of refused requests. Without it, a missing permission
+// would start credential_process, or call STS, for each request.
 const refusalInterval = 5 * time.Second
 
-// s3Credentials follows the rotation of keys. The SDK renews only credentials that state when they expire, and reads its files only once.
+// s3Credentials is a credentials provider that picks up rotated keys without a restart. The AWS SDK itself renews only
+// credentials that state when they expire, and reads its files only once.
 type s3Credentials struct {
-	load    func(context.Context) (aws.Config, error)
-	paths   [2]string                  // of the credentials file and the config file
-	current atomic.Pointer[aws.Config] // only its credentials are used, so that an edit cannot move a running server to another endpoint
+	load  func(context.Context) (aws.Config, error)
+	paths [2]string // of the credentials file and the config file
+	// Only the credentials of current are used, so that an edit cannot move a running server to another endpoint.
+	current atomic.Pointer[aws.Config]
 
 	reloading   *semaphore.Weighted // guards the fields below; unlike with a mutex, a request can stop waiting for it
 	contents    [2]string           // of the files at the last load
 	lastRefusal time.Time           // that has caused a reload
 }
 
-// newS3Credentials also returns the configuration that it has loaded.
-func newS3Credentials(ctx context.Context, load func(context.Context) (aws.Config, error)) (*s3Credentials, aws.Config, error) {
+// newS3Credentials loads the AWS configuration, and returns it with a provider that calls load again when the
+// credentials change.
+func newS3Credentials(
+	ctx context.Context, load func(context.Context) (aws.Config, error),
+) (*s3Credentials, aws.Config, error) {
 	c := &s3Credentials{load: load, reloading: semaphore.NewWeighted(1), paths: [2]string{
 		cmp.Or(os.Getenv("AWS_SHARED_CREDENTIALS_FILE"), config.DefaultSharedCredentialsFilename()),
 		cmp.Or(os.Getenv("AWS_CONFIG_FILE"), config.DefaultSharedConfigFilename()),
@@ -42,7 +47,8 @@ func newS3Credentials(ctx context.Context, load func(context.Context) (aws.Confi
 	return c, cfg, err
 }
 
-// readFiles returns the contents of the files. Their sizes and times would not show each change, because all keys have the same length.
+// readFiles returns the contents of the AWS credentials and config files, to detect changes. Sizes and modification
+// times would miss some changes, because all keys have the same length.
 func (c *s3Credentials) readFiles() (contents [2]string) {
 	for i, path := range c.paths {
 		data, _ := os.ReadFile(path) // both files are optional
@@ -51,8 +57,8 @@ func (c *s3Credentials) readFiles() (contents [2]string) {
 	return contents
 }
 
-// reload loads the credentials again if a file has changed, or if the provider has refused them. If that yields no credentials, for
-// example because a file is half written, the previous ones stay in use.
+// reload loads the credentials again if a file has changed, or if the provider has refused them. If that yields no
+// credentials, for example because a file is half written, the previous ones stay in use.
 func (c *s3Credentials) reload(ctx context.Context, refused bool) {
 	if c.reloading.Acquire(ctx, 1) != nil {
 		return
@@ -92,7 +98,8 @@ func (c *s3Credentials) Retrieve(ctx context.Context) (aws.Credentials, error) {
 		return credentials, errors.New("credential_process has failed, or has printed something other than credentials")
 	}
 	if err != nil { // not wrapped, because remote.explain would keep only the network error inside
-		return credentials, fmt.Errorf("no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give the machine a role: %v", err)
+		return credentials, fmt.Errorf(
+			"no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give the machine a role: %v", err)
 	}
 	return credentials, nil
 }

@@ -18,7 +18,7 @@ import (
 	"time"
 )
 
-// nodeURI is the alternative name that marks the certificate of a node.
+// nodeURI, "zue:node", is the subject alternative name that marks a certificate as belonging to a node of the cluster.
 var nodeURI = url.URL{Scheme: "zue", Opaque: "node"}
 
 // IsNode reports whether a certificate names its holder as a node. It does not verify the certificate.
@@ -29,28 +29,28 @@ func IsNode(c *x509.Certificate) bool {
 // Pair is a certificate and its private key, both as PEM.
 type Pair struct{ Cert, Key []byte }
 
-// NewCA returns a new authority that is valid until expires.
+// NewCA returns a new self-signed certificate authority that is valid until expires.
 func NewCA(expires time.Time) (Pair, error) {
 	template := &x509.Certificate{
-		Subject: pkix.Name{CommonName: "Zue authority " + rand.Text()[:8]}, NotAfter: expires,
+		Subject: pkix.Name{CommonName: "Zue CA " + rand.Text()[:8]}, NotAfter: expires,
 		IsCA: true, BasicConstraintsValid: true, MaxPathLenZero: true, KeyUsage: x509.KeyUsageCertSign,
 	}
 	return sign(template, template, nil)
 }
 
-// Request describes a certificate.
+// Request describes a certificate to issue.
 type Request struct {
 	Subject pkix.Name // its CommonName is "Zue" if it is empty
 	Hosts   []string  // names and IP addresses
-	Node    bool      // see IsNode
+	Node    bool      // marks the holder as a node of the cluster: see IsNode
 	Expires time.Time
 }
 
-// Issue returns a certificate for servers and clients, signed by an authority.
-func Issue(authority Pair, r Request) (Pair, error) {
-	parent, err := tls.X509KeyPair(authority.Cert, authority.Key)
+// Issue returns a new key and a certificate signed by ca, which is valid for both server and client authentication.
+func Issue(ca Pair, r Request) (Pair, error) {
+	parent, err := tls.X509KeyPair(ca.Cert, ca.Key)
 	if err != nil {
-		return Pair{}, fmt.Errorf("read the authority: %w", err)
+		return Pair{}, fmt.Errorf("read the certificate authority: %w", err)
 	}
 	r.Subject.CommonName = cmp.Or(r.Subject.CommonName, "Zue")
 	template := &x509.Certificate{
@@ -70,7 +70,7 @@ func Issue(authority Pair, r Request) (Pair, error) {
 	return sign(template, parent.Leaf, parent.PrivateKey)
 }
 
-// sign creates a key and its certificate. Without a signer, the new key signs.
+// sign creates a key and its certificate. If signer is nil, the certificate is self-signed.
 func sign(template, parent *x509.Certificate, signer crypto.PrivateKey) (Pair, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -88,5 +88,8 @@ func sign(template, parent *x509.Certificate, signer crypto.PrivateKey) (Pair, e
 	if err != nil {
 		return Pair{}, fmt.Errorf("encode a key: %w", err)
 	}
-	return Pair{pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: encoded})}, nil
+	return Pair{
+		Cert: pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}),
+		Key:  pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: encoded}),
+	}, nil
 }

@@ -11,8 +11,8 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// DocsCommand returns the hidden command "docs <directory>". It writes the man pages of all commands of the program, and
-// its completions for bash, zsh and fish. The packages contain these files.
+// DocsCommand returns the hidden command "docs <directory>". It writes the man pages of all commands of the program,
+// and its completions for bash, zsh and fish. The packages contain these files.
 func DocsCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:    "docs <directory>",
@@ -25,7 +25,8 @@ func DocsCommand() *cobra.Command {
 	}
 }
 
-// writeDocs writes the files to dir. It changes the texts of the commands.
+// writeDocs writes the man pages and shell completions of root to dir. As a side effect, it escapes the help texts of
+// all commands for Markdown.
 func writeDocs(root *cobra.Command, dir string) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
@@ -44,7 +45,8 @@ func writeDocs(root *cobra.Command, dir string) error {
 	root.DisableAutoGenTag = true
 	escapeTexts(root)
 	// The date is that of SOURCE_DATE_EPOCH, if it is set.
-	if err := doc.GenManTree(root, &doc.GenManHeader{Section: "1", Source: "Zue " + version, Manual: "Zue"}, dir); err != nil {
+	header := &doc.GenManHeader{Section: "1", Source: "Zue " + version, Manual: "Zue"}
+	if err := doc.GenManTree(root, header, dir); err != nil {
 		return fmt.Errorf("write the man pages: %w", err)
 	}
 	return nil

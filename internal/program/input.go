@@ -8,8 +8,9 @@ import (
 	"strings"
 )
 
-// Interruptible returns a reader of r whose Read fails with the context's error when ctx ends, also while it waits for a
-// terminal or a pipe. The read from r then goes on, and its data is lost: use it only in a program that ends with ctx.
+// Interruptible wraps r so that Read fails with the context's error when ctx ends, even while it is blocked on a
+// terminal or a pipe. The underlying read continues and its data is lost, so use it only in a program that exits when
+// ctx ends.
 func Interruptible(ctx context.Context, r io.Reader) io.Reader {
 	return &interruptible{ctx: ctx, r: r, buffer: make([]byte, 64<<10)}
 }
@@ -40,7 +41,8 @@ func (i *interruptible) Read(p []byte) (int, error) {
 	}
 }
 
-// FirstLine returns the first line of a file that is not empty, without the characters of cutset at its ends.
+// FirstLine reads a password or a key from a file. It returns the first non-empty line, trimmed of the characters in
+// cutset.
 func FirstLine(path, cutset string) (string, error) {
 	b, err := os.ReadFile(FromCaller(path))
 	if err != nil {
@@ -54,7 +56,7 @@ func FirstLine(path, cutset string) (string, error) {
 	return "", fmt.Errorf("read the password or key: %s is empty", path)
 }
 
-// The lengths of a new password, in bytes.
+// The minimum and maximum length of a new password, in bytes.
 const minPassword, MaxPassword = 8, 1024
 
 // CheckPassword returns an error if a new password is too short or too long.

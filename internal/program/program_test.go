@@ -20,7 +20,12 @@ func TestVersion(t *testing.T) {
 func TestDocs(t *testing.T) {
 	t.Setenv("SOURCE_DATE_EPOCH", "1790000000")
 	root := &cobra.Command{Use: "program", Short: "Do things", Version: "1.2.3 (commit 8ff4119)"}
-	sub := &cobra.Command{Use: "copy <from_file> [<to>]", Short: "Copy a file", Long: "copy reads <from_file>.", Run: func(*cobra.Command, []string) {}}
+	sub := &cobra.Command{
+		Use:   "copy <from_file> [<to>]",
+		Short: "Copy a file",
+		Long:  "copy reads <from_file>.",
+		Run:   func(*cobra.Command, []string) {},
+	}
 	sub.Flags().String("limit", "", "copy *at most* this `size`")
 	root.CompletionOptions.DisableDefaultCmd = true
 	root.AddCommand(sub, DocsCommand())
@@ -37,7 +42,12 @@ func TestDocs(t *testing.T) {
 	require.Equal(t, []string{"program-copy.1", "program.1", "program.bash", "program.fish", "program.zsh"}, names)
 	page, err := os.ReadFile(filepath.Join(dir, "program-copy.1"))
 	require.NoError(t, err)
-	for _, text := range []string{`"Sep 2026" "Zue 1.2.3" "Zue"`, `program copy <from_file> [<to>]`, "copy reads <from_file>.", "copy *at most* this"} {
+	for _, text := range []string{
+		`"Sep 2026" "Zue 1.2.3" "Zue"`,
+		`program copy <from_file> [<to>]`,
+		"copy reads <from_file>.",
+		"copy *at most* this",
+	} {
 		require.Contains(t, string(page), text)
 	}
 }

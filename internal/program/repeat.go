@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// Repeat calls do in another goroutine, each time after a pause, until stop is called. stop waits for a call in progress.
+// Repeat calls do in another goroutine, each time after a pause, until stop is called. stop waits for a call in
+// progress.
 func Repeat(pause time.Duration, do func()) (stop func()) {
 	stopped := make(chan struct{})
 	var task sync.WaitGroup

@@ -20,7 +20,8 @@ const (
 	ExitUsage  = 2
 )
 
-// ErrReported makes the exit code 1 without a message, because the printed result has the reason.
+// ErrReported makes the program exit with code 1 without printing an error, for a command whose output already explains
+// the failure.
 var ErrReported = errors.New("the result has the reason")
 
 // UsageError is a mistake in how the program was called.
@@ -36,8 +37,11 @@ func SignalContext() context.Context {
 	return ctx
 }
 
-// Execute runs the command that args select, and returns it. args exclude the program's name. The caller prints the error.
-func Execute(ctx context.Context, root *cobra.Command, args []string, stdout, stderr io.Writer) (*cobra.Command, error) {
+// Execute runs the command that args select, and returns it. args exclude the program's name. The caller prints the
+// error.
+func Execute(
+	ctx context.Context, root *cobra.Command, args []string, stdout, stderr io.Writer,
+) (*cobra.Command, error) {
 	root.SilenceErrors, root.SilenceUsage = true, true
 	root.SetArgs(args)
 	root.SetOut(stdout)
@@ -45,7 +49,8 @@ func Execute(ctx context.Context, root *cobra.Command, args []string, stdout, st
 	return root.ExecuteContextC(ctx)
 }
 
-// Report prints the error of a command, if there is one, and returns the exit code. After a [UsageError], it prints usage.
+// Report prints the error of a command, if there is one, and returns the exit code. After a [UsageError], it prints
+// usage.
 func Report(cmd *cobra.Command, err error, usage string) int {
 	switch {
 	case err == nil:
@@ -63,7 +68,8 @@ func Report(cmd *cobra.Command, err error, usage string) int {
 
 // ShortUsage returns the usage of a command with its examples, and without its flags.
 func ShortUsage(cmd *cobra.Command) string {
-	return fmt.Sprintf("Usage:\n  %s\n\nExamples:\n%s\n\n\"%s --help\" shows all flags\n", cmd.UseLine(), cmd.Example, cmd.CommandPath())
+	return fmt.Sprintf("Usage:\n  %s\n\nExamples:\n%s\n\n\"%s --help\" shows all flags\n",
+		cmd.UseLine(), cmd.Example, cmd.CommandPath())
 }
 
 // CheckArgs returns a [UsageError] unless there is one argument for each name.

@@ -1,5 +1,5 @@
-// Package program has what Zue's programs share: exit codes and errors of usage, interruptible input, periodic tasks, the
-// commit in --version, and the hidden command that writes man pages and shell completions.
+// Package program has what Zue's programs share: exit codes and errors of usage, interruptible input, periodic tasks,
+// the commit in --version, and the hidden command that writes man pages and shell completions.
 package program
 
 import (
@@ -9,11 +9,12 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// commit is set by the linker in stamped Bazel builds. In others, it is the name of the variable, in braces.
+// commit is the Git commit, which the linker sets in stamped Bazel builds. In unstamped ones, it is a placeholder in
+// braces.
 var commit string
 
-// Version adds the commit from which the program was built to a version, as in "0.2.0 (commit 8ff4119)". Without a known
-// commit, it returns the version alone.
+// Version adds the commit from which the program was built to a version, as in "0.2.0 (commit 8ff4119)". Without a
+// known commit, it returns the version alone.
 func Version(version string) string {
 	if c := Commit(); c != "" {
 		return version + " (commit " + c + ")"

@@ -12,6 +12,7 @@ import (
 	"github.com/zue-log/zue/internal/program"
 )
 
+// interval is how often a progress bar is redrawn.
 const interval = 100 * time.Millisecond
 
 // IsTerminal reports whether a reader or a writer is a terminal.
@@ -20,8 +21,9 @@ func IsTerminal(stream any) bool {
 	return ok && term.IsTerminal(int(f.Fd()))
 }
 
-// Start draws a bar after the text what, if w is a terminal, until stop is called. Another goroutine calls done, which
-// returns how many of size units are done. A size of -1 means unknown, and the unit "" means bytes.
+// Start draws a progress bar on w until stop is called, if w is a terminal. what is the bar's label. A background
+// goroutine polls done, which returns how many of size units are finished. A size of -1 means unknown, and the unit ""
+// means bytes.
 func Start(w io.Writer, what, unit string, size int64, done func() int64) (stop func()) {
 	if !IsTerminal(w) {
 		return func() {}
@@ -29,6 +31,7 @@ func Start(w io.Writer, what, unit string, size int64, done func() int64) (stop 
 	return draw(w, what, unit, size, done)
 }
 
+// draw is like [Start], but also draws if w is not a terminal.
 func draw(w io.Writer, what, unit string, size int64, done func() int64) (stop func()) {
 	options := []progressbar.Option{
 		progressbar.OptionSetWriter(w),
@@ -39,12 +42,13 @@ func draw(w io.Writer, what, unit string, size int64, done func() int64) (stop f
 		progressbar.OptionSetSpinnerChangeInterval(0),
 	}
 	if unit == "" {
-		options = append(options, progressbar.OptionShowBytes(true), progressbar.OptionShowTotalBytes(true), progressbar.OptionUseIECUnits(true))
+		options = append(options, progressbar.OptionShowBytes(true), progressbar.OptionShowTotalBytes(true),
+			progressbar.OptionUseIECUnits(true))
 	} else {
 		options = append(options, progressbar.OptionShowCount(), progressbar.OptionShowIts(),
 			progressbar.OptionSetItsString(unit))
 	}
-	// Errors of the bar are ignored: the work goes on without it.
+	// Errors of the bar are ignored, because the work can continue without it.
 	bar := progressbar.NewOptions64(size, options...)
 	// Start measuring the rate, but draw nothing yet: the first rate needs some time.
 	bar.StartWithoutRender()

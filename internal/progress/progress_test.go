@@ -30,7 +30,8 @@ func TestFirstProgressBarHasARate(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			var out timedWriter
 			started := time.Now()
-			stop := draw(&out, "appending", map[int64]string{-1: "records"}[size], size, func() int64 { return max(5, size/2) })
+			stop := draw(&out, "appending", map[int64]string{-1: "records"}[size], size,
+				func() int64 { return max(5, size/2) })
 			<-time.After(interval * 3 / 2)
 			stop()
 			require.Equal(t, interval, out.first.Sub(started))
@@ -44,7 +45,8 @@ func TestNoBar(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out bytes.Buffer
 		done := func() int64 { return 500 }
-		stopEmpty, stopFile := draw(&out, "appending", "records", 0, done), Start(&out, "appending", "records", 1000, done)
+		stopEmpty, stopFile := draw(&out, "appending", "records", 0, done), Start(&out, "appending",
+			"records", 1000, done)
 		<-time.After(2 * interval)
 		stopEmpty()
 		stopFile()

@@ -16,18 +16,20 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 )
 
-// Decode decodes text that has exactly one JSON object. It refuses what encoding/json would change or ignore: invalid UTF-8, half
-// of a surrogate pair, a repeated member, and a member that is unknown or in the wrong case. Its errors are predicates, such as
-// "is not UTF-8".
+// Decode strictly decodes text, which must be exactly one JSON object, into object. It rejects what encoding/json would
+// silently change or ignore: invalid UTF-8, half of a surrogate pair, a repeated member, and a member that is unknown
+// or in the wrong case. Its error messages, such as "is not UTF-8", are meant to follow a name for the input.
 func Decode(text []byte, object any) error {
 	return describe(text, json.Unmarshal(text, object, json.RejectUnknownMembers(true)))
 }
 
-// DecodeWithIntegers is like [Decode], but accepts the notations of [Integer] for Go's own integer types, too.
+// DecodeWithIntegers is like [Decode], but also accepts whole numbers written like 5.0 or 5e3 for fields of Go's
+// integer types.
 func DecodeWithIntegers(text []byte, object any) error {
 	return describe(text, json.Unmarshal(text, object, json.RejectUnknownMembers(true), anyNotation))
 }
 
+// anyNotation is a decoding option that lets integer fields accept whole numbers written like 5.0 or 5e3.
 var anyNotation = json.WithUnmarshalers(json.UnmarshalFromFunc(func(d *jsontext.Decoder, to any) error {
 	target := reflect.ValueOf(to).Elem()
 	isInteger := target.CanInt() || target.CanUint()
@@ -48,7 +50,7 @@ var anyNotation = json.WithUnmarshalers(json.UnmarshalFromFunc(func(d *jsontext.
 	return nil
 }))
 
-// describe rewords the error of decoding a text. For nil, it returns nil.
+// describe rewords the JSON decoder's error about text for users. It returns nil if err is nil.
 func describe(text []byte, err error) error {
 	if err == nil {
 		return nil
@@ -70,9 +72,17 @@ func describe(text []byte, err error) error {
 
 var errUnknownMember = errors.New("has the unknown member")
 
-var kindNames = map[jsontext.Kind]string{'f': "boolean", 't': "boolean", '"': "string", '0': "number", '{': "object", '[': "array"}
+var kindNames = map[jsontext.Kind]string{
+	'f': "boolean",
+	't': "boolean",
+	'"': "string",
+	'0': "number",
+	'{': "object",
+	'[': "array",
+}
 
-// describeMismatch rewords an error about valid JSON, whose own text names Go's types.
+// describeMismatch rewords an error about valid JSON that does not fit the target struct. The decoder's own message
+// would name Go types.
 func describeMismatch(e *json.SemanticError) error {
 	if e.JSONPointer == "" {
 		return errors.New("must be a JSON object")
@@ -87,7 +97,8 @@ func describeMismatch(e *json.SemanticError) error {
 	return fmt.Errorf("%.100q cannot be a JSON %s", path, kindNames[e.JSONKind])
 }
 
-// base64Text is bytes in canonical base64 (RFC 4648): with padding, without line breaks, and without stray bits in the last digit.
+// base64Text is bytes in canonical base64 (RFC 4648): with padding, without line breaks, and without stray bits in the
+// last digit.
 type base64Text []byte
 
 var strictBase64 = base64.StdEncoding.Strict()
@@ -131,7 +142,8 @@ const SubMillisecondPattern = `[.,][0-9]{3}0*[1-9]`
 
 var subMillisecond = regexp.MustCompile(SubMillisecondPattern)
 
-// parseTimestamp returns the member "timestamp" in milliseconds, or now if the member is missing.
+// parseTimestamp converts the "timestamp" of a JSON record (an RFC 3339 string, a number or null) to Unix milliseconds.
+// It returns now if the member is missing.
 func parseTimestamp(raw jsontext.Value, now int64) (int64, error) {
 	if raw == nil {
 		return now, nil
@@ -149,17 +161,20 @@ func parseTimestamp(raw jsontext.Value, now int64) (int64, error) {
 	var t time.Time
 	switch {
 	case json.Unmarshal(raw, &t) != nil:
-		return 0, fmt.Errorf(`"timestamp":%.50s: must be a time such as "2026-01-05T10:00:00Z", or milliseconds since 1970`, raw)
+		return 0, fmt.Errorf(
+			`"timestamp":%.50s: must be a time such as "2026-01-05T10:00:00Z", or milliseconds since 1970`, raw)
 	case subMillisecond.Match(bytesOf(raw)):
-		return 0, fmt.Errorf(`"timestamp":%.50s: a record stores only milliseconds, so write at most three decimals`, raw)
+		return 0, fmt.Errorf(`"timestamp":%.50s: a record stores only milliseconds, so write at most three decimals`,
+			raw)
 	case t.UnixMilli() == noTimestamp:
-		return 0, fmt.Errorf(`"timestamp":%.50s: this time is reserved for records without a timestamp: write null`, raw)
+		return 0, fmt.Errorf(`"timestamp":%.50s: this time is reserved for records without a timestamp: write null`,
+			raw)
 	}
 	return t.UnixMilli(), nil
 }
 
-// bytesOf returns the bytes for which a valid JSON value stands: nil for null, the content of a string, and the text of any
-// other value. The result may point into raw.
+// bytesOf returns the bytes for which a valid JSON value stands: nil for null, the content of a string, and the text of
+// any other value. The result may point into raw.
 func bytesOf(raw jsontext.Value) []byte {
 	switch {
 	case raw.Kind() == 'n':

@@ -1,4 +1,5 @@
-// Package recordtext writes records as lines of JSON or by a template, and reads the JSON back. docs/guides/records.md describes both forms.
+// Package recordtext writes records as lines of JSON or by a template, and reads the JSON back. docs/guides/records.md
+// describes both forms.
 package recordtext
 
 import (
@@ -17,7 +18,7 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// Record is a record with its place.
+// Record is a record together with its topic and partition.
 type Record struct {
 	batch.Record
 	Topic     string
@@ -25,7 +26,7 @@ type Record struct {
 }
 
 const (
-	// NoPartition is the partition of a parsed record that names none.
+	// NoPartition is the Partition of a parsed record whose JSON does not specify one.
 	NoPartition = -1
 	// noTimestamp is Kafka's timestamp of a record that has none.
 	noTimestamp = -1
@@ -38,14 +39,17 @@ func AppendJSON(dst []byte, r *Record, values ValueFormat) []byte {
 	return append(AppendMembers(append(dst, '{'), r, values, nil), "}\n"...)
 }
 
-// Spill gets the text so far, and returns the slice to which the rest is appended. So it can write the text, and reuse its memory.
-// It sets failed if the text can no longer be written. Then the rest of a long key or value is left out.
+// Spill is a callback that lets a large record be streamed instead of buffered. It receives the text encoded so far,
+// may write it out, and returns the slice to which encoding continues to append. If it sets failed, because the output
+// is broken, the rest of a long key or value is skipped.
 type Spill func(text []byte) (rest []byte, failed bool)
 
-// archivedSegmentBytes is the length of the pieces of a long key or value. Base64 needs a multiple of 3.
-const archivedSegmentBytes = 3 << 10
+// chunkBytes is how many bytes of a long key or value are encoded at a time. It is a multiple of 3, so that base64
+// needs no padding between chunks.
+const chunkBytes = 3 << 10
 
-// AppendMembers appends the members of a record's object, without the braces. Unless spill is nil, it calls it at least once for each 20 KiB.
+// AppendMembers appends a record as the members of a JSON object, without the braces. If spill is not nil, it is called
+// at least once per 20 KiB, so that it can flush the output.
 func AppendMembers(dst []byte, r *Record, values ValueFormat, spill Spill) []byte {
 	dst = AppendMember(dst, "topic", []byte(r.Topic))
 	dst = strconv.AppendInt(append(dst, `,"partition":`...), int64(r.Partition), 10)
@@ -69,6 +73,7 @@ func AppendMembers(dst []byte, r *Record, values ValueFormat, spill Spill) []byt
 	return append(dst, ']')
 }
 
+// appendPair appends the JSON members for the key and the value of a record or a header.
 func appendPair(dst, key, value []byte, values ValueFormat, spill Spill) []byte {
 	dst = appendMember(dst, "key", key, spill)
 	dst = appendValueMembers(append(dst, ','), value, values, spill)
@@ -76,6 +81,7 @@ func appendPair(dst, key, value []byte, values ValueFormat, spill Spill) []byte 
 	return dst
 }
 
+// call passes dst to s, or returns dst unchanged if s is nil.
 func (s Spill) call(dst []byte) (rest []byte, failed bool) {
 	if s == nil {
 		return dst, false
@@ -83,11 +89,13 @@ func (s Spill) call(dst []byte) (rest []byte, failed bool) {
 	return s(dst)
 }
 
-// AppendMember appends a member of a JSON object. nil is null. If the value is not UTF-8, it appends base64, and adds "_base64" to the name.
+// AppendMember appends "name":"value" as a member of a JSON object. A nil value is written as null. A value that is not
+// UTF-8 is written in base64, and "_base64" is added to the name.
 func AppendMember(dst []byte, name string, value []byte) []byte {
 	return appendMember(dst, name, value, nil)
 }
 
+// appendMember is like [AppendMember], but lets spill flush the output within a long value.
 func appendMember(dst []byte, name string, value []byte, spill Spill) []byte {
 	dst = append(append(dst, '"'), name...)
 	if value == nil {
@@ -97,21 +105,22 @@ func appendMember(dst []byte, name string, value []byte, spill Spill) []byte {
 	if !utf8.Valid(value) {
 		dst, encode = append(dst, "_base64"...), base64.StdEncoding.AppendEncode
 	}
-	dst = appendArchivedSegments(append(dst, `":"`...), value, encode, spill)
+	dst = appendChunks(append(dst, `":"`...), value, encode, spill)
 	return append(dst, '"')
 }
 
-// appendArchivedSegments encodes a value piece by piece, and spills after each piece.
-func appendArchivedSegments(dst, value []byte, encode func(dst, piece []byte) []byte, spill Spill) []byte {
-	for piece := range slices.Chunk(value, archivedSegmentBytes) {
+// appendChunks encodes value in chunks, and lets spill flush the output after each one.
+func appendChunks(dst, value []byte, encode func(dst, chunk []byte) []byte, spill Spill) []byte {
+	for chunk := range slices.Chunk(value, chunkBytes) {
 		var failed bool
-		if dst, failed = spill.call(encode(dst, piece)); failed {
+		if dst, failed = spill.call(encode(dst, chunk)); failed {
 			break
 		}
 	}
 	return dst
 }
 
+// appendEscaped appends text with the escapes that a JSON string requires, without the quotes.
 func appendEscaped(dst, text []byte) []byte {
 	const hex = "0123456789abcdef"
 	start := 0
@@ -140,7 +149,8 @@ type pair struct {
 // Object is the JSON of a record, as [Decode] fills it in.
 type Object struct {
 	pair
-	// ValueExact is the text of Value with its original white space: see appendValueMembers.
+	// ValueExact is the text of a JSON Value with its original white space. It is present only if embedding the value
+	// in one line has removed some white space.
 	ValueExact *string        `json:"value_exact"`
 	Topic      jsontext.Value `json:"topic"`
 	Partition  *Integer       `json:"partition"`
@@ -162,7 +172,8 @@ func ParseJSON(line []byte, now int64) (r Record, err error) {
 	return in.Record(now)
 }
 
-// Record returns the record, without topic and offset. Only the value is required; the default of the timestamp is now, in ms.
+// Record converts the decoded JSON to a record, and ignores its topic and offset. Only the value is required. A missing
+// timestamp defaults to now, in Unix milliseconds.
 func (in *Object) Record(now int64) (r Record, err error) {
 	if r.Partition, err = Partition(in.Partition); err != nil {
 		return r, err
@@ -193,7 +204,7 @@ func (in *Object) Record(now int64) (r Record, err error) {
 	return r, nil
 }
 
-// Partition returns the number in the member "partition", or NoPartition for nil.
+// Partition validates the "partition" of a JSON record and returns it, or NoPartition if n is nil.
 func Partition(n *Integer) (int, error) {
 	switch {
 	case n == nil:
@@ -204,6 +215,7 @@ func Partition(n *Integer) (int, error) {
 	return int(*n), nil
 }
 
+// bytes returns the key and the value, each of which may be given as text or as base64, but not both.
 func (p *pair) bytes() (key, value []byte, err error) {
 	switch {
 	case p.Key != nil && p.KeyBase64 != nil, p.Value != nil && p.ValueBase64 != nil:

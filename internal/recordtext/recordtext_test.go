@@ -19,7 +19,8 @@ var order = Record{Topic: "orders", Partition: 2, Record: batch.Record{
 
 func TestJSON(t *testing.T) {
 	require.Equal(t, `{"topic":"orders","partition":2,"offset":41,"timestamp":"2026-01-05T10:00:00.005Z","key":"17","value":"<ä> \"a\"\\\n\u0001",`+
-		`"headers":[{"key":"a","value":""},{"key_base64":"/w==","value":null}]}`+"\n", string(AppendJSON(nil, &order, TextValues)))
+		`"headers":[{"key":"a","value":""},{"key_base64":"/w==","value":null}]}`+"\n",
+		string(AppendJSON(nil, &order, TextValues)))
 	require.Equal(t, `{"topic":"t","partition":0,"offset":0,"timestamp":null,"key":null,"value_base64":"/gA=","headers":[]}`+"\n",
 		string(AppendJSON(nil, &Record{Topic: "t", Record: batch.Record{Timestamp: -1, Value: []byte{0xfe, 0}}}, TextValues)))
 	got, err := ParseJSON([]byte(`{"value":"v"}`), 7)
@@ -89,7 +90,9 @@ func TestJSONValues(t *testing.T) {
 }
 
 func TestExactTimestamps(t *testing.T) {
-	for text, want := range map[string]int64{`9007199254740993.0`: 9007199254740993, `1.5e3`: 1500, `"1970-01-01T01:00:00.005000\u002b01:00"`: 5} {
+	for text, want := range map[string]int64{
+		`9007199254740993.0`: 9007199254740993, `1.5e3`: 1500, `"1970-01-01T01:00:00.005000\u002b01:00"`: 5,
+	} {
 		got, err := ParseJSON([]byte(`{"value":"","timestamp":`+text+`}`), 0)
 		require.NoError(t, err)
 		require.Equal(t, want, got.Timestamp)
@@ -98,7 +101,9 @@ func TestExactTimestamps(t *testing.T) {
 
 // FuzzRoundTrip checks that ParseJSON loses nothing of AppendJSON. The bits of nulls make the key and the value null.
 func FuzzRoundTrip(f *testing.F) {
-	for i, ms := range []int64{0, -1, -2, 1767607200005, 253402300799999, 253402300800000, -62167219200001, math.MaxInt64, math.MinInt64} {
+	for i, ms := range []int64{
+		0, -1, -2, 1767607200005, 253402300799999, 253402300800000, -62167219200001, math.MaxInt64, math.MinInt64,
+	} {
 		f.Add([]byte("\xff\u2028"[:i%5]), []byte("\x00\"\\\t\x7f\ufffd"[:i]), ms, uint8(i))
 	}
 	for value := range jsonValues {
@@ -138,7 +143,9 @@ func TestTemplate(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, want, string(template.Append(nil, &order)))
 	}
-	for text, want := range map[string]string{"{{.Key}}": "has no placeholder", "%v%": "% is not", "%z": "%z is not", `%v\q`: `\q is not an escape`} {
+	for text, want := range map[string]string{
+		"{{.Key}}": "has no placeholder", "%v%": "% is not", "%z": "%z is not", `%v\q`: `\q is not an escape`,
+	} {
 		_, err := ParseTemplate(text)
 		require.ErrorContains(t, err, want)
 	}
@@ -154,15 +161,15 @@ func BenchmarkAppendJSON(b *testing.B) {
 	}
 }
 
-// A long record in pieces has the same text, and no piece is long.
+// A long record in chunks has the same text, and no chunk is long.
 func TestSpill(t *testing.T) {
 	r := &Record{Record: batch.Record{
 		Key: bytes.Repeat([]byte{0xff}, 100_000), Value: bytes.Repeat([]byte("\x00é"), 100_000), Headers: make([]batch.RecordHeader, 5000),
 	}}
 	text := []byte("{")
-	rest := AppendMembers(nil, r, TextValues, func(piece []byte) ([]byte, bool) {
-		require.Less(t, len(piece), 20<<10)
-		text = append(text, piece...)
+	rest := AppendMembers(nil, r, TextValues, func(chunk []byte) ([]byte, bool) {
+		require.Less(t, len(chunk), 20<<10)
+		text = append(text, chunk...)
 		return nil, false
 	})
 	require.True(t, string(AppendJSON(nil, r, TextValues)) == string(text)+string(rest)+"}\n")

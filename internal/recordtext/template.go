@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// Template says how to write a record. Its placeholders come from kcat and rpk.
+// Template is a parsed format string for printing records, such as "%k %v\n". Each element appends one literal or
+// placeholder. The placeholders follow kcat and rpk.
 type Template []func(dst []byte, r *Record) []byte
 
 // Placeholders describes the placeholders of a template, for help texts.
@@ -80,7 +81,7 @@ func ParseTemplate(text string) (t Template, err error) {
 	return t, nil
 }
 
-// Append appends a record.
+// Append appends r to dst, formatted according to the template.
 func (t Template) Append(dst []byte, r *Record) []byte {
 	for _, part := range t {
 		dst = part(dst, r)

@@ -6,7 +6,8 @@ import (
 	"github.com/go-json-experiment/json/jsontext"
 )
 
-// ValueFormat says how the value of a record is written in JSON. The log stores only bytes, so the reader has to choose.
+// ValueFormat says how the value of a record is written in JSON. The log stores only bytes, so the reader has to
+// choose.
 type ValueFormat string
 
 const (
@@ -16,12 +17,13 @@ const (
 	JSONValues ValueFormat = "json"
 )
 
-// maxCheckedForRepeats is the length, in bytes, of the longest value in which embeddable looks for repeated members. That search
-// can need several times the memory of the value.
+// maxCheckedForRepeats is the length, in bytes, of the longest JSON value that is checked for duplicate member names
+// before it is embedded in the output. The check can need several times the memory of the value.
 const maxCheckedForRepeats = 1 << 20
 
-// embeddable reports whether a value can stand in a record's object without quotes. A JSON string cannot, because it would be
-// mistaken for its content, and null would be mistaken for a tombstone.
+// embeddable reports whether a record's value can be written as raw JSON instead of as a quoted string. A value that is
+// itself a JSON string cannot, because it would be mistaken for its content, and null would be mistaken for a
+// tombstone.
 func embeddable(value jsontext.Value) bool {
 	if kind := value.Kind(); kind == '"' || kind == 'n' {
 		return false
@@ -29,12 +31,12 @@ func embeddable(value jsontext.Value) bool {
 	return value.IsValid(jsontext.AllowDuplicateNames(len(value) > maxCheckedForRepeats)) && !tooDeep(value)
 }
 
-// maxEmbeddedDepth limits the nesting of an embedded value, so that one record cannot make a whole response unreadable. The strictest
-// common parser, that of .NET, accepts 64 levels, including those of the response.
+// maxEmbeddedDepth limits the nesting of an embedded value, so that one record cannot make a whole response unreadable.
+// The strictest common parser, that of .NET, accepts 64 levels, including those of the response.
 const maxEmbeddedDepth = 50
 
-// tooDeep reports whether valid JSON is nested deeper than maxEmbeddedDepth. Most values have too few brackets to need the decoder,
-// which allocates: see BenchmarkAppendJSONValue.
+// tooDeep reports whether valid JSON is nested deeper than maxEmbeddedDepth. Most values have too few brackets to need
+// the decoder, which allocates: see BenchmarkAppendJSONValue.
 func tooDeep(value []byte) bool {
 	if bytes.Count(value, []byte("["))+bytes.Count(value, []byte("{")) <= maxEmbeddedDepth {
 		return false
@@ -48,13 +50,14 @@ func tooDeep(value []byte) bool {
 	return true
 }
 
-// appendValueMembers appends the members for the value of a record.
+// appendValueMembers appends a record's value as a JSON member. If the value is embedded as raw JSON and loses white
+// space in the process, a second member, "value_exact", preserves the original bytes.
 func appendValueMembers(dst, value []byte, format ValueFormat, spill Spill) []byte {
 	if format != JSONValues || !embeddable(value) {
 		return appendMember(dst, "value", value, spill)
 	}
 	trimmed := bytes.TrimSpace(value)
-	dst = appendArchivedSegments(append(dst, `"value":`...), trimmed, appendWithoutLineBreaks, spill)
+	dst = appendChunks(append(dst, `"value":`...), trimmed, appendWithoutLineBreaks, spill)
 	lostWhiteSpace := len(trimmed) < len(value) || bytes.ContainsAny(value, "\r\n")
 	if lostWhiteSpace {
 		dst = appendMember(append(dst, ','), "value_exact", value, spill)
@@ -62,7 +65,8 @@ func appendValueMembers(dst, value []byte, format ValueFormat, spill Spill) []by
 	return dst
 }
 
-// appendWithoutLineBreaks keeps a record on one line. In valid JSON, line breaks occur only between tokens.
+// appendWithoutLineBreaks appends JSON text without its line breaks, to keep a record on one line. This is safe because
+// valid JSON has line breaks only between tokens.
 func appendWithoutLineBreaks(dst, text []byte) []byte {
 	for _, c := range text {
 		if c != '\r' && c != '\n' {

@@ -1,5 +1,5 @@
-// Package units has the one style in which Zue's programs read and write durations, times, sizes and numbers of things. Its errors name
-// the valid forms, as in "must be a size, such as 500".
+// Package units parses and formats durations, times, sizes and counts, so that all of Zue's programs use the same
+// style. Its errors name the valid forms, as in "must be a size, such as 500".
 package units
 
 import (
@@ -18,8 +18,9 @@ const day = 24 * time.Hour
 
 var (
 	errDuration = errors.New("must be a duration, such as 10s, 2h or 7d")
-	errTime     = errors.New("must be a time, such as 2026-01-05T10:00:00Z or 2026-01-05, or a duration before now, such as 2h or 7d")
-	errSize     = errors.New("must be a size, such as 500, 64KiB or 10GB")
+	errTime     = errors.New(
+		"must be a time, such as 2026-01-05T10:00:00Z or 2026-01-05, or a duration before now, such as 2h or 7d")
+	errSize = errors.New("must be a size, such as 500, 64KiB or 10GB")
 
 	weeksAndDays = regexp.MustCompile(`^(?:([\d.]+)w)?(?:([\d.]+)d)?([\d.].*)?$`)
 )
@@ -48,7 +49,8 @@ func ParseDuration(text string) (time.Duration, error) {
 	return sum, nil
 }
 
-// Duration returns text such as "7d", "1h30m" or "250ms", which ParseDuration reads. It omits fractions of a millisecond.
+// Duration returns text such as "7d", "1h30m" or "250ms", which ParseDuration reads. It omits fractions of a
+// millisecond.
 func Duration(d time.Duration) (text string) {
 	if d >= day {
 		text, d = fmt.Sprint(int64(d/day), "d"), d%day
@@ -67,7 +69,8 @@ func Duration(d time.Duration) (text string) {
 
 // ParseTime parses a time, or a duration before now. A time without a zone is local.
 func ParseTime(text string) (time.Time, error) {
-	for _, layout := range []string{time.RFC3339, "2006-01-02T15:04:05", "2006-01-02T15:04", time.DateTime, time.DateOnly} {
+	layouts := []string{time.RFC3339, "2006-01-02T15:04:05", "2006-01-02T15:04", time.DateTime, time.DateOnly}
+	for _, layout := range layouts {
 		if t, err := time.ParseInLocation(layout, text, time.Local); err == nil {
 			return t, nil
 		}

@@ -1,12 +1,13 @@
 package api
 
-// ResetGroup changes all selected offsets or none. It needs the permission read on the group and on the topics.
+// ResetGroup resets a group's committed offsets atomically. It requires the read permission on the group and on the
+// topics.
 //
-// It refuses an offset that the argument spells out and that the partition does not have, because a typing error must not skip a backlog.
-// An offset that the server computes stops at the log start offset, or at the last stable offset.
+// An explicit offset outside the partition's range is rejected, so that a typo cannot skip a backlog. An offset that
+// the server computes, for example from a shift, is clamped between the log start offset and the last stable offset.
 var ResetGroup = Op[Reset, ResetResult]{
 	Name: "group.reset", HTTP: "POST /v1/groups/{group}/reset", OnLeader: true,
-	Summary: "Let a group without members continue at other offsets",
+	Summary: "Reset the offsets of a group that has no members",
 }
 
 // The positions that [Reset.To] can name.
@@ -15,7 +16,8 @@ const (
 	Latest   = "latest"
 )
 
-// Reset moves a group. It has exactly one of To, Shift, ToGroup and Offsets.
+// Reset is the argument of [ResetGroup], and says where a group should continue reading. Exactly one of To, Shift,
+// ToGroup and Offsets must be set.
 type Reset struct {
 	Group string `json:"group" alias:"name" maxLength:"1024" example:"billing"`
 
@@ -33,10 +35,10 @@ type Reset struct {
 	DryRun bool `json:"dry_run,omitempty" doc:"Only show the changes."`
 }
 
-// Repeatable implements [Repeater]: a second shift would move the group twice.
+// Repeatable implements [Repeater]. Retrying a relative shift is not safe, because it could move the offsets twice.
 func (r Reset) Repeatable() bool { return r.Shift == nil || r.DryRun }
 
-// NewOffset is an offset at which a group continues.
+// NewOffset is the committed offset that a reset sets for one partition.
 type NewOffset struct {
 	Topic     string `json:"topic" pattern:"^[a-zA-Z0-9._-]{1,249}$" patternDescription:"up to 249 letters, digits, dots, _ and -"`
 	Partition int32  `json:"partition" minimum:"0" maximum:"2147483647"`

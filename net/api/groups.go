@@ -7,7 +7,8 @@ const (
 	ShareGroup    = "share"
 )
 
-// MaxGroupMembers and MaxGroupOffsets bound a [Group]. The latter also bounds its members' partitions and topics, and a [Reset].
+// MaxGroupMembers and MaxGroupOffsets limit the members and offsets listed in a [Group]. MaxGroupOffsets also limits
+// the listed partitions and topics of the members, and the offsets in a [Reset].
 const (
 	MaxGroupMembers = 1000
 	MaxGroupOffsets = 10_000
@@ -44,7 +45,8 @@ type GroupSummary struct {
 	Hidden  int      `json:"hidden_offsets,omitempty" doc:"The number of offsets that the lag leaves out, because the user may not describe their topics."`
 }
 
-// DescribeGroup needs the permission describe on the group. It leaves out the topics that the user may not describe.
+// DescribeGroup returns a group's members, offsets and lag. It requires the describe permission on the group, and omits
+// topics that the user may not describe.
 var DescribeGroup = Op[GroupSelection, Group]{
 	Name: "group.describe", HTTP: "GET /v1/groups/{group}", OnLeader: true,
 	Summary: "Describe a group",
@@ -102,20 +104,20 @@ type Subscription struct {
 type GroupOffset struct {
 	Topic     string      `json:"topic"`
 	Partition int32       `json:"partition"`
-	Offset    uint64      `json:"offset" doc:"The group continues there. For a share group, the first offset that is not done."`
-	End       uint64      `json:"end" doc:"The partition's stable end, or its end for a share group with read_uncommitted."`
+	Offset    uint64      `json:"offset" doc:"The committed offset. For a share group, the first offset that is not done."`
+	End       uint64      `json:"end" doc:"The partition's last stable offset, or its end offset for a share group with read_uncommitted."`
 	Lag       uint64      `json:"lag" doc:"For a share group, the offsets that are not done."`
 	Queue     *QueueState `json:"queue,omitempty" doc:"Only for a share group."`
 	Metadata  string      `json:"metadata,omitempty" doc:"What the client has committed with the offset. Only if the request names a topic."`
 }
 
-// QueueState is the part of a [GroupOffset] that only a share group has.
+// QueueState counts a share group's unfinished and failed records in one partition.
 type QueueState struct {
-	Locked  int      `json:"locked" doc:"Records that workers have now."`
+	Locked  int      `json:"locked" doc:"Records that are locked by workers."`
 	Delayed int      `json:"delayed" doc:"Records that wait for a retry."`
 	Dropped uint64   `json:"dropped" doc:"Records that were given up without a dead letter, and neither redriven nor forgotten since."`
 	Dead    int      `json:"unwritten_dead_letters" doc:"Records that wait for their dead letters."`
-	Age     *float64 `json:"oldest_age_seconds" doc:"Of the first record that is not done. null without one, or after 64 MiB of reads."`
+	Age     *float64 `json:"oldest_age_seconds" doc:"The age of the first unfinished record. null if there is none, or if the request has already read 64 MiB."`
 }
 
 // LagSample is the lag of a group at one time.
@@ -124,7 +126,8 @@ type LagSample struct {
 	Lag  uint64 `json:"lag"`
 }
 
-// DeleteGroup needs the permission delete on the group. The settings of its name stay.
+// DeleteGroup deletes a group that has no members, but keeps the settings stored under its name. It requires the delete
+// permission on the group.
 var DeleteGroup = Op[GroupName, None]{
 	Name: "group.delete", HTTP: "DELETE /v1/groups/{group}", OnLeader: true,
 	Summary: "Delete a group without members",
@@ -135,7 +138,8 @@ type GroupName struct {
 	Group string `json:"group" alias:"name" maxLength:"1024" example:"billing"`
 }
 
-// DeleteGroupOffsets needs the permission delete on the group, and read on the topic. No member may read the topic.
+// DeleteGroupOffsets deletes a group's offsets in a topic to which no member subscribes. It requires the delete
+// permission on the group, and read on the topic.
 var DeleteGroupOffsets = Op[GroupTopic, None]{
 	Name: "group.delete-offsets", HTTP: "DELETE /v1/groups/{group}/offsets/{topic}", OnLeader: true,
 	Summary: "Delete a group's offsets in a topic",
@@ -147,7 +151,8 @@ type GroupTopic struct {
 	Topic string `json:"topic" pattern:"^[a-zA-Z0-9._-]{1,249}$" patternDescription:"up to 249 letters, digits, dots, _ and -" example:"orders"`
 }
 
-// DescribeGroupSettings needs the permission describe-configs on the group, which need not exist.
+// DescribeGroupSettings returns the settings of a group, which need not exist. It requires the describe-configs
+// permission on the group.
 var DescribeGroupSettings = Op[GroupName, GroupSettings]{
 	Name: "group.settings", HTTP: "GET /v1/groups/{group}/settings", OnLeader: true,
 	Summary: "Show the settings of a group",
@@ -165,16 +170,17 @@ type GroupSetting struct {
 	Default    string `json:"default"`
 	Doc        string `json:"doc"`
 	Type       string `json:"type" enum:"number,boolean,text"`
-	Overridden bool   `json:"overridden" doc:"The group has set the value."`
+	Overridden bool   `json:"overridden" doc:"The group overrides the default."`
 }
 
-// AlterGroup needs the permission alter-configs on the group, which need not exist, and write on a topic for dead letters.
+// AlterGroup changes the settings of a group, which need not exist. It requires the alter-configs permission on the
+// group and, to set a dead-letter topic, write on that topic.
 var AlterGroup = Op[GroupChange, None]{
 	Name: "group.alter", HTTP: "PATCH /v1/groups/{group}/settings", OnLeader: true,
 	Summary: "Change the settings of a group",
 }
 
-// GroupChange changes settings of a group, all or none.
+// GroupChange is the argument of [AlterGroup]. Its settings are changed atomically.
 type GroupChange struct {
 	Group    string             `json:"group" alias:"name" maxLength:"1024" example:"billing"`
 	Settings map[string]*string `json:"settings,omitempty" maxProperties:"64" doc:"null restores the default."`

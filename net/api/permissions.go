@@ -5,10 +5,10 @@ import (
 	"fmt"
 )
 
-// Permission is what a grant allows.
+// Permission is something that a user may be allowed to do, like an ACL operation in Kafka.
 type Permission uint8
 
-// The rights. The first four include PermissionDescribe, and PermissionAdmin includes all others.
+// The permissions. PermissionRead and PermissionWrite imply PermissionDescribe, and PermissionAdmin implies all others.
 const (
 	// PermissionDescribe allows seeing the partitions, offsets and settings of a topic.
 	PermissionDescribe Permission = 1 + iota
@@ -19,7 +19,7 @@ const (
 	// PermissionAdmin allows creating, changing, trimming and deleting topics. On "*", it allows everything.
 	PermissionAdmin
 
-	// The other rights are the parts of PermissionAdmin that Kafka's ACLs can allow one by one.
+	// The other permissions are the parts of PermissionAdmin that Kafka's ACLs can allow one by one.
 
 	// PermissionCreate allows creating topics.
 	PermissionCreate
@@ -33,20 +33,21 @@ const (
 	PermissionAlterConfigs
 	// PermissionIdempotentWrite on the cluster allows getting the id of a producer.
 	PermissionIdempotentWrite
-	// PermissionClusterAction on the cluster is the right of Kafka's own nodes.
+	// PermissionClusterAction corresponds to CLUSTER_ACTION, which Kafka's brokers need for requests to each other.
 	PermissionClusterAction
 
-	// MaxPermission is the last right.
+	// MaxPermission is the highest valid Permission.
 	MaxPermission = PermissionClusterAction
 )
 
-// String returns the name of the right, such as "read".
+// String returns the name of the permission, such as "read".
 func (r Permission) String() string {
 	if r < PermissionDescribe || r > MaxPermission {
-		return fmt.Sprintf("right %d", uint8(r))
+		return fmt.Sprintf("permission %d", uint8(r))
 	}
 	return [...]string{
-		"describe", "read", "write", "admin", "create", "delete", "alter", "describe-configs", "alter-configs", "idempotent-write", "cluster-action",
+		"describe", "read", "write", "admin", "create", "delete", "alter", "describe-configs", "alter-configs",
+		"idempotent-write", "cluster-action",
 	}[r-1]
 }
 
@@ -58,9 +59,9 @@ var ErrUnknownPermission = errors.New("unknown permission")
 
 // UnmarshalText implements encoding.TextUnmarshaler.
 func (r *Permission) UnmarshalText(text []byte) error {
-	for right := PermissionDescribe; right <= MaxPermission; right++ {
-		if right.String() == string(text) {
-			*r = right
+	for permission := PermissionDescribe; permission <= MaxPermission; permission++ {
+		if permission.String() == string(text) {
+			*r = permission
 			return nil
 		}
 	}
@@ -68,19 +69,21 @@ func (r *Permission) UnmarshalText(text []byte) error {
 }
 
 const (
-	// GroupPrefix starts the pattern of a grant on consumer groups, and ClusterPrefix that of an ACL on the cluster.
+	// GroupPrefix marks a [Grant.Pattern] that applies to groups, as in "group:billing". ClusterPrefix marks one that
+	// applies to the cluster.
 	GroupPrefix, ClusterPrefix = "group:", "cluster:"
 	// TransactionPrefix starts the pattern of a grant on transactional ids.
 	TransactionPrefix = "transaction:"
-	// Everyone is the name under which the ACLs for all users are kept.
+	// Everyone is the user name under which ACLs that apply to all users are stored.
 	Everyone = "*"
 )
 
-// Grant is a right on topics, on consumer groups, on transactional ids or on the cluster.
+// Grant is a permission on topics, on consumer groups, on transactional ids or on the cluster.
 type Grant struct {
 	Permission Permission `json:"permission" enum:"describe,read,write,admin,create,delete,alter,describe-configs,alter-configs,idempotent-write,cluster-action"`
-	Pattern    string     `json:"on" doc:"A topic, or a prefix and *. It begins with group:, transaction: or cluster: for these."`
-	// ACL marks a grant that allows only what an ACL of Kafka allows. On topics, it includes no rights on groups or on the cluster.
-	// Only ACLs can have the rights after PermissionAdmin, and be granted to a name that is not a user yet.
-	ACL bool `json:"acl" required:"false" doc:"It is an ACL, as Kafka's tools make them."`
+	Pattern    string     `json:"on" doc:"A name, or a prefix followed by *. It refers to topics unless it begins with group:, transaction: or cluster:."`
+	// ACL gives the grant exactly the meaning of a Kafka ACL, so a grant on topics implies no permissions on groups or
+	// on the cluster. Only ACLs can use the fine-grained permissions from PermissionCreate on, or name a user who does
+	// not exist yet.
+	ACL bool `json:"acl" required:"false" doc:"The grant is a Kafka ACL, as created by Kafka's tools."`
 }

@@ -10,16 +10,17 @@ type Status struct {
 	Storage  string  `json:"storage_version"`
 	Protocol int     `json:"protocol_version"`
 	Uptime   float64 `json:"uptime_seconds"`
-	// FormatLevel is the cluster's format level, or 0 while this node does not know it. MaxFormatLevel is the highest level
-	// that the node's program knows.
+	// FormatLevel is the version of the formats that the cluster writes, or 0 while this node does not know it.
+	// MaxFormatLevel is the highest level that the node's binary supports.
 	FormatLevel    uint8 `json:"format_level"`
 	MaxFormatLevel uint8 `json:"max_format_level"`
 	// Sync is the server's --sync, and SyncMeaning explains what it guarantees.
 	Sync        string `json:"sync"`
 	SyncMeaning string `json:"sync_meaning"`
 
-	// FirstOffset is the first offset in the log. CommittedOffset is the end offset for readers. EndOffset is the
-	// offset that the next record will get. In a cluster, records between the last two are not committed yet.
+	// FirstOffset is the first offset in the log, CommittedOffset is the end offset for readers, and EndOffset is the
+	// offset of the next record. All three count across all partitions. Records from CommittedOffset to EndOffset are
+	// not committed yet.
 	FirstOffset uint64 `json:"first_offset"`
 	// FirstHashOffset is the first offset that [GetHash] can ask for. Entries before it may have been removed.
 	FirstHashOffset uint64 `json:"first_hash_offset"`
@@ -33,23 +34,26 @@ type Status struct {
 	// take disk space.
 	LiveBytes int64 `json:"live_bytes"`
 	DeadBytes int64 `json:"dead_bytes"`
-	// Failed is the error because of which the log accepts no appends until the server is restarted; empty if there is
-	// none.
+	// Failed is the error that has stopped the log from accepting appends until the server is restarted, or empty.
 	Failed string `json:"failed,omitempty"`
-	// BootstrapsAlone says that the server's command line would start a new cluster in an empty directory, without asking another node.
+	// BootstrapsAlone says that the server's command line would start a new cluster in an empty directory, without
+	// asking another node.
 	BootstrapsAlone bool `json:"bootstraps_alone,omitempty"`
 
 	Erasure ErasureStatus `json:"erasure"`
-	// CutFiles has the paths of the files with bytes that recovery has cut from the log, until an operator deletes them.
+	// CutFiles lists the files that preserve bytes which crash recovery truncated from the log, until an operator
+	// deletes them.
 	CutFiles []string       `json:"cut_files,omitempty"`
 	Host     HostStatus     `json:"host"`
 	Topics   TopicsStatus   `json:"topics"`
 	Security SecurityStatus `json:"security"`
 
 	Transactions TransactionsStatus `json:"transactions"`
-	// DroppedJobs counts the jobs that share groups have dropped, and that were neither redriven nor forgotten. Only the leader knows it.
+	// DroppedJobs counts the records on which share groups gave up without a dead letter, and that have not been
+	// redriven or forgotten since. Only the leader reports it.
 	DroppedJobs int `json:"dropped_jobs,omitempty"`
-	// QueuesFullOfDelays counts the partitions in which a share group delivers no new jobs, because too many wait for a retry.
+	// QueuesFullOfDelays counts the partitions in which a share group delivers no new jobs, because too many wait for a
+	// retry.
 	QueuesFullOfDelays int `json:"queues_full_of_delays,omitempty"`
 	// Bucket is nil if the server has no bucket.
 	Bucket *BucketStatus `json:"bucket,omitempty"`
@@ -60,7 +64,8 @@ type Status struct {
 	// Limits says how often the limits of the server have refused or delayed clients.
 	Limits []LimitStatus `json:"limits,omitempty"`
 
-	// Refusals has an element for each reason, other than a client's mistake, for which a server can refuse or fail appends.
+	// Refusals has an element for each reason, other than a client's mistake, for which a server can refuse or fail
+	// appends.
 	Refusals []RefusalStatus `json:"refusals,omitempty"`
 
 	// Warnings are problems that need the attention of an operator, with what to do.
@@ -89,7 +94,7 @@ type LimitStatus struct {
 	Problem    string  `json:"problem,omitempty"`
 }
 
-// RefusalStatus says whether a server refuses or fails appends for one reason.
+// RefusalStatus reports on one server-side reason for which appends can fail, such as a full disk.
 type RefusalStatus struct {
 	Reason string `json:"reason"`
 	// Count is the number of batches and runs of single records that have failed since the server's start.
@@ -98,19 +103,22 @@ type RefusalStatus struct {
 	Problem string `json:"problem,omitempty"`
 }
 
-// ErasureStatus says what keeps removed and overwritten records on the disk of a server.
+// ErasureStatus reports what is delaying the physical removal of deleted and compacted records from a server's disk.
 type ErasureStatus struct {
-	// OverdueSeconds is the time since the earliest deadline that the server has missed, or 0. Then Waiting says that the leader has
-	// not permitted the cleaning yet, and Obstacle is the error with which it fails. Without both, the server is still cleaning.
+	// OverdueSeconds is the time since the earliest erasure deadline that the server has missed, or 0. If it is not 0,
+	// Waiting means that the leader has not allowed the cleaning yet, and CleanerError is the error with which cleaning
+	// fails. If neither is set, cleaning is still in progress.
 	OverdueSeconds float64 `json:"overdue_seconds"`
 	Waiting        bool    `json:"waiting,omitempty"`
 	CleanerError   string  `json:"cleaner_error,omitempty"`
-	// TombstoneSeconds is how long tombstones, which contain keys, have waited until all nodes have compacted past them. It is 0
-	// until that is longer than the default of max.compaction.lag.ms.
+	// TombstoneSeconds is how long tombstones, which contain keys, have waited until all nodes have compacted past
+	// them. It is 0 until that is longer than the default of max.compaction.lag.ms.
 	TombstoneSeconds float64 `json:"tombstone_seconds,omitempty"`
-	// SlowTopics has up to ten topics whose records make compaction expensive or impossible. They do not delay other topics.
+	// SlowTopics has up to ten topics whose records make compaction expensive or impossible. They do not delay other
+	// topics.
 	SlowTopics []SlowTopic `json:"slow_topics,omitempty"`
-	// RetentionDisputed says that the server leads, and does not apply a retention flag because no majority of the nodes has confirmed it.
+	// RetentionDisputed says that the server leads, and does not apply a retention flag because no majority of the
+	// nodes has confirmed it.
 	RetentionDisputed bool `json:"retention_disputed,omitempty"`
 	// BackupHolds says that a backup in progress keeps files open that the server has removed.
 	BackupHolds bool `json:"backup_holds,omitempty"`
@@ -132,7 +140,7 @@ const (
 	SlowManyKeys = "many_keys" // it has several times as many new keys as fit into memory
 )
 
-// BucketStatus describes the continuous backup.
+// BucketStatus describes the continuous backup of the log to object storage (the bucket).
 type BucketStatus struct {
 	// Location, IntervalSeconds and KeepSeconds are the server's settings.
 	Location        string  `json:"location"`
@@ -142,15 +150,19 @@ type BucketStatus struct {
 	SentBytes     int64  `json:"sent_bytes"`
 	Failures      uint64 `json:"failures"`
 	ScrubbedBytes int64  `json:"scrubbed_bytes"`
-	// Differs says that this node's bucket does not have the cluster's claim, or on the leader, that no majority of the nodes finds the claim.
+	// Differs reports that the nodes do not see the same bucket. The leader writes a marker object, the claim; either
+	// this node cannot find it or, on the leader, no majority of the nodes can.
 	Differs bool `json:"differs,omitempty"`
-	// Uploading says that this node leads. Otherwise the later fields are zero.
+	// Uploading reports that this node is the leader, which does the uploads. Otherwise the fields below are zero,
+	// except for Tier.
 	Uploading bool `json:"uploading"`
-	// LagSeconds is an upper bound for the age of the oldest acknowledged change that a restore would lack, or 0. It counts at most from this
-	// leader's election. EndOffset is the global offset before which a restore has all records; 0 while that is unknown.
+	// LagSeconds is an upper bound for the age of the oldest acknowledged change that is not backed up yet, or 0. It
+	// never exceeds the time since this leader's election. EndOffset is the global offset up to which all records are
+	// backed up, or 0 while that is unknown.
 	LagSeconds float64 `json:"lag_seconds"`
 	EndOffset  uint64  `json:"end_offset"`
-	// NeedsBaseBackup says that the lag ends only when a new base is complete.
+	// NeedsBaseBackup reports that the backup cannot catch up until a new base backup (a full copy of the log) is
+	// complete.
 	NeedsBaseBackup bool `json:"needs_base_backup,omitempty"`
 	// HoldsCleaning says that the nodes keep removed records, because these are not uploaded yet.
 	HoldsCleaning bool `json:"holds_cleaning,omitempty"`
@@ -159,9 +171,11 @@ type BucketStatus struct {
 	Damage  string `json:"damage,omitempty"`
 	// LogDamaged says that Problem is damage in this node's log, and not a failure of the bucket.
 	LogDamaged bool `json:"log_damaged,omitempty"`
-	// Refused says that the leader uploads nothing, because this is the wrong bucket, or it has another cluster, history or version. Problem says which.
+	// Refused says that the leader uploads nothing, because this is the wrong bucket, or it has another cluster,
+	// history or version. Problem says which.
 	Refused bool `json:"refused,omitempty"`
-	// OldestBaseBackup and NewestBaseBackup are Unix times in milliseconds; 0: none is known. StoredBytes is the size of all objects.
+	// OldestBaseBackup and NewestBaseBackup are Unix times in milliseconds; 0: none is known. StoredBytes is the size
+	// of all objects.
 	OldestBaseBackup int64 `json:"oldest_base_backup,omitempty"`
 	NewestBaseBackup int64 `json:"newest_base_backup,omitempty"`
 	StoredBytes      int64 `json:"stored_bytes"`
@@ -169,7 +183,7 @@ type BucketStatus struct {
 	Tier TierStatus `json:"tier,omitzero"`
 }
 
-// TierStatus describes the records of tiered topics.
+// TierStatus describes tiered storage: the records that have moved from the nodes' disks to object storage.
 type TierStatus struct {
 	// Objects and Bytes count the objects that have records.
 	Objects int   `json:"objects"`
@@ -179,18 +193,21 @@ type TierStatus struct {
 	MaxObjects  int `json:"max_objects"`
 	// EndOffset is the global offset after the last tiered record. Fetches of the whole log begin there.
 	EndOffset uint64 `json:"end_offset"`
-	// ReadBytes and ReadFailures count this node's downloads since its start. ReadProblem is the error of the last one, for five minutes.
+	// ReadBytes and ReadFailures count this node's downloads since its start. ReadProblem is the error of the last one,
+	// for five minutes.
 	ReadBytes    int64  `json:"read_bytes"`
 	ReadFailures uint64 `json:"read_failures"`
 	ReadProblem  string `json:"read_problem,omitempty"`
 
-	// The later fields are zero on followers. BacklogBytes have outlived their local retention, and are not in an object yet. LagSeconds is
-	// how long a partition has had enough of them for an upload, without a break.
+	// The remaining fields are zero on followers. BacklogBytes is the size of the records that are past their local
+	// retention but not uploaded yet. LagSeconds is how long a partition has continuously had enough backlog for an
+	// upload.
 	BacklogBytes int64   `json:"backlog_bytes"`
 	LagSeconds   float64 `json:"lag_seconds"`
 	// Problem is the error of the last attempt to upload, copy or delete objects.
 	Problem string `json:"problem,omitempty"`
-	// Copying is the number of objects that must still be copied from a former bucket. All count until the leader has listed the bucket.
+	// Copying is the number of objects that must still be copied from a former bucket. All count until the leader has
+	// listed the bucket.
 	Copying int `json:"copying,omitempty"`
 	// Missing is the number of objects that no bucket has, as far as the leader knows. Damage describes the first one.
 	Missing int    `json:"missing,omitempty"`
@@ -207,7 +224,8 @@ type TransactionsStatus struct {
 	Commits  uint64 `json:"commits"`
 	Aborts   uint64 `json:"aborts"`
 	Timeouts uint64 `json:"timeouts"`
-	// AbortedRanges is the number of aborted transactions whose records a member may still have. MaxAbortedRanges is its limit.
+	// AbortedRanges is the number of aborted transactions whose records may still be on some node's disk.
+	// MaxAbortedRanges is its limit.
 	AbortedRanges    int `json:"aborted_ranges"`
 	MaxAbortedRanges int `json:"max_aborted_ranges"`
 	// Oldest is nil if no transaction is open.
@@ -229,7 +247,7 @@ type HostStatus struct {
 	// FreeBytes and DiskBytes are the free space and the size of the disk with the log; 0: unknown.
 	FreeBytes int64 `json:"free_bytes"`
 	DiskBytes int64 `json:"disk_bytes"`
-	// ReserveBytes is the free space below which the disk has no room for records.
+	// ReserveBytes is the free space below which the server refuses new records.
 	ReserveBytes int64 `json:"reserve_bytes"`
 	// MaxFiles is the number of files and connections that the server may open; 0: unknown.
 	MaxFiles uint64 `json:"max_files"`
@@ -242,15 +260,16 @@ type SecurityStatus struct {
 	// TLS is "off", "optional" or "required". CertificateExpires is a Unix time in seconds; 0 without TLS.
 	TLS                string `json:"tls"`
 	CertificateExpires int64  `json:"certificate_expires,omitempty"`
-	// FirstExpiry is like CertificateExpires, but also covers the intermediate certificates and those of the CAs. Expiring has a
-	// message for each of these certificates that expires within 14 days.
+	// FirstExpiry is like CertificateExpires, but also covers the intermediate certificates and those of the CAs.
+	// Expiring has a message for each of these certificates that expires within 14 days.
 	FirstExpiry int64    `json:"first_expiry,omitempty"`
 	Expiring    []string `json:"expiring,omitempty"`
 	// AuthRequired reports that the cluster has users.
 	AuthRequired bool `json:"authentication_required"`
 	// Secrets identifies the cluster's secrets that this node has loaded, in order: see [KeyUser].
 	Secrets []string `json:"secrets,omitempty"`
-	// UnauthenticatedConns is the number of connections before their handshake or login. FailedAuthentications counts since the server's start.
+	// UnauthenticatedConns is the number of connections that have not finished their TLS handshake or authentication.
+	// FailedAuthentications counts since the server's start.
 	UnauthenticatedConns  int    `json:"unauthenticated_connections"`
 	FailedAuthentications uint64 `json:"failed_authentications"`
 }
@@ -307,15 +326,16 @@ type ClusterStatus struct {
 	// InSyncChanges counts how often a replica got in sync or fell out of sync while this node was the leader, since
 	// this node was started.
 	InSyncChanges uint64 `json:"in_sync_changes"`
-	// Damaged is the number of damaged places in the log of this node that are not repaired yet. Repaired is the number
-	// of entries that were repaired since this node was started.
+	// Damaged is the number of damaged ranges in this node's log that are not repaired yet. Repaired is the number of
+	// entries that were repaired since this node was started.
 	Damaged  int    `json:"damaged,omitempty"`
 	Repaired uint64 `json:"repaired,omitempty"`
 	// FailedRepairs counts the repairs that the node has given up. Damaged does not include them.
 	FailedRepairs uint64 `json:"failed_repairs,omitempty"`
 }
 
-// UseExternal replaces the addresses at which clients reach the nodes by the external addresses.
+// UseExternal replaces the node addresses in c with those of the nodes' external listeners, for a client that has
+// connected to such a listener.
 func (c *ClusterStatus) UseExternal() {
 	external := map[uint16]string{}
 	for i := range c.Nodes {
@@ -335,7 +355,8 @@ type NodeStatus struct {
 	Address string `json:"address"`
 	// Listed is the host:port that the cluster has for the node: other nodes connect to it first.
 	Listed string `json:"listed,omitempty"`
-	// External is the host:port of its external listener, and Rack the place of its machine, if the node has announced them.
+	// External is the host:port of the node's external listener, and Rack is its rack or zone, if the node has
+	// announced them.
 	External string `json:"external,omitempty"`
 	Rack     string `json:"rack,omitempty"`
 	// Connected reports whether this node is connected to it. For the node itself, it is true.
@@ -344,7 +365,7 @@ type NodeStatus struct {
 	LastError string `json:"last_error,omitempty"`
 }
 
-// ReplicaStatus is the state of a member, as the leader knows it.
+// ReplicaStatus is the replication state of a follower, as the leader knows it.
 type ReplicaStatus struct {
 	Node        uint16 `json:"node"`
 	Incarnation string `json:"incarnation"`
@@ -353,7 +374,7 @@ type ReplicaStatus struct {
 	Kind string `json:"kind"`
 	// InSync reports that the member has reported recently and that its lag is small.
 	InSync bool `json:"in_sync"`
-	// Lag is the number of records that the member lacks, or nil if it is unknown.
+	// Lag is the number of records by which the member is behind, or nil if it is unknown.
 	Lag *uint64 `json:"lag"`
 	// LastContactMillis is the time since the last message from the member.
 	LastContactMillis int64 `json:"last_contact_ms"`

@@ -32,7 +32,7 @@ func (h TokenHash) ID() string { return hex.EncodeToString(h[:tokenIDLength/2]) 
 // MarshalText implements encoding.TextMarshaler.
 func (h TokenHash) MarshalText() ([]byte, error) { return hex.AppendEncode(nil, h[:]), nil }
 
-// ErrHashLength refuses the text of a [TokenHash].
+// ErrHashLength is returned by [TokenHash.UnmarshalText] for text of the wrong length.
 var ErrHashLength = errors.New("the hash of a token must have 64 hexadecimal digits")
 
 // UnmarshalText implements encoding.TextUnmarshaler.
@@ -44,14 +44,15 @@ func (h *TokenHash) UnmarshalText(text []byte) error {
 	return err
 }
 
-// RandomToken returns the text for a new token.
+// RandomToken generates the secret text of a new access token.
 func RandomToken() string {
 	var secret [32]byte
 	_, _ = rand.Read(secret[:]) // never fails
 	return TokenPrefix + base64.RawURLEncoding.EncodeToString(secret[:])
 }
 
-// Token describes a token, which logs in as its user. It has neither the token's text nor its hash.
+// Token describes an access token, with which a client authenticates as the token's user. It contains neither the
+// secret text nor its hash.
 type Token struct {
 	ID      string     `json:"id"` // see [TokenHash.ID]; unique in a cluster
 	Label   string     `json:"label"`
@@ -62,10 +63,19 @@ type Token struct {
 // Expired reports whether the token has expired at a time.
 func (t Token) Expired(now time.Time) bool { return t.Expires != nil && !now.Before(*t.Expires) }
 
-// The operations on tokens. Users may call them for themselves, and administrators for all users, but not with a token.
+// The operations on access tokens. Users may manage their own tokens, and administrators those of all users. A client
+// that has itself authenticated with a token may not call them.
 var (
-	CreateToken = Op[NewToken, CreatedToken]{Name: "token.create", HTTP: "POST /v1/users/{user}/tokens", Summary: "Create a token"}
-	RevokeToken = Op[TokenID, None]{Name: "token.revoke", HTTP: "DELETE /v1/users/{user}/tokens/{id}", Summary: "Revoke a token"}
+	CreateToken = Op[NewToken, CreatedToken]{
+		Name:    "token.create",
+		HTTP:    "POST /v1/users/{user}/tokens",
+		Summary: "Create a token",
+	}
+	RevokeToken = Op[TokenID, None]{
+		Name:    "token.revoke",
+		HTTP:    "DELETE /v1/users/{user}/tokens/{id}",
+		Summary: "Revoke a token",
+	}
 )
 
 // NewToken is the argument of [CreateToken].

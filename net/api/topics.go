@@ -1,15 +1,26 @@
 package api
 
-// The operations that describe topics need the permission describe, and leave out the settings unless the user may see them.
+// The operations that describe topics need the describe permission, and leave out the settings unless the user may see
+// them.
 var (
-	ListTopics    = Op[TopicQuery, TopicList]{Name: "topic.list", HTTP: "GET /v1/topics", Summary: "List the topics that the user may describe"}
-	DescribeTopic = Op[TopicName, TopicDetails]{Name: "topic.describe", HTTP: "GET /v1/topics/{topic}", Summary: "Describe a topic"}
-	LookUpTopics  = Op[TopicLookup, FoundTopics]{
-		Name: "topic.lookup", HTTP: "GET /v1/partitions", Summary: "Get the partitions of many topics, with the numbers that Zue's protocol uses",
+	ListTopics = Op[TopicQuery, TopicList]{
+		Name:    "topic.list",
+		HTTP:    "GET /v1/topics",
+		Summary: "List the topics that the user may describe",
+	}
+	DescribeTopic = Op[TopicName, TopicDetails]{
+		Name:    "topic.describe",
+		HTTP:    "GET /v1/topics/{topic}",
+		Summary: "Describe a topic",
+	}
+	LookUpTopics = Op[TopicLookup, FoundTopics]{
+		Name:    "topic.lookup",
+		HTTP:    "GET /v1/partitions",
+		Summary: "Get the partitions of many topics, with the numbers that Zue's protocol uses",
 	}
 )
 
-// Listing selects a page of a list.
+// Listing holds the search, order and pagination parameters that the list operations share.
 type Listing struct {
 	Search     string `json:"search,omitempty" maxLength:"1024" doc:"Only names that contain this text, in any case."`
 	Descending bool   `json:"descending,omitempty"`
@@ -28,12 +39,12 @@ type TopicName struct {
 	Topic string `json:"topic" pattern:"^[a-zA-Z0-9._-]{1,249}$" patternDescription:"up to 249 letters, digits, dots, _ and -" example:"default"`
 }
 
-// TopicUsage says how much a topic has and gets.
+// TopicUsage holds a topic's size and append rate.
 type TopicUsage struct {
 	Name             string   `json:"name"`
-	Records          uint64   `json:"records" doc:"The number of offsets from the start to the stable end, in all partitions."`
-	Bytes            uint64   `json:"bytes" doc:"About the size of these records."`
-	RecordsPerSecond *float64 `json:"records_per_second" doc:"During the last 5 to 10 s. null if 1,000 other topics are busier."`
+	Records          uint64   `json:"records" doc:"The number of offsets from the log start offset to the last stable offset, in all partitions."`
+	Bytes            uint64   `json:"bytes" doc:"The approximate size of these records."`
+	RecordsPerSecond *float64 `json:"records_per_second" doc:"The append rate during the last 5 to 10 s. null if 1,000 other topics are busier."`
 	BytesPerSecond   *float64 `json:"bytes_per_second"`
 	Importing        bool     `json:"importing,omitempty" doc:"The topic is being imported, and refuses appends."`
 }
@@ -82,10 +93,10 @@ type SettingDetails struct {
 	Name       string `json:"name"`
 	Value      string `json:"value"`
 	Default    string `json:"default"`
-	Overridden bool   `json:"overridden" doc:"The topic has set it."`
+	Overridden bool   `json:"overridden" doc:"The topic overrides the default."`
 }
 
-// TopicLookup is the argument of [LookUpTopics].
+// TopicLookup is the argument of [LookUpTopics]. It selects topics by name, or pages through all topics.
 type TopicLookup struct {
 	Names []string `json:"names,omitempty" maxItems:"10000" maxLength:"1000" doc:"By default, all topics in the order of their names."`
 	After string   `json:"after,omitempty" maxLength:"1000" doc:"Instead of names: only topics with a greater name."`
@@ -111,15 +122,15 @@ type Topic struct {
 type Setting struct {
 	Name       string `json:"name"` // Kafka's name, such as "retention.ms"
 	Value      string `json:"value"`
-	Overridden bool   `json:"overridden" doc:"The topic has set it."`
+	Overridden bool   `json:"overridden" doc:"The topic overrides the default."`
 }
 
 // TopicPartition is a partition of a [Topic]. Its JSON omits zeros, because a topic can have 10,000 partitions.
 type TopicPartition struct {
-	Number      uint32 `json:"number" format:"int64" doc:"Identifies the partition in Zue's protocol, and is never used again."`
-	First       uint64 `json:"log_start_offset,omitempty"`
-	End         uint64 `json:"last_stable_offset,omitempty"`
-	Withheld    uint64 `json:"withheld,omitempty" doc:"The number of offsets from last_stable_offset on, which an open transaction holds back."`
-	Bytes       uint64 `json:"bytes,omitempty"`
-	TieredBytes uint64 `json:"tiered_bytes,omitempty" doc:"The part of bytes that is only in the bucket."`
+	Number           uint32 `json:"number" format:"int64" doc:"Identifies the partition in Zue's protocol, and is never used again."`
+	LogStartOffset   uint64 `json:"log_start_offset,omitempty"`
+	LastStableOffset uint64 `json:"last_stable_offset,omitempty"`
+	Withheld         uint64 `json:"withheld,omitempty" doc:"The number of offsets from last_stable_offset on, which an open transaction holds back."`
+	Bytes            uint64 `json:"bytes,omitempty"`
+	TieredBytes      uint64 `json:"tiered_bytes,omitempty" doc:"The part of bytes that is only in the bucket."`
 }

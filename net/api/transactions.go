@@ -20,7 +20,8 @@ type Transaction struct {
 	Partitions    map[string][]int32 `json:"partitions" doc:"By topic, as far as the user may describe the topics."`
 }
 
-// AbortTransaction needs the permission write on the transactional id.
+// AbortTransaction aborts an open transaction and fences its producer. It requires the write permission on the
+// transactional id.
 var AbortTransaction = Op[TransactionalID, None]{
 	Name: "transaction.abort", HTTP: "POST /v1/transactions/{id}/abort", OnLeader: true,
 	Summary: "Abort an open transaction, and fence its producer",
@@ -31,5 +32,5 @@ type TransactionalID struct {
 	ID string `json:"id" alias:"name" minLength:"1" example:"billing-1"`
 }
 
-// Repeatable implements [Repeater]: a second abort could hit the next transaction.
+// Repeatable implements [Repeater]. A retry is not safe, because it could abort the producer's next transaction.
 func (TransactionalID) Repeatable() bool { return false }

@@ -17,24 +17,48 @@ const (
 	MaxGrants = 1000
 )
 
-// KeyUser returns the name that logs in with a key as its password. Keys are the cluster's secret, and the contents of
-// the file admin.key in a server's data directory. The name starts with "@", which no user's name does.
+// KeyUser returns the user name with which a client authenticates when it uses key as its password. key is either the
+// cluster secret or the contents of admin.key in a server's data directory. The name starts with "@", so it cannot
+// collide with a real user.
 func KeyUser(key string) string {
 	sum := sha256.Sum256([]byte("zue key " + key))
 	return fmt.Sprintf("@%x", sum[:4])
 }
 
-// The operations on users. A change needs an administrator who has not authenticated with a token, except that users may set their
-// own passwords. Only a key can add the first user, who becomes an administrator.
+// The operations on users. Changes require an administrator who has not authenticated with a token, except that users
+// may set their own passwords. The first user can be added only with the cluster secret or admin.key, and becomes an
+// administrator.
 var (
 	ListUsers = Op[None, UserList]{
-		Name: "user.list", HTTP: "GET /v1/users", Summary: "List all users for an administrator, and otherwise the own user",
+		Name:    "user.list",
+		HTTP:    "GET /v1/users",
+		Summary: "List users; only administrators see users other than themselves",
 	}
-	AddUser          = Op[Password, None]{Name: "user.add", HTTP: "POST /v1/users", Summary: "Add a user without permissions"}
-	SetPassword      = Op[Password, None]{Name: "user.password", HTTP: "POST /v1/users/{user}/password", Summary: "Change the password of a user"}
-	DeleteUser       = Op[UserName, None]{Name: "user.delete", HTTP: "DELETE /v1/users/{user}", Summary: "Delete a user with its tokens"}
-	GrantPermission  = Op[UserGrant, None]{Name: "user.grant", HTTP: "POST /v1/users/{user}/grant", Summary: "Give a user a permission"}
-	RevokePermission = Op[UserGrant, None]{Name: "user.revoke", HTTP: "POST /v1/users/{user}/revoke", Summary: "Take a permission from a user"}
+	AddUser = Op[Password, None]{
+		Name:    "user.add",
+		HTTP:    "POST /v1/users",
+		Summary: "Add a user without permissions",
+	}
+	SetPassword = Op[Password, None]{
+		Name:    "user.password",
+		HTTP:    "POST /v1/users/{user}/password",
+		Summary: "Change the password of a user",
+	}
+	DeleteUser = Op[UserName, None]{
+		Name:    "user.delete",
+		HTTP:    "DELETE /v1/users/{user}",
+		Summary: "Delete a user with its tokens",
+	}
+	GrantPermission = Op[UserGrant, None]{
+		Name:    "user.grant",
+		HTTP:    "POST /v1/users/{user}/grant",
+		Summary: "Give a user a permission",
+	}
+	RevokePermission = Op[UserGrant, None]{
+		Name:    "user.revoke",
+		HTTP:    "POST /v1/users/{user}/revoke",
+		Summary: "Revoke a permission from a user",
+	}
 )
 
 // UserList has users, sorted by name.
@@ -54,14 +78,14 @@ type UserName struct {
 	User string `json:"user" example:"shop"`
 }
 
-// Password is the new password of a user, in one of two forms.
+// Password is a user's new password, either in plain text or as SCRAM credentials.
 type Password struct {
 	User        string             `json:"user" example:"shop"`
 	Password    string             `json:"password,omitempty" minLength:"8" maxLength:"1024"`
 	Credentials []scram.Credential `json:"credentials,omitempty" maxItems:"2" doc:"Instead of password, so that the server never sees it (RFC 5802). Mechanism 1 is SCRAM-SHA-256, and 2 is SCRAM-SHA-512."`
 }
 
-// UserGrant is a grant of a user.
+// UserGrant names a user and the permission to grant or revoke.
 type UserGrant struct {
 	User string `json:"user" example:"shop"`
 	Grant

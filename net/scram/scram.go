@@ -1,5 +1,6 @@
-// Package scram implements SCRAM-SHA-256 (RFC 5802 and 7677) and SCRAM-SHA-512, without channel binding: a login in which client
-// and server prove that they know a password, without sending it. Like Kafka, it does not normalize names and passwords.
+// Package scram implements SCRAM-SHA-256 (RFC 5802 and 7677) and SCRAM-SHA-512, without channel binding. In SCRAM
+// authentication, client and server prove to each other that they know a password, without sending it. Like Kafka, the
+// package does not normalize names and passwords.
 package scram
 
 import (
@@ -20,8 +21,9 @@ import (
 const (
 	// Iterations is the work factor of new credentials.
 	Iterations = 8192
-	// MinIterations and MaxIterations are Kafka's bounds of the work factor. A client refuses others: fewer would help a false
-	// server to guess the password, and more would stall it.
+	// MinIterations and MaxIterations are Kafka's bounds for the PBKDF2 iteration count. A client refuses a count
+	// outside them: a lower one would help a fake server to guess the password, and a higher one would stall the
+	// client.
 	MinIterations, MaxIterations = 4096, 16384
 	// SaltSize is the length of a new salt, and MaxSalt that of the longest one, in bytes.
 	SaltSize, MaxSalt = 16, 256
@@ -71,7 +73,8 @@ func (m Mechanism) mac(key []byte, message string) []byte {
 	return h.Sum(nil)
 }
 
-// Credential is what a server stores instead of a password. It does not suffice to log in, but to test guesses.
+// Credential is what a server stores instead of a password. Someone who steals it cannot authenticate with it, but can
+// test password guesses against it.
 type Credential struct {
 	Mechanism  Mechanism `json:"mechanism"`
 	Iterations uint32    `json:"iterations"`
@@ -80,7 +83,8 @@ type Credential struct {
 	ServerKey  []byte    `json:"server_key"`
 }
 
-// NewCredentials returns the credentials of a password for all mechanisms, with random salts. It takes some milliseconds.
+// NewCredentials returns the credentials of a password for all mechanisms, with random salts. It takes some
+// milliseconds.
 func NewCredentials(password string) (all []Credential) {
 	for _, m := range Mechanisms {
 		c := Credential{Mechanism: m, Iterations: Iterations, Salt: make([]byte, SaltSize)}
@@ -103,19 +107,22 @@ func (c Credential) StoredKeyOf(password string) []byte {
 
 func (c *Credential) clientKey(salted []byte) []byte { return c.Mechanism.mac(salted, "Client Key") }
 
+// accepts reports whether clientKey was derived from the credential's password.
 func (c *Credential) accepts(clientKey []byte) bool {
 	return hmac.Equal(c.Mechanism.sum(clientKey), c.StoredKey)
 }
 
+// salted returns the SaltedPassword of RFC 5802.
 func (c *Credential) salted(password string) []byte {
 	salted, err := pbkdf2.Key(c.Mechanism.newHash, password, c.Salt, int(c.Iterations), c.Mechanism.KeySize())
 	if err != nil { // FIPS mode refuses a short salt
-		return []byte(rand.Text()) // so the login fails
+		return []byte(rand.Text()) // a random key makes the authentication fail
 	}
 	return salted
 }
 
-// sha512Extension ends the challenge for SHA512, if the client has left the choice of the mechanism to the server.
+// sha512Extension is appended to the server's first message to announce SHA-512 to a client that has left the choice of
+// the mechanism to the server.
 const sha512Extension = ",h=SHA-512"
 
 var (
@@ -124,7 +131,8 @@ var (
 	unescape = strings.NewReplacer("=3D", "=", "=2C", ",")
 )
 
-// attributes returns the values of the first attributes of a message. names has their letters.
+// attributes returns the values of the leading attributes of a SCRAM message. names lists their one-character names in
+// order, such as "rsi" for "r=...,s=...,i=...".
 func attributes(message, names string) ([]string, error) {
 	values := make([]string, len(names))
 	for i := range values {
@@ -137,13 +145,15 @@ func attributes(message, names string) ([]string, error) {
 	return values, nil
 }
 
-// Login is the client's side of a login, in which the server chooses the mechanism. It calls exchange twice, to send a message and
-// receive the server's answer. The error is that of exchange, or wraps [ErrMalformed] or [ErrProof].
-func Login(user, password string, exchange func(message string) (string, error)) error {
-	return login(user, password, rand.Text(), exchange)
+// Authenticate runs the client's side of SCRAM, with the mechanism that the server chooses. It calls exchange twice, to
+// send a message and receive the server's response. The error comes from exchange, or wraps [ErrMalformed] or
+// [ErrProof].
+func Authenticate(user, password string, exchange func(message string) (string, error)) error {
+	return authenticate(user, password, rand.Text(), exchange)
 }
 
-func login(user, password, nonce string, exchange func(string) (string, error)) error {
+// authenticate is [Authenticate] with a given client nonce.
+func authenticate(user, password, nonce string, exchange func(string) (string, error)) error {
 	const header = "n,,"
 	first := "n=" + escape.Replace(user) + ",r=" + nonce
 	challenge, err := exchange(header + first)
@@ -182,7 +192,7 @@ func login(user, password, nonce string, exchange func(string) (string, error)) 
 	return nil
 }
 
-// Server is the server's side of one login. Call Challenge, then Verify, once each.
+// Server is the server's side of one SCRAM authentication. Call Challenge, then Verify, once each.
 type Server struct {
 	// User is the name that the client claims to have.
 	User string
@@ -192,7 +202,7 @@ type Server struct {
 	credential         Credential
 }
 
-// NewServer starts a login with the client's first message. The error wraps [ErrMalformed].
+// NewServer starts an authentication with the client's first message. The error wraps [ErrMalformed].
 func NewServer(first string) (*Server, error) {
 	binding, rest, _ := strings.Cut(first, ",")
 	actAs, bare, _ := strings.Cut(rest, ",")
@@ -204,12 +214,16 @@ func NewServer(first string) (*Server, error) {
 		return nil, fmt.Errorf("%w: channel binding and acting as another user are not supported", ErrMalformed)
 	}
 	return &Server{
-		User: unescape.Replace(a[0]), header: first[:len(first)-len(bare)], transcript: bare, clientNonce: a[1], nonce: a[1] + rand.Text(),
+		User:        unescape.Replace(a[0]),
+		header:      first[:len(first)-len(bare)],
+		transcript:  bare,
+		clientNonce: a[1],
+		nonce:       a[1] + rand.Text(),
 	}, nil
 }
 
-// Challenge returns the answer to the first message. c is the user's credential. announce says that the client does not know
-// its mechanism, as with [Login].
+// Challenge returns the response to the client's first message. c is the user's credential. Set announce if the client
+// has left the choice of the mechanism to the server, as [Authenticate] does.
 func (s *Server) Challenge(c Credential, announce bool) string {
 	challenge := fmt.Sprintf("r=%s,s=%s,i=%d", s.nonce, encode(c.Salt), c.Iterations)
 	if announce && c.Mechanism == SHA512 {
@@ -219,7 +233,8 @@ func (s *Server) Challenge(c Credential, announce bool) string {
 	return challenge
 }
 
-// Verify checks the client's final message, and returns the answer. The error wraps [ErrMalformed] or [ErrProof].
+// Verify checks the client's final message, and returns the server's final message. The error wraps [ErrMalformed] or
+// [ErrProof].
 func (s *Server) Verify(message string) (string, error) {
 	final, encoded, _ := strings.Cut(message, ",p=")
 	a, err := attributes(final, "cr")

@@ -29,13 +29,15 @@ func example(t testing.TB) Credential {
 
 func TestClient(t *testing.T) {
 	try := func(challenge, verifier string) error {
-		return login("user", "pencil", clientNonce, func(m string) (string, error) {
+		return authenticate("user", "pencil", clientNonce, func(m string) (string, error) {
 			return map[string]string{first: challenge, final: verifier}[m], nil
 		})
 	}
 	require.NoError(t, try(challenge, verifier))
 	require.ErrorIs(t, try(challenge, strings.Replace(verifier, "6", "7", 1)), ErrProof)
-	for _, change := range [][2]string{{"4096", "1"}, {"4096", "999999999"}, {"rOpr", "x"}, {"W22", "!"}, {",s=", ","}} {
+	for _, change := range [][2]string{
+		{"4096", "1"}, {"4096", "999999999"}, {"rOpr", "x"}, {"W22", "!"}, {",s=", ","},
+	} {
 		require.ErrorIs(t, try(strings.Replace(challenge, change[0], change[1], 1), verifier), ErrMalformed)
 	}
 }
@@ -61,7 +63,7 @@ func TestServerChoosesMechanism(t *testing.T) {
 	for _, c := range NewCredentials("pencil") {
 		for password, want := range map[string]error{"pencil": nil, "pen": ErrProof} {
 			var s *Server
-			err := Login("user", password, func(m string) (answer string, err error) {
+			err := Authenticate("user", password, func(m string) (response string, err error) {
 				if s != nil {
 					return s.Verify(m)
 				}
@@ -74,7 +76,7 @@ func TestServerChoosesMechanism(t *testing.T) {
 	}
 }
 
-// No fixed messages log in, not even those of an earlier login.
+// No fixed messages authenticate, not even those of an earlier authentication.
 func FuzzServer(f *testing.F) {
 	f.Add(first, final)
 	c := example(f)

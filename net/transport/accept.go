@@ -54,7 +54,8 @@ func (t *Transport) Serve(conn net.Conn, dec *wire.Decoder, hello wire.Frame) er
 	return t.serve(conn, dec, h, seq)
 }
 
-// serve receives frames after a successful handshake. Of two connections, the one with the higher seq is newer.
+// serve receives frames on an accepted connection after a successful handshake, until the connection ends. seq numbers
+// the connections in the order in which they were accepted, so that a node's newer connection replaces its older one.
 func (t *Transport) serve(conn net.Conn, dec *wire.Decoder, h wire.PeerHello, seq uint64) error {
 	replaced := make(chan struct{})
 	p := t.replace(h, conn, seq, replaced)
@@ -106,8 +107,9 @@ func startKeepAlives(conn net.Conn) (stop func()) {
 	}
 }
 
-// replace makes conn the connection of a node and priority, closes the old connection, and returns the node. It returns
-// nil if the existing connection is newer. The channel replaced is closed when conn is itself replaced.
+// replace registers conn as the incoming connection for the node and priority in h, closes the previous one, and
+// returns the peer. It returns nil if the existing connection is newer, the node belongs to another cluster, or the
+// transport is closed. The channel replaced is closed when conn is itself replaced.
 func (t *Transport) replace(h wire.PeerHello, conn net.Conn, seq uint64, replaced chan struct{}) *peer {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -126,12 +128,13 @@ func (t *Transport) replace(h wire.PeerHello, conn net.Conn, seq uint64, replace
 	}
 	in.conn, in.address, in.seq, in.replaced = conn, h.Address, seq, replaced
 	in.cluster = h.Cluster
-	p.said = Announcement{h.Address, h.External, h.Rack}
+	p.announced = Announcement{h.Address, h.External, h.Rack}
 	return p
 }
 
-// receiveExclusively waits until the old connection is no longer in Receive, and then receives. So frames stay in
-// order, and a node that reconnects again and again has at most two connections here.
+// receiveExclusively passes a connection's frames to Options.Receive, after waiting until the connection that it has
+// replaced has stopped doing so. This keeps the frames in order, and limits a node that keeps reconnecting to two
+// connections in this function.
 func (t *Transport) receiveExclusively(dec *wire.Decoder, from uint16, in *incoming, replaced <-chan struct{}) error {
 	select {
 	case in.receiving <- struct{}{}:
@@ -164,29 +167,32 @@ func (t *Transport) receive(dec *wire.Decoder, from uint16) error {
 }
 
 const (
-	// maxRefusals limits how many refused nodes are remembered, since a stranger can claim any number.
+	// maxRefusals limits for how many node ids the last handshake warning is remembered, because an unauthenticated
+	// peer can claim any id.
 	maxRefusals = 64
-	// refusalPause is the minimum time between two warnings about the same number, since a stranger can cause a new
-	// error each time.
+	// refusalPause is the minimum time between two handshake warnings about the same node id, because an
+	// unauthenticated peer can cause a different error each time.
 	refusalPause = time.Second
 )
 
-// refusals has the last warning about each refused node, by the number that the node claims to have.
-type refusals map[uint16]logged
+// refusals rate-limits the warnings about refused handshakes. It maps the id that a node claims to the last warning
+// about it.
+type refusals map[uint16]loggedWarning
 
-// logged is a line of the log.
-type logged struct {
+// loggedWarning is the text of a warning, and the time at which it was logged.
+type loggedWarning struct {
 	text string
 	at   time.Time
 }
 
-// shouldLog reports whether to log a refusal, and remembers it if so.
+// shouldLog reports whether a refused handshake deserves a warning, and if so remembers the warning. It suppresses a
+// repeated text, and a warning that comes too soon after the last one about the same node.
 func (r refusals) shouldLog(from uint16, text string, now time.Time) bool {
 	last, known := r[from]
 	if !known && len(r) >= maxRefusals || known && (last.text == text || now.Sub(last.at) < refusalPause) {
 		return false
 	}
-	r[from] = logged{text, now}
+	r[from] = loggedWarning{text, now}
 	return true
 }
 
@@ -201,5 +207,6 @@ func (t *Transport) logFailure(from uint16, conn net.Conn, err error) {
 		}
 		t.mu.Unlock()
 	}
-	t.o.Logger.Log(t.ctx, level, "handshake with another node failed", "node", from, "remote", conn.RemoteAddr().String(), "err", err)
+	t.o.Logger.Log(t.ctx, level, "handshake with another node failed", "node", from, "remote",
+		conn.RemoteAddr().String(), "err", err)
 }

@@ -36,7 +36,11 @@ func BenchmarkLoopback(b *testing.B) {
 					tasks.Go(func() { _ = serve(receiver, conn) })
 				}
 			})
-			sender, err := New(Options{Self: 1, Cluster: Cluster{Peers: map[uint16][]string{2: {listener.Addr().String()}}}, Receive: func(uint16, wire.Frame) error { return nil }})
+			sender, err := New(Options{
+				Self:    1,
+				Cluster: Cluster{Peers: map[uint16][]string{2: {listener.Addr().String()}}},
+				Receive: func(uint16, wire.Frame) error { return nil },
+			})
 			if err != nil {
 				b.Fatal(err)
 			}

@@ -15,9 +15,9 @@
 //
 // # Dead peers
 //
-// The acceptor sends a keep-alive every 2 s. The dialer closes a connection if it has received none for 10 s, so it also
-// notices a process that hangs. It does the same if the acceptor has accepted no data for 10 s. On Linux the kernel checks
-// this (TCP_USER_TIMEOUT); on other systems a write fails once the socket's buffers are full.
+// The acceptor sends a keep-alive every 2 s. The dialer closes a connection if it has received none for 10 s, so it
+// also notices a process that hangs. It does the same if the acceptor has accepted no data for 10 s. On Linux the
+// kernel checks this (TCP_USER_TIMEOUT); on other systems a write fails once the socket's buffers are full.
 //
 // The acceptor has no timeout, because a connection between two followers may be silent for long. If a node dies, its
 // connection costs the acceptor two goroutines and 4 KiB until TCP gives up, on Linux after about 12 s, or until

@@ -26,7 +26,8 @@ type refusal struct {
 
 func (r *refusal) Error() string { return r.local }
 
-// refuse returns a refusal with a text for each node: format, with the nodes' names in place of SELF and OTHER.
+// refuse returns an error that rejects a handshake, with one text for this node's log and one to send to the other
+// node. Both are format, with the words SELF and OTHER replaced by the names of the two nodes.
 func refuse(self, other uint16, format string) *refusal {
 	local := strings.NewReplacer("SELF", "this node", "OTHER", fmt.Sprintf("node %d", other))
 	remote := strings.NewReplacer("SELF", fmt.Sprintf("node %d", self), "OTHER", fmt.Sprintf("node %d", other))
@@ -38,10 +39,12 @@ func malformed(err error) *refusal {
 	return &refusal{local: err.Error(), remote: err.Error(), code: wire.CodeInvalidMessage}
 }
 
-// sendRefusal sends the reason to the other node, unless err came from there or is not a refusal.
+// sendRefusal tells the other node why its connection is about to be closed. It does nothing unless err is a *refusal
+// made by this node.
 func sendRefusal(conn net.Conn, err error) {
 	if r := (*refusal)(nil); errors.As(err, &r) && r.remote != "" {
-		_, _ = conn.Write((&wire.Error{Code: r.code, Message: r.remote}).AppendTo(nil)) // closing the connection is enough
+		// A failed write does not matter, because the connection is closed next.
+		_, _ = conn.Write((&wire.Error{Code: r.code, Message: r.remote}).AppendTo(nil))
 	}
 }
 
@@ -73,9 +76,9 @@ func expect[M any](dec *wire.Decoder, want wire.Type, from uint16) (m M, err err
 	return m, nil
 }
 
-// explain describes why a connection ended. The same cause always gives the same text, which therefore has no port
-// numbers.
-func explain(err error, node uint16) string {
+// describeDisconnect describes why a connection to a node has failed or ended. It omits port numbers, so that the same
+// cause always gives the same text and is logged only once.
+func describeDisconnect(err error, node uint16) string {
 	var op *net.OpError
 	var dns *net.DNSError
 	switch {
@@ -90,7 +93,7 @@ func explain(err error, node uint16) string {
 	case errors.As(err, &op) && op.Err != nil:
 		return op.Op + ": " + op.Err.Error()
 	case errors.Is(err, context.DeadlineExceeded): // in the handshake of TLS
-		return explain(os.ErrDeadlineExceeded, node)
+		return describeDisconnect(os.ErrDeadlineExceeded, node)
 	}
 	return err.Error()
 }
@@ -108,12 +111,19 @@ func (t *Transport) dialHandshake(conn net.Conn, address string, to uint16, prio
 	dec := wire.NewDecoder(conn, maxHandshakeFrame)
 	t.mu.Lock()
 	hello := wire.PeerHello{
-		Version: wire.PeerVersion, From: t.o.Self, To: to, Priority: priority,
-		Cluster: t.cluster.ID, Address: t.cluster.Address, External: t.cluster.External, Rack: t.cluster.Rack, Nonce: nonce(),
+		Version:  wire.PeerVersion,
+		From:     t.o.Self,
+		To:       to,
+		Priority: priority,
+		Cluster:  t.cluster.ID,
+		Address:  t.cluster.Address,
+		External: t.cluster.External,
+		Rack:     t.cluster.Rack,
+		Nonce:    nonce(),
 	}
 	t.mu.Unlock()
-	if t.o.Testify != nil {
-		t.o.Testify(&hello, address)
+	if t.o.FillHello != nil {
+		t.o.FillHello(&hello, address)
 	}
 	if _, err := conn.Write(hello.AppendTo(nil)); err != nil {
 		return nil, err
@@ -132,7 +142,8 @@ func (t *Transport) dialHandshake(conn net.Conn, address string, to uint16, prio
 	return dec, conn.SetDeadline(time.Time{})
 }
 
-// checkChallenge checks that the dialer has reached the right node, and returns the dialer's proof.
+// checkChallenge reads the acceptor's response to hello, and verifies its version, its node id and its proof of the
+// cluster secret. It returns the proof that the dialer must send in turn.
 func (t *Transport) checkChallenge(dec *wire.Decoder, hello wire.PeerHello) (proof []byte, err error) {
 	c, err := expect[wire.PeerChallenge](dec, wire.TypePeerChallenge, hello.To)
 	if err != nil {
@@ -142,13 +153,15 @@ func (t *Transport) checkChallenge(dec *wire.Decoder, hello wire.PeerHello) (pro
 		return nil, err
 	}
 	if c.Node != hello.To {
-		return nil, refuse(t.o.Self, hello.To, fmt.Sprintf("the address of OTHER belongs to node %d: check the addresses of the nodes", c.Node))
+		return nil, refuse(t.o.Self, hello.To, fmt.Sprintf(
+			"the address of OTHER belongs to node %d: check the addresses of the nodes", c.Node))
 	}
 	dialer, acceptor := t.proofs(hello, c)
 	return dialer[0], t.checkProof(c.Proof, acceptor, hello.To)
 }
 
-// proofs returns the proofs of both sides for each secret. Without secrets, each side has one empty proof.
+// proofs computes, for each cluster secret, the HMACs with which the dialer and the acceptor prove that they know it.
+// Without secrets, each side has one empty proof.
 func (t *Transport) proofs(hello wire.PeerHello, c wire.PeerChallenge) (dialer, acceptor [][]byte) {
 	var secrets []string
 	if t.o.Secrets != nil {
@@ -161,14 +174,18 @@ func (t *Transport) proofs(hello wire.PeerHello, c wire.PeerChallenge) (dialer, 
 	return dialer, acceptor
 }
 
+// checkVersion refuses a node that uses another version of the protocol between nodes.
 func (t *Transport) checkVersion(version uint32, other uint16) error {
 	if version == wire.PeerVersion {
 		return nil
 	}
-	return refuse(t.o.Self, other, fmt.Sprintf("OTHER uses version %d of the protocol between nodes, SELF uses version %d: install the same release on both", version, wire.PeerVersion))
+	return refuse(t.o.Self, other, fmt.Sprintf(
+		"OTHER uses version %d of the protocol between nodes, SELF uses version %d: install the same release on both",
+		version, wire.PeerVersion))
 }
 
-// checkProof compares the other node's proof with the valid ones.
+// checkProof refuses the other node unless its proof of the cluster secret, got, is one of the valid proofs. An empty
+// proof means that a node has no secret.
 func (t *Transport) checkProof(got []byte, valid [][]byte, other uint16) error {
 	switch {
 	case len(valid[0]) == 0 && len(got) == 0:
@@ -192,9 +209,9 @@ func (t *Transport) acceptHandshake(conn net.Conn, dec *wire.Decoder, f wire.Fra
 	if err := t.checkVersion(hello.Version, hello.From); err != nil {
 		return hello, err
 	}
-	// A node that has lost its disk may have lost its number, too. So a dialer that has known this address gets the chance to prove
-	// the secret, and to be judged, before it is refused for the number.
-	wrongNumber := t.checkNumbers(hello)
+	// If this node has lost its disk, it may have restarted with another id. So a dialer that has reached this address
+	// before is not refused for the wrong id until it has proved the secret and Options.CheckHello has seen its hello.
+	wrongNumber := t.checkNodeIDs(hello)
 	if wrongNumber != nil && hello.KnownSince == 0 {
 		return hello, wrongNumber
 	}
@@ -204,7 +221,7 @@ func (t *Transport) acceptHandshake(conn net.Conn, dec *wire.Decoder, f wire.Fra
 	c.Proof = acceptor[0]
 	hasSecret := len(c.Proof) > 0
 	if !hasSecret { // there is no proof to wait for, and a dialer with a secret hangs up after the challenge
-		if err := cmp.Or(t.judge(hello), wrongNumber); err != nil {
+		if err := cmp.Or(t.checkHello(hello), wrongNumber); err != nil {
 			return hello, err
 		}
 	}
@@ -219,7 +236,7 @@ func (t *Transport) acceptHandshake(conn net.Conn, dec *wire.Decoder, f wire.Fra
 		return hello, err
 	}
 	if hasSecret {
-		if err := cmp.Or(t.judge(hello), wrongNumber); err != nil {
+		if err := cmp.Or(t.checkHello(hello), wrongNumber); err != nil {
 			return hello, err
 		}
 	}
@@ -231,12 +248,12 @@ func (t *Transport) acceptHandshake(conn net.Conn, dec *wire.Decoder, f wire.Fra
 	return hello, t.checkDialer(hello)
 }
 
-// judge returns the refusal of Options.Judge, if there is one.
-func (t *Transport) judge(hello wire.PeerHello) error {
-	if t.o.Judge == nil {
+// checkHello calls Options.CheckHello, if it is set, and turns its error into a refusal of the handshake.
+func (t *Transport) checkHello(hello wire.PeerHello) error {
+	if t.o.CheckHello == nil {
 		return nil
 	}
-	if err := t.o.Judge(hello); err != nil {
+	if err := t.o.CheckHello(hello); err != nil {
 		return &refusal{local: err.Error(), remote: err.Error()}
 	}
 	return nil
@@ -249,27 +266,36 @@ func (t *Transport) checkDialer(hello wire.PeerHello) error {
 	defer t.mu.Unlock()
 	if t.isForeign(hello.Cluster) {
 		return refuse(t.o.Self, hello.From, fmt.Sprintf("OTHER belongs to cluster %016x, and SELF to cluster %016x: "+
-			"if one of them should join the other's cluster, stop it, move its data directory away, and start it with --join", hello.Cluster, t.cluster.ID))
+			"if one of them should join the other's cluster, stop it, move its data directory away, "+
+			"and start it with --join", hello.Cluster, t.cluster.ID))
 	}
 	p := t.peers[hello.From]
 	if p == nil {
 		return nil
 	}
 	// Otherwise, a node and the machine that replaces it would close each other's connections again and again.
-	if in := &p.in[hello.Priority]; in.conn != nil && slices.Contains(p.known, in.address) && !slices.Contains(p.known, hello.Address) {
-		return refuse(t.o.Self, hello.From, fmt.Sprintf("OTHER has the address %s, and a node with the same number is connected from %s: stop one of them", hello.Address, in.address))
+	in := &p.in[hello.Priority]
+	connectedFromKnownAddress := in.conn != nil && slices.Contains(p.listedAddresses, in.address)
+	if connectedFromKnownAddress && !slices.Contains(p.listedAddresses, hello.Address) {
+		return refuse(t.o.Self, hello.From, fmt.Sprintf(
+			"OTHER has the address %s, and a node with the same number is connected from %s: stop one of them",
+			hello.Address, in.address))
 	}
 	return nil
 }
 
-// checkNumbers checks the dialer's number, and that the dialer expects this node.
-func (t *Transport) checkNumbers(hello wire.PeerHello) error {
+// checkNodeIDs checks that a hello is addressed to this node, and that its sender's id is valid and differs from this
+// node's.
+func (t *Transport) checkNodeIDs(hello wire.PeerHello) error {
 	self, from := t.o.Self, hello.From
 	switch {
 	case hello.To != self:
-		return refuse(self, from, fmt.Sprintf("OTHER expected node %d, but this is node %d: check the addresses of the nodes. A new server must be started with --join %d and an empty directory", hello.To, self, hello.To))
+		return refuse(self, from, fmt.Sprintf("OTHER expected node %d, but this is node %d: "+
+			"check the addresses of the nodes. A new server must be started with --join %d and an empty directory",
+			hello.To, self, hello.To))
 	case from == self:
-		return refuse(self, from, "two nodes have the number of OTHER, or OTHER has its own address for another node: check the numbers and addresses")
+		return refuse(self, from, "two nodes have the number of OTHER, "+
+			"or OTHER has its own address for another node: check the numbers and addresses")
 	case from == 0:
 		return refuse(self, from, "OTHER is not a valid number: node numbers start at 1")
 	}

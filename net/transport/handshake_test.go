@@ -94,29 +94,39 @@ func TestMalformedHandshakes(t *testing.T) {
 		want string
 		dial bool // test the dialer, not the acceptor
 	}{
-		"later hello":      {later.AppendTo(nil), "node 1 uses version 9 of the protocol between nodes, this node uses version 1", false},
-		"own number":       {twin.AppendTo(nil), "two nodes have the number of node 2", false},
-		"node 0":           {nobody.AppendTo(nil), "node numbers start at 1", false},
-		"malformed hello":  {[]byte{2, 0, 0, 0, 0x22, 1}, "malformed peer_hello", false},
-		"no proof":         {append(hello.AppendTo(nil), welcome...), "unexpected peer_welcome from node 1", false},
-		"malformed proof":  {append(hello.AppendTo(nil), 1, 0, 0, 0, 0x24), "malformed peer_proof", false},
-		"malformed error":  {append(hello.AppendTo(nil), 1, 0, 0, 0, 0xFF), "malformed error", false},
-		"too long":         {append(hello.AppendTo(nil), 0, 0, 1, 0, 0x24), "must be at most", false},
-		"silence":          {hello.AppendTo(nil), "i/o timeout", false},
-		"later challenge":  {laterChallenge.AppendTo(nil), "node 2 uses version 9 of the protocol between nodes, this node uses version 1", true},
-		"another node":     {another.AppendTo(nil), "the address of node 2 belongs to node 3", true},
-		"client message":   {wire.AppendResponse{}.AppendTo(nil), "unexpected append_response from node 2", true},
-		"malformed":        {[]byte{1, 0, 0, 0, 0x23}, "malformed peer_challenge", true},
-		"long welcome":     {append(beyond[:len(beyond)-11:len(beyond)-11], 2, 0, 0, 0, 0x25, 0), "malformed peer_welcome", true},
-		"second challenge": {append(challenge.AppendTo(nil), challenge.AppendTo(nil)...), "unexpected peer_challenge from node 2", true},
+		"later hello": {later.AppendTo(nil),
+			"node 1 uses version 9 of the protocol between nodes, this node uses version 1", false},
+		"own number":      {twin.AppendTo(nil), "two nodes have the number of node 2", false},
+		"node 0":          {nobody.AppendTo(nil), "node numbers start at 1", false},
+		"malformed hello": {[]byte{2, 0, 0, 0, 0x22, 1}, "malformed peer_hello", false},
+		"no proof":        {append(hello.AppendTo(nil), welcome...), "unexpected peer_welcome from node 1", false},
+		"malformed proof": {append(hello.AppendTo(nil), 1, 0, 0, 0, 0x24), "malformed peer_proof", false},
+		"malformed error": {append(hello.AppendTo(nil), 1, 0, 0, 0, 0xFF), "malformed error", false},
+		"too long":        {append(hello.AppendTo(nil), 0, 0, 1, 0, 0x24), "must be at most", false},
+		"silence":         {hello.AppendTo(nil), "i/o timeout", false},
+		"later challenge": {laterChallenge.AppendTo(nil),
+			"node 2 uses version 9 of the protocol between nodes, this node uses version 1", true},
+		"another node":   {another.AppendTo(nil), "the address of node 2 belongs to node 3", true},
+		"client message": {wire.AppendResponse{}.AppendTo(nil), "unexpected append_response from node 2", true},
+		"malformed":      {[]byte{1, 0, 0, 0, 0x23}, "malformed peer_challenge", true},
+		"long welcome": {append(beyond[:len(beyond)-11:len(beyond)-11], 2, 0, 0, 0, 0x25, 0),
+			"malformed peer_welcome", true},
+		"second challenge": {append(challenge.AppendTo(nil), challenge.AppendTo(nil)...),
+			"unexpected peer_challenge from node 2", true},
 		"silence at first": {nil, "i/o timeout", true},
-		"a refusal":        {(&wire.Error{Code: wire.CodeOverloaded, Message: "too many"}).AppendTo(nil), `node 2 closed the connection: "too many"`, true},
+		"a refusal": {(&wire.Error{Code: wire.CodeOverloaded, Message: "too many"}).AppendTo(nil),
+			`node 2 closed the connection: "too many"`, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				x, y := net.Pipe()
 				result := make(chan error, 1)
-				tr, err := New(Options{Self: 2, Cluster: Cluster{Peers: map[uint16][]string{1: {"1"}}}, Dial: nowhere, Receive: func(uint16, wire.Frame) error { return nil }})
+				tr, err := New(Options{
+					Self:    2,
+					Cluster: Cluster{Peers: map[uint16][]string{1: {"1"}}},
+					Dial:    nowhere,
+					Receive: func(uint16, wire.Frame) error { return nil },
+				})
 				require.NoError(t, err)
 				go func() {
 					if c.dial {

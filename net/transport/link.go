@@ -78,7 +78,8 @@ func (l *link) send(frame net.Buffers, done func()) bool {
 	}
 	// A frame with a done function may point into a mapped file. If reading the file fails, a copy here would crash the
 	// process, while a system call returns an error.
-	if l.tryWrite != nil && done == nil && !l.writing && l.partial.size == 0 && l.queue.len() == 0 && size <= maxDirect {
+	idle := !l.writing && l.partial.size == 0 && l.queue.len() == 0
+	if l.tryWrite != nil && done == nil && idle && size <= maxDirect {
 		l.writeDirect(frame)
 		return true
 	}
@@ -138,7 +139,8 @@ func signal(ch chan struct{}) {
 	}
 }
 
-// run keeps the link up until the peer is forgotten or the transport is closed.
+// run connects to the peer, and reconnects with exponential backoff, until the peer is removed or the transport is
+// closed.
 func (l *link) run() {
 	wait := minBackoff
 	for l.peer.ctx.Err() == nil {
@@ -202,13 +204,13 @@ func (l *link) dialAny() (net.Conn, *wire.Decoder, error) {
 		if err == nil || len(addresses) == 1 || l.peer.ctx.Err() != nil {
 			return conn, dec, err
 		}
-		errs = append(errs, address+": "+explain(err, l.peer.id))
+		errs = append(errs, address+": "+describeDisconnect(err, l.peer.id))
 	}
 	slices.Sort(errs) // so that the same causes give the same text
 	return nil, nil, errors.New(strings.Join(errs, "; "))
 }
 
-// dial connects to an address.
+// dial connects to the peer at address, runs the handshake, and makes the result the link's current connection.
 func (l *link) dial(address string) (net.Conn, *wire.Decoder, error) {
 	if address == "" {
 		return nil, nil, fmt.Errorf("the address of node %d is unknown: set --listen or --advertise there", l.peer.id)
@@ -241,8 +243,8 @@ func (l *link) lastAddress() string {
 	return l.address
 }
 
-// leaveUnless closes the connection unless it is to one of these addresses.
-func (l *link) leaveUnless(addresses []string) {
+// disconnectUnlessAt closes the link's connection unless it goes to one of the given addresses.
+func (l *link) disconnectUnlessAt(addresses []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.conn != nil && !slices.Contains(addresses, l.address) {
@@ -303,8 +305,8 @@ func (l *link) writeFrames(conn net.Conn, ended <-chan struct{}) error {
 	}
 }
 
-// nextBatch moves frames from the queue to parts, and sets writing if there are any. It returns 0 while writeDirect is
-// writing; writeDirect signals when it is done.
+// nextBatch moves the frames for the next write from the queue to l.parts, returns their number, and sets l.writing if
+// there are any. It returns 0 while writeDirect is writing; writeDirect signals l.wake when it is done.
 func (l *link) nextBatch() (frames int) {
 	l.parts, l.callbacks = l.parts[:0], l.callbacks[:0]
 	l.mu.Lock()
@@ -337,7 +339,7 @@ func (l *link) nextBatch() (frames int) {
 	return frames
 }
 
-// writeParts writes all parts. It fails if the peer accepts no data for stallTimeout.
+// writeParts writes the buffers in l.parts to conn. It fails if the peer accepts no data for stallTimeout.
 func (l *link) writeParts(conn net.Conn) error {
 	l.unwritten = l.parts
 	for {
@@ -364,14 +366,15 @@ func (l *link) logUp() {
 
 // disconnected records why there is no connection, and drops all queued frames: they would arrive late, or after a gap.
 func (l *link) disconnected(err error) {
-	text := explain(err, l.peer.id)
+	text := describeDisconnect(err, l.peer.id)
 	l.mu.Lock()
 	l.lastError = text
 	l.clear()
 	l.mu.Unlock()
 	if l.lastLogged != text {
 		l.lastLogged = text
-		l.t.o.Logger.Warn("link is down", "node", l.peer.id, "priority", l.priority, "address", l.t.addresses(l.peer)[0], "err", text)
+		l.t.o.Logger.Warn("link is down", "node", l.peer.id, "priority", l.priority, "address",
+			l.t.addresses(l.peer)[0], "err", text)
 	}
 	signal(l.peer.unreachable)
 }

@@ -346,7 +346,9 @@ func TestDoneIsCalledOnce(t *testing.T) {
 			}
 			return len(ended)
 		}
-		require.False(t, a.Send(3, Bulk, frame(wire.TypeReplicate), func() { t.Error("done was called for an unknown node") }))
+		require.False(t, a.Send(3, Bulk, frame(wire.TypeReplicate), func() {
+			t.Error("done was called for an unknown node")
+		}))
 		require.False(t, a.Send(2, Bulk, nil, func() { t.Error("done was called for an invalid frame") }))
 		require.True(t, send(Bulk, wire.TypeReplicate))
 		require.Equal(t, 1, count(), "it was written")

@@ -10,7 +10,8 @@ import (
 	"github.com/zue-log/zue/net/wire"
 )
 
-// Announcement is what a node says about itself: see [wire.PeerHello]. Each field may be empty.
+// Announcement holds the addresses and the rack that a node advertises when it connects to another node. See
+// [wire.PeerHello]. Each field may be empty.
 type Announcement struct {
 	// The transport dials Address. It does not use External and Rack itself.
 	Address, External, Rack string
@@ -42,8 +43,8 @@ func (c *Cluster) validate(self uint16) error {
 	return errors.Join(errs...)
 }
 
-// peer is another node. It exists while Cluster.Peers has it, or it is connected to this node. So a node can respond to
-// nodes that it did not know.
+// peer holds the connections to and from another node. It exists while the node is listed in Cluster.Peers or is
+// connected to this node, so that the transport can also respond to nodes that it was not told about.
 type peer struct {
 	id          uint16
 	ctx         context.Context // ends when the peer is forgotten or the transport is closed
@@ -53,9 +54,9 @@ type peer struct {
 	unreachable chan struct{} // holds a token while a call of Unreachable is due
 
 	// Guarded by Transport.mu.
-	listed bool         // Cluster.Peers has it
-	known  []string     // its addresses there
-	said   Announcement // of its last hello
+	listed          bool         // the node is in Cluster.Peers
+	listedAddresses []string     // its addresses in Cluster.Peers
+	announced       Announcement // from its last hello
 }
 
 // SetCluster replaces what the node knows about its cluster. Connections to addresses that a node no longer has are
@@ -73,30 +74,32 @@ func (t *Transport) SetCluster(c Cluster) error {
 	for id, p := range t.peers {
 		t.closeForeign(p)
 		if c.Peers[id] == nil {
-			p.listed, p.known = false, nil
+			p.listed, p.listedAddresses = false, nil
 			t.forgetUnused(p)
 		}
 	}
 	for id, addresses := range c.Peers {
 		p := t.peer(id)
-		moved := p.listed && !slices.Equal(p.known, addresses)
-		p.listed, p.known = true, slices.Clone(addresses)
+		moved := p.listed && !slices.Equal(p.listedAddresses, addresses)
+		p.listed, p.listedAddresses = true, slices.Clone(addresses)
 		if moved {
-			p.said.Address = "" // it may be that of the node's old machine
+			p.announced.Address = "" // it may be that of the node's old machine
 			for _, l := range p.out {
-				l.leaveUnless(addresses)
+				l.disconnectUnlessAt(addresses)
 			}
 		}
 	}
 	return nil
 }
 
-// isForeign reports whether this node and a node with this cluster id are in different clusters. The caller holds t.mu.
+// isForeign reports whether a node with the given cluster id belongs to a different cluster than this node. The id 0,
+// which means no cluster yet, matches any cluster. The caller holds t.mu.
 func (t *Transport) isForeign(cluster uint64) bool {
 	return t.cluster.ID != 0 && cluster != 0 && t.cluster.ID != cluster
 }
 
-// closeForeign closes the connections that a node of another cluster has made while this node was in none. The caller holds t.mu.
+// closeForeign closes the incoming connections of p if it belongs to another cluster. Such connections can have been
+// accepted before this node had a cluster id. The caller holds t.mu.
 func (t *Transport) closeForeign(p *peer) {
 	for i := range p.in {
 		if in := &p.in[i]; in.conn != nil && t.isForeign(in.cluster) {
@@ -129,7 +132,8 @@ func (t *Transport) peer(id uint16) *peer {
 	return p
 }
 
-// forgetUnused ends the connections to a peer that is neither listed nor connected to this node. The caller holds t.mu.
+// forgetUnused removes p and stops dialing it, unless it is listed in Cluster.Peers or has a connection to this node.
+// The caller holds t.mu.
 func (t *Transport) forgetUnused(p *peer) {
 	if !p.listed && p.in[Urgent].conn == nil && p.in[Bulk].conn == nil && t.peers[p.id] == p {
 		delete(t.peers, p.id)
@@ -137,13 +141,13 @@ func (t *Transport) forgetUnused(p *peer) {
 	}
 }
 
-// Announcement returns what another node has said when it last connected to this one, or the zero value. Its Address is empty
-// if SetCluster has changed the node's addresses since.
+// Announcement returns the addresses and the rack that another node advertised when it last connected, or the zero
+// value. Address is empty if SetCluster has changed the node's addresses since then.
 func (t *Transport) Announcement(node uint16) Announcement {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if p := t.peers[node]; p != nil {
-		return p.said
+		return p.announced
 	}
 	return Announcement{}
 }
@@ -151,9 +155,9 @@ func (t *Transport) Announcement(node uint16) Announcement {
 // addresses returns the addresses of a peer in the order in which to try them. If none is known, it returns "".
 func (t *Transport) addresses(p *peer) []string {
 	t.mu.Lock()
-	all := slices.Clone(p.known)
-	if said := p.said.Address; said != "" && !slices.Contains(all, said) {
-		all = append(all, said)
+	all := slices.Clone(p.listedAddresses)
+	if announced := p.announced.Address; announced != "" && !slices.Contains(all, announced) {
+		all = append(all, announced)
 	}
 	t.mu.Unlock()
 	if len(all) == 0 {

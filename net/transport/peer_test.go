@@ -53,7 +53,8 @@ func TestUnknownAddress(t *testing.T) {
 		f.start(b, f.options(b, 2))
 		wait(3 * time.Second)
 		require.True(t, b.Links()[0].Urgent.Accepted)
-		require.Equal(t, "the address of node 1 is unknown: set --listen or --advertise there", b.Links()[0].Urgent.LastError)
+		require.Equal(t, "the address of node 1 is unknown: set --listen or --advertise there",
+			b.Links()[0].Urgent.LastError)
 	})
 }
 
@@ -63,20 +64,25 @@ func TestSetCluster(t *testing.T) {
 		f.start(a, f.options(a, 1))
 		f.start(b, f.options(b, 2))
 		f.start(c, f.options(c, 3))
-		require.NoError(t, a.SetCluster(Cluster{Announcement: Announcement{Address: "1"}, Peers: map[uint16][]string{2: {"2"}, 3: {"3"}}}))
+		require.NoError(t, a.SetCluster(Cluster{
+			Announcement: Announcement{Address: "1"}, Peers: map[uint16][]string{2: {"2"}, 3: {"3"}},
+		}))
 		wait(3 * time.Second)
 		require.Equal(t, map[uint16]string{2: "2", 3: "3"}, connected(a))
 		require.Equal(t, map[uint16]string{1: "1"}, connected(b))
 
 		// Node 3 is no longer listed, but stays as long as it is connected itself.
-		require.NoError(t, a.SetCluster(Cluster{Announcement: Announcement{Address: "1"}, Peers: map[uint16][]string{2: {"2"}}}))
+		require.NoError(t, a.SetCluster(Cluster{
+			Announcement: Announcement{Address: "1"}, Peers: map[uint16][]string{2: {"2"}},
+		}))
 		wait(3 * time.Second)
 		require.Equal(t, map[uint16]string{2: "2", 3: "3"}, connected(a))
 		f.stop(c)
 		wait(3 * time.Second)
 		require.Equal(t, map[uint16]string{2: "2"}, connected(a))
 
-		require.ErrorContains(t, a.SetCluster(Cluster{Peers: map[uint16][]string{1: {"1"}}}), "node 1, which is this node")
+		require.ErrorContains(t, a.SetCluster(Cluster{Peers: map[uint16][]string{1: {"1"}}}),
+			"node 1, which is this node")
 		require.Equal(t, map[uint16]string{2: "2"}, connected(a))
 		a.Close()
 		require.NoError(t, a.SetCluster(Cluster{Peers: map[uint16][]string{3: {"3"}}}))
@@ -88,7 +94,9 @@ func TestSeveralAddresses(t *testing.T) {
 	inBubble(t, func(t *testing.T, f *fabric) {
 		a, b := &node{}, &node{}
 		f.start(a, f.options(a, 1))
-		require.NoError(t, a.SetCluster(Cluster{Announcement: Announcement{Address: "1"}, Peers: map[uint16][]string{2: {"old", "older"}}}))
+		require.NoError(t, a.SetCluster(Cluster{
+			Announcement: Announcement{Address: "1"}, Peers: map[uint16][]string{2: {"old", "older"}},
+		}))
 		wait(3 * time.Second)
 		require.Equal(t, "old: connection refused; older: connection refused", a.Links()[0].Bulk.LastError)
 		f.start(b, f.options(b, 2), "older")
@@ -123,12 +131,15 @@ func TestReplacedMachine(t *testing.T) {
 		o = f.options(fresh, 2)
 		o.Cluster.Address = "fresh"
 		f.start(fresh, o, "fresh")
-		require.NoError(t, a.SetCluster(Cluster{Announcement: Announcement{Address: "1"}, Peers: map[uint16][]string{2: {"fresh"}}}))
+		require.NoError(t, a.SetCluster(Cluster{
+			Announcement: Announcement{Address: "1"}, Peers: map[uint16][]string{2: {"fresh"}},
+		}))
 		wait(3 * time.Second)
 		require.Equal(t, map[uint16]string{2: "fresh"}, connected(a))
 		require.Equal(t, map[uint16]string{1: "1"}, connected(fresh))
 		wait(time.Minute)
-		require.Contains(t, old.Links()[0].Urgent.LastError, "node 2 has the address old, and a node with the same number is connected from fresh: stop one of them")
+		require.Contains(t, old.Links()[0].Urgent.LastError,
+			"node 2 has the address old, and a node with the same number is connected from fresh: stop one of them")
 		require.True(t, fresh.Links()[0].Urgent.Connected)
 		require.Less(t, f.dialed("fresh"), 6, "the connection is stable")
 	})

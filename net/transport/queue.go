@@ -31,7 +31,7 @@ type queue struct {
 
 func (q *queue) len() int { return len(q.frames) - q.first }
 
-// cost is the share of the queue's limit that is in use.
+// cost returns the bytes that count against the queue's limit: the frames, plus a fixed overhead for each.
 func (q *queue) cost() int { return q.bytes + q.len()*frameCost }
 
 func (q *queue) push(f queued) {

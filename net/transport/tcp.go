@@ -14,7 +14,7 @@ func dialTCP(ctx context.Context, address string) (net.Conn, error) {
 	return d.DialContext(ctx, "tcp", address)
 }
 
-// tune sets the options of a connection between nodes, if it is a TCP connection.
+// tune enables TCP keep-alives and the TCP user timeout on a connection between nodes, so that a dead peer is detected.
 func tune(conn net.Conn) {
 	if c, ok := conn.(*TLSConn); ok {
 		conn = c.Conn

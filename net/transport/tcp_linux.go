@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// tcpUserTimeout is TCP_USER_TIMEOUT from linux/tcp.h, which package syscall lacks.
+// tcpUserTimeout is TCP_USER_TIMEOUT from linux/tcp.h, which package syscall does not define.
 const tcpUserTimeout = 18
 
 // SetUserTimeout makes the kernel close the connection if the other end acknowledges nothing for d. The kernel's
@@ -21,8 +21,8 @@ func SetUserTimeout(c *net.TCPConn, d time.Duration) {
 	})
 }
 
-// PeerClosed reports whether the other end has closed a TCP connection, or its sending half, even if bytes are still unread.
-// It does not block, and may overlap with reads and writes. On other systems than Linux, it returns false.
+// PeerClosed reports whether the other end has closed a TCP connection, or its sending half, even if bytes are still
+// unread. It does not block, and may overlap with reads and writes. On other systems than Linux, it returns false.
 func PeerClosed(conn net.Conn) bool {
 	const established = 1 // TCP_ESTABLISHED
 	c, ok := conn.(*net.TCPConn)

@@ -10,7 +10,8 @@ import (
 	"syscall"
 )
 
-// socketTryWriter is TryWriter for a connection without TLS.
+// socketTryWriter returns a function that writes as much as possible to a plain TCP connection without blocking. It
+// returns nil for any other connection.
 func socketTryWriter(conn net.Conn) func(b []byte) (n int, err error) {
 	c, ok := conn.(*net.TCPConn)
 	if !ok {
@@ -20,7 +21,8 @@ func socketTryWriter(conn net.Conn) func(b []byte) (n int, err error) {
 	if err != nil {
 		return nil // the connection is closed
 	}
-	var ( // the current call's; variables of the closure would be allocated for each call
+	// The state of the current call lives outside the returned function, where it would be allocated for each call.
+	var (
 		b    []byte
 		n    int
 		fail error
@@ -46,7 +48,7 @@ func socketTryWriter(conn net.Conn) func(b []byte) (n int, err error) {
 	}
 }
 
-// socketHasInput is HasInput for a connection without TLS.
+// socketHasInput reports, without blocking, whether a socket has unread bytes.
 func socketHasInput(conn net.Conn) bool {
 	c, ok := conn.(syscall.Conn)
 	if !ok {

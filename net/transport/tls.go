@@ -16,15 +16,16 @@ import (
 const (
 	// sealBytes is how many bytes are encrypted for one system call.
 	sealBytes = 128 << 10
-	// maxUnsent bounds the encrypted bytes that wait for the network. Only a peer that requests new keys without reading
-	// the answers reaches it.
+	// maxUnsent bounds the encrypted bytes that wait for the network. Only a peer that requests TLS key updates without
+	// reading the responses reaches it.
 	maxUnsent = 2 * sealBytes
 )
 
-// TLSConn is a TLS connection with the fast paths of TCP that a [tls.Conn] lacks:
+// TLSConn is a TLS connection that keeps the fast paths of plain TCP, which a [tls.Conn] does not offer:
 //   - Read returns all that has arrived, not just one TLS record, and [HasInput] works;
-//   - [WriteBuffers] sends many buffers with one system call, and fails instead of crashing if a mapped file is unreadable;
-//   - [TryWriter] works, and writing can go on after a timeout.
+//   - [WriteBuffers] sends many buffers with one system call, and fails instead of crashing if a mapped file is
+//     unreadable;
+//   - [TryWriter] works, and writing can continue after a timeout.
 //
 // After a short write, the next write must begin with the remaining bytes: they may be encrypted already. One goroutine
 // may read while another one writes.
@@ -32,16 +33,17 @@ type TLSConn struct {
 	net.Conn // for addresses and deadlines
 	tls      *tls.Conn
 	socket   socket
-	peeked   []byte // HasInput has read it
+	peeked   []byte // a decrypted byte that HasInput has read ahead, for the next Read
 
 	writing sync.Mutex
-	try     func([]byte) (int, error) // nil: not supported
+	try     func([]byte) (int, error) // writes without blocking; nil if that is not supported
 	out     *[]byte                   // encrypted bytes that are being sent; nil: none
-	sent    int                       // of out
+	sent    int                       // bytes of out that have been sent
 	ahead   int                       // bytes that are encrypted, but were not reported as written
 }
 
-// socket is the connection below a tls.Conn. After the handshake, its writes go to a buffer.
+// socket is the net.Conn on which a tls.Conn runs. After the handshake, its Write only buffers the encrypted bytes, so
+// that TLSConn can decide when to send them and whether to block.
 type socket struct {
 	net.Conn
 	unread []byte // the caller of AcceptTLS has read these bytes
@@ -54,23 +56,27 @@ type socket struct {
 	unsent *[]byte // nil: none
 }
 
-// sealBuffers has buffers for the time of a write, so that idle connections need none.
+// sealBuffers pools the buffers for encryption. A connection holds them only during a write, so idle connections need
+// none.
 var sealBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
+// recycle empties a buffer and returns it to sealBuffers.
 func recycle(b *[]byte) {
 	*b = (*b)[:0]
 	sealBuffers.Put(b)
 }
 
+// Read supplies encrypted bytes to the tls.Conn. It releases the CPU throttle while it waits for the network. If
+// s.polling is set, it returns a timeout instead of waiting.
 func (s *socket) Read(b []byte) (n int, err error) {
 	switch {
 	case len(s.unread) > 0:
 		n = copy(b, s.unread)
 		s.unread = s.unread[n:]
 	case s.handshaking:
-		return s.block(s.Conn.Read, b)
+		return s.handshakeIO(s.Conn.Read, b)
 	case s.polling && (s.drained || !HasInput(s.Conn)):
-		return 0, os.ErrDeadlineExceeded // a tls.Conn can go on after it
+		return 0, os.ErrDeadlineExceeded // a tls.Conn remains usable after a read timeout
 	default:
 		held := s.throttle.Release()
 		n, err = s.Conn.Read(b)
@@ -82,9 +88,10 @@ func (s *socket) Read(b []byte) (n int, err error) {
 	return n, err
 }
 
+// Write sends encrypted bytes directly during the handshake. Afterwards it buffers them for TLSConn.flush.
 func (s *socket) Write(b []byte) (int, error) {
 	if s.handshaking {
-		return s.block(s.Conn.Write, b)
+		return s.handshakeIO(s.Conn.Write, b)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -92,14 +99,14 @@ func (s *socket) Write(b []byte) (int, error) {
 		s.unsent = sealBuffers.Get().(*[]byte)
 	}
 	if len(*s.unsent) > maxUnsent {
-		return 0, errors.New("the other side does not read the answers to its TLS messages")
+		return 0, errors.New("the other side does not read the responses to its TLS messages")
 	}
 	*s.unsent = append(*s.unsent, b...)
 	return len(b), nil
 }
 
-// block reads or writes during the handshake.
-func (s *socket) block(do func([]byte) (int, error), b []byte) (n int, err error) {
+// handshakeIO calls do, a blocking read or write of the TLS handshake, and releases the CPU throttle in the meantime.
+func (s *socket) handshakeIO(do func([]byte) (int, error), b []byte) (n int, err error) {
 	s.throttle.Release()
 	n, err = do(b)
 	if ended := s.throttle.Acquire(); ended != nil {
@@ -115,9 +122,11 @@ func DialTLS(ctx context.Context, conn net.Conn, config *tls.Config) (*TLSConn, 
 	return c, c.handshake(NewThrottle(ctx))
 }
 
-// AcceptTLS runs the server's handshake on a connection, until the throttle's context ends. unread are the bytes that the caller
-// has already read. The handshake holds the throttle while it computes, but not while it waits for the client. So does Read until
-// the context ends, because tiny records and key updates are expensive. After an error, the caller closes conn.
+// AcceptTLS runs the server's TLS handshake on conn, and gives up when the throttle's context ends. unread holds the
+// bytes that the caller has already read from conn. After an error, the caller closes conn.
+//
+// The handshake holds the throttle while it computes, but not while it waits for the client. Until the context ends,
+// Read is throttled in the same way, because tiny TLS records and key updates are expensive.
 func AcceptTLS(conn net.Conn, unread []byte, config *tls.Config, t *Throttle) (*TLSConn, error) {
 	c := &TLSConn{Conn: conn, socket: socket{Conn: conn, unread: unread}, try: TryWriter(conn)}
 	c.tls = tls.Server(&c.socket, config)
@@ -151,7 +160,8 @@ func (c *TLSConn) Read(b []byte) (n int, err error) {
 	return n + c.poll(b[n:]), nil
 }
 
-// poll reads without blocking. The next Read returns an error that poll has met.
+// poll reads the bytes that have already arrived, without blocking. If it encounters an error, the next Read returns
+// it.
 func (c *TLSConn) poll(b []byte) (n int) {
 	c.socket.polling = true
 	for err := error(nil); err == nil && n < len(b); {
@@ -163,8 +173,8 @@ func (c *TLSConn) poll(b []byte) (n int) {
 	return n
 }
 
-// HasInput reports whether bytes have arrived on a TCP connection or a [TLSConn]. It does not block, and must not overlap
-// with a read.
+// HasInput reports whether bytes have arrived on a TCP connection or a [TLSConn]. It does not block, and must not
+// overlap with a read.
 func HasInput(conn net.Conn) bool {
 	c, ok := conn.(*TLSConn)
 	if !ok {
@@ -198,7 +208,8 @@ func TryWriter(conn net.Conn) func(b []byte) (n int, err error) {
 	return socketTryWriter(conn)
 }
 
-// write encrypts buffers and passes them to send, until send stops early. It removes the bytes that were sent from buffers.
+// write encrypts buffers and passes them to send, until send stops early. It removes the bytes that were sent from
+// buffers.
 func (c *TLSConn) write(buffers *net.Buffers, send func([]byte) (int, error)) (n int, err error) {
 	c.writing.Lock()
 	defer c.writing.Unlock()
@@ -209,7 +220,9 @@ func (c *TLSConn) write(buffers *net.Buffers, send func([]byte) (int, error)) (n
 		for len(*buffers) > 0 && (c.ahead > 0 || len((*buffers)[0]) == 0) {
 			first := &(*buffers)[0]
 			skip := min(c.ahead, len(*first))
-			*first, c.ahead, n = (*first)[skip:], c.ahead-skip, n+skip
+			*first = (*first)[skip:]
+			c.ahead -= skip
+			n += skip
 			if len(*first) == 0 {
 				*buffers = (*buffers)[1:]
 			}
@@ -223,7 +236,8 @@ func (c *TLSConn) write(buffers *net.Buffers, send func([]byte) (int, error)) (n
 	}
 }
 
-// seal encrypts the first sealBytes of buffers, and returns their number.
+// seal encrypts up to sealBytes from the front of buffers into the send buffer, and returns the number of plaintext
+// bytes.
 func (c *TLSConn) seal(buffers net.Buffers) (int, error) {
 	plain := sealBuffers.Get().(*[]byte)
 	defer recycle(plain)
@@ -233,7 +247,8 @@ func (c *TLSConn) seal(buffers net.Buffers) (int, error) {
 	return c.tls.Write(*plain)
 }
 
-// gather copies the first sealBytes of buffers, which may be in mapped files.
+// gather copies up to sealBytes from the front of buffers to *to. The buffers may point into memory-mapped files, so it
+// turns a memory fault into an error.
 func gather(to *[]byte, buffers net.Buffers) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
@@ -259,7 +274,8 @@ func (c *TLSConn) flush(send func([]byte) (int, error)) (done bool, err error) {
 			return true, nil
 		}
 		n, err := send((*c.out)[c.sent:])
-		if c.sent += n; c.sent < len(*c.out) {
+		c.sent += n
+		if c.sent < len(*c.out) {
 			c.shrinkOut()
 			return false, err
 		}
@@ -268,7 +284,8 @@ func (c *TLSConn) flush(send func([]byte) (int, error)) (done bool, err error) {
 	}
 }
 
-// shrinkOut returns a large buffer with few unsent bytes to the pool, because a peer that does not read would keep it.
+// shrinkOut moves the unsent bytes to a smaller buffer if they fill less than a quarter of c.out. Otherwise, a peer
+// that stops reading would tie up a large pooled buffer.
 func (c *TLSConn) shrinkOut() {
 	if rest := (*c.out)[c.sent:]; len(rest) < cap(*c.out)/4 {
 		rest = bytes.Clone(rest)
@@ -291,7 +308,8 @@ func (c *TLSConn) CloseWrite() error {
 	return err
 }
 
-// SetWriteDeadline does nothing. A tls.Conn that closes would end the deadline before its last message is sent.
+// SetWriteDeadline does nothing. When a tls.Conn closes, it sets the write deadline to the current time, which would
+// keep its last message, still in the buffer, from being sent.
 func (*socket) SetWriteDeadline(time.Time) error { return nil }
 
 // Close implements net.Conn. It does not block.

@@ -148,7 +148,7 @@ func TestReadsAreThrottled(t *testing.T) {
 	})
 }
 
-// A peer that does not read a short answer does not keep a large buffer of the pool.
+// A peer that does not read a short response does not keep a large buffer of the pool.
 func TestTLSKeepsOnlyUnsentBytes(t *testing.T) {
 	server, client := tlsPair(t, make(chan struct{}, 1))
 	server.socket.unsent = new(make([]byte, 0, sealBytes))

@@ -32,8 +32,8 @@ const DefaultMaxQueueBytes = 64 << 20
 const (
 	// dialTimeout limits one attempt to connect.
 	dialTimeout = 2 * time.Second
-	// minBackoff is the pause after the first failure to connect. It doubles with each further failure, up to maxBackoff,
-	// and half of each pause is random.
+	// minBackoff is the pause after the first failure to connect. It doubles with each further failure, up to
+	// maxBackoff, and half of each pause is random.
 	minBackoff, maxBackoff = 20 * time.Millisecond, time.Second
 	// handshakeTimeout limits a handshake, from the dialer's hello on.
 	handshakeTimeout = 5 * time.Second
@@ -64,15 +64,16 @@ type Options struct {
 	// nodes that have any of them. Each should be random and have at least 16 bytes. Without a secret, any host can
 	// connect. The package documentation says what secrets do not protect. Default: none.
 	Secrets func() []string
-	// Admit is called with a connection of [Transport.Serve] when the other node has proved the secret. An error refuses
-	// the node, which gets its text. Default: no call.
+	// Admit is called for an accepted connection once the other node has proved that it knows the secret. If it returns
+	// an error, the node is refused with the error's text. Default: no call.
 	Admit func(net.Conn) error
-	// Testify sets ListIndex and KnownSince in the hello that the node is about to send to an address. Default: both are 0.
-	Testify func(hello *wire.PeerHello, address string)
-	// Judge is called with the hello of a node that has proved the secret, or of any node if this one has no secret. That includes
-	// nodes of other clusters, and nodes that have known this address under another number. An error refuses the node, which gets
-	// its text. Default: no call.
-	Judge func(wire.PeerHello) error
+	// FillHello sets ListIndex and KnownSince in the hello that this node is about to send to address. Default: both
+	// are 0.
+	FillHello func(hello *wire.PeerHello, address string)
+	// CheckHello is called with the hello of a node that has proved the secret, or of any node if this one has no
+	// secret. This includes nodes of other clusters, and nodes that have known this address under another node id. If
+	// it returns an error, the node is refused with the error's text. Default: no call.
+	CheckHello func(wire.PeerHello) error
 
 	// Receive is called with each frame from another node, in order, and never concurrently for the same node and
 	// priority. [wire.Type.IsPeer] is true for the frame's type. The payload is valid until Receive returns. While
@@ -107,7 +108,8 @@ func (o *Options) Validate() error {
 	check(o.Self != 0, "Self is 0: must be this node's number")
 	errs = append(errs, o.Cluster.validate(o.Self))
 	check(o.Receive != nil, "Receive is required")
-	check(o.MaxQueueBytes >= 0, "MaxQueueBytes is %d: must be positive, or 0 for %d", o.MaxQueueBytes, DefaultMaxQueueBytes)
+	check(o.MaxQueueBytes >= 0, "MaxQueueBytes is %d: must be positive, or 0 for %d",
+		o.MaxQueueBytes, DefaultMaxQueueBytes)
 	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("transport options: %w", err)
 	}
@@ -140,7 +142,7 @@ type Transport struct {
 	refusals refusals
 }
 
-// incoming receives the frames of one priority from a peer.
+// incoming is the state of the connection on which a peer sends this node its frames of one priority.
 type incoming struct {
 	// Guarded by Transport.mu.
 	conn     net.Conn      // nil: not connected
@@ -180,7 +182,8 @@ func (t *Transport) Send(to uint16, priority Priority, frame net.Buffers, done f
 	return p.out[priority].send(frame, done)
 }
 
-// callUnreachable calls Unreachable for a peer, whenever a call is due.
+// callUnreachable calls Options.Unreachable whenever a link to p reports a failure, but at most once per reportPause.
+// It runs until the peer is removed.
 func (t *Transport) callUnreachable(p *peer) {
 	pause := time.NewTimer(0)
 	defer pause.Stop()

@@ -276,7 +276,11 @@ func TestValidate(t *testing.T) {
 	for _, want := range []string{"Self is 0", "node 0", "an address of node 2 is empty", "Receive", "MaxQueueBytes"} {
 		require.ErrorContains(t, err, want)
 	}
-	_, err = New(Options{Self: 1, Cluster: Cluster{Peers: map[uint16][]string{1: {"x"}}}, Receive: func(uint16, wire.Frame) error { return nil }})
+	_, err = New(Options{
+		Self:    1,
+		Cluster: Cluster{Peers: map[uint16][]string{1: {"x"}}},
+		Receive: func(uint16, wire.Frame) error { return nil },
+	})
 	require.ErrorContains(t, err, "node 1, which is this node")
 }
 

@@ -35,7 +35,7 @@ type AppendBatch struct {
 
 // BatchAppendResponse reports that batches are in the log. The server's settings decide how durable they are.
 type BatchAppendResponse struct {
-	Term uint64 // the term of their entry
+	Term uint64 // the Raft term in which the batches were appended
 	// Copies is the number of disks that have the batches; 0 if the server responds before it has synced.
 	Copies uint32
 	// Batches has an element for each batch of the request, in the same order.
@@ -63,7 +63,7 @@ type PartitionReadRequest struct {
 	Offset    uint64
 }
 
-// Sizes of the fixed parts of payloads and of their elements.
+// The encoded sizes, in bytes, of the fixed-length fields of append messages and of their list elements.
 const (
 	batchAppendFixed     = countSize
 	appendBatchFixed     = 4 + 1 + 8 + 4 + lengthSize
@@ -81,8 +81,8 @@ func (e *BatchSizeError) Error() string {
 	return fmt.Sprintf("batch of %d bytes does not fit in a frame: must have at most %d", e.Size, MaxBatchBody)
 }
 
-// bodies returns the length of all bodies together.
-func (m BatchAppendRequest) bodies() (n int) {
+// bodyBytes returns the total length of the batches' bodies.
+func (m BatchAppendRequest) bodyBytes() (n int) {
 	for i := range m.Batches {
 		n += len(m.Batches[i].Body)
 	}
@@ -91,13 +91,13 @@ func (m BatchAppendRequest) bodies() (n int) {
 
 // Size returns the size of the frame in bytes, length field included.
 func (m BatchAppendRequest) Size() int {
-	return HeaderSize + typeSize + batchAppendFixed + len(m.Batches)*appendBatchFixed + m.bodies()
+	return HeaderSize + typeSize + batchAppendFixed + len(m.Batches)*appendBatchFixed + m.bodyBytes()
 }
 
 // AppendTo appends the frame to dst and returns the longer slice. If the bodies do not fit in a frame, it returns dst
 // unchanged and a [*BatchSizeError].
 func (m BatchAppendRequest) AppendTo(dst []byte) ([]byte, error) {
-	if n := m.bodies(); n > MaxBatchBody {
+	if n := m.bodyBytes(); n > MaxBatchBody {
 		return dst, &BatchSizeError{Size: n}
 	}
 	return appendFrame(slices.Grow(dst, m.Size()), &m), nil
@@ -123,6 +123,7 @@ func (m PartitionAppendRequest) AppendTo(dst []byte) ([]byte, error) {
 // AppendTo appends the frame to dst and returns the longer slice.
 func (m PartitionReadRequest) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
 
+// appendBatch encodes or parses one batch of a [BatchAppendRequest].
 func (c *codec) appendBatch(b *AppendBatch) {
 	c.partition(&b.Partition)
 	c.bool(&b.Conditional, "conditional")

@@ -1,15 +1,16 @@
 package wire
 
-// MaxCallJSON is the maximum length of the argument and of the result of a call, in bytes.
+// MaxCallJSON is the maximum length, in bytes, of the JSON in a [CallRequest] or a [CallResponse].
 const MaxCallJSON = MaxFrame - 1<<10
 
-// CallRequest calls one of the administrative operations that package api declares. The response is a [CallResponse] or an [Error].
+// CallRequest calls one of the administrative operations that package api declares. The response is a [CallResponse] or
+// an [Error].
 type CallRequest struct {
 	Operation string // at most [MaxName] bytes
 	Argument  []byte // a JSON object of at most [MaxCallJSON] bytes
 }
 
-// CallResponse answers a [CallRequest].
+// CallResponse carries the result of the administrative operation that a [CallRequest] has asked for.
 type CallResponse struct {
 	Result []byte // a JSON object of at most [MaxCallJSON] bytes
 }

@@ -41,7 +41,7 @@ const (
 	CodeQuorumFailed Code = 0x11
 	// CodeReplicationTimeout is for an append that was not committed in time. It may still be committed.
 	CodeReplicationTimeout Code = 0x12
-	// CodeOffsetMismatch is for a conditional append whose end offset is not that of the log.
+	// CodeOffsetMismatch is for a conditional append whose expected end offset differs from the partition's actual one.
 	CodeOffsetMismatch Code = 0x13
 	// CodeInsufficientISR is for an append that was rejected because too few replicas are in sync.
 	CodeInsufficientISR Code = 0x14
@@ -53,9 +53,9 @@ const (
 	CodeTopicExists Code = 0x17
 	// CodeInvalidTopic is for a topic with an invalid name, number of partitions, or setting.
 	CodeInvalidTopic Code = 0x18
-	// CodeUnauthenticated is for a failed login, and for a request that needs a login.
+	// CodeUnauthenticated is for a failed authentication, and for a request from a client that must authenticate first.
 	CodeUnauthenticated Code = 0x19
-	// CodeForbidden is for a request that needs a right that the user lacks.
+	// CodeForbidden is for a request that needs a permission that the user does not have.
 	CodeForbidden Code = 0x1A
 	// CodeTLSRequired is for a connection without TLS to a server that requires it.
 	CodeTLSRequired Code = 0x1B

@@ -7,8 +7,8 @@ import (
 	"unicode/utf8"
 )
 
-// Parse parses the payload of a frame that has a message of type M. The byte slices in the message are parts of payload,
-// and their contents are not checked. Empty lists are nil. The error is a [*MalformedError].
+// Parse parses the payload of a frame that has a message of type M. The byte slices in the message are parts of
+// payload, and their contents are not checked. Empty lists are nil. The error is a [*MalformedError].
 func Parse[M any](payload []byte) (m M, err error) {
 	c := codec{parsing: true, b: payload}
 	c.message(&m)
@@ -18,7 +18,8 @@ func Parse[M any](payload []byte) (m M, err error) {
 	return m, c.err
 }
 
-// ParseAppendRequest is [Parse] for an [AppendRequest]. It is faster, which matters because a server gets one for each record.
+// ParseAppendRequest is [Parse] for an [AppendRequest]. It is faster, which matters because a server gets one for each
+// record.
 func ParseAppendRequest(payload []byte) (AppendRequest, error) {
 	c := codec{parsing: true, b: payload}
 	key := c.takeBytes("key", math.MaxInt32, true)
@@ -37,8 +38,9 @@ func appendFrame(dst []byte, m any) []byte {
 	return c.b
 }
 
-// codec encodes or parses the fields of a payload, in order. Its methods take a pointer to a field, and the field's name for
-// errors. They append the field to b, or set it from the start of b.
+// codec either encodes or parses the fields of a payload, so that each message's layout is written down only once. Its
+// methods take a pointer to a field, and the field's name for errors. When encoding, they append the field to b; when
+// parsing, they consume it from the front of b.
 type codec struct {
 	parsing bool
 	t       Type
@@ -118,7 +120,8 @@ func (c *codec) bool(v *bool, field string) {
 	}
 }
 
-// bytes encodes or parses an i32 length, at most limit, and the bytes after it. If nullable is set, nil has the length -1.
+// bytes encodes or parses an i32 length, at most limit, and the bytes after it. If nullable is set, nil has the length
+// -1.
 func (c *codec) bytes(v *[]byte, field string, limit int, nullable bool) {
 	switch {
 	case c.parsing:
@@ -130,7 +133,8 @@ func (c *codec) bytes(v *[]byte, field string, limit int, nullable bool) {
 	}
 }
 
-// takeBytes parses what bytes describes. Without an error, the result is nil only if the length is -1.
+// takeBytes parses an i32 length of at most limit, and returns that many bytes. It returns nil after an error, or for
+// the length -1 if nullable is set.
 func (c *codec) takeBytes(field string, limit int, nullable bool) []byte {
 	if len(c.b) < lengthSize {
 		c.fail("payload ends in the length of the " + field)
@@ -152,7 +156,7 @@ func (c *codec) takeBytes(field string, limit int, nullable bool) []byte {
 	return nil
 }
 
-// text is like bytes, but requires UTF-8.
+// text encodes or parses a length-prefixed string. Parsing requires valid UTF-8 of at most limit bytes.
 func (c *codec) text(v *string, field string, limit int) {
 	if c.parsing {
 		*v = c.utf8(c.takeBytes(field, limit, false), field)
@@ -161,7 +165,8 @@ func (c *codec) text(v *string, field string, limit int) {
 	}
 }
 
-// truncated is like text, but encoding replaces invalid UTF-8 and truncates the text to limit.
+// truncated encodes or parses a length-prefixed string. Encoding replaces invalid UTF-8, and truncates the string to
+// limit bytes.
 func (c *codec) truncated(v *string, field string, limit int) {
 	if c.parsing {
 		c.text(v, field, limit)
@@ -170,6 +175,7 @@ func (c *codec) truncated(v *string, field string, limit int) {
 	}
 }
 
+// utf8 returns b as a string, and rejects the payload if b is not valid UTF-8.
 func (c *codec) utf8(b []byte, field string) string {
 	if !utf8.Valid(b) {
 		c.fail(field + " is not UTF-8")
@@ -177,8 +183,9 @@ func (c *codec) utf8(b []byte, field string) string {
 	return string(b)
 }
 
-// list encodes or parses the number of elements of a list, which must be between least and most. It returns the list, and the caller
-// goes on with its elements. Each element has at least size bytes, which bounds the memory that parsing allocates.
+// list encodes or parses the element count of a list, which must be between least and most. It returns the list, whose
+// elements the caller then encodes or parses. size is the minimum encoded size of an element, which keeps a false count
+// from causing a large allocation.
 func list[E any](c *codec, v *[]E, field string, least, most, size int) []E {
 	count := uint32(len(*v))
 	if c.parsing && len(c.b) < countSize {
@@ -197,6 +204,7 @@ func list[E any](c *codec, v *[]E, field string, least, most, size int) []E {
 	return *v
 }
 
+// appendBytes appends b with a 4-byte length prefix.
 func appendBytes[B []byte | string](dst []byte, b B) []byte {
 	return append(binary.LittleEndian.AppendUint32(dst, uint32(len(b))), b...)
 }

@@ -11,19 +11,19 @@ import (
 const (
 	// startBuffer is the size of the buffer of an idle connection.
 	startBuffer = 4 << 10
-	// keepBuffer is the size of the buffer of a busy connection. It holds enough small frames to make the cost of a read
-	// negligible.
+	// keepBuffer is the size of the buffer of a busy connection. It holds enough small frames to make the cost of a
+	// read negligible.
 	keepBuffer = 1 << keepBits
 	keepBits   = 16
-	// maxPooledBuffer is the largest buffer that is kept for the large frames of any connection.
+	// maxPooledBuffer is the size of the largest read buffer that is returned to a pool for reuse.
 	maxPooledBuffer = 1 << maxPooledBits
 	maxPooledBits   = 23
 	// maxEmptyReads is how many reads in a row may return nothing and no error, as in bufio.
 	maxEmptyReads = 100
 )
 
-// Decoder splits a stream of bytes into frames. Only [Decoder.Fill] reads from the stream. So a server can answer all
-// frames that arrived in one read, and send the answers in one write:
+// Decoder splits a stream of bytes into frames. Only [Decoder.Fill] reads from the stream, so a server can handle all
+// frames that arrived in one read, and send the responses in one write:
 //
 //	for {
 //		for {
@@ -34,7 +34,7 @@ const (
 //			if !ok {
 //				break
 //			}
-//			answer(frame)
+//			respond(frame)
 //		}
 //		flush()
 //		if err := d.Fill(); err != nil {
@@ -109,7 +109,8 @@ func (d *Decoder) Read() (Frame, error) {
 func (d *Decoder) Buffered() int { return d.end - d.start }
 
 // Fill reads once from the stream, which blocks until at least one byte arrives. If a whole frame has already arrived,
-// Fill does nothing, except when [Decoder.AtBurst] is true. It invalidates all payloads that [Decoder.Next] has returned.
+// Fill does nothing, except when [Decoder.AtBurst] is true. It invalidates all payloads that [Decoder.Next] has
+// returned.
 //
 // The error is io.EOF if the stream ended between two frames, io.ErrUnexpectedEOF if it ended within a frame, the
 // [*FrameError] of Next, or the error of the reader. After an error of the reader, such as a timeout, no bytes are
@@ -130,18 +131,18 @@ func (d *Decoder) Fill() error {
 		return d.readError(err)
 	}
 	d.moveTo(d.nextBuffer(size))
-	room := d.buf[d.end:]
+	free := d.buf[d.end:]
 	if size > keepBuffer {
 		// Read less than keepBuffer bytes beyond a large frame.
-		room = room[:min(len(room), size-d.end+keepBuffer-1)]
+		free = free[:min(len(free), size-d.end+keepBuffer-1)]
 	}
 	for range maxEmptyReads {
-		n, err := d.r.Read(room)
-		if n < 0 || n > len(room) {
+		n, err := d.r.Read(free)
+		if n < 0 || n > len(free) {
 			return errors.New("wire: reader returned an impossible count")
 		}
 		d.end += n
-		d.full = n == len(room)
+		d.full = n == len(free)
 		if n > 0 {
 			d.pending = err
 			return nil
@@ -167,8 +168,9 @@ func (d *Decoder) Release() {
 	}
 }
 
-// Memory returns the bytes that the decoder has beyond the 4 KiB of an idle one: now, and after the next call of
-// [Decoder.Fill]. If these differ, Fill needs both for a moment.
+// Memory returns the size of the decoder's buffer now, and after the next call of [Decoder.Fill], for memory
+// accounting. The 4 KiB buffer of an idle decoder counts as 0. If the two sizes differ, Fill briefly needs both
+// buffers.
 func (d *Decoder) Memory() (now, next int) {
 	beyond := func(size int) int {
 		if size == startBuffer {
@@ -179,7 +181,8 @@ func (d *Decoder) Memory() (now, next int) {
 	return beyond(len(d.buf)), beyond(d.nextBuffer(d.FrameSize()))
 }
 
-// AtBurst reports whether the small buffer of an idle decoder is full of unread bytes, so that a long series of frames may have begun.
+// AtBurst reports whether the small buffer of an idle decoder is full of unread bytes, so that a long series of frames
+// may have begun.
 func (d *Decoder) AtBurst() bool { return len(d.buf) == startBuffer && d.Buffered() == startBuffer }
 
 // Full reports whether the last read filled the buffer, so that more bytes may have arrived.
@@ -213,8 +216,8 @@ func (d *Decoder) FrameSize() int {
 	return size
 }
 
-// nextBuffer returns the size of the buffer for the next read. need is the size of the frame that the unread bytes belong
-// to, or 0 if it is unknown.
+// nextBuffer returns the size of the buffer for the next read. need is the size of the frame that the unread bytes
+// belong to, or 0 if it is unknown.
 func (d *Decoder) nextBuffer(need int) int {
 	unread := d.end - d.start
 	switch {
@@ -253,6 +256,8 @@ func (d *Decoder) moveTo(size int) {
 	d.start, d.end = 0, unread
 }
 
+// readError returns the error that Fill reports for an error of the reader. The end of the stream is permanent, and
+// becomes io.ErrUnexpectedEOF if unread bytes remain.
 func (d *Decoder) readError(err error) error {
 	if err != io.EOF {
 		return err

@@ -199,7 +199,8 @@ func TestDecoderShrinksAfterLargeFrame(t *testing.T) {
 	require.Equal(t, "small", string(f.Payload))
 }
 
-// Memory announces each buffer before Fill allocates it. Release never allocates, and frees all once the frames are handled.
+// Memory announces each buffer before Fill allocates it. Release never allocates, and frees all once the frames are
+// handled.
 func TestDecoderMemory(t *testing.T) {
 	var stream []byte
 	for _, size := range []int{10, startBuffer - 5, 5000, 10, 70_000, 10, 3 << 20, keepBuffer - 5} {

@@ -1,5 +1,5 @@
-// Package wire encodes and decodes the messages of the Zue protocol, between clients and servers and between nodes. It
-// has no sockets and no goroutines.
+// Package wire encodes and decodes the messages of Zue's native protocol, between clients and servers and between
+// nodes. It has no sockets and no goroutines. Kafka's protocol is implemented elsewhere.
 //
 // A frame is
 //
@@ -17,8 +17,8 @@
 // # Decoding
 //
 // A [Decoder] splits a stream into frames. The caller looks at the type of each [Frame] and calls [Parse] for
-// that message. Parsing is strict: it accepts a payload only if encoding the message gives the same bytes. (The text of an
-// [Error] is the exception, see [ParseError].) Invalid input never causes a panic or a large allocation.
+// that message. Parsing is strict: it accepts a payload only if encoding the message gives the same bytes. (The text of
+// an [Error] is the exception, see [ParseError].) Invalid input never causes a panic or a large allocation.
 //
 // A nil Key is the null key. A non-nil Key of length 0 is the empty key, which is different.
 package wire

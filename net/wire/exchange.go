@@ -7,8 +7,8 @@ import (
 	"github.com/zue-log/zue/net/scram"
 )
 
-// Refusal returns the server's error if the frame is an [Error] or a [Refusal], and otherwise nil. err is a
-// [*MalformedError].
+// Refusal parses the frame if it is one of the two error responses, [Error] or [Refusal], and returns the server's
+// error. For other frames it returns nil. err is a [*MalformedError] if the payload is invalid.
 func (f Frame) Refusal() (refusal *Error, err error) {
 	switch f.Type {
 	case TypeRefusal:
@@ -41,9 +41,10 @@ func Exchange(conn io.ReadWriter, request []byte, want Type) ([]byte, error) {
 	return nil, &MalformedError{Type: f.Type, Reason: fmt.Sprintf("expected %s", want)}
 }
 
-// Login logs in on a connection that has no request in flight. The error is that of [Exchange] or of [scram.Login].
-func Login(conn io.ReadWriter, user, password string) error {
-	return scram.Login(user, password, func(message string) (string, error) {
+// Authenticate runs SCRAM authentication on a connection that has no request in flight. The error comes from [Exchange]
+// or [scram.Authenticate].
+func Authenticate(conn io.ReadWriter, user, password string) error {
+	return scram.Authenticate(user, password, func(message string) (string, error) {
 		payload, err := Exchange(conn, AuthRequest{message}.AppendTo(nil), TypeAuthResponse)
 		if err != nil {
 			return "", err

@@ -22,8 +22,8 @@ type FetchRequest struct {
 	// milliseconds.
 	MinBytes   uint32
 	WaitMillis uint32
-	// InOrder asks for the batches of all partitions in the order of the log. MinBytes is ignored then, and Partitions must have
-	// neither [WholeLog] nor a partition twice.
+	// InOrder asks for the batches of all partitions in the order of the log. MinBytes is ignored then, and Partitions
+	// must have neither [WholeLog] nor a partition twice.
 	InOrder bool
 	// Partitions has 1 to [MaxFetchPartitions] partitions. If it has [WholeLog], it has nothing else.
 	Partitions []FetchPartition
@@ -35,7 +35,8 @@ type FetchPartition struct {
 	Offset    uint64 // the offset of the first record to return
 }
 
-// mergeable reports whether partitions are valid with [FetchRequest.InOrder].
+// mergeable reports whether the partitions can be fetched in log order ([FetchRequest.InOrder]): none may occur twice,
+// and none may be [WholeLog].
 func mergeable(partitions []FetchPartition) bool {
 	seen := map[uint32]bool{WholeLog: true}
 	for _, p := range partitions {
@@ -47,9 +48,9 @@ func mergeable(partitions []FetchPartition) bool {
 	return true
 }
 
-// FetchResponse has the partitions of the request that have records or an error, in the order of the request, as far as
-// they fit. If no partition has any, it has the first one of the request. With [FetchRequest.InOrder], the list follows the order of the
-// log, and a partition can occur several times.
+// FetchResponse contains the requested partitions that have records or an error, in the order of the request, and as
+// many as fit. If there are none, it contains the first requested partition without data. With [FetchRequest.InOrder],
+// the list follows the order of the log, and a partition can occur several times.
 type FetchResponse struct {
 	Partitions []FetchedPartition
 }
@@ -62,13 +63,15 @@ type FetchedPartition struct {
 	// Error says why the partition could not be read. nil if it was read. Its message is truncated to [MaxPartMessage]
 	// bytes, and its Leader is not transmitted.
 	Error *Error
-	// Data has Kafka record batches, each with its whole header. For [WholeLog], a [BatchPosition] precedes each batch. The first batch may start
-	// before the requested offset. Data is empty if the partition has no record from that offset up to End: it ends there, or its last
-	// records were removed.
+	// Data has Kafka record batches, each with its whole header. For [WholeLog], a [BatchPosition] precedes each batch.
+	// The first batch may start before the requested offset. Data is empty if the partition has no record from that
+	// offset up to End: it ends there, or its last records were removed.
 	Data []byte
 }
 
-// BatchPosition says where a batch in a fetch of the [WholeLog] belongs. The batch's own header has its offset in the partition.
+// BatchPosition precedes each batch in a fetch of all partitions ([WholeLog]). It gives the batch's partition and its
+// global offset, which counts the records of all partitions. The batch's own header has its offset within the
+// partition.
 type BatchPosition struct {
 	Partition    uint32
 	GlobalOffset uint64 // of the batch's first record
@@ -82,7 +85,8 @@ func (p BatchPosition) AppendTo(dst []byte) []byte {
 	return binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint32(dst, p.Partition), p.GlobalOffset)
 }
 
-// ParseBatchPosition returns the position at the beginning of b, and the bytes after it. The error is io.ErrUnexpectedEOF if b is too short.
+// ParseBatchPosition returns the position at the beginning of b, and the bytes after it. The error is
+// io.ErrUnexpectedEOF if b is too short.
 func ParseBatchPosition(b []byte) (p BatchPosition, rest []byte, err error) {
 	if len(b) < BatchPositionSize {
 		return p, nil, io.ErrUnexpectedEOF
@@ -90,7 +94,7 @@ func ParseBatchPosition(b []byte) (p BatchPosition, rest []byte, err error) {
 	return BatchPosition{binary.LittleEndian.Uint32(b), binary.LittleEndian.Uint64(b[4:])}, b[BatchPositionSize:], nil
 }
 
-// Sizes of the fixed parts of payloads and of their elements.
+// The encoded sizes, in bytes, of the fixed-length fields of a FetchPartition and a FetchedPartition.
 const (
 	fetchPartitionFixed = 4 + 8
 	fetchedFixed        = 4 + 8 + 8 + partErrorFixed + lengthSize
@@ -102,9 +106,9 @@ func (m FetchRequest) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) 
 // AppendTo appends the frame to dst and returns the longer slice.
 func (m FetchResponse) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
 
-// AppendFetchHeader appends the start of a [FetchResponse] to dst, and returns the longer slice. The caller sends the
-// partitions after it, which have size bytes together: for each, [FetchedPartition.AppendHeaderTo] and the data. So the
-// data need not be copied.
+// AppendFetchHeader appends the start of a [FetchResponse] to dst, and returns the longer slice. It lets a server send
+// records without copying them: after the header, the caller sends [FetchedPartition.AppendHeaderTo] and the data of
+// each partition. size is the total encoded size of the partitions.
 func AppendFetchHeader(dst []byte, partitions, size int) []byte {
 	return binary.LittleEndian.AppendUint32(appendHeader(dst, TypeFetchResponse, countSize+size), uint32(partitions))
 }
@@ -128,9 +132,10 @@ func (c *codec) fetchedHeader(p *FetchedPartition) {
 	c.partError(&p.Error)
 }
 
-// MaxPartMessage is the maximum length in bytes of the message of an error that concerns only a part of a request.
+// MaxPartMessage is the maximum length, in bytes, of the error message for a single partition in a response.
 const MaxPartMessage = 1000
 
+// partErrorFixed is the encoded size of a partition's error without the text of its message.
 const partErrorFixed = codeSize + lengthSize
 
 // partMessageLen returns the encoded length of the message of e, which may be nil.
@@ -141,7 +146,7 @@ func partMessageLen(e *Error) int {
 	return len(truncateText(e.Message, MaxPartMessage))
 }
 
-// partError encodes or parses an error that concerns only a part of a request; nil means that the part succeeded.
+// partError encodes or parses the error for a single partition in a response. nil means success.
 func (c *codec) partError(v **Error) {
 	var code Code
 	var message []byte // null without an error

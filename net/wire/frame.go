@@ -99,9 +99,9 @@ const (
 	TypeSnapshotReadRequest Type = 0x50
 	// TypeSnapshotReadResponse marks a [SnapshotReadResponse].
 	TypeSnapshotReadResponse Type = 0x51
-	// TypeAuthRequest marks a [AuthRequest].
+	// TypeAuthRequest marks an [AuthRequest].
 	TypeAuthRequest Type = 0x52
-	// TypeAuthResponse marks a [AuthResponse].
+	// TypeAuthResponse marks an [AuthResponse].
 	TypeAuthResponse Type = 0x53
 	// TypeCallRequest marks a [CallRequest].
 	TypeCallRequest Type = 0x60

@@ -61,8 +61,13 @@ func FuzzMessages(f *testing.F) {
 			ReadRequest{Offset: offset}, ReadResponse{Key: key, Value: value},
 			Refusal{Code: Code(code), Leader: "a:1", Message: strings.ToValidUTF8(text, "?")}, CallRequest{Operation: "a", Argument: value}, CallResponse{Result: value},
 			PartitionAppendRequest{Partition: uint32(code), Key: key, Value: value}, PartitionReadRequest{Partition: uint32(code), Offset: offset},
-			ImportRequest{Batches: []ImportBatch{{Partition: uint32(code), EndOffset: offset / 2, Offset: offset, Checksum: uint32(offset), Body: value}}},
-			FetchResponse{[]FetchedPartition{{Partition: uint32(offset), First: offset, Data: value}, {Error: &Error{Code: Code(code)}, Data: []byte{}}}},
+			ImportRequest{Batches: []ImportBatch{{
+				Partition: uint32(code), EndOffset: offset / 2, Offset: offset, Checksum: uint32(offset), Body: value,
+			}}},
+			FetchResponse{[]FetchedPartition{
+				{Partition: uint32(offset), First: offset, Data: value},
+				{Error: &Error{Code: Code(code)}, Data: []byte{}},
+			}},
 		} {
 			frame := encode(t, m)
 			got, err := parse(Frame{Type: Type(frame[HeaderSize]), Payload: frame[HeaderSize+1:]})

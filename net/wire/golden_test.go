@@ -30,21 +30,41 @@ var golden = map[string]any{
 	"refusal":           Refusal{Code: CodeNotLeader, Leader: "10.0.0.2:9001", Message: "node 2 leads"},
 	"refusal_no_leader": Refusal{Code: CodeInvalidOffset, Message: "offset 7 is beyond the end"},
 
-	"hello_request":           HelloRequest{Version: 1, Client: "zue-client/0.2.0"},
-	"hello_response":          HelloResponse{Version: 1, Server: "zue-server/0.2.0"},
-	"batch_append_request":    BatchAppendRequest{Batches: []AppendBatch{aBatch}},
-	"batch_append_request_if": BatchAppendRequest{Batches: []AppendBatch{{Conditional: true, EndOffset: 7, Checksum: aBatch.Checksum, Body: aBatch.Body}}},
+	"hello_request":        HelloRequest{Version: 1, Client: "zue-client/0.2.0"},
+	"hello_response":       HelloResponse{Version: 1, Server: "zue-server/0.2.0"},
+	"batch_append_request": BatchAppendRequest{Batches: []AppendBatch{aBatch}},
+	"batch_append_request_if": BatchAppendRequest{Batches: []AppendBatch{{
+		Conditional: true, EndOffset: 7, Checksum: aBatch.Checksum, Body: aBatch.Body,
+	}}},
 	"batch_append_request_several": BatchAppendRequest{Batches: []AppendBatch{
-		{Partition: 4, Conditional: true, EndOffset: 7, Checksum: aBatch.Checksum, Body: aBatch.Body}, {Partition: 5, Checksum: aBatch.Checksum, Body: aBatch.Body},
+		{Partition: 4, Conditional: true, EndOffset: 7, Checksum: aBatch.Checksum, Body: aBatch.Body}, {
+			Partition: 5, Checksum: aBatch.Checksum, Body: aBatch.Body,
+		},
 	}},
-	"batch_append_response":         BatchAppendResponse{Term: 1, Copies: 1, Batches: []AppendedBatch{{First: 7, Count: 3}}},
-	"batch_append_response_again":   BatchAppendResponse{Term: 9, Copies: 2, Batches: []AppendedBatch{{First: 7, Count: 3, Duplicate: true}}},
-	"batch_append_response_several": BatchAppendResponse{Term: 1, Copies: 3, Batches: []AppendedBatch{{First: 7, Count: 3}, {Count: 1}}},
-	"fetch_request":                 FetchRequest{MaxBytes: 1 << 20, MinBytes: 1, WaitMillis: 500, Partitions: []FetchPartition{{Offset: 5}}},
-	"fetch_request_several":         FetchRequest{MaxBytes: 1 << 20, MinBytes: 1, WaitMillis: 500, InOrder: true, Partitions: []FetchPartition{{Partition: 4, Offset: 5}, {Partition: 5}}},
-	"fetch_request_whole_log":       FetchRequest{MaxBytes: 1 << 20, Partitions: []FetchPartition{{Partition: WholeLog, Offset: 5}}},
-	"fetch_response":                FetchResponse{[]FetchedPartition{{First: 2, End: 9, Data: []byte("batches!")}}},
-	"fetch_response_none":           FetchResponse{[]FetchedPartition{{First: 2, End: 9, Data: []byte{}}}},
+	"batch_append_response": BatchAppendResponse{
+		Term: 1, Copies: 1, Batches: []AppendedBatch{{First: 7, Count: 3}},
+	},
+	"batch_append_response_again": BatchAppendResponse{
+		Term: 9, Copies: 2, Batches: []AppendedBatch{{First: 7, Count: 3, Duplicate: true}},
+	},
+	"batch_append_response_several": BatchAppendResponse{
+		Term: 1, Copies: 3, Batches: []AppendedBatch{{First: 7, Count: 3}, {Count: 1}},
+	},
+	"fetch_request": FetchRequest{
+		MaxBytes: 1 << 20, MinBytes: 1, WaitMillis: 500, Partitions: []FetchPartition{{Offset: 5}},
+	},
+	"fetch_request_several": FetchRequest{
+		MaxBytes:   1 << 20,
+		MinBytes:   1,
+		WaitMillis: 500,
+		InOrder:    true,
+		Partitions: []FetchPartition{{Partition: 4, Offset: 5}, {Partition: 5}},
+	},
+	"fetch_request_whole_log": FetchRequest{
+		MaxBytes: 1 << 20, Partitions: []FetchPartition{{Partition: WholeLog, Offset: 5}},
+	},
+	"fetch_response":      FetchResponse{[]FetchedPartition{{First: 2, End: 9, Data: []byte("batches!")}}},
+	"fetch_response_none": FetchResponse{[]FetchedPartition{{First: 2, End: 9, Data: []byte{}}}},
 	"fetch_response_several": FetchResponse{[]FetchedPartition{
 		{Partition: 4, First: 2, End: 9, Data: []byte("batches!")},
 		{Partition: 5, Error: &Error{Code: CodeUnknownTopic, Message: "deleted"}, Data: []byte{}},
@@ -57,10 +77,14 @@ var golden = map[string]any{
 	"producer_response":            ProducerResponse{ID: 7},
 	"read_index_response":          ReadIndexResponse{End: 9},
 
-	"partition_append_request":          PartitionAppendRequest{Partition: 4, Key: []byte("key"), Value: []byte("value")},
+	"partition_append_request": PartitionAppendRequest{
+		Partition: 4, Key: []byte("key"), Value: []byte("value"),
+	},
 	"partition_append_request_null_key": PartitionAppendRequest{Partition: 4, Value: []byte("value")},
 	"partition_read_request":            PartitionReadRequest{Partition: 4, Offset: 5},
-	"import_request":                    ImportRequest{Batches: []ImportBatch{{Partition: 4, EndOffset: 7, Offset: 9, Checksum: aBatch.Checksum, Body: aBatch.Body}}},
+	"import_request": ImportRequest{Batches: []ImportBatch{{
+		Partition: 4, EndOffset: 7, Offset: 9, Checksum: aBatch.Checksum, Body: aBatch.Body,
+	}}},
 
 	"snapshot_request": SnapshotRequest{},
 	"snapshot_response": SnapshotResponse{End: 9, Files: []SnapshotFile{

@@ -5,10 +5,12 @@ import (
 	"slices"
 )
 
-// ImportRequest appends batches with the offsets that they have in another system, all or none. Only an administrator may send it,
-// and only for topics that are being imported. The response is a [BatchAppendResponse] or an [Error].
+// ImportRequest atomically appends batches that were copied from another system, such as Kafka, and preserves their
+// offsets. Only an administrator may send it, and only for topics that are being imported. The response is a
+// [BatchAppendResponse] or an [Error].
 type ImportRequest struct {
-	// Batches has 1 to [MaxAppendBatches] batches, with [MaxBatchBody] bytes together. A partition may have several, in order.
+	// Batches has 1 to [MaxAppendBatches] batches, with [MaxBatchBody] bytes together. A partition may have several, in
+	// order.
 	Batches []ImportBatch
 }
 
@@ -21,14 +23,16 @@ type ImportBatch struct {
 	Offset uint64
 	// Checksum is the CRC-32C (Castagnoli) of Body.
 	Checksum uint32
-	// Body is a Kafka record batch of magic 2, from its attributes on. It may have gaps, or one offset and no record. It must not be
-	// a control batch. The server removes its producer and its transactional bit.
+	// Body is a Kafka record batch of magic 2, from its attributes on. It may have gaps, or one offset and no record.
+	// It must not be a control batch. The server removes its producer and its transactional bit.
 	Body []byte
 }
 
+// importBatchFixed is the encoded size of an ImportBatch without its body.
 const importBatchFixed = 4 + 8 + 8 + 4 + lengthSize
 
-func (m ImportRequest) bodies() (n int) {
+// bodyBytes returns the total length of the batches' bodies.
+func (m ImportRequest) bodyBytes() (n int) {
 	for i := range m.Batches {
 		n += len(m.Batches[i].Body)
 	}
@@ -37,18 +41,19 @@ func (m ImportRequest) bodies() (n int) {
 
 // Size returns the size of the frame in bytes, length field included.
 func (m ImportRequest) Size() int {
-	return HeaderSize + typeSize + batchAppendFixed + len(m.Batches)*importBatchFixed + m.bodies()
+	return HeaderSize + typeSize + batchAppendFixed + len(m.Batches)*importBatchFixed + m.bodyBytes()
 }
 
 // AppendTo appends the frame to dst and returns the longer slice. If the bodies do not fit in a frame, it returns dst
 // unchanged and a [*BatchSizeError].
 func (m ImportRequest) AppendTo(dst []byte) ([]byte, error) {
-	if n := m.bodies(); n > MaxBatchBody {
+	if n := m.bodyBytes(); n > MaxBatchBody {
 		return dst, &BatchSizeError{Size: n}
 	}
 	return appendFrame(slices.Grow(dst, m.Size()), &m), nil
 }
 
+// importRequest encodes or parses the payload of an [ImportRequest].
 func (c *codec) importRequest(m *ImportRequest) {
 	for i := range list(c, &m.Batches, "batches", 1, MaxAppendBatches, importBatchFixed) {
 		b := &m.Batches[i]
@@ -61,7 +66,7 @@ func (c *codec) importRequest(m *ImportRequest) {
 			c.fail(fmt.Sprintf("offset %d: must be at least the end offset %d", b.Offset, b.EndOffset))
 		}
 	}
-	if n := m.bodies(); n > MaxBatchBody {
+	if n := m.bodyBytes(); n > MaxBatchBody {
 		c.fail(fmt.Sprintf("bodies of %d bytes: must have at most %d", n, MaxBatchBody))
 	}
 }

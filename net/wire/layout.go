@@ -6,8 +6,9 @@ import (
 	"strings"
 )
 
-// message encodes or parses the message that m points to. It has the type and the fields of each message, as in
-// PROTOCOL.md. With a method for each message, called through an interface, m and c would be allocated on the heap.
+// message encodes or parses the message that m points to. It defines the type and the fields of every message, as
+// PROTOCOL.md documents them. It is a type switch because calling a method of each message through an interface would
+// move m and c to the heap.
 func (c *codec) message(m any) {
 	switch m := m.(type) {
 	case *AppendRequest:
@@ -55,7 +56,7 @@ func (c *codec) message(m any) {
 		for i := range list(c, &m.Batches, "batches", 1, MaxAppendBatches, appendBatchFixed) {
 			c.appendBatch(&m.Batches[i])
 		}
-		if n := m.bodies(); n > MaxBatchBody {
+		if n := m.bodyBytes(); n > MaxBatchBody {
 			c.fail(fmt.Sprintf("bodies of %d bytes: must have at most %d", n, MaxBatchBody))
 		}
 	case *ImportRequest:

@@ -1,32 +1,33 @@
 package wire
 
-// ProtocolVersion is the version of the protocol. It concerns all messages except the original five, which never
-// change.
+// ProtocolVersion is the version of the client protocol that a [HelloRequest] negotiates. It does not apply to the five
+// original messages (append, read, their responses, and [Error]), which never change.
 const ProtocolVersion = 1
 
-// Limits of the messages beyond the original five, in bytes.
+// Limits of frames and names, in bytes.
 const (
-	// MaxLargeFrame is the maximum of the length field for [TypeBatchAppendRequest], [TypePartitionAppendRequest], [TypeImportRequest] and
-	// [TypeFetchResponse]. It leaves 64 KiB for the headers of records that fill a frame.
+	// MaxLargeFrame is the maximum of the length field for [TypeBatchAppendRequest], [TypePartitionAppendRequest],
+	// [TypeImportRequest] and [TypeFetchResponse]. It leaves 64 KiB for the headers of records that fill a frame.
 	MaxLargeFrame = MaxFrame + 64<<10
 
 	// MaxName is the maximum length of [HelloRequest.Client] and [HelloResponse.Server].
 	MaxName = 255
 )
 
-// WholeLog in place of a partition's number means all records of the log. Their offsets are global offsets.
+// WholeLog is a pseudo partition number that stands for the records of all partitions, in log order. Requests for it
+// use global offsets, which count the records of all partitions together.
 const WholeLog uint32 = 0xFFFFFFFF
 
-// HelloRequest introduces a client, which then gets each [Refusal] instead of an [Error], and learns the protocol
-// version of the server. It is optional, and the first message of a connection. The response is a [HelloResponse] or an
-// [Error].
+// HelloRequest is the optional first message of a connection. It introduces the client and negotiates the protocol
+// version. Afterwards, the server reports errors as a [Refusal], which can name the leader, instead of an [Error]. The
+// response is a [HelloResponse] or an [Error].
 type HelloRequest struct {
 	Version uint32 // the highest version that the client supports
 	// Client is the client's name and version for the server's log: UTF-8, at most [MaxName] bytes.
 	Client string
 }
 
-// HelloResponse answers a [HelloRequest].
+// HelloResponse is the response to a [HelloRequest], with the negotiated protocol version.
 type HelloResponse struct {
 	Version uint32 // the version that both support
 	Server  string // the server's name and version, at most [MaxName] bytes
@@ -39,7 +40,7 @@ type OffsetForTimeRequest struct {
 	Timestamp int64  // milliseconds since the Unix epoch
 }
 
-// OffsetForTimeResponse answers an [OffsetForTimeRequest].
+// OffsetForTimeResponse has the offset of the first record at or after the time in an [OffsetForTimeRequest].
 type OffsetForTimeResponse struct {
 	Offset uint64 // the end offset of the partition if no record matches
 }
@@ -50,22 +51,24 @@ type ReadIndexRequest struct {
 	Partition uint32 // or [WholeLog]
 }
 
-// ReadIndexResponse answers a [ReadIndexRequest].
+// ReadIndexResponse has the up-to-date end offset that a [ReadIndexRequest] has asked for. All records before End can
+// be read from the responding node.
 type ReadIndexResponse struct{ End uint64 }
 
 // ProducerRequest asks for a new producer id. The response is a [ProducerResponse] or an [Error].
 type ProducerRequest struct{}
 
-// ProducerResponse answers a [ProducerRequest]. A producer writes the id, the epoch 0 and sequence numbers from 0 into
-// the headers of its batches. Then it can retry a batch without storing it twice.
+// ProducerResponse has a new id for an idempotent producer. The producer writes the id, the epoch 0 and sequence
+// numbers from 0 into the headers of its batches, so that it can retry a batch without storing it twice.
 type ProducerResponse struct {
 	ID int64
 }
 
-// Refusal is an [Error] for a client that has sent a [HelloRequest]. It can name the leader, for which the original
-// error message has no field.
+// Refusal is the extended error response, which replaces [Error] for clients that have sent a [HelloRequest]. Unlike
+// the frame of an Error, its frame includes the leader's address.
 type Refusal Error
 
+// maxRefusalMessage is the length of the longest error message that always fits in the frame of a [Refusal].
 const maxRefusalMessage = MaxFrame - typeSize - codeSize - 2*lengthSize - MaxName
 
 // AppendTo appends the frame to dst and returns the longer slice. It truncates a long name.

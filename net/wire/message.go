@@ -105,7 +105,8 @@ func (m AppendRequest) AppendTo(dst []byte) ([]byte, error) {
 
 // AppendTo appends the frame to dst and returns the longer slice.
 func (m AppendResponse) AppendTo(dst []byte) []byte {
-	dst = appendHeader(dst, TypeAppendResponse, offsetSize) // without a codec, because a server sends one for each record
+	// Bypass the codec for speed, because a server sends one response for each record.
+	dst = appendHeader(dst, TypeAppendResponse, offsetSize)
 	return binary.LittleEndian.AppendUint64(dst, m.Offset)
 }
 
@@ -156,6 +157,7 @@ func truncateText(s string, limit int) string {
 	return cutAtRune(strings.ToValidUTF8(s, "\uFFFD"), limit)
 }
 
+// cutAtRune truncates s to at most limit bytes without splitting a character.
 func cutAtRune(s string, limit int) string {
 	if len(s) <= limit {
 		return s

@@ -12,8 +12,8 @@ const PeerVersion = 1
 
 // Limits and sizes of frames between nodes, in bytes.
 const (
-	// MaxPeerFrame is the maximum of the length field for [TypeReplicate] and [TypeForward], 64 KiB more than [MaxLargeFrame].
-	// It carries the largest entry of a log, which has [MaxBatchBody] and 32 KiB, and the headers of a message.
+	// MaxPeerFrame is the maximum of the length field for [TypeReplicate] and [TypeForward], 64 KiB more than
+	// [MaxLargeFrame]. It is enough for the largest log entry ([MaxBatchBody] plus 32 KiB) and the message's headers.
 	MaxPeerFrame = MaxLargeFrame + 64<<10
 
 	// PeerHeaderSize is the size of the header of a frame between nodes, see [SealPeerFrame].
@@ -26,7 +26,7 @@ const (
 	MinNonce = 16
 	MaxNonce = 32
 
-	// ProofSize is the size of a proof, see [PeerProofs].
+	// ProofSize is the size of the HMAC with which a node proves that it knows the cluster secret. See [PeerProofs].
 	ProofSize = sha256.Size
 )
 
@@ -63,13 +63,14 @@ type PeerHello struct {
 	Priority Priority
 	// Cluster is the id of the dialer's cluster, or 0 if it is in none yet.
 	Cluster uint64
-	// Address is the host:port at which nodes and clients reach the dialer, or empty if it does not know: UTF-8, at most
-	// [MaxAddress] bytes.
+	// Address is the host:port at which nodes and clients reach the dialer, or empty if it does not know: UTF-8, at
+	// most [MaxAddress] bytes.
 	Address string
-	// External is the host:port at which clients reach the dialer's external listener, and Rack the place of its machine. Each may be
-	// empty, and has the same limits as Address.
+	// External is the host:port at which clients reach the dialer's external listener, and Rack is the location of its
+	// machine. Each may be empty, and has the same limits as Address.
 	External, Rack string
-	// ListIndex is the index of the newest list of nodes that the dialer knows.
+	// ListIndex is the log index of the newest list of the cluster's nodes that the dialer knows. Together with
+	// KnownSince, it lets the acceptor detect that its own disk was lost or rolled back.
 	ListIndex uint64
 	// KnownSince is when the dialer first reached node To of its cluster at the address that it has dialed now, in Unix
 	// milliseconds, or 0 if it never has.
@@ -78,8 +79,8 @@ type PeerHello struct {
 	Nonce []byte
 }
 
-// PeerChallenge answers a [PeerHello]. The dialer responds with a [PeerProof], or with an [Error] if it rejects the
-// acceptor.
+// PeerChallenge is the second message of the handshake between nodes, which the accepting node sends in response to a
+// [PeerHello]. The dialer responds with a [PeerProof], or with an [Error] if it rejects the acceptor.
 type PeerChallenge struct {
 	Version uint32 // PeerVersion
 	Node    uint16 // the number of the node for which the acceptor responds
@@ -88,13 +89,14 @@ type PeerChallenge struct {
 	Proof []byte
 }
 
-// PeerProof answers a [PeerChallenge]. The response is a [PeerWelcome] or an [Error].
+// PeerProof is the third message of the handshake between nodes, in which the dialing node proves that it knows the
+// cluster secret. The response is a [PeerWelcome] or an [Error].
 type PeerProof struct {
 	// Proof is the dialer's proof from [PeerProofs], or empty if it has no secret.
 	Proof []byte
 }
 
-// PeerWelcome accepts a connection. The acceptor then repeats it as a keep-alive.
+// PeerWelcome completes the handshake between nodes. The accepting node sends it, and then repeats it as a keep-alive.
 type PeerWelcome struct{}
 
 // AppendTo appends the frame to dst and returns the longer slice. The nonce must have a valid length.
@@ -109,6 +111,7 @@ func (m PeerProof) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
 // AppendTo appends the frame to dst and returns the longer slice.
 func (m PeerWelcome) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
 
+// nonce encodes or parses a nonce of the handshake between nodes.
 func (c *codec) nonce(v *[]byte) {
 	c.bytes(v, "nonce", MaxNonce, false)
 	if len(*v) < MinNonce {
@@ -116,6 +119,7 @@ func (c *codec) nonce(v *[]byte) {
 	}
 }
 
+// proof encodes or parses a node's proof that it knows the cluster secret. It is empty if the node has no secret.
 func (c *codec) proof(v *[]byte) {
 	c.bytes(v, "proof", ProofSize, false)
 	if len(*v) != 0 && len(*v) != ProofSize {
@@ -151,8 +155,8 @@ func PeerProofs(secret []byte, hello PeerHello, challenge PeerChallenge) (dialer
 	return prove("zue peer dialer"), prove("zue peer acceptor")
 }
 
-// IsPeer reports whether the type is that of a message between connected nodes. The server and package
-// replication/core encode their payloads.
+// IsPeer reports whether t is one of the types that nodes send each other after their handshake. The payloads of these
+// types are encoded by the server and by package replication/core.
 func (t Type) IsPeer() bool {
 	switch t {
 	case TypeReplicate, TypeReplicateResponse, TypeForward, TypeForwardResponse, TypeHeartbeat, TypeHeartbeatResponse:
@@ -161,16 +165,16 @@ func (t Type) IsPeer() bool {
 	return false
 }
 
-// SealPeerFrame makes a frame of a payload, which consists of several parts. It writes the header into the first
-// [PeerHeaderSize] bytes of the first part, which are not part of the payload. If the payload does not fit in a frame,
-// it returns an error and writes nothing.
+// SealPeerFrame fills in the length and the type of a frame between nodes, which is given as a list of buffers. The
+// caller must have left the first [PeerHeaderSize] bytes of frame[0] free for this header; the rest is the payload. If
+// the payload does not fit in a frame, SealPeerFrame returns an error and writes nothing.
 func SealPeerFrame(t Type, frame [][]byte) error {
 	size := -PeerHeaderSize
 	for _, part := range frame {
 		size += len(part)
 	}
 	if len(frame) == 0 || len(frame[0]) < PeerHeaderSize {
-		return fmt.Errorf("frame of %v: its first part has no room for a header", t)
+		return fmt.Errorf("frame of %v: its first part has no space for a header", t)
 	}
 	if limit := t.MaxLength() - typeSize; size > limit {
 		return fmt.Errorf("%v with a payload of %d bytes does not fit in a frame: must have at most %d", t, size, limit)

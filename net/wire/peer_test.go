@@ -13,9 +13,26 @@ import (
 const peerSecret = "the cluster's secret"
 
 var (
-	peerHello     = PeerHello{Version: 1, From: 1, To: 2, Priority: PriorityUrgent, Cluster: 0x1122334455667788, Address: "10.0.0.1:9001", External: "zue:9092", Rack: "a", ListIndex: 7, KnownSince: 1_700_000_000_000, Nonce: count(0, 16)}
-	peerChallenge = PeerChallenge{Version: 1, Node: 2, Nonce: count(0x10, 16), Proof: unhex("58d2e687a0233045784768da431b4c8fabaadecba313f92fc21e6fa58875df64")}
-	peerProof     = PeerProof{Proof: unhex("d3c8d39bf79ca3f4c18a575a623ab616be0ad3aa707191358afb341291e6ec45")}
+	peerHello = PeerHello{
+		Version:    1,
+		From:       1,
+		To:         2,
+		Priority:   PriorityUrgent,
+		Cluster:    0x1122334455667788,
+		Address:    "10.0.0.1:9001",
+		External:   "zue:9092",
+		Rack:       "a",
+		ListIndex:  7,
+		KnownSince: 1_700_000_000_000,
+		Nonce:      count(0, 16),
+	}
+	peerChallenge = PeerChallenge{
+		Version: 1,
+		Node:    2,
+		Nonce:   count(0x10, 16),
+		Proof:   unhex("58d2e687a0233045784768da431b4c8fabaadecba313f92fc21e6fa58875df64"),
+	}
+	peerProof = PeerProof{Proof: unhex("d3c8d39bf79ca3f4c18a575a623ab616be0ad3aa707191358afb341291e6ec45")}
 )
 
 // count returns n bytes with ascending values.
@@ -42,19 +59,21 @@ func TestPeerProofs(t *testing.T) {
 	require.Equal(t, peerChallenge.Proof, acceptor)
 	seen := [][]byte{dialer, acceptor}
 	for name, change := range map[string]func(*string, *PeerHello, *PeerChallenge){
-		"secret":             func(s *string, _ *PeerHello, _ *PeerChallenge) { *s = "another secret" },
-		"hello's version":    func(_ *string, h *PeerHello, _ *PeerChallenge) { h.Version++ },
-		"from":               func(_ *string, h *PeerHello, _ *PeerChallenge) { h.From = 3 },
-		"to":                 func(_ *string, h *PeerHello, _ *PeerChallenge) { h.To = 3 },
-		"priority":           func(_ *string, h *PeerHello, _ *PeerChallenge) { h.Priority = PriorityBulk },
-		"cluster":            func(_ *string, h *PeerHello, _ *PeerChallenge) { h.Cluster++ },
-		"address":            func(_ *string, h *PeerHello, _ *PeerChallenge) { h.Address = "10.0.0.2:9001" },
-		"external address":   func(_ *string, h *PeerHello, _ *PeerChallenge) { h.External = "zue:9093" },
-		"list index":         func(_ *string, h *PeerHello, _ *PeerChallenge) { h.ListIndex++ },
-		"known since":        func(_ *string, h *PeerHello, _ *PeerChallenge) { h.KnownSince++ },
-		"rack":               func(_ *string, h *PeerHello, _ *PeerChallenge) { h.Rack = "b" },
-		"dialer's nonce":     func(_ *string, h *PeerHello, _ *PeerChallenge) { h.Nonce = count(1, 16) },
-		"longer nonce":       func(_ *string, h *PeerHello, c *PeerChallenge) { h.Nonce, c.Nonce = count(0, 17), c.Nonce[1:] },
+		"secret":           func(s *string, _ *PeerHello, _ *PeerChallenge) { *s = "another secret" },
+		"hello's version":  func(_ *string, h *PeerHello, _ *PeerChallenge) { h.Version++ },
+		"from":             func(_ *string, h *PeerHello, _ *PeerChallenge) { h.From = 3 },
+		"to":               func(_ *string, h *PeerHello, _ *PeerChallenge) { h.To = 3 },
+		"priority":         func(_ *string, h *PeerHello, _ *PeerChallenge) { h.Priority = PriorityBulk },
+		"cluster":          func(_ *string, h *PeerHello, _ *PeerChallenge) { h.Cluster++ },
+		"address":          func(_ *string, h *PeerHello, _ *PeerChallenge) { h.Address = "10.0.0.2:9001" },
+		"external address": func(_ *string, h *PeerHello, _ *PeerChallenge) { h.External = "zue:9093" },
+		"list index":       func(_ *string, h *PeerHello, _ *PeerChallenge) { h.ListIndex++ },
+		"known since":      func(_ *string, h *PeerHello, _ *PeerChallenge) { h.KnownSince++ },
+		"rack":             func(_ *string, h *PeerHello, _ *PeerChallenge) { h.Rack = "b" },
+		"dialer's nonce":   func(_ *string, h *PeerHello, _ *PeerChallenge) { h.Nonce = count(1, 16) },
+		"longer nonce": func(_ *string, h *PeerHello, c *PeerChallenge) {
+			h.Nonce, c.Nonce = count(0, 17), c.Nonce[1:]
+		},
 		"acceptor's nonce":   func(_ *string, _ *PeerHello, c *PeerChallenge) { c.Nonce = count(1, 16) },
 		"acceptor's version": func(_ *string, _ *PeerHello, c *PeerChallenge) { c.Version++ },
 	} {
@@ -77,8 +96,8 @@ func TestSealPeerFrame(t *testing.T) {
 	frame := [][]byte{append(make([]byte, PeerHeaderSize), "pay"...), []byte("load")}
 	require.NoError(t, SealPeerFrame(TypeHeartbeat, frame))
 	require.Equal(t, rawFrame(0x20, []byte("payload")), bytes.Join(frame, nil))
-	require.ErrorContains(t, SealPeerFrame(TypeHeartbeat, nil), "no room")
-	require.ErrorContains(t, SealPeerFrame(TypeHeartbeat, [][]byte{make([]byte, PeerHeaderSize-1), []byte("payload")}), "no room")
+	require.ErrorContains(t, SealPeerFrame(TypeHeartbeat, nil), "no space")
+	require.ErrorContains(t, SealPeerFrame(TypeHeartbeat, [][]byte{make([]byte, PeerHeaderSize-1), []byte("payload")}), "no space")
 
 	large := [][]byte{make([]byte, PeerHeaderSize), make([]byte, MaxPeerFrame-1)}
 	require.NoError(t, SealPeerFrame(TypeReplicate, large))
@@ -93,7 +112,8 @@ func TestSealPeerFrame(t *testing.T) {
 		}
 	}
 	require.ErrorContains(t, SealPeerFrame(TypeHeartbeat, large), "does not fit")
-	require.ErrorContains(t, SealPeerFrame(TypeReplicate, append(large, []byte{1})), "does not fit in a frame: must have at most 10616831")
+	require.ErrorContains(t, SealPeerFrame(TypeReplicate, append(large, []byte{1})),
+		"does not fit in a frame: must have at most 10616831")
 	require.Equal(t, whole[:PeerHeaderSize], large[0], "an error changes nothing")
 }
 
@@ -113,7 +133,9 @@ func TestDecoderSetMaxFrame(t *testing.T) {
 }
 
 func TestPeerTypes(t *testing.T) {
-	for typ, peer := range map[Type]bool{0x10: true, 0x11: true, 0x20: true, 0x21: true, 0x22: false, 0x01: false, 0xFF: false} {
+	for typ, peer := range map[Type]bool{
+		0x10: true, 0x11: true, 0x20: true, 0x21: true, 0x22: false, 0x01: false, 0xFF: false,
+	} {
 		require.Equal(t, peer, typ.IsPeer(), typ)
 	}
 	require.Equal(t, "replicate_response", Type(0x11).String())

@@ -5,24 +5,26 @@ import (
 	"strings"
 )
 
-// ReservedPrefix begins the names of Zue's internal topics, so that a later version can add one without taking a user's topic.
-// It is longer than "__", because Kafka's tools create topics such as __debezium-heartbeat.
+// ReservedPrefix begins the names of Zue's internal topics, so that a later version can add one without taking a user's
+// topic. It is longer than "__", because Kafka's tools create topics such as __debezium-heartbeat.
 const ReservedPrefix = "__zue_"
 
-// The topics in which the server keeps its users, and the offsets of consumer groups. Monitoring tools expect Kafka's name for the latter.
+// The topics in which the server keeps its users, and the offsets of consumer groups. Monitoring tools expect Kafka's
+// name for the latter.
 const (
 	UsersTopic   = ReservedPrefix + "users"
 	OffsetsTopic = "__consumer_offsets"
 )
 
-// FormerUsersTopic had the users in earlier builds. A server refuses a log with this topic, which it would otherwise serve without authentication.
+// FormerUsersTopic is the topic in which earlier builds of Zue stored their users. A server refuses to start if its log
+// has this topic, because it would find no users and serve the log without authentication.
 const FormerUsersTopic = "__users"
 
-// kafkaTopics has the names that Kafka's tools take for a broker's own topics.
+// kafkaTopics lists the names that Kafka's tools treat as a broker's internal topics.
 var kafkaTopics = []string{OffsetsTopic, "__transaction_state", "__share_group_state", "__cluster_metadata"}
 
-// ReservedTopic reports whether a name begins with [ReservedPrefix], or is [FormerUsersTopic] or that of one of Kafka's internal topics. No client may create,
-// change or delete such a topic, or append to it.
+// ReservedTopic reports whether a name begins with [ReservedPrefix], or is [FormerUsersTopic] or that of one of Kafka's
+// internal topics. No client may create, change or delete such a topic, or append to it.
 func ReservedTopic(name string) bool {
 	return strings.HasPrefix(name, ReservedPrefix) || name == FormerUsersTopic || slices.Contains(kafkaTopics, name)
 }

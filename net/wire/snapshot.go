@@ -9,8 +9,9 @@ const (
 	MaxSnapshotRead = 4 << 20
 )
 
-// SnapshotRequest asks for the files of the node's log at this moment. They stay readable on this connection only, until
-// it is closed, or until the next SnapshotRequest. The response is an [Error], or a [SnapshotResponse], which others may follow.
+// SnapshotRequest asks a node for a snapshot of its log files, to make a backup. The files can be read only on this
+// connection, until it is closed or sends the next SnapshotRequest. The response is an [Error], or one or more
+// [SnapshotResponse] frames.
 type SnapshotRequest struct{}
 
 // SnapshotResponse describes the files of a snapshot.
@@ -19,16 +20,17 @@ type SnapshotResponse struct {
 	Files []SnapshotFile
 }
 
-// Continues reports whether another SnapshotResponse with further files follows: m is full, and lacks the last file, the state.
+// Continues reports whether another SnapshotResponse with more files follows. That is the case if m is full and does
+// not end with "state", which is always the last file of a snapshot.
 func (m *SnapshotResponse) Continues() bool {
 	return len(m.Files) == MaxSnapshotFiles && m.Files[MaxSnapshotFiles-1].Name != "state"
 }
 
-// SnapshotFile is a file in a [SnapshotResponse]. storage.SnapshotFile describes the fields.
+// SnapshotFile describes one of the log's files in a [SnapshotResponse].
 type SnapshotFile struct {
 	Name string // without a directory; at most [MaxSnapshotName] bytes
-	Size uint64
-	ID   uint64
+	Size uint64 // in bytes
+	ID   uint64 // files with the same name, size and ID are interchangeable; 0 if the file has no ID
 }
 
 // SnapshotReadRequest asks for a part of a file of the last snapshot on this connection. The response is a
@@ -44,6 +46,7 @@ type SnapshotReadResponse struct {
 	Data []byte
 }
 
+// snapshotFileFixed is the encoded size of a SnapshotFile without the text of its name.
 const snapshotFileFixed = lengthSize + 8 + 8
 
 // AppendTo appends the frame to dst and returns the longer slice.
@@ -60,8 +63,8 @@ func (m SnapshotReadResponse) AppendTo(dst []byte) []byte {
 	return append(AppendSnapshotReadHeader(dst, len(m.Data)), m.Data...)
 }
 
-// AppendSnapshotReadHeader appends the start of a [SnapshotReadResponse] to dst, and returns the longer slice. The caller
-// sends size bytes of data after it, without copying them.
+// AppendSnapshotReadHeader appends the start of a [SnapshotReadResponse] to dst, and returns the longer slice. The
+// caller sends size bytes of data after it, without copying them.
 func AppendSnapshotReadHeader(dst []byte, size int) []byte {
 	return appendHeader(dst, TypeSnapshotReadResponse, size)
 }

@@ -72,8 +72,8 @@ func TestMemory(t *testing.T) {
 	require.Less(t, perPartition, 50.0)
 }
 
-// randomEntries returns a function that returns the next entry with 64 batches of one record, which are for random ones of
-// 100,000 partitions. The body is valid until the next call.
+// randomEntries returns a function that returns the next entry with 64 batches of one record, which are for random ones
+// of 100,000 partitions. The body is valid until the next call.
 func randomEntries(c *Catalog) func() storage.Entry {
 	one := batch.Append(nil, []batch.Record{{Value: make([]byte, 100)}}, 1)
 	rows := make([]batch.Row, 64)
@@ -82,7 +82,12 @@ func randomEntries(c *Catalog) func() storage.Entry {
 	n := 0
 	return func() storage.Entry {
 		for i := range rows {
-			rows[i] = batch.Row{Partition: uint32(order[n%len(order)]), Count: 1, Offset: uint64(n / len(order)), Length: uint32(len(one))}
+			rows[i] = batch.Row{
+				Partition: uint32(order[n%len(order)]),
+				Count:     1,
+				Offset:    uint64(n / len(order)),
+				Length:    uint32(len(one)),
+			}
 			n++
 		}
 		batch.AppendTable(body[:0], rows)
@@ -168,7 +173,7 @@ func BenchmarkCheckpoint(b *testing.B) {
 		parts, bytes = 0, 0
 		for last := false; !last; parts++ {
 			var body []byte
-			body, last = c.Part(parts == 0, 256<<10)
+			body, last = c.CheckpointPart(parts == 0, 256<<10)
 			bytes += len(body)
 			applyControl(b, c, body)
 		}
@@ -228,7 +233,7 @@ func BenchmarkBusiest(b *testing.B) {
 	c := withTopics(b, 100_000)
 	b.ReportAllocs()
 	for b.Loop() {
-		c.Reader().Busiest(10, c.topics.load.since)
+		c.Reader().Busiest(10, c.topics.load.previousStart)
 	}
 }
 

@@ -14,30 +14,36 @@ import (
 // ErrStaleBucketState is the error for a change of the [BucketState] that is not based on its last version.
 var ErrStaleBucketState = errors.New("the state of the bucket has changed in the meantime")
 
-// Conflict says whether another history of the cluster, such as a copy of a data directory, uses the bucket.
+// Conflict says whether a second writer uses this cluster's backup bucket. Such a writer is another history of the
+// same cluster, for example a server that runs on a cloned data directory.
 type Conflict uint8
 
 // The values of Conflict, from the best to the worst.
 const (
 	NoConflict Conflict = iota
-	// Contested means that the other history has written a claim, but nothing else.
+	// Contested means that the second writer has written a claim to the bucket, but nothing else.
 	Contested
-	// Superseded means that the other history may have uploaded its log, so this history needs another prefix.
+	// Superseded means that the second writer may have uploaded its log, so this cluster needs another bucket prefix.
 	Superseded
 )
 
-// BucketState is what a log remembers in order to recognize its bucket: see docs/internals/claims.md. It is zero if the log has never used one.
+// BucketState records which claims this cluster has written to its backup bucket. A claim is a small object with which
+// a leader declares that it writes there, so an unknown claim reveals a second writer (see docs/internals/claims.md).
+// The state is zero if the log has never used a bucket.
 type BucketState struct {
 	// Version counts the changes of the state.
 	Version uint64
-	// Announced has the last claim of each recent writer, oldest first. Copies of the state share it, so it must not be modified.
+	// Announced has the last claim of each recent writer, oldest first. Copies of the state share it, so it must not be
+	// modified.
 	Announced []repository.Claim
-	// Current is the last claim that a leader has found in the bucket after writing it, and Term is the term of that leader.
+	// Current is the last claim that a leader has found in the bucket after writing it, and Term is the term of that
+	// leader.
 	Current repository.Claim
 	Term    uint64
 	// NextTermIndex is the index of the first entry of a term after Term, or 0 if there is none. The catalog sets it.
 	NextTermIndex uint64
-	// NewestObject was uploaded just before Current, and waits until a majority has seen it. It is zero after an election.
+	// NewestObject is the tiered object that was uploaded just before Current. It waits until a majority of the nodes
+	// has seen it. It is zero after an election.
 	NewestObject repository.TieredID
 	Conflict     Conflict
 }
@@ -45,25 +51,28 @@ type BucketState struct {
 // Used reports whether the log has ever had a bucket.
 func (s BucketState) Used() bool { return s.Current.Serial > 0 }
 
-// Knows reports whether this history has announced a claim.
+// Knows reports whether a claim (an object that identifies a writer of the bucket) was announced in this cluster's
+// log, and therefore comes from one of its own leaders.
 func (s BucketState) Knows(claim repository.Claim) bool {
 	return slices.ContainsFunc(s.Announced, func(last repository.Claim) bool {
 		return claim.Writer == last.Writer && claim.Serial <= last.Serial
 	})
 }
 
-// BucketState returns the committed state. It may be outdated or zero while the catalog is incomplete.
+// BucketState returns the committed record of the cluster's claims to its backup bucket. The result may be outdated or
+// zero while the catalog is still loading: see [Reader.Complete].
 func (r *Reader) BucketState() BucketState {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	return r.bucket.committed
 }
 
-// CurrentClaim returns the serial of the committed BucketState.Current. Unlike [Reader.BucketState], it takes no lock.
+// CurrentClaim returns the serial number of the committed BucketState.Current, the last object with which a leader has
+// claimed the backup bucket for this cluster. Unlike [Reader.BucketState], it takes no lock.
 func (c *Catalog) CurrentClaim() uint64 { return c.bucket.committed.Current.Serial }
 
-// SetBucketState proposes to replace the state, if the node still leads in this term. The error is [ErrStaleBucketState] unless s
-// has the next version.
+// SetBucketState proposes a log entry that replaces the [BucketState] with s, provided that the node still leads in the
+// given term. The proposal fails with [ErrStaleBucketState] unless s.Version is the current version plus one.
 func SetBucketState(s BucketState, term uint64) *Proposal {
 	return &Proposal{Conditional: true, Term: &term, encode: func(c *Catalog, _ Leader) ([]byte, error) {
 		if s.Version != c.bucket.added().Version+1 {
@@ -73,18 +82,22 @@ func SetBucketState(s BucketState, term uint64) *Proposal {
 	}}
 }
 
+// controlBucket is the type of the control entry that replaces the [BucketState].
 var controlBucket = defineControl(0x1a)
 
-// bucketTable has the [BucketState]. It gets commit and truncate from versioned.
+// bucketTable is the part of the catalog that stores the [BucketState]. The embedded value supplies the commit and
+// truncate methods of the [table] interface.
 type bucketTable struct{ versioned[BucketState] }
 
 func (t *bucketTable) reset(*origin) { *t = bucketTable{} }
 
+// add updates the bucket state from a log entry that replaces it, begins a checkpoint, or begins a Raft term.
 func (t *bucketTable) add(e *entry) error {
 	if e.beginsCheckpoint() {
 		*t.change(e) = e.part.bucket
 	}
-	if e.beginsTerm || e.beginsCheckpoint() { // a catalog that starts at the checkpoint may not know that its term is new
+	// A catalog that starts reading the log at the checkpoint may not know that the checkpoint's term is new.
+	if e.beginsTerm || e.beginsCheckpoint() {
 		t.change(e).noteTerm(e)
 	}
 	if e.control != controlBucket {
@@ -102,11 +115,12 @@ func (t *bucketTable) add(e *entry) error {
 	return nil
 }
 
-func (t *bucketTable) checkpoint(d *draft) { d.bucket = *t.added() }
+// checkpoint copies the bucket state, including uncommitted changes, into the checkpoint part that is being built.
+func (t *bucketTable) checkpoint(d *checkpointDraft) { d.bucket = *t.added() }
 
 func (t *bucketTable) checkpointBytes() int { return 0 }
 
-// noteTerm sets NextTermIndex if e is the first entry of a later term than that of the current claim.
+// noteTerm sets s.NextTermIndex if e is the first log entry with a Raft term after s.Term.
 func (s *BucketState) noteTerm(e *entry) {
 	if s.Used() && s.NextTermIndex == 0 && e.Term > s.Term {
 		s.NextTermIndex = e.Index
@@ -124,7 +138,8 @@ func (s *BucketState) appendTo(dst []byte) []byte {
 	}
 	dst = appendClaim(dst, s.Current)
 	o := s.NewestObject
-	return field.AppendUvarints(dst, s.Term, s.NextTermIndex, uint64(o.Partition), o.First, o.Term, o.Serial, uint64(s.Conflict))
+	return field.AppendUvarints(dst, s.Term, s.NextTermIndex,
+		uint64(o.Partition), o.First, o.Term, o.Serial, uint64(s.Conflict))
 }
 
 func readBucketState(d *field.Reader) BucketState {
@@ -138,7 +153,12 @@ func readBucketState(d *field.Reader) BucketState {
 	s.Current = readClaim(d)
 	s.Term = d.Uvarint()
 	s.NextTermIndex = d.Uvarint()
-	s.NewestObject = repository.TieredID{Partition: uint32(d.UvarintUpTo(math.MaxUint32)), First: d.Uvarint(), Term: d.Uvarint(), Serial: d.Uvarint()}
+	s.NewestObject = repository.TieredID{
+		Partition: uint32(d.UvarintUpTo(math.MaxUint32)),
+		First:     d.Uvarint(),
+		Term:      d.Uvarint(),
+		Serial:    d.Uvarint(),
+	}
 	s.Conflict = Conflict(d.UvarintUpTo(uint64(Superseded)))
 	return s
 }

@@ -30,14 +30,14 @@ func TestBucketState(t *testing.T) {
 	_, err = c.Encode(SetBucketState(want, 6), Leader{Term: 6})
 	require.ErrorIs(t, err, ErrStaleBucketState)
 
-	add(c, 6, encodeSweep(0))
-	checkpoint, _ := c.Part(true, 1000)
+	add(c, 6, encodeGC(0))
+	checkpoint, _ := c.CheckpointPart(true, 1000)
 	fromCheckpoint := New(1, DefaultPolicy)
 	fromCheckpoint.Reset(storage.Position{Index: 2, Term: 6})
 	want.NextTermIndex = 3
 	for _, c := range []*Catalog{c, fromCheckpoint} {
 		add(c, 7, checkpoint)
-		add(c, 8, encodeSweep(0))
+		add(c, 8, encodeGC(0))
 		c.Commit(4)
 		require.Equal(t, want, c.Reader().BucketState())
 	}

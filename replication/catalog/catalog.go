@@ -1,14 +1,20 @@
-// Package catalog knows the topics of a log with their settings, the start and the end offset of each partition, the
-// last batches of each producer, the open and the aborted transactions, and when entries were appended.
+// Package catalog holds a cluster's metadata in memory, like Kafka's metadata image: the topics and their settings, the
+// log start offset and end offset of each partition, the last batches of each idempotent producer, open and aborted
+// transactions, tiered objects, and the times at which log entries were appended.
 //
-// A [Catalog] is a function of the log: nodes with the same log have the same catalog. It needs no file. Control
-// entries describe changes of topics, and checkpoints, so that a log whose beginning was removed still has all topics.
-// FORMAT.md describes these entries.
+// All partitions share one Raft log, in which each partition has a unique number that is never reused. A topic is
+// identified by the number of its first partition.
 //
-// An entry has an effect in two steps. [Catalog.Add] checks it when it is written, and [Catalog.Commit] makes its
-// effects visible to readers when it is committed. [Catalog.Truncate] removes entries that were never committed.
+// A [Catalog] is derived from that log alone, so nodes with the same log have the same catalog, and it needs no file.
+// Changes of metadata are control entries in the log, which replication/FORMAT.md describes. From time to time the
+// leader appends a checkpoint: a snapshot of the catalog, split into entries called parts. A catalog that starts in the
+// middle of the log is incomplete until it has loaded a whole checkpoint.
 //
-// The catalog is a set of tables, which docs/internals/catalog.md describes. Other goroutines see them through a [Reader].
+// An entry takes effect in two steps. [Catalog.Add] validates it when it is written, and [Catalog.Commit] makes its
+// effects visible to readers when Raft has committed it. [Catalog.Truncate] undoes entries that were never committed.
+//
+// The catalog is a set of tables, which docs/internals/catalog.md describes. One goroutine changes them, and all others
+// use a [Reader].
 package catalog
 
 import (
@@ -29,46 +35,51 @@ const Default = "default"
 var (
 	// ErrUnknown is wrapped by errors about a topic or partition that does not exist.
 	ErrUnknown = errors.New("unknown topic or partition")
-	// ErrIncomplete is wrapped by errors about a partition that may exist, but the catalog is incomplete: see
-	// [Reader.Complete].
+	// ErrIncomplete is wrapped by errors about a partition that may exist, but is unknown because the catalog is still
+	// loading: see [Reader.Complete].
 	ErrIncomplete = errors.New("the node is still reading its list of topics")
 	// ErrMalformed is wrapped by errors about an entry that cannot be decoded, or that contradicts the entries before
 	// it.
 	ErrMalformed = errors.New("malformed entry")
 
-	errNoTable = fmt.Errorf("%w: it has no partition table, so the storage library or an older server has written it", ErrMalformed)
+	errNoTable = fmt.Errorf(
+		"%w: it has no partition table, so the storage library or an older server has written it", ErrMalformed)
 )
 
-// table owns one subject of the catalog: its state, its control entries, and its share of a checkpoint.
+// table is one component of the catalog, such as the topics or the producers. It owns its state, the control entries
+// that change this state, and its section of a checkpoint.
 //
-// A table may read the tables before it in [Catalog.all]. Entries are added in that order, and are committed and truncated in the reverse
-// order. So add sees the earlier tables after the entry, and commit sees them before it, except as producerTable.commit says.
-// The catalog holds the lock during reset, commit and truncate.
+// A table may read the tables before it in [Catalog.all]. Entries are added in that order, and are committed and
+// truncated in the reverse order. So add sees the earlier tables after the entry, and commit sees them before it,
+// except as producerTable.commit says. The catalog holds the lock during reset, commit and truncate.
 type table interface {
-	// reset makes it the table of a log without entries.
+	// reset empties the table, for a log that begins at from and has no entries yet.
 	reset(from *origin)
-	// add checks an entry, and remembers its effects. It ignores entries of other tables. After an error, the catalog truncates the entry.
+	// add checks an entry, and remembers its effects. It ignores entries of other tables. After an error, the catalog
+	// truncates the entry.
 	add(e *entry) error
-	// commit shows the effects of the entries up to an index to readers. Only the last of them can be a boundary: see entry.boundary.
+	// commit makes the effects of the entries up to index visible to readers. Only the last of these entries can have
+	// an effect other than appending batches: see entry.boundary.
 	commit(index uint64)
 	// truncate forgets the effects of the uncommitted entries from an index on.
 	truncate(index uint64)
 	// checkpoint adds the state after all added entries to the next part of a checkpoint.
-	checkpoint(d *draft)
+	checkpoint(d *checkpointDraft)
 	// checkpointBytes estimates the table's length in a checkpoint. It may ignore a few fields of fixed size.
 	checkpointBytes() int
 }
 
-// origin describes the beginning of a log.
+// origin describes the log position at which a catalog starts to read, and what it knows there.
 type origin struct {
 	storage.Position
-	complete  bool  // no earlier entry is missing, so the only topic is "default"
-	ofDefault Usage // of that topic's partition
+	complete     bool  // no earlier entry is missing, so the only topic is "default"
+	defaultUsage Usage // offsets and size of the partition of the topic "default"
 }
 
 // tables is the state that a [Catalog] shares with its readers.
 type tables struct {
-	// mu protects the committed state of all tables. The goroutine that changes the catalog needs it only to modify that state.
+	// mu protects the committed state of all tables. The goroutine that changes the catalog needs it only to modify
+	// that state.
 	mu sync.RWMutex
 
 	log          logTable
@@ -83,7 +94,8 @@ type tables struct {
 	durable watermark.State // see SetDurable
 }
 
-// Catalog is the catalog of a log. Only one goroutine at a time may call its methods; all others use its [Catalog.Reader].
+// Catalog is the metadata that a node derives from its log: topics, partitions, producers, transactions and tiered
+// objects. Only one goroutine at a time may call its methods; all others use [Catalog.Reader].
 //
 // A topic with one partition and a name of 24 characters takes about 85 bytes of memory, and no time while it is idle.
 type Catalog struct {
@@ -91,7 +103,7 @@ type Catalog struct {
 	all    []table
 	reader Reader
 	entry  entry // reused by Add
-	cursor cursor
+	cursor checkpointCursor
 }
 
 // New returns the catalog of an empty log, which has only the topic "default" with partition 0. [Catalog.Change]
@@ -99,10 +111,23 @@ type Catalog struct {
 func New(maxPartitions int, defaults Policy) *Catalog {
 	c := &Catalog{}
 	c.log = logTable{waiters: &c.waiters}
-	c.topics = topicTable{mu: &c.mu, log: &c.log, clock: &c.clock, waiters: &c.waiters, maxPartitions: maxPartitions, policies: newPolicies(defaults)}
+	c.topics = topicTable{
+		mu:            &c.mu,
+		log:           &c.log,
+		clock:         &c.clock,
+		waiters:       &c.waiters,
+		maxPartitions: maxPartitions,
+		policies:      newPolicies(defaults),
+	}
 	c.objects = objectTable{log: &c.log, topics: &c.topics}
 	c.transactions = transactionTable{topics: &c.topics, waiters: &c.waiters}
-	c.producers = producerTable{log: &c.log, topics: &c.topics, clock: &c.clock, transactions: &c.transactions, maxPairs: MaxProducers}
+	c.producers = producerTable{
+		log:          &c.log,
+		topics:       &c.topics,
+		clock:        &c.clock,
+		transactions: &c.transactions,
+		maxPairs:     MaxProducers,
+	}
 	c.all = []table{&c.log, &c.clock, &c.topics, &c.objects, &c.transactions, &c.producers, &c.bucket}
 
 	c.waiters = waiters{tables: &c.tables, first: map[uint32]*Position{}}
@@ -112,11 +137,13 @@ func New(maxPartitions int, defaults Policy) *Catalog {
 	return c
 }
 
-// Reader returns the view of the committed entries. The view stays valid after a reset. Any goroutine may call this method.
+// Reader returns the view of the committed entries. The view stays valid after a reset. Any goroutine may call this
+// method.
 func (c *Catalog) Reader() *Reader { return &c.reader }
 
-// SetDurable tells readers which watermarks of the node survive a crash. Until the first call, the catalog assumes that the log
-// has all its tiered batches, has no batch of a forgotten range, and may lose no tombstones.
+// SetDurable publishes the cleaning progress that the node has saved in its state file. Until the first call, the
+// catalog assumes that no tiered batch has been removed from the log, that it can recognize every aborted batch in the
+// log, and that no tombstone may be removed.
 func (c *Catalog) SetDurable(s watermark.State) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -129,10 +156,11 @@ func (c *Catalog) Reset(p storage.Position) {
 	c.reset(&origin{Position: p, complete: p.Offset == 0 && p.Index <= 1})
 }
 
-// ResetWithDefault makes c the complete catalog of a log that ends at p, and has only the topic "default", with this usage of its partition.
-// No entry says so, so the caller must append a checkpoint before a node uses the log.
+// ResetWithDefault makes c the complete catalog of a log that ends at p and contains only the topic "default", whose
+// partition has the offsets and size in u. No log entry records this state, so the caller must append a checkpoint
+// before a node uses the log.
 func (c *Catalog) ResetWithDefault(p storage.Position, u Usage) {
-	c.reset(&origin{Position: p, complete: true, ofDefault: u})
+	c.reset(&origin{Position: p, complete: true, defaultUsage: u})
 }
 
 func (c *Catalog) reset(from *origin) {
@@ -141,24 +169,25 @@ func (c *Catalog) reset(from *origin) {
 	for _, t := range c.all {
 		t.reset(from)
 	}
-	c.cursor = cursor{}
+	c.cursor = checkpointCursor{}
 	c.waiters.wakeAll()
 }
 
 // Next returns the index of the entry that Add expects.
 func (c *Catalog) Next() uint64 { return c.log.next }
 
-// Add adds the next entry of the log. The entry's first record has this global offset; Add ignores e.Offset and e.Span.
+// Add validates the next entry of the log and records its effects. offset is the global offset (counted across all
+// partitions) of the entry's first record; Add ignores e.Offset and e.Span.
 // Readers see the effects after Commit. Add keeps no reference to e.Body.
 //
 // The error wraps [ErrMalformed] or batch.ErrMalformed if the entry cannot be decoded, or if it contradicts the entries
-// before it: for example, a batch must continue its partition, unless it is imported. It wraps [ErrNewerFormat] if the entry has an unknown
-// type or level. Such an entry has no effect.
+// before it: for example, a batch must continue its partition, unless it is imported. It wraps [ErrNewerFormat] if the
+// entry has an unknown type or level. Such an entry has no effect.
 func (c *Catalog) Add(e *storage.Entry, offset uint64) error {
 	if e.Index != c.log.next {
 		return fmt.Errorf("%w %d: the next index is %d", ErrMalformed, e.Index, c.log.next)
 	}
-	grown := c.log.grown
+	grown := c.log.sinceCheckpoint
 	err := c.entry.decode(e, offset)
 	for i := 0; err == nil && i < len(c.all); i++ {
 		err = c.all[i].add(&c.entry)
@@ -168,7 +197,7 @@ func (c *Catalog) Add(e *storage.Entry, offset uint64) error {
 	}
 	c.entry.release()
 	if err != nil {
-		c.log.grown = grown
+		c.log.sinceCheckpoint = grown
 		c.Truncate(e.Index)
 		return fmt.Errorf("entry %d: %w", e.Index, err)
 	}
@@ -176,10 +205,11 @@ func (c *Catalog) Add(e *storage.Entry, offset uint64) error {
 }
 
 // Skip is called instead of Add if the batches of the next entry are damaged, and there is no other copy of them. It
-// reads only these fields of e: Index, and Body, which is the table.
-// The catalog does not learn the producers of the batches.
+// advances the end offsets of their partitions, but cannot learn their producers. It reads only e.Index and e.Body,
+// which must be the entry's partition table: the list of its batches with their partitions and offsets.
 //
-// The error wraps [ErrMalformed] if the entry contradicts the entries before it, or may have batches or the end of a transaction.
+// The error wraps [ErrMalformed] if the entry contradicts the entries before it, or may have batches or the end of a
+// transaction.
 func (c *Catalog) Skip(e *storage.Entry) error {
 	table := batch.Table(e.Body)
 	rows := make([]batch.Row, table.Len())
@@ -199,12 +229,13 @@ func (c *Catalog) Skip(e *storage.Entry) error {
 	return nil
 }
 
-// mayConcernTransaction reports whether a damaged entry with these rows may end a transaction, or have a readable batch of one. The
-// only batch of an entry is not readable.
+// mayConcernTransaction reports whether a damaged log entry, whose batches are listed in rows, may end a transaction or
+// contain a transactional batch that is still readable. Transaction markers are stored only in reserved (internal)
+// topics. If the entry has a single batch, that batch is the damaged one, so no consumer can read it.
 func (c *Catalog) mayConcernTransaction(rows []batch.Row) bool {
 	open := len(c.transactions.epochs) > 0
 	markers := slices.ContainsFunc(rows, func(r batch.Row) bool {
-		t, _ := c.topics.with(r.Partition, added)
+		t, _ := c.topics.topicOf(r.Partition, added)
 		return slices.Contains(c.topics.reservedTopics, t.Name)
 	})
 	if len(rows) == 1 {
@@ -213,8 +244,8 @@ func (c *Catalog) mayConcernTransaction(rows []batch.Row) bool {
 	return open || markers
 }
 
-// Truncate removes the effects of the entries from index on. They were added, but never committed. It also ends all
-// reservations: see [Catalog.ForgetReserved].
+// Truncate undoes the entries from index on, which were added but never committed. It also releases the offsets that
+// the leader has reserved for pending appends: see [Catalog.ForgetReserved].
 func (c *Catalog) Truncate(index uint64) {
 	c.ForgetReserved()
 	c.mu.Lock()
@@ -241,19 +272,22 @@ func (c *Catalog) Commit(index uint64) {
 	c.waiters.wake(AnyEntry, c.log.applied)
 }
 
-// Rebootstrap is called when the log becomes that of a new cluster. All added entries must be committed. The next checkpoint
-// tells other nodes. Topics keep their ids, for which the catalog needs [Catalog.SetCluster] with the former cluster.
-//
-// It skips 2^32+n producer ids, where n is random: entries that the log has lost, and other logs that began with a copy of it,
-// may have issued ids, too. It forgets up to where the former members had one record of each key. And it lets nodes clean all
-// entries so far, which new nodes get as one cleaned segment. It aborts the open transactions. The log has at least this level afterwards.
+// Rebootstrap prepares the catalog for forming a new cluster from an existing log, as a restore does. All added entries
+// must be committed. Other nodes learn the result from the next checkpoint. Rebootstrap
+//   - raises the format level to at least level;
+//   - preserves the topic ids, provided that [Catalog.SetCluster] was called with the id of the former cluster;
+//   - forgets how far the former members had compacted their logs;
+//   - permits the cleaning of all entries so far, which new nodes receive as one cleaned segment;
+//   - aborts the open transactions;
+//   - skips 2^32+n producer ids, where n must be random, because lost entries and other copies of the log may have
+//     issued ids too.
 func (c *Catalog) Rebootstrap(n uint32, level Level) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.log.state.committed.level = max(c.log.state.committed.level, level, FirstLevel)
 	c.topics.retireCluster()
 	c.topics.forgetHistories()
-	c.clock.bootstrap(c.log.next - 1)
+	c.clock.rebootstrap(c.log.next - 1)
 	c.transactions.abortAll()
 	c.producers.ids.committed.skipped += 1<<32 + uint64(n)
 	c.bucket.committed = BucketState{} // the new cluster needs a new prefix

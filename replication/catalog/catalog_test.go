@@ -65,15 +65,21 @@ func TestChange(t *testing.T) {
 		{changeOf(Delete, "c", 0, nil), ErrUnknown, `unknown topic or partition: "c"`},
 		{changeOf(Grow, "c", 1, nil), ErrUnknown, `unknown topic or partition: "c"`},
 		{changeOf(Delete, Default, 0, nil), ErrInvalid, `invalid topic: "default" cannot be deleted`},
-		{changeOf(Grow, "b", 1, nil), ErrInvalid, `invalid topic: "b" with a partition count of 1: it has 2, and cannot shrink`},
-		{changeOf(Create, "c", 0, nil), ErrInvalid, `invalid topic: "c" with a partition count of 0: 1 to 10000 are allowed`},
-		{changeOf(Create, "c", 10_001, nil), ErrInvalid, `invalid topic: "c" with a partition count of 10001: 1 to 10000 are allowed`},
-		{changeOf(Create, "c", 17, nil), ErrInvalid, `invalid topic: "c" with a partition count of 17: all topics have 4, and at most 20 are allowed`},
+		{changeOf(Grow, "b", 1, nil), ErrInvalid,
+			`invalid topic: "b" with a partition count of 1: it has 2, and cannot shrink`},
+		{changeOf(Create, "c", 0, nil), ErrInvalid,
+			`invalid topic: "c" with a partition count of 0: 1 to 10000 are allowed`},
+		{changeOf(Create, "c", 10_001, nil), ErrInvalid,
+			`invalid topic: "c" with a partition count of 10001: 1 to 10000 are allowed`},
+		{changeOf(Create, "c", 17, nil), ErrInvalid,
+			`invalid topic: "c" with a partition count of 17: all topics have 4, and at most 20 are allowed`},
 		{changeOf(Create, "", 1, nil), ErrInvalid, `invalid topic: name "" has 0 characters: 1 to 249 are allowed`},
-		{changeOf(Create, long+"x", 1, nil), ErrInvalid, `invalid topic: name "` + long[:40] + `" has 250 characters: 1 to 249 are allowed`},
+		{changeOf(Create, long+"x", 1, nil), ErrInvalid,
+			`invalid topic: name "` + long[:40] + `" has 250 characters: 1 to 249 are allowed`},
 		{changeOf(Create, ".", 1, nil), ErrInvalid, `invalid topic: name "." is not allowed`},
 		{changeOf(Create, "..", 1, nil), ErrInvalid, `invalid topic: name ".." is not allowed`},
-		{changeOf(Create, "a b", 1, nil), ErrInvalid, `invalid topic: name "a b": only a-z, A-Z, 0-9, '.', '_' and '-' are allowed`},
+		{changeOf(Create, "a b", 1, nil), ErrInvalid,
+			`invalid topic: name "a b": only a-z, A-Z, 0-9, '.', '_' and '-' are allowed`},
 		{changeOf(9, "a", 1, nil), ErrInvalid, `invalid topic: "a": unknown operation 9`},
 	} {
 		_, errs := c.Change([]Change{test.change})
@@ -101,7 +107,8 @@ func TestSeveralChanges(t *testing.T) {
 	require.EqualError(t, errs[5], `invalid topic: "default": only one change of a topic is possible at a time`)
 	require.ErrorIs(t, errs[6], ErrInvalid)
 	applyControl(t, c, body)
-	require.Equal(t, []Topic{{"a", []uint32{1}}, {"b", []uint32{2, 3}}, {Default, []uint32{0, 4}}}, c.Reader().List("", 9))
+	require.Equal(t, []Topic{{"a", []uint32{1}}, {"b", []uint32{2, 3}}, {Default, []uint32{0, 4}}},
+		c.Reader().List("", 9))
 	require.Equal(t, []Topic{{"b", []uint32{2, 3}}}, c.Reader().List("a", 1))
 }
 
@@ -113,7 +120,7 @@ func TestLastPartition(t *testing.T) {
 	require.Equal(t, []Topic{{"a", []uint32{math.MaxUint32 - 1}}}, c.Reader().List("", 1))
 	_, errs := c.Change([]Change{changeOf(Create, "b", 1, nil)})
 	require.ErrorIs(t, errs[0], ErrInvalid)
-	require.ErrorContains(t, errs[0], "the log has used all numbers of partitions")
+	require.ErrorContains(t, errs[0], "the log has run out of partition numbers")
 }
 
 // TestMalformed adds entries that contradict the catalog. They must have no effect.
@@ -153,25 +160,32 @@ func TestMalformed(t *testing.T) {
 		{storage.KindControl, changes(2, Create, "b", 1), "new partition 2; the next one is 3"},
 		{storage.KindControl, changes(4, Create, "b", 1), "new partition 4; the next one is 3"},
 		{storage.KindControl, changes(3, Create, "a", 1), `operation 1 of topic "a"`},
-		{storage.KindControl, appendChange(changes(3, Delete, "a", 0), Delete, "b", 0, settings{}), `operation 2 of topic "b"`},
-		{storage.KindControl, appendChange(changes(3, Grow, "a", 3), Grow, "b", 1, settings{}), `operation 3 of topic "b"`},
+		{storage.KindControl, appendChange(changes(3, Delete, "a", 0), Delete, "b", 0, settings{}),
+			`operation 2 of topic "b"`},
+		{storage.KindControl, appendChange(changes(3, Grow, "a", 3), Grow, "b", 1, settings{}),
+			`operation 3 of topic "b"`},
 		{storage.KindControl, changes(3, Alter, "a", 0), "changes of topics"},
 		{storage.KindControl, changes(3, Create, "b", 0), "changes of topics"},
 		{storage.KindControl, changes(3, Grow, "a", 0), "changes of topics"},
 		{storage.KindControl, appendObject([]byte{controlObjects}, &Object{}), "objects"},
 		{storage.KindControl, part(3, partTopic{name: "a"}), "part of a checkpoint"},
-		{storage.KindControl, part(3, partTopic{"a", settings{}, []uint32{1}, []Usage{{Start: 1}}}), "part of a checkpoint"},
-		{storage.KindControl, appendChange(changes(3, Delete, "a", 0), Alter, "b", 0, altered), `operation 4 of topic "b"`},
+		{storage.KindControl, part(3, partTopic{"a", settings{}, []uint32{1}, []Usage{{Start: 1}}}),
+			"part of a checkpoint"},
+		{storage.KindControl, appendChange(changes(3, Delete, "a", 0), Alter, "b", 0, altered),
+			`operation 4 of topic "b"`},
 		{storage.KindControl, ClockEntry{}.Encode()[:10], "clock entry"},
 		{storage.KindControl, nil, "without a type"},
 		{storage.KindControl, []byte{controlLevel}, "format level"},
 		{storage.KindControl, []byte{controlID}, "producer id"},
-		{storage.KindControl, []byte{controlStarts}, "starts of partitions"},
-		{storage.KindControl, []byte{controlStarts, 2, 0, 1, 0}, "starts of partitions"},
+		{storage.KindControl, []byte{controlStarts}, "log start offsets"},
+		{storage.KindControl, []byte{controlStarts, 2, 0, 1, 0}, "log start offsets"},
 		{storage.KindControl, part(4), "checkpoint with next partition 4, not 3"},
-		{storage.KindControl, part(3, partTopic{"a", settings{}, []uint32{1}, []Usage{{}}}), `checkpoint of topic "a" with partitions [1]`},
-		{storage.KindControl, part(3, partTopic{"b", settings{}, []uint32{1}, []Usage{{}}}), `checkpoint of topic "b" with partitions [1]`},
-		{storage.KindControl, part(3, partTopic{"a", settings{}, []uint32{1, 2}, []Usage{{0, 2, 0}, {0, 2, 0}}}), "checkpoint of partition 2 with end offset 2: it ends at 1"},
+		{storage.KindControl, part(3, partTopic{"a", settings{}, []uint32{1}, []Usage{{}}}),
+			`checkpoint of topic "a" with partitions [1]`},
+		{storage.KindControl, part(3, partTopic{"b", settings{}, []uint32{1}, []Usage{{}}}),
+			`checkpoint of topic "b" with partitions [1]`},
+		{storage.KindControl, part(3, partTopic{"a", settings{}, []uint32{1, 2}, []Usage{{0, 2, 0}, {0, 2, 0}}}),
+			"checkpoint of partition 2 with end offset 2: it ends at 1"},
 	} {
 		e := storage.NewEntry(c.Next(), 1, test.kind, test.body)
 		err := c.Add(&e, 9)
@@ -218,7 +232,7 @@ func TestBusiest(t *testing.T) {
 	e := appendTo(t, c, 1, 2, 2, 2, 3)
 	c.Commit(e.Index)
 	start := time.Now().Add(time.Hour)
-	c.topics.load.since, c.topics.load.began = start, start
+	c.topics.load.previousStart, c.topics.load.currentStart = start, start
 	size := uint64(len(e.Body)-batch.TableBytes(5)) / 5
 	rate := func(records int, seconds float64) (float64, float64) {
 		return float64(records) / seconds, float64(records) * float64(size) / seconds
@@ -233,7 +247,8 @@ func TestBusiest(t *testing.T) {
 	c.AdvanceLoad(start.Add(5 * time.Second))
 	e = appendTo(t, c, 3, 3, 3, 3, 2)
 	c.Commit(e.Index)
-	require.Equal(t, []Load{load("a", 5, 5, 8), load("b", 5, 5, 8), load("c", 0, 0, 1), load(Default, 0, 0, 1)}, c.Reader().Busiest(9, start.Add(8*time.Second)))
+	require.Equal(t, []Load{load("a", 5, 5, 8), load("b", 5, 5, 8), load("c", 0, 0, 1), load(Default, 0, 0, 1)},
+		c.Reader().Busiest(9, start.Add(8*time.Second)))
 	c.AdvanceLoad(start.Add(10 * time.Second))
 	require.Equal(t, []Load{load("b", 5, 4, 10)}, c.Reader().Busiest(1, start.Add(15*time.Second)))
 	c.AdvanceLoad(start.Add(15 * time.Second))
@@ -278,7 +293,7 @@ func TestReaders(t *testing.T) {
 			e := appendTo(t, c, 0)
 			c.Truncate(e.Index)
 		}
-		body, _ := c.Part(i%4 == 0, 100)
+		body, _ := c.CheckpointPart(i%4 == 0, 100)
 		applyControl(t, c, body)
 		e := appendTo(t, c, 0, 0)
 		c.Commit(e.Index)
@@ -304,7 +319,8 @@ func TestLevelEntry(t *testing.T) {
 	}
 }
 
-// A trim fails if a partition is gone. Retention covers many topics in one entry, so one deleted topic must not stop it.
+// A trim fails if a partition is gone. Retention covers many topics in one entry, so one deleted topic must not stop
+// it.
 func TestMoveStarts(t *testing.T) {
 	c := New(20, DefaultPolicy)
 	change(t, c, changeOf(Create, "a", 1, nil), changeOf(Create, "b", 1, nil))
@@ -329,8 +345,9 @@ func TestMoveStarts(t *testing.T) {
 	require.ErrorIs(t, err, ErrSettingsChanged)
 }
 
-// The log of a new cluster cannot be mixed with those of the former members, so their progress must not let tombstones go.
-func TestRefoundForgetsCompaction(t *testing.T) {
+// The log of a new cluster cannot be mixed with those of the former members, so their progress must not let tombstones
+// go.
+func TestRebootstrapForgetsCompaction(t *testing.T) {
 	c := New(20, DefaultPolicy)
 	change(t, c, changeOf(Create, "a", 1, []SettingValue{set(CleanupPolicy, "compact")}))
 	applyControl(t, c, ClockEntry{Grant: watermark.Grant{Clean: 1, Tombstones: watermark.NewPerTopic(1)}}.Encode())
@@ -352,7 +369,7 @@ func TestDeletedTopicsFreeTheirMemory(t *testing.T) {
 	change(t, c, changeOf(Create, "a", blockPartitions, []SettingValue{set(RetentionMillis, "5")}))
 	change(t, c, changeOf(Delete, "a", 0, nil))
 	require.Nil(t, c.topics.partitions[1])
-	require.Empty(t, c.topics.grown)
+	require.Empty(t, c.topics.partitionLists)
 	require.Equal(t, newPolicies(DefaultPolicy), c.topics.policies)
 }
 
@@ -363,7 +380,7 @@ func TestCheckpointWithMissingPart(t *testing.T) {
 	c.Reset(storage.Position{Index: 5, Offset: 1})
 	for number, last := 0, false; !last; number++ {
 		var body []byte
-		body, last = leader.Part(number == 0, 1)
+		body, last = leader.CheckpointPart(number == 0, 1)
 		if number != 1 {
 			applyControl(t, c, body)
 		}

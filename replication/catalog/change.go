@@ -23,8 +23,8 @@ const (
 var (
 	// ErrExists is wrapped by the error for a change that creates a topic that exists.
 	ErrExists = errors.New("topic already exists")
-	// ErrInvalid is wrapped by the error for a change with an invalid name, number of partitions or setting, and for one
-	// that is never possible.
+	// ErrInvalid is wrapped by the error for a change with an invalid name, number of partitions or setting, and for
+	// one that is never possible.
 	ErrInvalid = errors.New("invalid topic")
 	// ErrOtherID is wrapped by the error for a change with an id that the topic does not have. It wraps [ErrUnknown].
 	ErrOtherID = fmt.Errorf("%w", ErrUnknown)
@@ -45,11 +45,11 @@ const (
 	Delete Op = 2 // delete a topic and its records
 	Grow   Op = 3 // set the number of partitions; a topic cannot shrink
 	Alter  Op = 4 // change settings
-	// Replace changes settings, and removes all others. The log has it as Alter.
+	// Replace sets the given settings and removes all others. It is stored in the log as an Alter.
 	Replace Op = 5
 )
 
-// Change is a change of one topic.
+// Change is a request to create, delete, grow or reconfigure one topic.
 type Change struct {
 	Op Op
 	// Name has 1 to 249 characters of a-zA-Z0-9._-, and is not "." or "..".
@@ -59,8 +59,9 @@ type Change struct {
 	Settings []SettingValue
 	// ID, unless it is zero, is the id that the topic must have. Create ignores it.
 	ID TopicID
-	// Import makes Create begin an import from Source, Alter finish it, and Delete abort it: see docs/internals/import.md. Source has 1 to
-	// [MaxValue] printable ASCII characters. Alter needs LogEnd, the global offset at the end of the log, which package core sets.
+	// Import makes the change a step of importing the topic from Kafka (see docs/internals/import.md): Create begins an
+	// import from Source, Alter finishes it, and Delete aborts it. Source has 1 to [MaxValue] printable ASCII
+	// characters. Alter needs LogEnd, the global offset at the end of the log, which package core sets.
 	Import bool
 	Source string
 	LogEnd uint64
@@ -87,11 +88,11 @@ func CheckName(name string) error {
 
 // Change checks changes of topics, and returns the body of a control entry with the valid ones, or nil if there is
 // nothing to change. It returns nil or an error for each change. An error wraps [ErrUnknown], [ErrExists] or
-// [ErrInvalid], or storage.ErrTooLarge if the entry has no room for the change; the other changes are valid nevertheless.
-// Only one change of each topic is possible.
+// [ErrInvalid], or storage.ErrTooLarge if the change does not fit into the entry; it does not affect the other changes.
+// Each topic can be changed only once per call.
 //
-// The change is in flight until the entry was added, or until [Catalog.ForgetReserved]. Only one may be in flight, and
-// earlier ones must be committed.
+// The returned entry counts as in flight until it is passed to [Catalog.Add], or until [Catalog.ForgetReserved]. Only
+// one such entry may be in flight, and earlier ones must be committed.
 func (c *Catalog) Change(changes []Change) (body []byte, errs []error) {
 	body, deleting, errs := c.encodeChanges(changes, added, c.topics.summary.added())
 	c.topics.setAllAdded(deleting, false)
@@ -107,8 +108,12 @@ func (r *Reader) Check(changes []Change) []error {
 	return errs
 }
 
-// encodeChanges checks changes against a view and its summary. deleting has the partitions that the valid ones delete.
-func (s *tables) encodeChanges(changes []Change, in views, state *topicSummary) (body []byte, deleting []uint32, errs []error) {
+// encodeChanges validates topic changes against the committed or the latest topics, as selected by in; state must be
+// the matching summary. It returns the body of a control entry with the valid changes, the partitions that they
+// delete, and nil or an error for each change.
+func (s *tables) encodeChanges(
+	changes []Change, in views, state *topicSummary,
+) (body []byte, deleting []uint32, errs []error) {
 	errs = make([]error, len(changes))
 	order := make([]int, len(changes)) // sorted by name, as in the entry
 	for i := range order {
@@ -128,7 +133,8 @@ func (s *tables) encodeChanges(changes []Change, in views, state *topicSummary) 
 			err = old.checkImport(ch)
 		}
 		if err == nil && ch.Op != Delete && ch.Op != Grow {
-			change, err = old.resolve(ch, ch.Op != Create && s.objects.hasObjects(s.topics.numbers(first, in)), s.topics.policies.defaults)
+			hasObjects := ch.Op != Create && s.objects.hasObjects(s.topics.partitionsOf(first, in))
+			change, err = old.resolve(ch, hasObjects, s.topics.policies.defaults)
 		}
 		if err == nil && last != nil && last.Name == ch.Name {
 			err = fmt.Errorf("%w: %q: only one change of a topic is possible at a time", ErrInvalid, ch.Name)
@@ -137,7 +143,8 @@ func (s *tables) encodeChanges(changes []Change, in views, state *topicSummary) 
 			}
 		}
 		if err == nil && len(body) > storage.MaxEntryBytes-maxChangeBytes {
-			err = fmt.Errorf("change of topic %q: %w for one entry with the other changes; send it again", ch.Name, storage.ErrTooLarge)
+			err = fmt.Errorf("change of topic %q: %w for one entry with the other changes; send it again",
+				ch.Name, storage.ErrTooLarge)
 		}
 		if err != nil {
 			errs[i] = err
@@ -145,15 +152,15 @@ func (s *tables) encodeChanges(changes []Change, in views, state *topicSummary) 
 		}
 		last = ch
 		partitions, next = partitions+more, next+uint64(max(more, 0))
-		op := min(ch.Op, Alter)
+		op := min(ch.Op, Alter) // Replace is stored as Alter
 		switch op {
 		case Create:
 			change = old.with(change) // a new topic has no settings to remove
 		case Delete:
-			deleting = append(deleting, s.topics.numbers(first, in)...)
+			deleting = append(deleting, s.topics.partitionsOf(first, in)...)
 		}
 		if op == Grow && more == 0 || op == Alter && old.with(change) == old {
-			continue
+			continue // valid, but without effect
 		}
 		if body == nil {
 			body = binary.LittleEndian.AppendUint32([]byte{controlChange}, state.nextPartition)
@@ -163,8 +170,9 @@ func (s *tables) encodeChanges(changes []Change, in views, state *topicSummary) 
 	return body, deleting, errs
 }
 
-// checkChange returns the first partition of the topic, if it exists, and how many partitions the change adds. All
-// topics together have this number of partitions now, and next is the number of the next new one.
+// checkChange validates the name, id and partition count in one topic change. It returns the topic's first partition,
+// if the topic exists, and how many partitions the change adds (negative for a deletion). partitions is the current
+// total of all topics, and next is the number that the next new partition will get.
 func (s *tables) checkChange(ch *Change, in views, partitions int, next uint64) (first uint32, more int, err error) {
 	if err := CheckName(ch.Name); err != nil {
 		return 0, 0, err
@@ -177,7 +185,7 @@ func (s *tables) checkChange(ch *Change, in views, partitions int, next uint64) 
 	first, found := s.topics.find(ch.Name, in)
 	old := 0
 	if found {
-		old = len(s.topics.numbers(first, in))
+		old = len(s.topics.partitionsOf(first, in))
 	}
 	more = int(ch.Partitions) - old
 	switch {
@@ -196,22 +204,26 @@ func (s *tables) checkChange(ch *Change, in views, partitions int, next uint64) 
 	case ch.Op == Alter || ch.Op == Replace:
 		return first, 0, nil
 	case ch.Partitions == 0 || ch.Partitions > MaxPartitions:
-		return 0, 0, fmt.Errorf("%w: %q with a partition count of %d: 1 to %d are allowed", ErrCount, ch.Name, ch.Partitions, MaxPartitions)
+		return 0, 0, fmt.Errorf("%w: %q with a partition count of %d: 1 to %d are allowed",
+			ErrCount, ch.Name, ch.Partitions, MaxPartitions)
 	case more < 0:
-		return 0, 0, fmt.Errorf("%w: %q with a partition count of %d: it has %d, and cannot shrink", ErrCount, ch.Name, ch.Partitions, old)
+		return 0, 0, fmt.Errorf("%w: %q with a partition count of %d: it has %d, and cannot shrink",
+			ErrCount, ch.Name, ch.Partitions, old)
 	case partitions+more-s.topics.sparePartitions(ch.Name) > s.topics.maxPartitions:
-		return 0, 0, fmt.Errorf("%w: %q with a partition count of %d: all topics have %d, and at most %d are allowed", ErrPartitions, ch.Name, ch.Partitions, partitions, s.topics.maxPartitions)
+		return 0, 0, fmt.Errorf("%w: %q with a partition count of %d: all topics have %d, and at most %d are allowed",
+			ErrPartitions, ch.Name, ch.Partitions, partitions, s.topics.maxPartitions)
 	case next+uint64(more) > math.MaxUint32:
-		return 0, 0, fmt.Errorf("%w: %q with a partition count of %d: the log has used all numbers of partitions", ErrInvalid, ch.Name, ch.Partitions)
+		return 0, 0, fmt.Errorf("%w: %q with a partition count of %d: the log has run out of partition numbers",
+			ErrInvalid, ch.Name, ch.Partitions)
 	}
 	return first, more, nil
 }
 
-// ReserveSpaceFor names topics that may exceed the limit of all partitions by one each, so that other topics leave room for them. It must
-// be called before all other methods.
-func (c *Catalog) ReserveSpaceFor(topics []string) { c.topics.reservedTopics = topics }
+// SetReservedTopics names the server's internal topics. They may exceed the cluster's partition limit by one partition
+// each, so that they can be created even if users have reached the limit. It must be called before all other methods.
+func (c *Catalog) SetReservedTopics(topics []string) { c.topics.reservedTopics = topics }
 
-// sparePartitions returns by how many partitions a topic may exceed the limit of all partitions.
+// sparePartitions returns by how much a topic may exceed the cluster's partition limit: 0 unless the topic is internal.
 func (t *topicTable) sparePartitions(name string) int {
 	if slices.Contains(t.reservedTopics, name) {
 		return len(t.reservedTopics)
@@ -219,13 +231,14 @@ func (t *topicTable) sparePartitions(name string) int {
 	return 0
 }
 
-// forgetChange forgets the change in flight.
+// forgetChange discards the topic change that the leader has proposed but not yet added to the log. Partitions that the
+// change would have deleted accept appends again.
 func (t *topicTable) forgetChange() {
 	t.setAllAdded(t.deleting, true)
 	t.changing, t.deleting = false, nil
 }
 
-// setAllAdded changes whether partitions exist after all added entries.
+// setAllAdded marks partitions as existing or deleted in the uncommitted state. Readers are not affected.
 func (t *topicTable) setAllAdded(numbers []uint32, exist bool) {
 	if len(numbers) == 0 {
 		return
@@ -237,7 +250,8 @@ func (t *topicTable) setAllAdded(numbers []uint32, exist bool) {
 	}
 }
 
-// addChange adds an entry that changes topics.
+// addChange validates a control entry that creates, deletes, grows or reconfigures topics, and queues its effects until
+// the entry is committed.
 func (t *topicTable) addChange(e *entry) error {
 	next, changes, err := parseChanges(e.Body)
 	if err != nil {
@@ -245,6 +259,7 @@ func (t *topicTable) addChange(e *entry) error {
 	}
 	t.forgetChange()
 	edit, s := t.edits.push(e, topicEdit{}), t.summary.change(e)
+	// Only a catalog that is still loading can have missed the creation of partitions.
 	if next < s.nextPartition || next > s.nextPartition && !e.loading {
 		return fmt.Errorf("%w: new partition %d; the next one is %d", ErrMalformed, next, s.nextPartition)
 	}
@@ -259,20 +274,20 @@ func (t *topicTable) addChange(e *entry) error {
 		}
 		s.nextPartition = next
 		first, found := t.find(ch.Name, added)
-		if found == (ch.Op == Create) {
+		if found == (ch.Op == Create) { // it creates an existing topic, or changes a missing one
 			if !found && e.loading {
 				continue // the next checkpoint has the topic
 			}
 			return fmt.Errorf("%w: operation %d of topic %q", ErrMalformed, ch.Op, ch.Name)
 		}
 		if ch.Op == Delete {
-			t.addDeletion(e, edit, Topic{ch.Name, t.numbers(first, added)})
+			t.addDeletion(e, edit, Topic{ch.Name, t.partitionsOf(first, added)})
 			continue
 		}
 		if ch.Op == Alter {
 			s.alteredAt = e.Index
 			change := t.withHistory(e.Index, first, earlier().settings(first), ch.settings)
-			edit.altered = append(edit.altered, alteration{first, t.numbers(first, added), change})
+			edit.altered = append(edit.altered, alteration{first, t.partitionsOf(first, added), change})
 			continue
 		}
 		if err := t.createPartitions(s, edit, numbers, nil); err != nil {
@@ -294,16 +309,16 @@ func (t *topicTable) addChange(e *entry) error {
 	return nil
 }
 
-// addDeletion adds the deletion of a topic to an entry.
+// addDeletion records in edit that log entry e deletes a topic. Readers still see the topic until e is committed.
 func (t *topicTable) addDeletion(e *entry, edit *topicEdit, topic Topic) {
 	t.setAllAdded(topic.Partitions, false)
 	edit.deleted = append(edit.deleted, topic.Partitions...)
 	edit.dropped = append(edit.dropped, topic.Partitions[0])
-	if e.deletedSlots == nil {
-		e.deletedSlots = map[uint32]uint32{}
+	if e.deletedPartitions == nil {
+		e.deletedPartitions = map[uint32]uint32{}
 	}
 	for i, n := range topic.Partitions {
-		e.deletedSlots[n] = slot(topic.Name, i)
+		e.deletedPartitions[n] = partitionNameHash(topic.Name, i)
 	}
 	s := t.summary.change(e)
 	s.topics--
@@ -321,16 +336,19 @@ func appendChange(dst []byte, op Op, name string, more int, change settings) []b
 	return change.appendTo(binary.LittleEndian.AppendUint16(dst, uint16(more)))
 }
 
-// Deletes reports whether the control entry with this body deletes a topic with this name, or any topic if the name is empty.
+// Deletes reports whether the control entry with this body deletes a topic with this name, or any topic if the name is
+// empty.
 func Deletes(body []byte, topic string) bool {
 	if len(body) == 0 || body[0] != controlChange {
 		return false
 	}
 	_, changes, err := parseChanges(body)
-	return err == nil && slices.ContainsFunc(changes, func(ch loggedChange) bool { return ch.Op == Delete && (ch.Name == topic || topic == "") })
+	return err == nil && slices.ContainsFunc(changes, func(ch loggedChange) bool {
+		return ch.Op == Delete && (ch.Name == topic || topic == "")
+	})
 }
 
-// loggedChange is a change in a control entry.
+// loggedChange is a change of one topic in the form in which the log stores it.
 type loggedChange struct {
 	Op         Op
 	Name       string
@@ -354,8 +372,8 @@ func (ch *loggedChange) valid() bool {
 	return false
 }
 
-// parseChanges decodes the body of a control entry. It returns the number of the first new partition. The changes are
-// sorted by name.
+// parseChanges decodes a control entry that changes topics. It returns the number of the first partition that the entry
+// creates, and the changes sorted by topic name.
 func parseChanges(body []byte) (first uint32, changes []loggedChange, err error) {
 	d := field.NewReader(body[1:])
 	first = d.Uint32()
@@ -374,7 +392,7 @@ func parseChanges(body []byte) (first uint32, changes []loggedChange, err error)
 	return first, changes, nil
 }
 
-// readName decodes a valid name of this length.
+// readName decodes a topic name of the given length. The reader fails if the name is invalid.
 func readName(d *field.Reader, length byte) string {
 	name := string(d.Bytes(uint64(length)))
 	if CheckName(name) != nil {

@@ -9,7 +9,8 @@ import (
 	"github.com/zue-log/zue/replication/internal/field"
 )
 
-// part is a part of a checkpoint.
+// part is one decoded log entry of a checkpoint. A checkpoint is a snapshot of the catalog, which the leader splits
+// into parts so that it can append them between other entries.
 type part struct {
 	level         Level
 	number        uint64 // 0 for the first part
@@ -25,6 +26,7 @@ type part struct {
 	producers     []producer
 }
 
+// partTopic is a topic as a checkpoint of the catalog stores it.
 type partTopic struct {
 	name       string
 	settings   settings
@@ -32,10 +34,11 @@ type partTopic struct {
 	usage      []Usage // of the partitions
 }
 
-// hasAncestors reports whether the part has the list of ancestors. Only Refound adds one, and it also skips ids.
+// hasAncestors reports whether this checkpoint part includes the list of clusters from which the log was restored. Only
+// [Catalog.Rebootstrap] adds such a cluster, and it also skips producer ids, so the encoding needs no separate flag.
 func (p *part) hasAncestors() bool { return p.number == 0 && p.ids.skipped > 0 }
 
-// appendHeader appends the fields before the topics to the body of a control entry.
+// appendHeader encodes the fields of a checkpoint part that precede its topics.
 func (p *part) appendHeader(dst []byte) []byte {
 	flags := byte(p.level-FirstLevel) << 1
 	if p.last {
@@ -53,7 +56,7 @@ func (p *part) appendHeader(dst []byte) []byte {
 	return dst
 }
 
-// appendTopic appends a topic. After the last one comes an empty name.
+// appendTopic encodes a topic for a checkpoint. The caller must end the list of topics with an empty name.
 func appendTopic(dst []byte, t *partTopic) []byte {
 	dst = append(append(dst, byte(len(t.name))), t.name...)
 	dst = t.settings.appendTo(dst)
@@ -64,7 +67,7 @@ func appendTopic(dst []byte, t *partTopic) []byte {
 	return dst
 }
 
-// appendFloors appends the floors of a part.
+// appendFloors encodes, for a checkpoint, the bounds on the ids of evicted producers: see [floor].
 func appendFloors(dst []byte, floors []floor) []byte {
 	dst = binary.AppendUvarint(dst, uint64(len(floors)))
 	for _, f := range floors {
@@ -73,7 +76,8 @@ func appendFloors(dst []byte, floors []floor) []byte {
 	return dst
 }
 
-// appendProducer appends a producer. They continue to the end of the body.
+// appendProducer encodes a producer's latest batches in one partition for a checkpoint. The list of producers has no
+// count, because it extends to the end of the entry.
 func appendProducer(dst []byte, p *producer) []byte {
 	dst = field.AppendUvarints(dst, uint64(p.id), uint64(p.partition), uint64(uint16(p.epoch)))
 	dst = append(dst, p.n)
@@ -83,14 +87,19 @@ func appendProducer(dst []byte, p *producer) []byte {
 	return dst
 }
 
-// maxOffset is the maximum of an offset, and of a number of bytes.
+// maxOffset is the largest offset or byte count that a control entry may contain.
 const maxOffset = math.MaxInt64
 
-// parsePart decodes the body of a control entry.
+// parsePart decodes a control entry that contains one part of a checkpoint of the catalog.
 func parsePart(body []byte) (*part, error) {
 	d := field.NewReader(body[1:])
 	flags := d.Byte()
-	p := &part{level: LevelIn(body), last: flags&1 == 1, number: d.UvarintUpTo(math.MaxUint32), nextPartition: uint32(d.UvarintUpTo(math.MaxUint32))}
+	p := &part{
+		level:         LevelIn(body),
+		last:          flags&1 == 1,
+		number:        d.UvarintUpTo(math.MaxUint32),
+		nextPartition: uint32(d.UvarintUpTo(math.MaxUint32)),
+	}
 	p.ids = idSpace{origin: d.UvarintUpTo(serials - 1), skipped: d.UvarintUpTo(math.MaxInt64)}
 	if p.number == 0 {
 		p.clock, p.timeline = readClock(&d)
@@ -103,6 +112,7 @@ func parsePart(body []byte) (*part, error) {
 	for length := d.Byte(); length > 0 && !d.Failed(); length = d.Byte() {
 		t := partTopic{name: readName(&d, length), settings: readSettings(&d)}
 		n := int(d.UvarintUpTo(MaxPartitions))
+		// Each partition takes at least one byte, so the check against d.Len bounds the allocations below.
 		if n == 0 || n > d.Len() || t.name <= last || t.settings.unsets() {
 			d.Fail("invalid topic")
 			break
@@ -122,13 +132,22 @@ func parsePart(body []byte) (*part, error) {
 		p.floors = append(p.floors, floor{scope(d.Uvarint()), d.UvarintUpTo(serials)})
 	}
 	for d.Len() > 0 {
-		q := producer{pair: pair{int64(d.Uvarint()), uint32(d.UvarintUpTo(math.MaxUint32))}, epoch: int16(d.UvarintUpTo(math.MaxUint16)), n: d.Byte()}
+		q := producer{
+			pair:  pair{int64(d.Uvarint()), uint32(d.UvarintUpTo(math.MaxUint32))},
+			epoch: int16(d.UvarintUpTo(math.MaxUint16)),
+			n:     d.Byte(),
+		}
 		if q.n == 0 || q.n > MaxBatches {
 			d.Fail("invalid number of batches")
 			break
 		}
 		for i := range q.n {
-			q.batches[i] = storedBatch{int32(d.UvarintUpTo(math.MaxUint32)), int32(d.UvarintUpTo(math.MaxInt32)), d.UvarintUpTo(maxOffset), d.Uvarint()}
+			q.batches[i] = storedBatch{
+				sequence: int32(d.UvarintUpTo(math.MaxUint32)),
+				count:    int32(d.UvarintUpTo(math.MaxInt32)),
+				first:    d.UvarintUpTo(maxOffset),
+				index:    d.Uvarint(),
+			}
 		}
 		p.producers = append(p.producers, q)
 	}
@@ -138,42 +157,46 @@ func parsePart(body []byte) (*part, error) {
 	return p, nil
 }
 
-// draft is a part of a checkpoint while the tables fill it in. They start again when its number is 0.
-type draft struct {
+// checkpointDraft is a part of a checkpoint that is being built. Each table of the catalog adds its state, continuing
+// where it stopped in the previous part, or starting over if the part's number is 0.
+type checkpointDraft struct {
 	part                            // without topics and producers
 	encodedTopics, encodedProducers []byte
 
 	maxBytes   int
 	unfinished bool // a table needs another part
-	// attachments follow the first part. A table adds one to that part in order to write its state as control entries of its own.
+	// attachments follow the first part. A table adds one to that part in order to write its state as control entries
+	// of its own.
 	attachments []attachment
 }
 
-// attachment returns the body of its next control entry, which has about maxBytes, and whether that is its last one.
+// attachment generates extra control entries that follow the first part of a checkpoint, such as the list of tiered
+// objects. Each call returns the body of the next entry, of about maxBytes, and whether that entry is the last one.
 type attachment func(maxBytes int) (body []byte, last bool)
 
-func (d *draft) freeBytes() int {
+func (d *checkpointDraft) freeBytes() int {
 	return max(d.maxBytes-len(d.encodedTopics)-len(d.encodedProducers), 0)
 }
 
-// cursor says how much of a checkpoint this leader has written.
-type cursor struct {
+// checkpointCursor records how much of the current checkpoint this leader has written.
+type checkpointCursor struct {
 	parts       uint64
 	attachments []attachment // that are not finished
 }
 
-// Part returns the body of the next control entry of a checkpoint, and whether it is the last one. first starts a new
-// checkpoint. A part describes the end of the log. So append it at once, before any other entry. If that fails, start
-// again. A part has about maxBytes bytes, but at least one topic. A topic with 10,000 partitions may take up 200 KB.
+// CheckpointPart returns the body of the next control entry of a checkpoint (a snapshot of the catalog), and whether it
+// is the last one. If first is set, a new checkpoint begins. The entry describes the current end of the log, so the
+// caller must append it before any other entry, or else begin a new checkpoint. The body is about maxBytes long, but a
+// topic is never split, and one with 10,000 partitions may take 200 KB.
 //
-// Part returns nil if a reserved batch, or a change in flight, was not added yet. In this case, call it again later.
-func (c *Catalog) Part(first bool, maxBytes int) (body []byte, last bool) {
+// The body is nil while a proposed batch or topic change has not been passed to [Catalog.Add] yet. Try again later.
+func (c *Catalog) CheckpointPart(first bool, maxBytes int) (body []byte, last bool) {
 	if len(c.topics.reserved) > 0 || c.topics.changing {
 		return nil, false
 	}
 	at := &c.cursor
 	if first {
-		*at = cursor{}
+		*at = checkpointCursor{}
 	}
 	if len(at.attachments) > 0 {
 		body, finished := at.attachments[0](maxBytes)
@@ -182,14 +205,16 @@ func (c *Catalog) Part(first bool, maxBytes int) (body []byte, last bool) {
 		}
 		return body, false
 	}
-	d := draft{part: part{number: at.parts}, maxBytes: maxBytes}
+	d := checkpointDraft{part: part{number: at.parts}, maxBytes: maxBytes}
 	for _, t := range c.all {
 		t.checkpoint(&d)
 	}
 	at.parts++
 	at.attachments = d.attachments
 	d.last = !d.unfinished && len(d.attachments) == 0
-	return slices.Concat(d.appendHeader(nil), d.encodedTopics, []byte{0}, appendFloors(nil, d.floors), d.encodedProducers), d.last
+	body = slices.Concat(d.appendHeader(nil), d.encodedTopics, []byte{0}, appendFloors(nil, d.floors),
+		d.encodedProducers)
+	return body, d.last
 }
 
 // Size returns the approximate length of a checkpoint in bytes.

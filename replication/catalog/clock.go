@@ -11,16 +11,19 @@ import (
 	"github.com/zue-log/zue/replication/watermark"
 )
 
+// controlClock is the type of the control entry that contains a [ClockEntry].
 var controlClock = defineControl(0x13)
 
-// UnknownTime is the upper bound for the time of a clock entry whose leader did not know the time. Like any time in the future, it makes no
-// record expire.
+// UnknownTime is the value of ClockEntry.Latest if the leader did not know the time. Like any time in the future, it
+// causes no record to expire.
 const UnknownTime = math.MaxInt64
 
-// ClockEntry is a control entry that tells all nodes what time it is, and what they may remove.
+// ClockEntry is a control entry with which the leader tells all nodes what time it is, and how far they may clean
+// their logs.
 type ClockEntry struct {
-	// The entry was appended between Earliest and Latest, in milliseconds since 1970. Both come from the clocks of the nodes, so they
-	// can be wrong, and can be less than those of an earlier entry. Nodes compare the age of records with Earliest, not with their own clocks.
+	// The entry was appended between Earliest and Latest, in milliseconds since 1970. Both come from the clocks of the
+	// nodes, so they can be wrong, and can be less than those of an earlier entry. Nodes compare the age of records
+	// with Earliest, not with their own clocks.
 	Earliest, Latest int64
 	watermark.Grant
 }
@@ -47,7 +50,8 @@ func ParseClockEntry(body []byte) (ClockEntry, bool) {
 	return e, true
 }
 
-// clockTable knows when entries were appended, and the limits that the leaders have granted.
+// clockTable is the part of the catalog that tracks when log entries were appended, and how far the leader has
+// permitted the nodes to clean their logs. It learns both from each [ClockEntry].
 type clockTable struct {
 	state         versioned[clockState]
 	timeline      timeline
@@ -55,6 +59,7 @@ type clockTable struct {
 	edits         effects[func(*timeline)]
 }
 
+// clockState holds the time and the cleaning limits as of the newest [ClockEntry].
 type clockState struct {
 	earliest, latest int64 // of the newest clock entry
 	limits           watermark.Limits
@@ -62,6 +67,7 @@ type clockState struct {
 
 func (t *clockTable) reset(*origin) { *t = clockTable{} }
 
+// add records the time and the cleaning limits in a [ClockEntry], or in the first part of a checkpoint.
 func (t *clockTable) add(e *entry) error {
 	switch {
 	case e.control == controlClock:
@@ -74,6 +80,7 @@ func (t *clockTable) add(e *entry) error {
 	return nil
 }
 
+// addClockEntry decodes a [ClockEntry], and queues its time and cleaning limits until the entry is committed.
 func (t *clockTable) addClockEntry(e *entry) error {
 	clock, ok := ParseClockEntry(e.Body)
 	if !ok {
@@ -100,7 +107,8 @@ func (t *clockTable) truncate(index uint64) {
 	t.state.truncate(index)
 }
 
-func (t *clockTable) checkpoint(d *draft) {
+// checkpoint writes the times and cleaning limits, including uncommitted ones, to the first part of a checkpoint.
+func (t *clockTable) checkpoint(d *checkpointDraft) {
 	if d.number > 0 {
 		return
 	}
@@ -113,18 +121,20 @@ func (t *clockTable) checkpoint(d *draft) {
 
 func (t *clockTable) checkpointBytes() int { return t.timelineBytes }
 
-// bootstrap is the table's share of [Catalog.Rebootstrap], for a log that ends at index last.
-func (t *clockTable) bootstrap(last uint64) {
+// rebootstrap resets the cleaning limits when a log that ends at index last becomes the log of a new cluster.
+func (t *clockTable) rebootstrap(last uint64) {
 	t.state.committed.limits.Bootstrap(last)
 	t.timeline.forgetTombstones()
 }
 
-// appendClock appends the table to the first part of a checkpoint. The newest point has s.latest and the limit for tombstones.
+// appendClock encodes the times and cleaning limits for the first part of a checkpoint. It omits s.latest and the
+// tombstone limit, because the newest point of the timeline contains both.
 func appendClock(dst []byte, s *clockState, points timeline) []byte {
 	dst = field.AppendUvarints(dst, uint64(s.latest-s.earliest), s.limits.Clean, s.limits.LastRaise)
 	return points.appendTo(dst)
 }
 
+// readClock decodes the times and cleaning limits that appendClock has written to a checkpoint.
 func readClock(d *field.Reader) (s clockState, points timeline) {
 	uncertainty := int64(d.UvarintUpTo(math.MaxInt64))
 	s.limits = watermark.Limits{Clean: d.Uvarint(), LastRaise: d.Uvarint()}
@@ -146,8 +156,9 @@ func (r ClockReader) Time() (earliest, latest int64) {
 	return r.clock.state.committed.earliest, r.clock.state.committed.latest
 }
 
-// AgedTombstones returns the limit for tombstones as it was age milliseconds before now: see watermark.View.PermittedTombstones.
-// It knows times as [ClockReader.OlderThan] does.
+// AgedTombstones returns, for each topic, the entry index up to which the whole cluster had compacted it age
+// milliseconds before now. With delete.retention.ms as the age, that bounds the tombstones that may be removed.
+// Times are approximate, as in [ClockReader.OlderThan].
 func (r ClockReader) AgedTombstones(now, age int64) watermark.PerTopic {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
@@ -164,18 +175,21 @@ func (r ClockReader) OlderThan(now, age int64) (index uint64) {
 	return r.clock.timeline.olderThan(now, age).index
 }
 
-// OldAt returns the time from which on [ClockReader.OlderThan] includes an entry for this age, in milliseconds since 1970. It returns
-// math.MaxInt64 if no clock entry follows the entry yet.
+// OldAt returns the time, in milliseconds since 1970, at which the log entry with this index will count as age
+// milliseconds old for [ClockReader.OlderThan]. It returns math.MaxInt64 if no [ClockEntry] follows the entry yet.
 func (r ClockReader) OldAt(index uint64, age int64) int64 {
 	return r.timeAfter(age, func(p *point) bool { return p.index >= index })
 }
 
-// TombstonesAt is like [ClockReader.OldAt] for a topic's index in [ClockReader.AgedTombstones].
+// TombstonesAt returns the time, in milliseconds since 1970, at which a topic's tombstones up to index will have
+// outlived a delete.retention.ms of age. The wait begins when the whole cluster has compacted the topic that far, so
+// until then the result is math.MaxInt64.
 func (r ClockReader) TombstonesAt(topic uint32, index uint64, age int64) int64 {
 	return r.timeAfter(age, func(p *point) bool { return p.tombstones.Of(topic) >= index })
 }
 
-// timeAfter returns the time at which the first point that matches is age milliseconds old. All later points must match, too.
+// timeAfter returns the time at which the first matching point of the timeline will be age milliseconds old, or
+// math.MaxInt64 if there is none. It uses a binary search, so all points after a matching one must match too.
 func (r ClockReader) timeAfter(age int64, matches func(*point) bool) int64 {
 	r.mu.RLock()
 	defer r.mu.RUnlock()

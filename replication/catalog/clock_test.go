@@ -18,22 +18,22 @@ const (
 	year = 365 * day
 )
 
-// marked is a log with nothing but marks. Its clock can be wrong.
-type marked struct {
+// clockedCatalog is a log with nothing but marks. Its clock can be wrong.
+type clockedCatalog struct {
 	*Catalog
 	times []int64 // the true times of the entries, from index 1 on
 }
 
-func newMarked() *marked { return &marked{Catalog: New(10, DefaultPolicy)} }
+func newClockedCatalog() *clockedCatalog { return &clockedCatalog{Catalog: New(10, DefaultPolicy)} }
 
-// mark appends a mark at a true time, when the clock shows another one.
-func (m *marked) mark(now, clock int64) {
+// addClockEntry appends a clock entry at a true time, when the clock shows another one.
+func (m *clockedCatalog) addClockEntry(now, clock int64) {
 	m.times = append(m.times, now)
 	m.clock.timeline.add(uint64(len(m.times)), clock, watermark.PerTopic{})
 }
 
 // requireOlder compares OlderThan with the truth. It may be wrong by a part of the age, and by an absolute time.
-func (m *marked) requireOlder(t *testing.T, age int64, early, late float64, slack int64) {
+func (m *clockedCatalog) requireOlder(t *testing.T, age int64, early, late float64, slack int64) {
 	now := m.times[len(m.times)-1]
 	index := int(m.Reader().Clock().OlderThan(now, age))
 	if index > 0 {
@@ -45,10 +45,10 @@ func (m *marked) requireOlder(t *testing.T, age int64, early, late float64, slac
 
 // TestOlderThan has marks for ten years. Few of them stay in memory, but times are known to a few percent.
 func TestOlderThan(t *testing.T) {
-	m := newMarked()
+	m := newClockedCatalog()
 	start := 50 * year
 	for now := start; now < start+10*year; now += hour / 60 {
-		m.mark(now, now)
+		m.addClockEntry(now, now)
 	}
 	require.LessOrEqual(t, len(m.clock.timeline), maxPoints)
 	for age := hour / 60; age < 9*year; age += 1 + age/50 {
@@ -62,7 +62,7 @@ func TestOlderThan(t *testing.T) {
 func TestWrongClocks(t *testing.T) {
 	for seed := range uint64(100) {
 		rng := rand.New(rand.NewPCG(seed, 2))
-		m := newMarked()
+		m := newClockedCatalog()
 		now, wrong, until := 50*year, int64(0), int64(0)
 		step := 1 + rng.Int64N(hour)
 		for range 20_000 {
@@ -74,11 +74,11 @@ func TestWrongClocks(t *testing.T) {
 			default:
 				wrong = 0
 			}
-			m.mark(now, now+wrong)
+			m.addClockEntry(now, now+wrong)
 		}
 		require.LessOrEqual(t, len(m.clock.timeline), maxPoints)
 		now = max(now, until) + 1
-		m.mark(now, now)
+		m.addClockEntry(now, now)
 		for age := hour; age < now-m.times[0]; age += 1 + age/5 {
 			m.requireOlder(t, age, 0.04, 0.08, 3*day)
 		}
@@ -87,10 +87,10 @@ func TestWrongClocks(t *testing.T) {
 
 // TestSlowClock has a clock that is often behind. So entries must not look old.
 func TestSlowClock(t *testing.T) {
-	m := newMarked()
+	m := newClockedCatalog()
 	rng := rand.New(rand.NewPCG(1, 5))
 	for now := 50 * year; now < 51*year; now += hour / 10 {
-		m.mark(now, now-rng.Int64N(2)*rng.Int64N(now))
+		m.addClockEntry(now, now-rng.Int64N(2)*rng.Int64N(now))
 	}
 	for age := hour; age < year; age += 1 + age/50 {
 		m.requireOlder(t, age, 0, 0.04, 2*hour)
@@ -99,11 +99,11 @@ func TestSlowClock(t *testing.T) {
 
 // TestRandomClocks has marks with any times. They must need little memory.
 func TestRandomClocks(t *testing.T) {
-	m := newMarked()
+	m := newClockedCatalog()
 	rng := rand.New(rand.NewPCG(1, 3))
 	for range 50_000 {
 		clock := int64(rng.Uint64() >> rng.IntN(64))
-		m.mark(0, clock)
+		m.addClockEntry(0, clock)
 		require.LessOrEqual(t, len(m.clock.timeline), maxPoints)
 		require.Equal(t, clock, m.clock.timeline[len(m.clock.timeline)-1].time, "the newest one is in Limits")
 	}
@@ -129,7 +129,7 @@ func TestMarksOfCheckpoint(t *testing.T) {
 			c := New(10, DefaultPolicy)
 			c.Reset(storage.Position{Index: whole.Next() - 1, Offset: 5})
 			all = append(all, c)
-			body, last := whole.Part(true, 1000)
+			body, last := whole.CheckpointPart(true, 1000)
 			require.True(t, last)
 			add(body)
 		case 1, 2, 3:
@@ -148,7 +148,7 @@ func TestMarksOfCheckpoint(t *testing.T) {
 	}
 }
 
-func BenchmarkAddMark(b *testing.B) {
+func BenchmarkAddClockEntry(b *testing.B) {
 	var l timeline
 	index := uint64(0)
 	for b.Loop() {
@@ -159,26 +159,27 @@ func BenchmarkAddMark(b *testing.B) {
 }
 
 func BenchmarkOlderThan(b *testing.B) {
-	m := newMarked()
+	m := newClockedCatalog()
 	for now := int64(0); now < 10*year; now += hour / 10 {
-		m.mark(now, now)
+		m.addClockEntry(now, now)
 	}
 	for b.Loop() {
 		m.Reader().Clock().OlderThan(10*year, day)
 	}
 }
 
-// A mark without a time must not make earlier marks look a week old, because they would be thinned out, and records would expire late.
+// A clock entry without a time must not make earlier clock entries look a week old, because they would be thinned out,
+// and records would expire late.
 func TestMarkWithUnknownTime(t *testing.T) {
-	m := newMarked()
+	m := newClockedCatalog()
 	const step = 5000
 	start := 50 * year
 	for now := start; now < start+8*hour; now += step {
 		if now == start+4*hour {
-			m.mark(now, UnknownTime)
+			m.addClockEntry(now, UnknownTime)
 			continue
 		}
-		m.mark(now, now)
+		m.addClockEntry(now, now)
 		m.requireOlder(t, 2*hour, 0, 0.08, 2*step)
 	}
 }

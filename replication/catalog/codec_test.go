@@ -16,11 +16,18 @@ import (
 // altered are settings, with one that is removed.
 var altered = settingsOf(set(RetentionMillis, "-1"), set(CleanupPolicy, "compact"), unset(DeleteRetentionMillis))
 
-var goldenChanges = []loggedChange{{Delete, "clicks", 0, settings{}}, {Create, "orders", 4, settings{}}, {Grow, "users", 1, settings{}}, {Alter, "views", 0, altered}}
+var goldenChanges = []loggedChange{
+	{Delete, "clicks", 0, settings{}},
+	{Create, "orders", 4, settings{}},
+	{Grow, "users", 1, settings{}},
+	{Alter, "views", 0, altered},
+}
 
 var goldenTombstones = watermark.NewPerTopic(100, watermark.Exception{Topic: 3, Index: 30})
 
-var goldenClockEntry = ClockEntry{1_800_000_004_000, 1_800_000_005_000, watermark.Grant{Clean: 150, Tombstones: goldenTombstones}}
+var goldenClockEntry = ClockEntry{
+	1_800_000_004_000, 1_800_000_005_000, watermark.Grant{Clean: 150, Tombstones: goldenTombstones},
+}
 
 var goldenClock = clockState{1_800_000_004_000, 1_800_000_005_000, watermark.Limits{
 	Clean: 150, Tombstones: goldenTombstones, LastRaise: 180,
@@ -51,7 +58,12 @@ func (p *part) encode() []byte {
 }
 
 func goldenTransactions() *transactionState {
-	open := &openTransaction{producer: 3, epoch: 1, offset: 1300, ranges: []*openRange{{batchRange: batchRange{pair{3, 7}, 0, 100, 200, 201}}}}
+	open := &openTransaction{
+		producer: 3,
+		epoch:    1,
+		offset:   1300,
+		ranges:   []*openRange{{batchRange: batchRange{pair{3, 7}, 0, 100, 200, 201}}},
+	}
 	return &transactionState{[]*openTransaction{open}, []batchRange{{pair{4, 9}, 0, 0, 120, 120}}}
 }
 
@@ -62,7 +74,8 @@ func TestGolden(t *testing.T) {
 		ancestors: ancestors{{0x1122334455667789, 9}},
 		timeline:  timeline{{20, 1_800_000_000_000, 0, watermark.PerTopic{}}, {180, 1_800_000_005_000, 5000, goldenTombstones}}, topics: []partTopic{
 			{Default, settings{}, []uint32{0}, []Usage{{400, 1000, 70000}}},
-			{"orders", settingsOf(set(RetentionMillis, "3600000")), []uint32{7, 8, 9, 10}, []Usage{{0, 300, 40000}, {}, {1, 1, 100}, {}}},
+			{"orders", settingsOf(set(RetentionMillis, "3600000")), []uint32{7, 8, 9, 10},
+				[]Usage{{0, 300, 40000}, {}, {1, 1, 100}, {}}},
 		}}
 	last := part{level: 1, number: 1, last: true, nextPartition: 12, ids: idSpace{3, 1 << 42}, floors: []floor{{7, 5}}, producers: []producer{
 		{pair: pair{3, 7}, epoch: 1, n: 2, batches: [MaxBatches]storedBatch{{0, 100, 0, 200}, {100, 200, 100, 201}}},
@@ -70,7 +83,7 @@ func TestGolden(t *testing.T) {
 	aborted := New(1, DefaultPolicy)
 	aborted.transactions.restore(goldenTransactions())
 	for name, body := range map[string][]byte{"changes": changes, "first_part": first.encode(), "last_part": last.encode(),
-		"transactions": goldenTransactions().take(2, 1000), "forget": aborted.EncodeForget(200), "objects": goldenObjects(), "sweep": encodeSweep(150),
+		"transactions": goldenTransactions().take(2, 1000), "forget": aborted.EncodeForget(200), "objects": goldenObjects(), "sweep": encodeGC(150),
 		"bucket": goldenBucketState.appendTo([]byte{controlBucket}),
 		"level":  EncodeLevel(2), "id": New(1, DefaultPolicy).producers.encodeID(300), "mark": goldenClockEntry.Encode(), "starts": EncodeStarts([]Start{{7, 200}, {0, 400}, {7, 250}})} {
 		require.True(t, IsControl(body))
@@ -109,7 +122,7 @@ func FuzzParseChanges(f *testing.F) {
 func FuzzParsePart(f *testing.F) {
 	c, _ := fuzzed(f)
 	for first := true; ; first = false {
-		body, last := c.Part(first, 1)
+		body, last := c.CheckpointPart(first, 1)
 		f.Add(body[1:])
 		if last {
 			break
@@ -154,11 +167,14 @@ func fuzzed(t testing.TB) (whole, part *Catalog) {
 	change(t, whole, changeOf(Create, "a", 2, nil), changeOf(Create, "b", 1, nil), changeOf(Create, "c", 3, nil))
 	whole.Commit(appendTo(t, whole, 0, 2, 3, 2).Index)
 	part.Reset(storage.Position{Index: 2, Offset: 4})
-	for _, body := range [][]byte{ClockEntry{Earliest: 900, Latest: 1000, Grant: watermark.Grant{Clean: 2, Tombstones: watermark.NewPerTopic(1)}}.Encode(), EncodeStarts([]Start{{2, 1}})} {
+	for _, body := range [][]byte{
+		ClockEntry{Earliest: 900, Latest: 1000, Grant: watermark.Grant{Clean: 2, Tombstones: watermark.NewPerTopic(1)}}.Encode(),
+		EncodeStarts([]Start{{2, 1}}),
+	} {
 		applyControl(t, whole, body)
 		applyControl(t, part, body)
 	}
-	body, _ := whole.Part(true, 1)
+	body, _ := whole.CheckpointPart(true, 1)
 	applyControl(t, whole, body)
 	applyControl(t, part, body)
 	return whole, part
@@ -167,19 +183,19 @@ func fuzzed(t testing.TB) (whole, part *Catalog) {
 // addedState returns the versioned values of all tables after the added entries.
 func addedState(c *Catalog) []any {
 	return []any{*c.log.state.added(), *c.topics.summary.added(), *c.clock.state.added(), *c.transactions.forgottenUpTo.added(),
-		*c.producers.ids.added(), *c.bucket.added(), c.Grown()}
+		*c.producers.ids.added(), *c.bucket.added(), c.BytesSinceCheckpoint()}
 }
 
 // FuzzAdd adds two entries with any bodies. An entry that is rejected must have no effect.
 func FuzzAdd(f *testing.F) {
 	whole, _ := fuzzed(f)
-	body, last := whole.Part(false, 1000)
+	body, last := whole.CheckpointPart(false, 1000)
 	require.True(f, last)
 	f.Add(reencode(7, []loggedChange{{Delete, "a", 0, settings{}}, {Create, "d", 4, settings{}}, {Grow, "b", 3, settings{}}}), body)
 	e := appendTo(f, whole, 2, 3)
 	f.Add(body, e.Body)
 	f.Add(goldenTransactions().take(2, 1000), body)
-	f.Add(appendObject([]byte{controlObjects}, objectOf(2, 0, 1)), encodeSweep(2))
+	f.Add(appendObject([]byte{controlObjects}, objectOf(2, 0, 1)), encodeGC(2))
 	f.Add([]byte{controlForget, 1}, tableOf(whole, placed{2, markerBatch(Marker{Begin, 3, 1})}))
 	f.Add(ClockEntry{Earliest: 2000, Latest: 2000, Grant: watermark.Grant{Clean: 2, Tombstones: watermark.NewPerTopic(1)}}.Encode(), EncodeStarts([]Start{{1, 1}, {2, 9}}))
 	f.Fuzz(func(t *testing.T, one, two []byte) {
@@ -210,7 +226,7 @@ func FuzzAdd(f *testing.F) {
 					require.LessOrEqual(t, u.Start, u.End)
 				}
 			}
-			c.Part(true, 10)
+			c.CheckpointPart(true, 10)
 		}
 	})
 }
@@ -219,14 +235,14 @@ func TestFirstPartitionIn(t *testing.T) {
 	c := New(20, DefaultPolicy)
 	created, _ := c.Change([]Change{changeOf(Create, "a", 2, nil), changeOf(Create, "b", 2, nil)})
 	applyControl(t, c, created)
-	checkpoint, _ := c.Part(true, 1000)
+	checkpoint, _ := c.CheckpointPart(true, 1000)
 	for _, body := range [][]byte{created, checkpoint} {
 		partition, found := FirstPartitionIn(body, "b")
 		require.True(t, found)
 		require.EqualValues(t, 3, partition)
 	}
 	grown, _ := c.Change([]Change{changeOf(Grow, "b", 3, nil)})
-	for _, body := range [][]byte{nil, grown, created[:7], checkpoint[:7], encodeSweep(0)} {
+	for _, body := range [][]byte{nil, grown, created[:7], checkpoint[:7], encodeGC(0)} {
 		_, found := FirstPartitionIn(body, "b")
 		require.False(t, found, body)
 	}

@@ -6,8 +6,8 @@ import (
 	"github.com/zue-log/zue/replication/watermark"
 )
 
-// A topic's watermark.History is stored as two settings that clients do not see, so checkpoints and new partitions get it like any other.
-
+// history returns the entry indexes that record when the topic's compaction was turned on and off. They are stored as
+// two hidden settings, so that checkpoints and new partitions inherit them like any other setting.
 func (s settings) history() (h watermark.History) {
 	for v := range s.all() {
 		switch v.Setting {
@@ -20,8 +20,10 @@ func (s settings) history() (h watermark.History) {
 	return h
 }
 
-// withHistory adds the topic's new history to a change of its settings in the entry with this index. The end of an import counts as turning
-// compaction off and on again, so that delete.retention.ms begins when consumers can read the tombstones.
+// withHistory returns change, extended by the topic's new [watermark.History] if it turns compaction on or off. index
+// is the entry with the change, first is the topic's first partition, and old holds its settings so far. The end of an
+// import counts as turning compaction off and on again, so that delete.retention.ms begins only when consumers can
+// read the tombstones.
 func (t *topicTable) withHistory(index uint64, first uint32, old, change settings) settings {
 	before, after := old.policy(Policy{}), old.with(change).policy(Policy{})
 	endsImport := before.Compact && before.Importing && !after.Importing
@@ -39,17 +41,21 @@ func (t *topicTable) withHistory(index uint64, first uint32, old, change setting
 	return values.settings()
 }
 
-// forgetHistories is called for the log of a new cluster. No other log can be mixed with it, and after a salvage, the histories may be wrong.
+// forgetHistories clears each topic's record of when compaction was turned on and off, for a log that starts a new
+// cluster. No segments of the former members can be copied into that log, and after a salvage the record may be wrong.
 func (t *topicTable) forgetHistories() {
-	forget := settingTable{compactedSince: {Setting: compactedSince, Op: Unset}, frozenTombstones: {Setting: frozenTombstones, Op: Unset}}
+	forget := settingTable{
+		compactedSince:   {Setting: compactedSince, Op: Unset},
+		frozenTombstones: {Setting: frozenTombstones, Op: Unset},
+	}
 	for _, listed := range t.sorted {
 		if t.policies.settings(listed.first).history() != (watermark.History{}) {
-			t.policies.alter(&alteration{listed.first, t.numbers(listed.first, applied), forget.settings()})
+			t.policies.alter(&alteration{listed.first, t.partitionsOf(listed.first, applied), forget.settings()})
 		}
 	}
 }
 
-// Compactable has what compaction must know about a partition at one moment.
+// Compactable is a snapshot of what log compaction needs to know about a partition.
 type Compactable struct {
 	watermark.Topic
 	Policy Policy
@@ -57,11 +63,12 @@ type Compactable struct {
 	FirstOpen uint64
 }
 
-// CompactionReader is the part of a [Reader] that knows which topics are or were compacted. Its methods return [ErrIncomplete] unless
-// the catalog is complete.
+// CompactionReader is the part of a [Reader] that knows which topics are or were compacted. Its methods return
+// [ErrIncomplete] unless the catalog is complete.
 type CompactionReader struct{ *tables }
 
-// Partition describes a partition. A deleted one has the default policy, and looks as if it had never been compacted.
+// Partition returns what compaction needs to know about a partition. A deleted partition has the default policy, and
+// looks as if it had never been compacted.
 func (r CompactionReader) Partition(number uint32) (Compactable, error) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
@@ -77,6 +84,7 @@ func (r CompactionReader) Partition(number uint32) (Compactable, error) {
 	return c, nil
 }
 
+// topicOf returns whether the topic of an existing partition is compacted, and its history. The caller holds the lock.
 func (r CompactionReader) topicOf(partition uint32) watermark.Topic {
 	t := watermark.Topic{ID: *r.topics.firstOfTopic(partition)}
 	if p := r.topics.policies.of[partition]; p != nil {
@@ -103,7 +111,7 @@ func (r CompactionReader) Topics() (found []watermark.Topic, err error) {
 	return found, nil
 }
 
-// NewestSince returns the highest [watermark.History.Since] of any topic.
+// NewestSince returns the index of the last log entry that turned compaction on for an existing topic, or 0.
 func (r CompactionReader) NewestSince() (index uint64, err error) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()

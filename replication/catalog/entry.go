@@ -25,7 +25,8 @@ func defineControl(kind byte) byte {
 // IsControl reports whether this package defines the control entry with this body.
 func IsControl(body []byte) bool { return len(body) > 0 && definedControls[body[0]] }
 
-// entry is an entry of the log while the tables add it. What several tables need is decoded only once.
+// entry is a decoded log entry that [Catalog.Add] passes to each table of the catalog in turn, so that it is decoded
+// only once. Earlier tables set some of its fields for the later ones.
 type entry struct {
 	Index, Term uint64
 	Body        []byte
@@ -43,21 +44,22 @@ type entry struct {
 	completes  bool // it is the part with which the catalog becomes complete
 
 	// The topic table sets this one.
-	deletedSlots map[uint32]uint32 // by partition: see slot
+	deletedPartitions map[uint32]uint32 // the partitionNameHash of each partition that the entry deletes
 
-	// boundary says that a table has recorded an effect other than a batch. All tables commit such an entry before any of them
-	// commits a later one, so the result does not depend on how many entries a node commits at once.
+	// boundary says that a table has recorded an effect other than a batch. All tables commit such an entry before any
+	// of them commits a later one, so the result does not depend on how many entries a node commits at once.
 	boundary bool
 }
 
-// trackedBatch is a batch that has a producer id, or markers of transactions.
+// trackedBatch is a batch that affects producer or transaction state: it has a producer id or transaction markers.
 type trackedBatch struct {
 	row    batch.Row
 	header batch.Header
 	body   []byte
 }
 
-// decode fills in a released entry. Its errors are those of [Catalog.Add].
+// decode fills in e, which must be empty, from a stored log entry whose first record has the given global offset.
+// It returns the errors that [Catalog.Add] describes.
 func (e *entry) decode(from *storage.Entry, offset uint64) error {
 	e.Index, e.Term, e.Body, e.offset = from.Index, from.Term, from.Body, offset
 	switch from.Kind {
@@ -69,6 +71,8 @@ func (e *entry) decode(from *storage.Entry, offset uint64) error {
 	return errNoTable
 }
 
+// decodeControl checks that this program knows the type and format level of a control entry. If the entry is part of a
+// checkpoint, it also parses the body.
 func (e *entry) decodeControl() (err error) {
 	if len(e.Body) == 0 || e.Body[0] == 0 {
 		return fmt.Errorf("%w: control entry without a type", ErrMalformed)
@@ -86,6 +90,7 @@ func (e *entry) decodeControl() (err error) {
 	return err
 }
 
+// decodeBatches parses the entry's list of batches, and collects those that affect producers or transactions.
 func (e *entry) decodeBatches() (err error) {
 	if e.rows, err = batch.ParseTable(e.Body); err != nil {
 		return err
@@ -103,8 +108,10 @@ func (e *entry) decodeBatches() (err error) {
 	return nil
 }
 
+// isTracked reports whether a record batch affects the state of producers or transactions.
 func isTracked(body []byte) bool { return batch.ProducerID(body) >= 0 || batch.Control(body) }
 
+// track parses the header of a batch that affects producers or transactions, and appends the batch to e.tracked.
 func (e *entry) track(row batch.Row, body []byte) error {
 	header, err := batch.ParseHeader(body)
 	if err != nil {

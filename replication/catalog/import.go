@@ -9,19 +9,22 @@ import (
 	"github.com/zue-log/zue/replication/planted"
 )
 
-// docs/internals/import.md describes imports.
+// An import copies a topic from Kafka and preserves its offsets: see docs/internals/import.md.
 
-// MaxImportOffset is the greatest offset at which an imported batch can begin. So offsets stay exact as numbers of JSON.
+// MaxImportOffset is the greatest offset at which a batch imported from Kafka can begin. The limit keeps offsets
+// exactly representable as JSON numbers.
 const MaxImportOffset = 1 << 52
 
 var (
-	// ErrNotImporting is wrapped by the error for a step of an import in a topic that is not being imported. It wraps [ErrInvalid].
+	// ErrNotImporting is wrapped by the error for a step of an import in a topic that is not being imported. It wraps
+	// [ErrInvalid].
 	ErrNotImporting = fmt.Errorf("%w: it is not being imported", ErrInvalid)
 	// ErrChanging is the error for an imported batch while a change of topics is in flight. A retry can succeed.
 	ErrChanging = errors.New("topics are being changed")
 )
 
-// checkImport checks a change with Import, for a topic that has these settings. A finish can be repeated.
+// checkImport checks that a topic with settings s is in the right state for ch, which begins, finishes or aborts its
+// import from Kafka. Finishing an import twice is allowed.
 func (s settings) checkImport(ch *Change) error {
 	t := s.table()
 	imported, finished := t[importSource].Setting != 0, t[importEnd].Setting != 0
@@ -31,7 +34,8 @@ func (s settings) checkImport(ch *Change) error {
 	return fmt.Errorf("%q: %w", ch.Name, ErrNotImporting)
 }
 
-// setImport adds to a change of settings what begins or finishes the import of a topic with the settings old.
+// setImport adds to t the hidden setting that marks the beginning or the end of an import from Kafka, if ch asks for
+// either. old holds the topic's current settings.
 func (t *settingTable) setImport(ch *Change, old *settingTable) (err error) {
 	switch {
 	case ch.Import && ch.Op == Create:
@@ -42,8 +46,8 @@ func (t *settingTable) setImport(ch *Change, old *settingTable) (err error) {
 	return err
 }
 
-// CheckImported returns nil if the leader may append an imported batch to a partition now. Otherwise it returns [ErrChanging], or
-// [ErrNotImporting].
+// CheckImported returns nil if the leader may append an imported batch to a partition now. Otherwise it returns
+// [ErrChanging], or [ErrNotImporting].
 func (c *Catalog) CheckImported(partition uint32) error {
 	changing := c.SettingsIndex() != c.topics.summary.committed.alteredAt
 	if planted.Bug("import during change") {
@@ -58,8 +62,9 @@ func (c *Catalog) CheckImported(partition uint32) error {
 	return nil
 }
 
-// mayHaveGaps reports whether the next batch of a partition may begin after its end. The settings of a partition are known only when its
-// creation is applied.
+// mayHaveGaps reports whether the next batch of a partition may skip offsets, which is allowed while the topic is
+// imported from Kafka. It is also true until the partition's creation is committed, because its settings are not known
+// before then.
 func (t *topicTable) mayHaveGaps(number uint32, p *partition) bool {
 	return p.exists&applied == 0 || t.policies.policy(number).Importing
 }

@@ -69,7 +69,8 @@ func TestImportedGaps(t *testing.T) {
 	}
 	require.Equal(t, 0.2, c.Reader().Busiest(1, now.Add(2*loadPeriod))[0].RecordsPerSecond, "gaps are not records")
 	c.AdvanceLoad(now.Add(2 * loadPeriod))
-	require.Equal(t, 0.2, c.Reader().Busiest(1, now.Add(3*loadPeriod))[0].RecordsPerSecond, "nor in the previous period")
+	require.Equal(t, 0.2, c.Reader().Busiest(1, now.Add(3*loadPeriod))[0].RecordsPerSecond,
+		"nor in the previous period")
 }
 
 func TestGoldenImport(t *testing.T) {

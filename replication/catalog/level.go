@@ -5,10 +5,11 @@ import (
 	"fmt"
 )
 
-// Level is a format level: it says which formats a log may have. docs/explanations/format-levels.md has the rules.
+// Level is a format level, like Kafka's metadata.version: it determines which formats the nodes may write to the log.
+// docs/internals/format-levels.md has the rules.
 type Level uint8
 
-// FirstLevel is the level of a new log.
+// FirstLevel is the format level of a new log.
 const FirstLevel Level = 1
 
 var (
@@ -21,15 +22,17 @@ var (
 // Check returns an error that wraps [ErrNewerFormat] if this program does not know the level.
 func (l Level) Check() error {
 	if l > MaxLevel {
-		return fmt.Errorf("format level %d, but this program knows only levels up to %d: %w", l, MaxLevel, ErrNewerFormat)
+		return fmt.Errorf("format level %d, but this program knows only levels up to %d: %w",
+			l, MaxLevel, ErrNewerFormat)
 	}
 	return nil
 }
 
-// EncodeLevel returns the body of a control entry that raises the level.
+// EncodeLevel returns the body of a control entry that raises the cluster's format level to l.
 func EncodeLevel(l Level) []byte { return []byte{controlLevel, byte(l)} }
 
-// LevelIn returns the level in the body of a control entry, or 0 if it has none. All levels keep it in the same place.
+// LevelIn returns the format level that a control entry declares, or 0 if it declares none. Every level stores it in
+// the same byte, so that an older program can recognize a newer log.
 func LevelIn(body []byte) Level {
 	switch {
 	case len(body) > 1 && body[0] == controlLevel:
@@ -40,7 +43,7 @@ func LevelIn(body []byte) Level {
 	return 0
 }
 
-// Level returns the committed level of the log. It may be 0 while the catalog is incomplete.
+// Level returns the committed format level of the log. It may be 0 while the catalog is still loading.
 func (r *Reader) Level() Level {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
@@ -50,7 +53,8 @@ func (r *Reader) Level() Level {
 // Require returns an error that wraps [ErrLevel] if a feature needs a higher level than l.
 func (l Level) Require(needed Level, feature string) error {
 	if l < needed {
-		return fmt.Errorf("%w: %s needs level %d, not %d; see \"zue-client cluster raise-level --help\"", ErrLevel, feature, needed, l)
+		return fmt.Errorf("%w: %s needs level %d, not %d; see \"zue-client cluster raise-level --help\"",
+			ErrLevel, feature, needed, l)
 	}
 	return nil
 }

@@ -5,35 +5,37 @@ import (
 	"time"
 )
 
-// loadPeriod is how long appends are counted together. Rates are over one to two periods.
+// loadPeriod is the length of the windows in which appends are counted. Rates are averaged over one to two windows.
 const loadPeriod = 5 * time.Second
 
-// load knows how much was appended lately.
+// load tracks recent appends to each partition, from which [Reader.Busiest] computes the throughput of topics.
 type load struct {
-	since    time.Time       // start of the previous period
-	began    time.Time       // start of the current period
-	period   uint16          // number of the current period
-	active   []usedPartition // in the current period
-	previous []usedPartition // in the previous one
+	previousStart time.Time       // start of the previous period
+	currentStart  time.Time       // start of the current period
+	period        uint16          // number of the current period
+	active        []usedPartition // in the current period
+	previous      []usedPartition // in the previous one
 	// replayedIndex is the last entry that the log already had at the start of the node.
 	replayedIndex uint64
 
 	gaps, previousGaps []gap // of the same periods
 }
 
-// gap is a number of offsets before an imported batch. They do not count as records.
+// gap counts the offsets that a batch imported from Kafka has skipped. Append rates must not count them as records.
 type gap struct {
 	partition uint32
 	offsets   uint64
 }
 
-// usedPartition is a partition with its usage before its first batch in a period.
+// usedPartition is a partition that received appends in a measuring period, with its counters from before the first
+// one.
 type usedPartition struct {
 	number uint32
 	before appended
 }
 
-// add is called before a batch is committed.
+// add notes that a partition is active in the current measuring period. It must be called before the batch is added to
+// the partition's committed counters. skipped is the number of unused offsets before the batch.
 func (l *load) add(number uint32, p *partition, skipped uint64) {
 	if skipped > 0 {
 		l.gaps = append(l.gaps, gap{number, skipped})
@@ -44,17 +46,23 @@ func (l *load) add(number uint32, p *partition, skipped uint64) {
 	}
 }
 
-// ExcludeFromLoad keeps the entries up to an index out of the rates, whether or not they are committed yet. A node calls it at its
-// start, because the entries that it replays are not new appends.
+// ExcludeFromLoad keeps the entries up to an index out of the rates, whether or not they are committed yet. A node
+// calls it at its start, because the entries that it replays are not new appends.
 func (c *Catalog) ExcludeFromLoad(index uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.topics.load = load{period: c.topics.load.period + 1, since: c.topics.load.since, began: c.topics.load.began, replayedIndex: index}
+	old := &c.topics.load
+	c.topics.load = load{
+		period:        old.period + 1,
+		previousStart: old.previousStart,
+		currentStart:  old.currentStart,
+		replayedIndex: index,
+	}
 }
 
-// AdvanceLoad begins a new period of the load if the current one is over. Call it at least every few seconds.
+// AdvanceLoad begins a new period for measuring append rates if the current one is over. Call it every few seconds.
 func (c *Catalog) AdvanceLoad(now time.Time) {
-	if now.Sub(c.topics.load.began) < loadPeriod {
+	if now.Sub(c.topics.load.currentStart) < loadPeriod {
 		return
 	}
 	c.mu.Lock()
@@ -63,7 +71,7 @@ func (c *Catalog) AdvanceLoad(now time.Time) {
 	l.period++
 	l.previous, l.active = l.active, nil
 	l.previousGaps, l.gaps = l.gaps, nil
-	l.since, l.began = l.began, now
+	l.previousStart, l.currentStart = l.currentStart, now
 }
 
 // Load says how much was appended to a topic.
@@ -102,7 +110,7 @@ func (r *Reader) Busiest(n int, now time.Time) []Load {
 			before[g.partition] = appended{b.end + g.offsets, b.bytes}
 		}
 	}
-	seconds := max(now.Sub(l.since), time.Second).Seconds()
+	seconds := max(now.Sub(l.previousStart), time.Second).Seconds()
 	busiest := make([]Load, 0, n+1)
 	for last, more := "", true; more; {
 		r.mu.RLock()
@@ -129,11 +137,11 @@ func (r *Reader) Busiest(n int, now time.Time) []Load {
 	return busiest
 }
 
-// loadOf returns the load of the topic at this position, without its name. before has the usage of partitions at a time
-// that was this many seconds ago, unless it is still the same.
+// loadOf returns the totals and append rates of the topic s.sorted[at], without its name. before holds the counters
+// that partitions had the given number of seconds ago, and omits partitions that have been idle since.
 func (s *topicIndex) loadOf(at int, before map[uint32]appended, seconds float64) (l Load, exists bool) {
 	first := s.sorted[at].first
-	numbers := s.grown[first]
+	numbers := s.partitionLists[first]
 	if numbers == nil {
 		numbers = []uint32{first}
 	}

@@ -10,22 +10,24 @@ var (
 	controlLevel = defineControl(0x15) // raises the format level
 )
 
-// logTable knows how far the catalog has come, and the log's term, format level and newest checkpoint.
+// logTable is the part of the catalog that tracks which entries have been added and committed, and the log's Raft term,
+// format level and newest checkpoint.
 type logTable struct {
 	waiters *waiters
 
-	next       uint64        // index of the next entry
-	applied    uint64        // index of the last committed one
-	grown      int64         // see Catalog.Grown
-	boundaries queue[uint64] // indexes of the uncommitted entries with entry.boundary
-	state      versioned[logState]
+	next            uint64        // index of the next entry
+	applied         uint64        // index of the last committed one
+	sinceCheckpoint int64         // bytes of the entries after the newest complete checkpoint
+	boundaries      queue[uint64] // indexes of the uncommitted entries with entry.boundary
+	state           versioned[logState]
 }
 
+// logState describes the log after one entry: its Raft term, its format level, and the progress of checkpoints.
 type logState struct {
 	term      uint64
 	level     Level
-	complete  bool
-	keep      uint64 // see Catalog.Keep
+	complete  bool   // the catalog has read the log from its beginning, or a whole checkpoint
+	keep      uint64 // index of the first entry that is needed to rebuild the catalog
 	firstPart uint64 // index of the first part of the unfinished checkpoint; 0 if there is none
 	parts     uint64 // number of its parts
 }
@@ -38,9 +40,10 @@ func (t *logTable) reset(from *origin) {
 	}
 }
 
+// add counts a log entry, and records any change of the Raft term, the format level or the current checkpoint.
 func (t *logTable) add(e *entry) error {
 	t.next++
-	t.grown += int64(len(e.Body))
+	t.sinceCheckpoint += int64(len(e.Body))
 	before := t.state.added()
 	e.loading = !before.complete
 	e.beginsTerm = e.Term > before.term
@@ -60,9 +63,11 @@ func (t *logTable) add(e *entry) error {
 	return nil
 }
 
+// addPart tracks the sequence of a checkpoint's parts. If the last part arrives and none was missing, the catalog
+// becomes complete, and can from then on be rebuilt without the entries before the checkpoint.
 func (t *logTable) addPart(e *entry) {
 	s := t.state.change(e)
-	s.level = max(s.level, e.part.level) // Refound may have raised it
+	s.level = max(s.level, e.part.level) // Rebootstrap may have raised it
 	if e.beginsCheckpoint() {
 		s.firstPart, s.parts = e.Index, 0
 	}
@@ -75,7 +80,7 @@ func (t *logTable) addPart(e *entry) {
 		e.completes = e.loading
 		s.complete = true
 		s.keep, s.firstPart = s.firstPart, 0
-		t.grown = 0
+		t.sinceCheckpoint = 0
 	}
 }
 
@@ -99,14 +104,15 @@ func (t *logTable) truncate(index uint64) {
 	t.state.truncate(index)
 }
 
-func (t *logTable) checkpoint(d *draft) { d.level = t.state.added().level }
+func (t *logTable) checkpoint(d *checkpointDraft) { d.level = t.state.added().level }
 
 func (t *logTable) checkpointBytes() int { return 0 }
 
-// complete reports whether the catalog is complete for readers.
+// complete reports whether the committed catalog is fully loaded: see [Reader.Complete].
 func (t *logTable) complete() bool { return t.state.committed.complete }
 
-// nextBoundary returns the index of the first uncommitted boundary, or math.MaxUint64.
+// nextBoundary returns the index of the first uncommitted entry that has an effect other than appending batches, or
+// math.MaxUint64. All tables must commit such an entry before any of them commits a later one.
 func (t *logTable) nextBoundary() uint64 {
 	if t.boundaries.len() == 0 {
 		return math.MaxUint64
@@ -114,23 +120,24 @@ func (t *logTable) nextBoundary() uint64 {
 	return *t.boundaries.front()
 }
 
+// hasBoundaryFrom reports whether an uncommitted entry at or after index has an effect other than appending batches.
 func (t *logTable) hasBoundaryFrom(index uint64) bool {
 	return t.boundaries.len() > 0 && *t.boundaries.back() >= index
 }
 
-// Keep returns the index of the first entry from which the catalog can be built again: the beginning of the newest
-// complete checkpoint that was applied, or of the log.
+// Keep returns the index of the first entry that the log must keep so that the catalog can be rebuilt: the beginning of
+// the newest complete, committed checkpoint, or else of the log.
 func (c *Catalog) Keep() uint64 { return c.log.state.committed.keep }
 
-// NewestKeep returns what [Catalog.Keep] will be when all added entries are committed.
+// NewestKeep returns the index at which the newest complete checkpoint, or else the log, begins. Unlike [Catalog.Keep],
+// it includes uncommitted entries.
 func (c *Catalog) NewestKeep() uint64 { return c.log.state.added().keep }
 
-// Grown returns how many bytes of entries were added after the newest complete checkpoint.
-func (c *Catalog) Grown() int64 { return c.log.grown }
+// BytesSinceCheckpoint returns how many bytes of entries were added after the newest complete checkpoint.
+func (c *Catalog) BytesSinceCheckpoint() int64 { return c.log.sinceCheckpoint }
 
-// Complete reports whether the catalog knows all topics and partitions. Otherwise the log has lost its beginning, and
-// its next complete checkpoint was not applied yet. Until then, the catalog has only some of the topics. A node needs a
-// complete catalog to lead.
+// Complete reports whether the catalog is fully loaded. If the beginning of the log has been removed, the catalog knows
+// only some of the topics until it has applied a whole checkpoint. A node needs a complete catalog to lead.
 func (r *Reader) Complete() bool {
 	r.mu.RLock()
 	defer r.mu.RUnlock()

@@ -1,7 +1,7 @@
 package catalog
 
-// FirstPartitionIn returns the number of a topic's first partition, if the control entry with this body creates the topic, or lists it in a
-// checkpoint. It is for entries after a gap, which no catalog can add.
+// FirstPartitionIn returns the number of a topic's first partition, if the control entry with this body creates the
+// topic, or lists it in a checkpoint. It needs no catalog, so it also works in a log that has lost earlier entries.
 func FirstPartitionIn(body []byte, topic string) (partition uint32, found bool) {
 	if len(body) == 0 {
 		return 0, false

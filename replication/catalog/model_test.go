@@ -181,7 +181,9 @@ const (
 )
 
 // testPolicy differs from the default.
-var testPolicy = Policy{RetentionMillis: 7, RetentionBytes: -1, Delete: true, DeleteRetentionMillis: 3, MaxMessageBytes: 9}
+var testPolicy = Policy{
+	RetentionMillis: 7, RetentionBytes: -1, Delete: true, DeleteRetentionMillis: 3, MaxMessageBytes: 9,
+}
 
 func (h *history) newCatalog() *Catalog {
 	c := New(testPartitions, testPolicy)
@@ -253,7 +255,9 @@ func (h *history) appendTable() {
 		end, err := h.c.End(n)
 		require.NoError(h, err)
 		require.Equal(h, end, h.c.Reserve(n, uint64(header.Count)))
-		rows = append(rows, batch.Row{Partition: n, Offset: end, Count: uint32(header.Count), Length: uint32(len(body))})
+		rows = append(rows, batch.Row{
+			Partition: n, Offset: end, Count: uint32(header.Count), Length: uint32(len(body)),
+		})
 		headers, batches = append(headers, header), append(batches, body...)
 		records += uint64(header.Count)
 	}
@@ -261,7 +265,7 @@ func (h *history) appendTable() {
 		h.c.ForgetReserved()
 		return
 	}
-	body, _ := h.c.Part(true, 100)
+	body, _ := h.c.CheckpointPart(true, 100)
 	require.Nil(h, body, "batches are reserved")
 	index := h.last() + 1
 	h.append(storage.KindBatches, append(batch.AppendTable(nil, rows), batches...), records, func(m *model) {
@@ -278,7 +282,8 @@ func (h *history) appendChange() {
 	names := []string{Default, "a", "b", "c", "d", "e", "..", "ä", ""}
 	changes := make([]Change, 1+h.rng.IntN(4))
 	for i := range changes {
-		changes[i] = changeOf(Op(1+h.rng.IntN(4)), names[h.rng.IntN(len(names))], uint32(h.rng.IntN(8)), h.newSettings())
+		changes[i] = changeOf(Op(1+h.rng.IntN(4)), names[h.rng.IntN(len(names))], uint32(h.rng.IntN(8)),
+			h.newSettings())
 	}
 	slices.SortFunc(changes, func(a, b Change) int { return cmp.Compare(a.Name, b.Name) })
 	changes = slices.CompactFunc(changes, func(a, b Change) bool { return a.Name == b.Name })
@@ -303,7 +308,7 @@ func (h *history) appendChange() {
 	case h.rng.IntN(8) == 0:
 		h.c.ForgetReserved()
 	default:
-		part, _ := h.c.Part(true, 100)
+		part, _ := h.c.CheckpointPart(true, 100)
 		require.Nil(h, part, "a change is in flight")
 		index := h.last() + 1
 		h.changed = index
@@ -356,9 +361,10 @@ func (h *history) appendStarts() {
 // someTimes are times of clocks, most of which are right.
 var someTimes = []int64{math.MinInt64, -1, 0, 5, 1000, 1010, 1020, 1030, 1040, 9000, math.MaxInt64}
 
-func (h *history) appendMark() {
+func (h *history) appendClockEntry() {
 	l := ClockEntry{Latest: someTimes[h.rng.IntN(len(someTimes))], Grant: watermark.Grant{Clean: h.rng.Uint64N(100)}}
-	l.Tombstones = watermark.NewPerTopic(h.rng.Uint64N(h.last()+1), watermark.Exception{Topic: h.rng.Uint32N(5), Index: h.rng.Uint64N(100)})
+	l.Tombstones = watermark.NewPerTopic(h.rng.Uint64N(h.last()+1),
+		watermark.Exception{Topic: h.rng.Uint32N(5), Index: h.rng.Uint64N(100)})
 	if l.Earliest = l.Latest; l.Earliest > 0 {
 		l.Earliest -= h.rng.Int64N(3)
 	}
@@ -372,7 +378,7 @@ func (h *history) appendMark() {
 
 func (h *history) appendPart() {
 	first := !h.running || h.rng.IntN(20) == 0
-	body, last := h.c.Part(first, 1+h.rng.IntN(200))
+	body, last := h.c.CheckpointPart(first, 1+h.rng.IntN(200))
 	require.NotNil(h, body)
 	h.running = !last
 	index := h.last() + 1
@@ -461,7 +467,8 @@ func (h *history) compareSettings(c *Catalog, m *model, name string) {
 		require.Equal(h, m.policy(name), p)
 		require.Equal(h, m.usage[n].Start, start)
 		require.Contains(h, c.Reader().Policies(), p)
-		require.Equal(h, p.RetentionBytes >= 0 && m.usage[n].Bytes > uint64(p.RetentionBytes), slices.Contains(c.Reader().Oversized(retentionBytes), n))
+		require.Equal(h, p.RetentionBytes >= 0 && m.usage[n].Bytes > uint64(p.RetentionBytes),
+			slices.Contains(c.Reader().Oversized(retentionBytes), n))
 		if !c.Reader().Complete() {
 			continue
 		}
@@ -496,15 +503,15 @@ func (h *history) compareProducers(c *Catalog) {
 	}
 }
 
-// replay compares a catalog that is built from a random place on.
+// replay compares a catalog that is built from a random position on.
 func (h *history) replay() {
 	from := h.rng.Uint64N(h.last() + 1)
 	c := h.newCatalog()
-	place := storage.Position{Index: from, Offset: h.offset}
+	position := storage.Position{Index: from, Offset: h.offset}
 	if from < h.last() {
-		place.Offset = h.log[from].offset
+		position.Offset = h.log[from].offset
 	}
-	c.Reset(place)
+	c.Reset(position)
 	require.Equal(h, from+1, c.Next())
 	for i := from; i < h.last(); i++ {
 		h.add(c, &h.log[i])
@@ -519,7 +526,7 @@ func (h *history) replay() {
 	}
 	c.Commit(h.last())
 	m := h.model(h.last())
-	if from > 0 && !(from <= 1 && place.Offset == 0) && m.keep <= from {
+	if from > 0 && !(from <= 1 && position.Offset == 0) && m.keep <= from {
 		require.False(h, c.Reader().Complete())
 		h.stats["incomplete"]++
 		for _, t := range c.Reader().List("", 100) {
@@ -547,7 +554,7 @@ func TestHistory(t *testing.T) {
 		rng := rand.New(rand.NewPCG(seed, 1))
 		h := &history{T: t, rng: rng, limit: 3 + rng.IntN(40), stats: stats}
 		h.c = h.newCatalog()
-		h.append(storage.KindControl, []byte{1}, 0, func(*model) {}) // stands for the founders, or changes the membership
+		h.append(storage.KindControl, []byte{1}, 0, func(*model) {}) // stands for the initial voters, or changes the membership
 		h.append(storage.KindControl, h.c.producers.encodeID(testOrigin), 0, func(*model) {})
 		h.committed = 2
 		h.c.Commit(2)
@@ -566,7 +573,7 @@ func TestHistory(t *testing.T) {
 			case k < 21:
 				h.appendStarts()
 			case k < 23:
-				h.appendMark()
+				h.appendClockEntry()
 			default:
 				h.replay()
 			}

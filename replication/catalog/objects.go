@@ -15,32 +15,38 @@ import (
 	"github.com/zue-log/zue/storage/repository"
 )
 
-// The catalog knows the objects in the bucket that have the older records of tiered partitions: see docs/internals/tiered-storage.md.
+// The catalog lists the tiered objects in the bucket: see docs/internals/tiered-storage.md. An object is live while its
+// partition exists and the log start offset is below the object's end. After that it is dead, but a restore to an
+// earlier time may still need it. So garbage collection first stamps a dead object with the current entry index, and
+// forgets it only later.
 
-// MaxObjects is the number of objects at which no further one is recorded. An object takes about 150 bytes of memory, and 45 in a checkpoint.
+// MaxObjects is the maximum number of tiered objects in the catalog. An object takes about 150 bytes of memory, and 45
+// in a checkpoint.
 const MaxObjects = 500_000
 
-// objectBytes is about the length of an object in a checkpoint.
+// objectBytes is the approximate size of a tiered object's metadata in a checkpoint.
 const objectBytes = 45
 
-// ErrOrphan is wrapped by the error for an object that cannot be recorded.
+// ErrOrphan is wrapped by the error for an uploaded tiered object that the catalog refuses to record, for example
+// because its topic has been deleted in the meantime.
 var ErrOrphan = errors.New("the object is not needed")
 
-// Object is an object with batches of a partition.
+// Object describes a tiered object: batches of one partition in the bucket, like a remote log segment in Kafka.
 type Object struct {
 	repository.Tiered
-	// Index is the index of the entry from which its last batch comes.
+	// Index is the index of the log entry that contained the object's last batch.
 	Index uint64
 
-	stamp    uint64 // index of a sweep at which it was not live, or 0
-	recorded uint64 // index of the entry from which this catalog has it
-	repeated bool   // that entry may be a part of a checkpoint
+	stamp    uint64 // index of the garbage collection entry that found the object expired, or 0
+	recorded uint64 // index of the entry from which this catalog has learned of the object
+	repeated bool   // that entry may belong to a checkpoint, so the object may have been recorded earlier
 }
 
-// Objects are objects of one partition, in the order of their offsets. They never change.
+// Objects is an immutable list of tiered objects of one partition, in offset order.
 type Objects []Object
 
-// End returns the offset after the last object, or 0. For the live objects of a partition, that is its local start.
+// End returns the offset after the last object, or 0. If l holds all unexpired objects of a partition, that is the
+// partition's local log start offset.
 func (l Objects) End() uint64 {
 	if len(l) == 0 {
 		return 0
@@ -62,25 +68,27 @@ func (l Objects) Bytes() (bytes int64) {
 }
 
 var (
-	controlObjects = defineControl(0x18) // records objects in the bucket
-	controlSweep   = defineControl(0x19) // stamps and forgets objects
+	controlObjects = defineControl(0x18) // records tiered objects
+	controlGC      = defineControl(0x19) // garbage collection of tiered objects: see CollectGarbage
 )
 
-// objectTable has the objects that are not forgotten, even if their partition was deleted.
+// objectTable is the part of the catalog that lists the tiered objects. An object stays until garbage collection drops
+// it, even if it has expired or its partition was deleted.
 type objectTable struct {
 	log    *logTable
 	topics *topicTable
 
 	byPartition map[uint32]Objects // no list is empty
 	count       int
-	recordedAt  uint64 // see watermark.View.Recorded
+	recordedAt  uint64 // index of the last entry that has added an object
 
-	additions effects[[]Object]
-	sweeps    effects[sweep]
+	additions   effects[[]Object]
+	collections effects[garbageCollection]
 }
 
-// sweep is an entry of [CollectGarbage].
-type sweep struct{ index, oldest uint64 }
+// garbageCollection is a decoded log entry of [CollectGarbage]. index is the entry's own index. The entry drops the
+// tiered objects that were found expired at or before index oldest.
+type garbageCollection struct{ index, oldest uint64 }
 
 func (t *objectTable) reset(*origin) {
 	*t = objectTable{log: t.log, topics: t.topics, byPartition: map[uint32]Objects{}}
@@ -90,8 +98,8 @@ func (t *objectTable) add(e *entry) error {
 	switch e.control {
 	case controlObjects:
 		return t.addObjects(e)
-	case controlSweep:
-		return t.addSweep(e)
+	case controlGC:
+		return t.addGC(e)
 	}
 	return nil
 }
@@ -99,20 +107,21 @@ func (t *objectTable) add(e *entry) error {
 func (t *objectTable) commit(index uint64) {
 	t.additions.commit(index, func(objects *[]Object) {
 		for _, o := range *objects {
-			if !t.hasExpired(&o) { // a checkpoint can repeat an object that a sweep has just forgotten
+			if !t.hasExpired(&o) { // a checkpoint can repeat an object that garbage collection has just dropped
 				t.record(o)
 			}
 		}
 	})
-	t.sweeps.commit(index, t.commitSweep)
+	t.collections.commit(index, t.commitGC)
 }
 
 func (t *objectTable) truncate(index uint64) {
 	t.additions.truncate(index)
-	t.sweeps.truncate(index)
+	t.collections.truncate(index)
 }
 
-func (t *objectTable) checkpoint(d *draft) {
+// checkpoint attaches the list of all tiered objects, including uncommitted ones, to the first part of a checkpoint.
+func (t *objectTable) checkpoint(d *checkpointDraft) {
 	if d.number > 0 {
 		return
 	}
@@ -133,10 +142,11 @@ func (t *objectTable) checkpoint(d *draft) {
 
 func (t *objectTable) checkpointBytes() int { return objectBytes * t.count }
 
-// objectSnapshot has the objects that a checkpoint has yet to write. No list is empty.
+// objectSnapshot holds the tiered objects that a checkpoint has yet to write. None of its lists is empty.
 type objectSnapshot [][]Object
 
-// take is an [attachment].
+// take removes about maxBytes of objects from the snapshot, but at least one, and returns them as the body of a control
+// entry. last reports that the snapshot is now empty.
 func (s *objectSnapshot) take(maxBytes int) (body []byte, last bool) {
 	body = []byte{controlObjects}
 	lists := *s
@@ -150,16 +160,18 @@ func (s *objectSnapshot) take(maxBytes int) (body []byte, last bool) {
 	return body, len(lists) == 0
 }
 
-// liveObjects returns the objects that end after the start of a partition. The caller holds the lock.
+// liveObjects returns a partition's tiered objects that end after its log start offset. The caller holds the lock.
 func (t *objectTable) liveObjects(partition uint32) Objects {
 	l := t.byPartition[partition]
-	if l == nil || !t.log.complete() || t.topics.get(partition, applied) == nil { // an incomplete catalog still inserts objects
+	// An incomplete catalog still inserts objects in the middle of the list, so readers must not get it.
+	if l == nil || !t.log.complete() || t.topics.get(partition, applied) == nil {
 		return nil
 	}
 	return slices.Clip(l.From(*t.topics.start(partition)))
 }
 
-// hasExpired reports whether the catalog knows that an object is not live. The caller holds the lock.
+// hasExpired reports whether a tiered object is known to lie before the log start offset, or to belong to a deleted
+// partition. The caller holds the lock.
 func (t *objectTable) hasExpired(o *Object) bool {
 	if !t.log.complete() {
 		return false
@@ -167,25 +179,27 @@ func (t *objectTable) hasExpired(o *Object) bool {
 	return t.topics.get(o.Partition, applied) == nil || o.End <= *t.topics.start(o.Partition)
 }
 
-// hasObjects reports whether any of the partitions has a live object.
+// hasObjects reports whether any of the partitions has unexpired records in tiered storage.
 func (t *objectTable) hasObjects(partitions []uint32) bool {
 	return slices.ContainsFunc(partitions, func(n uint32) bool { return len(t.liveObjects(n)) > 0 })
 }
 
-// RecordObject proposes to record an object that was uploaded and verified. The error wraps [ErrOrphan] unless the object is of the
-// leader's term, and continues a tiered partition.
+// RecordObject proposes a log entry that adds an uploaded and verified tiered object to the catalog. The error wraps
+// [ErrOrphan] unless the object was uploaded in the leader's term, and continues the offsets of a tiered partition.
 func RecordObject(o Object) *Proposal {
 	return &Proposal{Conditional: true, encode: func(c *Catalog, l Leader) ([]byte, error) {
 		if planted.Bug("object of an old term") {
 			l.Term = o.Term
 		}
 		if o.Term != l.Term { // a later leader may have deleted it
-			return nil, fmt.Errorf("%w: it is of term %d", ErrOrphan, o.Term)
+			return nil, fmt.Errorf("%w: it was uploaded in term %d", ErrOrphan, o.Term)
 		}
 		return c.objects.encodeObject(&o)
 	}}
 }
 
+// encodeObject returns the body of a control entry that records a tiered object. The error wraps [ErrOrphan] if the
+// topic is gone or no longer tiered, or if the object does not continue the partition's earlier objects.
 func (t *objectTable) encodeObject(o *Object) ([]byte, error) {
 	if t.topics.get(o.Partition, added) == nil || t.topics.get(o.Partition, applied) == nil {
 		return nil, fmt.Errorf("%w: its topic was deleted", ErrOrphan)
@@ -198,24 +212,29 @@ func (t *objectTable) encodeObject(o *Object) ([]byte, error) {
 			}
 		}
 	}
-	topic, _ := t.topics.with(o.Partition, applied)
+	topic, _ := t.topics.topicOf(o.Partition, applied)
 	s := t.topics.uncommitted().settings(topic.Partitions[0])
 	switch {
 	case !s.tiering().Enabled:
 		return nil, fmt.Errorf("%w: its topic is not tiered", ErrOrphan)
-	case !o.Valid() || o.First < local || o.First > max(local, *t.topics.start(o.Partition)) || o.End > t.topics.get(o.Partition, added).end:
-		return nil, fmt.Errorf("%w: it has the offsets %d to %d, and the objects end at %d", ErrOrphan, o.First, o.End, local)
+	case !o.Valid(),
+		o.First < local, // it overlaps an earlier object
+		o.First > max(local, *t.topics.start(o.Partition)), // it skips readable records
+		o.End > t.topics.get(o.Partition, added).end:
+		return nil, fmt.Errorf("%w: it has the offsets %d to %d, and the objects end at %d",
+			ErrOrphan, o.First, o.End, local)
 	}
 	return appendObject([]byte{controlObjects}, o), nil
 }
 
 func appendObject(dst []byte, o *Object) []byte {
-	dst = field.AppendUvarints(dst, uint64(o.Partition), o.First, o.End-o.First, o.Term, o.Serial, o.GlobalEnd, o.FirstTerm, o.LastTerm,
+	dst = field.AppendUvarints(dst, uint64(o.Partition), o.First, o.End-o.First, o.Term, o.Serial,
+		o.GlobalEnd, o.FirstTerm, o.LastTerm,
 		uint64(o.MaxTime), uint64(o.Size), uint64(o.Blocks), o.Index, o.stamp)
 	return binary.LittleEndian.AppendUint32(dst, o.Checksum)
 }
 
-// addObjects adds an entry that records objects.
+// addObjects decodes a control entry that records tiered objects, and queues them until the entry is committed.
 func (t *objectTable) addObjects(e *entry) error {
 	var objects []Object
 	d := field.NewReader(e.Body[1:])
@@ -223,7 +242,9 @@ func (t *objectTable) addObjects(e *entry) error {
 		o := Object{recorded: e.Index}
 		o.Partition, o.First = uint32(d.UvarintUpTo(math.MaxUint32)), d.UvarintUpTo(maxOffset)
 		o.End, o.Term, o.Serial = o.First+d.UvarintUpTo(maxOffset-o.First), d.Uvarint(), d.Uvarint()
-		o.GlobalEnd, o.FirstTerm, o.LastTerm, o.MaxTime = d.UvarintUpTo(maxOffset), d.Uvarint(), d.Uvarint(), int64(d.Uvarint())
+		o.GlobalEnd = d.UvarintUpTo(maxOffset)
+		o.FirstTerm, o.LastTerm = d.Uvarint(), d.Uvarint()
+		o.MaxTime = int64(d.Uvarint())
 		o.Size, o.Blocks = int64(d.UvarintUpTo(repository.MaxTieredBytes)), uint32(d.UvarintUpTo(math.MaxUint32))
 		o.Index, o.stamp, o.Checksum = d.UvarintUpTo(e.Index), d.UvarintUpTo(e.Index), d.Uint32()
 		if !o.Valid() {
@@ -238,12 +259,15 @@ func (t *objectTable) addObjects(e *entry) error {
 	return nil
 }
 
-// record adds an object unless it is known, because checkpoints repeat objects. A complete catalog adds objects only at the end of a list.
+// record inserts a tiered object into its partition's list. It ignores duplicates, because checkpoints repeat objects.
+// Once the catalog is fully loaded, it inserts only at the end of a list.
 func (t *objectTable) record(o Object) {
 	complete := t.log.complete()
 	l := t.byPartition[o.Partition]
 	at := len(l) - len(l.From(o.First))
-	if at < len(l) && !complete && l[at].TieredID == o.TieredID { // the catalog has ignored sweeps, and no reader has the list
+	if at < len(l) && !complete && l[at].TieredID == o.TieredID {
+		// An incomplete catalog ignores garbage collections, so it takes their result from the checkpoint. No reader
+		// has the list yet, so it may be modified.
 		l[at].stamp = cmp.Or(l[at].stamp, o.stamp)
 	}
 	if at < len(l) && (complete || l[at].First < o.End) {
@@ -254,11 +278,13 @@ func (t *objectTable) record(o Object) {
 	t.recordedAt = o.recorded
 }
 
-// Unrecord forgets the objects that entries after an index have first recorded. It is for a log without readers, whose later entries may never
-// have been committed: the next leader may have deleted these objects. The log must still have their batches.
+// Unrecord drops the tiered objects that were first recorded after index. Use it if the later entries may never have
+// been committed, because the next leader may then have deleted these objects from the bucket. The catalog must have no
+// readers, and the log must still contain the objects' batches.
 func (c *Catalog) Unrecord(index uint64) {
 	for partition, old := range c.objects.byPartition {
-		c.objects.replace(partition, slices.DeleteFunc(old, func(o Object) bool { return o.recorded > index && !o.repeated }))
+		kept := slices.DeleteFunc(old, func(o Object) bool { return o.recorded > index && !o.repeated })
+		c.objects.replace(partition, kept)
 	}
 }
 
@@ -271,33 +297,36 @@ func (t *objectTable) replace(partition uint32, l Objects) {
 	}
 }
 
-// CollectGarbage proposes an entry that stamps the objects that are not live, and forgets those with a stamp up to index oldest. oldest must be
-// the index of a committed entry, or 0.
+// CollectGarbage proposes a log entry that removes expired tiered objects from the catalog. That takes two steps,
+// because a restore may still need them: the entry stamps newly expired objects with its own index, and drops those
+// whose stamp is at most oldest. oldest must be the index of a committed entry, or 0.
 func CollectGarbage(oldest uint64) *Proposal {
-	return &Proposal{encode: func(*Catalog, Leader) ([]byte, error) { return encodeSweep(oldest), nil }}
+	return &Proposal{encode: func(*Catalog, Leader) ([]byte, error) { return encodeGC(oldest), nil }}
 }
 
-func encodeSweep(oldest uint64) []byte { return binary.AppendUvarint([]byte{controlSweep}, oldest) }
+func encodeGC(oldest uint64) []byte { return binary.AppendUvarint([]byte{controlGC}, oldest) }
 
-// addSweep adds an entry of [CollectGarbage].
-func (t *objectTable) addSweep(e *entry) error {
+// addGC decodes a log entry of [CollectGarbage], and queues it until it is committed.
+func (t *objectTable) addGC(e *entry) error {
 	d := field.NewReader(e.Body[1:])
 	oldest := d.UvarintUpTo(e.Index - 1)
 	if d.End() != nil {
-		return fmt.Errorf("%w: sweep", ErrMalformed)
+		return fmt.Errorf("%w: garbage collection", ErrMalformed)
 	}
-	t.sweeps.push(e, sweep{e.Index, oldest})
+	t.collections.push(e, garbageCollection{e.Index, oldest})
 	return nil
 }
 
-// deadObjects returns the objects of a partition that are not live, in a complete catalog. The caller holds the lock.
+// deadObjects returns a partition's tiered objects that lie before its log start offset, or all of them if it was
+// deleted. The catalog must be fully loaded, and the caller holds the lock.
 func (t *objectTable) deadObjects(partition uint32) Objects {
 	l := t.byPartition[partition]
 	return l[:len(l)-len(t.liveObjects(partition))]
 }
 
-// commitSweep applies a sweep. An incomplete catalog leaves the work to the next sweep.
-func (t *objectTable) commitSweep(s *sweep) {
+// commitGC applies a garbage collection: it stamps newly expired tiered objects with s.index, and drops those whose
+// stamp is at most s.oldest. A catalog that is still loading leaves the work to the next garbage collection.
+func (t *objectTable) commitGC(s *garbageCollection) {
 	if !t.log.complete() {
 		return
 	}

@@ -13,36 +13,38 @@ import (
 // ObjectReader is the part of a [Reader] that knows the tiered objects.
 type ObjectReader struct{ *tables }
 
-var errLacksObjects = fmt.Errorf("tiered records: %w", ErrIncomplete)
+var errMissingObjects = fmt.Errorf("tiered records: %w", ErrIncomplete)
 
-// lacksObjects reports whether the log was cleaned with entries that the catalog has not applied. The caller holds the lock.
-func (s *tables) lacksObjects() bool {
+// missingObjects reports whether the node may have removed tiered batches from its log whose objects the catalog does
+// not know yet, as happens while it replays the log after a restart. The caller holds the lock.
+func (s *tables) missingObjects() bool {
 	if planted.Bug("gap before objects are known") {
 		return false
 	}
 	return !s.watermarks().KnowsObjects(s.durable)
 }
 
-// Live returns the live objects of a partition. The error wraps [ErrIncomplete] if the log may lack batches whose
-// objects the catalog does not know yet.
+// Live returns a partition's tiered objects that end after its log start offset. The error wraps [ErrIncomplete] if
+// batches may have been removed from the log whose objects the catalog does not know yet.
 func (r ObjectReader) Live(partition uint32) (Objects, error) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	if r.lacksObjects() {
-		if t, _ := r.topics.with(partition, applied); !slices.Contains(r.topics.reservedTopics, t.Name) {
-			return nil, errLacksObjects
+	if r.missingObjects() {
+		// Reserved topics are never tiered, so they stay readable.
+		if t, _ := r.topics.topicOf(partition, applied); !slices.Contains(r.topics.reservedTopics, t.Name) {
+			return nil, errMissingObjects
 		}
 	}
 	return r.objects.liveObjects(partition), nil
 }
 
-// AllLive returns the live objects of each partition that has some, in the order of the partitions. It fails like
+// AllLive returns the unexpired tiered objects of each partition that has any, ordered by partition. It fails like
 // [ObjectReader.Live].
 func (r ObjectReader) AllLive() ([]Objects, error) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	if r.lacksObjects() {
-		return nil, errLacksObjects
+	if r.missingObjects() {
+		return nil, errMissingObjects
 	}
 	var all []Objects
 	for partition := range r.objects.byPartition {
@@ -54,12 +56,13 @@ func (r ObjectReader) AllLive() ([]Objects, error) {
 	return all, nil
 }
 
-// End returns the global offset after the last record in a live object, or 0. It fails like [ObjectReader.Live].
+// End returns the global offset (counted across all partitions) after the last record in any unexpired tiered object,
+// or 0. It fails like [ObjectReader.Live].
 func (r ObjectReader) End() (end uint64, err error) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	if r.lacksObjects() {
-		return 0, errLacksObjects
+	if r.missingObjects() {
+		return 0, errMissingObjects
 	}
 	for partition := range r.objects.byPartition {
 		if live := r.objects.liveObjects(partition); len(live) > 0 {
@@ -69,20 +72,21 @@ func (r ObjectReader) End() (end uint64, err error) {
 	return end, nil
 }
 
-// Count returns the number of objects that count for [MaxObjects]: the live ones, and dead ones that restores may need.
+// Count returns the number of tiered objects that count towards [MaxObjects], including expired ones that a restore may
+// still need.
 func (r ObjectReader) Count() int {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	return r.objects.count
 }
 
-// Unknown returns the ids whose objects were never recorded, or are forgotten. The error wraps [ErrIncomplete] unless
-// the catalog is complete, and has applied the entry with this index.
+// Unknown returns those ids of tiered objects that the catalog does not list, because they were never recorded or have
+// been garbage collected. The error wraps [ErrIncomplete] unless the catalog is fully loaded and has applied index.
 func (r ObjectReader) Unknown(ids []repository.TieredID, index uint64) ([]repository.TieredID, error) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	if !r.log.complete() || r.log.applied < index {
-		return nil, errLacksObjects
+		return nil, errMissingObjects
 	}
 	return slices.DeleteFunc(slices.Clone(ids), func(id repository.TieredID) bool {
 		l := r.objects.byPartition[id.Partition].From(id.First)
@@ -90,7 +94,7 @@ func (r ObjectReader) Unknown(ids []repository.TieredID, index uint64) ([]reposi
 	}), nil
 }
 
-// Describe says which records an object has, for people.
+// Describe returns a description of a tiered object for messages, such as "offsets 0 to 99 of orders/2".
 func (r ObjectReader) Describe(o *Object) string {
 	t, exists := (&Reader{r.tables}).TopicOf(o.Partition)
 	if !exists {
@@ -99,7 +103,8 @@ func (r ObjectReader) Describe(o *Object) string {
 	return fmt.Sprintf("offsets %d to %d of %s/%d", o.First, o.End-1, t.Name, slices.Index(t.Partitions, o.Partition))
 }
 
-// NeedsGarbageCollection reports whether a sweep would stamp or forget an object.
+// NeedsGarbageCollection reports whether [CollectGarbage] with the same argument would have any effect: a tiered object
+// has expired since the last collection, or was found expired at or before entry oldest.
 func (r ObjectReader) NeedsGarbageCollection(oldest uint64) bool {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
@@ -111,8 +116,8 @@ func (r ObjectReader) NeedsGarbageCollection(oldest uint64) bool {
 	return false
 }
 
-// ExpiredAfter returns the objects that are no longer live, but may have been after the entry with this index. A restore to that entry may
-// need them.
+// ExpiredAfter returns the expired tiered objects that may still have been readable after the entry with this index.
+// A restore to that entry may need them.
 func (r ObjectReader) ExpiredAfter(index uint64) (objects []Object) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
@@ -126,7 +131,8 @@ func (r ObjectReader) ExpiredAfter(index uint64) (objects []Object) {
 	return objects
 }
 
-// Holes returns the ranges before the local starts that no live object has. Only a catalog that has lost entries can have any.
+// Holes returns the offset ranges between each partition's log start offset and local log start offset that no tiered
+// object covers. There can be such ranges only if the log has lost entries.
 func (r ObjectReader) Holes() (holes []Hole) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
@@ -141,7 +147,8 @@ func (r ObjectReader) Holes() (holes []Hole) {
 	return holes
 }
 
-// Stored is like [Reader.Policy], but its offset is the first one that the node must keep in its files.
+// Stored returns a partition's policy, and the first offset that the node must keep on its disk. Earlier records are
+// below the log start offset, or are in tiered objects that the node's saved state already accounts for.
 func (r *Reader) Stored(partition uint32) (p Policy, first uint64, exists bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()

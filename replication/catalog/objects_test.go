@@ -63,7 +63,8 @@ func TestTieringSettings(t *testing.T) {
 		{values{unset(LocalRetentionMillis)}, Tiering{Enabled: true}, ""},
 		{values{unset(LocalRetentionMillis), set(LocalRetentionBytes, "5")}, uploads(-1, 5), ""},
 		{values{set(RetentionMillis, "5"), set(LocalRetentionMillis, "6")}, Tiering{}, "must not exceed retention.ms"},
-		{values{set(RetentionBytes, "5"), set(LocalRetentionBytes, "-1")}, Tiering{}, "must not exceed retention.bytes"},
+		{values{set(RetentionBytes, "5"), set(LocalRetentionBytes, "-1")}, Tiering{},
+			"must not exceed retention.bytes"},
 		{values{set(CleanupPolicy, "compact,delete")}, Tiering{}, "compacted topics stay local"},
 		{values{set(RemoteCopyDisable, "true")}, Tiering{}, "it must be -2"},
 		{values{set(RemoteCopyDisable, "true"), set(RetentionMillis, "0")}, Tiering{Enabled: true}, ""},
@@ -82,8 +83,8 @@ func TestTieringSettings(t *testing.T) {
 	}
 }
 
-// A catalog that begins at a checkpoint has the leader's live objects, although objects, trims and sweeps are in flight at its
-// first part, and go on between its parts.
+// A catalog that begins at a checkpoint has the leader's live objects, although objects, trims and garbage collections
+// are in flight at its first part, and continue between its parts.
 func TestCheckpointBetweenObjects(t *testing.T) {
 	for seed := range uint64(300) {
 		rng, led := rand.New(rand.NewPCG(seed, 0)), tieredCatalog(t)
@@ -94,7 +95,7 @@ func TestCheckpointBetweenObjects(t *testing.T) {
 			case 0:
 				log = append(log, propose(t, led, EncodeStarts([]Start{{p, rng.Uint64N(ends[p] + 1)}})))
 			case 1:
-				log = append(log, propose(t, led, encodeSweep(led.Next()-1)))
+				log = append(log, propose(t, led, encodeGC(led.Next()-1)))
 			case 2:
 				led.Commit(led.Next() - 1)
 			default:
@@ -108,7 +109,7 @@ func TestCheckpointBetweenObjects(t *testing.T) {
 		log = log[rng.IntN(len(log)+1):]
 		for first, last := true, false; !last; first = false {
 			var body []byte
-			body, last = led.Part(first, 1+rng.IntN(60))
+			body, last = led.CheckpointPart(first, 1+rng.IntN(60))
 			log = append(log, propose(t, led, body))
 			step()
 		}
@@ -156,13 +157,14 @@ func FuzzAddObjects(f *testing.F) {
 	})
 }
 
-// If the sweep took effect, this node would forget an object that the other nodes and their backups still know.
-func TestTruncatedSweepHasNoEffect(t *testing.T) {
+// If the garbage collection took effect, this node would forget an object that the other nodes and their backups still
+// know.
+func TestTruncatedGarbageCollectionHasNoEffect(t *testing.T) {
 	c := tieredCatalog(t)
 	proposeObject(t, c, 1, 0, 1)
 	applyControl(t, c, EncodeStarts([]Start{{1, 1}}))
-	applyControl(t, c, encodeSweep(0))
-	forgets := encodeSweep(c.Reader().Applied())
+	applyControl(t, c, encodeGC(0))
+	forgets := encodeGC(c.Reader().Applied())
 	c.Truncate(propose(t, c, forgets).Index)
 	applyControl(t, c, ClockEntry{}.Encode())
 	require.Equal(t, 1, c.Reader().Objects().Count())

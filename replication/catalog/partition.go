@@ -2,9 +2,9 @@ package catalog
 
 import "slices"
 
-// Usage says which records a partition has.
+// Usage holds the offsets and the cumulative size of a partition.
 type Usage struct {
-	Start uint64 // offset from which on readers may read; at most End
+	Start uint64 // log start offset; at most End
 	End   uint64 // offset of the next record
 	Bytes uint64 // length of all batches that were ever appended
 }
@@ -12,7 +12,8 @@ type Usage struct {
 // appended counts all records and bytes that were ever appended to a partition: see [Usage].
 type appended struct{ end, bytes uint64 }
 
-// partition has 32 bytes, so that it is in a single line of the processor's cache.
+// partition holds the end offset and size of one partition, both committed and uncommitted. It takes 32 bytes, so that
+// it fits in one CPU cache line.
 type partition struct {
 	applied appended // for readers
 	end     uint64   // offset of the next record after all added entries
@@ -23,17 +24,18 @@ type partition struct {
 	exists views
 }
 
-// views is a set of views of the catalog.
+// views is a bit set that says in which states of the catalog a partition exists: the committed state that readers see,
+// or the state that includes uncommitted log entries. Lookups take it as a filter.
 type views uint8
 
 const (
-	applied views = 1 << iota // what readers see
-	pending                   // what entries create that are not committed yet
-	added                     // what exists after all added entries, and the change in flight
+	applied views = 1 << iota // the partition exists in the committed state, which readers see
+	pending                   // it was created by an entry that is not committed yet
+	added                     // it exists after all added entries, and after the topic change in flight
 )
 
-// Partitions with consecutive numbers are in pages, and those in blocks. Numbers are never used again, so pages and
-// blocks disappear with their last partition.
+// Partitions are stored in a sparse array: consecutive numbers share a page, and consecutive pages share a block.
+// Numbers are never reused, so a page or block is freed with its last partition.
 const (
 	pagePartitions  = 16
 	blockPages      = 256
@@ -41,7 +43,8 @@ const (
 )
 
 type (
-	// page has the starts separately, because appends do not use them. Readers do not see uncommitted ones.
+	// page holds partitions with consecutive numbers. Their committed log start offsets are in a separate array,
+	// because appends do not use them.
 	page struct {
 		partitions [pagePartitions]partition
 		starts     [pagePartitions]uint64
@@ -51,10 +54,11 @@ type (
 	block [blockPages]*page
 )
 
-// partitions has the partitions by number.
+// partitions is a sparse array of all partitions, indexed by their cluster-wide numbers.
 type partitions []*block
 
-// get returns a partition if it exists in one of the views. Otherwise it returns nil.
+// get returns the partition with this number, or nil unless it exists in one of the states (committed or uncommitted)
+// that in selects.
 func (s partitions) get(number uint32, in views) *partition {
 	at := int(number / blockPartitions)
 	if at >= len(s) || s[at] == nil {
@@ -67,17 +71,19 @@ func (s partitions) get(number uint32, in views) *partition {
 	return &page.partitions[number%pagePartitions]
 }
 
-// start returns the start of an existing partition.
+// start returns a pointer to the committed log start offset of an existing partition.
 func (s partitions) start(number uint32) *uint64 {
 	return &s[number/blockPartitions][number/pagePartitions%blockPages].starts[number%pagePartitions]
 }
 
-// namePosition returns the position in topicIndex.names of the topic of an existing partition, or 0 until the topic was inserted.
+// namePosition returns a pointer to the position in topicIndex.names of the name of an existing partition's topic.
+// The position is 0 until the topic is inserted.
 func (s partitions) namePosition(number uint32) *uint32 {
 	return &s[number/blockPartitions][number/pagePartitions%blockPages].names[number%pagePartitions]
 }
 
-// firstOfTopic returns where the first partition of a partition's topic is stored. The partition must exist.
+// firstOfTopic returns a pointer to the number of the first partition of the same topic, which identifies that topic.
+// The partition must exist.
 func (s partitions) firstOfTopic(number uint32) *uint32 {
 	return &s[number/blockPartitions][number/pagePartitions%blockPages].firsts[number%pagePartitions]
 }
@@ -116,13 +122,13 @@ func (s *partitions) create(number uint32, u Usage) {
 	(*p).starts[at], (*p).names[at] = u.Start, 0
 }
 
-// publish shows a partition to readers.
+// publish makes a partition visible to readers when its creation is committed.
 func (s partitions) publish(number uint32) {
 	p := s.get(number, pending)
 	p.exists = p.exists&^pending | applied
 }
 
-// setAdded changes whether an existing partition exists after all added entries.
+// setAdded marks a known partition as existing or deleted in the uncommitted state. Readers are not affected.
 func (s partitions) setAdded(number uint32, exists bool) {
 	p := s.get(number, applied|pending)
 	p.exists &^= added

@@ -2,15 +2,17 @@ package catalog
 
 import "iter"
 
-// effects has what uncommitted entries will do to a table, in the order of the log.
+// effects queues, in log order, the changes that uncommitted entries will make to a table of the catalog.
 type effects[T any] struct{ queue queue[effect[T]] }
 
+// effect is a change that is applied when the log entry with this index is committed.
 type effect[T any] struct {
 	index uint64
 	value T
 }
 
-// push adds an effect of an entry, which thereby becomes a boundary. The result is valid until the next push.
+// push queues a change that entry e makes, and flags e so that all tables commit it in the same step. The returned
+// pointer to the queued value is valid until the next push.
 func (l *effects[T]) push(e *entry, value T) *T {
 	e.boundary = true
 	l.queue.push(effect[T]{e.Index, value})
@@ -51,7 +53,7 @@ type versioned[T any] struct {
 	pending   effects[T]
 }
 
-// added returns the value after all added entries. The caller must not modify it.
+// added returns the latest value, including the changes of uncommitted entries. The caller must not modify it.
 func (v *versioned[T]) added() *T {
 	if v.pending.queue.len() == 0 {
 		return &v.committed

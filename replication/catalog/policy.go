@@ -6,7 +6,8 @@ import (
 	"github.com/zue-log/zue/replication/watermark"
 )
 
-// policies has the settings of topics. Topics without settings need no memory here, and equal settings are stored once.
+// policies stores the settings of all topics. Topics with only defaults take no memory here, and equal settings are
+// stored once.
 type policies struct {
 	defaults Policy // of topics without settings
 	distinct map[settings]*topicPolicy
@@ -23,7 +24,11 @@ type topicPolicy struct {
 }
 
 func newPolicies(defaults Policy) policies {
-	return policies{defaults: settings{}.policy(defaults), distinct: map[settings]*topicPolicy{}, of: map[uint32]*topicPolicy{}}
+	return policies{
+		defaults: settings{}.policy(defaults),
+		distinct: map[settings]*topicPolicy{},
+		of:       map[uint32]*topicPolicy{},
+	}
 }
 
 // settings returns the settings of a partition's topic.
@@ -63,14 +68,15 @@ func (p *policies) set(partition uint32, s settings) {
 	p.of[partition] = t
 }
 
-// alteration changes the settings of partitions. Their topic is the one with partition first.
+// alteration is a change of a topic's settings. The topic is identified by its first partition, and the resulting
+// settings are assigned to the listed partitions.
 type alteration struct {
 	first      uint32
 	partitions []uint32
 	change     settings
 }
 
-// alter applies an alteration.
+// alter applies a change to a topic's settings, and assigns the result to a.partitions.
 func (p *policies) alter(a *alteration) {
 	old := p.settings(a.first)
 	s := old.with(a.change)
@@ -80,8 +86,8 @@ func (p *policies) alter(a *alteration) {
 	}
 }
 
-// Policy returns the policy of a partition, and its start: the first offset that readers may read. While the catalog is
-// incomplete, it may not find a partition that exists: see [Reader.Complete]. Policy is fast enough for each batch.
+// Policy returns the effective settings and the log start offset of a partition. It is fast enough to be called for
+// each batch. While the catalog is still loading, it may not find a partition that exists: see [Reader.Complete].
 func (r *Reader) Policy(partition uint32) (p Policy, start uint64, exists bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
@@ -138,8 +144,9 @@ func (r *Reader) AnyPolicy(matches func(Policy) bool) bool {
 	return matches(r.topics.policies.defaults)
 }
 
-// Oversized returns the partitions to which more bytes were ever appended than a limit of their policy, in ascending order. A negative
-// limit means none. Their starts may have moved since, so compare Usage with that of the last time. limitOf must not call the catalog.
+// Oversized returns, in ascending order, the partitions that may exceed a size limit such as retention.bytes, because
+// more bytes than that were ever appended to them. Some of these bytes may have been removed since. limitOf selects the
+// limit from a policy; a negative value means none. limitOf must not call the catalog.
 func (r *Reader) Oversized(limitOf func(*Policy) int64) []uint32 {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
@@ -160,7 +167,7 @@ func (r *Reader) Oversized(limitOf func(*Policy) int64) []uint32 {
 	return found
 }
 
-// Settings returns the settings that a topic has itself, in ascending order, and whether the topic exists.
+// Settings returns the settings that were set explicitly for a topic, in ascending order, and whether the topic exists.
 func (r *Reader) Settings(topic string) (values []SettingValue, exists bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()

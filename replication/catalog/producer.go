@@ -12,8 +12,8 @@ import (
 const (
 	// MaxBatches is the number of batches that are remembered for each producer and partition.
 	MaxBatches = batch.MaxInFlight
-	// MaxProducers is the number of pairs of a producer and a partition that are remembered. docs/internals/replication.md says which
-	// pairs are forgotten.
+	// MaxProducers is the number of pairs of a producer and a partition that are remembered.
+	// docs/internals/replication.md says which pairs are forgotten.
 	MaxProducers = 100_000
 )
 
@@ -30,13 +30,13 @@ var (
 	ErrForgotten = errors.New("the batch is too old to tell whether it is a duplicate; it may be in the log")
 )
 
-// pair is a producer and a partition. Each pair has its own sequence numbers.
+// pair identifies an idempotent producer in one partition. Each pair has its own sequence numbers.
 type pair struct {
 	id        int64
 	partition uint32
 }
 
-// storedBatch is a batch in the log.
+// storedBatch remembers where an idempotent producer's batch is in the log, so that a retry can be recognized.
 type storedBatch struct {
 	sequence int32 // of its first record
 	count    int32
@@ -44,7 +44,7 @@ type storedBatch struct {
 	index    uint64 // of its entry
 }
 
-// producer has the latest batches of a pair.
+// producer holds the latest batches of one idempotent producer in one partition.
 type producer struct {
 	pair
 	epoch   int16
@@ -52,7 +52,7 @@ type producer struct {
 	batches [MaxBatches]storedBatch // the newest comes last
 }
 
-// add adds a batch.
+// add remembers a batch, and drops the oldest one if there are too many. A new epoch drops all earlier batches.
 func (p *producer) add(epoch int16, b storedBatch) {
 	if p.epoch != epoch {
 		p.epoch, p.n = epoch, 0
@@ -81,7 +81,8 @@ type addedProducer struct {
 
 var controlID = defineControl(0x10) // issues a producer id
 
-// producerTable has the latest batches of each pair.
+// producerTable is the part of the catalog that detects duplicates. It remembers the latest batches of each pair of an
+// idempotent producer and a partition.
 type producerTable struct {
 	log          *logTable
 	topics       *topicTable
@@ -95,7 +96,7 @@ type producerTable struct {
 	known map[pair]*producer
 	// complete reports that the catalog is complete. Until then, no pair is forgotten.
 	complete bool
-	// floors has, for each scope that has lost pairs, a position above all lost ids.
+	// floors has, for each partition and each user with evicted producers, a bound above all evicted ids: see floor.
 	floors  map[scope]uint64
 	evicted uint64 // see ProducerReader.Evicted
 	added   queue[addedProducer]
@@ -106,7 +107,7 @@ type producerTable struct {
 
 // producerEdit is the effect of a control entry on the producers.
 type producerEdit struct {
-	deletedSlots map[uint32]uint32 // see entry.deletedSlots
+	deletedPartitions map[uint32]uint32 // the partitionNameHash of each partition that the entry deletes
 
 	// These fields come from the checkpoint that an incomplete catalog is reading.
 	producers []producer
@@ -121,17 +122,18 @@ func (t *producerTable) reset(from *origin) {
 	}
 }
 
+// add queues the effects of a log entry on the idempotent producers until the entry is committed.
 func (t *producerTable) add(e *entry) error {
 	switch {
 	case e.control == controlID:
 		return t.addID(e)
 	case e.control == controlPart:
-		*t.ids.change(e) = e.part.ids // Refound changes them
+		*t.ids.change(e) = e.part.ids // Rebootstrap changes them
 		if e.loading && e.inSequence {
 			t.edits.push(e, producerEdit{producers: e.part.producers, floors: e.part.floors, completes: e.completes})
 		}
-	case len(e.deletedSlots) > 0:
-		t.edits.push(e, producerEdit{deletedSlots: e.deletedSlots})
+	case len(e.deletedPartitions) > 0:
+		t.edits.push(e, producerEdit{deletedPartitions: e.deletedPartitions})
 	}
 	for i := range e.tracked {
 		if b := &e.tracked[i]; b.header.ProducerID >= 0 {
@@ -141,7 +143,7 @@ func (t *producerTable) add(e *entry) error {
 	return nil
 }
 
-// addBatch adds a batch of the entry with this index.
+// addBatch queues an idempotent producer's batch, from the uncommitted log entry with this index.
 func (t *producerTable) addBatch(r *batch.Row, h *batch.Header, index uint64) {
 	k := pair{h.ProducerID, r.Partition}
 	t.added.push(addedProducer{k, h.ProducerEpoch, storedBatch{h.BaseSequence, h.Count, r.Offset, index}, t.newest[k]})
@@ -162,13 +164,14 @@ func (t *producerTable) truncate(index uint64) {
 	}
 }
 
-// commit remembers the added batches up to an index, and applies the events of transactions in step with them. So all nodes
-// forget the same pairs, however many entries they commit at once. The caller holds the lock.
+// commit applies the producers' batches up to index, and evicts producers if the table is full. Producers with an open
+// transaction are never evicted, so commit advances the transactions in step with the batches. That way all nodes evict
+// the same producers, however many entries they commit at once. The caller holds the lock.
 func (t *producerTable) commit(index uint64) {
 	for t.added.len() > 0 && t.added.front().index <= index {
 		b := t.added.front()
 		t.transactions.commitEvents(b.index)
-		t.use(b.pair).add(b.epoch, b.storedBatch)
+		t.getOrCreate(b.pair).add(b.epoch, b.storedBatch)
 		if t.newest[b.pair] == t.added.first() {
 			delete(t.newest, b.pair)
 		}
@@ -181,26 +184,28 @@ func (t *producerTable) commit(index uint64) {
 	t.ids.commit(index)
 }
 
+// commitEdit applies a committed deletion of partitions, or loads producers from a part of a checkpoint.
 func (t *producerTable) commitEdit(edit *producerEdit) {
-	if len(edit.deletedSlots) > 0 {
-		t.markDeleted(edit.deletedSlots)
+	if len(edit.deletedPartitions) > 0 {
+		t.markDeleted(edit.deletedPartitions)
 	}
 	for _, p := range edit.producers {
-		*t.use(p.pair) = p
+		*t.getOrCreate(p.pair) = p
 	}
 	for _, f := range edit.floors {
-		t.raise(f)
+		t.raiseFloor(f)
 	}
 	t.complete = t.complete || edit.completes
 }
 
-// producerCursor has what the unfinished checkpoint is still missing.
+// producerCursor holds the producer state that the current checkpoint has yet to write.
 type producerCursor struct {
 	pairs  []pair  // nil until all topics were written
 	floors []floor // nil until all pairs were written, so that they cover the pairs that were forgotten in the meantime
 }
 
-func (t *producerTable) checkpoint(d *draft) {
+// checkpoint adds as much producer state as fits to the next part of a checkpoint, once all topics have been written.
+func (t *producerTable) checkpoint(d *checkpointDraft) {
 	d.ids = *t.ids.added()
 	at := &t.cursor
 	if d.number == 0 {
@@ -234,8 +239,8 @@ func (t *producerTable) checkpointBytes() int {
 	return pairBytes*len(t.all) + floorBytes*len(t.floors)
 }
 
-// use returns the committed batches of a pair. It adds the pair if it is unknown.
-func (t *producerTable) use(k pair) *producer {
+// getOrCreate returns the committed state of a producer in a partition, and creates an empty one if there is none.
+func (t *producerTable) getOrCreate(k pair) *producer {
 	p := t.known[k]
 	if p == nil {
 		p = &producer{pair: k}
@@ -244,7 +249,7 @@ func (t *producerTable) use(k pair) *producer {
 	return p
 }
 
-// latest returns the latest batches of a pair, committed or not. They are the zero producer if there are none.
+// latest returns the latest batches of a producer in a partition, committed or not. If there are none, p.n is 0.
 func (t *producerTable) latest(k pair) (p producer) {
 	if committed := t.known[k]; committed != nil {
 		p = *committed
@@ -263,7 +268,7 @@ func (t *producerTable) latest(k pair) (p producer) {
 	return p
 }
 
-// pairs returns all pairs, committed or not.
+// pairs returns all known combinations of a producer and a partition, committed or not.
 func (t *producerTable) pairs() []pair {
 	pairs := make([]pair, 0, len(t.known)+len(t.newest))
 	for _, p := range t.all {
@@ -279,26 +284,34 @@ func (t *producerTable) pairs() []pair {
 	return pairs
 }
 
-// CheckProducer decides about a batch with this header, which must have a producer id. It considers all added entries,
-// committed or not, but no reservations. If the log already has the batch, duplicate is true, first is the offset of
+// CheckProducer checks the producer id, epoch and sequence number of an idempotent batch against all added entries,
+// committed or not, but not against batches that have only reserved their offsets.
+// If the log already has the batch, duplicate is true, first is the offset of
 // its first record in the partition, and index is the index of its entry. If duplicate is false, append the batch. If
 // the batch must be rejected, the error wraps [ErrUnknownProducer], [ErrFenced], [ErrGap] or [ErrForgotten].
 //
 // Each producer has separate sequence numbers in each partition. They start at 0, also in each new epoch. A producer
-// that was forgotten may continue with any number. In a topic that was created again, a producer may continue where it was.
-func (c *Catalog) CheckProducer(sender Owner, partition uint32, h *batch.Header) (first, index uint64, duplicate bool, err error) {
+// that was forgotten may continue with any number. In a topic that was created again, a producer may continue where it
+// was.
+func (c *Catalog) CheckProducer(
+	sender Owner, partition uint32, h *batch.Header,
+) (first, index uint64, duplicate bool, err error) {
 	p := c.producers.latest(pair{h.ProducerID, partition})
 	fail := func(err error, format string, args ...any) (uint64, uint64, bool, error) {
-		return 0, 0, false, fmt.Errorf("producer %d, sequence %d: %w%s", h.ProducerID, h.BaseSequence, err, fmt.Sprintf(format, args...))
+		detail := fmt.Sprintf(format, args...)
+		return 0, 0, false, fmt.Errorf("producer %d, sequence %d: %w%s", h.ProducerID, h.BaseSequence, err, detail)
 	}
 	position, issued := c.producers.position(h.ProducerID)
 	// Kafka's clients keep a refused id: they raise the epoch, and start again.
 	recovers := h.ProducerEpoch > 0 && h.BaseSequence == 0
-	foreign := ownerOfID(h.ProducerID) != sender && !h.Transactional() // several users may have the right on a transactional id
+	// Transactional batches are exempt, because several users may have permission to use one transactional id.
+	foreign := ownerOfID(h.ProducerID) != sender && !h.Transactional()
 	switch {
 	case foreign, p.n == 0 && !issued && !recovers:
 		return fail(ErrUnknownProducer, "")
-	case p.n == 0 && h.BaseSequence != 0 && position >= c.producers.floor(p.pair) && !c.producers.continuesDeleted(partition, h):
+	case p.n == 0 && h.BaseSequence != 0 &&
+		position >= c.producers.floor(p.pair) && // it cannot have been evicted
+		!c.producers.continuesDeleted(partition, h):
 		return fail(ErrGap, ": the producer has appended nothing yet")
 	case p.n == 0:
 		return 0, 0, false, nil
@@ -337,7 +350,7 @@ type ProducerState struct {
 	TransactionStart int64
 }
 
-// In returns the producers that the catalog remembers in each of these partitions. It visits all pairs.
+// In returns the producers that the catalog remembers in each of the partitions. It scans the whole producer table.
 func (r ProducerReader) In(partitions []uint32) map[uint32][]ProducerState {
 	states := make(map[uint32][]ProducerState, len(partitions))
 	for _, n := range partitions {
@@ -354,7 +367,8 @@ func (r ProducerReader) In(partitions []uint32) map[uint32][]ProducerState {
 		if batches := r.transactions.open.find(p.pair); batches != nil {
 			start = int64(batches.first)
 		}
-		states[p.partition] = append(found, ProducerState{p.id, p.epoch, wrap(int64(p.next()) - 1), p.last().first, start})
+		lastSequence := wrap(int64(p.next()) - 1)
+		states[p.partition] = append(found, ProducerState{p.id, p.epoch, lastSequence, p.last().first, start})
 	}
 	return states
 }

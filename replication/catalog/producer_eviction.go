@@ -7,34 +7,40 @@ import (
 	"time"
 )
 
-// idleAge is the time without a batch after which a pair no longer counts as active.
+// idleAge is the time without an append after which a producer's state in a partition is among the first to be evicted.
 const idleAge = 24 * time.Hour
 
-// scope is the number of a partition, or an owner plus firstOwnerScope.
+// scope names a group of producers whose evictions are tracked together: those of one partition (the value is the
+// partition's number), or those of one user (the value is firstOwnerScope plus the user's [Owner]).
 type scope uint64
 
+// firstOwnerScope is added to a user's [Owner] to form a map key that cannot collide with a partition number.
 const firstOwnerScope scope = 1 << 32
 
-// floor says that a scope has lost no pair whose id has this position or a greater one.
+// floor is a bound on the ids of the producers that were evicted for one partition or one user. Ids are compared by
+// their position in the order of issue. An unknown producer at or above the floor cannot have been evicted, so it is
+// new, and must start with sequence number 0.
 type floor struct {
 	scope    scope
 	position uint64
 }
 
-// scopes returns the scopes of a pair's owner and of its partition.
+// scopes returns the two keys under which the eviction of this producer is tracked: its user and its partition.
 func (k pair) scopes() (owner, partition scope) {
 	return firstOwnerScope + scope(ownerOfID(k.id)), scope(k.partition)
 }
 
-// floor returns a position that exceeds that of the pair's id if the pair was forgotten.
+// floor returns a bound on the ids of the evicted producers that share k's user and partition. If k's id is at or
+// above the bound in the order of issue, k has never been evicted.
 func (t *producerTable) floor(k pair) uint64 {
 	owner, partition := k.scopes()
 	return min(t.floors[owner], t.floors[partition])
 }
 
-func (t *producerTable) raise(f floor) { t.floors[f.scope] = max(t.floors[f.scope], f.position) }
+// raiseFloor raises the bound on evicted producer ids for one partition or user to at least f.position.
+func (t *producerTable) raiseFloor(f floor) { t.floors[f.scope] = max(t.floors[f.scope], f.position) }
 
-// sortedFloors returns all floors. The result is not nil.
+// sortedFloors returns the bounds on evicted producer ids of all partitions and users. The result is never nil.
 func (t *producerTable) sortedFloors() []floor {
 	floors := make([]floor, 0, len(t.floors))
 	for s, position := range t.floors {
@@ -45,15 +51,16 @@ func (t *producerTable) sortedFloors() []floor {
 }
 
 // Evicted returns how many pairs of a producer and a partition the catalog has forgotten because of
-// [MaxProducers], although they had appended during the last day. A retry of their last batches is stored twice. The count
-// begins when the node reads its log.
+// [MaxProducers], although they had appended during the last day. A retry of their last batches is stored twice. The
+// count begins when the node reads its log.
 func (r ProducerReader) Evicted() uint64 {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	return r.producers.evicted
 }
 
-// makeSpace frees at least a tenth of the table, so that it rarely runs. The caller holds the lock.
+// makeSpace evicts producers from the full table: first idle ones and those of deleted partitions, then active ones.
+// It frees at least a tenth of the table, so that it rarely runs. The caller holds the lock.
 func (t *producerTable) makeSpace() {
 	idle := t.clock.timeline.olderThan(t.clock.state.committed.earliest, idleAge.Milliseconds()).index
 	t.forget(func(p *producer) bool {
@@ -69,31 +76,31 @@ func (t *producerTable) makeSpace() {
 	}
 }
 
-// share is the pairs of one owner in one topic.
-type share struct {
+// ownerTopic groups the producers of one user in one topic, so that eviction can treat users and topics fairly.
+type ownerTopic struct {
 	owner Owner
 	topic uint32 // its first partition
 }
 
-// evict forgets the oldest pairs of the owners that have the most, until at most keep pairs remain.
+// evict drops the least recently used producer states of the users who have the most, until at most keep remain.
 func (t *producerTable) evict(keep int) {
 	slices.SortFunc(t.all, func(a, b *producer) int {
 		return cmp.Or(cmp.Compare(a.last().index, b.last().index), cmp.Compare(a.partition, b.partition))
 	})
 	topics := t.topics.firstPartitions()
-	shareOf := func(p *producer) share {
+	shareOf := func(p *producer) ownerTopic {
 		if first, grown := topics[p.partition]; grown {
-			return share{ownerOfID(p.id), first}
+			return ownerTopic{ownerOfID(p.id), first}
 		}
-		return share{ownerOfID(p.id), p.partition}
+		return ownerTopic{ownerOfID(p.id), p.partition}
 	}
-	byOwner, byShare := map[Owner]int{}, map[share]int{}
+	byOwner, byShare := map[Owner]int{}, map[ownerTopic]int{}
 	for _, p := range t.all {
 		s := shareOf(p)
 		byOwner[s.owner]++
 		byShare[s]++
 	}
-	level := fairLevel(byOwner, keep)
+	level := fairQuota(byOwner, keep)
 	for _, spared := range []int{level / 2, 0} { // a topic with most of its owner's pairs loses first
 		t.forget(func(p *producer) bool {
 			s := shareOf(p)
@@ -107,8 +114,9 @@ func (t *producerTable) evict(keep int) {
 	}
 }
 
-// fairLevel returns how many pairs each owner may keep, so that all owners together keep at most total.
-func fairLevel(counts map[Owner]int, total int) int {
+// fairQuota returns the largest number of producer states that each user may keep, so that all users together keep at
+// most total. counts holds the number that each user has now.
+func fairQuota(counts map[Owner]int, total int) int {
 	return sort.Search(total, func(level int) bool {
 		kept := 0
 		for _, n := range counts {
@@ -118,7 +126,8 @@ func fairLevel(counts map[Owner]int, total int) int {
 	})
 }
 
-// forget calls selected for each pair outside of open transactions, in order, and forgets the pair if it returns true.
+// forget evicts the producer states for which selected returns true. It visits them in the order of t.all, and skips
+// those with an open transaction.
 func (t *producerTable) forget(selected func(*producer) bool) {
 	t.all = slices.DeleteFunc(t.all, func(p *producer) bool {
 		if t.transactions.open.find(p.pair) != nil || !selected(p) {
@@ -127,12 +136,12 @@ func (t *producerTable) forget(selected func(*producer) bool) {
 		delete(t.known, p.pair)
 		if position, issued := t.position(p.id); issued && !p.deleted() {
 			owner, partition := p.scopes()
-			t.raise(floor{owner, position + 1})
-			t.raise(floor{partition, position + 1})
+			t.raiseFloor(floor{owner, position + 1})
+			t.raiseFloor(floor{partition, position + 1})
 		}
 		return true
 	})
 }
 
-// floorBytes is the greatest length of a floor in a part.
+// floorBytes is the maximum size, in a checkpoint, of one bound on evicted producer ids: see [floor].
 const floorBytes = 11

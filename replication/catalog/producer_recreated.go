@@ -6,37 +6,45 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// A producer does not notice that its topic was deleted and created again, and continues with its next sequence number. So the
-// pairs of a deleted partition stay, under a key that its successor can compute.
+// A producer does not notice that its topic was deleted and created again, and continues with its next sequence number.
+// So the producer state of a deleted partition is kept, under a key that can be computed for the recreated partition
+// too.
 
-// slot returns a hash that a partition shares with the same partition of each later topic of that name.
-func slot(topic string, index int) uint32 { return batch.Checksum([]byte(topic)) + uint32(index) }
+// partitionNameHash hashes a topic's name and a partition's index in that topic. Unlike the partition's number, the
+// hash stays the same when the topic is deleted and created again.
+func partitionNameHash(topic string, index int) uint32 {
+	return batch.Checksum([]byte(topic)) + uint32(index)
+}
 
-// deletedPair returns the key of a producer's pair in the deleted partition with this slot.
-func deletedPair(id int64, slot uint32) pair { return pair{^id, slot} }
+// deletedPair returns the key under which a producer's state is kept after its partition was deleted. nameHash is that
+// partition's partitionNameHash. The id is inverted so that the key cannot equal one of an existing partition.
+func deletedPair(id int64, nameHash uint32) pair { return pair{^id, nameHash} }
 
-// deleted reports whether k is a result of deletedPair.
+// deleted reports whether k is the key of a producer's state in a deleted partition: see deletedPair.
 func (k pair) deleted() bool { return k.id < 0 }
 
-// markDeleted gives the pairs of deleted partitions their new keys. slots has the slots of these partitions.
-func (t *producerTable) markDeleted(slots map[uint32]uint32) {
+// markDeleted moves the producer state of deleted partitions to keys under which it can be found if their topic is
+// created again. nameHashes maps the number of each deleted partition to its partitionNameHash.
+func (t *producerTable) markDeleted(nameHashes map[uint32]uint32) {
 	for _, p := range t.all {
-		if slot, gone := slots[p.partition]; gone && !p.deleted() {
+		if nameHash, gone := nameHashes[p.partition]; gone && !p.deleted() {
 			delete(t.known, p.pair)
-			p.pair = deletedPair(p.id, slot)
+			p.pair = deletedPair(p.id, nameHash)
 			t.known[p.pair] = p
 		}
 	}
-	t.all = slices.DeleteFunc(t.all, func(p *producer) bool { return p.deleted() && t.known[p.pair] != p }) // of an earlier deletion
+	// Drop any state from an earlier deletion whose key has just been taken over.
+	t.all = slices.DeleteFunc(t.all, func(p *producer) bool { return p.deleted() && t.known[p.pair] != p })
 }
 
-// continuesDeleted reports whether a batch follows or repeats one of its producer's last batches in the partition's predecessor.
+// continuesDeleted reports whether a batch follows or repeats one of the last batches that its producer sent to the
+// same partition before the topic was deleted and created again.
 func (t *producerTable) continuesDeleted(partition uint32, h *batch.Header) bool {
-	topic, found := t.topics.with(partition, added)
+	topic, found := t.topics.topicOf(partition, added)
 	if !found {
 		return false
 	}
-	p := t.known[deletedPair(h.ProducerID, slot(topic.Name, slices.Index(topic.Partitions, partition)))]
+	p := t.known[deletedPair(h.ProducerID, partitionNameHash(topic.Name, slices.Index(topic.Partitions, partition)))]
 	if p == nil || p.epoch != h.ProducerEpoch {
 		return false
 	}

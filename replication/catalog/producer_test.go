@@ -14,7 +14,9 @@ import (
 )
 
 func header(id int64, epoch int16, sequence, count int32) *batch.Header {
-	return &batch.Header{ProducerID: id, ProducerEpoch: epoch, BaseSequence: sequence, Count: count, LastOffsetDelta: count - 1}
+	return &batch.Header{
+		ProducerID: id, ProducerEpoch: epoch, BaseSequence: sequence, Count: count, LastOffsetDelta: count - 1,
+	}
 }
 
 // producerLog is a catalog to which the test adds ids, and batches of producers.
@@ -38,7 +40,7 @@ func (p *producerLog) issue(o Owner) int64 {
 	index := p.Next()
 	applyControl(p.T, p.Catalog, p.producers.encodeID(12345))
 	p.Commit(index)
-	return o.Claim(p.Reader().Producers().ID(index))
+	return o.Bind(p.Reader().Producers().ID(index))
 }
 
 // has adds an entry with a batch, and returns its index.
@@ -67,7 +69,7 @@ func (p *producerLog) reloaded() *producerLog {
 	other.Reset(storage.Position{Index: p.Next() - 1, Offset: 1})
 	for first, last := true, false; !last; first = false {
 		var body []byte
-		body, last = p.Part(first, 1000)
+		body, last = p.CheckpointPart(first, 1000)
 		applyControl(p.T, p.Catalog, body)
 		applyControl(p.T, other, body)
 	}
@@ -86,10 +88,13 @@ func TestCheckProducer(t *testing.T) {
 	for range 2 { // before the commit, and after it
 		p.check("duplicate of offset 100 in entry 4", 0, header(id, 0, 70, 3))
 		p.check("new", 0, header(id, 0, 73, 1))
-		for _, h := range []*batch.Header{header(id, 0, 74, 1), header(id, 0, 70, 2), header(id, 0, 72, 3), header(id, 0, 68, 4)} {
+		for _, h := range []*batch.Header{
+			header(id, 0, 74, 1), header(id, 0, 70, 2), header(id, 0, 72, 3), header(id, 0, 68, 4),
+		} {
 			p.check("an earlier batch of the producer is missing, or the batch was sent before with other records (next sequence: 73)", 0, h)
 		}
-		p.check("the batch is too old to tell whether it is a duplicate; it may be in the log (next sequence: 73)", 0, header(id, 0, 68, 2))
+		p.check("the batch is too old to tell whether it is a duplicate; it may be in the log (next sequence: 73)", 0,
+			header(id, 0, 68, 2))
 		p.Commit(4)
 	}
 	p.check("new", 0, header(other, 0, 0, 1))

@@ -1,11 +1,14 @@
 package catalog
 
-// Proposal is a request for a control entry. The table that owns the entry has its constructor, such as [MoveStarts] or [RecordObject].
+// Proposal asks the leader to append a control entry, that is, a change of metadata. Functions such as [MoveStarts] and
+// [RecordObject] create proposals.
 // Package core appends any proposal without knowing what it is for.
 type Proposal struct {
-	// Conditional says that earlier entries can make it invalid. The leader must add all proposed entries before [Catalog.Encode].
+	// Conditional means that earlier entries can invalidate the proposal, so the leader must add all entries that it
+	// has proposed so far before it calls [Catalog.Encode].
 	Conditional bool
-	// NeedsSpace says that it must be refused while the disks are full. Entries that help to remove records need no space.
+	// NeedsSpace means that the proposal is refused while the disks are full. It is false for entries that help to
+	// remove records.
 	NeedsSpace bool
 	// Term, unless it is nil, is the only term in which a leader may append it.
 	Term *uint64
@@ -25,8 +28,8 @@ type Leader struct {
 	Incarnation uint64
 }
 
-// Encode returns the body of the control entry for a proposal, or nil if the proposal is empty. The proposal's constructor
-// describes the errors. Encode does not change the catalog.
+// Encode returns the body of the control entry for a proposal, or nil if the proposal is empty. The proposal's
+// constructor describes the errors. Encode does not change the catalog.
 func (c *Catalog) Encode(p *Proposal, l Leader) ([]byte, error) {
 	if p.encode == nil {
 		return nil, p.Err

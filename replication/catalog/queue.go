@@ -3,8 +3,9 @@ package catalog
 // maxIdleQueue is the capacity that an empty queue keeps.
 const maxIdleQueue = 1 << 14
 
-// queue has items of entries that were added to the log, but are not committed yet. The items have consecutive numbers,
-// from 1 on.
+// queue is a FIFO queue for the effects of uncommitted log entries: a commit pops items from the front, and a
+// truncation pops them from the back. Items are numbered consecutively from 1, and keep their numbers when others are
+// popped.
 type queue[T any] struct {
 	items  []T
 	head   int    // position of the first item in items
@@ -49,6 +50,7 @@ func (q *queue[T]) popLast() {
 	q.trim()
 }
 
+// trim rewinds an empty queue to the start of its buffer, and frees the buffer if it is large.
 func (q *queue[T]) trim() {
 	if q.head < len(q.items) {
 		return

@@ -2,8 +2,9 @@ package catalog
 
 import "github.com/zue-log/zue/replication/watermark"
 
-// Reader shows the committed state of a [Catalog], and cannot change it. It is safe for concurrent use, and so are the readers of single
-// tables that it returns. Each call sees all tables after the same entry, but the catalog may advance between two calls.
+// Reader shows the committed state of a [Catalog], and cannot change it. It is safe for concurrent use, and so are the
+// readers of single tables that it returns. Each call sees all tables after the same entry, but the catalog may advance
+// between two calls.
 type Reader struct{ *tables }
 
 // Clock returns the reader for the ages of entries.
@@ -21,13 +22,14 @@ func (r *Reader) Transactions() TransactionReader { return TransactionReader{r.t
 // Producers returns the reader for idempotent producers.
 func (r *Reader) Producers() ProducerReader { return ProducerReader{r.tables} }
 
-// Watermarks returns what the committed entries say about the removal of records.
+// Watermarks returns the entry indexes that limit which records this node may remove, as of the last committed entry.
 func (r *Reader) Watermarks() watermark.View {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	return r.watermarks()
 }
 
+// watermarks collects the committed entry indexes that limit the removal of records. The caller holds the lock.
 func (s *tables) watermarks() watermark.View {
 	return watermark.View{
 		Limits:    s.clock.state.committed.limits,
@@ -38,17 +40,17 @@ func (s *tables) watermarks() watermark.View {
 	}
 }
 
-// Durable returns the last argument of [Catalog.SetDurable].
+// Durable returns the cleaning progress that the node has saved in its state file: see [Catalog.SetDurable].
 func (r *Reader) Durable() watermark.State {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	return r.durable
 }
 
-// Topic is a topic. A record's key chooses one of its partitions.
+// Topic is a topic's name and its partitions.
 type Topic struct {
 	Name       string
-	Partitions []uint32 // numbers of the partitions in the log; do not modify them
+	Partitions []uint32 // the cluster-wide number of each partition; do not modify the slice
 }
 
 // Lookup returns a topic. While the catalog is incomplete, it may not find a topic that exists: see [Reader.Complete].
@@ -59,14 +61,14 @@ func (r *Reader) Lookup(name string) (Topic, bool) {
 	if !found {
 		return Topic{}, false
 	}
-	return Topic{name, r.topics.numbers(first, applied)}, true
+	return Topic{name, r.topics.partitionsOf(first, applied)}, true
 }
 
 // TopicOf is like [Reader.Lookup] for the topic of a partition.
 func (r *Reader) TopicOf(partition uint32) (Topic, bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	return r.topics.with(partition, applied)
+	return r.topics.topicOf(partition, applied)
 }
 
 // List returns at most limit topics whose names are greater than after, sorted by name in byte order. Its cost depends
@@ -77,7 +79,7 @@ func (r *Reader) List(after string, limit int) []Topic {
 	var topics []Topic
 	for i := r.topics.after(after); i < len(r.topics.sorted) && len(topics) < limit; i++ {
 		if first := r.topics.sorted[i].first; r.topics.get(first, applied) != nil {
-			topics = append(topics, Topic{string(r.topics.name(i)), r.topics.numbers(first, applied)})
+			topics = append(topics, Topic{string(r.topics.name(i)), r.topics.partitionsOf(first, applied)})
 		}
 	}
 	return topics
@@ -100,8 +102,8 @@ func (r *Reader) TopicsVersion() uint64 {
 	return uint64(s.nextPartition) + deleted
 }
 
-// Usage returns the usage of a partition. The error wraps [ErrUnknown] if the partition does not exist, or
-// [ErrIncomplete] if it may exist, but the catalog is incomplete.
+// Usage returns the offsets and cumulative size of a partition. The error wraps [ErrUnknown] if the partition does not
+// exist, or [ErrIncomplete] if it may exist, but the catalog is still loading.
 func (r *Reader) Usage(partition uint32) (Usage, error) {
 	v, err := r.View(partition)
 	return v.Usage, err

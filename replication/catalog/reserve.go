@@ -1,6 +1,6 @@
 package catalog
 
-// End returns the offset of the next batch in a partition, behind all batches that were added or reserved. The error
+// End returns the offset that a partition's next batch will get, counting uncommitted and reserved offsets. The error
 // wraps [ErrUnknown] if the partition does not exist, or if the deletion of its topic is in flight.
 func (c *Catalog) End(partition uint32) (uint64, error) {
 	p := c.topics.get(partition, added)
@@ -22,9 +22,9 @@ func (c *Catalog) SettingsIndex() uint64 {
 	return c.topics.summary.added().alteredAt
 }
 
-// Reserve reserves count offsets for a batch that the leader is about to append, and for a gap before it. It returns the first
-// one. The partition must exist: see [Catalog.End]. The reservation ends when the batch was added, or with
-// [Catalog.ForgetReserved].
+// Reserve reserves the next count offsets of a partition for a batch that the leader is about to append, and returns
+// the first one. count includes any offsets that the batch skips. The partition must exist: see [Catalog.End]. The
+// reservation ends when the batch is added, or with [Catalog.ForgetReserved].
 func (c *Catalog) Reserve(partition uint32, count uint64) (first uint64) {
 	first, err := c.End(partition)
 	if err == nil {
@@ -33,8 +33,8 @@ func (c *Catalog) Reserve(partition uint32, count uint64) (first uint64) {
 	return first
 }
 
-// ForgetReserved ends all reservations, and forgets a change in flight. Call it when leadership was lost, or when a
-// write failed.
+// ForgetReserved releases the offsets reserved for proposed batches, and discards a proposed topic change. Call it when
+// the node has lost its leadership, or when a write has failed.
 func (c *Catalog) ForgetReserved() {
 	clear(c.topics.reserved)
 	c.topics.forgetChange()

@@ -11,15 +11,15 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// Salvager builds the catalog of a log that has lost entries, from the remaining entries. The lost ones may have created
-// partitions and added records. So it skips enough numbers and offsets that none is used twice.
+// Salvager builds the catalog of a damaged log from the entries that remain. The lost entries may have created
+// partitions and appended records, so it skips enough partition numbers and offsets that none is used twice.
 type Salvager struct {
-	c        *Catalog
-	complete bool   // the catalog was complete when the first entries were lost
-	hurt     bool   // entries were lost
-	lost     uint64 // number of records that were lost so far
-	// known has lost as it was at the last batch of each partition, since the first loss.
-	known map[uint32]uint64
+	c              *Catalog
+	complete       bool   // the catalog was complete when the first entries were lost
+	hasLostEntries bool   // entries were lost
+	lost           uint64 // number of records that were lost so far
+	// lostAtLastBatch has, for each partition with a batch since the first loss, the value of lost at its last batch.
+	lostAtLastBatch map[uint32]uint64
 	// unknown are partitions with batches whose topics are unknown.
 	unknown map[uint32]*Usage
 	holes   []Hole
@@ -34,15 +34,21 @@ type Hole struct {
 	First, End uint64
 }
 
-// NewSalvager returns a Salvager that continues with c, whose entries must all be committed. The caller must not use c until Finish.
+// NewSalvager returns a Salvager that continues with c, whose entries must all be committed. The caller must not use c
+// until Finish.
 func NewSalvager(c *Catalog) *Salvager {
-	return &Salvager{c: c, known: map[uint32]uint64{}, unknown: map[uint32]*Usage{}, withMarkers: map[uint32]bool{}}
+	return &Salvager{
+		c:               c,
+		lostAtLastBatch: map[uint32]uint64{},
+		unknown:         map[uint32]*Usage{},
+		withMarkers:     map[uint32]bool{},
+	}
 }
 
-// Lose is called before Add if the entries before the next one are lost, and with them this many records.
+// Lose records that entries with this many records are missing before the entry that is passed to Add next.
 func (s *Salvager) Lose(records uint64) {
-	if !s.hurt {
-		s.hurt, s.complete = true, s.c.log.complete()
+	if !s.hasLostEntries {
+		s.hasLostEntries, s.complete = true, s.c.log.complete()
 		s.c.log.state.committed.complete = false // so that it accepts changes after lost ones
 	}
 	s.lost += records
@@ -52,8 +58,9 @@ func (s *Salvager) Lose(records uint64) {
 	}
 }
 
-// Tear is called after Lose if the lost entries had records. It marks the transactions that may have lost a batch or a marker: all open
-// ones, unless the only lost entry is known. Its table must be right, but its batches may be damaged.
+// Tear marks the open transactions that may have lost a batch or a marker, so that they count as aborted. Call it after
+// Lose if the lost entries had records. If lost is nil, all open transactions are affected. Otherwise it is the only
+// lost entry, whose partition table must be intact, although its batches may be damaged.
 func (s *Salvager) Tear(lost *storage.Entry) {
 	open := &s.c.transactions.open
 	all, producers := lost == nil, map[int64]bool{}
@@ -73,13 +80,13 @@ func (s *Salvager) Tear(lost *storage.Entry) {
 	}
 }
 
-// Correct takes the transactions from a complete catalog of the same entries.
+// Correct replaces the salvaged state of transactions with that in exact, a complete catalog of the same entries.
 func (s *Salvager) Correct(exact *Catalog) {
 	s.c.transactions.restore(exact.transactions.state())
 	s.torn = nil
 }
 
-// noteTorn remembers a transaction if it is torn.
+// noteTorn adds t, which may be nil, to the transactions to report if it may have lost entries.
 func (s *Salvager) noteTorn(t *openTransaction) {
 	if t != nil && t.torn && !slices.Contains(s.torn, t) {
 		s.torn = append(s.torn, t)
@@ -96,7 +103,7 @@ func (s *Salvager) Torn() (torn []Transaction) {
 	return torn
 }
 
-// Add adds the next entry that remains. It ignores an entry that contradicts the ones before it.
+// Add adds the next surviving entry of the damaged log. It ignores an entry that contradicts the ones before it.
 func (s *Salvager) Add(e *storage.Entry) {
 	c := s.c
 	c.log.next = e.Index
@@ -106,13 +113,14 @@ func (s *Salvager) Add(e *storage.Entry) {
 		}
 	}
 	switch {
-	case s.hurt && e.Kind != storage.KindControl:
+	case s.hasLostEntries && e.Kind != storage.KindControl:
 		for row, body := range e.Batches() {
 			s.addBatch(e, &row, body)
 		}
-	case s.hurt && len(e.Body) > 0 && e.Body[0] == controlPart: // it would have to agree with the catalog
+	case s.hasLostEntries && len(e.Body) > 0 && e.Body[0] == controlPart:
+		// Skip checkpoints: Catalog.Add would require them to agree with a catalog that has missed entries.
 	default:
-		if err := c.Add(e, e.Offset); err != nil && !s.hurt {
+		if err := c.Add(e, e.Offset); err != nil && !s.hasLostEntries {
 			s.Lose(0)
 			s.Add(e)
 			return
@@ -122,12 +130,14 @@ func (s *Salvager) Add(e *storage.Entry) {
 	c.Commit(e.Index)
 }
 
-// addBatch adds a batch after the first loss.
+// addBatch accounts for a batch that follows lost entries. Unlike [Catalog.Add], it accepts unknown partitions, and
+// records skipped offsets as holes.
 func (s *Salvager) addBatch(e *storage.Entry, r *batch.Row, body []byte) {
 	c := s.c
 	end := r.Offset + uint64(r.Count)
-	importedGap := s.known[r.Partition] == s.lost && c.topics.policies.policy(r.Partition).Importing
-	s.known[r.Partition] = s.lost
+	// An import may skip offsets, so a gap is no hole if nothing was lost since the partition's previous batch.
+	importedGap := s.lostAtLastBatch[r.Partition] == s.lost && c.topics.policies.policy(r.Partition).Importing
+	s.lostAtLastBatch[r.Partition] = s.lost
 	if len(body) >= batch.HeaderSize && s.track(e, r, body) {
 		c.transactions.commitEvents(e.Index)
 		s.noteTorn(c.transactions.open.byProducer[batch.ProducerID(body)])
@@ -148,7 +158,8 @@ func (s *Salvager) addBatch(e *storage.Entry, r *batch.Row, body []byte) {
 	u.End, u.Bytes = max(u.End, end), u.Bytes+uint64(r.Length)
 }
 
-// track adds a batch to the producers and the transactions. It returns false if the batch has nothing for them, or is malformed.
+// track updates the state of producers and transactions with a batch. It returns false if the batch affects neither, or
+// is malformed.
 func (s *Salvager) track(from *storage.Entry, r *batch.Row, body []byte) bool {
 	e := &entry{Index: from.Index, offset: from.Offset}
 	if !isTracked(body) || e.track(*r, body) != nil {
@@ -157,12 +168,12 @@ func (s *Salvager) track(from *storage.Entry, r *batch.Row, body []byte) bool {
 	return errors.Join(s.c.transactions.add(e), s.c.producers.add(e)) == nil
 }
 
-// Finish makes the catalog complete. next is the index of the next entry. ends are the ends of the last batches of all
-// partitions that still have any. Partitions whose topics are unknown get topics with names such as "recovered-17", which
-// Finish returns. It also returns the holes that it has found.
+// Finish completes the salvaged catalog. next is the index of the next entry, and ends has the end offset of each
+// partition that still has batches. A partition whose topic is unknown gets a new topic with a name such as
+// "recovered-17". Finish returns these names, and the ranges of offsets that it has found to be lost.
 func (s *Salvager) Finish(next uint64, ends map[uint32]uint64) (unnamed []string, holes []Hole) {
 	c := s.c
-	if !s.hurt {
+	if !s.hasLostEntries {
 		s.Lose(0)
 	}
 	last := &entry{Index: next - 1} // stands for an entry that creates the missing topics
@@ -179,7 +190,7 @@ func (s *Salvager) Finish(next uint64, ends map[uint32]uint64) (unnamed []string
 	}
 	summary.nextPartition += MaxPartitions // lost entries may have created some
 	c.topics.visit(func(n uint32, p *partition) {
-		p.end += s.lost - s.known[n]
+		p.end += s.lost - s.lostAtLastBatch[n]
 		p.applied.end = p.end
 	})
 	edit := c.topics.edits.push(last, topicEdit{})
@@ -191,7 +202,7 @@ func (s *Salvager) Finish(next uint64, ends map[uint32]uint64) (unnamed []string
 			unnamed = append(unnamed, name)
 		}
 		u := *s.unknown[n]
-		u.End += s.lost - s.known[n]
+		u.End += s.lost - s.lostAtLastBatch[n]
 		if err := c.topics.createPartitions(summary, edit, []uint32{n}, []Usage{u}); err == nil {
 			created = append(created, Topic{name, []uint32{n}})
 		}
@@ -205,7 +216,8 @@ func (s *Salvager) Finish(next uint64, ends map[uint32]uint64) (unnamed []string
 	return unnamed, s.holes
 }
 
-// adoptObjects lets each partition whose topic is unknown start at its first object. It skips the objects that a sweep has found dead.
+// adoptObjects keeps the tiered records of partitions whose topic was lost, by setting their log start offsets to their
+// first tiered objects. It skips the objects that garbage collection has found expired.
 func (s *Salvager) adoptObjects(summary *topicSummary) {
 	c := s.c
 	for _, n := range slices.Sorted(maps.Keys(c.objects.byPartition)) {
@@ -221,7 +233,7 @@ func (s *Salvager) adoptObjects(summary *topicSummary) {
 		if u == nil {
 			u = &Usage{}
 		}
-		if _, hasBatches := s.known[n]; hasBatches && u.Start < l[first].First {
+		if _, hasBatches := s.lostAtLastBatch[n]; hasBatches && u.Start < l[first].First {
 			s.holes = append(s.holes, Hole{n, u.Start, l[first].First})
 		}
 		u.Start, u.End = l[first].First, max(u.End, l.End())

@@ -118,7 +118,8 @@ func TestSalvageKeepsRecordsOfLostTopic(t *testing.T) {
 	require.EqualValues(t, 12+MaxPartitions, c.Partitions[0], "a lost entry may have created partitions")
 }
 
-// The files still have batches of a deleted topic. Only a catalog that has never been complete must take them for those of a lost topic.
+// The files still have batches of a deleted topic. Only a catalog that has never been complete must take them for those
+// of a lost topic.
 func TestSalvageDoesNotReviveDeletedTopic(t *testing.T) {
 	o := newOriginal(t)
 	o.change(Create, "a", 1)
@@ -151,7 +152,8 @@ func TestSalvageKeepsTieredRecordsOfLostTopic(t *testing.T) {
 	require.Len(t, liveIDs(t, s.c), 2)
 }
 
-// A transaction that may have lost a batch counts as aborted, even if its commit has survived. The operator is told which ones.
+// A transaction that may have lost a batch counts as aborted, even if its commit has survived. The operator is told
+// which ones.
 func TestSalvageAbortsTornTransactions(t *testing.T) {
 	o := newOriginal(t)
 	o.change(Create, "a", 3)
@@ -183,7 +185,8 @@ func TestSalvageAbortsTornTransactions(t *testing.T) {
 		require.Equal(t, test.torn, torn, name)
 		test.salvager.Finish(o.c.Next(), nil)
 		for producer := int64(1); producer <= 3; producer++ {
-			aborted, err := test.salvager.c.Reader().LogView().Aborted(uint32(producer), 0, transactionalBatch(producer))
+			aborted, err := test.salvager.c.Reader().LogView().Aborted(uint32(producer), 0,
+				transactionalBatch(producer))
 			require.NoError(t, err)
 			require.Equal(t, slices.Contains(torn, producer), aborted, name)
 		}

@@ -19,7 +19,7 @@ import (
 func TestScripts(t *testing.T) {
 	script.Run(t, func(t *testing.T) script.Commands {
 		s := &scripted{t: t, c: New(20, DefaultPolicy)}
-		s.c.ReserveSpaceFor([]string{"__reserved"})
+		s.c.SetReservedTopics([]string{"__reserved"})
 		return s.commands()
 	})
 }
@@ -46,14 +46,14 @@ func (s *scripted) commands() script.Commands {
 		"append":  func(a args) any { appendTo(s.t, s.c, partition(a)); return s.commit() },
 		"gap":     func(a args) any { return describe(nil, addAt(s.c, a.Number(0))) }, // appends to partition 1 at an offset
 		"trim":    func(a args) any { return s.propose(MoveStarts(0, Start{partition(a), a.Number(1)})) },
-		"sweep":   func(a args) any { return s.propose(CollectGarbage(a.Number(0))) },
+		"gc":      func(a args) any { return s.propose(CollectGarbage(a.Number(0))) },
 		"object": func(a args) any { // partition, first offset, end
 			o := objectOf(partition(a), a.Number(1), a.Number(2))
 			s.objects = append(s.objects, o.TieredID)
 			return s.propose(RecordObject(*o))
 		},
 		"part": func(a args) any { // "first" or "next"
-			body, _ := s.c.Part(a.Word(0) == "first", 1000)
+			body, _ := s.c.CheckpointPart(a.Word(0) == "first", 1000)
 			return s.add(body, nil)
 		},
 
@@ -69,7 +69,7 @@ func (s *scripted) commands() script.Commands {
 		// These only ask.
 		"last-index": func(args) any { return s.c.Next() - 1 },
 		"settings":   func(a args) any { return s.settings(a.Word(0)) },
-		"namesake":   func(a args) any { return cmp.Or(s.c.Reader().Namesake(a.Word(0)), "none") },
+		"collision":  func(a args) any { return cmp.Or(s.c.Reader().CollidingTopic(a.Word(0)), "none") },
 		"imports":    func(args) any { return s.imports() },
 		"may-import": func(a args) any { return describe("yes", s.c.CheckImported(partition(a))) },
 		"objects":    func(args) any { return s.describeObjects() },
@@ -78,7 +78,7 @@ func (s *scripted) commands() script.Commands {
 			return describe(len(live), err)
 		},
 		"unknown":     func(a args) any { return describe(s.c.Reader().Objects().Unknown(s.objects, a.Number(0))) },
-		"needs-sweep": func(a args) any { return s.c.Reader().Objects().NeedsGarbageCollection(a.Number(0)) },
+		"needs-gc":    func(a args) any { return s.c.Reader().Objects().NeedsGarbageCollection(a.Number(0)) },
 		"stored-from": func(a args) any { _, first, _ := s.c.Reader().Stored(partition(a)); return first },
 		"covers-log":  func(args) any { return s.c.Reader().CoversLog() },
 	}
@@ -100,7 +100,8 @@ func describe(result any, err error) any {
 	return err
 }
 
-// change changes a topic. A word is "import", or changes a setting: name=value, name+=value, name-=value, or name! to remove it.
+// change changes a topic. A word is "import", or changes a setting: name=value, name+=value, name-=value, or name! to
+// remove it.
 func (s *scripted) change(ch Change, topic string, words []string) any {
 	ch.Name = topic
 	for _, word := range words {

@@ -9,11 +9,12 @@ import (
 	"strings"
 )
 
-// Setting is a setting of a topic, with the name and the values that it has in Kafka 4.4. A topic without a setting has the
-// default. The log has the numbers of settings, so they never change.
+// Setting identifies a topic config. Names and allowed values are those of Kafka 4.4. The numbers are stored in the
+// log, so they must never change.
 type Setting uint8
 
-// The settings that have a name in the code. All but MinInSyncReplicas make up a [Policy]. Others are only stored.
+// The settings that the code refers to. All but MinInSyncReplicas make up a [Policy]. Kafka's other settings are
+// stored, but have no effect.
 const (
 	RetentionMillis Setting = iota + 1
 	RetentionBytes
@@ -39,7 +40,8 @@ const (
 // NumSettings is the number of settings. The first one is 1.
 const NumSettings = 37
 
-// The state of an import and the history of compaction are stored like settings, but no client can name them.
+// Hidden settings, which clients can neither see nor set. They store the state of a topic's import from Kafka, and its
+// [watermark.History].
 const (
 	importSource Setting = NumSettings + 1 + iota
 	importEnd
@@ -71,9 +73,10 @@ type settingInfo struct {
 	kind     ValueType
 	initial  string   // Kafka's default
 	min, max int64    // of an integer
-	words    []string // of a word, or of a list; without words, a list has replicas, and any word is allowed
+	words    []string // allowed values or list elements; if nil, a List holds replicas, and a Word may be any word
 }
 
+// forever is math.MaxInt64 as text, which Kafka uses as the default of settings without a limit.
 const forever = "9223372036854775807"
 
 func int32Setting(name, initial string, least, most int64) settingInfo {
@@ -89,13 +92,17 @@ func booleanSetting(name string) settingInfo {
 }
 
 var settingInfos = [lastSetting + 1]settingInfo{
-	RetentionMillis:             int64Setting("retention.ms", "604800000", -1),
-	RetentionBytes:              int64Setting("retention.bytes", "-1", math.MinInt64),
-	CleanupPolicy:               {name: "cleanup.policy", kind: List, initial: "delete", words: []string{"delete", "compact"}},
-	DeleteRetentionMillis:       int64Setting("delete.retention.ms", "86400000", 0),
-	MinCompactionLagMillis:      int64Setting("min.compaction.lag.ms", "0", 0),
-	MaxMessageBytes:             int32Setting("max.message.bytes", "1048588", 0, math.MaxInt32),
-	TimestampType:               {name: "message.timestamp.type", kind: Word, initial: "CreateTime", words: []string{"CreateTime", logAppendTime}},
+	RetentionMillis: int64Setting("retention.ms", "604800000", -1),
+	RetentionBytes:  int64Setting("retention.bytes", "-1", math.MinInt64),
+	CleanupPolicy: {
+		name: "cleanup.policy", kind: List, initial: "delete", words: []string{"delete", "compact"},
+	},
+	DeleteRetentionMillis:  int64Setting("delete.retention.ms", "86400000", 0),
+	MinCompactionLagMillis: int64Setting("min.compaction.lag.ms", "0", 0),
+	MaxMessageBytes:        int32Setting("max.message.bytes", "1048588", 0, math.MaxInt32),
+	TimestampType: {
+		name: "message.timestamp.type", kind: Word, initial: "CreateTime", words: []string{"CreateTime", logAppendTime},
+	},
 	TimestampBeforeMillis:       int64Setting("message.timestamp.before.max.ms", forever, 0),
 	TimestampAfterMillis:        int64Setting("message.timestamp.after.max.ms", "3600000", 0),
 	MaxDecompressedMessageBytes: int32Setting("max.decompressed.message.bytes", "2147483639", 1, maxRecordBytes),
@@ -109,7 +116,10 @@ var settingInfos = [lastSetting + 1]settingInfo{
 	RemoteCopyDisable:           booleanSetting("remote.log.copy.disable"),
 	RemoteDeleteOnDisable:       booleanSetting("remote.log.delete.on.disable"),
 
-	14: {name: "compression.type", kind: Word, initial: "producer", words: []string{"producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"}},
+	14: {
+		name: "compression.type", kind: Word, initial: "producer",
+		words: []string{"producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"},
+	},
 	15: int32Setting("compression.gzip.level", "-1", 1, 9),
 	16: int32Setting("compression.lz4.level", "9", 1, 17),
 	17: int32Setting("compression.zstd.level", "3", -131072, 22),
@@ -142,10 +152,12 @@ const (
 
 // FindSetting returns the setting with a name. The error wraps [ErrSetting].
 func FindSetting(name string) (Setting, error) {
-	if i := slices.IndexFunc(settingInfos[1:importSource], func(info settingInfo) bool { return info.name == name }); i >= 0 {
+	public := settingInfos[1:importSource]
+	if i := slices.IndexFunc(public, func(info settingInfo) bool { return info.name == name }); i >= 0 {
 		return Setting(i + 1), nil
 	}
-	return 0, settingError(fmt.Sprintf("unknown setting %.100q: topics have the settings of Kafka 4.4, such as retention.ms and cleanup.policy", name))
+	return 0, settingError(fmt.Sprintf(
+		"unknown setting %.100q: topics have the settings of Kafka 4.4, such as retention.ms and cleanup.policy", name))
 }
 
 // valid reports whether the setting exists.
@@ -180,7 +192,7 @@ type settingError string
 func (e settingError) Error() string { return string(e) }
 func (e settingError) Unwrap() error { return ErrSetting }
 
-// normalize checks a value as Kafka does, and returns it as Kafka describes it.
+// normalize validates a value as Kafka does, and returns it in the form that Kafka's DescribeConfigs would.
 func (s Setting) normalize(value string) (string, error) {
 	info := &settingInfos[s]
 	normal, ok := info.parse(trim(value))
@@ -211,10 +223,11 @@ func (info *settingInfo) parse(value string) (normal string, ok bool) {
 	}
 	n, err := strconv.ParseInt(value, 10, 64)
 	normal = strconv.FormatInt(n, 10)
-	return normal, err == nil && (info.min <= n && n <= info.max || normal == info.initial) // gzip's default level is outside its range
+	// The default is always allowed, because gzip's default level is outside its range.
+	return normal, err == nil && (info.min <= n && n <= info.max || normal == info.initial)
 }
 
-// parseRatio reads and writes a number as Java does.
+// parseRatio parses a number from 0 to 1, and returns it formatted as Java would print it.
 func parseRatio(value string) (normal string, ok bool) {
 	if last := len(value) - 1; last > 0 && strings.IndexByte("fFdD", value[last]) >= 0 {
 		value = value[:last]
@@ -239,6 +252,7 @@ var (
 	anyWord     = regexp.MustCompile(`^[!-~]+$`)
 )
 
+// parseList returns the normal form of a comma-separated value, and whether the value is valid.
 func (info *settingInfo) parseList(value string) (normal string, ok bool) {
 	var list []string
 	for element := range strings.SplitSeq(value, ",") {
@@ -274,11 +288,11 @@ func (info *settingInfo) allowed() string {
 	case info.kind == List:
 		return "delete, compact or compact,delete"
 	case strings.HasPrefix(info.name, "retention."):
-		return "a number from 0 on, or -1 for no limit"
+		return "a number of at least 0, or -1 for no limit"
 	case info.max < math.MaxInt64:
 		return fmt.Sprintf("a number from %d to %d", info.min, info.max)
 	}
-	return fmt.Sprintf("a number from %d on", info.min)
+	return fmt.Sprintf("a number of at least %d", info.min)
 }
 
 // SettingOp says what a change does with the value of a setting.
@@ -288,7 +302,7 @@ type SettingOp uint8
 const (
 	Set      SettingOp = iota
 	Unset              // the topic has the default again; the value is ignored
-	Append             // adds the elements that a list lacks
+	Append             // adds elements to a list, unless it already has them
 	Subtract           // removes elements from a list
 )
 
@@ -310,14 +324,15 @@ func (v SettingValue) Normalize() (_ SettingValue, err error) {
 	case v.Op == Unset:
 		v.Value = ""
 	case v.Setting.Type() != List:
-		err = settingError(fmt.Sprintf("%s is no list: it can only be set or removed", v.Setting))
+		err = settingError(fmt.Sprintf("%s is not a list: it can only be set or removed", v.Setting))
 	case len(v.Value) > MaxValue:
-		err = settingError(fmt.Sprintf("the change of %s has %d bytes: must have at most %d", v.Setting, len(v.Value), MaxValue))
+		err = settingError(fmt.Sprintf("the change of %s has %d bytes: must have at most %d",
+			v.Setting, len(v.Value), MaxValue))
 	}
 	return v, err
 }
 
-// edit returns the change that sets a list to the result of v, an [Append] or a [Subtract].
+// edit applies v, an [Append] or a [Subtract], to the comma-separated list old, and returns the result as a [Set].
 func (v SettingValue) edit(old string) (SettingValue, error) {
 	list := strings.FieldsFunc(old, func(r rune) bool { return r == ',' })
 	for element := range strings.SplitSeq(strings.TrimRight(v.Value, ","), ",") {

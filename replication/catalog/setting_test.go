@@ -35,13 +35,13 @@ func TestNormalize(t *testing.T) {
 		{"compression.gzip.level", "-1", "-1", ""},
 		{replicas, "0:1, 0:2", "0:1,0:2", ""},
 		{replicas, "*", "*", ""},
-		{"retention.ms", "-2", "", "retention.ms=-2: must be a number from 0 on, or -1 for no limit"},
-		{"retention.ms", "7d", "", "retention.ms=7d: must be a number from 0 on, or -1 for no limit"},
+		{"retention.ms", "-2", "", "retention.ms=-2: must be a number of at least 0, or -1 for no limit"},
+		{"retention.ms", "7d", "", "retention.ms=7d: must be a number of at least 0, or -1 for no limit"},
 		{"cleanup.policy", "delete,", "", "cleanup.policy=delete,: must be delete, compact or compact,delete"},
-		{"delete.retention.ms", "-1", "", "delete.retention.ms=-1: must be a number from 0 on"},
+		{"delete.retention.ms", "-1", "", "delete.retention.ms=-1: must be a number of at least 0"},
 		{"max.message.bytes", "2147483648", "", "max.message.bytes=2147483648: must be a number from 0 to 2147483647"},
 		{"compression.gzip.level", "0", "", "compression.gzip.level=0: must be a number from 1 to 9"},
-		{"max.compaction.lag.ms", "0", "", "max.compaction.lag.ms=0: must be a number from 1 on"},
+		{"max.compaction.lag.ms", "0", "", "max.compaction.lag.ms=0: must be a number of at least 1"},
 		{"remote.storage.enable", "TRUE", "true", ""},
 		{replicas, "*,0:1", "", replicas + "=*,0:1: must be *, or a list such as 0:1,0:2 of partitions and nodes"},
 		{replicas, strings.Repeat("0:1,", 30), "", replicas + " has 120 bytes: must have at most 100"},
@@ -66,7 +66,9 @@ func TestLargestSettings(t *testing.T) {
 	var all []SettingValue
 	for s := Setting(1); s <= NumSettings; s++ {
 		longest := s.KafkaDefault()
-		for _, value := range []string{forever, "2147483639", "1.2345678901234567E-300", strings.Repeat("0:1,", MaxValue/4)} {
+		for _, value := range []string{
+			forever, "2147483639", "1.2345678901234567E-300", strings.Repeat("0:1,", MaxValue/4),
+		} {
 			if v, err := set(s, value).Normalize(); err == nil && len(v.Value) > len(longest) {
 				longest = v.Value
 			}
@@ -80,7 +82,7 @@ func TestLargestSettings(t *testing.T) {
 	change(t, c, changeOf(Create, name, 2, all))
 	change(t, c, changeOf(Grow, name, 3, nil))
 	require.Equal(t, len(settingsOf(all...).encoded), c.topics.policies.bytes)
-	body, _ := c.Part(true, 1<<20)
+	body, _ := c.CheckpointPart(true, 1<<20)
 	p, err := parsePart(body)
 	require.NoError(t, err)
 	require.Equal(t, all, slices.Collect(p.topics[1].settings.all()))
@@ -92,7 +94,8 @@ func TestAlter(t *testing.T) {
 	defaults := DefaultPolicy
 	defaults.RetentionBytes = 90
 	c := New(20, defaults)
-	change(t, c, changeOf(Create, "a", 1, []SettingValue{set(RetentionMillis, "5"), unset(RetentionBytes)}), changeOf(Create, "b", 1, nil))
+	change(t, c, changeOf(Create, "a", 1, []SettingValue{set(RetentionMillis, "5"), unset(RetentionBytes)}),
+		changeOf(Create, "b", 1, nil))
 	for _, test := range []struct {
 		changes []SettingValue
 		text    string // of the error
@@ -100,9 +103,11 @@ func TestAlter(t *testing.T) {
 		{nil, ""},
 		{[]SettingValue{set(RetentionMillis, "05"), unset(CleanupPolicy)}, ""},
 		{[]SettingValue{set(RetentionMillis, "5"), set(RetentionMillis, "6")}, "retention.ms occurs twice"},
-		{[]SettingValue{set(RetentionMillis, "-5")}, "retention.ms=-5: must be a number from 0 on, or -1 for no limit"},
-		{[]SettingValue{{CleanupPolicy, "other", Append}}, "cleanup.policy=delete,other: must be delete, compact or compact,delete"},
-		{[]SettingValue{{RetentionMillis, "5", Subtract}}, "retention.ms is no list: it can only be set or removed"},
+		{[]SettingValue{set(RetentionMillis, "-5")},
+			"retention.ms=-5: must be a number of at least 0, or -1 for no limit"},
+		{[]SettingValue{{CleanupPolicy, "other", Append}},
+			"cleanup.policy=delete,other: must be delete, compact or compact,delete"},
+		{[]SettingValue{{RetentionMillis, "5", Subtract}}, "retention.ms is not a list: it can only be set or removed"},
 		{[]SettingValue{set(NumSettings+1, "0")}, "unknown operation 0 or setting 38"},
 		{[]SettingValue{set(0, "0")}, "unknown operation 0 or setting 0"},
 	} {
@@ -118,7 +123,8 @@ func TestAlter(t *testing.T) {
 	e := appendTo(t, c, 0, 0, 1, 1, 2)
 	c.Commit(e.Index)
 	require.Equal(t, []uint32{0, 1}, c.Reader().Oversized(retentionBytes), "they have two batches")
-	change(t, c, changeOf(Alter, "a", 0, []SettingValue{set(CleanupPolicy, "compact")}), changeOf(Alter, "b", 0, []SettingValue{set(RetentionBytes, "10")}))
+	change(t, c, changeOf(Alter, "a", 0, []SettingValue{set(CleanupPolicy, "compact")}),
+		changeOf(Alter, "b", 0, []SettingValue{set(RetentionBytes, "10")}))
 	require.Equal(t, []uint32{0, 2}, c.Reader().Oversized(retentionBytes), "compaction alone has no limit")
 	p, _, _ := c.Reader().Policy(1)
 	want := DefaultPolicy
@@ -151,7 +157,8 @@ func TestLogAppendTime(t *testing.T) {
 	require.Equal(t, want, settingsOf(set(TimestampType, "LogAppendTime")).policy(DefaultPolicy))
 }
 
-// A list of empty elements has the most elements for its length. It must be refused, and not cut off, when it is too long.
+// A list of empty elements has the most elements for its length. It must be refused, and not cut off, when it is too
+// long.
 func TestLongestList(t *testing.T) {
 	replicas, err := FindSetting("leader.replication.throttled.replicas")
 	require.NoError(t, err)

@@ -33,7 +33,8 @@ func (s settings) all() iter.Seq[SettingValue] {
 	}
 }
 
-// public is like all, without the state of an import or of compaction.
+// public returns the settings that clients can see, in ascending order. It omits the hidden ones, which store the state
+// of an import or of compaction.
 func (s settings) public() iter.Seq[SettingValue] {
 	return func(yield func(SettingValue) bool) {
 		for v := range s.all() {
@@ -44,7 +45,7 @@ func (s settings) public() iter.Seq[SettingValue] {
 	}
 }
 
-// settingTable has settings by their numbers. The elements for missing settings are zero.
+// settingTable holds decoded topic settings, indexed by [Setting]. The elements for missing settings are zero.
 type settingTable [lastSetting + 1]SettingValue
 
 func (s settings) table() (t settingTable) {
@@ -54,6 +55,7 @@ func (s settings) table() (t settingTable) {
 	return t
 }
 
+// settings encodes the table in the compact form that the log stores.
 func (t *settingTable) settings() settings {
 	var encoded []byte
 	for _, v := range t {
@@ -68,7 +70,8 @@ func (t *settingTable) settings() settings {
 	return settings{string(encoded)}
 }
 
-// resolve checks the settings of a change of a topic that has s, and returns them as the log stores them.
+// resolve validates the settings in ch for a topic whose current settings are s, and reduces them to the plain
+// assignments and removals that the log stores. hasObjects says whether the topic has records in tiered storage.
 func (s settings) resolve(ch *Change, hasObjects bool, defaults Policy) (settings, error) {
 	if len(ch.Settings) == 0 && ch.Op != Replace && !ch.Import {
 		return settings{}, nil
@@ -104,11 +107,12 @@ func (s settings) resolve(ch *Change, hasObjects bool, defaults Policy) (setting
 		}
 	}
 	result := s.with(change.settings())
-	return change.settings(), cmp.Or(result.checkLags(), result.checkTiering(hasObjects || s.tiering().Enabled, defaults))
+	wasTiered := hasObjects || s.tiering().Enabled
+	return change.settings(), cmp.Or(result.checkLags(), result.checkTiering(wasTiered, defaults))
 }
 
-// checkLags refuses a max.compaction.lag.ms below min.compaction.lag.ms, as Kafka does. The default does not count, because
-// Kafka's has no limit.
+// checkLags refuses a max.compaction.lag.ms below min.compaction.lag.ms, as Kafka does. The default does not count,
+// because Kafka's has no limit.
 func (s settings) checkLags() error {
 	p := s.policy(Policy{MaxCompactionLagMillis: math.MaxInt64})
 	if p.MinCompactionLagMillis > p.MaxCompactionLagMillis {
@@ -173,24 +177,25 @@ func (s settings) unsets() bool {
 	return false
 }
 
-// Policy says which records a partition accepts, and how long it keeps them.
+// Policy holds the effective, parsed settings of a topic: which records it accepts, and how long it keeps them.
 type Policy struct {
-	// RetentionMillis and RetentionBytes are -1 if there is no limit, and always without Delete.
+	// RetentionMillis and RetentionBytes are -1 if there is no limit, which is always the case if Delete is false.
 	RetentionMillis, RetentionBytes int64
 	Delete, Compact                 bool
 	LogAppendTime                   bool  // the leader sets the timestamps
 	DeleteRetentionMillis           int64 // how long compaction keeps tombstones
 	MinCompactionLagMillis          int64 // how long compaction keeps all records
 	MaxCompactionLagMillis          int64 // how long a record may stay after a later one with its key
-	SegmentMillis                   int64 // how long records may stay in the files after retention, a trim or a deletion has removed them
-	MaxMessageBytes                 int64 // maximum length of a batch
-	MaxDecompressedMessageBytes     int64 // maximum length of a record in a compressed batch
+	// SegmentMillis is how long records may stay on disk after retention, a trim or a deletion has removed them.
+	SegmentMillis               int64
+	MaxMessageBytes             int64 // maximum length of a batch
+	MaxDecompressedMessageBytes int64 // maximum length of a record in a compressed batch
 	// How far a producer's timestamps may be before and after the leader's clock.
 	TimestampBeforeMillis, TimestampAfterMillis int64
 	// Tiering has no default: it follows from the settings of a topic alone.
 	Tiering Tiering
-	// Importing says that the partition accepts only imported batches. ImportEnd is the global offset at which a finished import
-	// has ended, or 0. Neither has a default.
+	// Importing says that the partition accepts only imported batches. ImportEnd is the global offset at which a
+	// finished import has ended, or 0. Neither has a default.
 	Importing bool
 	ImportEnd uint64
 }
@@ -236,7 +241,7 @@ func (p *Policy) number(s Setting) *int64 {
 	return nil
 }
 
-// Default returns the value of a setting for topics that do not have it, if p is their policy. The setting must exist.
+// Default returns the default value of a setting as text, given that p is the default policy. The setting must exist.
 func (p Policy) Default(s Setting) string {
 	switch number := p.number(s); {
 	case number != nil:

@@ -12,25 +12,26 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// Start is the first offset of a partition that readers may read. Earlier records can be removed.
+// Start is a partition with a first offset, usually its log start offset, before which records can be removed.
 type Start struct {
 	Partition uint32
 	Offset    uint64
 }
 
-// MaxStarts is the number of starts that surely fit into one entry.
+// MaxStarts is the number of log start offsets that are guaranteed to fit into one log entry.
 const MaxStarts = (storage.MaxEntryBytes - 1) / (binary.MaxVarintLen32 + binary.MaxVarintLen64)
 
-// EncodeStarts returns the body of a control entry that moves the starts of partitions. It returns nil if there are
-// none. A start that is less than the current one has no effect. A start beyond the end of the partition, as it is
-// before the entry, counts as the end. Partitions that do not exist are ignored.
+// EncodeStarts returns the body of a control entry that advances log start offsets, or nil if starts is empty. When the
+// entry is applied, an offset below the current log start offset has no effect, one beyond the partition's end offset
+// counts as the end offset, and partitions that do not exist are ignored.
 func EncodeStarts(starts []Start) []byte {
 	if len(starts) == 0 {
 		return nil
 	}
 	starts = slices.Clone(starts)
 	slices.SortFunc(starts, func(a, b Start) int {
-		return cmp.Or(cmp.Compare(a.Partition, b.Partition), cmp.Compare(b.Offset, a.Offset)) // the highest offset stays
+		// The highest offset of a partition comes first, so that CompactFunc keeps it.
+		return cmp.Or(cmp.Compare(a.Partition, b.Partition), cmp.Compare(b.Offset, a.Offset))
 	})
 	starts = slices.CompactFunc(starts, func(a, b Start) bool { return a.Partition == b.Partition })
 	body := []byte{controlStarts}
@@ -40,7 +41,7 @@ func EncodeStarts(starts []Start) []byte {
 	return body
 }
 
-// parseStarts decodes the body of a control entry.
+// parseStarts decodes a control entry that advances log start offsets.
 func parseStarts(body []byte) (starts []Start, err error) {
 	d := field.NewReader(body[1:])
 	for d.Len() > 0 {
@@ -51,12 +52,12 @@ func parseStarts(body []byte) (starts []Start, err error) {
 		starts = append(starts, s)
 	}
 	if d.Failed() || len(starts) == 0 {
-		return nil, fmt.Errorf("%w: starts of partitions", ErrMalformed)
+		return nil, fmt.Errorf("%w: log start offsets", ErrMalformed)
 	}
 	return starts, nil
 }
 
-// addStarts adds an entry that moves the starts of partitions.
+// addStarts queues the new log start offsets in a control entry until the entry is committed.
 func (t *topicTable) addStarts(e *entry) error {
 	starts, err := parseStarts(e.Body)
 	if err != nil {
@@ -72,19 +73,24 @@ func (t *topicTable) addStarts(e *entry) error {
 	return nil
 }
 
-// ErrSettingsChanged is the error for expired records that were found with earlier settings. The next search can succeed.
+// ErrSettingsChanged rejects log start offsets that retention has computed from topic settings that have changed since.
+// The next retention check can succeed.
 var ErrSettingsChanged = errors.New("the settings of a topic have changed")
 
-// MoveStarts proposes new log start offsets, as [EncodeStarts] describes. More than [MaxStarts] fail with storage.ErrTooLarge.
+// MoveStarts proposes new log start offsets, as [EncodeStarts] describes. More than [MaxStarts] fail with
+// storage.ErrTooLarge.
 //
-// settings is 0 for a trim, which fails with [ErrUnknown] or a *storage.OffsetError unless each partition has reached its new start.
-// For expired records, it is [Reader.AppliedSettings] plus 1, from before the search, and the error is [ErrSettingsChanged].
+// For a manual trim, settings is 0. The proposal then fails with [ErrUnknown] if a partition does not exist, or with a
+// *storage.OffsetError if an offset is beyond its end. For retention, settings is [Reader.AppliedSettings] plus 1, read
+// before the offsets were computed. The proposal then fails with [ErrSettingsChanged] if any settings have changed.
 func MoveStarts(settings uint64, starts ...Start) *Proposal {
 	switch {
 	case len(starts) == 0:
 		return &Proposal{}
 	case len(starts) > MaxStarts:
-		return &Proposal{Err: fmt.Errorf("starts of %d partitions: %w (at most %d)", len(starts), storage.ErrTooLarge, MaxStarts)}
+		err := fmt.Errorf("log start offsets of %d partitions: %w (at most %d)",
+			len(starts), storage.ErrTooLarge, MaxStarts)
+		return &Proposal{Err: err}
 	}
 	return &Proposal{Conditional: true, encode: func(c *Catalog, _ Leader) ([]byte, error) {
 		if err := c.checkStarts(settings, starts); err != nil {
@@ -94,6 +100,8 @@ func MoveStarts(settings uint64, starts ...Start) *Proposal {
 	}}
 }
 
+// checkStarts validates new log start offsets for [MoveStarts]. Those from retention (settings > 0) must be based on
+// the current topic settings, and those of a manual trim must not exceed the end offsets.
 func (c *Catalog) checkStarts(settings uint64, starts []Start) error {
 	if settings > 0 {
 		if settings != c.SettingsIndex()+1 {

@@ -7,7 +7,8 @@ import (
 
 // Tiering says which records of a partition move to the bucket. KIP-405 and KIP-950 define its settings.
 type Tiering struct {
-	// Enabled is remote.storage.enable. Uploads says that records leave the disks. Otherwise only DeleteOnDisable has a value.
+	// Enabled is remote.storage.enable. Uploads means that records actually move to the bucket: copying is not
+	// disabled, and a local retention is set. Without Uploads, LocalMillis, LocalBytes and ObjectBytes are zero.
 	Enabled, Uploads bool
 	DeleteOnDisable  bool
 	// LocalMillis and LocalBytes are the local retention; -1: no limit.
@@ -16,7 +17,7 @@ type Tiering struct {
 	ObjectBytes int64
 }
 
-// sameAsRetention is the default of the local retention.
+// sameAsRetention is the default of local.retention.ms and local.retention.bytes: the same as the total retention.
 const sameAsRetention = -2
 
 // value returns the value of a setting, or Kafka's default.
@@ -48,18 +49,20 @@ func (s settings) tiering() Tiering {
 // DropsObjects reports whether a partition must lose its records in the bucket, because tiering was turned off.
 func (p *Policy) DropsObjects() bool { return !p.Tiering.Enabled && p.Tiering.DeleteOnDisable }
 
-// checkTiering refuses what Kafka refuses, for a topic that gets these settings. A topic was tiered as long as it has objects, so no
-// change can interrupt their removal.
+// checkTiering rejects the tiered storage settings that Kafka rejects. s holds the topic's new settings. wasTiered must
+// be true for as long as the topic has tiered objects, so that no change can interrupt their removal.
 func (s settings) checkTiering(wasTiered bool, defaults Policy) error {
 	t, p := s.table(), s.policy(defaults)
 	switch {
 	case !p.Tiering.Enabled && wasTiered && !p.Tiering.DeleteOnDisable:
-		return settingError(fmt.Sprintf("%s=false deletes the records in the bucket, so it needs %s=true; to keep them and upload no others, set %s=true",
+		return settingError(fmt.Sprintf(
+			"%s=false deletes the records in the bucket, so it needs %s=true; to keep them and upload no others, set %s=true",
 			RemoteStorage, RemoteDeleteOnDisable, RemoteCopyDisable))
 	case !p.Tiering.Enabled:
 		return nil
 	case p.Compact:
-		return settingError(fmt.Sprintf("%s=true: compacted topics stay local, so it needs %s=delete", RemoteStorage, CleanupPolicy))
+		return settingError(fmt.Sprintf("%s=true: compacted topics stay local, so it needs %s=delete",
+			RemoteStorage, CleanupPolicy))
 	}
 	if err := t.checkLocal(LocalRetentionBytes, RetentionBytes, p.RetentionBytes); err != nil {
 		return err
@@ -67,14 +70,16 @@ func (s settings) checkTiering(wasTiered bool, defaults Policy) error {
 	return t.checkLocal(LocalRetentionMillis, RetentionMillis, p.RetentionMillis)
 }
 
-// checkLocal checks a setting of the local retention against the setting for the whole partition, which has the value limit.
-func (t *settingTable) checkLocal(local, whole Setting, limit int64) error {
+// checkLocal checks a local retention setting, such as local.retention.ms, against the corresponding total retention
+// setting, whose value is limit.
+func (t *settingTable) checkLocal(local, total Setting, limit int64) error {
 	switch n := t.number(local); {
 	case n == sameAsRetention || n == limit:
 	case t.isTrue(RemoteCopyDisable):
-		return settingError(fmt.Sprintf("%s=%d: with %s=true, it must be -2 or equal %s", local, n, RemoteCopyDisable, whole))
+		return settingError(fmt.Sprintf("%s=%d: with %s=true, it must be -2 or equal %s",
+			local, n, RemoteCopyDisable, total))
 	case limit >= 0 && (n < 0 || n > limit):
-		return settingError(fmt.Sprintf("%s=%d: must not exceed %s, which is %d", local, n, whole, limit))
+		return settingError(fmt.Sprintf("%s=%d: must not exceed %s, which is %d", local, n, total, limit))
 	}
 	return nil
 }

@@ -7,31 +7,31 @@ import (
 	"github.com/zue-log/zue/replication/watermark"
 )
 
-// Limits of the points in memory.
+// Limits of the timeline, whose points record when log entries were appended.
 const (
 	maxPoints  = 1000
 	keptPoints = 750 // when there are more than maxPoints, all but this number are dropped
-	// pointPrecision is the age of a point divided by the time to the next one, if possible.
+	// pointPrecision is the resolution that thinning aims for: neighbouring points are about 1/32 of their age apart.
 	pointPrecision = 32
-	// maxStep is how much a point can be younger than the one before it when points are thinned out, in milliseconds. So a
-	// clock that was wrong by years does not make all earlier points look equally old.
+	// maxStep is how much a point can be younger than the one before it when points are thinned out, in milliseconds.
+	// So a clock that was wrong by years does not make all earlier points look equally old.
 	maxStep = 7 * 86_400_000
 )
 
-// point says when an entry was appended.
+// point records the index and time of one [ClockEntry], which dates the log entries before it.
 type point struct {
 	index uint64
 	time  int64 // ClockEntry.Latest
-	// steady is the time on a clock that never jumps: the sum of what time has grown from point to point, at most maxStep
-	// each.
+	// steady is a monotonic time: the sum of the increases of time from point to point, each capped at maxStep.
 	steady     uint64
-	tombstones watermark.PerTopic // the limit after the entry, or 0 if the log was restored since
+	tombstones watermark.PerTopic // watermark.Limits.Tombstones after the entry, or 0 if the log was restored since
 }
 
-// timeline has a point for each clock entry, in the order of the log. Old ones are thinned out. It is a function of the log.
+// timeline maps entry indexes to the times at which they were appended. It has a point for each [ClockEntry], in log
+// order. Old points are thinned out deterministically, so all nodes have the same timeline.
 type timeline []point
 
-// add adds the newest point.
+// add appends a point for the [ClockEntry] at index, and thins out the timeline if it has become too long.
 func (l *timeline) add(index uint64, time int64, tombstones watermark.PerTopic) {
 	p := point{index: index, time: time, tombstones: tombstones}
 	if n := len(*l); n > 0 {
@@ -66,10 +66,11 @@ func (l *timeline) thin(precision uint64) {
 	*l = append(kept, newest)
 }
 
-// olderThan returns the point that decides OlderThan, or the zero point.
+// olderThan returns the last point up to which all points are at least age milliseconds older than now, or the zero
+// point. It ignores points in the future, which come from a wrong clock.
 func (l timeline) olderThan(now, age int64) (found point) {
 	limit := now - age
-	if age > 0 && limit > now {
+	if age > 0 && limit > now { // the subtraction has overflowed
 		return point{}
 	}
 	for i := range l {
@@ -121,7 +122,8 @@ func readTimeline(d *field.Reader) timeline {
 	return l
 }
 
-// forgetTombstones makes the ages of all tombstones count from the next raise.
+// forgetTombstones erases the record of when the cluster had compacted how far. As a result, delete.retention.ms starts
+// over for all tombstones when the leader next raises the tombstone limit.
 func (l *timeline) forgetTombstones() {
 	for i := range *l {
 		(*l)[i].tombstones = watermark.PerTopic{}

@@ -15,8 +15,9 @@ var (
 	controlStarts = defineControl(0x14) // log start offsets of partitions
 )
 
-// topicTable has the topics with their settings, and the start and the end of each partition. Unlike the other tables, it takes
-// the lock in add, because uncommitted topics share the index with the ones that readers see.
+// topicTable is the part of the catalog with the topics, their settings, and each partition's log start offset and end
+// offset. Unlike the other tables, it takes the lock in add, because uncommitted topics share topicIndex with the ones
+// that readers see.
 type topicTable struct {
 	mu      *sync.RWMutex
 	log     *logTable
@@ -24,14 +25,14 @@ type topicTable struct {
 	waiters *waiters
 
 	maxPartitions  int
-	reservedTopics []string // see Catalog.ReserveSpaceFor
+	reservedTopics []string // see Catalog.SetReservedTopics
 	cluster        uint64   // see Catalog.SetCluster
 
-	topicIndex // readers do not use partition.end and partition.bytes
-	policies   policies
-	hurried    map[uint32]int64 // by partition: see Reader.Deleted
-	load       load
-	summary    versioned[topicSummary]
+	topicIndex           // readers do not use partition.end and partition.bytes
+	policies             policies
+	deletedSegmentMillis map[uint32]int64 // by partition: see Reader.Deleted
+	load                 load
+	summary              versioned[topicSummary]
 
 	batches queue[addedBatch]
 	edits   effects[topicEdit]
@@ -45,10 +46,11 @@ type topicTable struct {
 	cursor topicCursor
 }
 
+// topicSummary holds the counters and other small values that describe all topics together.
 type topicSummary struct {
 	nextPartition      uint32 // number of the next new partition
 	topics, partitions int
-	alteredAt          uint64 // see Catalog.SettingsIndex
+	alteredAt          uint64 // index of the last entry that changed the settings of an existing topic
 	ancestors          ancestors
 }
 
@@ -67,28 +69,35 @@ type topicEdit struct {
 	created, deleted []uint32 // partitions
 	dropped          []uint32 // first partitions of the deleted topics
 	altered          []alteration
-	starts           []Start // at most the ends of the partitions
+	starts           []Start // new log start offsets, capped at the end offsets
 }
 
 func (t *topicTable) reset(from *origin) {
 	*t = topicTable{
-		mu: t.mu, log: t.log, clock: t.clock, waiters: t.waiters, maxPartitions: t.maxPartitions, reservedTopics: t.reservedTopics, cluster: t.cluster,
-		topicIndex: topicIndex{grown: map[uint32][]uint32{}},
-		policies:   newPolicies(t.policies.defaults),
-		hurried:    map[uint32]int64{},
-		load:       load{period: 1, since: time.Now(), began: time.Now()},
-		reserved:   map[uint32]uint64{},
+		mu:                   t.mu,
+		log:                  t.log,
+		clock:                t.clock,
+		waiters:              t.waiters,
+		maxPartitions:        t.maxPartitions,
+		reservedTopics:       t.reservedTopics,
+		cluster:              t.cluster,
+		topicIndex:           topicIndex{partitionLists: map[uint32][]uint32{}},
+		policies:             newPolicies(t.policies.defaults),
+		deletedSegmentMillis: map[uint32]int64{},
+		load:                 load{period: 1, previousStart: time.Now(), currentStart: time.Now()},
+		reserved:             map[uint32]uint64{},
 	}
 	s := &t.summary.committed
 	s.nextPartition = 1
 	if from.complete {
 		s.topics, s.partitions = 1, 1
-		t.create(0, from.ofDefault)
+		t.create(0, from.defaultUsage)
 		t.publish(0)
 		t.insert([]Topic{{Default, []uint32{0}}})
 	}
 }
 
+// add validates a log entry against the topics, and queues its effects on them until the entry is committed.
 func (t *topicTable) add(e *entry) error {
 	switch e.control {
 	case 0:
@@ -103,8 +112,10 @@ func (t *topicTable) add(e *entry) error {
 	return nil
 }
 
+// addBatches advances the uncommitted end offsets of the partitions that have batches in e.
 func (t *topicTable) addBatches(e *entry) error {
-	t.found = t.found[:0] // first, so that the processor loads them from memory at the same time
+	// Look up all partitions first, so that the CPU can overlap their cache misses.
+	t.found = t.found[:0]
 	for i := range e.rows.Len() {
 		t.found = append(t.found, t.get(e.rows.Row(i).Partition, added))
 	}
@@ -117,7 +128,8 @@ func (t *topicTable) addBatches(e *entry) error {
 	return nil
 }
 
-// addBatch adds a batch to a partition, which is nil if the catalog does not know it.
+// addBatch checks that a batch in the entry with this index continues partition p, and advances the uncommitted end
+// offset. p is nil if the catalog does not know the partition.
 func (t *topicTable) addBatch(index uint64, p *partition, r *batch.Row) error {
 	if p == nil {
 		if !t.log.state.added().complete {
@@ -126,7 +138,8 @@ func (t *topicTable) addBatch(index uint64, p *partition, r *batch.Row) error {
 		return fmt.Errorf("%w: partition %d does not exist", ErrMalformed, r.Partition)
 	}
 	if r.Offset < p.end || r.Offset > p.end && !t.mayHaveGaps(r.Partition, p) {
-		return fmt.Errorf("%w: a batch at offset %d of partition %d, which ends at %d", ErrMalformed, r.Offset, r.Partition, p.end)
+		return fmt.Errorf("%w: a batch at offset %d of partition %d, which ends at %d",
+			ErrMalformed, r.Offset, r.Partition, p.end)
 	}
 	gap := r.Offset - p.end
 	count := gap + uint64(r.Count)
@@ -158,7 +171,7 @@ func (t *topicTable) createPartitions(s *topicSummary, edit *topicEdit, numbers 
 	return nil
 }
 
-// insertTopics inserts topics whose partitions were created.
+// insertTopics adds new topics to the index by name. Their partitions must already have been created.
 func (t *topicTable) insertTopics(s *topicSummary, created []Topic) {
 	if len(created) == 0 {
 		return
@@ -169,6 +182,7 @@ func (t *topicTable) insertTopics(s *topicSummary, created []Topic) {
 	s.topics += len(created)
 }
 
+// commit makes the batches and topic changes up to index visible, and wakes the readers that wait for them.
 func (t *topicTable) commit(index uint64) {
 	for t.batches.len() > 0 && t.batches.front().index <= index {
 		b := t.batches.front()
@@ -187,6 +201,8 @@ func (t *topicTable) commit(index uint64) {
 	t.summary.commit(index)
 }
 
+// commitEdit makes the effects of one control entry visible: created and deleted partitions, new settings, and new log
+// start offsets.
 func (t *topicTable) commitEdit(edit *topicEdit) {
 	for _, n := range edit.created {
 		t.publish(n)
@@ -197,7 +213,7 @@ func (t *topicTable) commitEdit(edit *topicEdit) {
 	}
 	for _, n := range edit.deleted {
 		t.remove(n)
-		delete(t.grown, n)
+		delete(t.partitionLists, n)
 		t.noteDeleted(n)
 		t.policies.set(n, settings{})
 		t.waiters.wake(n, math.MaxUint64)
@@ -209,13 +225,14 @@ func (t *topicTable) commitEdit(edit *topicEdit) {
 		start := t.start(s.Partition)
 		*start = max(*start, s.Offset)
 	}
-	// A sweep visits all topics, so it waits until it can remove many.
+	// Pruning visits all topics, so it waits until it can remove many.
 	live := t.summary.added().topics
 	if dead := len(t.sorted) - live; len(edit.deleted) > 0 && dead > 64+live/64 {
-		t.sweep()
+		t.prune()
 	}
 }
 
+// truncate undoes the uncommitted batches and topic changes from index on.
 func (t *topicTable) truncate(index uint64) {
 	for t.batches.len() > 0 && t.batches.back().index >= index {
 		b := t.batches.back()
@@ -235,17 +252,18 @@ func (t *topicTable) truncate(index uint64) {
 		}
 	}
 	t.summary.truncate(index)
-	t.sweep() // at once, because later entries use the numbers of the removed partitions again
+	t.prune() // at once, because later entries use the numbers of the removed partitions again
 }
 
-// uncommitted has what the added entries change when they are committed.
+// uncommitted holds the topic settings and log start offsets that will apply once all added entries are committed.
 type uncommitted struct {
 	policies *policies
 	altered  map[uint32]settings // by the first partitions of the topics
 	starts   map[uint32]uint64
 }
 
-// uncommitted visits all uncommitted control entries, of which a leader has few.
+// uncommitted collects the pending changes of settings and log start offsets. It scans all uncommitted control entries,
+// of which a leader has few.
 func (t *topicTable) uncommitted() uncommitted {
 	u := uncommitted{&t.policies, map[uint32]settings{}, map[uint32]uint64{}}
 	for edit := range t.edits.all() {
@@ -267,13 +285,14 @@ func (u uncommitted) settings(first uint32) settings {
 	return u.policies.settings(first)
 }
 
-// topicCursor says which topics the unfinished checkpoint has.
+// topicCursor records how far the current checkpoint has come in writing the topics, in the order of their names.
 type topicCursor struct {
 	lastName string
 	finished bool
 }
 
-func (t *topicTable) checkpoint(d *draft) {
+// checkpoint adds as many topics as fit to the next part of a checkpoint, including their uncommitted changes.
+func (t *topicTable) checkpoint(d *checkpointDraft) {
 	d.nextPartition = t.summary.added().nextPartition
 	if d.number == 0 {
 		d.ancestors = t.summary.added().ancestors
@@ -293,10 +312,14 @@ func (t *topicTable) checkpoint(d *draft) {
 		if t.get(first, added) == nil {
 			continue
 		}
-		next = partTopic{string(t.name(i)), later.settings(first), t.numbers(first, added), next.usage[:0]}
+		next = partTopic{string(t.name(i)), later.settings(first), t.partitionsOf(first, added), next.usage[:0]}
 		for _, n := range next.partitions {
 			p := t.get(n, added)
-			next.usage = append(next.usage, Usage{max(*t.start(n), later.starts[n]), p.end, p.applied.bytes + uint64(p.bytes)})
+			next.usage = append(next.usage, Usage{
+				Start: max(*t.start(n), later.starts[n]),
+				End:   p.end,
+				Bytes: p.applied.bytes + uint64(p.bytes),
+			})
 		}
 		d.encodedTopics = appendTopic(d.encodedTopics, &next)
 		t.cursor.lastName = next.name
@@ -313,7 +336,8 @@ func (t *topicTable) checkpointBytes() int {
 func (t *topicTable) addPart(e *entry) error {
 	edit, s := t.edits.push(e, topicEdit{}), t.summary.change(e)
 	if !e.loading && e.part.nextPartition != s.nextPartition {
-		return fmt.Errorf("%w: checkpoint with next partition %d, not %d", ErrMalformed, e.part.nextPartition, s.nextPartition)
+		return fmt.Errorf("%w: checkpoint with next partition %d, not %d",
+			ErrMalformed, e.part.nextPartition, s.nextPartition)
 	}
 	s.nextPartition = e.part.nextPartition
 	if e.beginsCheckpoint() {
@@ -328,7 +352,9 @@ func (t *topicTable) addPart(e *entry) error {
 		}
 		first, found := t.findFrom(at, topic.name, added)
 		at++
-		if e.loading { // even for a known topic, whose history the catalog may have computed without knowing the limits
+		if e.loading {
+			// Take the settings even of a known topic, because the catalog may have computed the topic's
+			// watermark.History before it knew the cluster's tombstone limit.
 			edit.altered = append(edit.altered, alteration{topic.partitions[0], topic.partitions, topic.settings})
 		}
 		if !found && e.loading {
@@ -338,12 +364,14 @@ func (t *topicTable) addPart(e *entry) error {
 			}
 			continue
 		}
-		if !found || !slices.Equal(topic.partitions, t.numbers(first, added)) {
-			return fmt.Errorf("%w: checkpoint of topic %q with partitions %d", ErrMalformed, topic.name, topic.partitions)
+		if !found || !slices.Equal(topic.partitions, t.partitionsOf(first, added)) {
+			return fmt.Errorf("%w: checkpoint of topic %q with partitions %d",
+				ErrMalformed, topic.name, topic.partitions)
 		}
 		for k, n := range topic.partitions {
 			if end := t.get(n, added).end; end != topic.usage[k].End {
-				return fmt.Errorf("%w: checkpoint of partition %d with end offset %d: it ends at %d", ErrMalformed, n, topic.usage[k].End, end)
+				return fmt.Errorf("%w: checkpoint of partition %d with end offset %d: it ends at %d",
+					ErrMalformed, n, topic.usage[k].End, end)
 			}
 		}
 	}

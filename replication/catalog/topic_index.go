@@ -11,15 +11,15 @@ type topic struct {
 	first uint32 // number of its first partition, which identifies the topic
 }
 
-// topicIndex has the topics by name, and the partitions by number. Until sweep, it may have topics that do not exist any
-// more. While a topic is deleted and created again by entries that are not committed, it has both.
+// topicIndex looks up topics by name, and partitions by number. Deleted topics may stay in it until prune is called.
+// While uncommitted entries delete a topic and create it again, the index contains both the old and the new topic.
 type topicIndex struct {
 	partitions
 	sorted []topic // by name
-	names  []byte  // each one follows its length
-	// grown has the partitions of each topic with several ones, by the number of the first one. New partitions are
+	names  []byte  // all topic names, each preceded by a byte with its length
+	// partitionLists has the partitions of each topic that has several, keyed by the first one. New partitions are only
 	// appended, so that readers can keep the slices.
-	grown map[uint32][]uint32
+	partitionLists map[uint32][]uint32
 }
 
 // name returns the bytes of a topic's name.
@@ -32,11 +32,11 @@ func (s *topicIndex) nameAt(position uint32) []byte { return s.names[position:][
 func (s *topicIndex) addName(name []byte, first uint32) topic {
 	t := topic{uint32(len(s.names)) + 1, first}
 	s.names = append(append(s.names, byte(len(name))), name...)
-	s.setTopic(s.numbers(first, applied|pending), t)
+	s.setTopic(s.partitionsOf(first, applied|pending), t)
 	return t
 }
 
-// setTopic notes in partitions to which topic they belong.
+// setTopic records that the partitions with these numbers belong to topic t.
 func (s *topicIndex) setTopic(numbers []uint32, t topic) {
 	for _, n := range numbers {
 		*s.namePosition(n) = t.name
@@ -44,13 +44,13 @@ func (s *topicIndex) setTopic(numbers []uint32, t topic) {
 	}
 }
 
-// with returns the topic of a partition, if both exist in the view.
-func (s *topicIndex) with(partition uint32, in views) (t Topic, found bool) {
+// topicOf returns the topic of a partition, if both exist in the state (committed or uncommitted) that in selects.
+func (s *topicIndex) topicOf(partition uint32, in views) (t Topic, found bool) {
 	if s.get(partition, in) == nil || *s.namePosition(partition) == 0 {
 		return Topic{}, false
 	}
 	name := string(s.nameAt(*s.namePosition(partition)))
-	return Topic{name, s.numbers(*s.firstOfTopic(partition), in)}, true
+	return Topic{name, s.partitionsOf(*s.firstOfTopic(partition), in)}, true
 }
 
 // search returns the position of the first topic with this name, or with a greater one.
@@ -63,12 +63,14 @@ func (s *topicIndex) after(name string) int {
 	return sort.Search(len(s.sorted), func(i int) bool { return string(s.name(i)) > name })
 }
 
-// find returns the number of a topic's first partition, if the topic exists in the view.
+// find returns the number of a topic's first partition, if the topic exists in the state (committed or uncommitted)
+// that in selects.
 func (s *topicIndex) find(name string, in views) (first uint32, found bool) {
 	return s.findFrom(s.search(name), name, in)
 }
 
-// findFrom is find for callers that know the position of the first topic with this name.
+// findFrom returns the number of a topic's first partition, like find, but without a binary search: at is the position
+// in s.sorted of the first topic with this name.
 func (s *topicIndex) findFrom(at int, name string, in views) (first uint32, found bool) {
 	for ; at < len(s.sorted) && string(s.name(at)) == name; at++ {
 		if first = s.sorted[at].first; s.get(first, in) != nil {
@@ -78,10 +80,10 @@ func (s *topicIndex) findFrom(at int, name string, in views) (first uint32, foun
 	return 0, false
 }
 
-// numbers returns the numbers of a topic's partitions in the view. The topic must exist there. The caller must not
-// modify the result.
-func (s *topicIndex) numbers(first uint32, in views) []uint32 {
-	numbers := s.grown[first]
+// partitionsOf returns the partitions of the topic whose first partition is first, in the state (committed or
+// uncommitted) that in selects. The topic must exist in that state. The caller must not modify the result.
+func (s *topicIndex) partitionsOf(first uint32, in views) []uint32 {
+	numbers := s.partitionLists[first]
 	if numbers == nil {
 		return []uint32{first}
 	}
@@ -92,10 +94,10 @@ func (s *topicIndex) numbers(first uint32, in views) []uint32 {
 	return numbers[:n:n]
 }
 
-// firstPartitions returns the first partition of the topic, for each partition of a topic that has several.
+// firstPartitions maps each partition to the first partition of its topic. It omits topics with only one partition.
 func (s *topicIndex) firstPartitions() map[uint32]uint32 {
 	firsts := map[uint32]uint32{}
-	for first, numbers := range s.grown {
+	for first, numbers := range s.partitionLists {
 		for _, n := range numbers {
 			firsts[n] = first
 		}
@@ -103,7 +105,7 @@ func (s *topicIndex) firstPartitions() map[uint32]uint32 {
 	return firsts
 }
 
-// insert inserts topics. They are sorted by name, and their names are different.
+// insert adds topics to the index. They must be sorted by name, without duplicates.
 func (s *topicIndex) insert(created []Topic) {
 	old := len(s.sorted)
 	s.sorted = append(s.sorted, make([]topic, len(created))...)
@@ -112,7 +114,7 @@ func (s *topicIndex) insert(created []Topic) {
 		at := sort.Search(old, func(k int) bool { return string(s.name(k)) >= t.Name })
 		copy(s.sorted[at+i+1:], s.sorted[at:old])
 		if len(t.Partitions) > 1 {
-			s.grown[t.Partitions[0]] = slices.Clone(t.Partitions)
+			s.partitionLists[t.Partitions[0]] = slices.Clone(t.Partitions)
 		}
 		s.sorted[at+i] = s.addName([]byte(t.Name), t.Partitions[0])
 		old = at
@@ -121,15 +123,15 @@ func (s *topicIndex) insert(created []Topic) {
 
 // grow appends partitions to a topic.
 func (s *topicIndex) grow(first uint32, numbers []uint32) {
-	if s.grown[first] == nil {
-		s.grown[first] = []uint32{first}
+	if s.partitionLists[first] == nil {
+		s.partitionLists[first] = []uint32{first}
 	}
-	s.grown[first] = append(s.grown[first], numbers...)
+	s.partitionLists[first] = append(s.partitionLists[first], numbers...)
 	s.setTopic(numbers, topic{*s.namePosition(first), first})
 }
 
-// sweep removes topics and partitions that do not exist.
-func (s *topicIndex) sweep() {
+// prune removes the topics and partitions that no longer exist from the index.
+func (s *topicIndex) prune() {
 	old := *s
 	s.sorted, s.names = s.sorted[:0], make([]byte, 0, len(s.names))
 	for _, t := range old.sorted {
@@ -137,15 +139,15 @@ func (s *topicIndex) sweep() {
 			s.sorted = append(s.sorted, s.addName(old.nameAt(t.name), t.first))
 		}
 	}
-	for first, numbers := range s.grown {
+	for first, numbers := range s.partitionLists {
 		n := len(numbers)
 		for n > 0 && s.get(numbers[n-1], applied|pending) == nil {
 			n--
 		}
 		if n == 0 {
-			delete(s.grown, first)
+			delete(s.partitionLists, first)
 		} else if n < len(numbers) {
-			s.grown[first] = numbers[:n]
+			s.partitionLists[first] = numbers[:n]
 		}
 	}
 }

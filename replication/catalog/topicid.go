@@ -9,28 +9,30 @@ import (
 	"github.com/zue-log/zue/replication/internal/field"
 )
 
-// TopicID identifies a topic among the topics of all clusters and times. It consists of topicIDPrefix, the number of the topic's
+// TopicID is Kafka's topic id, which is unique across clusters and never reused. It consists of topicIDPrefix, the
+// number of the topic's
 // first partition, and the id of the cluster that created the topic.
 type TopicID [16]byte
 
 // topicIDPrefix keeps ids apart from Kafka's reserved ones, and their base64 form from beginning with '-'.
 const topicIDPrefix = "zue\x00"
 
-// ancestor is a cluster that had the log before [Catalog.Rebootstrap].
+// ancestor is a former cluster from whose log this one was restored. The ids of the topics that it created still
+// contain its cluster id.
 type ancestor struct {
 	cluster       uint64
-	nextPartition uint32 // at its end
+	nextPartition uint32 // all partitions that it created have lower numbers
 }
 
-// ancestors are sorted by age, the oldest first. A value never changes.
+// ancestors lists the former clusters from whose logs this one was restored, oldest first. The slice is immutable.
 type ancestors []ancestor
 
-// of returns the position of the ancestor that created a partition, or len(l) if none did.
+// of returns the position in l of the former cluster that created a partition, or len(l) if the current cluster did.
 func (l ancestors) of(partition uint32) int {
 	return sort.Search(len(l), func(i int) bool { return l[i].nextPartition > partition })
 }
 
-// appendTo appends the ancestors to the body of a control entry.
+// appendTo encodes the list of former clusters for a checkpoint.
 func (l ancestors) appendTo(dst []byte) []byte {
 	dst = binary.AppendUvarint(dst, uint64(len(l)))
 	for _, a := range l {
@@ -39,6 +41,7 @@ func (l ancestors) appendTo(dst []byte) []byte {
 	return dst
 }
 
+// readAncestors decodes a checkpoint's list of the former clusters from which the log was restored.
 func readAncestors(d *field.Reader) (l ancestors) {
 	for n := d.UvarintUpTo(math.MaxUint32); n > 0 && !d.Failed(); n-- {
 		a := ancestor{d.Uint64(), uint32(d.UvarintUpTo(math.MaxUint32))}
@@ -50,8 +53,8 @@ func readAncestors(d *field.Reader) (l ancestors) {
 	return l
 }
 
-// retireCluster makes the cluster an ancestor, unless its id is unknown. It forgets ancestors whose topics were all deleted. The
-// caller holds the lock.
+// retireCluster adds the current cluster's id, if known, to the list of former clusters, so that topics keep their ids
+// after a restore. It drops former clusters whose topics have all been deleted. The caller holds the lock.
 func (t *topicTable) retireCluster() {
 	s := &t.summary.committed
 	all := slices.Clone(s.ancestors)
@@ -86,6 +89,7 @@ func (r *Reader) TopicID(t Topic) TopicID {
 	return r.topics.topicID(t.Partitions[0])
 }
 
+// topicID computes the id of a topic from its first partition, and from the cluster that created it.
 func (t *topicTable) topicID(first uint32) (id TopicID) {
 	cluster, older := t.cluster, t.summary.committed.ancestors
 	if i := older.of(first); i < len(older) {
@@ -101,7 +105,7 @@ func (t *topicTable) topicID(first uint32) (id TopicID) {
 func (r *Reader) LookupID(id TopicID) (Topic, bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	t, found := r.topics.with(binary.BigEndian.Uint32(id[4:]), applied)
+	t, found := r.topics.topicOf(binary.BigEndian.Uint32(id[4:]), applied)
 	if !found || r.topics.topicID(t.Partitions[0]) != id {
 		return Topic{}, false
 	}

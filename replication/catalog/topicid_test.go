@@ -59,7 +59,8 @@ func TestTopicIDs(t *testing.T) {
 			require.False(t, found)
 		}
 	}
-	require.Len(t, first.restored(9).restored(11).restored(13).topics.summary.committed.ancestors, 2, "the others have no topics")
+	require.Len(t, first.restored(9).restored(11).restored(13).topics.summary.committed.ancestors, 2,
+		"the others have no topics")
 }
 
 func TestTopicIDsAfterManyDeletions(t *testing.T) {
@@ -78,7 +79,8 @@ func TestProducerContinuesInRecreatedTopic(t *testing.T) {
 	id, other := p.issue(0), p.issue(0)
 	p.has(inB+1, 0, header(id, 0, 0, 2))
 	p.Commit(p.has(inB+1, 2, header(id, 0, 2, 3)))
-	require.Equal(t, map[uint32][]ProducerState{inB: nil, inB + 1: {{id, 0, 4, 2, -1}}}, p.Reader().Producers().In([]uint32{inB, inB + 1}))
+	require.Equal(t, map[uint32][]ProducerState{inB: nil, inB + 1: {{id, 0, 4, 2, -1}}},
+		p.Reader().Producers().In([]uint32{inB, inB + 1}))
 	for _, next := range []int32{5, 6} {
 		p.commitChanges(changeOf(Delete, "b", 0, nil))
 		p.commitChanges(changeOf(Create, "b", 1, nil))

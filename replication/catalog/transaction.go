@@ -10,14 +10,15 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// batchRange has the batches of one transaction in one partition.
+// batchRange is the range of offsets and log entries that one transaction's batches span in one partition.
 type batchRange struct {
 	pair
 	first, last           uint64 // first offsets of its first and its last batch
 	firstIndex, lastIndex uint64 // of their entries
 }
 
-// openRange is the range of an open transaction, or of one that has ended since.
+// openRange locates the batches of an open transaction in one partition. When the transaction ends, the range is only
+// flagged, and is removed later.
 type openRange struct {
 	batchRange
 	ended bool
@@ -30,11 +31,12 @@ type openTransaction struct {
 	ranges   []*openRange          // in the order of their first batches
 	in       map[uint32]*openRange // the same, by partition
 	offset   uint64                // global offset of the entry with its first batch
-	torn     bool                  // a salvaged log has lost entries of its time, so it cannot commit
+	torn     bool                  // it may have lost entries in a damaged log, so even a commit counts as an abort
 }
 
-// event is a marker, or else a transactional batch, whose Kind is 0.
-type event struct {
+// transactionEvent is something in the log that affects a transaction: a marker that begins, commits or aborts it or,
+// if Kind is 0, one of its batches.
+type transactionEvent struct {
 	Marker
 	index uint64
 
@@ -42,29 +44,32 @@ type event struct {
 	offset, global uint64 // of the batch in its partition, and of its entry
 }
 
-// openSet has the open transactions at one place of the log.
+// openSet holds the transactions that are open at one position of the log.
 type openSet struct {
 	byProducer map[int64]*openTransaction
-	// byPartition has the oldest range first. An ended one stays until the partition gets a new one, so a commit changes no map for it.
+	// byPartition lists each partition's ranges, oldest first. The range of an ended transaction stays until the
+	// partition gets a new one, so that a commit need not update this map.
 	byPartition   map[uint32][]*openRange
-	ranges, ended int  // numbers of open and of ended ranges there
-	lossy         bool // a salvaged log has lost entries before
+	ranges, ended int  // numbers of open and of ended ranges in byPartition
+	lossy         bool // the log is being salvaged, and has lost earlier entries
 }
 
-// maxEnded bounds openSet.ended.
+// maxEnded is the number of ranges of ended transactions that an openSet tolerates before it removes them all.
 const maxEnded = 1 << 14
 
 func newOpenSet() openSet {
 	return openSet{byProducer: map[int64]*openTransaction{}, byPartition: map[uint32][]*openRange{}}
 }
 
-// apply applies an event. If that ends a transaction, it returns the transaction's ranges, and whether they are aborted.
-func (s *openSet) apply(e *event) (ended []*openRange, aborted bool) {
+// apply updates the open transactions with a batch or a marker. If the event ends a transaction, apply returns that
+// transaction's range in each partition, and whether it was aborted.
+func (s *openSet) apply(e *transactionEvent) (ended []*openRange, aborted bool) {
 	if e.Kind == 0 {
 		s.addBatch(e)
 		return nil, false
 	}
-	if t := s.byProducer[e.Producer]; t != nil { // before a Begin, only if its end is lost
+	// A Begin finds an open transaction only if the marker that ended it was lost.
+	if t := s.byProducer[e.Producer]; t != nil {
 		s.remove(t)
 		ended, aborted = t.ranges, e.Kind != Commit || t.torn
 	}
@@ -74,7 +79,8 @@ func (s *openSet) apply(e *event) (ended []*openRange, aborted bool) {
 	return ended, aborted
 }
 
-func (s *openSet) addBatch(e *event) {
+// addBatch extends the producer's open transaction by the batch that e describes.
+func (s *openSet) addBatch(e *transactionEvent) {
 	t, k := s.byProducer[e.Producer], pair{e.Producer, e.partition}
 	if t == nil { // the catalog has not read its Begin
 		t = &openTransaction{producer: e.Producer, epoch: e.Epoch, torn: s.lossy}
@@ -90,10 +96,13 @@ func (s *openSet) addBatch(e *event) {
 	s.addRange(t, batchRange{k, e.offset, e.offset, e.index, e.index})
 }
 
-// addRange adds a range to a transaction of the set.
+// addRange records the batches of open transaction t in a partition to which it had not written before.
 func (s *openSet) addRange(t *openTransaction, batches batchRange) {
-	r, list := &openRange{batchRange: batches}, s.dropEnded(s.byPartition[batches.partition])
-	at, _ := slices.BinarySearchFunc(list, r.first, func(o *openRange, first uint64) int { return cmp.Compare(o.first, first) })
+	r := &openRange{batchRange: batches}
+	list := s.dropEnded(s.byPartition[batches.partition])
+	at, _ := slices.BinarySearchFunc(list, r.first, func(o *openRange, first uint64) int {
+		return cmp.Compare(o.first, first)
+	})
 	s.byPartition[r.partition] = slices.Insert(list, at, r)
 	s.ranges++
 	if t.in == nil {
@@ -102,7 +111,8 @@ func (s *openSet) addRange(t *openTransaction, batches batchRange) {
 	t.ranges, t.in[r.partition] = append(t.ranges, r), r
 }
 
-// dropEnded returns the next value of a list in s.byPartition.
+// dropEnded removes the ranges of ended transactions from one partition's list. The caller must store the result in
+// s.byPartition.
 func (s *openSet) dropEnded(list []*openRange) []*openRange {
 	open := slices.DeleteFunc(list, func(r *openRange) bool { return r.ended })
 	s.ended -= len(list) - len(open)
@@ -118,6 +128,7 @@ func (s *openSet) insert(t openTransaction) {
 	}
 }
 
+// remove removes a transaction that has ended. Its ranges are only flagged, until too many have accumulated.
 func (s *openSet) remove(t *openTransaction) {
 	delete(s.byProducer, t.producer)
 	for _, r := range t.ranges {
@@ -146,10 +157,13 @@ func (s *openSet) find(k pair) *openRange {
 
 // sorted returns the transactions in the order of their producers, so that a simulation is repeatable.
 func (s *openSet) sorted() []*openTransaction {
-	return slices.SortedFunc(maps.Values(s.byProducer), func(a, b *openTransaction) int { return cmp.Compare(a.producer, b.producer) })
+	return slices.SortedFunc(maps.Values(s.byProducer), func(a, b *openTransaction) int {
+		return cmp.Compare(a.producer, b.producer)
+	})
 }
 
-// firstOpen returns the range of a partition's oldest open transaction. If there is none, the range begins at math.MaxUint64.
+// firstOpen returns the range of a partition's oldest open transaction. If there is none, the range begins at
+// math.MaxUint64.
 func (s *openSet) firstOpen(partition uint32) batchRange {
 	for _, r := range s.byPartition[partition] {
 		if !r.ended {
@@ -160,11 +174,12 @@ func (s *openSet) firstOpen(partition uint32) batchRange {
 }
 
 var (
-	controlForget       = defineControl(0x16) // forgets aborted ranges
+	controlForget       = defineControl(0x16) // forgets aborted transactions whose batches all nodes have removed
 	controlTransactions = defineControl(0x17) // transactions of a checkpoint
 )
 
-// transactionTable has the open transactions and the aborted ranges. While the catalog is incomplete, some may be missing.
+// transactionTable is the part of the catalog with the open transactions, and the offset ranges of aborted ones. While
+// the catalog is still loading, some may be missing.
 type transactionTable struct {
 	topics  *topicTable
 	waiters *waiters
@@ -174,19 +189,27 @@ type transactionTable struct {
 	forgottenUpTo versioned[uint64] // see watermark.View.Forgotten
 	forgotten     *abortedSet       // nil unless [Catalog.KeepForgotten] was called
 
-	events    queue[event]    // added, and not committed
-	epochs    map[int64]int16 // of the producers with an open transaction after all added entries
+	events    queue[transactionEvent] // added, and not committed
+	epochs    map[int64]int16         // of the producers with an open transaction after all added entries
 	loadSteps effects[loadStep]
 
-	// An incomplete catalog collects the state in a checkpoint, and the events since its first part. Otherwise both are nil.
-	loading *transactionState
-	later   []event
+	// An incomplete catalog collects the state in a checkpoint, and the events since its first part. Otherwise both are
+	// nil.
+	loading               *transactionState
+	eventsSinceCheckpoint []transactionEvent
 }
 
 func (t *transactionTable) reset(*origin) {
-	*t = transactionTable{topics: t.topics, waiters: t.waiters, open: newOpenSet(), aborted: newAbortedSet(nil), epochs: map[int64]int16{}}
+	*t = transactionTable{
+		topics:  t.topics,
+		waiters: t.waiters,
+		open:    newOpenSet(),
+		aborted: newAbortedSet(nil),
+		epochs:  map[int64]int16{},
+	}
 }
 
+// add queues the effects of a log entry on the transactions until the entry is committed.
 func (t *transactionTable) add(e *entry) error {
 	switch e.control {
 	case controlForget:
@@ -204,6 +227,7 @@ func (t *transactionTable) add(e *entry) error {
 	return nil
 }
 
+// commit applies the queued effects of the log entries up to index to the open and aborted transactions.
 func (t *transactionTable) commit(index uint64) {
 	t.commitEvents(index)
 	t.loadSteps.commit(index, t.load)
@@ -214,22 +238,29 @@ func (t *transactionTable) commit(index uint64) {
 	}
 }
 
-// addBatch adds the events of a batch.
+// addBatch queues an event for a transactional batch, or for each transaction marker in a control batch.
 func (t *transactionTable) addBatch(e *entry, b *trackedBatch) error {
 	if h := &b.header; h.Transactional() {
-		t.events.push(event{Marker{Producer: h.ProducerID, Epoch: h.ProducerEpoch}, e.Index, b.row.Partition, b.row.Offset, e.offset})
+		t.events.push(transactionEvent{
+			Marker:    Marker{Producer: h.ProducerID, Epoch: h.ProducerEpoch},
+			index:     e.Index,
+			partition: b.row.Partition,
+			offset:    b.row.Offset,
+			global:    e.offset,
+		})
 	}
 	if !batch.Control(b.body) {
 		return nil
 	}
 	markers, err := Markers(b.body)
 	for _, m := range markers {
-		t.events.push(event{Marker: m, index: e.Index})
+		t.events.push(transactionEvent{Marker: m, index: e.Index})
 		t.noteEpoch(m)
 	}
 	return err
 }
 
+// noteEpoch updates t.epochs, the epochs of the producers with an open transaction, for a transaction marker.
 func (t *transactionTable) noteEpoch(m Marker) {
 	switch m.Kind {
 	case Begin:
@@ -245,11 +276,11 @@ func (t *transactionTable) truncate(index uint64) {
 	}
 	t.loadSteps.truncate(index)
 	t.forgottenUpTo.truncate(index)
-	t.findEpochs()
+	t.rebuildEpochs()
 }
 
-// findEpochs computes t.epochs from scratch.
-func (t *transactionTable) findEpochs() {
+// rebuildEpochs recomputes which producers have an open transaction in which epoch, including uncommitted markers.
+func (t *transactionTable) rebuildEpochs() {
 	clear(t.epochs)
 	for producer, open := range t.open.byProducer {
 		t.epochs[producer] = open.epoch
@@ -259,8 +290,9 @@ func (t *transactionTable) findEpochs() {
 	}
 }
 
-// apply applies a committed event, and returns the ranges of the transaction that it ends.
-func (t *transactionTable) apply(e *event) []*openRange {
+// apply applies a committed transactional batch or marker. If the event ends a transaction, apply returns that
+// transaction's range in each partition.
+func (t *transactionTable) apply(e *transactionEvent) []*openRange {
 	ended, aborted := t.open.apply(e)
 	if aborted {
 		for _, r := range ended {
@@ -270,12 +302,13 @@ func (t *transactionTable) apply(e *event) []*openRange {
 	return ended
 }
 
-// commitEvents applies the added events up to an index. The caller holds the lock.
+// commitEvents applies the queued transactional batches and markers up to index, and wakes the readers that wait for
+// a transaction to end. The caller holds the lock.
 func (t *transactionTable) commitEvents(index uint64) {
 	for ; t.events.len() > 0 && t.events.front().index <= index; t.events.popFirst() {
 		e := t.events.front()
 		if t.loading != nil {
-			t.later = append(t.later, *e)
+			t.eventsSinceCheckpoint = append(t.eventsSinceCheckpoint, *e)
 		}
 		for _, r := range t.apply(e) {
 			if t.waiters.first[r.partition] == nil {
@@ -294,7 +327,7 @@ func (t *transactionTable) abortAll() {
 		return
 	}
 	for _, open := range t.open.sorted() {
-		t.apply(&event{Marker: Marker{Kind: Abort, Producer: open.producer}})
+		t.apply(&transactionEvent{Marker: Marker{Kind: Abort, Producer: open.producer}})
 	}
 	clear(t.epochs)
 }

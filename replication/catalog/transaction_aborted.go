@@ -8,20 +8,22 @@ import (
 	"github.com/zue-log/zue/replication/internal/field"
 )
 
-// MaxAborted is the number of aborted ranges at which no transaction may begin: see [TransactionReader.MayBegin]. An aborted transaction has one
-// range for each partition with its batches. A range takes up to 150 bytes of memory, and about 25 in a checkpoint.
+// MaxAborted limits the number of offset ranges of aborted transactions that the catalog tracks. At the limit, no
+// transaction may begin: see [TransactionReader.MayBegin]. An aborted transaction has one range for each partition to
+// which it wrote. A range takes up to 150 bytes of memory, and about 25 in a checkpoint.
 const MaxAborted = 200_000
 
-// maxShare is the share of the only owner. It can exceed that by the partitions that its open transactions have at this point.
-const maxShare = MaxAborted / 4 * 3
+// maxAbortedPerOwner is the number of aborted offset ranges at which a user can begin no more transactions, even if no
+// other user has any. Transactions that are already open can still take the user beyond it.
+const maxAbortedPerOwner = MaxAborted / 4 * 3
 
-// abortedSet has aborted ranges. It only grows: to forget ranges, the catalog replaces it. So a reader that got a set before
-// it read a file knows all aborted batches in that file.
+// abortedSet holds the offset ranges of aborted transactions. It only grows: to forget ranges, the catalog replaces the
+// whole set. So a reader that obtains the set before it reads a file can recognize all aborted batches in that file.
 type abortedSet struct {
 	all     []batchRange     // in the order of the aborts
 	byPair  map[pair][]int32 // positions in all, in the order of offsets
 	byOwner map[Owner]int    // number of ranges
-	excess  int              // ranges beyond maxShare, of all owners
+	excess  int              // ranges beyond maxAbortedPerOwner, summed over all users
 }
 
 func newAbortedSet(ranges []batchRange) *abortedSet {
@@ -33,21 +35,22 @@ func newAbortedSet(ranges []batchRange) *abortedSet {
 }
 
 func (s *abortedSet) add(r batchRange) {
-	s.byPair[r.pair], s.all = append(s.byPair[r.pair], int32(len(s.all))), append(s.all, r)
+	s.byPair[r.pair] = append(s.byPair[r.pair], int32(len(s.all)))
+	s.all = append(s.all, r)
 	s.byOwner[ownerOfID(r.id)]++
-	if s.byOwner[ownerOfID(r.id)] > maxShare {
+	if s.byOwner[ownerOfID(r.id)] > maxAbortedPerOwner {
 		s.excess++
 	}
 }
 
-// has reports whether the batch of a pair at this offset is aborted.
+// has reports whether the batch that producer k.id wrote at this offset of k.partition is aborted.
 func (s *abortedSet) has(k pair, offset uint64) bool {
 	list := s.byPair[k]
 	i := sort.Search(len(list), func(i int) bool { return s.all[list[i]].last >= offset })
 	return i < len(list) && s.all[list[i]].first <= offset
 }
 
-// forget forgets the ranges that end at an index, or before.
+// forget drops the offset ranges of aborted transactions whose last batch is in the entry with this index, or earlier.
 func (t *transactionTable) forget(index uint64) {
 	left := newAbortedSet(nil)
 	for _, r := range t.aborted.all {
@@ -60,25 +63,26 @@ func (t *transactionTable) forget(index uint64) {
 	t.aborted = left
 }
 
-// AddedForgotten returns what watermark.View.Forgotten will be when all added entries are committed.
+// AddedForgotten returns the entry index up to which the catalog will have forgotten aborted transactions once all
+// added entries are committed.
 func (c *Catalog) AddedForgotten() uint64 { return *c.transactions.forgottenUpTo.added() }
 
-// KeepForgotten makes the catalog collect the ranges that later entries forget, without a limit. It is for a log whose aborted batches no
-// node has removed.
+// KeepForgotten makes the catalog retain, without a limit, the aborted transactions that later entries tell it to
+// forget. Use it to replay a log that still contains their batches: see [Catalog.ForgottenOutcomes].
 func (c *Catalog) KeepForgotten() { c.transactions.forgotten = newAbortedSet(nil) }
 
-// ForgottenOutcomes returns the ranges that were forgotten since [Catalog.KeepForgotten].
+// ForgottenOutcomes returns the aborted transactions that the catalog has forgotten since [Catalog.KeepForgotten].
 func (c *Catalog) ForgottenOutcomes() Outcomes { return Outcomes{&c.mu, c.transactions.forgotten} }
 
-// AbortedRanges returns the number of aborted ranges that are not forgotten.
+// AbortedRanges returns the number of aborted offset ranges that the catalog tracks: one per transaction and partition.
 func (r TransactionReader) AbortedRanges() int {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	return len(r.transactions.aborted.all)
 }
 
-// MayBegin reports whether there is room for a further transaction or partition of a producer. Its owner may have three quarters of
-// what the other owners leave of [MaxAborted].
+// MayBegin reports whether a producer may begin a transaction or add a partition to one, given that the catalog can
+// track only [MaxAborted] aborted ranges. The producer's user may take three quarters of what the other users leave.
 func (r TransactionReader) MayBegin(producer int64) bool {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
@@ -86,8 +90,8 @@ func (r TransactionReader) MayBegin(producer int64) bool {
 	return s.byOwner[ownerOfID(producer)] < 3*(MaxAborted-len(s.all)+s.excess)
 }
 
-// EncodeForget returns the body of a control entry that forgets the ranges that end at index purged, or before. No member may have
-// an aborted batch up to there. It returns nil if there is no such range.
+// EncodeForget returns the body of a control entry that makes all nodes forget the ranges of aborted transactions that
+// end at or before index purged, or nil if there are none. Every node must have removed its aborted batches that far.
 func (c *Catalog) EncodeForget(purged uint64) []byte {
 	last := uint64(0)
 	for _, r := range c.transactions.aborted.all {
@@ -101,7 +105,7 @@ func (c *Catalog) EncodeForget(purged uint64) []byte {
 	return binary.AppendUvarint([]byte{controlForget}, last)
 }
 
-// addForget adds an entry that forgets aborted ranges.
+// addForget decodes a control entry that drops aborted transactions from the catalog, and queues it until its commit.
 func (t *transactionTable) addForget(e *entry) error {
 	d := field.NewReader(e.Body[1:])
 	index := d.UvarintUpTo(e.Index)

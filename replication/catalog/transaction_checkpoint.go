@@ -10,15 +10,15 @@ import (
 	"github.com/zue-log/zue/replication/planted"
 )
 
-// MaxTransactionPartitions is the number of partitions that a transaction may have, so that it fits into one entry of a checkpoint. The
-// writer of the markers must ensure that.
+// MaxTransactionPartitions is the number of partitions that a transaction may have, so that it fits into one entry of a
+// checkpoint. The writer of the markers must ensure that.
 const MaxTransactionPartitions = 100_000
 
-// rangeBytes is about the length of a range in a checkpoint.
+// rangeBytes is the approximate size that a transaction takes in a checkpoint for each of its partitions.
 const rangeBytes = 25
 
-// transactionState has open transactions and aborted ranges as they were at the first part of a checkpoint. It is in entries of
-// its own, which follow that part.
+// transactionState is a snapshot of the open and aborted transactions, taken at the first part of a checkpoint. It is
+// stored in separate control entries that follow that part.
 type transactionState struct {
 	open    []*openTransaction
 	aborted []batchRange
@@ -26,7 +26,8 @@ type transactionState struct {
 
 func (s *transactionState) empty() bool { return len(s.open)+len(s.aborted) == 0 }
 
-func (t *transactionTable) checkpoint(d *draft) {
+// checkpoint attaches a snapshot of the open and aborted transactions to the first part of a checkpoint.
+func (t *transactionTable) checkpoint(d *checkpointDraft) {
 	if d.number > 0 {
 		return
 	}
@@ -44,7 +45,8 @@ func (t *transactionTable) checkpointBytes() int {
 	return rangeBytes * (t.open.ranges + len(t.aborted.all))
 }
 
-// state returns a copy of the state after all added entries. It may have ranges that an added entry forgets.
+// state returns a snapshot of the open and aborted transactions that includes uncommitted entries. It may still contain
+// aborted transactions that an uncommitted entry forgets.
 func (t *transactionTable) state() *transactionState {
 	next := transactionTable{open: newOpenSet(), aborted: newAbortedSet(nil)}
 	for _, open := range t.open.byProducer {
@@ -67,7 +69,8 @@ func (t *transactionTable) restore(s *transactionState) {
 	}
 }
 
-// take returns the body of a control entry with about maxBytes of the state, which loses them.
+// take removes about maxBytes of transactions from the snapshot, and returns them as the body of a control entry.
+// forgotten is the entry index up to which the catalog has dropped aborted transactions.
 func (s *transactionState) take(forgotten uint64, maxBytes int) []byte {
 	var b []byte
 	count := uint64(0)
@@ -86,7 +89,8 @@ func (s *transactionState) take(forgotten uint64, maxBytes int) []byte {
 
 // appendTo appends the range without its producer.
 func (r *batchRange) appendTo(dst []byte) []byte {
-	return field.AppendUvarints(dst, uint64(r.partition), r.first, r.last-r.first, r.firstIndex, r.lastIndex-r.firstIndex)
+	return field.AppendUvarints(dst, uint64(r.partition),
+		r.first, r.last-r.first, r.firstIndex, r.lastIndex-r.firstIndex)
 }
 
 func readRange(d *field.Reader, producer int64) batchRange {
@@ -97,13 +101,18 @@ func readRange(d *field.Reader, producer int64) batchRange {
 	return r
 }
 
-// addTransactions adds an entry with transactions of a checkpoint.
+// addTransactions decodes a control entry with open and aborted transactions of a checkpoint, and queues them for
+// loading.
 func (t *transactionTable) addTransactions(e *entry) error {
 	d := field.NewReader(e.Body[1:])
 	forgotten := d.UvarintUpTo(e.Index)
 	var s transactionState
 	for n := d.Uvarint(); n > 0 && !d.Failed(); n-- {
-		open := &openTransaction{producer: int64(d.UvarintUpTo(math.MaxInt64)), epoch: int16(d.UvarintUpTo(math.MaxUint16)), offset: d.Uvarint()}
+		open := &openTransaction{
+			producer: int64(d.UvarintUpTo(math.MaxInt64)),
+			epoch:    int16(d.UvarintUpTo(math.MaxUint16)),
+			offset:   d.Uvarint(),
+		}
 		for k := d.Uvarint(); k > 0 && !d.Failed(); k-- {
 			open.ranges = append(open.ranges, &openRange{batchRange: readRange(&d, open.producer)})
 		}
@@ -121,16 +130,18 @@ func (t *transactionTable) addTransactions(e *entry) error {
 	return nil
 }
 
-// loadStep is what an entry of a checkpoint means for an incomplete catalog.
+// loadStep is one step of loading transactions from a checkpoint. It holds the transactions in one log entry, and says
+// whether that entry begins or completes the load.
 type loadStep struct {
 	first, last bool
 	transactionState
 }
 
-// load applies an entry of a checkpoint.
+// load collects the transactions in one entry of a checkpoint, and installs them after the last entry. It does nothing
+// unless the catalog is loading that checkpoint.
 func (t *transactionTable) load(step *loadStep) {
 	if step.first {
-		t.loading, t.later = &transactionState{}, nil
+		t.loading, t.eventsSinceCheckpoint = &transactionState{}, nil
 	}
 	if t.loading == nil {
 		return
@@ -143,12 +154,13 @@ func (t *transactionTable) load(step *loadStep) {
 	}
 }
 
-// finishLoading continues the state in a checkpoint with the events since.
+// finishLoading installs the transactions collected from a checkpoint, and replays the batches and markers that were
+// committed since the checkpoint began.
 func (t *transactionTable) finishLoading() {
 	t.restore(t.loading)
-	for i := range t.later {
-		t.apply(&t.later[i])
+	for i := range t.eventsSinceCheckpoint {
+		t.apply(&t.eventsSinceCheckpoint[i])
 	}
-	t.loading, t.later = nil, nil
-	t.findEpochs()
+	t.loading, t.eventsSinceCheckpoint = nil, nil
+	t.rebuildEpochs()
 }

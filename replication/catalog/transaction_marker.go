@@ -10,7 +10,8 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// Marker begins or ends the transaction of a producer. It is the header of a record in a control batch: see docs/internals/transactions.md.
+// Marker begins or ends the transaction of a producer. It is the header of a record in a control batch: see
+// docs/internals/transactions.md.
 type Marker struct {
 	Kind     MarkerKind
 	Producer int64
@@ -20,13 +21,14 @@ type Marker struct {
 // MarkerKind says what a [Marker] does.
 type MarkerKind uint8
 
-// The kinds of markers. The log has their values.
+// The kinds of transaction markers. Their values are stored in the log.
 const (
 	Begin MarkerKind = iota + 1
 	Commit
 	Abort
 )
 
+// markerKey is the key of the record header that contains a transaction marker.
 const markerKey = "txn"
 
 // Header returns the marker as the header of a record.
@@ -41,7 +43,8 @@ func Markers(body []byte) (markers []Marker, err error) {
 	return markers, err
 }
 
-// VisitMarkers is like [Markers]. It passes visit each marker with the key of its record, which is a part of body.
+// VisitMarkers calls visit for each transaction marker in a control batch, with the key of the marker's record, which
+// aliases body. The error wraps [ErrMalformed].
 func VisitMarkers(body []byte, visit func(m Marker, key []byte)) error {
 	records, err := batch.NewReader(body, 0)
 	for more := err == nil; more; {
@@ -69,11 +72,13 @@ func VisitMarkers(body []byte, visit func(m Marker, key []byte)) error {
 var (
 	// ErrNoTransaction is wrapped by the error for a transactional batch outside of its transaction.
 	ErrNoTransaction = errors.New("the producer has no open transaction in this epoch")
-	// ErrInTransaction is wrapped by the error for another batch of a producer with an open transaction.
+	// ErrInTransaction is wrapped by the error for a non-transactional batch of a producer with an open transaction.
 	ErrInTransaction = errors.New("the producer has an open transaction, but the batch is not transactional")
 )
 
-// CheckTransaction decides about a batch with a producer id that follows all added entries, and then these markers.
+// CheckTransaction checks a batch that has a producer id: a transactional batch needs an open transaction in its epoch,
+// and any other batch must not have one. markers are the transaction markers that will precede the batch in the log,
+// but have not been added to the catalog yet.
 func (c *Catalog) CheckTransaction(h *batch.Header, markers []Marker) error {
 	epoch, open := c.transactions.epochs[h.ProducerID]
 	for _, m := range markers {

@@ -52,8 +52,8 @@ func TestGoldenMarker(t *testing.T) {
 	require.Equal(t, "txn 0308070605040302010900", string(h.Key)+" "+hex.EncodeToString(h.Value))
 }
 
-// A catalog that begins at a checkpoint agrees with the leader's, although transactions go on between the parts, and entries are
-// truncated.
+// A catalog that begins at a checkpoint agrees with the leader's, although transactions continue between the parts, and
+// entries are truncated.
 func TestCheckpointBetweenTransactions(t *testing.T) {
 	for seed := range uint64(300) {
 		rng, led := rand.New(rand.NewPCG(seed, 0)), New(10, DefaultPolicy)
@@ -91,7 +91,7 @@ func TestCheckpointBetweenTransactions(t *testing.T) {
 		for first, last := true, false; !last; first = false {
 			work(rng.IntN(4))
 			var body []byte
-			body, last = led.Part(first, 12)
+			body, last = led.CheckpointPart(first, 12)
 			add(storage.KindControl, body, false)
 		}
 		work(5)
@@ -111,7 +111,8 @@ func TestCheckpointBetweenTransactions(t *testing.T) {
 // A reader may still hold the file from which the cleaner has removed an aborted batch.
 func TestViewOutlivesForgetting(t *testing.T) {
 	c, body := newProducerLog(t).Catalog, transactionalBatch(7)
-	commitBatches(t, c, placed{0, markerBatch(Marker{Begin, 7, 0})}, placed{inA, body}, placed{0, markerBatch(Marker{Abort, 7, 0})})
+	commitBatches(t, c, placed{0, markerBatch(Marker{Begin, 7, 0})}, placed{inA, body},
+		placed{0, markerBatch(Marker{Abort, 7, 0})})
 	view, err := c.Reader().View(inA)
 	require.NoError(t, err)
 	applyControl(t, c, c.EncodeForget(c.Reader().Applied()))
@@ -147,7 +148,8 @@ func TestEvictionDoesNotDependOnCommitSteps(t *testing.T) {
 		for range 30 {
 			ids = append(ids, p.issue(0))
 		}
-		commitBatches(t, p.Catalog, placed{0, markerBatch(Marker{Begin, ids[0], 0})}, placed{inA, transactionalBatch(ids[0])})
+		commitBatches(t, p.Catalog, placed{0, markerBatch(Marker{Begin, ids[0], 0})},
+			placed{inA, transactionalBatch(ids[0])})
 		for _, id := range ids[1:] {
 			if index := p.has(inA, 0, header(id, 0, 0, 1)); stepwise {
 				p.Commit(index)
@@ -159,7 +161,7 @@ func TestEvictionDoesNotDependOnCommitSteps(t *testing.T) {
 	require.Equal(t, remembered(true), remembered(false))
 }
 
-func TestAbortsLeaveRoomForOthers(t *testing.T) {
+func TestAbortsLeaveSpaceForOthers(t *testing.T) {
 	c, alice, mallory := New(1, DefaultPolicy), OwnerOf("alice").id(1), OwnerOf("mallory").id(2)
 	for offset := uint64(0); c.Reader().Transactions().MayBegin(mallory); offset++ {
 		c.transactions.aborted.add(batchRange{pair{mallory, 0}, offset, offset, offset, offset})
@@ -176,16 +178,17 @@ func TestAbortsLeaveRoomForOthers(t *testing.T) {
 func TestDamageInATransactionIsNotSkipped(t *testing.T) {
 	c := newProducerLog(t).Catalog
 	commitBatches(t, c, placed{0, markerBatch(Marker{Begin, 7, 0})})
-	e := storage.NewEntry(c.Next(), 1, storage.KindBatches, batch.AppendTable(nil, []batch.Row{{Partition: inA, Count: 1}, {Partition: inB, Count: 1}}))
+	e := storage.NewEntry(c.Next(), 1, storage.KindBatches,
+		batch.AppendTable(nil, []batch.Row{{Partition: inA, Count: 1}, {Partition: inB, Count: 1}}))
 	require.ErrorIs(t, c.Skip(&e), ErrMalformed)
 }
 
 func TestEndedRangesAreBounded(t *testing.T) {
 	s := newOpenSet()
-	s.apply(&event{Marker: Marker{Producer: 1}, offset: 5})
+	s.apply(&transactionEvent{Marker: Marker{Producer: 1}, offset: 5})
 	for partition := range uint32(3 * maxEnded) {
-		s.apply(&event{Marker: Marker{Producer: 2}, partition: partition, offset: 6})
-		s.apply(&event{Marker: Marker{Kind: Commit, Producer: 2}})
+		s.apply(&transactionEvent{Marker: Marker{Producer: 2}, partition: partition, offset: 6})
+		s.apply(&transactionEvent{Marker: Marker{Kind: Commit, Producer: 2}})
 		require.LessOrEqual(t, len(s.byPartition), maxEnded+1)
 	}
 	require.EqualValues(t, 5, s.firstOpen(0).first)
@@ -197,11 +200,14 @@ func TestEndedRangesAreBounded(t *testing.T) {
 func TestLogViewStopsAtOpenTransaction(t *testing.T) {
 	c := newProducerLog(t).Catalog
 	begin := c.Next()
-	for i, b := range []placed{{0, markerBatch(Marker{Begin, 7, 0})}, {inA, transactionalBatch(7)}, {inB, transactionalBatch(7)}} {
+	for i, b := range []placed{
+		{0, markerBatch(Marker{Begin, 7, 0})}, {inA, transactionalBatch(7)}, {inB, transactionalBatch(7)},
+	} {
 		e := storage.NewEntry(c.Next(), 1, storage.KindBatches, tableOf(c, b))
 		require.NoError(t, c.Add(&e, 100+uint64(i)))
 	}
-	deposed := storage.NewEntry(c.Next(), 1, storage.KindBatches, tableOf(c, placed{0, markerBatch(Marker{Commit, 7, 0})}))
+	deposed := storage.NewEntry(c.Next(), 1, storage.KindBatches,
+		tableOf(c, placed{0, markerBatch(Marker{Commit, 7, 0})}))
 	require.NoError(t, c.Add(&deposed, 103))
 	c.Truncate(deposed.Index)
 	applyControl(t, c, ClockEntry{}.Encode())
@@ -212,7 +218,8 @@ func TestLogViewStopsAtOpenTransaction(t *testing.T) {
 	commitBatches(t, c, placed{0, markerBatch(Marker{Abort, 7, 0})})
 	view = c.Reader().LogView()
 	require.Equal(t, c.Reader().Applied(), view.Decided)
-	require.Equal(t, []uint64{begin + 1, begin + 2, 0}, []uint64{view.AbortedAfter(0), view.AbortedAfter(begin + 1), view.AbortedAfter(begin + 2)})
+	require.Equal(t, []uint64{begin + 1, begin + 2, 0},
+		[]uint64{view.AbortedAfter(0), view.AbortedAfter(begin + 1), view.AbortedAfter(begin + 2)})
 	require.Zero(t, c.transactions.open.ranges)
 
 	require.Nil(t, c.EncodeForget(begin), "no range ends there")

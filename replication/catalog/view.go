@@ -10,13 +10,15 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// Outcomes knows the aborted batches. A reader must get it before it reads the batches. It may be used concurrently.
+// Outcomes tells which batches belong to aborted transactions. Obtain it before reading the batches, because the
+// catalog forgets a transaction once its batches are gone from the disks. It is safe for concurrent use.
 type Outcomes struct {
 	mu      *sync.RWMutex // of the catalog
-	aborted *abortedSet   // nil: the catalog does not know all
+	aborted *abortedSet   // nil if the catalog does not know all aborted transactions
 }
 
-// outcomes returns the present outcomes. The caller holds the lock.
+// outcomes returns the current set of aborted transactions, or the zero value if the log may contain aborted batches
+// that the catalog cannot recognize. The caller holds the lock.
 func (s *tables) outcomes() Outcomes {
 	if !s.watermarks().KnowsOutcomes(s.durable) {
 		return Outcomes{}
@@ -24,16 +26,16 @@ func (s *tables) outcomes() Outcomes {
 	return Outcomes{&s.mu, s.transactions.aborted}
 }
 
-// CoversLog reports whether the catalog is complete, knows each aborted batch in the node's log, and the object of each batch that has left
-// it. Only then can a snapshot of the log be restored.
+// CoversLog reports whether the catalog is fully loaded, recognizes every aborted batch in the node's log, and knows
+// the tiered object of every batch that has moved to the bucket. Only then can a snapshot of the log be restored.
 func (r *Reader) CoversLog() bool {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	return r.outcomes().aborted != nil && !r.lacksObjects()
+	return r.outcomes().aborted != nil && !r.missingObjects()
 }
 
-// Aborted reports whether the batch that begins at an offset of a partition belongs to an aborted transaction. The error wraps
-// [ErrIncomplete] if the batch is transactional, and the node cannot tell.
+// Aborted reports whether the batch that begins at an offset of a partition belongs to an aborted transaction. The
+// error wraps [ErrIncomplete] if the batch is transactional, and the node cannot tell.
 func (o Outcomes) Aborted(partition uint32, offset uint64, body []byte) (bool, error) {
 	if !batch.Transactional(body) {
 		return false, nil
@@ -54,7 +56,8 @@ func (o Outcomes) WithoutAborted(_ uint64, row batch.Row, body []byte) ([]byte, 
 	return body, nil
 }
 
-// AbortedAfter returns the first entry after an index that may have an aborted batch, or 0 if it knows none. It visits all ranges.
+// AbortedAfter returns the index of the first log entry after index that may contain an aborted batch, or 0 if none is
+// known. It scans all aborted transactions.
 func (o Outcomes) AbortedAfter(index uint64) (first uint64) {
 	if o.aborted == nil {
 		return 0
@@ -70,16 +73,17 @@ func (o Outcomes) AbortedAfter(index uint64) (first uint64) {
 	return first
 }
 
-// View describes a partition at one moment.
+// View is a consistent snapshot of a partition's offsets and aborted transactions.
 type View struct {
 	Usage
-	// Stable is the stable end: the first offset of the oldest open transaction, or else End. It is at least Start.
+	// Stable is the last stable offset: the first offset of the oldest open transaction, or else End. It is at least
+	// Start.
 	Stable uint64
 	// Outcomes is final for the batches before Stable.
 	Outcomes
 }
 
-// View returns the view of a partition, or an error of [Reader.Usage].
+// View returns a snapshot of a partition's offsets and aborted transactions. It fails like [Reader.Usage].
 func (r *Reader) View(partition uint32) (View, error) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
@@ -97,7 +101,7 @@ func (r *Reader) View(partition uint32) (View, error) {
 	return View{}, ErrUnknown
 }
 
-// LogView describes the whole log at one moment.
+// LogView is a consistent snapshot of the state of transactions across all partitions.
 type LogView struct {
 	// Up to index Decided, no entry has a batch of an open transaction.
 	Decided uint64
@@ -107,7 +111,7 @@ type LogView struct {
 	Outcomes
 }
 
-// LogView returns the view of the whole log. It visits all open transactions.
+// LogView returns how far the log is free of open transactions, and which ones were aborted. It scans all open ones.
 func (r *Reader) LogView() LogView {
 	r.mu.RLock()
 	defer r.mu.RUnlock()

@@ -6,26 +6,29 @@ import (
 	"slices"
 )
 
-// waitChunk is the number of positions for which Wait takes the lock once. A limit keeps a long list from delaying commits.
+// waitChunk is the number of partitions that [Reader.Wait] registers each time it takes the lock, so that a long list
+// does not delay commits.
 const waitChunk = 128
 
-// AnyEntry is the Partition of a [Position] that waits until [Reader.Applied] exceeds its Offset.
+// AnyEntry is a special value of Position.Partition. With it, [Reader.Wait] treats Position.Offset as an entry index,
+// and waits until any later log entry has been applied.
 const AnyEntry = math.MaxUint32
 
 // Position is an offset in a partition, at which a reader waits for a record.
 type Position struct {
 	Partition uint32
-	Stable    bool // only records before the stable end count
+	Stable    bool // only records before the last stable offset count
 	Offset    uint64
 
-	// During a wait, the positions of a partition are a linked list, so that one can leave at no cost for the others.
+	// During a wait, the positions of a partition form a linked list, so that one can be removed in constant time.
 	changed        chan<- struct{} // has capacity 1
 	previous, next *Position
 }
 
-// Wait waits until one of the partitions has a record at or after the given offset, or does not exist. It can also return
-// for no reason, so callers must check what has changed. It fails only when ctx ends. While the catalog is incomplete,
-// Wait also waits for partitions that it does not know. Wait modifies positions, so concurrent calls need separate slices.
+// Wait waits until one of the partitions has a record at or after the given offset, or does not exist. It can also
+// return for no reason, so callers must check what has changed. It fails only when ctx ends. While the catalog is
+// incomplete, Wait also waits for partitions that it does not know. Wait modifies positions, so concurrent calls need
+// separate slices.
 func (r *Reader) Wait(ctx context.Context, positions ...Position) error {
 	changed := make(chan struct{}, 1)
 	joined := 0
@@ -45,13 +48,14 @@ func (r *Reader) Wait(ctx context.Context, positions ...Position) error {
 	}
 }
 
-// waiters has the positions of the goroutines in [Reader.Wait]. The lock of the tables protects it.
+// waiters tracks the offsets for which goroutines are blocked in [Reader.Wait]. tables.mu protects it.
 type waiters struct {
 	*tables
 	first map[uint32]*Position // by partition
 }
 
-// join adds positions to the waiters, and returns their number. It stops at a position that has nothing to wait for.
+// join registers positions, so that changed is signalled when a record arrives at one of them. It stops at the first
+// position that need not wait, and returns how many it has registered.
 func (l *waiters) join(positions []Position, changed chan<- struct{}) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -69,7 +73,7 @@ func (l *waiters) join(positions []Position, changed chan<- struct{}) int {
 	return len(positions)
 }
 
-// reached reports whether a position has nothing to wait for.
+// reached reports whether a reader at w need not wait: a record is available, or the partition does not exist.
 func (l *waiters) reached(w *Position) bool {
 	if w.Partition == AnyEntry {
 		return l.log.applied > w.Offset
@@ -81,7 +85,7 @@ func (l *waiters) reached(w *Position) bool {
 	return p.applied.end > w.Offset && !l.heldBack(w)
 }
 
-// heldBack reports whether a position waits for the end of a transaction.
+// heldBack reports whether w belongs to a read_committed reader that an open transaction blocks.
 func (l *waiters) heldBack(w *Position) bool {
 	return w.Stable && l.transactions.open.firstOpen(w.Partition).first <= w.Offset
 }

@@ -116,7 +116,7 @@ func TestWaitWhileIncomplete(t *testing.T) {
 		from := New(10, DefaultPolicy)
 		for last := false; !last; {
 			var body []byte
-			body, last = from.Part(from.Next() == 1, 1000)
+			body, last = from.CheckpointPart(from.Next() == 1, 1000)
 			e := storage.NewEntry(from.Next(), 1, storage.KindControl, body)
 			require.NoError(t, from.Add(&e, 0))
 			e = storage.NewEntry(c.Next(), 1, storage.KindControl, body)

@@ -9,11 +9,12 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// The cleaner removes aborted batches from each segment that it may clean, however few they are. The cluster can forget their
-// ranges only afterwards: see docs/internals/transactions.md in package replication.
+// The cleaner removes aborted batches from each segment that it may clean, however few they are, because the catalog
+// must remember an aborted transaction until all nodes have done so: see docs/internals/transactions.md.
 
-// crowded is the number of aborted ranges from which on the cleaner releases their segments at once.
-const crowded = catalog.MaxAborted / 4
+// urgentAbortedRanges is the number of offset ranges of aborted transactions at which the cleaner asks to remove their
+// batches at once, without waiting for a timer, because the catalog's list of such ranges is filling up.
+const urgentAbortedRanges = catalog.MaxAborted / 4
 
 // purgeAborted removes the aborted batches from the segments up to index limit, oldest first.
 func (r *rewriter) purgeAborted(limit uint64) error {
@@ -24,7 +25,7 @@ func (r *rewriter) purgeAborted(limit uint64) error {
 			return nil
 		}
 		p.Index = r.log.Origin().Index
-		if next > p.Index {
+		if next > p.Index { // otherwise the entry has been removed with the beginning of the log
 			s, sealed := r.log.SealedFrom(next)
 			if !sealed || s.Last.Index > min(limit, view.Decided) {
 				return nil
@@ -60,15 +61,18 @@ func (r *rewriter) purgeSegment(s storage.Segment, outcomes catalog.Outcomes) er
 	return r.clean(s.Before.Index, s.Last.Index, outcomes.WithoutAborted)
 }
 
-// abortedDue returns the index up to which segments must be released because of their aborted batches, or 0.
+// abortedDue returns the index of the first entry that may have an aborted batch, if it is time to remove such batches:
+// their timer is due, too many have accumulated, or disk space is short. Otherwise it returns 0.
 func (d *deadlines) abortedDue() uint64 {
 	first := d.catalog.LogView().AbortedAfter(d.progress.snapshot().Progress().Purged)
 	if first == 0 {
 		d.abortedTimer = timer{}
 		return 0
 	}
-	d.abortedTimer = d.keepRunning(d.abortedTimer, d.clock, d.anyRemoved())
-	if d.abortedTimer.isDue(d.clock) || d.catalog.Transactions().AbortedRanges() >= crowded || d.urgent {
+	d.abortedTimer = d.keepRunning(d.abortedTimer, d.clock, d.shortestErasureBound())
+	if d.abortedTimer.isDue(d.clock) ||
+		d.catalog.Transactions().AbortedRanges() >= urgentAbortedRanges ||
+		d.lowOnSpace {
 		return first
 	}
 	return 0

@@ -36,7 +36,7 @@ func BenchmarkCompact(b *testing.B) {
 					n.append(storage.KindBatches, n.body(part{partition: partition, records: records}))
 				}
 				n.settle()
-				n.mark(n.log.LastPosition().Index, 0)
+				n.addClockEntry(n.log.LastPosition().Index, 0)
 				require.NoError(b, n.log.Sync())
 				c := New(Options{Log: n.log, Catalog: n.catalog.Reader()})
 				before := cpuTime()

@@ -1,8 +1,20 @@
-// Package cleaner removes from a node's log what readers do not need any more: records before the start of their
-// partition, records in the bucket, records of deleted topics and aborted transactions, and, in compacted topics, records for whose key there is a later one.
+// Package cleaner reclaims disk space in a node's log, like Kafka's log cleaner and retention together. It removes
+// records below their partition's log start offset, records that have moved to tiered storage, records of deleted
+// topics and aborted transactions and, in compacted topics, records for whose key there is a later one.
 //
-// Entries of the log say what may go: see package catalog. Each node decides when to remove it. The cleaner rewrites
-// sealed segments without it. Offsets do not change.
+// All partitions share the same segments, so the cleaner usually cannot just delete a file. It rewrites sealed segments
+// without their dead bytes, which no reader needs, and keeps the live ones. Offsets do not change. The replicated
+// metadata determines what may be removed (see packages catalog and watermark), but each node decides when to remove
+// it: when enough space would be freed, or when a deadline approaches.
+//
+// The package uses these terms:
+//   - A bound is the time within which some cleaning must be finished. It follows from segment.ms or
+//     max.compaction.lag.ms. Topics with similar bounds for compaction form a deadline class.
+//   - The ledger records how far each topic is compacted. It has a hold for each topic that lags behind the others.
+//   - An expensive topic has so many keys, or decompresses to so many bytes, that it is compacted separately in a
+//     background compaction. That compaction runs on the same goroutine, and pauses often for all other work.
+//
+// docs/internals/compaction.md and docs/internals/deletion-deadlines.md describe the design.
 package cleaner
 
 import (
@@ -21,37 +33,40 @@ import (
 // DefaultCompactionMemory is the default of Options.CompactionMemory.
 const DefaultCompactionMemory = 48 << 20
 
-// Options has the options of New. Log and Catalog are required.
+// Options configures a [Cleaner]. Log and Catalog are required.
 type Options struct {
 	Log     *storage.Log
 	Catalog *catalog.Reader
 	// Pace is called with the number of bytes that were read or written since the last call, about once per MiB. It may
 	// wait, to limit the load on the disk. Its error ends Run. It may be nil.
 	Pace func(bytes int) error
-	// Free returns the free space of the log's disk, in bytes, and whether that is little. If it is, Run cleans each
-	// segment that has dead bytes, however few. Default: there is always room.
+	// Free returns the free space of the log's disk, in bytes, and whether space is short. If it is, Run rewrites each
+	// segment that has removable bytes, however few. Default: unlimited space.
 	Free func() (bytes int64, little bool)
 	// Damaged is called as soon as Run finds damage, because Run can take days. It may be nil.
 	Damaged func(*storage.CorruptionError)
-	// SegmentBytes is the size up to which segments are merged, if the disk has room for that. Default: storage.DefaultSegmentBytes.
+	// SegmentBytes is the size up to which segments are merged, if the disk has enough free space.
+	// Default: storage.DefaultSegmentBytes.
 	SegmentBytes int64
 	// CompactionMemory is the number of bytes of memory for keys while Run compacts topics. A key of any length takes
 	// 48 bytes. If there are more keys, a compaction takes several rounds. Default: DefaultCompactionMemory.
 	CompactionMemory int64
-	// ReservedTopics never count as expensive, so they never wait for a topic that does.
+	// ReservedTopics names the server's internal topics. Their compaction is never deferred as too expensive, so they
+	// never wait behind a topic that is.
 	ReservedTopics []string
 	// Now returns the time of a clock that never jumps, and starts above 0. Default: the machine's.
 	Now func() time.Duration
-	// MinBound is the least value of segment.ms and max.compaction.lag.ms that has an effect. Lower ones count as MinBound.
+	// MinBound is the least value of segment.ms and max.compaction.lag.ms that has an effect. Lower ones count as
+	// MinBound.
 	MinBound time.Duration
-	// Compacted is from the result of Cleaner.Progress before a restart, for the same log. It saves Run from compacting the
-	// log from its beginning. The zero value is always right.
+	// Compacted is how far Cleaner.Progress reported this log as compacted before a restart. It saves Run from
+	// compacting the log from its beginning. The zero value is always safe.
 	Compacted watermark.PerTopic
 	Logger    *slog.Logger // nil discards messages
 }
 
-// Cleaner cleans one log. Only one call of Run at a time is allowed, one of Expired, and one of Leaving. The other methods may
-// be called at any time.
+// Cleaner applies retention and compaction to one node's log. Each of the methods Run, Expired and ExpiredLocally may
+// have only one call in progress at a time. The other methods may be called at any time.
 type Cleaner struct {
 	*workspace
 	sizes     sizes
@@ -59,12 +74,12 @@ type Cleaner struct {
 	inventory inventory
 	rewriter  rewriter
 	compactor compactor
-	idle      idle
+	idle      idleState
 
 	mu       sync.Mutex // protects schedule
 	schedule schedule
 
-	expired, leaving expiry
+	expired, expiredLocally expiry
 }
 
 // New returns the cleaner of a log.
@@ -85,57 +100,68 @@ func New(o Options) *Cleaner {
 	w.progress.tracker = watermark.NewTracker(o.Compacted)
 	c := &Cleaner{workspace: w}
 	c.sizes.catalog = o.Catalog
-	c.deadlines = deadlines{workspace: w, clock: math.MinInt64, timers: map[uint64]*timers{}}
-	c.inventory = inventory{workspace: w, sizes: &c.sizes, deadlines: &c.deadlines, known: map[span]content{}, stripped: map[uint32]straddle{}}
+	c.deadlines = deadlines{workspace: w, clock: math.MinInt64, timers: map[uint64]*segmentTimers{}}
+	c.inventory = inventory{
+		workspace: w,
+		sizes:     &c.sizes,
+		deadlines: &c.deadlines,
+		known:     map[span]content{},
+		stripped:  map[uint32]straddle{},
+	}
 	c.rewriter = rewriter{workspace: w, deadlines: &c.deadlines, inventory: &c.inventory}
 	c.compactor = compactor{
 		workspace: w, deadlines: &c.deadlines, inventory: &c.inventory, rewriter: &c.rewriter,
-		freeSpace: c.freeSpace, runAgain: c.tryRun, expensive: map[uint32]Reason{},
+		reclaimSpace: c.reclaimSpace, runAgain: c.tryRun, expensive: map[uint32]Reason{},
 	}
-	c.expired = expiry{log: o.Log, catalog: o.Catalog, retention: wholeRetention}
-	c.leaving = expiry{log: o.Log, catalog: o.Catalog, retention: localRetention}
+	c.expired = expiry{log: o.Log, catalog: o.Catalog, retention: totalRetention}
+	c.expiredLocally = expiry{log: o.Log, catalog: o.Catalog, retention: localRetention}
 	return c
 }
 
-// Run removes what can go now: the beginning of the log if it is dead, and dead batches and records from other segments
-// if there are enough to make that worth it. It compacts topics if enough was appended to them. It also does the work
-// whose deadline is near, and may then have [Cleaner.Needs]. Run can be called at any time; the next call does the work that is left.
-// Deadlines hold if it is called at least six times within Options.MinBound.
+// Run does the cleaning that is worthwhile or due now. It deletes the oldest segments if no reader needs them, rewrites
+// other segments if that frees enough space, and compacts topics if enough was appended to them. It also does any work
+// whose deadline is near; if that work needs the leader's help, [Cleaner.Needs] says so afterwards. Run can be called
+// at any time, and each call continues the work that is left. To meet the deadlines, call it at least six times within
+// Options.MinBound.
 //
-// If a segment is damaged, or the disk is too full to clean it, Run goes on with the others, and returns the first of
+// If a segment is damaged, or the disk is too full to clean it, Run continues with the others, and returns the first of
 // these errors at the end. It returns early with an error of Options.Pace, and with storage.ErrClosed and
 // storage.ErrFailed.
 func (c *Cleaner) Run() error {
 	for {
-		if err := c.runOnce(); err != nil || c.rewriter.forced < maxRun*c.o.SegmentBytes {
+		// If runOnce has used up its budget for segments that are due, more of them may be waiting.
+		if err := c.runOnce(); err != nil || c.rewriter.dueBytes < maxRun*c.o.SegmentBytes {
 			return err
 		}
 	}
 }
 
-// runOnce does each kind of work once. It cleans only some of the segments that are due, so that the other work does not wait long.
+// runOnce does each kind of cleaning once. It rewrites only a limited number of the segments whose deadline is near, so
+// that a backlog of them does not delay retention or compaction.
 func (c *Cleaner) runOnce() error {
-	c.problem = nil
+	c.firstErr = nil
 	if err := c.tryRun(); err != nil {
 		return err
 	}
-	return c.problem
+	return c.firstErr
 }
 
-// tryRun is like runOnce, but returns only the errors with which Run must end.
+// tryRun does each kind of cleaning once, and returns only errors that must end Run. The first error that affects
+// only a single segment is left in c.firstErr.
 func (c *Cleaner) tryRun() error {
-	c.rewriter.forced = 0
-	c.failed, c.stopped = map[uint64]bool{}, nil
+	c.rewriter.dueBytes = 0
+	c.failed, c.paceErr = map[uint64]bool{}, nil
 	c.view.refresh()
 	if !c.watermarks.Complete {
 		return nil
 	}
-	if c.watermarks.Recorded > c.log.DurableIndex() { // the batches of an object stay until its entry is durable
+	// Tiered batches may be removed only after the entry that records their object is durable.
+	if c.watermarks.Recorded > c.log.DurableIndex() {
 		if err := c.log.Sync(); err != nil {
 			return err
 		}
 	}
-	c.lookAround()
+	c.checkDiskAndClock()
 	err := c.runUnlessIdle()
 	if errors.Is(err, catalog.ErrIncomplete) || errors.Is(err, errOvertaken) {
 		return nil // a later call continues
@@ -143,8 +169,10 @@ func (c *Cleaner) tryRun() error {
 	return err
 }
 
+// run performs one full cleaning cycle: it scans the segments, removes expired and deleted records, compacts topics,
+// removes aborted batches, and publishes what it needs from the leader.
 func (c *Cleaner) run() error {
-	defer c.inventory.count()
+	defer c.inventory.updateUsage()
 	limit := c.limit()
 	if err := c.compactor.updateLedger(); err != nil {
 		return err
@@ -165,11 +193,12 @@ func (c *Cleaner) run() error {
 	if err := c.rewriter.rewrite(limit); err != nil {
 		return err
 	}
-	return c.request(limit)
+	return c.publishSchedule(limit)
 }
 
-// freeSpace removes dead records during a pause of a compaction.
-func (c *Cleaner) freeSpace() error {
+// reclaimSpace does all cleaning except compaction. A long compaction calls it in its pauses, so that expired, deleted
+// and aborted records do not have to wait.
+func (c *Cleaner) reclaimSpace() error {
 	limit := c.limit()
 	if err := c.prepare(limit); err != nil {
 		return err
@@ -180,23 +209,24 @@ func (c *Cleaner) freeSpace() error {
 	return c.rewriter.purgeAborted(limit)
 }
 
-// lookAround looks at the disk and the clock.
-func (c *Cleaner) lookAround() {
-	_, c.urgent = c.o.Free()
+// checkDiskAndClock notes whether disk space is short, and reads the clock for the deadline timers.
+func (c *Cleaner) checkDiskAndClock() {
+	_, c.lowOnSpace = c.o.Free()
 	c.deadlines.tick()
 }
 
-// prepare looks at the segments, and removes the beginning of the log if it is dead.
+// prepare scans the segments, deletes the oldest ones up to index limit if no reader needs them, and publishes what the
+// cleaner needs from the leader.
 func (c *Cleaner) prepare(limit uint64) error {
-	if err := c.inventory.look(); err != nil {
+	if err := c.inventory.scan(); err != nil {
 		return err
 	}
 	if err := c.rewriter.removeBeginning(limit); err != nil {
 		return err
 	}
-	return c.request(limit) // the leader can act while the cleaner rewrites segments
+	return c.publishSchedule(limit) // the leader can act while the cleaner rewrites segments
 }
 
-// Usage returns the number of bytes that the last call of Run has left in the log's segments: live ones, and
-// dead ones that will go later.
+// Usage returns the size of the log's segments after the last call of Run: live bytes, which readers still need, and
+// dead bytes, which a later call will remove.
 func (c *Cleaner) Usage() (live, dead int64) { return c.inventory.live.Load(), c.inventory.dead.Load() }

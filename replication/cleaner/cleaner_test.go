@@ -32,7 +32,8 @@ func (n *node) fill(partition uint32, batches, keys int) {
 	for i := range batches {
 		p := part{partition: partition}
 		for k := range 10 {
-			p.records = append(p.records, storage.Record{Timestamp: 1, Key: fmt.Appendf(nil, "%d", (i*10+k)%keys), Value: make([]byte, 100)})
+			p.records = append(p.records,
+				storage.Record{Timestamp: 1, Key: fmt.Appendf(nil, "%d", (i*10+k)%keys), Value: make([]byte, 100)})
 		}
 		n.append(storage.KindBatches, n.body(p))
 	}
@@ -43,7 +44,7 @@ func (n *node) allow(tombstones uint64) {
 	n.t.Helper()
 	n.checkpoint()
 	n.settle()
-	n.mark(n.catalog.Keep()-1, tombstones)
+	n.addClockEntry(n.catalog.Keep()-1, tombstones)
 }
 
 // sealedBytes returns the size of the segments that could be cleaned.
@@ -145,7 +146,12 @@ func TestUrgent(t *testing.T) {
 	n.append(storage.KindControl, catalog.EncodeStarts([]catalog.Start{{Partition: other, Offset: 500}}))
 	n.allow(0)
 	little := false
-	c := New(Options{Log: n.log, Catalog: n.catalog.Reader(), SegmentBytes: storage.MinSegmentBytes, Free: func() (int64, bool) { return 1 << 30, little }})
+	c := New(Options{
+		Log:          n.log,
+		Catalog:      n.catalog.Reader(),
+		SegmentBytes: storage.MinSegmentBytes,
+		Free:         func() (int64, bool) { return 1 << 30, little },
+	})
 	require.NoError(t, c.Run())
 	_, dead := c.Usage()
 	require.Positive(t, dead)
@@ -184,10 +190,11 @@ func (f tightFile) WriteAt(p []byte, off int64) (int, error) {
 	return f.File.WriteAt(p, off)
 }
 
-// The disk has room for the live records of one segment, but not for a whole merged segment.
+// The disk has space for the live records of one segment, but not for a whole merged segment.
 func TestLessFreeThanASegment(t *testing.T) {
 	disk := &tightDisk{FS: vfs.NewMem()}
-	n := newNode(t, "d", storage.Options{FS: disk, Executor: executor.NewManual(time.Unix(1, 0)), SegmentBytes: storage.MinSegmentBytes})
+	n := newNode(t, "d",
+		storage.Options{FS: disk, Executor: executor.NewManual(time.Unix(1, 0)), SegmentBytes: storage.MinSegmentBytes})
 	other := n.change(catalog.Create, "t", 1)[0]
 	for range 200 {
 		n.fill(0, 1, 1)
@@ -197,7 +204,12 @@ func TestLessFreeThanASegment(t *testing.T) {
 	n.allow(0)
 	before := n.sealedBytes()
 	disk.free = storage.MinSegmentBytes / 2
-	c := New(Options{Log: n.log, Catalog: n.catalog.Reader(), SegmentBytes: storage.MinSegmentBytes, Free: func() (int64, bool) { return disk.free, true }})
+	c := New(Options{
+		Log:          n.log,
+		Catalog:      n.catalog.Reader(),
+		SegmentBytes: storage.MinSegmentBytes,
+		Free:         func() (int64, bool) { return disk.free, true },
+	})
 	require.NoError(t, c.Run())
 	require.Less(t, n.sealedBytes(), before/2)
 	require.NoError(t, n.log.Close())
@@ -244,7 +256,8 @@ func TestFailedCompactionIsRepeated(t *testing.T) {
 	require.Equal(t, []int{0, retryRuns, 2 * retryRuns}, attempts)
 }
 
-// A server stops its cleaner with an error of Pace. Wherever that happens, Run must return it at once, and lose no record.
+// A server stops its cleaner with an error of Pace. Wherever that happens, Run must return it at once, and lose no
+// record.
 func TestStopAtEachStep(t *testing.T) {
 	errStop := errors.New("stop")
 	for stopAt, finished := 1, false; !finished; stopAt++ {

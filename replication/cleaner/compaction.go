@@ -24,68 +24,81 @@ import (
 // none stands for no index or offset.
 const none = math.MaxUint64
 
-// compaction is one compaction of the log.
+// compaction holds the state of one run of log compaction, which handles many topics at once because they share
+// segments.
 type compaction struct {
 	compactor      *compactor
 	limit          uint64 // entries up to this index take part
-	class          int    // the highest class of the topics that take part
-	onlyTombstones bool   // it leaves the new records alone
-	// now and settings are view.now and deadlines.settings when it began.
+	class          int    // only topics up to this deadline class take part: see deadlineClass
+	onlyTombstones bool   // it removes expired tombstones, and ignores records that are not compacted yet
+	// now and settings are the cluster's time and the index of the last change of topic settings when it began.
 	now      int64
 	settings uint64
 
-	topics   map[uint32]*topicWork
-	added    added
-	failedAt uint64 // the first entry of the oldest segment that could not be cleaned, or none
+	topics    map[uint32]*topicWork
+	processed processedKeys
+	failedAt  uint64 // the first entry of the oldest segment that could not be cleaned, or none
 
-	// See expensive.go.
-	sincePause int64 // bytes that it has read, after decompression
-	excess     int64
-	fullRounds int
-	repaired   bool // a pause has found a repair
+	// These fields decide when the compaction pauses, and which topics are too expensive for it.
+	sincePause int64 // bytes read since the last pause, after decompression
+	excess     int64 // bytes by which batches have expanded beyond ordinaryExpansion
+	fullRounds int   // how often the key table has been full
+	repaired   bool  // a repair has replaced entries since the compaction began
 }
 
-// topicWork is what one compaction does for one topic.
+// topicWork holds the state of one topic during one compaction.
 type topicWork struct {
-	began     catalog.Compactable // when the compaction first met the topic
-	compacted uint64              // from the ledger; later records are new
-	bound     int64               // see compactionBound
+	initial   catalog.Compactable // the topic's state when the compaction first saw it
+	compacted uint64              // entry index up to which the topic was already compacted
+	bound     int64               // milliseconds allowed for compacting the topic
 	skipped   Reason              // why the topic takes no part, or 0
 	obstacle  obstacle
 
-	// The compaction looks for the known tombstones in the segments that have one up to index removable. left has those that stay.
-	known, left tombstoneRange
-	removable   uint64
+	// knownTombstones spans the entries that may have tombstones, according to earlier compactions. Those up to index
+	// removable may be removed. keptTombstones spans the tombstones that this compaction has seen and kept.
+	knownTombstones, keptTombstones tombstoneRange
+	removable                       uint64
 
-	// See expensive.go.
-	excess              int64
-	examined, expensive bool
+	excess    int64 // the topic's part of compaction.excess
+	examined  bool  // the compaction has read one of the topic's batches
+	expensive bool  // the compaction has found the topic expensive
 }
 
-// obstruct records that the compaction has left out records of the topic.
+// obstruct records where and why the compaction had to skip records of the topic. It keeps the earliest such obstacle.
 func (t *topicWork) obstruct(o obstacle) {
 	old := t.obstacle
 	if old.reason == 0 || o.index < old.index {
 		t.obstacle = o
 	}
-	if o.reason.expensive() || old.reason.expensive() { // only the compaction in the background can tell what else is in the way
+	// An expensive topic keeps that reason, because only the background compaction can tell what else is in the way.
+	if o.reason.expensive() || old.reason.expensive() {
 		t.obstacle.reason = t.skipped
 	}
 }
 
-// losesTombstonesIn reports whether a segment may have tombstones of the topic that can go.
-func (t *topicWork) losesTombstonesIn(s *storage.Segment) bool {
-	return max(t.known.oldest, s.Before.Index+1) <= min(t.known.newest, t.removable, s.Last.Index)
+// hasRemovableTombstones reports whether a segment may contain tombstones of the topic that can be removed now.
+func (t *topicWork) hasRemovableTombstones(s *storage.Segment) bool {
+	return max(t.knownTombstones.oldest, s.Before.Index+1) <= min(t.knownTombstones.newest, t.removable, s.Last.Index)
 }
 
+// newCompaction prepares a compaction of the entries up to index limit. It includes only the topics whose
+// [deadlineClass] is at most class, that is, those with the shortest deadlines.
 func (c *compactor) newCompaction(limit uint64, class int) *compaction {
 	return &compaction{
-		compactor: c, limit: limit, class: class, now: c.now, settings: c.deadlines.settings,
-		topics: map[uint32]*topicWork{}, added: added{low: none, middle: none, high: none}, failedAt: none,
+		compactor: c,
+		limit:     limit,
+		class:     class,
+		now:       c.now,
+		settings:  c.deadlines.settings,
+		topics:    map[uint32]*topicWork{},
+		processed: processedKeys{low: none, middle: none, high: none},
+		failedAt:  none,
 	}
 }
 
-// run goes through the segments, which must be all up to the limit, oldest first. In the background, only the given topics take part.
+// run compacts segments, which must list all segments up to c.limit, oldest first. It takes several rounds if the keys
+// do not fit into memory. A background compaction handles only the given topics; an ordinary one also handles every
+// other compacted topic that it finds.
 func (c *compaction) run(segments []segment, topics []uint32) error {
 	for _, id := range topics {
 		p, err := c.compactor.catalog.Compaction().Partition(id)
@@ -96,6 +109,7 @@ func (c *compaction) run(segments []segment, topics []uint32) error {
 	}
 	memory := c.compactor.o.CompactionMemory
 	if c.compactor.background != nil && !c.inBackground() {
+		// The paused background compaction still holds its own key table.
 		memory /= pauseMemory
 	}
 	for {
@@ -103,17 +117,24 @@ func (c *compaction) run(segments []segment, topics []uint32) error {
 		if err := r.run(segments); err != nil || !r.full {
 			return err
 		}
-		c.added = r.then
+		c.processed = r.nextProcessed
 		c.noteFullTable(r.topicKeys, r.table.count)
 	}
 }
 
+// addTopic creates the compaction's state for the topic of p. The topic is marked as skipped if its deadline is too
+// long for this compaction, or if it is so expensive that it is compacted separately.
 func (c *compaction) addTopic(p *catalog.Compactable) {
 	w := c.compactor.workspace
-	t := &topicWork{began: *p, compacted: w.ledger.compacted(p.ID), bound: w.compactionBound(&p.Policy), known: w.ledger.tombstones[p.ID]}
+	t := &topicWork{
+		initial:         *p,
+		compacted:       w.ledger.compacted(p.ID),
+		bound:           w.compactionBound(&p.Policy),
+		knownTombstones: w.ledger.tombstones[p.ID],
+	}
 	t.removable = min(w.removable(p), t.compacted, c.limit)
 	switch {
-	case classOf(t.bound) > c.class:
+	case deadlineClass(t.bound) > c.class:
 		t.skipped = notDue
 	case !c.inBackground():
 		t.skipped = c.compactor.expensive[p.ID]
@@ -121,7 +142,8 @@ func (c *compaction) addTopic(p *catalog.Compactable) {
 	c.topics[p.ID] = t
 }
 
-// admits reports whether the new records of a partition in an entry may take part. If not, it records the obstacle.
+// admits reports whether a partition's uncompacted records in the entry with this index may be compacted now. If they
+// must wait, for example for an open transaction or for min.compaction.lag.ms, it records the reason for their topic.
 func (c *compaction) admits(p *catalog.Compactable, partition uint32, index uint64) bool {
 	if c.onlyTombstones || index > p.Horizon() {
 		return false
@@ -144,7 +166,8 @@ func (c *compaction) admits(p *catalog.Compactable, partition uint32, index uint
 	return reason == 0
 }
 
-// reached returns the index up to which the finished compaction has compacted the topics without an obstacle.
+// reached returns the entry index up to which the finished compaction has compacted the topics of which it skipped no
+// records.
 func (c *compaction) reached() uint64 {
 	if c.onlyTombstones {
 		return 0
@@ -154,7 +177,7 @@ func (c *compaction) reached() uint64 {
 
 // searched returns the index up to which the finished compaction has seen all known tombstones of a topic.
 func (c *compaction) searched(t *topicWork, segments []segment) uint64 {
-	if t.skipped != 0 || t.removable < t.known.oldest {
+	if t.skipped != 0 || t.removable < t.knownTombstones.oldest {
 		return 0
 	}
 	i := sort.Search(len(segments), func(i int) bool { return segments[i].Last.Index >= t.removable })

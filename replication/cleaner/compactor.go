@@ -9,14 +9,14 @@ import (
 	"github.com/zue-log/zue/replication/watermark"
 )
 
-// compactor decides when to compact the log, runs the rounds of each compaction, and enters the results into the ledger.
+// compactor decides when to compact the log, runs each compaction, and records how far each topic is compacted.
 type compactor struct {
 	*workspace
 	deadlines *deadlines
 	inventory *inventory
 	rewriter  *rewriter
-	// freeSpace is called in the pauses of an ordinary compaction, and runAgain in those of a compaction of expensive topics.
-	freeSpace, runAgain func() error
+	// reclaimSpace is called in the pauses of an ordinary compaction, and runAgain in those of a background compaction.
+	reclaimSpace, runAgain func() error
 
 	ledgerIsValid bool
 	attempted     uint64 // the limit of the last compaction; it is above ledger.shared after a failure
@@ -27,8 +27,9 @@ type compactor struct {
 	background *compaction       // the unfinished compaction of expensive topics, or nil
 }
 
-// updateLedger allows for repairs, and for topics that have become compacted. The limit of the next compaction must be read before
-// the call, so that the compaction cannot pass an entry that the ledger does not know.
+// updateLedger sets back the record of how far each topic is compacted, if a repair has brought back old records or a
+// topic has had compaction turned on. The caller must determine the next compaction's limit before this call, so that
+// the compaction cannot pass a change of settings that the ledger has missed.
 func (c *compactor) updateLedger() error {
 	if c.progress.beginCompaction() {
 		c.ledgerIsValid = false
@@ -38,7 +39,8 @@ func (c *compactor) updateLedger() error {
 		}
 	}
 	if c.watermarks.Applied < c.progress.compacted().Highest() {
-		return catalog.ErrIncomplete // it is replaying the log, and may not know the topics that are exceptions
+		// The catalog is still replaying the log, and may not know the topics that lag behind the others yet.
+		return catalog.ErrIncomplete
 	}
 	newestSince, err := c.catalog.Compaction().NewestSince()
 	if err != nil {
@@ -55,7 +57,9 @@ func (c *compactor) updateLedger() error {
 	return nil
 }
 
-// resumeTopics enters the topics that have become compacted into the ledger, or builds a new ledger with all topics if the old one is invalid.
+// resumeTopics records in the ledger where compaction must continue for each topic that has newly become compacted. If
+// the ledger is invalid, as after a restart or a repair, it rebuilds the ledger for all topics from the reported
+// progress.
 func (c *compactor) resumeTopics(topics []watermark.Topic) {
 	progressOf := c.ledger.compacted
 	if c.ledgerIsValid {
@@ -99,7 +103,8 @@ func (c *compactor) compact(limit uint64) error {
 	return c.compactExpensive(segments)
 }
 
-// endOf returns the last index of the segments. If there are none, it returns the log's origin, so that the ledger passes the removed entries.
+// endOf returns the index of the last entry in segments. If there are none, it returns the index after which the log
+// begins, so that the entries of deleted segments count as compacted.
 func (c *compactor) endOf(segments []segment) uint64 {
 	if len(segments) == 0 {
 		return c.log.Origin().Index
@@ -107,13 +112,14 @@ func (c *compactor) endOf(segments []segment) uint64 {
 	return segments[len(segments)-1].Last.Index
 }
 
-// readiness describes the holds whose obstacles are gone.
+// readiness lists the topics that an earlier compaction had to skip, and that can be compacted now.
 type readiness struct {
 	topics   []uint32
-	dueClass int // the highest class of a topic whose hold has a timer that is due, or 0
+	dueClass int // the highest deadlineClass of a skipped topic whose timer is due, or 0
 }
 
-// readyHolds finds the holds that another compaction could release. It releases those of topics that are no longer compacted.
+// readyHolds finds the topics whose compaction was held back and can continue now, for example because a transaction
+// has ended. It drops the holds of topics that no longer need compaction.
 func (c *compactor) readyHolds() (r readiness, err error) {
 	for id, h := range c.ledger.holds {
 		t, err := c.catalog.Compaction().Partition(cmp.Or(h.partition, id))
@@ -137,24 +143,24 @@ func (c *compactor) readyHolds() (r readiness, err error) {
 		if ready {
 			r.topics = append(r.topics, id)
 		}
-		if (ready || h.reason.retried()) && h.timer.isDue(c.deadlines.clock) {
-			r.dueClass = max(r.dueClass, classOf(c.compactionBound(&t.Policy)))
+		if (ready || h.reason.needsRetry()) && h.timer.isDue(c.deadlines.clock) {
+			r.dueClass = max(r.dueClass, deadlineClass(c.compactionBound(&t.Policy)))
 		}
 	}
 	return r, nil
 }
 
-// retryRuns is the number of calls of Run after which a compaction that could not clean all segments is repeated, if the
-// cluster relies on them.
+// retryRuns is the number of calls of Run after which a partly failed compaction is retried, if this node lags behind
+// the index up to which the cluster removes tombstones.
 const retryRuns = 30
 
-// due returns a new compaction if it is time for one.
+// due returns a new compaction if it is time for one, and otherwise nil.
 //
 // Like Kafka (min.cleanable.dirty.ratio), it waits until the segments that were not compacted yet are at least half as
-// large as the others. So at most two bytes are rewritten for each new one. It does not wait if disk space is short, or if
-// this node has not compacted up to the cluster's limit for tombstones, because it is new or was away: until it has done
-// so, that limit cannot rise. A compaction that removes only tombstones leaves the new records alone. It waits until half of the
-// topics with tombstones can lose most of them. No compaction waits if its timer is due.
+// large as the others. So at most two bytes are rewritten for each new one. It does not wait if disk space is short, or
+// if this node has not compacted up to the cluster's limit for tombstones, because it is new or was away: until it has
+// done so, that limit cannot rise. A compaction that removes only tombstones leaves the new records alone. It waits
+// until half of the topics with tombstones can lose most of them. No compaction waits if its timer is due.
 func (c *compactor) due(segments []segment, ready readiness) *compaction {
 	from, newest := c.attempted, c.endOf(segments)
 	for _, id := range ready.topics {
@@ -170,9 +176,10 @@ func (c *compactor) due(segments []segment, ready readiness) *compaction {
 	}
 	behind := c.watermarks.RequiredCompaction(c.progress.compacted()) > 0
 	c.runs++
-	if fresh > 0 && (fresh >= compacted/2 || c.urgent || behind) || behind && c.runs >= retryRuns {
+	if fresh > 0 && (fresh >= compacted/2 || c.lowOnSpace || behind) || behind && c.runs >= retryRuns {
 		return c.newCompaction(newest, allClasses)
 	}
+	// Some tombstones must stay until compaction has passed the entry that turned it on for their topic.
 	if awaited := c.tombstones.awaited; c.attempted < awaited && awaited <= newest {
 		return c.newCompaction(newest, allClasses)
 	}
@@ -188,7 +195,8 @@ func (c *compactor) due(segments []segment, ready readiness) *compaction {
 	return nil
 }
 
-// compactableBytes returns the size of the segments with compacted topics that end up to an index, and after it.
+// compactableBytes returns the total size of the segments that contain compacted topics, split into those that end at
+// or before index, and those that end after it.
 func compactableBytes(segments []segment, index uint64) (upTo, after int64) {
 	for i := range segments {
 		switch s := &segments[i]; {
@@ -202,7 +210,7 @@ func compactableBytes(segments []segment, index uint64) (upTo, after int64) {
 	return upTo, after
 }
 
-// finish enters the result of an ordinary compaction into the ledger.
+// finish records how far an ordinary compaction has compacted each topic, and stops the timers that it has satisfied.
 func (c *compactor) finish(done *compaction, segments []segment) {
 	stopped := c.deadlines.noteFinished(done, segments)
 	if !done.onlyTombstones {
@@ -210,20 +218,23 @@ func (c *compactor) finish(done *compaction, segments []segment) {
 		c.ledger.shared = max(c.ledger.shared, done.reached())
 	}
 	for id, t := range done.topics {
-		c.finishTopic(done, id, segments, stopped[classOf(t.bound)])
+		c.finishTopic(done, id, segments, stopped[deadlineClass(t.bound)])
 	}
 }
 
-// finishTopic enters what a compaction has done for one topic into the ledger. stopped is the earliest timer that has waited for that.
+// finishTopic records how far a compaction has compacted one topic. If it had to skip records, the topic gets a hold in
+// the ledger. The hold inherits the deadline of stopped, the earliest timer that the compaction has stopped.
 func (c *compactor) finishTopic(done *compaction, id uint32, segments []segment, stopped timer) {
 	t := done.topics[id]
-	c.ledger.noteTombstones(id, t.left, done.searched(t, segments))
+	c.ledger.noteTombstones(id, t.keptTombstones, done.searched(t, segments))
 	if t.obstacle.reason == 0 {
 		if !done.onlyTombstones {
 			c.ledger.advance(id, done.reached())
 		}
-		if h := c.ledger.holds[id]; h != nil && h.reason.expensive() && h.compacted >= h.timedUpTo { // only records from a pause are left
-			h.timer, h.timedUpTo = c.deadlines.keepRunning(timer{}, c.deadlines.clock, t.bound), h.attempted
+		if h := c.ledger.holds[id]; h != nil && h.reason.expensive() && h.compacted >= h.timedUpTo {
+			// Only records that arrived during a pause are left, so they get a new deadline.
+			h.timer = c.deadlines.keepRunning(timer{}, c.deadlines.clock, t.bound)
+			h.timedUpTo = h.attempted
 		}
 		return
 	}
@@ -231,25 +242,28 @@ func (c *compactor) finishTopic(done *compaction, id uint32, segments []segment,
 	c.ledger.holds[id] = h
 	h.obstacle, h.attempted = t.obstacle, done.limit
 	h.compacted = max(t.compacted, min(t.obstacle.index-1, done.reached(), c.ledger.shared))
+	// Stop the timer if its records are compacted now, or if the remaining ones are too young to be compacted.
 	if h.compacted >= h.timedUpTo || h.reason == minLag {
 		h.timer = timer{}
 	}
 	segmentsHaveTimers := h.reason == notDue || h.reason == minLag
 	if !h.timer.running && !segmentsHaveTimers {
-		h.timer, h.timedUpTo = c.deadlines.keepRunning(stopped, c.deadlines.clock, t.bound), done.limit
+		h.timer = c.deadlines.keepRunning(stopped, c.deadlines.clock, t.bound)
+		h.timedUpTo = done.limit
 	}
-	if h.reason.retried() { // the deadline stays
+	if h.reason.needsRetry() { // schedule the next attempt, but keep the deadline
 		h.timer.due = c.deadlines.clock + t.bound/2
 	}
 }
 
-// publish makes the ledger the cleaner's progress.
+// publish makes the index up to which each topic is compacted available through [Cleaner.Progress].
 func (c *compactor) publish() error {
 	compacted, err := c.ledger.progress(c.catalog.Compaction())
 	if err != nil || c.progress.compacted().Covers(compacted) {
 		return err
 	}
-	// The progress is false if a single server loses an entry because of which compaction has skipped records, such as a trim.
+	// Compaction may have skipped records because of an entry such as a trim. If a single server lost that entry in a
+	// power failure, the published progress would be wrong, so sync first.
 	if c.catalog.Applied() > c.log.DurableIndex() {
 		if err := c.log.Sync(); err != nil {
 			return err

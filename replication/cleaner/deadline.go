@@ -9,16 +9,17 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// Timers make the cleaner remove records in bounded time, even if that is not worth the work. docs/internals/deletion-deadlines.md in package
-// replication has the rules. Their times are milliseconds on the clock of Options.Now.
+// Timers make the cleaner erase records within a bounded time, even if that frees little space: see
+// docs/internals/deletion-deadlines.md. Their times are milliseconds on the clock of Options.Now.
 
-// timer says when the cleaner begins some work, and when it should have finished.
+// timer says when the cleaner should begin some work (due), and when it must have finished (deadline), in milliseconds
+// on the clock of Options.Now.
 type timer struct {
 	running       bool
 	due, deadline int64
 }
 
-// earliest returns a timer that satisfies both.
+// earliest returns a timer with the earlier due time and the earlier deadline of a and b. It ignores a stopped timer.
 func earliest(a, b timer) timer {
 	switch {
 	case !a.running:
@@ -31,20 +32,20 @@ func earliest(a, b timer) timer {
 
 func (t timer) isDue(now int64) bool { return t.running && t.due <= now }
 
-// timers are the timers of a segment.
-type timers struct {
-	looked    int64            // when the cleaner last looked at the segment
-	inspected storage.Position // the end of the segment for which truncated is known
-	stuck     bool             // cleaning has left removed records, because their batch would have become too large
-	truncated bool             // the file has bytes of truncated entries
+// segmentTimers holds the deadlines by which one segment must be rewritten or compacted.
+type segmentTimers struct {
+	lastScannedAt int64            // when the cleaner last scanned the segment
+	inspected     storage.Position // the end of the segment for which truncated is known
+	stuck         bool             // cleaning has left removed records, because their batch would have become too large
+	truncated     bool             // the file has bytes of truncated entries
 
-	removed    timer         // for records that readers no longer see
-	release    timer         // for letting compaction see the segment; it has no deadline
-	compaction map[int]timer // by class
+	removed    timer         // for erasing records that readers no longer see
+	release    timer         // for sealing the segment and getting permission to compact it; its deadline is unused
+	compaction map[int]timer // for compacting the segment, by deadlineClass
 }
 
-// pending returns the earliest timer with a deadline.
-func (t *timers) pending() timer {
+// pending returns the earliest of the segment's timers for erasing and for compacting records.
+func (t *segmentTimers) pending() timer {
 	first := t.removed
 	for _, c := range t.compaction {
 		first = earliest(first, c)
@@ -52,47 +53,55 @@ func (t *timers) pending() timer {
 	return first
 }
 
-// bounds has the shortest bounds of the work that a segment needs, in milliseconds. 0: it needs none.
+// bounds holds the time allowed, in milliseconds, for each kind of cleaning that a segment needs: erasing removed
+// records, making it available to compaction, and compacting it. 0 means that this kind is not needed.
 type bounds struct {
 	removed, release int64
-	compaction       map[int]int64 // by class
+	compaction       map[int]int64 // by deadlineClass
 }
 
+// shorter returns the lower of two time limits. A bound of 0 means that there is no limit yet.
 func shorter(bound, other int64) int64 { return min(cmp.Or(bound, other), other) }
 
 const (
-	// maxBound is more than a century. Sums of such times do not overflow.
+	// maxBound caps the time allowed for cleaning, in milliseconds. It is over a century, and keeps sums from
+	// overflowing.
 	maxBound = 1 << 42
-	// allClasses is the highest class. Topics are in the same class if their bounds for compaction have the same number of bits.
+	// allClasses is the highest deadlineClass, so a compaction of this class includes all topics.
 	allClasses = 43
 )
 
-func classOf(bound int64) int { return bits.Len64(uint64(bound)) }
+// deadlineClass groups topics by the time allowed for compacting them, in milliseconds. Times in the same class differ
+// by less than a factor of two, and lower classes are more urgent.
+func deadlineClass(bound int64) int { return bits.Len64(uint64(bound)) }
 
-// deadlines is the state of all timers. It belongs to Run.
+// deadlines holds the timers that make the cleaner erase and compact records in time. Only Run uses it.
 type deadlines struct {
 	*workspace
-	clock    int64              // the time; it changes only in lookAround
-	previous int64              // its value before; math.MinInt64 during the first look
-	timers   map[uint64]*timers // by the index before the segment, which stays when the segment grows
-	// tombstones runs while tombstones can go. full runs while the last compaction has left out topics or segments.
+	clock    int64                     // the current time in milliseconds; it changes only in tick
+	previous int64                     // the previous value of clock; math.MinInt64 during the first run
+	timers   map[uint64]*segmentTimers // by the index before the segment, which stays when the segment grows
+	// tombstones runs while tombstones can be removed. full schedules a compaction of all topics, and runs while the
+	// last compaction has skipped topics or segments.
 	tombstones, full timer
 	tombstonesFailed bool  // the last compaction of all topics could not clean every segment
 	abortedTimer     timer // runs while Purged does not rise although the log has aborted batches; it has no deadline
 	failedSince      int64 // when the first of the compactions began that could not clean everything
-	// covered has, for each class, the last compaction of its topics. It is valid for the settings at this index.
+	// covered has, for each deadlineClass, the last compaction of its topics. It is valid only while settings is the
+	// index of the last change of topic settings.
 	covered  [allClasses + 1]coverage
 	settings uint64
-	wake     int64 // see Needs.Wake; collected by look
+	wake     int64 // see Needs.Wake; collected by inventory.scan
 }
 
-// coverage describes a finished compaction.
+// coverage records how far a finished compaction went, and when.
 type coverage struct {
-	limit uint64 // as in compaction
-	now   int64  // view.now when it began
+	limit uint64 // index of the last entry that took part
+	now   int64  // the cluster's time when it began, in milliseconds since 1970
 }
 
-// tick reads the clock.
+// tick reads the clock for the timers. If topic settings have changed, it also forgets what earlier compactions
+// covered.
 func (d *deadlines) tick() {
 	d.previous, d.clock = d.clock, d.o.Now().Milliseconds()
 	if settings := d.catalog.AppliedSettings(); settings != d.settings { // topics may have changed their classes
@@ -100,19 +109,22 @@ func (d *deadlines) tick() {
 	}
 }
 
-// starting reports whether the cleaner looks at the log for the first time.
+// starting reports whether this is the cleaner's first run since the node started.
 func (d *deadlines) starting() bool { return d.previous == math.MinInt64 }
 
-// noteCompacted adds the bounds that follow from a segment's batches of a topic that is compacted up to an index.
-func (d *deadlines) noteCompacted(b *bounds, s *storage.Segment, p *catalog.Policy, compacted uint64) {
+// addCompactionBounds adds a topic's time limits for compaction to b, if segment s may have records of the topic that
+// no compaction has seen yet and that are older than min.compaction.lag.ms. p is the topic's policy, and compacted is
+// the entry index up to which the topic is compacted.
+func (d *deadlines) addCompactionBounds(b *bounds, s *storage.Segment, p *catalog.Policy, compacted uint64) {
 	bound := d.compactionBound(p)
-	class := classOf(bound)
+	class := deadlineClass(bound)
 	seen, last := d.covered[class].limit, s.Last.Index
 	lag := p.MinCompactionLagMillis
 	if lag > 0 {
 		seen, last = min(seen, d.catalog.Clock().OlderThan(d.covered[class].now, lag)), min(last, d.olderThan(lag))
 	}
 	seen = max(seen, compacted, s.Before.Index)
+	// Some records are still too young. Ask for a clock entry at the time when they will be old enough.
 	if lag > 0 && d.hasRecordsAfter(s, max(seen, last)) {
 		d.wakeAt(d.catalog.Clock().OldAt(max(seen, last)+1, lag))
 	}
@@ -122,10 +134,12 @@ func (d *deadlines) noteCompacted(b *bounds, s *storage.Segment, p *catalog.Poli
 	if b.compaction == nil {
 		b.compaction = map[int]int64{}
 	}
-	b.compaction[class], b.release = shorter(b.compaction[class], bound), shorter(b.release, d.bound(p.SegmentMillis))
+	b.compaction[class] = shorter(b.compaction[class], bound)
+	b.release = shorter(b.release, d.bound(p.SegmentMillis))
 }
 
-// hasRecordsAfter reports whether a segment may have records after an entry. Clock entries do not count: each one would ask for another one.
+// hasRecordsAfter reports whether a segment may have records after the entry with this index. Control entries do not
+// count. Otherwise each entry with the time that the cleaner requests from the leader would make it request another.
 func (d *deadlines) hasRecordsAfter(s *storage.Segment, index uint64) bool {
 	if index >= s.Last.Index {
 		return false
@@ -134,38 +148,43 @@ func (d *deadlines) hasRecordsAfter(s *storage.Segment, index uint64) bool {
 	return err != nil || p.Offset < s.Last.Offset
 }
 
-// wakeAt records that the cleaner needs a clock entry at this time.
+// wakeAt asks the leader to append an entry with the current time once the time at has come, in milliseconds since
+// 1970. The cleaner measures the age of records only by such entries, so in an idle log no time would pass without
+// them.
 func (d *deadlines) wakeAt(at int64) {
 	if at > d.now && at < math.MaxInt64 {
 		d.wake = shorter(d.wake, at)
 	}
 }
 
-// timersOf returns the timers of a segment.
-func (d *deadlines) timersOf(s *storage.Segment) *timers {
+// timersOf returns the cleaning timers of a segment, and creates them if the segment is new.
+func (d *deadlines) timersOf(s *storage.Segment) *segmentTimers {
 	t := d.timers[s.Before.Index]
 	if t == nil {
-		t = &timers{looked: max(d.previous, d.clock-maxBound)}
+		// Any cause for cleaning arose after the previous run, and after the segment was created.
+		t = &segmentTimers{lastScannedAt: max(d.previous, d.clock-maxBound)}
 		if s.Age >= 0 { // otherwise the clock was wrong
-			t.looked = max(t.looked, d.clock-s.Age.Milliseconds())
+			t.lastScannedAt = max(t.lastScannedAt, d.clock-s.Age.Milliseconds())
 		}
 		d.timers[s.Before.Index] = t
 	}
 	return t
 }
 
-// suspect starts a timer for a segment whose contents are unknown, so that it becomes overdue unless it is repaired.
-func (d *deadlines) suspect(s *storage.Segment) {
+// noteUnreadable starts a timer for a segment that could not be scanned. It may contain records that must be erased, so
+// it is reported as overdue unless it is repaired in time.
+func (d *deadlines) noteUnreadable(s *storage.Segment) {
 	t := d.timersOf(s)
-	t.removed = d.keepRunning(t.removed, t.looked, d.anyRemoved())
+	t.removed = d.keepRunning(t.removed, t.lastScannedAt, d.shortestErasureBound())
 }
 
-// looksPerBound is how often look visits a segment within its shortest bound, at least.
-const looksPerBound = 8
+// scansPerBound is how many times, at least, the cleaner scans a segment within the shortest segment.ms of its topics.
+const scansPerBound = 8
 
-// isStale reports whether look must not wait for its pass to reach a segment, because of a short bound.
+// isStale reports whether a segment must be scanned again now, ahead of the regular pass through the log, because one
+// of its topics has a short segment.ms. at is the result of the last scan.
 func (d *deadlines) isStale(s *storage.Segment, at *content) bool {
-	return at.bound > 0 && d.clock-d.timersOf(s).looked >= at.bound/looksPerBound
+	return at.bound > 0 && d.clock-d.timersOf(s).lastScannedAt >= at.bound/scansPerBound
 }
 
 // setTimers starts the timers for the work that a segment needs, and stops the others.
@@ -178,23 +197,25 @@ func (d *deadlines) setTimers(s *storage.Segment, sealed bool, b bounds) error {
 		}
 		t.inspected = s.Last
 	}
-	if t.truncated && !s.Cleaned {
-		b.removed = shorter(b.removed, d.anyRemoved())
+	if t.truncated && !s.Cleaned { // entries that Raft has truncated may have records of any topic
+		b.removed = shorter(b.removed, d.shortestErasureBound())
 	}
-	t.removed, t.release = d.keepRunning(t.removed, t.looked, b.removed), d.keepRunning(t.release, t.looked, b.release)
+	t.removed = d.keepRunning(t.removed, t.lastScannedAt, b.removed)
+	t.release = d.keepRunning(t.release, t.lastScannedAt, b.release)
 	old := t.compaction
 	t.compaction = nil
 	for class, bound := range b.compaction {
 		if t.compaction == nil {
 			t.compaction = map[int]timer{}
 		}
-		t.compaction[class] = d.keepRunning(old[class], t.looked, bound)
+		t.compaction[class] = d.keepRunning(old[class], t.lastScannedAt, bound)
 	}
-	t.looked = d.clock
+	t.lastScannedAt = d.clock
 	return nil
 }
 
-// keepRunning returns a timer for a cause that arose after the time since, or when t was started. If bound is 0, the cause is gone.
+// keepRunning returns a timer for work that must be finished bound milliseconds after since, and is due halfway there.
+// If t is already running, its times are kept where they are earlier. A bound of 0 stops the timer.
 func (d *deadlines) keepRunning(t timer, since, bound int64) timer {
 	if bound == 0 {
 		return timer{}
@@ -205,16 +226,17 @@ func (d *deadlines) keepRunning(t timer, since, bound int64) timer {
 	return earliest(t, timer{true, since + bound/2, since + bound})
 }
 
-// cleaned merges the timers of the segments that were replaced with one. It has no removed records, unless stuck is set.
-func (d *deadlines) cleaned(old []segment, stuck bool) {
-	merged := &timers{looked: d.clock, stuck: stuck, compaction: map[int]timer{}}
+// mergeTimers combines the timers of the old segments after they were rewritten as one. The timer for erasing removed
+// records stops, unless stuck says that the rewrite had to leave some of them.
+func (d *deadlines) mergeTimers(old []segment, stuck bool) {
+	merged := &segmentTimers{lastScannedAt: d.clock, stuck: stuck, compaction: map[int]timer{}}
 	for i := range old {
 		t := d.timers[old[i].Before.Index]
 		if t == nil {
 			continue
 		}
 		delete(d.timers, old[i].Before.Index)
-		if stuck && t.removed.running { // the deadline stays, and the next look sets the next attempt
+		if stuck && t.removed.running { // keep the deadline; the next scan schedules the next attempt
 			merged.removed = earliest(merged.removed, timer{true, math.MaxInt64, t.removed.deadline})
 		}
 		for class, running := range t.compaction {
@@ -224,12 +246,13 @@ func (d *deadlines) cleaned(old []segment, stuck bool) {
 	d.timers[old[0].Before.Index] = merged
 }
 
-// selectiveSegments is the size of the segments with compacted topics, in segments of full size, above which a deadline makes
-// the cleaner compact only the topics that have it, or a shorter one.
+// selectiveSegments is the amount of compactable data, in full segments, above which a compaction that a deadline has
+// triggered includes only the topics with that deadline or a shorter one. Below it, all topics are compacted together.
 const selectiveSegments = 16
 
-// dueClass returns the highest class of the topics that must be compacted now, or 0. It returns allClasses unless that would be
-// much more work. due is the class that the timers of holds ask for.
+// dueClass returns which topics must be compacted now to meet their deadlines: all up to the returned [deadlineClass],
+// or none if it is 0. If any topic is due, it returns allClasses unless that would be much more work. due is the class
+// that is already due because of topics that earlier compactions skipped.
 func (d *deadlines) dueClass(segments []segment, due int) int {
 	if d.full.isDue(d.clock) {
 		return allClasses
@@ -256,7 +279,8 @@ func (d *deadlines) dueClass(segments []segment, due int) int {
 	return due
 }
 
-// noteFinished stops the timers that a compaction of these segments has satisfied, and returns the earliest one of each class.
+// noteFinished stops the timers that a compaction of these segments has satisfied, and schedules another compaction if
+// it has skipped topics or segments. It returns the earliest stopped timer of each [deadlineClass].
 func (d *deadlines) noteFinished(done *compaction, segments []segment) (stopped [allClasses + 1]timer) {
 	if done.class == allClasses {
 		d.tombstonesFailed = done.failedAt != none
@@ -269,7 +293,7 @@ func (d *deadlines) noteFinished(done *compaction, segments []segment) (stopped 
 	if done.onlyTombstones {
 		return stopped
 	}
-	if done.settings == d.settings {
+	if done.settings == d.settings { // otherwise topics may have changed their classes during the compaction
 		for class := range done.class + 1 {
 			d.covered[class] = coverage{done.limit, done.now}
 		}
@@ -291,7 +315,8 @@ func (d *deadlines) noteFinished(done *compaction, segments []segment) (stopped 
 		// Try again after as long as the attempts have failed. The deadline stays.
 		d.failedSince = cmp.Or(d.failedSince, d.clock)
 		d.full = timer{true, d.clock + max(d.clock-d.failedSince, d.bound(0)/2), first.deadline}
-	case done.class < allClasses: // the skipped topics may be too many for the exceptions of a watermark
+	case done.class < allClasses:
+		// If more than watermark.MaxExceptions topics were skipped, they delay the tombstones of all topics.
 		d.full = unfinished
 	default:
 		d.full, d.failedSince = timer{}, 0

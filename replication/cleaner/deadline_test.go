@@ -22,7 +22,7 @@ const (
 	secret = "SECRET"
 )
 
-// timed is a node with a cleaner and a clock. It answers the cleaner's needs as a leader does.
+// timed is a node with a cleaner and a clock. It responds to the cleaner's needs as a leader does.
 type timed struct {
 	*node
 	c       *Cleaner
@@ -115,7 +115,8 @@ func (d *timed) fileWith(text string) (path string, content []byte) {
 	return "", nil
 }
 
-// erases checks that the secret stays for a third of a bound, and is gone after all of it. Then the log must come to rest.
+// erases checks that the secret stays for a third of a bound, and is gone after all of it. Then the log must come to
+// rest.
 func (d *timed) erases(bound time.Duration) {
 	d.t.Helper()
 	require.NoError(d.t, d.pass(bound/3))
@@ -150,7 +151,9 @@ func TestDeadlineOfRemovedRecords(t *testing.T) {
 			t.Run(name+", "+how, func(t *testing.T) {
 				d := newTimed(t)
 				p := d.change(catalog.Create, "t", 1, setting(catalog.SegmentMillis, test.setting))[0]
-				records := []storage.Record{{Timestamp: 1, Value: []byte(secret)}, {Timestamp: 1, Value: []byte("second")}}
+				records := []storage.Record{
+					{Timestamp: 1, Value: []byte(secret)}, {Timestamp: 1, Value: []byte("second")},
+				}
 				d.fill(0, 5, 1)
 				d.append(storage.KindBatches, d.body(part{partition: p, records: records}))
 				d.put(p, "k", "third")
@@ -184,7 +187,8 @@ func TestTrimInCompressedBatch(t *testing.T) {
 	require.True(t, beginsAt(&found[0], lease, 1))
 }
 
-// large adds a compacted topic that lies in so many segments that the usual rule starts no compaction for a few records.
+// large adds a compacted topic that lies in so many segments that the usual rule starts no compaction for a few
+// records.
 func (d *timed) large() uint32 {
 	p := d.change(catalog.Create, "large", 1, compact)[0]
 	d.put(p, "first", "INTACT")

@@ -7,32 +7,36 @@ import (
 	"slices"
 )
 
-// One writer can make a compaction take days, with very many keys, or with batches that expand a thousandfold. So an ordinary compaction
-// drops such an expensive topic. A compaction in the background takes it up, and pauses often to let the cleaner do all its other work.
-// docs/internals/compaction.md says why that is safe.
+// One writer can make a compaction take days, with very many keys, or with batches that expand a thousandfold. So an
+// ordinary compaction skips such an expensive topic. A background compaction handles it, and pauses often for the
+// cleaner's other work. docs/internals/compaction.md says why that is safe.
 
 const (
-	// ordinaryExpansion is the factor by which decompression may expand a batch. More is excess, of which a topic may have
-	// Options.SegmentBytes in one compaction. When excessTopics times as much is used up, the other topics may have none.
+	// ordinaryExpansion is the compression ratio that counts as normal. Decompressed bytes beyond it are excess. A
+	// topic is expensive, and is compacted separately, when its excess in one compaction reaches Options.SegmentBytes.
+	// Once all topics together exceed excessTopics times that much, any excess makes a topic expensive.
 	ordinaryExpansion = 32
 	excessTopics      = 4
-	// ordinaryRounds is the number of rounds after which the topics that fill the table are expensive.
+	// ordinaryRounds is how often the key table may fill up before the topics with the most keys count as expensive.
 	ordinaryRounds = 4
-	// pauseSegments is how much an ordinary compaction reads between two pauses, after decompression, in segments of full size.
+	// pauseSegments is how much an ordinary compaction reads between two pauses, after decompression, in segments of
+	// full size.
 	pauseSegments = 16
-	// pauseMemory is the divisor of Options.CompactionMemory for a compaction within the pause of another one.
+	// pauseMemory divides Options.CompactionMemory for a compaction that runs while a background compaction is paused.
 	pauseMemory = 3
 )
 
-// errOvertaken ends the compaction in the background after a repair, or a change of its topics' settings.
+// errOvertaken aborts a background compaction that a repair or a change of topic settings has invalidated.
 var errOvertaken = errors.New("the compaction must begin again")
 
-// noteExpansion counts a batch that the compaction has read.
+// noteExpansion accounts for the stored and the decompressed size of a batch of topic id. If the topic's batches expand
+// too much, it marks the topic as expensive, so that it is compacted separately.
 func (c *compaction) noteExpansion(id uint32, stored, decompressed int) {
 	t, allowance := c.topics[id], c.compactor.o.SegmentBytes
 	t.examined = true
 	c.sincePause += int64(max(decompressed-stored, 0))
-	excess := min(int64(decompressed-ordinaryExpansion*stored), allowance-t.excess) // one batch cannot use up the share of other topics
+	// The cap keeps one batch from using up the allowance of other topics.
+	excess := min(int64(decompressed-ordinaryExpansion*stored), allowance-t.excess)
 	if excess <= 0 {
 		return
 	}
@@ -43,7 +47,9 @@ func (c *compaction) noteExpansion(id uint32, stored, decompressed int) {
 	}
 }
 
-// noteFullTable is called after a round has filled its table. keys has the number of keys of each topic in it.
+// noteFullTable is called each time the key table has filled up. Once that has happened ordinaryRounds times, topics
+// with at least an average number of keys are marked for a separate compaction. keys counts them by topic, and all in
+// total.
 func (c *compaction) noteFullTable(keys map[uint32]int, all int) {
 	c.fullRounds++
 	if c.fullRounds < ordinaryRounds {
@@ -56,9 +62,12 @@ func (c *compaction) noteFullTable(keys map[uint32]int, all int) {
 	}
 }
 
+// markExpensive moves a topic from ordinary compactions to the background compaction, so that it cannot delay other
+// topics. The server's internal topics are exempt.
 func (c *compaction) markExpensive(id uint32, reason Reason) {
 	t := c.topics[id]
-	if topic, _ := c.compactor.catalog.TopicOf(id); t.expensive || slices.Contains(c.compactor.o.ReservedTopics, topic.Name) {
+	topic, _ := c.compactor.catalog.TopicOf(id)
+	if t.expensive || slices.Contains(c.compactor.o.ReservedTopics, topic.Name) {
 		return
 	}
 	t.expensive = true
@@ -69,6 +78,7 @@ func (c *compaction) markExpensive(id uint32, reason Reason) {
 	}
 }
 
+// inBackground reports whether c is the separate, low-priority compaction of the topics that are expensive to compact.
 func (c *compaction) inBackground() bool { return c == c.compactor.background }
 
 // mustPause reports whether the compaction has kept the cleaner from its other work for long enough.
@@ -79,8 +89,8 @@ func (c *compaction) mustPause() bool {
 	return c.sincePause >= pauseSegments*c.compactor.o.SegmentBytes
 }
 
-// pause does the work that must not wait for the end of a long compaction, if it is time for that. The compaction's segments keep their
-// bounds, but may be rewritten, and the oldest ones may go.
+// pause lets the cleaner do its other work if the compaction has run for long enough. During the pause, the
+// compaction's segments are not merged, but they may be rewritten, and the oldest ones may be deleted.
 func (c *compaction) pause() error {
 	if !c.mustPause() {
 		return nil
@@ -88,7 +98,7 @@ func (c *compaction) pause() error {
 	c.sincePause = 0
 	defer c.compactor.rewriter.pin(c.limit)()
 	if !c.inBackground() {
-		return c.compactor.freeSpace()
+		return c.compactor.reclaimSpace()
 	}
 	if err := c.compactor.runAgain(); err != nil {
 		return err
@@ -96,11 +106,13 @@ func (c *compaction) pause() error {
 	return c.checkOvertaken()
 }
 
-// checkOvertaken returns errOvertaken unless all that the compaction in the background has assumed about its topics is still true.
+// checkOvertaken returns errOvertaken if the background compaction must start over, because the settings of one of its
+// topics have changed, or because a topic's progress was set back, for example by a repair.
 func (c *compaction) checkOvertaken() error {
 	for id, t := range c.topics {
 		now, err := c.compactor.catalog.Compaction().Partition(id)
-		altered := err != nil || now.Topic != t.began.Topic || now.Policy != t.began.Policy // the new settings may keep marked records
+		// New settings may require keeping records that the compaction has already marked as obsolete.
+		altered := err != nil || now.Topic != t.initial.Topic || now.Policy != t.initial.Policy
 		setBack := c.repaired || c.compactor.ledger.compacted(id) < t.compacted
 		if altered || setBack {
 			return errOvertaken
@@ -109,7 +121,8 @@ func (c *compaction) checkOvertaken() error {
 	return nil
 }
 
-// compactExpensive compacts the topics that ordinary compactions have dropped, unless this is a pause of such a compaction.
+// compactExpensive runs the background compaction of the topics that ordinary compactions have skipped as too
+// expensive. It does nothing if it is called during a pause of that compaction.
 func (c *compactor) compactExpensive(segments []segment) error {
 	var topics []uint32
 	for id, h := range c.ledger.holds {
@@ -140,7 +153,7 @@ func (c *compactor) compactExpensive(segments []segment) error {
 	return c.publish()
 }
 
-// maxSlowTopics bounds [Delay.Topics].
+// maxSlowTopics is the maximum number of hard-to-compact topics that [Delay.Topics] lists.
 const maxSlowTopics = 10
 
 // SlowTopic is a topic whose records make compaction expensive or impossible.
@@ -149,7 +162,8 @@ type SlowTopic struct {
 	Reason Reason // Stuck, Expands or ManyKeys
 }
 
-// slowTopics returns [Delay.Topics]. It forgets the expensive topics that are no longer compacted.
+// slowTopics lists the topics that are expensive or impossible to compact, for [Delay.Topics]. It also forgets
+// expensive topics that no longer need compaction.
 func (c *compactor) slowTopics() (found []SlowTopic) {
 	maps.DeleteFunc(c.expensive, func(id uint32, _ Reason) bool {
 		p, _, _ := c.catalog.Policy(id)
@@ -166,6 +180,8 @@ func (c *compactor) slowTopics() (found []SlowTopic) {
 			found = append(found, SlowTopic{topic.Name, reason})
 		}
 	}
-	slices.SortFunc(found, func(a, b SlowTopic) int { return cmp.Or(cmp.Compare(a.Reason, b.Reason), cmp.Compare(a.Name, b.Name)) })
+	slices.SortFunc(found, func(a, b SlowTopic) int {
+		return cmp.Or(cmp.Compare(a.Reason, b.Reason), cmp.Compare(a.Name, b.Name))
+	})
 	return found[:min(len(found), maxSlowTopics)]
 }

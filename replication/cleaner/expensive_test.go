@@ -18,7 +18,9 @@ import (
 func (d *timed) bomb() uint32 {
 	partition := d.change(catalog.Create, "bomb", 1, compact)[0]
 	for i := range 40 {
-		records := []storage.Record{{Key: append(make([]byte, 1<<20), byte(i)), Value: []byte{}}, {Key: []byte("k"), Value: []byte{}}}
+		records := []storage.Record{
+			{Key: append(make([]byte, 1<<20), byte(i)), Value: []byte{}}, {Key: []byte("k"), Value: []byte{}},
+		}
 		d.append(storage.KindBatches, d.body(part{partition: partition, codec: batch.CodecZstd, records: records}))
 	}
 	return partition
@@ -35,8 +37,8 @@ func (d *timed) inPauses(do func(pause int)) (pauses *int) {
 	return pauses
 }
 
-// Each batch of the bomb takes five seconds, both when it is read and when it is rewritten. Meanwhile, another topic in the same
-// segment loses its deleted keys on time.
+// Each batch of the bomb takes five seconds, both when it is read and when it is rewritten. Meanwhile, another topic in
+// the same segment loses its deleted keys on time.
 func TestExpensiveTopicDelaysNoOther(t *testing.T) {
 	d := newTimed(t)
 	victim := d.change(catalog.Create, "victim", 1, compact,
@@ -108,21 +110,25 @@ func TestEventsDuringPause(t *testing.T) {
 func TestNoTieringBeforeFrozenLimit(t *testing.T) {
 	n, _, _, tombstone := deletedKey(t)
 	n.allow(tombstone)
-	n.change(catalog.Alter, "t", 0, valueOf(catalog.CleanupPolicy, "delete"), valueOf(catalog.RemoteStorage, true), valueOf(catalog.LocalRetentionMillis, 1))
+	n.change(catalog.Alter, "t", 0, valueOf(catalog.CleanupPolicy, "delete"), valueOf(catalog.RemoteStorage, true),
+		valueOf(catalog.LocalRetentionMillis, 1))
 	c := n.smallCleaner(nil)
-	require.Zero(t, n.startOf(c.Leaving(n.now+1000)))
+	require.Zero(t, n.startOf(c.ExpiredLocally(n.now+1000)))
 	require.NoError(t, c.Run())
-	require.NotZero(t, n.startOf(c.Leaving(n.now+1000)))
+	require.NotZero(t, n.startOf(c.ExpiredLocally(n.now+1000)))
 }
 
-// A thousand of 100,000 compacted topics are held back. All others still lose their old values, and the progress stays small.
+// A thousand of 100,000 compacted topics are held back. All others still lose their old values, and the progress stays
+// small.
 func TestHundredThousandTopics(t *testing.T) {
 	const topics, lagging = 100_000, 1000
 	d := newTimed(t)
 	d.c.o.SegmentBytes = storage.DefaultSegmentBytes
 	changes := make([]catalog.Change, topics)
 	for i := range changes {
-		changes[i] = catalog.Change{Op: catalog.Create, Name: fmt.Sprintf("%06d", i), Partitions: 1, Settings: []catalog.SettingValue{compact}}
+		changes[i] = catalog.Change{
+			Op: catalog.Create, Name: fmt.Sprintf("%06d", i), Partitions: 1, Settings: []catalog.SettingValue{compact},
+		}
 		if i < lagging {
 			changes[i].Settings = append(changes[i].Settings, setting(catalog.MinCompactionLagMillis, day))
 		}
@@ -132,7 +138,10 @@ func TestHundredThousandTopics(t *testing.T) {
 	d.append(storage.KindControl, body)
 	var parts []part
 	for partition := uint32(1); partition <= topics; partition++ {
-		parts = append(parts, part{partition: partition, records: []storage.Record{{Key: []byte("k"), Value: []byte("v")}, {Key: []byte("k")}}})
+		parts = append(parts, part{
+			partition: partition,
+			records:   []storage.Record{{Key: []byte("k"), Value: []byte("v")}, {Key: []byte("k")}},
+		})
 	}
 	for some := range slices.Chunk(parts, 1000) {
 		d.append(storage.KindBatches, d.body(some...))
@@ -145,7 +154,8 @@ func TestHundredThousandTopics(t *testing.T) {
 	require.Less(t, len(d.c.Progress().Compacted.AppendTo(nil)), 1<<10)
 }
 
-// A topic becomes compacted during a compaction, which finds that its new batches are expensive. Its old records must be compacted, too.
+// A topic becomes compacted during a compaction, which finds that its new batches are expensive. Its old records must
+// be compacted, too.
 func TestExpensiveTopicBecomesCompacted(t *testing.T) {
 	d := newTimed(t)
 	other, p := d.change(catalog.Create, "other", 1, compact)[0], d.change(catalog.Create, "t", 1)[0]
@@ -154,7 +164,8 @@ func TestExpensiveTopicBecomesCompacted(t *testing.T) {
 	d.allow(0)
 	require.NoError(t, d.c.Run())
 	for range 4 {
-		d.append(storage.KindBatches, d.body(part{partition: p, codec: batch.CodecGzip, records: []storage.Record{{Key: make([]byte, 1<<20)}}}))
+		d.append(storage.KindBatches,
+			d.body(part{partition: p, codec: batch.CodecGzip, records: []storage.Record{{Key: make([]byte, 1<<20)}}}))
 		d.fill(other, 1, 10)
 	}
 	d.fill(other, 1500, 10) // Pace is called once per MiB
@@ -195,7 +206,9 @@ func TestBusyExpensiveTopicIsOnTime(t *testing.T) {
 func TestTopicIsNotExpensiveWithoutCompaction(t *testing.T) {
 	d := newTimed(t)
 	p := d.change(catalog.Create, "t", 1, compact)[0]
-	d.append(storage.KindBatches, d.body(part{partition: p, codec: batch.CodecZstd, records: []storage.Record{{Key: make([]byte, 1<<20), Value: []byte{}}}}))
+	d.append(storage.KindBatches, d.body(part{
+		partition: p, codec: batch.CodecZstd, records: []storage.Record{{Key: make([]byte, 1<<20), Value: []byte{}}},
+	}))
 	d.rests()
 	require.Equal(t, []SlowTopic{{"t", Expands}}, d.c.Delay().Topics)
 	d.change(catalog.Alter, "t", 0, valueOf(catalog.CleanupPolicy, "delete"))

@@ -10,17 +10,18 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// retention selects two limits of a policy. A negative value means no limit.
+// retention returns a topic's age and size limits, either total (retention.ms, retention.bytes) or local
+// (local.retention.ms, local.retention.bytes). A negative value means no limit.
 type retention struct {
-	millis, bytes func(*catalog.Policy) int64
-	whole         bool // it also applies to records in the bucket
+	millis, bytes  func(*catalog.Policy) int64
+	includesTiered bool // it also applies to records in the bucket
 }
 
 var (
-	wholeRetention = retention{
-		millis: func(p *catalog.Policy) int64 { return unlessImporting(p, p.RetentionMillis) },
-		bytes:  func(p *catalog.Policy) int64 { return unlessImporting(p, p.RetentionBytes) },
-		whole:  true,
+	totalRetention = retention{
+		millis:         func(p *catalog.Policy) int64 { return unlessImporting(p, p.RetentionMillis) },
+		bytes:          func(p *catalog.Policy) int64 { return unlessImporting(p, p.RetentionBytes) },
+		includesTiered: true,
 	}
 	localRetention = retention{
 		millis: func(p *catalog.Policy) int64 { return ifUploads(p, p.Tiering.LocalMillis) },
@@ -28,6 +29,8 @@ var (
 	}
 )
 
+// ifUploads returns a local retention limit if the topic moves records to tiered storage, and otherwise -1 for no
+// limit.
 func ifUploads(p *catalog.Policy, limit int64) int64 {
 	if p.Tiering.Uploads {
 		return limit
@@ -35,27 +38,28 @@ func ifUploads(p *catalog.Policy, limit int64) int64 {
 	return -1
 }
 
-// expiry is what Expired or Leaving remembers between calls.
+// expiry finds the records that have outlived their total or their local retention. It remembers its progress, so that
+// each check examines only what has changed.
 type expiry struct {
 	log     *storage.Log
 	catalog *catalog.Reader
 	retention
 
-	settings uint64            // the settings that the rest follows from
-	old      map[int64]uint64  // by the limit of age: the entries up to this index were looked at
-	sizes    map[uint32]uint64 // by partition: Usage.Bytes when the limit of bytes was applied
-	starts   map[uint32]uint64 // results that the catalog does not have yet
-	imported map[uint32]int64  // by partition: the time at which expireImported looks again
+	settings          uint64            // index of the last change of topic settings; another change resets the maps
+	expiredUpTo       map[int64]uint64  // by age limit: index of the last entry that was found expired
+	sizes             map[uint32]uint64 // by partition: Usage.Bytes when the size limit was last applied
+	starts            map[uint32]uint64 // by partition: new start offsets that the catalog does not have yet
+	nextImportedCheck map[uint32]int64  // by partition: the time at which expireImported checks again
 }
 
-// Expired returns the new starts of partitions that follow from retention.ms and retention.bytes at time now, a lower
-// estimate in milliseconds since 1970. Only the leader needs it, and proposes the result. Expired returns a start again
-// until the catalog has it, so the result may get lost. Tiered records expire in whole objects.
+// Expired returns the new log start offsets that follow from retention.ms and retention.bytes. now is a lower bound of
+// the time, in milliseconds since 1970. Only the leader calls Expired, and proposes the result. An offset is returned
+// again until the catalog has it, so a failed proposal does no harm. Tiered records expire in whole objects.
 //
 // The result follows from the settings that the catalog has applied when Expired begins. It must not be proposed if
 // there are later ones: see catalog.MoveStarts.
 //
-// Errors: as of storage.Log.PartitionEnds and catalog.ObjectReader.Live. The next call tries again.
+// The errors are those of storage.Log.PartitionEnds and catalog.ObjectReader.Live. The next call tries again.
 func (c *Cleaner) Expired(now int64) ([]catalog.Start, error) {
 	e := &c.expired
 	if err := e.expire(now); err != nil {
@@ -69,22 +73,28 @@ func (c *Cleaner) Expired(now int64) ([]catalog.Start, error) {
 		partition := objects[0].Partition
 		p, _, _ := c.catalog.Policy(partition)
 		age := e.millis(&p)
-		for i := 0; i < len(objects) && (objects[i].Index <= e.old[age] || p.DropsObjects() || importedExpired(&objects[i], &p, now, age)); i++ {
-			e.starts[partition] = max(e.starts[partition], objects[i].End)
+		for i := range objects {
+			o := &objects[i]
+			expired := o.Index <= e.expiredUpTo[age] || p.DropsObjects() || importedExpired(o, &p, now, age)
+			if !expired {
+				break
+			}
+			e.starts[partition] = max(e.starts[partition], o.End)
 		}
 	}
-	return e.after(func(partition uint32) (uint64, bool) {
+	return e.pendingStarts(func(partition uint32) (uint64, bool) {
 		_, start, exists := c.catalog.Policy(partition)
 		return start, exists
 	}), nil
 }
 
-// Leaving is like [Cleaner.Expired] for the local retention. The records before each start may move to the bucket.
-func (c *Cleaner) Leaving(now int64) ([]catalog.Start, error) {
-	if err := c.leaving.expire(now); err != nil {
+// ExpiredLocally is like [Cleaner.Expired] for local.retention.ms and local.retention.bytes. The records before each
+// returned offset may move to tiered storage.
+func (c *Cleaner) ExpiredLocally(now int64) ([]catalog.Start, error) {
+	if err := c.expiredLocally.expire(now); err != nil {
 		return nil, err
 	}
-	starts := c.leaving.after(func(partition uint32) (uint64, bool) {
+	starts := c.expiredLocally.pendingStarts(func(partition uint32) (uint64, bool) {
 		_, first, exists := c.catalog.Stored(partition)
 		return first, exists
 	})
@@ -94,11 +104,14 @@ func (c *Cleaner) Leaving(now int64) ([]catalog.Start, error) {
 	}), nil
 }
 
-// expire adds the starts that follow from the retention.
+// expire applies the age and size limits at time now, and collects the resulting start offsets in e.starts.
 func (e *expiry) expire(now int64) error {
 	if settings := e.catalog.AppliedSettings(); e.starts == nil || e.settings != settings {
 		e.settings = settings
-		e.old, e.sizes, e.starts, e.imported = map[int64]uint64{}, map[uint32]uint64{}, map[uint32]uint64{}, map[uint32]int64{}
+		e.expiredUpTo = map[int64]uint64{}
+		e.sizes = map[uint32]uint64{}
+		e.starts = map[uint32]uint64{}
+		e.nextImportedCheck = map[uint32]int64{}
 	}
 	expired := e.expiredEntries(now)
 	for _, entries := range slices.SortedFunc(maps.Keys(expired), compareSpans) { // in a fixed order, for the simulator
@@ -115,8 +128,9 @@ func (e *expiry) expire(now int64) error {
 	return e.expireImported(now)
 }
 
-// after returns the starts that are greater than the present ones, in the order of their partitions. It forgets the others.
-func (e *expiry) after(present func(partition uint32) (start uint64, exists bool)) (starts []catalog.Start) {
+// pendingStarts returns the collected start offsets that are still above the current ones, which present supplies,
+// ordered by partition. It forgets the others.
+func (e *expiry) pendingStarts(present func(partition uint32) (start uint64, exists bool)) (starts []catalog.Start) {
 	for partition, start := range e.starts {
 		if now, exists := present(partition); !exists || now >= start {
 			delete(e.starts, partition)
@@ -128,8 +142,9 @@ func (e *expiry) after(present func(partition uint32) (start uint64, exists bool
 	return starts
 }
 
-// expiredEntries returns the entries that have expired since the last call, and for which limits of age. Each topic may
-// have another value, but the catalog knows at most 1,000 times, so values share their entries.
+// expiredEntries returns the ranges of log entries that have expired since the last call, each with the retention times
+// for which it has expired. Every topic may have its own retention time, but the catalog dates the log at no more than
+// 1,000 points, so many of them share a range.
 func (e *expiry) expiredEntries(now int64) map[span][]int64 {
 	expired, old := map[span][]int64{}, map[int64]uint64{}
 	for _, p := range e.catalog.Policies() {
@@ -137,16 +152,17 @@ func (e *expiry) expiredEntries(now int64) map[span][]int64 {
 		if age < 0 {
 			continue
 		}
-		old[age] = e.old[age]
+		old[age] = e.expiredUpTo[age]
 		if entries := (span{old[age], e.catalog.Clock().OlderThan(now, age)}); entries.last > entries.before {
 			expired[entries] = append(expired[entries], age)
 		}
 	}
-	e.old = old // without the values of deleted topics
+	e.expiredUpTo = old // without the values of deleted topics
 	return expired
 }
 
-// expireOld finds the new starts of the partitions whose limit is one of ages, for which these entries have expired.
+// expireOld moves the start offsets in e.starts past an expired range of log entries, for each partition whose
+// retention time is one of ages.
 func (e *expiry) expireOld(entries span, ages []int64) error {
 	slices.Sort(ages)
 	wanted := func(partition uint32) bool {
@@ -161,12 +177,13 @@ func (e *expiry) expireOld(entries span, ages []int64) error {
 		return err
 	}
 	for _, age := range ages {
-		e.old[age] = entries.last
+		e.expiredUpTo[age] = entries.last
 	}
 	return nil
 }
 
-// expireOversized finds the new start of a partition that may have more bytes than its limit.
+// expireOversized computes the new start offset of a partition that may exceed its size limit, and stores it in
+// e.starts.
 func (e *expiry) expireOversized(partition uint32) error {
 	p, _, exists := e.catalog.Policy(partition)
 	u, err := e.catalog.Usage(partition)
@@ -186,13 +203,15 @@ func (e *expiry) expireOversized(partition uint32) error {
 	return err
 }
 
-// startForSize is like storage.Log.StartForSize, and also counts the objects of a partition.
+// startForSize returns the start offset at which a partition retains about this many bytes of its newest records.
+// Unlike storage.Log.StartForSize, it also counts the partition's tiered objects.
 func (e *expiry) startForSize(partition uint32, u catalog.Usage, bytes int64) (uint64, error) {
 	start, err := e.log.StartForSize(partition, u.End, bytes)
 	if err != nil {
 		return 0, err
 	}
-	objects, err := e.catalog.Objects().Live(partition) // after the search, so that it has all batches that the log lacked
+	// Get the objects after the search, so that they include all batches that were missing from the log during it.
+	objects, err := e.catalog.Objects().Live(partition)
 	if planted.Bug("retention ignores objects") {
 		objects = nil
 	}
@@ -200,7 +219,7 @@ func (e *expiry) startForSize(partition uint32, u catalog.Usage, bytes int64) (u
 		return start, err
 	}
 	if before, err := e.log.StartForSize(partition, start, 1); err != nil || objects.End() <= before && before < start {
-		return start, err // the log has enough
+		return start, err // the local records alone reach the limit
 	}
 	local, err := e.log.PartitionBytes(partition, objects.End(), u.End)
 	start, bytes = min(objects.End(), u.End), bytes-local

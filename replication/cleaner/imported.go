@@ -11,13 +11,15 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// Imported records were old when they were appended. So they also expire by their timestamps, as in Kafka.
+// Retention normally counts from the time of the append. Records imported from Kafka were already old by then, so they
+// also expire by their timestamps, as they would have in Kafka.
 
-// maxImportedPause is the longest time, in milliseconds, between two looks at a partition's imported records. It is Kafka's
-// log.retention.check.interval.ms.
-const maxImportedPause = 5 * 60_000
+// maxImportedCheckInterval is the longest time, in milliseconds, between two retention checks of a partition's records
+// that were imported from Kafka. It equals Kafka's default log.retention.check.interval.ms.
+const maxImportedCheckInterval = 5 * 60_000
 
-// unlessImporting suspends a limit until the import is finished. Until then, the source decides which records expire.
+// unlessImporting returns a retention limit, or -1 for no limit while the topic is being imported from Kafka. Until the
+// import is finished, the source cluster decides which records expire.
 func unlessImporting(p *catalog.Policy, limit int64) int64 {
 	if planted.Bug("retention while importing") {
 		return limit
@@ -28,8 +30,8 @@ func unlessImporting(p *catalog.Policy, limit int64) int64 {
 	return limit
 }
 
-// tombstoneMillis returns the delete.retention.ms of a partition. Until its import is finished, all tombstones stay, because no group reads
-// them here yet.
+// tombstoneMillis returns the effective delete.retention.ms of a topic. While the topic is being imported from Kafka,
+// all tombstones stay, because no consumer group reads them here yet.
 func tombstoneMillis(p *catalog.Policy) int64 {
 	if planted.Bug("tombstone goes while importing") {
 		return p.DeleteRetentionMillis
@@ -40,20 +42,22 @@ func tombstoneMillis(p *catalog.Policy) int64 {
 	return p.DeleteRetentionMillis
 }
 
-// importedExpired reports whether an object has only imported records, whose timestamps are older than age.
+// importedExpired reports whether all records in a tiered object were imported from Kafka, and have timestamps more
+// than age milliseconds before now.
 func importedExpired(o *catalog.Object, p *catalog.Policy, now, age int64) bool {
 	imported := p.ImportEnd > 0 && o.GlobalEnd <= p.ImportEnd
 	return imported && age >= 0 && o.MaxTime >= 0 && o.MaxTime < now-age
 }
 
-// expireImported finds the new starts of partitions whose imported records in the log are too old.
+// expireImported applies the age limit to the local records that were imported from Kafka, going by their timestamps.
+// It collects the resulting start offsets in e.starts.
 func (e *expiry) expireImported(now int64) error {
 	if planted.Bug("timestamps ignored") {
 		return nil
 	}
-	maps.DeleteFunc(e.imported, func(number uint32, _ int64) bool { return isDeleted(e.catalog, number) })
+	maps.DeleteFunc(e.nextImportedCheck, func(number uint32, _ int64) bool { return isDeleted(e.catalog, number) })
 	for _, number := range e.catalog.Imported() {
-		if now < e.imported[number] {
+		if now < e.nextImportedCheck[number] {
 			continue
 		}
 		p, _, _ := e.catalog.Policy(number)
@@ -63,24 +67,28 @@ func (e *expiry) expireImported(now int64) error {
 			continue
 		}
 		local := localUsage(e.catalog, number, u)
-		if e.whole && local.Start > u.Start { // the objects expire first
+		if e.includesTiered && local.Start > u.Start { // the objects expire first
 			continue
 		}
 		start, rest, err := e.startForImported(number, local, &p, now-age)
 		if err != nil {
 			return err
 		}
-		e.starts[number], e.imported[number] = max(e.starts[number], start), now+min(age/32, maxImportedPause)
-		if !rest && !p.Importing {
-			e.imported[number] = math.MaxInt64
+		e.starts[number] = max(e.starts[number], start)
+		e.nextImportedCheck[number] = now + min(age/32, maxImportedCheckInterval)
+		if !rest && !p.Importing { // no imported record is left, and none will come
+			e.nextImportedCheck[number] = math.MaxInt64
 		}
 	}
 	return nil
 }
 
-// startForImported returns the offset after the first imported batches of a partition whose timestamps are less than oldest. u has
-// the local records. rest reports that imported batches remain. A batch without a timestamp expires only with a later one.
-func (e *expiry) startForImported(number uint32, u catalog.Usage, p *catalog.Policy, oldest int64) (start uint64, rest bool, err error) {
+// startForImported returns the start offset that expires a partition's leading imported batches with timestamps before
+// oldest. u holds the offsets of the local records. rest reports whether imported batches remain after start. A batch
+// without a timestamp expires only together with a later batch that has one.
+func (e *expiry) startForImported(
+	number uint32, u catalog.Usage, p *catalog.Policy, oldest int64,
+) (start uint64, rest bool, err error) {
 	reader, end := partition.Reader{Log: e.log, Catalog: e.catalog}, u.End
 	if !p.Importing {
 		if end, err = reader.OffsetAt(number, p.ImportEnd, u.Start, u.End); err != nil {
@@ -98,15 +106,16 @@ func (e *expiry) startForImported(number uint32, u catalog.Usage, p *catalog.Pol
 	if found {
 		start = min(young, end)
 	}
-	start, err = e.endOfStamped(number, u.Start, start)
+	start, err = e.endOfTimestamped(number, u.Start, start)
 	return start, start < end, err
 }
 
-// endOfStamped returns the offset after a partition's last batch with a timestamp, from offset low to high, or else low.
-func (e *expiry) endOfStamped(number uint32, low, high uint64) (uint64, error) {
+// endOfTimestamped returns the offset after a partition's last batch between the offsets low and high that has a
+// timestamp, or low if none has one.
+func (e *expiry) endOfTimestamped(number uint32, low, high uint64) (uint64, error) {
 	end := high
 	for probe := high - 1; low < high; probe = low + (high-low)/2 { // mostly, the last batch has one
-		stamped, err := e.hasStamped(number, probe, end)
+		stamped, err := e.hasTimestamped(number, probe, end)
 		switch {
 		case err != nil:
 			return 0, err
@@ -119,8 +128,9 @@ func (e *expiry) endOfStamped(number uint32, low, high uint64) (uint64, error) {
 	return low, nil
 }
 
-// hasStamped reports whether a partition is known to have a batch with a timestamp between two offsets.
-func (e *expiry) hasStamped(number uint32, from, end uint64) (bool, error) {
+// hasTimestamped reports whether a partition is known to have a batch that has a timestamp between the offsets from and
+// end.
+func (e *expiry) hasTimestamped(number uint32, from, end uint64) (bool, error) {
 	at, found, err := e.log.FindTimeInPartition(number, from, 0)
 	if err != nil || !found || at >= end {
 		return false, err
@@ -134,7 +144,8 @@ func (e *expiry) hasStamped(number uint32, from, end uint64) (bool, error) {
 	if err != nil || len(batches) == 0 {
 		return false, err
 	}
-	header, err := lease.Append(nil, batches[0].Body[:batch.HeaderSize]) // a copy, because reading the mapped file can fail
+	// Copy the header through the lease, because reading the mapped file can fail.
+	header, err := lease.Append(nil, batches[0].Body[:batch.HeaderSize])
 	if err != nil {
 		return false, err
 	}

@@ -13,8 +13,8 @@ import (
 	"github.com/zue-log/zue/storage/inspect"
 )
 
-// indexWithDamage seals the active segment, damages the batch of one entry, and makes the log rebuild its partition index, which then
-// has no timestamp for this batch. It returns the undamaged entry.
+// indexWithDamage seals the active segment, damages the batch of one entry, and makes the log rebuild its partition
+// index, which then has no timestamp for this batch. It returns the undamaged entry.
 func (n *node) indexWithDamage(index uint64) storage.Entry {
 	_, err := n.log.Roll()
 	require.NoError(n.t, err)
@@ -44,8 +44,8 @@ func (n *node) indexWithDamage(index uint64) storage.Entry {
 	return found.Entry
 }
 
-// An unknown timestamp in the partition index is no reason to expire records, and after the repair it is no reason to keep them.
-// (Found by the simulator, seed 77102238.)
+// An unknown timestamp in the partition index is no reason to expire records, and after the repair it is no reason to
+// keep them. (Found by the simulator, seed 77102238.)
 func TestExpiryOfImportedBatchThatWasIndexedWithDamage(t *testing.T) {
 	for name, test := range map[string]struct {
 		stamp    int64 // of both imported batches
@@ -62,7 +62,8 @@ func TestExpiryOfImportedBatchThatWasIndexedWithDamage(t *testing.T) {
 			n, _ := importingNode(t, 0, []int64{test.stamp, test.stamp})
 			first := n.log.LastPosition().Index - 1
 			other := n.change(catalog.Create, "b", 1)[0]
-			n.append(storage.KindBatches, n.body(part{partition: other, records: []storage.Record{{Timestamp: test.other}}}))
+			n.append(storage.KindBatches,
+				n.body(part{partition: other, records: []storage.Record{{Timestamp: test.other}}}))
 			n.finishImport()
 			entry := n.indexWithDamage(first)
 			if test.repaired {

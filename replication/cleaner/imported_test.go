@@ -18,7 +18,8 @@ const (
 	noRecord             = -2 // stands for an empty batch
 )
 
-// importingNode returns a node that is importing partition 1. Batch i is at offset first+10*i, and has one record with stamps[i].
+// importingNode returns a node that is importing partition 1. Batch i is at offset first+10*i, and has one record with
+// stamps[i].
 func importingNode(t *testing.T, first uint64, stamps []int64, settings ...catalog.SettingValue) (*node, *Cleaner) {
 	n, _ := testNode(t)
 	t.Cleanup(func() { require.NoError(t, n.log.Close()) })
@@ -82,7 +83,7 @@ func TestLaterRecordsIgnoreTheirTimestamps(t *testing.T) {
 
 func TestRetentionWaitsForTheImport(t *testing.T) {
 	n, c := importingNode(t, 0, []int64{noStamp, noStamp}, valueOf(catalog.RetentionBytes, 1))
-	n.mark(0, 0)
+	n.addClockEntry(0, 0)
 	require.Zero(t, n.startOf(c.Expired(n.now+1e9)))
 	n.finishImport()
 	require.EqualValues(t, 11, n.startOf(c.Expired(n.now+1e9)))
@@ -91,7 +92,8 @@ func TestRetentionWaitsForTheImport(t *testing.T) {
 // A group that moves in with the topic may not have read its tombstones yet.
 func TestTombstonesWaitForTheImport(t *testing.T) {
 	n, c := importingNode(t, 0, nil, compact, valueOf(catalog.DeleteRetentionMillis, 100_000))
-	n.append(storage.KindBatches, n.body(part{partition: 1, records: []storage.Record{{Timestamp: 1, Key: []byte("k")}}}))
+	n.append(storage.KindBatches,
+		n.body(part{partition: 1, records: []storage.Record{{Timestamp: 1, Key: []byte("k")}}}))
 	keptAfter := func(millis int64) bool {
 		for range 3 { // compact, raise the limit for tombstones, and remove them
 			n.fill(0, 20, 1)
@@ -111,9 +113,10 @@ func TestTombstonesWaitForTheImport(t *testing.T) {
 
 func TestImportedObjectsExpireByTimestamp(t *testing.T) {
 	for stamp, want := range map[int64]int{oldStamp: 1, youngStamp: 0, noStamp: 0} {
-		n, c := importingNode(t, 0, []int64{stamp, oldStamp}, valueOf(catalog.RemoteStorage, true), valueOf(catalog.LocalRetentionMillis, 100_000))
+		n, c := importingNode(t, 0, []int64{stamp, oldStamp}, valueOf(catalog.RemoteStorage, true),
+			valueOf(catalog.LocalRetentionMillis, 100_000))
 		if stamp == oldStamp {
-			require.EqualValues(t, 11, n.startOf(c.Leaving(n.now)), "the local retention does not wait")
+			require.EqualValues(t, 11, n.startOf(c.ExpiredLocally(n.now)), "the local retention does not wait")
 		}
 		body, err := n.catalog.Encode(catalog.RecordObject(catalog.Object{Index: 2, Tiered: repository.Tiered{
 			TieredID: repository.TieredID{Partition: 1}, Reach: repository.Reach{End: 1, GlobalEnd: 1, MaxTime: stamp}, Size: 100, Blocks: 1,

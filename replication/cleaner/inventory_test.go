@@ -10,15 +10,17 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// A batch that begins before the log start offset counts as dead without being read, as long as at most a third of its segment is dead.
-// If rounding turned exactly a third into more, the cleaner would rewrite the segment forever, because the batch is in fact live.
-// (Found by the simulator, seed 1227025063.)
+// A batch that begins before the log start offset counts as dead without being read, as long as at most a third of its
+// segment is dead. If rounding turned exactly a third into more, the cleaner would rewrite the segment forever, because
+// the batch is in fact live. (Found by the simulator, seed 1227025063.)
 func TestRoundingDoesNotMakeSegmentDirty(t *testing.T) {
 	for valueBytes := range 24 { // so that some sizes of the segment are no multiple of three
 		n, _ := testNode(t)
 		var parts []part
 		for _, number := range n.change(catalog.Create, "a", 3) {
-			parts = append(parts, part{partition: number, records: []storage.Record{{}, {Value: make([]byte, valueBytes)}}})
+			parts = append(parts, part{
+				partition: number, records: []storage.Record{{}, {Value: make([]byte, valueBytes)}},
+			})
 		}
 		n.append(storage.KindBatches, n.body(parts...))
 		last, err := n.log.Roll()
@@ -28,11 +30,11 @@ func TestRoundingDoesNotMakeSegmentDirty(t *testing.T) {
 		require.NoError(t, n.log.Clean(0, last, func(_ uint64, _ batch.Row, body []byte) ([]byte, error) { return body, nil }))
 
 		c := New(Options{Log: n.log, Catalog: n.catalog.Reader(), SegmentBytes: storage.MinSegmentBytes})
-		require.NoError(t, c.inventory.look())
+		require.NoError(t, c.inventory.scan())
 		segments, err := c.inventory.segments(last)
 		require.NoError(t, err)
 		require.InDelta(t, segments[0].Bytes/3, segments[0].dead, 1)
-		from, to := choose(segments, storage.MinSegmentBytes, false)
+		from, to := chooseRun(segments, storage.MinSegmentBytes, false)
 		require.Equal(t, from, to, "the cleaner has chosen %+v", segments[0])
 		require.NoError(t, n.log.Close())
 	}

@@ -8,17 +8,17 @@ import (
 	"math/rand/v2"
 )
 
-// keyTable knows for each key of each partition where its last record is. It is a hash table with open addressing. Each key
-// takes one slot, however long it is. The table has no pointers that the garbage collector would follow.
+// keyTable maps each key of each partition to its last record, like Kafka's offset map. It uses open addressing. Each
+// key takes one slot, however long it is. The table has no pointers that the garbage collector would follow.
 type keyTable struct {
-	seed  maphash.Seed
-	mask  keyID // random: see id
-	slots []slot
-	count int // slots in use
-	most  int // the number of slots when the table has stopped growing
+	seed     maphash.Seed
+	mask     keyID // random: see id
+	slots    []slot
+	count    int // slots in use
+	maxSlots int // the number of slots when the table has stopped growing
 }
 
-// slot has a key, and the place of its last record.
+// slot is an element of compaction's hash table: a record key, and the position of the last record with that key.
 type slot struct {
 	id        keyID
 	index     uint64 // of the record's entry; 0: the slot is free
@@ -26,22 +26,23 @@ type slot struct {
 	record    uint32 // its number in the segment
 }
 
-// keyID identifies a key within one table.
+// keyID is a fixed-size stand-in for a record key. It is meaningful only within one [keyTable].
 type keyID [2]uint64
 
 const (
 	slotBytes = 32
 	idBytes   = 16
 	minSlots  = 1 << 10
-	// lastGrowth is the smallest factor of the table's last growth. It is large, because the old slots must fit in the limit, too.
+	// lastGrowth is the smallest factor of the table's last growth. It is large, because the old slots must fit in the
+	// limit, too.
 	lastGrowth = 8
-	// group is the number of records that are looked up together: see prepare.
-	group = 128
+	// lookupGroup is the number of keys that are looked up together, so that their cache misses overlap: see prepare.
+	lookupGroup = 128
 )
 
-// id returns the id of a key. A key of 16 bytes, such as a UUID, is the id itself. A shorter key is padded with zeros and its
-// length. A longer key is replaced with 120 bits of its SHA-256 and the byte 255. These two forms are XORed with a secret mask, so
-// a writer cannot choose a key of 16 bytes that has the id of another key.
+// id returns the id of a key. A key of 16 bytes, such as a UUID, is the id itself. A shorter key is padded with zeros
+// and its length. A longer key is replaced with 120 bits of its SHA-256 and the byte 255. These two forms are XORed
+// with a secret mask, so a writer cannot choose a key of 16 bytes that has the id of another key.
 func (t *keyTable) id(key []byte) keyID {
 	var b [idBytes]byte
 	switch {
@@ -58,29 +59,34 @@ func (t *keyTable) id(key []byte) keyID {
 	return keyID{binary.LittleEndian.Uint64(b[:]) ^ t.mask[0], binary.LittleEndian.Uint64(b[8:]) ^ t.mask[1]}
 }
 
-// keyed is a record with a key.
-type keyed struct {
+// keyedRecord holds what compaction needs to know about a record in order to look up its key.
+type keyedRecord struct {
 	id     keyID
 	hash   uint64
 	offset uint64 // in its partition
 	record uint32 // its number in the segment
 	// tombstone says that the record deletes the key.
 	tombstone bool
-	touched   uint64 // see prepare
+	touched   uint64 // never read; it keeps the compiler from removing the prefetch in keyTable.prepare
 }
 
 // newKeyTable returns a table that uses at most limit bytes, also while it grows, but has at least minSlots slots.
 func newKeyTable(limit int64) *keyTable {
-	most := max(int(limit/slotBytes)/(lastGrowth+1)*lastGrowth, minSlots)
-	return &keyTable{seed: maphash.MakeSeed(), mask: keyID{rand.Uint64(), rand.Uint64()}, slots: make([]slot, minSlots), most: most}
+	maxSlots := max(int(limit/slotBytes)/(lastGrowth+1)*lastGrowth, minSlots)
+	return &keyTable{
+		seed:     maphash.MakeSeed(),
+		mask:     keyID{rand.Uint64(), rand.Uint64()},
+		slots:    make([]slot, minSlots),
+		maxSlots: maxSlots,
+	}
 }
 
 // capacity returns the number of keys that the table can hold.
-func (t *keyTable) capacity() int { return t.most / 4 * 3 }
+func (t *keyTable) capacity() int { return t.maxSlots / 4 * 3 }
 
-// insert adds the key of r, which belongs in the free slot s. It returns the slot where it is then, or nil if the table is
-// full. The caller must set the slot's index.
-func (t *keyTable) insert(partition uint32, r *keyed, s *slot) *slot {
+// insert adds the key of r. s is the free slot that find has returned for it. insert returns the key's slot, which
+// differs from s if the table has grown, or nil if the table is full. The caller must set the slot's index.
+func (t *keyTable) insert(partition uint32, r *keyedRecord, s *slot) *slot {
 	if t.count == t.capacity() {
 		return nil
 	}
@@ -93,16 +99,16 @@ func (t *keyTable) insert(partition uint32, r *keyed, s *slot) *slot {
 	return s
 }
 
-// grow doubles the number of slots or, in the last growth, raises it to t.most.
+// grow doubles the number of slots or, in the last growth, raises it to t.maxSlots.
 func (t *keyTable) grow() {
 	old, n := t.slots, 2*len(t.slots)
-	if n > t.most/lastGrowth {
-		n = t.most
+	if n > t.maxSlots/lastGrowth {
+		n = t.maxSlots
 	}
 	t.slots = make([]slot, n)
 	for _, s := range old {
 		if s.index != 0 {
-			*t.find(s.partition, &keyed{id: s.id, hash: t.hash(s.partition, s.id)}) = s
+			*t.find(s.partition, &keyedRecord{id: s.id, hash: t.hash(s.partition, s.id)}) = s
 		}
 	}
 }
@@ -117,11 +123,11 @@ func (t *keyTable) home(hash uint64) int {
 	return int(i)
 }
 
-// prepare must be called before find, with at most group records of a partition.
+// prepare hashes the keys of at most lookupGroup records of a partition. It must be called before find.
 //
 // It loads the slots that find will need. Here, the loads do not depend on each other, so the processor waits for many
 // of them at the same time. It stores the results only because the compiler would remove the loads otherwise.
-func (t *keyTable) prepare(partition uint32, records []keyed) {
+func (t *keyTable) prepare(partition uint32, records []keyedRecord) {
 	for i := range records {
 		records[i].hash = t.hash(partition, records[i].id)
 	}
@@ -131,7 +137,7 @@ func (t *keyTable) prepare(partition uint32, records []keyed) {
 }
 
 // find returns the slot with the key of r, or the free slot where the key belongs.
-func (t *keyTable) find(partition uint32, r *keyed) *slot {
+func (t *keyTable) find(partition uint32, r *keyedRecord) *slot {
 	for i := t.home(r.hash); ; i++ {
 		if i == len(t.slots) {
 			i = 0

@@ -25,7 +25,7 @@ func TestKeyTable(t *testing.T) {
 				key = strings.Repeat(key+"-", 1+rng.IntN(long)/(len(key)+1))
 			}
 			partition := uint32(rng.IntN(3))
-			k := []keyed{{id: table.id([]byte(key))}}
+			k := []keyedRecord{{id: table.id([]byte(key))}}
 			table.prepare(partition, k)
 			s := table.find(partition, &k[0])
 			name := fmt.Sprintf("%d/%s", partition, key)
@@ -61,13 +61,13 @@ func TestKeyIDs(t *testing.T) {
 func BenchmarkKeyTable(b *testing.B) {
 	table := newKeyTable(128 << 20)
 	rng := rand.New(rand.NewPCG(1, 1))
-	records := make([]keyed, group)
+	records := make([]keyedRecord, lookupGroup)
 	buf := make([]byte, 16*len(records))
 	for i := 0; i < b.N; i += len(records) {
 		for k := range records {
 			key := buf[k*16:][:16]
 			binary.LittleEndian.PutUint64(key, rng.Uint64N(1_000_000))
-			records[k] = keyed{id: table.id(key)}
+			records[k] = keyedRecord{id: table.id(key)}
 		}
 		table.prepare(1, records)
 		for k := range records {

@@ -5,14 +5,15 @@ import (
 	"github.com/zue-log/zue/replication/watermark"
 )
 
-// Reason says why a topic is compacted less far than the others. docs/internals/compaction.md explains each one.
+// Reason says why the compaction of a topic lags behind that of the others. docs/internals/compaction.md has the
+// details.
 type Reason uint8
 
-// The reasons. Only the exported ones appear in a [Delay].
+// The reasons why a topic's compaction can lag. Only the exported ones are reported in a [Delay].
 const (
 	notDue          Reason = 1 + iota // no compaction has included the topic yet
-	openTransaction                   // see obstacle.partition
-	minLag                            // min.compaction.lag.ms
+	openTransaction                   // one of its partitions has an open transaction
+	minLag                            // its records are younger than min.compaction.lag.ms
 	failed                            // a segment could not be cleaned
 
 	Stuck    // one of its batches cannot be rewritten
@@ -25,32 +26,35 @@ func (r Reason) String() string {
 	return [...]string{"", "not_due", "open_transaction", "min_lag", "failed", "stuck", "expands", "many_keys"}[r]
 }
 
-// expensive reports whether a topic with this reason gets a compaction of its own.
+// expensive reports whether the topic takes so long to compact that it is left to a separate background compaction.
 func (r Reason) expensive() bool { return r == Expands || r == ManyKeys }
 
-// retried reports whether only another attempt can tell if the reason still applies.
-func (r Reason) retried() bool { return r == Stuck || r == failed }
+// needsRetry reports whether compaction has failed for the topic, so that only another attempt can tell if it works
+// now.
+func (r Reason) needsRetry() bool { return r == Stuck || r == failed }
 
-// ledger knows how far each topic is compacted. Unlike watermark.Progress, it can have any number of exceptions. Its maps have
-// watermark.Topic.ID as their key.
+// ledger records the entry index up to which each topic is compacted: one shared index, and a hold for each topic that
+// lags behind. Unlike watermark.Progress, it can track any number of such topics. Its maps are keyed by
+// watermark.Topic.ID.
 type ledger struct {
 	shared      uint64 // the index up to which the topics without a hold are compacted
 	holds       map[uint32]*hold
 	tombstones  map[uint32]tombstoneRange
-	newestSince uint64 // the ledger allows for the topics that became compacted up to this entry
+	newestSince uint64 // topics whose compaction was turned on up to this entry are accounted for
 }
 
-// obstacle is the first place at which a compaction has left out records of a topic. It is zero if there was none.
+// obstacle says at which log entry, and why, a compaction first had to skip records of a topic. It is zero if none were
+// skipped.
 type obstacle struct {
 	reason    Reason
 	index     uint64
 	partition uint32
 }
 
-// hold describes a topic that compaction has left behind.
+// hold describes a topic whose compaction lags behind the others, for example because of an open transaction.
 type hold struct {
 	obstacle
-	compacted uint64 // at most ledger.shared
+	compacted uint64 // entry index up to which the topic is compacted; at most ledger.shared
 	attempted uint64 // the limit of the last compaction that met the obstacle
 	// timer has the deadline for the records up to index timedUpTo, whose segments no longer have a timer for them.
 	timer     timer
@@ -69,7 +73,8 @@ func (l *ledger) compacted(topic uint32) uint64 {
 	return l.shared
 }
 
-// resume enters a topic of which only its value in watermark.Progress is known.
+// resume adds a topic of which only reported is known, the index up to which it was last reported as compacted. Its
+// tombstones are assumed to be anywhere in the compacted entries.
 func (l *ledger) resume(t watermark.Topic, reported uint64) {
 	compacted := t.Resume(reported)
 	if compacted < l.shared {
@@ -80,7 +85,7 @@ func (l *ledger) resume(t watermark.Topic, reported uint64) {
 	}
 }
 
-// advance records that a topic is compacted up to an index, and that nothing was in the way.
+// advance records that a lagging topic is now compacted up to index, and drops its hold if it has caught up.
 func (l *ledger) advance(topic uint32, index uint64) {
 	h := l.holds[topic]
 	if h == nil {
@@ -92,7 +97,7 @@ func (l *ledger) advance(topic uint32, index uint64) {
 	}
 }
 
-// progress returns the ledger as a value of watermark.Progress.
+// progress returns how far each topic is compacted, in the bounded form that the node saves and reports to the leader.
 func (l *ledger) progress(topics catalog.CompactionReader) (watermark.PerTopic, error) {
 	exceptions := make([]watermark.Exception, 0, len(l.holds))
 	for id, h := range l.holds {

@@ -20,7 +20,14 @@ import (
 
 // smallCleaner returns a cleaner with the least memory.
 func (n *node) smallCleaner(pace func(int) error, reserved ...string) *Cleaner {
-	return New(Options{Log: n.log, Catalog: n.catalog.Reader(), SegmentBytes: storage.MinSegmentBytes, CompactionMemory: 1, Pace: pace, ReservedTopics: reserved})
+	return New(Options{
+		Log:              n.log,
+		Catalog:          n.catalog.Reader(),
+		SegmentBytes:     storage.MinSegmentBytes,
+		CompactionMemory: 1,
+		Pace:             pace,
+		ReservedTopics:   reserved,
+	})
 }
 
 // keys returns how many records of each key a partition has in the sealed segments.
@@ -48,7 +55,8 @@ func (n *node) keys(partition uint32) map[string]int {
 // put appends a record, and enough others to seal its segment. It returns the index of its entry.
 func (n *node) put(partition uint32, key string, value []byte) uint64 {
 	n.t.Helper()
-	index := n.append(storage.KindBatches, n.body(part{partition: partition, records: []storage.Record{{Timestamp: 1, Key: []byte(key), Value: value}}}))
+	index := n.append(storage.KindBatches,
+		n.body(part{partition: partition, records: []storage.Record{{Timestamp: 1, Key: []byte(key), Value: value}}}))
 	n.fill(0, 50, 1)
 	return index
 }
@@ -108,8 +116,8 @@ func TestLongKeys(t *testing.T) {
 	require.NoError(t, n.log.Close())
 }
 
-// TestLongCompactionPauses has a writer that makes a compaction long. Before it ends, other topics are compacted, and the space
-// of trimmed records is freed.
+// TestLongCompactionPauses has a writer that makes a compaction long. Before it ends, other topics are compacted, and
+// the space of trimmed records is freed.
 func TestLongCompactionPauses(t *testing.T) {
 	manyKeys := func(partition uint32, i int) part { return numbered(partition, "%d", i*200, (i+1)*200) }
 	tests := map[string]struct {
@@ -120,7 +128,11 @@ func TestLongCompactionPauses(t *testing.T) {
 		"many keys":                {1, manyKeys, nil},
 		"many keys in many topics": {50, manyKeys, []string{"victim"}},
 		"batches that expand": {1, func(partition uint32, i int) part {
-			return part{partition: partition, codec: batch.CodecGzip, records: []storage.Record{{Key: fmt.Append(nil, i), Value: make([]byte, 1<<20)}}}
+			return part{
+				partition: partition,
+				codec:     batch.CodecGzip,
+				records:   []storage.Record{{Key: fmt.Append(nil, i), Value: make([]byte, 1<<20)}},
+			}
 		}, nil},
 	}
 	for name, test := range tests {
@@ -142,7 +154,8 @@ func TestLongCompactionPauses(t *testing.T) {
 			calls := 0
 			c = n.smallCleaner(func(int) error {
 				if calls++; calls == 1 {
-					n.append(storage.KindControl, catalog.EncodeStarts([]catalog.Start{{Partition: trimmed, Offset: 500}}))
+					n.append(storage.KindControl,
+						catalog.EncodeStarts([]catalog.Start{{Partition: trimmed, Offset: 500}}))
 				}
 				if n.keys(victim)["0"] == 1 && n.keys(trimmed)["0"] < 10 {
 					return errPaced
@@ -159,8 +172,9 @@ func TestLongCompactionPauses(t *testing.T) {
 // chunk is the length of the longest copy in snappy's format.
 const chunk = 64
 
-// shuffled returns a batch with the keys "name 0" to "name 6", whose values are the same MiB of random chunks in different
-// orders. It has about 2.4 MiB, because its encoder finds all repeated chunks. The cleaner's encoder finds few.
+// shuffled returns a batch with the keys "name 0" to "name 6", whose values are the same MiB of random chunks in
+// different orders. It has about 2.4 MiB, because its encoder finds all repeated chunks. The cleaner's encoder finds
+// few.
 func shuffled(partition uint32, name string) part {
 	random := rand.NewChaCha8([32]byte{})
 	value := make([]byte, 1<<20)
@@ -192,11 +206,13 @@ func shuffled(partition uint32, name string) part {
 	return p
 }
 
-// TestEntryCannotGrow has an entry whose batches the cleaner compresses worse than the producer. One batch may grow. The other
-// one keeps a deleted record, so the tombstone must stay. The cluster's limit for tombstones has already passed the entry.
+// TestEntryCannotGrow has an entry whose batches the cleaner compresses worse than the producer. One batch may grow.
+// The other one keeps a deleted record, so the tombstone must stay. The cluster's limit for tombstones has already
+// passed the entry.
 func TestEntryCannotGrow(t *testing.T) {
 	n, _ := testNode(t)
-	partitions := n.change(catalog.Create, "t", 2, compact, catalog.SettingValue{Setting: catalog.DeleteRetentionMillis, Value: "0"})
+	partitions := n.change(catalog.Create, "t", 2, compact,
+		catalog.SettingValue{Setting: catalog.DeleteRetentionMillis, Value: "0"})
 	grows, stays := partitions[0], partitions[1]
 	large := n.append(storage.KindBatches, n.body(shuffled(grows, "a"), shuffled(stays, "b")))
 	c := n.smallCleaner(nil)
@@ -219,7 +235,8 @@ func TestEntryCannotGrow(t *testing.T) {
 		require.Equal(t, 1, n.keys(grows)["a 3"])
 		require.Equal(t, 2, n.keys(stays)["b 3"], "the record and its tombstone")
 		require.Len(t, n.keys(stays), 7)
-		require.Equal(t, deleted-1, c.Progress().Compacted.Of(1), "below the cluster's limit, a node refuses requests to copy its log")
+		require.Equal(t, deleted-1, c.Progress().Compacted.Of(1),
+			"below the cluster's limit, a node refuses requests to copy its log")
 		require.Greater(t, c.Progress().Compacted.Highest(), deleted, "other topics go on")
 		require.Equal(t, []SlowTopic{{"t", Stuck}}, c.Delay().Topics)
 		c = n.smallCleaner(nil) // as on a node that has copied the log
@@ -234,12 +251,15 @@ func TestEntryCannotGrow(t *testing.T) {
 	require.NoError(t, n.log.Close())
 }
 
-// TestManyRetentions has topics that all have another retention.ms. Those with the same expired entries share one search.
+// TestManyRetentions has topics that all have another retention.ms. Those with the same expired entries share one
+// search.
 func TestManyRetentions(t *testing.T) {
 	n, _ := testNode(t)
 	var want []catalog.Start
 	for i := range int64(200) {
-		partition := n.change(catalog.Create, fmt.Sprint(i), 1, catalog.SettingValue{Setting: catalog.RetentionMillis, Value: fmt.Sprint(1000 + i)},
+		partition := n.change(catalog.Create, fmt.Sprint(i), 1, catalog.SettingValue{
+			Setting: catalog.RetentionMillis, Value: fmt.Sprint(1000 + i),
+		},
 			catalog.SettingValue{Setting: catalog.RetentionBytes, Value: "1"})[0]
 		n.fill(partition, 1, 1)
 		if i <= 150 {
@@ -258,19 +278,21 @@ func TestManyRetentions(t *testing.T) {
 	}
 	_, err = c.Expired(n.now)
 	require.NoError(t, err)
-	require.Zero(t, len(c.expired.old)+len(c.expired.sizes)+len(c.expired.starts), "state of deleted topics")
+	require.Zero(t, len(c.expired.expiredUpTo)+len(c.expired.sizes)+len(c.expired.starts), "state of deleted topics")
 	require.NoError(t, n.log.Close())
 }
 
-// A round that adds the keys of a finished entry again may never get beyond it, and one that skips keys leaves old records.
+// A round that adds the keys of a finished entry again may never get beyond it, and one that skips keys leaves old
+// records.
 func TestNextRoundAddsOnlyMissingKeys(t *testing.T) {
-	a := added{low: 10, middle: 12, high: 15, partly: map[uint32]uint64{1: 7}}
+	a := processedKeys{low: 10, middle: 12, high: 15, partly: map[uint32]uint64{1: 7}}
 	for index, want := range map[uint64]uint64{10: 0, 11: none, 12: none, 13: 7, 14: 0, 15: 0, 16: none} {
-		require.Equal(t, want, a.missing(index, 1), index)
+		require.Equal(t, want, a.firstUnprocessed(index, 1), index)
 	}
 }
 
-// Without their first records, the batches would not fit into their entry. The cleaner keeps them whole, and tells the operator.
+// Without their first records, the batches would not fit into their entry. The cleaner keeps them whole, and tells the
+// operator.
 func TestTrimmedBatchCannotGrow(t *testing.T) {
 	d := newTimed(t)
 	partitions := d.change(catalog.Create, "t", 2)

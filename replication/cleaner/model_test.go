@@ -27,9 +27,9 @@ type model struct {
 	cleaner *Cleaner
 	o       Options
 	records map[uint32][]appended // by partition and offset
-	// allowed is the highest limit for tombstones that a mark had.
+	// allowed is the highest limit for tombstones that a clock entry had.
 	allowed watermark.PerTopic
-	// thinned says which partitions were compacted once, so that they may lack records for ever.
+	// thinned says which partitions were compacted once, so that they may be missing records forever.
 	thinned map[uint32]bool
 }
 
@@ -201,12 +201,13 @@ func (m *model) checkCompacted(partition uint32, all, got []appended) {
 	}
 }
 
-// checkFinishes lets days pass without appends. The cleaner must not have forgotten any overwritten record or tombstone.
+// checkFinishes lets days pass without appends. The cleaner must not have forgotten any overwritten record or
+// tombstone.
 func (m *model) checkFinishes() {
 	d := &timed{node: m.node, c: m.cleaner, disk: m.disk, ex: m.node.o.Executor.(*executor.Manual)}
 	d.c.o.Pace = nil
 	d.c.o.Now = func() time.Duration { return time.Duration(d.ex.Now().UnixNano()) }
-	d.mark(0, 0)
+	d.addClockEntry(0, 0)
 	require.NoError(m.t, d.pass(6*day))
 	d.rests()
 	m.allowed = m.catalog.Reader().Watermarks().Tombstones
@@ -303,7 +304,7 @@ func TestCompactRounds(t *testing.T) {
 		}
 		m.checkpoint()
 		m.settle()
-		m.mark(m.catalog.Keep()-1, 0)
+		m.addClockEntry(m.catalog.Keep()-1, 0)
 		sealed := m.log.Sealed()
 		for m.cleaner.Progress().Compacted.Of(1) < sealed[len(sealed)-1].Last.Index-50 {
 			if err := m.cleaner.Run(); err != nil {
@@ -362,7 +363,8 @@ func TestModel(t *testing.T) {
 					require.NoError(t, m.log.Close())
 					m.reopen()
 				case n < 97 && m.rng.IntN(4) == 0:
-					m.change(catalog.Alter, "default", 0, set(catalog.CleanupPolicy, []string{"delete", "compact", "compact,delete"}[m.rng.IntN(3)]))
+					m.change(catalog.Alter, "default", 0,
+						set(catalog.CleanupPolicy, []string{"delete", "compact", "compact,delete"}[m.rng.IntN(3)]))
 					m.check()
 				}
 			}

@@ -42,7 +42,7 @@ func (n *node) openUpTo(committed uint64) {
 	n.log, err = storage.Open(n.dir, n.o)
 	require.NoError(n.t, err)
 	n.catalog = catalog.New(1_000_000, catalog.DefaultPolicy)
-	base, last := n.log.FirstPosition(), n.log.LastPosition().Index
+	base, last := n.log.CleanedEnd(), n.log.LastPosition().Index
 	n.catalog.Reset(base)
 	for index := base.Index; index < last; {
 		entries, lease, err := n.log.ReadEntries(nil, index+1, last, 1<<20)
@@ -88,14 +88,17 @@ func (n *node) checkpoint() {
 	n.t.Helper()
 	for first, last := true, false; !last; first = false {
 		var body []byte
-		body, last = n.catalog.Part(first, 1000)
+		body, last = n.catalog.CheckpointPart(first, 1000)
 		n.append(storage.KindControl, body)
 	}
 	require.NoError(n.t, n.log.SetState(storage.State{Shared: true, Topics: true, Keep: n.catalog.Keep()}))
 }
 
-// mark appends a clock entry. The log may be cleaned up to index clean, and tombstones up to index tombstones may go.
-func (n *node) mark(clean, tombstones uint64) { n.grant(clean, watermark.NewPerTopic(tombstones)) }
+// addClockEntry appends a clock entry. The log may be cleaned up to index clean, and tombstones up to index tombstones
+// may go.
+func (n *node) addClockEntry(clean, tombstones uint64) {
+	n.grant(clean, watermark.NewPerTopic(tombstones))
+}
 
 // grant is like mark with a limit for each topic.
 func (n *node) grant(clean uint64, tombstones watermark.PerTopic) {
@@ -110,7 +113,8 @@ func compactedTo(index uint64) watermark.Ceiling {
 	return watermark.NewCeiling(watermark.NewPerTopic(index))
 }
 
-// saveAll pretends that the node has saved every raise and every compaction, so that only the cleaner's own progress keeps tombstones.
+// saveAll pretends that the node has saved every raise and every compaction, so that only the cleaner's own progress
+// keeps tombstones.
 func (n *node) saveAll() {
 	s := n.catalog.Reader().Durable()
 	s.UsedRaise = math.MaxUint64
@@ -147,7 +151,9 @@ func (n *node) body(parts ...part) []byte {
 		}
 		b := bodies[at:]
 		count := uint32(len(p.records))
-		rows[i] = batch.Row{Partition: p.partition, Count: count, Offset: end, Length: uint32(len(b)), Checksum: batch.Checksum(b)}
+		rows[i] = batch.Row{
+			Partition: p.partition, Count: count, Offset: end, Length: uint32(len(b)), Checksum: batch.Checksum(b),
+		}
 		ends[p.partition] = end + uint64(len(p.records))
 	}
 	return append(batch.AppendTable(nil, rows), bodies...)

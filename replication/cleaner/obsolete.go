@@ -9,23 +9,24 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// obsolete says which records of a segment are obsolete. It has the batches that compaction has examined, in the order
-// of the log.
+// obsolete records which records of one segment compaction will remove. It lists the batches that compaction has read,
+// in log order, and has one bit for each of their records.
 type obsolete struct {
-	batches []examined
-	bits    []uint64         // for each record of the batches, whether it is obsolete
-	records uint32           // number of records of the batches
-	count   int              // number of obsolete records
-	next    int              // the batch that choose will look at next
-	rooms   []entryFreeSpace // of all entries with batches
+	batches  []examinedBatch
+	bits     []uint64        // for each record of the batches, whether it is obsolete
+	records  uint32          // number of records of the batches
+	count    int             // number of obsolete records
+	next     int             // the batch at which selectRecords continues its search
+	headroom []entryHeadroom // of all entries with batches
 
-	keep  []bool // see choose
+	keep  []bool // for each record of the current batch, whether it stays
 	plain []byte // buffer for a batch without compression
 	zip   []byte // buffer for a batch that was compressed again
 }
 
-// examined is a batch that compaction has read.
-type examined struct {
+// examinedBatch identifies a batch that compaction has read, so that it can be found again when the segment is
+// rewritten.
+type examinedBatch struct {
 	index     uint64 // of its entry
 	offset    uint64 // of its first record, in the partition
 	partition uint32
@@ -34,8 +35,9 @@ type examined struct {
 	rewritten bool   // an earlier rewrite of the segment has dealt with it
 }
 
-// entryFreeSpace says by how many bytes an entry may grow.
-type entryFreeSpace struct {
+// entryHeadroom says by how many bytes a log entry may grow before it exceeds the maximum size. Compaction can enlarge
+// a batch, because it may compress less well than the producer did.
+type entryHeadroom struct {
 	index uint64
 	bytes int
 }
@@ -43,35 +45,45 @@ type entryFreeSpace struct {
 var errChanged = errors.New("the segment was replaced while it was compacted")
 
 func (o *obsolete) reset() {
-	o.batches, o.bits, o.rooms = o.batches[:0], o.bits[:0], o.rooms[:0]
+	o.batches, o.bits, o.headroom = o.batches[:0], o.bits[:0], o.headroom[:0]
 	o.records, o.count, o.next = 0, 0, 0
 }
 
-// measure subtracts a batch of this size from the room of its entry. It must be called for each batch of the segment in order.
+// measure subtracts the size of a batch from the number of bytes by which its log entry may still grow. It must be
+// called for each batch of the segment, in order.
 func (o *obsolete) measure(index uint64, size int) {
-	if n := len(o.rooms); n == 0 || o.rooms[n-1].index != index {
-		o.rooms = append(o.rooms, entryFreeSpace{index, storage.MaxBatchBytes})
+	if n := len(o.headroom); n == 0 || o.headroom[n-1].index != index {
+		o.headroom = append(o.headroom, entryHeadroom{index, storage.MaxBatchBytes})
 	}
-	o.rooms[len(o.rooms)-1].bytes -= size + batch.TableBytes(2) // its row, and perhaps a gap row
+	o.headroom[len(o.headroom)-1].bytes -= size + batch.TableBytes(2) // its row, and perhaps a gap row
 }
 
-// grow takes n bytes from the room of an entry. It returns false if there are fewer.
+// grow reserves n more bytes in the log entry with this index. It returns false if the entry would become too large.
 func (o *obsolete) grow(index uint64, n int) bool {
 	if n <= 0 {
 		return true
 	}
-	i, found := slices.BinarySearchFunc(o.rooms, index, func(r entryFreeSpace, index uint64) int { return cmp.Compare(r.index, index) })
-	if !found || o.rooms[i].bytes < n {
+	i, found := slices.BinarySearchFunc(o.headroom, index, func(r entryHeadroom, index uint64) int {
+		return cmp.Compare(r.index, index)
+	})
+	if !found || o.headroom[i].bytes < n {
 		return false
 	}
-	o.rooms[i].bytes -= n
+	o.headroom[i].bytes -= n
 	return true
 }
 
-// add adds a batch with this number of records, and returns the number of the first one.
+// add registers a batch with this many records, none of them obsolete yet. Records are numbered consecutively within
+// the segment, and add returns the number of the batch's first one.
 func (o *obsolete) add(index uint64, row batch.Row, records int32) (first uint32) {
 	first = o.records
-	o.batches = append(o.batches, examined{index: index, offset: row.Offset, partition: row.Partition, checksum: row.Checksum, first: first})
+	o.batches = append(o.batches, examinedBatch{
+		index:     index,
+		offset:    row.Offset,
+		partition: row.Partition,
+		checksum:  row.Checksum,
+		first:     first,
+	})
 	o.records += uint32(records)
 	for len(o.bits)*64 < int(o.records) {
 		o.bits = append(o.bits, 0)
@@ -79,7 +91,7 @@ func (o *obsolete) add(index uint64, row batch.Row, records int32) (first uint32
 	return first
 }
 
-// mark says that a record is obsolete.
+// mark flags the record with this number in the segment for removal.
 func (o *obsolete) mark(record uint32) {
 	if !o.has(record) {
 		o.bits[record/64] |= 1 << (record % 64)
@@ -89,9 +101,10 @@ func (o *obsolete) mark(record uint32) {
 
 func (o *obsolete) has(record uint32) bool { return o.bits[record/64]>>(record%64)&1 != 0 }
 
-// choose finds a batch, and sets o.keep: for each of its records, whether it stays. o.keep is empty if compaction has not examined the
-// batch, or has rewritten it. choose must be called in the order of the segment, which may have lost batches since it was read.
-func (o *obsolete) choose(index uint64, row batch.Row) (*examined, error) {
+// selectRecords finds a batch among those that compaction has read, and sets o.keep to say which of its records stay.
+// o.keep is empty if the batch was not read, or is already rewritten. Calls must follow the order of the segment, which
+// may have lost batches since it was read.
+func (o *obsolete) selectRecords(index uint64, row batch.Row) (*examinedBatch, error) {
 	o.keep = o.keep[:0]
 	for o.next < len(o.batches) && o.batches[o.next].index < index {
 		o.next++
@@ -117,8 +130,8 @@ func (o *obsolete) choose(index uint64, row batch.Row) (*examined, error) {
 	return nil, nil
 }
 
-// open returns a reader of a batch, and the batch's length without compression. The reader is valid until the next call of
-// open or without.
+// open returns a reader for the records of a batch, and the batch's uncompressed length. The reader is valid until the
+// next call of open or filterBatch.
 func (o *obsolete) open(row batch.Row, body []byte) (batch.Reader, int, error) {
 	b, err := batch.NewReader(body, row.Offset)
 	if !errors.Is(err, batch.ErrCompressed) {
@@ -131,9 +144,10 @@ func (o *obsolete) open(row batch.Row, body []byte) (batch.Reader, int, error) {
 	return b, len(o.plain), err
 }
 
-// without returns the batch with the records for which o.keep is true, compressed with the same codec. It can be longer than
-// body, because the producer may compress better. The result is valid until the next call of open or without.
-func (o *obsolete) without(body []byte) ([]byte, error) {
+// filterBatch returns the batch with only the records for which o.keep is true, compressed with the same codec. The
+// result can be longer than body, because the producer may compress better. It is valid until the next call of open or
+// filterBatch.
+func (o *obsolete) filterBatch(body []byte) ([]byte, error) {
 	h, err := batch.ParseHeader(body)
 	if err != nil {
 		return nil, err

@@ -50,7 +50,7 @@ func TestChoose(t *testing.T) {
 					before = indexes[i]
 					total, live = total+c.Bytes, live+c.live
 				}
-				from, to := choose(segments, size, false)
+				from, to := chooseRun(segments, size, false)
 				if from == to {
 					break
 				}
@@ -85,11 +85,11 @@ func TestChooseUrgent(t *testing.T) {
 		segments[i].Bytes, segments[i].live = 1000, 1000
 	}
 	segments[1].live, segments[1].dead = 900, 100
-	from, to := choose(segments, 1000, false)
+	from, to := chooseRun(segments, 1000, false)
 	require.Equal(t, from, to)
-	from, to = choose(segments, 1000, true)
+	from, to = chooseRun(segments, 1000, true)
 	require.Equal(t, []int{1, 2}, []int{from, to})
 	segments[1].failed = true
-	from, to = choose(segments, 1000, true)
+	from, to = chooseRun(segments, 1000, true)
 	require.Equal(t, from, to)
 }

@@ -6,7 +6,8 @@ import (
 	"github.com/zue-log/zue/replication/watermark"
 )
 
-// progress makes a watermark.Tracker safe for concurrent use, because the core reports replaced entries while the cleaner runs.
+// progress records how far the log is cleaned. It wraps a watermark.Tracker in a mutex, because a repair on another
+// goroutine can set the progress back while the cleaner runs.
 type progress struct {
 	mu      sync.Mutex
 	tracker watermark.Tracker
@@ -19,36 +20,43 @@ func (p *progress) snapshot() *watermark.Tracker {
 	return new(p.tracker)
 }
 
+// compacted returns the entry index up to which each topic is compacted.
 func (p *progress) compacted() watermark.PerTopic {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.tracker.Progress().Compacted
 }
 
+// beginCompaction reports whether entries were replaced with another node's copies since the last call, which may have
+// undone earlier compactions.
 func (p *progress) beginCompaction() (replaced bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.tracker.BeginCompaction()
 }
 
+// finishCompaction records the entry index up to which a compaction has compacted each topic.
 func (p *progress) finishCompaction(done watermark.PerTopic) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.tracker.FinishCompaction(done)
 }
 
+// advancePurge records how far aborted batches have been removed. It returns false, and records nothing, if entries
+// were replaced with another node's copies in the meantime.
 func (p *progress) advancePurge(purge watermark.Purge) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.tracker.AdvancePurge(purge)
 }
 
-// Progress returns how far the log is cleaned. If no topic is compacted, Compacted is as far as the log may be cleaned. Purged is 0
-// after a start and after [Cleaner.Replaced], and rises only while the catalog has aborted ranges.
+// Progress returns how far the log is cleaned. If no topic is compacted, Compacted is as far as the log may be cleaned.
+// Purged is 0 after a start and after [Cleaner.Replaced], and rises only while the catalog has aborted ranges.
 func (c *Cleaner) Progress() watermark.Progress { return c.progress.snapshot().Progress() }
 
-// Replaced says that entries were replaced by a copy from another node, which may be compacted less. Compacted falls to the ceiling.
-// The zero ceiling has no effect.
+// Replaced tells the cleaner that entries were replaced with copies from another node, which may have compacted less.
+// The cleaner lowers its compaction progress to ceiling, and will compact the rest again. The zero ceiling has no
+// effect.
 func (c *Cleaner) Replaced(ceiling watermark.Ceiling) {
 	if ceiling == (watermark.Ceiling{}) { // each output of the core comes here, and appends must not wait for the lock
 		return

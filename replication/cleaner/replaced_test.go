@@ -72,8 +72,9 @@ func TestCatalogResetInRun(t *testing.T) {
 	}
 }
 
-// TestEarlierCatalog restarts a node whose catalog does not know yet that a second topic is compacted. The cleaner must not
-// forget how far it has compacted that topic: the cluster relies on it, and damage could keep it from getting there again.
+// TestEarlierCatalog restarts a node whose catalog does not know yet that a second topic is compacted. The cleaner must
+// not forget how far it has compacted that topic: the cluster relies on it, and damage could keep it from getting there
+// again.
 func TestEarlierCatalog(t *testing.T) {
 	n, _, _, _ := deletedKey(t)
 	n.change(catalog.Create, "u", 1)

@@ -11,18 +11,18 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// rewriter replaces segments with ones that have no dead batches.
+// rewriter rewrites and merges segments, leaving out the batches that no reader needs.
 type rewriter struct {
 	*workspace
 	deadlines *deadlines
 	inventory *inventory
 
-	forced int64  // bytes of the segments that runOnce has cleaned because they were due
-	pinned uint64 // see pin
+	dueBytes int64  // bytes of the segments that runOnce has cleaned because they were due
+	pinned   uint64 // segments up to this entry index must not be merged
 }
 
-// rewrite cleans segments up to index limit for as long as that is worth it. It merges them up to their full size, and up to half
-// of the free space, because the old segments stay until the new one is complete.
+// rewrite cleans segments up to index limit for as long as that is worth it. It merges them up to their full size, and
+// up to half of the free space, because the old segments stay until the new one is complete.
 func (r *rewriter) rewrite(limit uint64) error {
 	for {
 		segments, err := r.inventory.segments(limit)
@@ -34,11 +34,11 @@ func (r *rewriter) rewrite(limit uint64) error {
 			segments[i].pinned = segments[i].Last.Index <= r.pinned
 		}
 		free, _ := r.o.Free()
-		from, to := choose(segments, min(r.o.SegmentBytes, free/2), r.urgent)
+		from, to := chooseRun(segments, min(r.o.SegmentBytes, free/2), r.lowOnSpace)
 		if from == to {
 			return nil
 		}
-		failed, err := r.tolerate(r.purge(segments[from:to]))
+		failed, err := r.tolerate(r.rewriteRun(segments[from:to]))
 		if err != nil {
 			return err
 		}
@@ -46,36 +46,38 @@ func (r *rewriter) rewrite(limit uint64) error {
 			if failed {
 				r.failed[s.Last.Index] = true
 			} else if s.due {
-				r.forced += max(s.Bytes, r.o.SegmentBytes/maxRun)
+				r.dueBytes += max(s.Bytes, r.o.SegmentBytes/maxRun)
 			}
 		}
 	}
 }
 
-// pin keeps the segments up to an index from being merged until unpin is called, because a compaction relies on their bounds.
+// pin keeps the segments up to index from being merged until unpin is called, because a paused compaction relies on
+// where they begin and end.
 func (r *rewriter) pin(index uint64) (unpin func()) {
 	before := r.pinned
 	r.pinned = max(before, index)
 	return func() { r.pinned = before }
 }
 
-// markDue marks the segments that must lose their removed records now. The shortest bounds come first. But each call of runOnce
-// begins with the segment that has been due for the longest time, so that one topic cannot keep the others waiting for ever.
+// markDue selects the segments to rewrite next among those whose timer for erasing removed records is due. Segments
+// with the shortest segment.ms come first. But each call of runOnce begins with the segment that has been due the
+// longest, so that one topic cannot starve the others.
 func (r *rewriter) markDue(segments []segment) {
 	if planted.Bug("deadline ignored") {
 		return
 	}
-	if r.forced >= maxRun*r.o.SegmentBytes {
+	if r.dueBytes >= maxRun*r.o.SegmentBytes { // let the other work run first; Run calls runOnce again
 		return
 	}
 	rank := func(s *segment) int64 {
 		switch t := r.deadlines.timers[s.Before.Index]; {
 		case t == nil || !t.removed.isDue(r.deadlines.clock) || s.failed:
 			return math.MaxInt64
-		case r.forced == 0:
+		case r.dueBytes == 0:
 			return t.removed.due
 		default:
-			return int64(classOf(max(t.removed.deadline-t.removed.due, 0)))
+			return int64(deadlineClass(max(t.removed.deadline-t.removed.due, 0)))
 		}
 	}
 	lowest := int64(math.MaxInt64 - 1)
@@ -87,7 +89,8 @@ func (r *rewriter) markDue(segments []segment) {
 	}
 }
 
-// removeBeginning removes the oldest segments if nothing in them is live.
+// removeBeginning deletes the oldest segments, up to index limit, for as long as they contain nothing that readers
+// need.
 func (r *rewriter) removeBeginning(limit uint64) error {
 	segments, err := r.inventory.segments(limit)
 	if err != nil {
@@ -103,8 +106,8 @@ func (r *rewriter) removeBeginning(limit uint64) error {
 	return r.log.TruncatePrefix(segments[n-1].Last.Index + 1)
 }
 
-// purge replaces adjacent segments with one that has no records before the starts of their partitions.
-func (r *rewriter) purge(old []segment) error {
+// rewriteRun replaces adjacent segments with one that has no records before the log start offsets of their partitions.
+func (r *rewriter) rewriteRun(old []segment) error {
 	var o obsolete
 	mayGrow, stuck := true, false
 	strip := func(_ uint64, row batch.Row, body []byte) ([]byte, error) {
@@ -114,27 +117,28 @@ func (r *rewriter) purge(old []segment) error {
 		}
 		out, err := o.strip(row, body, start)
 		if len(out) > len(body) && !mayGrow {
-			r.o.Logger.Warn("cannot remove the first records of a batch: compressed again, it would be too large; trim the whole batch",
+			r.o.Logger.Warn(
+				"cannot remove the first records of a batch: compressed again, it would be too large; trim the whole batch",
 				"partition", row.Partition, "offset", row.Offset, "end", row.Offset+uint64(row.Count))
 			stuck = true
 			return body, nil
 		}
-		return out, cmp.Or(err, r.pace(len(o.plain)/expandedShare))
+		return out, cmp.Or(err, r.pace(len(o.plain)/decompressedPerPacedByte))
 	}
 	after, last := old[0].Before.Index, old[len(old)-1].Last.Index
 	err := r.clean(after, last, strip)
-	if errors.Is(err, storage.ErrTooLarge) { // the producer has compressed better
+	if errors.Is(err, storage.ErrTooLarge) { // a batch has grown, because its producer compressed it better
 		mayGrow = false
 		err = r.clean(after, last, strip)
 	}
 	if err == nil {
-		r.deadlines.cleaned(old, stuck)
+		r.deadlines.mergeTimers(old, stuck)
 	}
 	return err
 }
 
-// clean replaces the segments with the entries after index after, up to index last, by one without the dead batches.
-// retain may remove records from the others.
+// clean rewrites the segments with the entries in (after, last] as one segment, without the batches that no reader
+// needs. retain may remove further records or batches.
 func (r *rewriter) clean(after, last uint64, retain storage.KeepFunc) error {
 	defer delete(r.inventory.known, span{after, last})
 	return r.log.Clean(after, last, func(index uint64, row batch.Row, body []byte) ([]byte, error) {

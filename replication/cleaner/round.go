@@ -11,17 +11,18 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// added says which entries have had their keys in the table: those after index low, up to index middle, and those after
-// index high.
-type added struct {
+// processedKeys records which log entries had their keys loaded into the key table in earlier rounds of a compaction:
+// those with an index in (low, middle], and those after high.
+type processedKeys struct {
 	low, middle, high uint64
-	// partly is for the entry after index middle. It has, by partition, the offset before which the records have had their keys
-	// in the table.
+	// partly is for the entry after index middle. It has, by partition, the offset before which the records have had
+	// their keys in the table.
 	partly map[uint32]uint64
 }
 
-// missing returns the offset from which on the records of a partition in an entry have not had their keys in the table.
-func (a *added) missing(index uint64, partition uint32) uint64 {
+// firstUnprocessed returns the offset of a partition's first record in the entry with this index whose key no earlier
+// round of the compaction has loaded. It returns 0 if no key was loaded, and the constant none if all were.
+func (a *processedKeys) firstUnprocessed(index uint64, partition uint32) uint64 {
 	switch {
 	case index > a.low && index <= a.middle || index > a.high:
 		return none
@@ -31,17 +32,17 @@ func (a *added) missing(index uint64, partition uint32) uint64 {
 	return 0
 }
 
-// round is one round of a compaction.
+// round is one pass of a compaction through the segments, with as many keys as fit into memory.
 type round struct {
 	*compaction
 	table     *keyTable
 	withKeys  map[uint32]bool // the partitions that have keys in the table
 	topicKeys map[uint32]int  // the number of keys in the table, by topic
 
-	first    uint64            // index of the first entry whose keys were added; 0: none yet
-	progress map[uint32]uint64 // like added.partly, for that entry
-	full     bool              // no more keys are added
-	then     added             // the value of added after the round, if full is true
+	first         uint64            // index of the first entry whose keys were added; 0: none yet
+	progress      map[uint32]uint64 // by partition: the offset before which that entry's keys were added
+	full          bool              // no more keys are added
+	nextProcessed processedKeys     // where the next round continues, if full is true
 
 	segment storage.Segment
 	// hasNew has the partitions whose batches in the segment must be examined, and says whether some of these are new.
@@ -49,10 +50,10 @@ type round struct {
 	obsolete
 	postponed bool // retain has left obsolete records, because the compaction must pause
 
-	keys []keyed // see eachGroup
+	keys []keyedRecord // the group of records that is being looked up
 }
 
-// run goes through the segments, newest first.
+// run compacts the segments, newest first. If a segment cannot be cleaned, it notes the failure and continues.
 func (r *round) run(segments []segment) error {
 	if planted.Bug("uncommitted value kills") {
 		if starts := r.compactor.log.Starts(); len(starts) > 0 && starts[len(starts)-1].Index >= r.limit {
@@ -79,7 +80,7 @@ func (r *round) run(segments []segment) error {
 	return nil
 }
 
-// segmentIsGone reports whether a pause has removed the segment.
+// segmentIsGone reports whether the current segment was deleted while the compaction was paused.
 func (r *round) segmentIsGone() bool { return r.segment.Last.Index <= r.compactor.log.Origin().Index }
 
 // compact removes the obsolete records from the segment.
@@ -90,9 +91,12 @@ func (r *round) compact() error {
 	if err := r.read(); err != nil {
 		return err
 	}
+	// A background compaction may have to pause before it has rewritten all batches, and then rewrites the segment
+	// again.
 	for r.count > 0 && !r.segmentIsGone() {
 		r.next, r.postponed = 0, false
-		if err := r.compactor.rewriter.clean(r.segment.Before.Index, r.segment.Last.Index, r.retain); err != nil || !r.postponed {
+		err := r.compactor.rewriter.clean(r.segment.Before.Index, r.segment.Last.Index, r.retain)
+		if err != nil || !r.postponed {
 			return err
 		}
 		if err := r.pause(); err != nil {
@@ -102,8 +106,8 @@ func (r *round) compact() error {
 	return nil
 }
 
-// choosePartitions sets r.hasNew. The round needs a partition's batches if they have new records, old ones that new records may replace,
-// or tombstones that can go.
+// choosePartitions decides which partitions of the current segment must be read, and stores them in r.hasNew: those
+// with uncompacted records, with old records that newer ones may replace, or with tombstones that can be removed.
 func (r *round) choosePartitions() error {
 	s, shared := &r.segment, r.compactor.ledger.shared
 	ends, err := r.partitionEnds(shared)
@@ -125,30 +129,36 @@ func (r *round) choosePartitions() error {
 		}
 		hasNew := end.index > t.compacted && r.admits(&p, end.partition, max(s.Before.Index, t.compacted)+1)
 		switch {
-		case t.skipped.expensive() && t.losesTombstonesIn(s):
+		case t.skipped.expensive() && t.hasRemovableTombstones(s):
+			// The obstacle gives the topic a hold, so that the background compaction removes the tombstones.
 			t.obstruct(obstacle{t.skipped, t.compacted + 1, end.partition})
-		case t.skipped == 0 && (hasNew || r.withKeys[end.partition] || t.losesTombstonesIn(s)):
+		case t.skipped == 0 && (hasNew || r.withKeys[end.partition] || t.hasRemovableTombstones(s)):
 			r.hasNew[end.partition] = hasNew
 		}
 	}
 	return nil
 }
 
-// partitionEnd says that a partition has batches in a segment, but none after an index.
+// partitionEnd is a partition in a segment, with an upper bound for the entry index of its last batch there.
 type partitionEnd struct {
 	partition uint32
 	index     uint64
 }
 
-// partitionEnds returns the partitions of the segment in ascending order. Their index is the segment's last one, or middle if that is
-// within the segment, and they have no later batch. So the old batches of an idle topic are not read again whenever their segment is merged.
+// partitionEnds returns the partitions of the current segment in ascending order, each with an upper bound for the
+// entry index of its last batch. The bound is middle if that index is within the segment and the partition has no later
+// batch, and otherwise the segment's last index. This avoids rereading an idle topic whenever its segment is merged
+// with newer ones.
 func (r *round) partitionEnds(middle uint64) (ends []partitionEnd, err error) {
 	s, log := &r.segment, r.compactor.log
 	if middle <= s.Before.Index || middle > s.Last.Index {
 		middle = s.Last.Index
 	}
 	later := map[uint32]uint64{}
-	err = log.PartitionEnds(middle, s.Last.Index, func(uint32) bool { return true }, func(partition uint32, _ uint64) { later[partition] = s.Last.Index })
+	all := func(uint32) bool { return true }
+	err = log.PartitionEnds(middle, s.Last.Index, all, func(partition uint32, _ uint64) {
+		later[partition] = s.Last.Index
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -178,10 +188,12 @@ func (r *round) read() error {
 	})
 }
 
-// maxRecords is the number of records of a segment after which compaction skips batches that have more records than bytes.
+// maxRecords limits the memory for the bitmap of a segment's records. After this many records, compaction skips
+// compressed batches that have more records than bytes.
 const maxRecords = 1 << 26
 
-// consider examines a batch if it may take part. It asks the catalog each time, so that a change of settings has its effect at once.
+// consider looks for obsolete records in a batch, unless the batch must not be compacted now. It consults the catalog
+// for each batch, so that a change of settings takes effect at once.
 func (r *round) consider(index uint64, row batch.Row, body []byte) error {
 	p, err := r.compactor.catalog.Compaction().Partition(row.Partition)
 	if err != nil || index > p.Horizon() {
@@ -192,7 +204,8 @@ func (r *round) consider(index uint64, row batch.Row, body []byte) error {
 	if err != nil || fate == unneeded || t.skipped != 0 {
 		return err
 	}
-	// An old record must go if this compaction has seen a later one, even if min.compaction.lag.ms has been raised since.
+	// An old record must go if this compaction has seen a later one, even if min.compaction.lag.ms has been raised
+	// since.
 	if index > t.compacted && !r.admits(&p, row.Partition, index) {
 		return nil
 	}
@@ -207,13 +220,14 @@ func (r *round) consider(index uint64, row batch.Row, body []byte) error {
 		t.obstruct(obstacle{openTransaction, index, row.Partition})
 	case r.records > maxRecords && int(row.Count) > len(body) && isCompressed(body):
 		if t.obstacle.reason != Stuck {
-			r.compactor.o.Logger.Warn("cannot compact a batch: its segment has too many records", "partition", row.Partition, "offset", row.Offset)
+			r.compactor.o.Logger.Warn("cannot compact a batch: its segment has too many records",
+				"partition", row.Partition, "offset", row.Offset)
 		}
 		t.obstruct(obstacle{Stuck, index, row.Partition})
 	default:
 		return r.examine(index, row, &p, body)
 	}
-	t.left.add(index) // it may have tombstones
+	t.keptTombstones.add(index) // it may have tombstones
 	return nil
 }
 
@@ -222,8 +236,8 @@ func isCompressed(body []byte) bool {
 	return err == nil && h.Codec() != batch.CodecNone
 }
 
-// expandedShare is the number of decompressed bytes that count as one for Options.Pace.
-const expandedShare = 64
+// decompressedPerPacedByte is the number of decompressed bytes that count as one byte of disk I/O for throttling.
+const decompressedPerPacedByte = 64
 
 // examine finds the obsolete records in a batch of a compacted topic.
 func (r *round) examine(index uint64, row batch.Row, p *catalog.Compactable, body []byte) error {
@@ -232,26 +246,26 @@ func (r *round) examine(index uint64, row batch.Row, p *catalog.Compactable, bod
 		return err
 	}
 	t, keysBefore := r.topics[p.ID], r.table.count
-	tombstonesGo := index <= t.removable && index <= r.compactor.removable(p)
+	removable := index <= t.removable && index <= r.compactor.removable(p)
 	err = r.eachGroup(&b, row.Partition, r.add(index, row, b.Header().Count), func() {
 		r.lookUp(index, row.Partition)
-		r.bury(t, index, tombstonesGo)
+		r.markTombstones(t, index, removable)
 	})
 	if r.table.count > keysBefore {
 		r.withKeys[row.Partition] = true
 		r.topicKeys[p.ID] += r.table.count - keysBefore
 	}
 	r.noteExpansion(p.ID, len(body), size)
-	return cmp.Or(err, r.compactor.pace(max(size-len(body), 0)/expandedShare))
+	return cmp.Or(err, r.compactor.pace(max(size-len(body), 0)/decompressedPerPacedByte))
 }
 
-// eachGroup reads the keys of a batch into r.keys, a group at a time, prepares the table for them, and calls visit. n is the
-// number of the batch's first record in the segment.
+// eachGroup reads the keys of a batch into r.keys, a group at a time, prepares the table for them, and calls visit. n
+// is the number of the batch's first record in the segment.
 func (r *round) eachGroup(b *batch.Reader, partition, n uint32, visit func()) (err error) {
 	var rec batch.Record
 	for ok := true; ok; {
 		r.keys = r.keys[:0]
-		for ; len(r.keys) < group; n++ {
+		for ; len(r.keys) < lookupGroup; n++ {
 			if ok, err = b.NextKey(&rec); err != nil {
 				return err
 			}
@@ -260,7 +274,12 @@ func (r *round) eachGroup(b *batch.Reader, partition, n uint32, visit func()) (e
 			}
 			// Kafka refuses records without a key in compacted topics. Here, they stay until retention removes them.
 			if rec.Key != nil {
-				r.keys = append(r.keys, keyed{id: r.table.id(rec.Key), offset: rec.Offset, record: n, tombstone: rec.Value == nil})
+				r.keys = append(r.keys, keyedRecord{
+					id:        r.table.id(rec.Key),
+					offset:    rec.Offset,
+					record:    n,
+					tombstone: rec.Value == nil,
+				})
 			}
 		}
 		r.table.prepare(partition, r.keys)
@@ -269,23 +288,24 @@ func (r *round) eachGroup(b *batch.Reader, partition, n uint32, visit func()) (e
 	return nil
 }
 
-// lookUp marks the obsolete records in r.keys, and the older records that r.keys replaces. It adds the keys.
+// lookUp looks up the records of r.keys in the key table. Of two records with the same key, it marks the older one as
+// obsolete. It adds unknown keys until the table is full. index and partition say where the records are.
 func (r *round) lookUp(index uint64, partition uint32) {
 	// The keys of old records are added too if new records follow in the same segment.
 	from := uint64(none)
 	if r.hasNew[partition] {
-		from = r.added.missing(index, partition)
+		from = r.processed.firstUnprocessed(index, partition)
 	}
 	for i := range r.keys {
 		k := &r.keys[i]
 		s := r.table.find(partition, k)
 		switch {
-		case s.index > r.segment.Last.Index:
+		case s.index > r.segment.Last.Index: // a newer segment has the key
 			r.mark(k.record)
 			continue
-		case s.index != 0:
+		case s.index != 0: // an earlier record of this segment has the key
 			r.mark(s.record)
-		case k.offset < from || r.full:
+		case k.offset < from || r.full: // the key was handled before, or must wait for the next round
 			continue
 		default:
 			if s = r.insert(index, partition, k, s); s == nil {
@@ -296,13 +316,13 @@ func (r *round) lookUp(index uint64, partition uint32) {
 	}
 }
 
-// insert adds a key to the table, and returns its slot, or nil if there is no room for it. If the table is full, the next round
-// begins with this entry, or with this record if the entry alone has filled the table.
-func (r *round) insert(index uint64, partition uint32, k *keyed, s *slot) *slot {
+// insert adds a key to the key table and returns its slot. If the table is full, it returns nil, and notes that the
+// next round must begin with this log entry, or with this record if the entry alone has filled the table.
+func (r *round) insert(index uint64, partition uint32, k *keyedRecord, s *slot) *slot {
 	if r.first == 0 {
 		r.first, r.progress = index, map[uint32]uint64{}
-		if index == r.added.middle+1 {
-			maps.Copy(r.progress, r.added.partly)
+		if index == r.processed.middle+1 {
+			maps.Copy(r.progress, r.processed.partly)
 		}
 	}
 	if s = r.table.insert(partition, k, s); s != nil {
@@ -311,9 +331,10 @@ func (r *round) insert(index uint64, partition uint32, k *keyed, s *slot) *slot 
 		}
 		return s
 	}
-	r.full, r.then = true, added{low: r.segment.Before.Index, middle: index - 1, high: r.segment.Last.Index}
+	r.full = true
+	r.nextProcessed = processedKeys{low: r.segment.Before.Index, middle: index - 1, high: r.segment.Last.Index}
 	if index == r.first {
-		r.then.partly = r.progress
+		r.nextProcessed.partly = r.progress
 	}
 	return nil
 }
@@ -324,7 +345,7 @@ func (r *round) retain(index uint64, row batch.Row, body []byte) ([]byte, error)
 	if _, chosen := r.hasNew[row.Partition]; !chosen {
 		return body, nil
 	}
-	e, err := r.choose(index, row)
+	e, err := r.selectRecords(index, row)
 	switch {
 	case err != nil:
 		return nil, err
@@ -337,10 +358,10 @@ func (r *round) retain(index uint64, row batch.Row, body []byte) ([]byte, error)
 		return body, nil
 	}
 	e.rewritten = true
-	out, err := r.without(body)
+	out, err := r.filterBatch(body)
 	r.sincePause += int64(len(r.plain))
 	if err == nil {
-		err = r.compactor.pace(len(r.plain) / expandedShare)
+		err = r.compactor.pace(len(r.plain) / decompressedPerPacedByte)
 	}
 	if err != nil || r.grow(index, len(out)-len(body)) {
 		return out, err
@@ -348,11 +369,13 @@ func (r *round) retain(index uint64, row batch.Row, body []byte) ([]byte, error)
 	return body, r.keepWhole(index, row, body, e.first)
 }
 
-// keepWhole is called for a batch that keeps its obsolete records, because its entry would become too large without them. It
-// holds the topic before the records that replace them, so that no tombstone of their keys goes. The entries before those still count as
-// compacted: the cluster may already rely on that. first is the number of the batch's first record in the segment.
+// keepWhole handles a batch that must keep its obsolete records, because it would be too large when compressed again.
+// It stops the topic's compaction progress just before the newer records with the same keys, so that no tombstone for
+// these keys is removed. Earlier entries still count as compacted, because the cluster may already rely on that. first
+// is the number of the batch's first record in the segment.
 func (r *round) keepWhole(index uint64, row batch.Row, body []byte, first uint32) error {
-	r.compactor.o.Logger.Warn("cannot compact a batch: compressed again, it would be too large; later tombstones of its topic stay until it is gone",
+	r.compactor.o.Logger.Warn(
+		"cannot compact a batch: compressed again, it would be too large; later tombstones of its topic stay until it is gone",
 		"partition", row.Partition, "offset", row.Offset)
 	p, err := r.compactor.catalog.Compaction().Partition(row.Partition)
 	if err != nil || p.Horizon() == 0 {
@@ -370,23 +393,24 @@ func (r *round) keepWhole(index uint64, row batch.Row, body []byte, first uint32
 			if s.index > index || s.index == index && s.record > k.record {
 				t.obstruct(obstacle{Stuck, s.index, row.Partition})
 			} else if r.has(k.record) { // a tombstone that could go; it holds back no later record
-				t.left.add(index)
+				t.keptTombstones.add(index)
 				t.obstruct(obstacle{Stuck, r.limit + 1, row.Partition})
 			}
 		}
 	})
 }
 
-// bury marks the tombstones in r.keys if they go, and otherwise records that the entry with this index has some.
-func (r *round) bury(t *topicWork, index uint64, tombstonesGo bool) {
+// markTombstones marks the tombstones in r.keys as obsolete if they are removable. Otherwise it records that the entry
+// with this index still has tombstones of the topic.
+func (r *round) markTombstones(t *topicWork, index uint64, removable bool) {
 	for i := range r.keys {
 		k := &r.keys[i]
 		switch {
 		case !k.tombstone || r.has(k.record):
-		case tombstonesGo:
+		case removable:
 			r.mark(k.record)
 		default:
-			t.left.add(index)
+			t.keptTombstones.add(index)
 		}
 	}
 }

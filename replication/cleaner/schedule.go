@@ -8,28 +8,29 @@ import (
 
 // Needs is what a cleaner needs from the leader to meet its deadlines.
 type Needs struct {
-	// Wanted is the index up to which it waits for the permission to clean, or 0.
+	// Wanted is the entry index up to which the cleaner is waiting for permission to rewrite segments, or 0.
 	Wanted uint64
-	// Wake is a time, in milliseconds since 1970, after which it needs a clock entry; or 0.
+	// Wake is a time, in milliseconds since 1970, after which the leader should append an entry with the current time,
+	// so that the cleaner sees that records have aged. It is 0 if none is needed.
 	Wake int64
 }
 
-// schedule is what other goroutines know about the timers.
+// schedule is the summary of the cleaner's deadlines that Run publishes for [Cleaner.Needs] and [Cleaner.Delay].
 type schedule struct {
 	Needs
-	first      timer         // the earliest one with a deadline
+	first      timer         // the timer with the earliest deadline
 	tombstones time.Duration // as in Delay
 	topics     []SlowTopic   // as in Delay
 	// obstacle is the reason why the last call of Run has left work undone, or nil.
 	obstacle error
 }
 
-// errIncomplete is the obstacle after a compaction that has left obsolete records.
+// errIncomplete is reported in [Delay] after a compaction has failed to clean a segment.
 var errIncomplete = errors.New("compaction has skipped a segment that it could not clean: see the server's log")
 
-// request ends the active segment if its timers are due, and tells other goroutines what the cleaner needs. The log may be cleaned up
-// to index limit.
-func (c *Cleaner) request(limit uint64) (err error) {
+// publishSchedule updates the results of [Cleaner.Needs] and [Cleaner.Delay]. The log may be cleaned up to index limit.
+// If a later segment is due, it asks the leader for a higher limit, and rolls that segment if it is the active one.
+func (c *Cleaner) publishSchedule(limit uint64) (err error) {
 	if c.compactor.tombstones, err = c.compactor.watchTombstones(); err != nil {
 		return err
 	}
@@ -43,7 +44,12 @@ func (c *Cleaner) request(limit uint64) (err error) {
 			next.obstacle = errIncomplete
 		}
 	}
-	required := max(c.watermarks.RequiredCompaction(c.progress.compacted()), c.compactor.tombstones.awaited, c.deadlines.abortedDue())
+	// Segments up to this entry must become cleanable even if their own timers are not due.
+	required := max(
+		c.watermarks.RequiredCompaction(c.progress.compacted()),
+		c.compactor.tombstones.awaited,
+		c.deadlines.abortedDue(),
+	)
 	sealed, open := c.log.Segments()
 	all := append(sealed, open...)
 	for i := range all {
@@ -57,7 +63,9 @@ func (c *Cleaner) request(limit uint64) (err error) {
 		}
 		isOpen := i >= len(sealed)
 		isDue := earliest(t.pending(), t.release).isDue(c.deadlines.clock) || !isOpen && c.inventory.mayFreeSpace(s)
-		if !isOpen && s.Last.Index <= limit || !isDue && s.Before.Index >= required {
+		alreadyCleanable := !isOpen && s.Last.Index <= limit
+		canWait := !isDue && s.Before.Index >= required
+		if alreadyCleanable || canWait {
 			continue
 		}
 		last := s.Last.Index
@@ -74,7 +82,7 @@ func (c *Cleaner) request(limit uint64) (err error) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	next.obstacle = cmp.Or(c.problem, next.obstacle)
+	next.obstacle = cmp.Or(c.firstErr, next.obstacle)
 	c.schedule = next
 	return nil
 }
@@ -86,10 +94,11 @@ func (c *Cleaner) Needs() Needs {
 	return c.schedule.Needs
 }
 
-// Delay says by how much a cleaner has missed its earliest deadline, and why. If neither Waiting nor Err is set, it is still working.
+// Delay says by how much a cleaner has missed its earliest deadline, and why. If neither Waiting nor Err is set, it is
+// still working.
 type Delay struct {
-	// Tombstones is how long tombstones have waited until all nodes have compacted past them. It is 0 until that is longer than the
-	// default of max.compaction.lag.ms.
+	// Tombstones is how long tombstones have waited until all nodes have compacted past them. It is 0 until that is
+	// longer than the default of max.compaction.lag.ms.
 	Tombstones time.Duration
 	// Topics has up to ten topics that are hard to compact, even if no deadline is missed. Do not modify it.
 	Topics []SlowTopic
@@ -99,7 +108,7 @@ type Delay struct {
 	Err     error         // why it could not clean a segment, or start a new one
 }
 
-// Delay returns the present delay.
+// Delay reports whether the cleaner has missed a deadline for erasing or compacting records, and why.
 func (c *Cleaner) Delay() Delay {
 	now := c.o.Now().Milliseconds()
 	c.mu.Lock()
@@ -108,5 +117,11 @@ func (c *Cleaner) Delay() Delay {
 	if !s.first.running || now <= s.first.deadline {
 		return Delay{Tombstones: s.tombstones, Topics: s.topics}
 	}
-	return Delay{s.tombstones, s.topics, time.Duration(now-s.first.deadline) * time.Millisecond, s.Wanted > 0, s.obstacle}
+	return Delay{
+		Tombstones: s.tombstones,
+		Topics:     s.topics,
+		Overdue:    time.Duration(now-s.first.deadline) * time.Millisecond,
+		Waiting:    s.Wanted > 0,
+		Err:        s.obstacle,
+	}
 }

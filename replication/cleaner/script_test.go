@@ -22,7 +22,8 @@ func TestScripts(t *testing.T) {
 	script.Run(t, func(t *testing.T) script.Commands { return newTimed(t).commands() })
 }
 
-// commands returns the commands of a script. Topics have one partition, and are the first argument of the commands that need one.
+// commands returns the commands of a script. Topics have one partition, and are the first argument of the commands that
+// need one.
 func (d *timed) commands() script.Commands {
 	type args = script.Args
 	silent := func(do func(args)) func(args) any { return func(a args) any { do(a); return nil } }
@@ -44,7 +45,7 @@ func (d *timed) commands() script.Commands {
 
 		// What the leader does. The argument is the limit for tombstones.
 		"allow":  silent(func(a args) { d.allow(a.Number(0)) }), // a checkpoint, and a clock entry that permits cleaning up to it
-		"clock":  silent(func(a args) { d.mark(0, a.Number(0)) }),
+		"clock":  silent(func(a args) { d.addClockEntry(0, a.Number(0)) }),
 		"ignore": silent(func(args) { d.blocked = true }), // the cleaner's needs during "pass"
 
 		// What happens on the node.

@@ -6,30 +6,31 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 )
 
-// The catalog knows only how many bytes were ever appended to a partition. To measure its present size takes a pass through the indexes
-// of all segments, which look makes anyway.
+// The catalog knows only how many bytes were ever appended to a partition. To measure its present size takes a pass
+// through the indexes of all segments, which inventory.scan makes anyway.
 
-// sizes measures the partitions.
+// sizes measures how many bytes each partition has on disk, during the cleaner's passes through all segments.
 type sizes struct {
 	catalog  *catalog.Reader
 	counts   map[uint32]*partitionCount      // of the unfinished pass; nil between two passes
 	measured atomic.Pointer[map[uint32]size] // by partition, from the last pass
 }
 
-// size is what a pass has found of a partition.
+// size is the size of one partition as measured by a pass through all segments.
 type size struct {
 	catalog.Usage        // at the end of the pass; Start is that at its beginning
 	live          uint64 // length of the batches from Start on
 }
 
-// partitionCount counts the batches of a partition, in the order of their offsets.
+// partitionCount sums the bytes of a partition from its log start offset on. It receives the batches in offset order.
 type partitionCount struct {
 	size
 	// The last batch that begins before Start, until the next one is known. Without such a batch, bytes is 0.
 	offset, bytes uint64
 }
 
-// add counts a batch. A batch without bytes stands for the end of the partition.
+// add counts the next batch. Of a batch that spans the log start offset, only a proportional part counts. The last call
+// must pass the partition's end offset, and 0 bytes.
 func (p *partitionCount) add(offset, bytes uint64) {
 	if offset < p.Start {
 		p.offset, p.bytes = offset, bytes
@@ -50,7 +51,7 @@ func prorate(bytes, part, whole uint64) uint64 {
 	return uint64(float64(bytes) * float64(part) / float64(max(whole, 1)))
 }
 
-// beginPass starts to measure the partitions.
+// beginPass starts a new measurement of the partitions that may have shrunk through retention, compaction or tiering.
 func (s *sizes) beginPass() {
 	s.counts = map[uint32]*partitionCount{}
 	for _, partition := range s.catalog.Shrinking() {
@@ -61,7 +62,7 @@ func (s *sizes) beginPass() {
 	}
 }
 
-// endPass makes the results available to Size.
+// endPass publishes the measured partition sizes for [Cleaner.Size].
 func (s *sizes) endPass() {
 	sizes := make(map[uint32]size, len(s.counts))
 	for partition, p := range s.counts {
@@ -75,20 +76,20 @@ func (s *sizes) endPass() {
 	s.measured.Store(&sizes)
 }
 
-// localUsage returns the usage of a partition without its tiered records.
+// localUsage returns u with Start advanced to the partition's local log start offset, which excludes tiered records.
 func localUsage(topics *catalog.Reader, partition uint32, u catalog.Usage) catalog.Usage {
 	objects, _ := topics.Objects().Live(partition) // an estimate can do without them
 	u.Start = min(max(u.Start, objects.End()), u.End)
 	return u
 }
 
-// Size estimates the length of the batches that readers of a partition get from the log. u is its present usage. The result is exact if the
-// partition has never lost records. Otherwise it follows from the last pass of Run through the log, and assumes that the records
-// that were removed since then had the average size. That does not hold across large gaps, so a partition with such gaps
-// shrinks only with a pass.
+// Size estimates how many bytes of readable batches a partition has on this node's disk. u holds its current offsets.
+// The result is exact if no record was ever removed. Otherwise it is based on the cleaner's last pass through the log,
+// and assumes that the records removed since then had the average size. That assumption fails if the offsets have large
+// gaps, so the estimate for such a partition shrinks only with the next pass.
 func (c *Cleaner) Size(partition uint32, u catalog.Usage) uint64 {
 	u = localUsage(c.catalog, partition, u)
-	// since returns the part of bytes, which are those from an offset on, that remains.
+	// since estimates how much remains after u.Start, given the size of the batches from offset on.
 	since := func(offset, bytes uint64) uint64 {
 		if sparse := u.End > u.Bytes; sparse && u.Start < u.End {
 			return bytes

@@ -9,13 +9,15 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// A trim can move the start of a partition into the middle of a batch. The records before it must leave the files, too.
+// A trim can move a log start offset into the middle of a batch. The records before it must be erased from disk, too.
 
-// errStuck is the obstacle after a batch has kept such records.
-var errStuck = errors.New("a batch would be too large without its first records: trim the whole batch, which the server's log names")
+// errStuck is reported in [Delay] if records before a log start offset cannot be erased, because the rest of their
+// batch would be too large when compressed again.
+var errStuck = errors.New(
+	"a batch would be too large without its first records: trim the whole batch, which the server's log names")
 
-// strip returns a batch without the records before offset start, or nil if it has no others. The result is valid until the next
-// call of a method of o.
+// strip returns a batch without the records before offset start, or nil if it has no others. The result is valid until
+// the next call of a method of o.
 func (o *obsolete) strip(row batch.Row, body []byte, start uint64) ([]byte, error) {
 	b, _, err := o.open(row, body)
 	if err != nil {
@@ -38,11 +40,12 @@ func (o *obsolete) strip(row batch.Row, body []byte, start uint64) ([]byte, erro
 	case o.keep[0]:
 		return body, nil
 	}
-	return o.without(body)
+	return o.filterBatch(body)
 }
 
-// isStripped reports whether the batch at b.offset continues at the start of its partition, and has no records before it.
-func (v *inventory) isStripped(number uint32, b *lastBatch) bool {
+// isStripped reports whether the batch at b.offset spans its partition's log start offset, but has already lost the
+// records before that offset, so that nothing is left to erase.
+func (v *inventory) isStripped(number uint32, b *straddlingBatch) bool {
 	if v.stripped[number] == b.straddle {
 		return true
 	}
@@ -50,7 +53,8 @@ func (v *inventory) isStripped(number uint32, b *lastBatch) bool {
 	if err != nil {
 		return false
 	}
-	batches, lease, err := partition.Reader{Log: v.log, Catalog: v.catalog}.Batches(nil, number, b.start, u.End, storage.Limit{Bytes: 1})
+	reader := partition.Reader{Log: v.log, Catalog: v.catalog}
+	batches, lease, err := reader.Batches(nil, number, b.start, u.End, storage.Limit{Bytes: 1})
 	if err != nil || len(batches) == 0 {
 		return false // cleaning reports the error
 	}

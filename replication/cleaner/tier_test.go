@@ -17,8 +17,8 @@ func valueOf(s catalog.Setting, value any) catalog.SettingValue {
 	return catalog.SettingValue{Setting: s, Value: fmt.Sprint(value)}
 }
 
-// tieredNode returns a node whose partition 1 has 1000 records in batches of the returned length. The first 600 are also in three objects.
-// Each 100 records are followed by a mark, a second after the previous one.
+// tieredNode returns a node whose partition 1 has 1000 records in batches of the returned length. The first 600 are
+// also in three objects. Each 100 records are followed by a clock entry, a second after the previous one.
 func tieredNode(t *testing.T) (n *node, c *Cleaner, batchBytes int64) {
 	n, _ = testNode(t)
 	t.Cleanup(func() { require.NoError(t, n.log.Close()) })
@@ -27,7 +27,7 @@ func tieredNode(t *testing.T) (n *node, c *Cleaner, batchBytes int64) {
 	for range 10 {
 		n.fill(1, 10, 1)
 		indexes, n.now = append(indexes, n.log.LastPosition().Index), n.now+1000
-		n.mark(0, 0)
+		n.addClockEntry(0, 0)
 	}
 	u, _ := n.catalog.Reader().Usage(1)
 	batchBytes = int64(u.Bytes / 100)
@@ -115,15 +115,17 @@ func TestLeaving(t *testing.T) {
 	for _, test := range []struct{ millis, bytes, want int64 }{
 		{-2, -2, 0}, {3000, -2, 700}, {5000, -2, 0}, {-2, 15 * batchBytes, 850}, {-2, 50 * batchBytes, 0}, {1000, 15 * batchBytes, 900},
 	} {
-		n.change(catalog.Alter, "a", 0, valueOf(catalog.LocalRetentionMillis, test.millis), valueOf(catalog.LocalRetentionBytes, test.bytes))
+		n.change(catalog.Alter, "a", 0, valueOf(catalog.LocalRetentionMillis, test.millis),
+			valueOf(catalog.LocalRetentionBytes, test.bytes))
 		for range 2 { // the result stays until an object has the records
-			require.EqualValues(t, test.want, n.startOf(c.Leaving(n.now)), "%+v", test)
+			require.EqualValues(t, test.want, n.startOf(c.ExpiredLocally(n.now)), "%+v", test)
 		}
 		require.Zero(t, n.startOf(c.Expired(n.now)), "the local retention removes no records")
 	}
 }
 
-// If aborted batches have left a gap at the local start, the batch before it must count only as a part of its object.
+// If aborted batches have left a gap at the local log start offset, the batch before it must count only as a part of
+// its object.
 func TestGapAtLocalStart(t *testing.T) {
 	n, c, batchBytes := tieredNode(t)
 	for _, s := range n.log.Sealed()[:7] {
@@ -138,12 +140,13 @@ func TestGapAtLocalStart(t *testing.T) {
 	require.EqualValues(t, 400, n.startOf(c.Expired(n.now)), "the log has only 39 batches after the objects")
 }
 
-// After a restart, the log may be missing batches whose objects the catalog does not know yet. Sizes would then be wrong.
+// After a restart, the log may be missing batches whose objects the catalog does not know yet. Sizes would then be
+// wrong.
 func TestRetentionWaitsForObjects(t *testing.T) {
 	n, c, batchBytes := tieredNode(t)
 	n.change(catalog.Alter, "a", 0, valueOf(catalog.LocalRetentionBytes, batchBytes))
 	n.catalog.SetDurable(watermark.State{Tiered: n.catalog.Next()})
-	_, err := c.Leaving(n.now)
+	_, err := c.ExpiredLocally(n.now)
 	require.ErrorIs(t, err, catalog.ErrIncomplete)
 	_, err = c.Expired(n.now)
 	require.ErrorIs(t, err, catalog.ErrIncomplete)

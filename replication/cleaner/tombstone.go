@@ -8,10 +8,11 @@ import (
 	"github.com/zue-log/zue/replication/planted"
 )
 
-// tombstoneRange has the entries in which a topic may have tombstones, as far as compaction has read it. It is zero if there are none.
+// tombstoneRange is the range of entry indexes in which a topic may have tombstones, within the part of the log that
+// compaction has read. It is zero if there are none.
 type tombstoneRange struct {
 	oldest, newest uint64
-	waitingSince   int64 // when the cleaner first saw oldest above the cluster's limit, or 0
+	waitingSince   int64 // since when the oldest one has waited for all nodes to compact past it, or 0
 }
 
 // add extends the range to an entry.
@@ -20,7 +21,8 @@ func (r *tombstoneRange) add(index uint64) {
 	r.newest = max(r.newest, index)
 }
 
-// noteTombstones records that a compaction has left these tombstones of a topic, and no others up to index searched.
+// noteTombstones updates where a topic may have tombstones after a compaction. left spans those that the compaction has
+// kept. It has seen all tombstones up to index searched, so only the part of the old range after that index remains.
 func (l *ledger) noteTombstones(topic uint32, left tombstoneRange, searched uint64) {
 	old := l.tombstones[topic]
 	if old.newest > searched {
@@ -35,7 +37,7 @@ func (l *ledger) noteTombstones(topic uint32, left tombstoneRange, searched uint
 	l.tombstones[topic] = left
 }
 
-// removable returns the index up to which the tombstones of a topic may go now.
+// removable returns the entry index up to which a topic's tombstones may be removed now.
 func (w *workspace) removable(t *catalog.Compactable) uint64 {
 	compacted := w.progress.compacted()
 	permitted := w.permittedTombstones(tombstoneMillis(&t.Policy))
@@ -47,15 +49,18 @@ func (w *workspace) removable(t *catalog.Compactable) uint64 {
 
 // tombstoneSummary describes the tombstones of all topics.
 type tombstoneSummary struct {
-	// removable is the number of topics with tombstones that can go. In mostlyRemovable of them, that is true of half of their range.
+	// removable counts the topics with tombstones that can be removed now. mostlyRemovable counts those in which that
+	// holds for at least half of the range of entries with tombstones.
 	removable, mostlyRemovable int
-	// awaited is an entry that must be compacted before some tombstones can go, because it has made their topic compacted; or 0.
+	// awaited is the last entry that turned compaction on for a topic with tombstones, or 0. These tombstones stay
+	// until compaction has passed that entry.
 	awaited uint64
-	waiting bool          // a tombstone is above the cluster's limit
+	waiting bool          // a tombstone is waiting for all nodes to compact past it
 	delay   time.Duration // see Delay.Tombstones
 }
 
-// watchTombstones runs the timer for tombstones that can go, and asks for a clock entry when others can.
+// watchTombstones summarizes the tombstones of all topics. It starts the timer for those that can be removed now. For
+// the others, it asks the leader to append the time to the log when their delete.retention.ms ends.
 func (c *compactor) watchTombstones() (sum tombstoneSummary, err error) {
 	var bound, longestWait int64
 	for id, r := range c.ledger.tombstones {
@@ -72,7 +77,7 @@ func (c *compactor) watchTombstones() (sum tombstoneSummary, err error) {
 		switch h := c.ledger.holds[id]; {
 		case removable < r.oldest:
 			c.deadlines.wakeAt(c.catalog.Clock().TombstonesAt(id, first, tombstoneMillis(&t.Policy)))
-		case h != nil && (h.reason.expensive() || h.reason.retried()): // the hold's timer applies
+		case h != nil && (h.reason.expensive() || h.reason.needsRetry()): // the hold's timer applies
 		default:
 			bound = shorter(bound, c.compactionBound(&t.Policy))
 			sum.removable++

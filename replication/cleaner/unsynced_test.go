@@ -73,7 +73,8 @@ func TestCommitIsDurableBeforeOldValueGoes(t *testing.T) {
 	require.False(t, d.has(secret))
 }
 
-// The deletion of a held topic lets Compacted pass its old records. If the topic came back, only their tombstones would go.
+// The deletion of a held topic lets Compacted pass its old records. If the topic came back, only their tombstones would
+// go.
 func TestDeletionIsDurableBeforeProgressPassesIt(t *testing.T) {
 	d := newUnsynced(t)
 	p := d.change(catalog.Create, "t", 1, compact, setting(catalog.MinCompactionLagMillis, day))[0]

@@ -19,11 +19,11 @@ type workspace struct {
 	progress progress
 	ledger   ledger
 
-	urgent  bool            // disk space is short
-	failed  map[uint64]bool // the last entries of the segments that could not be cleaned in this run
-	problem error           // the first reason for that
-	unpaced int             // bytes since the last call of Pace
-	stopped error           // of Pace
+	lowOnSpace bool            // disk space is short
+	failed     map[uint64]bool // the last entries of the segments that could not be cleaned in this run
+	firstErr   error           // the first error of such a segment
+	unpaced    int             // bytes since the last call of Options.Pace
+	paceErr    error           // the result of that call
 }
 
 // limit returns the index up to which the log may be cleaned.
@@ -31,12 +31,13 @@ func (w *workspace) limit() uint64 {
 	return w.catalog.Watermarks().Cleanable(w.log.State().Keep, w.log.Metrics().CommittedIndex)
 }
 
-// tolerate returns err if Run must end with it. Otherwise, it reports whether there was an error, and Run goes on.
+// tolerate classifies an error from cleaning a segment. failed is true for any error. If the error must end Run, it is
+// returned as fatal. Otherwise it is logged and remembered, and Run continues with other segments.
 func (w *workspace) tolerate(err error) (failed bool, fatal error) {
 	switch {
 	case err == nil:
 		return false, nil
-	case w.stopped != nil, errors.Is(err, catalog.ErrIncomplete), errors.Is(err, errOvertaken),
+	case w.paceErr != nil, errors.Is(err, catalog.ErrIncomplete), errors.Is(err, errOvertaken),
 		errors.Is(err, storage.ErrClosed), errors.Is(err, storage.ErrFailed), errors.Is(err, storage.ErrReadOnly):
 		return true, err
 	}
@@ -44,38 +45,41 @@ func (w *workspace) tolerate(err error) (failed bool, fatal error) {
 	if damage := storage.DamageIn(err); damage != nil && w.o.Damaged != nil {
 		w.o.Damaged(damage)
 	}
-	w.problem = cmp.Or(w.problem, err)
+	w.firstErr = cmp.Or(w.firstErr, err)
 	return true, nil
 }
 
-// pace calls Options.Pace if enough bytes were read or written.
+// pace counts n bytes of I/O, and calls Options.Pace about once per MiB to throttle the cleaner.
 func (w *workspace) pace(n int) error {
-	if w.unpaced += n; w.unpaced < 1<<20 || w.o.Pace == nil {
+	w.unpaced += n
+	if w.unpaced < 1<<20 || w.o.Pace == nil {
 		return nil
 	}
 	n, w.unpaced = w.unpaced, 0
-	w.stopped = w.o.Pace(n)
-	return w.stopped
+	w.paceErr = w.o.Pace(n)
+	return w.paceErr
 }
 
-// bound returns the bound that applies for a setting.
+// bound clamps a time limit for cleaning, such as segment.ms, to the range from Options.MinBound to maxBound.
 func (w *workspace) bound(millis int64) int64 {
 	return min(max(millis, w.o.MinBound.Milliseconds(), 2), maxBound)
 }
 
-// compactionBound returns the time from when compaction may remove a record of a topic until it must have done so. It leaves
-// room after a min.compaction.lag.ms that is close to the maximum, or above it. Otherwise compactions would never pause.
+// compactionBound returns the milliseconds from when compaction may remove a record of a topic until it must have done
+// so: max.compaction.lag.ms minus min.compaction.lag.ms. The result is at least a quarter of the minimum lag, because
+// compactions would otherwise run constantly if the two settings are close.
 func (w *workspace) compactionBound(p *catalog.Policy) int64 {
 	return w.bound(max(p.MaxCompactionLagMillis-p.MinCompactionLagMillis, p.MinCompactionLagMillis/4))
 }
 
-// defaultCompactionBound is compactionBound for a topic without settings.
+// defaultCompactionBound returns the milliseconds allowed for compacting a topic that has the default settings.
 func (w *workspace) defaultCompactionBound() int64 {
 	return w.compactionBound(new(w.catalog.Defaults()))
 }
 
-// anyRemoved returns the bound for bytes that may be removed records of any topic.
-func (w *workspace) anyRemoved() int64 {
+// shortestErasureBound returns the shortest effective segment.ms of all topics. That is the time allowed for erasing
+// bytes whose topic is unknown.
+func (w *workspace) shortestErasureBound() int64 {
 	least := int64(maxBound)
 	for _, p := range w.catalog.Policies() {
 		least = min(least, w.bound(p.SegmentMillis))
@@ -83,7 +87,7 @@ func (w *workspace) anyRemoved() int64 {
 	return least
 }
 
-// view has answers of the catalog.
+// view caches the time and the cleaning limits from the catalog for one run of the cleaner.
 type view struct {
 	catalog *catalog.Reader
 	// These change only in refresh.
@@ -93,7 +97,7 @@ type view struct {
 	permitted  map[int64]watermark.PerTopic // results of permittedTombstones
 }
 
-// refresh gets the state of the catalog.
+// refresh reads the current time and cleaning limits from the catalog, and clears the cached results.
 func (v *view) refresh() {
 	v.now, _ = v.catalog.Clock().Time()
 	v.watermarks = v.catalog.Watermarks()
@@ -104,13 +108,13 @@ func (v *view) refresh() {
 type fate uint8
 
 const (
-	undecided fate = iota // it is not before the stable end
-	needed
-	unneeded // it is before the start of its partition, of a deleted topic, aborted, empty, or in the bucket
+	undecided fate = iota // the batch reaches beyond the last stable offset
+	needed                // readers may still read the batch
+	unneeded              // it is before the log start offset, of a deleted topic, aborted, empty, or tiered
 )
 
-// judge returns the fate of a batch. The error wraps catalog.ErrIncomplete if the catalog cannot tell,
-// because the node has emptied it to copy the log.
+// judge decides whether readers still need a batch. The error wraps catalog.ErrIncomplete if the catalog cannot tell,
+// because the node has reset it in order to copy the log from another node.
 func (v *view) judge(row batch.Row, body []byte) (fate, error) {
 	_, first, exists := v.catalog.Stored(row.Partition)
 	partition, err := v.catalog.View(row.Partition)
@@ -133,13 +137,14 @@ func (v *view) judge(row batch.Row, body []byte) (fate, error) {
 	return needed, nil
 }
 
-// isDeleted reports whether a partition was deleted. The catalog may become complete at any time, so it must answer at once.
+// isDeleted reports whether a partition was deleted, rather than unknown because the catalog is still loading. It makes
+// only one call, because the catalog could finish loading between two.
 func isDeleted(topics *catalog.Reader, partition uint32) bool {
 	_, err := topics.Usage(partition)
 	return errors.Is(err, catalog.ErrUnknown)
 }
 
-// olderThan is catalog.ClockReader.OlderThan.
+// olderThan returns an index up to which all log entries are at least age milliseconds old. It caches the result.
 func (v *view) olderThan(age int64) uint64 {
 	index, ok := v.older[age]
 	if !ok {
@@ -149,8 +154,9 @@ func (v *view) olderThan(age int64) uint64 {
 	return index
 }
 
-// oldEnough returns the last entry whose records of a topic have reached its min.compaction.lag.ms. Up to the limit for tombstones,
-// the lag does not count: other nodes have compacted that far, perhaps before the lag was raised.
+// oldEnough returns the entry index up to which a topic's records have reached its min.compaction.lag.ms. The lag is
+// ignored as far as other nodes may have removed tombstones: they have compacted that far, perhaps before the lag was
+// raised.
 func (v *view) oldEnough(t *catalog.Compactable) uint64 {
 	if t.Policy.MinCompactionLagMillis <= 0 {
 		return none
@@ -158,8 +164,9 @@ func (v *view) oldEnough(t *catalog.Compactable) uint64 {
 	return max(v.olderThan(t.Policy.MinCompactionLagMillis), t.Required(v.watermarks.Limits))
 }
 
-// permittedTombstones says how far the cluster lets tombstones go in topics with this delete.retention.ms. The result is limited
-// by v.watermarks, so it is not newer than any topic that the catalog has described since refresh.
+// permittedTombstones returns the entry index up to which the cluster permits removing tombstones, for each topic with
+// a delete.retention.ms of age. The result is capped by v.watermarks, so it is never newer than topic settings that
+// were read after refresh, as watermark.Topic.Removable requires.
 func (v *view) permittedTombstones(age int64) watermark.PerTopic {
 	permitted, ok := v.permitted[age]
 	if !ok {

@@ -6,7 +6,7 @@
 //
 //	quorum 2                  # nodes that must have an append on disk before it is acknowledged; default: a majority
 //	timeout 5000              # ms after which an append fails; default 5000
-//	max_lag 1000              # records that a follower in sync may lack; default 1000
+//	max_lag 1000              # records by which a follower in sync may be behind; default 1000
 //	heartbeat 2000            # ms between reports of followers; default 2000
 //	election auto             # or static: only the node marked leader takes appends; default auto
 //	election_timeout 1000     # ms without a leader before a follower campaigns; default 1000
@@ -32,7 +32,7 @@ type Conf struct {
 	Quorum int
 	// Timeout is the time after which an append fails that was not acknowledged.
 	Timeout time.Duration
-	// MaxLag is the number of records that a follower in sync may lack.
+	// MaxLag is the number of records by which a follower may be behind and still count as in sync.
 	MaxLag uint64
 	// Heartbeat is the interval between reports of a follower to the leader.
 	Heartbeat time.Duration
@@ -54,7 +54,7 @@ type Node struct {
 // Address returns "host:port".
 func (n *Node) Address() string { return net.JoinHostPort(n.Host, strconv.Itoa(int(n.Port))) }
 
-// Preferred returns the number of the preferred node.
+// Preferred returns the number of the node that the file marks as leader, which campaigns first.
 func (c *Conf) Preferred() core.NodeID {
 	for _, n := range c.Nodes {
 		if n.Preferred {
@@ -99,7 +99,7 @@ func Alone(id core.NodeID) Conf {
 	return c
 }
 
-// Parse parses a cluster.conf. The error is that of [File.Err], in which the file has the name path.
+// Parse parses the text of a cluster.conf. The error lists every mistake on a line of the form "path:line: text".
 func Parse(path string, text []byte) (Conf, error) {
 	p := &parser{File{Path: path}, defaults}
 	for words := range p.Lines(text) {
@@ -123,32 +123,35 @@ func (p *parser) parse(words []string) {
 		min, max uint64
 		set      func(uint64)
 	}{
-		"quorum":           {1, MaxNodes, func(n uint64) { p.conf.Quorum = int(n) }},
-		"timeout":          {1, maxMillis, func(n uint64) { p.conf.Timeout = time.Duration(n) * time.Millisecond }},
-		"max_lag":          {0, 1 << 62, func(n uint64) { p.conf.MaxLag = n }},
-		"heartbeat":        {1, maxMillis, func(n uint64) { p.conf.Heartbeat = time.Duration(n) * time.Millisecond }},
-		"election_timeout": {uint64(MinElectionTimeout.Milliseconds()), maxMillis, func(n uint64) { p.conf.ElectionTimeout = time.Duration(n) * time.Millisecond }},
+		"quorum":    {1, MaxNodes, func(n uint64) { p.conf.Quorum = int(n) }},
+		"timeout":   {1, maxMillis, func(n uint64) { p.conf.Timeout = time.Duration(n) * time.Millisecond }},
+		"max_lag":   {0, 1 << 62, func(n uint64) { p.conf.MaxLag = n }},
+		"heartbeat": {1, maxMillis, func(n uint64) { p.conf.Heartbeat = time.Duration(n) * time.Millisecond }},
+		"election_timeout": {
+			uint64(MinElectionTimeout.Milliseconds()), maxMillis,
+			func(n uint64) { p.conf.ElectionTimeout = time.Duration(n) * time.Millisecond },
+		},
 	}
 	number, ok := numbers[key]
 	switch {
 	case !ok && key != "election":
-		p.Fault("%q: must be node, quorum, timeout, max_lag, heartbeat, election or election_timeout", key)
+		p.Errorf("%q: must be node, quorum, timeout, max_lag, heartbeat, election or election_timeout", key)
 		return
 	case len(values) != 1:
-		p.Fault("%s: must have one value, not %d", key, len(values))
+		p.Errorf("%s: must have one value, not %d", key, len(values))
 		return
 	case !p.Once(key):
 		return
 	}
 	if key == "election" {
 		if p.conf.Static = values[0] == "static"; !p.conf.Static && values[0] != "auto" {
-			p.Fault("election %q: must be auto or static", values[0])
+			p.Errorf("election %q: must be auto or static", values[0])
 		}
 		return
 	}
 	n, err := strconv.ParseUint(values[0], 10, 64)
 	if err != nil || n < number.min || n > number.max {
-		p.Fault("%s %q: must be a number from %d to %d", key, values[0], number.min, number.max)
+		p.Errorf("%s %q: must be a number from %d to %d", key, values[0], number.min, number.max)
 		return
 	}
 	number.set(n)
@@ -157,17 +160,17 @@ func (p *parser) parse(words []string) {
 // node parses the words after "node".
 func (p *parser) node(words []string) {
 	if len(words) != 4 {
-		p.Fault("node: must have 4 values, not %d: a number, a host, a port, and leader or follower", len(words))
+		p.Errorf("node: must have 4 values, not %d: a number, a host, a port, and leader or follower", len(words))
 		return
 	}
 	var n Node
 	n.ID, _ = p.NodeID(words[0])
 	if n.Host = strings.Trim(words[1], "[]"); n.Host == "" || strings.ContainsAny(n.Host, "[]/ ") {
-		p.Fault("host %q: must be a name or an address", words[1])
+		p.Errorf("host %q: must be a name or an address", words[1])
 	}
 	port, err := strconv.ParseUint(words[2], 10, 16)
 	if err != nil || port < 1 {
-		p.Fault("port %q: must be a number from 1 to 65535", words[2])
+		p.Errorf("port %q: must be a number from 1 to 65535", words[2])
 	}
 	n.Port = uint16(port)
 	if err == nil && n.Host != "" {
@@ -179,27 +182,27 @@ func (p *parser) node(words []string) {
 		p.Once("the leader")
 	case "follower":
 	default:
-		p.Fault("%q: must be leader or follower", words[3])
+		p.Errorf("%q: must be leader or follower", words[3])
 	}
 	p.conf.Nodes = append(p.conf.Nodes, n)
 }
 
-// check finds faults that are not in a single line.
+// check reports the errors that concern the file as a whole, such as a missing leader or an impossible quorum.
 func (p *parser) check() {
 	n := len(p.conf.Nodes)
 	majority := n/2 + 1
 	switch {
 	case n == 0:
-		p.Fault("no nodes: add a line such as \"node 1 127.0.0.1 9001 leader\"")
+		p.Errorf("no nodes: add a line such as \"node 1 127.0.0.1 9001 leader\"")
 		return
 	case n > MaxNodes:
-		p.Fault("%d nodes: must be at most %d", n, MaxNodes)
+		p.Errorf("%d nodes: must be at most %d", n, MaxNodes)
 	}
 	if p.seen["the leader"] == 0 {
-		p.Fault("no leader: exactly one node must be marked as leader")
+		p.Errorf("no leader: exactly one node must be marked as leader")
 	}
 	if q := p.conf.Quorum; q > 0 && (q < majority || q > n) {
 		p.Line = p.seen["quorum"]
-		p.Fault("quorum %d of %d: must be a majority of the nodes, from %d to %d", q, n, majority, n)
+		p.Errorf("quorum %d of %d: must be a majority of the nodes, from %d to %d", q, n, majority, n)
 	}
 }

@@ -10,13 +10,14 @@ import (
 	"github.com/zue-log/zue/replication/core"
 )
 
-// File collects the faults of a file with the syntax of cluster.conf, such as the inventory of zue-deploy.
+// File helps to parse a file with the syntax of cluster.conf, such as the inventory of zue-deploy. It splits the lines
+// into words, and collects errors with their line numbers.
 type File struct {
 	Path string // the name of the file in messages
-	Line int    // the line that Fault reports, from 1; 0: the whole file
+	Line int    // the line that Errorf reports, from 1; 0: the whole file
 
-	faults []error
-	seen   map[string]int // the line of each thing that may occur only once
+	errs []error
+	seen map[string]int // the line of each thing that may occur only once
 }
 
 // Lines returns the words of each line that has any, and sets f.Line. After the last line, f.Line is 0.
@@ -34,34 +35,35 @@ func (f *File) Lines(text []byte) iter.Seq[[]string] {
 	}
 }
 
-// Fault adds a fault.
-func (f *File) Fault(format string, args ...any) {
-	place := f.Path
+// Errorf records an error, prefixed with the file's path and the current line.
+func (f *File) Errorf(format string, args ...any) {
+	location := f.Path
 	if f.Line > 0 {
-		place = fmt.Sprintf("%s:%d", f.Path, f.Line)
+		location = fmt.Sprintf("%s:%d", f.Path, f.Line)
 	}
-	f.faults = append(f.faults, fmt.Errorf("%s: %s", place, fmt.Sprintf(format, args...)))
+	f.errs = append(f.errs, fmt.Errorf("%s: %s", location, fmt.Sprintf(format, args...)))
 }
 
-// Once records the line of something that may occur only once. If it has occurred before, Once adds a fault and returns false.
+// Once notes that something which may occur only once is on the current line. If it has occurred before, Once records
+// an error and returns false.
 func (f *File) Once(what string) bool {
 	if line := f.seen[what]; line > 0 {
-		f.Fault("%s is already on line %d", what, line)
+		f.Errorf("%s is already on line %d", what, line)
 		return false
 	}
 	f.seen[what] = f.Line
 	return true
 }
 
-// NodeID parses the number of a new node. If it is invalid or taken, NodeID adds a fault and returns false.
+// NodeID parses the number of a new node. If it is invalid or taken, NodeID records an error and returns false.
 func (f *File) NodeID(word string) (core.NodeID, bool) {
 	id, err := strconv.ParseUint(word, 10, 64)
 	if err != nil || id < 1 || id > core.MaxNodeID {
-		f.Fault("node %q: must be a number from 1 to %d", word, core.MaxNodeID)
+		f.Errorf("node %q: must be a number from 1 to %d", word, core.MaxNodeID)
 		return 0, false
 	}
 	return core.NodeID(id), f.Once(fmt.Sprintf("node %d", id))
 }
 
-// Err returns an error with a line "path:line: text" for each fault, or nil.
-func (f *File) Err() error { return errors.Join(f.faults...) }
+// Err returns all recorded errors, each on a line of the form "path:line: text", or nil if there are none.
+func (f *File) Err() error { return errors.Join(f.errs...) }

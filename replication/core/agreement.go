@@ -6,16 +6,19 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 )
 
-// Each node has its own configuration of how long data is kept, but the leader deletes for all nodes. So that a mistake on one node
-// cannot delete anything, the leader applies a limit only if a majority of the voters would delete at least as much.
-// docs/internals/retention-flags.md has the design.
+// Each node has its own configuration of how long data is kept, but the leader deletes for all nodes. So that a mistake
+// on one node cannot delete anything, the leader applies a limit only if a majority of the voters would delete at least
+// as much. docs/internals/retention-flags.md has the design.
 
-// RetentionLimits are the parts of a node's [Config] that delete data. 0 means no limit, so a node that has not reported yet agrees to nothing.
+// RetentionLimits are the parts of a node's [Config] that cause data to be deleted. Followers report theirs to the
+// leader, which applies its own only if a majority would delete at least as much. 0 means no limit, so a node that has
+// not reported yet agrees to no deletion.
 type RetentionLimits struct {
 	Millis, Bytes    uint64 // the defaults of retention.ms and retention.bytes
 	BucketKeepMillis uint64
 }
 
+// retentionLimits returns the configured retention in the form in which it is reported to the leader: 0 means no limit.
 func (c *Config) retentionLimits() RetentionLimits {
 	limit := func(value int64) uint64 {
 		if value < 0 {
@@ -23,10 +26,15 @@ func (c *Config) retentionLimits() RetentionLimits {
 		}
 		return uint64(max(value, 1))
 	}
-	return RetentionLimits{limit(c.Defaults.RetentionMillis), limit(c.Defaults.RetentionBytes), limit(c.BucketKeep.Milliseconds())}
+	return RetentionLimits{
+		Millis:           limit(c.Defaults.RetentionMillis),
+		Bytes:            limit(c.Defaults.RetentionBytes),
+		BucketKeepMillis: limit(c.BucketKeep.Milliseconds()),
+	}
 }
 
-// majorityReports reports whether this node leads, and forms a majority together with the voters whose last reports match.
+// majorityReports reports whether this node leads, and forms a majority together with the voters whose latest status
+// report satisfies matches. During a change of membership, it needs a majority of both the old and the new voters.
 func (c *Core) majorityReports(matches func(*Report) bool) bool {
 	if c.err != nil || !c.leads() {
 		return false
@@ -43,7 +51,8 @@ func (c *Core) majorityReports(matches func(*Report) bool) bool {
 	return c.solo != nil || majorityOf(c.conf().GetVoters()) && majorityOf(c.conf().GetVotersOutgoing())
 }
 
-// majorityAgrees reports whether this leader may apply one of its limits.
+// majorityAgrees reports whether this leader may apply the retention limit that the function selects. It may if a
+// majority of the voters are configured with the same limit or a lower one.
 func (c *Core) majorityAgrees(limit func(RetentionLimits) uint64) bool {
 	own := limit(c.cfg.retentionLimits())
 	return own == 0 || c.majorityReports(func(r *Report) bool {
@@ -52,13 +61,14 @@ func (c *Core) majorityAgrees(limit func(RetentionLimits) uint64) bool {
 	})
 }
 
-// MayPruneBucket reports whether this node leads, and a majority of the voters have its [Config.BucketKeep] or a shorter one.
-// On a node without a bucket, which has nothing to prune, it is always true.
+// MayPruneBucket reports whether this node may delete old backups: it leads, and a majority of the voters have the same
+// [Config.BucketKeep] or a shorter one. On a node without a bucket, which has nothing to delete, it is always true.
 func (c *Core) MayPruneBucket() bool {
 	return c.majorityAgrees(func(l RetentionLimits) uint64 { return l.BucketKeepMillis })
 }
 
-// disputedDefaults returns the settings whose defaults this leader must not apply.
+// disputedDefaults returns the retention settings whose defaults this leader must not apply, because a majority of the
+// voters have not confirmed them.
 func (c *Core) disputedDefaults() (disputed []catalog.Setting) {
 	if !c.majorityAgrees(func(l RetentionLimits) uint64 { return l.Millis }) {
 		disputed = append(disputed, catalog.RetentionMillis)
@@ -69,11 +79,13 @@ func (c *Core) disputedDefaults() (disputed []catalog.Setting) {
 	return disputed
 }
 
-// Permitted returns the starts that the leader may append, and reuses the slice. It leaves out the partitions that depend on a default
-// retention to which a majority of the voters have not agreed.
+// Permitted filters the new log start offsets that retention has computed, and returns those that the leader may apply.
+// It drops the partitions that rely on a default retention which a majority of the voters have not confirmed. It reuses
+// the slice.
 func (e Expiry) Permitted(topics *catalog.Reader, starts []catalog.Start) []catalog.Start {
 	for _, setting := range e.Disputed {
-		starts = slices.DeleteFunc(starts, func(s catalog.Start) bool { return !topics.HasSetting(s.Partition, setting) })
+		usesDefault := func(s catalog.Start) bool { return !topics.HasSetting(s.Partition, setting) }
+		starts = slices.DeleteFunc(starts, usesDefault)
 	}
 	return starts
 }

@@ -6,20 +6,20 @@ import (
 	"github.com/zue-log/zue/replication/planted"
 )
 
-// raft uses a new membership only when it knows that the change is committed, and it learns that only from a leader. A node
-// that has missed the commit, or forgotten it in a crash, may thus wait for the votes of nodes that no longer exist. If it has
-// the longest log, it also refuses to vote for the others. So nodes without a leader tell each other which change is committed.
-// See "Elections after a change of membership" in docs/internals/replication.md.
+// raft uses a new membership only when it knows that the change is committed, and it learns that only from a leader. A
+// node that has missed the commit, or forgotten it in a crash, may thus wait for the votes of nodes that no longer
+// exist. If it has the longest log, it also refuses to vote for the others. So nodes without a leader tell each other
+// which change is committed. See "Elections after a change of membership" in docs/internals/replication.md.
 
-// announceCommit tells the other nodes about the last change of membership that this node has applied. It does so once per
-// election timeout, and only while there is no leader.
+// announceCommit tells the other nodes about the last change of membership that this node has applied. It does so once
+// per election timeout, and only while there is no leader.
 func (c *Core) announceCommit() {
 	if !c.leaderless() || c.ticks%uint64(c.cfg.ElectionTicks) != 0 || len(c.raft.confs) == 0 {
 		return
 	}
 	lastChange := c.raft.confs[len(c.raft.confs)-1].index
 	// If the entry was cleaned, the beginning of the log stands in for it, because only committed entries are cleaned.
-	committed, err := c.log.PositionAfter(max(lastChange, c.log.FirstPosition().Index))
+	committed, err := c.log.PositionAfter(max(lastChange, c.log.CleanedEnd().Index))
 	if err != nil {
 		return // the next announcement tries again
 	}
@@ -29,8 +29,8 @@ func (c *Core) announceCommit() {
 	}
 }
 
-// learnCommit advances the commit index to the entry that another node has announced, if this node has the same entry. raft
-// has no call for that, so the node saves the new commit index and restarts raft.
+// learnCommit advances the commit index to the entry that another node has announced, if this node has the same entry.
+// raft has no call for that, so the node saves the new commit index and restarts raft.
 func (c *Core) learnCommit(m *Message) {
 	c.processReady() // use the latest term and commit index
 	if c.err != nil || c.rn == nil || !c.leaderless() || m.Committed.Index <= max(c.st.commit, c.applied) {

@@ -20,7 +20,8 @@ func (n *testNode) replaceDisk() {
 	n.boot()
 }
 
-// missCommit lets the node receive all entries, but hides that the count-th change of membership from now on is committed.
+// missCommit lets the node receive all entries, but hides that the count-th change of membership from now on is
+// committed.
 func (n *testNode) missCommit(count int) {
 	before := n.leader().core.Status().Last
 	var changes []uint64
@@ -37,8 +38,8 @@ func (n *testNode) missCommit(count int) {
 	}
 }
 
-// outliveLeader gives the node a longer log than all other followers, so that it votes for none of them. Then the leader
-// fails for good, and the node restarts.
+// outliveLeader gives the node a longer log than all other followers, so that it votes for none of them. Then the
+// leader fails for good, and the node restarts.
 func (n *testNode) outliveLeader() {
 	leader := n.leader()
 	require.False(n.t, leader.core.Status().Changing)
@@ -61,8 +62,8 @@ func (s *cluster) requireElection() {
 	require.Equal(s.t, status.Last, status.Committed)
 }
 
-// startStaleSurvivor replaces the disk of node 3, and then loses node 1. The stale node is still in the joint membership, in
-// which it needs the vote of node 1.
+// startStaleSurvivor replaces the disk of node 3, and then loses node 1. The stale node is still in the joint
+// membership, in which it needs the vote of node 1.
 func startStaleSurvivor(t *testing.T, stale int, setUp ...func(*testNode)) *cluster {
 	s := startThree(t, setUp...)
 	s.nodes[stale-1].missCommit(3) // add the learner, enter the joint membership, leave it
@@ -156,7 +157,8 @@ func TestElectionOfPromotedLearner(t *testing.T) {
 	s.requireElection()
 }
 
-// The other nodes stop campaigning when the preferred node becomes a voter, although that node may not have the entry yet.
+// The other nodes stop campaigning when the preferred node becomes a voter, although that node may not have the entry
+// yet.
 func TestElectionWhilePreferredNodeMissesItsPromotion(t *testing.T) {
 	s := startThree(t)
 	preferred := s.nodes[0]

@@ -16,14 +16,14 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// Errors of appends. After the first three, the records are surely not in the log, and never will be. After the others,
-// they may be.
+// Errors of appends. After ErrNotLeader, ErrInsufficientISR and ErrOverloaded, the records are definitely not in the
+// log, and never will be. After the other errors, the outcome is unknown.
 var (
 	// ErrNotLeader reports that this node is not the leader: see [Append.Leader].
 	ErrNotLeader = errors.New("this node is not the leader")
 	// ErrInsufficientISR reports that fewer than Quorum voters are in sync.
 	ErrInsufficientISR = errors.New("too few replicas are in sync; nothing was appended")
-	// ErrOverloaded reports that MaxInFlightBytes is reached, or that too many barriers are pending.
+	// ErrOverloaded reports that MaxInFlightBytes is reached, or that too many read index requests are pending.
 	ErrOverloaded = errors.New("too many appends are in flight; nothing was appended")
 
 	// ErrQuorumFailed reports that this node lost its leadership before the append was acknowledged.
@@ -34,33 +34,37 @@ var (
 	ErrStopped = errors.New("the node has stopped; the records may be in the log")
 )
 
-// ErrInvalidAppend reports an append that is empty, or that has batches although it is of another kind. Nothing was appended.
+// ErrInvalidAppend reports a malformed request, such as an empty append, or a change of metadata that also has record
+// batches. Nothing was appended.
 var ErrInvalidAppend = errors.New("invalid append")
 
 // appendKind says what an [Append] is for.
 type appendKind uint8
 
 const (
-	appendBatches  appendKind = iota // NewAppend, or a caller that fills in Data and Batches to avoid a copy
-	appendProposal                   // NewControl
-	appendChanges                    // NewChanges: only one may be in flight
-	appendLevel                      // NewLevel: it depends on the members, and on the node's saved state
-	appendOwn                        // newOwnEntry
+	appendBatches  appendKind = iota // record batches: from NewAppend, or filled in by the caller to avoid a copy
+	appendProposal                   // a metadata entry of the catalog: from NewControl
+	appendChanges                    // changes of topics: from NewChanges; only one may be in flight
+	appendLevel                      // a higher format level: from NewLevel; depends on members and saved state
+	appendOwn                        // a metadata entry that the core itself writes: from newOwnEntry
 )
 
-// Append is a request for one entry, and its result. [NewAppend], [NewChanges] and the other constructors
-// each return one kind of request. The zero value is a request for batches. The core uses it until it is in [Output.Appends].
+// Append is a request to append one entry to the log, and also holds the result. [NewAppend], [NewChanges] and the
+// other constructors each return one kind of request, and the zero value is a request for record batches. The core owns
+// an Append from the call of [Core.Append] until it returns it in [Output.Appends].
 type Append struct {
 	// Data begins with Headroom(len(Batches)) bytes, which the core fills in. The batches follow in their order. The
 	// caller may reuse Data when the append has succeeded. After an error, it may still be written.
 	Data []byte
-	// Batches are appended all or none, unless Independent is set: then each batch is appended, refused or found to be a
-	// duplicate by itself. A refused one has Err, which counts only if the append succeeds. Each batch must be of another
-	// partition, but independent ones may share a partition, except as [Batch.SharesSequence] says.
+	// Batches are appended atomically, and must be for distinct partitions. If Independent is set, each batch is
+	// instead appended, refused or recognized as a duplicate by itself, and batches may share a partition unless they
+	// also share a producer. A refused batch then has its own Err, which is valid only if the append as a whole
+	// succeeds.
 	Batches     []Batch
 	Independent bool
-	// Imported batches are for topics that are being imported, and only for these: see docs/internals/import.md. They must be conditional, and
-	// have no producer. They may have gaps, and a partition may have several. Imported excludes Independent.
+	// Imported must be set exactly if the batches are for topics that are being imported from Kafka: see
+	// docs/internals/import.md. Such batches must be conditional and have no producer id. They may skip offsets, and a
+	// partition may have several. Imported cannot be combined with Independent.
 	Imported bool
 	// Tag and Started are for the caller. The core does not use them.
 	Tag     any
@@ -87,9 +91,9 @@ type Append struct {
 
 	size      int    // bytes of MaxInFlightBytes that it uses
 	term      uint64 // in which it was proposed to raft
-	since     uint64 // tick
-	decideBy  uint64 // tick at which an append in doubt fails
-	minCopies int    // see Core.minCopies
+	startedAt uint64 // tick at which the core received the append
+	decideBy  uint64 // tick at which it fails if its outcome is still unknown after a loss of leadership
+	minCopies int    // least number of voters that have the entry once it is committed
 }
 
 // Batch is a record batch of an [Append], and its result.
@@ -118,8 +122,9 @@ type Batch struct {
 	previous *Batch           // the batch before it in its append that has the same partition, or nil
 }
 
-// SharesSequence reports whether two batches are from the same producer, for the same partition. They cannot be in one append, because the
-// catalog checks a producer's sequence against earlier entries only. Both must have passed [Append.Check].
+// SharesSequence reports whether two batches are from the same producer, for the same partition. They cannot be in one
+// append, because the catalog checks a producer's sequence against earlier entries only. Both must have passed
+// [Append.Check].
 func (b *Batch) SharesSequence(other *Batch) bool {
 	return b.Partition == other.Partition && b.header.ProducerID >= 0 && b.header.ProducerID == other.header.ProducerID
 }
@@ -127,7 +132,8 @@ func (b *Batch) SharesSequence(other *Batch) bool {
 // Count returns the number of offsets that the batch takes up. It is valid when the append is complete.
 func (b *Batch) Count() uint32 { return uint32(b.header.LastOffsetDelta) + 1 }
 
-// Headroom returns the number of bytes that [Append.Data] needs before its batches.
+// Headroom returns the number of bytes that [Append.Data] must leave free before this many batches. The core writes the
+// entry's header and table of batches there, so that it need not copy the batches.
 func Headroom(batches int) int { return EnvelopeBytes + batch.TableBytes(batches) }
 
 // NewAppend returns a request to append copies of bodies, one for each batch. It sets the batches' lengths.
@@ -144,18 +150,20 @@ func NewAppend(batches []Batch, bodies ...[]byte) Append {
 	return Append{Data: data, Batches: batches}
 }
 
-// NewChanges returns a request to change the catalog. The changes are independent of each other: see [Append.ChangeErrors].
+// NewChanges returns a request to create, delete or alter topics. Each change succeeds or fails by itself: see
+// [Append.ChangeErrors].
 func NewChanges(changes ...catalog.Change) *Append {
 	return &Append{kind: appendChanges, changes: changes}
 }
 
-// NewControl returns a request for a control entry of the catalog. It fails with the errors of the proposal, and with [ErrNotLeader]
-// if the proposal is for another term.
+// NewControl returns a request to append a control entry, which holds the change of metadata that p describes. The
+// request fails with the errors of the proposal, and with [ErrNotLeader] if the proposal was made for another term.
 func NewControl(p *catalog.Proposal) *Append { return &Append{kind: appendProposal, proposal: p} }
 
-// newOwnEntry returns a request of the core itself for a control entry. No Output contains it.
+// newOwnEntry returns a request for a metadata entry that the core appends on its own initiative, such as a part of a
+// checkpoint. No caller waits for the request, so it never appears in Output.Appends.
 func (c *Core) newOwnEntry(body []byte) *Append {
-	return &Append{kind: appendOwn, control: body, since: c.ticks}
+	return &Append{kind: appendOwn, control: body, startedAt: c.ticks}
 }
 
 // Check returns the error with which [Core.Append] would reject the request as invalid, or nil.
@@ -183,7 +191,7 @@ func (a *Append) empty() bool {
 	return false
 }
 
-// parse reads the headers of the batches.
+// parse decodes the header of each record batch in a.Data, and checks that the batches form a valid entry.
 func (a *Append) parse() (err error) {
 	rest, records := a.Data[min(Headroom(len(a.Batches)), len(a.Data)):], int64(0)
 	if limit := storage.MaxEntryBytes - batch.TableBytes(len(a.Batches)); len(rest) > limit {
@@ -211,27 +219,33 @@ func (a *Append) parse() (err error) {
 		rest = rest[b.Length:]
 	}
 	if records > batch.MaxRecords {
-		return fmt.Errorf("append of %d records: %w (at most %d records)", records, storage.ErrTooLarge, batch.MaxRecords)
+		return fmt.Errorf("append of %d records: %w (at most %d records)",
+			records, storage.ErrTooLarge, batch.MaxRecords)
 	}
 	return a.link()
 }
 
-// checkOffsets checks the gaps in and before a batch, which only an imported one may have.
+// checkOffsets returns an error if a batch skips offsets although it is not imported from Kafka, or if an imported
+// batch breaks the rules of Append.Imported.
 func (a *Append) checkOffsets(b *Batch) error {
 	switch {
 	case !a.Imported && (int64(b.header.Count) != int64(b.Count()) || b.Gap > 0):
-		return fmt.Errorf("batch of %d records that takes up %d offsets: %w", b.header.Count, b.Gap+uint64(b.Count()), batch.ErrMalformed)
+		return fmt.Errorf("batch of %d records that takes up %d offsets: %w",
+			b.header.Count, b.Gap+uint64(b.Count()), batch.ErrMalformed)
 	case !a.Imported:
 		return nil
 	case a.Independent || !b.Conditional || b.control || b.header.ProducerID >= 0 || b.header.Transactional():
-		return fmt.Errorf("%w: an imported batch must be conditional, and cannot be independent, a control batch, or a producer's", ErrInvalidAppend)
+		return fmt.Errorf("%w: an imported batch must be conditional, "+
+			"and cannot be independent, a control batch, or a producer's", ErrInvalidAppend)
 	case b.Gap > catalog.MaxImportOffset || b.EndOffset > catalog.MaxImportOffset-b.Gap:
-		return fmt.Errorf("%w: an imported batch cannot begin after offset %d", ErrInvalidAppend, uint64(catalog.MaxImportOffset))
+		return fmt.Errorf("%w: an imported batch cannot begin after offset %d",
+			ErrInvalidAppend, uint64(catalog.MaxImportOffset))
 	}
 	return nil
 }
 
-// link sets previous in each batch, and returns an error if two batches cannot be in the append together.
+// link points each batch to the previous batch for the same partition. It returns an error if the append may not
+// contain both of them.
 func (a *Append) link() error {
 	if len(a.Batches) < 2 {
 		return nil
@@ -242,7 +256,8 @@ func (a *Append) link() error {
 		b.previous, last[b.Partition] = last[b.Partition], b
 		for other := b.previous; other != nil && !a.Imported; other = other.previous {
 			if !a.Independent || b.SharesSequence(other) {
-				return fmt.Errorf("two batches for partition %d: %w: each partition can have one", b.Partition, batch.ErrMalformed)
+				return fmt.Errorf("two batches for partition %d: %w: each partition can have one",
+					b.Partition, batch.ErrMalformed)
 			}
 		}
 	}
@@ -252,7 +267,7 @@ func (a *Append) link() error {
 // Append starts an append. The next [Output] or a later one contains it when it is complete.
 func (c *Core) Append(a *Append) {
 	defer c.guard()
-	a.since, a.size = c.ticks, max(len(a.Data), EnvelopeBytes)+len(a.changes)*catalog.MaxName
+	a.startedAt, a.size = c.ticks, max(len(a.Data), EnvelopeBytes)+len(a.changes)*catalog.MaxName
 	switch {
 	case c.err != nil || c.closing:
 		a.Err = fmt.Errorf("%w: it is shutting down", ErrNotLeader)
@@ -289,8 +304,9 @@ func (c *Core) leads() bool {
 	return c.solo != nil || c.rn != nil && c.rn.BasicStatus().RaftState == raft.StateLeader
 }
 
-// quorum returns the number of voters on which an append must be durable before it is acknowledged. A server that grows has
-// one voter until another node has caught up. Its clients need not wait for that.
+// quorum returns the number of voters on which an append must be durable before it is acknowledged. With only one voter
+// it is 1 regardless of Config.Quorum, so that a single server that is growing into a cluster keeps accepting appends
+// while the new nodes catch up.
 func (c *Core) quorum() int {
 	if len(c.conf().GetVoters()) == 1 {
 		return 1
@@ -298,26 +314,30 @@ func (c *Core) quorum() int {
 	return max(c.cfg.Quorum, len(c.conf().GetVoters())/2+1)
 }
 
-// Refusal returns the error with which this node, as the leader, would now refuse each append to a reserved topic, or nil.
+// Refusal returns the error with which this leader would now refuse every append to a reserved (internal) topic, such
+// as [ErrInsufficientISR]. It returns nil if such appends are accepted, or if the node does not lead.
 func (c *Core) Refusal() error { return c.refusalFor(SpaceForReserved) }
 
-// RefusalOfRecords is like Refusal, for appends to all other topics.
+// RefusalOfRecords returns the error with which this leader would now refuse every append to a user's topic, such as
+// [ErrDiskFull]. It returns nil if such appends are accepted, or if the node does not lead.
 func (c *Core) RefusalOfRecords() error { return c.refusalFor(SpaceForAll) }
 
-// refusalFor returns the error with which this node, as the leader, would now refuse each append that needs this room, or nil.
-func (c *Core) refusalFor(room FreeSpace) error {
+// refusalFor returns the error with which this leader would now refuse every append that needs the given level of free
+// disk space. It returns nil if such appends are accepted, or if the node does not lead.
+func (c *Core) refusalFor(space FreeSpace) error {
 	switch {
 	case c.err != nil || !c.leads():
 		return nil
 	case c.solo == nil && !c.justElected() && len(c.inSync()) < c.quorum():
 		return ErrInsufficientISR
-	case !c.quorumHas(room):
+	case !c.quorumHas(space):
 		return ErrDiskFull
 	}
-	return c.lostEnds
+	return c.readOnlyErr
 }
 
-// justElected reports whether the followers may not have stored the first entry of this leader yet.
+// justElected reports whether this leader was elected so recently that healthy followers may not have stored its first
+// entry yet, and so do not count as in sync.
 func (c *Core) justElected() bool {
 	return c.role != raft.StateLeader || c.ticks-c.electedAt < c.slowStepTicks()
 }
@@ -333,7 +353,8 @@ func (c *Core) propose(a *Append) {
 		return
 	}
 	if c.solo != nil {
-		if c.solo.writeError != nil || c.grow != nil {
+		// Wait until the writes behind a failed one have ended, or until the node has switched to raft.
+		if c.solo.writeError != nil || c.pendingAdd != nil {
 			c.queue(a)
 			return
 		}
@@ -350,9 +371,9 @@ func (c *Core) propose(a *Append) {
 		c.appends.complete(a, ErrDiskFull)
 		return
 	}
-	if c.lostEnds != nil {
+	if c.readOnlyErr != nil {
 		c.abortCheckpoint(a)
-		c.appends.complete(a, c.lostEnds)
+		c.appends.complete(a, c.readOnlyErr)
 		return
 	}
 	if !c.settled() {
@@ -380,7 +401,7 @@ func (c *Core) propose(a *Append) {
 		c.appends.reject(a, c.leader, fmt.Errorf("%w: %w", ErrNotLeader, err))
 		return
 	}
-	// The catalog knows the entry only when raft has returned it.
+	// The catalog sees the entry only with raft's next Ready. Reserve its offsets, so that no other append gets them.
 	for i := range a.Batches {
 		if b := &a.Batches[i]; !b.leftOut() {
 			count := b.Gap + uint64(b.Count())
@@ -392,8 +413,8 @@ func (c *Core) propose(a *Append) {
 	}
 }
 
-// queue makes an append wait until this node can propose it. Control entries of the core cannot wait, because they describe
-// the end of the log.
+// queue makes an append wait until this node can propose it. The core's own metadata entries are dropped instead,
+// because they describe the current end of the log, and would be stale later.
 func (c *Core) queue(a *Append) {
 	if a.kind == appendOwn {
 		c.abortCheckpoint(a)
@@ -407,7 +428,7 @@ func (c *Core) queue(a *Append) {
 func (c *Core) encode(a *Append) []byte {
 	switch a.kind {
 	case appendOwn:
-		return control(a.control)
+		return controlData(a.control)
 	case appendProposal:
 		return c.encodeProposal(a)
 	case appendChanges:
@@ -419,10 +440,10 @@ func (c *Core) encode(a *Append) []byte {
 	}
 }
 
-// encodeProposal returns the data of a control entry of the catalog. It returns nil if the append is refused.
+// encodeProposal returns the raft entry data for a change of metadata from NewControl, or nil if the change is refused.
 func (c *Core) encodeProposal(a *Append) []byte {
 	p := a.proposal
-	if p.Conditional && !c.addProposed(a) {
+	if p.Conditional && !c.flushProposed(a) {
 		return nil
 	}
 	if p.Term != nil && *p.Term != c.term {
@@ -434,10 +455,11 @@ func (c *Core) encodeProposal(a *Append) []byte {
 		c.refuse(refusal{append: a, err: err})
 		return nil
 	}
-	return control(body)
+	return controlData(body)
 }
 
-// encodeBatches returns the data of an entry with batches. It returns nil if the append is refused, or the log has them all.
+// encodeBatches assigns offsets to an append's record batches, and returns the raft entry data for them. It returns nil
+// if the append is refused, or if all its batches are duplicates.
 func (c *Core) encodeBatches(a *Append) []byte {
 	if !c.assignOffsets(a) {
 		return nil
@@ -445,7 +467,13 @@ func (c *Core) encodeBatches(a *Append) []byte {
 	c.rows = c.rows[:0]
 	for i := range a.Batches {
 		if b := &a.Batches[i]; !b.leftOut() {
-			c.rows = append(c.rows, batch.Row{Partition: b.Partition, Count: b.Count(), Offset: b.First, Length: uint32(b.Length), Checksum: b.Checksum})
+			c.rows = append(c.rows, batch.Row{
+				Partition: b.Partition,
+				Count:     b.Count(),
+				Offset:    b.First,
+				Length:    uint32(b.Length),
+				Checksum:  b.Checksum,
+			})
 		}
 	}
 	data := a.Data[Headroom(len(a.Batches))-Headroom(len(c.rows)):]
@@ -454,15 +482,15 @@ func (c *Core) encodeBatches(a *Append) []byte {
 	return data
 }
 
-// control returns the data of a control entry.
-func control(body []byte) []byte {
+// controlData returns the raft entry data for a control (metadata) entry: its kind and checksums, followed by body.
+func controlData(body []byte) []byte {
 	sum := batch.Checksum(body)
 	return appendEnveloped(make([]byte, 0, EnvelopeBytes+len(body)), storage.KindControl, sum, sum, body)
 }
 
-// addProposed makes raft return all proposed entries, so that the catalog has them before a is checked. It returns false
-// if this node has lost its leadership; then a is complete.
-func (c *Core) addProposed(a *Append) bool {
+// flushProposed processes raft's pending output, so that the catalog reflects all entries proposed so far before a is
+// validated against it. If this node turns out to have lost its leadership, flushProposed rejects a and returns false.
+func (c *Core) flushProposed(a *Append) bool {
 	c.processReady()
 	if c.err == nil && c.leads() {
 		return true
@@ -474,17 +502,17 @@ func (c *Core) addProposed(a *Append) bool {
 // assignOffsets sets the first offset of each batch. It returns false if the append needs no entry, because the log has
 // the batches already, or because it is refused.
 func (c *Core) assignOffsets(a *Append) bool {
-	if c.appends.mayAffect(a) && !c.addProposed(a) {
+	if c.appends.mayAffect(a) && !c.flushProposed(a) {
 		return false
 	}
 	leftOut, index := 0, uint64(0) // index is that of the last entry with a duplicate
 	var refused error
 	var markers []catalog.Marker // in the entry so far
-	room := c.quorumHas(SpaceForAll)
+	space := c.quorumHas(SpaceForAll)
 	for i := range a.Batches {
 		b := &a.Batches[i]
 		b.Duplicate, b.Err = false, ErrDiskFull
-		if room || c.quorumHas(c.freeSpaceForBatch(b)) {
+		if space || c.quorumHas(c.freeSpaceForBatch(b)) {
 			b.Err = c.assignOffset(b, markers, &index)
 		}
 		if a.Imported && !errors.Is(b.Err, catalog.ErrUnknown) {
@@ -495,6 +523,7 @@ func (c *Core) assignOffsets(a *Append) bool {
 		} else {
 			markers = append(markers, b.markers...)
 		}
+		// An atomic append must consist either entirely of duplicates or entirely of new batches.
 		if b.Err == nil && !a.Independent && leftOut > 0 && leftOut <= i {
 			b.Err = fmt.Errorf("%w: only some of the batches were appended before", catalog.ErrGap)
 		}
@@ -517,11 +546,12 @@ func (c *Core) assignOffsets(a *Append) bool {
 	return false
 }
 
-// awaitDuplicate completes an append that needs no new entry, when the earlier entry with this index is acknowledged.
+// awaitDuplicate handles a producer's retry whose batches are already in the log, up to the entry with this index. The
+// append gets no new entry, and completes when the existing one is acknowledged.
 func (c *Core) awaitDuplicate(a *Append, index uint64) {
 	p, err := c.tail.positionAfter(index)
 	switch {
-	case index <= c.log.FirstPosition().Index: // it was committed, and retention has removed it
+	case index <= c.log.CleanedEnd().Index: // it was committed, and retention has removed it
 		a.Index, a.Copies = index, c.quorum()
 		c.appends.complete(a, nil)
 	case err != nil: // the producer can try again after the repair
@@ -530,14 +560,14 @@ func (c *Core) awaitDuplicate(a *Append, index uint64) {
 		}
 		c.appends.complete(a, fmt.Errorf("%w: find the earlier batch of the producer: %w", ErrOverloaded, err))
 	default:
-		c.await(a, &placed{index: index, term: p.Term})
+		c.await(a, &tailEntry{index: index, term: p.Term})
 	}
 }
 
-// leftOut reports whether the entry does not get the batch.
+// leftOut reports whether the batch is omitted from the log entry, because it was refused or is a duplicate.
 func (b *Batch) leftOut() bool { return b.Err != nil || b.Duplicate }
 
-// leaveOut removes the batches from Data that the entry does not get.
+// leaveOut removes the refused and duplicate batches from a.Data.
 func (a *Append) leaveOut() {
 	from := Headroom(len(a.Batches))
 	to := from
@@ -551,6 +581,7 @@ func (a *Append) leaveOut() {
 	a.Data = a.Data[:to]
 }
 
+// hasMarker reports whether the append contains a transaction marker.
 func (a *Append) hasMarker() bool {
 	for i := range a.Batches {
 		if len(a.Batches[i].markers) > 0 {
@@ -560,6 +591,7 @@ func (a *Append) hasMarker() bool {
 	return false
 }
 
+// hasProducer reports whether one of the batches has a producer id.
 func (a *Append) hasProducer() bool {
 	for i := range a.Batches {
 		if a.Batches[i].header.ProducerID >= 0 {
@@ -569,8 +601,9 @@ func (a *Append) hasProducer() bool {
 	return false
 }
 
-// assignOffset sets First, and Duplicate if the log already has the batch. index is then raised to that of its entry.
-// markers precede the batch in its entry.
+// assignOffset validates a batch against the state of its partition, producer and transaction, and sets b.First to its
+// base offset. If the log already has the batch, it sets b.Duplicate, and raises *index to the index of the entry that
+// holds it. markers are the transaction markers that precede the batch in the new entry.
 func (c *Core) assignOffset(b *Batch, markers []catalog.Marker, index *uint64) (err error) {
 	if b.First, err = c.catalog.End(b.Partition); err != nil {
 		return err
@@ -604,10 +637,11 @@ func (c *Core) assignOffset(b *Batch, markers []catalog.Marker, index *uint64) (
 	return nil
 }
 
-// minCopies is for an entry that is appended at this index now. It returns the minimum number of voters on which the
-// entry is durable when it is committed, whichever node is the leader then. That leader uses the current membership, or
-// the previous one if it has not applied the last change yet. It applies later changes only after it has committed the
-// entry.
+// minCopies returns the minimum number of voters that will have the entry now being appended at index once it is
+// committed. A deposed leader uses this to decide whether it can still acknowledge the append.
+//
+// The bound holds whichever node commits the entry. That leader uses the current membership, or the previous one if it
+// has not applied the last change yet, and applies later changes only after it has committed the entry.
 func (c *Core) minCopies(index uint64) int {
 	if newest := c.raft.confs[len(c.raft.confs)-1].index; c.membership.pending > c.raft.applied || index <= newest {
 		return 1
@@ -640,8 +674,9 @@ func (c *Core) proposeQueued() {
 	}
 }
 
-// await makes an append pending. Its entry is in the leader's log.
-func (c *Core) await(a *Append, p *placed) {
+// await records the index and term of an append's entry p, which is in the leader's log, and adds the append to those
+// that wait for their acknowledgement.
+func (c *Core) await(a *Append, p *tailEntry) {
 	a.Term, a.Index = p.term, p.index
 	if a.kind == appendChanges {
 		c.changes.index = p.index
@@ -654,7 +689,8 @@ func (c *Core) await(a *Append, p *placed) {
 		c.appends.complete(a, nil)
 		return
 	}
-	at, _ := slices.BinarySearchFunc(c.appends.pending, a.Index+1, func(a *Append, i uint64) int { return cmp.Compare(a.Index, i) })
+	byIndex := func(a *Append, i uint64) int { return cmp.Compare(a.Index, i) }
+	at, _ := slices.BinarySearchFunc(c.appends.pending, a.Index+1, byIndex)
 	c.appends.pending = slices.Insert(c.appends.pending, at, a)
 }
 

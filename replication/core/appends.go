@@ -7,9 +7,9 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// appends holds the appends that are not complete.
+// appends tracks each append request through its stages, from its arrival until Core.Ready returns its result.
 type appends struct {
-	queued   []*Append // not proposed yet: followers have not answered a new leader, or the disk is full
+	queued   []*Append // not proposed yet: followers have not responded to a new leader, or the disk is full
 	changes  []*Append // changes of topics that wait for another one; in order
 	proposed []*Append // raft has not assigned an index yet; in order
 	pending  []*Append // in the log, by index, but not acknowledged
@@ -18,7 +18,7 @@ type appends struct {
 	done     []*Append // complete, for Ready
 }
 
-// complete completes an append.
+// complete ends an append with the result err, and queues it for the next Output unless the core itself has made it.
 func (s *appends) complete(a *Append, err error) {
 	s.bytes -= a.size
 	a.Err = err
@@ -27,7 +27,7 @@ func (s *appends) complete(a *Append, err error) {
 	}
 }
 
-// reject completes an append that was surely not applied, because this node is not the leader.
+// reject fails an append that was definitely not applied because this node does not lead, and names the current leader.
 func (s *appends) reject(a *Append, leader PeerID, err error) {
 	a.Leader = leader.Node()
 	s.complete(a, err)
@@ -51,17 +51,20 @@ func (s *appends) completeAll(leader PeerID, err error) {
 	s.rejectQueued(leader)
 }
 
-// mayAffect reports whether a proposed append may have a batch or a marker of the same producer as a.
+// mayAffect reports whether the validation of a may depend on an append that was proposed but is not in the catalog
+// yet, because that append may contain a batch or a transaction marker of the same producer.
 func (s *appends) mayAffect(a *Append) bool {
 	return a.hasProducer() && slices.ContainsFunc(s.proposed, func(p *Append) bool {
 		if p.hasMarker() {
 			return true
 		}
-		return p.hasProducer() && (len(p.Batches)+len(a.Batches) > 2 || p.Batches[0].header.ProducerID == a.Batches[0].header.ProducerID)
+		severalBatches := len(p.Batches)+len(a.Batches) > 2 // assume a match instead of comparing all pairs
+		return p.hasProducer() && (severalBatches || p.Batches[0].header.ProducerID == a.Batches[0].header.ProducerID)
 	})
 }
 
-// takeProposed returns the append that an entry belongs to, or nil. Within a term, raft appends all proposals in order.
+// takeProposed removes and returns the proposed append for which raft has created entry e, or returns nil if there is
+// none. It relies on raft appending the proposals of a term in order, and fails those of earlier terms.
 func (s *appends) takeProposed(e *pb.Entry) *Append {
 	for len(s.proposed) > 0 {
 		a := s.proposed[0]
@@ -111,7 +114,8 @@ func (s *appends) loseLeadership(decideBy uint64, leader PeerID) {
 // errNotAccepted completes appends that this node did not propose in time.
 var errNotAccepted = fmt.Errorf("%w: this node could not accept it in time", ErrOverloaded)
 
-// expire completes the appends whose time is up: those in doubt at decideBy, others after timeout ticks.
+// expire fails the appends that have waited for timeout ticks. An append whose outcome is unknown after a loss of
+// leadership fails at its own deadline, decideBy.
 func (s *appends) expire(tick, timeout uint64) {
 	complete := func(list *[]*Append, err error, late func(*Append) bool) {
 		*list = slices.DeleteFunc(*list, func(a *Append) bool {
@@ -122,15 +126,16 @@ func (s *appends) expire(tick, timeout uint64) {
 			return true
 		})
 	}
-	old := func(a *Append) bool { return tick-a.since >= timeout }
+	old := func(a *Append) bool { return tick-a.startedAt >= timeout }
 	complete(&s.queued, errNotAccepted, old)
 	complete(&s.changes, errNotAccepted, old)
 	complete(&s.pending, ErrReplicationTimeout, old)
 	complete(&s.inDoubt, ErrQuorumFailed, func(a *Append) bool { return tick >= a.decideBy })
 }
 
-// resolveInDoubt completes the appends in doubt whose index is visible. If the log has the append's entry at that
-// index, the entry is durable on a majority. Otherwise it will never be committed.
+// resolveInDoubt completes the appends that were unacknowledged when this node lost its leadership, once the log is
+// committed up to their index. If the log still has the append's entry there, the entry is durable on a majority.
+// Otherwise another leader has replaced it, and it will never be committed.
 func (c *Core) resolveInDoubt() {
 	s := &c.appends
 	s.inDoubt = slices.DeleteFunc(s.inDoubt, func(a *Append) bool {
@@ -140,7 +145,8 @@ func (c *Core) resolveInDoubt() {
 		p, err := c.log.PositionAfter(a.Index)
 		switch {
 		case err == nil && p.Term != a.Term:
-			s.reject(a, c.leader, fmt.Errorf("%w any more: another leader has replaced the entry of this append", ErrNotLeader))
+			replaced := fmt.Errorf("%w any more: another leader has replaced the entry of this append", ErrNotLeader)
+			s.reject(a, c.leader, replaced)
 		case err == nil && a.minCopies >= c.quorum():
 			a.Copies = a.minCopies
 			s.complete(a, nil)

@@ -13,7 +13,8 @@ import (
 )
 
 // lagging are the settings of a compacted topic whose records are too young to be compacted.
-var lagging = append(slices.Clone(compacted), catalog.SettingValue{Setting: catalog.MinCompactionLagMillis, Value: "31536000000"})
+var lagging = append(slices.Clone(compacted),
+	catalog.SettingValue{Setting: catalog.MinCompactionLagMillis, Value: "31536000000"})
 
 // startTwoTopics starts a history whose nodes remove tombstones. Only the first topic is compacted.
 func startTwoTopics(t *testing.T) *history {
@@ -92,7 +93,8 @@ func TestGrowAfterRecovery(t *testing.T) {
 	require.Contains(t, s.nodes[1].records(), "kept:1")
 }
 
-// Damage has kept a node that is behind from compacting its log. It tries again after the repair, also if no client appends.
+// Damage has kept a node that is behind from compacting its log. It tries again after the repair, also if no client
+// appends.
 func TestIdleNodeCatchesUp(t *testing.T) {
 	h := startForgetful(t)
 	h.tick(nil, 20)
@@ -104,13 +106,18 @@ func TestIdleNodeCatchesUp(t *testing.T) {
 	h.until(func() bool { return !h.away.core.Behind() }, h.away.clean)
 }
 
-// A node is away while a tombstone is removed, and the topic's policy changes before the node has compacted. It then serves a repair.
+// A node is away while a tombstone is removed, and the topic's policy changes before the node has compacted. It then
+// serves a repair.
 func TestKeyStaysDeletedAfterChangeOfPolicy(t *testing.T) {
 	h := startForgetful(t)
 	h.tick(nil, 20)
 	h.put(1, "late", []byte("1"))
 	h.put(1, "late", []byte("22"))
-	h.change(catalog.Change{Op: catalog.Alter, Name: "topic1", Settings: []catalog.SettingValue{{Setting: catalog.CleanupPolicy, Value: "delete"}}})
+	h.change(catalog.Change{
+		Op:       catalog.Alter,
+		Name:     "topic1",
+		Settings: []catalog.SettingValue{{Setting: catalog.CleanupPolicy, Value: "delete"}},
+	})
 	h.fill(200)
 	require.Contains(t, h.away.records(), "gone:3")
 	h.until(func() bool { return !h.away.core.Behind() }, h.away.clean)

@@ -30,7 +30,16 @@ func TestUnconvertedLogIsRefused(t *testing.T) {
 	require.NoError(t, err)
 	defer log.Close()
 	for _, nodes := range [][]core.Node{{{ID: 1}}, {{ID: 1}, {ID: 2}, {ID: 3}}} {
-		_, err = core.New(core.Config{Self: 1, Nodes: nodes, Preferred: 1, ElectionTicks: 10, ReportTicks: 5, TimeoutTicks: 30, Log: log, Rand: rand.New(rand.NewPCG(1, 1))})
+		_, err = core.New(core.Config{
+			Self:          1,
+			Nodes:         nodes,
+			Preferred:     1,
+			ElectionTicks: 10,
+			ReportTicks:   5,
+			TimeoutTicks:  30,
+			Log:           log,
+			Rand:          rand.New(rand.NewPCG(1, 1)),
+		})
 		require.ErrorContains(t, err, "it has no partition table")
 	}
 }
@@ -47,7 +56,9 @@ func TestSoloNodeWithDamagedCatalog(t *testing.T) {
 				n.checkpoint = 2000
 			}
 			n.boot()
-			create := n.do(core.NewChanges(catalog.Change{Op: catalog.Create, Name: strings.Repeat("a", 200), Partitions: 1}))
+			create := n.do(core.NewChanges(catalog.Change{
+				Op: catalog.Create, Name: strings.Repeat("a", 200), Partitions: 1,
+			}))
 			require.NoError(t, create.Err)
 			for range 50 {
 				require.NoError(t, n.do(to(0, 1)).Err)
@@ -149,7 +160,9 @@ func TestJoinSingleServer(t *testing.T) {
 				n.appendByLibrary(string(make([]byte, 500)))
 			}
 			if truncated {
-				log, err := storage.Open("log", storage.Options{FS: n.disk, Executor: executor.NewManual(n.now), SegmentBytes: storage.MinSegmentBytes})
+				log, err := storage.Open("log", storage.Options{
+					FS: n.disk, Executor: executor.NewManual(n.now), SegmentBytes: storage.MinSegmentBytes,
+				})
 				require.NoError(t, err)
 				require.NoError(t, log.TruncatePrefix(log.LastPosition().Index))
 				require.NotZero(t, log.FirstOffset())

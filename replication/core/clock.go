@@ -8,45 +8,45 @@ import (
 )
 
 const (
-	// maxStep is the largest step forward of the clock, compared with the monotonic clock, that counts at once. A larger one
-	// counts when it has lasted for distrust: an operator may have mistyped the date.
-	maxStep  = time.Minute
-	distrust = time.Hour
+	// maxClockJump is the largest forward jump of the wall clock, relative to the monotonic clock, that is accepted at
+	// once. A larger jump is accepted only after jumpProbation, because an operator may have mistyped the date.
+	maxClockJump  = time.Minute
+	jumpProbation = time.Hour
 )
 
-// firstTime is in the past. A machine that says otherwise does not know the time yet.
-const firstTime = 56 * 365 * 24 * time.Hour // after 1970
+// minValidTime is a date in late 2025. A machine whose clock shows an earlier time has not set its clock yet.
+const minValidTime = 56 * 365 * 24 * time.Hour // after 1970
 
-// clock reads the time of this node.
+// clock reads this node's wall clock, and ignores large forward jumps for a while, so that they do not expire records.
 type clock struct {
-	now    func() (unix time.Duration, uptime time.Duration)
-	unix   time.Duration // the last result
-	uptime time.Duration // at that time
-	jumped time.Duration // uptime when a large step was first seen; 0: there is none
+	now      func() (unix time.Duration, uptime time.Duration)
+	unix     time.Duration // the last result
+	uptime   time.Duration // at that time
+	jumpedAt time.Duration // uptime when a large step was first seen; 0: there is none
 }
 
 // read returns the time in Unix milliseconds, or 0 if the node does not know it.
 func (c *clock) read() int64 {
 	unix, uptime := c.now()
 	steady := c.unix + uptime - c.uptime
-	step := steady > firstTime && unix > steady+maxStep
+	step := steady > minValidTime && unix > steady+maxClockJump
 	switch {
 	case !step:
-		c.jumped = 0
-	case c.jumped == 0:
-		c.jumped, unix = uptime, steady
-	case uptime < c.jumped+distrust:
+		c.jumpedAt = 0
+	case c.jumpedAt == 0:
+		c.jumpedAt, unix = uptime, steady
+	case uptime < c.jumpedAt+jumpProbation:
 		unix = steady
 	}
 	c.unix, c.uptime = unix, uptime
-	if unix < firstTime {
+	if unix < minValidTime {
 		return 0
 	}
 	return unix.Milliseconds()
 }
 
-// Clocks returns two estimates of the present, in Unix milliseconds. If the clocks of a majority of the voters are right,
-// the present is between them. It returns false if the leader does not know the clocks of a majority.
+// Clocks returns a lower and an upper bound for the current time, in Unix milliseconds. The bounds hold if the clocks
+// of a majority of the voters are correct. ok is false if this node does not know the clocks of a majority.
 func (c *Core) Clocks() (low, high int64, ok bool) {
 	own := c.retention.clock.read()
 	if planted.Bug("one wrong clock") {
@@ -63,7 +63,7 @@ func (c *Core) Clocks() (low, high int64, ok bool) {
 		if p != c.st.self {
 			t = 0
 			if m := c.membership.peer(p); c.heardRecently(p) && m.report.Clock > 0 {
-				t = m.report.Clock + (c.retention.clock.uptime - m.reported).Milliseconds()
+				t = m.report.Clock + (c.retention.clock.uptime - m.reportedAt).Milliseconds()
 			}
 		}
 		if t > 0 {

@@ -23,9 +23,10 @@ import (
 
 const (
 	messageVersion = 1
-	// maxMessageBytes bounds the entries in a message of raft. A single entry may exceed it.
+	// maxMessageBytes limits the total size of the entries in a raft message. A single entry may exceed it.
 	maxMessageBytes = 1 << 20
-	// maxMessageEntries bounds the memory that entries need in addition to their data. raft counts at least 6 bytes for each.
+	// maxMessageEntries limits the number of entries in a received message, and so the memory for their structs. A
+	// valid message has fewer, because raft counts at least 6 bytes for each entry.
 	maxMessageEntries = 1 << 18
 	// Data of an entry that is shorter than copyBelow is copied into the message. This costs less than one more part in
 	// a system call.
@@ -70,7 +71,7 @@ func (m *Message) Class() Class {
 // urgent, even without entries, so that they stay in order.
 func (m *Message) Urgent() bool { return m.Class() != ClassReplicate }
 
-// Bits of a raft message's second field: the fields that the message has.
+// Bits of the mask in an encoded raft message that says which optional fields are present.
 const (
 	hasTo = 1 << iota
 	hasFrom
@@ -87,8 +88,8 @@ const (
 	allHas = 1<<iota - 1
 )
 
-// The first byte of an entry has two bits each for type, term and index, and one bit that is set if the entry has data,
-// even if the data is empty.
+// The layout of the flags byte that begins each entry's header in an encoded message. It has two bits each for type,
+// term and index, and one bit that is set if the entry has data, even if the data is empty.
 const (
 	entryTypeMask = 3 // 0: no type; otherwise the type plus 1
 	entryTerm     = 2 // shift
@@ -96,7 +97,8 @@ const (
 	entryData     = 1 << 6
 	allEntry      = 1<<7 - 1
 
-	numberNone  = 0
+	// How the term or the index is encoded.
+	numberNone  = 0 // it is absent
 	numberNext  = 1 // the same term as the previous entry; the next index
 	numberGiven = 2 // the number follows
 )
@@ -147,18 +149,19 @@ func (m *Message) Encode(reserve int) [][]byte {
 	return [][]byte{b}
 }
 
-func appendLong(b, data []byte) []byte {
+// appendWithLength appends the length of data as a uvarint, and then data.
+func appendWithLength(b, data []byte) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(data))), data...)
 }
 
-// raftNumber is an optional number in a message of raft.
+// raftNumber describes how to encode one optional integer field of a raft message.
 type raftNumber struct {
-	bit   uint16
-	id    bool // it has 8 bytes; other numbers are uvarints
+	bit   uint16 // says in the encoded mask that the field is present
+	id    bool   // it has 8 bytes; other numbers are uvarints
 	field **uint64
 }
 
-// raftNumbers returns the numbers of a message in the order of their encoding.
+// raftNumbers returns the optional integer fields of a raft message, in the order in which they are encoded.
 func raftNumbers(m *pb.Message) [8]raftNumber {
 	return [8]raftNumber{
 		{hasTo, true, &m.To}, {hasFrom, true, &m.From}, {hasVote, true, &m.Vote},
@@ -175,7 +178,7 @@ func bitIf(set bool, bit uint16) uint16 {
 	return 0
 }
 
-// appendRaft appends a message of raft without its entries.
+// appendRaft appends the encoding of a raft message, without its entries, to b.
 func appendRaft(b []byte, m *pb.Message) []byte {
 	b = append(b, byte(m.GetType()), 0, 0)
 	hasAt := len(b) - 2
@@ -193,20 +196,20 @@ func appendRaft(b []byte, m *pb.Message) []byte {
 	}
 	if m.Context != nil {
 		has |= hasContext
-		b = appendLong(b, m.Context)
+		b = appendWithLength(b, m.Context)
 	}
 	if m.Snapshot != nil {
 		has |= hasSnapshot
 		data, _ := proto.Marshal(m.Snapshot) // cannot fail: it has no strings, and no required fields
-		b = appendLong(b, data)
+		b = appendWithLength(b, data)
 	}
 	binary.LittleEndian.PutUint16(b[hasAt:], has)
 	return b
 }
 
-// appendEntries appends the headers of all entries, and then their data. loaded replaces the data of the first entries,
-// if they are placeholders. A header leaves out a term or an index that follows from the previous entry. term and index
-// are those before the first entry.
+// appendEntries encodes the headers of all entries after b, and then their data, and returns the message as a list of
+// buffers. Where entries[i] is a placeholder without a body, loaded[i] supplies the body. A header omits a term or an
+// index that follows from the previous entry, so term and index must be those of the entry before the first one.
 func appendEntries(b []byte, entries []*pb.Entry, loaded []storage.Entry, term, index uint64) [][]byte {
 	b = binary.AppendUvarint(b, uint64(len(entries)))
 	small, large := 0, 0
@@ -253,8 +256,9 @@ func appendEntries(b []byte, entries []*pb.Entry, loaded []storage.Entry, term, 
 	return appendData(slices.Grow(b, small), entries, loaded, large)
 }
 
-// appendData appends the data of the entries to b, which has enough room for the data that is copied, and returns the
-// parts. large is the number of parts that are not copied.
+// appendData adds the data of the entries to the encoded message b, and returns the message as a list of buffers. Short
+// data is copied into b, which must have the capacity for it. Long data becomes a buffer of its own, and large is the
+// number of such entries.
 func appendData(b []byte, entries []*pb.Entry, loaded []storage.Entry, large int) [][]byte {
 	parts := make([][]byte, 0, 2*large+1)
 	start := 0
@@ -306,7 +310,7 @@ func DecodeMessage(b []byte) (*Message, error) {
 		m.InitialVoters = readIDs[PeerID](&r.Reader)
 	case KindJoin, KindCampaign:
 	case KindCommitted:
-		m.Committed, m.Term = r.place(), r.Uvarint()
+		m.Committed, m.Term = r.position(), r.Uvarint()
 	case KindReport:
 		m.Report = r.report()
 	case KindFetch, KindStateTransfer:
@@ -329,10 +333,10 @@ func DecodeMessage(b []byte) (*Message, error) {
 // messageReader decodes the fields of a message.
 type messageReader struct{ field.Reader }
 
-// long decodes bytes that follow their length, and returns a copy. The result is not nil.
-func (r *messageReader) long() []byte { return append([]byte{}, r.Bytes(r.Uvarint())...) }
+// bytesWithLength decodes a length-prefixed byte string, and returns a copy, which is never nil.
+func (r *messageReader) bytesWithLength() []byte { return append([]byte{}, r.Bytes(r.Uvarint())...) }
 
-// readIDs decodes ids that follow their count; nil if there are no ids.
+// readIDs decodes a count and then that many ids, all as uvarints. It returns nil if the count is 0.
 func readIDs[T ~uint64](r *field.Reader) (ids []T) {
 	for n := r.Uvarint(); n > 0 && !r.Failed(); n-- {
 		ids = append(ids, T(r.Uvarint()))
@@ -340,7 +344,8 @@ func readIDs[T ~uint64](r *field.Reader) (ids []T) {
 	return ids
 }
 
-// raftFields has a message of raft, and the values that it points to.
+// raftFields holds a decoded raft message and the values that its pointer fields refer to, so that they share one
+// allocation.
 type raftFields struct {
 	m       pb.Message
 	typ     pb.MessageType
@@ -348,6 +353,7 @@ type raftFields struct {
 	reject  bool
 }
 
+// raft decodes a raft message with its entries.
 func (r *messageReader) raft() *pb.Message {
 	f := &raftFields{typ: pb.MessageType(r.Byte())}
 	m := &f.m
@@ -375,7 +381,7 @@ func (r *messageReader) raft() *pb.Message {
 		f.reject, m.Reject = has&isReject != 0, &f.reject
 	}
 	if has&hasContext != 0 {
-		m.Context = r.long()
+		m.Context = r.bytesWithLength()
 	}
 	if has&hasSnapshot != 0 {
 		m.Snapshot = &pb.Snapshot{}
@@ -387,7 +393,8 @@ func (r *messageReader) raft() *pb.Message {
 	return m
 }
 
-// entryFields has an entry, and the values that it points to.
+// entryFields holds a decoded raft entry and the values that its pointer fields refer to, so that they share one
+// allocation.
 type entryFields struct {
 	e           pb.Entry
 	typ         pb.EntryType
@@ -473,19 +480,25 @@ func (r *messageReader) entry(f *entryFields, term, index *uint64) {
 	}
 }
 
+// report decodes the status report that a follower sends to its leader.
 func (r *messageReader) report() Report {
 	s := Report{First: r.Uvarint(), Commit: r.Uvarint(), End: r.Uvarint(), Last: r.Uvarint(), Clock: int64(r.Uvarint())}
 	s.Compacted = watermark.ReadPerTopic(&r.Reader)
 	if s.FreeSpace = FreeSpace(r.Byte()); s.FreeSpace > SpaceForNone {
-		r.Fail("room is more than 2")
+		r.Fail("the level of free space is more than 2")
 	}
-	s.Checkpoint, s.Wanted, s.Wake, s.Purged, s.MaxLevel = r.Uvarint(), r.Uvarint(), int64(r.Uvarint()), r.Uvarint(), catalog.Level(r.Byte())
+	s.Checkpoint = r.Uvarint()
+	s.Wanted = r.Uvarint()
+	s.Wake = int64(r.Uvarint())
+	s.Purged = r.Uvarint()
+	s.MaxLevel = catalog.Level(r.Byte())
 	s.SeenClaim = r.Uvarint()
 	s.Retention = RetentionLimits{Millis: r.Uvarint(), Bytes: r.Uvarint(), BucketKeepMillis: r.Uvarint()}
 	return s
 }
 
-// appendStored appends the fields of a KindStored, and returns the parts of the message.
+// appendStored encodes the fields of a KindStored message (the response to a state transfer request) after b, and
+// returns the message as a list of buffers.
 func (m *Message) appendStored(b []byte) [][]byte {
 	b = field.AppendUvarints(b, m.FirstIndex, m.LastIndex)
 	if m.Stored == nil {
@@ -504,6 +517,8 @@ func appendPosition(b []byte, p *storage.Position) []byte {
 	return binary.LittleEndian.AppendUint64(field.AppendUvarints(b, p.Index, p.Term, p.Offset), p.ChainHash)
 }
 
+// stored decodes the entries of a KindStored message (the response to a state transfer request) into m, together with
+// the description of how far the sender has cleaned its log.
 func (r *messageReader) stored(m *Message) {
 	if !r.Bool() {
 		return
@@ -512,11 +527,11 @@ func (r *messageReader) stored(m *Message) {
 	from.Compacted, from.Raise = watermark.ReadPerTopic(&r.Reader), r.Uvarint()
 	from.Decided, from.Forgotten, from.Tiered = r.Uvarint(), r.Uvarint(), r.Uvarint()
 	m.Stored, s.Through = s, r.Uvarint()
-	m.Origin, s.Upto = r.place(), r.place()
+	m.Origin, s.Upto = r.position(), r.position()
 	s.Format, s.Seed = r.Byte(), r.Uint32()
-	s.Bytes = r.long()
+	s.Bytes = r.bytesWithLength()
 }
 
-func (r *messageReader) place() storage.Position {
+func (r *messageReader) position() storage.Position {
 	return storage.Position{Index: r.Uvarint(), Term: r.Uvarint(), Offset: r.Uvarint(), ChainHash: r.Uint64()}
 }

@@ -71,8 +71,13 @@ func goldenMessages() map[string]*Message {
 	promised.InitialVoters = []PeerID{other, 2}
 	report := message(KindReport)
 	report.Report = Report{First: 10, Commit: 300, End: 301, Last: 210, Clock: 1_800_000_005_000,
-		Cleaned:    Cleaned{watermark.Progress{Compacted: watermark.NewPerTopic(150, watermark.Exception{Topic: 3, Index: 30}), Purged: 140}, Needs{FreeSpace: SpaceForReserved, Wanted: 205, Wake: 1_800_000_006_000}},
-		Checkpoint: 120, MaxLevel: 1, SeenClaim: 9, Retention: RetentionLimits{Millis: 3_600_000, Bytes: 1 << 30, BucketKeepMillis: 86_400_000}}
+		Cleaned: Cleaned{
+			watermark.Progress{Compacted: watermark.NewPerTopic(150, watermark.Exception{Topic: 3, Index: 30}), Purged: 140},
+			Needs{FreeSpace: SpaceForReserved, Wanted: 205, Wake: 1_800_000_006_000},
+		},
+		Checkpoint: 120, MaxLevel: 1, SeenClaim: 9, Retention: RetentionLimits{
+			Millis: 3_600_000, Bytes: 1 << 30, BucketKeepMillis: 86_400_000,
+		}}
 	fetch := message(KindFetch)
 	fetch.FirstIndex, fetch.LastIndex = 200, 205
 	copyRequest := message(KindStateTransfer)
@@ -80,13 +85,21 @@ func goldenMessages() map[string]*Message {
 	stored := message(KindStored)
 	stored.FirstIndex, stored.LastIndex = 101, 205
 	stored.Origin = storage.Position{Index: 1, Term: 1, ChainHash: 0x1122334455667788}
-	stored.Source = watermark.Source{Compacted: watermark.NewPerTopic(150, watermark.Exception{Topic: 3, Index: 30}), Raise: 180, Decided: 190, Forgotten: 90, Tiered: 80}
+	stored.Source = watermark.Source{
+		Compacted: watermark.NewPerTopic(150, watermark.Exception{Topic: 3, Index: 30}),
+		Raise:     180,
+		Decided:   190,
+		Forgotten: 90,
+		Tiered:    80,
+	}
 	stored.Stored = &storage.Stored{
 		RawEntries: storage.RawEntries{Format: 3, Seed: 0x5eed, Bytes: []byte("entries!")}, Through: 160,
 		Upto: storage.Position{Index: 155, Term: 6, Offset: 300, ChainHash: 0x1234},
 	}
 	committed := message(KindCommitted)
-	committed.Committed, committed.Term = storage.Position{Index: 202, Term: 6, Offset: 300, ChainHash: 0x0102030405060708}, 7
+	committed.Committed, committed.Term = storage.Position{
+		Index: 202, Term: 6, Offset: 300, ChainHash: 0x0102030405060708,
+	}, 7
 	cannotHelp := message(KindStored)
 	cannotHelp.FirstIndex, cannotHelp.LastIndex = 101, 205
 	entries := message(KindEntries)
@@ -110,15 +123,21 @@ func goldenMessages() map[string]*Message {
 		"raft_app_resp": raft(&pb.Message{
 			Type: pb.MsgAppResp.Enum(), LogTerm: new(uint64(6)), Index: new(uint64(199)), Reject: new(true), RejectHint: new(uint64(150)),
 		}),
-		"raft_heartbeat":  raft(&pb.Message{Type: pb.MsgHeartbeat.Enum(), Commit: new(uint64(0)), Context: []byte("8 bytes.")}),
-		"raft_read_index": raft(&pb.Message{Type: pb.MsgReadIndex.Enum(), Entries: []*pb.Entry{{Data: []byte("the id of a question")}}}),
+		"raft_heartbeat": raft(&pb.Message{
+			Type: pb.MsgHeartbeat.Enum(), Commit: new(uint64(0)), Context: []byte("8 bytes."),
+		}),
+		"raft_read_index": raft(&pb.Message{
+			Type: pb.MsgReadIndex.Enum(), Entries: []*pb.Entry{{Data: []byte("the id of a question")}},
+		}),
 		"raft_snap": raft(&pb.Message{Type: pb.MsgSnap.Enum(), Snapshot: &pb.Snapshot{
 			Data: []byte("16 bytes of data"),
 			Metadata: &pb.SnapshotMetadata{Index: new(uint64(100)), Term: new(uint64(5)), ConfState: &pb.ConfState{
 				Voters: []uint64{1, 2}, Learners: []uint64{3}, VotersOutgoing: []uint64{4}, LearnersNext: []uint64{2}, AutoLeave: new(true),
 			}},
 		}}),
-		"raft_vote": raft(&pb.Message{Type: pb.MsgVote.Enum(), LogTerm: new(uint64(6)), Index: new(uint64(199)), Vote: new(uint64(other))}),
+		"raft_vote": raft(&pb.Message{
+			Type: pb.MsgVote.Enum(), LogTerm: new(uint64(6)), Index: new(uint64(199)), Vote: new(uint64(other)),
+		}),
 	}
 }
 
@@ -248,7 +267,9 @@ func someRaft(rng *rand.Rand) *pb.Message {
 func someList(rng *rand.Rand) (l nodeList) {
 	l.index = random(rng)
 	for range rng.IntN(4) {
-		l = nodeList{l.index, l.with(Node{NodeID(1 + rng.IntN(MaxNodeID)), string(make([]byte, rng.IntN(20)))}).nodes, nil}
+		l = nodeList{
+			l.index, l.with(Node{NodeID(1 + rng.IntN(MaxNodeID)), string(make([]byte, rng.IntN(20)))}).nodes, nil,
+		}
 		if n := len(l.nodes); rng.IntN(2) == 0 {
 			l.leaving = []NodeID{l.nodes[n-1].ID}
 		}
@@ -269,22 +290,33 @@ func someMessage(rng *rand.Rand) *Message {
 		m.InitialVoters = someIDs[PeerID](rng)
 	case KindReport:
 		m.Report = Report{random(rng), random(rng), random(rng), random(rng), int64(random(rng)),
-			Cleaned{watermark.Progress{Compacted: watermark.NewPerTopic(random(rng), watermark.Exception{Topic: 3, Index: random(rng)}), Purged: random(rng)},
+			Cleaned{watermark.Progress{
+				Compacted: watermark.NewPerTopic(random(rng), watermark.Exception{Topic: 3, Index: random(rng)}),
+				Purged:    random(rng),
+			},
 				Needs{FreeSpace(rng.IntN(3)), random(rng), int64(random(rng))}},
 			random(rng), catalog.Level(rng.Uint32()), random(rng), RetentionLimits{random(rng), random(rng), random(rng)}}
 	case KindStored:
 		m.FirstIndex, m.LastIndex = random(rng), random(rng)
 		if rng.IntN(2) == 0 {
-			place := func() storage.Position {
-				return storage.Position{Index: random(rng), Term: random(rng), Offset: random(rng), ChainHash: random(rng)}
+			position := func() storage.Position {
+				return storage.Position{
+					Index: random(rng), Term: random(rng), Offset: random(rng), ChainHash: random(rng),
+				}
 			}
-			m.Origin = place()
+			m.Origin = position()
 			m.Source = watermark.Source{Compacted: watermark.NewPerTopic(random(rng), watermark.Exception{Topic: 3, Index: random(rng)}),
 				Raise: random(rng), Decided: random(rng), Forgotten: random(rng), Tiered: random(rng)}
-			m.Stored = &storage.Stored{RawEntries: storage.RawEntries{Format: byte(random(rng)), Seed: uint32(random(rng)), Bytes: make([]byte, rng.IntN(9))}, Through: random(rng), Upto: place()}
+			m.Stored = &storage.Stored{
+				RawEntries: storage.RawEntries{Format: byte(random(rng)), Seed: uint32(random(rng)), Bytes: make([]byte, rng.IntN(9))},
+				Through:    random(rng),
+				Upto:       position(),
+			}
 		}
 	case KindCommitted:
-		m.Committed = storage.Position{Index: random(rng), Term: random(rng), Offset: random(rng), ChainHash: random(rng)}
+		m.Committed = storage.Position{
+			Index: random(rng), Term: random(rng), Offset: random(rng), ChainHash: random(rng),
+		}
 		m.Term = random(rng)
 	case KindFetch, KindStateTransfer:
 		m.FirstIndex, m.LastIndex = random(rng), random(rng)
@@ -314,7 +346,8 @@ func TestMessageRoundTrip(t *testing.T) {
 
 func TestDecodeRejectsInvalidMessages(t *testing.T) {
 	head := func(kind Kind, rest ...byte) []byte {
-		return append(encoded(&Message{Kind: 200, From: 1, To: 2})[:1], append(append([]byte{byte(kind)}, make([]byte, 20)...), rest...)...)
+		return append(encoded(&Message{Kind: 200, From: 1, To: 2})[:1],
+			append(append([]byte{byte(kind)}, make([]byte, 20)...), rest...)...)
 	}
 	raft := func(rest ...byte) []byte { return head(KindRaft, rest...) }
 	app := byte(pb.MsgApp)
@@ -322,17 +355,18 @@ func TestDecodeRejectsInvalidMessages(t *testing.T) {
 		b    []byte
 		want string
 	}{
-		"nothing":                  {nil, "version is not 1"},
-		"another version":          {[]byte{2, 1}, "version is not 1"},
-		"no kind":                  {head(0), "unknown kind"},
-		"a later kind":             {head(lastKind + 1), "unknown kind"},
-		"a long number":            {head(KindReport, 0x80, 0, 0, 0), "not in its shortest encoding, after 21 bytes"},
-		"a number too large":       {head(KindReport, bytes.Repeat([]byte{0xff}, 11)...), "too large"},
-		"a storage message":        {raft(byte(pb.MsgStorageAppend), 0, 0, 0), "never leave a node"},
-		"an unknown type":          {raft(99, 0, 0, 0), "unknown type"},
-		"unknown fields":           {raft(app, 0, 0x80, 0), "unknown fields in a raft message"},
-		"a value without reject":   {raft(app, 0, 1, 0), "unknown fields in a raft message"},
-		"missing founders":         {head(KindPromise, 0xff, 0xff, 0xff, 0xff, 0x0f), "incomplete or too large, after 26 bytes"},
+		"nothing":                {nil, "version is not 1"},
+		"another version":        {[]byte{2, 1}, "version is not 1"},
+		"no kind":                {head(0), "unknown kind"},
+		"a later kind":           {head(lastKind + 1), "unknown kind"},
+		"a long number":          {head(KindReport, 0x80, 0, 0, 0), "not in its shortest encoding, after 21 bytes"},
+		"a number too large":     {head(KindReport, bytes.Repeat([]byte{0xff}, 11)...), "too large"},
+		"a storage message":      {raft(byte(pb.MsgStorageAppend), 0, 0, 0), "never leave a node"},
+		"an unknown type":        {raft(99, 0, 0, 0), "unknown type"},
+		"unknown fields":         {raft(app, 0, 0x80, 0), "unknown fields in a raft message"},
+		"a value without reject": {raft(app, 0, 1, 0), "unknown fields in a raft message"},
+		"missing voters": {head(KindPromise, 0xff, 0xff, 0xff, 0xff, 0x0f),
+			"incomplete or too large, after 26 bytes"},
 		"a missing context":        {raft(app, 0, 4, 0xff, 0xff, 0xff, 0xff, 0x0f), "ends in a field, after 29 bytes"},
 		"missing entries":          {raft(app, 0, 0, 0xff, 0xff, 0xff, 0xff, 0x0f), "ends in its entries"},
 		"too many entries":         {raft(append([]byte{app, 0, 0, 0x81, 0x80, 0x10}, make([]byte, maxMessageEntries+1)...)...), "at most 262144"},

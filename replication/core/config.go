@@ -14,17 +14,17 @@ import (
 
 // Config configures a [Core].
 type Config struct {
-	// Self is the number of this node. Nodes are the founders of the cluster, as in cluster.conf, including Self. With one
-	// node, it is a single server. Nodes matters only until the node is in a cluster: see [Core.Nodes].
+	// Self is the number of this node. Nodes are the cluster's initial voters, as in cluster.conf, including Self. With
+	// one node, it is a single server. Nodes matters only until the node is in a cluster: see [Core.Nodes].
 	Self  NodeID
 	Nodes []Node
-	// Join makes a node without a state wait until the leader of a cluster writes to it, instead of founding a cluster. Nodes
-	// must have only this node then.
+	// Join makes a new node wait until the leader of an existing cluster contacts it, instead of bootstrapping a
+	// cluster. Nodes must then list only this node.
 	Join bool
-	// MayBootstrap, if set, reports whether the node may take part in the first start of a cluster of several nodes. While it
-	// returns false, the node can only join a cluster that exists.
+	// MayBootstrap, if set, reports whether the node may take part in the first start of a cluster of several nodes.
+	// While it returns false, the node can only join a cluster that exists.
 	MayBootstrap func() bool
-	// Preferred is the node that campaigns first. If Static is set, only the preferred node leads. While it lacks
+	// Preferred is the node that campaigns first. If Static is set, only the preferred node leads. While it is missing
 	// committed entries, another node leads for a short time, and sends them to it.
 	Preferred NodeID
 	Static    bool
@@ -32,8 +32,8 @@ type Config struct {
 	// of Nodes. It is never less than a majority of the current voters, which is the default. It has no effect with
 	// one voter.
 	Quorum int
-	// MaxLag is the number of records that a follower in sync may lack. Records that were appended during the last
-	// election timeout do not count.
+	// MaxLag is the number of records by which a follower may be behind and still count as in sync. Records that were
+	// appended during the last [SlowStepTimeouts] election timeouts do not count.
 	MaxLag uint64
 	// ElectionTicks is the election timeout in ticks, at least 3. raft adds a random time of up to the same length. A
 	// leader sends heartbeats every tick.
@@ -41,10 +41,11 @@ type Config struct {
 	// ReportTicks is the interval between the reports of a follower. A follower that was silent for twice as long is
 	// not in sync.
 	ReportTicks int
-	// TimeoutTicks is the time after which a pending append or barrier fails.
+	// TimeoutTicks is the time after which a pending append or read index request fails.
 	TimeoutTicks int
-	// MaxInFlightBytes bounds the appends in flight: the core accepts an append of any size while they have fewer bytes. Half of
-	// it bounds, in the same way, the entries that a follower was sent and has not written yet. 0 means 32 MiB.
+	// MaxInFlightBytes bounds the appends in flight: the core accepts an append of any size while they have fewer
+	// bytes. Half of it bounds, in the same way, the entries that a follower was sent and has not written yet. 0 means
+	// 32 MiB.
 	MaxInFlightBytes int
 	// RecentBytes bounds the newest entries that are kept in memory, for followers that lag only a little. 0 means 4
 	// MiB. The last entry is always kept.
@@ -52,32 +53,34 @@ type Config struct {
 
 	// MaxPartitions bounds the number of partitions of all topics together. 0 means DefaultMaxPartitions.
 	MaxPartitions int
-	// CheckpointBytes is the number of bytes appended between checkpoints of the catalog; more if the catalog is large. A
-	// restart reads the log from the newest checkpoint on, and retention removes nothing after it. 0 means
+	// CheckpointBytes is the number of bytes appended between checkpoints of the catalog; more if the catalog is large.
+	// A restart reads the log from the newest checkpoint on, and retention removes nothing after it. 0 means
 	// DefaultCheckpointBytes.
 	CheckpointBytes int
 	// Defaults is how long records are kept in topics without settings of their own. The zero value means
-	// catalog.DefaultPolicy. A leader applies its retention only if a majority of the voters have the same or a shorter one.
+	// catalog.DefaultPolicy. A leader applies its retention only if a majority of the voters have the same or a shorter
+	// one.
 	Defaults catalog.Policy
-	// BucketKeep is how far back this node wants restores from a bucket to go: see [Core.MayPruneBucket]. Negative: it has no bucket.
+	// BucketKeep is how far back this node wants restores from a bucket to go: see [Core.MayPruneBucket]. Negative: it
+	// has no bucket.
 	BucketKeep time.Duration
-	// ReservedTopics are the topics that the caller itself relies on. They take records for longer when the disks fill: see
-	// [FreeSpace]. Other topics cannot keep them from being compacted.
+	// ReservedTopics are the server's internal topics. They still accept records when the disks are too full for other
+	// topics (see [FreeSpace]), and other topics cannot keep them from being compacted.
 	ReservedTopics []string
-	// RetentionTicks is the minimum time between two entries that tell all nodes the time and what they may remove. 0 means
-	// 100.
+	// RetentionTicks is the minimum time between two clock entries, in which the leader tells all nodes the time and
+	// what they may remove. 0 means 100.
 	RetentionTicks int
-	// AwayTicks is how long the others keep the entries that a member lacks if it gets none. After that, it must copy what
-	// is left of them. 0 means 864,000: a day with 10 ticks per second.
+	// AwayTicks is how long the other nodes keep the entries that a member is missing while it makes no progress. After
+	// that, the member needs a state transfer. 0 means 864,000, which is a day at 10 ticks per second.
 	AwayTicks int
-	// Hold, if set, returns an index after which the leader lets no member clean, unless a disk is full or aborted ranges pile up. The log
-	// then also gets marks without any topic that expires.
+	// Hold, if set, returns the index after which the continuous backup still needs the entries. The leader lets no
+	// member clean beyond it, unless a disk is full or too many aborted transactions wait to be purged.
 	Hold func() uint64
 	// SegmentBytes is the size of the log's segments. It should be the same on all nodes. 0 means
 	// storage.DefaultSegmentBytes.
 	SegmentBytes int64
-	// Now returns the time since 1970, and the time of a clock that never jumps, which starts above 0. Default: the clocks of
-	// the machine.
+	// Now returns the time since 1970, and the time of a clock that never jumps, which starts above 0. Default: the
+	// clocks of the machine.
 	Now func() (unix, uptime time.Duration)
 
 	// Log is the node's log, opened with ManualCommit. The core does not close it.
@@ -127,31 +130,38 @@ func (c Config) withDefaults() Config {
 // Validate returns all errors of the configuration, joined.
 func (c *Config) Validate() error {
 	var errs []error
-	fault := func(is bool, format string, args ...any) {
+	failIf := func(is bool, format string, args ...any) {
 		if is {
 			errs = append(errs, fmt.Errorf(format, args...))
 		}
 	}
 	seen := map[NodeID]bool{}
 	for _, n := range c.Nodes {
-		fault(n.ID < 1 || n.ID > MaxNodeID, "node %d: must be between 1 and %d", n.ID, MaxNodeID)
-		fault(len(n.Address) > maxAddress, "node %d: the address has more than %d bytes", n.ID, maxAddress)
-		fault(seen[n.ID], "node %d is listed twice", n.ID)
+		failIf(n.ID < 1 || n.ID > MaxNodeID, "node %d: must be between 1 and %d", n.ID, MaxNodeID)
+		failIf(len(n.Address) > maxAddress, "node %d: the address has more than %d bytes", n.ID, maxAddress)
+		failIf(seen[n.ID], "node %d is listed twice", n.ID)
 		seen[n.ID] = true
 	}
-	fault(!seen[c.Self], "node %d is not among the nodes %v", c.Self, c.Nodes)
-	fault(!seen[c.Preferred], "leader %d is not among the nodes %v", c.Preferred, c.Nodes)
-	fault(len(appendList(nil, &nodeList{nodes: c.Nodes})) > maxListBytes, "%d nodes: their addresses are too long", len(c.Nodes))
-	fault(c.Join && len(c.Nodes) > 1, "Join: Nodes must have only this node")
+	failIf(!seen[c.Self], "node %d is not among the nodes %v", c.Self, c.Nodes)
+	failIf(!seen[c.Preferred], "leader %d is not among the nodes %v", c.Preferred, c.Nodes)
+	listBytes := len(appendList(nil, &nodeList{nodes: c.Nodes}))
+	failIf(listBytes > maxListBytes, "%d nodes: their addresses are too long", len(c.Nodes))
+	failIf(c.Join && len(c.Nodes) > 1, "Join: Nodes must have only this node")
 	majority := len(c.Nodes)/2 + 1
-	fault(c.Quorum != 0 && c.Quorum < majority || c.Quorum > len(c.Nodes), "quorum %d: must be between %d and %d", c.Quorum, majority, len(c.Nodes))
-	fault(c.ElectionTicks < 3 || c.ReportTicks < 1 || c.TimeoutTicks < 1, "ElectionTicks must be at least 3, ReportTicks and TimeoutTicks at least 1")
-	fault(c.MaxInFlightBytes < 0, "MaxInFlightBytes %d: must not be negative", c.MaxInFlightBytes)
-	fault(c.RecentBytes < 0, "RecentBytes %d: must not be negative", c.RecentBytes)
-	fault(c.MaxPartitions < 0 || c.CheckpointBytes < 0, "MaxPartitions %d, CheckpointBytes %d: must not be negative", c.MaxPartitions, c.CheckpointBytes)
-	fault(c.RetentionTicks < 0 || c.AwayTicks < 0 || c.SegmentBytes < 0, "RetentionTicks %d, AwayTicks %d, SegmentBytes %d: must not be negative", c.RetentionTicks, c.AwayTicks, c.SegmentBytes)
-	fault(c.Defaults.Compact, "Defaults: compaction must be a setting of each topic, because all nodes must agree on it")
-	fault(c.Log == nil || c.Rand == nil, "Log and Rand must be set")
-	fault(len(c.BootID) > maxBoot, "BootID has %d bytes: must have at most %d", len(c.BootID), maxBoot)
+	failIf(c.Quorum != 0 && c.Quorum < majority || c.Quorum > len(c.Nodes),
+		"quorum %d: must be between %d and %d", c.Quorum, majority, len(c.Nodes))
+	failIf(c.ElectionTicks < 3 || c.ReportTicks < 1 || c.TimeoutTicks < 1,
+		"ElectionTicks must be at least 3, ReportTicks and TimeoutTicks at least 1")
+	failIf(c.MaxInFlightBytes < 0, "MaxInFlightBytes %d: must not be negative", c.MaxInFlightBytes)
+	failIf(c.RecentBytes < 0, "RecentBytes %d: must not be negative", c.RecentBytes)
+	failIf(c.MaxPartitions < 0 || c.CheckpointBytes < 0,
+		"MaxPartitions %d, CheckpointBytes %d: must not be negative", c.MaxPartitions, c.CheckpointBytes)
+	failIf(c.RetentionTicks < 0 || c.AwayTicks < 0 || c.SegmentBytes < 0,
+		"RetentionTicks %d, AwayTicks %d, SegmentBytes %d: must not be negative",
+		c.RetentionTicks, c.AwayTicks, c.SegmentBytes)
+	failIf(c.Defaults.Compact,
+		"Defaults: compaction must be a setting of each topic, because all nodes must agree on it")
+	failIf(c.Log == nil || c.Rand == nil, "Log and Rand must be set")
+	failIf(len(c.BootID) > maxBootID, "BootID has %d bytes: must have at most %d", len(c.BootID), maxBootID)
 	return errors.Join(errs...)
 }

@@ -14,7 +14,9 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// Core is one node's part of a replicated log. Its methods must not be called concurrently.
+// Core is the state machine that makes one node's replication decisions. The caller feeds it ticks, messages and
+// requests, and carries out the writes and sends that [Core.Ready] returns. Its methods must not be called
+// concurrently.
 type Core struct {
 	cfg     Config
 	log     *storage.Log
@@ -29,13 +31,13 @@ type Core struct {
 
 	leadership
 	election election
-	transfer transfer
+	transfer leaderTransfer
 	tail     tail
 	// visible is the index of the last entry that readers see. It does not grow while a membership is being saved.
 	// Otherwise retention could remove the entry of that membership too early.
 	visible    uint64
 	applied    uint64 // index of the last applied entry; visible follows it
-	incomplete bool   // the log lacks committed entries: see startIncomplete
+	incomplete bool   // the log has lost committed entries: see startIncomplete
 	saved      saved
 
 	knownCommit knownCommit
@@ -48,15 +50,15 @@ type Core struct {
 	checkpoint        checkpoint
 	retention         retention
 	watermarks        watermark.Node
-	copier            *copier     // nil: no entries are being copied
-	copied            target      // of the last finished copy
-	rows              []batch.Row // reused by encode
-	lostEnds          error       // why a solo node refuses appends: see skipDamage
+	copier            *copier        // nil: no entries are being copied
+	copied            transferTarget // of the last finished state transfer
+	rows              []batch.Row    // reused by encode
+	readOnlyErr       error          // why a single server with a damaged log refuses appends: see skipDamage
 	bootstrap         bootstrap
 	membership        membership
-	strangers         []NodeID // nodes outside of the list that have written to this one
-	nodesChanged      bool     // Output.Nodes has changed
-	grow              *growth  // nil: none
+	unlisted          []NodeID    // nodes that have sent messages to this one, but are not in the list of nodes
+	nodesChanged      bool        // Output.Nodes has changed
+	pendingAdd        *pendingAdd // nil: none
 	repairs           repairs
 	claims            claims
 
@@ -75,12 +77,12 @@ type leadership struct {
 	settled         bool   // this node leads, and an entry of its term is visible: see Core.settled
 }
 
-// saved describes the last write of the state.
+// saved remembers what the most recent write of the state file contained, to decide when the next one is needed.
 type saved struct {
-	commit uint64
-	keep   uint64
-	tick   uint64
-	shared bool
+	commit uint64 // the commit index
+	keep   uint64 // storage.State.Keep: the first entry that is needed to rebuild the catalog
+	tick   uint64 // when the write was issued
+	shared bool   // storage.State.Shared: other nodes may have entries of this log
 }
 
 // Output is what the caller of [Core.Ready] must do.
@@ -95,18 +97,20 @@ type Output struct {
 	Outcomes []Outcome
 	// Truncations has the uncommitted entries that Writes remove, for the node's log of events.
 	Truncations []Truncation
-	// Diverged is set when the node begins to ignore a leader. If that node continues to lead, the core fails with this error.
+	// Diverged is set when the node begins to ignore a leader. If that node continues to lead, the core fails with this
+	// error.
 	Diverged *DivergedError
-	// Replaced says from where the log must be compacted again, or is zero. The cleaner must know it before the repairs
-	// begin.
+	// Replaced, unless zero, says from where the log must be compacted again, because a repair may bring back
+	// overwritten records. It must be passed to the cleaner before the Repairs begin.
 	Replaced watermark.Ceiling
-	// ClaimsChanged says that the log has a new claim of the bucket, or that a follower has reported one, so tiering may have work.
+	// ClaimsChanged says that the log has a new claim of the bucket, or that a follower has reported one, so tiering
+	// may have work.
 	ClaimsChanged bool
-	// Appends and Barriers are complete; they contain their results.
+	// Appends and ReadIndexRequests are the completed requests, which contain their results.
 	Appends           []*Append
 	ReadIndexRequests []*ReadIndex
-	// Nodes are all nodes with which this one may exchange messages, sorted by ID: those of [Core.Nodes], and others that
-	// have written to this node, without addresses. It is nil if they are the same as before.
+	// Nodes are all nodes with which this one may exchange messages, sorted by ID: those of [Core.Nodes], and others
+	// that have sent messages to this node, without addresses. It is nil if they are the same as before.
 	Nodes []Node
 }
 
@@ -125,14 +129,20 @@ func New(cfg Config) (*Core, error) {
 		return nil, fmt.Errorf("%w: it belongs to node %d, not to node %d", ErrState, st.self.Node(), cfg.Self)
 	}
 	topics := catalog.New(cfg.MaxPartitions, cfg.Defaults)
-	topics.ReserveSpaceFor(cfg.ReservedTopics)
+	topics.SetReservedTopics(cfg.ReservedTopics)
 	topics.SetDurable(st.watermarks)
 	topics.SetCluster(st.cluster)
 	c := &Core{
-		cfg: cfg, log: cfg.Log, st: st, nonce: cfg.Rand.Uint64(), catalog: topics, watermarks: watermark.NewNode(st.watermarks),
-		tail: tail{log: cfg.Log, catalog: topics}, membership: membership{peers: map[PeerID]*peer{}},
-		retention: retention{clock: clock{now: cfg.Now}},
-		bootstrap: bootstrap{contacts: map[NodeID]*contact{}, promised: map[NodeID]bool{}},
+		cfg:        cfg,
+		log:        cfg.Log,
+		st:         st,
+		nonce:      cfg.Rand.Uint64(),
+		catalog:    topics,
+		watermarks: watermark.NewNode(st.watermarks),
+		tail:       tail{log: cfg.Log, catalog: topics},
+		membership: membership{peers: map[PeerID]*peer{}},
+		retention:  retention{clock: clock{now: cfg.Now}},
+		bootstrap:  bootstrap{contacts: map[NodeID]*contact{}, promised: map[NodeID]bool{}},
 	}
 	if c.st.self == 0 {
 		c.st.self = newPeerID(cfg.Self, cfg.Rand.Uint64())
@@ -146,7 +156,8 @@ func New(cfg Config) (*Core, error) {
 		return nil, err
 	}
 	switch {
-	case st.alone() && c.watermarks.Outdated(watermark.View{Forgotten: topics.AddedForgotten()}): // the only voter will commit all its entries
+	// Uncommitted entries count here, because the only voter will commit all its entries.
+	case st.alone() && c.watermarks.Outdated(watermark.View{Forgotten: topics.AddedForgotten()}):
 		return nil, fmt.Errorf("%w: %w", storage.ErrCorrupt, ErrStateOutdated)
 	case st.phase >= phaseActive:
 		if cfg.Unsynced || st.boot != "" {
@@ -156,7 +167,7 @@ func New(cfg Config) (*Core, error) {
 			c.startOrFail()
 		}
 	case c.single():
-		if err := c.foundSolo(); err != nil {
+		if err := c.bootstrapSolo(); err != nil {
 			return nil, err
 		}
 	}
@@ -168,6 +179,7 @@ func New(cfg Config) (*Core, error) {
 // if raft detects an inconsistency, or with a [*DivergedError]. A failed core ignores all calls.
 func (c *Core) Err() error { return c.err }
 
+// fail stops the core permanently with err, and fails all pending requests. Only the first error is kept.
 func (c *Core) fail(err error) {
 	if c.err == nil {
 		c.err = err
@@ -175,7 +187,8 @@ func (c *Core) fail(err error) {
 	}
 }
 
-// completeAll completes all appends and barriers with err. It rejects appends that were not proposed.
+// completeAll fails all pending appends and read index requests with err. Appends that were not proposed yet fail with
+// ErrNotLeader instead, because they are safe to retry.
 func (c *Core) completeAll(err error) {
 	c.appends.completeAll(c.leader, err)
 	c.readIndexRequests.completeAll(err)
@@ -195,8 +208,8 @@ func (c *Core) guard() {
 	}
 }
 
-// Ready returns the work that has come up since the last call. The caller may do it in any order, except that writes must
-// be done in order.
+// Ready returns the work that has come up since the last call. The caller may do it in any order, except that writes
+// must be done in order.
 func (c *Core) Ready() Output {
 	c.processReady()
 	c.continueChanges()
@@ -209,14 +222,14 @@ func (c *Core) Ready() Output {
 		c.issue(c.solo.write)
 		c.solo.write = nil
 	}
-	if c.solo != nil && c.grow != nil && len(c.tail.writes) == 0 {
+	if c.solo != nil && c.pendingAdd != nil && len(c.tail.writes) == 0 {
 		c.leaveSolo()
 	}
 	c.noteCurrentClaim()
 	out := c.out
 	out.Replaced = c.watermarks.TakeReplaced()
 	if c.nodesChanged {
-		out.Nodes, c.nodesChanged = c.known(), false
+		out.Nodes, c.nodesChanged = c.knownNodes(), false
 	}
 	out.Appends, out.ReadIndexRequests = c.appends.done, c.readIndexRequests.done
 	c.out, c.appends.done, c.readIndexRequests.done = Output{}, nil, nil
@@ -233,6 +246,7 @@ func (c *Core) Written(w *Write, err error) {
 		c.fail(order)
 		return
 	}
+	// A single server survives a rejected write, for example on a full disk, unless the log itself has failed.
 	if err != nil && (!w.solo || errors.Is(err, storage.ErrFailed)) {
 		c.fail(err)
 		return
@@ -261,10 +275,10 @@ func (c *Core) Step(m *Message) error {
 		return nil
 	}
 	if c.st.phase < phaseActive || m.Cluster == c.st.cluster || m.Kind == KindHello {
-		c.meet(m.From)
+		c.noteSender(m.From)
 	}
 	if m.Cluster != c.st.cluster && m.Kind != KindHello && m.Kind != KindWelcome && m.Kind != KindPromise {
-		return nil // from another cluster, or from one that was never founded
+		return nil // from another cluster, or from one whose bootstrap never finished
 	}
 	switch m.Kind {
 	case KindRaft:
@@ -286,15 +300,15 @@ func (c *Core) Step(m *Message) error {
 			if p.report.SeenClaim != m.Report.SeenClaim {
 				c.out.ClaimsChanged = true
 			}
-			p.heard, p.report = c.ticks+1, m.Report
-			_, p.reported = c.cfg.Now()
+			p.heardAt, p.report = c.ticks+1, m.Report
+			_, p.reportedAt = c.cfg.Now()
 		}
 	case KindFetch:
-		c.answerFetch(m)
+		c.serveFetch(m)
 	case KindEntries:
 		return c.takeEntries(m)
 	case KindStateTransfer:
-		c.answerCopy(m)
+		c.serveStateTransfer(m)
 	case KindStored:
 		c.takeStored(m)
 	default:
@@ -309,8 +323,9 @@ func (c *Core) Tick() {
 	if c.err != nil {
 		return
 	}
-	// A repair, the cleaner or a background task may have failed. The next write would show that, but there may be none.
-	if err := c.log.Err(); err != nil && c.solo == nil { // a single server goes on serving reads
+	// A repair, the cleaner or a background task may have failed. The next write would show that, but there may be
+	// none.
+	if err := c.log.Err(); err != nil && c.solo == nil { // a single server continues to serve reads
 		c.fail(err)
 		return
 	}
@@ -350,6 +365,7 @@ func (c *Core) Tick() {
 	}
 	c.makeVisible(c.applied)
 	if c.watermarks.Outdated(c.view()) {
+		// The log may still have aborted batches that the cluster no longer lists as aborted.
 		c.startEmpty()
 		return
 	}
@@ -374,15 +390,17 @@ func (c *Core) Tick() {
 	c.saveLazily()
 }
 
-// SlowStepTimeouts is the number of election timeouts for which a node waits for a step that needs several syncs or round trips,
-// such as a transfer of leadership. One election timeout is enough only for a message that does not wait for a disk.
+// SlowStepTimeouts is the number of election timeouts for which a node waits for a step that needs several syncs or
+// round trips, such as a transfer of leadership. One election timeout is enough only for a message that does not wait
+// for a disk.
 const SlowStepTimeouts = 3
 
-// slowStepTicks returns [SlowStepTimeouts] in ticks.
+// slowStepTicks returns how many ticks to wait for an operation that needs several syncs or round trips.
 func (c *Core) slowStepTicks() uint64 { return uint64(SlowStepTimeouts * c.cfg.ElectionTicks) }
 
-// saveLazily saves the state if nothing else has saved it for a while. A new commit index can wait until the disk is idle,
-// but retention waits for State.Keep and the watermarks.
+// saveLazily writes the state file if it has changes that no other write has saved. A new commit index can wait for
+// lazyTicks and an idle disk. A new checkpoint or new progress of the cleaner is saved at once, because the removal of
+// old records waits for it.
 func (c *Core) saveLazily() {
 	if slices.ContainsFunc(c.tail.writes, func(w *Write) bool { return w.state != nil }) {
 		return // a slow disk needs several ticks for a save, so the saves would pile up in front of the appends

@@ -18,7 +18,9 @@ import (
 // boots.
 func startThree(t *testing.T, setUp ...func(*testNode)) *cluster {
 	cryptotest.SetGlobalRandom(t, 1)
-	s := &cluster{t: t, quorum: 2, cut: map[[2]core.NodeID]bool{}, names: map[core.PeerID]string{}, now: time.Unix(1, 0)}
+	s := &cluster{
+		t: t, quorum: 2, cut: map[[2]core.NodeID]bool{}, names: map[core.PeerID]string{}, now: time.Unix(1, 0),
+	}
 	for id := range 3 {
 		s.nodes = append(s.nodes, &testNode{cluster: s, id: core.NodeID(id + 1), disk: vfs.NewMem()})
 	}
@@ -56,7 +58,13 @@ func TestHeartbeatRevealsLostEntries(t *testing.T) {
 	beat := func(commit uint64) {
 		require.NoError(t, s.nodes[1].core.Step(&core.Message{
 			Kind: core.KindRaft, From: 1, To: 2, Cluster: one.Cluster,
-			Raft: &pb.Message{Type: pb.MsgHeartbeat.Enum(), From: new(uint64(one.Self)), To: new(uint64(two.Self)), Term: new(one.Term), Commit: new(commit)},
+			Raft: &pb.Message{
+				Type:   pb.MsgHeartbeat.Enum(),
+				From:   new(uint64(one.Self)),
+				To:     new(uint64(two.Self)),
+				Term:   new(one.Term),
+				Commit: new(commit),
+			},
 		}))
 	}
 	beat(two.Last)
@@ -149,15 +157,17 @@ func TestInvalidMessagesAreRejected(t *testing.T) {
 		return &core.Message{Kind: core.KindRaft, From: 1, To: 2, Cluster: one.Cluster, Raft: m}
 	}
 	for name, m := range map[string]*core.Message{
-		"nothing":          {},
-		"to another":       {Kind: core.KindHello, From: 1, To: 3, Peer: one.Self},
-		"from itself":      {Kind: core.KindHello, From: 2, To: 2, Peer: st.Self},
-		"no kind":          {Kind: 99, From: 1, To: 2, Peer: one.Self},
-		"another's name":   {Kind: core.KindJoin, From: 1, To: 2, Peer: st.Self},
-		"raft without":     {Kind: core.KindRaft, From: 1, To: 2},
-		"a proposal":       raft(&pb.Message{Type: pb.MsgProp.Enum(), Entries: []*pb.Entry{{}}}),
-		"an election":      raft(&pb.Message{Type: pb.MsgHup.Enum()}),
-		"a damaged entry":  raft(&pb.Message{Type: pb.MsgApp.Enum(), Entries: []*pb.Entry{{Data: []byte("\x01aaaaaaaabody")}}}),
+		"nothing":        {},
+		"to another":     {Kind: core.KindHello, From: 1, To: 3, Peer: one.Self},
+		"from itself":    {Kind: core.KindHello, From: 2, To: 2, Peer: st.Self},
+		"no kind":        {Kind: 99, From: 1, To: 2, Peer: one.Self},
+		"another's name": {Kind: core.KindJoin, From: 1, To: 2, Peer: st.Self},
+		"raft without":   {Kind: core.KindRaft, From: 1, To: 2},
+		"a proposal":     raft(&pb.Message{Type: pb.MsgProp.Enum(), Entries: []*pb.Entry{{}}}),
+		"an election":    raft(&pb.Message{Type: pb.MsgHup.Enum()}),
+		"a damaged entry": raft(&pb.Message{
+			Type: pb.MsgApp.Enum(), Entries: []*pb.Entry{{Data: []byte("\x01aaaaaaaabody")}},
+		}),
 		"a short envelope": raft(&pb.Message{Type: pb.MsgApp.Enum(), Entries: []*pb.Entry{{Data: []byte("abc")}}}),
 	} {
 		require.ErrorIs(t, n.core.Step(m), core.ErrMessage, name)
@@ -196,7 +206,7 @@ func TestUnsyncedNodeAfterReboot(t *testing.T) {
 	require.Equal(t, second, restart(true), "stopped cleanly, and the machine was restarted")
 }
 
-// Records in flight to followers are no lag, however many there are. Records that followers lack for longer are.
+// Records in flight to followers are no lag, however many there are. Records that followers are missing for longer are.
 func TestEntriesInFlightAreNoLag(t *testing.T) {
 	s := startThree(t)
 	s.tick(nil, 10)
@@ -231,7 +241,8 @@ func TestEntriesInFlightAreNoLag(t *testing.T) {
 	require.EqualValues(t, 302, led.log.EndOffset())
 }
 
-// A follower whose disk stalls gets only a bounded part of what the others commit: in bytes, and in entries for each message.
+// A follower whose disk stalls gets only a bounded part of what the others commit: in bytes, and in entries for each
+// message.
 func TestStalledFollowerGetsBoundedEntries(t *testing.T) {
 	s := startThree(t)
 	led, stalled := s.nodes[0], s.nodes[2]

@@ -9,8 +9,9 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// raft assumes that a leader has all committed entries. That is false if a voter's disk was rolled back, and this node may then
-// have the only copy of some. So it compares a leader's messages with its log before raft sees them: see docs/internals/bootstrap.md.
+// raft assumes that a leader has all committed entries. That is false if a voter's disk was rolled back, and this node
+// may then have the only copy of some. So it compares a leader's messages with its log before raft sees them: see
+// docs/internals/bootstrap.md.
 
 // DivergedError says that a leader's history contradicts entries that this node knows to be committed.
 type DivergedError struct {
@@ -22,7 +23,9 @@ type DivergedError struct {
 
 // Error implements error.
 func (e *DivergedError) Error() string {
-	return fmt.Sprintf("node %d leads without entries that this node knows to be committed, from global offset %d or earlier", e.Leader.Node(), e.Offset)
+	return fmt.Sprintf(
+		"node %d leads without entries that this node knows to be committed, from global offset %d or earlier",
+		e.Leader.Node(), e.Offset)
 }
 
 // Truncation describes entries that a leader has replaced, and that this node did not know to be committed.
@@ -31,26 +34,28 @@ type Truncation struct {
 	From, End uint64
 }
 
-// knownCommit is the newest entry that the node has applied, in this run or an earlier one.
+// knownCommit identifies the newest entry that the node has applied, in this run or an earlier one. It is used to
+// detect a leader that has lost committed entries, for example because its disk was rolled back.
 type knownCommit struct {
 	index, term uint64
-	// learnedIn is the node's term at that time. Leaders of earlier terms need not have the entry. The term in the state cannot
-	// replace learnedIn, because a crash may come before that term is saved.
+	// learnedIn is the node's term at that time. Leaders of earlier terms need not have the entry. The term in the
+	// state cannot replace learnedIn, because a crash may come before that term is saved.
 	learnedIn uint64
 	leader    PeerID // of term learnedIn; 0: unknown
 }
 
-// dispute is a contradiction because of which the node ignores a peer.
+// dispute records that the node ignores a leader whose log contradicts committed entries, and since when.
 type dispute struct {
 	DivergedError
 	since uint64 // tick
 }
 
-// disputeTimeouts is the number of election timeouts for which a node ignores a contradicting leader before it fails. A leader
-// that a majority ignores steps down within two, so one node with another history cannot stop all others.
+// disputeTimeouts is the number of election timeouts for which a node ignores a contradicting leader before it fails. A
+// leader that a majority ignores steps down within two, so one node with another history cannot stop all others.
 const disputeTimeouts = 3
 
-// recoverKnownCommit reads what noteCommit has saved in an earlier run.
+// recoverKnownCommit restores, at startup, which entry the node last knew to be committed. noteCommit has saved that in
+// the log's hint.
 func (c *Core) recoverKnownCommit() {
 	if h := c.log.RecoveredHint(); h[0] == c.st.cluster {
 		c.knownCommit = knownCommit{index: h[1], term: h[2], learnedIn: h[3], leader: PeerID(h[4])}
@@ -73,8 +78,10 @@ func (c *Core) noteCommit(e *pb.Entry) {
 	}
 }
 
-// addHashChain adds this log's hash chain to heartbeats, and to appends for a follower that lags, in fields that raft does not use there.
-// Terms alone do not show all differences, because a node that has forgotten its vote can elect a second leader for a term.
+// addHashChain adds the log's chain hash (a hash of all entries up to an index) to heartbeats and to appends for a
+// lagging follower, so that the follower can detect a diverged log. It uses fields that raft leaves empty in these
+// messages. Terms alone do not show all differences, because a node that has forgotten its vote can elect a second
+// leader for a term.
 func (c *Core) addHashChain(m *pb.Message) {
 	var index uint64
 	switch {
@@ -90,8 +97,8 @@ func (c *Core) addHashChain(m *pb.Message) {
 	}
 }
 
-// disputes reports whether a message must be ignored, because its sender has another history. If the sender continues to lead
-// nevertheless, the core fails with a *DivergedError.
+// disputes reports whether a raft message must be ignored, because its sender's log contradicts entries that this node
+// knows to be committed. If the sender continues to lead nevertheless, the core fails with a *DivergedError.
 func (c *Core) disputes(m *pb.Message) bool {
 	sender := PeerID(m.GetFrom())
 	fromLeader := m.GetType() == pb.MsgApp || m.GetType() == pb.MsgSnap || m.GetType() == pb.MsgHeartbeat
@@ -114,14 +121,15 @@ func (c *Core) disputes(m *pb.Message) bool {
 	}
 	before, err := c.log.PositionAfter(index - 1)
 	if err != nil {
-		before = c.log.FirstPosition()
+		before = c.log.CleanedEnd()
 	}
 	c.dispute = &dispute{DivergedError{Cluster: c.st.cluster, Leader: sender, Offset: before.Offset}, c.ticks}
 	c.out.Diverged = &c.dispute.DivergedError
 	return true
 }
 
-// contradictedIndex returns the index of an entry that a leader must have, but does not have according to its message; or 0.
+// contradictedIndex compares a leader's message with this node's log. It returns the index of a committed entry that
+// the leader evidently does not have, or 0 if the message shows no conflict.
 func (c *Core) contradictedIndex(m *pb.Message) uint64 {
 	sameTerm := m.GetTerm() == c.knownCommit.learnedIn && c.knownCommit.leader != 0
 	sameLeader := PeerID(m.GetFrom()) == c.knownCommit.leader
@@ -134,7 +142,7 @@ func (c *Core) contradictedIndex(m *pb.Message) uint64 {
 		return 0 // the log has nothing to compare
 	}
 	if sameTerm && !sameLeader {
-		return committed.Index
+		return committed.Index // two leaders in one term cannot belong to the same history
 	}
 	theirs := storage.Position{Index: m.GetIndex(), Term: m.GetLogTerm(), ChainHash: m.GetVote()}
 	if m.GetType() == pb.MsgSnap {
@@ -171,7 +179,8 @@ func (c *Core) hasOtherBody(e *pb.Entry) bool {
 	return err == nil && theirs.Checksum != own[0].Checksum && verify(e) == nil
 }
 
-// lastCommitted returns the position after the last entry of the log that was committed in term knownCommit.learnedIn or earlier.
+// lastCommitted returns the position after the newest entry in this node's log that every leader from term
+// knownCommit.learnedIn on must also have, because the entry was committed by then.
 func (c *Core) lastCommitted() (storage.Position, error) {
 	if p, err := c.log.PositionAfter(c.knownCommit.index); err == nil && p.Term == c.knownCommit.term {
 		return p, nil
@@ -180,7 +189,8 @@ func (c *Core) lastCommitted() (storage.Position, error) {
 	return c.log.PositionAfter(min(c.knownCommit.index, c.visible))
 }
 
-// contradicts reports whether a log with the position theirs, whose Chain is 0 if unknown, has another history than this one.
+// contradicts reports whether a leader's log that contains the position theirs has diverged from this node's log, which
+// is committed up to the position committed. theirs.ChainHash is 0 if unknown.
 func (c *Core) contradicts(theirs, committed storage.Position) bool {
 	own, err := c.log.PositionAfter(theirs.Index)
 	switch {

@@ -72,7 +72,7 @@ func (r rollback) run(t *testing.T) (*cluster, storage.Position) {
 	if r.cleans {
 		s.tick(nil, 100)
 		require.NoError(t, two.log.TruncatePrefix(two.log.LastPosition().Index+1))
-		require.Greater(t, two.log.FirstPosition().Index, end.Index)
+		require.Greater(t, two.log.CleanedEnd().Index, end.Index)
 	}
 	return s, end
 }

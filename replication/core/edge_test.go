@@ -117,18 +117,31 @@ func TestPendingResetShowsNoEntries(t *testing.T) {
 		env[5+i] = byte(sum >> (8 * i))
 	}
 	data := append(env, body...)
-	cc := &pb.ConfChangeV2{Changes: []*pb.ConfChangeSingle{{Type: pb.ConfChangeAddLearnerNode.Enum(), NodeId: new(uint64(4)<<48 | 7)}}}
+	cc := &pb.ConfChangeV2{Changes: []*pb.ConfChangeSingle{{
+		Type: pb.ConfChangeAddLearnerNode.Enum(), NodeId: new(uint64(4)<<48 | 7),
+	}}}
 	ccb, err := proto.Marshal(cc)
 	require.NoError(t, err)
 	step := func(m *pb.Message) {
 		m.From, m.To = new(uint64(one.Self)), new(uint64(st.Self))
-		require.NoError(t, n.core.Step(&core.Message{Kind: core.KindRaft, From: 1, To: 2, Cluster: one.Cluster, Raft: m}))
+		require.NoError(t, n.core.Step(&core.Message{
+			Kind: core.KindRaft, From: 1, To: 2, Cluster: one.Cluster, Raft: m,
+		}))
 	}
 	ents2 := []*pb.Entry{{Index: new(last + 1), Term: new(term), Type: pb.EntryConfChangeV2.Enum(), Data: ccb}}
 	for i := range uint64(3) {
-		ents2 = append(ents2, &pb.Entry{Index: new(last + 2 + i), Term: new(term), Type: pb.EntryNormal.Enum(), Data: data})
+		ents2 = append(ents2, &pb.Entry{
+			Index: new(last + 2 + i), Term: new(term), Type: pb.EntryNormal.Enum(), Data: data,
+		})
 	}
-	step(&pb.Message{Type: pb.MsgApp.Enum(), Term: new(term), Index: new(last), LogTerm: new(term), Commit: new(last + 1), Entries: ents2})
+	step(&pb.Message{
+		Type:    pb.MsgApp.Enum(),
+		Term:    new(term),
+		Index:   new(last),
+		LogTerm: new(term),
+		Commit:  new(last + 1),
+		Entries: ents2,
+	})
 	// entries durable
 	out := n.core.Ready()
 	for _, w := range out.Writes {
@@ -140,8 +153,12 @@ func TestPendingResetShowsNoEntries(t *testing.T) {
 	pending := out.Writes
 	// a leader of the next term whose log begins at last+20
 	step(&pb.Message{Type: pb.MsgSnap.Enum(), Term: new(term + 1), Snapshot: &pb.Snapshot{
-		Data:     []byte{1, 100, 0, 0, 0, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8, 100, 40: 0},
-		Metadata: &pb.SnapshotMetadata{Index: new(last + 20), Term: new(term + 1), ConfState: &pb.ConfState{Voters: []uint64{uint64(one.Self), uint64(st.Self)}}},
+		Data: []byte{1, 100, 0, 0, 0, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8, 100, 40: 0},
+		Metadata: &pb.SnapshotMetadata{
+			Index:     new(last + 20),
+			Term:      new(term + 1),
+			ConfState: &pb.ConfState{Voters: []uint64{uint64(one.Self), uint64(st.Self)}},
+		},
 	}})
 	out = n.core.Ready()
 	reset := out.Writes
@@ -188,7 +205,7 @@ func TestOnlyVoterKeepsItsLogAfterReboot(t *testing.T) {
 	require.Equal(t, core.RoleLeader, n.core.Status().Role)
 }
 
-// A late welcome from a cluster whose founder was wiped does not keep a node from joining the new cluster.
+// A late welcome from a cluster whose first node was wiped does not keep a node from joining the new cluster.
 func TestLateWelcome(t *testing.T) {
 	s := &cluster{t: t, quorum: 2, cut: map[[2]core.NodeID]bool{}, names: map[core.PeerID]string{}}
 	for id := range 3 {
@@ -256,7 +273,9 @@ func TestFollowerWritesSecondChangeAfterCommitOfFirst(t *testing.T) {
 	n := s.nodes[1]
 	one, st := s.nodes[0].core.Status(), n.core.Status()
 	change := func(i uint64) *pb.Entry {
-		data, err := proto.Marshal(&pb.ConfChangeV2{Changes: []*pb.ConfChangeSingle{{Type: pb.ConfChangeAddLearnerNode.Enum(), NodeId: new(uint64(4)<<48 | i)}}})
+		data, err := proto.Marshal(&pb.ConfChangeV2{Changes: []*pb.ConfChangeSingle{{
+			Type: pb.ConfChangeAddLearnerNode.Enum(), NodeId: new(uint64(4)<<48 | i),
+		}}})
 		require.NoError(t, err)
 		return &pb.Entry{Index: new(st.Last + i), Term: new(one.Term), Type: pb.EntryConfChangeV2.Enum(), Data: data}
 	}

@@ -9,10 +9,10 @@ import (
 	"github.com/zue-log/zue/replication/planted"
 )
 
-// raft assumes that an election takes much less than an election timeout. With syncs and round trips of 200 ms, it takes longer,
-// because the candidate and then the voters each need two syncs to save a vote. The rules in this file keep a node from
-// interrupting an election that is making progress. They only delay campaigns, so raft's safety does not depend on them.
-// docs/internals/timers.md has the durations.
+// raft assumes that an election takes much less than an election timeout. With syncs and round trips of 200 ms, it
+// takes longer, because the candidate and then the voters each need two syncs to save a vote. The rules in this file
+// keep a node from interrupting an election that is making progress. They only delay campaigns, so raft's safety does
+// not depend on them. docs/internals/timers.md has the durations.
 
 // maxElectionBackoff is the largest factor by which failed elections prolong the election timeout.
 const maxElectionBackoff = 4
@@ -21,7 +21,7 @@ const maxElectionBackoff = 4
 type election struct {
 	lastLedTerm uint64 // the last term in which this node knew a leader, or the term in which it started
 	yieldedTerm uint64 // the last term for which this node has granted a pre-vote
-	yieldUntil  uint64 // tick
+	yieldUntil  uint64 // tick until which it waits for that candidate instead of campaigning
 }
 
 // tickRaft advances raft's clock, unless an election needs more time.
@@ -39,8 +39,9 @@ func (c *Core) tickRaft() {
 	}
 }
 
-// opensFirstElection reports whether this is the preferred node of a new cluster, and has not won a pre-vote yet. It asks at each
-// tick, because the other nodes can respond only when they have become members, and it must be quicker than their timeouts.
+// opensFirstElection reports whether this node should campaign now, because it is the configured first leader of a new
+// cluster and has not won a pre-vote yet. It campaigns at each tick, because the other nodes can respond only after
+// their bootstrap, and it must be quicker than their election timeouts.
 func (c *Core) opensFirstElection() bool {
 	first := origin(c.st.cluster)
 	isNew := c.st.phase == phaseActive && c.tail.last.Index == first.Index && c.rn.BasicStatus().GetTerm() == first.Term
@@ -50,13 +51,13 @@ func (c *Core) opensFirstElection() bool {
 	return isNew && c.cfg.Self == c.cfg.Preferred
 }
 
-// awaitsElection reports whether this tick does not count towards the election timeout.
+// awaitsElection reports whether raft's election timer must skip this tick, to give an election in progress more time.
 func (c *Core) awaitsElection() bool {
 	if c.role == raft.StateLeader {
 		return false
 	}
 	if c.term < c.election.yieldedTerm && c.ticks < c.election.yieldUntil {
-		return true
+		return true // the candidate that got this node's pre-vote may still be saving its own vote
 	}
 	if c.leader != 0 {
 		return false
@@ -70,9 +71,9 @@ func (c *Core) awaitsElection() bool {
 	return elections > 1 && c.ticks%min(elections, maxElectionBackoff) != 0
 }
 
-// yieldToCandidate delays this node's own campaign if the outgoing message m grants a pre-vote. The candidate must save its
-// vote before it asks again, and a second candidate in that time would split the votes. A node yields only once for each term,
-// so that a candidate that cannot receive messages does not prevent all elections.
+// yieldToCandidate delays this node's own campaign if the outgoing message m grants a pre-vote. The candidate must save
+// its vote before it asks again, and a second candidate in that time would split the votes. A node yields only once for
+// each term, so that a candidate that cannot receive messages does not prevent all elections.
 func (c *Core) yieldToCandidate(m *pb.Message) {
 	grants := m.GetType() == pb.MsgPreVoteResp && !m.GetReject()
 	if grants && m.GetTerm() > c.election.yieldedTerm {

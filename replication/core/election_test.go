@@ -13,8 +13,8 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// tickSlowly advances all clocks by n ticks, during which the disks finish their writes only at every period-th tick. Messages
-// take one tick. If each is not nil, it is called after each tick.
+// tickSlowly advances all clocks by n ticks, during which the disks finish their writes only at every period-th tick.
+// Messages take one tick. If each is not nil, it is called after each tick.
 func (s *cluster) tickSlowly(n, period int, each func()) {
 	var inFlight []*core.Message
 	s.intercept = func(m *core.Message) bool {

@@ -14,7 +14,8 @@ import (
 // ErrEntry is wrapped by errors for invalid entries, from raft or from the log.
 var ErrEntry = errors.New("invalid entry")
 
-// Kinds of control entries: the first byte of their bodies. FORMAT.md lists them, and those of package catalog.
+// Types of control entries, which hold metadata instead of records. The type is the first byte of the entry's body.
+// FORMAT.md also lists the types that package catalog defines.
 const (
 	controlNoop   = 0x01 // a leader's first entry
 	controlConf   = 0x02 // followed by a raftpb.ConfChange
@@ -27,11 +28,12 @@ const (
 //
 //	0  kind of the log entry
 //	1  CRC-32C of the body
-//	5  CRC-32C of the body as first appended; equal to the one at byte 1, because Zue does not compact entries yet
+//	5  CRC-32C of the body as first appended; equal to the one at byte 1, because raft never sends cleaned entries
 //	9  body
 const EnvelopeBytes = 9
 
-// appendEnveloped appends the data of a raft entry.
+// appendEnveloped appends the data of a raft entry to dst: a header with the kind and two checksums, and then body.
+// born is the checksum that the body had when it was first appended, before any cleaning.
 func appendEnveloped(dst []byte, kind storage.Kind, checksum, born uint32, body []byte) []byte {
 	dst = append(dst, byte(kind))
 	dst = binary.LittleEndian.AppendUint32(dst, checksum)
@@ -53,16 +55,18 @@ func toStored(e *pb.Entry) (storage.Entry, error) {
 		return control(controlConfV2), nil
 	case len(data) == 0:
 		return control(controlNoop), nil
-	case len(data) < EnvelopeBytes || storage.Kind(data[0]) != storage.KindControl && storage.Kind(data[0]) != storage.KindBatches:
-		return storage.Entry{}, fmt.Errorf("entry %d of term %d, of %d bytes: %w", e.GetIndex(), e.GetTerm(), len(data), ErrEntry)
+	case len(data) < EnvelopeBytes,
+		storage.Kind(data[0]) != storage.KindControl && storage.Kind(data[0]) != storage.KindBatches:
+		return storage.Entry{}, fmt.Errorf("entry %d of term %d, of %d bytes: %w",
+			e.GetIndex(), e.GetTerm(), len(data), ErrEntry)
 	}
 	s := unenvelope(data)
 	s.Index, s.Term = e.GetIndex(), e.GetTerm()
 	return s, nil
 }
 
-// unenvelope returns the log entry in data that has an envelope. The caller sets its index and term. The body is a
-// slice of data.
+// unenvelope splits the data of a raft entry into the kind, checksums and body of a log entry. The caller sets the
+// index and term. The body is a slice of data.
 func unenvelope(data []byte) storage.Entry {
 	return storage.Entry{
 		Kind: storage.Kind(data[0]), Body: data[EnvelopeBytes:],
@@ -70,7 +74,7 @@ func unenvelope(data []byte) storage.Entry {
 	}
 }
 
-// controlIn returns the body of the control entry in the envelope of an entry of raft, or nil.
+// controlIn returns the body of a raft entry if it is one of Zue's control (metadata) entries, and otherwise nil.
 func controlIn(e *pb.Entry) []byte {
 	data := e.GetData()
 	if e.GetType() != pb.EntryNormal || len(data) <= EnvelopeBytes || storage.Kind(data[0]) != storage.KindControl {

@@ -11,8 +11,8 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// stalledUpload is a cluster with a continuous backup whose upload has stopped. Nodes 1 and 2 have cleaned exactly the uploaded entries.
-// Node 3 has these entries and later ones in a single sealed segment.
+// stalledUpload is a cluster with a continuous backup whose upload has stopped. Nodes 1 and 2 have cleaned exactly the
+// uploaded entries. Node 3 has these entries and later ones in a single sealed segment.
 type stalledUpload struct {
 	*history
 	uploaded uint64 // index of the last entry in the bucket
@@ -42,19 +42,19 @@ func stallUpload(t *testing.T, static bool) *stalledUpload {
 	h.fill(100)
 	for _, n := range h.others {
 		n.rewrite(h.limits().Clean)
-		require.Equal(t, h.uploaded, n.log.FirstPosition().Index)
+		require.Equal(t, h.uploaded, n.log.CleanedEnd().Index)
 	}
 	return h
 }
 
-// A repair that replaces a segment leaves a cleaned one, from which no entries can be uploaded. So it must wait for the upload, even on
-// a follower, which may become the next leader. (Found by the simulator, seed 1231501746.)
+// A repair that replaces a segment leaves a cleaned one, from which no entries can be uploaded. So it must wait for the
+// upload, even on a follower, which may become the next leader. (Found by the simulator, seed 1231501746.)
 func TestRepairWaitsForUpload(t *testing.T) {
 	h := startStalledUpload(t)
 	h.away.corrupt(h.uploaded-1, false)
 	h.scrub(h.away)
 	h.tick(nil, 200)
-	require.LessOrEqual(t, h.away.log.FirstPosition().Index, h.uploaded, "entries were cleaned before their upload")
+	require.LessOrEqual(t, h.away.log.CleanedEnd().Index, h.uploaded, "entries were cleaned before their upload")
 
 	h.uploaded = math.MaxUint64
 	h.tick(nil, 20)
@@ -96,13 +96,14 @@ func TestLeaderStepsDownWhileRepairWaitsForUpload(t *testing.T) {
 	require.Empty(t, h.away.damage())
 }
 
-// A static leader cannot step down. If it waited for an upload that its own damage blocks, nothing would be backed up for hours.
+// A static leader cannot step down. If it waited for an upload that its own damage blocks, nothing would be backed up
+// for hours.
 func TestStaticLeaderWaitsOnlyIfItCanUpload(t *testing.T) {
 	h := stallUpload(t, true)
 	h.led.corrupt(h.uploaded, false)
 	h.scrub(h.led)
 	h.tick(nil, 200)
-	require.LessOrEqual(t, h.led.log.FirstPosition().Index, h.uploaded, "entries were cleaned before their upload")
+	require.LessOrEqual(t, h.led.log.CleanedEnd().Index, h.uploaded, "entries were cleaned before their upload")
 
 	h.led.corrupt(h.uploaded+1, false)
 	h.scrub(h.led)
@@ -111,7 +112,8 @@ func TestStaticLeaderWaitsOnlyIfItCanUpload(t *testing.T) {
 	require.Equal(t, h.others[0].records(), h.led.records())
 }
 
-// An upload starts from the hash chain in the header of the last uploaded entry, so damage to this header blocks it as well.
+// An upload starts from the hash chain in the header of the last uploaded entry, so damage to this header blocks it as
+// well.
 func TestStaticLeaderRepairsHeaderOfLastUploadedEntry(t *testing.T) {
 	h := stallUpload(t, true)
 	h.led.corrupt(h.uploaded, true)
@@ -124,7 +126,8 @@ func TestStaticLeaderRepairsHeaderOfLastUploadedEntry(t *testing.T) {
 	require.Equal(t, h.others[0].records(), h.led.records())
 }
 
-// The limit for cleaning is a part of the clock entries, which a leader normally appends only if a majority knows the time.
+// The limit for cleaning is a part of the clock entries, which a leader normally appends only if a majority knows the
+// time.
 func TestRepairDoesNotWaitForClocks(t *testing.T) {
 	h := startStalledUpload(t)
 	setClocks := func(wrong time.Duration) {
@@ -168,7 +171,7 @@ func TestRepairUnderLeaderWithoutBucket(t *testing.T) {
 	h.tick(nil, 100)
 	for _, n := range h.others {
 		n.rewrite(h.limits().Clean)
-		require.Equal(t, index, n.log.FirstPosition().Index)
+		require.Equal(t, index, n.log.CleanedEnd().Index)
 	}
 	h.away.corrupt(index, false)
 	for range 3 {

@@ -12,13 +12,15 @@ type NodeID uint16
 // MaxNodeID is the largest number of a node.
 const MaxNodeID = 0xFFFE
 
-// PeerID identifies one incarnation of a node; it is the node's id in raft. A node that may have lost acknowledged
-// entries takes a new incarnation, so that leaders no longer count the entries that the old one had
-// reported as durable. 0 means no node.
+// PeerID is a node's id in raft. It combines the node's number with a random incarnation, which is similar to a
+// directory id in KRaft. A node that may have lost acknowledged entries takes a new incarnation, so that leaders no
+// longer count the entries that it had reported as durable. 0 means no node.
 type PeerID uint64
 
+// incarnationBits is the number of random low bits in a PeerID. The remaining high bits are the node's number.
 const incarnationBits = 48
 
+// newPeerID builds a raft id from a node's number and the low bits of a random number.
 func newPeerID(node NodeID, incarnation uint64) PeerID {
 	if planted.Bug("old incarnation") {
 		incarnation = 1

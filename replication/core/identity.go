@@ -13,8 +13,8 @@ type Identity struct {
 	// Peer is the node's incarnation, and Cluster the id of its cluster. Both are 0 if the log is new.
 	Peer    PeerID
 	Cluster uint64
-	// Member reports whether the node is or was a member, or is joining. A node that has only promised to found a
-	// cluster is no member.
+	// Member reports whether the node is or was a member, or is joining. It is false if the node has begun to bootstrap
+	// a cluster, but has not finished.
 	Member bool
 	// Alone reports whether the node is the only voter, so that its log is the only copy.
 	Alone bool
@@ -37,29 +37,37 @@ func ReadIdentity(state []byte) (Identity, error) {
 	}, nil
 }
 
-// MemberOf returns the identity of a member of which only the cluster and the number are known, for [Identity.Rejoin].
+// MemberOf returns the identity of a member of which only the cluster id and the node number are known. That is enough
+// to call [Identity.Rejoin].
 func MemberOf(cluster uint64, node NodeID) Identity {
 	return Identity{Peer: newPeerID(node, 0), Cluster: cluster, Member: true}
 }
 
-// ListIndex returns the index of the entry from which Nodes comes, as in [Status].
+// ListIndex returns the index of the log entry that last changed id.Nodes, or 0 if the list of nodes has never changed.
 func (id Identity) ListIndex() uint64 { return id.list.index }
 
 // Rejoin returns the state for the new, empty log of a node that has lost its log; id is the identity of the lost log.
 // Pass the state to storage.Log.SetState. The node then joins the same cluster again, in a new incarnation. Rejoin
-// draws it from rng. Without this state, nodes that have all lost their logs would found a new cluster, and the loss
+// draws it from rng. Without this state, nodes that have all lost their logs would form a new cluster, and the loss
 // would go unnoticed.
 func (id Identity) Rejoin(rng *rand.Rand) []byte {
-	st := state{level: catalog.FirstLevel, phase: phaseJoining, cluster: id.Cluster, self: newPeerID(id.Peer.Node(), rng.Uint64()), list: id.list}
+	st := state{
+		level:   catalog.FirstLevel,
+		phase:   phaseJoining,
+		cluster: id.Cluster,
+		self:    newPeerID(id.Peer.Node(), rng.Uint64()),
+		list:    id.list,
+	}
 	return st.encode()
 }
 
 // ErrBackup says that a log is a backup, which no node may open. It wraps [ErrState].
-var ErrBackup = fmt.Errorf("%w: it is a backup: run \"zue-server restore <backup> <data_dir>\", and start the server with the new directory", ErrState)
+var ErrBackup = fmt.Errorf("%w: it is a backup: run \"zue-server restore <backup> <data_dir>\", "+
+	"and start the server with the new directory", ErrState)
 
-// BackupState returns the state for a backup of a log, made from that of the log: see storage.State. The storage state of
-// the backup must be Shared, so that the storage library does not append to it either. The errors wrap [ErrState]: the
-// node has no complete log yet, or the log is a backup itself.
+// BackupState converts a node's saved state (storage.State.Data) into the state for a backup of its log, on which no
+// node will start. The caller must also set storage.State.Shared, so that the storage library does not append to the
+// backup either. The error wraps [ErrState] if the node has no complete log yet, or if the log is itself a backup.
 func BackupState(data []byte) ([]byte, error) {
 	st, err := decodeState(data)
 	if err != nil {
@@ -68,6 +76,12 @@ func BackupState(data []byte) ([]byte, error) {
 	if st.phase < phaseActive || st.target.Index > 0 {
 		return nil, fmt.Errorf("%w: the node is still copying the log; make the backup from another node", ErrState)
 	}
-	backup := state{level: st.level, phase: phaseBackup, cluster: st.cluster, self: st.self, watermarks: st.watermarks.ForBackup()}
+	backup := state{
+		level:      st.level,
+		phase:      phaseBackup,
+		cluster:    st.cluster,
+		self:       st.self,
+		watermarks: st.watermarks.ForBackup(),
+	}
 	return backup.encode(), nil
 }

@@ -35,7 +35,8 @@ func TestIdentity(t *testing.T) {
 	s.settle()
 	n.crash()
 	n.disk = vfs.NewMem()
-	log, err := storage.Open("log", storage.Options{FS: n.disk, ManualCommit: true, SegmentBytes: storage.MinSegmentBytes})
+	log, err := storage.Open("log",
+		storage.Options{FS: n.disk, ManualCommit: true, SegmentBytes: storage.MinSegmentBytes})
 	require.NoError(t, err)
 	require.NoError(t, log.SetState(storage.State{Data: id.Rejoin(rand.New(rand.NewPCG(1, 1)))}))
 	require.NoError(t, log.Close())
@@ -75,10 +76,20 @@ func TestBackupState(t *testing.T) {
 	require.ErrorIs(t, err, core.ErrState, "the log was never used by a node")
 
 	// A node does not open a backup.
-	log, err := storage.Open("backup", storage.Options{FS: vfs.NewMem(), ManualCommit: true, SegmentBytes: storage.MinSegmentBytes})
+	log, err := storage.Open("backup",
+		storage.Options{FS: vfs.NewMem(), ManualCommit: true, SegmentBytes: storage.MinSegmentBytes})
 	require.NoError(t, err)
 	defer log.Close()
 	require.NoError(t, log.SetState(storage.State{Data: backup, Shared: true}))
-	_, err = core.New(core.Config{Self: 2, Preferred: 1, Nodes: []core.Node{{ID: 1}, {ID: 2}, {ID: 3}}, Log: log, ElectionTicks: 10, ReportTicks: 1, TimeoutTicks: 100, Rand: rand.New(rand.NewPCG(1, 1))})
+	_, err = core.New(core.Config{
+		Self:          2,
+		Preferred:     1,
+		Nodes:         []core.Node{{ID: 1}, {ID: 2}, {ID: 3}},
+		Log:           log,
+		ElectionTicks: 10,
+		ReportTicks:   1,
+		TimeoutTicks:  100,
+		Rand:          rand.New(rand.NewPCG(1, 1)),
+	})
 	require.ErrorIs(t, err, core.ErrBackup)
 }

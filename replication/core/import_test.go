@@ -33,7 +33,9 @@ func TestImport(t *testing.T) {
 	require.ErrorIs(t, led.do(imported(0, 5)).Err, storage.ErrNotAtEnd)
 
 	first, second, late := imported(1e12+1, 2e12), imported(2e12+1, 3e12), imported(3e12+1, 3e12+1)
-	for _, a := range []*core.Append{first, second, core.NewChanges(catalog.Change{Op: catalog.Alter, Name: "a", Import: true})} {
+	for _, a := range []*core.Append{
+		first, second, core.NewChanges(catalog.Change{Op: catalog.Alter, Name: "a", Import: true}),
+	} {
 		led.core.Append(a)
 	}
 	require.ErrorIs(t, led.do(late).Err, catalog.ErrChanging)
@@ -56,8 +58,10 @@ func TestInvalidImports(t *testing.T) {
 		"unconditional": func(a *core.Append) { a.Batches[0].Conditional = false },
 		"too far":       func(a *core.Append) { a.Batches[0].EndOffset = catalog.MaxImportOffset },
 		"overflow":      func(a *core.Append) { a.Batches[0].EndOffset, a.Batches[0].Gap = 1<<63, 1<<63 },
-		"producer":      func(a *core.Append) { require.NoError(t, batch.SetProducer(a.Data[core.Headroom(1):], 7, 0, 0)) },
-		"control":       func(a *core.Append) { batch.MarkControl(a.Data[core.Headroom(1):]) },
+		"producer": func(a *core.Append) {
+			require.NoError(t, batch.SetProducer(a.Data[core.Headroom(1):], 7, 0, 0))
+		},
+		"control": func(a *core.Append) { batch.MarkControl(a.Data[core.Headroom(1):]) },
 	} {
 		a := imported(0, 5)
 		spoil(a)

@@ -9,16 +9,20 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 )
 
-// The catalog has the cluster's format level. The state has the highest level that this node's files may have, and gets it
-// before the log does. docs/explanations/format-levels.md has the design.
+// The format level is the version of the formats that the cluster writes, like Kafka's metadata.version. The catalog
+// has the cluster's level. The state file has the highest level that this node's files may contain, so it is saved
+// before an entry with a higher level is written. docs/internals/format-levels.md has the design.
 
-// ErrRaiseRefused is wrapped by the error of a request from [NewLevel] that the leader refuses. Nothing was appended.
+// ErrRaiseRefused reports that the leader has refused to raise the format level, for example because a node is too old
+// for it. Nothing was appended.
 var ErrRaiseRefused = errors.New("the format level was not changed")
 
-// NewLevel returns a request to raise the cluster's format level. It succeeds without an entry if the cluster has this level.
+// NewLevel returns a request to raise the cluster's format level, which is like Kafka's metadata.version. If the
+// cluster already has this level, the request succeeds without an entry.
 func NewLevel(l catalog.Level) *Append { return &Append{kind: appendLevel, level: l} }
 
-// encodeLevel returns the data of an entry that raises the level. It returns nil if the append is complete, or must wait.
+// encodeLevel returns the data of the entry that raises the cluster's format level. It returns nil if the request is
+// refused or unnecessary, or must wait until the new level is in the state file.
 func (c *Core) encodeLevel(a *Append) []byte {
 	if a.level == c.catalog.Reader().Level() {
 		c.appends.complete(a, nil)
@@ -37,10 +41,11 @@ func (c *Core) encodeLevel(a *Append) []byte {
 		c.appends.changes = append(c.appends.changes, a)
 		return nil
 	}
-	return control(catalog.EncodeLevel(a.level))
+	return controlData(catalog.EncodeLevel(a.level))
 }
 
-// checkRaise returns an error unless l is higher than the cluster's level, and all members know it.
+// checkRaise returns an error if the cluster cannot move to format level l, because l is lower than the current level,
+// or because a member has not recently reported that it supports l.
 func (c *Core) checkRaise(l catalog.Level) error {
 	if now := c.catalog.Reader().Level(); l < now {
 		return fmt.Errorf("the cluster has level %d, and the level never falls", now)
@@ -51,7 +56,8 @@ func (c *Core) checkRaise(l catalog.Level) error {
 			known = c.membership.peer(p).report.MaxLevel
 		}
 		if known == 0 || !c.heardRecently(p) {
-			return fmt.Errorf("node %d has not reported its highest level recently: start or remove it, and try again", p.Node())
+			return fmt.Errorf("node %d has not reported its highest level recently: start or remove it, and try again",
+				p.Node())
 		}
 		if known < l {
 			return fmt.Errorf("node %d knows only levels up to %d: upgrade it first", p.Node(), known)
@@ -60,13 +66,13 @@ func (c *Core) checkRaise(l catalog.Level) error {
 	return nil
 }
 
-// knowsLevel reports whether another member can read all entries of this leader.
+// knowsLevel reports whether member p supports this leader's format level, and so can read all its entries.
 func (c *Core) knowsLevel(p PeerID) bool {
 	return max(c.membership.peer(p).report.MaxLevel, catalog.FirstLevel) >= c.st.level
 }
 
-// beforeLevel returns the write to which an entry must be added; w is the current write. If the entry has a higher level than
-// the state, the state is saved first.
+// beforeLevel makes sure that the state file records a higher format level before an entry with that level is written.
+// It returns the write to which e must be added: normally the current write w, or else a new one that follows the save.
 func (c *Core) beforeLevel(w *Write, e *pb.Entry) (*Write, error) {
 	l := catalog.LevelIn(controlIn(e))
 	if l <= c.st.level {

@@ -119,7 +119,7 @@ func TestLevelSurvivesCleaningAndCopies(t *testing.T) {
 	h := startHistory(t, compacted...)
 	a := h.led.do(core.NewLevel(2))
 	require.NoError(t, a.Err)
-	h.until(func() bool { return h.led.log.FirstPosition().Index > a.Index }, func() { h.cleanAll(h.nodes) })
+	h.until(func() bool { return h.led.log.CleanedEnd().Index > a.Index }, func() { h.cleanAll(h.nodes) })
 
 	h.away.crash()
 	h.away.disk = vfs.NewMem()
@@ -161,9 +161,15 @@ func TestLevelKeepsOldLearnersFromVoting(t *testing.T) {
 // A node stops before it writes anything that it cannot read.
 func TestLevelUnknown(t *testing.T) {
 	for name, change := range map[string]func(*pb.Message){
-		"format level 3, but this program knows only levels up to 2": func(m *pb.Message) { m.Entries[0].Data[core.EnvelopeBytes+1] = 3 },
-		"control entry of unknown type 0x7f":                         func(m *pb.Message) { m.Entries[0].Data[core.EnvelopeBytes] = 0x7f },
-		"control entry of unknown type 0x05":                         func(m *pb.Message) { m.Entries[0].Data[core.EnvelopeBytes] = 0x05 },
+		"format level 3, but this program knows only levels up to 2": func(m *pb.Message) {
+			m.Entries[0].Data[core.EnvelopeBytes+1] = 3
+		},
+		"control entry of unknown type 0x7f": func(m *pb.Message) {
+			m.Entries[0].Data[core.EnvelopeBytes] = 0x7f
+		},
+		"control entry of unknown type 0x05": func(m *pb.Message) {
+			m.Entries[0].Data[core.EnvelopeBytes] = 0x05
+		},
 		"the leader's log has format level 3": func(m *pb.Message) {
 			m.Type, m.Entries, m.Snapshot = pb.MsgSnap.Enum(), nil, &pb.Snapshot{Data: []byte{3}}
 		},

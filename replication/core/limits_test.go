@@ -32,7 +32,7 @@ func (n *testNode) hideCommit(m *core.Message) {
 	}
 }
 
-// A node that copies does not vote. So its source must answer without a leader, also after a restart.
+// A node that copies does not vote. So its source must respond without a leader, also after a restart.
 func TestCopyWithoutLeader(t *testing.T) {
 	h := startKeyed(t)
 	h.leaveBehind(func() { h.cleanAll(h.others) })
@@ -44,7 +44,8 @@ func TestCopyWithoutLeader(t *testing.T) {
 	h.requireFailover()
 }
 
-// A node has begun to copy from the leader. The only other source never learns that the leader's newest mark is committed.
+// A node has begun to copy from the leader. The only other source never learns that the leader's newest mark is
+// committed.
 func TestCopyFromEarlierLimits(t *testing.T) {
 	h := startKeyed(t)
 	n := h.others[1]
@@ -60,14 +61,15 @@ func TestCopyFromEarlierLimits(t *testing.T) {
 		}
 		return m.Kind == core.KindStored && (m.From == n.id || responses > 1)
 	}
-	h.until(func() bool { return h.limits().LastRaise > n.core.Catalog().Watermarks().LastRaise }, func() { h.cleanAll(h.others) })
+	h.until(func() bool { return h.limits().LastRaise > n.core.Catalog().Watermarks().LastRaise },
+		func() { h.cleanAll(h.others) })
 	clear(h.cut)
 	h.tick(nil, 40)
 	require.Greater(t, responses, 1)
 	h.requireFailover()
 }
 
-// requireNoReturn damages the tombstone of the node that was away, and lets only the other follower answer it.
+// requireNoReturn damages the tombstone of the node that was away, and lets only the other follower respond to it.
 func (h *forgetful) requireNoReturn(drop func(*core.Message) bool) {
 	h.t.Helper()
 	h.away.rewrite(h.away.core.Catalog().Watermarks().Clean)
@@ -81,16 +83,18 @@ func (h *forgetful) requireNoReturn(drop func(*core.Message) bool) {
 	h.tick(nil, 200)
 	require.Empty(h.t, h.away.damage())
 	records := h.away.records()
-	require.False(h.t, slices.Contains(records, "gone:3") && !slices.Contains(records, "gone:0"), "the deleted key is back")
+	require.False(h.t, slices.Contains(records, "gone:3") && !slices.Contains(records, "gone:0"),
+		"the deleted key is back")
 }
 
 // A node remembers the limits of its source when it restarts after a copy.
-func TestNoAnswerAfterCopyAndRestart(t *testing.T) {
+func TestNoResponseAfterCopyAndRestart(t *testing.T) {
 	h := startForgetful(t)
 	n := h.others[1]
 	drop := func(m *core.Message) bool { // n gets a checkpoint, but not the newest marks
 		if m.Kind == core.KindRaft && m.To == n.id {
-			m.Raft.Entries = slices.DeleteFunc(slices.Clone(m.Raft.Entries), func(e *pb.Entry) bool { return e.GetIndex() > h.before })
+			m.Raft.Entries = slices.DeleteFunc(slices.Clone(m.Raft.Entries),
+				func(e *pb.Entry) bool { return e.GetIndex() > h.before })
 		}
 		h.away.hideCommit(m)
 		return false
@@ -133,7 +137,8 @@ func TestTombstonesWaitForSavedLimit(t *testing.T) {
 	require.NotContains(t, n.records(), "gone:0")
 }
 
-// A single server that does not sync its log can lose a mark that its state names. It must not wait for that mark.
+// A single server that does not sync its log can lose a clock entry that its state names. It must not wait for that
+// clock entry.
 func TestCopyAfterLostMark(t *testing.T) {
 	s, n := newSolo(t)
 	n.unsynced, n.bootID, n.checkpoint = true, "one", 500
@@ -182,7 +187,7 @@ func TestBehindWhenAnotherTopicIsCompacted(t *testing.T) {
 }
 
 // It sends no old records then, either.
-func TestNoAnswerWhenAnotherTopicIsCompacted(t *testing.T) {
+func TestNoResponseWhenAnotherTopicIsCompacted(t *testing.T) {
 	h := startForgetful(t)
 	h.tick(nil, 20)
 	h.compactSecondTopic()

@@ -21,14 +21,21 @@ var placeholderData [EnvelopeBytes + storage.MaxEntryBytes]byte
 // Placeholder returns a data entry without its body, which has bodyBytes bytes. [Message.Load] reads the body from the
 // log before the entry is sent.
 func Placeholder(index, term uint64, bodyBytes int) *pb.Entry {
-	return &pb.Entry{Index: &index, Term: &term, Type: pb.EntryNormal.Enum(), Data: placeholderData[:EnvelopeBytes+bodyBytes]}
+	return &pb.Entry{
+		Index: &index,
+		Term:  &term,
+		Type:  pb.EntryNormal.Enum(),
+		Data:  placeholderData[:EnvelopeBytes+bodyBytes],
+	}
 }
 
+// isPlaceholder reports whether the entry's body has yet to be read from the log.
 func isPlaceholder(e *pb.Entry) bool {
 	return len(e.GetData()) > 0 && &e.Data[0] == &placeholderData[0]
 }
 
-// errReplaced reports that another entry has replaced an entry of a message.
+// errReplaced reports that an entry that was about to be sent is no longer in the log, because a new leader's entry has
+// taken its index.
 var errReplaced = errors.New("the entry was replaced")
 
 // entries returns the entries of the message.
@@ -44,7 +51,7 @@ func (m *Message) NeedsLoad() bool {
 	return m.topics != nil || len(m.loaded) == 0 && slices.ContainsFunc(m.entries(), isPlaceholder)
 }
 
-// Bytes returns the total length of the loaded bodies.
+// Bytes returns the total size of the entries that [Message.Load] has read from the log for this message.
 func (m *Message) Bytes() (n int) {
 	if m.Stored != nil {
 		n = len(m.Stored.Bytes)
@@ -104,7 +111,8 @@ func (m *Message) Load(log *storage.Log) (loaded *Message, release func(), err e
 	return &whole, lease.Release, err
 }
 
-// loadStored implements Load for a KindStored.
+// loadStored implements Load for the response to a state transfer request. It reads the requested entries, and leaves
+// out the batches of aborted transactions.
 func (m *Message) loadStored(log *storage.Log) (loaded *Message, release func(), err error) {
 	whole := *m
 	whole.topics = nil
@@ -118,13 +126,15 @@ func (m *Message) loadStored(log *storage.Log) (loaded *Message, release func(),
 	if err != nil {
 		return &whole, lease.Release, err // without entries: the other node asks another member
 	}
+	// Send the entries only if the watermarks in the message are still true, now that the entries have been read.
 	if whole.Source.Confirm(m.topics.Watermarks(), m.topics.Durable(), view.Decided) {
 		whole.Stored, whole.Origin = &stored, log.Origin()
 	}
 	return &whole, lease.Release, nil
 }
 
-// copySmall copies the bodies that Encode would copy, because Encode cannot report a disk error.
+// copySmall copies the short entry bodies out of the memory-mapped segment. Message.Encode would otherwise read them
+// from the mapping, and it cannot report a disk error.
 func copySmall(lease storage.Lease, stored []storage.Entry) (err error) {
 	size := 0
 	for i := range stored {

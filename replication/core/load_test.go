@@ -56,7 +56,12 @@ func entriesOf(t *testing.T, log *storage.Log, lo, hi uint64) (unread, whole []*
 // A loaded message has the same encoding as one whose entries were in memory.
 func TestLoadedMessageEqualsOriginal(t *testing.T) {
 	log := loadLog(t)
-	inMemory := &pb.Entry{Index: new(uint64(9)), Term: new(uint64(2)), Type: pb.EntryNormal.Enum(), Data: appendEnveloped(nil, storage.KindBatches, 1, 1, []byte("not stored yet"))}
+	inMemory := &pb.Entry{
+		Index: new(uint64(9)),
+		Term:  new(uint64(2)),
+		Type:  pb.EntryNormal.Enum(),
+		Data:  appendEnveloped(nil, storage.KindBatches, 1, 1, []byte("not stored yet")),
+	}
 	for lo := uint64(1); lo <= 8; lo++ {
 		unread, whole := entriesOf(t, log, lo, 9)
 		if lo == 3 {

@@ -25,18 +25,19 @@ type membership struct {
 
 // peer is what a leader knows about another node.
 type peer struct {
-	heard    uint64        // tick of its last message, plus 1; 0: none in this term
-	snapshot uint64        // tick at which the last snapshot was sent
-	report   Report        // the last one; zero if there was none in this term
-	reported time.Duration // this node's uptime when it arrived
-	// progress was seen last when a limit had to wait for the node, and moved is the tick at which it has changed.
-	progress progress
-	moved    uint64
+	heardAt    uint64        // tick of its last message, plus 1; 0: none in this term
+	snapshotAt uint64        // tick at which the last snapshot was sent
+	report     Report        // the last one; zero if there was none in this term
+	reportedAt time.Duration // this node's uptime when it arrived
+	// progress is what the node had when cleaning last had to wait for it, and progressAt is when that last changed.
+	progress   progress
+	progressAt uint64
 }
 
-// progress says which entries a node has.
+// progress says how far a follower has replicated the log. The leader watches it to detect a follower that is stuck.
 type progress struct{ match, last uint64 } // raft's Progress.Match, and the last index that it has reported
 
+// peer returns the leader's record of another node, and creates it if necessary.
 func (m *membership) peer(id PeerID) *peer {
 	p := m.peers[id]
 	if p == nil {
@@ -54,7 +55,8 @@ func (c *Core) conf() *pb.ConfState {
 	return c.raft.confAt(c.raft.applied)
 }
 
-// stepRaft checks a message of raft, and passes it on.
+// stepRaft validates a raft message from another node, and passes it to raft. It intercepts the messages which show
+// that this node has lost entries, or needs a state transfer.
 func (c *Core) stepRaft(m *pb.Message) error {
 	if m.GetTo() != uint64(c.st.self) {
 		return nil // for an earlier incarnation
@@ -63,10 +65,10 @@ func (c *Core) stepRaft(m *pb.Message) error {
 	case pb.MsgApp, pb.MsgSnap, pb.MsgHeartbeat:
 		c.leaderHeard = c.ticks
 		if c.copier != nil && c.rn == nil {
-			c.leader = PeerID(m.GetFrom())
+			c.leader = PeerID(m.GetFrom()) // raft is stopped, but progress reports must reach the leader
 		}
 		if c.incomplete {
-			c.resetLog()
+			c.resetLog() // a leader has accepted the new incarnation, and will send all entries again
 		}
 	}
 	if c.rn == nil {
@@ -91,12 +93,12 @@ func (c *Core) stepRaft(m *pb.Message) error {
 			return nil
 		}
 		c.processReady()
-		if c.rn != nil && invalid == nil && c.needsCopy(&s, m.GetTerm()) {
-			c.startCopy(&s)
+		if c.rn != nil && invalid == nil && c.needsStateTransfer(&s, m.GetTerm()) {
+			c.startStateTransfer(&s)
 			return nil
 		}
 	}
-	if m.GetType() == pb.MsgReadIndex && !c.mayAnswerReadIndex() {
+	if m.GetType() == pb.MsgReadIndex && !c.mayServeReadIndex() {
 		return nil // the request will be repeated
 	}
 	if m.GetType() == pb.MsgHeartbeat && m.GetTerm() >= c.rn.BasicStatus().GetTerm() {
@@ -112,7 +114,7 @@ func (c *Core) stepRaft(m *pb.Message) error {
 		}
 	}
 	if c.rn.BasicStatus().RaftState == raft.StateLeader {
-		c.membership.peer(PeerID(m.GetFrom())).heard = c.ticks + 1
+		c.membership.peer(PeerID(m.GetFrom())).heardAt = c.ticks + 1
 	}
 	_ = c.rn.Step(m) // fails if the sender is no member any more
 	return nil
@@ -121,11 +123,12 @@ func (c *Core) stepRaft(m *pb.Message) error {
 // lazyTicks is the interval at which the commit index is saved if nothing else saves the state.
 const lazyTicks = 50
 
-// requestCampaign is for static elections. A preferred node that lacks committed entries cannot be elected. It asks the
-// other nodes in turn to campaign. The elected node accepts no appends. It sends the preferred node the missing
-// entries, and then transfers leadership to it.
+// requestCampaign resolves a deadlock of static elections, in which only the preferred node campaigns. If that node is
+// missing committed entries, it cannot win, so it asks the other nodes in turn to campaign. The winner accepts no
+// appends. It sends the preferred node the missing entries, and then transfers leadership to it.
 func (c *Core) requestCampaign() {
-	// The node asks even as a learner, because it may have missed its promotion, after which the others no longer campaign.
+	// The node asks even as a learner, because it may have missed its promotion, after which the others no longer
+	// campaign.
 	if !c.cfg.Static || c.cfg.Self != c.cfg.Preferred || c.st.phase < phaseActive {
 		return
 	}
@@ -159,18 +162,20 @@ func (c *Core) forgetLeader() {
 	}
 }
 
-// static reports whether elections are static. They are not while the preferred node is not a voter, because it was removed
-// or not added yet.
+// static reports whether elections are static, which means that only Config.Preferred may accept appends. Config.Static
+// has no effect while that node is not a voter, because it was removed or has not been added yet.
 func (c *Core) static() bool {
 	conf := c.st.latest()
-	return c.cfg.Static && (conf == nil || slices.ContainsFunc(conf.GetVoters(), func(id uint64) bool { return PeerID(id).Node() == c.cfg.Preferred }))
+	isPreferred := func(id uint64) bool { return PeerID(id).Node() == c.cfg.Preferred }
+	return c.cfg.Static && (conf == nil || slices.ContainsFunc(conf.GetVoters(), isPreferred))
 }
 
-// interim reports whether this node may lead only until the preferred node can.
+// interim reports whether another node is configured as the fixed leader. If so, this node may lead only temporarily,
+// to bring that node up to date, and accepts no appends.
 func (c *Core) interim() bool { return c.cfg.Self != c.cfg.Preferred && c.static() }
 
-// replaced reports whether an earlier incarnation of this node has replaced it in the membership. Delayed messages of
-// the earlier incarnation can cause this. It no longer exists, so this one must join again.
+// replaced reports whether the membership lists an earlier incarnation (raft id) of this node instead of the current
+// one. A delayed join request can cause this. The earlier incarnation no longer exists, so the node must join again.
 func (c *Core) replaced() bool {
 	all := members(c.conf())
 	return c.st.phase == phaseActive && !slices.Contains(all, c.st.self) &&
@@ -180,13 +185,15 @@ func (c *Core) replaced() bool {
 // join asks the leader to make this node a member, if it is joining.
 func (c *Core) join() {
 	conf, self := c.conf(), uint64(c.st.self)
+	joining := c.st.phase == phaseJoining && !slices.Contains(conf.GetVoters(), self)
 	// A snapshot adds its recipient as a learner, but the leader's membership may not have this learner.
-	if c.st.phase == phaseJoining && !slices.Contains(conf.GetVoters(), self) && (!slices.Contains(conf.GetLearners(), self) || c.leaderless()) {
+	if joining && (!slices.Contains(conf.GetLearners(), self) || c.leaderless()) {
 		c.requestJoin()
 	}
 }
 
-// requestJoin asks all nodes, because the leader may be unknown.
+// requestJoin periodically asks to be added to the cluster as a learner. It asks all nodes, because the leader may be
+// unknown.
 func (c *Core) requestJoin() {
 	if c.ticks%helloTicks != 0 {
 		return
@@ -198,7 +205,8 @@ func (c *Core) requestJoin() {
 
 // members returns all nodes of a membership.
 func members(conf *pb.ConfState) (ids []PeerID) {
-	for _, list := range [][]uint64{conf.GetVoters(), conf.GetLearners(), conf.GetVotersOutgoing(), conf.GetLearnersNext()} {
+	lists := [][]uint64{conf.GetVoters(), conf.GetLearners(), conf.GetVotersOutgoing(), conf.GetLearnersNext()}
+	for _, list := range lists {
 		for _, id := range list {
 			if !slices.Contains(ids, PeerID(id)) {
 				ids = append(ids, PeerID(id))
@@ -208,7 +216,8 @@ func members(conf *pb.ConfState) (ids []PeerID) {
 	return ids
 }
 
-// addLearner makes a new incarnation of a node in the list a learner. If an earlier incarnation is a learner, it is removed.
+// addLearner handles a join request on the leader. It adds p as a learner if p's node is in the cluster's list of
+// nodes, and removes any learner with an earlier raft id of the same node.
 func (c *Core) addLearner(p PeerID) {
 	c.processReady() // use the latest membership
 	if c.err != nil || c.rn == nil || c.role != raft.StateLeader {
@@ -219,8 +228,9 @@ func (c *Core) addLearner(p PeerID) {
 		return
 	}
 	changes := []*pb.ConfChangeSingle{{Type: pb.ConfChangeAddLearnerNode.Enum(), NodeId: new(uint64(p))}}
-	changes = append(changes, removals(peerIDs(conf.GetLearners()), func(l PeerID) bool { return l.Node() == p.Node() })...)
-	c.membership.peer(p).heard = c.ticks + 1
+	sameNode := func(l PeerID) bool { return l.Node() == p.Node() }
+	changes = append(changes, removals(peerIDs(conf.GetLearners()), sameNode)...)
+	c.membership.peer(p).heardAt = c.ticks + 1
 	_ = c.change(changes) // the node repeats its request
 }
 
@@ -228,22 +238,24 @@ func (c *Core) addLearner(p PeerID) {
 func removals(peers []PeerID, selected func(PeerID) bool) (changes []*pb.ConfChangeSingle) {
 	for _, p := range peers {
 		if selected(p) {
-			changes = append(changes, &pb.ConfChangeSingle{Type: pb.ConfChangeRemoveNode.Enum(), NodeId: new(uint64(p))})
+			remove := &pb.ConfChangeSingle{Type: pb.ConfChangeRemoveNode.Enum(), NodeId: new(uint64(p))}
+			changes = append(changes, remove)
 		}
 	}
 	return changes
 }
 
-// dropStale removes a learner that no longer exists. A late message of a former incarnation can have added it after the
-// current one had become a voter. Until it is removed, the members keep entries for it.
-func (c *Core) dropStale() {
+// dropStaleLearner removes a silent learner whose node is an active voter under another raft id. A delayed join request
+// from the node's former incarnation can add such a learner, and until it is removed, the members keep entries for it.
+func (c *Core) dropStaleLearner() {
 	voters := c.conf().GetVoters()
 	for _, id := range c.conf().GetLearners() {
-		silent := c.ticks + 1 - max(c.membership.peer(PeerID(id)).heard, c.electedAt)
+		silent := c.ticks + 1 - max(c.membership.peer(PeerID(id)).heardAt, c.electedAt)
 		if silent > uint64(10*c.cfg.ElectionTicks) && slices.ContainsFunc(voters, func(v uint64) bool {
 			return PeerID(v).Node() == PeerID(id).Node() && c.heardRecently(PeerID(v))
 		}) {
-			_ = c.change([]*pb.ConfChangeSingle{{Type: pb.ConfChangeRemoveNode.Enum(), NodeId: new(id)}}) // the next tick tries again
+			remove := &pb.ConfChangeSingle{Type: pb.ConfChangeRemoveNode.Enum(), NodeId: new(id)}
+			_ = c.change([]*pb.ConfChangeSingle{remove}) // the next tick tries again
 			return
 		}
 	}
@@ -267,7 +279,8 @@ func (c *Core) change(changes []*pb.ConfChangeSingle) error {
 	return nil
 }
 
-// tickLeader does what a leader does each tick.
+// tickLeader does the leader's periodic work: it retries lost snapshots, promotes learners that have caught up,
+// continues changes of membership, and hands over its leadership if another node should have it.
 func (c *Core) tickLeader() {
 	// raft proposes only once to leave a joint membership, and drops the proposal during a transfer of leadership.
 	if len(c.conf().GetVotersOutgoing()) > 0 {
@@ -277,7 +290,8 @@ func (c *Core) tickLeader() {
 	var learners []PeerID
 	c.rn.WithProgress(func(id uint64, typ raft.ProgressType, pr tracker.Progress) {
 		p := PeerID(id)
-		if p != c.st.self && pr.State == tracker.StateSnapshot && c.ticks-c.membership.peer(p).snapshot >= uint64(c.cfg.ElectionTicks) {
+		awaitsSnapshot := p != c.st.self && pr.State == tracker.StateSnapshot
+		if awaitsSnapshot && c.ticks-c.membership.peer(p).snapshotAt >= uint64(c.cfg.ElectionTicks) {
 			stuck = p // the snapshot may have been lost
 		}
 		if typ == raft.ProgressTypeLearner && c.caughtUp(p, pr.Match) && c.knowsLevel(p) && !c.mayBeOutdated(p) {
@@ -288,7 +302,7 @@ func (c *Core) tickLeader() {
 		c.rn.ReportSnapshot(uint64(stuck), raft.SnapshotFailure)
 	}
 	c.promote(learners)
-	c.dropStale()
+	c.dropStaleLearner()
 	c.tickList()
 	if c.err != nil || c.rn == nil || c.role != raft.StateLeader {
 		return
@@ -303,21 +317,22 @@ func (c *Core) tickLeader() {
 	c.transferIfStalled()
 }
 
-// caughtUp reports whether a node has almost all entries that this leader had SlowStepTimeouts ago. match is the
-// node's raft Progress.Match. Newer entries do not count, because they may be in flight, or wait for a slow disk.
+// caughtUp reports whether a follower is in sync: it was heard from recently, and is at most Config.MaxLag records
+// behind. match is its raft Progress.Match. Records from the last SlowStepTimeouts election timeouts do not count,
+// because they may be in flight, or waiting for a slow disk.
 func (c *Core) caughtUp(p PeerID, match uint64) bool {
 	lag, ok := c.lag(match)
 	return ok && c.heardRecently(p) && lag <= c.cfg.MaxLag+c.tail.recentRecords()
 }
 
-// promotable returns which of these learners the leader must make voters now. It adds voters only if their number is odd
-// then, two at once if necessary, because an even number tolerates no more failures than one voter less. It makes
-// exceptions if Config.Quorum needs more voters, and for the preferred node of static elections. A learner that replaces
-// another incarnation of its node changes nothing.
+// promotable returns which of these learners the leader must make voters now. It adds voters only if their number is
+// odd then, two at once if necessary, because an even number tolerates no more failures than one voter less. It makes
+// exceptions if Config.Quorum needs more voters, and for the preferred node of static elections. A learner that
+// replaces another incarnation of its node changes nothing.
 //
 // The cluster must keep its majority if the new voters fail at once. So the current voters that are in sync must be a
-// majority of the new membership. If there are too few voters for that, all of them must be in sync. Otherwise the learners
-// wait until the missing voters are back or replaced.
+// majority of the new membership. If there are too few voters for that, all of them must be in sync. Otherwise the
+// learners wait until the missing voters are back or replaced.
 func (c *Core) promotable(learners []PeerID) []PeerID {
 	voters := c.conf().GetVoters()
 	replaces := func(p PeerID) bool {
@@ -334,7 +349,8 @@ func (c *Core) promotable(learners []PeerID) []PeerID {
 	if c.cfg.Quorum > len(voters) {
 		add = 1
 	}
-	if i := slices.IndexFunc(learners, func(p PeerID) bool { return p.Node() == c.cfg.Preferred }); i >= 0 && c.cfg.Static {
+	isPreferred := func(p PeerID) bool { return p.Node() == c.cfg.Preferred }
+	if i := slices.IndexFunc(learners, isPreferred); i >= 0 && c.cfg.Static {
 		learners, add = learners[i:], 1
 	}
 	if len(learners) < add || len(c.inSync()) < min((len(voters)+add)/2+1, len(voters)) {
@@ -343,28 +359,31 @@ func (c *Core) promotable(learners []PeerID) []PeerID {
 	return learners[:add]
 }
 
-// promote makes learners voters, and removes other incarnations of their nodes.
+// promote turns learners that have caught up into voters, as far as that is safe now. The same change of membership
+// removes the earlier raft ids of their nodes.
 func (c *Core) promote(learners []PeerID) {
 	var changes []*pb.ConfChangeSingle
 	for _, p := range c.promotable(learners) {
 		changes = append(changes, &pb.ConfChangeSingle{Type: pb.ConfChangeAddNode.Enum(), NodeId: new(uint64(p))})
-		changes = append(changes, removals(members(c.conf()), func(m PeerID) bool { return m != p && m.Node() == p.Node() })...)
+		otherIncarnation := func(m PeerID) bool { return m != p && m.Node() == p.Node() }
+		changes = append(changes, removals(members(c.conf()), otherIncarnation)...)
 	}
 	if len(changes) > 0 {
 		_ = c.change(changes) // if it fails, the next tick tries again
 	}
 }
 
-// lag returns the number of records that a node with this Progress.Match lacks; false if unknown.
+// lag returns by how many records a follower is behind whose log matches up to index match, or false if that is
+// unknown.
 func (c *Core) lag(match uint64) (uint64, bool) {
 	if match == 0 || match > c.tail.last.Index {
 		return 0, false
 	}
-	place, err := c.tail.positionAfter(match)
+	position, err := c.tail.positionAfter(match)
 	if err != nil {
 		return 0, false // retention has removed the entry
 	}
-	return c.tail.last.Offset - place.Offset, true
+	return c.tail.last.Offset - position.Offset, true
 }
 
 // heardRecently reports whether a node has sent a message within two report intervals.
@@ -373,7 +392,7 @@ func (c *Core) heardRecently(p PeerID) bool {
 		return true
 	}
 	known := c.membership.peers[p]
-	return known != nil && known.heard > 0 && c.ticks+1-known.heard <= 2*uint64(c.cfg.ReportTicks)
+	return known != nil && known.heardAt > 0 && c.ticks+1-known.heardAt <= 2*uint64(c.cfg.ReportTicks)
 }
 
 // inSync returns the voters that are in sync, including this node; nil if this node is not the leader. A voter is in
@@ -403,7 +422,7 @@ func (c *Core) Unreachable(n NodeID) {
 	for _, m := range members(c.conf()) {
 		if m.Node() == n {
 			c.rn.ReportUnreachable(uint64(m))
-			c.membership.peer(m).report.MaxLevel = 0 // it may come back with another program
+			c.membership.peer(m).report.MaxLevel = 0 // it may restart with another version of Zue
 		}
 	}
 }

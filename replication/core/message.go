@@ -25,23 +25,23 @@ const (
 	KindHello
 	// KindWelcome introduces the sender in return.
 	KindWelcome
-	// KindPromise asks a node that was never a member to be a founder.
+	// KindPromise asks a node that was never a member to promise to be an initial voter of a new cluster.
 	KindPromise
-	// KindPromised confirms that this promise is durable.
+	// KindPromised responds to a KindPromise when the promise is durable.
 	KindPromised
-	// KindJoin asks the leader to add a new incarnation of the sender.
+	// KindJoin asks the leader to add the sender, with its new raft id, as a learner.
 	KindJoin
 	// KindReport reports the offsets of a follower to the leader.
 	KindReport
-	// KindCampaign asks a node to campaign, if elections are static.
+	// KindCampaign asks a node to campaign, because the fixed leader of static elections cannot win.
 	KindCampaign
 	// KindFetch asks for copies of entries that are damaged in the sender's log.
 	KindFetch
-	// KindEntries answers with some of these entries, beginning with the first.
+	// KindEntries responds to a KindFetch with a prefix of the requested entries.
 	KindEntries
 	// KindStateTransfer asks for the records that remain of a range of entries that members have cleaned.
 	KindStateTransfer
-	// KindStored answers with some of it, beginning with the first, or with nothing if the sender cannot help.
+	// KindStored responds to a KindStateTransfer with a prefix of the range, or with nothing if the sender cannot help.
 	KindStored
 	// KindCommitted announces that a change of membership is committed. Only nodes without a leader send it.
 	KindCommitted
@@ -63,46 +63,49 @@ type Message struct {
 
 	// Phase is the phase in the sender's state, which FORMAT.md describes (KindHello, KindWelcome).
 	Phase byte
-	// InitialVoters are the founders of the sender's cluster (KindHello, KindWelcome, KindPromise, KindPromised).
+	// InitialVoters have bootstrapped the sender's cluster (KindHello, KindWelcome, KindPromise, KindPromised).
 	InitialVoters []PeerID
-	// Nonce is chosen for each KindHello, and repeated in the KindWelcome that answers it.
+	// Nonce is chosen for each KindHello, and repeated in the KindWelcome that responds to it.
 	Nonce uint64
 	list  nodeList // of the sender (KindHello, KindWelcome)
 	// Report describes the sender (KindReport).
 	Report Report
-	// FirstIndex and LastIndex are the range of entries that was requested (KindFetch, KindEntries, KindStateTransfer, KindStored).
-	// An answer without entries may have a higher FirstIndex: the sender has cleaned the first requested entry, and a
-	// checkpoint begins at FirstIndex or later (KindEntries).
+	// FirstIndex and LastIndex are the range of entries that was requested (KindFetch, KindEntries, KindStateTransfer,
+	// KindStored). A response without entries may have a higher FirstIndex: the sender has cleaned the first requested
+	// entry, and a checkpoint begins at FirstIndex or later (KindEntries).
 	FirstIndex, LastIndex uint64
 	// Stored has the entries, or is nil if the sender cannot help. The sender's log begins at Origin (KindStored).
 	Stored *storage.Stored
 	Origin storage.Position
-	Source watermark.Source
+	Source watermark.Source // how far the sender has cleaned its log
 	// Entries begin at FirstIndex (KindEntries).
 	Entries []*pb.Entry
 	// Committed is the position after an entry that was committed in Term or earlier (KindCommitted).
 	Committed storage.Position
 	Term      uint64
 
-	unsent
+	senderOnly
 }
 
-// unsent has the fields of a message that only its sender uses: see CatchUp and Load.
-type unsent struct {
+// senderOnly holds the fields of a Message that are not transmitted. The sender uses them to throttle the message, and
+// to read its entries from the disk.
+type senderOnly struct {
 	catchUp bool
-	loaded  []storage.Entry // the first entries, with the bodies that placeholders lack
+	loaded  []storage.Entry // the first entries, with the bodies that Load has read
 	topics  *catalog.Reader // of the sender, until Load has set Stored
 }
 
-// Report is what a follower reports to the leader.
+// Report is the status that a follower periodically sends to the leader.
 type Report struct {
 	First, Commit, End uint64 // offsets, as in [Replica]
 	Last               uint64 // index of the last entry
 	Clock              int64  // in Unix milliseconds; 0: the node does not know the time
 	Cleaned
-	Checkpoint uint64        // a repair needs a checkpoint that begins after this index, and permission to clean up to it; 0: none does
-	MaxLevel   catalog.Level // the highest format level that its program knows
-	SeenClaim  uint64        // see Core.SawClaim
+	// Checkpoint, unless 0, is the last index of a damaged segment. To replace that segment, the follower needs a
+	// checkpoint that begins after it, and permission to clean up to it.
+	Checkpoint uint64
+	MaxLevel   catalog.Level // the highest format level that the follower supports
+	SeenClaim  uint64        // serial number of the leader's claim that it has found in its bucket
 	Retention  RetentionLimits
 }
 

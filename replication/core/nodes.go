@@ -13,13 +13,14 @@ import (
 	"github.com/zue-log/zue/replication/planted"
 )
 
-// How the nodes know each other. Each node has the list of all nodes with their addresses in its state, so that it can
-// connect to them before it has read its log. The founders begin with the nodes of cluster.conf. Later, the leader
-// changes the list with control entries, each of which has the whole list. New nodes get it with a welcome or a snapshot.
+// This file manages the list of all nodes with their addresses. Each node keeps the list in its state file, so that it
+// can connect to the others before it has read its log. The list begins with the nodes of cluster.conf. Later, the
+// leader changes it with control entries, each of which has the whole list. New nodes get it in a KindWelcome or a
+// snapshot.
 //
-// Only nodes in the list may join. To remove nodes, the leader first marks them in the list. While there are marks, every
-// leader continues: it removes these nodes from the membership, and then from the list. So they cannot come back, and a
-// majority that is still needed keeps its addresses.
+// Only nodes in the list may join. To remove nodes, the leader first flags them as leaving, so that they cannot rejoin.
+// Whichever node leads then removes them from raft's membership, and only afterwards from the list, so that their
+// addresses are known for as long as their votes may be needed.
 
 // Node is a node's number, and the address at which other nodes and clients reach it.
 type Node struct {
@@ -31,7 +32,7 @@ func compareNodes(a, b Node) int { return cmp.Compare(a.ID, b.ID) }
 
 // nodeList is the list of a cluster's nodes. Its slices are never changed in place.
 type nodeList struct {
-	index   uint64   // of the entry with the list; 0: it is that of the founders
+	index   uint64   // of the entry with the list; 0: it is the initial list
 	nodes   []Node   // sorted by ID
 	leaving []NodeID // nodes that are being removed
 }
@@ -66,7 +67,7 @@ func (l *nodeList) with(n Node) nodeList {
 	return nodeList{nodes: slices.Insert(nodes, at, n), leaving: l.leaving}
 }
 
-// appendList appends the list without its index.
+// appendList appends the encoded list of nodes to b, without l.index.
 func appendList(b []byte, l *nodeList) []byte {
 	b = binary.LittleEndian.AppendUint16(b, uint16(len(l.nodes)))
 	for _, n := range l.nodes {
@@ -78,12 +79,12 @@ func appendList(b []byte, l *nodeList) []byte {
 	return b
 }
 
-// appendIndexedList appends the index of the list, and the list.
+// appendIndexedList appends the encoded list of nodes to b, preceded by the index of the log entry that it comes from.
 func appendIndexedList(b []byte, l *nodeList) []byte {
 	return appendList(binary.LittleEndian.AppendUint64(b, l.index), l)
 }
 
-// readList decodes a list without an index.
+// readList decodes a list of nodes that appendList has encoded. The result's index is 0.
 func readList(r *field.Reader) (l nodeList) {
 	last := NodeID(0)
 	for count := r.Uint16(); count > 0; count-- {
@@ -101,7 +102,7 @@ func readList(r *field.Reader) (l nodeList) {
 	return l
 }
 
-// readIndexedList decodes what appendIndexedList has appended.
+// readIndexedList decodes a list of nodes that is preceded by the index of the log entry that it comes from.
 func readIndexedList(r *field.Reader) nodeList {
 	index := r.Uint64()
 	l := readList(r)
@@ -109,7 +110,7 @@ func readIndexedList(r *field.Reader) nodeList {
 	return l
 }
 
-// listIn returns the encoded list in an entry of raft, or nil.
+// listIn returns the encoded list of nodes if the raft entry contains one, and otherwise nil.
 func listIn(e *pb.Entry) []byte {
 	body := controlIn(e)
 	if len(body) == 0 || body[0] != controlNodes {
@@ -127,10 +128,10 @@ func (c *Core) Nodes() []Node {
 	return c.st.list.nodes
 }
 
-// known returns the list and, without addresses, the other nodes that have written to this one.
-func (c *Core) known() []Node {
+// knownNodes returns the cluster's nodes and, without addresses, any other nodes that have sent messages to this one.
+func (c *Core) knownNodes() []Node {
 	nodes := c.Nodes()
-	for _, id := range c.strangers {
+	for _, id := range c.unlisted {
 		if at, listed := slices.BinarySearchFunc(nodes, Node{ID: id}, compareNodes); !listed {
 			nodes = slices.Insert(slices.Clone(nodes), at, Node{ID: id})
 		}
@@ -139,7 +140,7 @@ func (c *Core) known() []Node {
 }
 
 // others returns the numbers of all known nodes, without this one.
-func (c *Core) others() []NodeID { return c.otherIDs(c.known()) }
+func (c *Core) others() []NodeID { return c.otherIDs(c.knownNodes()) }
 
 // otherIDs returns the numbers of nodes, without that of this node.
 func (c *Core) otherIDs(nodes []Node) (ids []NodeID) {
@@ -151,23 +152,25 @@ func (c *Core) otherIDs(nodes []Node) (ids []NodeID) {
 	return ids
 }
 
-// meet is called when a node has written to this one, which must be able to answer.
-func (c *Core) meet(id NodeID) {
-	if _, listed := slices.BinarySearchFunc(c.Nodes(), Node{ID: id}, compareNodes); !listed && !slices.Contains(c.strangers, id) {
-		c.strangers, c.nodesChanged = append(c.strangers, id), true
+// noteSender remembers the sender of a message if it is not in the list of nodes, so that this node can respond to it.
+func (c *Core) noteSender(id NodeID) {
+	_, listed := slices.BinarySearchFunc(c.Nodes(), Node{ID: id}, compareNodes)
+	if !listed && !slices.Contains(c.unlisted, id) {
+		c.unlisted = append(c.unlisted, id)
+		c.nodesChanged = true
 	}
 }
 
-// learnList replaces the list with a newer one.
+// learnList adopts l as the list of the cluster's nodes, unless it is empty or older than the current list.
 func (c *Core) learnList(l nodeList) {
 	if len(l.nodes) == 0 || l.index < c.st.list.index {
 		return
 	}
-	c.st.list, c.strangers, c.nodesChanged = l, nil, true
+	c.st.list, c.unlisted, c.nodesChanged = l, nil, true
 }
 
-// applyList applies a committed entry with a list. Like a membership, the list is saved before the entry is visible,
-// because visible entries can be cleaned.
+// applyList applies a committed entry with a new list of nodes. Like a membership, the list is saved in the state file
+// before the entry becomes visible, because the cleaner may remove visible entries.
 func (c *Core) applyList(index uint64, body []byte) error {
 	r := field.NewReader(body)
 	l := readList(&r)
@@ -184,11 +187,11 @@ func (c *Core) applyList(index uint64, body []byte) error {
 	return nil
 }
 
-// listIsCurrent reports whether this leader has applied all lists in its log. Until then, its list may lack a change that it or an
-// earlier leader has accepted, so it can neither refuse another change nor find it unnecessary.
+// listIsCurrent reports whether this leader has applied all changes to the list of nodes that are in its log. Until
+// then, it can neither refuse another change nor find it unnecessary, because its list may be out of date.
 func (c *Core) listIsCurrent() bool { return c.settled() && c.membership.list <= c.visible }
 
-// changeList appends an entry with a new list. The error is ErrChanging if that is not possible at the moment.
+// changeList proposes an entry with a new list of nodes. The error is ErrChanging if the caller must try again later.
 func (c *Core) changeList(l nodeList) error {
 	if size := len(appendList(nil, &l)); size > maxListBytes {
 		return fmt.Errorf("the list of nodes would have %d bytes: at most %d are possible", size, maxListBytes)
@@ -213,36 +216,36 @@ func (c *Core) changeList(l nodeList) error {
 	return a.Err
 }
 
-// growth is a node that a single server adds when it leads with raft.
-type growth struct {
+// pendingAdd holds the arguments of an AddNode call while a single server starts raft, which it needs to add the node.
+type pendingAdd struct {
 	node Node
-	self string
+	self string // this server's own address
 }
 
-// AddNode adds a node to the list, or changes its address. Then the node can join. self is the address of this node, which
-// replaces the listed one unless it is empty. Only the leader can do this. A single server becomes the leader of a cluster,
-// and appends wait in the meantime. The error is ErrChanging if the caller must try again.
+// AddNode adds a node to the cluster's list of nodes, which allows it to join, or changes its address. Only the leader
+// can do this. self is the leader's own address, which replaces the listed one unless it is empty. A single server
+// first starts raft, and appends wait in the meantime. The error is ErrChanging if the caller must try again.
 //
 // The change may still fail after AddNode has returned. It is done when [Core.Nodes] has it.
 func (c *Core) AddNode(n Node, self string) error {
 	defer c.guard()
 	switch {
-	case c.err != nil || c.closing || !c.leads() && c.grow == nil && !c.willLead():
+	case c.err != nil || c.closing || !c.leads() && c.pendingAdd == nil && !c.willLead():
 		return ErrNotLeader
 	case n.ID < 1 || n.ID > MaxNodeID:
 		return fmt.Errorf("add node %d: its number must be between 1 and %d", n.ID, MaxNodeID)
 	case len(n.Address) > maxAddress || len(self) > maxAddress:
 		return fmt.Errorf("add node %d: an address must have at most %d bytes", n.ID, maxAddress)
-	case c.lostEnds != nil:
-		return fmt.Errorf("add node %d: %w", n.ID, c.lostEnds)
-	case !c.leads() || c.grow != nil:
+	case c.readOnlyErr != nil:
+		return fmt.Errorf("add node %d: %w", n.ID, c.readOnlyErr)
+	case !c.leads() || c.pendingAdd != nil:
 		return fmt.Errorf("add node %d: %w", n.ID, ErrChanging)
 	}
 	if c.solo == nil {
 		return c.addNode(n, self)
 	}
 	if n.ID != c.cfg.Self {
-		c.grow = &growth{n, self}
+		c.pendingAdd = &pendingAdd{n, self}
 		return nil // Ready calls leaveSolo
 	}
 	c.learnList(c.st.list.with(n)) // no other node needs to know
@@ -250,6 +253,7 @@ func (c *Core) AddNode(n Node, self string) error {
 	return nil
 }
 
+// addNode implements AddNode on a leader that runs raft: it proposes a list of nodes that includes n.
 func (c *Core) addNode(n Node, self string) error {
 	c.processReady() // use the latest list
 	l := c.st.list
@@ -277,17 +281,17 @@ func (c *Core) addNode(n Node, self string) error {
 	return nil
 }
 
-// Remove removes nodes from the cluster, all at once. Only the leader can do this. The error is ErrChanging if the caller
-// must try again. The nodes are removed when [Core.Nodes] does not have them any more.
+// Remove removes nodes from the cluster, all at once. Only the leader can do this. The error is ErrChanging if the
+// caller must try again. The nodes are removed when [Core.Nodes] does not have them any more.
 func (c *Core) Remove(ids ...NodeID) error {
 	defer c.guard()
 	c.processReady() // use the latest list
 	switch {
-	case c.err != nil || !c.leads() && c.grow == nil:
+	case c.err != nil || !c.leads() && c.pendingAdd == nil:
 		return ErrNotLeader
-	case c.solo != nil && c.grow == nil:
+	case c.solo != nil && c.pendingAdd == nil:
 		return errSolo
-	case c.grow != nil || !c.listIsCurrent() || len(c.st.list.leaving) > 0:
+	case c.pendingAdd != nil || !c.listIsCurrent() || len(c.st.list.leaving) > 0:
 		return fmt.Errorf("remove nodes %v: %w", ids, ErrChanging)
 	case c.cfg.Static && slices.Contains(ids, c.cfg.Preferred):
 		return fmt.Errorf("remove node %d: elections are static, so only this node accepts appends", c.cfg.Preferred)
@@ -304,9 +308,11 @@ func (c *Core) Remove(ids ...NodeID) error {
 	inSync := len(slices.DeleteFunc(c.inSync(), leaves))
 	switch {
 	case left < max(c.cfg.Quorum, 1):
-		return fmt.Errorf("remove nodes %v: the number of voters would fall to %d, but the configured quorum is %d", ids, left, max(c.cfg.Quorum, 1))
+		return fmt.Errorf("remove nodes %v: the number of voters would fall to %d, but the configured quorum is %d",
+			ids, left, max(c.cfg.Quorum, 1))
 	case inSync < left/2+1:
-		return fmt.Errorf("remove nodes %v: too few of the remaining voters are in sync (%d of %d), so the cluster would stop: start or replace the others first", ids, inSync, left)
+		return fmt.Errorf("remove nodes %v: too few of the remaining voters are in sync (%d of %d), "+
+			"so the cluster would stop: start or replace the others first", ids, inSync, left)
 	}
 	if err := c.changeList(l); err != nil {
 		return fmt.Errorf("remove nodes %v: %w", ids, err)
@@ -314,10 +320,11 @@ func (c *Core) Remove(ids ...NodeID) error {
 	return nil
 }
 
-// tickList lets a leader continue changes of the list, and invite nodes that may join.
+// tickList lets the leader continue unfinished additions and removals of nodes, and invite the listed nodes that are
+// not raft members yet.
 func (c *Core) tickList() {
-	if g := c.grow; g != nil && !errors.Is(c.addNode(g.node, g.self), ErrChanging) {
-		c.grow = nil
+	if g := c.pendingAdd; g != nil && !errors.Is(c.addNode(g.node, g.self), ErrChanging) {
+		c.pendingAdd = nil
 	}
 	c.processReady() // use the latest list
 	if c.err != nil || !c.leads() {
@@ -340,6 +347,7 @@ func (c *Core) tickList() {
 		_ = c.change(changes) // if it fails, the next tick tries again
 		return
 	}
-	rest := nodeList{nodes: slices.DeleteFunc(slices.Clone(l.nodes), func(n Node) bool { return slices.Contains(l.leaving, n.ID) })}
+	isLeaving := func(n Node) bool { return slices.Contains(l.leaving, n.ID) }
+	rest := nodeList{nodes: slices.DeleteFunc(slices.Clone(l.nodes), isLeaving)}
 	_ = c.changeList(rest) // as above
 }

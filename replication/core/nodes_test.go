@@ -14,8 +14,8 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// A quorum of two needs a second voter, although the number of voters is even then. Appends do not wait until it has caught
-// up.
+// A quorum of two needs a second voter, although the number of voters is even then. Appends do not wait until it has
+// caught up.
 func TestQuorumNeedsSecondVoter(t *testing.T) {
 	s, one := newSolo(t)
 	one.boot()
@@ -82,7 +82,8 @@ func (n *testNode) changeList(change listChange) error {
 	return err
 }
 
-// A change of the list sees the change before it, even if that one is not committed yet, or an earlier leader has accepted it.
+// A change of the list sees the change before it, even if that one is not committed yet, or an earlier leader has
+// accepted it.
 func TestListChangesKeepTheirOrder(t *testing.T) {
 	for name, c := range map[string]struct {
 		first, second listChange
@@ -92,7 +93,9 @@ func TestListChangesKeepTheirOrder(t *testing.T) {
 		"add and remove":     {first: addAt(4, "new:1"), second: removal(4)},
 		"remove and add":     {first: removal(3), second: addAt(3, "node3:9000")},
 		"move and move back": {first: addAt(3, "new:1"), second: addAt(3, "node3:9000")},
-		"add twice":          {first: addAt(4, "new:1"), second: addAt(4, "new:1"), added: []core.Node{{ID: 4, Address: "new:1"}}},
+		"add twice": {
+			first: addAt(4, "new:1"), second: addAt(4, "new:1"), added: []core.Node{{ID: 4, Address: "new:1"}},
+		},
 		"one address for two nodes": {
 			first: addAt(4, "new:1"), second: addAt(5, "new:1"),
 			refusal: "new:1 is the address of node 4", added: []core.Node{{ID: 4, Address: "new:1"}},
@@ -124,8 +127,14 @@ func (s *cluster) electSecondBeforeCommit() *testNode {
 	one, two := s.nodes[0].core.Status(), s.nodes[1]
 	s.intercept = func(m *core.Message) bool { return m.Raft.GetType() == pb.MsgAppResp }
 	s.settle()
-	campaign := &pb.Message{Type: pb.MsgTimeoutNow.Enum(), From: new(uint64(one.Self)), To: new(uint64(two.core.Status().Self)), Term: &one.Term}
-	s.net = append(s.net, &core.Message{Kind: core.KindRaft, From: 1, To: 2, Cluster: one.Cluster, Peer: one.Self, Raft: campaign})
+	campaign := &pb.Message{
+		Type: pb.MsgTimeoutNow.Enum(),
+		From: new(uint64(one.Self)),
+		To:   new(uint64(two.core.Status().Self)),
+		Term: &one.Term,
+	}
+	s.net = append(s.net,
+		&core.Message{Kind: core.KindRaft, From: 1, To: 2, Cluster: one.Cluster, Peer: one.Self, Raft: campaign})
 	s.settle()
 	s.intercept = nil
 	require.Equal(s.t, core.RoleLeader, two.core.Status().Role)
@@ -172,14 +181,15 @@ func TestAddressOfSingleServer(t *testing.T) {
 	require.Equal(t, id.Nodes, n.core.Nodes())
 }
 
-// A server that stops while it grows goes on growing.
+// A server that stops while it grows continues growing.
 func TestServerStopsWhileItGrows(t *testing.T) {
 	for ticks := range 12 {
 		s, n := newSolo(t)
 		n.boot()
 		n.core.Append(values("a"))
 		s.settle()
-		s.nodes = append(s.nodes, &testNode{cluster: s, id: 2, disk: vfs.NewMem(), joins: true}, &testNode{cluster: s, id: 3, disk: vfs.NewMem(), joins: true})
+		s.nodes = append(s.nodes, &testNode{cluster: s, id: 2, disk: vfs.NewMem(), joins: true},
+			&testNode{cluster: s, id: 3, disk: vfs.NewMem(), joins: true})
 		s.nodes[1].boot()
 		s.nodes[2].boot()
 		require.NoError(t, n.add(2))
@@ -213,7 +223,9 @@ func TestServerStopsWhileItGrows(t *testing.T) {
 func TestStaleLearnerIsRemoved(t *testing.T) {
 	s := startThree(t)
 	one, two := s.nodes[0].core, s.nodes[1].core
-	late := &core.Message{Kind: core.KindJoin, From: 2, To: 1, Cluster: one.Status().Cluster, Peer: core.PeerID(2<<48 | 7)}
+	late := &core.Message{
+		Kind: core.KindJoin, From: 2, To: 1, Cluster: one.Status().Cluster, Peer: core.PeerID(2<<48 | 7),
+	}
 	require.NoError(t, one.Step(late))
 	s.tick(nil, 90)
 	require.Equal(t, []core.PeerID{late.Peer}, one.Status().Learners)
@@ -231,7 +243,7 @@ func TestNeededNodeStays(t *testing.T) {
 	require.NoError(t, s.nodes[0].core.Remove(3))
 }
 
-// With static elections, the cluster cannot go on without its preferred node.
+// With static elections, the cluster cannot continue without its preferred node.
 func TestPreferredNodeStays(t *testing.T) {
 	s := startThree(t, func(n *testNode) { n.static = true })
 	require.ErrorContains(t, s.nodes[0].core.Remove(1), "only this node accepts appends")

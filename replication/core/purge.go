@@ -7,11 +7,14 @@ import (
 	"github.com/zue-log/zue/replication/watermark"
 )
 
-// How the cluster forgets aborted ranges: see invariants 4 to 6 in docs/internals/transactions.md.
+// The catalog lists the offset ranges of aborted transactions, so that readers can skip them. A range is forgotten once
+// all members have purged its batches from their disks. See invariants 4 to 6 in docs/internals/transactions.md.
 
-// tickForget lets a leader append an entry that forgets the ranges whose batches no member has.
+// tickForget lets the leader append an entry that drops aborted transactions from the catalog, once every member has
+// reported that their batches are gone from its disk.
 func (c *Core) tickForget() {
-	if c.ticks%uint64(c.cfg.ReportTicks) != 0 || c.catalog.Reader().Transactions().AbortedRanges() == 0 || !c.settled() {
+	due := c.ticks%uint64(c.cfg.ReportTicks) == 0
+	if !due || c.catalog.Reader().Transactions().AbortedRanges() == 0 || !c.settled() {
 		return
 	}
 	var others []watermark.Progress
@@ -34,7 +37,8 @@ func (c *Core) tickForget() {
 	}
 }
 
-// mayBeOutdated reports whether another node may give up its log, as far as this leader knows.
+// mayBeOutdated reports whether, according to its last report, node p may still have batches of aborted transactions
+// that the cluster no longer tracks. Such a node must discard its log and join again.
 func (c *Core) mayBeOutdated(p PeerID) bool {
 	return c.view().Outdated(c.membership.peer(p).report.Purged)
 }

@@ -21,12 +21,12 @@ import (
 const (
 	// entryOverhead is about the memory of an entry without its data, in bytes.
 	entryOverhead = 192
-	// maxReadEntries bounds the entries that raft gets from the log at a time, and so the entries of a message to a lagging follower.
-	// raft counts only their data, which can be far less than their memory.
+	// maxReadEntries bounds the entries that raft gets from the log at a time, and so the entries of a message to a
+	// lagging follower. raft counts only their data, which can be far less than their memory.
 	maxReadEntries = 512
 )
 
-// raftLog lets raft read the log. Writes do not go through it: see Write.
+// raftLog implements raft.Storage on top of the node's log. It only reads; the core's caller executes the writes.
 type raftLog struct {
 	log        *storage.Log
 	hardState  *pb.HardState   // initial state
@@ -51,7 +51,8 @@ func (r *raftLog) InitialState() (*pb.HardState, *pb.ConfState, error) {
 	return r.hardState, r.confAt(r.applied), nil
 }
 
-// addRecent adds an entry that raft has appended. It removes recent entries from the same index on.
+// addRecent caches an entry that raft has appended. It drops cached entries with the same or a higher index, and evicts
+// the oldest ones if the cache is full.
 func (r *raftLog) addRecent(e *pb.Entry) {
 	if n := len(r.recent); n > 0 {
 		first := r.recent[0].GetIndex()
@@ -71,7 +72,7 @@ func (r *raftLog) addRecent(e *pb.Entry) {
 	}
 }
 
-// forget clears a part of recent, so that its array does not keep the entries in memory.
+// forget releases entries that are leaving the cache r.recent. It clears them, so that they can be garbage collected.
 func (r *raftLog) forget(entries []*pb.Entry) {
 	for _, e := range entries {
 		r.recentBytes -= len(e.GetData()) + entryOverhead
@@ -98,7 +99,8 @@ func (r *raftLog) recentEntries(lo, hi, maxSize uint64) []*pb.Entry {
 }
 
 // Entries implements raft.Storage. It may return fewer entries than maxSize allows, because it stops at the end of a
-// segment, and after maxReadEntries; raft then asks again. Data entries that are not recent are placeholders: see [Message.Load].
+// segment, and after maxReadEntries; raft then asks again. Data entries that are not recent are placeholders: see
+// [Message.Load].
 func (r *raftLog) Entries(lo, hi, maxSize uint64) ([]*pb.Entry, error) {
 	if entries := r.recentEntries(lo, hi, maxSize); len(entries) > 0 {
 		return entries, nil
@@ -122,7 +124,7 @@ func (r *raftLog) Entries(lo, hi, maxSize uint64) ([]*pb.Entry, error) {
 // Term implements raft.Storage.
 func (r *raftLog) Term(i uint64) (uint64, error) {
 	if planted.Bug("boundary term lost") {
-		if i == r.log.FirstPosition().Index && i > 1 {
+		if i == r.log.CleanedEnd().Index && i > 1 {
 			return 0, raft.ErrCompacted
 		}
 	}
@@ -133,11 +135,11 @@ func (r *raftLog) Term(i uint64) (uint64, error) {
 	return p.Term, nil
 }
 
-// readError translates an error of the log, at entry i, for raft.
+// readError translates the error from reading entry i of the log into the error that raft expects.
 //
 // An entry that is applied but damaged counts as compacted until it is repaired: raft sends a snapshot to a follower
-// that needs the entry, and tries again later. So does one whose segment cannot be mapped now. If the entry is not applied, the
-// error is fatal. Other nodes may have no copy, and this node can neither commit nor send it.
+// that needs the entry, and tries again later. So does one whose segment cannot be mapped now. If the entry is not
+// applied, the error is fatal. Other nodes may have no copy, and this node can neither commit nor send it.
 //
 // raft panics if it cannot continue without the entry, and at fatal errors. Then the core fails.
 func (r *raftLog) readError(i uint64, err error) error {
@@ -166,15 +168,16 @@ func (r *raftLog) readError(i uint64, err error) error {
 func (r *raftLog) LastIndex() (uint64, error) { return r.log.LastPosition().Index, nil }
 
 // FirstIndex implements raft.Storage.
-func (r *raftLog) FirstIndex() (uint64, error) { return r.log.FirstPosition().Index + 1, nil }
+func (r *raftLog) FirstIndex() (uint64, error) { return r.log.CleanedEnd().Index + 1, nil }
 
-// Snapshot implements raft.Storage. A snapshot has no data of a state machine. It consists of the place where the log
-// begins, the membership at that place, and the current list of nodes. To raft, the log begins after its last cleaned
-// segment. If there are records before that, a node that needs the snapshot copies them first: see copy.go.
+// Snapshot implements raft.Storage. A snapshot contains no records. It consists of the position at which raft's log
+// begins, which is after the last cleaned segment, the membership at that position, and the current list of nodes. If
+// there are records before that position, the recipient copies them separately: see state_transfer.go.
 func (r *raftLog) Snapshot() (*pb.Snapshot, error) {
-	p := r.log.FirstPosition()
+	p := r.log.CleanedEnd()
 	if p.Index == 0 || len(r.confAt(p.Index).GetVoters()) == 0 {
-		return nil, raft.ErrSnapshotTemporarilyUnavailable // no entries were removed, or boundConfs has dropped the membership
+		// No entries were removed, or boundConfs has dropped the membership.
+		return nil, raft.ErrSnapshotTemporarilyUnavailable
 	}
 	data, current := []byte{byte(r.st.level)}, r.watermarks.Current()
 	for _, v := range []uint64{p.Offset, p.ChainHash, r.log.FirstOffset(), current.MetRaise, current.Tiered} {
@@ -188,18 +191,20 @@ func (r *raftLog) Snapshot() (*pb.Snapshot, error) {
 	}, nil
 }
 
-// snapshot is a decoded snapshot of raft.
+// snapshot is a decoded raft snapshot. It has no records, and only describes the point at which the sender's raft log
+// begins.
 type snapshot struct {
 	storage.Position               // at which it restarts a log
 	conf             *pb.ConfState // the membership there
 	first            uint64        // offset of the first record that the sender still has
 	level            catalog.Level // this field and the later ones are from the sender's state
-	metRaise         uint64
-	tiered           uint64
-	list             nodeList // empty if it is invalid
+	metRaise         uint64        // index of the last increase of the tombstone limit up to which it has compacted
+	tiered           uint64        // index of the last entry whose tiered records it may have dropped
+	list             nodeList      // empty if it is invalid
 }
 
-// parseSnapshot decodes a snapshot. The level is valid even after an error, because other levels may have other fields.
+// parseSnapshot decodes a raft snapshot. s.level is valid even after an error, so that the caller can recognize a
+// snapshot in a newer format.
 func parseSnapshot(from *pb.Snapshot) (s snapshot, err error) {
 	meta, r := from.GetMetadata(), field.NewReader(from.GetData())
 	s.Index, s.Term, s.conf = meta.GetIndex(), meta.GetTerm(), meta.GetConfState()
@@ -217,7 +222,8 @@ func parseSnapshot(from *pb.Snapshot) (s snapshot, err error) {
 	return s, nil
 }
 
-// confAt returns the membership at entry index. neededConfs must have kept it.
+// confAt returns the raft membership that is in effect at an entry index. The result is reliable only at the beginning
+// of a segment and from the last change on, because neededConfs discards the other memberships.
 func (r *raftLog) confAt(index uint64) *pb.ConfState {
 	for _, c := range slices.Backward(r.confs) {
 		if c.index <= index {
@@ -227,10 +233,12 @@ func (r *raftLog) confAt(index uint64) *pb.ConfState {
 	return pb.EnsureConfState(nil)
 }
 
-// boundConfs returns the memberships of a state, and drops as many as necessary to make the state fit into the log. It
-// keeps the first, which snapshots contain, and the newest. A membership without voters takes the place of the dropped
-// ones. After a restart, the node does not know the dropped memberships. If the log then begins at the place of one of
-// them, the node can send no snapshots, and new nodes cannot join until retention moves the beginning further.
+// boundConfs returns the history of memberships in s, shortened as far as necessary to fit into the state file. It
+// keeps the oldest one, which snapshots contain, and the newest ones. A membership without voters stands for the
+// dropped ones.
+//
+// After a restart, the node does not know the dropped memberships. If the log then begins where one of them was in
+// effect, the node can send no snapshots, and new nodes cannot join until retention moves the beginning further.
 func boundConfs(s state) []confAt {
 	fits := func(confs []confAt) bool {
 		s.confs = confs
@@ -245,10 +253,11 @@ func boundConfs(s state) []confAt {
 	return slices.Concat(head, rest[dropped:])
 }
 
-// stateReserve is the number of bytes that boundConfs leaves free for other fields of the state.
+// stateReserve is the number of bytes in the state file that the history of memberships must leave free, so that the
+// other fields can grow.
 const stateReserve = 512
 
-// neededConfs returns the memberships that a snapshot may still need: the one at each place where the log begins or may
+// neededConfs returns the memberships that a snapshot may still need: the one at each point where the log begins or may
 // begin later, and the newest. Future segments begin after the entry that changed the membership last, because that
 // entry is committed and durable. So there are at most as many memberships as segments, plus one.
 func neededConfs(log *storage.Log, confs []confAt) (needed []confAt) {

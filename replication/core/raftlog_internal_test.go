@@ -9,7 +9,8 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// Many small entries make the array of recent entries long. It must not keep the large entries that pass through it later.
+// Many small entries make the array of recent entries long. It must not keep the large entries that pass through it
+// later.
 func TestDroppedRecentEntriesAreFreed(t *testing.T) {
 	r := &raftLog{maxRecent: 4 << 20}
 	index := uint64(0)

@@ -85,7 +85,7 @@ func (c *Core) updateLeadership() {
 	c.role, c.term = role, term
 	if role == raft.StateLeader {
 		c.electedAt = c.ticks
-		c.transfer = transfer{}
+		c.transfer = leaderTransfer{}
 		c.membership.pending, c.membership.list = c.tail.last.Index, 0
 		clear(c.membership.peers) // what they reported in an earlier term is out of date
 	} else if !c.willLead() {
@@ -93,7 +93,7 @@ func (c *Core) updateLeadership() {
 	}
 }
 
-// write creates Writes for the entries and the state that raft stores.
+// write turns raft's request to store entries, a snapshot or its hard state (a MsgStorageAppend) into Writes.
 func (c *Core) write(m *pb.Message) {
 	w := &Write{}
 	mustSave := false
@@ -146,11 +146,13 @@ func (c *Core) write(m *pb.Message) {
 	}
 }
 
-// beforeChange returns the write to which the change of membership or of the list with this index must be added; w is
-// the current write. It makes sure that the commit of the previous change is durable first. Otherwise the node could
-// restart with several changes in its log, but use the membership from before all of them. A majority of the old voters
-// could then elect it, although this majority may include no current voter. (raft applies a change when it is committed,
-// and expects that the commit index is saved together with the entries.)
+// beforeChange prepares for writing the entry at index, which changes the membership or the list of nodes. It returns
+// the write to which the entry must be added: the current write w, or a new one that follows a save of the state.
+//
+// The commit of the previous change must be durable first. Otherwise the node could restart with several changes in its
+// log, but use the membership from before all of them. A majority of the old voters could then elect it, although this
+// majority may include no current voter. (raft applies a change when it is committed, and expects that the commit index
+// is saved together with the entries.)
 //
 // The state that is saved here also marks the log as shared: see [storage.State].
 func (c *Core) beforeChange(w *Write, index uint64) *Write {
@@ -164,7 +166,8 @@ func (c *Core) beforeChange(w *Write, index uint64) *Write {
 	return &Write{ordered: true}
 }
 
-// restore resets the core to a snapshot. The log follows when the Reset write is done.
+// restore resets the core's in-memory state to a raft snapshot. The caller issues the write that resets the log on
+// disk.
 func (c *Core) restore(s *snapshot) {
 	c.tail.reset(s.Position)
 	c.raft.clearRecent()
@@ -173,8 +176,8 @@ func (c *Core) restore(s *snapshot) {
 	c.learnSnapshot(s)
 }
 
-// learnSnapshot empties the catalog, and takes the phase, the list of nodes, the format level and the watermark Tiered from a snapshot. The
-// caller saves the state.
+// learnSnapshot empties the catalog, and adopts what a raft snapshot says: whether this node is a voter, the list of
+// nodes, the format level, and how far records have moved to tiered storage. The caller saves the state.
 func (c *Core) learnSnapshot(s *snapshot) {
 	c.resetCatalog(s.Position)
 	c.updatePhase(s.conf)
@@ -227,7 +230,7 @@ func (c *Core) appendEntry(w *Write, e *pb.Entry) error {
 	return nil
 }
 
-// attachState makes a write save the current state, with this commit index.
+// attachState makes w also write the node's state file (term, vote, membership and so on), with this commit index.
 func (c *Core) attachState(w *Write, commit uint64) {
 	if c.raft != nil {
 		c.st.applied = c.raft.applied
@@ -262,7 +265,7 @@ func (c *Core) shared() bool {
 	return c.raft != nil && c.membership.lastChange > c.raft.applied
 }
 
-// issue adds a write to the output.
+// issue hands a log write to the core's caller through the next Output, and tracks it until it has finished.
 func (c *Core) issue(w *Write) {
 	w.solo = c.solo != nil
 	c.tail.issued(w, c.ticks)
@@ -278,7 +281,8 @@ func (c *Core) issueWithState(w *Write, commit uint64) {
 // saveState issues a write that saves only the state, and calls then when it is durable.
 func (c *Core) saveState(then func()) { c.issueWithState(&Write{then: then}, c.st.commit) }
 
-// deliverResponses delivers raft's responses to a finished write.
+// deliverResponses delivers the raft messages, such as votes and acknowledgements, that had to wait until w was
+// durable.
 func (c *Core) deliverResponses(w *Write) {
 	if c.rn == nil {
 		return
@@ -322,8 +326,8 @@ func (c *Core) apply(m *pb.Message) {
 	}
 }
 
-// makeVisible makes the entries up to index visible to readers. If damage or a lack of descriptors prevents that, the next tick tries again,
-// or the next write on a solo node.
+// makeVisible makes the entries up to index visible to readers. If damage or a shortage of file descriptors prevents
+// that, the next tick tries again, or on a single server the next write.
 func (c *Core) makeVisible(index uint64) {
 	if c.membership.unsaved > 0 || index <= c.visible {
 		return
@@ -375,7 +379,7 @@ func (c *Core) saveMembership() {
 func (c *Core) send(m *pb.Message) {
 	if m.GetType() == pb.MsgSnap {
 		m = addRecipient(m)
-		c.membership.peer(PeerID(m.GetTo())).snapshot = c.ticks
+		c.membership.peer(PeerID(m.GetTo())).snapshotAt = c.ticks
 	}
 	c.yieldToCandidate(m)
 	c.addHashChain(m)

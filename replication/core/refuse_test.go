@@ -109,7 +109,8 @@ func TestFullDiskRefusesBatchesOneByOne(t *testing.T) {
 	require.Equal(t, []uint64{0, 2}, []uint64{led.end(1), led.end(2)})
 }
 
-// besideDuplicate returns an append with the first batch of a producer, and a batch for a partition that does not exist.
+// besideDuplicate returns an append with the first batch of a producer, and a batch for a partition that does not
+// exist.
 func besideDuplicate(t *testing.T, producer int64) *core.Append {
 	again := idempotent(t, producer, 0, 10)
 	unknown, body := one(7, "a")

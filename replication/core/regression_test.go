@@ -9,8 +9,8 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// The simulator has found the bugs that these tests reproduce. The seeds only help to find the fixes in the history, because a seed takes
-// another course whenever the code changes.
+// The simulator has found the bugs that these tests reproduce. The seeds only help to find the fixes in the history,
+// because a seed takes another course whenever the code changes.
 
 // The uploader may ask for the time after its node has given up its log, and with it the membership (seed 4305).
 func TestClocksWithoutMembership(t *testing.T) {
@@ -22,8 +22,8 @@ func TestClocksWithoutMembership(t *testing.T) {
 	require.False(t, ok)
 }
 
-// Until a new voter has saved the end of the joint membership, a crash makes it depend on the previous voters again. So it is not yet
-// safe to stop another node (seed 1229307540).
+// Until a new voter has saved the end of the joint membership, a crash makes it depend on the previous voters again. So
+// it is not yet safe to stop another node (seed 1229307540).
 func TestMembershipIsChangingUntilItIsSaved(t *testing.T) {
 	s := startThree(t)
 	leader, n := s.nodes[0], s.nodes[2]
@@ -47,8 +47,8 @@ func TestMembershipIsChangingUntilItIsSaved(t *testing.T) {
 	require.False(t, n.core.Status().Changing)
 }
 
-// A deposed leader has uncommitted entries beyond the target of its state transfer. They must not get into its catalog, because the
-// transfer removes them (seed 1229006443).
+// A deposed leader has uncommitted entries beyond the target of its state transfer. They must not get into its catalog,
+// because the transfer removes them (seed 1229006443).
 func TestStateTransferIgnoresUncommittedTail(t *testing.T) {
 	h := startHistory(t)
 	h.fill(20)
@@ -63,7 +63,7 @@ func TestStateTransferIgnoresUncommittedTail(t *testing.T) {
 	for _, n := range h.others {
 		n.rewrite(h.limits().Clean)
 	}
-	target := h.led.log.FirstPosition().Index
+	target := h.led.log.CleanedEnd().Index
 	require.Greater(t, h.away.log.LastPosition().Index, target)
 
 	h.holdCopies()
@@ -81,8 +81,8 @@ func TestStateTransferIgnoresUncommittedTail(t *testing.T) {
 	require.Equal(t, h.led.end(1), h.away.end(1))
 }
 
-// A follower has removed more of its log than the leader. If a new node began again because of that, the leader would send it the same
-// target forever (seed 1230604342).
+// A follower has removed more of its log than the leader. If a new node began again because of that, the leader would
+// send it the same target forever (seed 1230604342).
 func TestStateTransferAvoidsMemberThatBeginsAfterTarget(t *testing.T) {
 	for leader := range core.NodeID(2) { // whichever member the new node asks first
 		h := startHistory(t)
@@ -94,7 +94,7 @@ func TestStateTransferAvoidsMemberThatBeginsAfterTarget(t *testing.T) {
 		h.led.rewrite(h.limits().Clean / 2)
 		follower := h.others[1-leader]
 		require.NoError(t, follower.log.TruncatePrefix(h.limits().Clean+1))
-		require.Greater(t, follower.log.Origin().Index, h.led.log.FirstPosition().Index)
+		require.Greater(t, follower.log.Origin().Index, h.led.log.CleanedEnd().Index)
 
 		h.away.crash()
 		h.away.disk = vfs.NewMem()
@@ -104,8 +104,8 @@ func TestStateTransferAvoidsMemberThatBeginsAfterTarget(t *testing.T) {
 	}
 }
 
-// A deposed leader learns that its entry was committed, after the cluster has grown from three voters to five. That proves two copies
-// and not three, because the three voters may have committed the entry (seed 908913).
+// A deposed leader learns that its entry was committed, after the cluster has grown from three voters to five. That
+// proves two copies and not three, because the three voters may have committed the entry (seed 908913).
 func TestAppendInDoubtCountsTheVotersOfItsTime(t *testing.T) {
 	s := startThree(t, func(n *testNode) { n.quorum = 3 })
 	deposed, leader := s.nodes[0], s.nodes[1]

@@ -11,18 +11,19 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// How damage is repaired. A reader, the scrub or raft finds an entry that fails its checksum, and reports it. A first
+// This file repairs damage. A reader, the scrub or raft finds an entry that fails its checksum, and reports it. A first
 // Repair finds out which entries of the segment are damaged. The node asks another member for copies of these entries.
-// A second Repair writes the copies into the segment, if the chains before and after prove that they are the original
-// entries. No entry is lost in this way, so the node keeps its incarnation and goes on working.
+// A second Repair writes the copies into the segment, if the hash chain before and after them proves that they are the
+// original entries. No entry is lost in this way, so the node keeps its incarnation and continues to work.
 //
 // Only committed entries are repaired: other members may not have the rest, and raft may still replace it.
 //
-// A cleaned segment lacks entries, so nothing proves that a copy of a single entry is right. The same holds if the other
-// members have cleaned the damaged entries. Then the node replaces the whole segment: see replace.go.
+// A cleaned segment has gaps, so the hash chain cannot prove that the copy of a single entry is correct. In that case,
+// and if the other members have cleaned the damaged entries, the node replaces the whole segment: see replace.go.
 
 const (
-	// maxDamage bounds the number of places that wait for a repair. Damage beyond that will be found again.
+	// maxDamage limits the number of corruptions that wait for a repair. Further ones are dropped, and found again
+	// later.
 	maxDamage = 64
 	// maxRepairBytes bounds the entries that are kept in memory until a damaged range is complete.
 	maxRepairBytes = 256 << 20
@@ -30,8 +31,9 @@ const (
 	maxFetchBytes = 1 << 20
 )
 
-// Repair is one step of repairing damage. It may read and write a lot. Call [Repair.Do] and then [Core.Repaired]. Do
-// one step at a time; writes can go on at the same time.
+// Repair is one step of the disk work for repairing a damaged segment or for a state transfer. The core leaves it to
+// its caller, because it may read and write a lot. Call [Repair.Do] and then [Core.Repaired]. Steps must run one at a
+// time, but ordinary writes can continue meanwhile.
 type Repair struct {
 	damage  *storage.CorruptionError
 	first   uint64 // replace entries from this index on; 0: find the damaged entries
@@ -45,11 +47,12 @@ type Repair struct {
 	err   error
 }
 
-// Do executes the step.
+// Do executes the step: it scans a segment for damaged entries, or writes copies of entries. [Repair.Err] returns the
+// result.
 func (r *Repair) Do(log *storage.Log) {
 	switch {
 	case r.own:
-		r.stored, r.err = r.copier.keep(log, r.after)
+		r.stored, r.err = r.copier.copyOwn(log, r.after)
 		return
 	case r.copier != nil:
 		r.err = r.copier.write(log, r.stored)
@@ -79,21 +82,22 @@ type Outcome struct {
 	Err    error // nil: the entries were replaced with copies
 }
 
-// errNoCopy is the outcome of a failed repair in which no step has failed.
+// errNoCopy reports that a repair was given up because no other node supplied the damaged entries.
 var errNoCopy = errors.New("no other node has sent a copy")
 
-// repairJob is the repair of one damaged place.
+// repairJob tracks the repair of one reported corruption, which may turn out to affect several ranges of a segment's
+// entries.
 type repairJob struct {
 	damage *storage.CorruptionError
 	ranges []storage.IndexRange // the first one is being repaired
 	// entries are the copies received for the first range, and bytes is the total length of their bodies.
-	entries []storage.Entry
-	bytes   int
-	turns          // for the first range
-	asked   uint64 // tick of the last request
-	step    *Repair
-	skipped bool  // a range could not be repaired
-	err     error // of the last step that has failed
+	entries        []storage.Entry
+	bytes          int
+	sourceRotation        // for the first range
+	requestedAt    uint64 // tick of the last request
+	step           *Repair
+	skipped        bool  // a range could not be repaired
+	err            error // of the last step that has failed
 
 	// The rest is for replacing segments.
 	damagedIndex uint64 // of an entry in the damaged segment
@@ -115,17 +119,18 @@ type repairs struct {
 	repaired  uint64     // number of entries repaired so far
 	failed    uint64     // number of repairs that were postponed so far
 	postponed []postponed
-	// checkpoint is the end of a damaged segment that can be replaced only when a checkpoint begins after it, and its entries are
-	// uploaded if the cluster has a bucket; or 0.
+	// checkpoint is the end of a damaged segment that can be replaced only when a checkpoint begins after it, and its
+	// entries are uploaded if the cluster has a bucket; or 0.
 	checkpoint uint64
-	// held has one damaged place of each segment whose replacement waits for the upload.
-	held []*storage.CorruptionError
-	// writing belongs to the running step that writes a replacement, or is nil. Such a step continues if stopRaft ends its job.
+	// awaitingUpload has one corruption of each segment that cannot be replaced until the backup has its entries.
+	awaitingUpload []*storage.CorruptionError
+	// writing belongs to the running step that writes a replacement, or is nil. Such a step continues if stopRaft ends
+	// its job.
 	writing *watermark.Repair
 }
 
-// unfinished returns the repair that can still add records to the log, or nil. Steps run in order, so a new job admits no entries while
-// the step of an earlier one is running.
+// unfinished returns the compaction watermarks of the repair that can still write records to the log, or nil if there
+// is no such repair. A step that is still running takes precedence over the current job, because steps run in order.
 func (r *repairs) unfinished() *watermark.Repair {
 	if r.writing == nil && r.current != nil {
 		return &r.current.watermarks
@@ -133,7 +138,7 @@ func (r *repairs) unfinished() *watermark.Repair {
 	return r.writing
 }
 
-// add adds damage that was found at this tick, unless it is known.
+// add queues a corruption that was found at this tick for repair, unless it is already known or the queue is full.
 func (r *repairs) add(e *storage.CorruptionError, tick uint64) {
 	same := func(d *storage.CorruptionError) bool { return d.Path == e.Path && d.Index == e.Index }
 	r.postponed = slices.DeleteFunc(r.postponed, func(p postponed) bool { return tick >= p.until })
@@ -188,11 +193,11 @@ func (c *Core) Repaired(r *Repair) {
 	var cleaned *storage.IndexError
 	switch {
 	case errors.As(r.err, &cleaned):
-		c.replaceDamaged(cleaned.Index)
-	case r.err != nil && r.first == 0:
+		c.replaceDamaged(cleaned.Index) // single entries of a cleaned segment cannot be repaired
+	case r.err != nil && r.first == 0: // the scan for damaged entries has failed
 		job.err = r.err
 		c.postponeRepair()
-	case r.err != nil:
+	case r.err != nil: // the copies could not be written, perhaps because they are wrong
 		job.err, job.entries, job.bytes = r.err, nil, 0
 		c.retryRepair()
 	case r.first == 0 && len(r.found) == 0:
@@ -210,10 +215,10 @@ func (c *Core) Repaired(r *Repair) {
 	}
 }
 
-// nextRange goes on with the next damaged range of the segment.
+// nextRange moves the current repair on to the next range of damaged entries, or ends the repair if there is none.
 func (c *Core) nextRange() {
 	job := c.repairs.current
-	job.ranges, job.entries, job.bytes, job.turns = job.ranges[1:], nil, 0, turns{}
+	job.ranges, job.entries, job.bytes, job.sourceRotation = job.ranges[1:], nil, 0, sourceRotation{}
 	switch {
 	case len(job.ranges) > 0:
 		c.requestEntries()
@@ -230,7 +235,7 @@ func (c *Core) finishRepair() {
 	c.endRepair()
 }
 
-// endRepair ends the current repair.
+// endRepair ends the current repair, and starts the next one that is waiting.
 func (c *Core) endRepair() {
 	c.repairs.current = nil
 	c.startRepair()
@@ -242,12 +247,14 @@ func (c *Core) postponeRepair() {
 	c.repairs.failed++
 	c.out.Outcomes = append(c.out.Outcomes, Outcome{job.damage, cmp.Or(job.err, errNoCopy)})
 	if len(c.repairs.postponed) < maxDamage {
-		c.repairs.postponed = append(c.repairs.postponed, postponed{job.damage, c.ticks + uint64(10*c.cfg.ElectionTicks)})
+		until := c.ticks + uint64(10*c.cfg.ElectionTicks)
+		c.repairs.postponed = append(c.repairs.postponed, postponed{job.damage, until})
 	}
 	c.endRepair()
 }
 
-// retryRepair asks another member for the rest of the current range. After too many attempts it skips the range.
+// retryRepair asks another member for copies of the damaged entries that are still needed. After too many attempts, it
+// skips to the next range of damaged entries.
 func (c *Core) retryRepair() {
 	job := c.repairs.current
 	if exhausted := job.pass(c.repairSources()); !exhausted {
@@ -259,7 +266,7 @@ func (c *Core) retryRepair() {
 	c.nextRange()
 }
 
-// requestEntries asks a member for the missing entries of the current range.
+// requestEntries asks a member for copies of the damaged entries that the current repair needs next.
 func (c *Core) requestEntries() {
 	job := c.repairs.current
 	from := c.repairSources()
@@ -267,14 +274,15 @@ func (c *Core) requestEntries() {
 		c.postponeRepair()
 		return
 	}
-	job.asked = c.ticks
+	job.requestedAt = c.ticks
 	c.post(&Message{
 		Kind: KindFetch, To: job.member(from),
 		FirstIndex: job.ranges[0].First + uint64(len(job.entries)), LastIndex: job.ranges[0].Last,
 	})
 }
 
-// repairSources returns the members to ask. The leader comes first, because it is most likely to have all entries.
+// repairSources returns the members to ask for copies of damaged entries. The leader comes first, because it is most
+// likely to have all entries.
 func (c *Core) repairSources() (nodes []NodeID) {
 	if c.rn == nil {
 		return nil
@@ -290,33 +298,37 @@ func (c *Core) repairSources() (nodes []NodeID) {
 	return nodes
 }
 
-// tickRepair asks another member if one does not answer, and resumes the repairs that have waited for the upload.
+// tickRepair asks another member if a request for copies of damaged entries has timed out. It also resumes the repairs
+// that were waiting for the continuous backup.
 func (c *Core) tickRepair() {
 	c.resumeHeldRepairs()
-	if job := c.repairs.current; job != nil && job.step == nil && c.copier == nil && c.ticks-job.asked >= uint64(c.cfg.ElectionTicks) {
+	job := c.repairs.current
+	awaitsResponse := job != nil && job.step == nil && c.copier == nil
+	if awaitsResponse && c.ticks-job.requestedAt >= uint64(c.cfg.ElectionTicks) {
 		c.retryRepair()
 	}
 }
 
-// answerFetch sends a node copies of entries that are damaged in its log. It sends as many of the requested entries as
-// are committed here and fit into a message, perhaps none. If they were cleaned here, FirstIndex of the answer is a later
-// index from which on a catalog can be loaded: the start of the newest checkpoint that this node knows.
-func (c *Core) answerFetch(m *Message) {
-	answer := &Message{Kind: KindEntries, To: m.From, FirstIndex: m.FirstIndex, LastIndex: m.LastIndex}
+// serveFetch sends another node copies of entries that are damaged in its log: as many as are committed here and fit
+// into a message, perhaps none. If this node has cleaned the entries, the response's FirstIndex instead points to the
+// newest checkpoint, from which the other node can load its catalog without the damaged entries.
+func (c *Core) serveFetch(m *Message) {
+	response := &Message{Kind: KindEntries, To: m.From, FirstIndex: m.FirstIndex, LastIndex: m.LastIndex}
 	if last := min(m.LastIndex, c.committed()); c.raft != nil && m.FirstIndex > 0 && m.FirstIndex <= last {
-		// After an error, the answer has no entries, and the other node asks another member. This node repairs its own
-		// damage.
-		answer.Entries, _ = c.raft.Entries(m.FirstIndex, last+1, maxFetchBytes)
+		// After an error, the response has no entries, and the other node asks another member. This node repairs its
+		// own damage.
+		response.Entries, _ = c.raft.Entries(m.FirstIndex, last+1, maxFetchBytes)
 		c.reportDamage()
 	}
-	if begin := c.log.FirstPosition().Index + 1; len(answer.Entries) == 0 && c.raft != nil && m.FirstIndex < begin {
-		answer.FirstIndex = max(begin, c.catalog.Keep())
+	if begin := c.log.CleanedEnd().Index + 1; len(response.Entries) == 0 && c.raft != nil && m.FirstIndex < begin {
+		response.FirstIndex = max(begin, c.catalog.Keep())
 	}
-	answer.catchUp = answer.NeedsLoad()
-	c.post(answer)
+	response.catchUp = response.NeedsLoad()
+	c.post(response)
 }
 
-// takeEntries processes the copies that another member has sent for the current range.
+// takeEntries verifies and collects the copies of damaged entries that another member has sent. When a damaged range is
+// complete, it issues the step that writes the copies.
 func (c *Core) takeEntries(msg *Message) error {
 	job := c.repairs.current
 	if job == nil || job.step != nil || len(job.ranges) == 0 || c.copier != nil {
@@ -325,7 +337,7 @@ func (c *Core) takeEntries(msg *Message) error {
 	next := job.ranges[0].First + uint64(len(job.entries))
 	cleaned := len(msg.Entries) == 0 && msg.FirstIndex > next
 	if msg.FirstIndex != next && !cleaned || msg.LastIndex != job.ranges[0].Last {
-		return nil
+		return nil // a response to an earlier request
 	}
 	if cleaned {
 		planted.Rare("repair: the sender has cleaned the damaged entries")
@@ -358,7 +370,8 @@ func (c *Core) takeEntries(msg *Message) error {
 	case next > msg.LastIndex:
 		c.issueRepair(&Repair{damage: job.damage, first: job.ranges[0].First, entries: job.entries})
 	case job.bytes > maxRepairBytes:
-		c.fail(fmt.Errorf("entries %d to %d are damaged, which is too much to repair: %w", job.ranges[0].First, job.ranges[0].Last, job.damage))
+		c.fail(fmt.Errorf("entries %d to %d are damaged, which is too much to repair: %w",
+			job.ranges[0].First, job.ranges[0].Last, job.damage))
 	default:
 		c.requestEntries()
 	}
@@ -374,5 +387,6 @@ func (c *Core) reportDamage() {
 	}
 }
 
-// Copies reports whether the step writes a cleaned segment, perhaps after removing entries that are not committed.
+// Copies reports whether the step writes copied entries to a new segment, for a state transfer or to replace a damaged
+// segment. Such a step may first remove uncommitted entries.
 func (r *Repair) Copies() bool { return r.copier != nil }

@@ -76,12 +76,20 @@ func full(t *testing.T) *cluster {
 
 func TestDamageIsRepaired(t *testing.T) {
 	for name, flip := range map[string]func(n *testNode, at uint64){
-		"a body":              func(n *testNode, at uint64) { n.corrupt(at, false) },
-		"a header":            func(n *testNode, at uint64) { n.corrupt(at, true) },
-		"several in a row":    func(n *testNode, at uint64) { n.corrupt(at, false); n.corrupt(at+1, true); n.corrupt(at+2, false) },
-		"two in a segment":    func(n *testNode, at uint64) { n.corrupt(at, true); n.corrupt(at+3, false) },
-		"in several segments": func(n *testNode, at uint64) { n.corrupt(at, true); n.corrupt(at+20, false); n.corrupt(at+40, true) },
-		"two neighbours":      func(n *testNode, at uint64) { n.corrupt(at, true); n.corrupt(at-1, true) },
+		"a body":   func(n *testNode, at uint64) { n.corrupt(at, false) },
+		"a header": func(n *testNode, at uint64) { n.corrupt(at, true) },
+		"several in a row": func(n *testNode, at uint64) {
+			n.corrupt(at, false)
+			n.corrupt(at+1, true)
+			n.corrupt(at+2, false)
+		},
+		"two in a segment": func(n *testNode, at uint64) { n.corrupt(at, true); n.corrupt(at+3, false) },
+		"in several segments": func(n *testNode, at uint64) {
+			n.corrupt(at, true)
+			n.corrupt(at+20, false)
+			n.corrupt(at+40, true)
+		},
+		"two neighbours": func(n *testNode, at uint64) { n.corrupt(at, true); n.corrupt(at-1, true) },
 	} {
 		for id := range 3 {
 			t.Run(fmt.Sprintf("%s of node %d", name, id+1), func(t *testing.T) {
@@ -154,7 +162,7 @@ func TestRepairTriesAllMembers(t *testing.T) {
 	require.NoError(t, err)
 	n.corrupt(at, false)
 	s.nodes[0].corrupt(at, true)       // the leader, which is asked first, has the same damage
-	s.cut[[2]core.NodeID{3, 2}] = true // answers of node 3 get lost
+	s.cut[[2]core.NodeID{3, 2}] = true // responses of node 3 get lost
 	s.scrub(n)
 	require.Len(t, n.damage(), 1)
 	s.tick(nil, 5)
@@ -183,7 +191,9 @@ func TestRepairRejectsOtherEntries(t *testing.T) {
 		forgery.Entries = append(forgery.Entries[:0:0], m.Entries...)
 		e := proto.CloneOf(m.Entries[0])
 		body := other.Data[core.Headroom(1):]
-		table := batch.AppendTable(nil, []batch.Row{{Count: 1, Length: uint32(len(body)), Checksum: batch.Checksum(body)}})
+		table := batch.AppendTable(nil, []batch.Row{{
+			Count: 1, Length: uint32(len(body)), Checksum: batch.Checksum(body),
+		}})
 		sum := binary.LittleEndian.AppendUint32(nil, batch.Checksum(table))
 		e.Data = slices.Concat([]byte{byte(storage.KindBatches)}, sum, sum, table, body)
 		forgery.Entries[0] = e
@@ -200,7 +210,7 @@ func TestRepairRejectsOtherEntries(t *testing.T) {
 	lease.Release()
 }
 
-// If no member has a good copy, the damaged entry stays, and the node goes on.
+// If no member has a good copy, the damaged entry stays, and the node continues.
 func TestDamageWithoutGoodCopyStays(t *testing.T) {
 	s := full(t)
 	n := s.nodes[1]
@@ -262,9 +272,9 @@ func TestRepeatedBatchWithDamagedEntry(t *testing.T) {
 	}
 }
 
-// A barrier returns an offset after all acknowledged records, even if the last of them is damaged when the node learns
-// that it is committed.
-func TestBarrierWithDamagedEntry(t *testing.T) {
+// A read index request returns an offset after all acknowledged records, even if the last of them is damaged when the
+// node learns that it is committed.
+func TestReadIndexWithDamagedEntry(t *testing.T) {
 	s := startThree(t)
 	led, n := s.nodes[0], s.nodes[1]
 	n.crash()
@@ -294,12 +304,12 @@ func TestBarrierWithDamagedEntry(t *testing.T) {
 	s.out.Reset()
 	n.core.ReadIndex(&core.ReadIndex{})
 	s.tick(nil, 3)
-	require.Equal(t, fmt.Sprintf("2: barrier: end %d, <nil>\n", second.Batches[0].First+1), s.out.String())
+	require.Equal(t, fmt.Sprintf("2: read-index: end %d, <nil>\n", second.Batches[0].First+1), s.out.String())
 	require.EqualValues(t, 1, n.core.Status().Repaired)
 }
 
-// A barrier that began without a leader completes as soon as there is one, not an election timeout later.
-func TestBarrierBeforeLeader(t *testing.T) {
+// A read index request that began without a leader completes as soon as there is one, not an election timeout later.
+func TestReadIndexBeforeLeader(t *testing.T) {
 	s := startThree(t)
 	n := s.nodes[1]
 	s.intercept = func(m *core.Message) bool { return m.To == n.id }
@@ -311,11 +321,11 @@ func TestBarrierBeforeLeader(t *testing.T) {
 	s.intercept = nil
 	s.out.Reset()
 	s.tick(nil, 3)
-	require.Contains(t, s.out.String(), "2: barrier: end 0, <nil>")
+	require.Contains(t, s.out.String(), "2: read-index: end 0, <nil>")
 }
 
-// A barrier whose request went to the old leader asks the new one at the next tick.
-func TestBarrierAfterChangeOfLeader(t *testing.T) {
+// A read index request whose request went to the old leader asks the new one at the next tick.
+func TestReadIndexAfterChangeOfLeader(t *testing.T) {
 	s := startThree(t)
 	n := s.nodes[2]
 	s.intercept = func(m *core.Message) bool { return m.From == n.id }
@@ -326,11 +336,11 @@ func TestBarrierAfterChangeOfLeader(t *testing.T) {
 	_, err := s.nodes[0].core.Transfer(2)
 	require.NoError(t, err)
 	s.tick(nil, 3)
-	require.Contains(t, s.out.String(), "3: barrier: end 0, <nil>")
+	require.Contains(t, s.out.String(), "3: read-index: end 0, <nil>")
 }
 
 // An entry without a good copy does not keep the other entries of its segment from being repaired.
-func TestRepairGoesOnAfterLostEntry(t *testing.T) {
+func TestRepairContinuesAfterLostEntry(t *testing.T) {
 	s := full(t)
 	at, err := s.nodes[0].log.FindEntry(5)
 	require.NoError(t, err)
@@ -375,7 +385,8 @@ func TestNodeStopsWhenIdleLogFails(t *testing.T) {
 	require.ErrorIs(t, led.core.Err(), storage.ErrFailed)
 }
 
-// The entry of an append that has timed out can still be committed. An ordinary barrier does not wait for it, but Drain does.
+// The entry of an append that has timed out can still be committed. An ordinary read index request does not wait for
+// it, but Drain does.
 func TestDrainWaitsForATimedOutAppend(t *testing.T) {
 	s := startThree(t)
 	leader, late := s.nodes[0], values("late")
@@ -388,10 +399,10 @@ func TestDrainWaitsForATimedOutAppend(t *testing.T) {
 	leader.core.ReadIndex(&core.ReadIndex{})
 	leader.core.Drain(&core.ReadIndex{})
 	s.tick(nil, 3)
-	require.Equal(t, "1: barrier: end 0, <nil>\n", s.out.String())
+	require.Equal(t, "1: read-index: end 0, <nil>\n", s.out.String())
 
 	s.out.Reset()
 	s.intercept = nil
 	s.tick(nil, 3)
-	require.Equal(t, "1: barrier: end 1, <nil>\n", s.out.String())
+	require.Equal(t, "1: read-index: end 1, <nil>\n", s.out.String())
 }

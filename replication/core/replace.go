@@ -10,20 +10,22 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// How a damaged segment is replaced if this node or another member has cleaned it. The node writes the segment again, with
-// entries from its own log and the logs of the other members: see copy.go. docs/internals/watermarks.md says why
-// no deleted key comes back.
+// This file replaces a damaged segment that this node or another member has cleaned. The node writes the segment again,
+// with entries from its own log and the logs of the other members: see state_transfer.go.
+// docs/internals/watermarks.md explains why no deleted key comes back.
 
-// replaceDamaged replaces the segment with a damaged entry.
+// replaceDamaged begins to rebuild the whole segment that contains the damaged entry at index.
 func (c *Core) replaceDamaged(index uint64) {
 	c.repairs.current.damagedIndex = index
 	c.replaceSegment(index)
 }
 
-// replaceCleaned replaces the segment with a damaged entry, after a member has answered that it has cleaned the entry,
-// and that a checkpoint begins at index keep or later. A segment with the newest checkpoint cannot be replaced. The node then
-// asks the leader for a newer checkpoint, and asks another member for the entry. It does the same if the segment has entries that may
-// not be uploaded yet.
+// replaceCleaned handles a member's response that it cannot send the damaged entry at index, because it has cleaned
+// that part of its log. The whole segment must then be replaced. The member's newest checkpoint begins at index keep or
+// later.
+//
+// A segment cannot be replaced yet if it contains the newest checkpoint of the catalog, or entries that the backup
+// still needs. The node then asks the leader for a newer checkpoint, and meanwhile asks another member for the entry.
 func (c *Core) replaceCleaned(member NodeID, index, keep uint64) {
 	s, sealed := c.log.SealedFrom(index)
 	after, err := c.log.PositionAfter(keep - 1)
@@ -31,7 +33,8 @@ func (c *Core) replaceCleaned(member NodeID, index, keep uint64) {
 		after, err = s.Last, nil
 	}
 	if err == nil && c.catalog.Next() <= after.Index && after.Index <= c.committed() {
-		// The catalog cannot read the damaged entries. It continues after them, and is complete again at the checkpoint.
+		// The catalog cannot read the damaged entries. It continues after them, and is complete again at the
+		// checkpoint.
 		c.resetCatalog(after)
 	}
 	waitsForUpload := c.heldForUpload(s.Last.Index) && !c.damageBlocksUpload()
@@ -52,15 +55,16 @@ func (c *Core) replaceCleaned(member NodeID, index, keep uint64) {
 	c.retryRepair()
 }
 
-// heldForUpload reports whether the continuous backup may still need entries up to an index. The replacement of a segment is a cleaned
-// segment, from which no entries can be uploaded, so a repair obeys the same limit as the cleaner. That includes followers, because
-// each of them may be the next leader.
+// heldForUpload reports whether the continuous backup may still need entries up to an index. The replacement of a
+// segment is a cleaned segment, from which no entries can be uploaded, so a repair obeys the same limit as the cleaner.
+// That includes followers, because each of them may be the next leader.
 func (c *Core) heldForUpload(index uint64) bool {
 	return c.cfg.Hold != nil && index > c.view().Clean
 }
 
-// damageBlocksUpload reports whether the damaged range that is being repaired keeps a static leader from uploading. No other node
-// can take over, so waiting would stop the backup for hours, and still end with a gap and a new base backup.
+// damageBlocksUpload reports whether this node is the fixed leader of static elections, and the damage under repair
+// keeps it from uploading the backup. The repair must then not wait for the upload: no other node can take over, so
+// waiting would stop the backup for hours, and still end with a gap and a new base backup.
 func (c *Core) damageBlocksUpload() bool {
 	if !c.static() || !c.leads() {
 		return false
@@ -74,15 +78,16 @@ func (c *Core) damageBlocksUpload() bool {
 	return lastDamaged > uploaded
 }
 
-// awaitUpload makes the node repeat the current repair after the upload. member has cleaned the damaged entry.
+// awaitUpload schedules the current repair to be repeated when the continuous backup no longer needs the damaged
+// segment. If this node leads, it hands over to member, which has already cleaned the damaged entry.
 func (c *Core) awaitUpload(member NodeID) {
 	r := &c.repairs
 	damage := r.current.damage
-	if !slices.ContainsFunc(r.held, func(d *storage.CorruptionError) bool { return d.Path == damage.Path }) {
-		r.held = append(r.held, damage)
+	if !slices.ContainsFunc(r.awaitingUpload, func(d *storage.CorruptionError) bool { return d.Path == damage.Path }) {
+		r.awaitingUpload = append(r.awaitingUpload, damage)
 	}
-	// The damage may block a leader's own upload, so the member takes over. It has cleaned more than this node, so it will not hand
-	// the leadership back for the same reason.
+	// The damage may block a leader's own upload, so the member takes over. It has cleaned more than this node, so it
+	// will not hand the leadership back for the same reason.
 	if c.rn == nil || !c.leads() || c.static() || c.rn.BasicStatus().LeadTransferee != 0 {
 		return
 	}
@@ -93,18 +98,20 @@ func (c *Core) awaitUpload(member NodeID) {
 	}
 }
 
-// resumeHeldRepairs repeats the repairs that have waited for the upload, as soon as their segments may be replaced.
+// resumeHeldRepairs restarts the repairs that were waiting for the continuous backup, once it no longer needs their
+// segments.
 func (c *Core) resumeHeldRepairs() {
 	r := &c.repairs
-	if len(r.held) == 0 || c.closing || c.heldForUpload(r.checkpoint) {
+	if len(r.awaitingUpload) == 0 || c.closing || c.heldForUpload(r.checkpoint) {
 		return
 	}
-	r.waiting = append(r.waiting, r.held...)
-	r.held = nil
+	r.waiting = append(r.waiting, r.awaitingUpload...)
+	r.awaitingUpload = nil
 	c.startRepair()
 }
 
-// awaitedByRepairs returns the highest index at which a damaged segment ends that a member could not replace at once, or 0.
+// awaitedByRepairs returns the last index of the newest damaged segment that any member has had to wait to replace, or
+// 0. The leader unblocks such a repair by appending a checkpoint after that index, and permitting cleaning up to it.
 func (c *Core) awaitedByRepairs() uint64 {
 	last := c.repairs.checkpoint
 	for _, p := range c.membership.peers {
@@ -113,14 +120,16 @@ func (c *Core) awaitedByRepairs() uint64 {
 	return last
 }
 
-// errMerged says that the segment to replace has become part of a larger one. A replacement with only the planned entries would
-// look like a cleaned segment, and silently drop the others.
+// errMerged says that the segment to replace has become part of a larger one. A replacement with only the planned
+// entries would look like a cleaned segment, and silently drop the others.
 var errMerged = errors.New("the cleaner has merged the segment with another one")
 
-// replaceSegment replaces the segment with an entry, and then the following ones up to the damaged one.
+// replaceSegment rebuilds the segment that contains the entry at index, from the intact entries of this node and the
+// other members. It then does the same with each following segment, up to the damaged one.
 func (c *Core) replaceSegment(index uint64) {
 	job, members := c.repairs.current, c.repairSources()
-	if job.damagedIndex <= c.log.Origin().Index { // retention has removed the damage, and SealedFrom would find a healthy segment
+	if job.damagedIndex <= c.log.Origin().Index {
+		// Retention has removed the damage, and SealedFrom would find a healthy segment.
 		c.endRepair()
 		return
 	}
@@ -154,7 +163,8 @@ func (c *Core) replaceSegment(index uint64) {
 	c.saveBeforeCopy(c.requestCopy) // the log protects the segment until State.Keep has passed it
 }
 
-// saveBeforeCopy saves the state, and lets the copier wait for that.
+// saveBeforeCopy pauses the copying of entries while it saves the state file. Afterwards it calls then, unless the
+// copying was abandoned in the meantime.
 func (c *Core) saveBeforeCopy(then func()) {
 	p := c.copier
 	p.saving = true
@@ -166,7 +176,9 @@ func (c *Core) saveBeforeCopy(then func()) {
 	})
 }
 
-// admit reports whether the entries of an answer may be written into the new segment now. If not, it prepares that.
+// admit reports whether the entries in a member's response may be written to the replacement of a damaged segment
+// without bringing deleted keys back. If not, it saves the state and retries, starts over with the first segment, or
+// postpones the repair.
 func (c *Core) admit(m *Message) bool {
 	p := c.copier
 	admission := c.watermarks.Admit(c.view(), &c.repairs.current.watermarks, m.Source, p.after)
@@ -184,10 +196,11 @@ func (c *Core) admit(m *Message) bool {
 	return admission == watermark.Write
 }
 
-// keep writes the entries after an index that the node's own log has, up to the next damaged one. It returns them, or nil
-// if it can read none.
-func (p *copier) keep(log *storage.Log, after uint64) (*storage.Stored, error) {
-	// Open the writer before reading. If the cleaner then rewrites the segment, the writer fails instead of restoring removed records.
+// copyOwn writes the intact entries that follow index after in the node's own log to the replacement segment, and stops
+// at the next damaged one. It returns the entries, or nil if it can read none.
+func (p *copier) copyOwn(log *storage.Log, after uint64) (*storage.Stored, error) {
+	// Open the writer before reading. If the cleaner then rewrites the segment, the writer fails instead of restoring
+	// removed records.
 	if err := p.begin(log); err != nil {
 		return nil, err
 	}

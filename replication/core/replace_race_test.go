@@ -37,8 +37,8 @@ func TestMergeDuringRepairLosesNothing(t *testing.T) {
 	require.NotContains(t, h.away.records(), "gone:3")
 }
 
-// deletion is a history with a value and its tombstone, between many records of a topic that is not compacted. Only node 3 has compacted
-// its log, so no tombstone may go yet.
+// deletion is a history with a value and its tombstone, between many records of a topic that is not compacted. Only
+// node 3 has compacted its log, so no tombstone may go yet.
 type deletion struct {
 	*history
 	neighbour, tombstone uint64 // indexes; the neighbour is just before the value
@@ -64,7 +64,8 @@ func (h *deletion) pad(records int) {
 	}
 }
 
-// beginSlowRepair makes node 3 repair the neighbour. The step that writes the old value does not finish, and the cleaner runs meanwhile.
+// beginSlowRepair makes node 3 repair the neighbour. The step that writes the old value does not finish, and the
+// cleaner runs meanwhile.
 func (h *deletion) beginSlowRepair() {
 	n, admitted := h.away, false
 	n.pauseRepairs = func() bool {
@@ -77,7 +78,7 @@ func (h *deletion) beginSlowRepair() {
 	n.clean()
 }
 
-// requireStaysDeleted goes on until no node has the tombstone.
+// requireStaysDeleted continues until no node has the tombstone.
 func (h *deletion) requireStaysDeleted() {
 	h.intercept, h.away.pauseRepairs = nil, nil
 	h.tick(nil, 100)
@@ -86,7 +87,8 @@ func (h *deletion) requireStaysDeleted() {
 	require.False(h.t, h.anyHas("gone:3"), "the deleted key is back")
 }
 
-// The leader raises the limit for tombstones because of a report from before the repair. (Found by the model of package watermark.)
+// The leader raises the limit for tombstones because of a report from before the repair. (Found by the model of package
+// watermark.)
 func TestRaiseDuringRepair(t *testing.T) {
 	h := startDeletion(t)
 	h.intercept = func(m *core.Message) bool { return m.Kind == core.KindReport && m.From == h.away.id }
@@ -112,7 +114,8 @@ func TestTransferDuringRepair(t *testing.T) {
 	h.requireStaysDeleted()
 }
 
-// The sender gets the old value back from a third node after it has said how far it has compacted, and before it reads the entries.
+// The sender gets the old value back from a third node after it has said how far it has compacted, and before it reads
+// the entries.
 func TestSenderIsRepairedBeforeItReads(t *testing.T) {
 	h := startDeletion(t)
 	h.led.clean()

@@ -31,7 +31,8 @@ func startKeyed(t *testing.T) *keyed {
 			h.put(1, "gone", nil)
 		}
 	}
-	h.until(func() bool { return !h.anyHas("gone:0") && h.limits().Tombstones.Of(1) > h.indexes[119] }, func() { h.cleanAll(h.nodes) })
+	h.until(func() bool { return !h.anyHas("gone:0") && h.limits().Tombstones.Of(1) > h.indexes[119] },
+		func() { h.cleanAll(h.nodes) })
 	return h
 }
 
@@ -127,8 +128,8 @@ func TestCopyFromDamagedMembers(t *testing.T) {
 	h.requireKeys()
 }
 
-// The limit for tombstones relies only on what the nodes have saved. Otherwise a crash could leave all of them behind, and
-// with damage, none could compact its log again.
+// The limit for tombstones relies only on what the nodes have saved. Otherwise a crash could leave all of them behind,
+// and with damage, none could compact its log again.
 func TestDamageAfterCrash(t *testing.T) {
 	h := startKeyed(t)
 	h.fill(200)
@@ -205,9 +206,13 @@ func TestNoRepairWithOldRecords(t *testing.T) {
 }
 
 // No action of a client makes a node begin its copy again and again.
-func TestCopyGoesOn(t *testing.T) {
+func TestCopyContinues(t *testing.T) {
 	policy := func(h *keyed, value string) {
-		h.change(catalog.Change{Op: catalog.Alter, Name: "topic2", Settings: []catalog.SettingValue{{Setting: catalog.CleanupPolicy, Value: value}}})
+		h.change(catalog.Change{
+			Op:       catalog.Alter,
+			Name:     "topic2",
+			Settings: []catalog.SettingValue{{Setting: catalog.CleanupPolicy, Value: value}},
+		})
 	}
 	for name, act := range map[string]func(h *keyed){
 		"a topic becomes compacted": func(h *keyed) {
@@ -219,7 +224,8 @@ func TestCopyGoesOn(t *testing.T) {
 			h.change(catalog.Change{Op: catalog.Delete, Name: "brief"})
 		},
 		"a topic is trimmed": func(h *keyed) {
-			require.NoError(h.t, h.led.do(core.NewControl(catalog.MoveStarts(0, catalog.Start{Partition: 2, Offset: h.led.end(2)}))).Err)
+			require.NoError(h.t,
+				h.led.do(core.NewControl(catalog.MoveStarts(0, catalog.Start{Partition: 2, Offset: h.led.end(2)}))).Err)
 		},
 		"the leader's disk is full": func(h *keyed) { h.led.core.SetFreeSpace(core.SpaceForNone) },
 	} {
@@ -239,7 +245,7 @@ func TestCopyGoesOn(t *testing.T) {
 				}
 				return passes < 0
 			}
-			h.until(func() bool { return h.away.log.FirstPosition().Index > h.indexes[119] }, func() {
+			h.until(func() bool { return h.away.log.CleanedEnd().Index > h.indexes[119] }, func() {
 				passes = 1
 				act(h)
 				h.fill(20)
@@ -261,9 +267,9 @@ func TestSecondCopyContinuesTheFirst(t *testing.T) {
 	h.holdCopies()
 	h.away.boot()
 	h.tick(nil, 20)
-	target := h.led.log.FirstPosition().Index
+	target := h.led.log.CleanedEnd().Index
 	h.led.rewrite(h.limits().Clean)
-	require.Greater(t, h.led.log.FirstPosition().Index, target)
+	require.Greater(t, h.led.log.CleanedEnd().Index, target)
 	starts := 0
 	h.intercept = func(m *core.Message) bool {
 		if m.Kind == core.KindStored && m.Stored != nil && m.LastIndex > target && m.FirstIndex <= target {
@@ -293,7 +299,7 @@ func TestDamageBeforeCheckpointInOneSegment(t *testing.T) {
 			n.rewrite(h.limits().Clean)
 		}
 		require.GreaterOrEqual(t, h.away.log.Sealed()[0].Last.Index, h.away.log.State().Keep)
-		require.Greater(t, h.led.log.FirstPosition().Index, index)
+		require.Greater(t, h.led.log.CleanedEnd().Index, index)
 		h.away.corrupt(index, false)
 		if restart {
 			h.away.crash()
@@ -309,8 +315,8 @@ func TestDamageBeforeCheckpointInOneSegment(t *testing.T) {
 	}
 }
 
-// forgetful is a history in which a node has the old record of the key "gone", and has missed that the others have removed
-// its tombstone.
+// forgetful is a history in which a node has the old record of the key "gone", and has missed that the others have
+// removed its tombstone.
 type forgetful struct {
 	*history
 	kept, tombstone uint64 // indexes of the record next to the old one, and of the tombstone
@@ -351,8 +357,8 @@ func (h *forgetful) restartEarlier(n *testNode) {
 	require.Zero(h.t, n.core.Catalog().Watermarks().Tombstones)
 }
 
-// After a restart, a node has an earlier limit for tombstones than the one with which it has cleaned its log. It must not
-// compare an answer with that limit.
+// After a restart, a node has an earlier limit for tombstones than the one with which it has cleaned its log. It must
+// not compare a response with that limit.
 func TestNoRepairWithEarlierLimits(t *testing.T) {
 	h := startForgetful(t)
 	h.cleanLeader()
@@ -373,8 +379,8 @@ func TestNoRepairWithEarlierLimits(t *testing.T) {
 	require.NotContains(t, n.records(), "gone:3")
 }
 
-// Nor must it send entries with that limit: the recipient would not know that they lack a tombstone.
-func TestNoAnswerWithEarlierLimits(t *testing.T) {
+// Nor must it send entries with that limit: the recipient would not know that they are missing a tombstone.
+func TestNoResponseWithEarlierLimits(t *testing.T) {
 	h := startForgetful(t)
 	h.away.rewrite(h.away.core.Catalog().Watermarks().Clean)
 	h.away.corrupt(h.tombstone, false)
@@ -392,8 +398,8 @@ func TestNoAnswerWithEarlierLimits(t *testing.T) {
 	require.NotContains(t, h.away.records(), "gone:3")
 }
 
-// A node that has not heard of the newest limit takes no entries that were cleaned with it. It would pass them on with its
-// earlier limit.
+// A node that has not heard of the newest limit takes no entries that were cleaned with it. It would pass them on with
+// its earlier limit.
 func TestNoRepairWithLaterLimits(t *testing.T) {
 	h := startForgetful(t)
 	h.away.rewrite(h.away.core.Catalog().Watermarks().Clean)
@@ -407,7 +413,7 @@ func TestNoRepairWithLaterLimits(t *testing.T) {
 }
 
 // A node that has just copied the log has an earlier limit than its source, until it has the entries after the copy.
-func TestNoAnswerRightAfterCopy(t *testing.T) {
+func TestNoResponseRightAfterCopy(t *testing.T) {
 	h := startForgetful(t)
 	h.cleanLeader()
 	h.away.crash()
@@ -452,7 +458,7 @@ func TestDamageInActiveSegmentThatOthersHaveCleaned(t *testing.T) {
 	h.tick(nil, 20)
 	require.Greater(t, h.limits().Clean, index)
 	for _, n := range h.others {
-		require.NoError(t, n.log.Clean(n.log.FirstPosition().Index, n.log.Sealed()[0].Last.Index, func(_ uint64, _ batch.Row, body []byte) ([]byte, error) {
+		require.NoError(t, n.log.Clean(n.log.CleanedEnd().Index, n.log.Sealed()[0].Last.Index, func(_ uint64, _ batch.Row, body []byte) ([]byte, error) {
 			return body, nil
 		}))
 	}
@@ -468,8 +474,9 @@ func TestDamageInActiveSegmentThatOthersHaveCleaned(t *testing.T) {
 	require.Contains(t, h.away.records(), "damaged:500")
 }
 
-// startUneven returns a history in which all nodes but one have cleaned their logs up to an index. A mark and the newest
-// checkpoint follow. The node that has not cleaned has all of these entries in its first segment, which may be sealed.
+// startUneven returns a history in which all nodes but one have cleaned their logs up to an index. A clock entry and
+// the newest checkpoint follow. The node that has not cleaned has all of these entries in its first segment, which may
+// be sealed.
 func startUneven(t *testing.T, sealed bool) (h *history, cleaned uint64) {
 	h = startHistoryWith(t, 1<<20)
 	h.fill(2)
@@ -485,14 +492,14 @@ func startUneven(t *testing.T, sealed bool) (h *history, cleaned uint64) {
 	h.tick(nil, 20)
 	for _, n := range h.others {
 		n.rewrite(cleaned)
-		require.Equal(t, cleaned, n.log.FirstPosition().Index)
+		require.Equal(t, cleaned, n.log.CleanedEnd().Index)
 	}
 	require.Equal(t, cleaned+2, h.away.log.State().Keep)
 	return h, cleaned
 }
 
-// A node restarts with damage between the entries that the others have cleaned and the newest checkpoint. Its catalog must
-// reach a later checkpoint, and it must send its good entries to members whose catalogs need them.
+// A node restarts with damage between the entries that the others have cleaned and the newest checkpoint. Its catalog
+// must reach a later checkpoint, and it must send its good entries to members whose catalogs need them.
 func TestDamageWhereOthersHaveStoppedCleaning(t *testing.T) {
 	for name, damage := range map[string]func(h *history, cleaned uint64){
 		"its header":        func(h *history, cleaned uint64) { h.away.corrupt(cleaned, true) },

@@ -13,25 +13,27 @@ import (
 	"github.com/zue-log/zue/replication/watermark"
 )
 
-// Old records go in three steps. The leader decides which records expire, and appends the new first offsets of their
-// partitions. It also decides up to which index the members may clean their segments, and up to which they may remove
-// tombstones. Each node then cleans its segments when it suits it: see package cleaner. Package watermark has the rules.
+// Old records are removed in three steps. The leader decides which expire, and appends the new log start offsets of
+// their partitions. It also decides up to which index the members may clean their segments, and up to which they may
+// remove tombstones. Each node then cleans its segments when it suits it: see package cleaner. Package watermark has
+// the rules.
 
 // ErrDiskFull reports that the disks of too many voters are almost full. Appends of records are refused while there is
-// still room for the entries and files with which old records are removed.
+// still space for the entries and files that are needed to remove old records.
 var ErrDiskFull = errors.New("the disks of too many nodes are almost full; nothing was appended")
 
-// retention is the state of a node's part in removing old records.
+// retention holds what the core needs to coordinate the removal of old records. The leader does that with clock
+// entries, which tell all nodes the time and how far they may clean their logs.
 type retention struct {
 	clock clock
 	Needs
-	marked  uint64 // tick of this leader's last clock entry
-	end     uint64 // end of the log at that time
-	checked uint64 // tick at which it last decided whether to append a clock entry
-	granted uint64 // the value of wantedClean at that time
+	clockEntryAt uint64 // tick of this leader's last clock entry
+	end          uint64 // end of the log at that time
+	checkedAt    uint64 // tick at which it last decided whether to append a clock entry
+	granted      uint64 // the value of wantedClean at that time
 }
 
-// Cleaned is what a node's cleaner reports.
+// Cleaned is the report of a node's log cleaner: how far it has come, and what it needs from the leader to continue.
 type Cleaned struct {
 	watermark.Progress
 	Needs
@@ -40,43 +42,52 @@ type Cleaned struct {
 // Needs says how urgently a node must clean its log.
 type Needs struct {
 	FreeSpace FreeSpace
-	// Wanted is the index up to which the node must clean soon, and may not yet; or 0. Wake is a time, in Unix milliseconds,
-	// after which it needs a clock entry; or 0. See docs/internals/deletion-deadlines.md.
+	// Wanted is the index up to which the node must clean to meet a deletion deadline, but has no permission yet. Wake
+	// is a time, in Unix milliseconds, after which it needs the leader to record the time in a clock entry. 0 means no
+	// such need. See docs/internals/deletion-deadlines.md.
 	Wanted uint64
 	Wake   int64
 }
 
-// FreeSpace says for which records a node's disk has room. There is always room for the entries that remove records.
+// FreeSpace says which kinds of records still fit on a node's disk. Entries that remove records are accepted at any
+// level.
 type FreeSpace uint8
 
-// The values of Room, from the emptiest disk to the fullest.
+// The levels of free space, from the emptiest disk to the fullest.
 const (
 	SpaceForAll      FreeSpace = iota
 	SpaceForReserved           // only for records in Config.ReservedTopics
 	SpaceForNone
 )
 
-// view returns the cluster's watermarks as far as the catalog has applied the log.
+// view returns the cluster's watermarks, the indexes up to which each kind of cleaning is permitted, as of the last
+// applied entry.
 func (c *Core) view() watermark.View { return c.catalog.Reader().Watermarks() }
 
-// Watermarks returns a copy of the node's watermarks.
+// Watermarks returns a copy of the node's watermarks, which say up to which indexes it has compacted and cleaned its
+// log.
 func (c *Core) Watermarks() *watermark.Node { return new(c.watermarks) }
 
-// Behind reports whether the log may have a record whose tombstone is gone on another node, as far as this node knows.
+// Behind reports whether this node's compaction lags so far that its log may still have a record whose tombstone
+// another node has already removed.
 func (c *Core) Behind() bool { return c.watermarks.Behind(c.view()) }
 
-// Expiry is what the node's cleaner must do next.
+// Expiry is the result of [Core.Clean]. It tells the caller whether to enforce retention now, and with which
+// restrictions.
 type Expiry struct {
-	// Now is not 0 if this node leads. Then the cleaner must find the records that have expired at this time, in Unix
-	// milliseconds, and append the [Expiry.Permitted] part of the result with Settings: see catalog.MoveStarts.
+	// Now is the cluster's time in Unix milliseconds, or 0 if this node does not lead or does not know the time. Unless
+	// it is 0, the caller must find the records that have expired by then, filter the new log start offsets with
+	// [Expiry.Permitted], and pass them to catalog.MoveStarts together with Settings.
 	Now      int64
 	Settings uint64
-	// Disputed has the settings whose defaults this leader must not apply, and KeepDisputed says the same of Config.BucketKeep.
+	// Disputed lists the retention settings whose defaults this leader must not apply, because no majority has
+	// confirmed them. KeepDisputed says the same of Config.BucketKeep.
 	Disputed     []catalog.Setting
 	KeepDisputed bool
 }
 
-// Clean records the report of the node's cleaner. The cleaner must know each earlier [Output.Replaced].
+// Clean records the progress and needs of the node's log cleaner, and returns whether the caller must enforce
+// retention. Each earlier [Output.Replaced] must have been passed to the cleaner before it made the report.
 func (c *Core) Clean(r Cleaned) (e Expiry) {
 	c.watermarks.NoteProgress(c.view(), r.Progress, c.repairs.unfinished(), c.st.target.Index > 0)
 	wants := r.Wanted > c.retention.Wanted
@@ -93,28 +104,29 @@ func (c *Core) Clean(r Cleaned) (e Expiry) {
 	return e
 }
 
-// SetFreeSpace sets [Needs.FreeSpace] between two calls of Clean. A follower reports a change to the leader at once, because appends
-// can use up the remaining room before its next regular report.
-func (c *Core) SetFreeSpace(room FreeSpace) {
-	if c.err == nil && c.retention.FreeSpace != room {
-		c.retention.FreeSpace = room
+// SetFreeSpace tells the core how full the node's disk is. A follower reports a change to the leader at once, because
+// appends could use up the remaining space before its next regular report.
+func (c *Core) SetFreeSpace(space FreeSpace) {
+	if c.err == nil && c.retention.FreeSpace != space {
+		c.retention.FreeSpace = space
 		c.reportNow()
 	}
 }
 
-// hasFreeSpace reports whether a quorum of the voters have room for an append on their disks.
+// hasFreeSpace reports whether a quorum of the voters have enough disk space for an append.
 func (c *Core) hasFreeSpace(a *Append) bool {
-	return c.quorumHas(SpaceForAll) || c.quorumHas(c.roomFor(a))
+	return c.quorumHas(SpaceForAll) || c.quorumHas(c.freeSpaceFor(a))
 }
 
-// roomFor returns the least room that an append needs. Only entries that may help to remove records need none.
-func (c *Core) roomFor(a *Append) FreeSpace {
+// freeSpaceFor returns the level of free disk space that an append requires. Only entries that may help to remove
+// records are accepted on a full disk.
+func (c *Core) freeSpaceFor(a *Append) FreeSpace {
 	if a.proposal != nil && a.proposal.NeedsSpace {
 		return SpaceForAll
 	}
-	room := SpaceForNone
+	space := SpaceForNone
 	for i := range a.Batches {
-		room = min(room, c.freeSpaceForBatch(&a.Batches[i]))
+		space = min(space, c.freeSpaceForBatch(&a.Batches[i]))
 	}
 	for _, ch := range a.changes {
 		_, exists := c.catalog.Reader().Lookup(ch.Name)
@@ -122,13 +134,14 @@ func (c *Core) roomFor(a *Append) FreeSpace {
 			if !slices.Contains(c.cfg.ReservedTopics, ch.Name) {
 				return SpaceForAll
 			}
-			room = SpaceForReserved
+			space = SpaceForReserved
 		}
 	}
-	return room
+	return space
 }
 
-// freeSpaceForBatch returns the least room that a batch needs. A control batch needs none, because it may abort a transaction.
+// freeSpaceForBatch returns the level of free disk space that a batch requires. A control batch is accepted even on a
+// full disk, because it may abort a transaction.
 func (c *Core) freeSpaceForBatch(b *Batch) FreeSpace {
 	switch {
 	case b.control:
@@ -142,10 +155,10 @@ func (c *Core) freeSpaceForBatch(b *Batch) FreeSpace {
 	return SpaceForAll
 }
 
-// quorumHas reports whether a quorum of the voters have this room, or more.
-func (c *Core) quorumHas(room FreeSpace) bool {
+// quorumHas reports whether a quorum of the voters have at least this level of free disk space.
+func (c *Core) quorumHas(space FreeSpace) bool {
 	if c.solo != nil {
-		return c.retention.FreeSpace <= room
+		return c.retention.FreeSpace <= space
 	}
 	n := 0
 	for _, id := range c.conf().GetVoters() {
@@ -153,14 +166,14 @@ func (c *Core) quorumHas(room FreeSpace) bool {
 		if p := PeerID(id); p != c.st.self {
 			has = c.membership.peer(p).report.FreeSpace
 		}
-		if has <= room {
+		if has <= space {
 			n++
 		}
 	}
 	return n >= c.quorum()
 }
 
-// reserved reports whether a partition belongs to one of Config.ReservedTopics.
+// reserved reports whether a partition belongs to one of the server's internal topics, Config.ReservedTopics.
 func (c *Core) reserved(partition uint32) bool {
 	return slices.ContainsFunc(c.cfg.ReservedTopics, func(name string) bool {
 		topic, _ := c.catalog.Reader().Lookup(name)
@@ -168,15 +181,16 @@ func (c *Core) reserved(partition uint32) bool {
 	})
 }
 
-// tickRetention lets a leader append a clock entry, which tells all nodes what time it is and what they may remove. An idle log
-// gets only the clock entries that a cleaner needs.
+// tickRetention lets a leader append a clock entry, which tells all nodes what time it is and what they may remove. An
+// idle log gets only the clock entries that a cleaner needs.
 func (c *Core) tickRetention() {
 	r := &c.retention
 	wanted := c.wantedClean()
-	last := r.checked
+	last := r.checkedAt
 	if c.tail.last.Offset != r.end { // the first records after a pause get their clock entry at once
-		last = r.marked
+		last = r.clockEntryAt
 	}
+	// A member that must clean further to meet a deadline does not have to wait for RetentionTicks.
 	if c.ticks-last < uint64(c.cfg.RetentionTicks) && wanted <= r.granted || !c.settled() {
 		return
 	}
@@ -190,17 +204,18 @@ func (c *Core) tickRetention() {
 		return
 	}
 	grant := c.nextGrant(old)
-	r.checked, r.granted = c.ticks, wanted
-	needsTime := oldHigh == catalog.UnknownTime || c.wakes(oldNow, now)
+	r.checkedAt, r.granted = c.ticks, wanted
+	needsTime := oldHigh == catalog.UnknownTime || c.needsClockEntry(oldNow, now)
 	if c.tail.last.Offset == r.end && !old.RaisedBy(grant) && !needsTime {
-		return
+		return // there are no new records to date, no new limits, and no node waits for the time
 	}
-	r.marked, r.end = c.ticks, c.tail.last.Offset
+	r.clockEntryAt, r.end = c.ticks, c.tail.last.Offset
 	c.propose(c.newOwnEntry(catalog.ClockEntry{Earliest: now, Latest: high, Grant: grant}.Encode()))
 }
 
-// cleanForRepairs returns the limit for cleaning that repairs wait for, or 0. They wait only in a cluster with a bucket, and should wait
-// only for the upload, so the leader grants this limit even if a member that is down does not have the entries.
+// cleanForRepairs returns the index up to which the leader must permit cleaning so that members can replace their
+// damaged segments, or 0. Repairs need this permission only in a cluster with a bucket, and should wait only for the
+// backup, so the leader grants it even if a member that is down does not have the entries.
 func (c *Core) cleanForRepairs() uint64 {
 	last := c.awaitedByRepairs()
 	if c.cfg.Hold == nil || last >= c.catalog.Keep() {
@@ -209,19 +224,21 @@ func (c *Core) cleanForRepairs() uint64 {
 	return last
 }
 
-// mustClean reports whether clients are refused, or soon will be, unless the members clean.
+// mustClean reports whether cleaning is too urgent to wait for the backup, because a disk is full or the list of
+// aborted transactions is half full. Clients are then being refused, or soon will be.
 func (c *Core) mustClean() bool {
 	for id, p := range c.membership.peers {
 		if p.report.FreeSpace != SpaceForAll && c.heardRecently(id) {
 			return true
 		}
 	}
-	return c.retention.FreeSpace != SpaceForAll || c.catalog.Reader().Transactions().AbortedRanges() >= catalog.MaxAborted/2
+	return c.retention.FreeSpace != SpaceForAll ||
+		c.catalog.Reader().Transactions().AbortedRanges() >= catalog.MaxAborted/2
 }
 
-// wanted returns the highest index up to which a member must clean. It ignores entries that are not committed, because the leader may
-// not have them.
-func (c *Core) wanted() (index uint64) {
+// wantedIndex returns the highest index up to which any member has asked for permission to clean its log. It ignores
+// requests beyond the commit index, because the leader may not have these entries.
+func (c *Core) wantedIndex() (index uint64) {
 	if c.retention.Wanted <= c.visible {
 		index = c.retention.Wanted
 	}
@@ -233,11 +250,13 @@ func (c *Core) wanted() (index uint64) {
 	return index
 }
 
-// wantedClean returns how much of wanted the newest checkpoint permits.
-func (c *Core) wantedClean() uint64 { return min(c.wanted(), max(c.catalog.Keep(), 1)-1) }
+// wantedClean returns the highest index up to which a member has asked to clean its log, capped so that the newest
+// checkpoint of the catalog is kept.
+func (c *Core) wantedClean() uint64 { return min(c.wantedIndex(), max(c.catalog.Keep(), 1)-1) }
 
-// wakes reports whether a member needs a clock entry for a time after the last clock entry, up to now.
-func (c *Core) wakes(last, now int64) bool {
+// needsClockEntry reports whether a member's cleaner is waiting for a time after last and up to now, both in Unix
+// milliseconds. Cleaners learn the time from the leader's clock entries, and last is the time in the newest one.
+func (c *Core) needsClockEntry(last, now int64) bool {
 	needs := func(r *Needs) bool { return last < r.Wake && r.Wake <= now }
 	for _, p := range c.membership.peers {
 		if needs(&p.report.Needs) {
@@ -247,7 +266,8 @@ func (c *Core) wakes(last, now int64) bool {
 	return needs(&c.retention.Needs)
 }
 
-// nextGrant returns the limits for this leader's next clock entry.
+// nextGrant computes how far the leader can now permit all nodes to clean their logs and remove tombstones, from the
+// progress of the members and of the backup. old has the limits that are currently in force.
 func (c *Core) nextGrant(old watermark.Limits) watermark.Grant {
 	plan := watermark.NewPlan(old, max(c.cleanable(), c.wantedClean()), c.watermarks.Report().Compacted)
 	if c.solo == nil {
@@ -257,7 +277,12 @@ func (c *Core) nextGrant(old watermark.Limits) watermark.Grant {
 				return
 			}
 			away := plan.WaitsFor(pr.Match) && c.away(p, pr.Match)
-			plan.Include(watermark.Member{Match: pr.Match, Compacted: c.membership.peer(p).report.Compacted, Away: away, Reachable: c.heardRecently(p)})
+			plan.Include(watermark.Member{
+				Match:     pr.Match,
+				Compacted: c.membership.peer(p).report.Compacted,
+				Away:      away,
+				Reachable: c.heardRecently(p),
+			})
 		})
 	}
 	constraints := watermark.Constraints{
@@ -271,19 +296,19 @@ func (c *Core) nextGrant(old watermark.Limits) watermark.Grant {
 	return plan.Grant(constraints)
 }
 
-// away reports whether nodes may clean entries that this member lacks: it has not received entries for AwayTicks, or this
-// node's disk is almost full. The member must then copy the log: see copy.go.
+// away reports whether the cluster should stop keeping entries for a lagging member, because the member has made no
+// progress for AwayTicks, or the leader's disk is almost full. The member will then need a state transfer to catch up.
 func (c *Core) away(id PeerID, match uint64) bool {
 	p := c.membership.peer(id)
 	// A node that copies the log may have to begin with an empty one, so its last index can also fall.
 	if at := (progress{match, p.report.Last}); at != p.progress {
-		p.progress, p.moved = at, c.ticks
+		p.progress, p.progressAt = at, c.ticks
 	}
-	return c.retention.FreeSpace != SpaceForAll || c.ticks-max(p.moved, c.electedAt) >= uint64(c.cfg.AwayTicks)
+	return c.retention.FreeSpace != SpaceForAll || c.ticks-max(p.progressAt, c.electedAt) >= uint64(c.cfg.AwayTicks)
 }
 
-// cleanable returns the last index that every node could clean. It leaves one segment before the entries that the
-// catalog needs. So on each node, an entry up to this index is in a segment that ends before these entries.
+// cleanable returns the last index that every node could clean without touching the newest checkpoint of the catalog.
+// It stays one full segment before the checkpoint, because segments end at different entries on different nodes.
 func (c *Core) cleanable() uint64 {
 	s, ok := c.log.SealedBefore(c.catalog.Keep())
 	for size := s.Bytes; ok; size += s.Bytes {
@@ -295,13 +320,14 @@ func (c *Core) cleanable() uint64 {
 	return 0
 }
 
-// report reports to the leader every ReportTicks.
+// report sends this follower's status to the leader, once every ReportTicks.
 func (c *Core) report() {
 	if c.ticks%uint64(c.cfg.ReportTicks) == 0 {
 		c.reportNow()
 	}
 }
 
+// reportNow sends this follower's status to the leader, if one is known.
 func (c *Core) reportNow() {
 	if c.leader == 0 || c.leader == c.st.self {
 		return
@@ -311,7 +337,8 @@ func (c *Core) reportNow() {
 		last = c.copier.after // so that the leader sees progress within a segment
 	}
 	cleaned := Cleaned{c.watermarks.Report(), c.retention.Needs}
-	if len(c.repairs.held) > 0 { // a leader that was started without a bucket does not raise the limit for Report.Checkpoint
+	if len(c.repairs.awaitingUpload) > 0 {
+		// A leader that was started without a bucket does not raise the limit for Report.Checkpoint.
 		cleaned.Wanted = max(cleaned.Wanted, c.repairs.checkpoint)
 	}
 	c.post(&Message{Kind: KindReport, To: c.leader.Node(), Report: Report{

@@ -13,8 +13,8 @@ import (
 	"github.com/zue-log/zue/replication/core"
 )
 
-// Appends of records are refused while fewer than a quorum have room on their disks. Reserved topics need less room. Old
-// records can still be removed.
+// Appends of records are refused while fewer than a quorum have space on their disks. Reserved topics need less space.
+// Old records can still be removed.
 func TestFullDisks(t *testing.T) {
 	s := startThree(t)
 	led := s.nodes[0]

@@ -122,7 +122,8 @@ func (s *cluster) run(d *datadriven.TestData) {
 		checkpoint := 0
 		d.MaybeScanArgs(s.t, "checkpoint", &checkpoint)
 		for id := range n {
-			s.nodes = append(s.nodes, &testNode{cluster: s, id: core.NodeID(id + 1), disk: vfs.NewMem(), checkpoint: checkpoint})
+			s.nodes = append(s.nodes,
+				&testNode{cluster: s, id: core.NodeID(id + 1), disk: vfs.NewMem(), checkpoint: checkpoint})
 		}
 	case "boot":
 		each((*testNode).boot)
@@ -166,7 +167,7 @@ func (s *cluster) run(d *datadriven.TestData) {
 			a.Tag = "producer"
 			n.core.Append(a)
 		})
-	case "barrier":
+	case "read-index":
 		each(func(n *testNode) { n.core.ReadIndex(&core.ReadIndex{Tag: n.id}) })
 	case "transfer":
 		to, err := s.nodes[ids[0]-1].core.Transfer(ids[1])
@@ -207,7 +208,7 @@ func (s *cluster) tick(ids []core.NodeID, n int) {
 	}
 }
 
-// settle delivers messages, does writes and repairs, and answers requests, until nothing is left.
+// settle delivers messages, does writes and repairs, and responds to requests, until nothing is left.
 func (s *cluster) settle() {
 	for {
 		busy := false
@@ -253,7 +254,7 @@ func (n *testNode) settle() (busy bool) {
 			n.answered(a)
 		}
 		for _, b := range out.ReadIndexRequests {
-			n.printf("%d: barrier: end %d, %v\n", n.id, b.End, b.Err)
+			n.printf("%d: read-index: end %d, %v\n", n.id, b.End, b.Err)
 		}
 		if err := n.core.Err(); err != nil {
 			n.printf("%d: failed: %v\n", n.id, strings.SplitN(err.Error(), "\n", 2)[0])
@@ -419,7 +420,8 @@ func (n *testNode) answered(a *core.Append) {
 	if len(a.Batches) > 0 {
 		b = a.Batches[0]
 	}
-	n.printf("%d: %v: offset %d, entry %d, term %d, on %d, duplicate %t\n", n.id, a.Tag, b.First, a.Index, a.Term, a.Copies, b.Duplicate)
+	n.printf("%d: %v: offset %d, entry %d, term %d, on %d, duplicate %t\n", n.id, a.Tag, b.First, a.Index, a.Term,
+		a.Copies, b.Duplicate)
 }
 
 func (n *testNode) read(d *datadriven.TestData) {
@@ -471,7 +473,8 @@ func (s *cluster) status() {
 			s.printf(", waits for %v", st.Missing)
 		}
 		if st.Cluster != 0 {
-			s.printf(", term %d, leader %s, last %d, committed %d, end %d, voters %s", st.Term, s.name(st.Leader), st.Last, st.Committed, st.End, s.nameAll(st.Voters))
+			s.printf(", term %d, leader %s, last %d, committed %d, end %d, voters %s", st.Term, s.name(st.Leader),
+				st.Last, st.Committed, st.End, s.nameAll(st.Voters))
 		}
 		if len(st.Learners) > 0 {
 			s.printf(", learners %s", s.nameAll(st.Learners))
@@ -487,7 +490,7 @@ func (s *cluster) status() {
 
 // entries prints the node's log.
 func (n *testNode) entries() {
-	first, last := n.log.FirstPosition().Index, n.log.LastPosition().Index
+	first, last := n.log.CleanedEnd().Index, n.log.LastPosition().Index
 	n.printf("%d:", n.id)
 	for i := first + 1; i <= last; i++ {
 		entries, lease, err := n.log.ReadEntries(nil, i, i, 1)

@@ -9,13 +9,14 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// A node that is the only one of its cluster leads without raft, because no agreement is needed: all entries in its log are
-// committed. Entries and state have the same form as with raft. So when another node is added, the node goes on with raft.
+// A node that is the only one of its cluster leads without raft, because no agreement is needed: all entries in its log
+// are committed. Entries and state have the same form as with raft, so the node can switch to raft when another node is
+// added.
 
-// errSolo rejects changes of leadership and membership.
+// errSolo is returned if a single server is asked to transfer its leadership or to remove a node.
 var errSolo = errors.New("this is the only node of the cluster")
 
-// solo is the state of a node that leads without raft.
+// solo is the state of a single server, which leads without raft because each durable entry is committed.
 type solo struct {
 	write *Write // collects entries until the next Ready; nil before the first
 	// writeError is the error with which the log rejected entries, for example because the disk is full. It is cleared
@@ -23,8 +24,8 @@ type solo struct {
 	writeError error
 }
 
-// single reports whether this is the only node of its cluster, and no other node can have entries of the log. Such a node
-// leads without raft.
+// single reports whether this is the only node of its cluster, and no other node can have entries of the log. Such a
+// node leads without raft.
 func (c *Core) single() bool {
 	if c.st.phase < phaseActive {
 		return len(c.cfg.Nodes) == 1 && !c.cfg.Join
@@ -33,10 +34,11 @@ func (c *Core) single() bool {
 	if planted.Bug("grown server stays solo") {
 		neverShared = true
 	}
-	return c.st.alone() && c.grow == nil && neverShared
+	return c.st.alone() && c.pendingAdd == nil && neverShared
 }
 
-// Solo reports whether this node leads without raft. Then it sends no messages, so its caller may wait for its writes.
+// Solo reports whether this node is a single server, which leads without raft. Such a node sends no heartbeats, so the
+// caller can afford to block on its writes.
 func (c *Core) Solo() bool { return c.solo != nil || c.rn == nil && c.single() }
 
 // willLead reports whether this node will lead soon, because no other node can. Appends wait for that.
@@ -44,7 +46,8 @@ func (c *Core) willLead() bool {
 	return !c.leads() && !c.incomplete && !c.interim() && (c.single() || c.st.phase == phaseActive && c.st.alone())
 }
 
-// leaveSolo makes the node lead with raft, as the only voter, so that other nodes can join. All writes are done.
+// leaveSolo switches a single server to raft, with itself as the only voter, so that other nodes can join. All writes
+// must have finished.
 func (c *Core) leaveSolo() {
 	c.solo = nil
 	c.st.commit, c.st.applied, c.applied = c.visible, c.visible, c.visible // raft must not apply these entries again
@@ -52,7 +55,8 @@ func (c *Core) leaveSolo() {
 	c.saveState(c.startOrFail)
 }
 
-// leadSolo makes the node the leader, in a new term. The log ends at last.
+// leadSolo makes a single server the leader of a new term, without raft, and serves the requests that were waiting.
+// last is the end of the log.
 func (c *Core) leadSolo(last storage.Position) {
 	c.solo, c.tail.last, c.leader = &solo{}, last, c.st.self
 	c.st.term, c.st.vote, c.st.commit, c.st.applied = c.st.term+1, uint64(c.st.self), last.Index, last.Index
@@ -69,7 +73,8 @@ func (c *Core) leadSolo(last storage.Position) {
 	c.proposeQueued()
 }
 
-// appendSolo adds an entry with this data to the write that the next Ready returns.
+// appendSolo appends an entry on a single server, bypassing raft. The entry joins the write that the next Ready
+// returns.
 func (c *Core) appendSolo(a *Append, data []byte) {
 	if c.solo.write == nil {
 		c.solo.write = &Write{}
@@ -85,8 +90,8 @@ func (c *Core) appendSolo(a *Append, data []byte) {
 	c.await(a, &p)
 }
 
-// writtenSolo completes the appends of a finished write. If the log rejected some of its entries, it also rejects the
-// writes that began after them. New appends wait until the last of these has ended.
+// writtenSolo completes the appends of a finished write on a single server. If the write has failed, for example on a
+// full disk, the writes behind it fail too, and new appends wait until the last of them has ended.
 func (c *Core) writtenSolo(w *Write, err error) {
 	_, end := w.Span()
 	if err == nil {

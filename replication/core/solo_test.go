@@ -30,7 +30,8 @@ func newSolo(t *testing.T) (*cluster, *testNode) {
 // appendByLibrary appends values to the node's log with the storage library.
 func (n *testNode) appendByLibrary(values ...string) {
 	n.t.Helper()
-	log, err := storage.Open("log", storage.Options{FS: n.disk, Executor: executor.NewManual(n.now), SegmentBytes: storage.MinSegmentBytes})
+	log, err := storage.Open("log",
+		storage.Options{FS: n.disk, Executor: executor.NewManual(n.now), SegmentBytes: storage.MinSegmentBytes})
 	require.NoError(n.t, err)
 	for _, v := range values {
 		_, err := log.Append(storage.Record{Value: []byte(v)})
@@ -173,7 +174,7 @@ func TestFullDiskOfSoloNode(t *testing.T) {
 	require.Greater(t, n.log.EndOffset(), end)
 	n.core.ReadIndex(&core.ReadIndex{})
 	s.settle()
-	require.Contains(t, s.out.String(), "barrier: end")
+	require.Contains(t, s.out.String(), "read-index: end")
 
 	n.disk.Inject(nil)
 	s.tick(nil, 11)
@@ -214,7 +215,8 @@ func TestLateMessagesOfFormerIncarnation(t *testing.T) {
 		}
 		s.tick(nil, 1)
 	}
-	require.NotContains(t, s.nodes[0].core.Status().Voters, n.core.Status().Self, "the late messages must have an effect")
+	require.NotContains(t, s.nodes[0].core.Status().Voters, n.core.Status().Self,
+		"the late messages must have an effect")
 	require.Contains(t, s.nodes[0].core.Status().Voters, former)
 	s.tick(nil, 100)
 	require.Equal(t, core.RoleFollower, n.core.Status().Role)
@@ -239,7 +241,9 @@ func TestLeaderWritesSecondChangeAfterCommitOfFirst(t *testing.T) {
 	s.settle()
 	s.tick(nil, 1)
 	require.Len(t, n.core.Status().Voters, 2, "the first change is applied")
-	join := &core.Message{Kind: core.KindJoin, From: 4, To: 1, Cluster: n.core.Status().Cluster, Peer: core.PeerID(4<<48 | 7)}
+	join := &core.Message{
+		Kind: core.KindJoin, From: 4, To: 1, Cluster: n.core.Status().Cluster, Peer: core.PeerID(4<<48 | 7),
+	}
 	require.NoError(t, n.core.Step(join))
 	changes := 0
 	for _, w := range n.core.Ready().Writes {
@@ -315,7 +319,7 @@ func TestCheckpointDuringFailedWrite(t *testing.T) {
 }
 
 // A restarted solo node shows its records at once, and not only after its first clock entry.
-func TestSoloBarrierAfterRestart(t *testing.T) {
+func TestSoloReadIndexAfterRestart(t *testing.T) {
 	s, n := newSolo(t)
 	n.boot()
 	require.NoError(t, n.do(values("a")).Err)
@@ -325,7 +329,7 @@ func TestSoloBarrierAfterRestart(t *testing.T) {
 	n.core.ReadIndex(&b)
 	s.settle()
 	require.NoError(t, b.Err)
-	require.EqualValues(t, 1, b.End, "the barrier misses an acknowledged record")
+	require.EqualValues(t, 1, b.End, "the read index misses an acknowledged record")
 }
 
 // If a later write is already on the disk, the log must read a header to show an entry to readers, and that can fail.

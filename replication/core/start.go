@@ -12,18 +12,20 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// These errors say that deleted keys or aborted records could come back: see docs/internals/fingerprint.md. [New] wraps them together with
-// storage.ErrCorrupt.
+// These errors report that the state file does not match the segments, so deleted keys or aborted records could come
+// back: see docs/internals/fingerprint.md. [New] wraps them together with storage.ErrCorrupt.
 var (
 	// ErrStateLost says that a log has entries, but not the state of the node that wrote them.
 	ErrStateLost = errors.New("the log has lost its state file, which shows whether the segments belong together")
-	// ErrStateOutdated says that the log of the only voter has forgotten aborted transactions that, according to its state, it may still have.
-	ErrStateOutdated = errors.New("the state file is older than the newest entries, as in a copy of a directory that was in use")
+	// ErrStateOutdated says that, according to its state file, the only voter may still have batches of aborted
+	// transactions that its log no longer lists as aborted.
+	ErrStateOutdated = errors.New(
+		"the state file is older than the newest entries, as in a copy of a directory that was in use")
 )
 
-// recordBoot saves whether the node syncs each append in this run. The node may have lost entries if it did not do so
-// in the last run, was not stopped cleanly, and the machine has restarted since. Then it takes a new incarnation,
-// unless it is the only voter.
+// recordBoot saves the machine's boot id if the node runs without syncing each append, and then starts raft. If the
+// previous run did not sync, did not stop cleanly, and the machine has rebooted since, acknowledged entries may be
+// lost. The node then rejoins with a new raft id, unless it is the only voter.
 func (c *Core) recordBoot() {
 	lost := c.st.boot != "" && !c.st.clean && c.st.boot != c.cfg.BootID && !c.st.alone()
 	c.st.clean, c.st.boot = false, ""
@@ -37,7 +39,8 @@ func (c *Core) recordBoot() {
 	c.saveState(c.startOrFail)
 }
 
-// startOrFail starts raft, after the state that raft depends on was saved.
+// startOrFail starts raft, and fails the core if that is impossible. The state that raft depends on must have been
+// saved.
 func (c *Core) startOrFail() {
 	defer c.guard()
 	if c.closing {
@@ -52,17 +55,18 @@ func (c *Core) startOrFail() {
 func (c *Core) start() error {
 	if c.st.target.Index > 0 {
 		c.tail.reset(c.log.LastPosition())
-		c.continueCopy()
+		c.continueStateTransfer()
 		return nil
 	}
 	if err := c.loadCatalog(math.MaxInt); err != nil { // the log may have changed since New
 		return err
 	}
-	first, last := c.log.FirstPosition(), c.log.LastPosition()
+	first, last := c.log.CleanedEnd(), c.log.LastPosition()
 	if c.st.alone() {
 		durable, ok := c.watermarks.ResumeAlone(last.Index)
 		if !ok {
-			return fmt.Errorf("%w: the log ends after entry %d, and has lost later entries that name tiered records: restore it from the bucket", ErrState, last.Index)
+			return fmt.Errorf("%w: the log ends after entry %d, and has lost later entries that name tiered records: "+
+				"restore it from the bucket", ErrState, last.Index)
 		}
 		if err := c.adoptLogTerm(last.Term); err != nil {
 			return err
@@ -104,7 +108,7 @@ func (c *Core) start() error {
 	c.rn, c.role, c.leader, c.term = rn, raft.StateFollower, 0, c.st.term
 	c.election = election{lastLedTerm: c.term}
 	if c.saved.shared {
-		c.membership.lastChange = last.Index
+		c.membership.lastChange = last.Index // any entry that is not applied yet may be a change
 	}
 	c.applied = applied
 	c.makeVisible(applied)
@@ -127,17 +131,17 @@ func (c *Core) startIncomplete(last uint64) error {
 	return nil
 }
 
-// resetLog empties an incomplete log, and starts raft. The leader sends all entries again.
+// resetLog empties a log that has lost committed entries, and starts raft. The leader sends all entries again.
 func (c *Core) resetLog() {
-	c.incomplete, c.copied = false, target{}
+	c.incomplete, c.copied = false, transferTarget{}
 	c.watermarks.Rejoin()
 	c.st.commit, c.st.applied, c.st.confs, c.visible, c.applied = 0, 0, nil, 0, 0
 	c.resetCatalog(storage.Position{})
 	c.issueWithState(&Write{reset: &storage.Position{}, then: c.startOrFail}, 0)
 }
 
-// reincarnate gives the node a new incarnation in the same cluster. The log stays: raft replaces entries that differ
-// from the leader's.
+// reincarnate restarts raft with a new id for this node, so that the leader no longer relies on what the node has
+// acknowledged before. The log stays, and raft replaces the entries that differ from the leader's.
 func (c *Core) reincarnate() {
 	c.completeAll(ErrQuorumFailed)
 	c.role, c.rn, c.leader = raft.StateFollower, nil, 0
@@ -145,7 +149,7 @@ func (c *Core) reincarnate() {
 	c.saveState(c.startOrFail)
 }
 
-// newIncarnation draws a new incarnation, which must join the cluster.
+// newIncarnation gives the node a new random raft id, with which it must join the cluster again.
 func (c *Core) newIncarnation() {
 	c.st.self = newPeerID(c.cfg.Self, c.cfg.Rand.Uint64())
 	c.st.phase, c.st.vote = phaseJoining, 0

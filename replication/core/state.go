@@ -17,20 +17,21 @@ import (
 // written by another program. To start from scratch, move the log's directory away.
 var ErrState = errors.New("invalid state of the log")
 
-// phase describes how a node is related to its cluster.
+// phase says how far a node has come in bootstrapping or joining its cluster. It is saved in the state file.
 type phase byte
 
 // Phases of a node.
 const (
 	phaseBlank    phase = iota // the log has no state
-	phasePromised              // has promised to be a founder, and never voted
+	phasePromised              // has promised to be an initial voter of a new cluster, and has never voted
 	phaseActive                // is or was a member: raft runs
 	phaseJoining               // raft runs, but this incarnation was never a voter
 	phaseBackup                // no node uses this log: it is a backup
 	lastPhase     = phaseBackup
 )
 
-// state is what a node saves in addition to its entries. FORMAT.md describes the bytes.
+// state is the content of a node's state file: everything that it saves besides its entries. FORMAT.md describes the
+// bytes.
 type state struct {
 	// level is the highest format level that the log may have. It also determines the format of the state.
 	level catalog.Level
@@ -43,8 +44,8 @@ type state struct {
 	vote          uint64
 	// commit and applied may be out of date.
 	commit, applied uint64
-	// target is set while the node copies entries: see copy.go.
-	target target
+	// target is set during a state transfer: see state_transfer.go.
+	target transferTarget
 	// watermarks are those of the last save. Core.watermarks has the present ones.
 	watermarks watermark.State
 	// confs has the memberships that are still needed: see neededConfs. The last one is the membership at applied.
@@ -57,7 +58,7 @@ type state struct {
 	clean bool
 }
 
-// confAt is the membership from entry index on.
+// confAt is a raft membership, with the index of the entry from which on it is in effect.
 type confAt struct {
 	index uint64
 	conf  *pb.ConfState
@@ -75,8 +76,10 @@ func (s *state) latest() *pb.ConfState {
 func (s *state) alone() bool { return slices.Equal(s.latest().GetVoters(), []uint64{uint64(s.self)}) }
 
 const (
-	maxBoot = 64
-	// levelLimit is above all format levels. A state that begins with such a byte, as text does, is from another program.
+	// maxBootID is the maximum length of Config.BootID, in bytes.
+	maxBootID = 64
+	// levelLimit is above all format levels. A state that begins with such a byte, as text does, is from another
+	// program.
 	levelLimit = 32
 )
 
@@ -103,7 +106,9 @@ func (s *state) encode() []byte {
 	b = field.AppendUvarints(b, s.term, s.vote, s.commit, s.applied, uint64(len(s.confs)))
 	for _, c := range s.confs {
 		b = binary.AppendUvarint(b, c.index)
-		for _, ids := range [][]uint64{c.conf.GetVoters(), c.conf.GetLearners(), c.conf.GetVotersOutgoing(), c.conf.GetLearnersNext()} {
+		conf := c.conf
+		lists := [][]uint64{conf.GetVoters(), conf.GetLearners(), conf.GetVotersOutgoing(), conf.GetLearnersNext()}
+		for _, ids := range lists {
 			b = appendIDs(b, ids)
 		}
 		b = appendBool(b, c.conf.GetAutoLeave())
@@ -117,12 +122,12 @@ func (s *state) encode() []byte {
 	w := &s.watermarks
 	b = w.Compacted.AppendTo(b)
 	b = field.AppendUvarints(b, w.UsedRaise, w.MetRaise, w.Purged, w.Tiered)
-	b = appendLong(b, []byte(s.boot))
+	b = appendWithLength(b, []byte(s.boot))
 	return appendBool(b, s.clean)
 }
 
-// decodeState decodes a log's state, which is empty if the log is new. Errors wrap ErrState or catalog.ErrNewerFormat. A
-// backup is an error, too.
+// decodeState decodes a log's state, which is empty if the log is new. Errors wrap ErrState or catalog.ErrNewerFormat.
+// A backup is an error, too.
 func decodeState(b []byte) (s state, err error) {
 	if s, err = decodeAnyState(b); s.phase == phaseBackup && err == nil {
 		err = ErrBackup
@@ -130,7 +135,7 @@ func decodeState(b []byte) (s state, err error) {
 	return s, err
 }
 
-// decodeAnyState is like decodeState, but also accepts a backup.
+// decodeAnyState decodes the state file of a node or, unlike decodeState, of a backup.
 func decodeAnyState(b []byte) (s state, err error) {
 	if len(b) == 0 {
 		return state{level: catalog.FirstLevel}, nil
@@ -156,19 +161,23 @@ func decodeAnyState(b []byte) (s state, err error) {
 	}
 	if s.target.Index = d.Uvarint(); s.target.Index > 0 {
 		t := &s.target
-		t.Term, t.Offset, t.SourceRaise, t.LeaderMetRaise, t.ChainHash = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uint64()
+		t.Term, t.Offset = d.Uvarint(), d.Uvarint()
+		t.SourceRaise, t.LeaderMetRaise = d.Uvarint(), d.Uvarint()
+		t.ChainHash = d.Uint64()
 	}
 	s.list = readIndexedList(&d)
 	w := &s.watermarks
 	w.Compacted = watermark.ReadPerTopic(&d)
 	w.UsedRaise, w.MetRaise, w.Purged, w.Tiered = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint()
-	s.boot = string(d.Bytes(d.UvarintUpTo(maxBoot)))
+	s.boot = string(d.Bytes(d.UvarintUpTo(maxBootID)))
 	s.clean = d.Bool()
 	if s.phase == phaseBlank || s.phase > lastPhase || s.self == 0 || s.cluster == 0 {
 		d.Fail("invalid phase, node or cluster")
 	}
 	if err := d.End(); err != nil {
-		return s, fmt.Errorf("%w: it is malformed, or a build with another format has written it, so do not delete it: %w", ErrState, err)
+		return s, fmt.Errorf(
+			"%w: it is malformed, or a build with another format has written it, so do not delete it: %w",
+			ErrState, err)
 	}
 	return s, nil
 }

@@ -30,11 +30,20 @@ func someState() state {
 		watermarks: watermark.State{
 			Progress: watermark.Progress{Compacted: watermark.NewPerTopic(290, watermark.Exception{Topic: 3, Index: 180}), Purged: 260}, UsedRaise: 295, MetRaise: 270, Tiered: 250,
 		},
-		list:   nodeList{250, []Node{{1, "a.example:9001"}, {3, "b.example:9001"}, {4, ""}}, []NodeID{4}},
-		target: target{storage.Position{Index: 400, Term: 6, Offset: 900, ChainHash: 0x1234}, watermark.Transfer{SourceRaise: 180, LeaderMetRaise: 170}},
+		list: nodeList{250, []Node{{1, "a.example:9001"}, {3, "b.example:9001"}, {4, ""}}, []NodeID{4}},
+		target: transferTarget{
+			storage.Position{Index: 400, Term: 6, Offset: 900, ChainHash: 0x1234},
+			watermark.Transfer{SourceRaise: 180, LeaderMetRaise: 170},
+		},
 		confs: []confAt{
 			{1, &pb.ConfState{Voters: []uint64{1, 2}, AutoLeave: new(false)}},
-			{200, &pb.ConfState{Voters: []uint64{1, 3}, Learners: []uint64{4}, VotersOutgoing: []uint64{1, 2}, LearnersNext: []uint64{2}, AutoLeave: new(true)}},
+			{200, &pb.ConfState{
+				Voters:         []uint64{1, 3},
+				Learners:       []uint64{4},
+				VotersOutgoing: []uint64{1, 2},
+				LearnersNext:   []uint64{2},
+				AutoLeave:      new(true),
+			}},
 		},
 	}
 }
@@ -78,7 +87,10 @@ func TestStateIsBounded(t *testing.T) {
 	s := someState()
 	s.confs = nil
 	for i := range uint64(300) {
-		s.confs = append(s.confs, confAt{10 * i, &pb.ConfState{Voters: []uint64{uint64(newPeerID(1, i)), uint64(newPeerID(2, i)), uint64(newPeerID(3, 1<<47))}}})
+		s.confs = append(s.confs, confAt{
+			10 * i,
+			&pb.ConfState{Voters: []uint64{uint64(newPeerID(1, i)), uint64(newPeerID(2, i)), uint64(newPeerID(3, 1<<47))}},
+		})
 	}
 	first, newest := s.confs[0], s.confs[299]
 	s.confs = boundConfs(s)
@@ -189,7 +201,14 @@ func FuzzEntry(f *testing.F) {
 }
 
 func TestValidate(t *testing.T) {
-	_, err := New(Config{Self: 4, Nodes: []Node{{ID: 1}, {ID: 1}, {}}, Preferred: 9, Quorum: 1, MaxInFlightBytes: -1, BootID: string(make([]byte, 65))})
+	_, err := New(Config{
+		Self:             4,
+		Nodes:            []Node{{ID: 1}, {ID: 1}, {}},
+		Preferred:        9,
+		Quorum:           1,
+		MaxInFlightBytes: -1,
+		BootID:           string(make([]byte, 65)),
+	})
 	for _, want := range []string{"node 4 is not among", "leader 9", "node 1 is listed twice", "node 0", "quorum 1: must be between 2 and 3", "ElectionTicks", "MaxInFlightBytes", "Log and Rand", "BootID"} {
 		require.ErrorContains(t, err, want)
 	}
@@ -199,7 +218,7 @@ func TestValidate(t *testing.T) {
 func TestBackupStateGolden(t *testing.T) {
 	path := filepath.Join("testdata", "golden", "state_backup.hex")
 	s := someState()
-	s.target = target{}
+	s.target = transferTarget{}
 	b, err := BackupState(s.encode())
 	require.NoError(t, err)
 	if *update {
@@ -215,7 +234,9 @@ func TestSnapshotData(t *testing.T) {
 	data := []byte{0: 1, 1: 10, 9: 20, 17: 5, 25: 30, 33: 40, 40: 0}
 	s, err := parseSnapshot(&pb.Snapshot{Data: data})
 	require.NoError(t, err)
-	require.Equal(t, snapshot{Position: storage.Position{Offset: 10, ChainHash: 20}, first: 5, level: 1, metRaise: 30, tiered: 40}, s)
+	require.Equal(t, snapshot{
+		Position: storage.Position{Offset: 10, ChainHash: 20}, first: 5, level: 1, metRaise: 30, tiered: 40,
+	}, s)
 	_, err = parseSnapshot(&pb.Snapshot{Data: data[:40]})
 	require.ErrorIs(t, err, ErrMessage)
 }

@@ -14,7 +14,8 @@ type Role string
 const (
 	// RoleWaiting: the node is in no cluster yet. See [Status.Missing].
 	RoleWaiting Role = "waiting"
-	// RoleJoining: the node is not a voter yet, or was away for so long that it must copy the log before it votes again.
+	// RoleJoining: the node is not a voter yet, or was away for so long that it must copy the log before it votes
+	// again.
 	RoleJoining   Role = "joining"
 	RoleFollower  Role = "follower"
 	RoleCandidate Role = "candidate"
@@ -43,19 +44,19 @@ type Status struct {
 	Alone bool
 	// Quorum is the number of voters on which an append must be durable before it is acknowledged.
 	Quorum int
-	// Changing reports that a change of membership may be in progress. That includes the time until this node has saved it,
-	// because after a crash the node would need a majority of the previous voters.
+	// Changing reports that a change of membership may be in progress. That includes the time until this node has saved
+	// it, because after a crash the node would need a majority of the previous voters.
 	Changing bool
-	// Full reports that this node has [SpaceForNone], or that it leads and no quorum of the voters has more room.
+	// Full reports that not even reserved topics fit on this node's disk or, if it leads, on the disks of a quorum.
 	Full bool
-	// Refusal is the error with which this node, as the leader, would now refuse an append to an ordinary topic, or nil. It is
-	// [ErrNotLeader] while the node leads in place of a static leader.
+	// Refusal is the error with which this node, as the leader, would now refuse an append to an ordinary topic, or
+	// nil. It is [ErrNotLeader] while the node leads in place of a static leader.
 	Refusal error
 	// Missing has the nodes that the first start of the cluster is waiting for.
 	Missing []NodeID
 	// Writing is the number of ticks since the oldest unfinished write was issued; 0 if there is none.
 	Writing uint64
-	// Damage is the number of known damages that are not repaired yet. Repaired is the number of entries that
+	// Damage is the number of known corruptions that are not repaired yet. Repaired is the number of entries that
 	// were repaired since the core was created.
 	Damage   int
 	Repaired uint64
@@ -68,11 +69,11 @@ type Status struct {
 // Replica describes a node as the leader sees it.
 type Replica struct {
 	Peer PeerID
-	// Lag is the number of records that the node lacks, if Known is set.
+	// Lag is the number of records by which the node is behind, if Known is set.
 	Lag   uint64
 	Known bool
-	// InSync reports that the leader has heard from the node recently, and that the node lacks at most MaxLag records.
-	// Records that were appended during the last election timeout do not count.
+	// InSync reports that the leader has heard from the node recently, and that the node is at most MaxLag records
+	// behind. Records that were appended during the last [SlowStepTimeouts] election timeouts do not count.
 	InSync bool
 	// Silent is the number of ticks since the last message from the node.
 	Silent uint64
@@ -130,7 +131,8 @@ func peerIDs(ids []uint64) (peers []PeerID) {
 	return peers
 }
 
-// Damage returns the number of known damages that are not repaired yet, without postponed ones. It is cheap.
+// Damage returns the number of corruptions in the log that are being repaired or waiting for a repair. Repairs that
+// were given up do not count. It is cheap.
 func (c *Core) Damage() int {
 	if c.repairs.current != nil {
 		return len(c.repairs.waiting) + 1
@@ -140,9 +142,9 @@ func (c *Core) Damage() int {
 
 // Status returns the status of the node.
 func (c *Core) Status() Status {
-	standing := c.BasicStatus()
+	basic := c.BasicStatus()
 	s := Status{
-		Self: standing.Self, Role: standing.Role, Cluster: c.st.cluster, Term: standing.Term, Leader: standing.Leader,
+		Self: basic.Self, Role: basic.Role, Cluster: c.st.cluster, Term: basic.Term, Leader: basic.Leader,
 		Last: c.tail.last.Index, Committed: c.visible, End: c.tail.last.Offset, ListIndex: c.st.list.index,
 		Damage: c.Damage(), Repaired: c.repairs.repaired, FailedRepairs: c.repairs.failed,
 		Full: c.retention.FreeSpace == SpaceForNone || c.leads() && !c.quorumHas(SpaceForReserved),
@@ -155,7 +157,7 @@ func (c *Core) Status() Status {
 		s.Writing = c.ticks - c.tail.writes[0].issued
 	}
 	if c.rn == nil {
-		s.Alone = c.solo != nil && c.grow == nil
+		s.Alone = c.solo != nil && c.pendingAdd == nil
 		switch {
 		case c.st.phase < phaseActive:
 			s.Missing = c.missing()
@@ -165,7 +167,9 @@ func (c *Core) Status() Status {
 		return s
 	}
 	conf := c.conf()
-	s.Voters, s.Outgoing, s.Learners = peerIDs(conf.GetVoters()), peerIDs(conf.GetVotersOutgoing()), peerIDs(conf.GetLearners())
+	s.Voters = peerIDs(conf.GetVoters())
+	s.Outgoing = peerIDs(conf.GetVotersOutgoing())
+	s.Learners = peerIDs(conf.GetLearners())
 	s.Quorum = c.quorum()
 	membersChange := c.membership.pending > c.raft.applied || len(s.Outgoing) > 0
 	listChanges := c.membership.list > c.visible || len(c.st.list.leaving) > 0
@@ -183,10 +187,11 @@ func (c *Core) Status() Status {
 	return s
 }
 
+// replica returns the leader's view of member p, whose log matches the leader's up to index match.
 func (c *Core) replica(p PeerID, match uint64) Replica {
 	r := Replica{Peer: p, Silent: c.ticks - c.electedAt}
-	if known := c.membership.peers[p]; known != nil && known.heard > 0 {
-		r.Silent = c.ticks + 1 - known.heard
+	if known := c.membership.peers[p]; known != nil && known.heardAt > 0 {
+		r.Silent = c.ticks + 1 - known.heardAt
 		r.First, r.Commit, r.End = known.report.First, known.report.Commit, known.report.End
 	}
 	r.Lag, r.Known = c.lag(match)

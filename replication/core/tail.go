@@ -16,24 +16,25 @@ import (
 type tail struct {
 	log     *storage.Log
 	last    storage.Position // the end
-	entries []placed         // in unfinished writes, in order of index
+	entries []tailEntry      // in unfinished writes, in order of index
 	writes  []*Write         // unfinished, in order
 	bytes   int              // total size
-	ends    []uint64         // the end offset at each tick of the last election timeout, oldest first
+	ends    []uint64         // the end offset at each recent tick, oldest first: see tick
 	catalog *catalog.Catalog
 }
 
-// placed is an entry with its place.
-type placed struct {
+// tailEntry describes an entry that is still being written: its position in the log, and the write that contains it.
+type tailEntry struct {
 	index, term uint64
 	offset      uint64 // global offset of its first record
 	end         uint64 // global offset after its last record
 	write       *Write
 }
 
-// put appends an entry to the tail and to write w.
-func (t *tail) put(w *Write, s storage.Entry) (placed, error) {
-	p := placed{index: s.Index, term: s.Term, offset: t.last.Offset, end: t.last.Offset, write: w}
+// put adds a new entry to the pending write w, advances the in-memory end of the log, and passes the entry to the
+// catalog.
+func (t *tail) put(w *Write, s storage.Entry) (tailEntry, error) {
+	p := tailEntry{index: s.Index, term: s.Term, offset: t.last.Offset, end: t.last.Offset, write: w}
 	if s.Kind == storage.KindBatches {
 		table, err := batch.ParseTable(s.Body)
 		if err != nil {
@@ -66,15 +67,16 @@ func (t *tail) truncate(index uint64) error {
 	return nil
 }
 
-// reset makes the log end at last, without unfinished writes.
+// reset moves the in-memory end of the log to last, and forgets the entries that were being written.
 func (t *tail) reset(last storage.Position) { t.last, t.entries = last, nil }
 
 // find returns the position in t.entries that an entry has, or would have.
 func (t *tail) find(index uint64) (int, bool) {
-	return slices.BinarySearchFunc(t.entries, index, func(p placed, i uint64) int { return cmp.Compare(p.index, i) })
+	return slices.BinarySearchFunc(t.entries, index, func(p tailEntry, i uint64) int { return cmp.Compare(p.index, i) })
 }
 
-// positionAfter returns the place after an entry; its chain may be missing.
+// positionAfter returns the log position after the entry at index, even if the entry is still being written. The
+// result's ChainHash may be unset.
 func (t *tail) positionAfter(index uint64) (storage.Position, error) {
 	if index == t.last.Index {
 		return t.last, nil
@@ -90,7 +92,7 @@ func (t *tail) positionAfter(index uint64) (storage.Position, error) {
 	return p, err
 }
 
-// issued adds a write that is issued at this tick.
+// issued starts to track a write that the core hands to its caller at this tick.
 func (t *tail) issued(w *Write, tick uint64) {
 	w.issued = tick
 	for i := range w.entries {
@@ -100,7 +102,7 @@ func (t *tail) issued(w *Write, tick uint64) {
 	t.writes = append(t.writes, w)
 }
 
-// finished removes a finished write.
+// finished stops tracking a write that has ended. It returns an error unless w is the oldest unfinished write.
 func (t *tail) finished(w *Write) error {
 	if len(t.writes) == 0 || t.writes[0] != w {
 		return errors.New("writes were finished out of order")
@@ -123,7 +125,8 @@ func (t *tail) tick(window int) {
 	t.ends = append(t.ends, t.last.Offset)
 }
 
-// recentRecords returns the number of records that were appended during the window that tick keeps.
+// recentRecords returns the number of records that were appended during the last few election timeouts. They are too
+// new to count towards a follower's lag.
 func (t *tail) recentRecords() uint64 {
 	if len(t.ends) == 0 {
 		return 0

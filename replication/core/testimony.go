@@ -2,7 +2,8 @@ package core
 
 import "github.com/zue-log/zue/replication/planted"
 
-// Testimony is what a node says about its cluster when it connects to the address of a member.
+// Testimony is what a node says about its cluster when it connects to another node. From it, the recipient can tell
+// that its own data directory was emptied or rolled back.
 type Testimony struct {
 	// Cluster is the id of the node's cluster, or 0 if it is in none.
 	Cluster uint64
@@ -10,7 +11,8 @@ type Testimony struct {
 	ListIndex uint64
 }
 
-// Verdict says what a [Testimony] reveals about the log of the node that receives it.
+// Verdict says whether another node's view of the cluster shows that this node's data directory was emptied or rolled
+// back.
 type Verdict int
 
 // The results of [Core.Judge].
@@ -25,8 +27,9 @@ const (
 	VerdictRolledBack
 )
 
-// Judge compares the testimony of another node with this node's log. It changes nothing, because only the caller knows whether the other
-// node is authentic, and has reached the right address. See docs/internals/bootstrap.md.
+// Judge checks whether what another node says about its cluster shows that this node's data directory was emptied or
+// rolled back. It changes nothing, because only the caller knows whether the other node is authentic, and has reached
+// the address that it meant. See docs/internals/bootstrap.md.
 func (c *Core) Judge(testimony Testimony) Verdict {
 	if testimony.Cluster == 0 || c.st.phase < phaseActive {
 		return VerdictNone
@@ -47,8 +50,9 @@ func (c *Core) Judge(testimony Testimony) Verdict {
 	return VerdictUndecided
 }
 
-// intended reports whether an operator has shown that this cluster is meant to exist, by making it from another log, which leaves it
-// without founders, or by changing its nodes.
+// intended reports whether an operator has shown that this cluster is meant to exist, and is not the accident of a
+// start with an empty directory. That is so if it was built from another log, in which case it has no initial voters,
+// or if its list of nodes has been changed.
 func (c *Core) intended() bool {
 	if planted.Bug("empty directory proves a new cluster") {
 		return true

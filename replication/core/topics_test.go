@@ -112,7 +112,7 @@ func TestIndependentBatches(t *testing.T) {
 	require.ErrorIs(t, a.Batches[0].Err, catalog.ErrUnknown)
 }
 
-// A batch of an unknown partition leaves no trace: the log needs no table, and the batch uses no room in flight.
+// A batch of an unknown partition leaves no trace: the log needs no table, and the batch uses no space in flight.
 func TestUnknownPartitionsLeaveNoTrace(t *testing.T) {
 	s := startThree(t)
 	led := s.nodes[0]
@@ -238,7 +238,8 @@ func TestLibraryCannotAppend(t *testing.T) {
 	s.settle()
 	n.stop()
 
-	log, err := storage.Open("log", storage.Options{FS: n.disk, Executor: executor.NewManual(n.now), SegmentBytes: storage.MinSegmentBytes})
+	log, err := storage.Open("log",
+		storage.Options{FS: n.disk, Executor: executor.NewManual(n.now), SegmentBytes: storage.MinSegmentBytes})
 	require.NoError(t, err)
 	_, err = log.Append(storage.Record{})
 	require.ErrorIs(t, err, storage.ErrTopics)
@@ -247,8 +248,8 @@ func TestLibraryCannotAppend(t *testing.T) {
 	require.NoError(t, log.Close())
 }
 
-// A single server continues with a damaged batch, because the entry's table says where the partitions end. If the header
-// is damaged, too, the server only serves reads.
+// A single server continues with a damaged batch, because the entry's table says where the partitions end. If the
+// header is damaged, too, the server only serves reads.
 func TestSoloNodeWithDamagedTopics(t *testing.T) {
 	for _, inHeader := range []bool{false, true} {
 		_, n := newSolo(t)
@@ -276,13 +277,15 @@ func TestSoloNodeWithDamagedTopics(t *testing.T) {
 	}
 }
 
-// Control entries have the same limit as entries with records. What does not fit is refused, and the cluster goes on.
+// Control entries have the same limit as entries with records. What does not fit is refused, and the cluster continues.
 func TestControlEntriesFitIntoFrames(t *testing.T) {
 	s := startThree(t)
 	led := s.nodes[0]
 	var changes []catalog.Change
 	for i := range storage.MaxEntryBytes / catalog.MaxName {
-		changes = append(changes, catalog.Change{Op: catalog.Create, Name: fmt.Sprintf("%0*d", catalog.MaxName, i), Partitions: 1})
+		changes = append(changes, catalog.Change{
+			Op: catalog.Create, Name: fmt.Sprintf("%0*d", catalog.MaxName, i), Partitions: 1,
+		})
 	}
 	a := led.do(core.NewChanges(changes...))
 	require.NoError(t, a.Err)

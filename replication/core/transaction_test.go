@@ -26,7 +26,10 @@ type transactor struct {
 func startTransactor(t *testing.T, settings ...catalog.SettingValue) *transactor {
 	h := startHistory(t, settings...)
 	h.create()
-	return &transactor{history: h, id: h.led.core.Catalog().Producers().ID(h.led.do(core.NewControl(catalog.IssueProducerID())).Index)}
+	return &transactor{
+		history: h,
+		id:      h.led.core.Catalog().Producers().ID(h.led.do(core.NewControl(catalog.IssueProducerID())).Index),
+	}
 }
 
 func (p *transactor) marker(kind catalog.MarkerKind) []byte {
@@ -83,15 +86,18 @@ func (n *testNode) committed() (values []string) {
 func TestLateBatch(t *testing.T) {
 	p := startTransactor(t)
 	p.led.do(entryOf(p.marker(catalog.Begin)))
-	require.ErrorIs(t, p.led.do(entryOf(p.marker(catalog.Abort), p.record(nil))).Batches[1].Err, catalog.ErrNoTransaction, "in the same entry")
+	require.ErrorIs(t, p.led.do(entryOf(p.marker(catalog.Abort), p.record(nil))).Batches[1].Err,
+		catalog.ErrNoTransaction, "in the same entry")
 
 	p.led.do(entryOf(p.marker(catalog.Begin)))
 	p.led.core.Append(entryOf(p.marker(catalog.Abort)))
-	require.ErrorIs(t, p.led.do(entryOf(p.record(nil))).Batches[0].Err, catalog.ErrNoTransaction, "the marker is only proposed")
+	require.ErrorIs(t, p.led.do(entryOf(p.record(nil))).Batches[0].Err, catalog.ErrNoTransaction,
+		"the marker is only proposed")
 
 	old := p.record(nil)
 	p.epoch++
-	require.ErrorIs(t, p.led.do(entryOf(p.marker(catalog.Begin), old)).Batches[1].Err, catalog.ErrNoTransaction, "in the next transaction")
+	require.ErrorIs(t, p.led.do(entryOf(p.marker(catalog.Begin), old)).Batches[1].Err, catalog.ErrNoTransaction,
+		"in the next transaction")
 }
 
 // A late append of the former machine has moved the end to where the marker expects it.
@@ -116,7 +122,8 @@ func TestCompactionKeepsCommittedValues(t *testing.T) {
 		}
 		require.Equal(t, []string{"old"}, p.led.committed())
 		p.end(catalog.Abort)
-		p.until(func() bool { return p.led.core.Catalog().Transactions().AbortedRanges() == 0 }, func() { p.cleanAll(p.nodes) })
+		p.until(func() bool { return p.led.core.Catalog().Transactions().AbortedRanges() == 0 },
+			func() { p.cleanAll(p.nodes) })
 		for _, n := range p.nodes {
 			require.Equal(t, []string{"old"}, n.committed())
 		}
@@ -154,7 +161,8 @@ func TestRangesWaitForAllMembers(t *testing.T) {
 	require.NotContains(t, p.led.records(), "k:7")
 	require.Equal(t, 1, p.led.core.Catalog().Transactions().AbortedRanges())
 	require.Empty(t, p.away.committed())
-	p.until(func() bool { return p.away.core.Catalog().Transactions().AbortedRanges() == 0 }, func() { p.cleanAll(p.nodes) })
+	p.until(func() bool { return p.away.core.Catalog().Transactions().AbortedRanges() == 0 },
+		func() { p.cleanAll(p.nodes) })
 	require.NotContains(t, p.away.records(), "k:7")
 }
 
@@ -196,14 +204,15 @@ func TestOutdatedLearnerGetsNoVote(t *testing.T) {
 	require.Contains(t, p.led.core.Status().Voters, p.away.core.Status().Self)
 }
 
-// The receiver of a state transfer reports that it has no aborted batches, so a sender that still has some must leave them out.
+// The receiver of a state transfer reports that it has no aborted batches, so a sender that still has some must leave
+// them out.
 func TestStateTransferOmitsAbortedBatches(t *testing.T) {
 	p := startTransactor(t)
 	p.put(1, "kept", []byte("v"))
 	p.begin([]byte("aborted"))
 	p.end(catalog.Abort)
 	aborted := p.led.log.LastPosition().Index
-	p.until(func() bool { return p.led.log.FirstPosition().Index > aborted }, func() {
+	p.until(func() bool { return p.led.log.CleanedEnd().Index > aborted }, func() {
 		p.fill(20)
 		p.led.reportCleaned()
 		p.led.rewrite(math.MaxUint64)
@@ -214,7 +223,8 @@ func TestStateTransferOmitsAbortedBatches(t *testing.T) {
 	require.NotContains(t, p.away.records(), "k:7", "the aborted batch was transferred")
 }
 
-// The copy has the state file and the sealed segments from before a purge, so their fingerprint is right. Its newest entries forget the range.
+// The copy has the state file and the sealed segments from before a purge, so their fingerprint is right. Its newest
+// entries forget the range.
 func TestOutdatedSingleServerRefusesToStart(t *testing.T) {
 	s, n := newSolo(t)
 	n.checkpoint = 500
@@ -223,7 +233,9 @@ func TestOutdatedSingleServerRefusesToStart(t *testing.T) {
 	h := &history{cluster: s, led: n}
 	h.create()
 	h.create()
-	p := &transactor{history: h, id: n.core.Catalog().Producers().ID(n.do(core.NewControl(catalog.IssueProducerID())).Index)}
+	p := &transactor{
+		history: h, id: n.core.Catalog().Producers().ID(n.do(core.NewControl(catalog.IssueProducerID())).Index),
+	}
 	p.begin([]byte("aborted"))
 	p.end(catalog.Abort)
 	beforePurge := n.log.State()

@@ -8,8 +8,8 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 )
 
-// transfer is what a leader remembers in order to hand its leadership over.
-type transfer struct {
+// leaderTransfer is what a leader remembers in order to hand its leadership over.
+type leaderTransfer struct {
 	to        PeerID // 0: no transfer is in progress
 	startedAt uint64 // tick
 
@@ -71,14 +71,15 @@ func (c *Core) startTransfer(to PeerID) {
 	c.rn.TransferLeader(uint64(to))
 }
 
-// continueTransfer renews a transfer that raft has given up after one election timeout, if the successor is only slow. If the
-// leader accepted another append while the successor saves its vote, the successor would depose it and then lose the election.
+// continueTransfer renews a transfer that raft has given up after one election timeout, if the successor is only slow.
+// If the leader accepted another append while the successor saves its vote, the successor would depose it and then lose
+// the election.
 func (c *Core) continueTransfer() {
 	t := &c.transfer
 	if t.to == 0 || c.rn.BasicStatus().LeadTransferee != 0 {
 		return
 	}
-	hasResponded := c.membership.peer(t.to).heard > t.startedAt+1
+	hasResponded := c.membership.peer(t.to).heardAt > t.startedAt+1
 	inTime := c.ticks-t.startedAt < c.slowStepTicks()
 	if hasResponded && inTime && slices.Contains(c.inSync(), t.to) {
 		c.rn.TransferLeader(uint64(t.to))
@@ -87,8 +88,8 @@ func (c *Core) continueTransfer() {
 	t.to = 0
 }
 
-// transferIfStalled transfers leadership if another node would do better, because this node's disk is stuck, or because damage
-// keeps this node from reading the catalog.
+// transferIfStalled transfers leadership if another node would do better, because this node's disk is stuck, or because
+// damage keeps this node from reading the catalog.
 func (c *Core) transferIfStalled() {
 	diskLags := c.diskLags()
 	cannotStart := !c.settled() && !c.justElected()
@@ -103,8 +104,8 @@ func (c *Core) transferIfStalled() {
 // maxDiskLag is the number of election timeouts by which a leader's disk may be behind that of a follower.
 const maxDiskLag = 2
 
-// diskLags reports whether this leader's disk is still missing an entry that a follower had maxDiskLag ago. The duration of a write
-// alone says nothing, because all disks may be equally slow. It must be called at each tick.
+// diskLags reports whether this leader's disk is still missing an entry that a follower had maxDiskLag ago. The
+// duration of a write alone says nothing, because all disks may be equally slow. It must be called at each tick.
 func (c *Core) diskLags() bool {
 	var own, furthest uint64
 	c.rn.WithProgress(func(id uint64, typ raft.ProgressType, pr tracker.Progress) {

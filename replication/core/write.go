@@ -17,7 +17,7 @@ import (
 //
 // A Write must not be used concurrently. It may be used by another goroutine than the core.
 type Write struct {
-	reset      *storage.Position // the log restarts at this place, with state; nil: it does not
+	reset      *storage.Position // if not nil, the log is emptied, and restarts at this position with state
 	truncate   bool              // entries replace all entries from their first index on
 	ordered    bool              // begins only when all earlier writes are finished
 	entries    []storage.Entry
@@ -44,8 +44,8 @@ func (w *Write) Truncates() bool { return w.truncate || w.reset != nil }
 // Entries returns the entries that the write appends. They must not be changed.
 func (w *Write) Entries() []storage.Entry { return w.entries }
 
-// Changes reports whether the write changes the log or its state. Otherwise it only holds back messages until earlier writes
-// are finished.
+// Changes reports whether the write changes the log or its state. Otherwise it only holds back messages until earlier
+// writes are finished.
 func (w *Write) Changes() bool { return len(w.entries) > 0 || w.state != nil || w.reset != nil }
 
 // Bytes returns the total length of the bodies that the write appends.
@@ -59,7 +59,7 @@ func (w *Write) Span() (first, last uint64) {
 	return w.entries[0].Index, w.entries[len(w.entries)-1].Index
 }
 
-// Reset returns nil unless the write empties the log. Then it returns the place at which the log begins again.
+// Reset returns the position at which the log begins again if the write empties the log, and otherwise nil.
 func (w *Write) Reset() *storage.Position { return w.reset }
 
 // Begin starts the write. It blocks only if the write is exclusive. After an error, unless MayFail returns true, the
@@ -74,7 +74,8 @@ func (w *Write) Begin(log *storage.Log) error {
 	return nil
 }
 
-// Do calls Begin and Finish. For a small write it is faster, but later writes cannot begin in the meantime.
+// Do executes the whole write, like Begin followed by Finish. For a small write it is faster, but later writes cannot
+// begin in the meantime.
 func (w *Write) Do(log *storage.Log) error {
 	if err := w.removeEntries(log); err != nil {
 		return err
@@ -128,7 +129,7 @@ func (w *Write) Finish(log *storage.Log) error {
 	return w.save(log)
 }
 
-// save saves the state.
+// save writes the node's state file, if the write changes it.
 func (w *Write) save(log *storage.Log) error {
 	// Save the state only after the entries are durable. Otherwise, after a crash, the saved commit index could refer
 	// to the old entries that these entries replace.

@@ -11,20 +11,21 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// entry gathers the batches of callers, and builds one batch for each partition from single records.
+// entry collects the appends of several callers for one log entry. It takes encoded record batches as they are, and
+// builds one batch for each partition from individual records.
 type entry struct {
-	append  core.Append
-	parts   []part
-	of      map[uint32]int // position of the last part of each partition; used only if there are several parts
-	joined  []byte         // reused buffer for the data of several parts
-	batches []core.Batch   // reused
-	records int
-	bytes   int
-	waiters []waiter
-	callers int // number of waiters that have no more records at hand
+	append    core.Append
+	parts     []part
+	lastParts map[uint32]int // position of the last part of each partition; used only if there are several parts
+	joined    []byte         // reused buffer for the data of several parts
+	batches   []core.Batch   // reused
+	records   int
+	bytes     int
+	waiters   []waiter
+	callers   int // number of waiters that have no more records at hand
 }
 
-// part is one batch of an entry.
+// part is one record batch of a log entry that is being assembled.
 type part struct {
 	partition uint32
 	previous  int // position of the part before it with the same partition, or -1
@@ -40,7 +41,9 @@ type part struct {
 	buffer  []byte // reused
 }
 
-// waiter is a caller whose records are in an entry: from record first of a part on, or in the batches of shared from a part on.
+// waiter is a caller that waits for the result of a shared log entry. part is the index of the batch at which its data
+// begins. A caller that has added individual records sets done, and first is the index of its first record in that
+// batch. A caller that has added encoded batches sets shared instead.
 type waiter struct {
 	part, first int
 	next        Next
@@ -48,24 +51,31 @@ type waiter struct {
 	shared      *core.Append // its Tag is the callback
 }
 
-var entries = sync.Pool{New: func() any { return &entry{of: map[uint32]int{}} }}
+// entries recycles entry structs together with their buffers.
+var entries = sync.Pool{New: func() any { return &entry{lastParts: map[uint32]int{}} }}
 
-// release recycles an entry after its callers were answered.
+// release returns an entry to the pool, after all its callers have received their results.
 func (e *entry) release() {
-	if e.append.Err != nil || e.bytes > maxKept || cap(e.joined) > maxKept {
+	if e.append.Err != nil || e.bytes > maxPooledBytes || cap(e.joined) > maxPooledBytes {
 		return // its data may still be written after an error, or is too large to keep
 	}
 	for i := range e.parts {
 		p := &e.parts[i]
 		*p = part{buffer: p.buffer}
-		if cap(p.buffer) > maxKept/len(e.parts) {
+		if cap(p.buffer) > maxPooledBytes/len(e.parts) {
 			p.buffer = nil // otherwise each part would get a long buffer in time
 		}
 	}
 	clear(e.waiters)
 	clear(e.batches)
-	clear(e.of)
-	*e = entry{parts: e.parts[:0], of: e.of, joined: e.joined, batches: e.batches[:0], waiters: e.waiters[:0]}
+	clear(e.lastParts)
+	*e = entry{
+		parts:     e.parts[:0],
+		lastParts: e.lastParts,
+		joined:    e.joined,
+		batches:   e.batches[:0],
+		waiters:   e.waiters[:0],
+	}
 	entries.Put(e)
 }
 
@@ -74,7 +84,7 @@ func (e *entry) lastPart(partition uint32) int {
 	if n := len(e.parts); n > 0 && e.parts[n-1].partition == partition {
 		return n - 1
 	}
-	if at, ok := e.of[partition]; ok {
+	if at, ok := e.lastParts[partition]; ok {
 		return at
 	}
 	return -1
@@ -85,18 +95,18 @@ func (e *entry) addPart(partition uint32) *part {
 	n, previous := len(e.parts), e.lastPart(partition)
 	e.parts = slices.Grow(e.parts, 1)[:n+1] // perhaps with the buffer of an earlier batch
 	if n == 1 {
-		e.of[e.parts[0].partition] = 0
+		e.lastParts[e.parts[0].partition] = 0
 	}
 	if n > 0 {
-		e.of[partition] = n
+		e.lastParts[partition] = n
 	}
 	p := &e.parts[n]
 	p.partition, p.previous = partition, previous
 	return p
 }
 
-// partFor returns the position of the batch for a partition's next single records, and starts one if necessary. size is its
-// expected size.
+// partFor returns the index in e.parts of the batch to which further records of a partition must be added, and starts a
+// batch if necessary. size is the expected size of a new batch, in bytes.
 func (e *entry) partFor(partition uint32, control bool, size int) int {
 	if at := e.lastPart(partition); at >= 0 && e.parts[at].given == nil && e.parts[at].control == control {
 		return at
@@ -109,12 +119,13 @@ func (e *entry) partFor(partition uint32, control bool, size int) int {
 	return len(e.parts) - 1
 }
 
-// hasFreeSpace reports whether further records of this many bytes stay within the entry's bounds.
-func (e *entry) hasFreeSpace(records, bytes int) bool {
+// fits reports whether this many further records and bytes stay within the size limits of an entry.
+func (e *entry) fits(records, bytes int) bool {
 	return e.records+records <= maxGatheredRecords && e.bytes+bytes <= maxGatheredBytes
 }
 
-// continues reports whether single records that require this end of their partition may follow those in the entry.
+// continues reports whether a conditional append, which requires the partition to end at offset end, may join this
+// entry. It may not if the records that the entry has collected for the partition end at another offset.
 func (e *entry) continues(partition uint32, end uint64) bool {
 	at := e.lastPart(partition)
 	if at < 0 {
@@ -124,8 +135,9 @@ func (e *entry) continues(partition uint32, end uint64) bool {
 	return p.given != nil || end == AnyEnd || p.end+uint64(p.batch.Count()) == end
 }
 
-// takes reports whether the batches of a valid append may follow those in the entry.
-func (e *entry) takes(a *core.Append) bool {
+// accepts reports whether the batches of a valid append can join this entry: they must fit, and none may have the same
+// producer and partition as a batch that is already there.
+func (e *entry) accepts(a *core.Append) bool {
 	records := 0
 	for i := range a.Batches {
 		b := &a.Batches[i]
@@ -136,10 +148,10 @@ func (e *entry) takes(a *core.Append) bool {
 			}
 		}
 	}
-	return e.hasFreeSpace(records, len(a.Data))
+	return e.fits(records, len(a.Data))
 }
 
-// encode completes the batches of a sealed entry.
+// encode fills in e.append with the encoded batches, once the entry accepts no more records.
 func (e *entry) encode(codec batch.Codec, topics *catalog.Reader) {
 	e.append.Independent = true
 	if p := &e.parts[0]; len(e.parts) == 1 && p.given == nil {
@@ -161,7 +173,8 @@ func (e *entry) encode(codec batch.Codec, topics *catalog.Reader) {
 	e.append.Data, e.append.Batches = e.joined, e.batches
 }
 
-// encode completes a batch of single records. data begins with the headroom of an append of one batch.
+// encode finishes and compresses a batch that was built from individual records. In data, the batch is preceded by
+// core.Headroom(1) spare bytes, so that it can become an entry without being copied.
 func (p *part) encode(codec batch.Codec, topics *catalog.Reader) (data []byte, b core.Batch) {
 	data = p.batch.Body()
 	p.buffer = data[:core.Headroom(1)]
@@ -176,14 +189,21 @@ func (p *part) encode(codec batch.Codec, topics *catalog.Reader) (data []byte, b
 		}
 	}
 	body := data[core.Headroom(1):]
-	return data, core.Batch{Partition: p.partition, Length: len(body), Checksum: batch.Checksum(body), Conditional: p.end != AnyEnd, EndOffset: p.end}
+	return data, core.Batch{
+		Partition:   p.partition,
+		Length:      len(body),
+		Checksum:    batch.Checksum(body),
+		Conditional: p.end != AnyEnd,
+		EndOffset:   p.end,
+	}
 }
 
-// streams reports whether a caller may append more while the entry is written. After a control batch, its own batches tell that.
+// streams reports whether the caller w may append more while the entry is being written. A control batch does not
+// count, because the data batches that follow it say so themselves.
 func (e *entry) streams(w waiter) bool { return w.next != NextWhenDone && !e.parts[w.part].control }
 
-// answer gives a caller its part of the outcome of an entry.
-func (w *waiter) answer(whole *core.Append) {
+// respond calls the waiter's callback with its own offsets and errors, taken from the result of the whole shared entry.
+func (w *waiter) respond(whole *core.Append) {
 	batches, a := whole.Batches[w.part:], w.shared
 	if planted.Bug("offset of the shared batch") {
 		w.first = 0

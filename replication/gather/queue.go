@@ -1,15 +1,18 @@
-// Package gather combines single records and small batches of many callers into one entry, because an entry of many records costs the nodes,
-// their disks and the network about as much as an entry of one. It has no goroutines, timers, clock or locks, so a
-// replication.Node and the simulator run the same code. These are the rules:
+// Package gather combines single records and small batches of many callers into one entry, because an entry of many
+// records costs the nodes, their disks and the network about as much as an entry of one. It has no goroutines, timers,
+// clock or locks, so a replication.Node and the simulator run the same code.
 //
-//   - One gathered entry is in flight at a time, except entries of largeEntry bytes or more. These wait for expected
-//     callers only in a cluster, where a smaller number of entries matters more than the disk's idle time.
-//   - The next entry waits until the expected callers have appended, for maxReturn at most. Callers are expected if
-//     they were just answered, or have more records at hand.
+// The entry that is being filled is the open entry. Once it is sealed, it accepts no more records, and can be proposed.
+// A caller is expected if it has just received a result or has more records at hand, because it will probably append
+// again at once. These rules decide when the open entry is sealed:
+//
+//   - One gathered entry is in flight at a time, except for entries of largeEntry bytes or more. Large entries wait for
+//     expected callers only in a cluster, where having fewer entries matters more than the disk's idle time.
+//   - The next entry waits until the expected callers have appended, for maxCallerWait at most.
 //   - An entry waits for maxGather at most, so that records which just miss an entry do not wait for two round trips.
 //   - If writes do not wait for the disk, a quarter of the expected callers is enough.
-//   - A solo node does not wait for more than enoughSolo callers: its disk writes their records while the others are
-//     being answered. A caller with more records at hand does not count.
+//   - A single server does not wait for more than enoughSolo callers, so that its disk writes their records while the
+//     others receive their results. A caller with more records at hand does not count.
 package gather
 
 import (
@@ -27,23 +30,29 @@ const (
 	// maxGatheredRecords and maxGatheredBytes bound an entry with records of several calls.
 	maxGatheredRecords = 4096
 	maxGatheredBytes   = 256 << 10
-	largeEntry         = 32 << 10
-	maxReturn          = time.Millisecond
-	maxGather          = time.Millisecond
-	enoughSolo         = 32
-	// minPartFreeSpace is the size in bytes of the smallest buffer for a batch. Entries of more than maxKept are not reused.
-	minPartFreeSpace = 256
-	maxKept          = 1 << 20
+	// largeEntry is the size in bytes from which an entry does not wait for the previous one to complete.
+	largeEntry = 32 << 10
+	// maxCallerWait is how long an entry waits for callers that are expected to append again.
+	maxCallerWait = time.Millisecond
+	// maxGather is the longest time for which an entry collects records.
+	maxGather = time.Millisecond
+	// enoughSolo is the number of callers in an entry at which a single server stops waiting for more.
+	enoughSolo = 32
+	// minPartBytes is the size of the smallest buffer for a batch.
+	minPartBytes = 256
+	// maxPooledBytes is the size above which an entry's buffers are not reused.
+	maxPooledBytes = 1 << 20
 )
 
 const (
-	// AnyEnd is [Records.End] for records without a condition.
+	// AnyEnd, as [Records.End], appends the records wherever the partition ends.
 	AnyEnd = math.MaxUint64
-	// AnyTerm is the term of an append that does not depend on what a leader knew.
+	// AnyTerm, as the term of an append, lets the append succeed in any raft term.
 	AnyTerm = math.MaxUint64
 )
 
-// Next tells the queue when a caller will append more records.
+// Next is a caller's hint about when it will append again. The queue uses it to decide how long to wait for more
+// records.
 type Next int
 
 const (
@@ -60,16 +69,18 @@ const (
 // return quickly, and must not call the node.
 type Done func(first uint64, leader core.NodeID, err error)
 
-// Records are appended to a partition that ends at End: all of them in one entry, or none.
+// Records is a request to append records to one partition atomically, on condition that the partition ends at offset
+// End.
 type Records struct {
 	Partition uint32
 	End       uint64 // or AnyEnd
-	// Control follow Ordinary, in a control batch. They need no room on the disk, so their writer must bound them.
+	// The Control records follow the Ordinary ones, in a control batch. They are accepted even on a full disk, so their
+	// writer must limit them.
 	Ordinary, Control []storage.Record
 }
 
-// Check returns the length of the records, or the error of [storage.CheckRecords]. Records must pass it before they
-// share an entry, and its fate, with those of other callers.
+// Check returns the size of the records in bytes, or the error of [storage.CheckRecords]. Records must be checked
+// before they are queued, because an invalid one would fail the entry for all callers that share it.
 func (r *Records) Check() (size int, err error) {
 	if len(r.Control) == 0 {
 		return storage.CheckRecords(r.Ordinary, 0)
@@ -77,47 +88,50 @@ func (r *Records) Check() (size int, err error) {
 	return storage.CheckRecords(slices.Concat(r.Ordinary, r.Control), 0)
 }
 
-// Queue holds the appends that were not passed to the core yet, in the order of the calls. Its owner passes the result of
-// [Queue.Take] to [Propose], and the appends that the core has completed to [Queue.Completed] and then to [Answer]. Its callers must
-// bound their appends in flight. The zero value is empty. Except for Incomplete, its methods must not be called concurrently.
+// Queue combines appends into log entries, in the order of the calls, and holds them until they are proposed. Its owner
+// passes the result of [Queue.Take] to [Propose], and each completed append to [Queue.Completed] and then to [Respond].
+//
+// The queue has no size limit, so callers must limit their appends in flight. The zero value is an empty queue. Except
+// for Incomplete, its methods must not be called concurrently.
 type Queue struct {
 	// Unsynced says that writes do not wait for the disk, and Solo that the node leads without raft.
 	Unsynced, Solo bool
 
-	term   uint64         // of the core
-	sealed []*core.Append // for the next call of Take
-	open   *entry         // accepts more records; may be nil
-	since  time.Time      // when open got its first record
+	term     uint64         // of the core
+	sealed   []*core.Append // for the next call of Take
+	open     *entry         // accepts more records; may be nil
+	openedAt time.Time      // when open got its first record
 
 	incomplete atomic.Int64 // see Incomplete
 	inFlight   int          // gathered entries in flight
-	expected   int          // number of expected callers
+	expected   int          // number of callers that will probably append again at once
 	countedAt  time.Time    // when the newest of them was counted
 	size       int          // size of recent entries, at most maxGatheredBytes, to allocate the next one
 }
 
-// EnterTerm records the core's new term. It seals the open entry, so that the core gets the records of the old term
-// before this node can win an election.
+// EnterTerm records that a new raft term has begun. It closes the entry that is being filled, so that the records of
+// the old term reach the core before this node can win another election.
 func (q *Queue) EnterTerm(term uint64) {
 	q.Seal()
 	q.term = max(q.term, term)
 }
 
-// AddRecords adds copies of records to the open entry. size is the result of [Records.Check]. If the term is over, AddRecords
-// returns [core.ErrNotLeader], and done is never called.
+// AddRecords copies records into the entry that is being filled. size is the result of [Records.Check]. If the given
+// raft term is over, AddRecords returns [core.ErrNotLeader], and done is never called.
 func (q *Queue) AddRecords(term uint64, r *Records, size int, next Next, done Done, now time.Time) error {
 	if term < q.term {
 		return core.ErrNotLeader
 	}
-	if e := q.open; e != nil && !(e.hasFreeSpace(len(r.Ordinary)+len(r.Control), size) && e.continues(r.Partition, r.End)) {
+	count := len(r.Ordinary) + len(r.Control)
+	if e := q.open; e != nil && !(e.fits(count, size) && e.continues(r.Partition, r.End)) {
 		q.Seal()
 	}
 	q.add(r, waiter{next: next, done: done}, now)
 	return nil
 }
 
-// AddEntry adds an append that shares its entry with no other. The queue uses a, and sets its Tag, until [Answer] calls done.
-// The error is as for [Queue.AddRecords].
+// AddEntry queues an append that gets a log entry to itself. The queue owns a, and overwrites its Tag, until [Respond]
+// calls done. If the given raft term is over, AddEntry returns [core.ErrNotLeader], and done is never called.
 func (q *Queue) AddEntry(term uint64, a *core.Append, done func(*core.Append), now time.Time) error {
 	if term < q.term {
 		return core.ErrNotLeader
@@ -129,7 +143,8 @@ func (q *Queue) AddEntry(term uint64, a *core.Append, done func(*core.Append), n
 	return nil
 }
 
-// Shareable reports whether an append is small, and has only valid, independent batches. An invalid append must fail alone.
+// Shareable reports whether an append may share a log entry with other appends. It must be small, its batches must not
+// need to be atomic, and it must be valid, because it would otherwise fail the whole entry.
 func Shareable(a *core.Append) bool {
 	return a.Independent && len(a.Batches) > 0 && len(a.Data) < largeEntry && a.Check() == nil
 }
@@ -137,7 +152,7 @@ func Shareable(a *core.Append) bool {
 // Ready reports whether [Queue.Take] would return an append.
 func (q *Queue) Ready(now time.Time) bool { return len(q.sealed) > 0 || q.due(now) }
 
-// Waiting returns the number of calls whose records are in the open entry.
+// Waiting returns the number of calls whose records are in the entry that is being filled.
 func (q *Queue) Waiting() int {
 	if q.open == nil {
 		return 0
@@ -145,10 +160,12 @@ func (q *Queue) Waiting() int {
 	return len(q.open.waiters)
 }
 
-// Incomplete returns the number of entries that are sealed, but not complete. It may be called concurrently with all methods.
+// Incomplete returns the number of entries that accept no more records, and have no result yet. It may be called
+// concurrently with all methods.
 func (q *Queue) Incomplete() int { return int(q.incomplete.Load()) }
 
-// Take removes and returns the sealed entries, and also the open entry if it is due.
+// Take removes and returns the entries that are ready to be proposed. That includes the entry being filled, if it has
+// waited long enough.
 func (q *Queue) Take(now time.Time) []*core.Append {
 	if q.due(now) {
 		q.Seal()
@@ -158,8 +175,9 @@ func (q *Queue) Take(now time.Time) []*core.Append {
 	return ready
 }
 
-// Propose encodes the result of [Queue.Take], and passes it to the core. The codec is for single records. Propose reports whether
-// a caller may have more to append before it is answered.
+// Propose encodes the entries from [Queue.Take], and passes them to the core for replication. codec compresses the
+// batches that are built from individual records. streams reports whether a caller may append more without waiting for
+// its result.
 func Propose(c *core.Core, appends []*core.Append, codec batch.Codec) (streams bool) {
 	for _, a := range appends {
 		if e, ok := a.Tag.(*entry); ok {
@@ -180,7 +198,7 @@ func (q *Queue) Completed(a *core.Append, now time.Time) {
 	if !ok {
 		return
 	}
-	if now.Sub(q.countedAt) >= maxReturn {
+	if now.Sub(q.countedAt) >= maxCallerWait {
 		q.expected = 0 // they did not append in time
 	}
 	q.inFlight--
@@ -192,24 +210,26 @@ func (q *Queue) Completed(a *core.Append, now time.Time) {
 	}
 }
 
-// Answer gives each caller of a complete append its outcome. Afterwards, the append's memory may be used for another entry.
-func Answer(a *core.Append) {
+// Respond calls the callback of each caller that has records in a completed append. Afterwards, the append's memory may
+// be reused for another entry.
+func Respond(a *core.Append) {
 	e, ok := a.Tag.(*entry)
 	if !ok {
 		a.Tag.(func(*core.Append))(a)
 		return
 	}
 	for i := range e.waiters {
-		e.waiters[i].answer(a)
+		e.waiters[i].respond(a)
 	}
 	e.release()
 }
 
-// enter counts a caller that adds to the open entry, and opens one if necessary.
+// enter returns the entry that is being filled, and starts one if necessary. It also updates the number of callers that
+// the entry is still waiting for, now that one has arrived.
 func (q *Queue) enter(next Next, now time.Time) *entry {
 	q.expected = max(q.expected-1, 0)
 	if q.open == nil {
-		q.open, q.since = entries.Get().(*entry), now
+		q.open, q.openedAt = entries.Get().(*entry), now
 	}
 	if next == NextAtOnce {
 		q.expected++
@@ -220,7 +240,7 @@ func (q *Queue) enter(next Next, now time.Time) *entry {
 	return q.open
 }
 
-// add adds copies of records to the open entry, and their caller w to its waiters.
+// add copies records into the entry that is being filled, and registers w to receive the result.
 func (q *Queue) add(r *Records, w waiter, now time.Time) {
 	e := q.enter(w.next, now)
 	if len(r.Ordinary) > 0 || len(r.Control) == 0 {
@@ -232,9 +252,12 @@ func (q *Queue) add(r *Records, w waiter, now time.Time) {
 	e.waiters = append(e.waiters, w)
 }
 
-// addTo adds copies of records to a batch of the open entry. It returns the position of the batch, and of the first record in it.
-func (q *Queue) addTo(partition uint32, end uint64, control bool, records []storage.Record, now time.Time) (part, first int) {
-	e, size := q.open, minPartFreeSpace
+// addTo copies records into their partition's batch in the entry that is being filled. It returns the index of the
+// batch in the entry, and the index of the first new record in the batch.
+func (q *Queue) addTo(
+	partition uint32, end uint64, control bool, records []storage.Record, now time.Time,
+) (part, first int) {
+	e, size := q.open, minPartBytes
 	if len(e.parts) == 0 {
 		size = max(q.size, size)
 	}
@@ -251,10 +274,11 @@ func (q *Queue) addTo(partition uint32, end uint64, control bool, records []stor
 	return part, first
 }
 
-// Share adds the batches of an append that is [Shareable] to the open entry, without copying them. Each batch keeps its own outcome,
-// and only a.Err is the same for all callers. The queue uses a, and sets its Tag, until [Answer] calls done.
+// Share adds the batches of a [Shareable] append to the entry that is being filled, without copying them. Each batch
+// keeps its own outcome, and only a.Err is the same for all callers. The queue owns a, and overwrites its Tag, until
+// [Respond] calls done.
 func (q *Queue) Share(a *core.Append, next Next, done func(*core.Append), now time.Time) {
-	if q.open != nil && !q.open.takes(a) {
+	if q.open != nil && !q.open.accepts(a) {
 		q.Seal()
 	}
 	a.Tag = done
@@ -270,31 +294,37 @@ func (q *Queue) Share(a *core.Append, next Next, done func(*core.Append), now ti
 	}
 }
 
-// due reports whether the core should get the open entry now.
+// due reports whether the entry that is being filled should stop waiting for more records, and be proposed now. The
+// package comment explains the rules.
 func (q *Queue) due(now time.Time) bool {
 	if q.open == nil {
 		return false
 	}
 	callers := q.open.callers
 	enough := q.expected == 0 || q.Solo && callers >= enoughSolo || q.Unsynced && q.expected <= 3*callers
-	return q.inFlight == 0 && (enough || now.Sub(q.countedAt) >= maxReturn) || (enough || q.Solo) && q.open.bytes >= largeEntry ||
-		now.Sub(q.since) >= maxGather
+	if q.inFlight == 0 && (enough || now.Sub(q.countedAt) >= maxCallerWait) {
+		return true
+	}
+	if (enough || q.Solo) && q.open.bytes >= largeEntry {
+		return true
+	}
+	return now.Sub(q.openedAt) >= maxGather
 }
 
-// Delay returns the time until the open entry is due, if no append arrives and no append completes before that. It returns 0 if
-// there is no open entry, or the entry is due.
+// Delay returns the time until the entry that is being filled must be proposed, if no append arrives or completes
+// before then. It returns 0 if there is no such entry, or if it is already due.
 func (q *Queue) Delay(now time.Time) time.Duration {
 	if q.open == nil || q.due(now) {
 		return 0
 	}
-	at := q.since.Add(maxGather)
-	if late := q.countedAt.Add(maxReturn); q.inFlight == 0 && late.Before(at) {
+	at := q.openedAt.Add(maxGather)
+	if late := q.countedAt.Add(maxCallerWait); q.inFlight == 0 && late.Before(at) {
 		at = late
 	}
 	return at.Sub(now)
 }
 
-// Seal closes the open entry, if there is one.
+// Seal closes the entry that is being filled, if there is one, so that the next [Queue.Take] returns it.
 func (q *Queue) Seal() {
 	e := q.open
 	if e == nil {
@@ -303,7 +333,7 @@ func (q *Queue) Seal() {
 	q.open = nil
 	q.inFlight++
 	q.size = max(min(e.parts[0].batch.Size(), maxGatheredBytes), q.size-q.size/8) // entries of a stream differ in size
-	e.append.Tag, e.append.Started = e, q.since
+	e.append.Tag, e.append.Started = e, q.openedAt
 	q.incomplete.Add(1)
 	q.sealed = append(q.sealed, &e.append)
 }

@@ -13,7 +13,7 @@ import (
 )
 
 func TestDue(t *testing.T) {
-	var ago, long = maxReturn / 2, time.Hour
+	var ago, long = maxCallerWait / 2, time.Hour
 	for _, c := range []struct {
 		inFlight, expected int
 		since, from        time.Duration // ago
@@ -22,8 +22,8 @@ func TestDue(t *testing.T) {
 		{},
 		{from: long, expected: 1},
 		{from: ago},
-		{from: ago, expected: 1, wait: maxReturn - ago},
-		{from: maxReturn, expected: 1000},
+		{from: ago, expected: 1, wait: maxCallerWait - ago},
+		{from: maxCallerWait, expected: 1000},
 		{since: maxGather - ago/2, expected: 1, wait: ago / 2},
 		{since: maxGather, expected: 1},
 		{inFlight: 1, from: long, wait: maxGather},
@@ -31,7 +31,13 @@ func TestDue(t *testing.T) {
 		{inFlight: 1, from: long, since: maxGather},
 	} {
 		now := time.Unix(1e6, 0)
-		q := Queue{open: new(entry), inFlight: c.inFlight, expected: c.expected, since: now.Add(-c.since), countedAt: now.Add(-c.from)}
+		q := Queue{
+			open:      new(entry),
+			inFlight:  c.inFlight,
+			expected:  c.expected,
+			openedAt:  now.Add(-c.since),
+			countedAt: now.Add(-c.from),
+		}
 		require.Equal(t, c.wait == 0, q.due(now), c)
 		if c.wait > 0 {
 			require.Equal(t, c.wait, q.Delay(now), c)
@@ -43,14 +49,15 @@ func TestDue(t *testing.T) {
 
 	now := time.Unix(1e6, 0)
 	for _, solo := range []bool{true, false} {
-		q := Queue{open: &entry{callers: enoughSolo - 1}, Solo: solo, expected: 1, since: now, countedAt: now}
+		q := Queue{open: &entry{callers: enoughSolo - 1}, Solo: solo, expected: 1, openedAt: now, countedAt: now}
 		require.False(t, q.due(now))
 		q.open.callers++
 		require.Equal(t, solo, q.due(now))
 	}
 }
 
-// A recycled entry keeps only about as much memory as a large entry needs, whichever partition the long records were for.
+// A recycled entry keeps only about as much memory as a large entry needs, whichever partition the long records were
+// for.
 func TestRecycledEntriesAreSmall(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so that sync.Pool returns the last entry
 	value := make([]byte, maxGatheredBytes/2)
@@ -72,14 +79,15 @@ func TestRecycledEntriesAreSmall(t *testing.T) {
 	for _, p := range e.parts[:cap(e.parts)] {
 		size += cap(p.buffer)
 	}
-	require.Less(t, size, 10*maxKept)
+	require.Less(t, size, 10*maxPooledBytes)
 }
 
 // The size of recent entries predicts the size of the next one, but a single long record must not.
 func TestBufferAfterLongRecord(t *testing.T) {
 	var q Queue
-	q.add(&Records{Partition: 0, End: AnyEnd, Ordinary: []storage.Record{{Value: make([]byte, 10<<20)}}}, waiter{}, time.Now())
+	q.add(&Records{Partition: 0, End: AnyEnd, Ordinary: []storage.Record{{Value: make([]byte, 10<<20)}}},
+		waiter{}, time.Now())
 	q.Seal()
 	q.add(&Records{Partition: 0, End: AnyEnd, Ordinary: []storage.Record{{}}}, waiter{}, time.Now())
-	require.LessOrEqual(t, cap(q.open.parts[0].buffer), maxKept)
+	require.LessOrEqual(t, cap(q.open.parts[0].buffer), maxPooledBytes)
 }

@@ -19,7 +19,8 @@ const (
 	Append Kind = iota
 	// Read reads the record at Offset. The caller must check its value.
 	Read
-	// ReadIndex returns Offset as the end of the log. The log must have ended there at some time between call and return.
+	// ReadIndex returns Offset as the end of the log. The log must have ended there at some time between call and
+	// return.
 	ReadIndex
 )
 
@@ -54,7 +55,8 @@ var model = porcupine.Model{
 	},
 }
 
-// maxConfirmed is the maximum number of operations for porcupine, whose memory grows with the square of it.
+// maxConfirmed is the largest number of operations that the porcupine linearizability checker is given, because its
+// memory use is quadratic.
 const maxConfirmed = 50_000
 
 // Check returns an error if the operations are not linearizable. offsets maps each value to its offset in the final
@@ -89,8 +91,9 @@ func Check(operations []*Operation, offsets map[string]uint64, timeout time.Dura
 	return result == porcupine.Ok, nil
 }
 
-// effective returns the appends that are in the log and the reads and barriers with a response. It sets the Offset of
-// the appends.
+// effective returns the operations that have taken effect: the appends that are in the final log, and the other
+// operations that got a response. It sets the Offset of the appends, and returns an error if a response contradicts the
+// log.
 func effective(operations []*Operation, offsets map[string]uint64) (seen []*Operation, err error) {
 	for _, o := range operations {
 		if o.Kind == Append {
@@ -103,7 +106,8 @@ func effective(operations []*Operation, offsets map[string]uint64) (seen []*Oper
 			case !ok:
 				continue // it never took effect
 			case o.Returned > 0 && o.Offset != at:
-				return nil, fmt.Errorf("%q was acknowledged at offset %d, but is at offset %d", o.Values[0], o.Offset, at)
+				return nil, fmt.Errorf("%q was acknowledged at offset %d, but is at offset %d",
+					o.Values[0], o.Offset, at)
 			}
 			o.Offset = at
 		} else if o.Returned == 0 {

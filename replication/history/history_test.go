@@ -13,26 +13,37 @@ import (
 func TestCheck(t *testing.T) {
 	offsets := map[string]uint64{"a": 0, "b": 1, "c": 2}
 	appended := func(value string, called, returned time.Duration, offset uint64) *Operation {
-		return &Operation{Client: int(called), Kind: Append, Values: []string{value}, Called: called, Returned: returned, Offset: offset}
+		return &Operation{
+			Client:   int(called),
+			Kind:     Append,
+			Values:   []string{value},
+			Called:   called,
+			Returned: returned,
+			Offset:   offset,
+		}
 	}
 	all := []*Operation{appended("a", 1, 4, 0), appended("b", 2, 5, 1), appended("c", 6, 7, 2)}
 	for name, c := range map[string]struct {
 		ops []*Operation
 		err string
 	}{
-		"appends":                     {all, ""},
-		"a read":                      {append(all[:2:2], &Operation{Kind: Read, Called: 5, Returned: 6, Offset: 1}), ""},
-		"a read before the append":    {append(all[:3:3], &Operation{Kind: Read, Called: 1, Returned: 3, Offset: 2}), "not linearizable"},
-		"a barrier":                   {append(all[:3:3], &Operation{Kind: ReadIndex, Called: 3, Returned: 8, Offset: 3}), ""},
-		"a stale barrier":             {append(all[:3:3], &Operation{Kind: ReadIndex, Called: 8, Returned: 9, Offset: 2}), "not linearizable"},
-		"appends in the wrong order":  {[]*Operation{appended("b", 1, 2, 1), appended("a", 3, 4, 0)}, "not linearizable"},
+		"appends": {all, ""},
+		"a read":  {append(all[:2:2], &Operation{Kind: Read, Called: 5, Returned: 6, Offset: 1}), ""},
+		"a read before the append": {append(all[:3:3], &Operation{Kind: Read, Called: 1, Returned: 3, Offset: 2}),
+			"not linearizable"},
+		"a read index":       {append(all[:3:3], &Operation{Kind: ReadIndex, Called: 3, Returned: 8, Offset: 3}), ""},
+		"a stale read index": {append(all[:3:3], &Operation{Kind: ReadIndex, Called: 8, Returned: 9, Offset: 2}), "not linearizable"},
+		"appends in the wrong order": {[]*Operation{appended("b", 1, 2, 1), appended("a", 3, 4, 0)},
+			"not linearizable"},
 		"no response, in the log":     {[]*Operation{{Kind: Append, Values: []string{"a"}, Called: 1}, appended("b", 2, 3, 1)}, ""},
 		"no response, not in the log": {append(all[:3:3], &Operation{Kind: Append, Values: []string{"x"}, Called: 1}), ""},
 		"lost":                        {[]*Operation{appended("x", 1, 2, 0)}, "acknowledged, but is not in the log"},
-		"moved":                       {[]*Operation{appended("b", 1, 2, 0)}, "acknowledged at offset 0, but is at offset 1"},
-		"rejected":                    {append(all[:3:3], &Operation{Kind: Append, Values: []string{"x"}, Called: 1, Returned: 2, Rejected: true}), ""},
-		"rejected, but in the log":    {[]*Operation{{Kind: Append, Values: []string{"a"}, Called: 1, Rejected: true}}, "was rejected"},
-		"a read without a response":   {append(all[:3:3], &Operation{Kind: Read, Called: 1}), ""},
+		"moved": {[]*Operation{appended("b", 1, 2, 0)},
+			"acknowledged at offset 0, but is at offset 1"},
+		"rejected": {append(all[:3:3], &Operation{Kind: Append, Values: []string{"x"}, Called: 1, Returned: 2, Rejected: true}), ""},
+		"rejected, but in the log": {[]*Operation{{Kind: Append, Values: []string{"a"}, Called: 1, Rejected: true}},
+			"was rejected"},
+		"a read without a response": {append(all[:3:3], &Operation{Kind: Read, Called: 1}), ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			confirmed, err := Check(c.ops, offsets, time.Minute)
@@ -92,7 +103,9 @@ func TestOrderOfALongHistory(t *testing.T) {
 		value := strconv.Itoa(i)
 		offsets[value] = uint64(i)
 		at := time.Duration(i + 1)
-		ops = append(ops, &Operation{Client: i % 8, Kind: Append, Values: []string{value}, Called: at, Returned: at + 8, Offset: uint64(i)},
+		ops = append(ops, &Operation{
+			Client: i % 8, Kind: Append, Values: []string{value}, Called: at, Returned: at + 8, Offset: uint64(i),
+		},
 			&Operation{Client: 8 + i%8, Kind: ReadIndex, Called: at, Returned: at + 8, Offset: uint64(i + 1)})
 	}
 	_, err := Check(ops, offsets, time.Millisecond)

@@ -11,7 +11,8 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// The cache cannot hold even one batch of each partition. Like a merge, the test looks up each batch a round before it reads it.
+// The cache cannot hold even one batch of each partition. Like a merge, the test looks up each batch a round before it
+// reads it.
 func TestInterleavedReadsDownloadLittle(t *testing.T) {
 	const partitions = 12
 	for _, backward := range []bool{false, true} {
@@ -45,7 +46,7 @@ func TestEachOverlapsSlowDownloads(t *testing.T) {
 		err         error
 	}{
 		{"slow", 1 << 20, 5 * time.Second, 10 * time.Second, nil},
-		{"stuck", 1 << 20, time.Hour, maxPatience, errSilent},
+		{"stuck", 1 << 20, time.Hour, maxDownloadWait, errSilent},
 		{"tiny cache", 1000, 0, 0, nil},
 	} {
 		synctest.Test(t, func(t *testing.T) {

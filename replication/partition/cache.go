@@ -18,20 +18,22 @@ import (
 )
 
 const (
-	// errorPause delays the error of a download, because clients repeat their request at once.
+	// errorPause is how long a failed download waits before it reports its error, because clients retry immediately.
 	errorPause = 200 * time.Millisecond
-	// errorMemory is how long the status has the error of the last download.
-	errorMemory = 5 * time.Minute
+	// errorLifetime is how long CacheStatus continues to report a failed download.
+	errorLifetime = 5 * time.Minute
 
 	// maxRequests bounds the requests in flight. Reading ahead uses at most maxRequestsAhead of them.
 	maxRequests      = 64
 	maxRequestsAhead = 24
-	// A stream reads at least minAhead bytes ahead, in about requestsAhead requests. It ends after streamMemory without a read.
-	minAhead      = 1 << 20
-	requestsAhead = 16
-	streamMemory  = 10 * time.Second
+	// A sequential reader prefetches at least minAhead bytes, split into about requestsAhead requests. The cache
+	// forgets the reader after streamIdleTimeout without a read.
+	minAhead          = 1 << 20
+	requestsAhead     = 16
+	streamIdleTimeout = 10 * time.Second
 
-	// Approximate memory, in bytes, for a part, and for each of its blocks or batches.
+	// The approximate overhead in bytes of a cache entry (partMemory), and of each block or batch that it lists
+	// (rowMemory).
 	partMemory = 512
 	rowMemory  = 64
 )
@@ -49,7 +51,8 @@ type CacheOptions struct {
 	Logger *slog.Logger
 }
 
-// Cache downloads the indexes and blocks of tiered objects, and evicts the least recently used. It may be used concurrently.
+// Cache downloads the indexes and blocks of tiered objects, and evicts the least recently used. It may be used
+// concurrently.
 type Cache struct {
 	o         CacheOptions
 	ctx       context.Context
@@ -58,20 +61,20 @@ type Cache struct {
 
 	mu          sync.Mutex
 	parts       map[partKey]*part
-	order       list.List // of the loaded parts; the first one was used last
-	used        int       // memory of all parts
-	loading     int       // memory of the parts that are not loaded
-	requests    int
+	lru         list.List          // the downloaded parts, most recently used first
+	used        int                // memory of all parts
+	loading     int                // memory of the parts that are still being downloaded
+	requests    int                // in flight
 	freed       chan struct{}      // closed when a request ends
 	streams     map[partKey]stream // by the block that they read next
 	silentSince time.Time          // since when requests have been in flight without a success
 	objects     map[repository.TieredID]*cachedObject
 	bookmarks   list.List // the first one was used last
-	failed      time.Time // when status.Err was set
+	failedAt    time.Time // when status.Err was set
 	status      CacheStatus
 }
 
-// CacheStatus describes the downloads since the start.
+// CacheStatus describes the downloads of tiered records since the cache was created.
 type CacheStatus struct {
 	Bytes    int64
 	Failures uint64
@@ -79,24 +82,26 @@ type CacheStatus struct {
 	Err error
 }
 
-// partKey identifies a block of an object, its index, or a window.
+// partKey is the cache key of a part of a tiered object: one block, the index, or a window (a range of a few batches).
 type partKey struct {
 	object repository.TieredID
 	block  int
 	wanted int // see window.wanted
 }
 
-// indexBlock and windowBlock stand for the index and for a window, in place of the number of a block.
+// Special block numbers, which select the index of a tiered object or a window (a range of a few batches) instead of a
+// block.
 const (
 	indexBlock  = -1
 	windowBlock = -2
 )
 
-// part is a block, an index or a window. The fields after done do not change once it is closed.
+// part is a cache entry with one block of a tiered object, its index, or a window (a range of a few batches). done is
+// closed when the download ends, and the fields after it do not change from then on.
 type part struct {
 	key    partKey
 	memory int
-	at     *list.Element // in Cache.order; nil until it is loaded
+	at     *list.Element // in Cache.lru; nil until the part is downloaded
 
 	done  chan struct{}
 	index []repository.Block
@@ -104,13 +109,14 @@ type part struct {
 	err error
 }
 
-// stream is a reader that goes from block to block.
+// stream tracks a sequential reader of tiered blocks, in order to size its read-ahead.
 type stream struct {
 	bytes int // that it has read
 	last  time.Time
 }
 
-// request asks for the blocks of an object from position first on. Without blocks, first is indexBlock or windowBlock.
+// request describes one download from a tiered object: consecutive blocks starting at number first or, if first is
+// indexBlock or windowBlock, the object's index or a small range of batches.
 type request struct {
 	object *catalog.Object
 	first  int
@@ -120,14 +126,15 @@ type request struct {
 
 func (r *request) key() partKey { return partKey{r.object.TieredID, r.first, r.window.wanted} }
 
-// memory returns the memory of each part.
+// memory estimates the bytes of cache memory for each part that r downloads, and their total.
 func (r *request) memory() (each []int, all int) {
 	if r.first == indexBlock {
 		all = partMemory + int(r.object.Blocks)*rowMemory
 		return []int{all}, all
 	}
 	if r.first == windowBlock {
-		all = partMemory + (r.window.before+r.window.after)*3/2 // the rows of the shortest batches take half as much as their bytes
+		// The number of batches is unknown. For the shortest batches, rowMemory adds half of their size.
+		all = partMemory + (r.window.before+r.window.after)*3/2
 		return []int{all}, all
 	}
 	for _, k := range r.blocks {
@@ -157,13 +164,13 @@ func (c *Cache) Close() {
 func (c *Cache) Status() CacheStatus {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if time.Since(c.failed) > errorMemory {
+	if time.Since(c.failedAt) > errorLifetime {
 		c.status.Err = nil
 	}
 	return c.status
 }
 
-// peek returns a part if it is loaded, and otherwise nil.
+// peek returns a part if it is completely downloaded, and otherwise nil. It never starts a download.
 func (c *Cache) peek(key partKey) *part {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -173,7 +180,9 @@ func (c *Cache) peek(key partKey) *part {
 	return nil
 }
 
-// find returns a part, and begins its download if necessary. The part is nil if there is no room for that before ready is closed.
+// find returns the first part that r asks for, starting its download if necessary, and a channel that is closed when
+// the download ends. If too much is being downloaded already, the part is nil, and the caller should try again when
+// ready is closed.
 func (c *Cache) find(r request) (p *part, ready <-chan struct{}, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -186,28 +195,29 @@ func (c *Cache) find(r request) (p *part, ready <-chan struct{}, err error) {
 	if _, memory := r.memory(); c.requests > 0 && (c.requests >= maxRequests || c.loading+memory > c.o.Bytes) {
 		return nil, c.freed, nil
 	}
-	p = c.begin(r)
+	p = c.startDownload(r)
 	return p, p.done, nil
 }
 
-// ofOneObject reports whether the error of a download says nothing about other objects.
-func ofOneObject(err error) bool {
+// affectsOneObject reports whether a download failed because its object is missing or damaged, rather than because the
+// whole bucket is unavailable.
+func affectsOneObject(err error) bool {
 	return errors.Is(err, repository.ErrMissing) || errors.Is(err, repository.ErrChanged)
 }
 
-// touch returns a part, or nil, and counts that as its use. The caller holds c.mu.
+// touch returns the part with this key, or nil, and marks it as recently used. The caller holds c.mu.
 func (c *Cache) touch(key partKey) *part {
 	p := c.parts[key]
 	if p != nil && p.at != nil {
-		c.order.MoveToFront(p.at)
+		c.lru.MoveToFront(p.at)
 	}
 	return p
 }
 
-// makeRoom evicts parts until this many further bytes fit. The caller holds c.mu.
-func (c *Cache) makeRoom(bytes int) {
-	for c.used+c.bookmarks.Len()*bookmarkMemory+bytes > c.o.Bytes && c.order.Len() > 0 {
-		old := c.order.Remove(c.order.Back()).(*part)
+// evictFor evicts the least recently used parts until the given number of additional bytes fits. The caller holds c.mu.
+func (c *Cache) evictFor(bytes int) {
+	for c.used+c.bookmarks.Len()*bookmarkMemory+bytes > c.o.Bytes && c.lru.Len() > 0 {
+		old := c.lru.Remove(c.lru.Back()).(*part)
 		delete(c.parts, old.key)
 		c.used -= old.memory
 		if old.key.block != indexBlock {
@@ -219,19 +229,22 @@ func (c *Cache) makeRoom(bytes int) {
 	}
 }
 
-// begin makes room for the parts of a request, starts it, and returns its first part. The caller holds c.mu.
-func (c *Cache) begin(r request) *part {
+// startDownload reserves cache memory for r, starts downloading, and returns the first part. The caller holds c.mu.
+func (c *Cache) startDownload(r request) *part {
 	each, all := r.memory()
-	c.makeRoom(all)
+	c.evictFor(all)
 	if c.requests == 0 {
 		c.silentSince = time.Now()
 	}
 	parts := make([]*part, len(each))
 	for i, memory := range each {
-		parts[i] = &part{key: partKey{r.object.TieredID, r.first + i, r.window.wanted}, memory: memory, done: make(chan struct{})}
+		key := partKey{r.object.TieredID, r.first + i, r.window.wanted}
+		parts[i] = &part{key: key, memory: memory, done: make(chan struct{})}
 		c.parts[parts[i].key] = parts[i]
 	}
-	c.used, c.loading, c.requests = c.used+all, c.loading+all, c.requests+1
+	c.used += all
+	c.loading += all
+	c.requests++
 	if c.o.Serial {
 		c.mu.Unlock()
 		defer c.mu.Lock()
@@ -242,7 +255,7 @@ func (c *Cache) begin(r request) *part {
 	return parts[0]
 }
 
-// download loads the parts of a request.
+// download performs r, and fills in each of parts as its bytes arrive from the bucket.
 func (c *Cache) download(r request, parts []*part) {
 	var err error
 	switch r.first {
@@ -252,7 +265,8 @@ func (c *Cache) download(r request, parts []*part) {
 			parts = nil
 		}
 	case windowBlock:
-		if parts[0].Extent, err = r.object.ReadAround(c.ctx, c.o.Bucket, r.window.frame, r.window.before, r.window.after); err == nil {
+		parts[0].Extent, err = r.object.ReadAround(c.ctx, c.o.Bucket, r.window.frame, r.window.before, r.window.after)
+		if err == nil {
 			c.loaded(parts[0], parts[0].Bytes())
 			parts = nil
 		}
@@ -272,14 +286,14 @@ func (c *Cache) download(r request, parts []*part) {
 		case <-c.ctx.Done():
 		}
 	}
-	c.end(parts, err)
+	c.finishDownload(parts, err)
 }
 
-// loaded hands a part to its readers, after a download of this many bytes.
+// loaded marks p as downloaded and wakes the readers that wait for it. bytes is the size of the download.
 func (c *Cache) loaded(p *part, bytes int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	p.at = c.order.PushFront(p)
+	p.at = c.lru.PushFront(p)
 	c.silentSince = time.Now()
 	c.status.Err = nil
 	if p.key.block != indexBlock {
@@ -287,31 +301,38 @@ func (c *Cache) loaded(p *part, bytes int) {
 		o.parts = append(o.parts, p)
 		o.bytes += bytes
 	}
-	c.loading, c.status.Bytes = c.loading-p.memory, c.status.Bytes+int64(bytes)
+	c.loading -= p.memory
+	c.status.Bytes += int64(bytes)
 	close(p.done)
 }
 
-// end ends a request, which has failed for these parts.
-func (c *Cache) end(failed []*part, err error) {
+// finishDownload frees a download's request slot. It removes the parts that did not arrive from the cache, and passes
+// err to their readers.
+func (c *Cache) finishDownload(failed []*part, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, p := range failed {
 		delete(c.parts, p.key)
-		c.used, c.loading, p.err = c.used-p.memory, c.loading-p.memory, err
+		c.used -= p.memory
+		c.loading -= p.memory
+		p.err = err
 		close(p.done)
 	}
 	if err != nil && c.ctx.Err() == nil {
 		if c.status.Err == nil {
 			c.o.Logger.Warn("cannot read tiered records", "bucket", c.o.Bucket.String(), "err", err)
 		}
-		c.status.Failures, c.failed = c.status.Failures+1, time.Now()
+		c.status.Failures++
+		c.failedAt = time.Now()
 	}
 	close(c.freed)
-	c.requests, c.freed, c.status.Err = c.requests-1, make(chan struct{}), err
+	c.requests--
+	c.freed = make(chan struct{})
+	c.status.Err = err
 }
 
-// readAhead is called when a reader has reached the end of block k, in the first of objects. The reader alternates between
-// this many partitions, which share the memory for reading ahead.
+// readAhead prefetches the following blocks when a reader has finished block k of objects[0]. partitions is the number
+// of partitions that the reader alternates between, which share the memory for prefetching.
 func (c *Cache) readAhead(objects catalog.Objects, k, partitions int) {
 	head := c.peek(partKey{object: objects[0].TieredID, block: indexBlock})
 	c.mu.Lock()
@@ -327,7 +348,7 @@ func (c *Cache) readAhead(objects catalog.Objects, k, partitions int) {
 		p := c.touch(r.key())
 		if p != nil && p.at != nil {
 			left = c.loadBlocks(r.object, p.index, 0, left, requestBytes)
-		} else if p != nil || c.beginAhead(r) {
+		} else if p != nil || c.startPrefetch(r) {
 			left -= int(r.object.Size)
 		} else {
 			return
@@ -335,11 +356,14 @@ func (c *Cache) readAhead(objects catalog.Objects, k, partitions int) {
 	}
 }
 
-// advance moves a stream past a block, and returns how many bytes it may read ahead. The caller holds c.mu.
+// advance records that a sequential reader has finished block k of objects[0], and returns how many bytes to prefetch
+// for it. The caller holds c.mu.
 func (c *Cache) advance(objects catalog.Objects, index []repository.Block, k int) int {
 	now, key := time.Now(), partKey{object: objects[0].TieredID, block: k}
 	bytes := c.streams[key].bytes + index[k].Bytes
-	maps.DeleteFunc(c.streams, func(at partKey, s stream) bool { return at == key || now.Sub(s.last) > streamMemory })
+	maps.DeleteFunc(c.streams, func(at partKey, s stream) bool {
+		return at == key || now.Sub(s.last) > streamIdleTimeout
+	})
 	switch {
 	case k+1 < len(index):
 		key.block++
@@ -353,8 +377,9 @@ func (c *Cache) advance(objects catalog.Objects, index []repository.Block, k int
 	return min(max(2*bytes, minAhead), c.o.Bytes/2/len(c.streams))
 }
 
-// loadBlocks starts requests for the missing blocks within left bytes from block k on. It returns the remaining bytes
-// if it has reached the end of the object, and otherwise 0. The caller holds c.mu.
+// loadBlocks prefetches the uncached blocks of o from block k on, within a budget of left bytes, in requests of about
+// requestBytes each. It returns the remaining budget if it has reached the end of the object, and otherwise 0. The
+// caller holds c.mu.
 func (c *Cache) loadBlocks(o *catalog.Object, index []repository.Block, k, left, requestBytes int) int {
 	for first, bytes := k, 0; k < len(index); k++ {
 		if left -= index[k].Bytes + index[k].Batches*rowMemory; left < 0 {
@@ -367,7 +392,7 @@ func (c *Cache) loadBlocks(o *catalog.Object, index []repository.Block, k, left,
 		if !present && bytes < requestBytes && end < len(index) {
 			continue
 		}
-		if first < end && !c.beginAhead(request{object: o, first: first, blocks: index[first:end]}) {
+		if first < end && !c.startPrefetch(request{object: o, first: first, blocks: index[first:end]}) {
 			return 0
 		}
 		first, bytes = k+1, 0
@@ -375,11 +400,12 @@ func (c *Cache) loadBlocks(o *catalog.Object, index []repository.Block, k, left,
 	return left
 }
 
-// beginAhead starts a request unless that would delay readers. The caller holds c.mu.
-func (c *Cache) beginAhead(r request) bool {
+// startPrefetch starts a download for read-ahead, unless it would take requests or memory that waiting readers need. It
+// reports whether it did. The caller holds c.mu.
+func (c *Cache) startPrefetch(r request) bool {
 	if _, memory := r.memory(); c.requests >= maxRequestsAhead || c.loading+memory > c.o.Bytes/2 {
 		return false
 	}
-	c.begin(r)
+	c.startDownload(r)
 	return true
 }

@@ -70,7 +70,9 @@ func newCached(t testing.TB, partitions, cacheBytes int) *cached {
 	body := batch.Append(nil, []batch.Record{{Value: make([]byte, 4<<10)}}, 1)
 	for p := range c.objects {
 		for first := uint64(0); first < partitionRecords; first += objectRecords {
-			s := repository.TieredSource{TieredID: repository.TieredID{Partition: uint32(p), First: first}, BlockBytes: 16 << 10}
+			s := repository.TieredSource{
+				TieredID: repository.TieredID{Partition: uint32(p), First: first}, BlockBytes: 16 << 10,
+			}
 			s.Batches = func(yield func(*repository.TieredBatch, error) bool) {
 				for n := first; n < first+objectRecords && yield(&repository.TieredBatch{Framed: batch.Framed{Offset: n, Checksum: batch.Checksum(body), Body: body}}, nil); n++ {
 				}
@@ -193,12 +195,12 @@ func TestChangedBlockIsNotSkipped(t *testing.T) {
 
 func TestStrictReadDoesNotWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, answer, strict := newCached(t, 1, 1<<20), make(chan struct{}), storage.Limit{Bytes: 5000, Strict: true}
-		c.bucket.before = func(context.Context) error { <-answer; return nil }
+		c, response, strict := newCached(t, 1, 1<<20), make(chan struct{}), storage.Limit{Bytes: 5000, Strict: true}
+		c.bucket.before = func(context.Context) error { <-response; return nil }
 		for range 2 { // the index, and the block
 			_, err := c.read(0, 0, strict)
 			assert.ErrorIs(t, err, storage.ErrBeyondLimit)
-			answer <- struct{}{}
+			response <- struct{}{}
 			synctest.Wait()
 		}
 		batches, err := c.read(0, 0, strict)
@@ -255,7 +257,7 @@ func TestMissingObjectFailsOnlyItsReaders(t *testing.T) {
 		require.NoError(t, err)
 
 		_, _ = c.read(0, 0, storage.Limit{})
-		<-time.After(errorMemory + time.Second)
+		<-time.After(errorLifetime + time.Second)
 		require.NoError(t, c.Cache.Status().Err)
 	})
 }

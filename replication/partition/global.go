@@ -6,9 +6,10 @@ import (
 	"github.com/zue-log/zue/replication/catalog"
 )
 
-// GlobalOffset returns the global offset that an offset of a partition has. It is the same on all nodes, and never changes. If no
-// committed batch covers the offset, stored is false, and the result is that of the next batch, or else the end of the log. So a
-// greater offset never has a lower result.
+// GlobalOffset converts an offset of a partition to the record's global offset, its number in the log that all
+// partitions share. The result is the same on all nodes, and never changes. If no committed batch covers the offset,
+// stored is false, and the result is that of the next batch, or else the end of the log. A greater offset therefore
+// never has a lower result.
 func (r Reader) GlobalOffset(partition uint32, offset uint64) (global uint64, stored bool, err error) {
 	for {
 		objects, err := r.objectsFrom(partition, offset)
@@ -43,6 +44,7 @@ func (r Reader) tieredGlobalOffset(o *catalog.Object, offset uint64) (global uin
 	return f.Global + max(offset, f.Offset) - f.Offset, f.Offset <= offset, nil
 }
 
+// localGlobalOffset implements GlobalOffset for an offset that has not been tiered.
 func (r Reader) localGlobalOffset(partition uint32, offset uint64) (global uint64, stored bool, err error) {
 	end := r.Log.EndOffset() // before the search, so that it is not after a batch that the search has missed
 	first, global, found, err := r.Log.Locate(partition, offset)
@@ -52,8 +54,9 @@ func (r Reader) localGlobalOffset(partition uint32, offset uint64) (global uint6
 	return global + max(offset, first) - first, first <= offset, nil
 }
 
-// OffsetAt returns the offset that follows a partition's last stored offset before a global offset. It looks only at the offsets from
-// start to end, and returns start if there is none. It takes about 2*log2(n) lookups, where n is the distance from end.
+// OffsetAt converts a log-wide global offset to an offset of a partition: the one after the partition's last stored
+// record before global. It searches only the offsets from start to end, and returns start if there is no such record.
+// It takes about 2*log2(n) lookups, where n is the distance from end.
 func (r Reader) OffsetAt(partition uint32, global, start, end uint64) (uint64, error) {
 	global = min(global, r.Log.EndOffset())
 	objects, err := r.objectsFrom(partition, start)

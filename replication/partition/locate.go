@@ -9,22 +9,23 @@ import (
 	"github.com/zue-log/zue/storage/repository"
 )
 
-// The partitions of an ordered read may fill one part in windowShare of the cache with their first windows, but each window has at
-// most maxFirstWindow bytes.
+// A read that merges many tiered partitions downloads a small range (a window) of each. Together the first windows may
+// fill 1/windowShare of the cache, and each has at most maxFirstWindow bytes.
 const (
 	windowShare    = 16
 	maxFirstWindow = 64 << 10
 )
 
-// Backward returns a reader for a caller that moves backwards through this many partitions at once. The reader's results are the
-// same, but it downloads the batches before the requested one, instead of those after it.
+// Backward returns a reader for a caller that moves backwards through this many partitions at once. The reader's
+// results are the same, but it downloads the batches before the requested one, instead of those after it.
 func (r Reader) Backward(partitions int) Reader {
 	r.backward = true
 	r.interleaved = partitions
 	return r
 }
 
-// frameOf returns the frame of the target, which must be in the object, and sets a bookmark there.
+// frameOf returns and caches the header of the batch that t selects, downloading its block if necessary. The tiered
+// object o must contain the batch.
 func (r Reader) frameOf(o *catalog.Object, t target) (f repository.Frame, err error) {
 	if f, found := r.Cache.bookmarkAt(o, t); found {
 		return f, nil
@@ -36,22 +37,26 @@ func (r Reader) frameOf(o *catalog.Object, t target) (f repository.Frame, err er
 		}
 	}
 	i := p.search(t)
-	r.Cache.remember(p, i)
+	r.Cache.setBookmark(p, i)
 	return p.Frame(i), nil
 }
 
-// blockWith returns the block with the target, which must be in the object.
+// blockWith returns the block that contains the batch selected by t, downloading it if necessary. The tiered object o
+// must contain the batch.
 func (r Reader) blockWith(o *catalog.Object, t target) (*part, error) {
 	head, err := r.get(request{object: o, first: indexBlock})
 	if err != nil {
 		return nil, err
 	}
-	k := sort.Search(len(head.index), func(k int) bool { return t.isBefore(head.index[k].End, head.index[k].GlobalEnd) })
+	k := sort.Search(len(head.index), func(k int) bool {
+		return t.isBefore(head.index[k].End, head.index[k].GlobalEnd)
+	})
 	return r.get(request{object: o, first: k, blocks: head.index[k : k+1]})
 }
 
-// partWith returns a part with the first batch of an object that ends after an offset. It downloads a whole block, unless a bookmark
-// shows that the reader was here before, and the reader would not finish a block before the cache evicts it.
+// partWith returns a part of the tiered object o that contains the first batch ending after offset. On a cache miss it
+// normally downloads a whole block. It downloads a smaller range if it still knows the batch's position from an earlier
+// read, and the reader would not finish a block before the cache evicts it.
 func (r Reader) partWith(o *catalog.Object, offset uint64, limit storage.Limit) (*part, error) {
 	t := target{offset: offset}
 	p, cachedBytes := r.Cache.loadedPart(o, t)
@@ -69,8 +74,8 @@ func (r Reader) partWith(o *catalog.Object, offset uint64, limit storage.Limit) 
 	if !found || max(limit.Bytes, cachedBytes) >= blockBytes {
 		return r.blockWith(o, t)
 	}
-	// The cached bytes show how much of the object the reader uses before the cache evicts it. If a window of half as many bytes
-	// is evicted unread, that wastes at most half a byte for each byte that was read.
+	// The cached bytes show how much of the object the reader uses before the cache evicts it. If a window of half as
+	// many bytes is evicted unread, that wastes at most half a byte for each byte that was read.
 	bytes := max(limit.Bytes, cachedBytes/2)
 	if r.interleaved > 0 {
 		bytes = max(bytes, min(r.Cache.o.Bytes/windowShare/r.interleaved, maxFirstWindow))
@@ -78,14 +83,16 @@ func (r Reader) partWith(o *catalog.Object, offset uint64, limit storage.Limit) 
 	return r.get(request{object: o, first: windowBlock, window: r.windowAt(f, offset, bytes)})
 }
 
-// window is a range of an object around a bookmark: see [repository.Tiered.ReadAround].
+// window is a byte range of a tiered object around a known batch header. It is downloaded instead of a whole block: see
+// [repository.Tiered.ReadAround].
 type window struct {
 	frame         repository.Frame
 	before, after int
 	wanted        int // the position in the object of the batch for which the window is downloaded
 }
 
-// windowAt returns a window of about this many bytes with the batch at an offset, which is the batch of f or the previous one.
+// windowAt returns a range of about the given size to download, extending in the reader's direction. The range contains
+// the batch at offset, which must be the batch with the header f or the one before it.
 func (r Reader) windowAt(f repository.Frame, offset uint64, bytes int) window {
 	// Neighbouring batches often have the same length, and an incomplete batch is useless.
 	wholeBatches := func(each int) int { return max(bytes/each, 1) * each }

@@ -6,26 +6,31 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// A read of the whole log looks at maxLogBytes of entries at most, and returns at most maxLogBatches. That bounds its time and its memory.
+// A read of the whole log looks at maxLogBytes of entries at most, and returns at most maxLogBatches. That bounds its
+// time and its memory.
 const (
 	maxLogBytes   = 1 << 20
 	maxLogBatches = 2000
 )
 
-// LogBatch is a batch in the whole log.
+// LogBatch is a batch together with its partition and its position in the log that all partitions share.
 type LogBatch struct {
 	storage.PartitionBatch
 	Partition    uint32
 	GlobalOffset uint64 // of its first record
 }
 
-// LogBatches returns the batches of all partitions in the order of the log, from the one with the record at a global offset on, with the
-// isolation ReadCommitted. They come from entries before the global offset end that have at most maxBytes together, or from one longer entry.
+// LogBatches reads the batches of all partitions in log order, with ReadCommitted isolation, starting with the batch
+// that contains the given global offset. It reads entries before the global offset end, up to maxBytes but at least one
+// entry.
 //
-// The next call continues at offset next. That is greater than offset, unless the read is at its end or at a batch that is not decided in
-// the view. The batches are valid until the lease is released, which the caller must do even without batches, but not after an error.
-// Offsets before [catalog.ObjectReader.End] are out of range, because the log may be missing records there.
-func (r Reader) LogBatches(view catalog.LogView, offset, end uint64, maxBytes int) (batches []LogBatch, next uint64, lease storage.Lease, err error) {
+// The next call continues at next, which is greater than offset unless the read has reached its end or a transactional
+// batch whose outcome view does not know yet. The batches are valid until the lease is released, which the caller must
+// do even without batches, but not after an error. Offsets before [catalog.ObjectReader.End] are out of range, because
+// tiering may have removed records there.
+func (r Reader) LogBatches(
+	view catalog.LogView, offset, end uint64, maxBytes int,
+) (batches []LogBatch, next uint64, lease storage.Lease, err error) {
 	raw, lease, err := r.Log.ReadRaw(offset, end, min(maxBytes, maxLogBytes))
 	if err == nil {
 		err = lease.Access(func() (err error) {
@@ -47,7 +52,9 @@ func (r Reader) LogBatches(view catalog.LogView, offset, end uint64, maxBytes in
 }
 
 // visibleIn implements LogBatches for entries that were read from the log.
-func (r Reader) visibleIn(raw storage.RawEntries, view catalog.LogView, offset uint64) (batches []LogBatch, next uint64, err error) {
+func (r Reader) visibleIn(
+	raw storage.RawEntries, view catalog.LogView, offset uint64,
+) (batches []LogBatch, next uint64, err error) {
 	for e := range raw.Entries() {
 		end := e.Offset
 		for row, body := range e.Batches() {

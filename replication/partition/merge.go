@@ -8,20 +8,25 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// maxRuns bounds the runs of a merge with tiered records.
+// maxRuns limits the number of results of one [Reader.Merged] call that involves tiered records.
 const maxRuns = 1000
 
-// Run has consecutive batches of one partition.
+// Run is a sequence of consecutive batches of one partition in the result of [Reader.Merged].
 type Run struct {
 	Range   int                      // the position of its range in the argument of [Reader.Merged]
 	Batches []storage.PartitionBatch // may be empty
 	Next    uint64                   // the offset at which the range continues
 }
 
-// Merged is like [storage.Log.ReadMerged], without the batches that the isolation hides. With ReadCommitted, no range may end after
-// the stable end of its partition. If the remaining records of some ranges were removed, Merged returns only a run without batches for
-// each of these. The caller must release the lease even without runs. Without a lease, the batches are on the heap.
-func (r Reader) Merged(ranges []storage.PartitionRange, limit storage.Limit) (runs []Run, lease storage.Lease, err error) {
+// Merged reads ranges of several partitions, and returns their batches interleaved in the order in which they were
+// appended, like [storage.Log.ReadMerged]. It omits batches that the isolation level hides. With ReadCommitted, no
+// range may end after its partition's last stable offset.
+//
+// If the remaining records of some ranges were removed, Merged returns only an empty run for each such range. The
+// caller must release the lease even without runs. If the lease is zero, the batches are on the heap.
+func (r Reader) Merged(
+	ranges []storage.PartitionRange, limit storage.Limit,
+) (runs []Run, lease storage.Lease, err error) {
 	tiered := func(p storage.PartitionRange) bool { return !r.isLocal(p.Partition, p.Offset) }
 	if !slices.ContainsFunc(ranges, tiered) {
 		runs, lease, err = r.localMerged(ranges, limit)
@@ -34,7 +39,8 @@ func (r Reader) Merged(ranges []storage.PartitionRange, limit storage.Limit) (ru
 	return runs, storage.Lease{}, err
 }
 
-// mergeCopies implements Merged if some ranges begin in the bucket. It copies one batch after the other, until they have this many bytes.
+// mergeCopies implements Merged if some ranges begin in the bucket. It copies one batch after the other, until they
+// have this many bytes.
 func (r Reader) mergeCopies(ranges []storage.PartitionRange, bytes int) (runs []Run, err error) {
 	offsets, globals := make([]uint64, len(ranges)), make([]uint64, len(ranges)) // of the next batch of each range
 	for i, p := range ranges {
@@ -58,7 +64,8 @@ func (r Reader) mergeCopies(ranges []storage.PartitionRange, bytes int) (runs []
 		i := slices.Index(globals, slices.Min(globals))
 		p := &ranges[i]
 		run, err := r.copyNext(p.Partition, offsets[i], p.End)
-		if p.Failed = err != nil && len(runs) == 0; p.Failed { // otherwise the next call gets the error
+		p.Failed = err != nil && len(runs) == 0 // with runs to return, the next call gets the error
+		if p.Failed {
 			return nil, err
 		}
 		for _, b := range run.Batches {
@@ -71,7 +78,7 @@ func (r Reader) mergeCopies(ranges []storage.PartitionRange, bytes int) (runs []
 		runs = append(runs, run)
 		// A slow bucket must not hold back the batches that are there.
 		r.hurried = true
-		r.impatient = time.Since(began) > briefPatience
+		r.impatient = time.Since(began) > briefDownloadWait
 		if globals[i], _, err = r.GlobalOffset(p.Partition, run.Next); err != nil {
 			break // the next call gets the error
 		}
@@ -79,7 +86,7 @@ func (r Reader) mergeCopies(ranges []storage.PartitionRange, bytes int) (runs []
 	return runs, nil
 }
 
-// copyNext returns a run with a copy of the next batch of a partition, or without batches if that is hidden.
+// copyNext returns a heap copy of a partition's next batch. The run is empty if the isolation level hides that batch.
 func (r Reader) copyNext(partition uint32, offset, end uint64) (run Run, err error) {
 	var lease storage.Lease
 	run.Batches, run.Next, lease, err = r.Visible(nil, partition, offset, end, storage.Limit{Bytes: 1})
@@ -90,7 +97,10 @@ func (r Reader) copyNext(partition uint32, offset, end uint64) (run Run, err err
 	return run, err
 }
 
-func (r Reader) localMerged(ranges []storage.PartitionRange, limit storage.Limit) (runs []Run, lease storage.Lease, err error) {
+// localMerged implements Merged if none of the ranges is tiered.
+func (r Reader) localMerged(
+	ranges []storage.PartitionRange, limit storage.Limit,
+) (runs []Run, lease storage.Lease, err error) {
 	outcomes := r.Catalog.LogView().Outcomes
 	merged, lease, err := r.Log.ReadMerged(ranges, limit)
 	if err != nil {

@@ -1,6 +1,9 @@
 // Package partition reads the committed records of partitions.
 //
-// It reads both the log and the tiered records in the bucket, so its callers need not know where a record is.
+// A [Reader] reads both the local log and the tiered objects in the bucket, so its callers need not know where a record
+// is. Local batches point into memory-mapped files, and stay valid until their lease is released. Tiered batches come
+// through a [Cache], whose entries are called parts: the index of an object, one of its blocks, or a window of a few
+// batches.
 package partition
 
 import (
@@ -20,11 +23,13 @@ import (
 // scanBytes is how much of a partition is read at a time by the methods that visit many records.
 const scanBytes = 256 << 10
 
-// unreservedBytes is the length of a tiered batch up to which [Reader.Record] reserves no memory for it.
+// unreservedBytes is the size up to which [Reader.Record] keeps a tiered batch without charging it to the caller's
+// memory budget.
 const unreservedBytes = 16 << 10
 
 // Reader reads the partitions of a log. Its methods may be called concurrently. Their errors wrap those of
-// [catalog.Reader.Usage] and [storage.Log.ReadPartition], [ErrBucket], or that of a Reserve function. A method may wait for the bucket.
+// [catalog.Reader.Usage] and [storage.Log.ReadPartition], [ErrBucket], or that of a Reserve function. A method may wait
+// for the bucket.
 type Reader struct {
 	Log     *storage.Log
 	Catalog *catalog.Reader
@@ -35,23 +40,25 @@ type Reader struct {
 	// These fields say how the reader downloads tiered records, and waits for them.
 	waiter                       Waiter  // may be nil
 	lookup                       *lookup // set during Each
-	interleaved                  int     // the number of partitions of an ordered read; otherwise 0
-	impatient, hurried, backward bool
+	interleaved                  int     // the number of partitions of a read in log order; otherwise 0
+	impatient, hurried, backward bool    // see the methods with these names
 }
 
-// Reserve is called before a batch is decompressed, or [Reader.Record] keeps a tiered one, with the bytes that this takes. The memory for
-// the previous batch is free then. An error ends the read.
+// Reserve charges memory to the caller's budget. It is called with the required bytes before a batch is decompressed,
+// or before [Reader.Record] keeps a tiered batch. By then, the memory for the previous batch is no longer in use. An
+// error ends the read.
 type Reserve func(bytes int) error
 
-// Unreserved is the [Reserve] of readers whose number is bounded otherwise.
+// Unreserved is a [Reserve] that allows any amount of memory. It is for callers that limit their concurrent reads in
+// another way.
 func Unreserved(int) error { return nil }
 
 // Batches appends to dst the batches of a partition from the one with the record at offset on, as
-// [storage.Log.ReadPartition] does. end must not exceed the partition's end. If there are no batches, the records from offset
-// to end were removed.
+// [storage.Log.ReadPartition] does. end must not exceed the partition's end. If there are no batches, the records from
+// offset to end were removed.
 //
-// Tiered batches are on the heap, and have no lease. With a strict limit, Batches does not wait for their download, and returns
-// storage.ErrBeyondLimit.
+// Tiered batches are on the heap, and have no lease. With a strict limit, Batches does not wait for their download, and
+// returns storage.ErrBeyondLimit.
 func (r Reader) Batches(dst []storage.PartitionBatch, partition uint32, offset, end uint64,
 	limit storage.Limit) ([]storage.PartitionBatch, storage.Lease, error) {
 	for {
@@ -71,8 +78,8 @@ func (r Reader) Batches(dst []storage.PartitionBatch, partition uint32, offset, 
 }
 
 // Record returns one record, without its headers, which could take much memory. The record is valid until the lease is
-// released. The error is a [*storage.OffsetError] if readers may not read this offset, or wraps [storage.ErrNoRecord] if
-// the record was removed, or the isolation hides it. The stable end counts only for records of transactions.
+// released. The error is a [*storage.OffsetError] if the offset is out of range, or wraps [storage.ErrNoRecord] if the
+// record was removed or the isolation level hides it. The last stable offset limits only transactional records.
 func (r Reader) Record(partition uint32, offset uint64, reserve Reserve) (storage.Record, storage.Lease, error) {
 	view, err := r.Catalog.View(partition)
 	if err = cmp.Or(err, checkRange(view.Usage, offset)); err != nil {
@@ -94,7 +101,8 @@ func (r Reader) Record(partition uint32, offset uint64, reserve Reserve) (storag
 	return rec, lease, nil
 }
 
-// Check returns the end of a partition, and a [*storage.OffsetError] unless readers may read the record at offset.
+// Check returns the end offset of a partition, and a [*storage.OffsetError] if offset is outside the partition's
+// readable range.
 func (r Reader) Check(partition uint32, offset uint64) (end uint64, err error) {
 	u, err := r.Catalog.Usage(partition)
 	return u.End, cmp.Or(err, checkRange(u, offset))
@@ -107,8 +115,11 @@ func checkRange(u catalog.Usage, offset uint64) error {
 	return nil
 }
 
-// findRecord is like [storage.Log.ReadPartitionRecord], but also finds records in the bucket. The caller must release the lease even after an error.
-func (r Reader) findRecord(partition uint32, offset, end uint64, reserve Reserve) (rec storage.Record, b storage.PartitionBatch, lease storage.Lease, err error) {
+// findRecord is like [storage.Log.ReadPartitionRecord], but also finds records in the bucket. The caller must release
+// the lease even after an error.
+func (r Reader) findRecord(
+	partition uint32, offset, end uint64, reserve Reserve,
+) (rec storage.Record, b storage.PartitionBatch, lease storage.Lease, err error) {
 	if r.isLocal(partition, offset) {
 		rec, b, lease, err = r.Log.ReadPartitionRecord(partition, offset, reserve)
 		if err == nil || r.isLocal(partition, offset) { // otherwise it was tiered in the meantime
@@ -118,7 +129,8 @@ func (r Reader) findRecord(partition uint32, offset, end uint64, reserve Reserve
 	batches, lease, err := r.Batches(nil, partition, offset, end, storage.Limit{})
 	if len(batches) > 0 && lease == (storage.Lease{}) && len(batches[0].Body) > unreservedBytes &&
 		batch.DecompressedSize(batches[0].Body, storage.MaxDecompressedBytes) == 0 {
-		// The record keeps a tiered batch on the heap. The wait for that memory must not keep it, too.
+		// The returned record keeps its whole tiered batch on the heap. Drop the batch while waiting for that memory,
+		// and read it again afterwards.
 		bytes := len(batches[0].Body)
 		batches = nil
 		if err = reserve(bytes); err == nil {
@@ -139,6 +151,7 @@ func (r Reader) findRecord(partition uint32, offset, end uint64, reserve Reserve
 	return rec, batches[0], lease, nil
 }
 
+// open reserves the memory to decompress b, and returns a reader of its records.
 func open(b *storage.PartitionBatch, reserve Reserve) (batch.Reader, error) {
 	if err := reserve(batch.DecompressedSize(b.Body, storage.MaxDecompressedBytes)); err != nil {
 		return batch.Reader{}, err
@@ -146,13 +159,14 @@ func open(b *storage.PartitionBatch, reserve Reserve) (batch.Reader, error) {
 	return batch.Open(b.Body, b.Offset, storage.MaxDecompressedBytes)
 }
 
-// leased is a batch with the lease of its body.
+// leased is a batch together with the lease that keeps its memory-mapped body valid.
 type leased struct {
 	*storage.PartitionBatch
 	lease storage.Lease
 }
 
-// scan returns the batches of a partition from offset to end. A batch is valid until the next one. An error is the last value.
+// scan returns the batches of a partition from offset to end. A batch is valid until the next one. An error is the last
+// value.
 func (r Reader) scan(ctx context.Context, partition uint32, offset, end uint64) iter.Seq2[leased, error] {
 	return func(yield func(leased, error) bool) {
 		var batches []storage.PartitionBatch
@@ -186,9 +200,11 @@ func Next(b *storage.PartitionBatch) uint64 {
 	return b.Offset + uint64(h.LastOffsetDelta) + 1
 }
 
-// Records returns the records of a partition from offset to end, which must not exceed the partition's end. A record is valid
-// until the next one. An error is the last value; it may be that of ctx.
-func (r Reader) Records(ctx context.Context, partition uint32, offset, end uint64, reserve Reserve) iter.Seq2[*storage.Record, error] {
+// Records returns the records of a partition from offset to end, which must not exceed the partition's end. A record is
+// valid until the next one. An error is the last value; it may be that of ctx.
+func (r Reader) Records(
+	ctx context.Context, partition uint32, offset, end uint64, reserve Reserve,
+) iter.Seq2[*storage.Record, error] {
 	return func(yield func(*storage.Record, error) bool) {
 		var rec storage.Record
 		for b, err := range r.scan(ctx, partition, offset, end) {
@@ -213,9 +229,12 @@ func (r Reader) Records(ctx context.Context, partition uint32, offset, end uint6
 // NoTime is the timestamp that [Reader.OffsetForTime] returns if it finds no record.
 const NoTime = -1
 
-// OffsetForTime returns the offset and the timestamp of a partition's first record with a timestamp of at least ms, or else
-// the partition's end and NoTime. If ctx ends first, it returns its error, and an offset before which there is no such record.
-func (r Reader) OffsetForTime(ctx context.Context, partition uint32, ms int64, reserve Reserve) (offset uint64, at int64, err error) {
+// OffsetForTime returns the offset and the timestamp of a partition's first record with a timestamp of at least ms, or
+// else the partition's end and NoTime. If ctx ends first, it returns its error, and an offset before which there is no
+// such record.
+func (r Reader) OffsetForTime(
+	ctx context.Context, partition uint32, ms int64, reserve Reserve,
+) (offset uint64, at int64, err error) {
 	u, err := r.Catalog.Usage(partition)
 	if err != nil {
 		return 0, NoTime, err
@@ -225,10 +244,12 @@ func (r Reader) OffsetForTime(ctx context.Context, partition uint32, ms int64, r
 	return offset, at, err
 }
 
-// LatestRecord returns the offset and the timestamp of a partition's first record with the greatest timestamp, or else the
-// partition's end and NoTime. It takes three searches by time if the last record is as recent, and at most about 200. An error may
-// be that of ctx.
-func (r Reader) LatestRecord(ctx context.Context, partition uint32, reserve Reserve) (offset uint64, at int64, err error) {
+// LatestRecord returns the offset and the timestamp of a partition's first record with the greatest timestamp, or else
+// the partition's end and NoTime. It takes three searches by time if the last record has the greatest timestamp, and at
+// most about 200. An error may be that of ctx.
+func (r Reader) LatestRecord(
+	ctx context.Context, partition uint32, reserve Reserve,
+) (offset uint64, at int64, err error) {
 	u, err := r.Catalog.Usage(partition)
 	if err != nil || u.Start == u.End {
 		return u.End, NoTime, err
@@ -291,8 +312,9 @@ func (s *timeSearch) first(from uint64, ms int64) (offset uint64, at int64, foun
 	return s.end, NoTime, false, nil
 }
 
-// nextRange returns the next offsets from this one on that may have a record with a timestamp of at least ms. Without such offsets, both
-// results are s.end. If both are another offset, the search must continue there. After an error, first is from.
+// nextRange uses the indexes to find the next offsets [first, until), at or after from, that may contain a timestamp of
+// at least ms. If the range is empty, the search continues at first, which is s.end if no candidates remain. After an
+// error, first is from.
 func (s *timeSearch) nextRange(from uint64, ms int64) (first, until uint64, err error) {
 	objects, err := s.objectsFrom(s.partition, from)
 	if len(objects) == 0 && err == nil {
@@ -313,6 +335,7 @@ func (s *timeSearch) nextRange(from uint64, ms int64) (first, until uint64, err 
 	return first, min(first+1, s.end), nil
 }
 
+// nextLocalRange implements nextRange for offsets that have not been tiered.
 func (s *timeSearch) nextLocalRange(from uint64, ms int64) (first, until uint64, err error) {
 	first, found, err := s.Log.FindTimeInPartition(s.partition, from, ms)
 	if err != nil {
@@ -326,7 +349,9 @@ func (s *timeSearch) nextLocalRange(from uint64, ms int64) (first, until uint64,
 }
 
 // findTime looks in a batch for the first record from an offset on with a timestamp of at least ms.
-func findTime(b *storage.PartitionBatch, from uint64, ms int64, reserve Reserve) (offset uint64, at int64, ok bool, err error) {
+func findTime(
+	b *storage.PartitionBatch, from uint64, ms int64, reserve Reserve,
+) (offset uint64, at int64, ok bool, err error) {
 	if h, err := batch.ParseHeader(b.Body); err != nil || h.MaxTimestamp < ms {
 		return 0, NoTime, false, err
 	}

@@ -7,11 +7,13 @@ import (
 	"github.com/zue-log/zue/storage/repository"
 )
 
-// TermAt returns the term of the batch with the record at offset or, if it was removed, of the next batch. found is false if no such
-// batch begins before end. end must not exceed the partition's end.
+// TermAt returns the term of the batch with the record at offset or, if it was removed, of the next batch. found is
+// false if no such batch begins before end. end must not exceed the partition's end.
 func (r Reader) TermAt(partition uint32, offset, end uint64) (term uint64, found bool, err error) {
-	if objects, _ := r.objectsFrom(partition, offset); len(objects) > 0 && objects[0].End <= end { // firstBatch returns the error
-		if o := &objects[0]; offset <= o.First || o.FirstTerm == o.LastTerm { // so clients find the start without the bucket
+	// The error is ignored here, because firstBatch returns it too.
+	if objects, _ := r.objectsFrom(partition, offset); len(objects) > 0 && objects[0].End <= end {
+		// Use the catalog if possible, so that clients can look up the log start offset without the bucket.
+		if o := &objects[0]; offset <= o.First || o.FirstTerm == o.LastTerm {
 			return o.FirstTerm, true, nil
 		}
 	}
@@ -32,10 +34,11 @@ func (r Reader) firstBatch(partition uint32, offset, end uint64) (b storage.Part
 	return storage.PartitionBatch{Offset: batches[0].Offset, Term: batches[0].Term}, true, nil
 }
 
-// EndOfTerm returns the offset of a partition's first batch from a later term, or else the partition's end. It is at least the
-// partition's start. Removed records count for the earlier term, so no reader of this log has passed the result in that term.
+// EndOfTerm returns the offset at which a term (Kafka's leader epoch) ends in a partition: that of the first batch from
+// a later term, or else the end offset. The result is at least the log start offset. Removed records count towards the
+// earlier term, so no reader of this log can have passed the result during that term.
 //
-// It reads about 2*log2(n) batches, where n is the distance from the end, at which most readers are.
+// It searches backwards from the end, where most readers are, and reads about 2*log2(n) batches for a distance of n.
 func (r Reader) EndOfTerm(partition uint32, term uint64) (offset uint64, err error) {
 	u, err := r.Catalog.Usage(partition)
 	if err != nil {

@@ -52,7 +52,13 @@ func (m *modelLog) appendBatch(partition uint32) {
 		records[i] = batch.Record{Value: make([]byte, 200), Timestamp: b.times[i]}
 	}
 	body := batch.Append(nil, records, time.Now().UnixMilli())
-	row := batch.Row{Partition: partition, Count: uint32(len(records)), Offset: u.End, Length: uint32(len(body)), Checksum: batch.Checksum(body)}
+	row := batch.Row{
+		Partition: partition,
+		Count:     uint32(len(records)),
+		Offset:    u.End,
+		Length:    uint32(len(body)),
+		Checksum:  batch.Checksum(body),
+	}
 	body = append(batch.AppendTable(nil, []batch.Row{row}), body...)
 	m.append(storage.KindBatches, body)
 	m.batches = append(m.batches, b)
@@ -74,7 +80,9 @@ func (m *modelLog) clean() {
 
 func (m *modelLog) check(partition uint32) {
 	u, _ := m.Catalog.Usage(partition)
-	want := slices.DeleteFunc(slices.Clone(m.batches), func(b modelBatch) bool { return b.partition != partition || b.end <= u.Start })
+	want := slices.DeleteFunc(slices.Clone(m.batches), func(b modelBatch) bool {
+		return b.partition != partition || b.end <= u.Start
+	})
 	for term := range m.term + 2 {
 		end := u.End
 		if i := slices.IndexFunc(want, func(b modelBatch) bool { return b.term > term }); i >= 0 {
@@ -155,7 +163,9 @@ func TestSearchByTimeSkipsBatches(t *testing.T) {
 	add := func(partition uint32, ms int64) {
 		u, _ := m.Catalog.Usage(partition)
 		body := batch.Append(nil, []batch.Record{{Timestamp: ms}}, 0)
-		row := batch.Row{Partition: partition, Count: 1, Offset: u.End, Length: uint32(len(body)), Checksum: batch.Checksum(body)}
+		row := batch.Row{
+			Partition: partition, Count: 1, Offset: u.End, Length: uint32(len(body)), Checksum: batch.Checksum(body),
+		}
 		m.append(storage.KindBatches, append(batch.AppendTable(nil, []batch.Row{row}), body...))
 	}
 	add(2, 1<<50)
@@ -179,7 +189,13 @@ func TestSearchesOfPartitions(t *testing.T) {
 		log, err := storage.Open("log", storage.Options{FS: vfs.NewMem(), SegmentBytes: 16 << 10})
 		require.NoError(t, err)
 		topics := catalog.New(10, catalog.DefaultPolicy)
-		m := &modelLog{Reader: Reader{Log: log, Catalog: topics.Reader()}, writer: topics, t: t, rng: rand.New(rand.NewPCG(seed, 0)), term: 1}
+		m := &modelLog{
+			Reader: Reader{Log: log, Catalog: topics.Reader()},
+			writer: topics,
+			t:      t,
+			rng:    rand.New(rand.NewPCG(seed, 0)),
+			term:   1,
+		}
 		m.check(0)
 		for range 100 {
 			m.appendBatch(0)

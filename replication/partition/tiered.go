@@ -11,23 +11,27 @@ import (
 	"github.com/zue-log/zue/storage/repository"
 )
 
-// Before its local start, a partition is in the bucket: see docs/internals/tiered-storage.md in package replication. The local start can move during a read
-// of the log, and the cleaner can then remove the batches. So each such read is followed by a call of isLocal.
+// The records before a partition's local log start offset are in the bucket: see docs/internals/tiered-storage.md. That
+// offset can advance during a read of the log, and the cleaner can then remove the batches. Each read of the log is
+// therefore followed by a call of isLocal.
 
-// objectsFrom returns the live objects of a partition that end after an offset. Without any, the log has the records from there on.
+// objectsFrom returns the tiered objects of a partition that end after offset. If there are none, the records from
+// offset on are in the local log.
 func (r Reader) objectsFrom(partition uint32, offset uint64) (catalog.Objects, error) {
 	objects, err := r.Catalog.Objects().Live(partition)
 	return objects.From(offset), err
 }
 
-// isLocal reports whether the log has the records of a partition from an offset on.
+// isLocal reports whether the records of a partition from offset on are in the local log, rather than tiered.
 func (r Reader) isLocal(partition uint32, offset uint64) bool {
 	objects, err := r.objectsFrom(partition, offset)
 	return len(objects) == 0 && err == nil
 }
 
 // tieredBatches implements [Reader.Batches] for objects that end after offset.
-func (r Reader) tieredBatches(dst []storage.PartitionBatch, objects catalog.Objects, offset, end uint64, limit storage.Limit) ([]storage.PartitionBatch, error) {
+func (r Reader) tieredBatches(
+	dst []storage.PartitionBatch, objects catalog.Objects, offset, end uint64, limit storage.Limit,
+) ([]storage.PartitionBatch, error) {
 	if offset >= end {
 		return dst, nil
 	}
@@ -37,12 +41,12 @@ func (r Reader) tieredBatches(dst []storage.PartitionBatch, objects catalog.Obje
 		return dst, err
 	}
 	all, from := p.Batches, p.search(target{offset: offset})
-	r.Cache.remember(p, from)
+	r.Cache.setBookmark(p, from)
 	to := from
-	for room := limit.Bytes; to < len(all) && all[to].Offset < end; to++ {
-		if room -= batch.FrameSize + len(all[to].Body); room < 0 && to == from && limit.Strict {
+	for bytesLeft := limit.Bytes; to < len(all) && all[to].Offset < end; to++ {
+		if bytesLeft -= batch.FrameSize + len(all[to].Body); bytesLeft < 0 && to == from && limit.Strict {
 			return dst, storage.ErrBeyondLimit
-		} else if room < 0 && to > from {
+		} else if bytesLeft < 0 && to > from {
 			break
 		}
 	}
@@ -53,7 +57,7 @@ func (r Reader) tieredBatches(dst []storage.PartitionBatch, objects catalog.Obje
 		dst = append(dst, b.Framed)
 	}
 	if !r.backward {
-		r.Cache.remember(p, to)
+		r.Cache.setBookmark(p, to)
 	}
 	finishedBlock := to == len(all) && p.key.block != windowBlock
 	if finishedBlock && limit.Bytes > 0 && all[to-1].Reach().End < end {
@@ -62,9 +66,12 @@ func (r Reader) tieredBatches(dst []storage.PartitionBatch, objects catalog.Obje
 	return dst, nil
 }
 
-// search returns the first batch of objects that ends after offset from, and matches, or nil. If a batch matches, so must each reach that
-// includes it. search downloads only blocks that match.
-func (r Reader) search(objects catalog.Objects, from uint64, matches func(repository.Reach) bool) (*repository.TieredBatch, error) {
+// search returns the first batch in the tiered objects that ends after offset from and satisfies matches, or nil. It
+// also applies matches to the summaries of whole objects and blocks, and downloads only those that match. So if matches
+// accepts a batch, it must accept each summary that includes the batch.
+func (r Reader) search(
+	objects catalog.Objects, from uint64, matches func(repository.Reach) bool,
+) (*repository.TieredBatch, error) {
 	wanted := func(reach repository.Reach) bool { return reach.End > from && matches(reach) }
 	for i := range objects {
 		if !wanted(objects[i].Reach) {
@@ -92,9 +99,11 @@ func (r Reader) search(objects catalog.Objects, from uint64, matches func(reposi
 	return nil, nil
 }
 
-// Copies returns copies of the batches of a partition from offset to end, for an object. A batch is valid until the next one. An error is
-// the last value; it may be that of ctx.
-func (r Reader) Copies(ctx context.Context, partition uint32, offset, end uint64) iter.Seq2[*repository.TieredBatch, error] {
+// Copies yields heap copies of a partition's batches from offset to end, with their global offsets, for writing a
+// tiered object. A batch is valid until the next one is yielded. An error, which may be that of ctx, ends the sequence.
+func (r Reader) Copies(
+	ctx context.Context, partition uint32, offset, end uint64,
+) iter.Seq2[*repository.TieredBatch, error] {
 	return func(yield func(*repository.TieredBatch, error) bool) {
 		var next repository.TieredBatch
 		for b, err := range r.scan(ctx, partition, offset, end) {

@@ -28,15 +28,25 @@ type tieredLog struct {
 	bucket  *testBucket
 }
 
-// newTieredLog returns a log with plain entries, then interleaved partitions with some transactions, and then only markers.
+// newTieredLog returns a log with plain entries, then interleaved partitions with some transactions, and then only
+// markers.
 func newTieredLog(t *testing.T, seed uint64) *tieredLog {
 	background := executor.NewManual(time.Unix(1, 0))
-	l := &tieredLog{options: storage.Options{FS: vfs.NewMem(), Executor: background, SegmentBytes: 16 << 10}, bucket: &testBucket{}}
+	l := &tieredLog{
+		options: storage.Options{FS: vfs.NewMem(), Executor: background, SegmentBytes: 16 << 10},
+		bucket:  &testBucket{},
+	}
 	log, err := storage.Open("log", l.options)
 	require.NoError(t, err)
 	cache := NewCache(CacheOptions{Bucket: l.bucket, Bytes: 32 << 10, Logger: slog.New(slog.DiscardHandler)})
 	topics := catalog.New(10, catalog.DefaultPolicy)
-	l.modelLog = &modelLog{Reader: Reader{Log: log, Catalog: topics.Reader(), Cache: cache}, writer: topics, t: t, rng: rand.New(rand.NewPCG(seed, 0)), term: 1}
+	l.modelLog = &modelLog{
+		Reader: Reader{Log: log, Catalog: topics.Reader(), Cache: cache},
+		writer: topics,
+		t:      t,
+		rng:    rand.New(rand.NewPCG(seed, 0)),
+		term:   1,
+	}
 	t.Cleanup(func() {
 		cache.Close()
 		require.NoError(t, l.Log.Close())
@@ -67,7 +77,9 @@ func newTieredLog(t *testing.T, seed uint64) *tieredLog {
 func (l *tieredLog) appendTransaction(partition uint32, producer int64, outcome catalog.MarkerKind) {
 	add := func(partition uint32, body []byte) {
 		u, _ := l.Catalog.Usage(partition)
-		row := batch.Row{Partition: partition, Count: 1, Offset: u.End, Length: uint32(len(body)), Checksum: batch.Checksum(body)}
+		row := batch.Row{
+			Partition: partition, Count: 1, Offset: u.End, Length: uint32(len(body)), Checksum: batch.Checksum(body),
+		}
 		l.append(storage.KindBatches, append(batch.AppendTable(nil, []batch.Row{row}), body...))
 	}
 	mark := func(kind catalog.MarkerKind) {
@@ -96,7 +108,7 @@ func (l *tieredLog) upload(partition uint32, first, end uint64) *catalog.Object 
 	return &catalog.Object{Tiered: o}
 }
 
-// tier moves about this many further offsets of a partition to the bucket, and returns the local start.
+// tier moves about this many further offsets of a partition to the bucket, and returns the local log start offset.
 func (l *tieredLog) tier(partition uint32, offsets uint64) uint64 {
 	u, _ := l.Catalog.Usage(partition)
 	objects, _ := l.Catalog.Objects().Live(partition)
@@ -111,7 +123,7 @@ func (l *tieredLog) tier(partition uint32, offsets uint64) uint64 {
 	return o.End
 }
 
-// remove removes the aborted batches from the log, and the batches before the local starts.
+// remove removes the aborted batches from the log, and the batches before the local log start offsets.
 func (l *tieredLog) remove(local [tieredPartitions + 1]uint64) {
 	outcomes := l.Catalog.LogView().Outcomes
 	for _, s := range l.Log.Sealed() {
@@ -130,7 +142,7 @@ func (l *tieredLog) responses() (lines []string) {
 	var question string
 	ask := func(what ...any) func(...any) {
 		question = fmt.Sprintln(what...)
-		return func(answer ...any) { lines = append(lines, question+fmt.Sprintln(answer...)) }
+		return func(response ...any) { lines = append(lines, question+fmt.Sprintln(response...)) }
 	}
 	var ranges []storage.PartitionRange
 	for p := range uint32(tieredPartitions) {
@@ -183,7 +195,8 @@ func (l *tieredLog) responses() (lines []string) {
 // visible describes the batches from offset to end. It reads them with a limit of bytes.
 func (l *tieredLog) visible(partition uint32, offset, end uint64, bytes int) (found [][3]uint64) {
 	for offset < end {
-		batches, next, lease, err := l.With(ReadCommitted).Visible(nil, partition, offset, end, storage.Limit{Bytes: bytes})
+		batches, next, lease, err := l.With(ReadCommitted).Visible(nil, partition, offset, end,
+			storage.Limit{Bytes: bytes})
 		require.NoError(l.t, err)
 		size := 0
 		for _, b := range batches {
@@ -197,8 +210,8 @@ func (l *tieredLog) visible(partition uint32, offset, end uint64, bytes int) (fo
 	return found
 }
 
-// A log whose beginning is tiered gives the same answers as a twin that has all batches.
-func TestTieredAnswersAreTheSame(t *testing.T) {
+// A log whose beginning is tiered gives the same results as a twin that has all batches.
+func TestTieredResultsAreTheSame(t *testing.T) {
 	for seed := range uint64(3) {
 		twin, l, rng := newTieredLog(t, seed), newTieredLog(t, seed), rand.New(rand.NewPCG(seed, 1))
 		var local [tieredPartitions + 1]uint64
@@ -211,7 +224,9 @@ func TestTieredAnswersAreTheSame(t *testing.T) {
 			l.remove(local)
 		}
 		trim := func() {
-			starts := catalog.EncodeStarts([]catalog.Start{{Offset: local[0] / 2}, {Partition: 1, Offset: local[1] * 3 / 4}, {Partition: 2, Offset: local[2] + 3}})
+			starts := catalog.EncodeStarts([]catalog.Start{
+				{Offset: local[0] / 2}, {Partition: 1, Offset: local[1] * 3 / 4}, {Partition: 2, Offset: local[2] + 3},
+			})
 			l.append(storage.KindControl, starts)
 			twin.append(storage.KindControl, starts)
 		}
@@ -239,7 +254,13 @@ func TestLogBatchesOfALongTable(t *testing.T) {
 	require.NoError(t, err)
 	body, rows := batch.Append(nil, make([]batch.Record, 2), 1), make([]batch.Row, maxLogBatches+10)
 	for i := range rows {
-		rows[i] = batch.Row{Partition: 1, Count: 2, Offset: u.End + uint64(2*i), Length: uint32(len(body)), Checksum: batch.Checksum(body)}
+		rows[i] = batch.Row{
+			Partition: 1,
+			Count:     2,
+			Offset:    u.End + uint64(2*i),
+			Length:    uint32(len(body)),
+			Checksum:  batch.Checksum(body),
+		}
 	}
 	first := l.Log.EndOffset()
 	l.append(storage.KindBatches, append(batch.AppendTable(nil, rows), bytes.Repeat(body, len(rows))...))
@@ -249,7 +270,8 @@ func TestLogBatchesOfALongTable(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, batches, count)
 		for _, b := range batches {
-			require.Equal(t, []uint64{1, u.End + delta, first + delta}, []uint64{uint64(b.Partition), b.Offset, b.GlobalOffset})
+			require.Equal(t, []uint64{1, u.End + delta, first + delta},
+				[]uint64{uint64(b.Partition), b.Offset, b.GlobalOffset})
 			delta += 2
 		}
 		lease.Release()
@@ -281,12 +303,14 @@ func (h openHook) Open(name string, writable bool) (vfs.File, error) {
 }
 
 // A reader finds no object, and then a log without the batches. It must look for objects again.
-func TestLocalStartMovesDuringRead(t *testing.T) {
+func TestLocalLogStartOffsetMovesDuringRead(t *testing.T) {
 	for name, read := range map[string]func(l *tieredLog) string{
-		"Visible":       func(l *tieredLog) string { return fmt.Sprint(l.visible(1, 0, 50, 1000)) },
-		"GlobalOffset":  func(l *tieredLog) string { return fmt.Sprint(l.GlobalOffset(1, 5)) },
-		"OffsetForTime": func(l *tieredLog) string { return fmt.Sprint(l.OffsetForTime(t.Context(), 1, 0, Unreserved)) },
-		"EndOfTerm":     func(l *tieredLog) string { return fmt.Sprint(l.EndOfTerm(1, 0)) },
+		"Visible":      func(l *tieredLog) string { return fmt.Sprint(l.visible(1, 0, 50, 1000)) },
+		"GlobalOffset": func(l *tieredLog) string { return fmt.Sprint(l.GlobalOffset(1, 5)) },
+		"OffsetForTime": func(l *tieredLog) string {
+			return fmt.Sprint(l.OffsetForTime(t.Context(), 1, 0, Unreserved))
+		},
+		"EndOfTerm": func(l *tieredLog) string { return fmt.Sprint(l.EndOfTerm(1, 0)) },
 		"Merged": func(l *tieredLog) string {
 			runs, lease, err := l.Merged([]storage.PartitionRange{{Partition: 1, End: 50}}, storage.Limit{})
 			lease.Release()

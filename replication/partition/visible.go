@@ -13,22 +13,25 @@ import (
 type Isolation uint8
 
 const (
-	// ReadAll is for the server itself, which also needs control batches. The others also hide the empty batches of imports.
+	// ReadAll returns every batch, for the server's own use. The other levels hide control batches, and the empty
+	// batches that an import from Kafka writes.
 	ReadAll Isolation = iota
 	// ReadUncommitted includes open transactions, and aborted ones until they are cleaned.
 	ReadUncommitted
-	// ReadCommitted stops at the stable end, and leaves out aborted transactions.
+	// ReadCommitted stops at the last stable offset, and leaves out aborted transactions.
 	ReadCommitted
 )
 
-// With returns a reader with this isolation. It applies to all methods but Batches and those about terms.
+// With returns a copy of r with the given isolation level, which applies to all methods except Batches, TermAt and
+// EndOfTerm.
 func (r Reader) With(isolation Isolation) Reader {
 	r.isolation = isolation
 	return r
 }
 
-// Visible is like [Reader.Batches], without the batches that the isolation hides. The next call continues at offset next. That is
-// greater than offset, unless the stable end is reached. The caller must release the lease even without batches.
+// Visible is like [Reader.Batches], but omits the batches that the isolation level hides. The next call continues at
+// next, which is greater than offset unless the last stable offset is reached. The caller must release the lease even
+// without batches.
 func (r Reader) Visible(dst []storage.PartitionBatch, partition uint32, offset, end uint64,
 	limit storage.Limit) (batches []storage.PartitionBatch, next uint64, lease storage.Lease, err error) {
 	var view catalog.View
@@ -56,7 +59,8 @@ func (r Reader) Visible(dst []storage.PartitionBatch, partition uint32, offset, 
 	return batches, next, lease, nil
 }
 
-// hides reports whether the isolation hides a batch whose transaction, if it has one, has ended.
+// hides reports whether the reader's isolation level hides a batch. If the batch belongs to a transaction, that
+// transaction must have ended.
 func (r Reader) hides(outcomes catalog.Outcomes, partition uint32, offset uint64, body []byte) (bool, error) {
 	switch {
 	case batch.Control(body), batch.IsEmpty(body):
@@ -70,10 +74,11 @@ func (r Reader) hides(outcomes catalog.Outcomes, partition uint32, offset uint64
 	return outcomes.Aborted(partition, offset, body)
 }
 
-// checkVisible returns an error unless the isolation shows the record at an offset of a batch.
+// checkVisible returns an error if the reader's isolation level hides the record at offset, which is in batch b.
 func (r Reader) checkVisible(view *catalog.View, partition uint32, offset uint64, b *storage.PartitionBatch) error {
 	if r.isolation == ReadCommitted && offset >= view.Stable && batch.Transactional(b.Body) {
-		return fmt.Errorf("%w: a transaction is still open", &storage.OffsetError{Offset: offset, First: view.Start, End: view.Stable})
+		return fmt.Errorf("%w: a transaction is still open",
+			&storage.OffsetError{Offset: offset, First: view.Start, End: view.Stable})
 	}
 	hidden, err := r.hides(view.Outcomes, partition, b.Offset, b.Body)
 	if hidden {

@@ -9,24 +9,28 @@ import (
 )
 
 const (
-	// maxPatience is how long a reader waits for one download. Most clients drop a connection that is silent for 30 s, so they
-	// still learn the reason. briefPatience is the same for a reader from [Reader.Hurried].
-	maxPatience   = 20 * time.Second
-	briefPatience = 2 * time.Second
-	// minPatience applies while the bucket is silent or fails, so that a request for many partitions ends soon. A failure counts
-	// for failureMemory, unless a download succeeds.
-	minPatience   = 20 * time.Millisecond
-	failureMemory = 5 * time.Second
+	// maxDownloadWait is how long a reader waits for one download. It is shorter than the 30 s after which most clients
+	// drop a silent connection, so that they still receive the error. briefDownloadWait replaces it for a reader from
+	// [Reader.Hurried].
+	maxDownloadWait   = 20 * time.Second
+	briefDownloadWait = 2 * time.Second
+	// minDownloadWait applies while the bucket is unresponsive or failing, so that a request for many partitions ends
+	// soon. The bucket counts as failing for failingPeriod after an error, unless a download succeeds.
+	minDownloadWait = 20 * time.Millisecond
+	failingPeriod   = 5 * time.Second
 )
 
-// ErrSlow is the error of a reader that has stopped waiting for a bucket that seems to work. The download continues. It wraps [ErrBucket].
+// ErrSlow is the error of a reader that has stopped waiting for a bucket that seems to work. The download continues. It
+// wraps [ErrBucket].
 var ErrSlow = fmt.Errorf("%w: it responds slowly: retry", ErrBucket)
 
-var errSilent = fmt.Errorf("%w: it has not responded for %v: check the bucket and the network", ErrBucket, maxPatience)
+var errSilent = fmt.Errorf("%w: it has not responded for %v: check the bucket and the network",
+	ErrBucket, maxDownloadWait)
 
 // Waiter waits for downloads on behalf of a client.
 type Waiter interface {
-	// AwaitDownload returns nil when done is closed or the timeout has passed. An error, as for a client that has gone, ends the read.
+	// AwaitDownload returns nil when done is closed or the timeout has passed. An error, as for a client that has gone,
+	// ends the read.
 	AwaitDownload(done <-chan struct{}, timeout time.Duration) error
 }
 
@@ -36,19 +40,21 @@ func (r Reader) WithWaiter(w Waiter) Reader {
 	return r
 }
 
-// Hurried returns a reader that waits only briefly for a download. It is for a caller that has other records to deliver.
+// Hurried returns a reader that waits only briefly for a download. It is for a caller that has other records to
+// deliver.
 func (r Reader) Hurried() Reader {
 	r.hurried = true
 	return r
 }
 
-// Impatient returns a reader that only begins a download, and then returns storage.ErrBeyondLimit, as with a strict limit.
+// Impatient returns a reader that never waits for the bucket. If tiered records are not cached, it starts their
+// download and returns storage.ErrBeyondLimit.
 func (r Reader) Impatient() Reader {
 	r.impatient = true
 	return r
 }
 
-// get returns the first part of a request.
+// get returns the first part of a tiered object that req asks for, from the cache or by downloading it.
 func (r Reader) get(req request) (*part, error) {
 	if r.Cache == nil {
 		return nil, fmt.Errorf("%w: this node has none: start it with --bucket", ErrBucket)
@@ -70,7 +76,8 @@ func (r Reader) get(req request) (*part, error) {
 	}
 }
 
-// await returns nil when ready is closed, or the reason why the reader waits no longer.
+// await waits until ready is closed. It returns an error if the reader's time limit for downloads passes first, or its
+// Waiter gives up.
 func (r Reader) await(ready <-chan struct{}) error {
 	if isClosed(ready) {
 		return nil
@@ -78,11 +85,11 @@ func (r Reader) await(ready <-chan struct{}) error {
 	if r.impatient {
 		return storage.ErrBeyondLimit
 	}
-	patience := maxPatience
+	limit := maxDownloadWait
 	if r.hurried {
-		patience = briefPatience
+		limit = briefDownloadWait
 	}
-	timeout := r.Cache.timeLeft(patience)
+	timeout := r.Cache.timeLeft(limit)
 	if r.waiter == nil {
 		select {
 		case <-ready:
@@ -97,22 +104,23 @@ func (r Reader) await(ready <-chan struct{}) error {
 	return r.Cache.timeoutError()
 }
 
-// timeoutError returns the error for a reader that has waited in vain.
+// timeoutError explains why a wait for a download has timed out: the bucket is failing, unresponsive, or merely slow.
 func (c *Cache) timeoutError() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch {
 	case c.failing():
 		return c.status.Err
-	case time.Since(c.silentSince) >= maxPatience:
+	case time.Since(c.silentSince) >= maxDownloadWait:
 		return errSilent
 	}
 	return ErrSlow
 }
 
-// failing reports whether the last download has just failed, for a reason that applies to all objects. The caller holds c.mu.
+// failing reports whether the last download has just failed, for a reason that applies to all objects. The caller holds
+// c.mu.
 func (c *Cache) failing() bool {
-	return c.status.Err != nil && !ofOneObject(c.status.Err) && time.Since(c.failed) < failureMemory
+	return c.status.Err != nil && !affectsOneObject(c.status.Err) && time.Since(c.failedAt) < failingPeriod
 }
 
 func isClosed(c <-chan struct{}) bool {
@@ -124,21 +132,22 @@ func isClosed(c <-chan struct{}) bool {
 	}
 }
 
-// timeLeft returns how long a reader with this patience waits. The time for which the bucket has been silent already counts.
-func (c *Cache) timeLeft(patience time.Duration) time.Duration {
+// timeLeft returns how long a reader should wait for a download: limit, minus the time for which the bucket has already
+// been unresponsive.
+func (c *Cache) timeLeft(limit time.Duration) time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.failing() {
-		return minPatience
+		return minDownloadWait
 	}
-	return max(patience-time.Since(c.silentSince), minPatience)
+	return max(limit-time.Since(c.silentSince), minDownloadWait)
 }
 
 // Each calls do for each i from 0 to n-1, so that the downloads of all calls overlap, and returns the first error.
 //
-// All calls run on the caller's goroutine, in any order. If the reader that do gets needs a download, it begins the download and
-// fails. Each ignores the result of that call, continues with other ones, and repeats the call when the download has ended. So do must
-// be repeatable, and only its last call for each i counts.
+// All calls run on the caller's goroutine, in any order. If the reader that do gets needs a download, it begins the
+// download and fails. Each ignores the result of that call, continues with other ones, and repeats the call when the
+// download has ended. So do must be repeatable, and only its last call for each i counts.
 func (r Reader) Each(n int, do func(r Reader, i int) error) error {
 	if r.Cache == nil || r.lookup != nil { // an outer Each repeats all calls
 		for i := range n {
@@ -174,17 +183,19 @@ type lookupGroup struct {
 	err    error // why a wait has failed; no lookup waits after that
 }
 
-// lookup is the work of [Reader.Each] for one i.
+// lookup is the state of one of the n calls of [Reader.Each]. A call that needs a download is postponed, and repeated
+// when the download has ended.
 type lookup struct {
 	group     *lookupGroup
 	i         int
 	postponed bool            // the current call must be repeated
-	ready     <-chan struct{} // closed when that is worthwhile; nil: after the other lookups have had their turn
+	ready     <-chan struct{} // closed when repeating is worthwhile; nil: repeat after the other lookups
 	part      *part           // the last one for which the lookup has waited
 	memory    int             // its share of group.memory
 	requested []partKey       // all parts for which it has waited
 }
 
+// errPostponed aborts a call in [Reader.Each] that needs a download. Each repeats the call later.
 var errPostponed = fmt.Errorf("%w: the download has not ended yet", ErrBucket)
 
 // resume waits until a postponed lookup can continue.
@@ -196,7 +207,8 @@ func (l *lookup) resume(r Reader) {
 	l.postponed, l.ready, l.memory = false, nil, 0
 }
 
-// get returns a part if it is loaded, and otherwise postpones the lookup.
+// get returns the requested part of a tiered object if it is cached. Otherwise it starts the download, if memory
+// allows, and returns errPostponed, so that [Reader.Each] repeats the lookup later.
 func (l *lookup) get(r Reader, req request) (*part, error) {
 	key := req.key()
 	if p := r.Cache.peek(key); p != nil {
@@ -209,12 +221,14 @@ func (l *lookup) get(r Reader, req request) (*part, error) {
 		return l.part, l.part.err
 	case l.group.err != nil:
 		return nil, l.group.err
-	case slices.Contains(l.requested, key): // the cache cannot hold all that the lookup needs, so repeating it would never end
+	case slices.Contains(l.requested, key):
+		// The cache cannot hold all that the lookup needs, so repeating it would never end. Block instead.
 		r.lookup = nil
 		return r.get(req)
 	}
 	_, memory := req.memory()
-	if l.group.memory > 0 && l.group.memory+memory > r.Cache.o.Bytes/2 { // the download could evict parts before their use
+	// Another download could evict parts before the lookups that wait for them have used them.
+	if l.group.memory > 0 && l.group.memory+memory > r.Cache.o.Bytes/2 {
 		l.postponed = true
 		return nil, errPostponed
 	}

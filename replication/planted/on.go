@@ -7,10 +7,11 @@ import (
 	"sync"
 )
 
-// active is read only once, because some switches are on the path of every record.
+// active is the name of the deliberate bug that is switched on. It is read only once, because Bug is called on hot
+// paths.
 var active = os.Getenv("ZUE_PLANTED")
 
-// Bug reports whether to run with this bug, that is, whether the process was started with its name in ZUE_PLANTED.
+// Bug reports whether the deliberate bug with this name is switched on by the environment variable ZUE_PLANTED.
 func Bug(name string) bool { return name == active }
 
 var (

@@ -15,18 +15,19 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// archive is a file system in which a tar archive is a directory. It reads the files where they are in the archive.
+// archive is a file system that presents a tar archive as a read-only directory, without extracting it. Other paths go
+// to the underlying FS.
 type archive struct {
 	vfs.FS
 	path  string
 	files map[string]span
 }
 
-// span is where a file is in the archive.
+// span is the byte range of a file's contents within a tar archive.
 type span struct{ at, size int64 }
 
-// openArchive returns a file system in which the tar archive at this path is a directory. The archive must have the files
-// of one directory.
+// openArchive returns a file system in which the tar archive at this path is a directory. The archive must have the
+// files of one directory.
 func openArchive(fsys vfs.FS, path string) (*archive, error) {
 	f, err := fsys.Open(path, false)
 	if err != nil {
@@ -41,12 +42,14 @@ func openArchive(fsys vfs.FS, path string) (*archive, error) {
 	if err := a.list(io.NewSectionReader(f, 0, size)); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
-	if _, ok := a.files["state"]; !ok { // it comes last
-		return nil, fmt.Errorf("%s: %w: the archive has no file \"state\": it is no backup, or not all of one", path, ErrIncomplete)
+	if _, ok := a.files["state"]; !ok { // the last file of a complete backup
+		return nil, fmt.Errorf("%s: %w: the archive has no file \"state\": it is truncated, or not a backup",
+			path, ErrIncomplete)
 	}
 	return a, nil
 }
 
+// list reads the tar headers, and records the byte range of each regular file in a.files.
 func (a *archive) list(f *io.SectionReader) error {
 	r, dir := tar.NewReader(f), ""
 	for {
@@ -65,7 +68,8 @@ func (a *archive) list(f *io.SectionReader) error {
 		}
 		in, name := path.Split(path.Clean(h.Name))
 		if len(a.files) > 0 && in != dir {
-			return fmt.Errorf("the archive has several directories, %q and %q: extract it, and choose one of them", dir, in)
+			return fmt.Errorf("the archive has several directories, %q and %q: extract it, and choose one of them",
+				dir, in)
 		}
 		at, err := f.Seek(0, io.SeekCurrent) // tar.Reader reads no further than the header
 		if err != nil {
@@ -75,8 +79,8 @@ func (a *archive) list(f *io.SectionReader) error {
 	}
 }
 
-// in returns the name of a file in the archive, or false for other paths.
-func (a *archive) in(name string) (string, bool) {
+// relativeName returns a path relative to the archive, or false if the path is outside the archive.
+func (a *archive) relativeName(name string) (string, bool) {
 	return strings.CutPrefix(name, a.path+string(filepath.Separator))
 }
 
@@ -90,7 +94,7 @@ func (a *archive) List(dir string) ([]string, error) {
 
 // Open implements [vfs.FS].
 func (a *archive) Open(name string, writable bool) (vfs.File, error) {
-	file, ok := a.in(name)
+	file, ok := a.relativeName(name)
 	if !ok {
 		return a.FS.Open(name, writable)
 	}
@@ -110,7 +114,7 @@ func (a *archive) Open(name string, writable bool) (vfs.File, error) {
 
 // Lock implements [vfs.FS]. No process uses an archive, so there is nothing to lock.
 func (a *archive) Lock(name string, shared bool) (io.Closer, error) {
-	if _, ok := a.in(name); ok {
+	if _, ok := a.relativeName(name); ok {
 		return nil, &fs.PathError{Op: "lock", Path: name, Err: fs.ErrNotExist}
 	}
 	return a.FS.Lock(name, shared)
@@ -118,7 +122,7 @@ func (a *archive) Lock(name string, shared bool) (io.Closer, error) {
 
 // Link implements [vfs.FS]. It fails for the files in the archive, which must be copied.
 func (a *archive) Link(oldName, newName string) error {
-	if _, ok := a.in(oldName); ok {
+	if _, ok := a.relativeName(oldName); ok {
 		return &fs.PathError{Op: "link", Path: oldName, Err: errors.ErrUnsupported}
 	}
 	return a.FS.Link(oldName, newName)

@@ -19,9 +19,10 @@ import (
 // copyBytes is how much of a file is copied at a time.
 const copyBytes = 1 << 20
 
-// build makes the log of a new cluster in the empty directory dir, which gets the entries of s.
+// build writes a new log with the entries of s to the empty directory dir, and returns the identity of the new
+// single-node cluster that it belongs to.
 func (s *Source) build(ctx context.Context, dir string) (id core.Identity, err error) {
-	shared, err := s.share(ctx, dir)
+	shared, err := s.shareSegments(ctx, dir)
 	if err != nil {
 		return id, err
 	}
@@ -47,7 +48,7 @@ func (s *Source) build(ctx context.Context, dir string) (id core.Identity, err e
 	if err == nil {
 		err = s.purge(ctx, log)
 	}
-	forServer := s.converting || !s.library()
+	forServer := s.converting || !s.isLibraryLog()
 	if err == nil && forServer {
 		id, err = core.Rebootstrap(log, &s.Former, s.catalog, s.o.Rand, s.o.Now())
 	}
@@ -63,7 +64,8 @@ func (s *Source) build(ctx context.Context, dir string) (id core.Identity, err e
 	return id, err
 }
 
-// CreateMarker creates an empty file for a new log: see Carry.Marker. [Swap] makes its name durable.
+// CreateMarker creates an empty flag file, such as Carry.Marker, in the directory of a log that is being built. It does
+// not sync the directory, because [Swap] does.
 func CreateMarker(fsys vfs.FS, path string) error {
 	f, err := fsys.Create(path)
 	if err != nil {
@@ -72,9 +74,10 @@ func CreateMarker(fsys vfs.FS, path string) error {
 	return errors.Join(f.Sync(), f.Close())
 }
 
-// share gives the first segments to the new log, as links or as copies, and returns their number. They must be sealed,
-// undamaged and committed, so that neither log ever changes them. The last segment is never shared.
-func (s *Source) share(ctx context.Context, dir string) (n int, err error) {
+// shareSegments hard-links or copies the leading segments of the old log into dir, and returns their number. Only
+// sealed, undamaged and committed segments qualify, because neither log ever changes them. The last segment is never
+// shared.
+func (s *Source) shareSegments(ctx context.Context, dir string) (n int, err error) {
 	for ; n < len(s.segments); n++ {
 		seg := &s.segments[n]
 		committed := s.Alone || s.Backup || seg.last.Index <= s.Committed
@@ -87,7 +90,7 @@ func (s *Source) share(ctx context.Context, dir string) (n int, err error) {
 				return n, err
 			}
 		}
-		// Indexes are caches. The new log writes to them.
+		// Index files are copied, not linked, because the new log writes to them. They are caches, and may be absent.
 		for _, ext := range []string{".index", ".partitions"} {
 			err := s.copyFile(ctx, strings.TrimSuffix(seg.path, ".log")+ext, strings.TrimSuffix(to, ".log")+ext)
 			if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -98,7 +101,7 @@ func (s *Source) share(ctx context.Context, dir string) (n int, err error) {
 	return n, s.o.FS.SyncDir(dir)
 }
 
-// copyFile copies a file durably, except for its name.
+// copyFile copies a file and syncs the copy. The caller must sync the directory.
 func (s *Source) copyFile(ctx context.Context, from, to string) (err error) {
 	src, err := s.o.FS.Open(from, false)
 	if err != nil {
@@ -125,16 +128,17 @@ func (s *Source) copyFile(ctx context.Context, from, to string) (err error) {
 	return ctx.Err()
 }
 
-// rewriter appends entries to the new log, as cleaned segments.
+// rewriter copies entries into the new log. It writes the segment format of the log cleaner, which allows gaps between
+// entries.
 type rewriter struct {
 	log       *storage.Log
 	w         *storage.SegmentWriter
-	at        storage.Position // after the last entry
-	bytes     int64            // size of a segment
-	addTables bool             // the entries are plain ones, and each gets a partition table
+	at        storage.Position // after the last copied entry
+	bytes     int64            // the size at which a segment is full
+	addTables bool             // the entries come from the storage library, and need a partition table
 }
 
-// add adds an entry.
+// add appends an entry to the current segment, and starts a new segment when that one is full.
 func (r *rewriter) add(e *storage.Entry) error {
 	if r.addTables {
 		converted, err := e.WithTable(r.at.ChainHash)
@@ -152,14 +156,14 @@ func (r *rewriter) add(e *storage.Entry) error {
 	if err != nil {
 		return err
 	}
-	r.at = after(e)
+	r.at = positionAfter(e)
 	if r.w.Bytes() >= r.bytes {
 		return r.next()
 	}
 	return nil
 }
 
-// next begins another segment.
+// next finishes the current segment and starts a new one.
 func (r *rewriter) next() error {
 	if err := r.w.Finish(r.at); err != nil {
 		return err
@@ -171,8 +175,9 @@ func (r *rewriter) next() error {
 	return err
 }
 
-// finish lets the log end at a place.
+// finish completes the last segment so that the new log ends at end, which may lie after the last copied entry.
 func (r *rewriter) finish(end storage.Position) error {
+	// Adding partition tables has changed the hash chain.
 	if r.addTables && end.Index == r.at.Index {
 		end.ChainHash = r.at.ChainHash
 	}
@@ -188,7 +193,8 @@ func (r *rewriter) finish(end storage.Position) error {
 	return err
 }
 
-// rewrite appends the entries of segments to the new log, as cleaned segments, so that to raft the log begins after them.
+// rewrite copies the entries of the given old segments to the new log. It marks the new segments as cleaned, so that
+// Raft's log begins after them.
 func (s *Source) rewrite(ctx context.Context, log *storage.Log, segments []segment) error {
 	w, err := log.Extend()
 	if err != nil {

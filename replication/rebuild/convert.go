@@ -15,21 +15,24 @@ import (
 // ErrNotConvertible says that a log of the storage library has entries that a server's log cannot have.
 var ErrNotConvertible = errors.New("the log has entries that a server cannot take over")
 
-// NeedsConversion reports whether the storage library has written a log, so that no node can use it before [Convert].
+// NeedsConversion reports whether log was written by a program that embeds the storage library, rather than by a
+// server. A server can use such a log only after [Convert].
 func NeedsConversion(log *storage.Log) bool {
 	if log.State().Topics {
 		return false
 	}
-	// A node's log always has a checkpoint or its first entry, but the library can remove all entries and keep its end offset.
-	emptied := log.RecordKind() == 0 && log.FirstPosition() == log.LastPosition() && log.LastPosition().Offset > 0
+	// A node's log always has a checkpoint or its first entry, but the library can remove all entries and keep its end
+	// offset.
+	emptied := log.RecordKind() == 0 && log.CleanedEnd() == log.LastPosition() && log.LastPosition().Offset > 0
 	return log.RecordKind() == storage.KindData || emptied
 }
 
-// Convert makes the storage library's log in dir that of a new cluster with one member. Its records keep their offsets, in partition 0 of the
-// topic "default". The library's files move to old, a result of [OldPath]. Options.Until and Options.Salvage must not be set.
+// Convert turns the log in dir, which was written by a program that embeds the storage library, into the log of a new
+// single-node cluster. The records keep their offsets, in partition 0 of the topic "default". The original files move
+// to old, a result of [OldPath]. Options.Until and Options.Salvage must not be set.
 //
-// The error wraps vfs.ErrLocked if a process uses the directory, storage.ErrCorrupt if the log is damaged, or [ErrNotConvertible].
-// After an error or a crash, call [Resume], and start again if it had nothing to finish.
+// The error wraps vfs.ErrLocked if a process uses the directory, storage.ErrCorrupt if the log is damaged, or
+// [ErrNotConvertible]. After an error or a crash, call [Resume], and start again if it had nothing to finish.
 func Convert(ctx context.Context, dir, old string, o Options) error {
 	s := &Source{dir: dir, o: o.withDefaults(), last: math.MaxUint64, converting: true}
 	// The log is read under the lock of Swap, so that the library cannot append a record that the new log would miss.
@@ -52,17 +55,20 @@ func Convert(ctx context.Context, dir, old string, o Options) error {
 	return nil
 }
 
-// library reports whether the log is the storage library's. A salvage leaves it so, because the program that has written it may still need it.
-func (s *Source) library() bool {
+// isLibraryLog reports whether the log was written by a program that embeds the storage library, rather than by a
+// server. Salvaging keeps such a log in its format, because that program may still need it.
+func (s *Source) isLibraryLog() bool {
 	return s.converting || s.plainBytes > 0 || s.untouchedByNodes()
 }
 
-// untouchedByNodes reports whether the state file is intact, and neither it nor an entry is from a node. Without a leader, the term stays 1.
+// untouchedByNodes reports whether the log has an intact state file and shows no sign of use by a server: no node
+// identity, no topics or batches, and no term after the first.
 func (s *Source) untouchedByNodes() bool {
 	return !s.noState() && s.Peer == 0 && !s.state.Topics && len(s.ends) == 0 && s.End.Term <= 1
 }
 
-// describeLibrary sets the catalog to that of the converted log.
+// describeLibrary resets the catalog to a single topic, "default", that holds all records. This is how a server sees a
+// log that the embedded storage library has written.
 func (s *Source) describeLibrary() {
 	s.catalog.ResetWithDefault(s.End, catalog.Usage{Start: s.First.Offset, End: s.End.Offset, Bytes: s.plainBytes})
 }

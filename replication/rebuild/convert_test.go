@@ -18,7 +18,8 @@ import (
 )
 
 func openAsLibrary(disk vfs.FS) (*storage.Log, error) {
-	return storage.Open("data", storage.Options{FS: disk, Executor: executor.NewManual(time.Unix(1, 0)), SegmentBytes: storage.MinSegmentBytes})
+	return storage.Open("data",
+		storage.Options{FS: disk, Executor: executor.NewManual(time.Unix(1, 0)), SegmentBytes: storage.MinSegmentBytes})
 }
 
 // withLibrary lets the storage library use the log, and returns the values that it reads afterwards, by their offsets.
@@ -74,7 +75,9 @@ func TestConvert(t *testing.T) {
 		"without its end":       func(l *storage.Log) error { return l.TruncateSuffix(l.LastPosition().Index / 2) },
 		"without entries":       func(l *storage.Log) error { return l.Reset(l.LastPosition(), storage.State{}) },
 		"longest batch": func(l *storage.Log) error {
-			records := []storage.Record{{Value: make([]byte, 5<<20), Timestamp: 1}, {Value: make([]byte, 5<<20), Timestamp: 1}}
+			records := []storage.Record{
+				{Value: make([]byte, 5<<20), Timestamp: 1}, {Value: make([]byte, 5<<20), Timestamp: 1},
+			}
 			records[1].Value = make([]byte, 5<<20+storage.MaxBatchBytes-batch.Size(records, 1))
 			_, err := l.Append(records...)
 			return err
@@ -97,8 +100,8 @@ func TestConvert(t *testing.T) {
 	}
 }
 
-// A conversion fails at each operation of the disk, because the disk is full or the power is cut. The program with the library may
-// run again before the server does.
+// A conversion fails at each operation of the disk, because the disk is full or the power is cut. The program with the
+// library may run again before the server does.
 func TestInterruptedConversion(t *testing.T) {
 	original := vfs.NewMem()
 	values := withLibrary(t, original, appendPairs)

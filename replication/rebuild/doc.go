@@ -1,5 +1,6 @@
-// Package rebuild makes the log in a directory that no process uses the log of a new cluster with one member. Restoring a
-// backup, recovering from the loss of a majority, and salvaging a damaged log all do this:
+// Package rebuild builds the log of a new single-node cluster from an existing log that no process is using. Restoring
+// a backup, recovering from the loss of a majority, and salvaging a damaged log all work this way. A [Source] reads and
+// verifies the old log, optionally only up to a [Point], and then writes the new one:
 //
 //	source, err := rebuild.Open(ctx, "data", rebuild.Options{})
 //	defer source.Close()

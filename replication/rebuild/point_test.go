@@ -31,7 +31,9 @@ func (s *server) clean() {
 // newCleaner returns a cleaner that continues with the saved state.
 func (s *server) newCleaner() *cleaner.Cleaner {
 	done := s.Watermarks().Current().Compacted
-	return cleaner.New(cleaner.Options{Log: s.log, Catalog: s.Catalog(), SegmentBytes: storage.MinSegmentBytes, Compacted: done})
+	return cleaner.New(cleaner.Options{
+		Log: s.log, Catalog: s.Catalog(), SegmentBytes: storage.MinSegmentBytes, Compacted: done,
+	})
 }
 
 // run runs a cleaner once, and saves its result.
@@ -202,8 +204,8 @@ func testUntilBeforeTrimInBatch(t *testing.T, policy string) {
 	}
 }
 
-// Compaction ignores trimmed records. A restore to a point before the trim brings them back, so the cleaner must start again.
-// Otherwise the cleaner removes a tombstone, and keeps the older value of its key.
+// Compaction ignores trimmed records. A restore to a point before the trim brings them back, so the cleaner must start
+// again. Otherwise the cleaner removes a tombstone, and keeps the older value of its key.
 func TestUntilBeforeTrimOfCompactedTopic(t *testing.T) {
 	disk := vfs.NewMem()
 	s := start(t, disk, "data")
@@ -301,14 +303,19 @@ func TestBeforeDeletion(t *testing.T) {
 			require.ErrorContains(t, err, want)
 		}
 	}
-	refused(map[string]string{"kept": "restore the whole log, or use a later backup", "order": "never had such a topic"})
+	refused(map[string]string{
+		"kept": "restore the whole log, or use a later backup", "order": "never had such a topic",
+	})
 	s = start(t, disk, "data")
 	s.write(300, 0)
 	s.clean()
 	third := s.records()
 	s.do(core.NewChanges(catalog.Change{Op: catalog.Delete, Name: "kept"}))
 	s.stop()
-	refused(map[string]string{"orders": "cleaned since the deletion, use an older backup", "other": "to get an earlier one, use an older backup"})
+	refused(map[string]string{
+		"orders": "cleaned since the deletion, use an older backup",
+		"other":  "to get an earlier one, use an older backup",
+	})
 	require.Equal(t, third, until(t, disk, Point{DeletionOf: "kept"}), "the log was cleaned before the deletion")
 }
 

@@ -37,7 +37,9 @@ func start(t *testing.T, fsys vfs.FS, dir string) *server { return startNode(t, 
 
 func startNode(t *testing.T, fsys vfs.FS, dir string, id core.NodeID) *server {
 	background := executor.NewManual(time.Now())
-	log, err := storage.Open(dir, storage.Options{FS: fsys, Executor: background, ManualCommit: true, SegmentBytes: storage.MinSegmentBytes})
+	log, err := storage.Open(dir, storage.Options{
+		FS: fsys, Executor: background, ManualCommit: true, SegmentBytes: storage.MinSegmentBytes,
+	})
 	require.NoError(t, err)
 	s := &server{T: t, log: log, background: background}
 	s.Core, err = core.New(core.Config{
@@ -230,8 +232,8 @@ func TestReplace(t *testing.T) {
 	require.Zero(t, disk.InUse())
 }
 
-// TestPowerFailure cuts the power before each operation of the disk. The log then is the old one or the new one, or Resume
-// makes it the new one.
+// TestPowerFailure cuts the power before each operation of the disk. The log then is the old one or the new one, or
+// Resume makes it the new one.
 func TestPowerFailure(t *testing.T) {
 	original, want, producer := example(t)
 	off := errors.New("power is off")

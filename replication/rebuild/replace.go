@@ -7,8 +7,9 @@ import (
 	"github.com/zue-log/zue/replication/core"
 )
 
-// Replace builds the new log in dir, which may be the directory of the source. The log in dir moves to old, a result of [OldPath].
-// The source is closed afterwards. After a crash, call [Resume], and start again if it had nothing to finish.
+// Replace builds the new log in the data directory dir, which may be the source's own. The log that is now in dir moves
+// to old, a result of [OldPath]. Replace closes the source. After a crash, call [Resume], and start again if it had
+// nothing to finish.
 func (s *Source) Replace(ctx context.Context, dir, old string) (core.Identity, error) {
 	if err := s.Close(); err != nil { // Swap takes the lock
 		return core.Identity{}, err
@@ -16,13 +17,14 @@ func (s *Source) Replace(ctx context.Context, dir, old string) (core.Identity, e
 	return s.swap(ctx, dir, old)
 }
 
-// Install builds the new log in dir, which must pass [CheckVacant]. The source stays as it is, and is closed. After a crash,
-// call [Resume], and start again if it had nothing to finish.
+// Install builds the new log in dir, which must pass [CheckVacant]. The source stays as it is, and is closed. After a
+// crash, call [Resume], and start again if it had nothing to finish.
 func (s *Source) Install(ctx context.Context, dir string) (core.Identity, error) {
 	defer s.Close()
 	return s.swap(ctx, dir, "")
 }
 
+// swap checks that the source is usable, and builds the new log in dir through [Swap].
 func (s *Source) swap(ctx context.Context, dir, old string) (id core.Identity, err error) {
 	if err := s.check(); err != nil {
 		return id, err

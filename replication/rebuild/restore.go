@@ -15,11 +15,11 @@ import (
 	"github.com/zue-log/zue/storage/repository"
 )
 
-// downloadDir is in the directory of the new log while that is built. It has the files of a backup.
+// downloadDir is the temporary subdirectory, inside the new log's directory, into which a restore downloads the backup.
 const downloadDir = "download"
 
-// PlanFor chooses the objects of a repository for a restore to a point. base is the name of the base to begin with, or "". Errors: see
-// [repository.Contents.Plan].
+// PlanFor selects the base backup and the archived segments that are needed to restore up to until. base names the base
+// backup to start from, or is empty to choose one automatically. For errors, see [repository.Contents.Plan].
 func PlanFor(ctx context.Context, c *repository.Contents, base string, until Point) (*repository.Plan, error) {
 	point := repository.Point{BaseBackup: base, Time: until.Time}
 	if until.Time.IsZero() {
@@ -34,13 +34,14 @@ func PlanFor(ctx context.Context, c *repository.Contents, base string, until Poi
 		return nil, err
 	}
 	plan, err := c.Plan(point)
-	if err == nil && point.Index == 0 { // only the base can have the deletion
+	if err == nil && point.Index == 0 { // only the base backup can contain the deletion
 		plan.ArchivedSegments, plan.End = nil, plan.BaseBackup.End
 	}
 	return plan, err
 }
 
-// Inspect is like [Open], for the log of a plan. It needs no disk. The source cannot be installed. It also returns errors of the repository.
+// Inspect is like [Open], but reads the backup that plan describes directly from the bucket, without using the disk.
+// The resulting Source can be examined but not installed. Inspect also returns errors of the repository.
 func Inspect(ctx context.Context, plan *repository.Plan, o Options) (*Source, error) {
 	view := plan.View(ctx)
 	o.FS = view
@@ -51,10 +52,16 @@ func Inspect(ctx context.Context, plan *repository.Plan, o Options) (*Source, er
 	return s, nil
 }
 
-// Restore downloads the log of a plan, and builds the log of a new cluster from it in dir, which must pass [CheckVacant]. It needs little more
-// room than the download if the file system has hard links, and otherwise twice as much. Before it builds, it calls opened with the verified
-// log. It returns errors of opened, [repository.Plan.Fetch], [Open] and [Source.Install]. After an error or a crash, no server starts in dir.
-func Restore(ctx context.Context, plan *repository.Plan, t repository.Transfer, dir string, o Options, opened func(*Source) error) (id core.Identity, err error) {
+// Restore downloads the backup that plan describes, and builds the log of a new cluster from it in dir, which must pass
+// [CheckVacant]. It needs little more disk space than the download if the file system has hard links, and otherwise
+// twice as much. Before building, it calls opened with the verified log.
+//
+// It returns errors of opened, [repository.Plan.Fetch], [Open] and [Source.Install]. After an error or a crash, no
+// server starts in dir.
+func Restore(
+	ctx context.Context, plan *repository.Plan, t repository.Transfer, dir string, o Options,
+	opened func(*Source) error,
+) (id core.Identity, err error) {
 	o = o.withDefaults()
 	o.Copy = false
 	err = Swap(o.FS, dir, "", func(part string) error {
@@ -84,7 +91,8 @@ func Restore(ctx context.Context, plan *repository.Plan, t repository.Transfer, 
 	return id, err
 }
 
-// checkEnd returns an error if a log without a point does not end where its plan does.
+// checkEnd verifies that a full restore has read the log exactly up to the position that the backup's listing promised.
+// A point-in-time restore ends earlier on purpose, and is not checked.
 func (s *Source) checkEnd() error {
 	if s.o.Until == (Point{}) && s.End != s.plan.End {
 		return fmt.Errorf("%w: it ends after entry %d instead of %d", ErrIncomplete, s.End.Index, s.plan.End.Index)
@@ -92,7 +100,8 @@ func (s *Source) checkEnd() error {
 	return nil
 }
 
-// baseEnd returns the index after which the entries come from pieces. These entries were not the reason for any cleaning of the files.
+// baseEnd returns the index of the last entry of the base backup that is being restored; later entries come from
+// archived segments. It returns math.MaxUint64 if the source is not from a backup repository.
 func (s *Source) baseEnd() uint64 {
 	if s.plan == nil {
 		return math.MaxUint64
@@ -100,35 +109,40 @@ func (s *Source) baseEnd() uint64 {
 	return s.plan.BaseBackup.End.Index
 }
 
-// beginArchivedSegments is called before the first entry of the pieces. Nodes have removed aborted batches since the base, but the backup has not.
+// beginArchivedSegments is called when a restore moves from the base backup to the first archived entry. From here on
+// the catalog must remember all aborted transactions: the live nodes purged their batches and then forgot them, but the
+// backup still contains those batches.
 func (s *Source) beginArchivedSegments() {
-	s.inPieces, s.baseOutdated = true, s.Outdated(s.catalog.Reader())
+	s.inArchivedSegments, s.baseOutdated = true, s.Outdated(s.catalog.Reader())
 	s.catalog.KeepForgotten()
 	if s.o.needed != nil {
 		s.o.needed.addLive(s)
 	}
 }
 
-// outdated reports whether the log may have aborted batches that the catalog does not know.
+// outdated reports whether the log may still contain batches of aborted transactions that the catalog has forgotten.
+// Readers would mistake such batches for committed ones.
 func (s *Source) outdated() bool {
-	if s.inPieces {
+	if s.inArchivedSegments {
 		return s.baseOutdated
 	}
 	return s.Outdated(s.catalog.Reader())
 }
 
-// purge removes the batches whose ranges the pieces have forgotten from the new log.
+// purge removes from the restored log the batches of aborted transactions that the original cluster purged and forgot
+// after the base backup was made.
 func (s *Source) purge(ctx context.Context, log *storage.Log) error {
 	if planted.Bug("forgotten batches restored") {
 		return nil
 	}
-	if !s.inPieces {
+	if !s.inArchivedSegments {
 		return nil
 	}
 	forgotten := s.catalog.ForgottenOutcomes()
 	for index := forgotten.AbortedAfter(log.Origin().Index); index > 0; {
 		segment, _ := log.SealedFrom(index) // all segments are sealed
-		if err := cmp.Or(log.Clean(segment.Before.Index, segment.Last.Index, forgotten.WithoutAborted), ctx.Err()); err != nil {
+		err := log.Clean(segment.Before.Index, segment.Last.Index, forgotten.WithoutAborted)
+		if err = cmp.Or(err, ctx.Err()); err != nil {
 			return fmt.Errorf("remove aborted batches: %w", err)
 		}
 		index = forgotten.AbortedAfter(segment.Last.Index)

@@ -57,12 +57,13 @@ func (m objects) List(_ context.Context, dir, after string) (found []bucket.Obje
 	return found, nil
 }
 
-// history is a repository with two bases, overlapping pieces, a head, and an unconfirmed piece after it.
+// history is a repository with two base backups, overlapping archived segments, a head, and an unconfirmed archived
+// segment after it.
 type history struct {
 	objects
 	points      map[Point]string // the records at some points
-	confirmed   string           // the records without the last piece
-	unconfirmed string           // the key of this piece
+	confirmed   string           // the records without the last archived segment
+	unconfirmed string           // the key of this archived segment
 }
 
 func newHistory(t *testing.T) *history {
@@ -74,17 +75,21 @@ func newHistory(t *testing.T) *history {
 		snap, err := s.log.Snapshot(core.BackupState)
 		require.NoError(t, err)
 		defer snap.Release()
-		_, _, err = h.survey(t).WriteBaseBackup(t.Context(), repository.Source{Files: snap.Files(), ReadAt: snap.ReadAt},
+		_, _, err = h.listing(t).WriteBaseBackup(t.Context(), repository.Source{Files: snap.Files(), ReadAt: snap.ReadAt},
 			repository.BaseBackupOptions{Cluster: cluster, Time: time.Unix(0, int64(now)), Confirmed: confirmed})
 		require.NoError(t, err)
 		confirmed = max(confirmed, s.log.LastPosition().Index)
 	}
-	piece := func(after uint64) {
+	archiveAfter := func(after uint64) {
 		entries, err := s.log.Excerpt(after, math.MaxUint64, math.MaxInt, nil)
 		require.NoError(t, err)
 		defer entries.Release()
-		upload := repository.Upload{ArchivedSegment: repository.ArchivedSegment{Cluster: cluster, Confirmed: confirmed, Deletes: true}, Entries: entries}
-		_, err = repository.WriteArchivedSegments(t.Context(), h.objects, []repository.Upload{upload}, repository.Transfer{})
+		upload := repository.Upload{
+			ArchivedSegment: repository.ArchivedSegment{Cluster: cluster, Confirmed: confirmed, Deletes: true},
+			Entries:         entries,
+		}
+		_, err = repository.WriteArchivedSegments(t.Context(), h.objects, []repository.Upload{upload},
+			repository.Transfer{})
 		require.NoError(t, err)
 		confirmed = entries.Last.Index
 	}
@@ -93,28 +98,28 @@ func newHistory(t *testing.T) *history {
 	s.create("orders", 1)
 	s.write(1, 1)
 	h.points[Point{Before: 2}] = s.records()
-	piece(confirmed - 1)
+	archiveAfter(confirmed - 1)
 	s.write(1, 0)
 	s.tick(10)
 	h.points[Point{Time: time.Unix(0, int64(now))}] = s.records()
 	s.tick(10)
-	piece(confirmed)
+	archiveAfter(confirmed)
 	base()
 	s.write(1, 1)
 	h.points[Point{DeletionOf: "orders"}] = s.records()
 	s.do(core.NewChanges(catalog.Change{Op: catalog.Delete, Name: "orders"}))
-	piece(confirmed - 1)
+	archiveAfter(confirmed - 1)
 	require.NoError(t, repository.WriteHead(t.Context(), h.objects, cluster, s.log.LastPosition()))
 	h.confirmed = s.records()
 	s.write(1, 0)
-	piece(confirmed)
+	archiveAfter(confirmed)
 	h.points[Point{}] = s.records()
-	pieces, _ := h.List(t.Context(), "log", "")
-	h.unconfirmed = pieces[len(pieces)-1].Key
+	segments, _ := h.List(t.Context(), "log", "")
+	h.unconfirmed = segments[len(segments)-1].Key
 	return h
 }
 
-func (m objects) survey(t *testing.T) *repository.Contents {
+func (m objects) listing(t *testing.T) *repository.Contents {
 	c, err := repository.List(t.Context(), m, repository.Transfer{})
 	require.NoError(t, err)
 	return c
@@ -122,7 +127,7 @@ func (m objects) survey(t *testing.T) *repository.Contents {
 
 // restore restores to the directory "data".
 func (m objects) restore(t *testing.T, disk vfs.FS, until Point) error {
-	plan, err := PlanFor(t.Context(), m.survey(t), "", until)
+	plan, err := PlanFor(t.Context(), m.listing(t), "", until)
 	if err != nil {
 		return err
 	}
@@ -162,7 +167,8 @@ func TestRestore(t *testing.T) {
 	require.NoError(t, h.restore(t, disk, Point{}))
 }
 
-// Compaction may have removed values that were current at a point inside a base backup, so a restore must refuse that point.
+// Compaction may have removed values that were current at a point inside a base backup, so a restore must refuse that
+// point.
 func TestRestoreInsideCompactedBase(t *testing.T) {
 	s := start(t, vfs.NewMem(), "data")
 	defer s.stop()
@@ -175,7 +181,7 @@ func TestRestoreInsideCompactedBase(t *testing.T) {
 	require.NoError(t, err)
 	defer snap.Release()
 	backup := objects{}
-	_, _, err = backup.survey(t).WriteBaseBackup(t.Context(), repository.Source{Files: snap.Files(), ReadAt: snap.ReadAt},
+	_, _, err = backup.listing(t).WriteBaseBackup(t.Context(), repository.Source{Files: snap.Files(), ReadAt: snap.ReadAt},
 		repository.BaseBackupOptions{Cluster: 7, Time: time.Unix(0, int64(now))})
 	require.NoError(t, err)
 
@@ -185,7 +191,7 @@ func TestRestoreInsideCompactedBase(t *testing.T) {
 
 func TestInspect(t *testing.T) {
 	h := newHistory(t)
-	plan, err := PlanFor(t.Context(), h.survey(t), "", Point{})
+	plan, err := PlanFor(t.Context(), h.listing(t), "", Point{})
 	require.NoError(t, err)
 	src, err := Inspect(t.Context(), plan, Options{})
 	require.NoError(t, err)
@@ -201,12 +207,12 @@ func TestInspect(t *testing.T) {
 	require.ErrorIs(t, err, repository.ErrMissing)
 }
 
-// TestDamagedRepository deletes, truncates and swaps all objects, and changes each byte. Verify finds the damage. A restore fails, or has
-// the right records.
+// TestDamagedRepository deletes, truncates and swaps all objects, and changes each byte. Verify finds the damage. A
+// restore fails, or has the right records.
 func TestDamagedRepository(t *testing.T) {
 	h := newHistory(t)
 	check := func(what string, m objects, found bool, points map[Point]string) {
-		problems, err := m.survey(t).Verify(t.Context(), repository.Transfer{})
+		problems, err := m.listing(t).Verify(t.Context(), repository.Transfer{})
 		require.NoError(t, err, what)
 		require.Equal(t, found, len(problems) > 0, what)
 		for until, want := range points {
@@ -256,11 +262,14 @@ func TestDamagedRepository(t *testing.T) {
 	}
 }
 
-// TestInterruptedRestore kills a restore, or cuts the power, before each operation. No server starts with a part of the log.
+// TestInterruptedRestore kills a restore, or cuts the power, before each operation. No server starts with a part of the
+// log.
 func TestInterruptedRestore(t *testing.T) {
 	h, outcomes := newHistory(t), map[string]bool{}
 	for n, more := 0, true; more; n++ {
-		for _, rng := range []*rand.Rand{nil, rand.New(rand.NewPCG(uint64(n), 1)), rand.New(rand.NewPCG(uint64(n), 2))} {
+		for _, rng := range []*rand.Rand{
+			nil, rand.New(rand.NewPCG(uint64(n), 1)), rand.New(rand.NewPCG(uint64(n), 2)),
+		} {
 			disk, left := vfs.NewMem(), n
 			disk.Inject(func(vfs.Op, string) error {
 				if left--; left < 0 {

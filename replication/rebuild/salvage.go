@@ -10,59 +10,64 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// Losses are records that a damaged log has lost.
+// Losses describes what could not be salvaged from a damaged log.
 type Losses struct {
-	// Lost are the ranges of global offsets. Records of them that had been removed before are not lost.
+	// Lost are the ranges of global offsets in damaged entries. They may include records that had already been removed.
 	Lost []Range
-	// LostEnd is the global offset after which records are lost at the end of the log. Their number is unknown. It is nil if
-	// there are none.
+	// LostEnd is the global offset after which records are lost at the end of the log. Their number is unknown. It is
+	// nil if there are none.
 	LostEnd *uint64
-	// Holes are the lost ranges of partitions, as far as they are known. A partition whose last records are lost has none.
-	// They include tiered records whose objects are unknown, and these are not in Lost.
+	// Holes are the lost ranges of partitions, as far as they are known. A partition whose last records are lost has
+	// none. They include tiered records whose objects are unknown, and these are not in Lost.
 	Holes []catalog.Hole
 	// Unnamed are new topics with the records of partitions whose topics are unknown.
 	Unnamed []string
 	// UnknownOutcomes says that transactions may have been aborted in cleaned segments, and no checkpoint says which.
 	UnknownOutcomes bool
-	// UnknownChanges says that lost entries may have created, deleted, trimmed or configured topics, and no checkpoint has the result.
+	// UnknownChanges says that lost entries may have created, deleted, trimmed or configured topics, and no checkpoint
+	// has the result.
 	UnknownChanges bool
-	// UnknownObjects says that lost entries may have recorded objects, and no checkpoint repeats them. Holes may then be incomplete.
+	// UnknownObjects says that lost entries may have recorded objects, and no checkpoint repeats them. Holes may then
+	// be incomplete.
 	UnknownObjects bool
-	// Mixed says that the files may have been copied at different moments, so that records may be missing, and removed ones may be back.
+	// Mixed says that the files may have been copied at different moments, so that records may be missing, and removed
+	// ones may be back.
 	Mixed bool
 }
 
-// Range is a range of offsets. End comes after the last one.
+// Range is the half-open range of offsets [First, End).
 type Range struct{ First, End uint64 }
 
-// salvage is the state of reading a damaged log. There are two catalogs. That of Source forgets everything when entries are
-// lost, and is complete at the end if a checkpoint follows. The other one guesses.
+// salvage is the state of reading a damaged log. It tracks the metadata twice. Source.catalog is exact: it is reset
+// whenever entries are lost, and becomes complete again at the next checkpoint. guess is a best-effort reconstruction,
+// which is used if no checkpoint follows the damage.
 type salvage struct {
-	guess    *catalog.Catalog
-	salvager *catalog.Salvager
-	pending  bool   // there is damage after the last entry
-	bytes    int64  // of this damage
-	mark     uint64 // entries up to this index were durable
+	guess        *catalog.Catalog
+	salvager     *catalog.Salvager
+	pending      bool   // there is damage after the last entry
+	bytes        int64  // of this damage
+	durableIndex uint64 // entries up to this index were durable
 
-	entry    *storage.Entry // in the last damaged range, or nil
-	torn     []catalog.Transaction
-	outcomes bool // the catalog was complete at some loss
+	entry    *storage.Entry        // the entry in the last damaged range, or nil
+	torn     []catalog.Transaction // transactions that may have lost entries
+	outcomes bool                  // the exact catalog was complete at some loss, so earlier aborts are known
 
 	lostControl bool // guess may have missed a control entry
-	// lostBatch has the index of the last lost entry that is known to have had a batch of each partition. lostAnyBatch is that of the last
-	// lost entry with records of unknown partitions.
+	// lostBatch has the index of the last lost entry that is known to have had a batch of each partition. lostAnyBatch
+	// is that of the last lost entry with records of unknown partitions.
 	lostBatch    map[uint32]uint64
 	lostAnyBatch uint64
 }
 
-// Bounds of what the damaged end of a log can have had.
+// Bounds for estimating how many entries and records the damaged end of a log can have held. The salvaged log skips
+// that many indexes and offsets, so that none is used twice.
 const (
 	minEntryBytes   = 104                              // headers of the entry and of its batch
 	maxEntryRecords = storage.MaxDecompressedBytes / 7 // of at least 7 bytes each, after decompression
-	maxLostEntries  = uint64(1 << 40)                  // so that a wrong mark does not use up all indexes
+	maxLostEntries  = uint64(1 << 40)                  // so that a wrong durable index cannot use up all indexes
 )
 
-// PartitionName returns the topic and the number of a partition in it, as text.
+// PartitionName describes a log-wide partition id for messages, for example as "topic orders, partition 3".
 func (s *Source) PartitionName(partition uint32) string {
 	if t, exists := s.catalog.Reader().TopicOf(partition); exists {
 		return fmt.Sprintf("topic %s, partition %d", t.Name, slices.Index(t.Partitions, partition))
@@ -70,6 +75,7 @@ func (s *Source) PartitionName(partition uint32) string {
 	return fmt.Sprintf("a deleted topic, partition number %d in the log", partition)
 }
 
+// startSalvage restarts the best-effort catalog of a salvage at position p.
 func (s *Source) startSalvage(p storage.Position) {
 	s.salvage.guess = newCatalog()
 	s.salvage.guess.Reset(p)
@@ -77,9 +83,9 @@ func (s *Source) startSalvage(p storage.Position) {
 	s.salvage.lostControl = false
 }
 
-// reach is called when the log has reached the place after entry index, where the next record has this offset. If there was
-// damage before, the records in between are lost.
-func (s *Source) reach(index, offset uint64) {
+// endDamage is called whenever reading arrives at a known position: after entry index, with offset as the next global
+// offset. If a damaged range precedes that position, it records the entries and records in that range as lost.
+func (s *Source) endDamage(index, offset uint64) {
 	if !s.salvage.pending {
 		return
 	}
@@ -95,7 +101,8 @@ func (s *Source) reach(index, offset uint64) {
 	s.lose(index, offset-s.End.Offset)
 }
 
-// lose tells the catalogs that entries up to this index are lost, with this many records.
+// lose tells the exact and the best-effort catalog that the entries up to index were destroyed, and how many records
+// they held.
 func (s *Source) lose(index, records uint64) {
 	if s.catalog.Reader().Complete() {
 		s.salvage.salvager.Correct(s.catalog)
@@ -114,7 +121,8 @@ func (s *Source) lose(index, records uint64) {
 	s.catalog.Reset(storage.Position{Index: index, Offset: 1}) // incomplete until the next checkpoint
 }
 
-// salvageEntry adds an entry to the catalogs.
+// salvageEntry applies an intact entry of a damaged log to the exact and the best-effort catalog. An entry that the
+// exact catalog rejects is treated like a lost one.
 func (s *Source) salvageEntry(seg *segment, e *storage.Entry) error {
 	if seg.cleaned {
 		return nil
@@ -131,13 +139,14 @@ func (s *Source) salvageEntry(seg *segment, e *storage.Entry) error {
 	return nil
 }
 
-// finishSalvage decides where the log ends, and which catalog it has.
+// finishSalvage runs after a damaged log has been read. It moves s.End past anything that a damaged tail could have
+// held, falls back to the best-effort catalog if the exact one is incomplete, and fills in s.Losses.
 func (s *Source) finishSalvage() {
-	if s.salvage.pending && (s.salvage.bytes > 0 || s.salvage.mark > s.End.Index) {
+	if s.salvage.pending && (s.salvage.bytes > 0 || s.salvage.durableIndex > s.End.Index) {
 		end := s.End.Offset
 		entries := uint64(s.salvage.bytes)/minEntryBytes + 1
-		if s.salvage.mark > s.End.Index {
-			entries = max(entries, min(s.salvage.mark-s.End.Index, maxLostEntries))
+		if s.salvage.durableIndex > s.End.Index {
+			entries = max(entries, min(s.salvage.durableIndex-s.End.Index, maxLostEntries))
 		}
 		s.LostEnd = &end
 		s.salvage.lostControl = true
@@ -145,7 +154,7 @@ func (s *Source) finishSalvage() {
 		s.End.Offset += entries * maxEntryRecords
 		s.lose(s.End.Index, entries*maxEntryRecords)
 	}
-	if s.library() {
+	if s.isLibraryLog() {
 		s.describeLibrary() // the log has no topics that could be lost
 		return
 	}
@@ -163,12 +172,13 @@ func (s *Source) finishSalvage() {
 	}
 }
 
-// holesAfterObjects returns the offsets of tiered partitions between the last known object and the first batch in the log.
+// holesAfterObjects returns, for each tiered partition, the offsets between its last known tiered object and its first
+// local batch. Damage may have destroyed the entries that recorded the objects with these offsets.
 func (s *Source) holesAfterObjects() (holes []catalog.Hole) {
 	for _, t := range s.catalog.Reader().List("", math.MaxInt) {
 		for _, n := range t.Partitions {
 			policy, start, _ := s.catalog.Reader().Policy(n)
-			objects, _ := s.catalog.Reader().Objects().Live(n) // this catalog has no SetDurable
+			objects, _ := s.catalog.Reader().Objects().Live(n) // fails only in a running node's catalog
 			local, hasBatches := s.firsts[n]
 			if !hasBatches && s.LostEnd == nil { // otherwise the partition's end is far too high
 				usage, _ := s.catalog.Reader().Usage(n) // the partition exists
@@ -186,10 +196,14 @@ func (s *Source) holesAfterObjects() (holes []catalog.Hole) {
 func (s *Source) mayHaveLostEnd(partition uint32) bool {
 	usage, _ := s.catalog.Reader().Usage(partition)
 	lostLaterEntry := max(s.salvage.lostAnyBatch, s.salvage.lostBatch[partition]) > s.lastEntries[partition]
-	return lostLaterEntry && usage.End > s.ends[partition] // a later checkpoint can prove that the partition has lost nothing
+	// A later checkpoint can prove that the partition has lost nothing.
+	return lostLaterEntry && usage.End > s.ends[partition]
 }
 
-// mayHaveObjects reports whether the log shows any sign of tiering. The damage may have hit the state, or any entry.
+// mayHaveObjects reports whether the log shows any sign of tiered storage. It checks several signs, because damage may
+// have destroyed the state file or any entry.
 func (s *Source) mayHaveObjects() bool {
-	return s.Tiered > 0 || s.catalog.Reader().Objects().Count() > 0 || s.catalog.Reader().AnyPolicy(func(p catalog.Policy) bool { return p.Tiering.Enabled })
+	return s.Tiered > 0 ||
+		s.catalog.Reader().Objects().Count() > 0 ||
+		s.catalog.Reader().AnyPolicy(func(p catalog.Policy) bool { return p.Tiering.Enabled })
 }

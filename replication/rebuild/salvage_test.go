@@ -110,8 +110,8 @@ func TestSalvageTopics(t *testing.T) {
 	require.Greater(t, topic.Partitions[0], uint32(2))
 }
 
-// TestSalvageAnything flips bits anywhere. All records that are still undamaged stay at their offsets, no offset is given
-// again, and the server works.
+// TestSalvageAnything flips bits anywhere. All records that are still undamaged stay at their offsets, no offset is
+// given again, and the server works.
 func TestSalvageAnything(t *testing.T) {
 	lost := 0
 	for seed := range uint64(150) {

@@ -25,7 +25,7 @@ import (
 )
 
 var (
-	// ErrIncomplete says that a directory does not have all that a log needs to continue.
+	// ErrIncomplete means that a log is missing entries or metadata that are needed to build a new cluster from it.
 	ErrIncomplete = errors.New("the log is incomplete")
 	// ErrNoDeletion says that a log has no entry that deletes the topic Point.DeletionOf.
 	ErrNoDeletion = errors.New("the log has no deletion")
@@ -39,13 +39,13 @@ type Options struct {
 	Until Point
 	// Salvage lets the new log begin with the undamaged records of a damaged one.
 	Salvage bool
-	// Copy makes the new log independent of the files of the old one. Otherwise it shares most segments with it, as hard
-	// links, if the file system has them.
+	// Copy makes the new log independent of the files of the old one. Otherwise it shares most segments with it, as
+	// hard links, if the file system has them.
 	Copy bool
 	// SegmentBytes is the size of new segments. Default: storage.DefaultSegmentBytes.
 	SegmentBytes int64
-	// Progress, if set, is called with the number of bytes that were read since its last call. Open reads the log once, or
-	// up to three times with Until. Install and Replace read at most all of it again.
+	// Progress, if set, is called with the number of bytes that were read since its last call. Open reads the log once,
+	// or up to three times with Until. Install and Replace read at most all of it again.
 	Progress func(bytes int)
 	// FS, Rand and Now are for simulations. Default: the file system, the random numbers and the clock of the machine.
 	FS   vfs.FS
@@ -54,7 +54,8 @@ type Options struct {
 	// Executor runs the background tasks of the new log, for simulations. Default: as in storage.Options.
 	Executor executor.Executor
 
-	needed neededObjects // if it is not nil, it gets the objects of all points after the base of a plan
+	// needed, if not nil, collects the tiered objects that a restore to any point after the base backup would need.
+	needed neededObjects
 }
 
 func (o Options) withDefaults() Options {
@@ -74,11 +75,12 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// Source is the log in a directory that no process uses. Its methods must not be called concurrently.
+// Source is an old log, from a stopped node or a backup, that has been read and verified so that a new cluster can be
+// built from it. Its methods must not be called concurrently.
 type Source struct {
 	// Former says to which node the log belonged.
 	core.Former
-	// First and End are the places at which the log begins and ends. With Options.Until, End is that point.
+	// First and End are the positions at which the log begins and ends. With Options.Until, End is that point.
 	First, End storage.Position
 	// Newest is the largest timestamp of the records before End. It is zero if there are none.
 	Newest time.Time
@@ -88,13 +90,15 @@ type Source struct {
 	Losses
 	// Ending says how the log ends at Options.Until.
 	Ending
-	// Expired are partitions that may lack records that they had at Options.Until: they have gaps, and records have expired since.
+	// Expired are partitions that may be missing records that existed at Options.Until: they have gaps, and retention
+	// has removed records since.
 	Expired []string
-	// Doubtful are topics with gaps that were deleted after Options.Until. Aborted transactions or the deletion may have caused the gaps.
+	// Doubtful are topics with gaps that were deleted after Options.Until. Aborted transactions or the deletion may
+	// have caused the gaps.
 	Doubtful []string
 	// Transactional says that the log has a batch of a transaction.
 	Transactional bool
-	// Carry is nil, unless the caller sets it before the new log is built.
+	// Carry holds extra records for the new log. The caller may set it before the log is built.
 	Carry *Carry
 
 	dir      string
@@ -105,10 +109,11 @@ type Source struct {
 	catalog  *catalog.Catalog
 	salvage  salvage
 	last     uint64 // index at which to end
-	// ends has the end of the last batch of each partition, and whole the offset from which on it has all batches.
-	// uncut has the offset from which on no batch has lost records, if the partition is not compacted.
-	ends, whole, uncut map[uint32]uint64
-	// firsts has the offset of the first batch of each partition, and lastEntries the index of the entry with its last batch.
+	// For each partition, ends has the offset after its last batch, gaplessFrom the offset from which no batch is
+	// missing, and untrimmedFrom the offset from which no batch has lost records (unless the partition is compacted).
+	ends, gaplessFrom, untrimmedFrom map[uint32]uint64
+	// firsts has the offset of the first batch of each partition, and lastEntries the index of the entry with its last
+	// batch.
 	firsts, lastEntries map[uint32]uint64
 	markerKeys          map[int64]string // by producer: see MarkerKey
 
@@ -116,8 +121,9 @@ type Source struct {
 	plainBytes uint64 // length of the batches that the storage library has appended
 
 	plan *repository.Plan // from which the files come; may be nil
-	// inPieces says that the catalog has entries after the plan's base. baseOutdated is what Outdated was before them.
-	inPieces, baseOutdated bool
+	// inArchivedSegments is true once the catalog has applied an entry after the base backup. baseOutdated is the
+	// result of Outdated at the end of the base backup.
+	inArchivedSegments, baseOutdated bool
 }
 
 // segment is a segment of the old log.
@@ -128,14 +134,15 @@ type segment struct {
 	damaged         bool
 }
 
-// Open reads and verifies the whole log in dir, and changes nothing. dir can also be a tar archive of a log. The caller must
-// call Close.
+// Open reads and verifies the whole log in dir, and changes nothing. dir can also be a tar archive of a log. The caller
+// must call Close.
 //
-// The error wraps vfs.ErrLocked if a process uses the directory, core.ErrState if its state is invalid, ErrIncomplete or
-// ErrNoDeletion if the log cannot end at Options.Until, ErrInterrupted if the directory needs [Resume], and [fs.ErrNotExist] if
-// there is no such directory. Damage is in the result, and is no error.
+// The error wraps vfs.ErrLocked if a process uses the directory, core.ErrState if its state is invalid, ErrIncomplete
+// or ErrNoDeletion if the log cannot end at Options.Until, ErrInterrupted if the directory needs [Resume], and
+// [fs.ErrNotExist] if there is no such directory. Damage is in the result, and is no error.
 func Open(ctx context.Context, dir string, o Options) (*Source, error) { return open(ctx, dir, nil, o) }
 
+// open implements [Open]. plan describes the backup from which the files in dir come, or is nil.
 func open(ctx context.Context, dir string, plan *repository.Plan, o Options) (*Source, error) {
 	s := &Source{dir: filepath.Clean(dir), o: o.withDefaults(), last: math.MaxUint64, plan: plan}
 	_, err := s.o.FS.List(s.dir)
@@ -181,38 +188,39 @@ func (s *Source) Close() error {
 	return lock.Close()
 }
 
-// errEnd ends a walk.
+// errEnd is returned by a visitor to stop a walk through the log early, without an error.
 var errEnd = errors.New("end")
 
-// newCatalog returns an empty catalog without a limit of partitions, so that it always has room for Carry.Topic.
+// newCatalog returns an empty catalog without a partition limit, so that creating Carry.Topic cannot exceed one.
 func newCatalog() *catalog.Catalog { return catalog.New(math.MaxInt, catalog.DefaultPolicy) }
 
 // load reads the log up to index s.last.
 func (s *Source) load(ctx context.Context) error {
 	s.catalog = newCatalog()
 	s.segments, s.Damage, s.Newest = nil, nil, time.Time{}
-	s.ends, s.whole, s.uncut = map[uint32]uint64{}, map[uint32]uint64{}, map[uint32]uint64{}
+	s.ends, s.gaplessFrom, s.untrimmedFrom = map[uint32]uint64{}, map[uint32]uint64{}, map[uint32]uint64{}
 	s.firsts, s.lastEntries = map[uint32]uint64{}, map[uint32]uint64{}
 	s.salvage.lostBatch = map[uint32]uint64{}
-	s.markerKeys, s.inPieces = map[int64]string{}, false
+	s.markerKeys, s.inArchivedSegments = map[int64]string{}, false
 	s.plainBytes = 0
 	if err := s.walk(ctx, s.visit); err != nil {
 		return err
 	}
-	if s.library() {
+	if s.isLibraryLog() {
 		s.describeLibrary()
 	}
 	if err := s.checkState(); err != nil {
-		s.Mixed = s.Mixed || !s.library()
+		s.Mixed = s.Mixed || !s.isLibraryLog()
 		s.Damage = append(s.Damage, &storage.CorruptionError{Path: s.state.Path, Reason: err.Error()})
 	}
 	return nil
 }
 
-// checkState returns why a server would refuse the log, even if each of its files is intact.
+// checkState returns an error if the log's state file is lost or older than its segments. A server would refuse such a
+// log even if each file is intact.
 func (s *Source) checkState() error {
 	switch {
-	case len(s.segments) > 0 && (s.state.Missing || s.Peer == 0 && !s.library()):
+	case len(s.segments) > 0 && (s.state.Missing || s.Peer == 0 && !s.isLibraryLog()):
 		return core.ErrStateLost
 	case s.Alone && s.outdated():
 		return core.ErrStateOutdated
@@ -222,16 +230,19 @@ func (s *Source) checkState() error {
 
 // walk calls visit for each item of the old log, until it returns errEnd.
 func (s *Source) walk(ctx context.Context, visit func(inspect.Item) error) error {
-	err := inspect.Walk(s.o.FS, s.dir, inspect.Options{}, func(item inspect.Item) error { return cmp.Or(visit(item), ctx.Err()) })
+	err := inspect.Walk(s.o.FS, s.dir, inspect.Options{}, func(item inspect.Item) error {
+		return cmp.Or(visit(item), ctx.Err())
+	})
 	if errors.Is(err, errEnd) {
 		return nil
 	}
 	return err
 }
 
-// visit adds an item of the old log.
+// visit updates s with one item that the walk through the old log has found, such as a segment, an entry or a damaged
+// range.
 func (s *Source) visit(item inspect.Item) (err error) {
-	now := len(s.segments) - 1
+	current := len(s.segments) - 1
 	switch item := item.(type) {
 	case *inspect.StateItem:
 		s.state = *item
@@ -246,20 +257,25 @@ func (s *Source) visit(item inspect.Item) (err error) {
 			return nil
 		case s.End.Index >= s.last:
 			return errEnd
-		case now < 0 && s.noState():
+		case current < 0 && s.noState():
 			s.begin(item.Before)
 		}
-		s.segments = append(s.segments, segment{path: item.Path, last: item.Before, sealed: item.Sealed, cleaned: item.Cleaned})
+		s.segments = append(s.segments, segment{
+			path:    item.Path,
+			last:    item.Before,
+			sealed:  item.Sealed,
+			cleaned: item.Cleaned,
+		})
 	case *inspect.EntryItem:
 		if item.Entry.Index > s.last {
 			return errEnd
 		}
 		s.progress(item)
-		return s.entry(&s.segments[now], &item.Entry)
+		return s.addEntry(&s.segments[current], &item.Entry)
 	case *inspect.FooterItem:
-		seg := &s.segments[now]
+		seg := &s.segments[current]
 		if item.Last.Index <= s.last {
-			s.reach(item.Last.Index, item.Last.Offset)
+			s.endDamage(item.Last.Index, item.Last.Offset)
 			seg.last, s.End = item.Last, item.Last
 			if seg.cleaned { // no entries after it are missing
 				s.startCatalog(item.Last)
@@ -267,8 +283,8 @@ func (s *Source) visit(item inspect.Item) (err error) {
 		}
 	case *inspect.SpaceItem:
 		if item.Next.Index > s.End.Index {
-			s.reach(item.Next.Index, item.Next.Offset)
-			s.segments[now].last, s.End = item.Next, item.Next
+			s.endDamage(item.Next.Index, item.Next.Offset)
+			s.segments[current].last, s.End = item.Next, item.Next
 		}
 	case *inspect.DamageItem:
 		if errors.Is(item.Err, inspect.ErrMixed) { // all entries are intact
@@ -280,10 +296,10 @@ func (s *Source) visit(item inspect.Item) (err error) {
 				bytes = 0 // a footer
 			}
 			s.salvage.entry = item.Entry
-			s.damaged(item.Corruption(), bytes, item.DurableIndex.Index)
+			s.noteDamage(item.Corruption(), bytes, item.DurableIndex.Index)
 		}
 	case *inspect.GapItem:
-		s.damaged(item.Corruption(), 0, item.DurableIndex.Index)
+		s.noteDamage(item.Corruption(), 0, item.DurableIndex.Index)
 	}
 	return nil
 }
@@ -301,12 +317,13 @@ func (s *Source) begin(p storage.Position) {
 	s.startCatalog(p)
 }
 
-// noState reports whether the state file does not say where the log begins.
+// noState reports whether the state file is missing, or both copies of the state in it are damaged.
 func (s *Source) noState() bool {
 	return s.state.Missing || s.state.Copies[0] != nil && s.state.Copies[1] != nil
 }
 
-// startCatalog lets the catalog begin at a place after which no entries are missing.
+// startCatalog resets the catalog so that it replays the entries after p, a position after which the cleaner has
+// removed nothing.
 func (s *Source) startCatalog(p storage.Position) {
 	s.catalog.Reset(p)
 	if s.o.Salvage {
@@ -314,19 +331,23 @@ func (s *Source) startCatalog(p storage.Position) {
 	}
 }
 
-// damaged adds a damaged range of this many bytes. Entries up to index mark were durable.
-func (s *Source) damaged(d *storage.CorruptionError, bytes int64, mark uint64) {
+// noteDamage records a damaged range of the given length. The entries up to durableIndex are known to have been synced
+// to disk.
+func (s *Source) noteDamage(d *storage.CorruptionError, bytes int64, durableIndex uint64) {
 	s.Damage = append(s.Damage, d)
-	s.salvage.pending, s.salvage.bytes, s.salvage.mark = true, s.salvage.bytes+bytes, max(s.salvage.mark, mark)
+	s.salvage.pending = true
+	s.salvage.bytes += bytes
+	s.salvage.durableIndex = max(s.salvage.durableIndex, durableIndex)
 	if n := len(s.segments); n > 0 {
 		s.segments[n-1].damaged = true
 	}
 }
 
-// entry adds an entry.
-func (s *Source) entry(seg *segment, e *storage.Entry) error {
-	s.reach(e.Index-1, e.Offset)
-	s.End = after(e)
+// addEntry processes an intact entry of the old log: it advances s.End, notes the entry's batches, and applies it to
+// the catalog.
+func (s *Source) addEntry(seg *segment, e *storage.Entry) error {
+	s.endDamage(e.Index-1, e.Offset)
+	s.End = positionAfter(e)
 	seg.last = s.End
 	for row, body := range e.Batches() {
 		if row.IsGap() {
@@ -340,7 +361,7 @@ func (s *Source) entry(seg *segment, e *storage.Entry) error {
 				s.Newest = time.UnixMilli(h.MaxTimestamp).UTC()
 			}
 		}
-		s.has(&row, records)
+		s.noteBatch(&row, records)
 		s.lastEntries[row.Partition] = e.Index
 		if len(body) >= batch.HeaderSize && batch.Control(body) {
 			_ = catalog.VisitMarkers(body, s.noteMarker) // the catalog reports the error
@@ -360,25 +381,25 @@ func (s *Source) entry(seg *segment, e *storage.Entry) error {
 	if seg.cleaned || len(s.Damage) > 0 {
 		return nil
 	}
-	if e.Index > s.baseEnd() && !s.inPieces {
+	if e.Index > s.baseEnd() && !s.inArchivedSegments {
 		s.beginArchivedSegments()
 	}
 	if err := s.catalog.Add(e, e.Offset); err != nil {
 		return fmt.Errorf("list of topics: %w", err)
 	}
 	s.catalog.Commit(e.Index)
-	if s.inPieces && s.o.needed != nil && s.catalog.Reader().Watermarks().Recorded == e.Index {
+	if s.inArchivedSegments && s.o.needed != nil && s.catalog.Reader().Watermarks().Recorded == e.Index {
 		s.o.needed.addLive(s)
 	}
 	return nil
 }
 
-// after returns the place after an entry.
-func after(e *storage.Entry) storage.Position {
+// positionAfter returns the log position that follows e.
+func positionAfter(e *storage.Entry) storage.Position {
 	return storage.Position{Index: e.Index, Term: e.Term, Offset: e.Offset + uint64(e.Span), ChainHash: e.ChainHash}
 }
 
-// check returns an error if the log cannot be that of a new cluster.
+// check returns the reason why a new cluster cannot be built from this log, or nil.
 func (s *Source) check() error {
 	salvaged := s.o.Salvage && len(s.Damage) > 0
 	switch {
@@ -389,9 +410,11 @@ func (s *Source) check() error {
 	case s.Incomplete:
 		return fmt.Errorf("%s: %w: its node was still copying it from another node", s.dir, ErrIncomplete)
 	case s.outdated() && !s.Mixed: // the state of a mixed log says nothing about its segments
-		return fmt.Errorf("%s: %w: its node has missed the removal of aborted transactions; use another node's log", s.dir, ErrIncomplete)
+		return fmt.Errorf("%s: %w: its node has missed the removal of aborted transactions; use another node's log",
+			s.dir, ErrIncomplete)
 	case s.End.Index < s.Tiered && !salvaged:
-		return fmt.Errorf("%s: %w: records that it had at this point have moved to the bucket since; use an older backup, or another node's log", s.dir, ErrIncomplete)
+		return fmt.Errorf("%s: %w: records that it had at this point have moved to the bucket since; use an older backup, or another node's log",
+			s.dir, ErrIncomplete)
 	case s.End == s.First:
 		return fmt.Errorf("%s: %w: it has no entries", s.dir, ErrIncomplete)
 	}

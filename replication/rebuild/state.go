@@ -14,8 +14,9 @@ import (
 	"github.com/zue-log/zue/storage/repository"
 )
 
-// State is the last record of a topic that has one partition, is never deleted, and in which each record replaces all earlier ones.
-// The server keeps its users in such a topic, and a restore to an earlier point must not bring revoked credentials back.
+// State is the current value of a topic that acts as a single variable: the topic has one partition, is never deleted,
+// and each record replaces all earlier ones. The server keeps its users in such a topic, and reads it during a restore
+// so that revoked credentials do not come back.
 type State struct {
 	// Exists says that the log has the topic.
 	Exists bool
@@ -40,7 +41,7 @@ func (l *lastBatch) visit(e *storage.Entry) {
 	}
 }
 
-// applyTo returns a state with the last record of the batch, if there is one.
+// applyTo returns state with the key and value of the batch's last record, or unchanged if no batch was found.
 func (l *lastBatch) applyTo(state State) (State, error) {
 	if l.body == nil {
 		return state, nil
@@ -58,7 +59,7 @@ func (l *lastBatch) applyTo(state State) (State, error) {
 	}
 }
 
-// State returns the state of a topic at the point at which the new log ends.
+// State returns the last record of a single-partition topic, as of the point at which the new log ends.
 func (s *Source) State(ctx context.Context, topic string) (State, error) {
 	states, err := s.States(ctx, topic)
 	if err != nil {
@@ -112,8 +113,8 @@ func (s *Source) walkEntries(ctx context.Context, indexes []uint64, visit func(i
 	return nil
 }
 
-// NewestState is like [Source.State], but also considers the entries after the point at which the new log ends. If the source is
-// from a repository, it looks for them in contents, which is nil otherwise.
+// NewestState returns the last record of a single-partition topic, even if it was written after the restore point.
+// contents is the listing of the backup repository from which the source comes, or nil for other sources.
 func (s *Source) NewestState(ctx context.Context, topic string, contents *repository.Contents) (State, error) {
 	state, err := s.State(ctx, topic)
 	if err != nil {
@@ -123,7 +124,9 @@ func (s *Source) NewestState(ctx context.Context, topic string, contents *reposi
 	var complete bool
 	if t, exists := s.catalog.Reader().Lookup(topic); exists {
 		last.partition = t.Partitions[0]
-	} else { // this needs a pass of its own, because a cleaned log has the topic's records before the checkpoint with its name
+	} else {
+		// Finding the partition needs a pass of its own, because in a cleaned log the topic's records precede the
+		// checkpoint that has its name.
 		complete, err = s.visitLater(ctx, contents, func(e *storage.Entry) {
 			if e.Kind == storage.KindControl && !state.Exists {
 				last.partition, state.Exists = catalog.FirstPartitionIn(e.Body, topic)
@@ -140,8 +143,11 @@ func (s *Source) NewestState(ctx context.Context, topic string, contents *reposi
 	return last.applyTo(state)
 }
 
-// visitLater visits the entries after s.End, and reports whether none is missing.
-func (s *Source) visitLater(ctx context.Context, contents *repository.Contents, visit func(*storage.Entry)) (complete bool, err error) {
+// visitLater visits the entries after the restore point s.End, from the backup repository if contents is not nil, and
+// reports whether it found all of them.
+func (s *Source) visitLater(
+	ctx context.Context, contents *repository.Contents, visit func(*storage.Entry),
+) (complete bool, err error) {
 	if contents != nil {
 		return contents.VisitLater(ctx, s.End.Index, visit)
 	}
@@ -156,8 +162,8 @@ func (s *Source) visitLater(ctx context.Context, contents *repository.Contents, 
 	})
 }
 
-// Carry is state that a new log gets in addition to the entries of the old one. It is written before the new log is put in place, so
-// no server can start without it, even after a crash.
+// Carry holds records to append to a rebuilt log, such as the newest list of users after a restore to an earlier time.
+// They are written before the new log is put in place, so no server can start without them, even after a crash.
 type Carry struct {
 	// Topic creates the topic, unless the log has it.
 	Topic catalog.Change
@@ -188,10 +194,17 @@ func (s *Source) appendCarry(log *storage.Log) error {
 		return err
 	}
 	body := batch.Append(nil, s.Carry.Records, s.o.Now().UnixMilli())
-	row := batch.Row{Partition: t.Partitions[0], Count: uint32(len(s.Carry.Records)), Offset: usage.End, Length: uint32(len(body)), Checksum: batch.Checksum(body)}
+	row := batch.Row{
+		Partition: t.Partitions[0],
+		Count:     uint32(len(s.Carry.Records)),
+		Offset:    usage.End,
+		Length:    uint32(len(body)),
+		Checksum:  batch.Checksum(body),
+	}
 	return s.appendEntry(log, storage.KindBatches, append(batch.AppendTable(nil, []batch.Row{row}), body...))
 }
 
+// appendEntry appends an entry to the new log, and applies it to the catalog.
 func (s *Source) appendEntry(log *storage.Log, kind storage.Kind, body []byte) error {
 	last := log.LastPosition()
 	e := storage.NewEntry(last.Index+1, last.Term, kind, body)

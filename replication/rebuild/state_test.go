@@ -15,9 +15,13 @@ import (
 
 // Whenever the power fails, the directory has either no log, or one with the carried state.
 func TestCarrySurvivesPowerFailure(t *testing.T) {
-	plan, err := PlanFor(t.Context(), newHistory(t).survey(t), "", Point{})
+	plan, err := PlanFor(t.Context(), newHistory(t).listing(t), "", Point{})
 	require.NoError(t, err)
-	carry := &Carry{Topic: catalog.Change{Op: catalog.Create, Name: "state", Partitions: 1}, Records: []batch.Record{{Value: []byte("newest")}}, Marker: "marker"}
+	carry := &Carry{
+		Topic:   catalog.Change{Op: catalog.Create, Name: "state", Partitions: 1},
+		Records: []batch.Record{{Value: []byte("newest")}},
+		Marker:  "marker",
+	}
 	for n, interrupted := 1, true; interrupted; n++ {
 		disk := vfs.NewMem()
 		require.NoError(t, disk.MkdirAll("data"))
@@ -53,7 +57,8 @@ func TestNewestStateInCleanedBase(t *testing.T) {
 		snap, err := s.log.Snapshot(core.BackupState)
 		require.NoError(t, err)
 		defer snap.Release()
-		base, _, err := backups.survey(t).WriteBaseBackup(t.Context(), repository.Source{Files: snap.Files(), ReadAt: snap.ReadAt}, repository.BaseBackupOptions{})
+		base, _, err := backups.listing(t).WriteBaseBackup(t.Context(),
+			repository.Source{Files: snap.Files(), ReadAt: snap.ReadAt}, repository.BaseBackupOptions{})
 		require.NoError(t, err)
 		return base.Name
 	}
@@ -65,14 +70,14 @@ func TestNewestStateInCleanedBase(t *testing.T) {
 	s.do(core.NewControl(catalog.MoveStarts(s.Catalog().AppliedSettings(), catalog.Start{Offset: 200})))
 	s.tick(10)
 	s.clean()
-	require.Greater(t, s.log.FirstPosition().Index, uint64(10))
+	require.Greater(t, s.log.CleanedEnd().Index, uint64(10))
 	backUp()
 
-	plan, err := PlanFor(t.Context(), backups.survey(t), older, Point{})
+	plan, err := PlanFor(t.Context(), backups.listing(t), older, Point{})
 	require.NoError(t, err)
 	src, err := Inspect(t.Context(), plan, Options{})
 	require.NoError(t, err)
-	state, err := src.NewestState(t.Context(), "state", backups.survey(t))
+	state, err := src.NewestState(t.Context(), "state", backups.listing(t))
 	require.NoError(t, err)
 	require.Contains(t, string(state.Value), "2 in 1 ")
 	require.False(t, state.MayBeOutdated)

@@ -17,13 +17,13 @@ import (
 
 // Names in a data directory.
 const (
-	// OldDir is the directory that has a directory for each former log.
+	// OldDir is the subdirectory in which replaced logs are kept, each in a directory of its own.
 	OldDir = "old"
 	// LostAndFound belongs to the file system, if the data directory is a mount point.
 	LostAndFound = "lost+found"
 
 	lockFile = "lock"
-	// The directory with the new log has one of these names.
+	// The subdirectory with the new log is renamed at each step of Swap, so its name tells Resume where to continue.
 	buildingDir   = "new.part"   // the new log is incomplete
 	waitingPrefix = "new.for-"   // the former log moves to the directory in OldDir whose name follows
 	movingDir     = "new.moving" // the new log moves to the data directory
@@ -35,7 +35,8 @@ var logFile = regexp.MustCompile(`^(state|\d{20}\.\w+|segment-\d+\.tmp)$`)
 // ErrInterrupted says that a data directory has no complete log, because a command was interrupted.
 var ErrInterrupted = errors.New("a command that builds a new log was interrupted")
 
-// OldPath returns a free path for the log in dir, for the time after it is replaced: dir/old/<why>-20270115T080000Z.
+// OldPath returns an unused path to which the log in dir can be moved when it is replaced:
+// dir/old/<why>-20270115T080000Z.
 func OldPath(fsys vfs.FS, dir, why string, now time.Time) string {
 	taken, _ := fsys.List(filepath.Join(dir, OldDir)) // it may not exist; Swap reports other errors
 	name := why + "-" + now.UTC().Format("20060102T150405Z")
@@ -46,11 +47,12 @@ func OldPath(fsys vfs.FS, dir, why string, now time.Time) string {
 	return filepath.Join(dir, OldDir, free)
 }
 
-// Swap puts a new log into the data directory dir, and creates dir if necessary. build writes the files of the new log durably to the empty
-// directory that it gets. The former log moves to old, which is a result of [OldPath], and so does each file that the new log
-// replaces. If old is empty, dir must pass [CheckVacant].
+// Swap puts a new log into the data directory dir, and creates dir if necessary. build writes the files of the new log
+// durably to the empty directory that it gets. The former log moves to old, which is a result of [OldPath], and so does
+// each file that the new log replaces. If old is empty, dir must pass [CheckVacant].
 //
-// After a crash, call [Resume], and start again if it had nothing to finish. The error wraps vfs.ErrLocked if a process uses dir.
+// After a crash, call [Resume], and start again if it had nothing to finish. The error wraps vfs.ErrLocked if a process
+// uses dir.
 func Swap(fsys vfs.FS, dir, old string, build func(dir string) error) error {
 	if err := fsys.MkdirAll(dir); err != nil {
 		return err
@@ -78,7 +80,8 @@ func Swap(fsys vfs.FS, dir, old string, build func(dir string) error) error {
 	return finish(fsys, dir, next)
 }
 
-// prepare lets build write a log to the directory part. If that fails, the directory stays, so that [Resume] notices it.
+// prepare lets build write a log to the directory part. If that fails, the directory stays, so that [Resume] notices
+// it.
 func prepare(fsys vfs.FS, part string, build func(dir string) error) error {
 	if err := fsys.MkdirAll(part); err != nil {
 		return err
@@ -97,8 +100,9 @@ func prepare(fsys vfs.FS, part string, build func(dir string) error) error {
 	return fsys.SyncDir(part)
 }
 
-// Resume deals with a call of [Swap] that was interrupted. If the new log is complete, Resume finishes the work, and returns true.
-// If the new log is incomplete, Resume deletes it. But if dir has no former log, Resume returns an error that wraps [ErrInterrupted].
+// Resume deals with a call of [Swap] that was interrupted. If the new log is complete, Resume finishes the work, and
+// returns true. If the new log is incomplete, Resume deletes it. But if dir has no former log, Resume returns an error
+// that wraps [ErrInterrupted].
 func Resume(fsys vfs.FS, dir string) (finished bool, err error) {
 	names, err := fsys.List(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -122,7 +126,8 @@ func Resume(fsys vfs.FS, dir string) (finished bool, err error) {
 	case !slices.Contains(names, buildingDir): // another process has finished it
 		return false, nil
 	case !slices.ContainsFunc(names, logFile.MatchString):
-		return false, fmt.Errorf("%s: %w: run it again, or delete %s to start with an empty log", dir, ErrInterrupted, part)
+		return false, fmt.Errorf("%s: %w: run it again, or delete %s to start with an empty log",
+			dir, ErrInterrupted, part)
 	}
 	if err := removeFiles(fsys, part); err != nil {
 		return false, err
@@ -149,7 +154,8 @@ func checkFinished(fsys vfs.FS, dir string) error {
 	return err
 }
 
-// finish moves the former log out of dir, and the complete log in its subdirectory name into it.
+// finish completes a [Swap]: it moves the old log out of dir, and then moves the new log from the subdirectory name
+// into dir.
 func finish(fsys vfs.FS, dir, name string) error {
 	if old, waiting := strings.CutPrefix(name, waitingPrefix); waiting {
 		if err := moveOut(fsys, dir, filepath.Join(dir, name), filepath.Join(dir, OldDir, old)); err != nil {
@@ -166,7 +172,8 @@ func finish(fsys vfs.FS, dir, name string) error {
 	return removeEmpty(fsys, moving)
 }
 
-// moveOut moves the former log from dir to old, with the files that the log in waiting replaces. It then renames waiting.
+// moveOut moves the old log from dir to old, along with any other file that the new log in the directory waiting would
+// overwrite. It then renames waiting to record that this step is done.
 func moveOut(fsys vfs.FS, dir, waiting, old string) error {
 	replaced, err := fsys.List(waiting)
 	if err != nil {
@@ -206,7 +213,8 @@ func moveFiles(fsys vfs.FS, from, to string, selected func(name string) bool) er
 	return errors.Join(fsys.SyncDir(to), fsys.SyncDir(from))
 }
 
-// CheckVacant returns an error that wraps [fs.ErrExist] if dir has a log, or a file that is unknown in a data directory without one.
+// CheckVacant verifies that a new log can be put into dir without replacing anything. The error wraps [fs.ErrExist] if
+// dir contains a log or any unexpected file.
 func CheckVacant(fsys vfs.FS, dir string) error {
 	names, err := fsys.List(dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -215,13 +223,14 @@ func CheckVacant(fsys vfs.FS, dir string) error {
 	for _, name := range names {
 		hidden := strings.HasPrefix(name, ".") // such as the .snapshot of a file server
 		if !hidden && !slices.Contains([]string{lockFile, buildingDir, OldDir, LostAndFound}, name) {
-			return fmt.Errorf("%s: %w: choose another directory, or move the files of this one away", filepath.Join(dir, name), fs.ErrExist)
+			return fmt.Errorf("%s: %w: choose another directory, or move the files of this one away",
+				filepath.Join(dir, name), fs.ErrExist)
 		}
 	}
 	return nil
 }
 
-// removeFiles durably removes all files in dir, and a download in it.
+// removeFiles durably removes all files in dir, including the subdirectory of a downloaded backup.
 func removeFiles(fsys vfs.FS, dir string) error {
 	names, err := fsys.List(dir)
 	for _, name := range names {

@@ -19,8 +19,15 @@ import (
 
 // The files of two logs. Some names are in both.
 var (
-	formerFiles = map[string]string{"state": "former", "00000000000000000001.log": "former", "00000000000000000009.log": "former", "marker": "former"}
-	newFiles    = map[string]string{"state": "new", "00000000000000000001.log": "new", "00000000000000000005.log": "new", "marker": "new"}
+	formerFiles = map[string]string{
+		"state":                    "former",
+		"00000000000000000001.log": "former",
+		"00000000000000000009.log": "former",
+		"marker":                   "former",
+	}
+	newFiles = map[string]string{
+		"state": "new", "00000000000000000001.log": "new", "00000000000000000005.log": "new", "marker": "new",
+	}
 )
 
 // writeFiles creates files with durable contents.
@@ -39,8 +46,8 @@ func writeFiles(fsys vfs.FS, dir string, files map[string]string) error {
 
 var errStopped = errors.New("the process has stopped")
 
-// interrupt runs do, whose nth operation and all later ones fail. It returns the disk as the next process finds it, after a power
-// failure if rng is set, and whether do was interrupted. do must stay inside the data directory.
+// interrupt runs do, whose nth operation and all later ones fail. It returns the disk as the next process finds it,
+// after a power failure if rng is set, and whether do was interrupted. do must stay inside the data directory.
 func interrupt(t *testing.T, disk *vfs.Mem, n int, rng *rand.Rand, do func(disk vfs.FS) error) (*vfs.Mem, bool) {
 	disk.Inject(func(_ vfs.Op, name string) error {
 		require.True(t, strings.HasPrefix(name+"/", "data/") && !strings.Contains(name, LostAndFound), name)
@@ -60,8 +67,9 @@ func interrupt(t *testing.T, disk *vfs.Mem, n int, rng *rand.Rand, do func(disk 
 	return disk, n < 0
 }
 
-// TestInterruptedSwap interrupts Swap before each operation, and then Resume before each operation, by a kill or a power failure.
-// The next Resume leaves exactly one of the two logs in the data directory, and no file of the former log is lost.
+// TestInterruptedSwap interrupts Swap before each operation, and then Resume before each operation, by a kill or a
+// power failure. The next Resume leaves exactly one of the two logs in the data directory, and no file of the former
+// log is lost.
 func TestInterruptedSwap(t *testing.T) {
 	for name, aside := range map[string]string{"replace": old, "install": ""} {
 		t.Run(name, func(t *testing.T) {
@@ -80,7 +88,8 @@ func TestInterruptedSwap(t *testing.T) {
 	}
 }
 
-// interruptTwice interrupts Swap and Resume on a new disk. The lowest bits of seed choose between kills and power failures.
+// interruptTwice interrupts Swap and Resume on a new disk. The lowest bits of seed choose between kills and power
+// failures.
 func interruptTwice(t *testing.T, aside string, seed uint64, first, second int) (disk *vfs.Mem, swapStopped, resumeStopped bool) {
 	disk = vfs.NewMem()
 	require.NoError(t, errors.Join(disk.MkdirAll("data/"+LostAndFound), disk.MkdirAll("data/.snapshot")))

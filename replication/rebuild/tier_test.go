@@ -16,8 +16,8 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// tieredHistory is a log in "data". Partition 1 has 40 records, and partition 2 has 10. The objects of partition 1 begin at 0, 10 and 20,
-// and partition 2 is in one object.
+// tieredHistory is a log in "data". Partition 1 has 40 records, and partition 2 has 10. The objects of partition 1
+// begin at 0, 10 and 20, and partition 2 is in one object.
 type tieredHistory struct {
 	disk    *vfs.Mem
 	bucket  objects
@@ -28,14 +28,23 @@ type tieredHistory struct {
 func newTieredHistory(t *testing.T, finish func(*server)) *tieredHistory {
 	h := &tieredHistory{disk: vfs.NewMem(), bucket: objects{}}
 	s := start(t, h.disk, "data")
-	s.do(core.NewChanges(catalog.Change{Op: catalog.Create, Name: "orders", Partitions: 2, Settings: []catalog.SettingValue{{Setting: catalog.RemoteStorage, Value: "true"}}}))
+	s.do(core.NewChanges(catalog.Change{
+		Op:         catalog.Create,
+		Name:       "orders",
+		Partitions: 2,
+		Settings:   []catalog.SettingValue{{Setting: catalog.RemoteStorage, Value: "true"}},
+	}))
 	s.write(10, 2)
 	s.write(40, 1)
 	s.tick(10)
-	for _, id := range []repository.TieredID{{Partition: 1}, {Partition: 1, First: 10}, {Partition: 1, First: 20}, {Partition: 2}} {
+	for _, id := range []repository.TieredID{
+		{Partition: 1}, {Partition: 1, First: 10}, {Partition: 1, First: 20}, {Partition: 2},
+	} {
 		id.Term = s.log.LastPosition().Term
-		batches := partition.Reader{Log: s.log, Catalog: s.Catalog()}.Copies(t.Context(), id.Partition, id.First, id.First+10)
-		o, err := repository.WriteTiered(t.Context(), h.bucket, repository.TieredSource{TieredID: id, Batches: batches, BlockBytes: 4000}, repository.Transfer{})
+		batches := partition.Reader{Log: s.log, Catalog: s.Catalog()}.Copies(t.Context(), id.Partition,
+			id.First, id.First+10)
+		o, err := repository.WriteTiered(t.Context(), h.bucket,
+			repository.TieredSource{TieredID: id, Batches: batches, BlockBytes: 4000}, repository.Transfer{})
 		require.NoError(t, err)
 		h.entries = append(h.entries, s.do(core.NewControl(catalog.RecordObject(catalog.Object{Tiered: o}))).Index)
 	}
@@ -71,7 +80,9 @@ func (h *tieredHistory) damageEntries(t *testing.T, matches func(*storage.Entry)
 
 // offsets returns the offsets of the records that a server reads from a partition.
 func (h *tieredHistory) offsets(s *server, number uint32) (offsets []uint64) {
-	cache := partition.NewCache(partition.CacheOptions{Bucket: h.bucket, Bytes: 1 << 20, Serial: true, Logger: slog.New(slog.DiscardHandler)})
+	cache := partition.NewCache(partition.CacheOptions{
+		Bucket: h.bucket, Bytes: 1 << 20, Serial: true, Logger: slog.New(slog.DiscardHandler),
+	})
 	defer cache.Close()
 	u, err := s.Catalog().Usage(number)
 	require.NoError(s, err)
@@ -91,7 +102,7 @@ func TestRestoredLogReadsObjects(t *testing.T) {
 	require.Len(t, h.offsets(s, 2), 10)
 }
 
-// A log that ends before the entry of an object may lack its records, so it is refused.
+// A log that ends before the entry of an object may be missing its records, so it is refused.
 func TestEndBeforeTiered(t *testing.T) {
 	h := newTieredHistory(t, func(s *server) { s.write(1, 0) })
 	refused := func(disk vfs.FS, until Point) {
@@ -153,8 +164,8 @@ func TestSalvageUnnamedObjects(t *testing.T) {
 	require.GreaterOrEqual(t, s.write(1, 2), uint64(10))
 }
 
-// If the entry that records an object was never committed, a later leader may have deleted the object. A cluster that is recovered from
-// a log with such an entry must read the records from the log instead.
+// If the entry that records an object was never committed, a later leader may have deleted the object. A cluster that
+// is recovered from a log with such an entry must read the records from the log instead.
 func TestRecoverForgetsUncommittedObjects(t *testing.T) {
 	h := newTieredHistory(t, func(*server) {})
 	src, err := Open(t.Context(), "data", options(h.disk, 1))

@@ -9,15 +9,15 @@ import (
 	"github.com/zue-log/zue/storage/repository"
 )
 
-// Topic is a topic of a log.
+// Topic summarizes a topic of the log that is being rebuilt.
 type Topic struct {
 	Name       string
 	Partitions int
-	Records    uint64 // that readers can see, or that compaction has removed among them
+	Records    uint64 // offsets between the log start and end offsets, including compacted ones
 }
 
-// Topics returns the topics at the end of the log, sorted by name. The error says why the log cannot be that of a new
-// cluster: it wraps ErrDamaged or ErrIncomplete.
+// Topics returns the topics at the end of the log, sorted by name. If no cluster can be built from the log, the error
+// wraps ErrDamaged or ErrIncomplete.
 func (s *Source) Topics() ([]Topic, error) {
 	if err := s.check(); err != nil {
 		return nil, err
@@ -43,9 +43,12 @@ func (s *Source) Aborted() []catalog.Transaction {
 	return slices.Concat(s.salvage.torn, s.catalog.Reader().Transactions().Open())
 }
 
-// MarkerKey returns the key of the record that began a transaction of [Source.Aborted], or "" if the log has lost that record.
+// MarkerKey returns the key of the record that began a transaction of [Source.Aborted], or "" if the log has lost that
+// record.
 func (s *Source) MarkerKey(producer int64) string { return s.markerKeys[producer] }
 
+// noteMarker remembers the record key of each transaction's begin marker until the transaction ends, for
+// [Source.MarkerKey].
 func (s *Source) noteMarker(m catalog.Marker, key []byte) {
 	if m.Kind == catalog.Begin {
 		s.markerKeys[m.Producer] = string(key)
@@ -54,8 +57,8 @@ func (s *Source) noteMarker(m catalog.Marker, key []byte) {
 	}
 }
 
-// Objects returns the number and the bytes of the objects that have the tiered records of the log. It also returns an error for each one
-// that no listing has.
+// Objects returns the number and total size of the tiered objects that readers of the log need, and an error for each
+// one that appears in none of the given bucket listings.
 func (s *Source) Objects(listings ...repository.TieredSizes) (count int, bytes int64, absent []error) {
 	all, _ := s.catalog.Reader().Objects().AllLive() // it fails only in a node's catalog
 	for _, objects := range all {

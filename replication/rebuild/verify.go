@@ -18,13 +18,15 @@ const maxVerifyPasses = 10
 // ErrNoBucket says that a log has tiered records, but that the bucket with their objects is unknown.
 var ErrNoBucket = errors.New("the tiered records cannot be verified without their bucket")
 
-// Verifier reads each byte that a restore, and then a reader of the restored topics, can need. It must not be used concurrently.
+// Verifier checks a backup by reading every byte that a restore could need, including the tiered objects of the
+// restored topics. It must not be used concurrently.
 type Verifier struct {
 	// Bucket has the tiered objects. Default: the repository itself, if it is a continuous backup.
 	Bucket bucket.Bucket
 	// Former has the objects that are not in Bucket.
 	Former []bucket.Bucket
-	// History is the argument of [repository.Contents.ChooseHistory].
+	// History selects one log if diverged copies of a cluster have written to the repository: see
+	// [repository.Contents.ChooseHistory].
 	History string
 	// Transfer says how objects are read.
 	Transfer repository.Transfer
@@ -45,15 +47,16 @@ type Verdict struct {
 	InFormer int
 }
 
-// neededObjects says for each tiered object which records it has.
+// neededObjects is a set of tiered objects to verify. Each value describes the object's records, for error messages.
 type neededObjects map[repository.Tiered]string
 
-// addLive adds the objects that readers of a log need at the entry up to which it has been read.
+// addLive adds the tiered objects that hold readable records as of the last entry that s has read.
 func (n neededObjects) addLive(s *Source) {
 	all, _ := s.catalog.Reader().Objects().AllLive() // it fails only in a node's catalog
 	for _, objects := range all {
 		for _, o := range slices.Backward(objects) {
-			if _, known := n[o.Tiered]; known { // and so are the earlier ones, because a partition gets objects only at its end
+			// A partition gains objects only at its end, so all objects before a known one are known too.
+			if _, known := n[o.Tiered]; known {
 				break
 			}
 			n[o.Tiered] = s.catalog.Reader().Objects().Describe(&o)
@@ -61,7 +64,8 @@ func (n neededObjects) addLive(s *Source) {
 	}
 }
 
-// Log verifies the tiered objects of a log that [Open] has read. The error wraps [ErrNoBucket], or is one of [Source.Topics] or of a bucket.
+// Log verifies the tiered objects of a log that [Open] has read. The error wraps [ErrNoBucket], or is one of
+// [Source.Topics] or of a bucket.
 func (v *Verifier) Log(ctx context.Context, s *Source) (*Verdict, error) {
 	if err := s.check(); err != nil {
 		return nil, err
@@ -71,11 +75,11 @@ func (v *Verifier) Log(ctx context.Context, s *Source) (*Verdict, error) {
 	return verdict, v.checkObjects(ctx, verdict, needed)
 }
 
-// Repository verifies all restore points of a repository or, if base is not empty, those that begin with this base backup. Errors:
-// [ErrNoBucket], [repository.ErrEmpty], [*repository.ForkError], and errors of a bucket.
+// Repository verifies all restore points of a repository or, if base is not empty, those that begin with this base
+// backup. Errors: [ErrNoBucket], [repository.ErrEmpty], [*repository.ForkError], and errors of a bucket.
 //
-// A running cluster deletes expired objects, which then look missing. But the next listing no longer refers to them, so a problem counts
-// only if two passes in a row have found it.
+// A running cluster deletes expired objects, which then look missing. But the next listing no longer refers to them, so
+// a problem counts only if two passes in a row have found it.
 func (v *Verifier) Repository(ctx context.Context, b bucket.Bucket, base string) (*Verdict, error) {
 	seen := map[string]bool{}
 	for range maxVerifyPasses {
@@ -91,7 +95,8 @@ func (v *Verifier) Repository(ctx context.Context, b bucket.Bucket, base string)
 			seen[p.Error()] = true
 		}
 	}
-	return nil, fmt.Errorf("%s was not verified, because its objects expire faster than they can be read: raise --bucket-keep", b)
+	return nil, fmt.Errorf(
+		"%s was not verified, because its objects expire faster than they can be read: raise --bucket-keep", b)
 }
 
 // pass lists and verifies a repository once.
@@ -130,8 +135,11 @@ func (v *Verifier) pass(ctx context.Context, b bucket.Bucket, base string) (*Ver
 	return verdict, err
 }
 
-// readLogs reads the newest log, and that of each restorable range. It returns the objects that a restore to any of their points needs.
-func (v *Verifier) readLogs(ctx context.Context, verdict *Verdict, c *repository.Contents, base string) (neededObjects, error) {
+// readLogs replays the newest backup and each other restore window, and adds any damage to verdict. It returns the
+// tiered objects that a restore to any point in them needs.
+func (v *Verifier) readLogs(
+	ctx context.Context, verdict *Verdict, c *repository.Contents, base string,
+) (neededObjects, error) {
 	needed, live := neededObjects{}, neededObjects{}
 	newest, err := c.Plan(repository.Point{BaseBackup: base})
 	if err == nil {
@@ -141,7 +149,8 @@ func (v *Verifier) readLogs(ctx context.Context, verdict *Verdict, c *repository
 	if err := verdict.note(err); err != nil {
 		return nil, err
 	}
-	// Each backup of zue-client is a range, and they share most segments. So they are read one by one only to find their objects.
+	// Each backup made by zue-client is a restore window of its own, and they share most segments. Reading them one by
+	// one is therefore only worthwhile to find their tiered objects.
 	readRanges := base == "" && (verdict.Bucket != nil || verdict.Newest == nil || verdict.Newest.mayHaveObjects())
 	for _, r := range c.Ranges() {
 		if !readRanges || verdict.Newest != nil && r.BaseBackups[0] == newest.BaseBackup {
@@ -162,7 +171,8 @@ func (v *Verifier) readLogs(ctx context.Context, verdict *Verdict, c *repository
 	return needed, nil
 }
 
-// readLog checks that the objects of a plan make a log, and adds the tiered objects that it needs at any point after its base backup.
+// readLog verifies that the backup objects in plan form a valid log. It adds to needed the tiered objects that a
+// restore to any point after the base backup requires.
 func (v *Verifier) readLog(ctx context.Context, plan *repository.Plan, needed neededObjects) (*Source, error) {
 	own := neededObjects{}
 	s, err := Inspect(ctx, plan, Options{Progress: v.Transfer.Progress, needed: own})
@@ -189,7 +199,8 @@ func (v *Verdict) note(err error) error {
 	return nil
 }
 
-// checkObjects reads each object from the first bucket that has it, as a server would.
+// checkObjects verifies each needed tiered object, and adds any damage to verdict. Like a server, it reads an object
+// from the first bucket that has it.
 func (v *Verifier) checkObjects(ctx context.Context, verdict *Verdict, needed neededObjects) error {
 	if len(needed) == 0 {
 		return nil
@@ -208,7 +219,8 @@ func (v *Verifier) checkObjects(ctx context.Context, verdict *Verdict, needed ne
 		return cmp.Or(cmp.Compare(a.Partition, b.Partition), cmp.Compare(a.First, b.First))
 	})
 	unread = slices.DeleteFunc(unread, func(o repository.Tiered) bool { return v.intact[o] })
-	damage, err := repository.CheckTiered(ctx, repository.Either(append([]bucket.Bucket{verdict.Bucket}, v.Former...)...), unread, v.Transfer)
+	anyBucket := repository.Either(append([]bucket.Bucket{verdict.Bucket}, v.Former...)...)
+	damage, err := repository.CheckTiered(ctx, anyBucket, unread, v.Transfer)
 	if err != nil {
 		return err
 	}

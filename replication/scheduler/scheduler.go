@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// Scheduler provides everything that differs between two runs of the same code: the time, random numbers, and the order of
-// concurrent tasks. Its methods may be called concurrently.
+// Scheduler provides everything that differs between two runs of the same code: the time, random numbers, and the order
+// of concurrent tasks. Its methods may be called concurrently.
 type Scheduler interface {
 	// Now returns the current time.
 	Now() time.Time
@@ -20,7 +20,8 @@ type Scheduler interface {
 	Go(group *sync.WaitGroup, task func())
 	// Sleep waits for d, and returns nil. If ctx ends first, it returns the context's error.
 	Sleep(ctx context.Context, d time.Duration) error
-	// Await returns the next value of a buffered channel that has no other receiver. If ctx ends first, it returns the context's error.
+	// Await returns the next value of a buffered channel that has no other receiver. If ctx ends first, it returns the
+	// context's error.
 	Await(ctx context.Context, result <-chan error) error
 	// Yield marks a point at which other tasks can overtake the caller, who must hold no mutex that they need.
 	Yield()

@@ -16,8 +16,9 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// Follower applies the committed records of a compacted topic on any node. It reads when it is asked to, so it can miss
-// records that compaction has replaced, and tombstones: its state must not delete keys. Its methods may be called concurrently.
+// Follower keeps in-memory state up to date with the committed records of a compacted topic, on any node. It reads only
+// on demand, so compaction may remove overwritten records and tombstones before it sees them. The state must therefore
+// never delete keys. Its methods may be called concurrently.
 type Follower struct {
 	node  Replica
 	topic string
@@ -35,9 +36,9 @@ func NewFollower(node Replica, topic string, apply func(*storage.Record) error) 
 	return &Follower{node: node, topic: topic, apply: apply}
 }
 
-// Version returns the version of the state in the node's log: 0 without the topic, or else its end offset plus 1. Once the
-// topic exists, Version does not allocate. The error wraps [catalog.ErrIncomplete] or [catalog.ErrUnknown] while the node
-// copies the log.
+// Version returns the version of the state in the node's log: 0 without the topic, or else its end offset plus 1. Once
+// the topic exists, Version does not allocate. The error wraps [catalog.ErrIncomplete] or [catalog.ErrUnknown] while
+// the node copies the log.
 func (f *Follower) Version() (uint64, error) {
 	topics := f.node.Catalog()
 	number := f.partition.Load()
@@ -53,7 +54,8 @@ func (f *Follower) Version() (uint64, error) {
 	return u.End + 1, err
 }
 
-// CatchUp applies all records that the node's log has, and returns their version. It reports damage to the node.
+// CatchUp applies the topic's new committed records from the local log, and returns the resulting [Follower.Version].
+// It reports damaged entries to the node for repair.
 func (f *Follower) CatchUp(ctx context.Context) (version uint64, err error) {
 	f.reading.Lock()
 	defer f.reading.Unlock()
@@ -77,11 +79,15 @@ func (f *Follower) CatchUp(ctx context.Context) (version uint64, err error) {
 	return version, nil
 }
 
-// Write appends the records that decide returns as one entry, and creates the topic if necessary. It calls decide when the
-// node has all committed records. decide must catch up, and return the version that it has seen. The append fails with
-// [storage.ErrNotAtEnd] if another leader has changed the state since. Other errors are those of decide, and of the node, which
-// must lead.
-func (f *Follower) Write(ctx context.Context, decide func() (version uint64, records []storage.Record, err error)) error {
+// Write changes the state with a compare-and-swap, on the leader. When the node has all committed records, Write calls
+// decide, which must call CatchUp, and return the version that it has seen and the records to append. Write appends
+// them atomically, and creates the topic if necessary.
+//
+// It fails with [storage.ErrNotAtEnd] if another leader has changed the state since that version. Other errors come
+// from decide or from the node.
+func (f *Follower) Write(
+	ctx context.Context, decide func() (version uint64, records []storage.Record, err error),
+) error {
 	f.writing.Lock()
 	defer f.writing.Unlock()
 	if _, err := f.node.ReadIndex(ctx); err != nil {
@@ -96,7 +102,8 @@ func (f *Follower) Write(ctx context.Context, decide func() (version uint64, rec
 		return err
 	}
 	body := batch.Append(nil, records, time.Now().UnixMilli())
-	to := core.Batch{Partition: number, Checksum: batch.Checksum(body), Conditional: true, EndOffset: max(version, 1) - 1}
+	end := max(version, 1) - 1
+	to := core.Batch{Partition: number, Checksum: batch.Checksum(body), Conditional: true, EndOffset: end}
 	a := core.NewAppend([]core.Batch{to}, body)
 	return f.node.Append(ctx, &a)
 }

@@ -1,5 +1,10 @@
-// Package statelog keeps the state of a machine in a compacted topic. A [Runner] runs a [Machine] on the leader, and a
-// [Follower] applies committed records on any node. docs/internals/replication.md has the invariants.
+// Package statelog persists an in-memory state machine as the records of a compacted topic, in the way that Kafka's
+// group coordinator uses __consumer_offsets.
+//
+// A [Runner] runs a [Machine] on the leader only. It loads the machine by replaying the topic, applies each change at
+// once, and holds back the responses until the change is committed. If an append fails or the term ends, it drops the
+// machine, and the next request loads a new one. A [Follower] instead applies committed records, on any node.
+// docs/internals/statelog.md has the invariants.
 package statelog
 
 import (
@@ -17,15 +22,19 @@ import (
 )
 
 var (
-	// errDropped fails the changes of a machine that was dropped while they were in flight.
+	// errDropped fails the requests that were in flight when their state machine was discarded, after a failed append
+	// or the end of the term.
 	errDropped = fmt.Errorf("%w: the state must be loaded again", core.ErrQuorumFailed)
-	// errInFlight refuses a load that could miss records of the former machine.
+	// errInFlight refuses to load a state machine while appends of the previous one are in flight, because it could
+	// miss them.
 	errInFlight = fmt.Errorf("%w: earlier changes may still be committed", core.ErrOverloaded)
 )
 
-// Machine is state and its rules. It has no goroutines, timers, clock or locks: its methods are called one at a time.
+// Machine is a state machine whose durable state is stored as the records of a compacted topic, such as the group
+// coordinator. It needs no goroutines, timers, clock or locks, because its methods are called one at a time.
 type Machine interface {
-	// Apply applies a record, which is the only way in which durable state changes. It must not keep the record's bytes.
+	// Apply applies a record, which is the only way in which durable state changes. It must not keep the record's
+	// bytes.
 	Apply(r *storage.Record) error
 	// Tick handles timeouts. The first call follows the loaded records, and precedes all operations.
 	Tick(now time.Time) Change
@@ -33,26 +42,30 @@ type Machine interface {
 	Close()
 }
 
-// Change is the outcome of an operation.
+// Change is the outcome of an operation on a state machine: the records to append, and the responses to send
+// afterwards.
 type Change struct {
-	// Records and then Control go into one entry. Control is a control batch: clients do not see it, and it may have markers.
+	// Records and then Control go into one entry. Control becomes a control batch, which clients do not see, and which
+	// may contain transaction markers.
 	Records, Control []storage.Record
-	// Batches go into the same entry, which the node accepts as a whole or not at all. They must be for distinct partitions of other
-	// topics, and the change must have either Records or Control.
+	// Batches go into the same entry, which the node accepts as a whole or not at all. They must be for distinct
+	// partitions of other topics, and the change must have either Records or Control.
 	Batches []*Batch
-	// Followed says that the caller appends batches at once, which should share the entry.
+	// Followed says that the caller is about to append batches, so the entry should wait briefly to include them.
 	Followed bool
-	// Responses are called when the records and all earlier ones are committed, or with the reason why that is not known.
-	// They must return quickly, and call neither the machine nor the node.
+	// Responses are called when the records and all earlier ones are committed, or with the reason why that is not
+	// known. They must return quickly, and call neither the machine nor the node.
 	Responses []func(error)
 }
 
-// Batch is a valid record batch without a producer, for a partition of another topic than the machine's.
+// Batch is a record batch for another topic that is appended atomically with a [Change]. It must be valid, and must not
+// have a producer id.
 type Batch struct {
 	Partition uint32
 	Body      []byte // from the attributes on
 	Checksum  uint32
-	// First is the offset of its first record. It is set before the answers of a change that has succeeded.
+	// First is the offset of the batch's first record. If the change succeeds, it is set before the Responses are
+	// called.
 	First uint64
 }
 
@@ -61,14 +74,16 @@ func (c *Change) Put(key, value []byte, headers ...batch.RecordHeader) {
 	c.Records = append(c.Records, storage.Record{Key: key, Value: value, Headers: headers})
 }
 
-// Entry returns the append of a change with Batches, if the machine's partition has a number and an end. now is in Unix
-// milliseconds. The caller passes the complete append to [Change.Complete].
+// Entry builds the request that atomically appends the change's records and its Batches for other topics. partition is
+// the state machine's partition, and the append fails unless it ends at offset end. now is in Unix milliseconds. The
+// caller must pass the completed append to [Change.Complete].
 func (c *Change) Entry(partition uint32, end uint64, now int64) *core.Append {
 	own := batch.Append(batch.Append(nil, c.Records, now), c.Control, now)
 	if len(c.Control) > 0 {
 		batch.MarkControl(own)
 	}
-	rows, bodies := []core.Batch{{Partition: partition, Checksum: batch.Checksum(own), Conditional: true, EndOffset: end}}, [][]byte{own}
+	rows := []core.Batch{{Partition: partition, Checksum: batch.Checksum(own), Conditional: true, EndOffset: end}}
+	bodies := [][]byte{own}
 	for _, b := range c.Batches {
 		rows, bodies = append(rows, core.Batch{Partition: b.Partition, Checksum: b.Checksum}), append(bodies, b.Body)
 	}
@@ -97,16 +112,18 @@ type Node interface {
 	Refusal() error
 	// ReadIndex calls done when the node has all records that were committed before.
 	ReadIndex(done func(error))
-	// Drain is like Barrier, but also waits until each append that has failed is committed, or never will be.
+	// Drain is like ReadIndex, but also waits until each append that has failed is committed, or never will be.
 	Drain(done func(error))
 	// Read passes all records of the topic to apply, and then its end offset to done. A missing topic is empty.
 	Read(apply func(*storage.Record) error, done func(end uint64, err error))
-	// Append appends the records of a change, unless the term has ended or the topic has another end. Appends keep their order.
+	// Append appends the records of a change, unless the term has ended or the topic has another end. Appends keep
+	// their order.
 	Append(term, end uint64, c Change, done func(error))
 }
 
-// Leader runs a machine while its node leads. It starts no goroutines, and its methods may be called concurrently. Without
-// a loaded machine, they return [core.ErrNotLeader].
+// Leader runs a state machine while its node leads the cluster, and appends the machine's changes to its topic. It
+// starts no goroutines, and its methods may be called concurrently. They return [core.ErrNotLeader] unless
+// [Leader.Load] has loaded a machine that is still valid.
 type Leader[M Machine] struct {
 	node       Node
 	newMachine func() M
@@ -117,7 +134,8 @@ type Leader[M Machine] struct {
 	loading []func(error) // callers that wait for the load
 }
 
-// instance is a loaded machine.
+// instance is a state machine that was loaded from its topic. It is valid until its term ends or one of its appends
+// fails.
 type instance[M Machine] struct {
 	machine M
 	term    uint64
@@ -126,7 +144,8 @@ type instance[M Machine] struct {
 	dropped atomic.Bool
 }
 
-// NewLeader returns a leader without a machine. newMachine returns an empty one for each load, and may block.
+// NewLeader returns a Leader whose state machine is not loaded yet. newMachine must return an empty machine for each
+// load, and may block.
 func NewLeader[M Machine](node Node, newMachine func() M) *Leader[M] {
 	return &Leader[M]{node: node, newMachine: newMachine}
 }
@@ -149,8 +168,9 @@ func (l *Leader[M]) valid(i *instance[M]) bool {
 	return !i.dropped.Load() && l.node.Term() == i.term
 }
 
-// Load loads a machine unless there is one, and then calls done, for which the rules of [Change.Responses] apply. It fails with
-// [core.ErrOverloaded] while appends of the former machine are in flight.
+// Load rebuilds the state machine from its topic, unless a valid one is loaded, and then calls done. done must return
+// quickly, and call neither the machine nor the node. Load fails with [core.ErrOverloaded] while appends of the
+// previous machine are in flight.
 func (l *Leader[M]) Load(done func(error)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -178,11 +198,11 @@ func (l *Leader[M]) Load(done func(error)) {
 	l.node.Drain(func(err error) { l.read(term, err) })
 }
 
-// read reads the topic into a new machine, unless the barrier has failed. If the term ends in the meantime, the machine may
-// lack records, but is never valid.
-func (l *Leader[M]) read(term uint64, readIndex error) {
-	if readIndex != nil {
-		l.finishLoad(nil, readIndex)
+// read replays the topic into a new state machine, or fails the load if drainErr, the result of Node.Drain, is not nil.
+// If the term ends in the meantime, the machine may be missing records, but is then never considered valid.
+func (l *Leader[M]) read(term uint64, drainErr error) {
+	if drainErr != nil {
+		l.finishLoad(nil, drainErr)
 		return
 	}
 	m := l.newMachine()
@@ -191,6 +211,7 @@ func (l *Leader[M]) read(term uint64, readIndex error) {
 	})
 }
 
+// finishLoad installs a newly loaded state machine unless err is set, and notifies the callers that wait for the load.
 func (l *Leader[M]) finishLoad(i *instance[M], err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -204,8 +225,8 @@ func (l *Leader[M]) finishLoad(i *instance[M], err error) {
 	l.loading = nil
 }
 
-// Peek calls look with the machine, and returns its error. The state may be out of date, or get lost. look must not change
-// durable state.
+// Peek calls look with the state machine, and returns look's error. It does not wait for a commit, so look may see
+// state that is stale, or that will be lost. look must not change durable state.
 func (l *Leader[M]) Peek(look func(m M, now time.Time) error) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -216,8 +237,8 @@ func (l *Leader[M]) Peek(look func(m M, now time.Time) error) error {
 	return look(i.machine, l.node.Now())
 }
 
-// Read is like Peek, and calls done when the state that look has seen is committed and was the newest. If Read returns an
-// error, it has called neither function.
+// Read is a linearizable read. It calls look with the state machine at once, and calls done when the state that look
+// has seen is known to be committed and up to date. If Read returns an error, it has called neither function.
 func (l *Leader[M]) Read(look func(m M, now time.Time), done func(error)) error {
 	return l.Peek(func(m M, now time.Time) error {
 		look(m, now)
@@ -226,15 +247,18 @@ func (l *Leader[M]) Read(look func(m M, now time.Time), done func(error)) error 
 	})
 }
 
-// Write calls decide with the machine, and applies and appends its change. If Write returns an error, it has not called decide.
+// Write calls decide with the machine, and applies and appends its change. If Write returns an error, it has not called
+// decide.
 func (l *Leader[M]) Write(decide func(m M, now time.Time) Change) error { return l.write(decide, nil) }
 
-// Force is like Write, but also works on a full disk. The change must have only Control, and such changes must be few.
+// Force is like Write, but also works on a full disk, so that transactions can still end. The change must contain only
+// Control records, and such changes must be rare.
 func (l *Leader[M]) Force(decide func(m M, now time.Time) Change) error {
 	return l.write(decide, core.ErrDiskFull)
 }
 
-// write makes a change, unless the node has another refusal than ignored.
+// write calls decide with the state machine, and submits its change. If the node is known to refuse appends, write
+// returns that error without calling decide, unless the error matches ignored.
 func (l *Leader[M]) write(decide func(m M, now time.Time) Change, ignored error) error {
 	return l.Peek(func(m M, now time.Time) error {
 		if err := l.node.Refusal(); err != nil && !errors.Is(err, ignored) {
@@ -245,7 +269,8 @@ func (l *Leader[M]) write(decide func(m M, now time.Time) Change, ignored error)
 	})
 }
 
-// submit applies and appends a change, and arranges for its answers. The caller holds l.mu.
+// submit applies a change to the state machine and appends its records. The change's Responses are called when the
+// outcome is known. The caller holds l.mu.
 func (l *Leader[M]) submit(i *instance[M], c Change) {
 	if len(c.Records)+len(c.Control) == 0 {
 		l.confirm(i, c.Responses)
@@ -255,7 +280,7 @@ func (l *Leader[M]) submit(i *instance[M], c Change) {
 	i.last = o
 	l.inFlight.Add(1)
 	done := func(err error) {
-		// If an earlier append has timed out, this one can still succeed, but a dropped machine gives no answers.
+		// If an earlier append has timed out, this one can still succeed, but a dropped machine returns only errors.
 		if i.dropped.Load() {
 			err = errDropped
 		}
@@ -279,7 +304,8 @@ func (l *Leader[M]) submit(i *instance[M], c Change) {
 	l.node.Append(i.term, end, c, done)
 }
 
-// confirm calls answers when the machine's changes so far are committed, and a majority has confirmed the term.
+// confirm completes an operation that has written nothing. It calls responses when the machine's earlier changes are
+// committed, and a majority has confirmed that this node still leads.
 func (l *Leader[M]) confirm(i *instance[M], responses []func(error)) {
 	if len(responses) == 0 {
 		return
@@ -292,8 +318,8 @@ func (l *Leader[M]) confirm(i *instance[M], responses []func(error)) {
 		if !l.valid(i) {
 			err = errDropped
 		}
-		for _, answer := range responses {
-			last.await(func(failed error) { answer(cmp.Or(err, failed)) })
+		for _, respond := range responses {
+			last.await(func(failed error) { respond(cmp.Or(err, failed)) })
 		}
 	}
 	if planted.Bug("read without barrier") {
@@ -303,7 +329,8 @@ func (l *Leader[M]) confirm(i *instance[M], responses []func(error)) {
 	l.node.ReadIndex(confirmed)
 }
 
-// outcome is the result of an append. It has its own lock, so that the node never waits for the machine.
+// outcome is a future for the result of an append. It has its own lock, so that the node can deliver the result without
+// waiting for the state machine's lock.
 type outcome struct {
 	mu      sync.Mutex
 	known   bool
@@ -311,22 +338,23 @@ type outcome struct {
 	waiting []func(error)
 }
 
+// set stores the result, and calls the functions that are waiting for it.
 func (o *outcome) set(err error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	for _, answer := range o.waiting {
-		answer(err)
+	for _, respond := range o.waiting {
+		respond(err)
 	}
 	o.known, o.err, o.waiting = true, err, nil
 }
 
-// await calls answer when the result is known.
-func (o *outcome) await(answer func(error)) {
+// await calls respond with the result of the append, at once if it is already known.
+func (o *outcome) await(respond func(error)) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.known {
-		answer(o.err)
+		respond(o.err)
 		return
 	}
-	o.waiting = append(o.waiting, answer)
+	o.waiting = append(o.waiting, respond)
 }

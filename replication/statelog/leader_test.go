@@ -25,7 +25,7 @@ func (c *counter) Apply(*storage.Record) error {
 func (c *counter) Tick(time.Time) Change { return Change{} }
 func (c *counter) Close()                { c.closed = true }
 
-// manualNode has an empty topic, and leaves it to the test to complete barriers and appends.
+// manualNode has an empty topic, and leaves it to the test to complete read index requests and appends.
 type manualNode struct {
 	*Leader[*counter]
 	term, end                  uint64
@@ -52,10 +52,10 @@ func (n *manualNode) Append(_, end uint64, _ Change, done func(error)) {
 	n.appends, n.ends = append(n.appends, done), append(n.ends, end)
 }
 
-var errWaiting = errors.New("no answer yet")
+var errWaiting = errors.New("no response yet")
 
-// answer returns a function that stores its argument in the returned error.
-func answer() (*error, func(error)) {
+// respond returns a function that stores its argument in the returned error.
+func respond() (*error, func(error)) {
 	result := errWaiting
 	return &result, func(err error) { result = err }
 }
@@ -71,7 +71,7 @@ func load(t *testing.T) (*manualNode, *counter) {
 // reload loads the next machine.
 func (n *manualNode) reload(t *testing.T) {
 	n.read, n.drained = nil, nil
-	loaded, done := answer()
+	loaded, done := respond()
 	n.Load(done)
 	require.Nil(t, n.read, "before the log is drained")
 	n.drained(nil)
@@ -80,7 +80,7 @@ func (n *manualNode) reload(t *testing.T) {
 }
 
 func (n *manualNode) write(t *testing.T) *error {
-	result, done := answer()
+	result, done := respond()
 	require.NoError(t, n.Write(func(*counter, time.Time) Change {
 		return Change{Records: make([]storage.Record, 2), Responses: []func(error){done}}
 	}))
@@ -88,7 +88,7 @@ func (n *manualNode) write(t *testing.T) *error {
 }
 
 func (n *manualNode) look(t *testing.T) *error {
-	result, done := answer()
+	result, done := respond()
 	require.NoError(t, n.Leader.Read(func(*counter, time.Time) {}, done))
 	return result
 }
@@ -137,7 +137,8 @@ func TestKnownRefusalKeepsTheMachine(t *testing.T) {
 	require.False(t, m.closed)
 }
 
-// An append can outlast its machine. A machine that was loaded without it would, for example, deliver a record that the append locks.
+// An append can outlast its machine. A machine that was loaded without it would, for example, deliver a record that the
+// append locks.
 func TestNoLoadWhileAppendsAreInFlight(t *testing.T) {
 	for name, drop := range map[string]func(*manualNode){
 		"a later append is refused first": func(n *manualNode) { n.appends[1](core.ErrDiskFull) },
@@ -151,7 +152,7 @@ func TestNoLoadWhileAppendsAreInFlight(t *testing.T) {
 			n.write(t)
 			n.write(t)
 			drop(n)
-			loaded, done := answer()
+			loaded, done := respond()
 			n.Load(done)
 			require.ErrorIs(t, *loaded, core.ErrOverloaded)
 
@@ -165,12 +166,13 @@ func TestNoLoadWhileAppendsAreInFlight(t *testing.T) {
 	}
 }
 
-// An append that has timed out may be committed later. If it begins a transaction, a machine without it would never abort that.
+// An append that has timed out may be committed later. If it begins a transaction, a machine without it would never
+// abort that.
 func TestNoLoadUntilTheLogIsDrained(t *testing.T) {
 	n, _ := load(t)
 	n.write(t)
 	n.appends[0](core.ErrReplicationTimeout)
-	loaded, done := answer()
+	loaded, done := respond()
 	n.Load(done)
 	n.drained(core.ErrNoLeader)
 	require.ErrorIs(t, *loaded, core.ErrNoLeader)

@@ -20,11 +20,12 @@ import (
 const (
 	// TickInterval is the time between two calls of [Machine.Tick].
 	TickInterval = 50 * time.Millisecond
-	// maxInFlight is the bytes of a runner's appends in flight at which further changes wait.
+	// maxInFlight limits the bytes of a Runner's unfinished appends. At the limit, further changes wait.
 	maxInFlight = 1 << 20
 )
 
-// Replica is a replication.Node, which documents the methods, or a simulated node.
+// Replica is the part of replication.Node that this package uses; the methods are documented there. The simulator has
+// another implementation.
 type Replica interface {
 	Term() uint64
 	Refusal() error
@@ -39,18 +40,21 @@ type Replica interface {
 	AppendRecordsAt(term uint64, r gather.Records, next gather.Next, done gather.Done)
 }
 
-// Runner runs a machine on a node, and loads it when a caller needs it. Its methods may be called concurrently. They call
-// their functions on the caller's goroutine. Their errors come from these functions, from the context, or
-// from the node, such as [core.ErrNotLeader].
+// Runner runs a state machine on the cluster's leader, and loads it from its topic on first use. It is the blocking
+// counterpart of [Leader]. Its methods may be called concurrently, and run their callbacks on the caller's goroutine.
+// Errors come from the callbacks, from the context, or from the node, such as [core.ErrNotLeader].
 type Runner[M Machine] struct {
 	leader    *Leader[M]
 	node      *topicNode
-	admitting sync.Mutex // held by the one writer that may wait for room
+	admitting sync.Mutex // held by the one writer that may wait for appends in flight to finish
 }
 
-// StartRunner starts a runner for a topic, which the first write creates, and which nothing else may change. The topic must be
-// one of [core.Config.ReservedTopics]. Ticks, loads and barriers end with ctx. The caller must call Wait.
-func StartRunner[M Machine](ctx context.Context, node Replica, s scheduler.Scheduler, topic string, newMachine func() M, logger *slog.Logger) *Runner[M] {
+// StartRunner starts a Runner for the state machine that is stored in topic. The first write creates the topic, which
+// must be one of [core.Config.ReservedTopics], and which nothing else may change. The background tasks end with ctx,
+// and the caller must then call Wait.
+func StartRunner[M Machine](
+	ctx context.Context, node Replica, s scheduler.Scheduler, topic string, newMachine func() M, logger *slog.Logger,
+) *Runner[M] {
 	n := &topicNode{Replica: node, Scheduler: s, ctx: ctx, topic: topic, logger: logger, freed: make(chan struct{}, 1)}
 	r := &Runner[M]{leader: NewLeader(n, newMachine), node: n}
 	n.Go(&n.tasks, r.tick)
@@ -60,13 +64,14 @@ func StartRunner[M Machine](ctx context.Context, node Replica, s scheduler.Sched
 // Wait waits for the runner's goroutines. All other calls must have returned.
 func (r *Runner[M]) Wait() { r.node.tasks.Wait() }
 
+// tick lets the state machine handle its timeouts every TickInterval, until the runner's context ends.
 func (r *Runner[M]) tick() {
 	for r.node.Sleep(r.node.ctx, TickInterval) == nil {
 		_ = r.admit(M.Tick, nil) // the next tick tries again
 	}
 }
 
-// Load returns when the machine is loaded.
+// Load rebuilds the state machine from its topic unless it is already loaded, and waits for that.
 func (r *Runner[M]) Load(ctx context.Context) error {
 	if r.leader.Peek(func(M, time.Time) error { return nil }) == nil {
 		return nil
@@ -76,13 +81,15 @@ func (r *Runner[M]) Load(ctx context.Context) error {
 	return r.node.Await(ctx, done)
 }
 
-// Peek is [Leader.Peek]. It does not load the machine.
+// Peek calls look with the state machine without waiting for a commit, so the state may be stale or uncommitted. It
+// returns [core.ErrNotLeader] if the machine is not loaded.
 func (r *Runner[M]) Peek(look func(m M, now time.Time) error) error {
 	r.node.Yield()
 	return r.leader.Peek(look)
 }
 
-// Read calls look, which must not change durable state. It returns when the state that look has seen is committed and was the newest.
+// Read is a linearizable read. It calls look with the state machine, and returns when the state that look has seen is
+// known to be committed and up to date. look must not change durable state.
 func (r *Runner[M]) Read(ctx context.Context, look func(m M, now time.Time) error) error {
 	if err := r.Load(ctx); err != nil {
 		return err
@@ -96,16 +103,19 @@ func (r *Runner[M]) Read(ctx context.Context, look func(m M, now time.Time) erro
 	return cmp.Or(r.node.Await(ctx, done), refused)
 }
 
-// Write calls decide, and returns when its change and the state that it has seen are committed.
+// Write calls decide with the state machine, and applies and appends the change that decide returns. It waits until
+// that change and all earlier ones are committed.
 func (r *Runner[M]) Write(ctx context.Context, decide func(m M, now time.Time) (Change, error)) error {
 	return r.write(ctx, nil, decide)
 }
 
-// Force is like Write, with the rules of [Leader.Force].
+// Force is like Write, but also works on a full disk, so that transactions can still end. The change must contain only
+// Control records, and such changes must be rare.
 func (r *Runner[M]) Force(ctx context.Context, decide func(m M, now time.Time) (Change, error)) error {
 	return r.write(ctx, core.ErrDiskFull, decide)
 }
 
+// write implements Write and Force. It attempts the change even if the node refuses appends with the error ignored.
 func (r *Runner[M]) write(ctx context.Context, ignored error, decide func(m M, now time.Time) (Change, error)) error {
 	var refused error
 	done := make(result, 1)
@@ -125,6 +135,8 @@ func (r *Runner[M]) Begin(ctx context.Context, decide func(m M, now time.Time) C
 	return r.begin(ctx, nil, decide)
 }
 
+// begin loads the state machine, creates its topic if necessary, and submits decide's change without waiting for the
+// commit. It attempts the change even if the node refuses appends with the error ignored.
 func (r *Runner[M]) begin(ctx context.Context, ignored error, decide func(m M, now time.Time) Change) error {
 	if err := r.Load(ctx); err != nil {
 		return err
@@ -135,7 +147,8 @@ func (r *Runner[M]) begin(ctx context.Context, ignored error, decide func(m M, n
 	return r.admit(decide, ignored)
 }
 
-// admit makes a change when few bytes are in flight.
+// admit applies backpressure: it waits until fewer than maxInFlight bytes are being appended, and then submits decide's
+// change.
 func (r *Runner[M]) admit(decide func(m M, now time.Time) Change, ignored error) error {
 	r.node.Yield()
 	r.admitting.Lock()
@@ -146,12 +159,12 @@ func (r *Runner[M]) admit(decide func(m M, now time.Time) Change, ignored error)
 	return r.leader.write(decide, ignored)
 }
 
-// result passes one error to a goroutine. It has room for it.
+// result passes one error from a callback to a waiting goroutine. It must have a buffer of 1, so that set never blocks.
 type result chan error
 
 func (r result) set(err error) { r <- err }
 
-// topicNode implements [Node] for a topic of a [Replica].
+// topicNode adapts the blocking methods of a [Replica] to the callbacks of [Node], for the topic of one state machine.
 type topicNode struct {
 	Replica
 	scheduler.Scheduler
@@ -202,8 +215,10 @@ func (n *topicNode) Append(term, end uint64, c Change, done func(error)) {
 		done(err)
 	}
 	if len(c.Batches) > 0 {
-		n.AppendAt(term, c.Entry(t.Partitions[0], end, n.Now().UnixMilli()), func(a *core.Append) { finish(0, 0, c.Complete(a)) })
+		entry := c.Entry(t.Partitions[0], end, n.Now().UnixMilli())
+		n.AppendAt(term, entry, func(a *core.Append) { finish(0, 0, c.Complete(a)) })
 		return
 	}
-	n.AppendRecordsAt(term, gather.Records{Partition: t.Partitions[0], End: end, Ordinary: c.Records, Control: c.Control}, next, finish)
+	records := gather.Records{Partition: t.Partitions[0], End: end, Ordinary: c.Records, Control: c.Control}
+	n.AppendRecordsAt(term, records, next, finish)
 }

@@ -13,57 +13,77 @@ import (
 	"github.com/zue-log/zue/storage/repository"
 )
 
-// A leader uses a bucket only while it has the log's current claim, and no claim of another history: see docs/internals/claims.md.
+// A claim is an empty object that a leader writes to the bucket after announcing its name in the log. If the log's
+// current claim is absent, this is the wrong bucket. If the bucket has a claim that the log never announced, another
+// history of the cluster, such as a copied data directory, writes there too. In both cases the leader stops using the
+// bucket. See docs/internals/claims.md.
 
 const (
-	// rememberedWriters is the number of recent leaders whose claims may still arrive in the bucket, because their requests were delayed.
+	// rememberedWriters is the number of recent leaders whose ids the log keeps, so that it still recognizes a claim
+	// (ownership marker) that a delayed request writes to the bucket.
 	rememberedWriters = 32
-	// maxOldClaims is the number of outdated claims that a leader collects before it deletes them with one request.
+	// maxOldClaims is the number of outdated claims (ownership markers) that may accumulate in the bucket before the
+	// leader deletes them with one request.
 	maxOldClaims = 32
-	// checkIntervals is the time between two checks of the claims in an idle cluster, as a multiple of Config.Interval.
+	// checkIntervals is the time between periodic checks that the bucket still belongs to this cluster, as a multiple
+	// of Config.Interval.
 	checkIntervals = 4
 )
 
 var (
-	// ErrWrongBucket says that the bucket does not have the log's current claim. It ends by itself when the claim is back.
+	// ErrWrongBucket means that the bucket does not contain the claim (ownership marker) that the cluster wrote last,
+	// for example because a network share is not mounted. Uploads resume by themselves when the claim is back.
 	ErrWrongBucket = errors.New("it is not the bucket that this cluster has used, or the nodes see different buckets: check that it is mounted, " +
 		`and the same on all nodes; to move to it, name the old one in --former-bucket; if the old one is lost, run "zue-client cluster claim-bucket"`)
-	// ErrConflict is wrapped by the errors for a bucket that another history of the cluster uses. It lasts until [Uploader.Claim].
+	// ErrConflict means that a diverged copy of this cluster, such as a cloned data directory, uses the same bucket.
+	// Uploads stop until an operator resolves the conflict with [Uploader.Claim].
 	ErrConflict = errors.New("conflict")
 
+	// errContested means that a copy of this cluster is trying to use the same bucket.
 	errContested = fmt.Errorf("%w: two servers use this prefix, because a copy of a data directory was started with the same --bucket; nothing is deleted: "+
 		`stop the other server or give it a new prefix, and then run "zue-client cluster claim-bucket" on this one`, ErrConflict)
+	// errSuperseded means that a diverged copy of this cluster has already uploaded to the bucket.
 	errSuperseded = fmt.Errorf("%w: two servers use this prefix, or this disk was rolled back: the bucket has another history of this cluster, "+
 		"with records and changes of users that this server may not have; nothing is deleted: "+
 		`to keep the bucket's history, stop this server, and use the other one or "zue-server restore"; to keep this server's history, `+
 		`restart it with a new prefix in --bucket and this one in --former-bucket, and run "zue-client cluster claim-bucket"`, ErrConflict)
+	// errUnresolved means that the log has recorded a conflict, and the bucket now has no claims at all. Only the
+	// operator knows whether it is a new prefix or an unmounted share.
 	errUnresolved = fmt.Errorf("%w: two servers have used the previous prefix, and this one is empty: "+
 		`if it is the new prefix, run "zue-client cluster claim-bucket"; otherwise mount the bucket`, ErrConflict)
 
-	// conflictErrors has the error for each catalog.Conflict.
-	conflictErrors = []error{catalog.NoConflict: nil, catalog.Contested: errContested, catalog.Superseded: errSuperseded}
+	// conflictErrors maps each catalog.Conflict to the error that reports it.
+	conflictErrors = []error{
+		catalog.NoConflict: nil,
+		catalog.Contested:  errContested,
+		catalog.Superseded: errSuperseded,
+	}
 )
 
-// tenure identifies one term of a leader.
+// tenure identifies this node as the writer of the bucket during one term as leader.
 type tenure struct {
 	term    uint64 // 0: the node does not lead
 	writer  uint64 // the random id in its claims
 	cluster repository.Cluster
 }
 
-// claimListing compares the claims in the bucket with the log.
+// claimListing is the result of comparing the claims (ownership markers) in the bucket with those that the log has
+// announced.
 type claimListing struct {
+	// known are the listed claims that this log has announced. The unknown ones come from a copy of the cluster.
 	known, unknown []repository.Claim
 	// missing says that the log has a current claim, which the bucket does not have.
 	missing bool
-	// hasCurrent says that the bucket has the log's current claim. Both fields are false if the log has never used a bucket.
+	// hasCurrent says that the bucket has the log's current claim. Both fields are false if the log has never used a
+	// bucket.
 	hasCurrent bool
 }
 
-// empty reports whether the bucket has no claims. It may then be a mount point, where nothing may be written.
+// empty reports whether the bucket has no claims. It could then be the mount point of an unmounted share, to which
+// nothing must be written.
 func (l *claimListing) empty() bool { return len(l.known)+len(l.unknown) == 0 }
 
-// err returns nil if the bucket belongs to this history, or to none.
+// err returns the reason why the listed claims forbid using the bucket, or nil if the bucket is ours or still unused.
 func (l *claimListing) err() error {
 	switch {
 	case len(l.unknown) > 0 && l.hasCurrent:
@@ -78,7 +98,9 @@ func (l *claimListing) err() error {
 
 func (u *Uploader) bucketState() catalog.BucketState { return u.o.Node.Catalog().BucketState() }
 
-// listClaims lists the claims. If the result has an error, the node still led afterwards, so a later leader is not the reason.
+// listClaims lists the claims (ownership markers) in the bucket and compares them with the log. If they indicate a
+// conflict or a wrong bucket, it confirms that this node is still the leader, because a legitimate successor's claims
+// would look the same.
 func (u *Uploader) listClaims(ctx context.Context, t tenure) (claimListing, error) {
 	before := u.bucketState()
 	claims, err := repository.ListClaims(ctx, u.o.Bucket, t.cluster)
@@ -102,12 +124,13 @@ func (u *Uploader) listClaims(ctx context.Context, t tenure) (claimListing, erro
 		l.unknown = nil
 	}
 	if l.err() != nil {
-		return l, u.confirm(ctx, t.term)
+		return l, u.confirmLeadership(ctx, t.term)
 	}
 	return l, nil
 }
 
-// checkClaims returns an error unless the bucket still belongs to this history. After a refusal, all work stops until Ship resumes it.
+// checkClaims lists the claims (ownership markers) to verify that this is the right bucket and that no copy of the
+// cluster uses it. If not, it returns an error and suspends all work until Ship has examined the bucket again.
 func (u *Uploader) checkClaims(ctx context.Context, t tenure) error {
 	l, err := u.listClaims(ctx, t)
 	if err != nil {
@@ -116,16 +139,19 @@ func (u *Uploader) checkClaims(ctx context.Context, t tenure) error {
 	if planted.Bug("bucket checked only at the election") {
 		return nil
 	}
-	// The caller's work may have begun before a conflict was committed, and an operator may have deleted the unknown claims since.
+	// The caller's work may have begun before a conflict was committed, and an operator may have deleted the unknown
+	// claims since.
 	if err := cmp.Or(l.err(), conflictErrors[u.bucketState().Conflict]); err != nil {
 		u.suspend(t.term)
 		return err
 	}
-	u.inTerm(t.term, func(p *progress) { p.checkedAt = u.o.Now() })
+	u.updateInTerm(t.term, func(p *progress) { p.checkedAt = u.o.Now() })
 	return nil
 }
 
-// checkCurrentClaim is a cheaper checkClaims. It notices another bucket, and a history that has taken over this one, but not a contest.
+// checkCurrentClaim verifies that our own claim (ownership marker) is still in the bucket, which is cheaper than
+// listing all claims. It detects a wrong bucket and a takeover by a copy of the cluster, but not a copy that has only
+// added its claim next to ours.
 func (u *Uploader) checkCurrentClaim(ctx context.Context, t tenure) error {
 	found, err := repository.Exists(ctx, u.o.Bucket, u.bucketState().Current.Key(t.cluster))
 	if found || err != nil {
@@ -134,12 +160,14 @@ func (u *Uploader) checkCurrentClaim(ctx context.Context, t tenure) error {
 	return u.checkClaims(ctx, t)
 }
 
-// suspend stops the work of a term, and makes Ship examine the bucket as after an election.
+// suspend stops the given term's uploads and deletions until Ship has examined the bucket again, as it does after an
+// election.
 func (u *Uploader) suspend(term uint64) {
-	u.inTerm(term, func(p *progress) { p.resumed = false })
+	u.updateInTerm(term, func(p *progress) { p.resumed = false })
 }
 
-// commitState durably replaces the bucket state with s, which is a changed copy of its last version.
+// commitState increments the version of s and durably commits s to the log. s must be a modified copy of the latest
+// bucket state.
 func (u *Uploader) commitState(ctx context.Context, t tenure, s *catalog.BucketState) error {
 	s.Version++
 	if err := u.o.Node.Append(ctx, core.NewControl(catalog.SetBucketState(*s, t.term))); err != nil {
@@ -148,7 +176,8 @@ func (u *Uploader) commitState(ctx context.Context, t tenure, s *catalog.BucketS
 	return u.sync()
 }
 
-// forgetWriters removes the old writers from s, except those with claims in a listing.
+// forgetWriters bounds s.Announced, the list of leaders whose claims on the bucket the log recognizes. It keeps the
+// most recent leaders, the writer of the current claim, and those that still have a claim in the listing l.
 func forgetWriters(s *catalog.BucketState, l claimListing) {
 	var kept []repository.Claim
 	for i, last := range s.Announced {
@@ -161,17 +190,21 @@ func forgetWriters(s *catalog.BucketState, l claimListing) {
 	s.Announced = kept
 }
 
-// writeClaim commits s with the announcement of a new claim, and then writes the claim.
+// writeClaim announces a new claim (ownership marker) in the log by committing s, and only then writes the claim to the
+// bucket. In this order, a crash cannot leave a claim that the log does not recognize.
 func (u *Uploader) writeClaim(ctx context.Context, t tenure, s *catalog.BucketState) (repository.Claim, error) {
 	claim := repository.Claim{Writer: t.writer, Serial: s.Version}
-	if slices.Contains(s.Announced, claim) { // the last attempt has failed; a bucket that refuses uploads must not make the log grow
+	// Reuse the announcement of a failed attempt, so that a bucket that rejects uploads does not make the log grow.
+	if slices.Contains(s.Announced, claim) {
 		if err := u.sync(); err != nil {
 			return claim, err
 		}
 		return claim, repository.WriteClaim(ctx, u.o.Bucket, t.cluster, claim)
 	}
 	claim.Serial++
-	others := slices.DeleteFunc(slices.Clone(s.Announced), func(c repository.Claim) bool { return c.Writer == t.writer })
+	others := slices.DeleteFunc(slices.Clone(s.Announced), func(c repository.Claim) bool {
+		return c.Writer == t.writer
+	})
 	s.Announced = append(others, claim)
 	if err := u.commitState(ctx, t, s); err != nil {
 		return claim, err
@@ -179,14 +212,15 @@ func (u *Uploader) writeClaim(ctx context.Context, t tenure, s *catalog.BucketSt
 	return claim, repository.WriteClaim(ctx, u.o.Bucket, t.cluster, claim)
 }
 
-// renewal describes a new current claim.
+// renewal holds the arguments of renewClaim, which replaces the cluster's ownership marker in the bucket.
 type renewal struct {
 	state     catalog.BucketState // the last version, on which the caller has based its decision
-	newBucket bool                // the bucket need not have the claim that is current so far
-	newest    repository.TieredID // that the followers must find; may be zero
+	newBucket bool                // the cluster is adopting this bucket, so the previous claim may be absent
+	newest    repository.TieredID // the tiered object that followers must find in their buckets; may be zero
 }
 
-// renewClaim writes a claim, and makes it the current one, which ends a conflict. It returns the earlier claims in the bucket.
+// renewClaim writes a new claim (ownership marker), checks that the bucket has no claims of others, and commits the new
+// one as current, which clears any recorded conflict. It returns our earlier claims that are still in the bucket.
 func (u *Uploader) renewClaim(ctx context.Context, t tenure, r renewal) (earlier []repository.Claim, err error) {
 	s := r.state
 	claim, err := u.writeClaim(ctx, t, &s)
@@ -203,22 +237,31 @@ func (u *Uploader) renewClaim(ctx context.Context, t tenure, r renewal) (earlier
 		u.suspend(t.term)
 		return nil, err
 	}
-	s = catalog.BucketState{Version: s.Version, Announced: s.Announced, Current: claim, Term: t.term, NewestObject: r.newest}
+	s = catalog.BucketState{
+		Version:      s.Version,
+		Announced:    s.Announced,
+		Current:      claim,
+		Term:         t.term,
+		NewestObject: r.newest,
+	}
 	if err := u.commitState(ctx, t, &s); err != nil {
 		return nil, err
 	}
 	return l.known[:position], nil
 }
 
-// saveConflict commits a conflict, and makes sure that the other history finds a claim that it does not know.
-// It returns the error for the worst conflict so far.
+// saveConflict records in the log that a diverged copy of the cluster uses the bucket. It also leaves a claim
+// (ownership marker) that the copy does not know, so that the copy notices the conflict too. It returns the error for
+// the most severe conflict so far.
 func (u *Uploader) saveConflict(ctx context.Context, t tenure, l claimListing, found catalog.Conflict) error {
 	s := u.bucketState()
 	saved := s.Conflict
 	s.Conflict = max(saved, found)
-	// If the conflict has got worse, the other history may know all our claims, because this disk was copied during claim-bucket.
+	// If the conflict has got worse, the other history may know all our claims, because this disk was copied during
+	// claim-bucket.
 	unchanged := saved != catalog.NoConflict && saved == s.Conflict
-	contesting := unchanged && slices.ContainsFunc(l.known, func(c repository.Claim) bool { return c.Serial > s.Current.Serial })
+	afterCurrent := func(c repository.Claim) bool { return c.Serial > s.Current.Serial }
+	contesting := unchanged && slices.ContainsFunc(l.known, afterCurrent)
 	var err error
 	switch {
 	case !l.empty() && !contesting:
@@ -228,6 +271,7 @@ func (u *Uploader) saveConflict(ctx context.Context, t tenure, l claimListing, f
 	case s.Conflict != saved:
 		err = u.commitState(ctx, t, &s)
 	}
+	// Once the conflict is in the log, it is reported even if the claim could not be written.
 	if err != nil && u.bucketState().Conflict == catalog.NoConflict {
 		return err
 	}

@@ -170,8 +170,8 @@ func TestConflictOutlastsItsEvidence(t *testing.T) {
 	s.requireRefusal(ErrConflict)
 }
 
-// While a listing is slow, the leader commits a conflict, and an operator deletes the other server's claim. The work that has waited for the
-// listing must not continue.
+// While a listing is slow, the leader commits a conflict, and an operator deletes the other server's claim. The work
+// that has waited for the listing must not continue.
 func TestConflictDuringMaintenance(t *testing.T) {
 	s := startTiered(t)
 	clone := s.clone()
@@ -200,7 +200,8 @@ func TestConflictDuringMaintenance(t *testing.T) {
 	require.Equal(t, slices.Sorted(maps.Keys(atConflict)), slices.Sorted(maps.Keys(s.bucket.data())))
 }
 
-// A disk is rolled back while the bucket is down. When the bucket returns, the log has cleaned the entry at which the bucket ends.
+// A disk is rolled back while the bucket is down. When the bucket returns, the log has cleaned the entry at which the
+// bucket ends.
 func TestRollbackAfterCleaning(t *testing.T) {
 	for _, restarted := range []bool{false, true} {
 		s := startTiered(t)
@@ -223,7 +224,8 @@ func TestRollbackAfterCleaning(t *testing.T) {
 	}
 }
 
-// The clone of a running virtual machine has the same writer id, and has already written the claim that this server would write next.
+// The clone of a running virtual machine has the same writer id, and has already written the claim that this server
+// would write next.
 func TestCloneWithMemory(t *testing.T) {
 	s := startTiered(t)
 	next := repository.Claim{Writer: s.load().writer, Serial: s.bucketState().Version + 1}
@@ -234,7 +236,8 @@ func TestCloneWithMemory(t *testing.T) {
 	s.requireRefusal(errSuperseded)
 }
 
-// A disk that is copied during claim-bucket knows the claim that then becomes current. That claim tells the original nothing.
+// A disk that is copied during claim-bucket knows the claim that then becomes current. That claim tells the original
+// nothing.
 func TestCloneDuringClaim(t *testing.T) {
 	original := startTiered(t)
 	require.NoError(t, repository.WriteClaim(t.Context(), original.bucket, original.cluster(), repository.Claim{Writer: 1, Serial: 1}))
@@ -262,7 +265,8 @@ func TestFailingClaimDoesNotGrowTheLog(t *testing.T) {
 	require.Equal(t, before+1, s.committed())
 }
 
-// Each request of a takeover and of a round of tiering is the last one before a crash. The server must never take itself for a copy.
+// Each request of a takeover and of a round of tiering is the last one before a crash. The server must never take
+// itself for a copy.
 func TestCrashDuringRenewal(t *testing.T) {
 	for limit, crashed := 0, true; crashed; limit++ {
 		s := startTiered(t)

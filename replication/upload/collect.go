@@ -15,13 +15,15 @@ import (
 	"github.com/zue-log/zue/storage/repository"
 )
 
-// After each survey, the leader compares the tiered objects in the bucket with its catalog. It deletes the garbage, and reports or copies
-// the objects that are absent.
+// After each periodic listing of the bucket, the leader compares the tiered objects there with its catalog. It deletes
+// the garbage, and reports absent objects or copies them from a former bucket.
 
-// sweep deletes the objects that no restore needs, and finds the live ones that the bucket lacks. It does so once after each survey.
-func (u *Uploader) sweep(ctx context.Context, p progress) error {
+// reconcileObjects compares the tiered objects in the bucket with the catalog. It deletes those that no reader or
+// restore needs, and notes the needed ones that are absent. It runs once after each listing by Maintain, and again when
+// a missing object seems to have been dealt with.
+func (u *Uploader) reconcileObjects(ctx context.Context, p progress) error {
 	t := &u.tierer
-	if t.swept == p.surveys && !u.missingHasChanged(ctx) {
+	if t.lastReconciled == p.listings && !u.missingHasChanged(ctx) {
 		return nil
 	}
 	listed, old, err := repository.ListTieredBefore(ctx, u.o.Bucket, p.window.since)
@@ -45,14 +47,18 @@ func (u *Uploader) sweep(ctx context.Context, p progress) error {
 	if err := u.collectGarbage(ctx, p, listed, old); err != nil {
 		return err
 	}
-	t.swept = p.surveys
+	t.lastReconciled = p.listings
 	return nil
 }
 
-// collectGarbage makes the log forget the objects that no restore needs, and deletes those of the old objects that the log does not know.
-// An expired object is always old enough, because it is older than a base that is older than Config.Keep.
-func (u *Uploader) collectGarbage(ctx context.Context, p progress, listed repository.TieredSizes, old []repository.TieredID) error {
+// collectGarbage removes the tiered objects that no restore needs from the catalog, and then deletes the objects in old
+// that the catalog does not know. old contains the objects that were uploaded more than Config.Keep ago. An object that
+// the catalog forgets is always among them, because it predates a base backup of at least that age.
+func (u *Uploader) collectGarbage(
+	ctx context.Context, p progress, listed repository.TieredSizes, old []repository.TieredID,
+) error {
 	t, topics := &u.tierer, u.o.Node.Catalog()
+	// Objects of a later leader, and those of the current round, may still be recorded.
 	old = slices.DeleteFunc(old, func(id repository.TieredID) bool { return id.Term > t.term || t.round.has(id) })
 	unknown, err := topics.Objects().Unknown(old, 0)
 	if err != nil {
@@ -61,7 +67,8 @@ func (u *Uploader) collectGarbage(ctx context.Context, p progress, listed reposi
 	if len(unknown) == 0 && !topics.Objects().NeedsGarbageCollection(p.window.oldest) {
 		return nil
 	}
-	entry := core.NewControl(catalog.CollectGarbage(p.window.oldest)) // after this entry, no earlier request can still record an object
+	// Once this entry is committed, no earlier request can still record an object, so an unknown object stays unknown.
+	entry := core.NewControl(catalog.CollectGarbage(p.window.oldest))
 	if err := u.o.Node.Append(ctx, entry); err != nil {
 		return err
 	}
@@ -72,8 +79,10 @@ func (u *Uploader) collectGarbage(ctx context.Context, p progress, listed reposi
 	return u.deleteObjects(ctx, p.tenure, listed, unknown)
 }
 
-// deleteObjects deletes tiered objects, if the bucket still belongs to this history.
-func (u *Uploader) deleteObjects(ctx context.Context, t tenure, listed repository.TieredSizes, ids []repository.TieredID) error {
+// deleteObjects deletes tiered objects after verifying that this cluster is still the bucket's only writer.
+func (u *Uploader) deleteObjects(
+	ctx context.Context, t tenure, listed repository.TieredSizes, ids []repository.TieredID,
+) error {
 	if len(ids) == 0 {
 		return nil
 	}
@@ -89,7 +98,8 @@ func (u *Uploader) deleteObjects(ctx context.Context, t tenure, listed repositor
 	return nil
 }
 
-// findAbsent finds the live objects that a listing lacks.
+// findAbsent finds the tiered objects that readers need but that are unlisted or damaged. It queues them for copying if
+// a former bucket is configured, and otherwise reports them as missing.
 func (u *Uploader) findAbsent(listed repository.TieredSizes) error {
 	t := &u.tierer
 	all, err := u.o.Node.Catalog().Objects().AllLive()
@@ -110,8 +120,9 @@ func (u *Uploader) findAbsent(listed repository.TieredSizes) error {
 	return nil
 }
 
-// findAbsentForRestores adds the expired objects to the absent ones that a restore from this bucket may need, as after the deletion of a topic
-// that was not copied yet. first is the index at which the oldest base ends, or 0.
+// findAbsentForRestores queues expired tiered objects for copying from a former bucket if a restore to an earlier time
+// may need them, for example because their topic was deleted before it was copied. first is the entry index at which
+// the oldest base backup ends, or 0 if there is none.
 func (u *Uploader) findAbsentForRestores(listed repository.TieredSizes, first uint64) {
 	if len(u.o.Former) == 0 {
 		return
@@ -123,19 +134,22 @@ func (u *Uploader) findAbsentForRestores(listed repository.TieredSizes, first ui
 	}
 }
 
-// missingObject is a live object that no bucket has intact.
+// missingObject is a tiered object that readers need, but that is missing or damaged in every configured bucket.
 type missingObject struct {
 	catalog.Object
 	err error
 }
 
+// isLive reports whether a tiered object still has readable records: its partition exists, and the object ends after
+// the log start offset.
 func (u *Uploader) isLive(o *catalog.Object) bool {
 	_, start, exists := u.o.Node.Catalog().Policy(o.Partition)
 	return exists && start < o.End
 }
 
-// missingHasChanged reports whether the operator has dealt with the missing object that the status names, for example by mounting the former
-// bucket. The warning should then end before the next survey. It looks once in checkIntervals.
+// missingHasChanged reports whether the first missing tiered object has reappeared or is no longer needed, for example
+// because the operator has mounted the former bucket. This lets the warning end before the next periodic listing. It
+// checks at most once every checkIntervals intervals.
 func (u *Uploader) missingHasChanged(ctx context.Context) bool {
 	t := &u.tierer
 	if len(t.missing) == 0 || u.o.Now()-t.missingCheckedAt < checkIntervals*u.o.Interval {
@@ -146,29 +160,33 @@ func (u *Uploader) missingHasChanged(ctx context.Context) bool {
 	if !u.isLive(&first.Object) {
 		return true
 	}
-	found, _ := repository.Exists(ctx, repository.Either(u.o.Buckets()...), first.Key()) // after an error, the next call looks again
+	// An error can be ignored, because a later call checks again.
+	found, _ := repository.Exists(ctx, repository.Either(u.o.Buckets()...), first.Key())
 	return found && errors.Is(first.err, repository.ErrMissing)
 }
 
-// noteMissing reports an object that no bucket has, if readers need it.
+// noteMissing adds a tiered object that no bucket has to the status, unless its records have expired. It logs only the
+// first such object.
 func (u *Uploader) noteMissing(o *catalog.Object, err error) {
 	if !u.isLive(o) {
 		return
 	}
 	err = fmt.Errorf("%s: %w", u.o.Node.Catalog().Objects().Describe(o), err)
 	if len(u.tierer.missing) == 0 {
-		u.o.Logger.Error("the bucket lacks tiered records", "bucket", u.o.Bucket.String(), "err", err)
+		u.o.Logger.Error("tiered records are missing from the bucket", "bucket", u.o.Bucket.String(), "err", err)
 	}
 	u.tierer.missing = append(u.tierer.missing, missingObject{*o, err})
 }
 
-// copyAbsent copies some objects from the former buckets, and reports whether others remain.
+// copyAbsent copies up to Options.Parallel tiered objects from the cluster's former buckets to the current one, and
+// reports whether there is more to do.
 func (u *Uploader) copyAbsent(ctx context.Context) (bool, error) {
 	t := &u.tierer
 	if len(t.absent) == 0 {
 		return false, nil
 	}
-	if !t.shared { // the operator deletes the former bucket afterwards, so the copies must not go where only this node sees them
+	// The operator will delete the former bucket afterwards, so the copies must not go where only this node sees them.
+	if !t.bucketShared {
 		return u.majoritySeesClaim(ctx)
 	}
 	if err := u.checkCurrentClaim(ctx, t.tenure); err != nil {
@@ -191,10 +209,12 @@ func (u *Uploader) copyAbsent(ctx context.Context) (bool, error) {
 	return len(t.absent) > 0, failed
 }
 
-// copyObject copies an object from the former buckets. The copy may replace a damaged object.
+// copyObject copies a tiered object from the cluster's former buckets to the current one, where it may replace a
+// damaged object.
 func (u *Uploader) copyObject(ctx context.Context, o *repository.Tiered) error {
 	pace := func(bytes int) { u.o.Tier.Pace(ctx, bytes) }
-	if err := repository.CopyTiered(ctx, repository.Either(u.o.Former...), u.o.Bucket, o, u.transfer(1, pace)); err != nil {
+	former := repository.Either(u.o.Former...)
+	if err := repository.CopyTiered(ctx, former, u.o.Bucket, o, u.transfer(1, pace)); err != nil {
 		return err
 	}
 	if u.tierer.markers[o.Key()] {

@@ -54,7 +54,7 @@ func TestSlowClockKeepsTheWindow(t *testing.T) {
 	require.Equal(t, first, s.contents().BaseBackups[0].Name)
 }
 
-// Until the operator has put a manifest back, its segments and the pieces after it look unneeded.
+// Until the operator has put a manifest back, its segments and the archived segments after it look unneeded.
 func TestMissingManifestKeepsItsObjects(t *testing.T) {
 	for _, age := range []int{0, 10} {
 		s := startTiered(t)

@@ -15,8 +15,8 @@ import (
 	"github.com/zue-log/zue/storage/repository"
 )
 
-// dueForEverything returns a server whose next start has to take over the bucket, archive and tier a record, make a base backup, and delete an
-// old one with its tiered object.
+// dueForEverything returns a server whose next start has to take over the bucket, archive and tier a record, make a
+// base backup, and delete an old one with its tiered object.
 func dueForEverything(t *testing.T) *server {
 	s := startTiered(t)
 	s.trimAll()
@@ -56,7 +56,8 @@ func TestEachFailedRequestIsNoticed(t *testing.T) {
 			return
 		}
 		if failed != "" {
-			require.ErrorIs(t, errors.Join(s.Status().Err, s.Status().Tier.Err), errDown, "request %d: %s", failing, failed)
+			require.ErrorIs(t, errors.Join(s.Status().Err, s.Status().Tier.Err), errDown, "request %d: %s",
+				failing, failed)
 			require.EqualValues(t, 1, s.Status().Failures)
 		}
 		s.tierRecord()
@@ -78,7 +79,8 @@ func TestUnconfirmedLeaderDeletesNothing(t *testing.T) {
 	}
 }
 
-// Another server writes its claim after the listing of the objects. It may need the ones that this server takes for garbage.
+// Another server writes its claim after the listing of the objects. It may need the ones that this server takes for
+// garbage.
 func TestRivalJustBeforeDeletion(t *testing.T) {
 	s := dueForEverything(t).fork()
 	garbage := s.bucket.keys("tier/")[0]
@@ -97,7 +99,8 @@ func TestRivalJustBeforeDeletion(t *testing.T) {
 func TestTopicDeletedDuringUpload(t *testing.T) {
 	s := startTiered(t)
 	const deleted = 5
-	o, err := s.uploadObject(t.Context(), repository.TieredID{Partition: deleted, Term: s.Term()}, &backlog{partition: deleted, end: 1})
+	o, err := s.uploadObject(t.Context(), repository.TieredID{Partition: deleted, Term: s.Term()},
+		&backlog{partition: deleted, end: 1})
 	require.NoError(t, err)
 	require.Nil(t, o)
 }

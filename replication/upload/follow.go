@@ -13,15 +13,16 @@ import (
 var ErrDifferentBuckets = errors.New("the nodes see different buckets: this node's bucket does not have what the leader has written; " +
 	"check that it is mounted, and that all nodes share the same storage and --bucket")
 
-// follower is the state of [Uploader.follow].
+// follower schedules the checks with which a follower verifies that it sees the same bucket as the leader.
 type follower struct {
-	claim     repository.Claim // that the last check has looked for
+	claim     repository.Claim // the claim that the last check looked for
 	nextCheck time.Duration
-	pause     time.Duration // before nextCheck
+	pause     time.Duration // between the last check and nextCheck
 }
 
-// follow looks for the log's current claim in this node's bucket, and tells the leader the result. It does so for each new claim, and from time
-// to time, because a share can be unmounted at any time.
+// follow checks that this follower sees the same bucket as the leader, by looking for the leader's claim (ownership
+// marker), and tells the leader the result. It checks each new claim, and then periodically, because a network share
+// can be unmounted at any time.
 func (u *Uploader) follow(ctx context.Context) {
 	f, s := &u.follower, u.bucketState()
 	if s.Current != f.claim {
@@ -46,24 +47,28 @@ func (u *Uploader) follow(ctx context.Context) {
 	u.report(ctx, following, err)
 }
 
-// findClaim reports whether this node's bucket has the current claim and the newest object.
+// findClaim reports whether this node's bucket contains the leader's current claim (ownership marker) and the newest
+// tiered object named in s.
 func (u *Uploader) findClaim(ctx context.Context, s catalog.BucketState) (bool, error) {
 	found, err := repository.Exists(ctx, u.o.Bucket, s.Current.Key(u.cluster()))
 	switch {
 	case err != nil:
 		return false, err
-	case !found && s.Conflict != catalog.NoConflict: // the other history has deleted the claim, which the leader reports
+	case !found && s.Conflict != catalog.NoConflict:
+		// The other history has deleted the claim. The leader reports that conflict.
 		return false, nil
 	case !found:
 		return false, ErrDifferentBuckets
 	case s.NewestObject == repository.TieredID{}:
 		return true, nil
 	}
-	// A missing object is no error, because it may have expired since. If the leader still waits for it, the leader reports that.
+	// A missing object is no error, because it may have expired since. If the leader still waits for it, the leader
+	// reports that.
 	return repository.Exists(ctx, u.o.Bucket, s.NewestObject.Key())
 }
 
-// isCurrent catches up with the leader, and reports whether this node still follows, and a claim is still the current one.
+// isCurrent catches up with the leader, and then reports whether this node is still a follower and claim is still the
+// cluster's current claim on the bucket.
 func (u *Uploader) isCurrent(ctx context.Context, claim repository.Claim) bool {
 	_, err := u.o.Node.ReadIndex(ctx)
 	return err == nil && u.o.Node.Term() == 0 && u.bucketState().Current == claim

@@ -14,36 +14,43 @@ import (
 )
 
 const (
-	// The bucket is surveyed surveysPerKeep times within Config.Keep, and at least every maxSurveyPause.
-	surveysPerKeep = 8
-	maxSurveyPause = 6 * time.Hour
-	// A survey makes a base if the newest one is older than surveysPerBase pauses. So there is one within a day.
-	surveysPerBase = 3
-	// baseBackupsPerSurvey bounds the bases that are made because the log has grown.
-	baseBackupsPerSurvey = 6
-	// clockWait is how long a new leader may have to wait for the clocks of its followers.
+	// The leader lists the whole bucket listingsPerKeep times within Config.Keep, and at least every
+	// maxListingInterval.
+	listingsPerKeep    = 8
+	maxListingInterval = 6 * time.Hour
+	// listingsPerBaseBackup is the age, in listing intervals, at which the newest base backup is due to be followed by
+	// another. A new one is therefore made within a day.
+	listingsPerBaseBackup = 3
+	// baseBackupsPerListing limits how many extra base backups heavy appending can trigger between two listings of the
+	// bucket.
+	baseBackupsPerListing = 6
+	// clockWait is how long a new leader waits for its followers to report their clocks before it treats not knowing
+	// the time as an error.
 	clockWait = 10 * time.Second
 )
 
 var (
-	errNoTime = errors.New("no majority of the nodes knows the time")
-	errTight  = errors.New("the disk is almost full, and the base kept the space of removed records; the next attempt continues it")
+	errNoTime         = errors.New("no majority of the nodes knows the time")
+	errDiskAlmostFull = errors.New("the base backup was interrupted because the disk is almost full and its snapshot " +
+		"kept removed records on the disk; the next attempt continues it")
 )
 
-// maintainer is the state of [Uploader.Maintain].
+// maintainer is the state with which [Uploader.Maintain] schedules bucket listings and base backups during one term.
+// Times are values of Options.Now.
 type maintainer struct {
-	term          uint64
-	elected       time.Duration
-	contents      *repository.Contents // nil: the next attempt begins with a survey
-	surveyed      time.Duration
-	wantedSurveys uint64        // the value of progress.wantedSurveys when the last survey began
-	based         time.Duration // when the newest base was made
-	appended      uint64        // the log's Metrics.Bytes then, or at the election
-	retry         time.Duration // no attempt before this time
-	pause         time.Duration // before the last retry
+	term            uint64
+	electedAt       time.Duration
+	contents        *repository.Contents // the last listing; nil makes the next attempt list the bucket
+	listedAt        time.Duration
+	listingRequests uint64        // the value of progress.listingRequests when the last listing began
+	baseBackupAt    time.Duration // when the newest base backup was begun
+	appended        uint64        // the log's Metrics.Bytes at baseBackupAt, or at the election
+	retryAt         time.Duration // no attempt before this time
+	backoff         time.Duration // the delay before the last retry
 }
 
-// Maintain makes a base, and deletes unneeded objects, if it is time to.
+// Maintain lists the bucket, deletes expired backups and makes a new base backup, each when it is due. It does nothing
+// on a follower, and backs off after errors.
 func (u *Uploader) Maintain(ctx context.Context) {
 	m, p := &u.maintainer, u.load()
 	if !p.resumed || p.term != u.o.Node.Term() {
@@ -51,31 +58,36 @@ func (u *Uploader) Maintain(ctx context.Context) {
 		return
 	}
 	if m.term != p.term {
-		*m = maintainer{term: p.term, elected: u.o.Now(), based: u.o.Now(), appended: u.o.Log.Metrics().Bytes}
+		*m = maintainer{term: p.term, electedAt: u.o.Now(), baseBackupAt: u.o.Now(), appended: u.o.Log.Metrics().Bytes}
 	}
-	if u.o.Now() < m.retry {
+	if u.o.Now() < m.retryAt {
 		return
 	}
 	err := u.maintain(ctx, p)
-	if errors.Is(err, errNoTime) && u.o.Now()-m.elected < clockWait {
+	if errors.Is(err, errNoTime) && u.o.Now()-m.electedAt < clockWait {
 		m.contents = nil
 		return
 	}
 	u.report(ctx, maintaining, err)
 	if err == nil {
-		m.pause = 0
+		m.backoff = 0
 		return
 	}
-	m.pause = min(max(2*m.pause, u.o.Interval/retriesPerInterval), refusalIntervals*u.o.Interval)
-	m.contents, m.retry = nil, u.o.Now()+m.pause
+	m.backoff = min(max(2*m.backoff, u.o.Interval/retriesPerInterval), refusalIntervals*u.o.Interval)
+	m.contents, m.retryAt = nil, u.o.Now()+m.backoff
 }
 
+// maintain makes one attempt to do the work of [Uploader.Maintain].
 func (u *Uploader) maintain(ctx context.Context, p progress) error {
 	m, log := &u.maintainer, u.o.Log.Metrics()
-	pause := min(u.keep()/surveysPerKeep, maxSurveyPause)
-	surveyDue := m.contents == nil || m.wantedSurveys != p.wantedSurveys || u.o.Now()-m.surveyed >= u.surveyPause()
-	if !surveyDue && p.gap == 0 {
-		if u.o.Now()-m.based < pause/baseBackupsPerSurvey || log.Bytes-m.appended <= uint64(log.EntryBytes) {
+	pause := min(u.keep()/listingsPerKeep, maxListingInterval)
+	listingDue := m.contents == nil ||
+		m.listingRequests != p.listingRequests ||
+		u.o.Now()-m.listedAt >= u.listingInterval()
+	if !listingDue && p.gap == 0 {
+		// Between listings, a base backup is made only if more was appended since the last one than the whole log now
+		// holds. That bounds how much a restore has to download.
+		if u.o.Now()-m.baseBackupAt < pause/baseBackupsPerListing || log.Bytes-m.appended <= uint64(log.EntryBytes) {
 			return nil
 		}
 		return u.writeBase(ctx, p, false)
@@ -85,18 +97,19 @@ func (u *Uploader) maintain(ctx context.Context, p progress) error {
 		return errNoTime
 	}
 	storedBefore := u.stored.Load()
-	markers, err := u.survey(ctx, p)
+	markers, err := u.listBucket(ctx, p)
 	if err != nil {
 		return err
 	}
-	m.wantedSurveys = p.wantedSurveys
+	m.listingRequests = p.listingRequests
 	now, c := time.UnixMilli(low), m.contents
-	window, pruneErr := u.prune(ctx, now) // a bucket that refuses deletions still gets bases
+	// The error is returned only at the end, so that a bucket that refuses deletions still gets base backups.
+	window, pruneErr := u.prune(ctx, now)
 	u.stored.Add(c.Size() - storedBefore)
-	u.describe(c)
+	u.publishListing(c)
 	list := &scrubList{objects: c.DataObjects(), markers: markers, time: now}
-	u.inTerm(p.term, func(p *progress) {
-		p.surveys++
+	u.updateInTerm(p.term, func(p *progress) {
+		p.listings++
 		p.window = window
 		p.firstRestorable = oldestEnd(c)
 		p.scrubList = list
@@ -104,17 +117,19 @@ func (u *Uploader) maintain(ctx context.Context, p progress) error {
 	return cmp.Or(u.writeBaseIfDue(ctx, now, pause), pruneErr)
 }
 
-// surveyPause returns the time between two surveys. The scrub learns of new objects from them, so a short scrub interval shortens it.
-func (u *Uploader) surveyPause() time.Duration {
-	pause := min(u.keep()/surveysPerKeep, maxSurveyPause)
+// listingInterval returns the time between two listings of the whole bucket. It is no longer than the scrub interval,
+// because the scrub learns of new objects from the listings.
+func (u *Uploader) listingInterval() time.Duration {
+	pause := min(u.keep()/listingsPerKeep, maxListingInterval)
 	if u.o.ScrubInterval > 0 {
 		return min(pause, u.o.ScrubInterval)
 	}
 	return pause
 }
 
-// prune deletes what precedes the newest complete base that is older than Config.Keep. Without such a base it deletes nothing, because
-// objects that look unneeded may belong to a base whose manifest is missing. It also deletes nothing if the other nodes keep more.
+// prune deletes the backups that precede the newest intact base backup older than Config.Keep. Without such a base
+// backup it deletes nothing, because objects that look unneeded may belong to one whose manifest is missing. It also
+// deletes nothing unless a majority of the voters is configured with this retention or a shorter one.
 func (u *Uploader) prune(ctx context.Context, now time.Time) (restoreWindow, error) {
 	c, since := u.maintainer.contents, now.Add(-u.o.Keep)
 	first := firstNeeded(c, since, now)
@@ -125,6 +140,8 @@ func (u *Uploader) prune(ctx context.Context, now time.Time) (restoreWindow, err
 	return restoreWindow{since: since, oldest: oldestEnd(c)}, err
 }
 
+// writeBaseIfDue makes a base backup if the archived log has a gap, or if the newest base backup is absent,
+// interrupted, damaged or too old. pause is the regular interval between listings of the bucket.
 func (u *Uploader) writeBaseIfDue(ctx context.Context, now time.Time, pause time.Duration) error {
 	c, p := u.maintainer.contents, u.load()
 	switch {
@@ -132,14 +149,16 @@ func (u *Uploader) writeBaseIfDue(ctx context.Context, now time.Time, pause time
 		return core.ErrNotLeader
 	case p.gap != 0, len(c.BaseBackups) == 0, c.Interrupted(), c.BaseBackups[len(c.BaseBackups)-1].Err != nil:
 		return u.writeBase(ctx, p, false)
-	case now.Sub(c.BaseBackups[len(c.BaseBackups)-1].Time).Abs() >= surveysPerBase*pause: // its time may be from a wrong clock
+	case now.Sub(c.BaseBackups[len(c.BaseBackups)-1].Time).Abs() >= listingsPerBaseBackup*pause:
+		// The absolute value also covers a backup that a wrong clock has dated in the future.
 		return u.writeBase(ctx, p, true)
 	}
 	return nil
 }
 
-// survey reads the contents of the bucket, and checks that they are what the uploader expects.
-func (u *Uploader) survey(ctx context.Context, p progress) (repository.DamageMarkers, error) {
+// listBucket lists the whole bucket into u.maintainer.contents, and verifies that the backup there belongs to this log.
+// It requests a new base backup if objects have been lost, and returns the keys that the scrub has marked as damaged.
+func (u *Uploader) listBucket(ctx context.Context, p progress) (repository.DamageMarkers, error) {
 	c, err := repository.List(ctx, u.o.Bucket, repository.Transfer{Parallel: u.concurrent(u.o.Parallel)})
 	if err != nil {
 		return nil, err
@@ -152,15 +171,16 @@ func (u *Uploader) survey(ctx context.Context, p progress) (repository.DamageMar
 	if err := u.checkClaims(ctx, p.tenure); err != nil {
 		return nil, err
 	}
+	// A deposed leader could have listed its successor's unfinished base backup, and must not prune those objects.
 	if !planted.Bug("deposed leader prunes") {
-		if err := u.confirm(ctx, p.term); err != nil {
+		if err := u.confirmLeadership(ctx, p.term); err != nil {
 			return nil, err
 		}
 	}
 	end := endOf(c)
 	err = c.CheckOwner(p.cluster)
 	if err == nil {
-		_, err = u.has(end)
+		_, err = u.hasPosition(end)
 	}
 	if isRefusal(err) {
 		u.suspend(p.term)
@@ -168,19 +188,21 @@ func (u *Uploader) survey(ctx context.Context, p progress) (repository.DamageMar
 	if err != nil {
 		return nil, err
 	}
+	// Unless there is a known gap, a restore must reach everything that the uploader has confirmed.
 	if _, err := c.Plan(repository.Point{}); p.gap == 0 && (err != nil || end.Index < p.confirmed.Index) {
-		u.o.Logger.Error("the bucket has lost objects, so it needs a new base", "bucket", u.o.Bucket.String(), "err", errors.Join(c.Problems()...))
-		u.inTerm(p.term, (*progress).beginGap)
+		u.o.Logger.Error("the bucket has lost objects, so it needs a new base backup",
+			"bucket", u.o.Bucket.String(), "err", errors.Join(c.Problems()...))
+		u.updateInTerm(p.term, (*progress).beginGap)
 	}
-	u.maintainer.contents, u.maintainer.surveyed = c, u.o.Now()
+	u.maintainer.contents, u.maintainer.listedAt = c, u.o.Now()
 	if !c.HasHead() {
 		return markers, repository.WriteHead(ctx, u.o.Bucket, p.cluster, p.confirmed)
 	}
 	return markers, nil
 }
 
-// inTerm changes the progress, unless it is that of another term.
-func (u *Uploader) inTerm(term uint64, change func(p *progress)) {
+// updateInTerm applies change to u.progress under the lock, unless the uploader has moved on to another term.
+func (u *Uploader) updateInTerm(term uint64, change func(p *progress)) {
 	u.update(func(p *progress) {
 		if p.term == term {
 			change(p)
@@ -188,13 +210,14 @@ func (u *Uploader) inTerm(term uint64, change func(p *progress)) {
 	})
 }
 
-// firstNeeded returns the position of the oldest base that a restore to a time, or a later one, can need. It returns -1 if no
-// complete base is that old.
+// firstNeeded returns the index in c.BaseBackups of the oldest base backup that is needed to restore to any time from
+// since on. It returns -1 if no intact base backup is as old as since.
 func firstNeeded(c *repository.Contents, since, now time.Time) int {
 	first := -1
 	for i, base := range c.BaseBackups {
 		if base.Time.After(since) && !base.Time.After(now) {
-			break // a later base with an earlier time is from a wrong clock, as is a base from the future
+			// Backups that follow with an earlier time were dated by a wrong clock, as were those from the future.
+			break
 		}
 		if base.Err == nil && !base.Time.After(since) {
 			first = i
@@ -206,7 +229,8 @@ func firstNeeded(c *repository.Contents, since, now time.Time) int {
 	return first
 }
 
-// oldestEnd returns the index at which the oldest base ends, or 0. A base with a damaged manifest does not count.
+// oldestEnd returns the entry index at which the oldest base backup with a readable manifest ends, or 0 if there is
+// none.
 func oldestEnd(c *repository.Contents) (index uint64) {
 	for _, base := range c.BaseBackups {
 		if end := base.End.Index; end > 0 {
@@ -216,11 +240,13 @@ func oldestEnd(c *repository.Contents) (index uint64) {
 	return index
 }
 
-// describe copies figures about the contents to the status.
-func (u *Uploader) describe(c *repository.Contents) {
+// publishListing updates the status with the times of the oldest and newest base backups in c, and with its first
+// problem.
+func (u *Uploader) publishListing(c *repository.Contents) {
 	var st Status
 	if ranges := c.Ranges(); len(ranges) > 0 {
-		st.OldestBaseBackup, st.NewestBaseBackup = ranges[0].BaseBackups[0].Time, c.BaseBackups[len(c.BaseBackups)-1].Time
+		st.OldestBaseBackup = ranges[0].BaseBackups[0].Time
+		st.NewestBaseBackup = c.BaseBackups[len(c.BaseBackups)-1].Time
 	}
 	if problems := c.Problems(); len(problems) > 0 {
 		st.Damage = problems[0]
@@ -231,9 +257,11 @@ func (u *Uploader) describe(c *repository.Contents) {
 	u.status = st
 }
 
-// writeBase makes a base, which ends the gap in p, if there is one.
+// writeBase uploads a snapshot of the log as a new base backup. If p records a gap in the archived log, the entries
+// after the gap become restorable. With ifChanged, nothing is written if the newest base backup has the same files.
 func (u *Uploader) writeBase(ctx context.Context, p progress, ifChanged bool) error {
 	m, node := &u.maintainer, u.o.Node
+	// Until the catalog has caught up, the files may be missing tiered records whose objects it does not know.
 	if !node.Catalog().CoversLog() {
 		return catalog.ErrIncomplete
 	}
@@ -262,19 +290,24 @@ func (u *Uploader) writeBase(ctx context.Context, p progress, ifChanged bool) er
 		return snap.ReadAt(file, to, offset)
 	}}
 	base, sent, err := m.contents.WriteBaseBackup(ctx, source, repository.BaseBackupOptions{
-		Transfer: u.transfer(u.o.Parallel/2, func(bytes int) { u.o.Pace(ctx, bytes) }),
-		Cluster:  p.cluster, Time: time.UnixMilli(high), Confirmed: p.confirmed.Index, IfChanged: ifChanged,
-		Confirm: func() error { return cmp.Or(u.checkClaims(ctx, p.tenure), u.confirm(ctx, p.term)) },
+		Transfer:  u.transfer(u.o.Parallel/2, func(bytes int) { u.o.Pace(ctx, bytes) }),
+		Cluster:   p.cluster,
+		Time:      time.UnixMilli(high),
+		Confirmed: p.confirmed.Index,
+		IfChanged: ifChanged,
+		Confirm:   func() error { return cmp.Or(u.checkClaims(ctx, p.tenure), u.confirmLeadership(ctx, p.term)) },
 	})
 	if err != nil {
 		return err
 	}
-	m.based, m.appended = began, appended
+	m.baseBackupAt, m.appended = began, appended
 	u.stored.Add(sent)
 	if sent > 0 || !ifChanged {
-		u.o.Logger.Info("uploaded a base", "bucket", u.o.Bucket.String(), "name", base.Name, "end_offset", base.End.Offset, "bytes", base.Size(), "new_bytes", sent)
+		u.o.Logger.Info("uploaded a base backup", "bucket", u.o.Bucket.String(), "name", base.Name,
+			"end_offset", base.End.Offset, "bytes", base.Size(), "new_bytes", sent)
 	}
-	u.inTerm(p.term, func(now *progress) {
+	u.updateInTerm(p.term, func(now *progress) {
+		// A gap that began during the upload may lie after the snapshot, so it needs another base backup.
 		if now.gap == 0 || now.gap != p.gap {
 			return
 		}
@@ -292,13 +325,14 @@ func (u *Uploader) writeBase(ctx context.Context, p progress, ifChanged bool) er
 	return nil
 }
 
-// mayRead returns an error if a base must not read more of its snapshot.
+// mayRead returns an error if a base backup must stop reading its snapshot: the node is no longer the leader, or the
+// disk is almost full and the snapshot keeps deleted files from being freed.
 func (u *Uploader) mayRead(term uint64, snap *storage.Snapshot) error {
 	switch {
 	case u.o.Node.Term() != term:
 		return core.ErrNotLeader
 	case u.o.Node.DiskTight() && u.o.Log.HoldsRemoved(snap):
-		return errTight
+		return errDiskAlmostFull
 	}
 	return nil
 }

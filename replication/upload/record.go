@@ -14,25 +14,29 @@ import (
 	"github.com/zue-log/zue/storage/repository"
 )
 
-// minMajorityWait is the least time for which the leader waits for its followers' reports before it warns.
+// minMajorityWait is the minimum time that the leader waits for its followers to confirm that they see its uploads,
+// before it logs a warning.
 const minMajorityWait = 3 * time.Second
 
-// ErrUnconfirmed says that tiering waits, because too few followers have found the leader's claim in their buckets.
+// ErrUnconfirmed means that tiering is paused because too few followers have confirmed that they can see the leader's
+// uploads in their own buckets.
 var ErrUnconfirmed = errors.New("no majority of the nodes sees what the leader has uploaded, so no records leave the disks: " +
 	"the nodes see different buckets, or cannot read the bucket")
 
-// round has objects that are uploaded, but not recorded yet. The nodes drop the batches of a recorded object, so the objects wait until a
-// majority of the voters has seen the newest one.
+// round holds tiered objects that are uploaded but not yet recorded in the log. Recording an object lets all nodes
+// delete their local copies of its batches, so it waits until a majority of the voters has found the newest object in
+// the bucket.
 type round struct {
 	objects   []catalog.Object
-	checkedAt time.Duration // when the leader has last looked for them
+	checkedAt time.Duration // when the leader last verified that the objects exist
 }
 
 func (r *round) has(id repository.TieredID) bool {
 	return slices.ContainsFunc(r.objects, func(o catalog.Object) bool { return o.TieredID == id })
 }
 
-// recordRound records the uploaded objects as soon as a majority sees them, and reports whether it has done so.
+// recordRound records the uploaded tiered objects in the log if a majority of the voters can see them in the bucket,
+// and reports whether it got that far.
 func (u *Uploader) recordRound(ctx context.Context) (bool, error) {
 	t := &u.tierer
 	objects := t.round.objects
@@ -58,16 +62,18 @@ func (u *Uploader) recordRound(ctx context.Context) (bool, error) {
 	return true, cmp.Or(errs...)
 }
 
-// showToFollowers makes the followers look for an object, unless they do already.
+// showToFollowers asks the followers to look for the tiered object newest in their buckets, by committing a new claim
+// (ownership marker) that names it. It does nothing if the current claim already names it.
 func (u *Uploader) showToFollowers(ctx context.Context, newest repository.TieredID) error {
 	t, s := &u.tierer, u.bucketState()
-	if s.Conflict != catalog.NoConflict { // a renewal would end it
+	if s.Conflict != catalog.NoConflict { // renewing the claim would clear the conflict
 		return conflictErrors[s.Conflict]
 	}
 	if s.NewestObject == newest {
 		return nil
 	}
-	if err := u.checkClaims(ctx, t.tenure); err != nil { // the clone of a running machine has the same writer id, and would repeat a claim
+	// Check before writing, because the clone of a running machine has the same writer id and would repeat a claim.
+	if err := u.checkClaims(ctx, t.tenure); err != nil {
 		return err
 	}
 	earlier, err := u.renewClaim(ctx, t.tenure, renewal{state: s, newest: newest})
@@ -78,14 +84,15 @@ func (u *Uploader) showToFollowers(ctx context.Context, newest repository.Tiered
 	return err
 }
 
-// majoritySeesClaim reports whether a majority of the voters has found the current claim. The error is ErrUnconfirmed if that takes too long.
+// majoritySeesClaim reports whether a majority of the voters has found the leader's current claim (ownership marker),
+// which proves that they share its bucket. It does not wait, but returns ErrUnconfirmed once the reports are overdue.
 func (u *Uploader) majoritySeesClaim(ctx context.Context) (bool, error) {
 	t, claim := &u.tierer, u.bucketState().Current
 	if planted.Bug("only the leader sees the bucket") {
 		return true, nil
 	}
 	if u.o.Node.MajoritySawClaim(ctx, claim.Serial) {
-		t.shared = true
+		t.bucketShared = true
 		return true, nil
 	}
 	if t.awaitedClaim != claim {
@@ -97,7 +104,8 @@ func (u *Uploader) majoritySeesClaim(ctx context.Context) (bool, error) {
 	return false, nil
 }
 
-// checkRound returns an error unless the leader's bucket has all objects of the round. If one is missing, the round begins again.
+// checkRound verifies that the tiered objects that are waiting to be recorded still exist in the bucket. If one is
+// missing, it forgets them all, so that their batches are uploaded again.
 func (u *Uploader) checkRound(ctx context.Context) error {
 	t := &u.tierer
 	t.round.checkedAt = u.o.Now()
@@ -118,7 +126,8 @@ func (u *Uploader) checkRound(ctx context.Context) error {
 	return err
 }
 
-// recordObject appends the entry that records an object, and removes its batches from the backlog.
+// recordObject appends the log entry that adds an uploaded tiered object to the catalog, and removes the object's
+// batches from its partition's backlog.
 func (u *Uploader) recordObject(ctx context.Context, o catalog.Object) error {
 	err := u.o.Node.Append(ctx, core.NewControl(catalog.RecordObject(o)))
 	if errors.Is(err, catalog.ErrOrphan) {
@@ -131,8 +140,12 @@ func (u *Uploader) recordObject(ctx context.Context, o catalog.Object) error {
 	if b == nil {
 		return nil // its records have expired while the object waited
 	}
-	b.from, b.bytes, b.since = o.End, max(b.bytes-o.Size, 0), u.o.Now()
-	if o.Size < b.size || b.bytes < b.size { // the count may include aborted batches, or lack the overhead of the object
+	b.from = o.End
+	b.bytes = max(b.bytes-o.Size, 0)
+	b.since = u.o.Now()
+	// The byte count is an estimate, which may include aborted batches or omit the object's overhead. Unless another
+	// full object is clearly waiting, measure the backlog again.
+	if o.Size < b.objectBytes || b.bytes < b.objectBytes {
 		b.end, b.bytes, b.due = o.End, 0, false
 	}
 	return nil

@@ -13,27 +13,30 @@ import (
 	"github.com/zue-log/zue/storage/repository"
 )
 
-// A new leader examines the bucket before it writes to it: whether the bucket belongs to its history, and where the upload must continue.
+// Before a new leader writes to the bucket, it checks that the bucket belongs to its own log, and finds out where the
+// upload must continue.
 
 // ErrLosesRecords is wrapped by the error of [Uploader.Claim] for a bucket that does not have all tiered records.
 var ErrLosesRecords = errors.New("tiered records would be lost")
 
-// examination is what a leader has found out about the bucket.
+// examination is what a leader learns about the bucket before it starts uploading: who has claimed the bucket, and how
+// far the backup there reaches.
 type examination struct {
 	tenure
 	state  catalog.BucketState
 	claims claimListing
-	// end is the position up to which the bucket can restore, or zero. continues says that the log can be uploaded from there on.
+	// end is the position up to which the bucket can restore, or zero. continues says that the log can be uploaded from
+	// there on.
 	end       storage.Position
 	continues bool
 	// superseded says that the bucket has entries or claims of another history that has uploaded to it.
 	superseded bool
 }
 
-// examine reads the bucket, and changes nothing.
+// examine reads the bucket to find out who writes to it and where its backup ends. It changes nothing.
 func (u *Uploader) examine(ctx context.Context) (*examination, error) {
 	e := &examination{tenure: u.load().tenure}
-	if err := u.confirm(ctx, e.term); err != nil {
+	if err := u.confirmLeadership(ctx, e.term); err != nil {
 		return nil, err
 	}
 	e.cluster = u.cluster()
@@ -60,10 +63,14 @@ func (u *Uploader) examine(ctx context.Context) (*examination, error) {
 	return e, nil
 }
 
-// rivalHasUploaded reports whether the writer of an unknown claim has used the bucket, although it has left the current claim there.
+// rivalHasUploaded reports whether a diverged copy of this cluster has uploaded data to the bucket, even though our own
+// claim (ownership marker) is still there.
 func (e *examination) rivalHasUploaded() bool {
-	// An unknown claim with this log's writer id means that the log is a snapshot of a server that has tiered more records since.
-	sameWriter := slices.ContainsFunc(e.claims.unknown, func(c repository.Claim) bool { return c.Writer == e.state.Current.Writer })
+	// An unknown claim with this log's writer id means that the log is a snapshot of a server that has tiered more
+	// records since.
+	sameWriter := slices.ContainsFunc(e.claims.unknown, func(c repository.Claim) bool {
+		return c.Writer == e.state.Current.Writer
+	})
 	// The log cannot compare the archive's end, and no leader of this history has had the bucket in that term.
 	laterTerm := len(e.claims.unknown) > 0 && !e.continues && e.end.Term > e.state.Term
 	return sameWriter || laterTerm
@@ -75,7 +82,8 @@ func (u *Uploader) cluster() repository.Cluster {
 	return repository.Cluster(id.Cluster)
 }
 
-// resume lets the work of this term begin, or returns the reason why the leader must not use the bucket.
+// resume examines and claims the bucket so that uploads can start, after an election or a suspension. Otherwise it
+// returns the reason why the leader must not use the bucket.
 func (u *Uploader) resume(ctx context.Context) error {
 	e, err := u.examine(ctx)
 	if err != nil {
@@ -100,7 +108,9 @@ func (u *Uploader) resume(ctx context.Context) error {
 	return u.takeOver(ctx, e)
 }
 
-// checkNewBucket returns an error unless the leader may claim a bucket that does not have the current claim.
+// checkNewBucket decides whether the leader may adopt a bucket that does not contain the cluster's claim (ownership
+// marker). It may if the log has never used a bucket, or if the claim is in one of Config.Former. Otherwise the error
+// is ErrWrongBucket.
 func (u *Uploader) checkNewBucket(ctx context.Context, e *examination) error {
 	if planted.Bug("empty bucket adopted") {
 		return nil
@@ -121,7 +131,8 @@ func (u *Uploader) checkNewBucket(ctx context.Context, e *examination) error {
 	return ErrWrongBucket
 }
 
-// findLost returns the live objects that neither the bucket nor a former one has, and the number of all live objects.
+// findLost returns the tiered objects that readers need but that no configured bucket has, and the total number of
+// objects that readers need.
 func (u *Uploader) findLost(ctx context.Context) (lost catalog.Objects, all int, err error) {
 	live, err := u.o.Node.Catalog().Objects().AllLive()
 	if err != nil {
@@ -142,7 +153,8 @@ func (u *Uploader) findLost(ctx context.Context) (lost catalog.Objects, all int,
 	return lost, all, nil
 }
 
-// takeOver writes this leader's claim, and lets the work of its term begin.
+// takeOver makes this leader the writer of the bucket: it replaces earlier claims (ownership markers) with its own, and
+// sets the log position at which the upload continues.
 func (u *Uploader) takeOver(ctx context.Context, e *examination) error {
 	if err := repository.Acquire(ctx, u.o.Bucket, e.cluster); err != nil {
 		return err
@@ -152,8 +164,9 @@ func (u *Uploader) takeOver(ctx context.Context, e *examination) error {
 	if err != nil {
 		return err
 	}
-	// A copy of this log then misses its claim, and knows that it is superseded. A bucket that refuses deletions must still get the
-	// backup; the copy then sees a contest, and that the archived log is not its own.
+	// Without the earlier claims, a copy of this log misses its own claim and knows that it is superseded. The error is
+	// ignored because a bucket that refuses deletions must still get the backup. The copy then sees a contested bucket,
+	// and that the archived log is not its own.
 	_ = repository.DeleteClaims(ctx, u.o.Bucket, e.cluster, earlier)
 	next := e.end
 	if !e.continues {
@@ -166,7 +179,7 @@ func (u *Uploader) takeOver(ctx context.Context, e *examination) error {
 		p.tenure = e.tenure
 		p.resumed = true
 		p.checkedAt = u.o.Now()
-		p.wantedSurveys++ // the bucket may have changed while the work was suspended
+		p.listingRequests++ // the bucket may have changed while the work was suspended
 		p.next, p.confirmed, p.gap = next, e.end, 0
 		if !e.continues {
 			p.beginGap()
@@ -175,18 +188,19 @@ func (u *Uploader) takeOver(ctx context.Context, e *examination) error {
 	return nil
 }
 
-// Claim is the operator's decision that the bucket belongs to this history. It ends [ErrWrongBucket] and [ErrConflict], and deletes nothing
-// but claims. It must not be called concurrently with Ship.
+// Claim implements "cluster claim-bucket", with which an operator declares that this cluster is the bucket's rightful
+// writer. It clears [ErrWrongBucket] and [ErrConflict], and deletes nothing but claims (ownership markers). It must not
+// be called concurrently with Ship.
 //
-// The error wraps [ErrConflict] if another history may have uploaded to the bucket, and [ErrLosesRecords] if tiered objects are in no
-// bucket and acceptLoss is false. It wraps core.ErrNotLeader unless the node leads.
+// The error wraps [ErrConflict] if a diverged copy of the cluster may have uploaded to the bucket, [ErrLosesRecords] if
+// tiered objects are missing from all buckets and acceptLoss is false, and core.ErrNotLeader on a follower.
 func (u *Uploader) Claim(ctx context.Context, acceptLoss bool) error {
 	term := u.o.Node.Term()
 	if term == 0 {
 		return core.ErrNotLeader
 	}
 	if u.load().term != term {
-		u.begin(term)
+		u.beginTerm(term)
 	}
 	e, err := u.examine(ctx)
 	if err != nil {
@@ -213,6 +227,7 @@ func (u *Uploader) Claim(ctx context.Context, acceptLoss bool) error {
 	return nil
 }
 
+// checkNothingLost returns ErrLosesRecords if readers need a tiered object that no configured bucket has.
 func (u *Uploader) checkNothingLost(ctx context.Context) error {
 	lost, all, err := u.findLost(ctx)
 	if err != nil || len(lost) == 0 {
@@ -222,7 +237,8 @@ func (u *Uploader) checkNothingLost(ctx context.Context) error {
 		ErrLosesRecords, len(lost), all, u.o.Node.Catalog().Objects().Describe(&lost[0]))
 }
 
-// findEnd returns the position up to which the bucket can restore, or zero, and whether pieces can follow it.
+// findEnd returns the log position up to which the backup can be restored, or zero if there is none, and whether this
+// node can continue archiving its log from there.
 func (u *Uploader) findEnd(ctx context.Context, t tenure) (end storage.Position, continues bool, err error) {
 	end, err = repository.Tail(ctx, u.o.Bucket, t.cluster)
 	if err != nil {
@@ -232,23 +248,26 @@ func (u *Uploader) findEnd(ctx context.Context, t tenure) (end storage.Position,
 	if continues || err != nil {
 		return end, continues, err
 	}
-	return u.surveyEnd(ctx, t.term) // an earlier leader may have completed a base, but not the head
+	// List everything, because an earlier leader may have completed a base backup without updating the head object.
+	return u.findEndByListing(ctx, t.term)
 }
 
-// continues reports whether pieces can follow the end of the bucket, which is zero if it has none.
+// continues reports whether this leader can continue archiving its log from end, the last position in the backup. A
+// zero end means that there is no backup.
 func (u *Uploader) continues(ctx context.Context, term uint64, end storage.Position) (bool, error) {
 	if end.Index == 0 {
 		return false, nil
 	}
-	if err := u.confirm(ctx, term); err != nil { // or else the end could be from a later leader
+	if err := u.confirmLeadership(ctx, term); err != nil { // or else the end could be from a later leader
 		return false, err
 	}
-	return u.has(end)
+	return u.hasPosition(end)
 }
 
-// has reports whether the log can continue after a position of the bucket. The node must have confirmed that it leads since it read the
-// position. The error is errSuperseded if the log has never had the position.
-func (u *Uploader) has(p storage.Position) (bool, error) {
+// hasPosition reports whether the local log still contains p, a position that was read from the backup. It returns
+// false if that entry has been cleaned, and errSuperseded if p comes from a diverged log. The caller must have
+// confirmed its leadership after reading p.
+func (u *Uploader) hasPosition(p storage.Position) (bool, error) {
 	s := u.bucketState()
 	// This comparison still works after the log has cleaned the entry.
 	outlastsTerm := p.Term <= s.Term && s.NextTermIndex > 0 && p.Index >= s.NextTermIndex
@@ -267,9 +286,12 @@ func (u *Uploader) has(p storage.Position) (bool, error) {
 	return true, nil
 }
 
-// surveyEnd returns the end of the oldest range that pieces can follow, because a base may be ahead of the pieces. If they cannot
-// follow the newest range, it returns the end of that range, or the zero place.
-func (u *Uploader) surveyEnd(ctx context.Context, term uint64) (end storage.Position, continues bool, err error) {
+// findEndByListing lists the whole bucket to find the position from which archiving can continue. It picks the oldest
+// restore window whose end the log still contains, because a base backup may be ahead of the archived segments. If the
+// log cannot continue even the newest window, it returns that window's end, or zero, and false.
+func (u *Uploader) findEndByListing(
+	ctx context.Context, term uint64,
+) (end storage.Position, continues bool, err error) {
 	c, err := repository.List(ctx, u.o.Bucket, repository.Transfer{Parallel: u.concurrent(u.o.Parallel)})
 	if err != nil {
 		return end, false, err
@@ -279,13 +301,14 @@ func (u *Uploader) surveyEnd(ctx context.Context, term uint64) (end storage.Posi
 		return end, false, err
 	}
 	for _, r := range c.Ranges() {
-		if has, _ := u.has(r.End); has {
+		if has, _ := u.hasPosition(r.End); has {
 			return r.End, true, nil
 		}
 	}
 	return end, true, nil
 }
 
+// endOf returns the last log position that can be restored from c, or zero if there is none.
 func endOf(c *repository.Contents) storage.Position {
 	ranges := c.Ranges()
 	if len(ranges) == 0 {

@@ -43,7 +43,8 @@ func TestIdleNodesCheckOnceAMinute(t *testing.T) {
 	require.Equal(t, seconds(1, 2, 4, 8, 16, 32), requests)
 }
 
-// A record is archived after two thirds of the interval. The head follows when the log has been quiet for twice as long.
+// A record is archived after two thirds of the interval. The head follows when the log has been quiet for twice as
+// long.
 func TestTimesOfArchiveAndHead(t *testing.T) {
 	for prefix, want := range map[string]time.Duration{"put log/": 10, "put head/": 30} {
 		s := startArchiving(t)
@@ -61,7 +62,7 @@ func TestTimesOfArchiveAndHead(t *testing.T) {
 func TestEachOutageBeginsWithShortPauses(t *testing.T) {
 	s := startArchiving(t)
 	for range 2 {
-		s.clock.elapsed += maxSurveyPause
+		s.clock.elapsed += maxListingInterval
 		attempts := s.bucket.watch("list segments", errDown)
 		s.runInSteps(200*time.Second, time.Second)
 		require.Equal(t, seconds(1, 2, 4, 8, 16, 32, 64, 124, 184), attempts)
@@ -97,7 +98,8 @@ func TestNewLeaderWaitsForClocksBeforeItWarns(t *testing.T) {
 	require.Equal(t, s.contents().BaseBackups[0].Time, s.Status().OldestBaseBackup)
 }
 
-// Once more bytes were appended since the last base backup than the log has, restoring from a new one is cheaper than replaying them.
+// Once more bytes were appended since the last base backup than the log has, restoring from a new one is cheaper than
+// replaying them.
 func TestBaseAfterTheLogHasTurnedOver(t *testing.T) {
 	s := startTiered(t)
 	log := s.log.Metrics()

@@ -14,25 +14,26 @@ import (
 // scrubRate limits the average bytes per second that the scrub reads. It suffices for 40 TB in DefaultScrubInterval.
 const scrubRate = 16 << 20
 
-// scrubList is what a survey passes to the scrub.
+// scrubList is the part of a bucket listing that the scrub, the background check for damaged objects, works from.
 type scrubList struct {
 	objects []bucket.Object
 	markers repository.DamageMarkers
-	time    time.Time // of the survey
+	time    time.Time // of the listing
 }
 
-// scrubber is the state of [Uploader.Scrub].
+// scrubber is the state of [Uploader.Scrub], which slowly reads all objects in the bucket to find damage.
 type scrubber struct {
 	term        uint64
 	due         []bucket.Object
 	markers     repository.DamageMarkers
-	dueUpTo     time.Time       // the objects whose turn has come by this time were read, or are in due
+	dueUpTo     time.Time       // objects scheduled up to this time have been read, or are in due
 	nextRead    time.Duration   // keeps the scrub below scrubRate
 	failed      map[string]bool // the keys of the objects that could not be read since the last list
 	foundChange bool            // a marker was written or deleted since the last list
 }
 
-// Scrub reads the next object whose turn has come, and marks it if it is damaged. Each object has its turn once in Config.ScrubInterval.
+// Scrub verifies the checksum of the next object in the bucket that is due, and writes a damage marker if it is wrong.
+// Each object is due once per Config.ScrubInterval.
 func (u *Uploader) Scrub(ctx context.Context) {
 	s, p := &u.scrubber, u.load()
 	if s.term != p.term || !p.resumed {
@@ -66,22 +67,23 @@ func (u *Uploader) Scrub(ctx context.Context) {
 		s.failed[o.Key] = true // it waits for the next list, so that it does not hold back the other objects
 		s.nextRead = u.o.Now() + u.o.Interval
 	}
-	if len(s.due) == 0 && s.foundChange { // the survey acts on the markers
+	if len(s.due) == 0 && s.foundChange { // markers take effect only with the next listing
 		s.foundChange = false
-		u.inTerm(p.term, func(p *progress) { p.wantedSurveys++ })
+		u.updateInTerm(p.term, func(p *progress) { p.listingRequests++ })
 	}
 }
 
-// planScrub chooses the objects whose turn has come since the last list, and those whose last read has failed or shown damage.
+// planScrub queues the objects that have become due for verification since the previous listing, and those that were
+// unreadable or damaged last time.
 func (u *Uploader) planScrub(list *scrubList) {
 	s := &u.scrubber
-	if s.dueUpTo.IsZero() { // the previous leader has had its last list at most one pause ago
-		s.dueUpTo = list.time.Add(-u.surveyPause())
+	if s.dueUpTo.IsZero() { // the previous leader's last listing was at most one interval ago
+		s.dueUpTo = list.time.Add(-u.listingInterval())
 	}
 	unlisted := maps.Clone(list.markers)
 	for _, o := range list.objects {
 		delete(unlisted, o.Key)
-		if list.markers[o.Key] || s.failed[o.Key] || hasTurn(o.Key, s.dueUpTo, list.time, u.o.ScrubInterval) {
+		if list.markers[o.Key] || s.failed[o.Key] || scrubDueBetween(o.Key, s.dueUpTo, list.time, u.o.ScrubInterval) {
 			s.due = append(s.due, o)
 		}
 	}
@@ -93,9 +95,10 @@ func (u *Uploader) planScrub(list *scrubList) {
 	s.dueUpTo = list.time
 }
 
-// hasTurn reports whether an object has its turn after the time from, and not after the time to. The turns depend only on the key, so all
-// leaders agree on them, and they are spread evenly over the period. There are none if the period is negative.
-func hasTurn(key string, from, to time.Time, period time.Duration) bool {
+// scrubDueBetween reports whether the object with this key is scheduled to be scrubbed in the interval (from, to]. A
+// hash of the key picks one time in each period, so all leaders agree on the schedule and the reads are spread evenly.
+// A negative period disables scrubbing.
+func scrubDueBetween(key string, from, to time.Time, period time.Duration) bool {
 	if period <= 0 {
 		return false
 	}
@@ -104,7 +107,7 @@ func hasTurn(key string, from, to time.Time, period time.Duration) bool {
 	return to.Add(phase).Truncate(period).After(from.Add(phase))
 }
 
-// scrubObject reads an object, and updates its marker.
+// scrubObject verifies the checksum of an object, and creates or deletes its damage marker in the bucket accordingly.
 func (u *Uploader) scrubObject(ctx context.Context, t tenure, o bucket.Object) error {
 	damaged, err := repository.IsDamaged(ctx, u.o.Bucket, o, repository.Transfer{Progress: func(bytes int) {
 		u.scrubbed.Add(int64(bytes))
@@ -117,7 +120,8 @@ func (u *Uploader) scrubObject(ctx context.Context, t tenure, o bucket.Object) e
 		return err
 	}
 	if damaged {
-		u.o.Logger.Error("the scrub has found a damaged object in the bucket", "bucket", u.o.Bucket.String(), "key", o.Key)
+		u.o.Logger.Error("the scrub has found a damaged object in the bucket",
+			"bucket", u.o.Bucket.String(), "key", o.Key)
 	}
 	if err := repository.SetDamageMarker(ctx, u.o.Bucket, o.Key, damaged); err != nil {
 		return err

@@ -68,7 +68,7 @@ func TestEachObjectHasOneTurn(t *testing.T) {
 	for d := range time.Duration(days) {
 		before := len(turns)
 		for i := range objects {
-			if key := fmt.Sprint("tier/1/", i); hasTurn(key, start.Add(d*day), start.Add((d+1)*day), days*day) {
+			if key := fmt.Sprint("tier/1/", i); scrubDueBetween(key, start.Add(d*day), start.Add((d+1)*day), days*day) {
 				turns[key]++
 				require.Equal(t, 1, turns[key])
 			}

@@ -123,7 +123,9 @@ func (b *memBucket) Delete(_ context.Context, keys []string) error {
 }
 
 func (b *memBucket) keys(prefix string) []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(b.objects)), func(key string) bool { return !strings.HasPrefix(key, prefix) })
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(b.objects)), func(key string) bool {
+		return !strings.HasPrefix(key, prefix)
+	})
 }
 
 // data returns all objects but the claims.
@@ -303,7 +305,8 @@ func (s *server) tieredEnd() uint64 {
 
 // trimAll makes all records expire.
 func (s *server) trimAll() {
-	require.NoError(s.t, s.Append(s.t.Context(), core.NewControl(catalog.MoveStarts(0, catalog.Start{Offset: s.log.EndOffset()}))))
+	require.NoError(s.t,
+		s.Append(s.t.Context(), core.NewControl(catalog.MoveStarts(0, catalog.Start{Offset: s.log.EndOffset()}))))
 }
 
 // requireRefusal requires that the server changes nothing in the bucket but claims, for longer than it keeps objects.

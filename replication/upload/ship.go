@@ -14,51 +14,65 @@ import (
 )
 
 const (
-	headIntervals      = 20 // between two heads while the log grows
-	refusalIntervals   = 4  // between two attempts after a refusal
-	retriesPerInterval = 15 // after other errors
-	verifyShare        = 4  // verifying this many bytes counts as sending one
+	// headIntervals is the time between updates of the head object, which records how far the backup reaches, while the
+	// log is growing. It is a multiple of Config.Interval.
+	headIntervals = 20
+	// refusalIntervals is the retry delay after an error that needs an operator, as a multiple of Config.Interval.
+	refusalIntervals = 4
+	// retriesPerInterval is how often per Config.Interval an upload is retried after an ordinary error.
+	retriesPerInterval = 15
+	// verifyShare is the number of bytes whose verification counts as one sent byte for rate limiting.
+	verifyShare = 4
 )
 
-// shipper is the state of [Uploader.Ship].
+// shipper is the state of [Uploader.Ship], which archives new log entries in the bucket. Times are values of
+// Options.Now.
 type shipper struct {
-	retry               time.Duration    // no attempt before this time
+	retryAt             time.Duration    // no attempt before this time
 	failed              bool             // the last attempt has failed
-	appended            uint64           // the log's Metrics.Bytes at progress.shipped
-	archivedSegmentTime time.Duration    // when the last pieces were cut
-	pacedUntil          time.Duration    // the upload in progress hurries from then on
-	head                storage.Position // that the last head of this term confirms
-	headTime            time.Duration    // when it was written
-	lastArchivedSegment string           // the key of the last uploaded piece; empty if there is none, or it is gone
+	appended            uint64           // the log's Metrics.Bytes at progress.shippedAt
+	archivedSegmentTime time.Duration    // when the last successful upload of entries began
+	pacedUntil          time.Duration    // after this time, the current upload ignores the rate limit
+	head                storage.Position // the position in the last head object written in this term
+	headTime            time.Duration    // when that head object was written
+	lastArchivedSegment string           // the key of the last upload; empty if there is none, or it is gone
 }
 
-// Ship uploads new entries if it is time to. flush makes it upload all committed entries and the head now, for a node that stops.
+// Ship uploads newly committed entries to the bucket as archived segments, if an upload is due. With flush, which is
+// for shutdown, it uploads all committed entries and records the backup's new end at once.
 func (u *Uploader) Ship(ctx context.Context, flush bool) {
 	term := u.o.Node.Term()
 	if p := u.load(); p.term != term {
-		if p.resumed && !u.shipper.failed { // the cluster may have lost its majority
-			u.attempt(ctx, true)
+		// Flush what the old term has committed: if the cluster has lost its majority, no successor will upload it.
+		if p.resumed && !u.shipper.failed {
+			u.tryShip(ctx, true)
 		}
-		u.begin(term)
+		u.beginTerm(term)
 	}
 	switch {
 	case term == 0:
-		u.update(func(p *progress) { p.shipped = u.o.Now() })
-	case flush && !u.shipper.failed, u.o.Now() >= u.shipper.retry:
-		u.attempt(ctx, flush)
+		u.update(func(p *progress) { p.shippedAt = u.o.Now() })
+	case flush && !u.shipper.failed, u.o.Now() >= u.shipper.retryAt:
+		u.tryShip(ctx, flush)
 	}
 }
 
-// begin forgets what the uploader knew in its last term.
-func (u *Uploader) begin(term uint64) {
+// beginTerm resets the uploader after a change of leadership. term is 0 if the node is now a follower.
+func (u *Uploader) beginTerm(term uint64) {
 	u.shipper = shipper{}
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	u.progress = progress{tenure: tenure{term: term, writer: u.o.Random()}, shipped: u.o.Now(), gaps: u.progress.gaps}
+	u.progress = progress{
+		tenure:    tenure{term: term, writer: u.o.Random()},
+		shippedAt: u.o.Now(),
+		gaps:      u.progress.gaps,
+	}
 	u.status, u.failures = Status{Failures: u.status.Failures}, [kindsOfWork]error{}
 }
 
-func (u *Uploader) attempt(ctx context.Context, flush bool) {
+// tryShip claims or rechecks the bucket if necessary, uploads the entries that are due, and schedules a retry if that
+// fails.
+func (u *Uploader) tryShip(ctx context.Context, flush bool) {
 	var err error
 	p := u.load()
 	switch {
@@ -74,25 +88,27 @@ func (u *Uploader) attempt(ctx context.Context, flush bool) {
 	u.report(ctx, shipping, err)
 	u.shipper.failed = err != nil
 	switch {
-	case isRefusal(err) && !p.resumed: // after a new refusal, the next attempt comes sooner, because resume must save it
-		u.shipper.retry = u.o.Now() + refusalIntervals*u.o.Interval
+	case isRefusal(err) && !p.resumed:
+		// A newly found refusal gets the short delay below, because resume must still save it in the log.
+		u.shipper.retryAt = u.o.Now() + refusalIntervals*u.o.Interval
 	case err != nil:
-		u.shipper.retry = u.o.Now() + u.o.Interval/retriesPerInterval
+		u.shipper.retryAt = u.o.Now() + u.o.Interval/retriesPerInterval
 	}
 }
 
-// ship uploads the committed entries if they are due, or if flush is set. It then writes the head if that is due.
+// ship uploads the committed entries if they are due, or if flush is set. From time to time it also updates the head
+// object, which records how far the backup reaches.
 func (u *Uploader) ship(ctx context.Context, flush bool) error {
 	s, p := &u.shipper, u.load()
 	now, appended, end := u.o.Now(), u.o.Log.Metrics().Bytes, u.committed()
 	pause := u.o.Interval * 2 / 3 // the rest is for the upload, or for an election
-	resting := p.next.Index >= end
-	due := flush || now-p.shipped >= pause || appended-s.appended >= uint64(u.o.ArchivedSegmentBytes)
-	if !resting && !due {
+	caughtUp := p.next.Index >= end
+	due := flush || now-p.shippedAt >= pause || appended-s.appended >= uint64(u.o.ArchivedSegmentBytes)
+	if !caughtUp && !due {
 		return nil
 	}
-	if !resting {
-		s.pacedUntil = p.shipped + u.o.Interval*3/4
+	if !caughtUp {
+		s.pacedUntil = p.shippedAt + u.o.Interval*3/4
 		if flush {
 			s.pacedUntil = now
 		}
@@ -102,9 +118,12 @@ func (u *Uploader) ship(ctx context.Context, flush bool) error {
 		s.archivedSegmentTime = now
 	}
 	s.appended = appended
-	u.update(func(p *progress) { p.shipped = now })
+	u.update(func(p *progress) { p.shippedAt = now })
 	p = u.load()
-	headDue := flush || s.head.Index == 0 || now-s.archivedSegmentTime >= 2*pause || now-s.headTime >= headIntervals*u.o.Interval
+	headDue := flush ||
+		s.head.Index == 0 || // the first head of this term
+		now-s.archivedSegmentTime >= 2*pause || // the log has become idle
+		now-s.headTime >= headIntervals*u.o.Interval
 	if p.confirmed == s.head || !headDue {
 		return nil
 	}
@@ -118,13 +137,15 @@ func (u *Uploader) ship(ctx context.Context, flush bool) error {
 	return nil
 }
 
-// shipUpTo uploads the entries up to index end. If neither the log nor the bucket has some of them, it skips all of them.
+// shipUpTo archives the log's entries up to index end. If some were cleaned before they reached the bucket, it skips
+// ahead to the last committed entry, and a new base backup covers the gap.
 func (u *Uploader) shipUpTo(ctx context.Context, end uint64) error {
 	if err := u.sync(); err != nil {
 		return err
 	}
 	parallel := u.o.Parallel
-	if u.shipper.failed { // each piece is read before its request can fail
+	// After a failure, probe with one archived segment, because each is read from disk before its request can fail.
+	if u.shipper.failed {
 		parallel = 1
 	}
 	for ; u.load().next.Index < end; parallel = u.o.Parallel {
@@ -139,8 +160,9 @@ func (u *Uploader) shipUpTo(ctx context.Context, end uint64) error {
 	return nil
 }
 
-// checkLastArchivedSegment asks for a survey if the last piece is gone. It may just have expired. But if a recent copy has replaced the bucket, or the
-// piece has gone to a mount point, the later pieces cannot be restored until there is a new base.
+// checkLastArchivedSegment requests a full listing of the bucket if the most recently uploaded segment has disappeared.
+// It may simply have expired. But if the bucket was replaced by a recent copy, or the segment was written to an
+// unmounted share's mount point, later segments cannot be restored without a new base backup.
 func (u *Uploader) checkLastArchivedSegment(ctx context.Context) error {
 	s := &u.shipper
 	if s.lastArchivedSegment == "" {
@@ -149,19 +171,20 @@ func (u *Uploader) checkLastArchivedSegment(ctx context.Context) error {
 	found, err := repository.Exists(ctx, u.o.Bucket, s.lastArchivedSegment)
 	if err == nil && !found {
 		s.lastArchivedSegment = ""
-		u.update(func(p *progress) { p.wantedSurveys++ })
+		u.update(func(p *progress) { p.listingRequests++ })
 	}
 	return err
 }
 
-// skipCleaned moves the upload past entries that the log no longer has. The bucket may reach beyond them, because the upload may have
-// resumed at an outdated head. If it does not, the upload continues after the last committed entry, and asks for a new base.
+// skipCleaned moves the upload past entries that the cleaner has already removed from the log. The bucket may have them
+// after all, because the upload may have resumed from an outdated head object. Otherwise the upload continues after the
+// last committed entry, and a new base backup is requested.
 func (u *Uploader) skipCleaned(ctx context.Context) error {
 	p := u.load()
 	if u.o.Node.Term() != p.term {
 		return core.ErrNotLeader
 	}
-	archived, continues, err := u.surveyEnd(ctx, p.term)
+	archived, continues, err := u.findEndByListing(ctx, p.term)
 	if isRefusal(err) {
 		u.suspend(p.term)
 	}
@@ -176,8 +199,8 @@ func (u *Uploader) skipCleaned(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	u.o.Logger.Warn("the log was cleaned before it was uploaded, so the bucket needs a new base", "bucket", u.o.Bucket.String(),
-		"from_offset", p.next.Offset, "to_offset", next.Offset)
+	u.o.Logger.Warn("the log was cleaned before it was uploaded, so the bucket needs a new base backup",
+		"bucket", u.o.Bucket.String(), "from_offset", p.next.Offset, "to_offset", next.Offset)
 	u.update(func(p *progress) {
 		p.next = next
 		p.beginGap()
@@ -185,7 +208,7 @@ func (u *Uploader) skipCleaned(ctx context.Context) error {
 	return nil
 }
 
-// shipRound uploads up to count pieces at the same time.
+// shipRound cuts the next entries, up to index end, into at most count archived segments and uploads them in parallel.
 func (u *Uploader) shipRound(ctx context.Context, end uint64, count int) error {
 	p := u.load()
 	if err := u.checkCurrentClaim(ctx, p.tenure); err != nil {
@@ -194,14 +217,16 @@ func (u *Uploader) shipRound(ctx context.Context, end uint64, count int) error {
 	if err := u.checkLastArchivedSegment(ctx); err != nil {
 		return err
 	}
-	pace := func(bytes int) { // a burst would delay appends, but the interval comes first
+	// A burst would delay appends, so the upload is rate limited, but only while it can still meet Config.Interval.
+	pace := func(bytes int) {
 		if u.o.Now() < u.shipper.pacedUntil {
 			u.o.Pace(ctx, bytes)
 		}
 	}
 	var uploads []repository.Upload
 	for after := p.next.Index; after < end && len(uploads) < count; {
-		entries, err := u.o.Log.Excerpt(after, end, u.o.ArchivedSegmentBytes, func(bytes int) { pace(bytes / verifyShare) })
+		entries, err := u.o.Log.Excerpt(after, end, u.o.ArchivedSegmentBytes,
+			func(bytes int) { pace(bytes / verifyShare) })
 		if err != nil && len(uploads) > 0 {
 			break // the next round gets the error
 		}
@@ -209,24 +234,25 @@ func (u *Uploader) shipRound(ctx context.Context, end uint64, count int) error {
 			return err
 		}
 		defer entries.Release()
-		piece := repository.ArchivedSegment{Cluster: p.cluster, Confirmed: p.confirmed.Index}
+		segment := repository.ArchivedSegment{Cluster: p.cluster, Confirmed: p.confirmed.Index}
 		err = entries.VisitControl(func(_ uint64, body []byte) {
 			if clock, ok := catalog.ParseClockEntry(body); ok {
-				piece.Passed = max(clock.Earliest, 0)
+				segment.Passed = max(clock.Earliest, 0)
 			}
-			piece.Deletes = piece.Deletes || catalog.Deletes(body, "")
+			segment.Deletes = segment.Deletes || catalog.Deletes(body, "")
 		})
 		if err != nil {
 			return err
 		}
-		uploads, after = append(uploads, repository.Upload{ArchivedSegment: piece, Entries: entries}), entries.Last.Index
+		uploads = append(uploads, repository.Upload{ArchivedSegment: segment, Entries: entries})
+		after = entries.Last.Index
 	}
 	stored, err := repository.WriteArchivedSegments(ctx, u.o.Bucket, uploads, u.transfer(count, pace))
 	if planted.Bug("failed piece counts") {
 		stored = len(uploads)
 	}
-	for _, piece := range uploads[:stored] {
-		u.stored.Add(piece.Entries.Size())
+	for _, segment := range uploads[:stored] {
+		u.stored.Add(segment.Entries.Size())
 	}
 	if stored > 0 {
 		u.shipper.lastArchivedSegment = uploads[stored-1].Key()

@@ -15,8 +15,9 @@ import (
 	"github.com/zue-log/zue/storage/repository"
 )
 
-// The previous leader has completed a base backup, but has uploaded neither the entries before its end nor the head. The next leader must
-// upload these entries, or no restore could end between the two base backups. (Found by the simulator, seed 4080.)
+// The previous leader has completed a base backup, but has uploaded neither the entries before its end nor the head.
+// The next leader must upload these entries, or no restore could end between the two base backups. (Found by the
+// simulator, seed 4080.)
 func TestNewLeaderFillsGapBeforeBase(t *testing.T) {
 	s := newServer(t)
 	for range 2 {
@@ -39,7 +40,7 @@ func TestNewLeaderFillsGapBeforeBase(t *testing.T) {
 	require.Equal(t, s.log.LastPosition(), ranges[0].End)
 }
 
-// The stored size used to change only with a survey, every six hours.
+// The stored size used to change only with a listing, every six hours.
 func TestStoredSizeFollowsUploads(t *testing.T) {
 	s := startTiered(t)
 	for range 5 {
@@ -71,9 +72,9 @@ func TestBucketReplacedByRecentCopy(t *testing.T) {
 	}
 }
 
-// The archived segments after the head have expired, so the new leader takes the head for the end of the archive. While it uploads from
-// there, the cleaner removes entries that the bucket has had for long. The leader must not skip the later entries, which the bucket
-// does not have. (Found by the simulator, seed 1232906934.)
+// The archived segments after the head have expired, so the new leader takes the head for the end of the archive. While
+// it uploads from there, the cleaner removes entries that the bucket has had for long. The leader must not skip the
+// later entries, which the bucket does not have. (Found by the simulator, seed 1232906934.)
 func TestOutdatedHeadLeavesNoGap(t *testing.T) {
 	s := startTiered(t)
 	headKey := s.bucket.keys("head/")[0]
@@ -113,7 +114,8 @@ func TestRestoreToTimeSkipsLaterArchive(t *testing.T) {
 	for range 2 {
 		s.clock.elapsed += time.Second
 		now := s.clock.now().UnixMilli()
-		e := storage.NewEntry(s.committed()+1, s.Term(), storage.KindControl, catalog.ClockEntry{Earliest: now, Latest: now}.Encode())
+		e := storage.NewEntry(s.committed()+1, s.Term(), storage.KindControl,
+			catalog.ClockEntry{Earliest: now, Latest: now}.Encode())
 		require.NoError(t, errors.Join(s.log.WriteEntries(e), s.log.Commit(e.Index)))
 		s.Ship(t.Context(), true)
 		ends = append(ends, s.Status().Confirmed)

@@ -17,35 +17,42 @@ import (
 	"github.com/zue-log/zue/storage/repository"
 )
 
-// The leader moves the older records of tiered partitions to the bucket: see docs/internals/tiered-storage.md in package replication.
+// The leader moves the older records of tiered partitions to the bucket: see docs/internals/tiered-storage.md.
 
 const (
-	// defaultObjectBytes is large because each object costs two requests, and memory on each node.
+	// defaultObjectBytes is the target size of a tiered object. It is large because each object costs two requests, and
+	// memory on each node.
 	defaultObjectBytes = 128 << 20
-	defaultBlockBytes  = 256 << 10
-	// Records that wait until they fill an object take at most 1/waitingShare of the disk, unless objects would have less than minObjectBytes.
+	// defaultBlockBytes is the target size of a block, the unit in which readers download a tiered object.
+	defaultBlockBytes = 256 << 10
+	// Tiered objects are made smaller if the records that wait to fill them would otherwise take more than
+	// 1/waitingShare of the disk, but not smaller than minObjectBytes.
 	waitingShare   = 4
 	minObjectBytes = 1 << 20
-	// defaultManyObjects leaves four fifths of catalog.MaxObjects for full objects.
+	// defaultManyObjects is the number of tiered objects at which the leader stops uploading small ones. It reserves
+	// four fifths of the cluster's limit for full-sized objects.
 	defaultManyObjects = catalog.MaxObjects / 5
 )
 
-var errManyObjects = fmt.Errorf("the cluster has %d objects, which is the maximum: shorten the retention of tiered topics", catalog.MaxObjects)
+var errManyObjects = fmt.Errorf(
+	"the cluster has %d objects, which is the maximum: shorten the retention of tiered topics",
+	catalog.MaxObjects)
 
 // TierOptions configure [Uploader.Tier]. Leaving is required.
 type TierOptions struct {
-	// Leaving is cleaner.Cleaner.Leaving.
+	// Leaving returns, for tiered partitions, the offset before which records have outlived their local retention at
+	// now, in Unix milliseconds. It is cleaner.Cleaner.ExpiredLocally.
 	Leaving func(now int64) ([]catalog.Start, error)
 	// DiskBytes, if set, returns the size of the log's disk, or 0.
 	DiskBytes func() int64
 	// Pace is like Options.Pace. Objects need a rate of their own, or they could not keep up with the appends.
 	Pace func(ctx context.Context, bytes int)
-	// MinWait is the least value of segment.ms that has an effect.
+	// MinWait is a lower bound for segment.ms, the time after which an object is uploaded even if it is not full.
 	MinWait time.Duration
 	// ObjectBytes and BlockBytes are the sizes at which an object and a block are full. Default: 128 MiB and 256 KiB.
 	ObjectBytes, BlockBytes int
-	// ManyObjects is the number of objects from which on segment.ms and segment.bytes no longer make objects smaller, so that a topic with
-	// small objects cannot stop the tiering of all topics. Default: 100,000.
+	// ManyObjects is the object count at which segment.ms and segment.bytes stop making objects smaller, so that one
+	// topic with small objects cannot use up the cluster's limit. Default: 100,000.
 	ManyObjects int
 }
 
@@ -53,53 +60,57 @@ type TierOptions struct {
 type TierStatus struct {
 	// Backlog is the bytes that have outlived their local retention, and are not in an object yet.
 	Backlog int64
-	// Lag is how long a partition has had enough of them for an upload, without a break.
+	// Lag is the longest time for which any partition has continuously been due for an upload.
 	Lag time.Duration
 	// Listed says that the leader has compared the bucket with its catalog. Until then, Copying and Missing are 0.
 	Listed bool
 	// Copying is the number of objects that must still be copied from a former bucket.
 	Copying int
-	// Missing is the number of live objects that no bucket has, as far as the leader knows. Damage describes the first one.
+	// Missing is the number of objects that readers need and no bucket has, as far as the leader knows. Damage
+	// describes the first one.
 	Missing int
 	Damage  error
 	// Err is the error of the last attempt to upload, copy or delete objects.
 	Err error
 }
 
-// tierer is the state of [Uploader.Tier].
+// tierer is the state with which [Uploader.Tier] moves old records to the bucket during one term. Times are values of
+// Options.Now.
 type tierer struct {
 	tenure
 	round            round
 	backlogs         map[uint32]*backlog // by partition
-	turns            uint64              // number of uploads that have begun
-	swept            uint64              // progress.surveys at the last sweep
-	listed           bool
-	absent           []catalog.Object // that the last sweep has not found in the bucket, and that a former one may have
-	missing          []missingObject  // for the other objects that it has not found
-	retry            [kindsOfWork]time.Duration
-	markers          repository.DamageMarkers // at the last sweep
+	uploads          uint64              // number of uploads that have begun
+	lastReconciled   uint64              // progress.listings when reconcileObjects last succeeded
+	listed           bool                // the bucket has been compared with the catalog
+	absent           []catalog.Object    // objects to copy from a former bucket
+	missing          []missingObject     // objects that no bucket has
+	retryAt          [kindsOfWork]time.Duration
+	markers          repository.DamageMarkers // as last listed by reconcileObjects
 	missingCheckedAt time.Duration            // see missingHasChanged
 
-	// shared says that a majority has seen a claim of this term. The leader has waited for awaitedClaim since awaitedSince.
-	shared       bool
+	// bucketShared is true once a majority has seen a claim of this term. The leader has been waiting since
+	// awaitedSince for a majority to see awaitedClaim.
+	bucketShared bool
 	awaitedClaim repository.Claim
 	awaitedSince time.Duration
 }
 
-// backlog has the batches of a partition that may leave the disks.
+// backlog describes the batches of a partition that have outlived their local retention and are waiting to be tiered.
 type backlog struct {
-	partition uint32
-	from, end uint64
-	bytes     int64
-	since     time.Duration // from when on segment.ms counts
-	size      int64         // at which its next object is full
-	due       bool
-	dueSince  time.Duration
-	turn      uint64 // of its last upload
+	partition   uint32
+	from, end   uint64 // the range of offsets
+	bytes       int64
+	since       time.Duration // when the wait of segment.ms began
+	objectBytes int64         // the size at which the next object is full
+	due         bool          // an object should be uploaded now
+	dueSince    time.Duration
+	lastUpload  uint64 // tierer.uploads at the last upload, for round-robin order
 }
 
-// Tier uploads the objects that are due, copies some from a former bucket, and deletes unneeded ones after each survey. On a follower,
-// it checks that the node sees the leader's bucket. It reports whether there may be more to do at once. Also call it after core.Output.ClaimsChanged.
+// Tier does one step of tiered storage. On the leader, it uploads the objects that are due, copies some from a former
+// bucket, and deletes unneeded ones. On a follower, it checks that the node sees the leader's bucket. It reports
+// whether it should be called again immediately. Call it periodically, and after core.Output.ClaimsChanged.
 func (u *Uploader) Tier(ctx context.Context) (more bool) {
 	t, p := &u.tierer, u.load()
 	if u.o.Node.Term() == 0 {
@@ -114,28 +125,28 @@ func (u *Uploader) Tier(ctx context.Context) (more bool) {
 		*t = tierer{tenure: p.tenure}
 	}
 	attempt := func(work int, do func(context.Context) (bool, error)) {
-		if u.o.Now() < t.retry[work] || !u.load().resumed {
+		if u.o.Now() < t.retryAt[work] || !u.load().resumed {
 			return
 		}
 		again, err := do(ctx)
 		u.report(ctx, work, err)
 		if err != nil {
-			t.retry[work] = u.o.Now() + u.o.Interval/retriesPerInterval
+			t.retryAt[work] = u.o.Now() + u.o.Interval/retriesPerInterval
 		}
-		if err != nil && work == sweeping { // each attempt lists all objects
-			t.retry[work] = u.o.Now() + u.o.Interval
+		if err != nil && work == collectingGarbage { // each attempt lists all objects
+			t.retryAt[work] = u.o.Now() + u.o.Interval
 		}
 		more = more || again && err == nil
 	}
-	attempt(sweeping, func(ctx context.Context) (bool, error) { return false, u.sweep(ctx, p) })
-	attempt(moving, u.move)
+	attempt(collectingGarbage, func(ctx context.Context) (bool, error) { return false, u.reconcileObjects(ctx, p) })
+	attempt(moving, u.moveRecords)
 	attempt(copying, u.copyAbsent)
-	u.describeTier()
+	u.publishTierStatus()
 	return more
 }
 
-// describeTier copies the state of the tierer to the status.
-func (u *Uploader) describeTier() {
+// publishTierStatus makes the current tiering backlog and the missing objects visible to [Uploader.Status].
+func (u *Uploader) publishTierStatus() {
 	t := &u.tierer
 	st := TierStatus{Listed: t.listed, Copying: len(t.absent), Missing: len(t.missing)}
 	if len(t.missing) > 0 {
@@ -148,18 +159,19 @@ func (u *Uploader) describeTier() {
 			oldest = new(b.dueSince)
 		}
 	}
-	u.inTerm(t.term, func(p *progress) { p.tier, p.tierDue = st, oldest })
+	u.updateInTerm(t.term, func(p *progress) { p.tier, p.tierDue = st, oldest })
 }
 
-// move uploads one object for some of the partitions that are due, and records these. It reports whether it has recorded any.
-func (u *Uploader) move(ctx context.Context) (bool, error) {
+// moveRecords uploads one tiered object for each of several partitions that are due, and records the objects in the log
+// once a majority can see them. It reports whether it has recorded any.
+func (u *Uploader) moveRecords(ctx context.Context) (bool, error) {
 	t, topics := &u.tierer, u.o.Node.Catalog()
 	if !topics.AnyPolicy(func(p catalog.Policy) bool { return p.Tiering.Uploads }) {
 		t.backlogs, t.round = nil, round{}
 		return false, nil
 	}
 	now, _ := u.o.Node.Clocks(ctx)
-	if now == 0 {
+	if now == 0 { // retention cannot be evaluated without the clocks of a majority
 		return false, nil
 	}
 	due, err := u.findDue(now)
@@ -173,7 +185,8 @@ func (u *Uploader) move(ctx context.Context) (bool, error) {
 	return recorded, cmp.Or(recordErr, err)
 }
 
-// uploadRound uploads one object for each of the first backlogs, and adds the objects to the round.
+// uploadRound uploads one tiered object for each of the first Options.Parallel partitions in due. The objects then wait
+// in u.tierer.round until they are recorded in the log.
 func (u *Uploader) uploadRound(ctx context.Context, due []*backlog) error {
 	t := &u.tierer
 	if u.o.Node.Catalog().Objects().Count() >= catalog.MaxObjects {
@@ -185,12 +198,12 @@ func (u *Uploader) uploadRound(ctx context.Context, due []*backlog) error {
 	due = due[:min(len(due), u.o.Parallel)]
 	ids := make([]repository.TieredID, len(due))
 	for i, b := range due {
-		t.turns++
-		b.turn = t.turns
+		t.uploads++
+		b.lastUpload = t.uploads
 		// The serial is random, so that a copy of this server cannot overwrite the object.
 		ids[i] = repository.TieredID{Partition: b.partition, First: b.from, Term: t.term, Serial: u.o.Random() >> 32}
 	}
-	u.describeTier() // an upload can take long
+	u.publishTierStatus() // an upload can take long
 	objects := make([]*catalog.Object, len(due))
 	errs := u.each(len(due), func(i int) (err error) {
 		objects[i], err = u.uploadObject(ctx, ids[i], due[i])
@@ -204,7 +217,7 @@ func (u *Uploader) uploadRound(ctx context.Context, due []*backlog) error {
 	return cmp.Or(errs...)
 }
 
-// each makes n calls at the same time, and returns their errors.
+// each calls do concurrently for each i from 0 to n-1, and returns the error of each call.
 func (u *Uploader) each(n int, do func(i int) error) []error {
 	var calls sync.WaitGroup
 	errs := make([]error, n)
@@ -219,7 +232,8 @@ func (u *Uploader) each(n int, do func(i int) error) []error {
 	return errs
 }
 
-// findDue updates the backlogs, and returns the due ones, in turns. An error concerns only some partitions.
+// findDue updates each partition's tiering backlog, and returns those that are due for an upload, least recently served
+// first. The result is usable even with an error, which may affect only some partitions.
 func (u *Uploader) findDue(now int64) (due []*backlog, err error) {
 	t := &u.tierer
 	leaving, err := u.o.Tier.Leaving(now)
@@ -234,20 +248,22 @@ func (u *Uploader) findDue(now int64) (due []*backlog, err error) {
 	for _, s := range leaving {
 		b := cmp.Or(t.backlogs[s.Partition], &backlog{partition: s.Partition, since: u.o.Now()})
 		failed := u.measure(b, s.Offset, size)
-		if errors.Is(failed, catalog.ErrUnknown) {
+		if errors.Is(failed, catalog.ErrUnknown) { // the topic was deleted
 			continue
 		}
-		backlogs[s.Partition], err = b, cmp.Or(err, failed)
+		backlogs[s.Partition] = b
+		err = cmp.Or(err, failed)
 		if b.due && failed == nil {
 			due = append(due, b)
 		}
 	}
 	t.backlogs = backlogs
-	slices.SortStableFunc(due, func(a, b *backlog) int { return cmp.Compare(a.turn, b.turn) })
+	slices.SortStableFunc(due, func(a, b *backlog) int { return cmp.Compare(a.lastUpload, b.lastUpload) })
 	return due, err
 }
 
-// measure extends a backlog up to offset end, and decides whether it is due. Its objects have at most about size bytes.
+// measure extends a partition's tiering backlog up to offset end, and marks it as due if it fills an object or has
+// waited for segment.ms. size is the approximate maximum size of an object, in bytes.
 func (u *Uploader) measure(b *backlog, end uint64, size int64) error {
 	topics, log := u.o.Node.Catalog(), u.o.Log
 	policy, _, _ := topics.Policy(b.partition)
@@ -256,9 +272,11 @@ func (u *Uploader) measure(b *backlog, end uint64, size int64) error {
 	if err = cmp.Or(err, unknown); err != nil {
 		return err
 	}
+	// Count again if the beginning of the backlog has moved, for example because retention has removed records.
 	if from := max(view.Start, objects.End()); b.from != from {
 		b.from, b.end, b.bytes = from, from, 0
 	}
+	// Open transactions may still be aborted, so tiering stops at the last stable offset.
 	if end = min(end, view.Stable); end > b.end {
 		bytes, err := log.PartitionBytes(b.partition, b.end, end)
 		if err != nil {
@@ -266,12 +284,13 @@ func (u *Uploader) measure(b *backlog, end uint64, size int64) error {
 		}
 		b.end, b.bytes = end, b.bytes+bytes
 	}
-	b.size = min(size, policy.Tiering.ObjectBytes)
+	b.objectBytes = min(size, policy.Tiering.ObjectBytes)
 	waited := (u.o.Now() - b.since).Milliseconds() >= max(policy.SegmentMillis, u.o.Tier.MinWait.Milliseconds())
+	// With many objects, upload only full-sized ones, so that small ones do not use up catalog.MaxObjects.
 	if topics.Objects().Count() >= u.o.Tier.ManyObjects {
-		b.size, waited = size, false
+		b.objectBytes, waited = size, false
 	}
-	full := b.bytes >= b.size
+	full := b.bytes >= b.objectBytes
 	if !b.due {
 		b.dueSince = u.o.Now()
 	}
@@ -279,9 +298,14 @@ func (u *Uploader) measure(b *backlog, end uint64, size int64) error {
 	return nil
 }
 
-// uploadObject uploads the first batches of a backlog. It returns nil if the backlog needs no object.
+// uploadObject uploads the first batches of a backlog as one tiered object. It returns nil if there is nothing to
+// upload, because all batches are aborted or the topic was deleted.
 func (u *Uploader) uploadObject(ctx context.Context, id repository.TieredID, b *backlog) (*catalog.Object, error) {
-	source := repository.TieredSource{TieredID: id, Batches: u.batches(ctx, id.Term, b), BlockBytes: u.o.Tier.BlockBytes}
+	source := repository.TieredSource{
+		TieredID:   id,
+		Batches:    u.batches(ctx, id.Term, b),
+		BlockBytes: u.o.Tier.BlockBytes,
+	}
 	tiered, err := repository.WriteTiered(ctx, u.o.Bucket, source, u.transfer(1, func(int) {}))
 	if errors.Is(err, repository.ErrNoBatch) { // all are aborted
 		b.bytes, b.since, b.due = 0, u.o.Now(), false
@@ -297,7 +321,8 @@ func (u *Uploader) uploadObject(ctx context.Context, id repository.TieredID, b *
 		}
 	}
 	if err != nil {
-		// The bucket may store each attempt. A later sweep deletes what this request leaves.
+		// A failed upload may still have been stored. If this deletion fails too, garbage collection removes the
+		// object.
 		_ = repository.DeleteTiered(ctx, u.o.Bucket, []repository.TieredID{id})
 		return nil, err
 	}
@@ -316,7 +341,8 @@ func (u *Uploader) batches(ctx context.Context, term uint64, b *backlog) iter.Se
 		reader = reader.With(partition.ReadUncommitted)
 	}
 	return func(yield func(*repository.TieredBatch, error) bool) {
-		room, paced := b.size, !u.o.Node.DiskTight()
+		bytesLeft := b.objectBytes
+		paced := !u.o.Node.DiskTight() // an almost full disk needs the space as soon as possible
 		for next, err := range reader.Copies(ctx, b.partition, b.from, b.end) {
 			if err == nil && u.o.Node.Term() != term {
 				err = core.ErrNotLeader
@@ -327,7 +353,7 @@ func (u *Uploader) batches(ctx context.Context, term uint64, b *backlog) iter.Se
 			if paced {
 				u.o.Tier.Pace(ctx, len(next.Body)/2) // each batch is read twice
 			}
-			if room -= int64(len(next.Body)); room <= 0 {
+			if bytesLeft -= int64(len(next.Body)); bytesLeft <= 0 {
 				return
 			}
 		}

@@ -1,8 +1,15 @@
-// Package upload keeps a continuous backup of the log in a bucket, and moves tiered records there, while its node leads. docs/internals/continuous-backup.md and
-// docs/internals/tiered-storage.md in package replication have the design.
+// Package upload does the leader's work on the bucket: it keeps a continuous backup of the log there, and moves old
+// records of tiered topics there.
 //
-// An [Uploader] gets its time from Options.Now, so the simulator can run it. Its owner calls [Uploader.Ship], [Uploader.Maintain],
-// [Uploader.Tier] and [Uploader.Scrub] many times within each interval, on one goroutine each. They wait for the bucket.
+// The backup consists of base backups, which are snapshots of the whole log, and archived segments, which hold the
+// entries after them. A small head object records how far a restore reaches. Tiered objects hold batches that the nodes
+// no longer keep on their disks. Claims are empty objects that mark the bucket as ours. They reveal a wrong bucket, or
+// another history: a diverged copy of the cluster, such as a cloned disk. The design is in continuous-backup.md,
+// tiered-storage.md and claims.md in docs/internals.
+//
+// An [Uploader] gets its time from Options.Now, so that the simulator can run it. Its owner calls [Uploader.Ship],
+// [Uploader.Maintain], [Uploader.Tier] and [Uploader.Scrub] many times per Config.Interval, each on its own goroutine,
+// because they block on requests to the bucket.
 package upload
 
 import (
@@ -33,7 +40,7 @@ const (
 )
 
 const (
-	// maxHold is the longest time that cleaning waits for an upload.
+	// maxHold is the longest time for which an overdue backup upload may hold back the log cleaner.
 	maxHold = 6 * time.Hour
 	// MaxArchivedSegmentBytes is the default of Options.ArchivedSegmentBytes, and the most that is useful.
 	MaxArchivedSegmentBytes = 64 << 20
@@ -46,9 +53,11 @@ type Config struct {
 	Interval time.Duration
 	// Keep is how far back a restore can go. Default: DefaultKeep.
 	Keep time.Duration
-	// ScrubInterval is the time within which the leader reads each object, to find damage. Negative: never. Default: DefaultScrubInterval.
+	// ScrubInterval is the time within which the leader reads each object, to find damage. Negative: never. Default:
+	// DefaultScrubInterval.
 	ScrubInterval time.Duration
-	// Former are buckets from which the tiered objects come that Bucket lacks. They never change.
+	// Former are buckets that the cluster used earlier. Tiered objects that are not in Bucket are read and copied from
+	// there. They are never written to.
 	Former []bucket.Bucket
 }
 
@@ -57,6 +66,7 @@ func (c Config) Buckets() []bucket.Bucket { return append([]bucket.Bucket{c.Buck
 
 // Node has the methods of replication.Node that an uploader needs.
 type Node interface {
+	// Term returns the current term if the node is the leader, and otherwise 0.
 	Term() uint64
 	ReadIndex(ctx context.Context) (uint64, error)
 	Clocks(ctx context.Context) (low, high int64)
@@ -79,22 +89,25 @@ type Options struct {
 	Node     Node
 	// Now returns the time of a clock that never jumps.
 	Now func() time.Duration
-	// Random returns a random number, which tells this leader from a copy of it. It should come from the kernel, so that it also differs
-	// in the clone of a running virtual machine.
+	// Random returns a random number, which tells this leader from a copy of it. It should come from the kernel, so
+	// that it also differs in the clone of a running virtual machine.
 	Random func() uint64
-	// Parallel is the number of pieces, and of tiered objects, that are uploaded at a time. A base uploads half as many segments. Default: 1.
+	// Parallel is the number of archived segments, and of tiered objects, that are uploaded at a time. A base backup
+	// uploads half as many segments. Default: 1.
 	Parallel int
 	// Serial makes the requests of parallel uploads one after the other, without goroutines. It is for simulations.
 	Serial bool
-	// ArchivedSegmentBytes is the size of entries at which a piece is full. Default: 64 MiB.
+	// ArchivedSegmentBytes is the size of entries at which an archived segment is full. Default: 64 MiB.
 	ArchivedSegmentBytes int
-	// Pace, if set, is called with the bytes that were sent, except for pieces that are late. It may wait until ctx ends, to spread the load.
+	// Pace, if set, is called with the number of bytes sent, and may block until ctx ends to limit the rate. Overdue
+	// archived segments are exempt.
 	Pace   func(ctx context.Context, bytes int)
 	Tier   TierOptions
 	Logger *slog.Logger
 }
 
-// Uploader uploads one node's log. Its methods may be called concurrently, but only one call each of Ship, Maintain, Tier and Scrub at a time.
+// Uploader backs up a node's log to a bucket and tiers its records, while the node is the leader. Its methods may be
+// called concurrently, but only one call each of Ship, Maintain, Tier and Scrub may run at a time.
 type Uploader struct {
 	o Options
 
@@ -102,7 +115,7 @@ type Uploader struct {
 	progress progress
 	status   Status // without the fields that follow from progress
 	failures [kindsOfWork]error
-	snapshot *storage.Snapshot // of the base that is being uploaded; may be nil
+	snapshot *storage.Snapshot // of the base backup that is being uploaded; may be nil
 
 	sent, scrubbed, stored atomic.Int64 // in bytes: see Status
 
@@ -115,28 +128,31 @@ type Uploader struct {
 	keepDisputed atomic.Bool
 }
 
-// progress says how far the log is in the bucket.
+// progress records how much of the log has been uploaded in the current term. The uploader's goroutines share it under
+// Uploader.mu. Times are values of Options.Now.
 type progress struct {
 	tenure
-	// resumed says that the bucket belongs to this history, and that the uploader knows where to continue. The claims were last listed at checkedAt.
+	// resumed is true once the leader has claimed the bucket and knows where to continue. The claims were last listed
+	// at checkedAt.
 	resumed   bool
 	checkedAt time.Duration
-	// Pieces have the entries up to next. All entries that were committed at the time shipped come before it.
-	next    storage.Position
-	shipped time.Duration
-	// A restore reaches confirmed. While no base leads to the newest pieces, gap is not 0: it counts such events. gapSince is then
-	// the time at which the oldest entry that cannot be restored may have been committed.
+	// next is where the next archived segment begins. All entries that were committed by shippedAt precede it.
+	next      storage.Position
+	shippedAt time.Duration
+	// confirmed is the position up to which the bucket can be restored.
 	confirmed storage.Position
-	gap       uint64
-	gapSince  time.Duration
-	gaps      uint64 // the last value of gap
-	// surveys counts the surveys that have found the bucket to be the cluster's. The last one has set window, and scrubList, which is nil
-	// once the scrub has taken it. To ask for a survey before its time, increment wantedSurveys.
-	surveys, wantedSurveys uint64
-	window                 restoreWindow
-	scrubList              *scrubList
-	firstRestorable        uint64 // the index at which the oldest base ended then, or 0
-	// tier lacks Lag and Err. tierDue is the time from which on the lag counts, or nil.
+	// gap is nonzero while missing entries separate the newest archived segments from every base backup. Each gap gets
+	// a new number. gapSince is the earliest time at which an unrestorable entry may have been committed.
+	gap      uint64
+	gapSince time.Duration
+	gaps     uint64 // the last value of gap
+	// listings counts the successful listings of the whole bucket. The last one has set the next three fields.
+	// Increment listingRequests to ask for a listing ahead of schedule.
+	listings, listingRequests uint64
+	window                    restoreWindow
+	scrubList                 *scrubList // nil once the scrub has taken it
+	firstRestorable           uint64     // the index at which the oldest base backup ends, or 0
+	// tier is the tiering status without Lag and Err. tierDue is the time from which Lag is measured, or nil.
 	tier    TierStatus
 	tierDue *time.Duration
 }
@@ -147,27 +163,29 @@ type restoreWindow struct {
 	oldest uint64    // no restore can end before this index
 }
 
-// beginGap notes that the next pieces cannot be restored until there is a new base.
+// beginGap records that entries are missing from the backup, so that later archived segments cannot be restored until
+// there is a new base backup.
 func (p *progress) beginGap() {
 	if planted.Bug("gap without base") {
 		return
 	}
 	if p.gap == 0 {
-		p.gapSince = p.shipped
+		p.gapSince = p.shippedAt
 	}
 	p.gaps++
 	p.gap = p.gaps
 }
 
-// The positions in Uploader.failures.
+// The kinds of work whose failures the uploader tracks separately. They index Uploader.failures, and Status depends on
+// their order.
 const (
-	shipping = iota
-	maintaining
-	scrubbing
-	following
-	moving
-	sweeping
-	copying
+	shipping          = iota // archiving new entries
+	maintaining              // making and deleting base backups
+	scrubbing                // verifying objects
+	following                // checking that a follower sees the leader's bucket
+	moving                   // uploading tiered objects
+	collectingGarbage        // deleting unneeded tiered objects
+	copying                  // copying tiered objects from a former bucket
 	kindsOfWork
 )
 
@@ -186,8 +204,9 @@ func New(o Options) *Uploader {
 	if o.Tier.DiskBytes == nil {
 		o.Tier.DiskBytes = func() int64 { return 0 }
 	}
-	o.Tier.ObjectBytes, o.Tier.BlockBytes = cmp.Or(o.Tier.ObjectBytes, defaultObjectBytes), cmp.Or(o.Tier.BlockBytes, defaultBlockBytes)
-	return &Uploader{o: o, progress: progress{shipped: o.Now()}}
+	o.Tier.ObjectBytes = cmp.Or(o.Tier.ObjectBytes, defaultObjectBytes)
+	o.Tier.BlockBytes = cmp.Or(o.Tier.BlockBytes, defaultBlockBytes)
+	return &Uploader{o: o, progress: progress{shippedAt: o.Now()}}
 }
 
 // Period returns the time between two calls of Ship, and between two calls of Maintain.
@@ -195,47 +214,55 @@ func (u *Uploader) Period() time.Duration {
 	return min(max(u.o.Interval/30, time.Millisecond), 250*time.Millisecond)
 }
 
-// Status describes the upload.
+// Status describes the state of continuous backup and tiering on one node.
 type Status struct {
-	// Sent counts the uploaded bytes, Scrubbed the bytes that the scrub has read, and Failures the failed attempts, since the start of the node.
+	// Sent counts the uploaded bytes, Scrubbed the bytes that the scrub has read, and Failures the failed attempts,
+	// since the start of the node.
 	Sent, Scrubbed int64
 	Failures       uint64
 	// FollowerErr says why a follower has not found the current claim in its bucket. It may be ErrDifferentBuckets.
 	FollowerErr error
 	// Leading says that this node uploads. Otherwise the later fields are zero.
 	Leading bool
-	// Lag is an upper bound for the age of the oldest committed entry that cannot be restored, or 0. It counts at most from the election.
+	// Lag is an upper bound for the age of the oldest committed entry that cannot be restored, or 0. It counts at most
+	// from the election.
 	Lag time.Duration
-	// Confirmed is the place up to which a restore reaches. It is zero while that is unknown.
+	// Confirmed is the log position up to which the backup can be restored, or zero while that is unknown.
 	Confirmed storage.Position
-	// NeedsBaseBackup says that a restore cannot reach the newest entries before a new base is complete.
+	// NeedsBaseBackup means that the newest entries cannot be restored until a new base backup is complete.
 	NeedsBaseBackup bool
-	// HoldsCleaning says that a late upload keeps the members from cleaning. HoldsRemoved says that a base keeps removed files on the disk.
+	// HoldsCleaning means that an overdue upload is holding back the log cleaner on all nodes. HoldsRemoved means that
+	// the snapshot of a running base backup keeps deleted files on the disk.
 	HoldsCleaning, HoldsRemoved bool
-	// Err is the error of the last attempt to upload pieces, or else to maintain the bases, or to scrub.
+	// Err is the error of the last attempt to archive entries, or else to maintain the base backups, or to scrub.
 	Err error
-	// Refused says that Err lasts until an operator acts: this is the wrong bucket, or it has another cluster, history or version.
+	// Refused says that Err lasts until an operator acts: this is the wrong bucket, or it has another cluster, history
+	// or version.
 	Refused bool
 
-	// OldestBaseBackup and NewestBaseBackup are times of bases; zero if none is known. Stored is the size of all objects, in bytes: what the
-	// last survey has found, and what this leader has uploaded since.
+	// OldestBaseBackup and NewestBaseBackup are zero if no base backup is known.
 	OldestBaseBackup, NewestBaseBackup time.Time
-	Stored                             int64
-	// Damage is the first problem that the last survey has found in the bucket.
+	// Stored is the size in bytes of the objects in the last listing, plus what this leader has uploaded since.
+	Stored int64
+	// Damage is the first problem that the last listing found in the bucket.
 	Damage error
 
 	Tier TierStatus
 }
 
-// BucketsDiffer reports whether this node does not see the cluster's bucket, or leads nodes of which no majority does.
+// BucketsDiffer reports whether the nodes appear not to share one bucket: either this node cannot see what the cluster
+// has written, or it is the leader and no majority can see its uploads.
 func (s *Status) BucketsDiffer() bool {
-	return errors.Is(s.FollowerErr, ErrDifferentBuckets) || errors.Is(s.Err, ErrWrongBucket) || errors.Is(s.Tier.Err, ErrUnconfirmed)
+	return errors.Is(s.FollowerErr, ErrDifferentBuckets) ||
+		errors.Is(s.Err, ErrWrongBucket) ||
+		errors.Is(s.Tier.Err, ErrUnconfirmed)
 }
 
 // Status returns the present status. It does not wait for the bucket.
 func (u *Uploader) Status() Status {
 	u.mu.Lock()
-	p, st, snapshot, err := u.progress, u.status, u.snapshot, cmp.Or(u.failures[:following]...)
+	p, st, snapshot := u.progress, u.status, u.snapshot
+	err := cmp.Or(u.failures[:following]...)
 	followerErr := u.failures[following]
 	p.tier.Err = cmp.Or(u.failures[moving:]...)
 	u.mu.Unlock()
@@ -246,8 +273,12 @@ func (u *Uploader) Status() Status {
 	if !isRefusal(err) { // a saved conflict also shows while the bucket is down
 		err = cmp.Or(conflictErrors[u.bucketState().Conflict], err)
 	}
-	st.Leading, st.Confirmed, st.NeedsBaseBackup, st.Err = true, p.confirmed, p.gap != 0, err
-	st.Refused, st.Tier = isRefusal(err), p.tier
+	st.Leading = true
+	st.Confirmed = p.confirmed
+	st.NeedsBaseBackup = p.gap != 0
+	st.Err = err
+	st.Refused = isRefusal(err)
+	st.Tier = p.tier
 	if p.tierDue != nil {
 		st.Tier.Lag = u.o.Now() - *p.tierDue
 	}
@@ -255,20 +286,22 @@ func (u *Uploader) Status() Status {
 	case p.gap != 0:
 		st.Lag = u.o.Now() - p.gapSince
 	case !p.resumed || p.next.Index < u.committed():
-		st.Lag = u.o.Now() - p.shipped
+		st.Lag = u.o.Now() - p.shippedAt
 	}
-	st.HoldsCleaning = u.o.Now()-p.shipped > u.o.Interval && u.Hold() != math.MaxUint64
+	st.HoldsCleaning = u.o.Now()-p.shippedAt > u.o.Interval && u.Hold() != math.MaxUint64
 	st.HoldsRemoved = snapshot != nil && u.o.Log.HoldsRemoved(snapshot)
 	return st
 }
 
-// DisputeKeep says whether a majority of the nodes keep backups for longer than Config.Keep. It may be called at any time.
-// [Uploader.Hold] needs this copy, because the core calls Hold and cannot be asked from there. The copy can be out of date, so deletions
-// ask Node.MayPruneBucket instead.
+// DisputeKeep tells the uploader whether a majority of the nodes is configured to keep backups for longer than
+// Config.Keep. It may be called at any time. The uploader caches the value for [Uploader.Hold], which runs inside the
+// replication core and so cannot query it. Deletions ask Node.MayPruneBucket instead, because the cached value can be
+// stale.
 func (u *Uploader) DisputeKeep(disputed bool) { u.keepDisputed.Store(disputed) }
 
-// keep returns the value of Config.Keep from which pauses are derived. A value that is too short by mistake must neither end the hold
-// on cleaning early, nor cause frequent base backups, which nothing would delete.
+// keep returns the backup retention from which the uploader derives its schedule: Config.Keep, but at least the default
+// if a majority of the nodes keeps backups longer. A value that is too short by mistake must neither release the log
+// cleaner early, nor cause frequent base backups that nothing would delete.
 func (u *Uploader) keep() time.Duration {
 	if u.keepDisputed.Load() {
 		return max(u.o.Keep, DefaultKeep)
@@ -276,12 +309,14 @@ func (u *Uploader) keep() time.Duration {
 	return u.o.Keep
 }
 
-// Hold returns the index after which the members must not clean, or math.MaxUint64. It is for [core.Config.Hold].
+// Hold returns the index of the last archived entry, after which no node may clean its log. It returns math.MaxUint64,
+// for no limit, if the upload is long overdue, or is late or failing while the disk is almost full. It implements
+// [core.Config.Hold].
 func (u *Uploader) Hold() uint64 {
 	u.mu.Lock()
 	p, failing := u.progress, u.failures[shipping] != nil
 	u.mu.Unlock()
-	late := u.o.Now() - p.shipped - u.o.Interval
+	late := u.o.Now() - p.shippedAt - u.o.Interval
 	if late > min(maxHold, u.keep()) || (late > 0 || failing) && u.o.Node.DiskTight() {
 		return math.MaxUint64
 	}
@@ -317,8 +352,9 @@ func (u *Uploader) sync() error {
 	return u.o.Log.Sync()
 }
 
-// confirm returns nil if the node has led in a term at some time during the call. Its log then has all entries that were committed before.
-func (u *Uploader) confirm(ctx context.Context, term uint64) error {
+// confirmLeadership uses a Raft read index to verify that the node was the leader of term at some time during the call.
+// Its log then contains all entries that were committed before the call.
+func (u *Uploader) confirmLeadership(ctx context.Context, term uint64) error {
 	if _, err := u.o.Node.ReadIndex(ctx); err != nil {
 		return fmt.Errorf("%w: %w", core.ErrNotLeader, err)
 	}
@@ -328,7 +364,7 @@ func (u *Uploader) confirm(ctx context.Context, term uint64) error {
 	return nil
 }
 
-// concurrent returns how many of count parallel requests may be in flight.
+// concurrent returns how many requests may be in flight: count, or 1 in a simulation.
 func (u *Uploader) concurrent(count int) int {
 	if u.o.Serial {
 		return 1
@@ -336,6 +372,7 @@ func (u *Uploader) concurrent(count int) int {
 	return count
 }
 
+// transfer returns upload options that count the sent bytes for the status and pass them to the rate limiter pace.
 func (u *Uploader) transfer(parallel int, pace func(bytes int)) repository.Transfer {
 	return repository.Transfer{Parallel: u.concurrent(parallel), Progress: func(bytes int) {
 		u.sent.Add(int64(bytes))
@@ -343,9 +380,12 @@ func (u *Uploader) transfer(parallel int, pace func(bytes int)) repository.Trans
 	}}
 }
 
-// isRefusal reports whether an error lasts until an operator acts.
+// isRefusal reports whether err means that the leader must not use the bucket until an operator intervenes.
 func isRefusal(err error) bool {
-	return errors.Is(err, ErrConflict) || errors.Is(err, ErrWrongBucket) || errors.Is(err, repository.ErrForeign) || errors.Is(err, storage.ErrVersion)
+	return errors.Is(err, ErrConflict) ||
+		errors.Is(err, ErrWrongBucket) ||
+		errors.Is(err, repository.ErrForeign) ||
+		errors.Is(err, storage.ErrVersion)
 }
 
 // report records the result of an attempt, and logs the beginning and the end of a series of failures.
@@ -367,8 +407,13 @@ func (u *Uploader) report(ctx context.Context, work int, err error) {
 	}
 	u.mu.Unlock()
 	what := [...]string{
-		shipping: "upload the log to", maintaining: "maintain the bases in", scrubbing: "scrub", following: "find the leader's objects in",
-		moving: "move tiered records to", sweeping: "delete tiered objects in", copying: "copy tiered objects to",
+		shipping:          "upload the log to",
+		maintaining:       "maintain the base backups in",
+		scrubbing:         "scrub",
+		following:         "find the leader's objects in",
+		moving:            "move tiered records to",
+		collectingGarbage: "delete tiered objects in",
+		copying:           "copy tiered objects to",
 	}[work]
 	needsOperator := isRefusal(err) || errors.Is(err, ErrDifferentBuckets) || errors.Is(err, ErrUnconfirmed)
 	switch {

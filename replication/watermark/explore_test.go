@@ -61,8 +61,9 @@ type exploration struct {
 	violation string          // with one of the shortest histories that lead to it; "" if there is none
 }
 
-// explore visits each state that can follow from start, breadth first, until check finds a violation. Like TLC, it remembers only a 64-bit
-// hash of each state. The hash ignores the order of the nodes, because they all follow the same rules.
+// explore visits each state that can follow from start, breadth first, until check finds a violation. Like TLC, it
+// remembers only a 64-bit hash of each state. The hash ignores the order of the nodes, because they all follow the same
+// rules.
 func explore(start cluster, check func(*cluster, *replica) string) exploration {
 	type state struct {
 		cluster
@@ -132,17 +133,23 @@ func TestModel(t *testing.T) {
 		start   cluster
 		reaches string // a step without which the case would prove little
 	}{
-		{"repair and crash", newCluster(deletedValue, faults{repairs: 1, crashes: 1, absences: 1}, deletion), "replaces the segment"},
+		{"repair and crash", newCluster(deletedValue, faults{repairs: 1, crashes: 1, absences: 1}, deletion),
+			"replaces the segment"},
 		{"repair and two raises", huge(newCluster(deletedValue, faults{repairs: 1, absences: 2, partialCompactions: true}, deletion)), "replaces the segment"},
 		{"repair while compaction is turned off", huge(newCluster(deletedValue, faults{repairs: 1, policyChanges: few, absences: 1}, deletion)), "replaces the segment"},
 		{"repair while the topic becomes compacted", huge(compactedLater), "replaces the segment"},
 		{"transfer and crash", newCluster(deletedValue, faults{crashes: 1, absences: 1}, old), "checks the response"},
-		{"transfer and two raises", large(newCluster(deletedValue, faults{absences: 2, partialCompactions: true}, old)), "checks the response"},
+		{"transfer and two raises", large(newCluster(deletedValue, faults{absences: 2, partialCompactions: true}, old)),
+			"checks the response"},
 		{"transfer while compaction is turned off", large(newCluster(deletedValue, faults{absences: 1, policyChanges: 1, crashes: 1}, old)), "checks the response"},
-		{"transfer and repair", large(newCluster(deletedValue, faults{repairs: 1, absences: 1}, 0)), "replaces the segment"},
-		{"aborted batch", newCluster(abortedBatch, faults{repairs: 1, crashes: 1, lostDisks: 1}, old), "forgets the aborted range"},
-		{"aborted batch on an old disk", newCluster(abortedBatch, faults{repairs: 1, crashes: 1, absences: 1}, old), "forgets the aborted range"},
-		{"tiered batch", newCluster(tieredBatch, faults{repairs: 1, crashes: 1, lostDisks: 1}, deletion), "drops the tiered batch"},
+		{"transfer and repair", large(newCluster(deletedValue, faults{repairs: 1, absences: 1}, 0)),
+			"replaces the segment"},
+		{"aborted batch", newCluster(abortedBatch, faults{repairs: 1, crashes: 1, lostDisks: 1}, old),
+			"forgets the aborted range"},
+		{"aborted batch on an old disk", newCluster(abortedBatch, faults{repairs: 1, crashes: 1, absences: 1}, old),
+			"forgets the aborted range"},
+		{"tiered batch", newCluster(tieredBatch, faults{repairs: 1, crashes: 1, lostDisks: 1}, deletion),
+			"drops the tiered batch"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			result := explore(test.start, (*cluster).violation)
@@ -154,9 +161,12 @@ func TestModel(t *testing.T) {
 	}
 }
 
-// A node that is behind or outdated cannot help with a repair. That must not happen to a member for which the leader has waited.
+// A node that is behind or outdated cannot help with a repair. That must not happen to a member for which the leader
+// has waited.
 func TestModelMembersStayUseful(t *testing.T) {
-	for s, f := range map[subject]faults{deletedValue: {crashes: 2, policyChanges: 1, partialCompactions: true}, abortedBatch: {crashes: 2, repairs: 1}} {
+	for s, f := range map[subject]faults{
+		deletedValue: {crashes: 2, policyChanges: 1, partialCompactions: true}, abortedBatch: {crashes: 2, repairs: 1},
+	} {
 		result := explore(newCluster(s, f, deletion), func(c *cluster, r *replica) string {
 			if r.node.Behind(c.view(r)) || r.node.Outdated(c.view(r)) {
 				return "the node cannot serve repairs"

@@ -1,35 +1,46 @@
-// Package watermark decides when a record may leave a node's files, and when the files of two nodes may be mixed.
+// Package watermark decides when a record may be removed from a node's files, and when one node may use cleaned
+// segments of another. Its watermarks are unrelated to Kafka's high watermark.
 //
-// Each node cleans its own log at its own pace, but a repair or a state transfer copies cleaned segments from one node to another. Without
-// rules, the result could have an old value without the tombstone that deleted it, a batch whose abort nobody remembers, or a gap whose
-// tiered object the node does not know. The rules compare watermarks, which are all indexes of log entries.
-// docs/internals/watermarks.md explains each one with an example.
+// Each node cleans its own log at its own pace, but a repair or a state transfer copies cleaned segments from one node
+// to another. Without rules, the result could have an old value without the tombstone that deleted it, a batch whose
+// abort nobody remembers, or a gap whose tiered object the node does not know. The rules compare watermarks, which are
+// all indexes of log entries. docs/internals/watermarks.md explains each one with an example.
 //
-// The cleaner records its progress in a [Tracker]. A [Node] saves this progress and reports it. The leader derives a [Grant] from the reports
-// with a [Plan], and appends it to the log, from which each node's catalog computes the [Limits] and a [View].
+// The most important watermark is the tombstone limit: the index up to which all members have compacted a topic, so
+// that its tombstones up to there may be removed. A raise is a log entry that increases this limit, and is identified
+// by its index. A node has met a raise when it has compacted up to that limit, and has used a raise when it may have
+// removed tombstones under it.
+//
+// The cleaner records its progress in a [Tracker]. A [Node] saves this progress and reports it. The leader derives a
+// [Grant] from the reports with a [Plan], and appends it to the log, from which each node's catalog computes the
+// [Limits] and a [View].
 //
 // The package has no I/O, clock or goroutines. Its types are comparable values, and are not safe for concurrent use.
 package watermark
 
 import "github.com/zue-log/zue/replication/planted"
 
-// Limits says what the nodes of a cluster may remove. It is a function of the log, and the zero value permits nothing.
+// Limits says how far the nodes of a cluster may clean their logs. Each node derives it from the log. The zero value
+// permits nothing.
 type Limits struct {
 	// Clean is the index up to which segments may be rewritten. It never decreases.
 	Clean uint64
-	// Tombstones says how far all members have compacted each topic, except for members that are away. It never decreases.
+	// Tombstones is the tombstone limit: the index up to which all members have compacted each topic, not counting
+	// members for which the leader has stopped waiting. Later tombstones must stay. It never decreases.
 	Tombstones PerTopic
-	// LastRaise is the index of the last entry that has raised Tombstones, or 0. Other types identify a raise by this number.
+	// LastRaise is the index of the last entry that has raised Tombstones, or 0. Other types identify a raise by this
+	// number.
 	LastRaise uint64
 }
 
-// Grant has the [Limits] that a leader appends to the log. A value below the current limit has no effect.
+// Grant is the leader's permission, appended to the log, to rewrite segments up to index Clean and to remove tombstones
+// up to the indexes in Tombstones. A value below the current [Limits] has no effect.
 type Grant struct {
 	Clean      uint64
 	Tombstones PerTopic
 }
 
-// Apply updates the limits with the grant in the entry with this index.
+// Apply raises the cleaning limits to those that the leader has granted in the log entry with this index.
 func (l *Limits) Apply(index uint64, g Grant) {
 	l.Clean = max(l.Clean, g.Clean)
 	if !l.Tombstones.Covers(g.Tombstones) {
@@ -38,19 +49,20 @@ func (l *Limits) Apply(index uint64, g Grant) {
 	}
 }
 
-// Bootstrap updates the limits of a log that ends at index last, and becomes the log of a new cluster. What the former members had
-// compacted no longer counts. The log may be missing tombstones, so the bootstrap counts as a raise, which every log meets.
+// Bootstrap resets the limits when a log that ends at index last starts a new cluster, as in a restore. What the former
+// members had compacted no longer counts, so the tombstone limit becomes 0. LastRaise is set nevertheless, because the
+// log may already be missing tombstones.
 func (l *Limits) Bootstrap(last uint64) {
 	*l = Limits{Clean: last, LastRaise: last + 1}
 }
 
-// RaisedBy reports whether a grant permits more than the limits do.
+// RaisedBy reports whether g permits more cleaning than l does.
 func (l Limits) RaisedBy(g Grant) bool {
 	return g.Clean > l.Clean || !l.Tombstones.Covers(g.Tombstones)
 }
 
-// Cleanable returns the index up to which a node may rewrite its segments. committed is the node's commit index. keep is the first entry
-// from which it would load its catalog after a crash, or 0 if it has saved none.
+// Cleanable returns the index up to which a node may rewrite its segments. committed is the node's commit index. keep
+// is the first entry from which it would load its catalog after a crash, or 0 if it has saved none.
 func (l Limits) Cleanable(keep, committed uint64) uint64 {
 	if keep == 0 {
 		return min(l.Clean, committed)
@@ -58,8 +70,8 @@ func (l Limits) Cleanable(keep, committed uint64) uint64 {
 	return min(l.Clean, committed, keep-1)
 }
 
-// RequiredCompaction returns the index up to which a node must compact its log without delay, or 0 if it has done so. Until then,
-// it keeps the limit for tombstones from rising, and may be unable to serve repairs.
+// RequiredCompaction returns the index up to which a node must compact its log without delay, or 0 if it has done so.
+// Until then, it keeps the limit for tombstones from rising, and may be unable to serve repairs.
 func (l Limits) RequiredCompaction(compacted PerTopic) uint64 {
 	if compacted.Covers(l.Tombstones) {
 		return 0
@@ -67,11 +79,12 @@ func (l Limits) RequiredCompaction(compacted PerTopic) uint64 {
 	return l.Tombstones.Highest()
 }
 
-// View has the cluster's watermarks as far as one node's catalog has applied the log. After a restart or a state transfer, the view can be
-// older than the limits with which the node's files were cleaned.
+// View holds the cluster's cleaning limits as one node knows them from the entries that its catalog has applied. After
+// a restart or a state transfer, the view can be older than the limits under which the node's files were cleaned.
 type View struct {
 	Limits
-	// Forgotten is the index of the last entry that had a batch of an aborted range that the catalog has forgotten, or 0.
+	// Forgotten is the index of the last entry with a batch of an aborted transaction that the catalog has dropped, or
+	// 0.
 	Forgotten uint64
 	// Recorded is the index of the last entry from which the catalog has learned a tiered object, or 0.
 	Recorded uint64
@@ -81,24 +94,27 @@ type View struct {
 	Complete bool
 }
 
-// PermittedTombstones says how far the cluster permits a node with this durable state to remove tombstones.
-// aged is the value that v.Tombstones had one delete.retention.ms ago. [Topic.Removable] adds the other conditions.
+// PermittedTombstones returns, for each topic, the entry index up to which a node with this saved state may remove
+// tombstones. aged is the value that v.Tombstones had one delete.retention.ms ago. [Topic.Removable] adds the other
+// conditions.
 func (v View) PermittedTombstones(durable State, aged PerTopic) PerTopic {
 	if durable.UsedRaise < v.LastRaise {
 		planted.Rare("cleaner: keeps tombstones until the raise is saved")
 		return PerTopic{} // after a crash, the node would not know that tombstones are missing
 	}
-	// Only the saved Compacted allows for the old records that an unfinished repair has admitted, but has not written yet.
+	// An unfinished repair may be about to write old records, and only the saved Compacted accounts for them.
 	return aged.Min(v.Tombstones).Min(durable.Compacted)
 }
 
-// Outdated reports whether a log with this value of [Progress.Purged] may have aborted batches that the catalog no longer recognizes.
+// Outdated reports whether a log whose aborted batches were removed only up to index purged may still contain some
+// whose transactions the catalog has forgotten. Readers would take such batches for committed ones.
 func (v View) Outdated(purged uint64) bool { return v.Forgotten > purged }
 
 // KnowsOutcomes reports whether the catalog recognizes each aborted batch in the log of a node with this durable state.
 func (v View) KnowsOutcomes(durable State) bool { return v.Complete && !v.Outdated(durable.Purged) }
 
-// KnowsObjects reports whether the catalog has the object of each tiered batch that has left the log of a node with this durable state.
+// KnowsObjects reports whether the catalog knows the tiered object of every batch that a node with this saved state has
+// removed from its disk because of tiering.
 func (v View) KnowsObjects(durable State) bool {
 	return durable.Tiered == 0 || v.Complete && v.Applied >= durable.Tiered
 }

@@ -2,7 +2,8 @@ package watermark
 
 import "math"
 
-// This file has a model of three nodes that use the package as core and the cleaner do. explore_test.go visits all its states.
+// This file has a model of three nodes that use the package as core and the cleaner do. explore_test.go visits all its
+// states.
 
 // The log of the model begins with three entries, each in a segment of its own. Control entries follow.
 const (
@@ -26,7 +27,8 @@ const (
 // faults counts what may still happen in a run.
 type faults struct {
 	crashes, repairs, lostDisks int
-	// absences is the number of grants that ignore other members, because they are away or their reports are out of date.
+	// absences is the number of grants that ignore other members, because they are away or their reports are out of
+	// date.
 	absences int
 	// policyChanges is how often the topic's compaction may be turned on or off.
 	policyChanges int
@@ -127,7 +129,8 @@ func spend(left *int) bool {
 	return true
 }
 
-// step is something that the replica r does, perhaps with a peer. If that is impossible, it changes nothing, and returns false.
+// step is something that the replica r does, perhaps with a peer. If that is impossible, it changes nothing, and
+// returns false.
 type step struct {
 	name string
 	do   func(c *cluster, r, peer *replica) bool
@@ -165,7 +168,9 @@ var ownSteps = []step{
 		return true
 	}},
 
-	{"compacts, but holds the topic", func(c *cluster, r, _ *replica) bool { return c.left.partialCompactions && c.compact(r, deletion, old) }},
+	{"compacts, but holds the topic", func(c *cluster, r, _ *replica) bool {
+		return c.left.partialCompactions && c.compact(r, deletion, old)
+	}},
 	{"compacts up to the tombstone", func(c *cluster, r, _ *replica) bool { return c.compact(r, deletion, deletion) }},
 	{"compacts up to the change of policy", func(c *cluster, r, _ *replica) bool {
 		since := c.topic(r).Since
@@ -183,7 +188,9 @@ var ownSteps = []step{
 	}},
 
 	{"raises the limit", func(c *cluster, r, _ *replica) bool { return c.grant(r, false) }},
-	{"raises the limit without the others", func(c *cluster, r, _ *replica) bool { return c.left.absences > 0 && c.grant(r, true) }},
+	{"raises the limit without the others", func(c *cluster, r, _ *replica) bool {
+		return c.left.absences > 0 && c.grant(r, true)
+	}},
 	{"forgets the aborted range", (*cluster).forget},
 	{"records the object", func(c *cluster, r, _ *replica) bool {
 		return c.subject == tieredBatch && c.controls == 0 && c.appendControl(func(index uint64, v *View) { v.Recorded = index })
@@ -217,7 +224,9 @@ var peerSteps = []step{
 	{"gets an early snapshot of", func(c *cluster, r, leader *replica) bool {
 		return c.beginTransfer(r, leader, max(leader.lastCleaned(), unrelated))
 	}},
-	{"gets a late snapshot of", func(c *cluster, r, leader *replica) bool { return c.beginTransfer(r, leader, deletion) }},
+	{"gets a late snapshot of", func(c *cluster, r, leader *replica) bool {
+		return c.beginTransfer(r, leader, deletion)
+	}},
 	{"reads a segment of", (*cluster).readSegment},
 }
 
@@ -237,8 +246,8 @@ func (c *cluster) save(r *replica) {
 
 func (r *replica) tellCleaner() { r.tracker.Replaced(r.node.TakeReplaced()) }
 
-// forgetCounters clears the counters that detect a repair during a purge or a read. Each of these is a single step of the model,
-// so the counters would only multiply its states.
+// forgetCounters clears the counters that detect a repair during a purge or a read. Each of these is a single step of
+// the model, so the counters would only multiply its states.
 func (r *replica) forgetCounters() {
 	r.tracker.replacements = 0
 	r.node.current.setbacks, r.node.saving.setbacks, r.node.durable.setbacks = 0, 0, 0
@@ -317,7 +326,8 @@ func (c *cluster) grant(leader *replica, othersAway bool) bool {
 	})
 }
 
-// forget treats the leader as the only member if an absence is left: the other nodes have files from before their membership.
+// forget treats the leader as the only member if an absence is left: the other nodes have files from before their
+// membership.
 func (c *cluster) forget(leader, _ *replica) bool {
 	if c.subject != abortedBatch || c.controls > 0 || !c.mayLead(leader) {
 		return false
@@ -447,7 +457,7 @@ func (c *cluster) violation(r *replica) string {
 	switch {
 	case c.subject == deletedValue && r.last == deletion && r.has[old] && !r.has[deletion]:
 		return "the deleted key is back"
-	case c.subject == deletedValue && r.has[old] && c.topics[c.controls].counted(durable.Compacted) >= deletion:
+	case c.subject == deletedValue && r.has[old] && c.topics[c.controls].effectiveIndex(durable.Compacted) >= deletion:
 		return "the saved Compacted is too high"
 	case c.subject == abortedBatch && r.has[old] && v.Forgotten >= old && v.KnowsOutcomes(durable):
 		return "the aborted batch is visible"

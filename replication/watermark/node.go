@@ -2,44 +2,52 @@ package watermark
 
 import "github.com/zue-log/zue/replication/planted"
 
-// State has the watermarks that a node saves in its state file. They describe its own files.
+// State records how far a node's own files have been cleaned. The node saves it in its state file. A raise is a log
+// entry that increases the index up to which tombstones may be removed, and is identified by its own index.
 type State struct {
-	// Progress may be lower than the truth. The saved Purged is also a promise: the log never gets an aborted batch up to there again.
+	// Progress may understate the real progress. The saved Purged is also a promise that the log will never again
+	// accept an aborted batch up to that index.
 	Progress
-	// UsedRaise is the newest raise with whose limit the files may have lost tombstones, on this node or on the source of a state transfer.
+	// UsedRaise is the newest raise with whose limit the files may have lost tombstones, on this node or on the source
+	// of a state transfer.
 	UsedRaise uint64
-	// MetRaise is the newest raise up to whose limit the log has been compacted. Unlike Compacted, it survives a repair,
-	// and a state transfer inherits it.
+	// MetRaise is the newest raise up to whose limit the log has been compacted. Unlike Compacted, it survives a
+	// repair, and a state transfer inherits it.
 	MetRaise uint64
-	// Tiered is the index of the last entry with objects whose batches may have left the files.
+	// Tiered is the index of the last entry that records tiered objects whose batches may have been removed from the
+	// files.
 	Tiered uint64
 
 	setbacks uint64 // grows when Compacted falls or the log is emptied; the state file does not have it
 }
 
-// BootstrapState returns the state of the first node of a new cluster, whose log has no aborted batches of forgotten ranges. The node
-// compacts the whole log again, because earlier compactions ignored trimmed records, and the new log may end before that trim.
+// BootstrapState returns the cleaning state for the first node of a cluster that is formed from an existing log. That
+// log must have no batches of aborted transactions that the catalog has forgotten. The node compacts the whole log
+// again, because earlier compactions ignored trimmed records, and the new log may end before the trim.
 func BootstrapState(v View) State {
 	return State{Progress: Progress{Purged: v.Forgotten}, Tiered: v.Recorded}
 }
 
-// ForBackup returns the part of the state that a restore needs in order to judge a copy of the files.
+// ForBackup returns the part of the state that a backup must include: how far aborted and tiered batches have been
+// removed from the files.
 func (s State) ForBackup() State {
 	return State{Progress: Progress{Purged: s.Purged}, Tiered: s.Tiered}
 }
 
-// MayDropTiered reports whether a node with this durable state may remove the batches of the object in the entry with this index.
+// MayDropTiered reports whether a node with this saved state may remove its local copy of the batches in a tiered
+// object. index is the log entry that has recorded the object.
 func (s State) MayDropTiered(index uint64) bool { return index <= s.Tiered }
 
-// Node owns the watermarks of one node. Its methods take the present [View] of the node's catalog.
+// Node tracks how far one node's log has been cleaned, both in memory and as saved on disk, and decides whether the
+// node may exchange cleaned segments with others. Its methods take the current [View] of the node's catalog.
 type Node struct {
 	current  State   // what the next save writes
 	saving   State   // the last result of BeginSave
 	durable  State   // what the node would start with after a crash
-	replaced Ceiling // see TakeReplaced
+	replaced Ceiling // how far entries from other nodes are compacted, until TakeReplaced is called
 }
 
-// NewNode returns the watermarks of a node that has started with this state.
+// NewNode returns a Node that starts from the cleaning state in the node's state file.
 func NewNode(saved State) Node { return Node{current: saved, saving: saved, durable: saved} }
 
 // Current returns the present state, which may not be saved yet.
@@ -48,20 +56,22 @@ func (n *Node) Current() State { return n.current }
 // Durable returns the state that survives a crash.
 func (n *Node) Durable() State { return n.durable }
 
-// Report returns the progress on which the leader may rely, because it holds both now and after a crash.
+// Report returns the cleaning progress to report to the leader. It holds both now and after a crash.
 func (n *Node) Report() Progress {
 	return Progress{Compacted: n.current.Compacted.Min(n.durable.Compacted), Purged: n.durable.Purged}
 }
 
-// NoteProgress records the progress of the node's [Tracker]. repair is the unfinished repair or nil, and transferring says that a state
-// transfer is running. Both can still add records that the cleaner has not seen.
+// NoteProgress records the progress p of the node's cleaner. repair is the running repair of a damaged segment, or nil,
+// and transferring is true while the node copies the log from others. Both can still add records that the cleaner has
+// not seen, so they limit how much of p counts.
 func (n *Node) NoteProgress(v View, p Progress, repair *Repair, transferring bool) {
 	p.Compacted = n.replaced.limit(p.Compacted) // the tracker does not know yet
 	if repair != nil {
 		planted.Rare("cleaner: reports its progress during a repair")
 		p.Compacted = repair.admitted.limit(p.Compacted)
 	}
-	// After a state transfer, the cleaner begins at 0. Without this rule, all topics would wait until it has finished the slowest one.
+	// After a state transfer, the cleaner begins at 0. Without this rule, all topics would wait until it has finished
+	// the slowest one.
 	n.noteMetRaise(v)
 	if n.current.MetRaise == v.LastRaise {
 		p.Compacted = p.Compacted.Max(v.Tombstones)
@@ -74,14 +84,17 @@ func (n *Node) NoteProgress(v View, p Progress, repair *Repair, transferring boo
 	}
 }
 
-// TakeReplaced returns the ceiling for the entries that the log has admitted since the last call. The caller must pass
-// it to [Tracker.Replaced] before it writes entries of another node, and before the next [Node.NoteProgress].
+// TakeReplaced returns how far the entries accepted from other nodes since the last call are compacted, so that the
+// cleaner can lower its progress. The caller must pass the result to [Tracker.Replaced] before it writes these entries,
+// and before the next [Node.NoteProgress].
 func (n *Node) TakeReplaced() Ceiling {
 	c := n.replaced
 	n.replaced = Ceiling{}
 	return c
 }
 
+// setCompacted sets the node's compaction progress. It counts each decrease, which invalidates reads that are in
+// progress for other nodes: see [Source.Confirm].
 func (n *Node) setCompacted(c PerTopic) {
 	if !c.Covers(n.current.Compacted) {
 		n.current.setbacks++
@@ -89,7 +102,8 @@ func (n *Node) setCompacted(c PerTopic) {
 	n.current.Compacted = c
 }
 
-// lowerCompacted is called when the log gets entries that are compacted only this far.
+// lowerCompacted caps the node's compaction progress, because the log receives entries that are compacted only this
+// far.
 func (n *Node) lowerCompacted(to PerTopic) {
 	n.setCompacted(n.current.Compacted.Min(to))
 	n.replaced = n.replaced.with(to)
@@ -100,46 +114,54 @@ func (n *Node) Behind(v View) bool {
 	return n.current.MetRaise < v.LastRaise && !n.meetsNewRaise(v)
 }
 
-// meetsNewRaise reports whether the log is compacted up to the limit of the last raise, and MetRaise does not say so yet.
+// meetsNewRaise reports whether the log is compacted up to the cluster's latest limit for removing tombstones, but
+// State.MetRaise does not record that yet.
 func (n *Node) meetsNewRaise(v View) bool {
 	return n.current.MetRaise < v.LastRaise && n.current.Compacted.Covers(v.Tombstones)
 }
 
+// noteMetRaise updates State.MetRaise if the log is compacted up to the cluster's latest limit for removing tombstones.
 func (n *Node) noteMetRaise(v View) {
 	if n.meetsNewRaise(v) {
 		n.current.MetRaise = v.LastRaise
 	}
 }
 
-// Outdated reports whether the log may have batches of a forgotten aborted range. Such a node must not continue with this log.
+// Outdated reports whether the log may have batches of aborted transactions that the catalog has already forgotten.
+// They would look committed, so the node must not continue with this log.
 func (n *Node) Outdated(v View) bool { return v.Outdated(n.current.Purged) }
 
-// NeedsSave reports whether the node's cleaner or the leader waits for a save. The log's entries are durable up to durableIndex.
+// NeedsSave reports whether the node should write its state file, because its cleaning state has changed in a way that
+// the cleaner or the leader is waiting for. The log's entries are durable up to durableIndex.
 func (n *Node) NeedsSave(v View, durableIndex uint64) bool {
-	return n.current.Progress != n.saving.Progress || n.caughtUp(v, durableIndex) != n.current
+	return n.current.Progress != n.saving.Progress || n.stateToSave(v, durableIndex) != n.current
 }
 
-// caughtUp returns the current state with everything that follows from the view.
-func (n *Node) caughtUp(v View, durableIndex uint64) State {
+// stateToSave returns the current state, updated with the latest tombstone limit and the tiered objects that v knows.
+// The log's entries are durable up to durableIndex.
+func (n *Node) stateToSave(v View, durableIndex uint64) State {
 	s := n.current
 	if n.meetsNewRaise(v) {
 		s.MetRaise = v.LastRaise
 	}
 	s.UsedRaise = max(s.UsedRaise, v.LastRaise)
-	s.Tiered = max(s.Tiered, min(v.Recorded, durableIndex)) // the entry with an object must survive a crash before its batches go
+	// The entry that records an object must survive a crash before the object's batches are removed.
+	s.Tiered = max(s.Tiered, min(v.Recorded, durableIndex))
 	return s
 }
 
-// BeginSave returns the state to write. The log's entries are durable up to durableIndex. Pass the result to [Node.FinishSave] when it is durable.
+// BeginSave returns the state to write to the node's state file. The log's entries are durable up to durableIndex. Pass
+// the result to [Node.FinishSave] when the write is durable.
 func (n *Node) BeginSave(v View, durableIndex uint64) State {
-	n.current = n.caughtUp(v, durableIndex)
+	n.current = n.stateToSave(v, durableIndex)
 	n.saving = n.current
 	return n.saving
 }
 
-// BeginReset is like [Node.BeginSave] for a write that also empties the log, which then continues after this index.
+// BeginReset returns the state to save when the node empties its log, which then continues after index after. Otherwise
+// it is like [Node.BeginSave].
 func (n *Node) BeginReset(v View, durableIndex, after uint64) State {
-	n.current = n.caughtUp(v, durableIndex)
+	n.current = n.stateToSave(v, durableIndex)
 	n.lowerCompacted(NewPerTopic(after))
 	n.current.setbacks++
 	n.current.MetRaise = 0
@@ -151,12 +173,14 @@ func (n *Node) BeginReset(v View, durableIndex, after uint64) State {
 // FinishSave records that a state has become durable. Saves must finish in the order in which they began.
 func (n *Node) FinishSave(s State) { n.durable = s }
 
-// Rejoin withdraws the promise of Purged, because the node has taken a new incarnation, and is about to receive all entries again.
+// Rejoin resets the index up to which the log is promised to be free of aborted batches. Call it when the node rejoins
+// the cluster under a new Raft identity, and is about to receive all entries again.
 func (n *Node) Rejoin() { n.current.Purged = 0 }
 
-// ResumeAlone is called when the only voter starts with a log that ends at index last. No other node can replace entries
-// that it has lost, so its watermarks adapt to the log. ResumeAlone returns the state that the catalog may treat as durable, because
-// the next start would compute it again. It returns false if the log has lost entries with the objects of batches that it has dropped.
+// ResumeAlone is called when a cluster's only voter starts with a log that ends at index last. No other node can
+// replace entries that it has lost, so its cleaning progress is capped at last. The catalog may treat the returned
+// state as saved, because the next start would compute it again. ok is false if the lost entries have recorded tiered
+// objects whose batches the node may already have removed.
 func (n *Node) ResumeAlone(last uint64) (durable State, ok bool) {
 	s := &n.current
 	if last < s.Tiered {

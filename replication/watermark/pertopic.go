@@ -11,28 +11,32 @@ import (
 	"github.com/zue-log/zue/replication/internal/field"
 )
 
-// MaxExceptions is the number of topics that can have a value of their own in a [PerTopic]. With that many, its encoding is
-// still shorter than 1 KiB, and fits into a node's state file.
+// MaxExceptions is the number of topics that can have a value of their own in a [PerTopic]. With that many, its
+// encoding is still shorter than 1 KiB, and fits into a node's state file.
 const MaxExceptions = 64
 
-// PerTopic has an index for each topic: one value that most topics share, and lower values for a few exceptions. A topic is identified
-// by the number of its first partition. PerTopic is immutable, and its zero value is 0 for all topics.
+// PerTopic holds an entry index for each topic: one that most topics share, and lower ones for a few exceptions. A
+// topic is identified by the number of its first partition. PerTopic is immutable, and its zero value is 0 for all
+// topics.
 type PerTopic struct {
 	shared uint64
-	// exceptions has exceptionBytes for each one, sorted by topic. It is a string so that states can be copied and compared.
+	// exceptions has exceptionBytes for each one, sorted by topic. It is a string so that states can be copied and
+	// compared.
 	exceptions string
 }
 
-// Exception is the value of one topic in a [PerTopic].
+// Exception is a topic whose entry index in a [PerTopic] is lower than the one that most topics share.
 type Exception struct {
 	Topic uint32
 	Index uint64
 }
 
+// exceptionBytes is the size of a packed [Exception]: 4 bytes for the topic, and 8 for the entry index.
 const exceptionBytes = 4 + 8
 
-// NewPerTopic returns the index shared for all topics but the exceptions, which must be different topics. It ignores exceptions
-// that are not below shared. If more than MaxExceptions remain, it keeps the lowest ones, and lowers the shared value to that of the next.
+// NewPerTopic returns a PerTopic in which all topics have the index shared, apart from the exceptions, which must name
+// distinct topics. It ignores exceptions that are not below shared. If more than MaxExceptions remain, it keeps the
+// lowest ones, and lowers the shared index to the lowest of the rest.
 func NewPerTopic(shared uint64, exceptions ...Exception) PerTopic {
 	list := slices.Clone(exceptions)
 	if len(list) > MaxExceptions {
@@ -49,7 +53,7 @@ func NewPerTopic(shared uint64, exceptions ...Exception) PerTopic {
 	return PerTopic{shared, string(packed)}
 }
 
-// Len returns the number of exceptions.
+// Len returns the number of topics whose index is lower than the shared one.
 func (p PerTopic) Len() int { return len(p.exceptions) / exceptionBytes }
 
 func (p PerTopic) at(i int) Exception {
@@ -65,7 +69,7 @@ func (p PerTopic) Of(topic uint32) uint64 {
 	return p.shared
 }
 
-// Highest returns the index of the topics that are no exceptions.
+// Highest returns the index that most topics share. No topic has a higher one.
 func (p PerTopic) Highest() uint64 { return p.shared }
 
 // Covers reports whether p is at least q for each topic.
@@ -78,16 +82,19 @@ func (p PerTopic) Covers(q PerTopic) bool {
 	return p.shared >= q.shared
 }
 
-// Min returns the lower value for each topic. It returns less if that would take too many exceptions: see [NewPerTopic].
+// Min returns the lower of p and q for each topic. If more than [MaxExceptions] topics would need their own value, the
+// result is lower still for some topics: see [NewPerTopic].
 func (p PerTopic) Min(q PerTopic) PerTopic {
 	return p.combine(q, func(a, b uint64) uint64 { return min(a, b) })
 }
 
-// Max returns the higher value for each topic. That is always exact, because it needs only exceptions of the operand with the higher shared value.
+// Max returns the higher value for each topic. That is always exact, because it needs only exceptions of the operand
+// with the higher shared value.
 func (p PerTopic) Max(q PerTopic) PerTopic {
 	return p.combine(q, func(a, b uint64) uint64 { return max(a, b) })
 }
 
+// combine returns the result of choose, which must be min or max, for each topic's indexes in p and q.
 func (p PerTopic) combine(q PerTopic, choose func(a, b uint64) uint64) PerTopic {
 	if p.exceptions == q.exceptions {
 		return PerTopic{choose(p.shared, q.shared), p.exceptions}

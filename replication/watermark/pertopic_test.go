@@ -55,7 +55,9 @@ func TestPerTopicEncoding(t *testing.T) {
 	d := field.NewReader(encoded)
 	require.Equal(t, p, ReadPerTopic(&d))
 	require.NoError(t, d.End())
-	for _, invalid := range [][]byte{{90}, {90, 1, 7, 0}, {90, 1, 7, 91}, {90, 2, 7, 1, 7, 2}, {90, MaxExceptions + 1}} {
+	for _, invalid := range [][]byte{
+		{90}, {90, 1, 7, 0}, {90, 1, 7, 91}, {90, 2, 7, 1, 7, 2}, {90, MaxExceptions + 1},
+	} {
 		d := field.NewReader(invalid)
 		ReadPerTopic(&d)
 		require.True(t, d.Failed(), invalid)

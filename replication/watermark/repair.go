@@ -2,19 +2,21 @@ package watermark
 
 import "github.com/zue-log/zue/replication/planted"
 
-// Repair has the watermarks of a repair that replaces a damaged segment with cleaned entries from several nodes. It is not saved:
-// after a crash, the node has either the old segment or the new one, and its saved state is true of both. The zero value
-// is a repair that has just begun.
+// Repair tracks how far the entries are compacted that a node fetches from others to replace a damaged segment. It is
+// not saved: after a crash, the node has either the old segment or the new one, and its saved state is true of both.
+// The zero value is a repair that has just begun.
 type Repair struct {
-	admitted Ceiling // of the entries of other nodes that it has admitted
-	// fromStartAt is the raise at which the node began to replace all earlier segments too, or 0.
+	admitted Ceiling // how far the entries accepted so far are compacted
+	// fromStartAt is the Limits.LastRaise at which the node began to replace all earlier segments too, or 0.
 	fromStartAt uint64
 }
 
-// MayKeepOwnEntries reports whether the new segment may have undamaged entries of the old one.
+// MayKeepOwnEntries reports whether the repaired segment may reuse the undamaged entries of the old one. It may not
+// after [ReplaceFromStart], because they may contain records whose tombstones the other nodes have removed.
 func (r *Repair) MayKeepOwnEntries() bool { return r.fromStartAt == 0 }
 
-// MayMix reports whether a repair may use this source: both nodes know the same raise, which this node has saved.
+// MayMix reports whether a repair may copy cleaned entries from another node. Both nodes must know the same limit for
+// removing tombstones, and this node must have saved that limit. Otherwise a deleted key could reappear.
 func (n *Node) MayMix(v View, from Source) bool {
 	if !n.knowsUsedRaise(v) {
 		planted.Rare("repair: the node has not replayed the raise that it has used")
@@ -40,14 +42,16 @@ const (
 	Write Admission = iota
 	// SaveFirst means that the node has lowered its progress. It must save its state, and then check the entries again.
 	SaveFirst
-	// ReplaceFromStart means that the entries may be missing a tombstone whose old record this node still has. The repair must replace
-	// all segments up to the damaged one, oldest first, so that old records go before their tombstones even if the node crashes.
+	// ReplaceFromStart means that the entries may be missing a tombstone whose old record this node still has. The
+	// repair must replace all segments up to the damaged one, oldest first, so that old records go before their
+	// tombstones even if the node crashes.
 	ReplaceFromStart
-	// GiveUp means that there was a raise after ReplaceFromStart, so the repair must begin again later.
+	// GiveUp means that the tombstone limit has risen since ReplaceFromStart, so the repair must start over later.
 	GiveUp
 )
 
-// Admit decides about the entries after an index, from a source that has passed [Node.MayMix].
+// Admit decides whether repair r may write the entries after index after that another node has sent, or what it must do
+// first so that no deleted key reappears. The sender must have passed [Node.MayMix].
 func (n *Node) Admit(v View, r *Repair, from Source, after uint64) Admission {
 	if r.fromStartAt > 0 && r.fromStartAt != from.Raise {
 		planted.Rare("repair: gives up after another raise")
@@ -64,21 +68,22 @@ func (n *Node) Admit(v View, r *Repair, from Source, after uint64) Admission {
 	}
 	planted.Rare("repair: saves its progress before it writes")
 	r.admitted = mix
-	n.allowFor(v, r)
+	n.lowerForRepair(v, r)
 	return SaveFirst
 }
 
-// NoteWritten is called after each write to the new segment, even if the repair was abandoned during the write. The cleaner may
-// have compacted the old segment since [Node.Admit].
+// NoteWritten lowers the node's compaction progress again after a repair has written entries of other nodes, because
+// the cleaner may have compacted the old segment since [Node.Admit]. Call it after each write, even if the repair was
+// abandoned meanwhile.
 func (n *Node) NoteWritten(v View, r *Repair) {
 	if r.admitted.set {
-		n.allowFor(v, r)
+		n.lowerForRepair(v, r)
 	}
 }
 
-// allowFor lowers Compacted to that of the admitted entries. That may be below the limit of a raise that both nodes have met, so it
-// records the raise first.
-func (n *Node) allowFor(v View, r *Repair) {
+// lowerForRepair lowers the node's compaction progress to that of the entries that repair r has accepted. The result
+// may be below a tombstone limit that both nodes have in fact reached, so it first records that fact in State.MetRaise.
+func (n *Node) lowerForRepair(v View, r *Repair) {
 	n.noteMetRaise(v)
 	n.lowerCompacted(r.admitted.compacted)
 }

@@ -2,23 +2,25 @@ package watermark
 
 import "github.com/zue-log/zue/replication/planted"
 
-// Source has the watermarks with which a node sends cleaned entries to another one, for a [Repair] or a [Transfer].
+// Source describes how far a node has cleaned the entries that it sends for a [Repair] or a [Transfer]. The recipient
+// uses it to decide whether it can safely combine them with its own.
 type Source struct {
 	// Compacted is the sender's progress from before it read the entries.
 	Compacted PerTopic
-	// Raise is the last raise that the sender knows. It has met this raise, and has used no later one.
+	// Raise is the sender's Limits.LastRaise. It has compacted up to that tombstone limit, and has used no later one.
 	Raise uint64
 	// Decided is an index up to which the entries have no batch of an aborted or an open transaction.
 	Decided uint64
-	// Forgotten is that of the sender's view.
+	// Forgotten is the entry index up to which the sender's catalog has dropped aborted transactions.
 	Forgotten uint64
-	// Tiered is that of the sender's durable state, from after it read the entries.
+	// Tiered is the sender's saved State.Tiered, from after it read the entries.
 	Tiered uint64
 
 	setbacks uint64 // of the sender when it made the offer; it is not sent
 }
 
-// Offer is called before the node reads cleaned entries for another node. It returns false if the node must not send any.
+// Offer returns the cleaning state to send along with cleaned entries that another node has requested. Call it before
+// reading the entries. It returns false if sending any could bring back deleted or aborted records.
 func (n *Node) Offer(v View) (Source, bool) {
 	if !n.knowsUsedRaise(v) {
 		planted.Rare("sender: has not replayed the raise that it has used")
@@ -40,12 +42,14 @@ func (n *Node) Offer(v View) (Source, bool) {
 	}, true
 }
 
-// knowsUsedRaise reports whether the view has the limits with which the files were cleaned, or later ones.
+// knowsUsedRaise reports whether the catalog has replayed the log far enough to know the limit under which tombstones
+// may have been removed from the node's files.
 func (n *Node) knowsUsedRaise(v View) bool { return v.Complete && v.Applied >= n.current.UsedRaise }
 
-// Confirm completes an offer after the sender has read the entries, and has left out the aborted batches up to index decided. v and
-// durable must be from after the read. It returns false if the entries must not be sent, because the cleaner may have used a later raise,
-// or because the sender's own repair or state transfer may have changed them.
+// Confirm completes the result of [Node.Offer] after the sender has read the entries, leaving out aborted batches up to
+// index decided. v and durable must be from after the read. It returns false if the entries must not be sent, because
+// in the meantime the cleaner may have removed more tombstones, or the sender's own repair or state transfer may have
+// changed the entries.
 func (s *Source) Confirm(v View, durable State, decided uint64) bool {
 	s.Decided = max(s.Decided, decided)
 	s.Tiered = durable.Tiered
@@ -60,26 +64,30 @@ func (s *Source) Confirm(v View, durable State, decided uint64) bool {
 	return true
 }
 
-// KeepsPurged reports whether the node can accept entries up to index through without breaking its promise of Purged.
+// KeepsPurged reports whether the node can accept another node's entries up to index through without breaking its
+// promise that its log has no aborted batch up to [Progress.Purged].
 func (n *Node) KeepsPurged(from Source, through uint64) bool {
 	return from.Decided >= min(n.current.Purged, through)
 }
 
-// InheritTiered is called with the Tiered of another node whose entries or snapshot this node is about to accept. It may write them
-// only when [State.MayDropTiered] is true of its durable state.
+// InheritTiered records that entries or a snapshot from another node may be missing batches that have moved to tiered
+// storage. tiered is that node's State.Tiered. This node must save the value before it writes the entries: see
+// [State.MayDropTiered].
 func (n *Node) InheritTiered(tiered uint64) { n.current.Tiered = max(n.current.Tiered, tiered) }
 
-// Transfer has the watermarks of a state transfer, in which a node copies all cleaned entries up to a leader's snapshot. The node
-// saves them with its state, so that it can continue after a crash.
+// Transfer records the tombstone limits of a state transfer, in which a lagging node copies all cleaned entries up to
+// the leader's Raft snapshot. The node saves it with its state, so that it can continue after a crash.
 type Transfer struct {
-	// SourceRaise is the [Source.Raise] of all entries that the log has so far. It starts at 0, so a node keeps the entries that it
-	// had before the transfer only if the cluster has never let tombstones go.
+	// SourceRaise is the [Source.Raise] of all entries that the log has so far. It starts at 0, so a node keeps the
+	// entries that it had before the transfer only if the cluster has never let tombstones go.
 	SourceRaise uint64
-	// LeaderMetRaise is the [State.MetRaise] of the leader that sent the snapshot. It describes the entries after the snapshot.
+	// LeaderMetRaise is the [State.MetRaise] of the leader that sent the snapshot. It describes the entries after the
+	// snapshot.
 	LeaderMetRaise uint64
 }
 
-// Prefers reports whether a source knows at least the raise of the entries so far. Otherwise the transfer should try other sources first.
+// Prefers reports whether a sender's limit for removing tombstones is at least as recent as that of the entries copied
+// so far. If not, the state transfer should try other senders first.
 func (t Transfer) Prefers(from Source) bool {
 	if from.Raise < t.SourceRaise {
 		planted.Rare("transfer: the sender knows only an earlier raise")
@@ -88,7 +96,9 @@ func (t Transfer) Prefers(from Source) bool {
 	return true
 }
 
-// MayContinue reports whether a transfer may add entries of this source to the log. If not, call [Node.RestartTransfer].
+// MayContinue reports whether a state transfer may add a sender's entries to those copied so far. The sender must have
+// the same tombstone limit, and must not have forgotten aborted transactions whose batches this log may contain.
+// Otherwise, call [Node.RestartTransfer].
 func (n *Node) MayContinue(t Transfer, from Source) bool {
 	if from.Forgotten > n.current.Purged {
 		planted.Rare("transfer: the sender has forgotten more aborted ranges")
@@ -97,7 +107,8 @@ func (n *Node) MayContinue(t Transfer, from Source) bool {
 	return from.Raise == t.SourceRaise
 }
 
-// RestartTransfer adapts a transfer to a source. The caller must then empty the log, with [Node.BeginReset].
+// RestartTransfer starts a state transfer over with the cleaning limits of a sender whose entries cannot be combined
+// with those copied so far. The caller must then empty the log, with [Node.BeginReset].
 func (n *Node) RestartTransfer(t *Transfer, from Source) {
 	if t.SourceRaise > 0 && t.SourceRaise != from.Raise {
 		planted.Rare("transfer: begins again with another raise")
@@ -106,7 +117,8 @@ func (n *Node) RestartTransfer(t *Transfer, from Source) {
 	n.current.Purged = max(n.current.Purged, from.Forgotten)
 }
 
-// FinishTransfer is called when the log ends at the snapshot. The caller must save the state before it uses the log.
+// FinishTransfer adopts the tombstone limits of the copied entries when a state transfer has reached the leader's
+// snapshot. The caller must save the state before it uses the log.
 func (n *Node) FinishTransfer(t Transfer) {
 	if t.LeaderMetRaise < t.SourceRaise {
 		planted.Rare("transfer: ends with a raise that the leader had not met")

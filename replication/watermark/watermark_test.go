@@ -42,7 +42,8 @@ func TestLimits(t *testing.T) {
 	}
 	require.True(t, l.RaisedBy(Grant{Clean: 41}))
 	require.True(t, l.RaisedBy(Grant{Tombstones: at(21)}))
-	require.Equal(t, []uint64{40, 35, 29, 25}, []uint64{l.Cleanable(0, 99), l.Cleanable(0, 35), l.Cleanable(30, 99), l.Cleanable(30, 25)})
+	require.Equal(t, []uint64{40, 35, 29, 25},
+		[]uint64{l.Cleanable(0, 99), l.Cleanable(0, 35), l.Cleanable(30, 99), l.Cleanable(30, 25)})
 
 	l.Apply(70, Grant{Tombstones: at(30, 7, 5)})
 	require.Equal(t, Limits{40, at(30, 7, 20), 70}, l)
@@ -88,7 +89,8 @@ func TestSlowTopicAfterTransfer(t *testing.T) {
 	}
 }
 
-// A repair lowers only the topics in which the sender has come less far. Otherwise a raise in flight would leave the node behind.
+// A repair lowers only the topics in which the sender has come less far. Otherwise a raise in flight would leave the
+// node behind.
 func TestRepairKeepsOtherTopics(t *testing.T) {
 	n := savedNode(Progress{Compacted: at(40, 7, 25)})
 	from, _ := savedNode(Progress{Compacted: at(40, 8, 22)}).Offer(raised)
@@ -118,8 +120,9 @@ func TestPlan(t *testing.T) {
 		"below it in one topic": {Member{Match: 99, Compacted: at(99, 7, 19)}, usual, 90, 0},
 		"away":                  {Member{Away: true}, usual, 90, 30},
 		"back":                  {Member{Away: true, Reachable: true}, usual, 90, 0},
-		"repair":                {Member{Match: 45, Compacted: at(25)}, Constraints{AwaitedByRepairs: 60, Uploaded: 70}, 60, 0},
-		"upload":                {Member{Match: 45}, Constraints{AwaitedByRepairs: 60, Uploaded: 55}, 55, 0},
+		"repair": {Member{Match: 45, Compacted: at(25)},
+			Constraints{AwaitedByRepairs: 60, Uploaded: 70}, 60, 0},
+		"upload": {Member{Match: 45}, Constraints{AwaitedByRepairs: 60, Uploaded: 55}, 55, 0},
 	} {
 		plan := NewPlan(raised.Limits, 90, at(30))
 		plan.Include(test.Member)
@@ -252,7 +255,8 @@ func TestOutdatedNodeOffersNothing(t *testing.T) {
 	require.False(t, ok)
 }
 
-// The raise arrives after the cleaner has finished. The node must still save that it has met it, because its snapshots pass that on.
+// The raise arrives after the cleaner has finished. The node must still save that it has met it, because its snapshots
+// pass that on.
 func TestSaveRecordsMetRaise(t *testing.T) {
 	require.Equal(t, raised.LastRaise, savedNode(compactedTo(20)).Durable().MetRaise)
 	require.Zero(t, savedNode(compactedTo(19)).Durable().MetRaise)

@@ -10,19 +10,21 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// Most rules of docs/internals/watermarks.md matter only after a long chain of events: a node compacts less than the others, is away
-// while they remove tombstones, comes back, and finds damage before it has caught up. Independent random faults almost never form that
-// chain. The faults in this file therefore wait for each link, and leave the details to the seed.
+// Most rules of docs/internals/watermarks.md matter only after a long chain of events: a node compacts less than the
+// others, is away while they remove tombstones, comes back, and finds damage before it has caught up. Independent
+// random faults almost never form that chain. The faults in this file therefore wait for each link, and leave the
+// details to the seed.
 
 const (
-	// shortAwayTicks is core.Config.AwayTicks in runs with absences, because waiting takes most of their time.
+	// shortAwayTicks is how long the cluster waits for a disconnected follower before it cleans the log without it
+	// (core.Config.AwayTicks), in runs that test long absences. It is short because these runs mostly wait.
 	shortAwayTicks = 30
-	// patience is how long a fault waits for the situation that it needs. It then continues anyway.
-	patience = 2 * minBound
+	// scenarioTimeout is how long a scripted fault waits for the state that it needs before it continues anyway.
+	scenarioTimeout = 2 * minBound
 )
 
-// drawAbsences returns how often a node is away at the end of the run. Only one run in four has absences, because they
-// make it about a third slower.
+// drawAbsences returns how many times a follower is disconnected for a long time at the end of the run. Only one run in
+// four has such absences, because they make a run about a third slower.
 func (w *world) drawAbsences() int {
 	return pick(w.stream("plan of the absences"), 0, 0, 0, 3)
 }
@@ -45,16 +47,18 @@ func (w *world) spareFollower(rng *stream) *node {
 	if !ok || len(status.Voters) < max(3, w.plan.quorum+1) {
 		return nil
 	}
-	candidates := slices.DeleteFunc(w.running(), func(n *node) bool { return n == leader || n.id == 1 }) // 1 is the preferred leader
+	// Node 1 is the preferred leader.
+	candidates := slices.DeleteFunc(w.running(), func(n *node) bool { return n == leader || n.id == 1 })
 	if len(candidates) == 0 {
 		return nil
 	}
 	return pick(rng, candidates...)
 }
 
-// missesRaft reports whether a message is lost because its sender or recipient is lagging. Such a node exchanges only the
-// messages of repairs and state transfers. It is therefore away, but still sends and receives segments, with its old watermarks.
-func (w *world) missesRaft(m *core.Message) bool {
+// droppedByLag reports whether m is dropped because its sender or recipient is being made to lag. A lagging node gets
+// no Raft traffic, but still takes part in repairs and state transfers. It therefore exchanges segments without knowing
+// what the other nodes have cleaned in the meantime.
+func (w *world) droppedByLag(m *core.Message) bool {
 	switch m.Kind {
 	case core.KindFetch, core.KindEntries, core.KindStateTransfer, core.KindStored:
 		return false
@@ -62,8 +66,9 @@ func (w *world) missesRaft(m *core.Message) bool {
 	return w.nodes[m.From-1].lagging || w.nodes[m.To-1].lagging
 }
 
-// scheduleLongLag makes a node be away among the other faults and the workloads, so that it also misses the removal of aborted
-// batches. It may come back with damage.
+// scheduleLongLag cuts a follower off from Raft traffic for a quarter to half of the fault phase. The workloads are
+// still running then, so the follower also misses the removal of aborted batches. Its log may get a bit flip when it
+// returns.
 func (w *world) scheduleLongLag() {
 	if w.plan.absences == 0 {
 		return
@@ -93,13 +98,15 @@ type absences struct {
 	absentee *node
 	others   []*node
 	writer   *client
-	topic    string               // each absence has its own, so that later records cannot hide a key that has come back
-	damaged  []storage.IndexRange // on any node
+	// topic is new for each absence, so that later records cannot hide a deleted key that has reappeared.
+	topic string
+	// damaged lists the entries that have been corrupted on any node.
+	damaged []storage.IndexRange
 }
 
-// checkAbsences combines absences of a node with damage, changes of cleanup.policy, and interrupted repairs and state transfers.
-// It runs after the other faults, because only then can it leave a good copy of each entry. In the end, all damage must be
-// repaired, and no deleted key may have come back.
+// checkAbsences combines absences of a node with damage, changes of cleanup.policy, and interrupted repairs and state
+// transfers. It runs after the other faults, because only then can it leave a good copy of each entry. In the end, all
+// damage must be repaired, and no deleted key may have come back.
 func (w *world) checkAbsences() {
 	if w.plan.absences == 0 {
 		return
@@ -124,25 +131,28 @@ func (w *world) checkAbsences() {
 		n.stalled.cleaner = false
 		n.lagging = false
 	}
-	w.awaitRepairs(repairTimeout+a.timeToReplaceFromStart(), func() {})
+	w.awaitRepairs(repairTimeout+a.extraRepairTime(), func() {})
 	for _, n := range w.nodes {
 		n.checkTopics()
 	}
 	w.runUntilTrue(repairTimeout, func() bool { return w.agreed() && !a.absentee.core.Behind() }) // for the next check
 }
 
-// timeToReplaceFromStart returns the additional time that the repairs may take on slow hardware. While a node is behind, it replaces
-// all earlier segments once for each damaged one, and it may stay behind until the last of these repairs.
-func (a *absences) timeToReplaceFromStart() time.Duration {
+// extraRepairTime returns the additional time that the repairs may take on slow hardware. A node whose compaction is
+// behind the cluster's replaces all earlier segments once for each damaged one, and may stay behind until its last
+// repair.
+func (a *absences) extraRepairTime() time.Duration {
 	segments := 0
 	for _, n := range a.running() {
 		segments = max(segments, len(n.log.Sealed()))
 	}
-	perSegment := 2 * (repairSyncs*a.plan.syncTime + a.plan.roundTrip) // it also saves its state, and may need a second sender
+	// Twice the time of a plain repair, because the node also saves its state, and may have to ask a second node.
+	perSegment := 2 * (repairSyncs*a.plan.syncTime + a.plan.roundTrip)
 	return time.Duration(len(a.damaged)*segments) * perSegment
 }
 
-// fallBehind fills a new topic, which all nodes except the absentee then compact.
+// fallBehind stalls the log cleaner of the follower that will be disconnected, fills a new compacted topic, and waits
+// until the other nodes have compacted it.
 func (a *absences) fallBehind() {
 	a.absentee.stalled.cleaner = true
 	a.created++
@@ -154,26 +164,27 @@ func (a *absences) fallBehind() {
 	}})
 	created := a.lastCommitted
 	a.write(8 + a.rng.IntN(8))
-	a.runUntilTrue(patience, func() bool {
+	a.runUntilTrue(scenarioTimeout, func() bool {
 		return !slices.ContainsFunc(a.others, func(n *node) bool {
 			return n.core != nil && !n.lagging && n.core.Watermarks().Report().Compacted.Highest() <= created
 		})
 	})
 	if !a.repairsWhileBehind() && a.rng.IntN(4) == 0 {
-		a.damageAndRestart(created) // the others have cleaned these entries, but the absentee has its checkpoint in the same segment
+		// The others have cleaned these entries, but the absentee has its checkpoint in the same segment.
+		a.damageAndRestart(created)
 		a.runUntil(a.now + time.Second)
 	}
 }
 
-// stayAway disconnects the absentee until the leader has raised the limit for tombstones without it.
+// stayAway disconnects the absent follower, and waits until the leader permits the removal of tombstones without it.
 func (a *absences) stayAway() {
 	a.note("%d: is away", a.absentee.id)
 	for _, n := range a.others {
 		a.blocked[[2]core.NodeID{n.id, a.absentee.id}] = true
 		a.blocked[[2]core.NodeID{a.absentee.id, n.id}] = true
 	}
-	// If the leader does not clean, raft can still send the missing entries. The absentee then keeps its old records, and is behind.
-	// Otherwise it needs a state transfer.
+	// If the leader does not clean, raft can still send the missing entries. The absentee then keeps its old records,
+	// and is behind. Otherwise it needs a state transfer.
 	leader, status, ok := a.leader()
 	if !ok {
 		return
@@ -188,12 +199,12 @@ func (a *absences) stayAway() {
 	}
 	left := a.lastCommitted
 	a.write(3)
-	a.runUntilTrue(patience, func() bool {
+	a.runUntilTrue(scenarioTimeout, func() bool {
 		limits := a.catalog.Reader().Watermarks()
 		return limits.Clean > left && limits.LastRaise > left
 	})
 	if !leader.stalled.cleaner {
-		a.runUntilTrue(patience, func() bool { return leader.base > left })
+		a.runUntilTrue(scenarioTimeout, func() bool { return leader.cleanedEnd > left })
 	}
 	for _, policy := range pick(a.rng, nil, nil, []string{"delete"}, []string{"delete", "compact"}) {
 		setting := catalog.SettingValue{Setting: catalog.CleanupPolicy, Value: policy}
@@ -201,13 +212,15 @@ func (a *absences) stayAway() {
 	}
 }
 
-// repairsWhileBehind reports whether the absentee is behind, and has stalled in a repair.
+// repairsWhileBehind reports whether the absent follower is stalled in a repair while its compaction is behind, so that
+// it may still have records whose tombstones the other nodes have removed.
 func (a *absences) repairsWhileBehind() bool {
 	x := a.absentee
 	return x.core != nil && x.core.Behind() && len(x.stalled.waitingSteps) > 0
 }
 
-// comeBack connects the absentee again, damages logs, and interrupts the repairs or the state transfer that follow.
+// comeBack reconnects the absent follower, corrupts some logs, and interrupts the repairs or the state transfer that
+// follow.
 func (a *absences) comeBack() {
 	x := a.absentee
 	a.note("%d: is back", x.id)
@@ -245,7 +258,8 @@ func (a *absences) comeBack() {
 	a.runUntil(a.now + a.rng.between(0, 2*time.Second))
 }
 
-// repairWhileLagging lets the absentee find damage before it has heard of the raise.
+// repairWhileLagging makes the returning follower find damage in its log before it learns that the other nodes may have
+// removed tombstones.
 func (a *absences) repairWhileLagging() {
 	x := a.absentee
 	x.resumeRepairs()
@@ -259,7 +273,8 @@ func (a *absences) repairWhileLagging() {
 	x.lagging = false
 }
 
-// interrupt disturbs the absentee's repair or state transfer.
+// interrupt randomly disturbs the returning follower's repair or state transfer: it stalls the follower, stalls the
+// nodes that send it entries, or cuts its power.
 func (a *absences) interrupt() {
 	x := a.absentee
 	if a.others[1].lagging {
@@ -270,7 +285,7 @@ func (a *absences) interrupt() {
 		x.stallRepairsAfter(2 + a.rng.IntN(3))
 	case 3, 4:
 		for _, n := range a.others {
-			n.stallReads(x, a.rng.between(0, patience))
+			n.stallReads(x, a.rng.between(0, scenarioTimeout))
 		}
 	case 5:
 		a.runUntil(a.now + a.rng.between(0, 3*tick))
@@ -280,7 +295,7 @@ func (a *absences) interrupt() {
 	}
 }
 
-// damage damages entries of a node that are not damaged on any other node, and lets its scrub find them.
+// damage corrupts entries of n that are intact on all other nodes, and runs an integrity scan so that n notices.
 func (a *absences) damage(n *node) {
 	if n.core == nil {
 		return
@@ -291,8 +306,8 @@ func (a *absences) damage(n *node) {
 	n.scrubOnce()
 }
 
-// damageAndRestart damages the absentee's log after an index, and restarts the absentee. If it loads its catalog from
-// the damaged entries, the catalog is older than its files until the damage is repaired.
+// damageAndRestart corrupts the absent follower's log after the given entry index, and restarts the follower. If the
+// damaged entries hold topic metadata, the follower's catalog is older than its files until the damage is repaired.
 func (a *absences) damageAndRestart(after uint64) {
 	x := a.absentee
 	if x.core == nil || x.core.Status().Committed <= after {
@@ -307,7 +322,7 @@ func (a *absences) damageAndRestart(after uint64) {
 	a.damage(x)
 }
 
-// write appends this many batches to the topic of the present absence.
+// write appends the given number of batches to the scenario's current topic, one request at a time.
 func (a *absences) write(batches int) {
 	topic, exists := a.catalog.Reader().Lookup(a.topic)
 	if !exists {
@@ -315,7 +330,7 @@ func (a *absences) write(batches int) {
 	}
 	for range batches {
 		r := &request{}
-		a.writer.add(r, a.known(topic.Partitions[0]))
+		a.writer.add(r, a.modelOf(topic.Partitions[0]))
 		a.askLeader(func() { a.writer.tryAppend(r, r.recordFailure, a.writer.done) })
 	}
 }
@@ -324,7 +339,7 @@ func (a *absences) write(batches int) {
 func (a *absences) change(change catalog.Change) {
 	request := core.NewChanges(change)
 	a.askLeader(func() {
-		a.writer.submit(request, func() { a.writer.changed(change, request.ChangeErrors[0]) })
+		a.writer.submit(request, func() { a.writer.checkTopicChange(change, request.ChangeErrors[0]) })
 	})
 }
 
@@ -338,8 +353,9 @@ func (a *absences) askLeader(send func()) {
 	a.runUntilTrue(clientTimeout, func() bool { return !a.writer.waiting })
 }
 
-// checkOldImage starts a follower on an image of its disk that still has aborted batches, after the cluster has forgotten their ranges.
-// The node must not serve these batches. An old image can also make a node vote twice, so this fault needs a stable leader.
+// checkOldImage rolls a follower's disk back to an image that still has aborted batches, after the cluster has dropped
+// the metadata that marks them as aborted. The follower must not serve these batches. A rollback can also make a node
+// vote twice, so this fault needs a stable leader.
 func (w *world) checkOldImage() {
 	forgotten := func() bool { return w.catalog.Reader().Transactions().AbortedRanges() == 0 }
 	if forgotten() || w.plan.bound == 0 { // without a bound, an idle cluster keeps its aborted batches
@@ -349,12 +365,13 @@ func (w *world) checkOldImage() {
 	if x == nil || x.damaged {
 		return
 	}
-	// The image must have all entries that the leader cleans, because a state transfer would replace the aborted batches.
+	// The image must have all entries that the leader cleans, because a state transfer would replace the aborted
+	// batches.
 	x.stalled.cleaner = true
-	w.runUntil(w.now + patience)
+	w.runUntil(w.now + scenarioTimeout)
 	image := x.disk.Crash(nil)
 	x.stalled.cleaner = false
-	if w.runUntilTrue(patience, func() bool { return forgotten() && w.agreed() }) {
+	if w.runUntilTrue(scenarioTimeout, func() bool { return forgotten() && w.agreed() }) {
 		w.note("%d: gets an old image of its disk", x.id)
 		x.kill()
 		x.diskLost()

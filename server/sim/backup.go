@@ -15,7 +15,7 @@ import (
 // backupPause is the time between two backups.
 const backupPause = 3 * time.Second
 
-// scheduleBackups backs up random nodes.
+// scheduleBackups takes and verifies a backup of a random node every backupPause, until the fault phase ends.
 func (w *world) scheduleBackups(rng *stream) {
 	w.after(backupPause, func() {
 		if n := rng.node(); n.core != nil && !n.damaged {
@@ -29,15 +29,15 @@ func (w *world) scheduleBackups(rng *stream) {
 	})
 }
 
-// backup takes a snapshot of the node's log, and checks that a new cluster can begin with it, and that it has committed
-// entries only.
+// backup takes a snapshot of the node's log. It returns an error unless the snapshot can be restored and contains only
+// committed entries.
 func (n *node) backup() error {
 	if !n.core.Catalog().CoversLog() {
 		return nil
 	}
 	snap, err := n.log.Snapshot(core.BackupState)
 	if errors.Is(err, core.ErrState) || errors.Is(err, storage.ErrClosed) {
-		return nil // it is still copying the log, or has stopped
+		return nil // the node is in a state transfer, or has stopped
 	}
 	if err != nil {
 		return err
@@ -74,8 +74,9 @@ func (n *node) backup() error {
 	if _, err := src.Topics(); err != nil {
 		return err
 	}
-	if p, known := n.places[src.End.Index]; src.End.Index > n.lastCommitted || known && p != src.End {
-		return fmt.Errorf("it ends at %+v, but only entries up to %d are committed, and the place there is %+v", src.End, n.lastCommitted, p)
+	if p, known := n.positions[src.End.Index]; src.End.Index > n.lastCommitted || known && p != src.End {
+		return fmt.Errorf("it ends at %+v, but only entries up to %d are committed, and the log position there is %+v",
+			src.End, n.lastCommitted, p)
 	}
 	return nil
 }

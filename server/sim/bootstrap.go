@@ -10,28 +10,31 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// This file has an operator's mistake: a node that has lost its disk is first started as a single server, with an empty disk or with
-// a snapshot from the time when it was alone. It checks these promises of docs/internals/bootstrap.md:
+// This file simulates an operator's mistake: a node that has lost its disk is first started as a single server, with an
+// empty disk or with a snapshot from the time when it was the only node. When nodes connect, each sends a testimony
+// (core.Testimony) that says which cluster it is in. The file checks these guarantees of docs/internals/bootstrap.md:
 //
-//   - The testimony of any member makes such a server stop.
-//   - No testimony of a member makes another real member stop.
+//   - The testimony of any member makes the mistaken server stop.
+//   - The testimony of a member never makes another real member stop.
 //
 // The mistaken server gets no clients, because its records are not those of the cluster.
 
-// soloSnapshot is a copy of a node's disk from before its cluster grew.
+// soloSnapshot is a copy of a node's disk from the time when it was the only node of its cluster.
 type soloSnapshot struct {
 	disk    *vfs.Mem
 	cluster uint64
 }
 
-// snapshotIfSolo copies the disk of a single server.
+// snapshotIfSolo saves a copy of the node's disk if the node is a healthy single server. The copy later serves to
+// simulate a restart from an outdated snapshot.
 func (n *node) snapshotIfSolo() {
 	if s := n.core.Status(); n.core.Solo() && s.Role == core.RoleLeader && !n.damaged && !n.diskFailed {
 		n.soloSnapshot = &soloSnapshot{disk: n.disk.Crash(nil), cluster: s.Cluster}
 	}
 }
 
-// testimonies returns what the other members say when they connect to this node.
+// testimonies returns what each other running member announces when it connects to n: its cluster id and the version of
+// its list of nodes.
 func (n *node) testimonies() (testimonies []core.Testimony) {
 	for _, other := range n.running() {
 		if s := other.core.Status(); other != n && s.Role != core.RoleWaiting {
@@ -41,10 +44,11 @@ func (n *node) testimonies() (testimonies []core.Testimony) {
 	return testimonies
 }
 
-// checkTestimonies checks that no member makes this running node stop.
+// checkTestimonies checks that n, a legitimate member, does not conclude from another member's handshake that its own
+// disk was emptied or rolled back, which would make it stop.
 func (n *node) checkTestimonies() {
 	if n.core.BasicStatus().Voters > 1 && !n.stream("testimonies").chance(20) {
-		return // it saves time; the only voter is the one at risk
+		return // skip most checks to save time, because it is a sole voter that is at risk
 	}
 	for _, testimony := range n.testimonies() {
 		if v := n.core.Judge(testimony); v == core.VerdictBootstrapped || v == core.VerdictRolledBack {
@@ -53,7 +57,8 @@ func (n *node) checkTestimonies() {
 	}
 }
 
-// startByMistake runs the node as a single server with each wrong disk, until the members have connected.
+// startByMistake simulates an operator who starts the node as a single server, first on an empty disk and then on an
+// old snapshot, if there is one. The server must decide to stop when a member of the real cluster connects.
 func (n *node) startByMistake() {
 	testimonies := n.testimonies()
 	n.runSingleServer(vfs.NewMem(), func(server singleServer) {
@@ -86,13 +91,22 @@ func (n *node) runSingleServer(disk *vfs.Mem, check func(singleServer)) {
 		}
 	}
 	log, err := storage.Open(dir, storage.Options{
-		FS: disk, Executor: executor.NewManual(time.Unix(1, 0)), ManualCommit: true, SegmentBytes: storage.MinSegmentBytes, IndexInterval: 256,
+		FS:            disk,
+		Executor:      executor.NewManual(time.Unix(1, 0)),
+		ManualCommit:  true,
+		SegmentBytes:  storage.MinSegmentBytes,
+		IndexInterval: 256,
 	})
 	must(err)
 	server := singleServer{log: log}
 	server.core, err = core.New(core.Config{
-		Self: n.id, Nodes: []core.Node{{ID: n.id}}, Preferred: n.id, ElectionTicks: electionTicks, ReportTicks: reportTicks, TimeoutTicks: timeoutTicks,
-		Log: log, Rand: rand.New(rand.NewPCG(n.stream("mistaken starts").Uint64(), 2)),
+		Self:          n.id,
+		Nodes:         []core.Node{{ID: n.id}},
+		Preferred:     n.id,
+		ElectionTicks: electionTicks,
+		ReportTicks:   reportTicks,
+		TimeoutTicks:  timeoutTicks,
+		Log:           log, Rand: rand.New(rand.NewPCG(n.stream("mistaken starts").Uint64(), 2)),
 		Now: func() (unix, uptime time.Duration) { return epoch + n.now, n.now + 1 },
 	})
 	must(err)

@@ -18,62 +18,69 @@ import (
 	"github.com/zue-log/zue/storage/repository"
 )
 
-// bucketPlan is what a seed draws for its bucket. A frequency of 0 means never.
+// bucketPlan holds a run's randomly drawn backup settings and object store faults. A frequency of 0 means never.
 type bucketPlan struct {
-	interval, keep                 time.Duration
-	parallel, archivedSegmentBytes int
-	errors, slow, deaths           int           // one in n requests fails, takes seconds, or ends the process of its sender
-	outages                        time.Duration // mean time between them
+	interval, keep                 time.Duration // the upload interval, and how far back a restore can go
+	parallel, archivedSegmentBytes int           // see upload.Options
+	errors, slow, deaths           int           // one in n requests fails, takes seconds, or kills its sender
+	outages                        time.Duration // mean time between outages
 	tierPlan
 	mistakePlan
 }
 
-// bucketService is the object store of a run, with the tasks that use it.
+// bucketService simulates the object store that holds a run's backups and tiered records, and checks its contents.
 type bucketService struct {
 	*world
 	bucketPlan
 	*prefix   // of the present cluster
 	downUntil time.Duration
-	pending   int // requests that may still take effect
 }
 
-// prefix is the repository of one cluster, and what the simulator knows about it.
+// prefix is the part of the bucket that one cluster writes to: its objects, and what the checks remember about them.
 type prefix struct {
-	objects  store
-	changed  time.Duration            // when an object was last stored or deleted
-	modified map[string]time.Duration // when each object was stored
+	objects   store
+	changedAt time.Duration            // when an object was last stored or deleted
+	modified  map[string]time.Duration // when each object was stored
 	// firstConfirmed and confirmed are the first and the highest index that a leader has reported as restorable.
 	firstConfirmed, confirmed uint64
-	// window is the last index of the newest base before the window.
-	window uint64
-	// This cluster copies each tiered object that it stores to uploaded. After a disaster, the next cluster gets these copies as inherited,
-	// and reads them through former.
+	// windowStart is the entry index from which restores must be possible: the end of the newest base backup that is
+	// older than the backup's retention period.
+	windowStart uint64
+	// This cluster copies each tiered object that it stores to uploaded. After a disaster, the next cluster gets these
+	// copies as inherited, and reads them through former.
 	uploaded, inherited store
 	former              []bucket.Bucket
-	// restorable has the last index of each range that a survey has found, by its first index. Ranges may overlap.
+	// restorable maps the first entry index of each restore window seen in a listing to its last. Windows may overlap.
 	restorable map[uint64]uint64
-	baseTimes  map[uint64]time.Time // the earliest time of a base, by its last index
-	expired    bool                 // a hold has expired, or the disks were full
-	gap        bool
-	foreign    bool   // the other cluster owns it
+	// baseBackupTimes maps an entry index to the time of the earliest base backup that ends there.
+	baseBackupTimes map[uint64]time.Time
+	// gapAllowed is set once the cleaner may have overtaken the upload, which was overdue or short of disk space.
+	gapAllowed bool
+	gap        bool   // a gap between restore windows has been found
+	foreign    bool   // another cluster owns the prefix
 	damaged    bool   // an object was deleted or changed on purpose
-	rotten     string // the key of that object, if only the scrub can notice the change
+	corruptKey string // the key of the damaged object, if only the scrub can notice the change
 	mistakeState
 }
 
 func (p *prefix) put(key string, data []byte, now time.Duration) {
 	p.objects[key], p.modified[key] = data, now
-	p.changed = now
+	p.changedAt = now
 }
 
+// down reports whether the object store is having an outage.
 func (b *bucketService) down() bool { return b.now < b.downUntil && !b.faultsOver }
 
 func (w *world) drawBucketPlan() bucketPlan {
 	r := w.stream("plan of the bucket")
 	return bucketPlan{
-		interval: pick(r, 1500*time.Millisecond, 3*time.Second), keep: pick(r, 4*time.Second, 8*time.Second, 16*time.Second),
+		interval: pick(r, 1500*time.Millisecond, 3*time.Second),
+		keep:     pick(r, 4*time.Second, 8*time.Second, 16*time.Second),
 		parallel: pick(r, 1, 4), archivedSegmentBytes: pick(r, 3000, 20_000, 1<<20),
-		errors: pick(r, 0, 15, 50, 200), slow: pick(r, 0, 0, 50, 300), deaths: pick(r, 0, 0, 50, 300), outages: pick(r, 0, 15*time.Second),
+		errors:      pick(r, 0, 15, 50, 200),
+		slow:        pick(r, 0, 0, 50, 300),
+		deaths:      pick(r, 0, 0, 50, 300),
+		outages:     pick(r, 0, 15*time.Second),
 		mistakePlan: w.drawMistakePlan(),
 	}
 }
@@ -101,7 +108,8 @@ func (w *world) startBucket() {
 	b.every("damaged copies", 20*time.Second, func(*stream) { b.checkDamagedCopy() })
 }
 
-// newPrefix gives a new cluster an empty prefix. Another cluster may try to claim it.
+// newPrefix gives a new cluster an empty location in the bucket. In one case of three, a rival cluster tries to take
+// it.
 func (w *world) newPrefix() {
 	b := w.bucket
 	if b == nil {
@@ -109,21 +117,30 @@ func (w *world) newPrefix() {
 	}
 	b.stopTasks(nil)
 	old := b.prefix
-	b.prefix = &prefix{objects: store{}, uploaded: store{}, restorable: map[uint64]uint64{}, baseTimes: map[uint64]time.Time{}}
-	b.modified, b.fewestVoters = map[string]time.Duration{}, map[uint64]int{}
+	b.prefix = &prefix{
+		objects:         store{},
+		modified:        map[string]time.Duration{},
+		uploaded:        store{},
+		restorable:      map[uint64]uint64{},
+		baseBackupTimes: map[uint64]time.Time{},
+	}
+	b.fewestVoters = map[uint64]int{}
 	for _, n := range w.nodes {
 		n.mount = mount{}
 	}
-	if old != nil { // The log of a lagging node can name deleted objects. The model has no lost records, so the operator recovers them.
+	if old != nil {
+		// The log of a lagging node can refer to tiered objects that have been deleted. The model cannot represent lost
+		// records, so the simulated operator recovers these objects.
 		b.inherited, b.former = old.uploaded, []bucket.Bucket{old.uploaded}
 	}
 	rng := w.stream("intruders")
 	if rng.chance(3) {
-		b.spawn(nil, rng.between(0, 6*time.Second), (*bucketTask).intrude)
+		b.spawn(nil, rng.between(0, 6*time.Second), (*bucketTask).runRival)
 	}
 }
 
-// checkObject checks an object that a node sends. A segment must be undamaged, and end with a committed entry, whose chain covers the others.
+// checkObject checks an object that a node is uploading. A segment must be undamaged and end with a committed entry.
+// The entries are hash-chained, so comparing the last one also verifies the earlier ones.
 func (b *bucketService) checkObject(key string, data []byte) {
 	switch dir, _, _ := strings.Cut(key, "/"); {
 	case dir == "head":
@@ -148,44 +165,56 @@ func (b *bucketService) checkObject(key string, data []byte) {
 	if err != nil {
 		b.violated("%s is sent with damage: %v", key, err)
 	}
-	p, known := b.places[s.Last.Index]
-	if known && p != s.Last || s.Last.Index > b.lastCommitted && b.runningTask().node.modelled() {
+	p, known := b.positions[s.Last.Index]
+	if known && p != s.Last || s.Last.Index > b.lastCommitted && b.runningTask().node.coveredByModel() {
 		b.violated("%s ends at %+v, which is not committed", key, s.Last)
 	}
 }
 
+// segmentName returns the file name of the segment whose first entry has the given index.
 func segmentName(first uint64) string {
 	return (&storage.Excerpt{Before: storage.Position{Index: first - 1}}).Name()
 }
 
-// checkStatus records what the newest leader reports as restorable.
-func (n *node) checkStatus() {
+// checkUploadStatus checks the status that the node's backup uploader reports. If the node is the newest leader, it
+// also records up to which entry the backup is said to be restorable.
+func (n *node) checkUploadStatus() {
 	b, s := n.bucket, n.uploader.Status()
 	if errors.Is(s.Err, upload.ErrConflict) && !b.everCloned {
 		n.violated("node %d: %v", n.id, s.Err)
 	}
-	if !s.Leading || n.leaders[n.core.BasicStatus().Term+1] != 0 || n.core.BasicStatus().Term < n.places[n.lastCommitted].Term {
+	if !s.Leading {
 		return
 	}
-	if b.firstConfirmed == 0 && !s.NeedsBaseBackup { // the first base can arrive after the next leader has begun without it
+	term := n.core.BasicStatus().Term
+	deposed := n.leaders[term+1] != 0 || term < n.positions[n.lastCommitted].Term
+	if deposed {
+		return
+	}
+	// The first base backup can arrive after the next leader has started without it.
+	if b.firstConfirmed == 0 && !s.NeedsBaseBackup {
 		b.firstConfirmed = s.Confirmed.Index
 	}
 	b.confirmed = max(b.confirmed, s.Confirmed.Index)
-	if m := n.log.Metrics(); s.Lag == 0 && s.Confirmed.Index > 0 && s.Confirmed.Index < min(m.CommittedIndex, m.LastIndex) && !b.damaged {
+	m := n.log.Metrics()
+	behind := s.Confirmed.Index > 0 && s.Confirmed.Index < min(m.CommittedIndex, m.LastIndex)
+	if s.Lag == 0 && behind && !b.damaged {
 		n.violated("node %d reports no lag, but has committed entry %d: %+v", n.id, m.CommittedIndex, s)
 	}
 }
 
-func (b *bucketService) survey(objects store) *repository.Contents {
+// listContents lists the backups in objects, without delays or faults.
+func (b *bucketService) listContents(objects store) *repository.Contents {
 	c, err := repository.List(context.Background(), objects, repository.Transfer{})
 	if err != nil {
-		b.violated("survey: %v", err)
+		b.violated("list the bucket: %v", err)
 	}
 	return c
 }
 
-// reach returns the index at which a restore to the end would end, or 0.
-func reach(c *repository.Contents) (uint64, error) {
+// restorableEnd returns the index of the last entry that can be restored from a bucket with contents c, or 0 and an
+// error.
+func restorableEnd(c *repository.Contents) (uint64, error) {
 	plan, err := c.Plan(repository.Point{})
 	if err != nil {
 		return 0, err
@@ -193,30 +222,33 @@ func reach(c *repository.Contents) (uint64, error) {
 	return plan.End.Index, nil
 }
 
-// checkContents checks that the bucket can restore all confirmed entries, and has no gap without a reason.
+// checkContents checks that all entries that a leader has reported as backed up can be restored, and that the backup
+// has a gap only if the cleaner was allowed to overtake the upload. It returns the listing of the bucket.
 func (b *bucketService) checkContents() *repository.Contents {
 	b.checkKept(math.MaxUint64)
-	c := b.survey(b.objects)
+	c := b.listContents(b.objects)
 	if b.damaged {
 		return c
 	}
-	if end, err := reach(c); end < b.confirmed || err != nil && len(c.BaseBackups) > 0 {
+	if end, err := restorableEnd(c); end < b.confirmed || err != nil && len(c.BaseBackups) > 0 {
 		b.violated("entry %d was confirmed, but a restore reaches entry %d: %v", b.confirmed, end, err)
 	}
 	ranges := c.Ranges()
 	b.checkWindow(ranges)
 	if len(ranges) > 0 {
-		b.checkKept(max(b.window, ranges[0].BaseBackups[0].End.Index))
+		b.checkKept(max(b.windowStart, ranges[0].BaseBackups[0].End.Index))
 	}
 	if b.confirmed == 0 || b.gap {
 		return c
 	}
-	// Before the first confirmation, each leader may begin at its own end. After the last one, a base may be ahead of the pieces.
-	// Before the window, a delayed manifest can bring back an old base after the pieces that followed it were deleted.
-	first := max(b.firstConfirmed, ranges[0].BaseBackups[0].End.Index, b.window)
+	// Gaps are acceptable at both ends. Before the first confirmation, each leader may begin at the end of its own log.
+	// After the last one, a base backup may be ahead of the archived segments. Before windowStart, a delayed manifest
+	// can bring back an old base backup after the archived segments that followed it were deleted.
+	first := max(b.firstConfirmed, ranges[0].BaseBackups[0].End.Index, b.windowStart)
 	if first < b.confirmed && !covers(ranges, first, b.confirmed) {
-		if !b.expired {
-			b.violated("the bucket has a gap between the entries %d and %d, although no hold has expired", first, b.confirmed)
+		if !b.gapAllowed {
+			b.violated("the bucket has a gap between the entries %d and %d, although no hold has expired",
+				first, b.confirmed)
 		}
 		b.gap = true
 		b.stats.BucketGaps++
@@ -224,39 +256,43 @@ func (b *bucketService) checkContents() *repository.Contents {
 	return c
 }
 
-// checkWindow checks that all entries that were restorable still are, from the newest base before the window on.
+// checkWindow checks that each entry that was once restorable still is, unless it has aged out of the backup's
+// retention period. ranges are the stretches of the log that the bucket can restore now.
 func (b *bucketService) checkWindow(ranges []repository.Range) {
 	for _, r := range ranges {
 		first := r.BaseBackups[0].End.Index
 		b.restorable[first] = max(b.restorable[first], r.End.Index)
 		for _, base := range r.BaseBackups {
-			if at, seen := b.baseTimes[base.End.Index]; !seen || base.Time.Before(at) {
-				b.baseTimes[base.End.Index] = base.Time
+			if at, seen := b.baseBackupTimes[base.End.Index]; !seen || base.Time.Before(at) {
+				b.baseBackupTimes[base.End.Index] = base.Time
 			}
 		}
 	}
-	for index, at := range b.baseTimes {
+	for index, at := range b.baseBackupTimes {
 		if !at.After(wallTime(b.now - b.keep)) {
-			b.window = max(b.window, index)
+			b.windowStart = max(b.windowStart, index)
 		}
 	}
 	for _, first := range slices.Sorted(maps.Keys(b.restorable)) {
-		from, last := max(first, b.window), b.restorable[first]
+		from, last := max(first, b.windowStart), b.restorable[first]
 		if from <= last && !covers(ranges, from, last) {
 			b.violated("entries %d to %d are inside the window, but no longer restorable", from, last)
 		}
 	}
 }
 
-// covers reports whether a restore can end after each entry from first to last.
+// covers reports whether one of a backup's restorable ranges includes all entry indexes from first to last.
 func covers(ranges []repository.Range, first, last uint64) bool {
-	return slices.ContainsFunc(ranges, func(r repository.Range) bool { return r.BaseBackups[0].End.Index <= first && last <= r.End.Index })
+	return slices.ContainsFunc(ranges, func(r repository.Range) bool {
+		return r.BaseBackups[0].End.Index <= first && last <= r.End.Index
+	})
 }
 
-// wallTime returns the time that a correct clock shows.
+// wallTime converts a simulated time to the time that a correct clock shows.
 func wallTime(at time.Duration) time.Time { return time.Unix(0, 0).Add(epoch + at) }
 
-// await runs until done returns true.
+// await runs the simulation until done accepts the bucket's contents and the leader's upload status. After three
+// simulated minutes, it fails the run with the message what.
 func (b *bucketService) await(what string, done func(c *repository.Contents, s upload.Status) bool) {
 	const timeout = 3 * time.Minute
 	for deadline := b.now + timeout; ; b.runUntil(b.now + time.Second) {
@@ -265,7 +301,7 @@ func (b *bucketService) await(what string, done func(c *repository.Contents, s u
 			s = leader.uploader.Status()
 		}
 		c := b.checkContents()
-		if len(c.BaseBackups) == 0 { // a late request may have left its head
+		if len(c.BaseBackups) == 0 { // a late request of the rival cluster may have left its head object behind
 			b.evict()
 		}
 		if s.Leading && done(c, s) {
@@ -273,25 +309,28 @@ func (b *bucketService) await(what string, done func(c *repository.Contents, s u
 		}
 		if b.now > deadline {
 			b.noteNodes()
-			b.violated("%s after %v: status %+v, problems %v, objects %v", what, timeout, s, c.Problems(), b.objects.keys())
+			b.violated("%s after %v: status %+v, problems %v, objects %v",
+				what, timeout, s, c.Problems(), b.objects.keys())
 		}
 	}
 }
 
 // caughtUp reports whether the bucket has all committed entries, and the leader reports no lag.
 func (b *bucketService) caughtUp(c *repository.Contents, s upload.Status) bool {
-	end, _ := reach(c)
+	end, _ := restorableEnd(c)
 	return end == b.lastCommitted && s.Lag == 0 && s.Err == nil && !b.operatorClaims
 }
 
-// knowsTime reports whether a majority of the voters has a clock that the core accepts. Otherwise the leader makes no base, and says so.
+// knowsTime reports whether a majority of the voters has a plausible clock, one that is not years behind. Otherwise the
+// leader takes no base backup, and reports that.
 func (w *world) knowsTime() bool {
 	unset := slices.DeleteFunc(w.running(), func(n *node) bool { return n.clockError > -3*year })
 	_, leader, _ := w.leader()
 	return 2*len(unset) < len(leader.Voters)
 }
 
-// checkUploaded checks that the upload catches up after the faults, and then keeps its interval. In some runs, it then damages an object.
+// checkUploaded checks that the backup catches up after the faults, and that a new record then reaches the bucket
+// within the upload interval. In half of the runs, it finally damages an object, which the cluster must recover from.
 func (w *world) checkUploaded() {
 	b := w.bucket
 	if b == nil || !w.knowsTime() {
@@ -304,8 +343,9 @@ func (w *world) checkUploaded() {
 	}
 	acknowledged := w.lastAcked.Index
 	w.runUntil(w.now + b.interval)
-	if end, err := reach(b.checkContents()); end < acknowledged {
-		w.violated("entry %d was acknowledged %v ago, but a restore reaches entry %d: %v", acknowledged, b.interval, end, err)
+	if end, err := restorableEnd(b.checkContents()); end < acknowledged {
+		w.violated("entry %d was acknowledged %v ago, but a restore reaches entry %d: %v",
+			acknowledged, b.interval, end, err)
 	}
 	if w.stream("damaged objects").IntN(2) == 0 {
 		key := b.damage(b.objects, false)
@@ -314,14 +354,17 @@ func (w *world) checkUploaded() {
 	}
 }
 
-// checkIdleBucket checks that the bucket of an idle cluster comes to rest with one base, which restores the whole log.
+// checkIdleBucket checks that the bucket of an idle cluster recovers from damage, stops changing, and ends up with one
+// base backup from which the whole log can be restored.
 func (w *world) checkIdleBucket() {
 	b := w.bucket
 	if b == nil || !w.knowsTime() {
 		return
 	}
-	if b.rotten != "" {
-		b.await("the scrub has not replaced "+b.rotten, func(*repository.Contents, upload.Status) bool { return b.objects[b.rotten] == nil })
+	if b.corruptKey != "" {
+		b.await("the scrub has not replaced "+b.corruptKey, func(*repository.Contents, upload.Status) bool {
+			return b.objects[b.corruptKey] == nil
+		})
 		w.stats.ScrubbedBuckets++
 	}
 	if b.damaged {
@@ -329,45 +372,50 @@ func (w *world) checkIdleBucket() {
 		w.stats.HealedBuckets++
 	}
 	if w.clocksAreRight() {
-		b.await("the bucket of an idle cluster has not come to rest", func(c *repository.Contents, s upload.Status) bool {
-			atRest := b.now-b.changed > b.keep/2 && b.caughtUp(c, s)
-			return atRest && s.Damage == nil && len(c.Problems()) == 0 && b.minimal(c) && b.tierAtRest(c, s.Tier)
+		const failure = "the bucket of an idle cluster has not come to rest"
+		b.await(failure, func(c *repository.Contents, s upload.Status) bool {
+			atRest := b.now-b.changedAt > b.keep/2 && b.caughtUp(c, s)
+			return atRest && s.Damage == nil && len(c.Problems()) == 0 && b.hasNoGarbage(c) && b.tierAtRest(c, s.Tier)
 		})
 		w.stats.IdleBuckets++
 	}
-	b.checkRestore(b.objects, target{})
+	b.checkRestore(b.objects, restoreTarget{})
 }
 
 func (w *world) clocksAreRight() bool {
 	return !slices.ContainsFunc(w.nodes, func(n *node) bool { return n.clockError != 0 })
 }
 
-// minimal reports whether the bucket has only the cluster's head and claims, one base, the segments of that base, and tiered objects.
-func (b *bucketService) minimal(c *repository.Contents) bool {
+// hasNoGarbage reports whether the bucket contains only what an idle cluster needs: its ownership markers (the head and
+// the claims), one base backup with its segments, and tiered objects.
+func (b *bucketService) hasNoGarbage(c *repository.Contents) bool {
 	manifest := c.BaseBackups[0].Key()
 	return !slices.ContainsFunc(b.objects.keys(), func(key string) bool {
 		if isTiered(key) || strings.HasPrefix(key, "writer/") {
 			return false
 		}
-		return key != manifest && key != path.Join("head", c.Owner().String()) && !bytes.Contains(b.objects[manifest], []byte(key))
+		return key != manifest &&
+			key != path.Join("head", c.Owner().String()) &&
+			!bytes.Contains(b.objects[manifest], []byte(key))
 	})
 }
 
-// damage deletes a random object, cuts it short, or flips one of its bits. Unless hidden is set, the leader must notice the damage,
-// and tiered objects are spared, because they have no other copy.
-func (b *bucketService) damage(objects store, hidden bool) (key string) {
+// damage deletes a random object, truncates it, or flips one of its bits, and returns its key. inCopy says that objects
+// is a copy of the bucket that no node uses. Otherwise, the leader must be able to notice and fix the damage, so tiered
+// objects, which have no other copy, are spared.
+func (b *bucketService) damage(objects store, inCopy bool) (key string) {
 	rng := b.stream("damaged objects")
 	key = pick(rng, slices.DeleteFunc(objects.keys(), func(key string) bool {
-		return isTiered(key) && !hidden || strings.HasPrefix(key, "damaged/")
+		return isTiered(key) && !inCopy || strings.HasPrefix(key, "damaged/")
 	})...)
 	data, how := bytes.Clone(objects[key]), pick(rng, "delete", "delete", "cut", "flip")
 	at := rng.IntN(len(data))
-	switch surveyed := strings.HasPrefix(key, "head/") || strings.HasPrefix(key, "base/"); {
+	switch readByListing := strings.HasPrefix(key, "head/") || strings.HasPrefix(key, "base/"); {
 	case how == "delete":
 		delete(objects, key)
-	case how == "flip" && (hidden || surveyed || b.clocksAreRight()):
-		if !hidden && !surveyed && !strings.HasPrefix(key, "writer/") {
-			b.rotten = key
+	case how == "flip" && (inCopy || readByListing || b.clocksAreRight()):
+		if !inCopy && !readByListing && !strings.HasPrefix(key, "writer/") {
+			b.corruptKey = key
 		}
 		data[at] ^= 1 << rng.IntN(8)
 		objects[key] = data

@@ -15,7 +15,7 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// client sends one request at a time.
+// client is a simulated client of the cluster. It sends one request at a time, and checks the responses.
 type client struct {
 	*world
 	rng       *stream // of its workload
@@ -33,6 +33,7 @@ type client struct {
 	afterRequest func()
 }
 
+// clientTimeout is how long a client waits for a response before it tries the next node.
 const clientTimeout = 4 * time.Second
 
 // nextRequest sends the next request, unless clients must stop.
@@ -73,9 +74,9 @@ func (c *client) done() {
 // node returns the node that the client talks to.
 func (c *client) node() *node { return c.nodes[c.target%len(c.nodes)] }
 
-// ask sends a request: it calls do at the client's node. do responds by passing a function to answer, which runs it at
-// the client. If no response arrives in time, ask calls timedOut.
-func (c *client) ask(do func(n *node, answer func(func())), timedOut func()) {
+// ask simulates a request over a lossy network. do runs at the client's node, and passes respond a function that then
+// runs at the client. If no response arrives in time, ask calls timedOut.
+func (c *client) ask(do func(n *node, respond func(func())), timedOut func()) {
 	if c.gone {
 		return
 	}
@@ -113,11 +114,11 @@ func (c *client) ask(do func(n *node, answer func(func())), timedOut func()) {
 	})
 }
 
-// submit sends an append without batches, and calls succeeded at the client if the response has no error.
+// submit sends a metadata change, such as the creation of a topic, and calls succeeded if the response has no error.
 func (c *client) submit(a *core.Append, succeeded func()) {
-	c.ask(func(n *node, answer func(func())) {
+	c.ask(func(n *node, respond func(func())) {
 		n.append(a, func(*core.Append) {
-			answer(func() {
+			respond(func() {
 				if a.Err != nil {
 					c.followLeader(a)
 				} else {
@@ -129,7 +130,7 @@ func (c *client) submit(a *core.Append, succeeded func()) {
 	}, c.done)
 }
 
-// request is an append of batches to different partitions.
+// request is a simulated produce request, with one batch for each of its partitions.
 type request struct {
 	batches       []requestBatch
 	idempotent    bool // sent by an idempotent producer, with retries
@@ -138,24 +139,25 @@ type request struct {
 	keyed         bool // each record has a key, as the broker requires for compacted topics
 }
 
+// requestBatch is one batch of a simulated produce request, with what is needed to check the response.
 type requestBatch struct {
 	partition   *partition
 	values      []string
 	records     []batch.Record
 	body        []byte
-	conditional bool
-	end         uint64 // at which the partition must end
-	endBefore   uint64 // at which it ended when the request was sent
+	conditional bool // the batch is accepted only if the partition ends at requiredEnd
+	requiredEnd uint64
+	endBefore   uint64 // the partition's end offset when the request was sent
 	op          *history.Operation
-	// wasDropping is partition.dropping when the last attempt was sent. After a restore, a new topic can get the number of a
-	// lost partition, and so clear partition.dropping while a refusal is in flight.
+	// wasDropping is partition.dropping when the last attempt was sent. After a restore, a new topic can get the number
+	// of a lost partition, and so clear partition.dropping while a refusal is in flight.
 	wasDropping bool
 }
 
 // mayBeUnknown reports whether the partition may have been absent at some time since the last attempt was sent.
 func (b requestBatch) mayBeUnknown() bool { return b.wasDropping || b.partition.dropping }
 
-// add adds a batch of new records to a request, and records the call.
+// add adds a batch of random new records for p to r, and notes the call in the history for the linearizability check.
 func (c *client) add(r *request, p *partition) {
 	records := make([]batch.Record, 1+c.rng.IntN(4))
 	b := requestBatch{partition: p}
@@ -171,7 +173,8 @@ func (c *client) add(r *request, p *partition) {
 		if r.keyed || c.rng.IntN(8) > 0 {
 			records[i].Key = fmt.Appendf(nil, "key %d", c.rng.IntN(1+c.rng.IntN(40))) // some are common, some rare
 			if c.rng.IntN(4) == 0 {
-				records[i].Value, records[i].Headers = nil, []batch.RecordHeader{{Key: []byte("name"), Value: []byte(value)}}
+				records[i].Value = nil // a tombstone, whose name must go into a header
+				records[i].Headers = []batch.RecordHeader{{Key: []byte("name"), Value: []byte(value)}}
 			}
 		}
 	}
@@ -197,14 +200,15 @@ func (c *client) addSome(r *request) {
 	}
 }
 
-// append appends new batches, without retries.
+// append produces new batches, without retries. If conditional is set, each batch requires its partition to have a
+// particular end offset, which is sometimes deliberately stale.
 func (c *client) append(conditional bool) {
 	r := &request{independent: !conditional && c.rng.IntN(4) == 0}
 	c.addSome(r)
 	for i := range r.batches {
 		b := &r.batches[i]
 		b.conditional, b.endBefore = conditional, b.partition.end()
-		b.end = b.endBefore - min(b.endBefore, c.rng.Uint64N(2))
+		b.requiredEnd = b.endBefore - min(b.endBefore, c.rng.Uint64N(2))
 	}
 	if r.independent && c.rng.IntN(2) == 0 {
 		c.add(r, &partition{number: math.MaxUint32, dropping: true}) // it never exists
@@ -220,16 +224,21 @@ func (c *client) tryAppend(r *request, failed func(error), after func()) {
 		b := &r.batches[i]
 		b.wasDropping = b.partition.dropping
 	}
-	c.ask(func(n *node, answer func(func())) {
+	c.ask(func(n *node, respond func(func())) {
 		batches, bodies := make([]core.Batch, len(r.batches)), make([][]byte, len(r.batches))
 		for i, b := range r.batches {
-			batches[i] = core.Batch{Partition: b.partition.number, Checksum: batch.Checksum(b.body), Conditional: b.conditional, EndOffset: b.end}
+			batches[i] = core.Batch{
+				Partition:   b.partition.number,
+				Checksum:    batch.Checksum(b.body),
+				Conditional: b.conditional,
+				EndOffset:   b.requiredEnd,
+			}
 			bodies[i] = b.body
 		}
 		a := core.NewAppend(batches, bodies...)
 		a.Independent = r.independent
-		respond := func(a *core.Append) {
-			answer(func() {
+		completed := func(a *core.Append) {
+			respond(func() {
 				if a.Err != nil {
 					c.followLeader(a)
 					c.checkRefusal(r.batches, a.Err)
@@ -245,13 +254,13 @@ func (c *client) tryAppend(r *request, failed func(error), after func()) {
 		}
 		next := pick(c.rng, gather.NextUnknown, gather.NextWhenDone, gather.NextAtOnce)
 		if !r.singleRecords {
-			n.appendShared(&a, next, respond)
+			n.appendShared(&a, next, completed)
 			return
 		}
 		records := gather.Records{Partition: batches[0].Partition, End: gather.AnyEnd, Ordinary: r.batches[0].records}
 		n.appendRecordsAt(gather.AnyTerm, records, next, func(first uint64, leader core.NodeID, err error) {
-			a.Batches[0].First, a.Leader, a.Err, a.Index = first, leader, err, n.answering
-			respond(&a)
+			a.Batches[0].First, a.Leader, a.Err, a.Index = first, leader, err, n.respondingIndex
+			completed(&a)
 		})
 	}, func() {
 		failed(errNoResponse)
@@ -259,15 +268,22 @@ func (c *client) tryAppend(r *request, failed func(error), after func()) {
 	})
 }
 
+// errNoResponse stands for a request that has timed out, so that its outcome is unknown.
 var errNoResponse = errors.New("no response")
 
-// checkRefusal checks whether a node may refuse batches with this error. Their conditions were true if all partitions had
-// their current end since the request was sent. A single node may refuse them because of records that it then loses.
+// checkRefusal checks that err is a legitimate reason to reject batches. For example, a conditional append must not
+// fail if each partition has had the required end offset ever since the request was sent. A single server is exempt
+// from that rule, because it may reject the append on account of records that it then loses.
 func (c *client) checkRefusal(batches []requestBatch, err error) {
-	if errors.Is(err, storage.ErrNotAtEnd) && c.plan.initialVoters > 1 && !slices.ContainsFunc(batches, func(b requestBatch) bool { return b.end != b.endBefore || b.end != b.partition.end() }) {
+	mayMismatch := func(b requestBatch) bool {
+		return b.requiredEnd != b.endBefore || b.requiredEnd != b.partition.end()
+	}
+	if errors.Is(err, storage.ErrNotAtEnd) && c.plan.initialVoters > 1 && !slices.ContainsFunc(batches, mayMismatch) {
 		c.violated("client %d: %v, but the partitions end there: %v", c.id, err, batches)
 	}
-	if errors.Is(err, catalog.ErrGap) || errors.Is(err, catalog.ErrForgotten) || errors.Is(err, catalog.ErrFenced) || errors.Is(err, catalog.ErrUnknownProducer) {
+	badSequence := errors.Is(err, catalog.ErrGap) || errors.Is(err, catalog.ErrForgotten)
+	badProducer := errors.Is(err, catalog.ErrFenced) || errors.Is(err, catalog.ErrUnknownProducer)
+	if badSequence || badProducer {
 		c.violated("client %d: %v: %v", c.id, err, batches)
 	}
 	if errors.Is(err, catalog.ErrUnknown) && !slices.ContainsFunc(batches, requestBatch.mayBeUnknown) {
@@ -305,11 +321,12 @@ func (c *client) acknowledged(r *request, i int, a *core.Append) {
 	for i, v := range b.values {
 		at, ok := b.partition.offsets[v]
 		if ok && at != first+uint64(i) || !ok && !unread {
-			c.violated("client %d got offset %d in partition %d for %q, which is at %d (%t)", c.id, first+uint64(i), b.partition.number, v, at, ok)
+			c.violated("client %d got offset %d in partition %d for %q, which is at %d (%t)",
+				c.id, first+uint64(i), b.partition.number, v, at, ok)
 		}
 	}
-	if b.conditional && first != b.end {
-		c.violated("client %d appended at offset %d, but required offset %d", c.id, first, b.end)
+	if b.conditional && first != b.requiredEnd {
+		c.violated("client %d appended at offset %d, but required offset %d", c.id, first, b.requiredEnd)
 	}
 	b.op.Returned, b.op.Offset = c.now, first
 }
@@ -317,10 +334,10 @@ func (c *client) acknowledged(r *request, i int, a *core.Append) {
 // idempotent appends new batches as an idempotent producer, with retries until it succeeds.
 func (c *client) idempotent() {
 	if c.producer < 0 {
-		c.ask(func(n *node, answer func(func())) {
+		c.ask(func(n *node, respond func(func())) {
 			n.append(core.NewControl(catalog.IssueProducerID()), func(a *core.Append) {
 				id := n.core.Catalog().Producers().ID(a.Index)
-				answer(func() {
+				respond(func() {
 					if a.Err == nil {
 						c.producer, c.sequences = id, map[*partition]int32{}
 						if c.producers[id] {
@@ -352,6 +369,7 @@ func (c *client) addNext(r *request) {
 	}
 }
 
+// retry sends an idempotent produce request until it succeeds, or until one of its topics turns out to be deleted.
 func (c *client) retry(r *request) {
 	again := true
 	c.tryAppend(r, func(err error) { again = !errors.Is(err, catalog.ErrUnknown) }, func() {
@@ -373,7 +391,7 @@ func (c *client) read() {
 	offset := p.someOffset(c.rng.IntN(len(p.records) + 3))
 	c.target = c.rng.IntN(len(c.nodes))
 	op := c.recordCall(p, history.Read, nil)
-	c.ask(func(n *node, answer func(func())) {
+	c.ask(func(n *node, respond func(func())) {
 		u, err := n.core.Catalog().Usage(p.number)
 		known := err == nil && offset >= u.Start && offset < u.End
 		if known {
@@ -385,7 +403,7 @@ func (c *client) read() {
 				n.checkRead(p, offset, next, found)
 			}
 		}
-		answer(func() {
+		respond(func() {
 			c.stats.Reads++
 			if known {
 				op.Returned, op.Offset = c.now, offset
@@ -395,14 +413,14 @@ func (c *client) read() {
 	}, c.done)
 }
 
-// readIndex asks for the end offset of a partition.
+// readIndex performs a linearizable read of a random partition's end offset, and adds the result to the history.
 func (c *client) readIndex() {
 	p := c.somePartition()
 	op := c.recordCall(p, history.ReadIndex, nil)
-	c.ask(func(n *node, answer func(func())) {
+	c.ask(func(n *node, respond func(func())) {
 		n.core.ReadIndex(&core.ReadIndex{Tag: func(b *core.ReadIndex) {
 			u, err := n.core.Catalog().Usage(p.number)
-			answer(func() {
+			respond(func() {
 				if b.Err == nil && err == nil {
 					c.stats.ReadIndexRequests++
 					op.Returned, op.Offset = c.now, u.End
@@ -413,7 +431,8 @@ func (c *client) readIndex() {
 	}, c.done)
 }
 
-// probe appends after the end of all faults, with retries until an append succeeds.
+// probe tests whether the cluster has recovered from the faults. It starts a client that retries an append until it
+// succeeds, and then sets w.probed.
 func (w *world) probe() {
 	c := &client{world: w, rng: w.stream("probes"), id: len(w.clients), producer: -1}
 	if w.probed { // a second probe needs new names for its records
@@ -422,7 +441,7 @@ func (w *world) probe() {
 	var try func()
 	try = func() {
 		r := &request{}
-		c.add(r, c.known(0))
+		c.add(r, c.modelOf(0))
 		c.tryAppend(r, r.recordFailure, func() { c.after(100*time.Millisecond, try) })
 	}
 	c.afterRequest = func() { w.probed = true }
@@ -431,5 +450,8 @@ func (w *world) probe() {
 
 // maybeApplied reports whether a failed append may be in the log.
 func maybeApplied(err error) bool {
-	return err == errNoResponse || errors.Is(err, core.ErrQuorumFailed) || errors.Is(err, core.ErrReplicationTimeout) || errors.Is(err, core.ErrStopped)
+	return err == errNoResponse ||
+		errors.Is(err, core.ErrQuorumFailed) ||
+		errors.Is(err, core.ErrReplicationTimeout) ||
+		errors.Is(err, core.ErrStopped)
 }

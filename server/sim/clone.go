@@ -16,7 +16,8 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// singleServer is a server that an operator has started by mistake. It runs without delays and faults. It implements upload.Node.
+// singleServer is a server that an operator has started by mistake. It runs without delays and faults. It implements
+// upload.Node.
 type singleServer struct {
 	log  *storage.Log
 	core *core.Core
@@ -45,6 +46,7 @@ func (c singleServer) Append(_ context.Context, a *core.Append) error {
 	return a.Err
 }
 
+// finishWrites synchronously performs disk writes until the replication core requests no more.
 func (c singleServer) finishWrites() {
 	for out := c.core.Ready(); len(out.Writes) > 0; out = c.core.Ready() {
 		for _, w := range out.Writes {
@@ -53,13 +55,20 @@ func (c singleServer) finishWrites() {
 	}
 }
 
-// checkClone runs the uploader of an outdated copy with the original's prefix. It must report the conflict, and write only claims.
+// checkClone runs the backup uploader of c, an outdated clone of the server, against the original's bucket. The clone
+// must report the conflict, and may write nothing except claims, the small objects with which a writer announces
+// itself.
 func (b *bucketService) checkClone(c singleServer) {
 	ctx, rng := context.Background(), b.stream("clones")
 	u := upload.New(upload.Options{
 		Config: upload.Config{Bucket: b.objects, Interval: b.interval, Keep: b.keep, Former: b.former},
-		Log:    c.log, Node: c, Now: func() time.Duration { return b.now }, Random: rng.Uint64, Serial: true, Logger: slog.New(slog.DiscardHandler),
-		Tier: upload.TierOptions{Leaving: func(int64) ([]catalog.Start, error) { return nil, nil }},
+		Log:    c.log,
+		Node:   c,
+		Now:    func() time.Duration { return b.now },
+		Random: rng.Uint64,
+		Serial: true,
+		Logger: slog.New(slog.DiscardHandler),
+		Tier:   upload.TierOptions{Leaving: func(int64) ([]catalog.Start, error) { return nil, nil }},
 	})
 	before := maps.Clone(b.objects)
 	u.Ship(ctx, true)

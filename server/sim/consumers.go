@@ -18,13 +18,16 @@ import (
 // classicGroupCount is the number of classic groups. Each has one static member, and an offset in the default topic.
 const classicGroupCount = 8
 
+// startConsumers schedules leader freezes in any run with groups, and starts the clients of classic consumer groups.
 func (w *world) startConsumers() {
 	if w.plan.groups == noGroups {
 		return
 	}
 	w.every("frozen leaders", w.plan.freezes, w.freezeLeader)
 	if w.plan.groups == classicGroups {
-		w.every("offset fetches", 100*time.Millisecond, func(rng *stream) { w.atEachLeader(rng, (*client).fetchOffset) })
+		w.every("offset fetches", 100*time.Millisecond, func(rng *stream) {
+			w.atEachLeader(rng, (*client).fetchOffset)
+		})
 		w.every("consumers", 400*time.Millisecond, func(rng *stream) { w.atEachLeader(rng, (*client).consume) })
 	}
 }
@@ -33,7 +36,7 @@ func (w *world) startConsumers() {
 func (w *world) freezeLeader(rng *stream) {
 	if n, _, ok := w.leader(); ok {
 		n.pausedUntil = w.now + rng.between(0, 5*time.Second)
-		if w.hasQueues() {
+		if w.hasShareGroups() {
 			n.pausedUntil += clientTimeout // the workers must reach the next leader
 			n.fetchAfterPause()
 		}
@@ -45,8 +48,8 @@ func (w *world) freezeLeader(rng *stream) {
 	}
 }
 
-// atEachLeader starts a new client for each node that believes that it leads. Older clients mostly wait for a timeout while
-// the leader changes.
+// atEachLeader starts a new client for each node that believes it is the leader. Existing clients would rarely catch a
+// leader change, because they spend most of it waiting for a timeout.
 func (w *world) atEachLeader(rng *stream, start func(*client)) {
 	for i, n := range w.nodes {
 		if n.core != nil && n.core.BasicStatus().Role == core.RoleLeader {
@@ -57,16 +60,22 @@ func (w *world) atEachLeader(rng *stream, start func(*client)) {
 	}
 }
 
-// consume takes a group from its member, and commits rising offsets. It ends at the first failure. So each commit that a group
-// may accept is higher than all earlier ones. Some groups are rare, so their records get old.
+// consume joins a random classic group as its only static member, which fences the previous one, and commits increasing
+// offsets. It stops at the first failure, so each commit that a group may accept is higher than all earlier ones.
 func (c *client) consume() {
 	if c.now < c.node().pausedUntil {
 		return // the join would fail when the node wakes up, and with it the fetches that test this moment
 	}
 	group, member := c.someGroup(), groups.Sender{Instance: new("i")}
 	join := func(n *node, caller *broker.Caller) error {
-		p := groups.Profile{Instance: member.Instance, Session: 15 * time.Second, Rebalance: time.Second, Protocols: []groups.Protocol{{Name: "p"}}}
-		joined, err := n.coordinator.Join(caller, strconv.Itoa(group), groups.JoinRequest{Profile: p, Type: "t"}).Wait(caller)
+		p := groups.Profile{
+			Instance:  member.Instance,
+			Session:   15 * time.Second,
+			Rebalance: time.Second,
+			Protocols: []groups.Protocol{{Name: "p"}},
+		}
+		request := groups.JoinRequest{Profile: p, Type: "t"}
+		joined, err := n.coordinator.Join(caller, strconv.Itoa(group), request).Wait(caller)
 		member.ID, member.Generation = joined.Member, joined.Generation
 		return err
 	}
@@ -77,11 +86,15 @@ func (c *client) consume() {
 	c.askCoordinator(join, func() { c.askCoordinator(sync, func() { c.commitOffsets(group, member) }) })
 }
 
+// someGroup returns the number of a random classic group. High numbers are rare, so these groups' commits grow old.
 func (c *client) someGroup() int { return c.rng.IntN(1 + c.rng.IntN(classicGroupCount)) }
 
-// defaultOffset returns the argument of a request about an offset in the default topic.
+// defaultOffset builds the argument for committing or fetching an offset in partition 0 of the default topic.
 func defaultOffset(offset uint64) []coordinator.Offset {
-	return []coordinator.Offset{{Partition: broker.Named(catalog.Default, 0), Offset: groups.Offset{Next: int64(offset)}}}
+	return []coordinator.Offset{{
+		Partition: broker.Named(catalog.Default, 0),
+		Offset:    groups.Offset{Next: int64(offset)},
+	}}
 }
 
 // committedOffset returns a group's offset in the default topic, or 0 if it has none.
@@ -91,9 +104,9 @@ func (n *node) committedOffset(caller *broker.Caller, group int) (uint64, error)
 	return uint64(offsets[0].Next), cmp.Or(err, offsets[0].Err)
 }
 
-// commitOffsets commits some offsets, each after the answer to the last one.
+// commitOffsets commits a random number of increasing offsets, each after the response to the previous commit.
 func (c *client) commitOffsets(group int, member groups.Sender) {
-	offset := c.count
+	offset := c.eventCount
 	c.askCoordinator(func(n *node, caller *broker.Caller) error {
 		offsets := defaultOffset(offset)
 		offsets[0].Metadata = strings.Repeat("m", c.rng.IntN(2000)) // it fills segments
@@ -109,7 +122,8 @@ func (c *client) commitOffsets(group int, member groups.Sender) {
 	})
 }
 
-// fetchOffset checks that a group has no lower offset than was acknowledged or fetched before the request.
+// fetchOffset fetches a random group's committed offset, which must not be lower than any offset that was acknowledged
+// or fetched before the request.
 func (c *client) fetchOffset() {
 	group := pick(c.rng, c.someGroup(), c.rng.IntN(classicGroupCount)) // a busy group, or one with old records
 	before := c.groupOffsets[group]

@@ -49,7 +49,8 @@ func TestShareGroups(t *testing.T) {
 
 func TestTransactions(t *testing.T) {
 	requireCoverage(t, "transactions",
-		"TxnOffsets", "TxnAborts", "FullTimeouts", "RestoredAborts", "LateBatches", "SharedMarkers", "Forgets", "UnpurgedCopies")
+		"TxnOffsets", "TxnAborts", "FullTimeouts", "RestoredAborts", "LateBatches", "SharedMarkers", "Forgets",
+		"UnpurgedCopies")
 }
 
 // TestBucket runs the continuous backup and tiering together with groups, transactions and queues.

@@ -19,13 +19,14 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// The log of a node is in one of these directories after it became that of a new cluster.
+// Directories that hold a node's former log after a new cluster has been bootstrapped from it.
 const (
 	oldDir      = "old"                                  // the source of a restore
 	replacedDir = dir + "/" + rebuild.OldDir + "/before" // after a recovery
 )
 
-// disaster lets a new cluster begin with the log of one node, or with the bucket. All other disks are lost.
+// disaster crashes all nodes, and bootstraps a new cluster from the backup or from one node's log. All other disks are
+// lost.
 func (w *world) disaster() {
 	if w.plan.disaster == 0 {
 		return // it has happened earlier
@@ -55,21 +56,28 @@ func (w *world) disaster() {
 	}
 }
 
-// rebuild makes the node's log that of a new cluster, as "zue-server recover" does, or "restore" with any point at which the
-// log can end. The power may fail in the meantime. It returns false if the log is incomplete. Then nothing has changed.
+// rebuild turns the node's log into the log of a new cluster, either in place like "zue-server recover", or like
+// "zue-server restore", possibly to an earlier point. The power may fail meanwhile. If the log is incomplete, rebuild
+// changes nothing and returns false.
 func (n *node) rebuild() bool {
 	n.fault = diskFault{}
 	n.disk.Inject(nil)
 	rng := n.stream("disaster")
-	o := rebuild.Options{FS: n.disk, SegmentBytes: storage.MinSegmentBytes, Rand: rand.New(rand.NewPCG(rng.Uint64(), 3))}
+	o := rebuild.Options{
+		FS:           n.disk,
+		SegmentBytes: storage.MinSegmentBytes,
+		Rand:         rand.New(rand.NewPCG(rng.Uint64(), 3)),
+	}
 	o.Now = func() time.Time { return time.Unix(0, 0).Add(epoch + n.now + n.clockError) }
 	o.Executor = executor.NewManual(time.Unix(1, 0).Add(n.now))
 	from := dir
-	if o.Copy = rng.IntN(2) == 0 || n.beforeLateCommit() > 0 && rng.IntN(2) == 0; o.Copy {
+	o.Copy = rng.IntN(2) == 0 || n.beforeLateCommit() > 0 && rng.IntN(2) == 0
+	if o.Copy {
 		from = oldDir
 		n.rename(dir, oldDir)
-		// A backup has all records that were acknowledged before it. Otherwise, it might not know how far it is compacted.
-		if n.last >= n.lastCommitted && rng.IntN(4) > 0 {
+		// A backup has all records that were acknowledged before it. Otherwise, it might not know how far it is
+		// compacted.
+		if n.lastDurable >= n.lastCommitted && rng.IntN(4) > 0 {
 			o.Until.Before = cmp.Or(n.beforeLateCommit(), 1+rng.Uint64N(uint64(len(n.records)+1)))
 		}
 	}
@@ -83,7 +91,7 @@ func (n *node) rebuild() bool {
 			if _, err := rebuild.Resume(n.disk, dir); err != nil && !errors.Is(err, rebuild.ErrInterrupted) {
 				n.violated("node %d: resume: %v", n.id, err)
 			}
-			if n.has(replacedDir) || o.Copy && rebuild.CheckVacant(n.disk, dir) != nil {
+			if n.hasDir(replacedDir) || o.Copy && rebuild.CheckVacant(n.disk, dir) != nil {
 				return true
 			}
 		case err == nil:
@@ -93,7 +101,7 @@ func (n *node) rebuild() bool {
 		case o.Until.Before > 0:
 			o.Until.Before = 0 // the log cannot end there
 		default:
-			if o.Copy && n.has(oldDir) {
+			if o.Copy && n.hasDir(oldDir) {
 				n.rename(oldDir, dir)
 			}
 			return false
@@ -101,7 +109,8 @@ func (n *node) rebuild() bool {
 	}
 }
 
-// tryRebuild tries it once. It reports whether the power has failed.
+// tryRebuild makes one attempt to build a new cluster's log from the log in directory from. off reports whether an
+// injected power failure has interrupted the attempt.
 func (n *node) tryRebuild(from string, o rebuild.Options) (off bool, err error) {
 	src, err := rebuild.Open(context.Background(), from, o)
 	if err != nil {
@@ -129,13 +138,15 @@ func (n *node) tryRebuild(from string, o rebuild.Options) (off bool, err error) 
 	return off, err
 }
 
-func (n *node) has(name string) bool {
+// hasDir reports whether the named directory exists on the node's disk.
+func (n *node) hasDir(name string) bool {
 	_, err := n.disk.List(name)
 	return err == nil
 }
 
+// rename durably renames a directory on the node's disk, if it exists.
 func (n *node) rename(from, to string) {
-	if !n.has(from) {
+	if !n.hasDir(from) {
 		return // the node has never booted
 	}
 	if err := errors.Join(n.disk.SyncDir(from), n.disk.Rename(from, to), n.disk.SyncDir(".")); err != nil {
@@ -143,14 +154,14 @@ func (n *node) rename(from, to string) {
 	}
 }
 
-// restart starts a cluster with the new log of node n. The model forgets all records that are not in this log. All clients
-// are new.
+// restart starts a new cluster from the recovered or restored log of n. The other nodes join with empty disks, the
+// model forgets all records that are not in that log, and all clients are replaced.
 func (w *world) restart(n *node) {
 	log, err := storage.Open(dir, storage.Options{FS: n.disk, ReadOnly: true, ManualCommit: true})
 	if err != nil {
 		w.violated("node %d: open the new log: %v", n.id, err)
 	}
-	end, rebuilt := log.FirstPosition(), w.catalogOfNewLog(log)
+	end, rebuilt := log.CleanedEnd(), w.catalogOfNewLog(log)
 	if err := log.Close(); err != nil {
 		w.violated("node %d: %v", n.id, err)
 	}
@@ -163,7 +174,7 @@ func (w *world) restart(n *node) {
 	w.checker = newChecker()
 	w.sent, w.created, w.topics.dropping, w.decisions = old.sent, old.created, old.topics.dropping, old.decisions
 	for _, p := range old.partitions {
-		w.known(p.number).trimmed = math.MaxUint64 // the expired records were checked before
+		w.modelOf(p.number).trimmed = math.MaxUint64 // the expired records were checked before
 	}
 	for i := range entries {
 		if err := w.addEntry(&entries[i]); err != nil {
@@ -174,19 +185,20 @@ func (w *world) restart(n *node) {
 		w.violated("node %d: the new log begins at offset %d, after %d records", n.id, end.Offset, len(w.records))
 	}
 	w.unrecord(rebuilt, n.oldCommit)
-	w.lastCommitted, w.places[end.Index] = end.Index, end
+	w.lastCommitted, w.positions[end.Index] = end.Index, end
 	w.fenceAll(end.Index)
 	for i, p := range old.partitions {
 		now := w.partitions[i]
 		_, now.expired, _ = old.topics.catalog.Reader().Policy(p.number)
-		now.trimmed, now.dropping = p.trimmed, p.dropping || !slices.Contains(w.live, now) // the new log may not have it yet
+		now.trimmed = p.trimmed
+		now.dropping = p.dropping || !slices.Contains(w.live, now) // the new log may end before the topic's creation
 		// The node may have copied segments that others had compacted because of later entries, which are lost.
-		now.compacted, now.tombstones = now.compacted || p.compacted, min(now.tombstones, p.tombstones)
+		now.compacted, now.deleteRetention = now.compacted || p.compacted, min(now.deleteRetention, p.deleteRetention)
 		now.finishedAt = cmp.Or(p.finishedAt, now.finishedAt)
-		if n.last < old.lastCommitted || !w.transacts() {
+		if n.lastDurable < old.lastCommitted || !w.hasTransactions() {
 			now.lost = p.latest
 		}
-		if p.deleted > n.last { // the same, for a deletion that the node has never received
+		if p.deleted > n.lastDurable { // the same, for a deletion that the node has never received
 			now.expired = now.end()
 		}
 	}
@@ -196,10 +208,16 @@ func (w *world) restart(n *node) {
 			for i, r := range p.records {
 				names[i] = r.name
 			}
-			p.operations = []*history.Operation{{Client: -1, Kind: history.Append, Values: names, Called: w.now - 1, Returned: w.now}}
+			p.operations = []*history.Operation{{
+				Client:   -1,
+				Kind:     history.Append,
+				Values:   names,
+				Called:   w.now - 1,
+				Returned: w.now,
+			}}
 		}
 	}
-	if n.last < old.lastCommitted { // compaction may have removed the last record of a queue, as above
+	if n.lastDurable < old.lastCommitted { // compaction may have removed the last record of a queue, as above
 		w.firstShareGroup = activeShareGroups
 	}
 	for _, c := range w.clients {
@@ -219,10 +237,10 @@ func (w *world) restart(n *node) {
 	w.restartTransactors()
 }
 
-// readUncommitted returns the entries of the log in a directory that the model does not have.
+// readUncommitted returns the entries of the log in directory from that the simulator has not seen committed.
 func (n *node) readUncommitted(from string) (own []storage.Entry) {
 	err := inspect.Walk(n.disk, from, inspect.Options{}, func(item inspect.Item) error {
-		if e, ok := item.(*inspect.EntryItem); ok && n.places[e.Entry.Index].ChainHash != e.Entry.ChainHash {
+		if e, ok := item.(*inspect.EntryItem); ok && n.positions[e.Entry.Index].ChainHash != e.Entry.ChainHash {
 			entry := e.Entry
 			entry.Body = bytes.Clone(entry.Body)
 			own = append(own, entry)
@@ -235,7 +253,8 @@ func (n *node) readUncommitted(from string) (own []storage.Entry) {
 	return own
 }
 
-// oldEntries returns all entries of the node's old log up to index last. Entries that the node has cleaned come from the model.
+// oldEntries returns the entries up to index last that the node had before the cluster was lost. The committed ones
+// come from the simulator's own copy, because the node may have cleaned them.
 func (n *node) oldEntries(last uint64) []storage.Entry {
 	own := slices.DeleteFunc(slices.Clone(n.oldTail), func(e storage.Entry) bool { return e.Index > last })
 	if len(own) > 0 {

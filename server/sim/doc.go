@@ -1,22 +1,42 @@
-// Package sim simulates a cluster. It runs real [core.Core]s on real logs, with simulated disks, networks and clocks.
-// It injects faults and checks after each step that the cluster keeps its promises. One seed decides everything, so
-// every failure can be repeated. docs/internals/simulator.md explains random streams, profiles and planted bugs.
+// Package sim is a deterministic simulator of a Zue cluster. It runs the real replication logic ([core.Core]) on real
+// logs, with simulated disks, networks and clocks. It injects faults, and checks after each step that the cluster keeps
+// its guarantees. One seed determines the whole run, so every failure can be reproduced. See
+// docs/internals/simulator.md for how to use it.
 //
-// Most seeds also run the server's coordinator, as docs/internals/simulated-server.md explains: task.go schedules it, server.go and
-// replica.go connect it to a node, and observer.go to the model. consumers.go and members.go have the clients of consumer groups.
-// For transactions, producers.go has the clients, transactions.go the model, and isolation.go the checks of readers and files.
-// These runs do not cover salvage, exhausted epochs, the expiry of ids, or the limits of memory.
+// # Concepts
 //
-// Other seeds run share groups: workers.go has the clients, and queues.go the model. These runs do not cover heartbeats,
-// changes of settings, or queues that an administrator moves.
+// A run begins by drawing a plan from the seed: the size of the cluster, the workloads, and the frequency of each kind
+// of fault. A profile overrides a part of the plan. Faults are injected during the fault phase, which lasts for
+// [Options.Duration]. The cluster must then recover, and pass a series of final checks.
 //
-// Some seeds import topics: imports.go has the sources and the importers. These runs do not check
-// that the history of an imported partition is linearizable.
+// The model is the simulator's own record of what has been committed. Each record has a unique name, by which the
+// checks compare the nodes' logs and responses with the model. A failed check is a violation, and ends the run.
 //
-// Some seeds have a continuous backup: uploader.go runs the real uploader as coroutines, store.go has
-// the bucket and its faults, bucket.go checks its contents, and restore.go compares restores with the model. These runs do not cover
-// Config.Unsynced, the last upload of a server that stops, a diverged cluster, or a restore by the timestamps of records.
+// A disaster destroys the cluster in the middle of a run. A new cluster is then bootstrapped from one node's log or
+// from the backup, and the model forgets the entries that were lost.
 //
-// Most of those seeds have tiered topics: tier.go checks the objects, and lookups.go the reads and searches. These runs do not
-// cover concurrent downloads, reading ahead, a local start that moves during a read, or a cluster that has lost an object.
+// Everything happens in events, which run one at a time in the order of simulated time. Server code that blocks runs
+// in tasks, which are coroutines that events resume.
+//
+// # Workloads
+//
+// Most seeds run the server's coordinator of groups and transactions (docs/internals/simulated-server.md). task.go
+// schedules the coordinator, server.go and replica.go connect it to a node, and observer.go connects it to the model.
+// consumers.go and members.go have the clients of consumer groups. For transactions, producers.go has the clients,
+// transactions.go the model, and isolation.go the checks of readers and files. These runs do not cover salvage,
+// exhausted epochs, the expiry of ids, or memory limits.
+//
+// Some seeds run share groups (KIP-932): workers.go has the clients, and queues.go the model. These runs do not cover
+// heartbeats, changes of settings, or offset resets by an administrator.
+//
+// Some seeds import topics from another system: imports.go has the source data and the importers. These runs do not
+// check that the history of an imported partition is linearizable.
+//
+// Some seeds have a continuous backup: uploader.go runs the real uploader in tasks, store.go has the bucket and its
+// faults, bucket.go checks the bucket's contents, and restore.go compares restored logs with the model. These runs do
+// not cover Config.Unsynced, the final upload at shutdown, a diverged cluster, or a restore by record timestamps.
+//
+// Most seeds with a backup also use tiered storage: tier.go checks the objects, and lookups.go the reads and offset
+// lookups. These runs do not cover concurrent downloads, read-ahead, a local log start offset that moves during a read,
+// or a cluster that has lost an object.
 package sim

@@ -7,24 +7,27 @@ import (
 )
 
 const (
-	// minBound is the least value of segment.ms and max.compaction.lag.ms that has an effect.
+	// minBound is the smallest effective value of segment.ms and max.compaction.lag.ms in the simulator.
 	minBound = 6 * time.Second
-	// eraseSlack is added to the longest bound: for min.compaction.lag.ms, and because cleaners pause for up to a third of minBound.
+	// eraseSlack is added to the deadline by which deleted records must be gone from the disks. It allows for
+	// min.compaction.lag.ms, and for cleaners that pause for up to a third of minBound.
 	eraseSlack = 10 * time.Second
-	// rest is how long a log must get no entries to count as idle.
-	rest = 2 * minBound
+	// idlePeriod is how long a log must get no entries to count as idle.
+	idlePeriod = 2 * minBound
 )
 
-// checkErased checks that all nodes remove from their files the records that are dead now, within the bound. Then all aborted ranges
-// must be forgotten, and the log must come to rest. The cluster has recovered from all faults.
+// checkErased checks that records that are now deleted, expired, tiered or overwritten disappear from every node's
+// files within segment.ms or max.compaction.lag.ms. The cluster must then drop its metadata about aborted transactions,
+// and stop appending entries. It is called after the cluster has recovered from all faults.
 func (w *world) checkErased() {
-	if w.plan.bound == 0 || w.heldBack() {
+	if w.plan.bound == 0 || w.removalMayStall() {
 		return
 	}
 	dead := map[*record]bool{}
 	for _, r := range w.records {
 		policy, start, exists := w.catalog.Reader().Policy(r.partition.number)
-		if !exists || r.offset < max(start, w.localStart(r.partition)) || policy.Compact && r.key != "" && r.partition.latest[r.key] > r.offset {
+		overwritten := policy.Compact && r.key != "" && r.partition.latest[r.key] > r.offset
+		if !exists || r.offset < max(start, w.localLogStart(r.partition)) || overwritten {
 			dead[r] = true
 		}
 	}
@@ -35,20 +38,22 @@ func (w *world) checkErased() {
 	w.stats.Erased += len(dead)
 	const timeout = 2 * time.Minute
 	deadline, last, since := w.now+timeout, w.lastCommitted, w.now
-	for w.now < since+rest || !w.agreed() || w.nodes[0].core.Catalog().Transactions().AbortedRanges() > 0 {
+	for w.now < since+idlePeriod || !w.agreed() || w.nodes[0].core.Catalog().Transactions().AbortedRanges() > 0 {
 		w.runUntil(w.now + time.Second)
 		if w.lastCommitted != last {
 			last, since = w.lastCommitted, w.now
 		}
 		if w.now > deadline {
 			w.noteNodes()
-			w.violated("the log still gets entries, or has aborted ranges, %v after the last request; its last entry is from %v", timeout, since)
+			w.violated("the log still gets entries, or has aborted ranges, %v after the last request; its last entry is from %v",
+				timeout, since)
 		}
 	}
 }
 
-// heldBack reports whether damage or wrong clocks may keep records from being removed.
-func (w *world) heldBack() bool {
+// removalMayStall reports whether unrepairable damage or wrong clocks may keep retention and compaction from removing
+// records.
+func (w *world) removalMayStall() bool {
 	wrongClocks := 0
 	for _, n := range w.nodes {
 		if n.clockError != 0 {
@@ -58,12 +63,12 @@ func (w *world) heldBack() bool {
 	return len(w.nodes) == 1 && w.nodes[0].damaged || 2*wrongClocks >= len(w.nodes[0].core.Status().Voters)
 }
 
-// checkGone checks that the node's segments have none of these records.
+// checkGone checks that the node's segments contain none of the records in dead.
 func (n *node) checkGone(dead map[*record]bool) {
 	sealed, open := n.log.Segments()
 	for _, s := range append(sealed, open...) {
 		err := n.log.ReadBatches(s.Last.Index, func(index uint64, row batch.Row, body []byte) error {
-			p := n.world.known(row.Partition)
+			p := n.world.modelOf(row.Partition)
 			records, err := p.decode(body, row.Offset)
 			for _, r := range records {
 				if dead[p.at(r.offset)] {

@@ -9,84 +9,102 @@ import (
 	"github.com/zue-log/zue/replication/core"
 )
 
-// Stats counts the events of a run.
+// Stats counts the faults and other events of a run. Tests use the counters to verify that the simulator still reaches
+// the situations that it is meant to cover.
 type Stats struct {
-	Simulated                                                   time.Duration
-	Settled                                                     time.Duration // from the last fault until all nodes agree
-	Failovers                                                   int           // on slow hardware, after the other faults
-	FailoverTime                                                time.Duration // of all Failovers
-	Messages, Lost, Doubled, Delayed                            int
-	Loaded, FailedLoads                                         int // messages whose entries must be read from the log
-	Crashes, Kills, Stops, Pauses, DiskErrors, FullDisks        int
-	Stalls, Wipes, BitFlips, Partitions, Transfers, Blackouts   int
-	Absences                                                    int
-	FailedBoots                                                 int
-	Rebuilds                                                    int // damaged logs that were replaced with an empty one
-	Repaired                                                    int // entries
-	Healed                                                      int // runs in which several nodes were damaged at once
-	Unconfirmed                                                 int // histories that porcupine did not check in time
+	Simulated    time.Duration // from the start until all nodes agree after the faults
+	Settled      time.Duration // from the last fault until all nodes agree
+	Failovers    int           // leader kills on slow hardware, after the other faults
+	FailoverTime time.Duration // total duration of the Failovers
+
+	// Messages between nodes.
+	Messages, Lost, Doubled, Delayed int
+	Loaded, FailedLoads              int // messages whose entries had to be read from the log
+
+	// Injected faults.
+	Crashes, Kills, Stops, Pauses, DiskErrors, FullDisks      int
+	Stalls, Wipes, BitFlips, Partitions, Transfers, Blackouts int
+	Absences                                                  int // long disconnections of a follower
+
+	FailedBoots int
+	Rebuilds    int // damaged logs that were replaced with an empty one
+	Repaired    int // damaged entries that were replaced
+	Healed      int // runs in which several nodes were damaged at once
+	Unconfirmed int // histories whose linearizability check timed out
+
 	Elections, Removals, Truncations, Resets                    int
-	Appends, Acknowledged, Maybe, Rejected                      int
+	Appends, Acknowledged, Maybe, Rejected                      int // Maybe: failed, but perhaps applied
 	Duplicates, Reads, ReadIndexRequests, Records, TopicChanges int
 	Shared                                                      int // appends with the batches of several requests
-	// Expired and Missing count records that have expired, and those of compacted topics that readers did not find. Copied
-	// counts steps of copying.
-	Expired, Missing, Copied int
-	Erased                   int // dead records that all nodes have removed by their deadlines
-	Added, Replaced          int // nodes
-	// Recovered counts clusters that began with the log of one node. Then LostEntries were lost.
-	Recovered, LostEntries int
-	Backups                int
-	// Commits and Fetches count answered requests of consumer groups. Reloads counts the loads of their topic,
-	// and CleanedReloads counts the reloads after a compaction.
-	Commits, Fetches, Reloads, CleanedReloads int
-	// With the consumer protocol: partitions that have changed their owner, members that were fenced, and heartbeats of a stable group.
-	Moves, Fenced, StableHeartbeats int
 
-	// Share groups count records, except in the last two fields.
+	Expired         int // records that a log start offset has passed
+	Missing         int // records that a reader legitimately did not find, as after compaction
+	Copied          int // steps of state transfers
+	Erased          int // deleted records that all nodes have removed from their disks in time
+	Added, Replaced int // nodes
+	Recovered       int // new clusters after a disaster
+	LostEntries     int // committed entries that disasters have destroyed
+	Backups         int // snapshots of a node's log that were verified
+
+	// Consumer groups. Moves, Fenced and StableHeartbeats concern the consumer protocol (KIP-848).
+	Commits, Fetches int // successful offset commits and offset fetches
+	Reloads          int // times that a coordinator has loaded its state from the log
+	CleanedReloads   int // Reloads after a compaction
+	Moves            int // partitions that have changed their owner
+	Fenced           int // members
+	StableHeartbeats int // heartbeats in a group whose assignment must not change
+
+	// Share groups. The counters count records, unless their comments say otherwise.
 	Deliveries, Acceptances, Rejections, Renewals int
 	Delays, Redrives                              int
-	RestoredReceipts                              int // acknowledged with a lock that the machine has only from the log
+	RestoredReceipts                              int // acknowledged under a lock that was reloaded from the log
 	Results, DeadLetters                          int
-	Exhausted                                     int // have reached the limit of deliveries
-	Gaps, GivenBack                               int // locked offsets without a record, and locked offsets that were not examined
+	Exhausted                                     int // have reached the delivery limit
+	Gaps                                          int // locked offsets without a record
+	GivenBack                                     int // locked offsets that were released unread
 	SkippedAborts                                 int // aborted, and never delivered
 	RefusedAcks                                   int // partitions whose acknowledgements were refused
-	LockedReloads                                 int // loads of a machine that must inherit locks
+	LockedReloads                                 int // Reloads in which existing locks had to be kept
 
-	TxnCommits, TxnAborts, TxnTimeouts int // transactions, by their ends
-	TxnOffsets                         int // commits with an offset
-	TxnRefusals                        int // mostly of fenced producers
+	// Transactions.
+	TxnCommits, TxnAborts, TxnTimeouts int // transactions, by how they ended
+	TxnOffsets                         int // commits that include a consumer offset
+	TxnRefusals                        int // rejected requests, mostly of fenced producers
 	FullTimeouts                       int // TxnTimeouts on full disks
 	RestoredAborts                     int // transactions that were open when a new cluster began
-	LateBatches                        int // the machine has admitted them, and the core has refused them
+	LateBatches                        int // batches that the coordinator admitted, but the core then refused
 	SharedMarkers                      int // batches in the entry that begins their transaction
-	CommittedReads                     int
-	Forgets                            int // entries that forget aborted ranges
-	UnpurgedCopies                     int // answers to a copying node, from entries with batches of aborted or open transactions
-	Outdated                           int // nodes that started empty because they had missed the removal of aborted batches
+	CommittedReads                     int // reads with read_committed
+	Forgets                            int // entries that drop the metadata of aborted transactions
+	UnpurgedCopies                     int // state transfer responses that span aborted or open batches
+	Outdated                           int // nodes that started empty after missing the removal of aborted batches
 
+	// Continuous backup.
 	BucketRequests, BucketErrors, BucketOutages int
-	LateRequests                                int // have taken effect after their error
-	UploaderDeaths                              int // processes that were ended during a request
-	Claims, WonClaims                           int // of another cluster
-	ArchivedSegments, BaseBackups, Pruned       int // objects
-	ExpiredHolds, BucketGaps                    int // prefixes that have had one
-	// Restores counts the restores that were compared with the model. The next four are among them.
-	Restores, TimeRestores, OffsetRestores, DeletionRestores int
-	PurgedRestores                                           int // whose pieces forget aborted ranges
-	RefusedRestores                                          int // to a point inside a base
-	DamagedCopies, RefusedCopies                             int // copies of the bucket with a missing or changed object
-	HealedBuckets, IdleBuckets                               int
-	BucketRecoveries, InterruptedRestores                    int // after a disaster
-	ScrubbedBuckets                                          int // in which the scrub has found a changed byte
-	Unmounts, Clones, StrayObjects                           int // mistakes of the operator
-	ResolvedRefusals                                         int // by "cluster claim-bucket"
+	LateRequests                                int // requests that took effect after they had returned an error
+	UploaderDeaths                              int // processes that were killed during a request
+	Claims, WonClaims                           int // attempts of a rival cluster to take the bucket
+	ArchivedSegments, BaseBackups, Pruned       int // objects uploaded, and objects deleted
+	ExpiredHolds                                int // clusters whose cleaner stopped waiting for the upload
+	BucketGaps                                  int // clusters whose backup had a gap
 
-	Objects, Downloads int // tiered objects that were recorded, and requests of readers for their parts
-	RefusedReads       int // while the bucket was down, or the node's catalog was behind
-	Lookups            int // searches in tiered partitions
-	TieredRestores     int // among Restores
+	// Restores counts the restores that were compared with the model, including the four kinds that follow it.
+	Restores, TimeRestores, OffsetRestores, DeletionRestores int
+
+	PurgedRestores                        int // restores whose archived segments include one of the Forgets
+	RefusedRestores                       int // restores to a point outside the restore windows
+	DamagedCopies, RefusedCopies          int // restores from a damaged copy of the bucket, and those that failed
+	HealedBuckets, IdleBuckets            int // buckets that recovered from damage, and that stopped changing
+	BucketRecoveries, InterruptedRestores int // restores after a disaster, and power failures during them
+	ScrubbedBuckets                       int // buckets in which the scrub has found a changed byte
+	Unmounts, Clones, StrayObjects        int // operator mistakes
+	ResolvedRefusals                      int // successful runs of "cluster claim-bucket"
+
+	// Tiered storage.
+	Objects, Downloads int // tiered objects that the log has recorded, and reads from them
+	RefusedReads       int // reads that failed because the bucket was down, or the node's catalog was behind
+	Lookups            int // offset lookups and reads in tiered partitions
+	TieredRestores     int // Restores of a log with tiered objects
 
 	ImportedBatches int
 	FinishedImports int // partitions
@@ -97,6 +115,8 @@ func (w *world) running() []*node {
 	return slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool { return n.core == nil })
 }
 
+// scheduleFaults starts the recurring faults of nodes, disks, clocks and the network, at the frequencies in the run's
+// plan.
 func (w *world) scheduleFaults() {
 	p := w.plan
 	w.scheduleBackups(w.stream("backups"))
@@ -119,7 +139,9 @@ func (w *world) scheduleFaults() {
 		w.stats.Pauses++
 		w.note("%d: paused until %v", n.id, n.pausedUntil)
 	})
-	w.everyRandomNode("disk errors", p.diskErrors, func(n *node, rng *stream) { n.fault.countdown, n.fault.once = 1+rng.IntN(40), true })
+	w.everyRandomNode("disk errors", p.diskErrors, func(n *node, rng *stream) {
+		n.fault.countdown, n.fault.once = 1+rng.IntN(40), true
+	})
 	w.everyRandomNode("full disks", p.fullDisks, func(n *node, rng *stream) {
 		n.fault.full = true
 		w.after(rng.between(0, 5*time.Second), func() { n.fault.full = false })
@@ -160,7 +182,7 @@ func (w *world) scheduleFaults() {
 	})
 }
 
-// flipIfSpare flips a bit on the node's disk, unless the cluster needs that disk.
+// flipIfSpare flips a random bit on the node's disk, but only if the cluster could survive the loss of that disk.
 func (n *node) flipIfSpare() {
 	if n.mayLose(n) && !n.mayCompleteQuorum() {
 		n.flip()
@@ -177,7 +199,8 @@ func (w *world) leader() (leader *node, s core.Status, ok bool) {
 	return leader, s, ok
 }
 
-// correctClocks is called before there are fewer voters.
+// correctClocks sets all clocks right. It is called before the number of voters shrinks, so that the wrong clocks
+// cannot become a majority.
 func (w *world) correctClocks() {
 	for _, n := range w.nodes {
 		n.clockError = 0
@@ -212,13 +235,13 @@ func (w *world) replaceNode(rng *stream) {
 	if !ok || leader == x || w.now < leader.pausedUntil || !w.mayLose(x) || !listed(leader, x.id) {
 		return
 	}
-	x.address = fmt.Sprintf("node%d:%d", x.id, w.count)
+	x.address = fmt.Sprintf("node%d:%d", x.id, w.eventCount)
 	x.wipe()
 	w.stats.Replaced++
 	w.add(leader, x)
 }
 
-// listed reports whether a node has another one in its list.
+// listed reports whether n's list of the cluster's nodes includes id.
 func listed(n *node, id core.NodeID) bool {
 	return slices.ContainsFunc(n.core.Nodes(), func(o core.Node) bool { return o.ID == id })
 }
@@ -234,7 +257,8 @@ func (w *world) add(leader, x *node) {
 	leader.handleReady()
 }
 
-// grow adds the nodes that are not in the cluster, also after they were removed. Some of these have an empty disk then.
+// grow runs every second, and asks the leader to add one node that has not joined yet or was removed. It sometimes
+// wipes that node's disk first.
 func (w *world) grow() {
 	w.after(time.Second, w.grow)
 	leader, s, ok := w.leader()

@@ -8,9 +8,9 @@ import (
 	"github.com/zue-log/zue/storage/inspect"
 )
 
-// damageAll damages the sealed segments of all nodes at once, in different entries, after the cluster has recovered from
-// the other faults. All nodes may then restart, and one may lose its disk. The cluster must repair each entry, without a
-// node that gives up its log, and without a deleted key that comes back.
+// damageAll damages the sealed segments of all nodes at once, in different entries, after the cluster has recovered
+// from the other faults. All nodes may then restart, and one may lose its disk. The cluster must repair each entry,
+// without a node that gives up its log, and without a deleted key that comes back.
 func (w *world) damageAll() {
 	rng := w.stream("damage")
 	lost := rng.node()
@@ -22,8 +22,11 @@ func (w *world) damageAll() {
 	if len(sources) < 2 {
 		return // an entry may have no good copy that a node may use
 	}
-	// Earlier damage in an index or in a segment's header shows only in a restart, and may keep the log from being opened.
-	restart := rng.IntN(2) == 0 && !slices.ContainsFunc(w.nodes, func(n *node) bool { return n.damaged && !n.checkRepaired() })
+	// Earlier damage in an index or in a segment's header shows only in a restart, and may keep the log from being
+	// opened.
+	restart := rng.IntN(2) == 0 && !slices.ContainsFunc(w.nodes, func(n *node) bool {
+		return n.damaged && !n.checkRepaired()
+	})
 	var damaged []storage.IndexRange
 	for _, n := range w.nodes {
 		damaged = n.damageEntries(damaged)
@@ -43,7 +46,8 @@ func (w *world) damageAll() {
 	w.awaitRepairs(repairTimeout, func() {
 		for _, n := range sources {
 			if n.core != nil && n.core.Catalog().Watermarks().LastRaise == limits.LastRaise && n.core.Behind() {
-				w.violated("node %d has fallen behind: it has %+v, and the limits are %+v", n.id, n.core.Watermarks(), limits)
+				w.violated("node %d has fallen behind: it has %+v, and the limits are %+v",
+					n.id, n.core.Watermarks(), limits)
 			}
 		}
 	})
@@ -57,13 +61,14 @@ func (w *world) damageAll() {
 	}
 }
 
-// damageEntries flips a bit in up to three entries of sealed segments. It spares the entries in the given ranges, and
-// returns these with the ranges that it has damaged.
+// damageEntries flips a bit in each of up to three entries of the node's sealed segments. It spares the index ranges in
+// damaged, so that those entries keep an intact copy, and returns damaged with the new ranges appended.
 func (n *node) damageEntries(damaged []storage.IndexRange) []storage.IndexRange {
 	return n.damageEntriesAfter(0, damaged)
 }
 
-// damageEntriesAfter is like damageEntries, and also spares the entries up to an index.
+// damageEntriesAfter flips a bit in each of up to three entries after index in the node's sealed segments. It spares
+// the index ranges in damaged, and returns damaged with the new ranges appended.
 func (n *node) damageEntriesAfter(index uint64, damaged []storage.IndexRange) []storage.IndexRange {
 	sealed := n.log.Sealed()
 	if len(sealed) == 0 {
@@ -71,7 +76,8 @@ func (n *node) damageEntriesAfter(index uint64, damaged []storage.IndexRange) []
 	}
 	var entries []inspect.EntryItem
 	err := inspect.Walk(n.disk, dir, inspect.Options{}, func(item inspect.Item) error {
-		if e, ok := item.(*inspect.EntryItem); ok && index <= e.Entry.Index && e.Entry.Index <= sealed[len(sealed)-1].Last.Index {
+		e, ok := item.(*inspect.EntryItem)
+		if ok && index <= e.Entry.Index && e.Entry.Index <= sealed[len(sealed)-1].Last.Index {
 			entries = append(entries, *e)
 		}
 		return nil
@@ -87,7 +93,8 @@ func (n *node) damageEntriesAfter(index uint64, damaged []storage.IndexRange) []
 		if at < e.Position+entryHeaderBytes { // then the removed entries next to it are unknown, too
 			r = storage.IndexRange{First: entries[i-1].Entry.Index + 1, Last: entries[i+1].Entry.Index - 1}
 		}
-		if slices.ContainsFunc(damaged, func(o storage.IndexRange) bool { return o.First <= r.Last && r.First <= o.Last }) {
+		overlaps := func(o storage.IndexRange) bool { return o.First <= r.Last && r.First <= o.Last }
+		if slices.ContainsFunc(damaged, overlaps) {
 			continue
 		}
 		f, err := n.disk.Open(e.Path, true)
@@ -106,7 +113,8 @@ const entryHeaderBytes = 64
 // repairTimeout is how long a cluster may take to repair the damage of all its nodes.
 const repairTimeout = 90 * time.Second
 
-// awaitRepairs scrubs all logs and calls check each second, until no node has damage and all agree.
+// awaitRepairs runs the simulation until all nodes are undamaged and have the same log. Every second, it calls check
+// and makes the nodes scan their logs for damage.
 func (w *world) awaitRepairs(timeout time.Duration, check func()) {
 	for deadline := w.now + timeout; !w.agreed(); w.runUntil(w.now + time.Second) {
 		check()

@@ -17,12 +17,13 @@ import (
 
 // This file imports topics, and compares the committed batches with their source. See docs/internals/import.md.
 
-func (w *world) imports() bool { return w.plan.imports }
+// hasImports reports whether the run imports topics from a simulated external system.
+func (w *world) hasImports() bool { return w.plan.imports }
 
 const (
 	// importedPrefix begins the names of imported topics and records.
 	importedPrefix = "imported-"
-	// ancient is the age of the oldest imported records. It exceeds each retention.ms.
+	// ancient is the age of the oldest imported records. It exceeds every retention.ms that the simulator sets.
 	ancient = time.Hour
 )
 
@@ -32,11 +33,12 @@ type sourceBatch struct {
 	body        []byte
 }
 
-// source has the batches of a topic, by partition. It never changes, and survives disasters.
-type source [][]sourceBatch
+// importSource holds the batches of a topic in the external system from which it is imported, by partition. It never
+// changes, and survives the loss of the cluster.
+type importSource [][]sourceBatch
 
 // from returns the batches of partition i that begin at an offset or later.
-func (s source) from(i int, offset uint64) []sourceBatch {
+func (s importSource) from(i int, offset uint64) []sourceBatch {
 	if i >= len(s) { // a client has added the partition
 		return nil
 	}
@@ -46,7 +48,8 @@ func (s source) from(i int, offset uint64) []sourceBatch {
 	return nil
 }
 
-// drawBatches returns the batches of a source's partition. Their names begin with prefix.
+// drawBatches generates one partition to import: random batches with offset gaps, as compaction leaves them. The unique
+// names of the records begin with prefix.
 func (w *world) drawBatches(prefix string) (batches []sourceBatch) {
 	rng := w.stream("imported records")
 	count, old, stamped := 1+rng.IntN(40), rng.IntN(30), rng.IntN(6) > 0
@@ -77,9 +80,15 @@ func (w *world) drawBatches(prefix string) (batches []sourceBatch) {
 	return batches
 }
 
+// drawRecord generates a record to import, with its unique name in a header. If stamped is set, its timestamp is age
+// ago.
 func (w *world) drawRecord(name string, age time.Duration, stamped bool) batch.Record {
 	rng := w.stream("imported records")
-	r := batch.Record{Timestamp: -1, Key: fmt.Appendf(nil, "key %d", rng.IntN(30)), Headers: []batch.RecordHeader{{Key: []byte("name"), Value: []byte(name)}}}
+	r := batch.Record{
+		Timestamp: -1,
+		Key:       fmt.Appendf(nil, "key %d", rng.IntN(30)),
+		Headers:   []batch.RecordHeader{{Key: []byte("name"), Value: []byte(name)}},
+	}
 	if stamped {
 		r.Timestamp = wallTime(w.now - age).UnixMilli()
 	}
@@ -90,11 +99,12 @@ func (w *world) drawRecord(name string, age time.Duration, stamped bool) batch.R
 	return r
 }
 
-// importer is a client that copies sources. Like the real one, it has no state: it asks a node where to continue.
+// importer is a client that copies topics from a simulated external system, keeping their offsets. Like the real
+// importer, it has no state: it asks a node where to continue.
 type importer struct{ *client }
 
 func (w *world) startImporters() {
-	if !w.imports() {
+	if !w.hasImports() {
 		return
 	}
 	rng := w.stream("importers")
@@ -106,7 +116,7 @@ func (w *world) startImporters() {
 	}
 }
 
-// step reads the catalog of a node, which may lag, and sends the next request.
+// step looks up the unfinished imports on a node, whose metadata may be stale, and continues one or begins a new one.
 func (m importer) step() {
 	m.waiting = !m.stopClients && !m.gone
 	if !m.waiting {
@@ -134,35 +144,45 @@ func (m importer) step() {
 	m.send(m.nextRequests(n.core.Catalog(), pick(m.rng, topics...)))
 }
 
-// begin creates a source, and the topic for it.
+// begin generates the data for a new import, and creates its destination topic with random settings.
 func (m importer) begin() {
-	name := fmt.Sprint(importedPrefix, len(m.originals))
-	s := make(source, 1+m.rng.IntN(3))
+	name := fmt.Sprint(importedPrefix, len(m.importSources))
+	s := make(importSource, 1+m.rng.IntN(3))
 	for i := range s {
 		s[i] = m.drawBatches(fmt.Sprintf("%s/%d/", name, i))
 	}
-	m.originals[name] = s
+	m.importSources[name] = s
 	settings := m.someSettings()
 	if m.rng.IntN(2) == 0 { // no run is so long, so only timestamps can expire the records
 		settings = []catalog.SettingValue{{Setting: catalog.RetentionMillis, Value: "600000"}}
 	}
 	if m.rng.IntN(4) == 0 {
 		settings = []catalog.SettingValue{
-			{Setting: catalog.CleanupPolicy, Value: "compact"}, {Setting: catalog.DeleteRetentionMillis, Value: pick(m.rng, "0", "0", "5000")},
+			{Setting: catalog.CleanupPolicy, Value: "compact"},
+			{Setting: catalog.DeleteRetentionMillis, Value: pick(m.rng, "0", "0", "5000")},
 		}
 	}
-	if m.tiers() && m.rng.IntN(2) == 0 {
+	if m.hasTiering() && m.rng.IntN(2) == 0 {
 		settings = []catalog.SettingValue{
-			{Setting: catalog.RemoteStorage, Value: "true"}, {Setting: catalog.LocalRetentionMillis, Value: pick(m.rng, "0", "10000")},
+			{Setting: catalog.RemoteStorage, Value: "true"},
+			{Setting: catalog.LocalRetentionMillis, Value: pick(m.rng, "0", "10000")},
 			{Setting: catalog.RetentionMillis, Value: pick(m.rng, "-1", "20000", "600000")},
 		}
 	}
-	change := catalog.Change{Op: catalog.Create, Name: name, Partitions: uint32(len(s)), Settings: settings, Import: true, Source: name}
+	change := catalog.Change{
+		Op:         catalog.Create,
+		Name:       name,
+		Partitions: uint32(len(s)),
+		Settings:   settings,
+		Import:     true,
+		Source:     name,
+	}
 	a := core.NewChanges(change)
-	m.submit(a, func() { m.changed(change, a.ChangeErrors[0]) })
+	m.submit(a, func() { m.checkTopicChange(change, a.ChangeErrors[0]) })
 }
 
-// nextRequests returns requests that arrive together: up to two appends, or a trim, and sometimes the end of the import among them.
+// nextRequests returns the importer's next pipelined requests for t: either an advance of the log start offset, or up
+// to two appends, sometimes mixed with a request that finishes the import or deletes the topic.
 func (m importer) nextRequests(from *catalog.Reader, t catalog.Topic) (requests []*core.Append) {
 	ends := make([]uint64, len(t.Partitions))
 	for i, number := range t.Partitions {
@@ -171,10 +191,11 @@ func (m importer) nextRequests(from *catalog.Reader, t catalog.Topic) (requests 
 	}
 	i := m.rng.IntN(len(ends))
 	if m.rng.IntN(12) == 0 {
-		p := m.known(t.Partitions[i])
+		p := m.modelOf(t.Partitions[i])
 		offset := min(p.someOffset(m.rng.IntN(len(p.records)/2+1)), ends[i])
 		p.trimmed = max(p.trimmed, offset)
-		return []*core.Append{core.NewControl(catalog.MoveStarts(0, catalog.Start{Partition: p.number, Offset: offset}))}
+		start := catalog.Start{Partition: p.number, Offset: offset}
+		return []*core.Append{core.NewControl(catalog.MoveStarts(0, start))}
 	}
 	for range 1 + m.rng.IntN(2) {
 		if a := m.nextAppend(t, ends); len(a.Batches) > 0 {
@@ -192,16 +213,21 @@ func (m importer) nextRequests(from *catalog.Reader, t catalog.Topic) (requests 
 	return slices.Insert(requests, m.rng.IntN(len(requests)+1), core.NewChanges(change))
 }
 
-// nextAppend returns an append with batches of a topic's source, and advances the ends of its partitions.
+// nextAppend returns an append with the next few batches to import into t. ends has the end offset of each partition,
+// and is advanced past these batches.
 func (m importer) nextAppend(t catalog.Topic, ends []uint64) *core.Append {
 	var batches []core.Batch
 	var bodies [][]byte
 	for range 1 + m.rng.IntN(4) {
 		i := m.rng.IntN(len(ends))
-		if rest := m.originals[t.Name].from(i, ends[i]); len(rest) > 0 {
+		if rest := m.importSources[t.Name].from(i, ends[i]); len(rest) > 0 {
 			b := rest[0]
 			batches = append(batches, core.Batch{
-				Partition: t.Partitions[i], Checksum: batch.Checksum(b.body), Conditional: true, EndOffset: ends[i], Gap: b.offset - ends[i],
+				Partition:   t.Partitions[i],
+				Checksum:    batch.Checksum(b.body),
+				Conditional: true,
+				EndOffset:   ends[i],
+				Gap:         b.offset - ends[i],
 			})
 			bodies, ends[i] = append(bodies, b.body), b.end
 		}
@@ -213,14 +239,14 @@ func (m importer) nextAppend(t catalog.Topic, ends []uint64) *core.Append {
 
 // send passes requests to a node at once, and continues when all have an outcome.
 func (m importer) send(requests []*core.Append) {
-	m.ask(func(n *node, answer func(func())) {
+	m.ask(func(n *node, respond func(func())) {
 		pending := len(requests)
 		for _, a := range requests {
 			n.append(a, func(*core.Append) {
 				pending--
 				if pending == 0 {
 					m.checkOutcomes(n, requests)
-					answer(func() {
+					respond(func() {
 						if a.Err != nil {
 							m.followLeader(a)
 						}
@@ -232,7 +258,8 @@ func (m importer) send(requests []*core.Append) {
 	}, m.done)
 }
 
-// checkOutcomes checks the outcomes of requests that a node has got at once.
+// checkOutcomes checks the results of pipelined import requests. None may be invalid, an append must not fail its
+// offset check if the previous one succeeded, and each accepted batch must be at its original offset.
 func (m importer) checkOutcomes(n *node, requests []*core.Append) {
 	var before *core.Append // an earlier append that has succeeded
 	for _, a := range requests {
@@ -241,15 +268,19 @@ func (m importer) checkOutcomes(n *node, requests []*core.Append) {
 			m.violated("importer %d: %v", m.id, a.Err)
 		}
 		for _, b := range a.Batches {
-			follows := before != nil && slices.ContainsFunc(before.Batches, func(o core.Batch) bool { return o.Partition == b.Partition })
+			follows := before != nil && slices.ContainsFunc(before.Batches, func(o core.Batch) bool {
+				return o.Partition == b.Partition
+			})
 			if follows && errors.Is(b.Err, storage.ErrNotAtEnd) {
 				m.violated("importer %d: %v, but the append before it has succeeded", m.id, b.Err)
 			}
-			if a.Err != nil || !n.modelled() {
+			if a.Err != nil || !n.coveredByModel() {
 				continue
 			}
-			if r := m.known(b.Partition).at(b.EndOffset + b.Gap); r == nil || r.index != a.Index || b.First != r.offset {
-				m.violated("importer %d got offset %d of partition %d in entry %d, but the log has %v", m.id, b.First, b.Partition, a.Index, r)
+			r := m.modelOf(b.Partition).at(b.EndOffset + b.Gap)
+			if r == nil || r.index != a.Index || b.First != r.offset {
+				m.violated("importer %d got offset %d of partition %d in entry %d, but the log has %v",
+					m.id, b.First, b.Partition, a.Index, r)
 			}
 		}
 		if a.Err == nil && len(a.Batches) > 0 {
@@ -258,7 +289,7 @@ func (m importer) checkOutcomes(n *node, requests []*core.Append) {
 	}
 }
 
-// addImport records the state of the import of a topic's partition i.
+// addImport updates the import status of p, the model of partition i of topic t, from the committed metadata.
 func (w *world) addImport(p *partition, t catalog.Topic, i int) {
 	name, importing := w.catalog.Reader().ImportSource(t.Name)
 	if p.importing && !importing {
@@ -267,11 +298,12 @@ func (w *world) addImport(p *partition, t catalog.Topic, i int) {
 	if name != "" && !importing {
 		p.finishedAt = cmp.Or(p.finishedAt, w.now)
 	}
-	p.imported, p.importing, p.source = name != "", importing, w.originals[name].from(i, p.end())
+	p.imported, p.importing, p.source = name != "", importing, w.importSources[name].from(i, p.end())
 }
 
-// continueWith checks that a committed batch may come next: while the partition is importing, that is only the next batch of its source.
-func (w *world) continueWith(p *partition, offset uint64, body []byte, records []*record) error {
+// checkNextBatch returns an error unless a committed batch correctly continues p. During an import, it must be the next
+// batch of the source, which is then consumed. Otherwise, it must be an ordinary batch at the end offset.
+func (w *world) checkNextBatch(p *partition, offset uint64, body []byte, records []*record) error {
 	imported := len(records) == 0 || strings.HasPrefix(records[0].name, importedPrefix)
 	switch {
 	case imported && !p.importing:
@@ -288,7 +320,8 @@ func (w *world) continueWith(p *partition, offset uint64, body []byte, records [
 	return nil
 }
 
-// withHoles returns an element for each offset of a batch: its record, or a hole.
+// withHoles returns one element for each offset that a batch spans: the record, or a placeholder if the offset has
+// none.
 func (p *partition) withHoles(records []*record, row batch.Row) (all []*record) {
 	for offset := row.Offset; offset < row.Offset+uint64(row.Count); offset++ {
 		r := &record{partition: p, offset: offset, hole: true, millis: -1}
@@ -304,18 +337,20 @@ func (p *partition) withHoles(records []*record, row batch.Row) (all []*record) 
 // readImported checks all records of a random partition that is or was imported.
 func (n *node) readImported() {
 	imported := slices.DeleteFunc(slices.Clone(n.live), func(p *partition) bool { return !p.imported })
-	if len(imported) == 0 || !n.modelled() || n.damaged || n.fault.powerOff {
+	if len(imported) == 0 || !n.coveredByModel() || n.damaged || n.fault.powerOff {
 		return
 	}
 	p := pick(n.stream("reads of imports"), imported...)
 	if u, err := n.core.Catalog().Usage(p.number); err == nil {
-		if err := n.checkVisible(p, u, u.Start); err != nil && !errors.Is(err, catalog.ErrIncomplete) && !n.mayFail(err) {
+		err := n.checkVisible(p, u, u.Start)
+		if err != nil && !errors.Is(err, catalog.ErrIncomplete) && !n.mayFail(err) {
 			n.violated("node %d: read imported partition %d: %v", n.id, p.number, err)
 		}
 	}
 }
 
-// age returns the greatest age that retention may assume for a record. Only the timestamp of an imported one counts.
+// age returns the greatest age that retention may assume for r: the time since it was sent or, for an imported record,
+// the age of its timestamp if that is greater.
 func (w *world) age(r *record) time.Duration {
 	age := w.now - w.sent[r.name]
 	if r.imported && r.millis >= 0 {
@@ -324,33 +359,36 @@ func (w *world) age(r *record) time.Duration {
 	return age
 }
 
-// checkImportsExpire waits until no finished import begins with an ancient batch that retention must remove. The cluster has recovered
-// from all faults.
+// checkImportsExpire checks that retention removes imported records with very old timestamps within a minute, provided
+// that their import is finished. It is called after the cluster has recovered from all faults.
 func (w *world) checkImportsExpire() {
 	const timeout = time.Minute
 	deadline := w.now + timeout
 	for _, p := range slices.Clone(w.live) {
-		for p.imported && !p.importing && !w.heldBack() && w.beginsAncient(p) {
+		for p.imported && !p.importing && !w.removalMayStall() && w.beginsAncient(p) {
 			if w.now > deadline {
 				w.noteNodes()
-				w.violated("the ancient records of partition %d have not expired %v after the last fault", p.number, timeout)
+				w.violated("the ancient records of partition %d have not expired %v after the last fault",
+					p.number, timeout)
 			}
 			w.runUntil(w.now + time.Second)
 		}
 	}
 }
 
-// beginsAncient reports whether a partition has retention.ms, and its first object, or else its first batch, is imported and ancient.
+// beginsAncient reports whether p begins with imported records that retention.ms should have removed: all records of
+// its first tiered object, or else of its first batch, are at least an hour old.
 func (w *world) beginsAncient(p *partition) bool {
 	policy, start, _ := w.catalog.Reader().Policy(p.number)
 	kept := slices.DeleteFunc(slices.Clone(p.between(start, p.end())), func(r *record) bool { return r.hole })
-	if policy.RetentionMillis < 0 || len(kept) == 0 || w.mayLack(kept[0]) {
+	if policy.RetentionMillis < 0 || len(kept) == 0 || w.mayBeRemoved(kept[0]) {
 		return false
 	}
-	// A trim can leave only holes of the first batch. That batch still expires by the timestamps of its trimmed records.
+	// A trim can leave only holes of the first batch. That batch still expires by the timestamps of its trimmed
+	// records.
 	firstIndex := p.between(start, p.end())[0].index
 	index := kept[0].index
-	if objects, _ := w.catalog.Reader().Objects().Live(p.number); len(objects) > 0 { // the model has no SetDurable
+	if objects, _ := w.catalog.Reader().Objects().Live(p.number); len(objects) > 0 { // never fails for the model
 		index = objects[0].Index
 	}
 	return !slices.ContainsFunc(p.records, func(r *record) bool {

@@ -13,57 +13,60 @@ import (
 
 // This file compares a node's reads and searches in tiered partitions with the model.
 
-// span is a partition with the offsets that a node has.
-type span struct {
+// partitionSpan pairs the model of a partition with the start and end offsets that one node reports for it.
+type partitionSpan struct {
 	*partition
 	catalog.Usage
 }
 
-// tieredSpans returns the partitions that have had objects, and that are not empty on the node.
-func (n *node) tieredSpans() (spans []span) {
-	if !n.modelled() || n.fault.powerOff {
+// tieredSpans returns the partitions that, according to the node's offsets, have readable records in tiered storage.
+func (n *node) tieredSpans() (spans []partitionSpan) {
+	if !n.coveredByModel() || n.fault.powerOff {
 		return nil
 	}
 	for _, p := range n.live {
 		if u, err := n.core.Catalog().Usage(p.number); err == nil && u.Start < min(u.End, p.tiered) {
-			spans = append(spans, span{p, u})
+			spans = append(spans, partitionSpan{p, u})
 		}
 	}
 	return spans
 }
 
-// checkGaps checks the records whose objects the node has not saved as tiered. Its files must have them. It also reads the records whose
-// objects the node has not applied.
-func (n *node) checkGaps() {
-	if !n.tiers() || !n.modelled() || n.damaged || n.fault.powerOff {
+// checkTieredGaps checks that the node has not removed tiered records from its disk too early. It must keep them until
+// it has durably noted that they are in the bucket. If its catalog does not know their object yet, a read may fail, but
+// must not skip them.
+func (n *node) checkTieredGaps() {
+	if !n.hasTiering() || !n.coveredByModel() || n.damaged || n.fault.powerOff {
 		return
 	}
 	if n.started > 0 && n.writes[0].Reset() != nil {
 		return // the write has saved the state, and the catalog gets it afterwards
 	}
 	topics := n.core.Catalog()
-	for _, o := range slices.Backward(n.recordings) {
+	for _, o := range slices.Backward(n.recordedObjects) {
 		r, unsaved, unknown := o.first, o.index > topics.Durable().Tiered, o.index > topics.Applied()
 		if !unsaved && !unknown {
 			return
 		}
-		if unsaved && r.global < n.log.EndOffset() && !n.mayLack(r) {
+		if unsaved && r.global < n.log.EndOffset() && !n.mayBeRemoved(r) {
 			_, lease, err := n.log.Read(r.global)
 			lease.Release()
 			if errors.Is(err, storage.ErrNoRecord) || errors.Is(err, storage.ErrOutOfRange) {
-				n.violated("node %d has saved entry %d as tiered, but lacks %v, whose object is in entry %d", n.id, topics.Durable().Tiered, r, o.index)
+				n.violated("node %d has saved entry %d as tiered, but lacks %v, whose object is in entry %d",
+					n.id, topics.Durable().Tiered, r, o.index)
 			}
 		}
-		if u, err := topics.Usage(r.partition.number); unknown && err == nil && u.Start <= r.offset && r.offset < u.End {
-			if err := n.checkBatch(span{r.partition, u}, r); err != nil && !n.mayFail(err) {
+		u, err := topics.Usage(r.partition.number)
+		if unknown && err == nil && u.Start <= r.offset && r.offset < u.End {
+			if err := n.checkBatch(partitionSpan{r.partition, u}, r); err != nil && !n.mayFail(err) {
 				n.violated("node %d: read %v: %v", n.id, r, err)
 			}
 		}
 	}
 }
 
-// checkBatch reads the batch of a record.
-func (n *node) checkBatch(s span, r *record) error {
+// checkBatch reads the batch that contains r from the node, and compares it with the model.
+func (n *node) checkBatch(s partitionSpan, r *record) error {
 	found, next, err := n.readPartition(s.partition, s.Usage, r.offset, 1)
 	if err == nil {
 		n.checkRead(s.partition, r.offset, next, found)
@@ -71,7 +74,7 @@ func (n *node) checkBatch(s span, r *record) error {
 	return err
 }
 
-// checkLookups makes a random search for a random record.
+// checkLookups picks a random record of a tiered partition, and checks one way of finding it, such as by timestamp.
 func (n *node) checkLookups() {
 	spans, rng := n.tieredSpans(), n.stream("lookups")
 	if len(spans) == 0 || n.damaged {
@@ -87,28 +90,32 @@ func (n *node) checkLookups() {
 	n.stats.Lookups++
 }
 
-// checkSkipped returns an error if a search has passed a record that matches, and that the node must have.
+// checkSkipped returns an error if one of the records that a search has passed over matches, and cannot have been
+// removed.
 func (n *node) checkSkipped(search string, passed []*record, matches func(*record) bool) error {
-	if i := slices.IndexFunc(passed, func(r *record) bool { return matches(r) && !n.mayLack(r) }); i >= 0 {
+	if i := slices.IndexFunc(passed, func(r *record) bool { return matches(r) && !n.mayBeRemoved(r) }); i >= 0 {
 		return fmt.Errorf("%s skips %v", search, passed[i])
 	}
 	return nil
 }
 
-// checkFirst checks the result of a search for the first record that matches.
-func (n *node) checkFirst(search string, s span, offset uint64, matches func(*record) bool) error {
+// checkFirst returns an error unless offset, the result of the named search, is that of the first remaining record of s
+// that matches, or the end offset if there is none.
+func (n *node) checkFirst(search string, s partitionSpan, offset uint64, matches func(*record) bool) error {
 	if offset < s.Start || offset > s.End || offset < s.End && (s.at(offset) == nil || !matches(s.at(offset))) {
 		return fmt.Errorf("%s returns offset %d of %+v", search, offset, s.Usage)
 	}
 	return n.checkSkipped(search, s.between(s.Start, offset), matches)
 }
 
-func (n *node) checkGlobal(s span, r *record) error {
+// checkGlobal checks the conversion between r's offset in its partition and its offset in the whole log, in both
+// directions.
+func (n *node) checkGlobal(s partitionSpan, r *record) error {
 	global, stored, err := n.reader().GlobalOffset(s.number, r.offset)
 	if err != nil {
 		return err
 	}
-	if stored && global != r.global || !stored && (global < r.global || !n.mayLack(r)) {
+	if stored && global != r.global || !stored && (global < r.global || !n.mayBeRemoved(r)) {
 		return fmt.Errorf("GlobalOffset returns %d (stored: %t), not %d", global, stored, r.global)
 	}
 	offset, err := n.reader().OffsetAt(s.number, r.global, s.Start, s.End)
@@ -121,7 +128,8 @@ func (n *node) checkGlobal(s span, r *record) error {
 	return n.checkSkipped("OffsetAt", s.between(offset, r.offset), func(*record) bool { return true })
 }
 
-func (n *node) checkTime(s span, r *record) error {
+// checkTime checks the lookup of an offset by r's timestamp, as in Kafka's ListOffsets.
+func (n *node) checkTime(s partitionSpan, r *record) error {
 	millis := max(r.millis, 0)
 	offset, _, err := n.reader().OffsetForTime(context.Background(), s.number, millis, readpath.Unreserved)
 	if err != nil {
@@ -130,7 +138,8 @@ func (n *node) checkTime(s span, r *record) error {
 	return n.checkFirst("OffsetForTime", s, offset, func(o *record) bool { return o.millis >= millis })
 }
 
-func (n *node) checkTerm(s span, r *record) error {
+// checkTerm checks the lookup of the offset at which r's Raft term ends, as in Kafka's OffsetForLeaderEpoch.
+func (n *node) checkTerm(s partitionSpan, r *record) error {
 	offset, err := n.reader().EndOfTerm(s.number, r.term)
 	if err != nil {
 		return err
@@ -138,8 +147,9 @@ func (n *node) checkTerm(s span, r *record) error {
 	return n.checkFirst("EndOfTerm", s, offset, func(o *record) bool { return o.term > r.term })
 }
 
-// checkMerged merges a partition from a record on with another tiered one, if there is any.
-func (n *node) checkMerged(s span, r *record) error {
+// checkMerged checks a read that interleaves s, beginning at r, with another random tiered partition. The records must
+// arrive in the order in which they were appended, and none may be skipped.
+func (n *node) checkMerged(s partitionSpan, r *record) error {
 	ranges := []storage.PartitionRange{{Partition: s.number, Offset: r.offset, End: s.End}}
 	if other := pick(n.stream("lookups"), n.tieredSpans()...); other.partition != s.partition {
 		ranges = append(ranges, storage.PartitionRange{Partition: other.number, Offset: other.Start, End: other.End})
@@ -152,7 +162,7 @@ func (n *node) checkMerged(s span, r *record) error {
 	var last uint64 // the greatest global offset so far
 	for _, run := range runs {
 		at := &ranges[run.Range]
-		p := n.world.known(at.Partition)
+		p := n.world.modelOf(at.Partition)
 		found, _, err := p.decodeFrom(run.Batches, at.Offset)
 		if err != nil {
 			return err
@@ -167,7 +177,7 @@ func (n *node) checkMerged(s span, r *record) error {
 		}
 	}
 	for _, at := range ranges {
-		rest := n.world.known(at.Partition).between(at.Offset, at.End)
+		rest := n.world.modelOf(at.Partition).between(at.Offset, at.End)
 		if err := n.checkSkipped("Merged", rest, func(o *record) bool { return o.global < last }); err != nil {
 			return err
 		}

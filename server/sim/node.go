@@ -23,15 +23,19 @@ import (
 )
 
 const (
+	// tick is the period of a node's logical clock, the unit of the three constants below.
 	tick          = 100 * time.Millisecond
-	electionTicks = 10
-	reportTicks   = 10
-	timeoutTicks  = 50
-	maxLag        = 200
-	dir           = "log"
+	electionTicks = 10 // Raft's election timeout
+	reportTicks   = 10 // the interval between a node's status reports
+	timeoutTicks  = 50 // how long a request may wait for replication
+	// maxLag is the number of records by which a follower may be behind and still count as in sync.
+	maxLag = 200
+	// dir is the data directory on each simulated disk.
+	dir = "log"
 
-	year  = 365 * 24 * time.Hour
-	epoch = 60 * year // since 1970, when the simulation begins
+	year = 365 * 24 * time.Hour
+	// epoch is the Unix time at which the simulation begins.
+	epoch = 60 * year
 )
 
 var errPowerOff = errors.New("power is off")
@@ -44,7 +48,7 @@ type diskFault struct {
 	full      bool // operations that need space may fail
 }
 
-// node is a machine. It runs a process while core is not nil.
+// node is a simulated machine with a disk and a clock. Its server process is running while core is not nil.
 type node struct {
 	*world
 	id          core.NodeID
@@ -57,16 +61,16 @@ type node struct {
 	pausedUntil time.Duration
 	joins       bool // waits until it is added to a cluster
 	address     string
-	known       []core.Node // with which the process may exchange messages
+	peers       []core.Node // the nodes with which the process may exchange messages
 	off         bool        // must not boot
 	mount       mount
 	stalled     stalls
-	lagging     bool // see missesRaft
+	lagging     bool // cut off from Raft traffic: see droppedByLag
 
 	soloSnapshot *soloSnapshot // nil: none
 
 	oldTail   []storage.Entry // the uncommitted entries that the last rebuild has read
-	oldCommit uint64          // the same log may lose the objects of later entries
+	oldCommit uint64          // that rebuild must keep the tiered objects recorded up to this index
 
 	// State of the process. pid is its number, so that events of earlier processes can be ignored.
 	pid         uint64
@@ -87,7 +91,14 @@ type node struct {
 }
 
 func (w *world) newNode(id core.NodeID) *node {
-	n := &node{world: w, id: id, disk: vfs.NewMem(), rate: 1, joins: int(id) > w.plan.initialVoters, address: fmt.Sprintf("node%d:1", id)}
+	n := &node{
+		world:   w,
+		id:      id,
+		disk:    vfs.NewMem(),
+		rate:    1,
+		joins:   int(id) > w.plan.initialVoters,
+		address: fmt.Sprintf("node%d:1", id),
+	}
 	n.durableState = newDurableState()
 	if w.plan.drift > 0 {
 		n.rate += float64(w.stream("drift").IntN(2*w.plan.drift+1)-w.plan.drift) / 100
@@ -102,6 +113,7 @@ func (n *node) later(d time.Duration, do func()) {
 	n.after(d, func() { n.ifRunning(pid, do) })
 }
 
+// ifRunning calls do unless the node's process with the given pid has ended. If the process is paused, do waits.
 func (n *node) ifRunning(pid uint64, do func()) {
 	switch {
 	case n.pid != pid || n.core == nil:
@@ -136,7 +148,8 @@ func (n *node) inject(op vfs.Op, name string) error {
 	if f.powerOff {
 		return errPowerOff
 	}
-	if f.full && (op == vfs.OpAllocate || op == vfs.OpCreate || op == vfs.OpWrite && n.stream("writes to full disks").IntN(2) == 0) {
+	if f.full && (op == vfs.OpAllocate || op == vfs.OpCreate ||
+		op == vfs.OpWrite && n.stream("writes to full disks").IntN(2) == 0) {
 		n.diskFailed = true
 		n.stats.FullDisks++
 		return syscall.ENOSPC
@@ -144,7 +157,8 @@ func (n *node) inject(op vfs.Op, name string) error {
 	return nil
 }
 
-// boot starts the process.
+// boot starts the node's server process: it opens the log, checks crash recovery, and starts replication and the
+// background work.
 func (n *node) boot() {
 	if n.core != nil || n.off {
 		return
@@ -163,31 +177,26 @@ func (n *node) boot() {
 	}
 	n.log = log
 	n.checkRecovery()
-	nodes, preferred := []core.Node{{ID: n.id, Address: n.address}}, n.id
-	if !n.joins {
-		nodes, preferred = nil, 1
-		for _, o := range n.nodes[:n.plan.initialVoters] {
-			nodes = append(nodes, core.Node{ID: o.id, Address: fmt.Sprintf("node%d:1", o.id)})
-		}
-	}
-	n.core, err = core.New(core.Config{
-		Self: n.id, Nodes: nodes, Join: n.joins, Preferred: preferred, Static: n.plan.static && !n.joins, Quorum: n.plan.quorum,
-		MaxLag: maxLag, RecentBytes: n.plan.recentBytes, CheckpointBytes: n.plan.checkpoint, ElectionTicks: electionTicks, ReportTicks: reportTicks, TimeoutTicks: timeoutTicks,
-		Log: log, Rand: rand.New(rand.NewPCG(n.stream("cores").Uint64(), 2)), ReservedTopics: []string{offsetsTopic},
-		Defaults: n.plan.defaults(), RetentionTicks: 10, AwayTicks: n.plan.away, Hold: n.hold(), SegmentBytes: storage.MinSegmentBytes,
-		Now: func() (unix, uptime time.Duration) { return epoch + n.now + n.clockError, n.now + 1 },
-	})
+	n.core, err = core.New(coreConfig(n))
 	if err != nil {
 		n.core = nil
 		n.bootFailed(err)
 		return
 	}
 	n.pid++
-	n.note("%d: boots, %+v to %+v, %+v, status %+v", n.id, log.FirstPosition(), log.LastPosition(), log.Recovery(), n.core.Status())
-	n.checked = 0
-	n.cleaner = cleaner.New(cleaner.Options{Log: log, Catalog: n.core.Catalog(), SegmentBytes: storage.MinSegmentBytes, CompactionMemory: 10_000,
-		Now: func() time.Duration { return n.now + time.Millisecond }, MinBound: minBound, Free: n.free,
-		Compacted: n.core.Watermarks().Current().Compacted})
+	n.note("%d: boots, %+v to %+v, %+v, status %+v",
+		n.id, log.CleanedEnd(), log.LastPosition(), log.Recovery(), n.core.Status())
+	n.lastChecked = 0
+	n.cleaner = cleaner.New(cleaner.Options{
+		Log:              log,
+		Catalog:          n.core.Catalog(),
+		SegmentBytes:     storage.MinSegmentBytes,
+		CompactionMemory: 10_000,
+		Now:              func() time.Duration { return n.now + time.Millisecond },
+		MinBound:         minBound,
+		Free:             n.free,
+		Compacted:        n.core.Watermarks().Current().Compacted,
+	})
 	n.startUploader()
 	n.startServer()
 	n.later(n.period(), n.tick)
@@ -195,18 +204,53 @@ func (n *node) boot() {
 	if n.plan.bitFlips > 0 {
 		n.later(n.stream("scrubs").between(0, time.Second), n.scrub)
 	}
-	if n.transacts() {
-		n.core.SetFreeSpace(n.room)
+	if n.hasTransactions() {
+		n.core.SetFreeSpace(n.freeSpace)
 		n.later(0, n.checkTimeouts)
 		n.later(0, n.checkCompacted) // before later records hide what a restore has lost
 	}
-	if n.hasQueues() {
+	if n.hasShareGroups() {
 		n.later(0, n.redrive)
 	}
 	n.handleReady()
 }
 
-// bootFailed schedules another attempt, with an empty disk if this one is damaged.
+// coreConfig returns the replication settings for a new process of the node.
+func coreConfig(n *node) core.Config {
+	nodes, preferred := []core.Node{{ID: n.id, Address: n.address}}, n.id
+	if !n.joins {
+		nodes, preferred = nil, 1
+		for _, o := range n.nodes[:n.plan.initialVoters] {
+			nodes = append(nodes, core.Node{ID: o.id, Address: fmt.Sprintf("node%d:1", o.id)})
+		}
+	}
+	return core.Config{
+		Self:            n.id,
+		Nodes:           nodes,
+		Join:            n.joins,
+		Preferred:       preferred,
+		Static:          n.plan.static && !n.joins,
+		Quorum:          n.plan.quorum,
+		MaxLag:          maxLag,
+		RecentBytes:     n.plan.recentBytes,
+		CheckpointBytes: n.plan.checkpoint,
+		ElectionTicks:   electionTicks,
+		ReportTicks:     reportTicks,
+		TimeoutTicks:    timeoutTicks,
+		Log:             n.log,
+		Rand:            rand.New(rand.NewPCG(n.stream("cores").Uint64(), 2)),
+		ReservedTopics:  []string{offsetsTopic},
+		Defaults:        n.plan.defaults(),
+		RetentionTicks:  10,
+		AwayTicks:       n.plan.away,
+		Hold:            n.hold(),
+		SegmentBytes:    storage.MinSegmentBytes,
+		Now:             func() (unix, uptime time.Duration) { return epoch + n.now + n.clockError, n.now + 1 },
+	}
+}
+
+// bootFailed handles an error at startup, which an injected fault must explain. It schedules another boot, with an
+// empty disk if the log is corrupt.
 func (n *node) bootFailed(err error) {
 	n.note("%d: cannot boot: %v", n.id, err)
 	n.stats.FailedBoots++
@@ -222,16 +266,19 @@ func (n *node) bootFailed(err error) {
 	}
 }
 
-// free returns the free bytes of the disk, and whether that is little. Without room, the cleaner hurries, and merges less.
+// free tells the log cleaner how many bytes are free on the disk, and whether space is low. If so, the cleaner works
+// sooner and merges fewer segments.
 func (n *node) free() (bytes int64, little bool) {
-	if n.room != core.SpaceForAll {
+	if n.freeSpace != core.SpaceForAll {
 		return storage.MinSegmentBytes, true
 	}
 	return 1 << 40, false
 }
 
+// period returns the simulated time between two ticks of the node's drifting clock.
 func (n *node) period() time.Duration { return time.Duration(float64(tick) / n.rate) }
 
+// tick advances the node's timers by one tick, runs the periodic checks, and schedules the next tick.
 func (n *node) tick() {
 	n.ex.Advance(tick)
 	if n.stream("background work").IntN(3) == 0 {
@@ -242,15 +289,17 @@ func (n *node) tick() {
 	n.refusal, n.refusalOfRecords = n.core.Refusal(), n.core.RefusalOfRecords()
 	n.later(n.period(), n.tick)
 	n.handleReady()
-	n.checkGaps()
+	n.checkTieredGaps()
 }
 
-// outdated reports whether the log may have batches of forgotten ranges.
+// outdated reports whether the node's log may still have aborted batches that the cluster no longer lists as aborted.
+// Such a node must discard its log and rejoin.
 func (n *node) outdated() bool {
 	return n.core.Catalog().Watermarks().Forgotten > n.core.Watermarks().Durable().Purged
 }
 
-// tickCore ticks the core, and counts whether it gives up an outdated log.
+// tickCore ticks the replication core, and counts the cases in which the node discards its log because it has missed
+// the removal of aborted batches.
 func (n *node) tickCore() {
 	if !n.outdated() {
 		n.core.Tick()
@@ -264,17 +313,18 @@ func (n *node) tickCore() {
 	}
 }
 
-// handleReady carries out what the core requests, and checks the node.
+// handleReady processes the replication core's output, like the Ready loop of etcd's raft: it sends messages, starts
+// disk writes and completes requests. It also checks the node against the model.
 func (n *node) handleReady() {
 	out := n.core.Ready()
 	if out.Diverged != nil {
 		n.violated("node %d refuses a legal leader: %v", n.id, out.Diverged)
 	}
 	if out.Nodes != nil {
-		n.known = out.Nodes
+		n.peers = out.Nodes
 	}
 	for _, m := range out.Messages {
-		if !slices.ContainsFunc(n.known, func(o core.Node) bool { return o.ID == m.To }) {
+		if !slices.ContainsFunc(n.peers, func(o core.Node) bool { return o.ID == m.To }) {
 			n.stats.Lost++ // the node was removed
 			continue
 		}
@@ -291,13 +341,13 @@ func (n *node) handleReady() {
 	for _, a := range out.Appends {
 		n.checkAppend(a)
 		n.appends.Completed(a, n.clock())
-		n.answering = a.Index
-		gather.Answer(a)
+		n.respondingIndex = a.Index
+		gather.Respond(a)
 	}
 	for _, b := range out.ReadIndexRequests {
 		b.Tag.(func(*core.ReadIndex))(b)
 	}
-	n.wakeAnswered()
+	n.wakeReady()
 	if n.fault.powerOff {
 		n.crash()
 		return
@@ -309,17 +359,19 @@ func (n *node) handleReady() {
 	n.startWrites()
 }
 
-// feed is the queue of messages to a node whose entries must be read from the log, and of the later messages to that node.
-// It follows the same rules as package replication's.
+// feed is the send queue for one lagging peer. It holds the messages whose entries must first be read from disk, and
+// the later messages that must not overtake them. It follows the same rules as the queue in package replication.
 type feed struct {
 	queued int
 	until  time.Duration // when the last message leaves
 	lost   int           // number of losses; messages that were queued before the last one are dropped
 }
 
-const maxFeed = 256 // as in package replication
+// maxFeed is the most messages that may be queued for one lagging peer, as in package replication.
+const maxFeed = 256
 
-// feed sends a message, through its recipient's feed if necessary.
+// feed sends m to another node. It queues m if its entries must be read from disk, or if it must not overtake queued
+// messages.
 func (n *node) feed(m *core.Message) {
 	f := n.feeds[m.To]
 	if f == nil {
@@ -361,7 +413,7 @@ func (n *node) load(m *core.Message) {
 		}
 		release()
 		n.stats.Loaded++
-		if s := onWire.Stored; s != nil && n.transacts() && n.uncommitted(m.FirstIndex, s.Through) != nil {
+		if s := onWire.Stored; s != nil && n.hasTransactions() && n.uncommitted(m.FirstIndex, s.Through) != nil {
 			n.stats.UnpurgedCopies++
 		}
 		n.send(onWire)
@@ -375,7 +427,8 @@ func (n *node) load(m *core.Message) {
 	}
 }
 
-// clean runs the cleaner, and carries out what the core asks of it.
+// clean runs one pass of the log cleaner and checks the result. It reports the progress to the replication core,
+// enforces retention if the node leads, and schedules the next pass.
 func (n *node) clean() {
 	if n.stalled.cleaner {
 		n.later(time.Second, n.clean)
@@ -386,12 +439,13 @@ func (n *node) clean() {
 	}
 	before, size := n.cleaner.Progress().Compacted, n.log.Metrics().EntryBytes
 	err := n.cleaner.Run()
-	n.base = n.log.FirstPosition().Index
-	changed := n.cleaner.Progress().Compacted != before || n.transacts() && n.log.Metrics().EntryBytes < size
+	n.cleanedEnd = n.log.CleanedEnd().Index
+	changed := n.cleaner.Progress().Compacted != before || n.hasTransactions() && n.log.Metrics().EntryBytes < size
 	if changed && !n.fault.powerOff {
 		n.checkCompacted()
 	}
-	if n.transacts() && n.cleaner.Progress().Compacted != before && n.now < n.plan.disaster && n.beforeLateCommit() > 0 {
+	beforeDisaster := n.now < n.plan.disaster
+	if n.hasTransactions() && n.cleaner.Progress().Compacted != before && beforeDisaster && n.beforeLateCommit() > 0 {
 		n.after(0, n.disaster) // earlier than planned, because this moment is rare
 	}
 	if err != nil {
@@ -401,7 +455,10 @@ func (n *node) clean() {
 		n.violated("node %d: clean: %v", n.id, err)
 	}
 	needs := n.cleaner.Needs()
-	e := n.core.Clean(core.Cleaned{Progress: n.cleaner.Progress(), Needs: core.Needs{FreeSpace: n.room, Wanted: needs.Wanted, Wake: needs.Wake}})
+	e := n.core.Clean(core.Cleaned{
+		Progress: n.cleaner.Progress(),
+		Needs:    core.Needs{FreeSpace: n.freeSpace, Wanted: needs.Wanted, Wake: needs.Wake},
+	})
 	if e.Now > 0 {
 		starts, err := n.cleaner.Expired(e.Now)
 		if err != nil && !n.diskFailed && !n.damaged && !n.mayFail(err) {
@@ -413,22 +470,23 @@ func (n *node) clean() {
 		}
 	}
 	pause := 2 * time.Second
-	if n.transacts() && n.stream("cleaning").chance(15) && n.now < n.opts.Duration-5*pause { // the node keeps aborted batches longer than the others
-		pause *= 5
+	if n.hasTransactions() && n.stream("cleaning").chance(15) && n.now < n.opts.Duration-5*pause {
+		pause *= 5 // so that the node keeps aborted batches longer than the others
 	}
-	n.checkGaps()
+	n.checkTieredGaps()
 	n.later(n.stream("cleaning").between(0, pause), n.clean)
 	n.handleReady()
 }
 
-// repair runs a repair and reports it to the core.
+// repair runs one step of a log repair or a state transfer, unless these are stalled, and reports the result to the
+// core.
 func (n *node) repair(r *core.Repair) {
 	if n.defersRepair(r) {
 		return
 	}
 	size := n.log.Metrics().EntryBytes
 	if r.Copies() {
-		n.copy(r)
+		n.runTransferStep(r)
 	} else {
 		r.Do(n.log)
 	}
@@ -436,12 +494,12 @@ func (n *node) repair(r *core.Repair) {
 	if r.Err() == nil {
 		n.stats.Repaired += r.Replaced()
 	}
-	if n.transacts() && (r.Replaced() > 0 || n.log.Metrics().EntryBytes != size) {
+	if n.hasTransactions() && (r.Replaced() > 0 || n.log.Metrics().EntryBytes != size) {
 		n.checkPurged()
 	}
 	n.core.Repaired(r)
 	n.handleReady()
-	n.checkGaps()
+	n.checkTieredGaps()
 }
 
 // scrub checks the log for damage and reports it to the core, every second.
@@ -450,6 +508,7 @@ func (n *node) scrub() {
 	n.later(time.Second, n.scrub)
 }
 
+// scrubOnce verifies the log if a bit was flipped on the node's disk, and reports any damage so that it gets repaired.
 func (n *node) scrubOnce() {
 	if !n.damaged {
 		return
@@ -464,7 +523,7 @@ func (n *node) scrubOnce() {
 	n.handleReady()
 }
 
-// failed handles a failure of the core or the log: the process ends. It must have a cause.
+// failed ends the node's process after a fatal error. It fails the run unless an injected fault explains the error.
 func (n *node) failed(err error) {
 	n.note("%d: failed: %v", n.id, err)
 	switch {
@@ -507,6 +566,7 @@ func (n *node) startWrites() {
 	}
 }
 
+// scheduleFinish schedules the completion of the oldest disk write after a random latency, which is sometimes seconds.
 func (n *node) scheduleFinish() {
 	d := n.stream("disk latency").between(0, n.plan.writeTime)
 	if !n.writes[0].Changes() {
@@ -519,8 +579,8 @@ func (n *node) scheduleFinish() {
 	n.later(d, n.finishWrite)
 }
 
-// finishWrite makes the oldest write durable, and reports it to the core when the time for its syncs has passed. Writes that start
-// in the meantime share the next sync, as on a real disk.
+// finishWrite makes the oldest write durable, and reports it to the core when the time for its syncs has passed. Writes
+// that start in the meantime share the next sync, as on a real disk.
 func (n *node) finishWrite() {
 	w := n.writes[0]
 	before := n.syncs
@@ -545,7 +605,7 @@ func (n *node) reportWrite(w *core.Write, err error) {
 	n.started--
 	purged := n.core.Watermarks().Durable().Purged
 	n.core.Written(w, err)
-	if n.transacts() {
+	if n.hasTransactions() {
 		n.afterWrite(w, purged)
 	}
 	if n.started > 0 {
@@ -614,7 +674,7 @@ func (n *node) wipe() {
 	n.stats.Wipes++
 	n.startByMistake()
 	n.disk = vfs.NewMem()
-	n.joins = n.joins || n.plan.initialVoters == 1 // otherwise it would found another cluster
+	n.joins = n.joins || n.plan.initialVoters == 1 // otherwise it would bootstrap another cluster
 	n.diskLost()
 	n.endProcess()
 }
@@ -688,7 +748,7 @@ func (w *world) send(m *core.Message) {
 // deliver passes a message to the core of its recipient.
 func (w *world) deliver(m *core.Message) {
 	n := w.nodes[m.To-1]
-	if n.core == nil || w.blocked[[2]core.NodeID{m.From, m.To}] || w.missesRaft(m) {
+	if n.core == nil || w.blocked[[2]core.NodeID{m.From, m.To}] || w.droppedByLag(m) {
 		w.stats.Lost++
 		return
 	}
@@ -700,7 +760,8 @@ func (w *world) deliver(m *core.Message) {
 	})
 }
 
-// append passes a request to the core, after those that wait in the queue. It calls done when the request is complete.
+// append proposes a as a log entry of its own, after the appends that are already queued. It calls done with the
+// outcome.
 func (n *node) append(a *core.Append, done func(*core.Append)) {
 	_ = n.appends.AddEntry(gather.AnyTerm, a, done, n.clock()) // no term refuses it
 	n.propose()

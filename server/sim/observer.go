@@ -8,18 +8,22 @@ import (
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
-// observer implements coordinator.Observer. It passes the decisions of a node's machine to the model.
+// observer implements coordinator.Observer. It reports the coordinator's decisions about share group locks to the
+// model.
 type observer struct{ n *node }
 
-// request returns the request that the running task serves, and the verdict of its present change.
-func (o observer) request() (*shareRequest, *verdict) {
+// request returns the share group request that the running task serves, and what the coordinator has decided for it in
+// the current state change.
+func (o observer) request() (*shareRequest, *shareDecision) {
 	t := o.n.tasks.running
-	if t.verdict == nil {
-		t.verdict = &verdict{}
+	if t.shareDecision == nil {
+		t.shareDecision = &shareDecision{}
 	}
-	return t.purpose.(*shareRequest), t.verdict
+	return t.purpose.(*shareRequest), t.shareDecision
 }
 
+// NewMachine notes that the coordinator is about to load its state from the log into m. In a new term, the model
+// forgets the node's share group locks.
 func (o observer) NewMachine(m *txn.Machine) {
 	n := o.n
 	n.machine = m
@@ -36,13 +40,13 @@ func (o observer) NewMachine(m *txn.Machine) {
 	}
 }
 
-// stateIsCompacted reports whether the node has removed a record of offsetsTopic.
+// stateIsCompacted reports whether compaction on this node has removed a record of the coordinator's internal topic.
 func (o observer) stateIsCompacted() bool {
 	topic, exists := o.n.core.Catalog().Lookup(offsetsTopic)
 	if !exists {
 		return false
 	}
-	u, _ := o.n.core.Catalog().Usage(topic.Partitions[0]) // after an error, it is empty
+	u, _ := o.n.core.Catalog().Usage(topic.Partitions[0]) // empty after an error
 	found := uint64(0)
 	for _, err := range o.n.reader().Records(context.Background(), topic.Partitions[0], 0, u.End, readpath.Unreserved) {
 		if err != nil {
@@ -53,6 +57,8 @@ func (o observer) stateIsCompacted() bool {
 	return found < u.End
 }
 
+// Acknowledging notes which of a member's acknowledgements the coordinator will ignore, because they are before the
+// share partition's start offset. The returned function applies the others to the model.
 func (o observer) Acknowledging(acks *share.AckRequest) (applied func()) {
 	r, v := o.request()
 	r.ignoredBefore = map[uint32]uint64{}
@@ -64,24 +70,28 @@ func (o observer) Acknowledging(acks *share.AckRequest) (applied func()) {
 	return func() { o.n.applyAcks(r, acks, v) }
 }
 
+// Acquired adds the record locks that the worker h has just been granted to the model.
 func (o observer) Acquired(h share.Holder, deliveries []share.Delivery) {
 	r, v := o.request()
 	o.n.note("%d: locks for %v in share group %d: %v", o.n.id, h, r.group, deliveries)
 	o.n.addLocks(r, h, deliveries, v)
 }
 
+// Settled removes from the model the locks on offsets that were acquired, but will not be delivered.
 func (o observer) Settled(deliveries []share.Delivery) {
 	r, v := o.request()
 	o.n.note("%d: settles in share group %d: %v", o.n.id, r.group, deliveries)
 	o.n.settleLocks(r, deliveries, v)
 }
 
+// SessionEnded removes all record locks of the share session h from the model.
 func (o observer) SessionEnded(h share.Holder) {
 	for j := range o.n.locks {
 		o.n.endLocks(j, func(l *lock) bool { return l.holder == h })
 	}
 }
 
+// Redriven notes that failed records are being made available for delivery again.
 func (o observer) Redriven(partition uint32, failures []share.Failure) {
 	r, v := o.request()
 	o.n.note("%d: redrives partition %d in share group %d: %v", o.n.id, partition, r.group, failures)

@@ -9,13 +9,14 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// plan is what a seed draws for its run: the cluster, the workloads and the faults. A profile overrides a part of it.
+// plan is the configuration of a run, drawn from its seed: the cluster, the workloads and the faults. A profile
+// overrides a part of it.
 type plan struct {
 	nodes, quorum, clients int
-	initialVoters          int // the other nodes are added later
-	static                 bool
-	steady                 bool // there are no faults: see removeFaults
-	startWithin            time.Duration
+	initialVoters          int           // the other nodes are added later
+	static                 bool          // only the preferred node leads
+	steady                 bool          // there are no faults: see removeFaults
+	startWithin            time.Duration // all nodes boot for the first time within this period
 
 	workloads
 	faults
@@ -50,13 +51,13 @@ type workloads struct {
 	tiering      bool // has no effect without backup
 }
 
-// groupKind is the kind of the groups of a run.
+// groupKind selects which kind of consumer or share groups a run exercises.
 type groupKind int
 
 const (
 	noGroups groupKind = iota
 	classicGroups
-	consumerGroups // with the consumer protocol
+	consumerGroups // with the consumer protocol (KIP-848)
 	shareGroups
 )
 
@@ -87,7 +88,7 @@ type faults struct {
 	absences int           // how often a node is away after the other faults: see checkAbsences
 }
 
-// defaults returns the policy of topics without settings.
+// defaults returns the retention and compaction settings of topics that do not override them.
 func (p *plan) defaults() catalog.Policy {
 	policy := catalog.DefaultPolicy
 	if p.bound > 0 {
@@ -164,7 +165,8 @@ func (w *world) drawCluster() plan {
 	return p
 }
 
-// drawWorkloads lets groups, transactions and backups take turns, so that any 48 consecutive seeds have the same mix of them.
+// drawWorkloads chooses the run's workloads. Groups, transactions and backups rotate with the seed, so that any 48
+// consecutive seeds have the same mix of them.
 // Of 16 seeds, 5 have transactions: one with classic groups, one with share groups, and three without groups.
 func (w *world) drawWorkloads() workloads {
 	seed, r := w.opts.Seed, w.stream("plan of the workloads")

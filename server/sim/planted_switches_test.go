@@ -20,8 +20,8 @@ var (
 	loneSwitch = regexp.MustCompile(`^\s*if !?planted(?:\.Bug)?\("([^"]+)"\) \{`)
 )
 
-// TestPlantedSwitches checks that each switch is the whole condition of an if statement, so that a reader can skip it, and
-// that the switches and the table name the same bugs.
+// TestPlantedSwitches checks that each switch is the whole condition of an if statement, so that a reader can skip it,
+// and that the switches and the table name the same bugs.
 func TestPlantedSwitches(t *testing.T) {
 	inCode, inTable := map[string]bool{}, map[string]bool{}
 	for _, module := range []string{"replication", "server", "storage"} {
@@ -38,7 +38,8 @@ func TestPlantedSwitches(t *testing.T) {
 		require.NotEqual(t, bug.profile == "", bug.test == "", "%q must have either a profile or a test", bug.name)
 		inTable[bug.name] = true
 	}
-	require.Equal(t, slices.Sorted(maps.Keys(inCode)), slices.Sorted(maps.Keys(inTable)), "expected: the switches; actual: the table")
+	require.Equal(t, slices.Sorted(maps.Keys(inCode)), slices.Sorted(maps.Keys(inTable)),
+		"expected: the switches; actual: the table")
 }
 
 // collectSwitches adds the switches of a file to names, and reports those that do not stand alone.

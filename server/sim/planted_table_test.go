@@ -8,7 +8,8 @@ type plantedBug struct {
 	name string
 	// profile is the profile of the simulator under which at least 5 % of the seeds find the bug.
 	profile string
-	// test is a directed test that fails with the bug, as "directory.TestName". It is for bugs that seeds find too rarely.
+	// test is a directed test that fails with the bug, as "directory.TestName". It is for bugs that seeds find too
+	// rarely.
 	test string
 	// violation is a regular expression for the simulator's error, or for the output of the failed test.
 	violation string
@@ -71,14 +72,22 @@ var plantedBugs = []plantedBug{
 	{name: "renewal too short", profile: "share-timeouts", violation: "two holders"},
 	{name: "acknowledgement not saved", profile: "share-failover", violation: "is not in the log"},
 	{name: "results left out", profile: "share-failover", violation: "without its result"},
-	{name: "parked offsets not loaded", profile: "share-failover", violation: "without its dead letter|is lost|not listed"},
+	{
+		name:      "parked offsets not loaded",
+		profile:   "share-failover",
+		violation: "without its dead letter|is lost|not listed",
+	},
 	{name: "receipts not durable", profile: "share-failover", violation: "has a receipt"},
 	{name: "delay ignored", profile: "share-timeouts", violation: "before the end of its delay"},
 	{name: "redrive not saved", profile: "share-failover", violation: "without a new failure|is lost"},
 	{name: "buried offsets not saved", profile: "share-failover", violation: "dead letter after a dead letter"},
 	{name: "read without barrier", profile: "share-failover", violation: "was done before the request"},
 	{name: "read before commit", profile: "share-lost-changes", violation: "is lost"},
-	{name: "batches without their change", profile: "share-failover", violation: "without its (result|acknowledgement)"},
+	{
+		name:      "batches without their change",
+		profile:   "share-failover",
+		violation: "without its (result|acknowledgement)",
+	},
 
 	// The order of the coordinator's steps, and the gathering of entries.
 	{name: "response before commit", profile: "share-failover", violation: "is not in the log"},
@@ -123,29 +132,81 @@ var plantedBugs = []plantedBug{
 
 	// An operator's mistakes with the bucket: see docs/internals/claims.md.
 	{name: "only the leader sees the bucket", profile: "bucket-mounts", violation: "voters can have seen it"},
-	{name: "bucket checked only at the election", profile: "bucket-mounts", violation: "was confirmed, but|lacks the live object"},
+	{
+		name:      "bucket checked only at the election",
+		profile:   "bucket-mounts",
+		violation: "was confirmed, but|lacks the live object",
+	},
 	{name: "empty bucket adopted", profile: "bucket-mounts", violation: "was confirmed, but|lacks the live object"},
 	{name: "unknown object deleted at once", profile: "bucket-clones", violation: "unknown object .* is deleted after"},
 	{name: "unknown claim ignored", profile: "bucket-clones", violation: "two servers use the prefix"},
 	{name: "conflict forgotten", profile: "bucket-clones", violation: "although two servers use the prefix"},
 
 	// Seeds find these bugs too rarely, even with a profile.
-	{name: "barrier before commit", test: "replication/core.TestSoloBarrierAfterRestart", violation: "misses an acknowledged record"},
+	{
+		name:      "barrier before commit",
+		test:      "replication/core.TestSoloReadIndexAfterRestart",
+		violation: "misses an acknowledged record",
+	},
 	{name: "suffix stays", test: "storage.TestTruncateSuffixInSegmentOfAnySize", violation: `actual *: uint64\(0x6\)`},
 	{name: "stale partition index", test: "storage.TestPartitions", violation: "locate offset .* corrupt"},
 	{name: "cut bytes not saved", test: "storage.TestCutBytesAreSavedFirst", violation: "the cut entry is in no file"},
 	{name: "recovery not synced", test: "storage.TestFailedSyncIsFinal", violation: "is not in the log"},
-	{name: "divergence not noticed", test: "replication/core.TestOnlyCopySurvivesRollback", violation: "the node has not refused"},
-	{name: "commit forgotten at kill", test: "replication/core.TestOnlyCopySurvivesRollback", violation: "the node has not refused"},
-	{name: "loss not noticed", test: "replication/core.TestHeartbeatRevealsLostEntries", violation: "instead of joining again"},
-	{name: "bootstrap despite the bucket", test: "replication/core.TestBootstrapNeedsPermissionOfEachNode", violation: "a new cluster has started"},
+	{
+		name:      "divergence not noticed",
+		test:      "replication/core.TestOnlyCopySurvivesRollback",
+		violation: "the node has not refused",
+	},
+	{
+		name:      "commit forgotten at kill",
+		test:      "replication/core.TestOnlyCopySurvivesRollback",
+		violation: "the node has not refused",
+	},
+	{
+		name:      "loss not noticed",
+		test:      "replication/core.TestHeartbeatRevealsLostEntries",
+		violation: "instead of joining again",
+	},
+	{
+		name:      "bootstrap despite the bucket",
+		test:      "replication/core.TestBootstrapNeedsPermissionOfEachNode",
+		violation: "a new cluster has started",
+	},
 	{name: "unfinished copy", test: "replication/core.TestInterruptedCopy", violation: `actual *: "joining"`},
-	{name: "aborted batches copied", test: "replication/core.TestStateTransferOmitsAbortedBatches", violation: "was transferred"},
-	{name: "object of an old term", test: "replication/core.TestObjectOfFormerLeaderIsRefused", violation: "the object was recorded"},
-	{name: "checkpoint lacks objects in flight", test: "replication/catalog.TestCheckpointBetweenObjects", violation: "expected: .*TieredID"},
-	{name: "tombstone goes while importing", test: "replication/cleaner.TestTombstonesWaitForTheImport", violation: "while importing"},
-	{name: "load without barrier", test: "replication/statelog.TestChangesPipeline", violation: "before the log is drained"},
+	{
+		name:      "aborted batches copied",
+		test:      "replication/core.TestStateTransferOmitsAbortedBatches",
+		violation: "was transferred",
+	},
+	{
+		name:      "object of an old term",
+		test:      "replication/core.TestObjectOfFormerLeaderIsRefused",
+		violation: "the object was recorded",
+	},
+	{
+		name:      "checkpoint lacks objects in flight",
+		test:      "replication/catalog.TestCheckpointBetweenObjects",
+		violation: "expected: .*TieredID",
+	},
+	{
+		name:      "tombstone goes while importing",
+		test:      "replication/cleaner.TestTombstonesWaitForTheImport",
+		violation: "while importing",
+	},
+	{
+		name:      "load without barrier",
+		test:      "replication/statelog.TestChangesPipeline",
+		violation: "before the log is drained",
+	},
 	{name: "same producer ids", test: "replication/rebuild.TestReplace", violation: "a producer id is issued again"},
-	{name: "later records ignored", test: "replication/rebuild.TestUntilBeforeCompaction", violation: "An error is expected"},
-	{name: "base cut freely", test: "replication/rebuild.TestRestoreInsideCompactedBase", violation: "An error is expected"},
+	{
+		name:      "later records ignored",
+		test:      "replication/rebuild.TestUntilBeforeCompaction",
+		violation: "An error is expected",
+	},
+	{
+		name:      "base cut freely",
+		test:      "replication/rebuild.TestRestoreInsideCompactedBase",
+		violation: "An error is expected",
+	},
 }

@@ -23,7 +23,8 @@ const (
 	searchLimit = 500
 )
 
-var wantedHits = flag.Int("hits", 1, "search until this many seeds have found each bug, in order to measure its hit rate")
+var wantedHits = flag.Int("hits", 1,
+	"search until this many seeds have found each bug, in order to measure its hit rate")
 
 // firstSeed returns ZUE_FIRST_SEED, which CI derives from the commit, or 1.
 func firstSeed(t *testing.T) uint64 {
@@ -61,7 +62,8 @@ func (b plantedBug) execute(t *testing.T, program string, args ...string) (strin
 // requireTestFails runs the bug's directed test. The ordinary suite shows that the same test passes without the bug.
 func (b plantedBug) requireTestFails(t *testing.T) {
 	dir, name, _ := strings.Cut(b.test, ".")
-	output, err := b.execute(t, "go", "test", "-C", repositoryRoot, "-tags=planted", "-vet=off", "-count=1", "-run=^"+name+"$", "./"+dir)
+	output, err := b.execute(t, "go", "test", "-C", repositoryRoot, "-tags=planted", "-vet=off", "-count=1",
+		"-run=^"+name+"$", "./"+dir)
 	require.Error(t, err, "%s passes in spite of the bug:\n%s", b.test, output)
 	require.Contains(t, output, "--- FAIL: "+name)
 	require.Regexp(t, b.violation, output)
@@ -69,7 +71,8 @@ func (b plantedBug) requireTestFails(t *testing.T) {
 
 // searchInChild runs the current subtest again, in a process that has the bug.
 func (b plantedBug) searchInChild(t *testing.T) {
-	output, err := b.execute(t, os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v", "-test.timeout=8m", fmt.Sprint("-hits=", *wantedHits))
+	output, err := b.execute(t, os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v", "-test.timeout=8m",
+		fmt.Sprint("-hits=", *wantedHits))
 	require.NoError(t, err, output)
 	summary := regexp.MustCompile(`found by \d+ of .*`).FindString(output)
 	require.NotEmpty(t, summary, "the child process has not searched:\n%s", output)
@@ -96,10 +99,12 @@ func (b plantedBug) search(t *testing.T) {
 			return
 		}
 	}
-	t.Errorf("only %d of %d seeds from %d cause %q; see docs/internals/simulator.md", hits, searchLimit, first, b.violation)
+	t.Errorf("only %d of %d seeds from %d cause %q; see docs/internals/simulator.md", hits, searchLimit,
+		first, b.violation)
 }
 
-// simulate runs a seed. It returns a panic as an error, because a bug can also break the assumptions of raft or of the model.
+// simulate runs a seed. It returns a panic as an error, because a bug can also break the assumptions of raft or of the
+// model.
 func (b plantedBug) simulate(seed uint64) (err error) {
 	defer func() {
 		if v := recover(); v != nil {

@@ -21,41 +21,45 @@ import (
 const (
 	// tableTopic is a compacted topic that gets half of the transactional batches. No client changes its settings.
 	tableTopic = "table"
-	// The transactional ids are the numbers from classicGroupCount on, so that no consumer uses their groups.
+	// transactionalIDs is the number of transactional ids. Each id also names the group for which it commits offsets.
+	// The ids are numbered from classicGroupCount, so that no consumer uses their groups.
 	transactionalIDs = 3
 )
 
-func (w *world) transacts() bool { return w.plan.transactions }
+// hasTransactions reports whether the run has transactional producers.
+func (w *world) hasTransactions() bool { return w.plan.transactions }
 
 // txnOp is the kind of a [txnRequest].
 type txnOp string
 
 const (
-	opInit    txnOp = "init"
-	opAdd     txnOp = "add" // without partitions, it permits offsets
-	opProduce txnOp = "produce"
-	opOffset  txnOp = "offset"
-	opCommit  txnOp = "commit"
-	opAbort   txnOp = "abort"
+	opInit    txnOp = "init"    // InitProducerId
+	opAdd     txnOp = "add"     // AddPartitionsToTxn or, without partitions, AddOffsetsToTxn
+	opProduce txnOp = "produce" // Produce
+	opOffset  txnOp = "offset"  // TxnOffsetCommit
+	opCommit  txnOp = "commit"  // EndTxn
+	opAbort   txnOp = "abort"   // EndTxn
 	opTimeout txnOp = "timeout" // the leader itself aborts all overdue transactions
 )
 
-// txnRequest is a request about a transaction.
+// txnRequest is a request of a simulated transactional producer to the coordinator.
 type txnRequest struct {
 	Op         txnOp
 	ID         int // the transactional id, and the group of its offsets
 	Producer   txn.Producer
-	V2         bool
+	V2         bool // use version 2 of the transaction protocol (KIP-890)
 	Timeout    time.Duration
 	Partitions []broker.PartitionRef
 	Offset     uint64
 }
 
+// header returns the fields that identify the producer to the coordinator.
 func (r txnRequest) header() txn.Request {
 	return txn.Request{ID: strconv.Itoa(r.ID), Producer: r.Producer, V2: r.V2}
 }
 
-// send passes a request without batches to a coordinator, and returns the producer for the next request.
+// send passes r, which must not be a produce request, to the coordinator. It returns the producer id and epoch to use
+// next.
 func (r txnRequest) send(c *coordinator.Coordinator, caller *broker.Caller) (txn.Producer, error) {
 	h := r.header()
 	switch {
@@ -93,18 +97,19 @@ func (r txnRequest) sendBatch(n *node, caller *broker.Caller, body []byte) (uint
 	return batches[0].First, err
 }
 
-// transactor is a client that runs one transaction after another, until the faults are over.
+// transactor is a simulated transactional producer. It runs one transaction after another until the fault phase ends.
 type transactor struct {
 	*client
 	identity txnRequest // has the fields that all its requests share
 	acked    []*record  // the first record of each acknowledged batch of its transaction
-	// In the first version of the protocol, a repeated request may end a later transaction of the same epoch. ends counts the
-	// messages that ask for an end, minus the answers.
-	ends int
+	// pendingEnds is the number of EndTxn requests sent, minus the responses. In version 1 of the protocol, a duplicate
+	// of such a request may end a later transaction of the same epoch.
+	pendingEnds int
 }
 
+// startTransactions starts the transactional producers, the readers that check them, and periods of low disk space.
 func (w *world) startTransactions() {
-	if !w.transacts() {
+	if !w.hasTransactions() {
 		return
 	}
 	for i := range transactionalIDs + w.stream("transactors").IntN(3)/2 { // two clients may compete for an id
@@ -123,30 +128,34 @@ func (w *world) startTransactions() {
 	})
 }
 
-// setFreeSpace sets the room that all disks report.
-func (w *world) setFreeSpace(room core.FreeSpace) {
-	w.note("room %d", room)
-	w.room = room
-	if w.bucket != nil && room != core.SpaceForAll {
-		w.bucket.expired = true
+// setFreeSpace sets the level of free space that all simulated disks report.
+func (w *world) setFreeSpace(freeSpace core.FreeSpace) {
+	w.note("room %d", freeSpace)
+	w.freeSpace = freeSpace
+	if w.bucket != nil && freeSpace != core.SpaceForAll {
+		w.bucket.gapAllowed = true
 	}
 	for _, n := range w.running() {
-		n.inCore(func() { n.core.SetFreeSpace(w.room) })
+		n.inCore(func() { n.core.SetFreeSpace(w.freeSpace) })
 	}
 }
 
-// createTable creates tableTopic, unless it exists.
+// createTable creates the compacted topic that transactions write to, unless it exists.
 func (w *world) createTable(rng *stream) {
 	if _, exists := w.catalog.Reader().Lookup(tableTopic); exists {
 		return
 	}
 	table := statelog.Creation(tableTopic)
 	table.Settings = append(table.Settings,
-		catalog.SettingValue{Setting: catalog.DeleteRetentionMillis, Value: []string{"0", "1000", "8000", "15000"}[rng.IntN(4)]},
+		catalog.SettingValue{
+			Setting: catalog.DeleteRetentionMillis,
+			Value:   []string{"0", "1000", "8000", "15000"}[rng.IntN(4)],
+		},
 		catalog.SettingValue{Setting: catalog.MaxCompactionLagMillis, Value: "3000"})
 	w.atEachLeader(rng, func(c *client) { c.submit(core.NewChanges(table), func() {}) })
 }
 
+// startTransactor starts a transactional producer with the transactional id, producer id and epoch in identity.
 func (w *world) startTransactor(identity txnRequest) {
 	c := &client{world: w, rng: w.stream("transactors"), id: len(w.clients), sequences: map[*partition]int32{}}
 	t := &transactor{client: c, identity: identity}
@@ -154,7 +163,8 @@ func (w *world) startTransactor(identity txnRequest) {
 	w.after(t.rng.between(0, time.Second), t.step)
 }
 
-// restartTransactors lets the producers of the former cluster try to continue in the new one.
+// restartTransactors lets the transactional producers of a lost cluster try to continue in the restored one, with their
+// old producer ids and epochs.
 func (w *world) restartTransactors() {
 	former := w.transactors
 	w.transactors = nil
@@ -180,22 +190,22 @@ func (t *transactor) call(op txnOp, serve handler, next func(error)) {
 		t.sendLate(serve, 3*time.Second)
 	}
 	if op == opCommit || op == opAbort {
-		t.ends += copies
+		t.pendingEnds += copies
 	}
 	retry := func() { t.after(t.rng.between(0, 500*time.Millisecond), func() { t.call(op, serve, next) }) }
-	t.ask(func(n *node, answer func(func())) {
+	t.ask(func(n *node, respond func(func())) {
 		serve(n, func(err error) {
 			t.note("%d: answers %s of client %d: %v", n.id, op, t.id, err)
-			if !n.modelled() || transient(err) {
-				answer(retry)
+			if !n.coveredByModel() || transient(err) {
+				respond(retry)
 				return
 			}
-			answer(func() { next(err) })
+			respond(func() { next(err) })
 		})
 	}, retry)
 }
 
-// sendLate sends a request that is delayed, and whose answer is lost.
+// sendLate sends a request that is delayed by up to longest, and whose response is lost.
 func (t *transactor) sendLate(serve handler, longest time.Duration) {
 	n := t.node()
 	n.later(t.rng.between(0, t.rng.between(0, longest)), func() {
@@ -206,13 +216,15 @@ func (t *transactor) sendLate(serve handler, longest time.Duration) {
 	})
 }
 
+// request returns a request of the given kind with the producer's current ids and epoch.
 func (t *transactor) request(op txnOp) txnRequest {
 	r := t.identity
 	r.Op = op
 	return r
 }
 
-// coordinate sends a request without batches, and calls next if it succeeds.
+// coordinate sends r to the transaction coordinator. On success, it adopts the returned producer id and epoch, and
+// calls next.
 func (t *transactor) coordinate(r txnRequest, next func()) {
 	var producer txn.Producer
 	t.call(r.Op, func(n *node, done func(error)) {
@@ -229,14 +241,15 @@ func (t *transactor) coordinate(r txnRequest, next func()) {
 			return
 		}
 		if producer != t.identity.Producer {
-			t.identity.Producer, t.ends = producer, 0
+			t.identity.Producer, t.pendingEnds = producer, 0
 			clear(t.sequences)
 		}
 		next()
 	})
 }
 
-// refused continues after a refusal: the client insists, or asks for a new epoch, or restarts and so fences its competitor.
+// refused reacts to a rejected request at random: the producer carries on, asks for a new epoch, or restarts, which
+// fences any other producer with its transactional id.
 func (t *transactor) refused() {
 	t.stats.TxnRefusals++
 	switch t.rng.IntN(4) {
@@ -250,7 +263,8 @@ func (t *transactor) refused() {
 	}
 }
 
-// think waits before the next step, sometimes for longer than the timeout, or than the nodes need to clean a segment.
+// think pauses before the producer's next step, sometimes for longer than the transaction timeout, or than the nodes
+// need to clean a segment.
 func (t *transactor) think() {
 	switch k := t.rng.IntN(24); {
 	case k > 1 || len(t.acked) == 0:
@@ -262,6 +276,7 @@ func (t *transactor) think() {
 	}
 }
 
+// step performs a random action of the producer: initialize, produce, commit an offset, or end the transaction.
 func (t *transactor) step() {
 	switch k := t.rng.IntN(20); {
 	case t.identity.Producer == txn.NoProducer || t.rng.chance(40):
@@ -277,6 +292,7 @@ func (t *transactor) step() {
 	}
 }
 
+// init sends InitProducerId with a random transaction timeout.
 func (t *transactor) init() {
 	if t.identity.Producer == txn.NoProducer {
 		t.identity.V2 = t.rng.IntN(2) == 0
@@ -288,7 +304,8 @@ func (t *transactor) init() {
 	})
 }
 
-// register sends a request of the kind opAdd if the protocol needs that, and then calls next.
+// register sends r to add a partition or a group to the transaction, and then calls next. Version 2 of the protocol
+// (KIP-890) adds them implicitly, so r is skipped.
 func (t *transactor) register(r txnRequest, next func()) {
 	if r.V2 {
 		next()
@@ -297,9 +314,10 @@ func (t *transactor) register(r txnRequest, next func()) {
 	t.coordinate(r, next)
 }
 
+// sendOffset commits a consumer offset as part of the transaction.
 func (t *transactor) sendOffset() {
 	r := t.request(opOffset)
-	r.Offset = t.count
+	r.Offset = t.eventCount
 	t.register(t.request(opAdd), func() { t.coordinate(r, t.think) })
 }
 
@@ -307,7 +325,7 @@ func (t *transactor) sendOffset() {
 func (t *transactor) produce() {
 	p := t.someWritable()
 	if table, exists := t.catalog.Reader().Lookup(tableTopic); exists && t.rng.IntN(2) == 0 {
-		p = t.known(table.Partitions[0])
+		p = t.modelOf(table.Partitions[0])
 	}
 	sequence := t.sequences[p]
 	if sequence < 0 {
@@ -325,8 +343,9 @@ func (t *transactor) produce() {
 	serve := func(n *node, done func(error)) {
 		n.serve(r, func(caller *broker.Caller) {
 			offset, err := r.sendBatch(n, caller, b.body)
-			if at, ok := p.offsets[b.values[0]]; err == nil && n.modelled() && (!ok || at != offset) {
-				t.violated("client %d got offset %d in partition %d for %.20q, which is at %d (%t)", t.id, offset, p.number, b.values[0], at, ok)
+			if at, ok := p.offsets[b.values[0]]; err == nil && n.coveredByModel() && (!ok || at != offset) {
+				t.violated("client %d got offset %d in partition %d for %.20q, which is at %d (%t)",
+					t.id, offset, p.number, b.values[0], at, ok)
 			}
 			done(err)
 		})
@@ -350,33 +369,36 @@ func (t *transactor) produce() {
 	})
 }
 
-// end ends the transaction, and checks that the acknowledged batches have the outcome that the answer says.
+// end commits or aborts the transaction. On success, it checks that the acknowledged batches have that outcome in the
+// log.
 func (t *transactor) end(op txnOp) {
-	exact := t.identity.V2 || t.ends == 0
+	exact := t.identity.V2 || t.pendingEnds == 0
 	t.coordinate(t.request(op), func() {
 		for _, r := range t.acked {
 			if r.txn.ended == 0 || exact && r.txn.aborted != (op == opAbort) {
 				t.violated("the %s of client %d has succeeded, but the log has %v", op, t.id, r)
 			}
 		}
-		t.acked, t.ends = nil, max(t.ends-1, 0)
+		t.acked, t.pendingEnds = nil, max(t.pendingEnds-1, 0)
 		t.think()
 	})
 }
 
-// fetchOutputOffset checks that the group of a transactional id has the offset of its last committed transaction.
+// fetchOutputOffset fetches the consumer offset that a random transactional producer commits in its transactions, and
+// checks that it comes from the last committed transaction.
 func (c *client) fetchOutputOffset() {
 	id := c.rng.IntN(transactionalIDs)
 	oldest, got := c.ids[id].oldest, uint64(0)
 	c.askCoordinator(func(n *node, caller *broker.Caller) (err error) {
 		got, err = n.committedOffset(caller, classicGroupCount+id)
-		if !n.modelled() {
+		if !n.coveredByModel() {
 			return errNoResponse
 		}
 		return err
 	}, func() {
 		if want := c.ids[id].offsets[oldest:]; !slices.Contains(want, got) {
-			c.violated("the group of transactional id %d has offset %d, but the commits have %v", classicGroupCount+id, got, want)
+			c.violated("the group of transactional id %d has offset %d, but the commits have %v",
+				classicGroupCount+id, got, want)
 		}
 	})
 }

@@ -7,11 +7,12 @@ import (
 	"time"
 )
 
-// Profiles returns the values of [Options.Profile], in alphabetical order. A profile concentrates the runs on some workloads
-// and faults, so that a situation that is rare among all seeds becomes common.
+// Profiles returns the values of [Options.Profile], in alphabetical order. A profile concentrates the runs on some
+// workloads and faults, so that a situation that is rare among all seeds becomes common.
 func Profiles() []string { return slices.Sorted(maps.Keys(profiles)) }
 
-// profiles change the plan that a seed has drawn. Whatever a profile does not set still varies with the seed.
+// profiles maps the name of each profile to a function that narrows a run's random configuration to certain workloads
+// and faults. Whatever a profile does not set still varies with the seed.
 var profiles = map[string]func(*plan){
 	// These profiles guarantee one feature, and leave the cluster and the faults to the seed.
 	"classic-groups":  func(p *plan) { p.workloads = workloads{groups: classicGroups, transactions: p.transactions} },
@@ -30,10 +31,17 @@ var profiles = map[string]func(*plan){
 
 	// Leaders change often, so that followers must truncate their logs.
 	"elections": func(p *plan) {
-		p.focus(3, workloads{}, faults{partitions: 2 * time.Second, crashes: 4 * time.Second, transfers: 2 * time.Second, stall: 50})
+		p.focus(3, workloads{}, faults{
+			partitions: 2 * time.Second,
+			crashes:    4 * time.Second,
+			transfers:  2 * time.Second,
+			stall:      50,
+		})
 	},
 	// Nodes lose power so often that they restart during an election.
-	"power-failures": func(p *plan) { p.focus(3, workloads{}, faults{blackouts: 4 * time.Second, crashes: time.Second}) },
+	"power-failures": func(p *plan) {
+		p.focus(3, workloads{}, faults{blackouts: 4 * time.Second, crashes: time.Second})
+	},
 	// Empty nodes need a state transfer over a network that loses messages.
 	"lost-disks": func(p *plan) {
 		p.focus(3, workloads{}, faults{wipes: 3 * time.Second, replaced: 10 * time.Second, loss: 15})
@@ -80,10 +88,16 @@ var profiles = map[string]func(*plan){
 
 	// Nodes restart, or get a state transfer, while the log has aborted batches.
 	"transaction-failover": func(p *plan) {
-		p.focus(3, workloads{transactions: true}, faults{wipes: 8 * time.Second, kills: 10 * time.Second, transfers: 5 * time.Second})
+		p.focus(3, workloads{transactions: true}, faults{
+			wipes:     8 * time.Second,
+			kills:     10 * time.Second,
+			transfers: 5 * time.Second,
+		})
 	},
 	// A log with open transactions and a compacted topic is restored.
-	"transaction-restore": func(p *plan) { p.focus(1, workloads{transactions: true}, faults{disaster: 20 * time.Second}) },
+	"transaction-restore": func(p *plan) {
+		p.focus(1, workloads{transactions: true}, faults{disaster: 20 * time.Second})
+	},
 
 	// A reliable bucket gets aborted batches and tiered objects, so that many restores can be checked.
 	"bucket-restore": func(p *plan) {
@@ -97,7 +111,11 @@ var profiles = map[string]func(*plan){
 	},
 	// The leader changes during slow requests to the bucket.
 	"bucket-failover": func(p *plan) {
-		p.focus(3, workloads{backup: true, tiering: true}, faults{transfers: time.Second, wipes: 10 * time.Second, kills: 10 * time.Second})
+		p.focus(3, workloads{backup: true, tiering: true}, faults{
+			transfers: time.Second,
+			wipes:     10 * time.Second,
+			kills:     10 * time.Second,
+		})
 		p.bucket.errors, p.bucket.slow, p.bucket.deaths, p.bucket.outages = 0, 50, 0, 0
 	},
 	// Nodes see other directories than the bucket, also when they are elected.
@@ -117,7 +135,8 @@ var profiles = map[string]func(*plan){
 // failovers are the faults that replace a leader while its process keeps running.
 var failovers = faults{freezes: 8 * time.Second, partitions: 8 * time.Second, transfers: 3 * time.Second, stall: 100}
 
-// focus restricts a plan to these workloads and faults, on a fast cluster with the default quorum whose nodes all start together.
+// focus restricts a plan to these workloads and faults, on a fast cluster with the default quorum whose nodes all start
+// together.
 func (p *plan) focus(nodes int, w workloads, f faults) {
 	p.nodes, p.initialVoters = nodes, nodes
 	p.quorum, p.static = 0, false
@@ -126,7 +145,8 @@ func (p *plan) focus(nodes int, w workloads, f faults) {
 	p.bucket.mistakePlan = mistakePlan{}
 }
 
-// loseChanges lets records wait for their entry for longer than a read or a transfer of leadership takes.
+// loseChanges configures a run in which the group coordinator often loses uncommitted state: its records are batched
+// for longer than a read or a leadership transfer takes, and leadership moves often.
 func (p *plan) loseChanges(kind groupKind) {
 	p.focus(3, workloads{groups: kind}, faults{transfers: 300 * time.Millisecond})
 	p.delay, p.writeTime, p.sharedEntries = 2*time.Millisecond, 2*time.Millisecond, true

@@ -13,16 +13,20 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// This file has the model of share groups, and checks these promises.
+// This file has the model of share groups (KIP-932). A job is a record as one group sees it, a queue is a share
+// partition, and a result is a record that a worker produces atomically with its acknowledgement. The file checks these
+// guarantees:
 //
-//   - In the end, no queue has a backlog, and each record that still exists was accepted, was rejected, or has reached the limit.
+//   - In the end, no queue has a backlog, and each record that still exists was accepted, was rejected, or has reached
+//     the delivery limit.
 //   - A request gets no record that was done when the request began.
 //   - Within a term, no two holders get a record with locks that overlap.
-//   - A record has at most one result or dead letter, unless it is redriven. A result is in the log exactly if its acknowledgement is.
+//   - A record has at most one result or dead letter, unless it is redriven. A result is in the log exactly if its
+//     acknowledgement is.
 //
 // The model follows the committed entries, so it also holds after a disaster.
 
-// job is a record for a share group.
+// job identifies a record as a unit of work for one share group.
 type job struct {
 	group     int
 	partition uint32
@@ -33,7 +37,7 @@ func (j job) String() string {
 	return fmt.Sprintf("offset %d of partition %d in share group %d", j.offset, j.partition, j.group)
 }
 
-// jobState is what the committed entries and the answers say about a job.
+// jobState is the model's state of one record in a share group, derived from committed entries and from responses.
 type jobState struct {
 	outcome share.Outcome // share.Accept, share.Reject, or 0
 	output  outputKind    // "": it has none
@@ -44,6 +48,7 @@ type jobState struct {
 	earlierAttempts int    // before that redrive
 }
 
+// outputKind says what processing a share group's record has produced: a worker's result, or a dead letter.
 type outputKind string
 
 const (
@@ -51,16 +56,16 @@ const (
 	deadLetter outputKind = "dead letter"
 )
 
-// output is a record for outputTopic.
+// output describes a result or a dead letter that was written for a share group's record.
 type output struct {
 	job  job
 	kind outputKind
 }
 
-// resultFormat is the value of a result: the group, the partition and the offset of its job.
+// resultFormat formats the value that a worker produces for a processed record: its share group, partition and offset.
 const resultFormat = "result %d %d %d"
 
-// parseOutput returns the job that a result names in its value, or a dead letter in its headers.
+// parseOutput determines whether r is a worker's result or a dead letter, and which share group record it refers to.
 func (n *node) parseOutput(r *batch.Record) output {
 	var j job
 	if _, err := fmt.Sscanf(string(r.Value), resultFormat, &j.group, &j.partition, &j.offset); err == nil {
@@ -71,9 +76,13 @@ func (n *node) parseOutput(r *batch.Record) output {
 		headers[strings.TrimPrefix(string(h.Key), "__dlq.errors.")] = string(h.Value)
 	}
 	var index int32
-	_, err := fmt.Sscanf(headers["group"]+" "+headers["partition"]+" "+headers["offset"], "q%d %d %d", &j.group, &index, &j.offset)
-	number := slices.IndexFunc(n.partitions, func(p *partition) bool { return p.topic == headers["topic"] && p.index == index })
-	if t, _ := n.core.Catalog().Lookup(headers["topic"]); int(index) < len(t.Partitions) { // the model may lag behind a damaged node
+	id := headers["group"] + " " + headers["partition"] + " " + headers["offset"]
+	_, err := fmt.Sscanf(id, "q%d %d %d", &j.group, &index, &j.offset)
+	number := slices.IndexFunc(n.partitions, func(p *partition) bool {
+		return p.topic == headers["topic"] && p.index == index
+	})
+	// The model may lag behind a damaged node.
+	if t, _ := n.core.Catalog().Lookup(headers["topic"]); int(index) < len(t.Partitions) {
 		number = int(t.Partitions[index])
 	}
 	if err != nil || number < 0 {
@@ -83,16 +92,16 @@ func (n *node) parseOutput(r *batch.Record) output {
 	return output{j, deadLetter}
 }
 
-// shareRequest is what the model knows about a request of a share group.
+// shareRequest describes a share group request in progress, such as a fetch or an acknowledgement, for the checks.
 type shareRequest struct {
 	group    int
-	began    uint64 // number of the event
-	receipts bool   // its locks are durable, and its acknowledgements succeed or fail together
+	began    uint64 // number of the event in which the request reached the node
+	receipts bool   // as in the HTTP API, locks are durable, and acknowledgements succeed or fail together
 	acks     []heldJob
 	delay    *time.Duration // replaces the group's backoff
 	results  bool           // each accepted job has a result
 
-	// ignoredBefore has the start of each queue at the time of a member's acknowledgements.
+	// ignoredBefore has the start offset of each share partition at the time of a member's acknowledgements.
 	ignoredBefore map[uint32]uint64
 	// The locks of the request's last attempt, with the time and the number of the last reservation when it took them.
 	locks           map[job]*lock
@@ -100,32 +109,38 @@ type shareRequest struct {
 	lastReservation int
 }
 
-// ignores reports whether the machine has ignored the acknowledgement of a job, because the job was done.
+// ignores reports whether the coordinator has ignored the request's acknowledgement of j, because j was already done.
 func (f *shareRequest) ignores(j job) bool { return j.offset < f.ignoredBefore[j.partition] }
 
-// verdict is what a machine has decided for a request.
-type verdict struct {
+// shareDecision is what the coordinator has decided about a share group's records in one state change. The model
+// applies it when the change is committed.
+type shareDecision struct {
 	accepted, rejected []job
-	results            bool // each accepted job has one
+	results            bool // each accepted job has a result record
 	reservations       []reservation
 	redriven           []redrivenJob
 }
 
-// queueHistory is what the nodes have done for share groups, whether or not it is committed. It outlasts a disaster.
+// queueHistory records what the coordinators have done for share groups, whether or not it was committed. Unlike the
+// rest of the model, it is kept when the cluster is lost and restored.
 type queueHistory struct {
-	firstShareGroup int                 // the first one that has workers
-	shareGroups     []*shareGroup       // that are set up in the present cluster
-	verdicts        map[string]*verdict // by the name of the first record of their change
-	outputs         map[string]output   // by name
-	attempts        map[job]int         // locks that may have counted as deliveries
-	lastReservation int                 // its number
+	firstShareGroup int                       // the number of the first group that has workers
+	shareGroups     []*shareGroup             // the groups that are set up in the current cluster
+	shareDecisions  map[string]*shareDecision // by the name of the first record of their change
+	outputs         map[string]output         // by name
+	attempts        map[job]int               // locks that may have counted as deliveries
+	lastReservation int                       // the number of the newest reservation
 }
 
 func newQueueHistory() queueHistory {
-	return queueHistory{verdicts: map[string]*verdict{}, outputs: map[string]output{}, attempts: map[job]int{}}
+	return queueHistory{
+		shareDecisions: map[string]*shareDecision{},
+		outputs:        map[string]output{},
+		attempts:       map[job]int{},
+	}
 }
 
-// lock is the lock of a job in one term.
+// lock models a worker's acquisition lock on one record of a share group, within one leader's term.
 type lock struct {
 	holder    share.Holder
 	until     time.Duration
@@ -133,7 +148,7 @@ type lock struct {
 	rivals    []*lock // the locks that overlap with it
 }
 
-// jobsIn returns the jobs of a group in ranges of a partition.
+// jobsIn expands offset ranges of a partition into one job for each offset, for the given share group.
 func jobsIn(group int, partition uint32, ranges []share.Range) (jobs []job) {
 	for _, r := range ranges {
 		for offset := r.First; offset < r.End; offset++ {
@@ -143,15 +158,17 @@ func jobsIn(group int, partition uint32, ranges []share.Range) (jobs []job) {
 	return jobs
 }
 
-// addLocks records the locks that a request has just got.
-func (n *node) addLocks(f *shareRequest, h share.Holder, deliveries []share.Delivery, v *verdict) {
+// addLocks adds the record locks that a share group request has just acquired to the model, and checks the delivery
+// limit.
+func (n *node) addLocks(f *shareRequest, h share.Holder, deliveries []share.Delivery, v *shareDecision) {
 	f.lockedAt = n.now
 	f.lastReservation = n.lastReservation
 	settings := shareSettings[f.group]
 	f.locks = map[job]*lock{}
 	for _, d := range deliveries {
 		if slices.ContainsFunc(d.Locked, func(r share.Range) bool { return r.Deliveries > settings.DeliveryLimit }) {
-			n.violated("share group %d exceeds its limit of deliveries in partition %d: %v", f.group, d.Partition, d.Locked)
+			n.violated("share group %d exceeds its limit of deliveries in partition %d: %v",
+				f.group, d.Partition, d.Locked)
 		}
 		for _, j := range jobsIn(f.group, d.Partition, d.Locked) {
 			n.endLocks(j, func(l *lock) bool { return n.now >= l.until })
@@ -168,7 +185,7 @@ func (n *node) addLocks(f *shareRequest, h share.Holder, deliveries []share.Deli
 	}
 }
 
-// endLocks removes the locks of a job that match.
+// endLocks removes from the model those locks on the share group record j for which matches returns true.
 func (n *node) endLocks(j job, matches func(*lock) bool) {
 	n.locks[j] = slices.DeleteFunc(n.locks[j], matches)
 	if len(n.locks[j]) == 0 {
@@ -176,8 +193,9 @@ func (n *node) endLocks(j job, matches func(*lock) bool) {
 	}
 }
 
-// settleLocks ends the locks of a request on the offsets that its holder does not get.
-func (n *node) settleLocks(f *shareRequest, deliveries []share.Delivery, v *verdict) {
+// settleLocks removes from the model the locks that a share fetch has acquired but not used, because the offsets have
+// no record or were not read.
+func (n *node) settleLocks(f *shareRequest, deliveries []share.Delivery, v *shareDecision) {
 	for _, d := range deliveries {
 		found := jobsIn(f.group, d.Partition, d.Found)
 		for _, j := range jobsIn(f.group, d.Partition, d.Locked) {
@@ -200,7 +218,8 @@ func (n *node) settleLocks(f *shareRequest, deliveries []share.Delivery, v *verd
 	}
 }
 
-// deliver checks the records of a partition in a response, and returns their jobs.
+// deliver checks the records that a share fetch returns for one partition: each must be locked by this request, not
+// done, and not held by another worker. It returns the delivered jobs.
 func (n *node) deliver(f *shareRequest, partition uint32, locked []share.Range, framed []byte) []job {
 	got := jobsIn(f.group, partition, locked)
 	n.checkDelivered(got, framed)
@@ -222,12 +241,13 @@ func (n *node) deliver(f *shareRequest, partition uint32, locked []share.Range, 
 	return got
 }
 
-// checkDelivered checks that the batches of a response have the record of each job, and that the group may see it.
+// checkDelivered checks that the batches in a share fetch response contain the right record for each job, and that the
+// group's isolation level permits it.
 func (n *node) checkDelivered(jobs []job, framed []byte) {
-	if len(jobs) == 0 || !n.modelled() {
+	if len(jobs) == 0 || !n.coveredByModel() {
 		return
 	}
-	p, names := n.world.known(jobs[0].partition), map[uint64]string{}
+	p, names := n.world.modelOf(jobs[0].partition), map[uint64]string{}
 	for len(framed) > 0 {
 		b, rest, err := batch.ParseFrame(framed)
 		records, malformed := p.decode(b.Body, b.Offset)
@@ -241,14 +261,15 @@ func (n *node) checkDelivered(jobs []job, framed []byte) {
 	}
 	for _, j := range jobs {
 		r := p.at(j.offset)
-		if r == nil || r.name != names[j.offset] || shareSettings[j.group].Committed && (r.aborted() || r.openAt(n.lastCommitted)) {
+		wrongRecord := r == nil || r.name != names[j.offset]
+		if wrongRecord || shareSettings[j.group].Committed && (r.aborted() || r.openAt(n.lastCommitted)) {
 			n.violated("node %d delivers %.20q as %v, which is %v", n.id, names[j.offset], j, r)
 		}
 	}
 }
 
-// applyAcks ends and renews locks, as the machine has just done for a request.
-func (n *node) applyAcks(f *shareRequest, request *share.AckRequest, v *verdict) {
+// applyAcks mirrors in the model the share group acknowledgements that the coordinator has just applied.
+func (n *node) applyAcks(f *shareRequest, request *share.AckRequest, v *shareDecision) {
 	n.note("%d: acknowledges in share group %d: %v", n.id, f.group, f.acks)
 	refused := map[uint32]bool{}
 	for _, a := range request.Acks {
@@ -268,11 +289,13 @@ func (n *node) applyAcks(f *shareRequest, request *share.AckRequest, v *verdict)
 	}
 }
 
-func (n *node) applyAck(f *shareRequest, a heldJob, v *verdict) {
+// applyAck checks that the worker held a lock on the record that it has acknowledged, adds the outcome to v, and ends
+// or renews the lock.
+func (n *node) applyAck(f *shareRequest, a heldJob, v *shareDecision) {
 	j := a.job
 	own := func(l *lock) bool { return l.holder.Name == a.holder }
 	if !slices.ContainsFunc(n.locks[j], own) {
-		restored := f.receipts && (!n.modelled() || n.hasReceipt(j, a.holder, n.core.BasicStatus().Term))
+		restored := f.receipts && (!n.coveredByModel() || n.hasReceipt(j, a.holder, n.core.BasicStatus().Term))
 		if !restored {
 			n.violated("node %d lets %s acknowledge %v without a lock", n.id, a.holder, j)
 		}
@@ -295,7 +318,7 @@ func (n *node) applyAck(f *shareRequest, a heldJob, v *verdict) {
 	n.endLocks(j, own)
 }
 
-// renew renews the last lock of a job that matches.
+// renew extends the newest matching lock on j by the share group's lock duration.
 func (n *node) renew(j job, matches func(*lock) bool) {
 	n.stats.Renewals++
 	for _, l := range slices.Backward(n.locks[j]) {
@@ -313,7 +336,7 @@ func (n *node) checkAcknowledged(f *shareRequest, confirmed []heldJob) {
 		if s.redrivenAt >= f.began || a.outcome != share.Accept && a.outcome != share.Reject {
 			continue
 		}
-		if s.outcome == 0 && !f.ignores(a.job) && n.modelled() {
+		if s.outcome == 0 && !f.ignores(a.job) && n.coveredByModel() {
 			n.violated("node %d confirms the acknowledgement of %v, which is not in the log", n.id, a.job)
 		}
 		if a.outcome == share.Accept {
@@ -322,19 +345,20 @@ func (n *node) checkAcknowledged(f *shareRequest, confirmed []heldJob) {
 	}
 }
 
-// markDone saves the state of a job that is done.
+// markDone stores s as the state of j, and notes the event from which the share group must not deliver j again.
 func (w *world) markDone(j job, s jobState) {
 	if s.doneAt == 0 {
-		s.doneAt = w.count
+		s.doneAt = w.eventCount
 	}
 	w.jobs[j] = s
 }
 
-// addJobs records what the records of a committed entry mean for share groups.
+// addJobs applies the records of one committed entry to the model of share groups. It checks that a worker's result and
+// the acknowledgement that it belongs to are committed together.
 func (w *world) addJobs(records []*record) {
 	var wanted []job // their results must be in the entry
 	for _, r := range records {
-		if v := w.verdicts[r.name]; v != nil {
+		if v := w.shareDecisions[r.name]; v != nil {
 			w.addRetries(v)
 			w.addOutcomes(v.accepted, share.Accept)
 			w.addOutcomes(v.rejected, share.Reject)
@@ -364,6 +388,7 @@ func (w *world) addJobs(records []*record) {
 	}
 }
 
+// addOutcomes records the committed acceptance or rejection of share group records, none of which may be done already.
 func (w *world) addOutcomes(jobs []job, o share.Outcome) {
 	for _, j := range jobs {
 		s := w.jobs[j]
@@ -375,6 +400,8 @@ func (w *world) addOutcomes(jobs []job, o share.Outcome) {
 	}
 }
 
+// addOutput records a committed result or dead letter. A job may have only one, and a dead letter only if it has
+// failed.
 func (w *world) addOutput(o output) {
 	s := w.jobs[o.job]
 	switch {
@@ -396,15 +423,17 @@ func (w *world) exhausted(j job) bool {
 	return w.attempts[j]-w.jobs[j].earlierAttempts >= shareSettings[j.group].DeliveryLimit
 }
 
-// checkDrained checks all records of a queue in which a group has no backlog. listed has its failed offsets.
+// checkDrained checks a share partition that has no backlog: each remaining record must have been accepted or have
+// failed. A failed record must be in listed, the server's list of failures, and have a dead letter if the group writes
+// them.
 func (w *world) checkDrained(group int, q *coordinator.Queue, listed []api.JobRange) {
-	for _, r := range w.known(q.Partition.Number()).records[:q.End] {
+	for _, r := range w.modelOf(q.Partition.Number()).records[:q.End] {
 		j := job{group, q.Partition.Number(), r.offset}
 		s := w.jobs[j]
 		failed := s.outcome == share.Reject || w.exhausted(j)
 		switch {
 		case s.outcome == share.Accept || s.output == deadLetter:
-		case s.outcome != share.Reject && w.mayLack(r):
+		case s.outcome != share.Reject && w.mayBeRemoved(r):
 			if r.aborted() && w.attempts[j] == 0 {
 				w.stats.SkippedAborts++
 			}
@@ -413,8 +442,10 @@ func (w *world) checkDrained(group int, q *coordinator.Queue, listed []api.JobRa
 		case shareSettings[group].DeadLetters.Topic != "":
 			w.violated("%v is done without its dead letter", j)
 		}
-		isListed := slices.ContainsFunc(listed, func(l api.JobRange) bool { return l.First <= j.offset && j.offset <= l.Last })
-		if s.outcome != share.Accept && !w.mayLack(r) && !isListed {
+		isListed := slices.ContainsFunc(listed, func(l api.JobRange) bool {
+			return l.First <= j.offset && j.offset <= l.Last
+		})
+		if s.outcome != share.Accept && !w.mayBeRemoved(r) && !isListed {
 			w.violated("%v is given up, but not listed as failed", j)
 		}
 		if s.outcome == 0 && w.exhausted(j) {

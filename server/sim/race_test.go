@@ -28,7 +28,9 @@ type race struct {
 func forEachOrder(t *testing.T, test func(r race)) {
 	for seed := range uint64(200) {
 		w := newWorld(Options{Seed: seed})
-		w.plan = plan{nodes: 1, initialVoters: 1, faults: faults{stall: 20}, workloads: workloads{groups: classicGroups}}
+		w.plan = plan{
+			nodes: 1, initialVoters: 1, faults: faults{stall: 20}, workloads: workloads{groups: classicGroups},
+		}
 		r := race{w.newNode(1), t}
 		w.nodes = append(w.nodes, r.node)
 		r.boot()
@@ -40,15 +42,15 @@ func forEachOrder(t *testing.T, test func(r race)) {
 
 // run serves requests concurrently.
 func (r race) run(requests ...func(*broker.Caller)) {
-	unanswered := len(requests)
+	pending := len(requests)
 	for _, request := range requests {
 		r.serveAfter(r.stream("requests").between(0, 20*time.Millisecond), nil, func(caller *broker.Caller) {
 			r.tasks.running.purpose = &shareRequest{receipts: true}
 			request(caller)
-			unanswered--
+			pending--
 		})
 	}
-	for unanswered > 0 {
+	for pending > 0 {
 		r.runUntil(r.now + time.Millisecond)
 	}
 }
@@ -67,7 +69,9 @@ func (r race) changeTopic(op catalog.Op, partitions uint32) func(*broker.Caller)
 
 func (r race) poll(existing bool) func(*broker.Caller) {
 	return func(caller *broker.Caller) {
-		_, err := r.coordinator.Receive(caller, coordinator.Receive{Group: "g", Topic: "jobs", MaxRecords: 1, Existing: existing})
+		_, err := r.coordinator.Receive(caller, coordinator.Receive{
+			Group: "g", Topic: "jobs", MaxRecords: 1, Existing: existing,
+		})
 		require.True(r.t, err == nil || existing && errors.Is(err, errcode.UnknownGroup), err)
 	}
 }
@@ -82,7 +86,8 @@ func (r race) removePosition(caller *broker.Caller) {
 	require.NoError(r.t, r.coordinator.RemoveQueues(caller, "g", []coordinator.RemovedTopic{{Name: "jobs"}}))
 }
 
-// A worker that has found a new partition must not bring back a group, or a position, that an operator has just deleted.
+// A worker that has found a new partition must not bring back a group, or a position, that an operator has just
+// deleted.
 func TestDeletionRacesWithNewQueue(t *testing.T) {
 	forEachOrder(t, func(r race) {
 		r.run(r.poll(false))
@@ -100,7 +105,8 @@ func TestDeletionRacesWithNewQueue(t *testing.T) {
 	})
 }
 
-// A partition that is added during a group's first request for receipts must get a queue. Otherwise the group would later skip its jobs.
+// A partition that is added during a group's first request for receipts must get a queue. Otherwise the group would
+// later skip its jobs.
 func TestNewPartitionRacesWithFirstRequest(t *testing.T) {
 	forEachOrder(t, func(r race) {
 		r.run(r.poll(false), r.changeTopic(catalog.Grow, 2))
@@ -130,24 +136,30 @@ func TestDeletionRacesWithLongPoll(t *testing.T) {
 				caller.Meter.BeforeWait = func() error { return errNoResponse }
 				r.removePosition(new(r.broker.System()))
 				body := batch.Append(nil, make([]batch.Record, 1), 1)
-				return r.broker.Node.Append(t.Context(), new(core.NewAppend([]core.Batch{{Partition: 1, Checksum: batch.Checksum(body)}}, body)))
+				return r.broker.Node.Append(t.Context(),
+					new(core.NewAppend([]core.Batch{{Partition: 1, Checksum: batch.Checksum(body)}}, body)))
 			}
-			_, err := r.coordinator.Receive(caller, coordinator.Receive{Group: "g", Topic: "jobs", MaxRecords: 1, Wait: time.Minute})
+			_, err := r.coordinator.Receive(caller, coordinator.Receive{
+				Group: "g", Topic: "jobs", MaxRecords: 1, Wait: time.Minute,
+			})
 			require.ErrorIs(t, err, errcode.UnknownGroup)
 		})
 	})
 }
 
-// The deletion of a group needs the permission to read each of its topics, also one that the group has just begun to read.
+// The deletion of a group needs the permission to read each of its topics, also one that the group has just begun to
+// read.
 func TestDeletionRacesWithForbiddenQueue(t *testing.T) {
 	forEachOrder(t, func(r race) {
 		r.run(r.poll(false), func(*broker.Caller) { // the callers are administrators, who may read all other topics
-			_, err := r.broker.Node.ChangeTopics(t.Context(), []catalog.Change{{Op: catalog.Create, Name: wire.UsersTopic, Partitions: 1}})
+			_, err := r.broker.Node.ChangeTopics(t.Context(),
+				[]catalog.Change{{Op: catalog.Create, Name: wire.UsersTopic, Partitions: 1}})
 			require.NoError(t, err)
 		})
 		forbidden, _ := r.core.Catalog().Lookup(wire.UsersTopic)
 		r.run(func(*broker.Caller) {
-			_, err := r.machine.Shares.Start(r.clock(), "g", "", []share.Position{{Partition: forbidden.Partitions[0], Width: 1}})
+			_, err := r.machine.Shares.Start(r.clock(), "g", "",
+				[]share.Position{{Partition: forbidden.Partitions[0], Width: 1}})
 			require.NoError(t, err)
 		}, func(caller *broker.Caller) {
 			err := r.coordinator.Delete(caller, "g")

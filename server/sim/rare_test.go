@@ -48,7 +48,8 @@ type seedOutcome struct {
 	Reached   map[string]int // by the name of the mark
 }
 
-// TestRareBranches runs ordinary seeds. None may find a violation, and together they must reach each call of [planted.Rare].
+// TestRareBranches runs ordinary seeds. None may find a violation, and together they must reach each call of
+// [planted.Rare].
 func TestRareBranches(t *testing.T) {
 	if *childFile != "" {
 		runAsChild(t)
@@ -69,7 +70,8 @@ func TestRareBranches(t *testing.T) {
 	for _, name := range slices.Sorted(maps.Keys(marks)) {
 		t.Logf("%4d seeds: %s", seedsByMark[name], name)
 		if seedsByMark[name] == 0 {
-			t.Errorf("none of %d seeds from %d reaches %q in %s; see docs/internals/simulator.md", *rareSeeds, first, name, marks[name])
+			t.Errorf("none of %d seeds from %d reaches %q in %s; see docs/internals/simulator.md", *rareSeeds, first,
+				name, marks[name])
 		}
 	}
 	for name := range seedsByMark {
@@ -109,7 +111,8 @@ func findMarks(t *testing.T) map[string]string {
 	return marks
 }
 
-// runInChildren runs seeds on all processors. It needs child processes, because a process runs only one simulation at a time.
+// runInChildren runs seeds on all processors. It needs child processes, because a process runs only one simulation at a
+// time.
 func runInChildren(t *testing.T, first, count uint64) []seedOutcome {
 	children, ctx := errgroup.WithContext(t.Context())
 	children.SetLimit(runtime.GOMAXPROCS(0))
@@ -156,7 +159,8 @@ func runAsChild(t *testing.T) {
 	require.NoError(t, os.WriteFile(*childFile, data, 0o600))
 }
 
-// runOrdinarySeed runs a seed with the defaults of tools/sim, which can therefore repeat it. It returns a panic as an error.
+// runOrdinarySeed runs a seed with the defaults of tools/sim, which can therefore repeat it. It returns a panic as an
+// error.
 func runOrdinarySeed(seed uint64) (err error) {
 	watchdog := time.AfterFunc(seedTimeout, func() {
 		debug.SetTraceback("all")

@@ -20,8 +20,9 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// brokerNode implements the methods of broker.Node that the coordinator needs. The others panic. It gives each record of the
-// coordinator a name, so that all checks of records cover them.
+// brokerNode adapts a simulated node to the methods of broker.Node that the coordinator needs. The others panic. It
+// adds a header with a unique name to each record that the coordinator writes, so that the model can track it like any
+// other.
 type brokerNode struct {
 	broker.Node
 	n *node
@@ -34,6 +35,7 @@ func (b brokerNode) RefusalOfRecords() error  { return b.n.refusalOfRecords }
 func (b brokerNode) Catalog() *catalog.Reader { return b.n.core.Catalog() }
 func (b brokerNode) Damage() int              { return b.n.core.Damage() }
 
+// Damaged reports a corrupt entry to the replication core, which then repairs it.
 func (b brokerNode) Damaged(e *storage.CorruptionError) {
 	b.n.inCore(func() { b.n.core.Damaged(e) })
 	b.n.tasks.running.sleep(0) // so that Damage counts it
@@ -44,7 +46,8 @@ func (b brokerNode) Clocks(context.Context) (low, high int64) {
 	return low, high
 }
 
-// Partitions lets the cleaner overtake a task that loads the machine, and that has just read the end of its topic.
+// Partitions returns a reader of the node's partitions. It first pauses the calling task, so that compaction can
+// overtake a coordinator that is loading its state and has just read its topic's end offset.
 func (b brokerNode) Partitions() readpath.Reader {
 	if t := b.n.tasks.running; t != nil {
 		t.sleep(t.schedulingDelay())
@@ -52,15 +55,18 @@ func (b brokerNode) Partitions() readpath.Reader {
 	return b.n.reader()
 }
 
+// ReadIndex suspends the calling task until a linearizable read is possible, and returns the log's end offset.
 func (b brokerNode) ReadIndex(context.Context) (uint64, error) {
 	return b.readIndex((*core.Core).ReadIndex)
 }
 
+// Drain suspends the calling task until the appends in flight have finished. See [core.Core.Drain].
 func (b brokerNode) Drain(context.Context) error {
 	_, err := b.readIndex((*core.Core).Drain)
 	return err
 }
 
+// readIndex submits a Raft read index request with start, and suspends the calling task until it completes.
 func (b brokerNode) readIndex(start func(*core.Core, *core.ReadIndex)) (end uint64, err error) {
 	done := make(chan error, 1)
 	readIndex := &core.ReadIndex{Tag: func(readIndex *core.ReadIndex) { done <- readIndex.Err }}
@@ -81,7 +87,8 @@ func (b brokerNode) ChangeTopics(ctx context.Context, changes []catalog.Change) 
 	return a.ChangeErrors, err
 }
 
-// AppendShared gets the batches of transactions. A transaction may end between the coordinator's check and that of the core.
+// AppendShared appends transactional batches. It sometimes delays them, so that the transaction can end after the
+// coordinator has admitted a batch and before the replication core checks it.
 func (b brokerNode) AppendShared(a *core.Append, next gather.Next, done func(*core.Append)) {
 	if rng := b.n.stream("late batches"); rng.IntN(3) == 0 {
 		t := b.n.tasks.running
@@ -90,7 +97,8 @@ func (b brokerNode) AppendShared(a *core.Append, next gather.Next, done func(*co
 	b.n.appendShared(a, next, done)
 }
 
-// AppendRecordsAt gets the changes of the machine.
+// AppendRecordsAt appends the records of a change of the coordinator's state, and tells the model which request caused
+// them.
 func (b brokerNode) AppendRecordsAt(term uint64, r gather.Records, next gather.Next, done gather.Done) {
 	records := slices.Concat(r.Ordinary, r.Control)
 	names, decision := b.nameChange(records), b.n.currentDecision(r.Control)
@@ -105,7 +113,8 @@ func (b brokerNode) AppendRecordsAt(term uint64, r gather.Records, next gather.N
 	})
 }
 
-// AppendAt gets the changes that have results or dead letters. The first batch has the records of the machine.
+// AppendAt appends a change of the coordinator's state, which is the first batch, together with a share group's results
+// or dead letters. It registers all records with the model, and occasionally makes the append fail.
 func (b brokerNode) AppendAt(term uint64, a *core.Append, done func(*core.Append)) {
 	var bodies [][]byte
 	var ops []*history.Operation
@@ -121,7 +130,8 @@ func (b brokerNode) AppendAt(term uint64, a *core.Append, done func(*core.Append
 		bodies = append(bodies, body)
 		ops = append(ops, b.recordAppend(row.Partition, names))
 	}
-	if b.n.stream("refused results").chance(15) { // as if the topic were deleted: the core refuses the entry, and the node loads its machine again
+	if b.n.stream("refused results").chance(15) {
+		// As if the topic had been deleted: the core refuses the entry, and the coordinator reloads its state.
 		a.Batches[1].Partition = math.MaxUint32
 	}
 	named := core.NewAppend(a.Batches, bodies...)
@@ -134,7 +144,7 @@ func (b brokerNode) AppendAt(term uint64, a *core.Append, done func(*core.Append
 	})
 }
 
-// withNames returns a copy of a batch in which a function has named the records.
+// withNames decodes a batch, calls name to add an identifying header to each record, and returns the re-encoded batch.
 func (b brokerNode) withNames(body []byte, name func([]batch.Record) []string) (named []byte, names []string) {
 	var records []batch.Record
 	reader, err := batch.NewReader(body, 0)
@@ -156,18 +166,19 @@ func (b brokerNode) withNames(body []byte, name func([]batch.Record) []string) (
 	return named, names
 }
 
-// nameChange names the records of a change, and tells the model what the change means for jobs.
+// nameChange gives unique names to the records of a change of the coordinator's state. It files the running task's
+// share group decisions under the first name, so that the model finds them when that record is committed.
 func (b brokerNode) nameChange(records []batch.Record) (names []string) {
 	n := b.n
 	for i := range records {
 		plantLoss(&records[i], n.tasks.running)
 		names = append(names, b.giveName("state ", &records[i]))
 	}
-	n.verdicts[names[0]] = n.tasks.running.verdict
+	n.shareDecisions[names[0]] = n.tasks.running.shareDecision
 	return names
 }
 
-// nameOutputs names results and dead letters, and tells the model their jobs.
+// nameOutputs gives unique names to a share group's results and dead letters, and notes which record each refers to.
 func (b brokerNode) nameOutputs(records []batch.Record) (names []string) {
 	for i := range records {
 		o := b.n.parseOutput(&records[i])
@@ -178,6 +189,8 @@ func (b brokerNode) nameOutputs(records []batch.Record) (names []string) {
 	return names
 }
 
+// giveName prepends a header with a new unique name to r, by which the model recognizes the record, and returns the
+// name.
 func (b brokerNode) giveName(prefix string, r *batch.Record) string {
 	name := fmt.Sprint(prefix, len(b.n.sent))
 	b.n.sent[name] = b.n.now
@@ -185,12 +198,13 @@ func (b brokerNode) giveName(prefix string, r *batch.Record) string {
 	return name
 }
 
-// recordAppend adds an append of the coordinator to the history of a partition.
+// recordAppend adds an append by the coordinator to a partition's history for the linearizability check.
 func (b brokerNode) recordAppend(partition uint32, names []string) *history.Operation {
 	c := &client{world: b.n.world, id: -int(b.n.id) - 1}
-	return c.recordCall(c.known(partition), history.Append, names)
+	return c.recordCall(c.modelOf(partition), history.Append, names)
 }
 
+// recordOutcome completes op, an append in the linearizability history, with its offset or error.
 func (b brokerNode) recordOutcome(op *history.Operation, offset uint64, err error) {
 	if err == nil {
 		op.Returned, op.Offset = b.n.now, offset
@@ -198,7 +212,8 @@ func (b brokerNode) recordOutcome(op *history.Operation, offset uint64, err erro
 	op.Rejected = err != nil && !maybeApplied(err)
 }
 
-// plantLoss has the planted bugs with which a machine does not find a part of its predecessor's state.
+// plantLoss implements deliberate bugs that the simulator must detect. If one is enabled, it discards or truncates the
+// coordinator's record r, so that the next coordinator loads incomplete state.
 func plantLoss(r *batch.Record, writer *task) {
 	lost := false
 	if planted.Bug("members not loaded") {
@@ -220,7 +235,7 @@ func plantLoss(r *batch.Record, writer *task) {
 		_, lost = writer.purpose.(backgroundWork)
 	}
 	if planted.Bug("redrive not saved") {
-		lost = writer.verdict != nil && len(writer.verdict.redriven) > 0
+		lost = writer.shareDecision != nil && len(writer.shareDecision.redriven) > 0
 	}
 	if lost {
 		*r = batch.Record{Key: []byte{'q', 's', 0, 0, 0, 0, 0, 0}} // a tombstone of an unknown queue

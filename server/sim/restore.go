@@ -27,21 +27,27 @@ import (
 
 // This file restores from the bucket, and compares the result with the model at the index at which it ends.
 
-// topicsVersion has the topics after a control entry.
+// topicsVersion is a snapshot of the topic metadata after the entry at index. Restored logs are compared with it.
 type topicsVersion struct {
 	index     uint64
 	topics    []catalog.Topic
-	extents   map[*partition]extent
-	forgotten uint64
+	retention map[*partition]retentionState
+	forgotten uint64 // the index up to which the metadata of aborted transactions has been dropped
 }
 
+// addVersion saves a snapshot of the topic metadata after the entry at index, if the run has a backup.
 func (w *world) addVersion(index uint64) {
 	if w.bucket != nil {
-		w.versions = append(w.versions, topicsVersion{index, listTopics(w.catalog.Reader()), w.extents(), w.catalog.Reader().Watermarks().Forgotten})
+		w.versions = append(w.versions, topicsVersion{
+			index:     index,
+			topics:    listTopics(w.catalog.Reader()),
+			retention: w.retentionStates(),
+			forgotten: w.catalog.Reader().Watermarks().Forgotten,
+		})
 	}
 }
 
-// versionAt returns the topics after the entry with an index.
+// versionAt returns the topic metadata as it was after the entry at index.
 func (w *world) versionAt(index uint64) topicsVersion {
 	if i := sort.Search(len(w.versions), func(i int) bool { return w.versions[i].index > index }); i > 0 {
 		return w.versions[i-1]
@@ -49,14 +55,15 @@ func (w *world) versionAt(index uint64) topicsVersion {
 	return topicsVersion{}
 }
 
-// target is the point of a restore. index is that of the entry before the deletion, for Point.DeletionOf.
-type target struct {
+// restoreTarget is the point at which a restore should stop. For a restore to just before a topic's deletion, index is
+// the entry at which the restored log must end.
+type restoreTarget struct {
 	rebuild.Point
 	index uint64
 }
 
-// someTarget returns a random point, which is mostly recent.
-func (b *bucketService) someTarget() (t target) {
+// someTarget returns a random point to restore to: a recent time, an offset, the latest topic deletion, or the end.
+func (b *bucketService) someTarget() (t restoreTarget) {
 	rng := b.stream("restores")
 	switch rng.IntN(4) {
 	case 0:
@@ -86,40 +93,49 @@ type restored struct {
 	objects         store
 }
 
+// restore restores the backup in objects to disk, up to the point until.
 func (b *bucketService) restore(objects store, disk *vfs.Mem, until rebuild.Point) (r restored, err error) {
 	ctx := context.Background()
 	r.objects = objects
-	if r.plan, err = rebuild.PlanFor(ctx, b.survey(objects), "", until); err != nil {
+	if r.plan, err = rebuild.PlanFor(ctx, b.listContents(objects), "", until); err != nil {
 		return r, err
 	}
 	o := rebuild.Options{
-		Until: until, FS: disk, SegmentBytes: storage.MinSegmentBytes, Rand: rand.New(rand.NewPCG(b.stream("cores").Uint64(), 3)),
-		Now: func() time.Time { return wallTime(b.now) }, Executor: executor.NewManual(time.Unix(1, 0).Add(b.now)),
+		Until:        until,
+		FS:           disk,
+		SegmentBytes: storage.MinSegmentBytes,
+		Rand:         rand.New(rand.NewPCG(b.stream("cores").Uint64(), 3)),
+		Now:          func() time.Time { return wallTime(b.now) },
+		Executor:     executor.NewManual(time.Unix(1, 0).Add(b.now)),
 	}
 	r.id, err = rebuild.Restore(ctx, r.plan, repository.Transfer{}, dir, o, func(s *rebuild.Source) error {
 		r.Source = s
 		return nil
 	})
-	b.note("restore until %+v from %s and %d pieces: %v", until, r.plan.BaseBackup.Name, len(r.plan.ArchivedSegments), err)
+	b.note("restore until %+v from %s and %d pieces: %v",
+		until, r.plan.BaseBackup.Name, len(r.plan.ArchivedSegments), err)
 	return r, err
 }
 
+// checkSomeRestore checks a restore to a random point, if the bucket has a base backup.
 func (b *bucketService) checkSomeRestore() {
 	if len(b.checkContents().BaseBackups) > 0 {
 		b.checkRestore(b.objects, b.someTarget())
 	}
 }
 
-// checkRestore restores to a point. Only a point outside of the ranges may be refused.
-func (b *bucketService) checkRestore(objects store, t target) {
+// checkRestore restores the backup to t, and compares the result with the model. The restore may fail only if t is
+// outside the periods that the backup covers.
+func (b *bucketService) checkRestore(objects store, t restoreTarget) {
 	disk := vfs.NewMem()
 	r, err := b.restore(objects, disk, t.Point)
 	outside := r.plan != nil && r.plan.Inside
 	if t.DeletionOf != "" {
-		outside = !covers(b.survey(objects).Ranges(), t.index, t.index+1)
+		outside = !covers(b.listContents(objects).Ranges(), t.index, t.index+1)
 	}
-	// A late manifest can arrive after its segments were deleted. checkWindow notices if a base that was complete loses any.
-	late := errors.Is(err, repository.ErrMissing) && t.precedes(b.survey(objects).Ranges())
+	// A late manifest can arrive after its segments were deleted. checkWindow notices if a complete base backup loses
+	// any.
+	late := errors.Is(err, repository.ErrMissing) && t.precedes(b.listContents(objects).Ranges())
 	if late || outside && (errors.Is(err, rebuild.ErrIncomplete) || errors.Is(err, rebuild.ErrNoDeletion)) {
 		b.stats.RefusedRestores++
 		return
@@ -132,17 +148,19 @@ func (b *bucketService) checkRestore(objects store, t target) {
 	}
 }
 
-// precedes reports whether the point comes before all ranges.
-func (t target) precedes(ranges []repository.Range) bool {
+// precedes reports whether t is earlier than everything that can be restored from ranges.
+func (t restoreTarget) precedes(ranges []repository.Range) bool {
 	if len(ranges) == 0 {
 		return false
 	}
 	first := ranges[0].BaseBackups[0]
-	return !t.Time.IsZero() && t.Time.Before(first.Time) || t.Before > 0 && t.Before <= first.End.Offset || t.index > 0 && t.index < first.End.Index
+	return !t.Time.IsZero() && t.Time.Before(first.Time) ||
+		t.Before > 0 && t.Before <= first.End.Offset ||
+		t.index > 0 && t.index < first.End.Index
 }
 
-// checkPoint checks where a restore has ended.
-func (b *bucketService) checkPoint(r restored, t target) error {
+// checkPoint returns an error if the restored log does not end where the target t requires.
+func (b *bucketService) checkPoint(r restored, t restoreTarget) error {
 	early := false
 	switch end := r.End; {
 	case end.Index > b.lastCommitted: // only a damaged node has shown the entry
@@ -156,7 +174,8 @@ func (b *bucketService) checkPoint(r restored, t target) error {
 		if end.Offset > t.Before {
 			return fmt.Errorf("it ends at offset %d", end.Offset)
 		}
-		early = end.Offset < r.plan.End.Offset && b.places[b.records[end.Offset].index].Offset <= t.Before && b.stats.Recovered == 0
+		nextEntryFits := end.Offset < r.plan.End.Offset && b.positions[b.records[end.Offset].index].Offset <= t.Before
+		early = nextEntryFits && b.stats.Recovered == 0
 	case !r.ClockTime.IsZero(): // otherwise timestamps decide, and the simulator's timestamps are from 1970
 		b.stats.TimeRestores++
 		for _, record := range b.records[:end.Offset] {
@@ -176,10 +195,15 @@ func (b *bucketService) compare(disk *vfs.Mem, r restored) error {
 	if r.End.Index > b.lastCommitted {
 		return nil
 	}
-	if p, known := b.places[r.End.Index]; known && p != r.End {
+	if p, known := b.positions[r.End.Index]; known && p != r.End {
 		return fmt.Errorf("it ends at %+v instead of %+v", r.End, p)
 	}
-	log, err := storage.Open(dir, storage.Options{FS: disk, Executor: executor.NewManual(time.Unix(1, 0)), ManualCommit: true, SegmentBytes: storage.MinSegmentBytes})
+	log, err := storage.Open(dir, storage.Options{
+		FS:           disk,
+		Executor:     executor.NewManual(time.Unix(1, 0)),
+		ManualCommit: true,
+		SegmentBytes: storage.MinSegmentBytes,
+	})
 	if err != nil {
 		return err
 	}
@@ -206,17 +230,19 @@ func (b *bucketService) compare(disk *vfs.Mem, r restored) error {
 		b.stats.TieredRestores++
 	}
 	for _, p := range b.partitions {
-		e, exists := want.extents[p]
+		e, exists := want.retention[p]
 		if !exists {
 			continue
 		}
-		end := endOf(p.records[:sort.Search(len(p.records), func(i int) bool { return p.records[i].index > r.End.Index })])
+		count := sort.Search(len(p.records), func(i int) bool { return p.records[i].index > r.End.Index })
+		end := endOf(p.records[:count])
 		if u, err := c.Catalog().Usage(p.number); err != nil || u.Start != e.start || u.End != end {
-			return fmt.Errorf("partition %d has %+v instead of the offsets from %d to %d: %v", p.number, u, e.start, end, err)
+			return fmt.Errorf("partition %d has %+v instead of the offsets from %d to %d: %v",
+				p.number, u, e.start, end, err)
 		}
 		found, err := readVisible(reader, p, e.start, end)
-		if errors.Is(err, repository.ErrMissing) && r.End.Index < b.window { // a late manifest has brought its base back
-			continue
+		if errors.Is(err, repository.ErrMissing) && r.End.Index < b.windowStart {
+			continue // a late manifest has brought an expired base backup back
 		}
 		if err == nil {
 			err = b.compareRecords(r, p.between(e.start, end), found)
@@ -228,11 +254,12 @@ func (b *bucketService) compare(disk *vfs.Mem, r restored) error {
 	return nil
 }
 
-// readVisible returns the names of the records that a reader of committed records gets, by offset.
+// readVisible reads p from offset to end with read_committed, and returns the records' unique names by offset.
 func readVisible(reader readpath.Reader, p *partition, offset, end uint64) (map[uint64]string, error) {
 	found := map[uint64]string{}
 	for {
-		batches, next, lease, err := reader.With(readpath.ReadCommitted).Visible(nil, p.number, offset, end, storage.Limit{Bytes: 1 << 20})
+		committed := reader.With(readpath.ReadCommitted)
+		batches, next, lease, err := committed.Visible(nil, p.number, offset, end, storage.Limit{Bytes: 1 << 20})
 		for _, b := range batches {
 			records, failed := p.decode(b.Body, b.Offset)
 			err = errors.Join(err, failed)
@@ -248,7 +275,8 @@ func readVisible(reader readpath.Reader, p *partition, offset, end uint64) (map[
 	}
 }
 
-// compareRecords checks what a reader has found of the records of a partition.
+// compareRecords compares found, the record names read from a restored partition by offset, with the expected records.
+// It allows for compaction, and for losses that the restore has warned about.
 func (b *bucketService) compareRecords(r restored, records []*record, found map[uint64]string) error {
 	warned := len(r.Expired) > 0 || len(r.Doubtful) > 0
 	latest := map[string]*record{}
@@ -277,22 +305,24 @@ func (b *bucketService) compareRecords(r restored, records []*record, found map[
 	return nil
 }
 
-// checkDamagedCopy damages an object in a copy of the bucket. A restore must fail or be complete. It may lack unconfirmed entries if the
-// object is gone, or if there is a warning.
+// checkDamagedCopy damages one object in a copy of the bucket, and restores from the copy. The restore must fail or be
+// complete. If the object is gone or there is a warning, it may omit final entries that no other object vouches for.
 func (b *bucketService) checkDamagedCopy() {
-	least, _ := reach(b.checkContents())
+	least, _ := restorableEnd(b.checkContents())
 	if least == 0 {
 		return
 	}
 	objects, disk := maps.Clone(b.objects), vfs.NewMem()
 	key := b.damage(objects, true)
-	if _, exists := objects[key]; !exists || len(b.survey(objects).Problems()) > 0 {
+	if _, exists := objects[key]; !exists || len(b.listContents(objects).Problems()) > 0 {
 		least = confirmedIn(objects, key)
 	}
 	b.stats.DamagedCopies++
 	r, err := b.restore(objects, disk, rebuild.Point{})
 	switch {
-	case errors.Is(err, repository.ErrMissing), errors.Is(err, repository.ErrChanged), errors.Is(err, repository.ErrEmpty):
+	case errors.Is(err, repository.ErrMissing),
+		errors.Is(err, repository.ErrChanged),
+		errors.Is(err, repository.ErrEmpty):
 		b.stats.RefusedCopies++
 		return
 	case err == nil && r.End.Index < least:
@@ -305,7 +335,8 @@ func (b *bucketService) checkDamagedCopy() {
 	}
 }
 
-// confirmedIn returns the highest index that an undamaged head or the key of a piece confirms: see storage/repository/FORMAT.md.
+// confirmedIn returns the highest entry index that the bucket itself declares as uploaded, in the key of an archived
+// segment or in a "head/" object other than damaged. See storage/repository/FORMAT.md.
 func confirmedIn(objects store, damaged string) (index uint64) {
 	for key, data := range objects {
 		var head struct{ Confirmed struct{ Index uint64 } }
@@ -320,8 +351,8 @@ func confirmedIn(objects store, damaged string) (index uint64) {
 	return index
 }
 
-// restoreCluster restores the bucket to an empty disk after a disaster, while the power may fail. It returns the node with that disk, or
-// nil if the new cluster must begin with an old disk.
+// restoreCluster restores the backup to an empty disk after the cluster was lost, while the power may fail. It returns
+// the node with that disk, or nil if the new cluster must be built from a surviving disk instead.
 func (w *world) restoreCluster() *node {
 	b := w.bucket
 	rng := w.stream("disaster")
@@ -329,10 +360,11 @@ func (w *world) restoreCluster() *node {
 		return nil
 	}
 	c, until := b.checkContents(), b.someTarget().Point
-	if end, _ := reach(c); end == 0 || end > w.lastCommitted {
+	if end, _ := restorableEnd(c); end == 0 || end > w.lastCommitted {
 		return nil
 	}
-	if plan, err := rebuild.PlanFor(context.Background(), c, "", until); err != nil || plan.Inside || until.DeletionOf != "" {
+	plan, err := rebuild.PlanFor(context.Background(), c, "", until)
+	if err != nil || plan.Inside || until.DeletionOf != "" {
 		until = rebuild.Point{}
 	}
 	machine := &node{world: w, disk: vfs.NewMem()}
@@ -343,7 +375,8 @@ func (w *world) restoreCluster() *node {
 		var err error
 		r, err = b.restore(b.objects, machine.disk, until)
 		machine.disk.Inject(nil)
-		if done = !machine.fault.powerOff; !done {
+		done = !machine.fault.powerOff
+		if !done {
 			w.stats.InterruptedRestores++
 			machine.disk = machine.disk.Crash(rng.Rand)
 			_, err = rebuild.Resume(machine.disk, dir)
@@ -356,6 +389,6 @@ func (w *world) restoreCluster() *node {
 	w.stats.BucketRecoveries++
 	n := w.nodes[cmp.Or(r.Peer.Node(), 1)-1]
 	n.disk, n.fault, n.oldTail = machine.disk, diskFault{}, nil
-	n.last = w.lastCommitted // no entry after the restored ones was the reason for any cleaning
+	n.lastDurable = w.lastCommitted // no entry after the restored ones was the reason for any cleaning
 	return n
 }

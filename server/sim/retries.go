@@ -9,28 +9,30 @@ import (
 	"github.com/zue-log/zue/server/internal/share"
 )
 
-// This file extends the model of share groups by these promises, which hold across changes of leader.
+// This file extends the model of share groups with retry delays, receipts (the durable locks of HTTP workers) and
+// redrives (new deliveries of failed jobs). It checks these guarantees, which hold across leader changes:
 //
 //   - No request gets a record that a receipt has locked, or that is delayed.
 //   - A redrive takes only failed jobs, and each dead letter once.
 //   - Each job that a group has given up is in its list of failed jobs.
 
-// reservation says that a request has made a job unavailable. It replaces the job's earlier reservations.
+// reservation says until when a share group must not deliver a record, because of a durable lock (a receipt) or a retry
+// delay. It replaces the record's earlier reservations.
 type reservation struct {
 	job    job
 	holder string        // of the receipt that is granted or given back; "": the job is released or redriven
 	until  time.Duration // 0: the job is free
-	number int           // the order in which machines have made the reservations
+	number int           // the order in which coordinators have made the reservations
 	term   uint64        // of the leader that has made it
 }
 
-// reserve adds a reservation to a verdict. It counts when the verdict is committed.
-func (n *node) reserve(v *verdict, j job, holder string, until time.Duration) {
+// reserve notes in v that j must not be delivered before until. The model enforces that once v is committed.
+func (n *node) reserve(v *shareDecision, j job, holder string, until time.Duration) {
 	n.lastReservation++
 	v.reservations = append(v.reservations, reservation{j, holder, until, n.lastReservation, n.machineTerm})
 }
 
-// reservationUpTo returns the last committed reservation of a job that has at most this number.
+// reservationUpTo returns the last committed durable lock or retry delay of j whose sequence number is at most number.
 func (w *world) reservationUpTo(j job, number int) reservation {
 	for _, r := range slices.Backward(w.jobs[j].reservations) {
 		if r.number <= number {
@@ -40,9 +42,9 @@ func (w *world) reservationUpTo(j job, number int) reservation {
 	return reservation{}
 }
 
-// hasReceipt reports whether the log says that a holder has locked a job. It ignores locks that were given back, because a request
-// also gives back locks that never got into the log. It also ignores later terms: a deposed leader cannot know them, and its own
-// change can no longer be committed.
+// hasReceipt reports whether, according to the committed log, holder has a durable lock on j. It ignores releases of
+// unused locks, because a request also releases locks that never reached the log. It also ignores terms after term: a
+// deposed leader cannot know about them, and its own change can no longer be committed.
 func (w *world) hasReceipt(j job, holder string, term uint64) bool {
 	for _, r := range slices.Backward(w.jobs[j].reservations) {
 		givenBack := r.holder != "" && r.until == 0
@@ -53,7 +55,7 @@ func (w *world) hasReceipt(j job, holder string, term uint64) bool {
 	return false
 }
 
-// leastDelay returns for how long the records that a request releases are delayed at least.
+// leastDelay returns the minimum time before the records that the request releases may be delivered again.
 func (f *shareRequest) leastDelay() time.Duration {
 	if f.delay != nil {
 		return *f.delay
@@ -61,10 +63,11 @@ func (f *shareRequest) leastDelay() time.Duration {
 	return shareSettings[f.group].Backoff.First
 }
 
-// checkUnreserved checks that a job was free when a request locked it. All earlier changes are committed by now.
+// checkUnreserved checks that j was neither durably locked nor in a retry delay when the request f acquired it. All
+// earlier changes are committed by now.
 func (n *node) checkUnreserved(f *shareRequest, j job) {
 	r := n.reservationUpTo(j, f.lastReservation)
-	if f.lockedAt >= r.until || !n.modelled() {
+	if f.lockedAt >= r.until || !n.coveredByModel() {
 		return
 	}
 	if r.holder != "" {
@@ -73,13 +76,14 @@ func (n *node) checkUnreserved(f *shareRequest, j job) {
 	n.violated("node %d delivers %v %v before the end of its delay", n.id, j, r.until-f.lockedAt)
 }
 
-// redrivenJob is a job that a machine has redriven, with its attempts until then.
+// redrivenJob is a failed share group record that was made available again, with its delivery attempts until then.
 type redrivenJob struct {
 	job
 	attempts int
 }
 
-// redrive redrives a random topic again and again, until the faults are over.
+// redrive runs every second during the fault phase. If the node leads, it makes a random share group deliver its failed
+// records of a random topic again.
 func (n *node) redrive() {
 	if n.faultsOver || n.stopClients {
 		return
@@ -96,8 +100,9 @@ func (n *node) redrive() {
 	})
 }
 
-// addRetries records the reservations and the redrives of a committed verdict.
-func (w *world) addRetries(v *verdict) {
+// addRetries applies the durable locks, retry delays and redeliveries of a committed decision to the model. It checks
+// that only failed records are made available again.
+func (w *world) addRetries(v *shareDecision) {
 	for _, r := range v.reservations {
 		s := w.jobs[r.job]
 		s.reservations = append(s.reservations, r)
@@ -112,7 +117,7 @@ func (w *world) addRetries(v *verdict) {
 		if !failed {
 			w.violated("%v is redriven without a new failure: %+v", r.job, s)
 		}
-		w.jobs[r.job] = jobState{reservations: s.reservations, redrivenAt: w.count, earlierAttempts: r.attempts}
+		w.jobs[r.job] = jobState{reservations: s.reservations, redrivenAt: w.eventCount, earlierAttempts: r.attempts}
 		w.stats.Redrives++
 	}
 }

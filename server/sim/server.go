@@ -24,51 +24,70 @@ import (
 
 // This file runs the server's broker and coordinator on a simulated node: see docs/internals/simulated-server.md.
 
-// offsetsTopic has the state of the groups and the transactional ids.
+// offsetsTopic is the internal topic in which the coordinator stores the state of groups and transactional ids.
 const offsetsTopic = wire.OffsetsTopic
 
-// server is the part of a process above its core.
+// server holds the layers of a simulated process above replication: the append queue, the broker and the coordinator.
 type server struct {
-	appends        gather.Queue
-	roundScheduled bool
-	answering      uint64 // index of the entry whose callers are being answered
-	// As in replication.Node, the role is that after the core's last output, and the refusals are those of its last tick.
+	appends         gather.Queue
+	roundScheduled  bool
+	respondingIndex uint64 // index of the entry whose callers are getting their responses
+	// As in replication.Node, role is updated after each output of the core. The errors with which the leader currently
+	// refuses appends, to internal topics and to users' topics, are updated at each tick.
 	role                      core.BasicStatus
 	refusal, refusalOfRecords error
 
 	// The remaining fields are set only in runs with groups or transactions.
 	broker      *broker.Broker
 	coordinator *coordinator.Coordinator
-	machine     *txn.Machine // the last one, which may be loading or dropped
+	machine     *txn.Machine // the coordinator's newest state machine, which may be loading or discarded
 	machineTerm uint64
 	elected     time.Duration   // when the first machine of that term was made
-	locks       map[job][]*lock // of that term; they may have expired
+	locks       map[job][]*lock // the share group locks of that term; they may have expired
 }
 
-// startServer starts the upper layers of a new process.
+// startServer creates a new process's append queue and, if the run has groups or transactions, its broker and
+// coordinator.
 func (n *node) startServer() {
 	n.server = &server{}
-	if n.plan.groups == noGroups && !n.transacts() {
+	if n.plan.groups == noGroups && !n.hasTransactions() {
 		return
 	}
 	const plenty = 1 << 30 // a wait for memory would block the simulation
 	n.broker = broker.New(broker.Options{
-		Log: n.log, Sync: storage.SyncAlways(), Node: brokerNode{n: n}, Cluster: brokerCluster{n: n}, Scheduler: taskScheduler{n},
-		Limits: limit.New(limit.Plan{Requests: plenty, Request: plenty, Appends: plenty, Members: plenty, Offsets: plenty, Transactions: plenty}),
+		Log:       n.log,
+		Sync:      storage.SyncAlways(),
+		Node:      brokerNode{n: n},
+		Cluster:   brokerCluster{n: n},
+		Scheduler: taskScheduler{n},
+		Limits: limit.New(limit.Plan{
+			Requests:     plenty,
+			Request:      plenty,
+			Appends:      plenty,
+			Members:      plenty,
+			Offsets:      plenty,
+			Transactions: plenty,
+		}),
 		Logger: slog.New(slog.DiscardHandler),
 	})
 	n.coordinator = coordinator.New(n.broker, brokerNode{n: n}, coordinator.Options{
-		OffsetsRetention: time.Hour, TransactionalIDRetention: time.Hour, MaxTransactionTimeout: time.Minute, Observer: observer{n},
+		OffsetsRetention:         time.Hour,
+		TransactionalIDRetention: time.Hour,
+		MaxTransactionTimeout:    time.Minute,
+		Observer:                 observer{n},
 	})
 }
 
-// serve runs a request of an administrator as a new task. See task.purpose for the first argument.
+// serve runs a request handler as a new task on the node, with an administrator's permissions. purpose describes the
+// request to the model (see task.purpose), and may be nil.
 func (n *node) serve(purpose any, handle func(*broker.Caller)) { n.serveAfter(0, purpose, handle) }
 
+// serveAfter runs a request handler as a new task on the node after a delay. See [node.serve].
 func (n *node) serveAfter(delay time.Duration, purpose any, handle func(*broker.Caller)) {
 	t := n.startTask(n, delay, func() {
 		caller := n.broker.System()
-		caller.Meter = n.broker.Limits.NewMeter(strconv.Itoa(n.tasks.running.id)) // requests of one owner would wait for each other
+		// Requests of one owner would wait for each other.
+		caller.Meter = n.broker.Limits.NewMeter(strconv.Itoa(n.tasks.running.id))
 		defer caller.Meter.Close()
 		handle(&caller)
 	})
@@ -77,10 +96,10 @@ func (n *node) serveAfter(delay time.Duration, purpose any, handle func(*broker.
 
 // askCoordinator sends a request, which handle serves at the node. If it succeeds, the client continues with next.
 func (c *client) askCoordinator(handle func(*node, *broker.Caller) error, next func()) {
-	c.ask(func(n *node, answer func(func())) {
+	c.ask(func(n *node, respond func(func())) {
 		n.serve(nil, func(caller *broker.Caller) {
 			if handle(n, caller) == nil { // otherwise the client times out
-				answer(next)
+				respond(next)
 			}
 		})
 	}, c.done)
@@ -94,7 +113,7 @@ func transient(err error) bool {
 	}, errcode.Of(err).Kind)
 }
 
-// setUpGroup creates a topic and changes the settings of a group, as often as necessary. Then it calls start.
+// setUpGroup creates a topic and applies a group's settings, retrying until both have succeeded. Then it calls start.
 func (w *world) setUpGroup(topic catalog.Change, group string, settings map[string]*string, start func()) {
 	operator := w.addWaitingClient()
 	var try func()
@@ -124,7 +143,8 @@ func (w *world) setUpGroup(topic catalog.Change, group string, settings map[stri
 // millis returns a duration as the value of a setting.
 func millis(d time.Duration) *string { return new(fmt.Sprint(d.Milliseconds())) }
 
-// inCore calls the core in a new event, and handles its output.
+// inCore schedules do, which calls the node's replication core, as a new event, and then handles the core's output.
+// Tasks must use it, because running the core may end their own process.
 func (n *node) inCore(do func()) {
 	n.later(0, func() {
 		do()
@@ -140,7 +160,8 @@ func (n *node) leadingTerm() uint64 {
 	return n.role.Term
 }
 
-// updateRole is called after each output of the core.
+// updateRole caches the node's Raft role, and tells the append queue about a new term. It runs after each output of the
+// core.
 func (n *node) updateRole() {
 	former := n.role
 	n.role = n.core.BasicStatus()
@@ -154,8 +175,8 @@ func (n *node) updateRole() {
 // propose passes the appends that are due to the core.
 func (n *node) propose() { gather.Propose(n.core, n.appends.Take(n.clock()), n.plan.codec) }
 
-// scheduleRound makes the node propose its appends when they are due. The simulated clients are too slow to meet within the
-// millisecond that an entry waits for them, so in some runs, the node takes much longer.
+// scheduleRound schedules the next proposal of the queued appends. Appends normally linger for up to a millisecond to
+// share a log entry. The simulated clients are too slow for that, so in some runs the node lingers much longer.
 func (n *node) scheduleRound() {
 	if n.roundScheduled {
 		return
@@ -171,7 +192,7 @@ func (n *node) scheduleRound() {
 	}
 	n.later(delay, func() {
 		n.roundScheduled = false
-		if n.appends.Waiting() > 2 { // one may be the intruder
+		if n.appends.Waiting() > 2 { // one may come from addInvalidBatch
 			n.stats.Shared++
 		}
 		n.propose()
@@ -182,18 +203,19 @@ func (n *node) scheduleRound() {
 	})
 }
 
-// appendShared is replication.Node.AppendShared.
+// appendShared queues an append that may share a log entry with other requests, like replication.Node.AppendShared.
 func (n *node) appendShared(a *core.Append, next gather.Next, done func(*core.Append)) {
 	if !gather.Shareable(a) {
 		n.appendAt(gather.AnyTerm, a, done)
 		return
 	}
-	n.addIntruder(a.Batches[0].Partition)
+	n.addInvalidBatch(a.Batches[0].Partition)
 	n.appends.Share(a, next, done, n.clock())
 	n.scheduleRound()
 }
 
-// appendAt is replication.Node.AppendAt.
+// appendAt queues an append as a log entry of its own, which fails unless the node is in the given Raft term (or term
+// is gather.AnyTerm). It mirrors replication.Node.AppendAt.
 func (n *node) appendAt(term uint64, a *core.Append, done func(*core.Append)) {
 	if err := n.appends.AddEntry(term, a, done, n.clock()); err != nil {
 		a.Err = err
@@ -203,9 +225,10 @@ func (n *node) appendAt(term uint64, a *core.Append, done func(*core.Append)) {
 	n.inCore(n.propose)
 }
 
-// appendRecordsAt is replication.Node.AppendRecordsAt.
+// appendRecordsAt queues individual records, which the node combines into a batch. They fail unless the node is in the
+// given Raft term (or term is gather.AnyTerm). It mirrors replication.Node.AppendRecordsAt.
 func (n *node) appendRecordsAt(term uint64, r gather.Records, next gather.Next, done gather.Done) {
-	n.addIntruder(r.Partition)
+	n.addInvalidBatch(r.Partition)
 	size, err := r.Check()
 	if err == nil {
 		err = n.appends.AddRecords(term, &r, size, next, done, n.clock())
@@ -216,18 +239,19 @@ func (n *node) appendRecordsAt(term uint64, r gather.Records, next gather.Next, 
 	n.scheduleRound()
 }
 
-// addIntruder begins a shared entry with a batch of an unknown producer, which must be refused without an effect on the others.
-func (n *node) addIntruder(partition uint32) {
+// addInvalidBatch queues a batch of an unknown producer at the start of a log entry that several requests will share.
+// The batch must be refused without affecting the other requests.
+func (n *node) addInvalidBatch(partition uint32) {
 	if !n.plan.sharedEntries || n.appends.Waiting() > 0 {
 		return
 	}
 	body := batch.Append(nil, []batch.Record{{Value: []byte("intruder")}}, 1)
-	if err := batch.SetProducer(body, catalog.OwnerOf("intruder").Claim(1), 0, 7); err != nil {
+	if err := batch.SetProducer(body, catalog.OwnerOf("intruder").Bind(1), 0, 7); err != nil {
 		n.violated("%v", err)
 	}
 	partition = max(partition, 1)
 	if t, _ := n.core.Catalog().Lookup(offsetsTopic); slices.Contains(t.Partitions, partition) {
-		partition++ // only the machine writes to its topic
+		partition++ // only the coordinator writes to its topic
 	}
 	a := core.NewAppend([]core.Batch{{Partition: partition, Checksum: batch.Checksum(body)}}, body)
 	a.Independent = true
@@ -247,12 +271,13 @@ type brokerCluster struct {
 	n *node
 }
 
+// Alone reports whether the node is a single server.
 func (c brokerCluster) Alone() bool                      { return c.n.appends.Solo }
 func (c brokerCluster) Leader() core.NodeID              { return c.n.role.Leader.Node() }
 func (c brokerCluster) Observation() cluster.Observation { return cluster.Observation{} }
 func (c brokerCluster) Tick() time.Duration              { return tick }
 
-// NotLeader names no leader, so that the broker forwards no request.
+// NotLeader returns an error that does not name the leader, so that the broker does not forward the request.
 func (c brokerCluster) NotLeader(core.NodeID) *errcode.Error {
 	return errcode.New(errcode.NotLeader, "this node is not the leader")
 }

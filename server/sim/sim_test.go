@@ -8,7 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// defaultSeeds is what fits into the first tier of tests. .ci/run adds 150 new seeds, and its suite "planted" 2,000 more.
+// defaultSeeds is what fits into the first tier of tests. .ci/run adds 150 new seeds, and its suite "planted" 2,000
+// more.
 const defaultSeeds = 48
 
 func TestMain(m *testing.M) {

@@ -2,7 +2,8 @@ package sim
 
 import "time"
 
-// slowness is the speed of a run's hardware. Unlike a fault, it lasts for the whole run, so the cluster must recover in spite of it.
+// slowness is the speed of a run's hardware. Unlike a fault, it lasts for the whole run, so the cluster must recover in
+// spite of it.
 type slowness struct {
 	syncTime  time.Duration // of each sync in a write of the core or in a repair
 	roundTrip time.Duration // between two nodes, in addition to plan.delay in each direction
@@ -13,8 +14,8 @@ const (
 	slowest = 200 * time.Millisecond
 	// repairSyncs is about the number of syncs with which a repair replaces a segment.
 	repairSyncs = 4
-	// maxFailover is how long a healthy cluster may take to commit an entry after it has lost its leader. Most failovers
-	// take less than a tenth of that time, but votes can split several times in a row.
+	// maxFailover is how long a healthy cluster may take to commit an entry after it has lost its leader. Most
+	// failovers take less than a tenth of that time, but votes can split several times in a row.
 	maxFailover = 45 * time.Second
 )
 
@@ -30,7 +31,7 @@ func (w *world) drawSlowness() slowness {
 	}
 }
 
-// afterSyncs calls do when the disk has had the time for this number of syncs.
+// afterSyncs calls do after the simulated time that the given number of fsyncs takes.
 func (n *node) afterSyncs(syncs int, do func()) {
 	d := time.Duration(syncs) * n.plan.syncTime
 	if d == 0 {
@@ -80,4 +81,4 @@ func (w *world) checkFailover() {
 }
 
 // commitsAfter reports whether the leader of a later term has committed an entry.
-func (w *world) commitsAfter(term uint64) bool { return w.places[w.lastCommitted].Term > term }
+func (w *world) commitsAfter(term uint64) bool { return w.positions[w.lastCommitted].Term > term }

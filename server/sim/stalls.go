@@ -6,8 +6,8 @@ import (
 	"github.com/zue-log/zue/replication/core"
 )
 
-// stalls says which background work of a node does not get to run. In a real server, the cleaner and the repairs have goroutines of
-// their own, which can wait for the disk for any time while the core continues.
+// stalls says which background work of a node the simulator is holding up. In a real server, the log cleaner and the
+// repairs have their own goroutines, which can wait for the disk indefinitely while replication continues.
 type stalls struct {
 	cleaner bool
 	repairs bool // applies to state transfers too
@@ -22,7 +22,8 @@ func (n *node) stallRepairsAfter(steps int) {
 	n.stalled.freeSteps = steps
 }
 
-// defersRepair reports whether a step must wait, and then queues it.
+// defersRepair reports whether the repair step r must wait because repairs are stalled. If so, it queues r for
+// resumeRepairs.
 func (n *node) defersRepair(r *core.Repair) bool {
 	s := &n.stalled
 	if !s.repairs {
@@ -40,7 +41,7 @@ func (n *node) defersRepair(r *core.Repair) bool {
 	return true
 }
 
-// resumeRepairs runs the steps that have waited, in their order.
+// resumeRepairs ends a stall of repairs and state transfers, and runs the queued steps in order.
 func (n *node) resumeRepairs() {
 	steps := n.stalled.waitingSteps
 	n.stalled.repairs = false

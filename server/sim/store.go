@@ -15,7 +15,8 @@ import (
 	"github.com/zue-log/zue/storage/bucket"
 )
 
-// store has the objects of a prefix, by key. It is a [bucket.Bucket] without delays and faults. The bytes of an object never change.
+// store is an in-memory [bucket.Bucket] without delays or faults. It maps keys to contents, which are never modified in
+// place.
 type store map[string][]byte
 
 func (s store) Put(_ context.Context, key string, _ int64, write func(io.Writer) error) error {
@@ -59,42 +60,42 @@ func (s store) String() string { return "the simulated bucket" }
 
 func (s store) keys() []string { return slices.Sorted(maps.Keys(s)) }
 
+// errBucket is the error of an injected object store failure.
 var errBucket = errors.New("the request has failed")
 
-// remote is a prefix as tasks reach it, with delays and faults.
+// remote is the [bucket.Bucket] that uploaders use. It adds latency and failures, and checks each upload and deletion.
 type remote struct {
 	*bucketService
 	prefix *prefix
 }
 
-// request suspends the running task during a request. effect may be called although the request fails, also much later.
+// request simulates one request to the object store, and suspends the running task until the response. effect applies
+// the request. It may be called even if the request fails, and even long after the error.
 func (r remote) request(what string, effect func()) error {
 	t := r.runningTask()
 	r.stats.BucketRequests++
-	r.pending++
 	rng := r.stream("bucket errors")
 	fails := r.down() || rng.chance(r.errors)
-	delay, answer := r.latency(), r.latency()
+	delay, responseDelay := r.latency(), r.latency()
 	r.note("task %d: %s, fails: %t", t.id, what, fails)
 	if deaths := r.stream("uploader deaths"); t.node != nil && deaths.chance(r.deaths) {
-		r.after(deaths.between(0, delay+answer), t.killNode)
+		r.after(deaths.between(0, delay+responseDelay), t.killNode)
 	}
-	answer += delay
+	responseDelay += delay
 	if fails {
 		r.stats.BucketErrors++
 		switch k := rng.IntN(4); {
 		case k == 0:
-			delay = answer + rng.between(0, 15*time.Second)
+			delay = responseDelay + rng.between(0, 15*time.Second)
 			r.stats.LateRequests++
 		case k > 1:
 			effect = func() {}
 		}
 	}
 	r.after(delay, func() {
-		r.pending--
 		effect()
 	})
-	t.sleep(answer)
+	t.sleep(responseDelay)
 	if fails {
 		return errBucket
 	}
@@ -104,7 +105,7 @@ func (r remote) request(what string, effect func()) error {
 // maxLatency is the longest time that a request takes to arrive, unless it fails.
 const maxLatency = 4 * time.Second
 
-// latency returns the time that a request or its answer takes.
+// latency returns a random one-way delay between a node and the object store.
 func (r remote) latency() time.Duration {
 	rng := r.stream("bucket latency")
 	if rng.chance(r.slow) {
@@ -113,6 +114,7 @@ func (r remote) latency() time.Duration {
 	return rng.between(0, 10*time.Millisecond)
 }
 
+// Put checks and uploads an object. If the node's bucket is unmounted, the object goes to a local directory instead.
 func (r remote) Put(ctx context.Context, key string, size int64, write func(io.Writer) error) error {
 	r.runningTask().lastPut = key
 	if local := r.runningTask().localDir(); local != nil {
@@ -139,21 +141,26 @@ func (r remote) Put(ctx context.Context, key string, size int64, write func(io.W
 	})
 }
 
+// Get downloads a part of an object. Sometimes the body breaks off with an error.
 func (r remote) Get(ctx context.Context, key string, offset, length int64) (io.ReadCloser, error) {
 	if local := r.runningTask().localDir(); local != nil {
 		return local.Get(ctx, key, offset, length)
 	}
 	var body io.ReadCloser
 	var missing error
-	if err := r.request("get "+key, func() { body, missing = r.prefix.objects.Get(ctx, key, offset, length) }); err != nil {
+	err := r.request("get "+key, func() { body, missing = r.prefix.objects.Get(ctx, key, offset, length) })
+	if err != nil {
 		return nil, err
 	}
 	if rng := r.stream("bucket errors"); missing == nil && rng.chance(r.errors) {
-		body = io.NopCloser(io.MultiReader(io.LimitReader(body, rng.Int64N(200)), iotest.ErrReader(io.ErrUnexpectedEOF)))
+		partial := io.LimitReader(body, rng.Int64N(200))
+		body = io.NopCloser(io.MultiReader(partial, iotest.ErrReader(io.ErrUnexpectedEOF)))
 	}
 	return body, missing
 }
 
+// List lists objects. It remembers the cluster's Raft term, so that Delete can catch a deposed leader that acts on the
+// listing.
 func (r remote) List(ctx context.Context, dir, after string) ([]bucket.Object, error) {
 	if local := r.runningTask().localDir(); local != nil {
 		return local.List(ctx, dir, after)
@@ -165,15 +172,16 @@ func (r remote) List(ctx context.Context, dir, after string) ([]bucket.Object, e
 		for i, o := range objects {
 			objects[i].Modified = wallTime(r.prefix.modified[o.Key])
 		}
-		term = r.places[r.lastCommitted].Term
+		term = r.positions[r.lastCommitted].Term
 	})
 	if err != nil {
 		return nil, err
 	}
-	r.runningTask().listed = term
+	r.runningTask().listedTerm = term
 	return objects, nil
 }
 
+// Delete checks that the caller may delete the objects, and deletes them. Sometimes it deletes only a part, and fails.
 func (r remote) Delete(ctx context.Context, keys []string) error {
 	if local := r.runningTask().localDir(); local != nil {
 		return local.Delete(ctx, keys)
@@ -182,8 +190,8 @@ func (r remote) Delete(ctx context.Context, keys []string) error {
 		r.checkDeletion(key)
 	}
 	dir, _, _ := strings.Cut(keys[0], "/")
-	if t := r.runningTask(); t.listed > t.term && slices.Contains([]string{"base", "segments", "log"}, dir) {
-		r.violated("the leader of term %d deletes %s after a listing in term %d", t.term, keys[0], t.listed)
+	if t := r.runningTask(); t.listedTerm > t.term && slices.Contains([]string{"base", "segments", "log"}, dir) {
+		r.violated("the leader of term %d deletes %s after a listing in term %d", t.term, keys[0], t.listedTerm)
 	}
 	if rng := r.stream("bucket errors"); rng.chance(r.errors) { // only some of the objects are deleted
 		_ = r.Delete(ctx, keys[rng.IntN(len(keys)):])
@@ -193,7 +201,7 @@ func (r remote) Delete(ctx context.Context, keys []string) error {
 		r.note("bucket: deletes %v", keys)
 		r.stats.Pruned += len(keys)
 		_ = r.prefix.objects.Delete(ctx, keys)
-		r.prefix.changed = r.now
+		r.prefix.changedAt = r.now
 	})
 }
 

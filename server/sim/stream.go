@@ -14,7 +14,7 @@ type stream struct {
 	world *world
 }
 
-// stream returns the stream with this name, and creates it on first use.
+// stream returns the run's random number generator with the given name, and creates it on first use.
 func (w *world) stream(name string) *stream {
 	s := w.streams[name]
 	if s == nil {
@@ -28,7 +28,7 @@ func newSource(seed uint64, name string) *rand.ChaCha8 {
 	return rand.NewChaCha8(sha256.Sum256(fmt.Appendf(nil, "%d %s", seed, name)))
 }
 
-// chance returns true once in n calls. It returns false if n is 0 and when the faults are over.
+// chance returns true with probability 1/n. It always returns false if n is 0 or the fault phase has ended.
 func (s *stream) chance(n int) bool { return n > 0 && !s.world.faultsOver && s.IntN(n) == 0 }
 
 // between returns a random duration from a to b.
@@ -36,14 +36,15 @@ func (s *stream) between(a, b time.Duration) time.Duration {
 	return a + time.Duration(s.Int64N(int64(b-a+1)))
 }
 
-// pick returns one of the values.
+// pick returns one of the values at random.
 func pick[T any](s *stream, values ...T) T { return values[s.IntN(len(values))] }
 
 // node returns a random node, which may be down.
 func (s *stream) node() *node { return pick(s, s.world.nodes...) }
 
-// every calls do with the named stream again and again until the faults are over, with random pauses whose mean is given.
-// The pauses have a separate stream, because the number of values that do draws depends on the state of the cluster.
+// every calls do at random intervals with the given mean until the fault phase ends, or never if mean is 0. do gets the
+// random stream called name. The intervals use a separate stream, because the number of values that do draws depends on
+// the state of the cluster.
 func (w *world) every(name string, mean time.Duration, do func(*stream)) {
 	if mean == 0 {
 		return
@@ -57,7 +58,8 @@ func (w *world) every(name string, mean time.Duration, do func(*stream)) {
 	})
 }
 
-// everyRandomNode is like every, and also passes a random node to do, unless that node is down.
+// everyRandomNode calls do with a random node at random intervals, like [world.every]. It skips the call if the node is
+// down.
 func (w *world) everyRandomNode(name string, mean time.Duration, do func(*node, *stream)) {
 	w.every(name, mean, func(rng *stream) {
 		if n := w.stream("nodes of " + name).node(); n.core != nil {

@@ -10,8 +10,9 @@ import (
 	"time"
 )
 
-// task is a coroutine for code that blocks. It runs only while an event waits for it, so runs stay deterministic.
-// A task must not run the core, which may end its process. It leaves that to an event: see [node.inCore].
+// task is a coroutine that stands in for a goroutine of the server. Only one task runs at a time, resumed by an event,
+// so runs stay deterministic. A task must not drive the replication core, which may end the task's own process: it uses
+// [node.inCore] instead.
 type task struct {
 	owner *world
 	id    int
@@ -21,16 +22,17 @@ type task struct {
 	yield func(struct{}) bool
 
 	awaited <-chan error // the result for which it waits, or nil
-	// purpose tells the model why the task does something: a *bucketTask, a txnRequest, a *shareRequest, backgroundWork, or nil.
+	// purpose tells the model why the task does something: a *bucketTask, a txnRequest, a *shareRequest,
+	// backgroundWork, or nil.
 	purpose any
-	// verdict is what the task has decided about jobs since it has last taken the machine's lock.
-	verdict *verdict
+	// shareDecision is what the task has decided about share group records since it last took the coordinator's lock.
+	shareDecision *shareDecision
 }
 
-// backgroundWork is the purpose of the tasks that a server starts without a request.
+// backgroundWork is the value of task.purpose for the tasks that a server starts on its own, rather than for a request.
 type backgroundWork struct{}
 
-// taskList has the tasks of a run.
+// taskList tracks the coroutines that stand in for the servers' goroutines.
 type taskList struct {
 	all     []*task // that have not ended
 	running *task   // nil while an ordinary event runs
@@ -80,7 +82,7 @@ func (t *task) step() {
 	if !suspended {
 		tasks.all = slices.DeleteFunc(tasks.all, func(o *task) bool { return o == t })
 	}
-	t.owner.wakeAnswered()
+	t.owner.wakeReady()
 }
 
 // suspend returns when the task is woken.
@@ -95,7 +97,8 @@ func (t *task) sleep(d time.Duration) {
 	t.suspend()
 }
 
-// schedulingDelay returns how long a task that could run has to wait. It may stall while the core and the cleaner continue.
+// schedulingDelay returns how long a runnable task must wait: usually milliseconds, but sometimes seconds, during which
+// replication and cleaning continue. For a long stall, it may also move the leadership away and back.
 func (t *task) schedulingDelay() time.Duration {
 	n := t.node
 	rng := n.stream("goroutines")
@@ -103,7 +106,8 @@ func (t *task) schedulingDelay() time.Duration {
 		return rng.between(0, 10*time.Millisecond)
 	}
 	d := rng.between(0, 4*time.Second)
-	// Another node leads for a part of the stall. Background work stalls so often that it must not cause such transfers.
+	// Another node leads for a part of the stall. Background work stalls so often that it must not cause such
+	// transfers.
 	if _, background := t.purpose.(backgroundWork); n.plan.transfers > 0 && !background {
 		n.after(0, func() { n.transferTo(0) })
 		n.after(d/2, func() { n.transferTo(n.id) })
@@ -111,8 +115,8 @@ func (t *task) schedulingDelay() time.Duration {
 	return d
 }
 
-// wakeAnswered continues the tasks whose results have arrived.
-func (w *world) wakeAnswered() {
+// wakeReady schedules the tasks whose awaited results have arrived.
+func (w *world) wakeReady() {
 	for _, t := range w.tasks.all {
 		if len(t.awaited) > 0 {
 			t.awaited = nil
@@ -138,12 +142,14 @@ func (w *world) endTasks() {
 	}
 }
 
-// taskScheduler implements scheduler.Scheduler for a process. It ignores contexts and groups, because stopTasks ends the tasks.
+// taskScheduler implements scheduler.Scheduler with coroutines and simulated time. It ignores contexts and wait groups,
+// because stopTasks ends the tasks together with their process.
 type taskScheduler struct{ n *node }
 
 func (s taskScheduler) Now() time.Time { return s.n.clock() }
 func (s taskScheduler) IntN(n int) int { return s.n.stream("choices of servers").IntN(n) }
 
+// Go starts run as a task. Unless another task has started it, it counts as background work.
 func (s taskScheduler) Go(_ *sync.WaitGroup, run func()) {
 	t := s.n.startTask(s.n, 0, run)
 	if s.n.tasks.running == nil {
@@ -158,9 +164,11 @@ func (s taskScheduler) Sleep(_ context.Context, d time.Duration) error {
 
 func (s taskScheduler) Await(_ context.Context, result <-chan error) error { return s.n.await(result) }
 
+// Yield is called before each access to the coordinator's state. On a leader, it suspends the task one time in four, so
+// that requests interleave.
 func (s taskScheduler) Yield() {
 	t := s.n.tasks.running
-	t.verdict = nil
+	t.shareDecision = nil
 	if s.n.leadingTerm() != 0 && s.n.stream("preemptions").IntN(4) == 0 {
 		t.sleep(t.schedulingDelay())
 	}

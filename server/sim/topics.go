@@ -17,7 +17,7 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// record is a committed record.
+// record is the simulator's model of a committed record.
 type record struct {
 	partition *partition
 	offset    uint64
@@ -30,12 +30,13 @@ type record struct {
 	index     uint64       // of its entry
 	txn       *transaction // nil if it is not transactional
 
-	global, term uint64
-	millis       int64 // its timestamp
-	batchBytes   int   // the length of its batch; 0 unless it is the first record there
+	global, term uint64 // its offset in the whole log, and the Raft term of its entry
+	millis       int64  // its timestamp
+	batchBytes   int    // the length of its batch; 0 unless it is the first record there
 }
 
-// name returns the unique name of a record: its header or, if it has none, its value.
+// name returns the unique name by which the simulator identifies a record: its first header or, without headers, its
+// value.
 func name(rec *storage.Record) string {
 	if len(rec.Headers) > 0 {
 		return string(rec.Headers[0].Value)
@@ -43,21 +44,23 @@ func name(rec *storage.Record) string {
 	return string(rec.Value)
 }
 
-// partition is what the simulator knows about a partition.
+// partition is the simulator's model of a partition: its committed records, and the reasons why some may have been
+// removed.
 type partition struct {
-	number     uint32
-	topic      string
-	index      int32             // in its topic
-	records    []*record         // the committed records and holes, without the gaps between imported batches
-	offsets    map[string]uint64 // offset of each record, by name
-	latest     map[string]uint64 // offset of the last record of each key, without open and aborted transactions
-	lost       map[string]uint64 // latest, as it was in an old log whose end is lost
-	compacted  bool              // its topic is compacted, or was
-	tombstones time.Duration     // shortest delete.retention.ms that its topic has had
-	trimmed    uint64            // clients have asked to remove the records before this offset
-	expired    uint64            // earlier records had expired in an old log that was restored up to an earlier point
-	tiered     uint64            // the records before this offset have been in objects
-	deleted    uint64            // index of the entry that has deleted its topic; 0: none
+	number          uint32
+	topic           string
+	index           int32             // in its topic
+	records         []*record         // the committed records and holes, without the gaps between imported batches
+	offsets         map[string]uint64 // offset of each record, by name
+	latest          map[string]uint64 // offset of the last record of each key, without open and aborted transactions
+	lost            map[string]uint64 // latest as it was before a disaster destroyed the end of the log
+	compacted       bool              // its topic is compacted, or was
+	deleteRetention time.Duration     // shortest delete.retention.ms that its topic has had
+	trimmed         uint64            // clients have asked to remove the records before this offset
+	// expired is the log start offset that the partition had reached before it was restored to an earlier point.
+	expired    uint64
+	tiered     uint64 // the records before this offset have been moved to tiered storage
+	deleted    uint64 // index of the entry that has deleted its topic; 0: none
 	operations []*history.Operation
 	dropping   bool // a client has asked to delete its topic, perhaps before the partition was added
 
@@ -69,6 +72,7 @@ type partition struct {
 // end returns the offset after the last committed batch.
 func (p *partition) end() uint64 { return endOf(p.records) }
 
+// endOf returns the offset after the last of the records, or 0 if there are none.
 func endOf(records []*record) uint64 {
 	if len(records) == 0 {
 		return 0
@@ -92,7 +96,8 @@ func (p *partition) at(offset uint64) *record {
 	return nil
 }
 
-// someOffset returns the offset of record i, or one in the gap before it. After the last record, it continues from the end.
+// someOffset maps a random number i to an offset to read or trim at: that of the i-th record, or one in the gap before
+// it. If there are not that many records, the result is at or after the end offset.
 func (p *partition) someOffset(i int) uint64 {
 	if i >= len(p.records) {
 		return p.end() + uint64(i-len(p.records))
@@ -101,27 +106,30 @@ func (p *partition) someOffset(i int) uint64 {
 	return least + (p.records[i].offset-least)/uint64(1+i%2)
 }
 
-// topics are the committed topics. The catalog is built from the committed entries alone, without restarts, truncations
-// and checkpoints.
+// topics is the simulator's model of the committed topics. Unlike a node's metadata, its catalog is built by applying
+// each committed entry once, without restarts, truncations or checkpoints.
 type topics struct {
-	catalog    *catalog.Catalog
-	partitions []*partition // all partitions that ever existed, by number
-	live       []*partition
-	created    int             // number of topics that clients have tried to create
-	dropping   map[string]bool // topics that a client has asked to delete
-	versions   []topicsVersion // after each control entry, if the run has a bucket
-	recordings []recording
+	catalog         *catalog.Catalog
+	partitions      []*partition    // all partitions that ever existed, by number
+	live            []*partition    // the partitions that exist now
+	created         int             // number of topics that clients have tried to create
+	dropping        map[string]bool // topics that a client has asked to delete
+	versions        []topicsVersion // after each control entry, if the run has a bucket
+	recordedObjects []recordedObject
 }
 
 func newTopics() topics {
 	return topics{catalog: catalog.New(200_000, catalog.DefaultPolicy), dropping: map[string]bool{}}
 }
 
-// known returns the model of a partition, and creates it if necessary.
-func (t *topics) known(number uint32) *partition {
+// modelOf returns the model of the partition with the given cluster-wide number, and creates it if necessary.
+func (t *topics) modelOf(number uint32) *partition {
 	for len(t.partitions) <= int(number) {
 		t.partitions = append(t.partitions, &partition{
-			number: uint32(len(t.partitions)), offsets: map[string]uint64{}, latest: map[string]uint64{}, tombstones: math.MaxInt64,
+			number:          uint32(len(t.partitions)),
+			offsets:         map[string]uint64{},
+			latest:          map[string]uint64{},
+			deleteRetention: math.MaxInt64,
 		})
 	}
 	return t.partitions[number]
@@ -130,13 +138,14 @@ func (t *topics) known(number uint32) *partition {
 // listTopics returns all topics of a catalog.
 func listTopics(c *catalog.Reader) (topics []catalog.Topic) { return c.List("", 1_000_000) }
 
-// addEntry records a committed entry, which follows the ones that were recorded before.
+// addEntry applies the next committed entry to the model. It returns an error if the entry contradicts the earlier
+// ones.
 func (w *world) addEntry(e *storage.Entry) error {
 	if e.Index > 1 && w.catalog.Next() == 1 {
-		w.catalog.Reset(storage.Position{Index: e.Index - 1}) // entry 1 stands for the founders
+		w.catalog.Reset(storage.Position{Index: e.Index - 1}) // entry 1 stands for the initial membership
 	}
 	if e.Kind == storage.KindControl {
-		defer w.checkExpiry(w.extents())
+		defer w.checkExpiry(w.retentionStates())
 	}
 	if err := w.catalog.Add(e, e.Offset); err != nil {
 		return err
@@ -151,13 +160,13 @@ func (w *world) addEntry(e *storage.Entry) error {
 		w.live = w.live[:0]
 		for _, t := range listTopics(w.catalog.Reader()) {
 			for i, number := range t.Partitions {
-				p := w.known(number)
+				p := w.modelOf(number)
 				p.topic, p.index = t.Name, int32(i)
 				w.addImport(p, t, i)
 				p.dropping = w.dropping[t.Name]
 				policy, _, _ := w.catalog.Reader().Policy(number)
 				p.compacted = p.compacted || policy.Compact
-				p.tombstones = min(p.tombstones, time.Duration(policy.DeleteRetentionMillis)*time.Millisecond)
+				p.deleteRetention = min(p.deleteRetention, time.Duration(policy.DeleteRetentionMillis)*time.Millisecond)
 				w.live = append(w.live, p)
 			}
 		}
@@ -167,12 +176,12 @@ func (w *world) addEntry(e *storage.Entry) error {
 	}
 	global := e.Offset
 	for row, body := range e.Batches() {
-		p := w.known(row.Partition)
+		p := w.modelOf(row.Partition)
 		records, err := p.decode(body, row.Offset)
 		if err != nil {
 			return err
 		}
-		if err := w.continueWith(p, row.Offset, body, records); err != nil {
+		if err := w.checkNextBatch(p, row.Offset, body, records); err != nil {
 			return err
 		}
 		all := p.withHoles(records, row)
@@ -194,13 +203,14 @@ func (w *world) addEntry(e *storage.Entry) error {
 			return err
 		}
 	}
-	if w.hasQueues() {
+	if w.hasShareGroups() {
 		w.addJobs(w.records[len(w.records)-int(global-e.Offset):])
 	}
 	return nil
 }
 
-// addBatch records what a committed batch means for keys and transactions.
+// addBatch applies a committed batch to the model of transactions, and updates the latest offset of each key. It checks
+// that the transaction markers in a control batch are those that the coordinator decided on.
 func (w *world) addBatch(records []*record, body []byte) error {
 	if batch.Transactional(body) {
 		h, err := batch.ParseHeader(body)
@@ -214,7 +224,7 @@ func (w *world) addBatch(records []*record, body []byte) error {
 		return nil
 	}
 	var decided []catalog.Marker
-	var last *decision
+	var last *txnDecision
 	for _, r := range records { // the node gathers several changes into one batch
 		if d := w.decisions[r.name]; d != nil && d != last {
 			w.addControl(r, d)
@@ -235,7 +245,12 @@ func (p *partition) decode(body []byte, offset uint64) (records []*record, err e
 		var rec storage.Record
 		if more, err = r.Next(&rec); more {
 			records = append(records, &record{
-				partition: p, offset: rec.Offset, name: name(&rec), key: string(rec.Key), tombstone: rec.Value == nil, millis: rec.Timestamp,
+				partition: p,
+				offset:    rec.Offset,
+				name:      name(&rec),
+				key:       string(rec.Key),
+				tombstone: rec.Value == nil,
+				millis:    rec.Timestamp,
 			})
 		}
 	}
@@ -245,7 +260,7 @@ func (p *partition) decode(body []byte, offset uint64) (records []*record, err e
 // somePartition returns a random partition, mostly one that exists.
 func (c *client) somePartition() *partition {
 	if len(c.live) == 0 || c.rng.IntN(3) == 0 {
-		return c.known(0)
+		return c.modelOf(0)
 	}
 	from := c.live
 	if c.rng.IntN(50) == 0 {
@@ -253,22 +268,23 @@ func (c *client) somePartition() *partition {
 	}
 	p := from[c.rng.IntN(len(from))]
 	if p.topic == offsetsTopic || p.topic == fixedTopic {
-		return c.known(0) // only groups use these topics
+		return c.modelOf(0) // only groups use these topics
 	}
 	return p
 }
 
-// someWritable is like somePartition, without the partitions for which the broker refuses ordinary batches.
+// someWritable returns a random partition to produce to. It avoids partitions that are being imported, because the
+// broker refuses ordinary batches for them.
 func (c *client) someWritable() *partition {
 	p := c.somePartition()
 	lost := p.deleted == 0 && !slices.Contains(c.live, p) // an import may get its number
-	if p.importing || lost && c.imports() {
-		return c.known(0)
+	if p.importing || lost && c.hasImports() {
+		return c.modelOf(0)
 	}
 	return p
 }
 
-// someSettings returns random settings.
+// someSettings returns random retention and compaction settings for a topic.
 func (c *client) someSettings() (settings []catalog.SettingValue) {
 	for _, s := range []struct {
 		setting catalog.Setting
@@ -300,8 +316,11 @@ func (c *client) trim() {
 	p.trimmed = max(p.trimmed, offset)
 	a := core.NewControl(catalog.MoveStarts(0, catalog.Start{Partition: p.number, Offset: offset}))
 	c.submit(a, func() {
-		if u, err := c.world.catalog.Reader().Usage(p.number); err == nil && u.Start < offset && a.Index <= c.lastCommitted { // else it is damaged on this node
-			c.violated("client %d has removed the records before offset %d of partition %d, which starts at %d", c.id, offset, p.number, u.Start)
+		u, err := c.world.catalog.Reader().Usage(p.number)
+		inModel := a.Index <= c.lastCommitted // otherwise, the entry is damaged on the node that responded
+		if err == nil && u.Start < offset && inModel {
+			c.violated("client %d has removed the records before offset %d of partition %d, which starts at %d",
+				c.id, offset, p.number, u.Start)
 		}
 	})
 }
@@ -329,19 +348,19 @@ func (c *client) changeTopics() {
 		change.Name = fmt.Sprintf("topic-%d", c.created)
 	}
 	a := core.NewChanges(change)
-	c.submit(a, func() { c.changed(change, a.ChangeErrors[0]) })
+	c.submit(a, func() { c.checkTopicChange(change, a.ChangeErrors[0]) })
 }
 
 // willDrop records that a client asks to delete a topic.
 func (c *client) willDrop(topic catalog.Topic) {
 	c.dropping[topic.Name] = true
 	for _, number := range topic.Partitions {
-		c.known(number).dropping = true
+		c.modelOf(number).dropping = true
 	}
 }
 
-// changed checks the outcome of a change.
-func (c *client) changed(change catalog.Change, err error) {
+// checkTopicChange checks err, the result of a request to create, alter or delete a topic.
+func (c *client) checkTopicChange(change catalog.Change, err error) {
 	c.note("client %d: %v: %v", c.id, change, err)
 	c.stats.TopicChanges++
 	_, exists := c.world.catalog.Reader().Lookup(change.Name)
@@ -350,33 +369,35 @@ func (c *client) changed(change catalog.Change, err error) {
 		c.violated("client %d: create %s: %v", c.id, change.Name, err) // no other client uses this name
 	case change.Op == catalog.Delete && err == nil && exists:
 		c.violated("client %d has deleted %s, which still exists", c.id, change.Name)
-	case errors.Is(err, catalog.ErrSetting) && c.tiers(): // it contradicts the topic's tiering
+	case errors.Is(err, catalog.ErrSetting) && c.hasTiering(): // it contradicts the topic's tiering
 	case err != nil && !errors.Is(err, catalog.ErrUnknown) && !errors.Is(err, catalog.ErrInvalid):
 		c.violated("client %d: %v: %v", c.id, change, err)
 	}
 }
 
-// extent is what the catalog says about a partition.
-type extent struct {
+// retentionState is a partition's log start offset and its retention settings at one moment.
+type retentionState struct {
 	start  uint64
 	policy catalog.Policy
 }
 
-func (w *world) extents() map[*partition]extent {
-	extents := map[*partition]extent{}
+// retentionStates returns the current log start offset and settings of each existing partition.
+func (w *world) retentionStates() map[*partition]retentionState {
+	states := map[*partition]retentionState{}
 	for _, p := range w.live {
 		policy, start, _ := w.catalog.Reader().Policy(p.number)
-		extents[p] = extent{start, policy}
+		states[p] = retentionState{start, policy}
 	}
-	return extents
+	return states
 }
 
 // clockTolerance is by how much records may expire too early: the leader knows the clocks of the others from their last
 // reports, and it may have been paused since.
 const clockTolerance = 12 * time.Second
 
-// checkExpiry checks the records that an entry has removed for readers. before was true before the entry.
-func (w *world) checkExpiry(before map[*partition]extent) {
+// checkExpiry checks that a metadata entry has advanced log start offsets only past records that were due for removal,
+// or that a client asked to delete. before is the state before the entry.
+func (w *world) checkExpiry(before map[*partition]retentionState) {
 	for p, old := range before {
 		_, start, exists := w.catalog.Reader().Policy(p.number)
 		if !exists {
@@ -387,23 +408,28 @@ func (w *world) checkExpiry(before map[*partition]extent) {
 			w.stats.Expired++
 			age, limit := w.age(r), time.Duration(old.policy.RetentionMillis)*time.Millisecond
 			dropped := offset < p.tiered && old.policy.DropsObjects()
-			cleaned := r.aborted() || p.compacted // the start skips batches that the leader's files lack
-			oversized := old.policy.RetentionBytes >= 0 && (p.tiered == 0 || cleaned || p.keepsBytes(start, old.policy.RetentionBytes))
+			cleaned := r.aborted() || p.compacted // the log start offset skips batches that the leader has removed
+			maxBytes := old.policy.RetentionBytes
+			oversized := maxBytes >= 0 && (p.tiered == 0 || cleaned || p.keepsBytes(start, maxBytes))
 			due := !old.policy.Importing && (oversized || limit >= 0 && age >= limit-clockTolerance)
-			// Imported records expire by their timestamps. Retention cannot see the timestamp of one that compaction has removed.
+			// Imported records expire by their timestamps. Retention cannot see the timestamp of one that compaction
+			// has removed.
 			gone := r.hole || r.imported && !old.policy.Importing && w.mayBeCompacted(r)
 			if offset >= p.trimmed && !dropped && !due && !gone {
-				w.violated("%.20q at offset %d of partition %d has expired after %v, but the policy is %+v", r.name, offset, p.number, age, old.policy)
+				w.violated("%.20q at offset %d of partition %d has expired after %v, but the policy is %+v",
+					r.name, offset, p.number, age, old.policy)
 			}
 		}
 	}
 }
 
-// mayLack reports whether a node may lack a committed record: it is aborted, or before the start of its partition, or a later record
-// has its key, or it is an old tombstone. A node that has copied the log may not have read yet that the record has expired.
-func (w *world) mayLack(r *record) bool {
+// mayBeRemoved reports whether a committed record may legitimately be missing from a node: it is aborted, is before the
+// log start offset, or may have been compacted away. It consults the model, because a node that has received a copy of
+// the log may not know yet that the record has expired.
+func (w *world) mayBeRemoved(r *record) bool {
 	p := r.partition
-	if _, start, exists := w.catalog.Reader().Policy(p.number); !exists || r.offset < max(start, p.expired) || r.aborted() || r.hole {
+	_, start, exists := w.catalog.Reader().Policy(p.number)
+	if !exists || r.offset < max(start, p.expired) || r.aborted() || r.hole {
 		return true
 	}
 	return w.mayBeCompacted(r)
@@ -415,16 +441,16 @@ func (w *world) mayBeCompacted(r *record) bool {
 	return p.compacted && r.key != "" && (old || max(p.latest[r.key], p.lost[r.key]) > r.offset)
 }
 
-// isOld reports whether a tombstone may have reached delete.retention.ms. In a transaction, its age counts from the commit, and in an
-// import, from the finish.
+// isOld reports whether a tombstone may have reached delete.retention.ms. In a transaction, its age counts from the
+// commit, and in an import, from the finish.
 func (w *world) isOld(r *record) bool {
 	if p := r.partition; r.imported {
-		return p.finishedAt > 0 && w.now-p.finishedAt > p.tombstones-w.clockTolerance()
+		return p.finishedAt > 0 && w.now-p.finishedAt > p.deleteRetention-w.clockTolerance()
 	}
 	if r.txn == nil {
-		return w.now-w.sent[r.name] > r.partition.tombstones-clockTolerance
+		return w.now-w.sent[r.name] > r.partition.deleteRetention-clockTolerance
 	}
-	return r.txn.ended > 0 && w.now-r.txn.endedAt > r.partition.tombstones-w.clockTolerance()
+	return r.txn.ended > 0 && w.now-r.txn.endedAt > r.partition.deleteRetention-w.clockTolerance()
 }
 
 // clockTolerance returns by how much the leader's time may be wrong in this run.
@@ -435,13 +461,16 @@ func (w *world) clockTolerance() time.Duration {
 	return clockTolerance
 }
 
+// reader returns a reader of the node's partitions, including their tiered records.
 func (n *node) reader() readpath.Reader {
 	return readpath.Reader{Log: n.log, Catalog: n.core.Catalog(), Cache: n.cache}
 }
 
-// readPartition reads the records of a partition from an offset on, which must be within the partition's usage u. It returns
-// as many as one call of the log returns for maxBytes. next is the offset at which to continue.
-func (n *node) readPartition(p *partition, u catalog.Usage, offset uint64, maxBytes int) (found []*record, next uint64, err error) {
+// readPartition performs one read of about maxBytes from p on this node. offset must be between u.Start and u.End. next
+// is the offset at which to continue.
+func (n *node) readPartition(
+	p *partition, u catalog.Usage, offset uint64, maxBytes int,
+) (found []*record, next uint64, err error) {
 	batches, lease, err := n.reader().Batches(nil, p.number, offset, u.End, storage.Limit{Bytes: maxBytes})
 	if err != nil || len(batches) == 0 {
 		return nil, u.End, err
@@ -451,11 +480,14 @@ func (n *node) readPartition(p *partition, u catalog.Usage, offset uint64, maxBy
 }
 
 // decodeFrom returns the records of batches from an offset on, and the offset after them.
-func (p *partition) decodeFrom(batches []storage.PartitionBatch, offset uint64) (found []*record, next uint64, err error) {
+func (p *partition) decodeFrom(
+	batches []storage.PartitionBatch, offset uint64,
+) (found []*record, next uint64, err error) {
 	next = offset
 	for _, b := range batches {
 		if b.Offset < next && b.Offset >= offset {
-			return nil, 0, fmt.Errorf("a batch of partition %d starts at %d, not at %d or later", p.number, b.Offset, next)
+			return nil, 0, fmt.Errorf("a batch of partition %d starts at %d, not at %d or later",
+				p.number, b.Offset, next)
 		}
 		records, err := p.decode(b.Body, b.Offset)
 		if err != nil {
@@ -467,17 +499,18 @@ func (p *partition) decodeFrom(batches []storage.PartitionBatch, offset uint64) 
 	return found, next, nil
 }
 
-// checkRead checks what readPartition has returned for an offset.
+// checkRead compares found, the records that a read of p has returned for the offsets [offset, next), with the model.
 func (n *node) checkRead(p *partition, offset, next uint64, found []*record) {
 	for _, r := range p.between(offset, next) {
 		offset := r.offset
 		switch {
 		case len(found) > 0 && found[0].offset == offset:
 			if found[0].name != r.name {
-				n.violated("node %d has %q at offset %d of partition %d, not %q", n.id, found[0].name, offset, p.number, r.name)
+				n.violated("node %d has %q at offset %d of partition %d, not %q",
+					n.id, found[0].name, offset, p.number, r.name)
 			}
 			found = found[1:]
-		case n.mayLack(r):
+		case n.mayBeRemoved(r):
 			n.stats.Missing++
 		default:
 			n.violated("node %d lacks %v", n.id, r)
@@ -488,12 +521,12 @@ func (n *node) checkRead(p *partition, offset, next uint64, found []*record) {
 	}
 }
 
-// checkTopics checks the topics and all records of a node.
+// checkTopics compares the node's topics, and all records in them, with the model.
 func (n *node) checkTopics() {
 	topics := n.core.Catalog()
-	if got, want := listTopics(topics), listTopics(n.world.catalog.Reader()); !topics.Complete() || !slices.EqualFunc(got, want, func(a, b catalog.Topic) bool {
-		return a.Name == b.Name && slices.Equal(a.Partitions, b.Partitions)
-	}) {
+	got, want := listTopics(topics), listTopics(n.world.catalog.Reader())
+	same := func(a, b catalog.Topic) bool { return a.Name == b.Name && slices.Equal(a.Partitions, b.Partitions) }
+	if !topics.Complete() || !slices.EqualFunc(got, want, same) {
 		n.violated("node %d has the topics %v, not %v", n.id, got, want)
 	}
 	n.checkObjects()
@@ -508,13 +541,13 @@ func (n *node) checkTopics() {
 		}
 		n.checkPartition(p, got)
 	}
-	if n.transacts() {
+	if n.hasTransactions() {
 		n.checkCommitted()
 	}
 }
 
-// checkPartition checks all records of a partition, and that the last record of each key is the right one, or a tombstone
-// has removed it.
+// checkPartition checks all records of a partition, and that the last record of each key is the right one, or a
+// tombstone has removed it.
 func (n *node) checkPartition(p *partition, u catalog.Usage) {
 	last, ok := n.checkRecords(p, u)
 	if !ok {
@@ -526,13 +559,14 @@ func (n *node) checkPartition(p *partition, u catalog.Usage) {
 			continue
 		}
 		if got := last[key]; want.tombstone && got != "" || !want.tombstone && got != want.name {
-			n.violated("a reader of partition %d on node %d gets %q for key %s, not %q (tombstone: %t)", p.number, n.id, got, key, want.name, want.tombstone)
+			n.violated("a reader of partition %d on node %d gets %q for key %s, not %q (tombstone: %t)",
+				p.number, n.id, got, key, want.name, want.tombstone)
 		}
 	}
 }
 
-// checkRecords checks all records of a partition, and returns the name of the last one of each key. It returns false if it
-// could not read all of them.
+// checkRecords checks all records of a partition, and returns the name of the last one of each key. It returns false if
+// it could not read all of them.
 func (n *node) checkRecords(p *partition, u catalog.Usage) (last map[string]string, ok bool) {
 	last = map[string]string{}
 	for offset := u.Start; offset < u.End; {
@@ -561,7 +595,7 @@ func (n *node) checkRecords(p *partition, u catalog.Usage) (last map[string]stri
 
 // checkCompacted checks the records of all compacted partitions.
 func (n *node) checkCompacted() {
-	if !n.modelled() {
+	if !n.coveredByModel() {
 		return
 	}
 	for _, p := range n.live {

@@ -13,23 +13,23 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// This file has the model of transactions. It follows the committed markers and batches, and checks each against the request
-// that has caused it. Of package catalog, it uses only the format of markers.
+// This file has the model of transactions. It follows the committed markers and batches, and checks each against the
+// request that has caused it. Of package catalog, it uses only the format of markers.
 
-// transaction is a transaction whose first marker is committed.
+// transaction is the simulator's model of a transaction whose begin marker is committed.
 type transaction struct {
 	id       *transactionalID
 	producer txn.Producer
 	records  []*record
-	offset   uint64 // for its group; 0: none
+	offset   uint64 // the consumer offset that it commits; 0: none
 	begun    uint64 // index of the entry with its first marker
 	ended    uint64 // index of the entry with its last marker; 0: it is open
 	aborted  bool
 
-	begunAt, endedAt time.Duration // when the leader has decided it
+	begunAt, endedAt time.Duration // when the coordinator decided to begin it, and to commit it
 }
 
-// rounding is the precision of timeouts: the machine keeps milliseconds.
+// rounding is the tolerance in checks of transaction timeouts, because the coordinator stores times in milliseconds.
 const rounding = 2 * time.Millisecond
 
 // deadline returns when an open transaction times out, under a leader that was elected at this time.
@@ -40,35 +40,38 @@ func (t *transaction) deadline(elected time.Duration) time.Duration {
 // transactionalID is what the simulator knows about a transactional id.
 type transactionalID struct {
 	exists bool
-	// The client that owns the id has had the producers from first to current. All others are fenced.
+	// The client that owns the id has had the producer epochs from first to current. All others are fenced.
 	first, current txn.Producer
 	timeout        time.Duration
 	offsets        []uint64 // 0, and then the offset of each commit
 	oldest         int      // position of the oldest offset that the group may have
 }
 
-// permits reports whether a request may change the id.
+// permits reports whether the coordinator may accept r, that is, whether r comes from a producer that is not fenced.
 func (id *transactionalID) permits(r *txnRequest) bool {
 	if r.Op != opInit {
 		return r.Producer == id.current
 	}
-	return !id.exists || r.Producer == txn.NoProducer || r.Producer.ID == id.first.ID && r.Producer.Epoch >= id.first.Epoch
+	sameClient := r.Producer.ID == id.first.ID && r.Producer.Epoch >= id.first.Epoch
+	return !id.exists || r.Producer == txn.NoProducer || sameClient
 }
 
-// decision is the reason for records of the machine.
-type decision struct {
+// txnDecision links records that the transaction coordinator writes to the request or timeout that caused them, so that
+// the model can check them when they are committed.
+type txnDecision struct {
 	txnRequest
-	next        txn.Producer
+	next        txn.Producer // the producer id and epoch after the change
 	markers     []catalog.Marker
-	at, elected time.Duration
+	at, elected time.Duration // when the change was made, and when the leader took over
 }
 
-// currentDecision returns the reason for the change that the running task has just applied, or nil if it cannot concern a transaction.
-func (n *node) currentDecision(control []batch.Record) *decision {
-	if len(control) == 0 || !n.transacts() {
+// currentDecision describes the request or timeout for which the coordinator is writing the given control records. It
+// returns nil if they cannot concern a transaction.
+func (n *node) currentDecision(control []batch.Record) *txnDecision {
+	if len(control) == 0 || !n.hasTransactions() {
 		return nil
 	}
-	d := &decision{at: n.now, elected: n.elected}
+	d := &txnDecision{at: n.now, elected: n.elected}
 	switch purpose := n.tasks.running.purpose.(type) {
 	case txnRequest:
 		state, _ := n.machine.Transaction(n.clock(), strconv.Itoa(purpose.ID)) // the change has created the id
@@ -84,8 +87,8 @@ func (n *node) currentDecision(control []batch.Record) *decision {
 	return d
 }
 
-// checkTimeouts checks, again and again, that a leader takes each transaction for overdue after its timeout. The task that aborts
-// it may stall, so only [world.awaitTimeouts] requires the abort.
+// checkTimeouts periodically checks that the leader regards each transaction as overdue once its timeout has passed. It
+// does not require the abort itself, because the task that aborts may be stalled; [world.awaitTimeouts] does.
 func (n *node) checkTimeouts() {
 	n.later(250*time.Millisecond, n.checkTimeouts)
 	i := slices.IndexFunc(n.open, func(t *transaction) bool { return n.now > t.deadline(n.elected)+rounding })
@@ -101,30 +104,34 @@ func (n *node) checkTimeouts() {
 		}
 		// The machine may have ended the transaction already. A read waits until that is committed.
 		err := n.coordinator.DescribeTransactions(caller, []string{id})[0].Err
-		if err == nil && n.machine == machine && n.modelled() && t.ended == 0 {
+		if err == nil && n.machine == machine && n.coveredByModel() && t.ended == 0 {
 			n.violated("node %d leaves the transaction of %v open after its timeout", n.id, t.producer)
 		}
 	})
 }
 
+// transactions is the simulator's model of all transactional ids and their open transactions.
 type transactions struct {
 	ids       [transactionalIDs]*transactionalID
 	open      []*transaction
-	decisions map[string]*decision // by the names of their records
+	decisions map[string]*txnDecision // by the names of their records
 }
 
 func newTransactions() transactions {
-	t := transactions{decisions: map[string]*decision{}}
+	t := transactions{decisions: map[string]*txnDecision{}}
 	for i := range t.ids {
 		t.ids[i] = &transactionalID{current: txn.NoProducer, offsets: []uint64{0}}
 	}
 	return t
 }
 
-// modelled reports whether the model has all entries that the node has committed. It lacks an entry that only damaged nodes have shown.
-func (n *node) modelled() bool { return n.core != nil && n.core.Catalog().Applied() <= n.lastCommitted }
+// coveredByModel reports whether the node is running and the simulator's model has all entries that the node has
+// applied. The model falls behind if an entry is committed only on nodes that cannot read it because of damage.
+func (n *node) coveredByModel() bool {
+	return n.core != nil && n.core.Catalog().Applied() <= n.lastCommitted
+}
 
-// openOf returns the open transaction that a producer must have in the entry with this index.
+// openOf returns the open transaction of p, to which the entry at index belongs. It fails the run if there is none.
 func (w *world) openOf(p txn.Producer, index uint64) *transaction {
 	i := slices.IndexFunc(w.open, func(t *transaction) bool { return t.producer == p })
 	if i < 0 {
@@ -145,8 +152,9 @@ func (w *world) addTransactional(p txn.Producer, records []*record) {
 	}
 }
 
-// addControl records the committed control records of a decision, which begin with r.
-func (w *world) addControl(r *record, d *decision) {
+// addControl applies a committed decision of the transaction coordinator to the model, and checks that the producer was
+// not fenced. r is the decision's first control record.
+func (w *world) addControl(r *record, d *txnDecision) {
 	w.note("entry %d: %+v", r.index, *d)
 	if d.Op == opTimeout {
 		for _, m := range d.markers {
@@ -156,13 +164,20 @@ func (w *world) addControl(r *record, d *decision) {
 	}
 	id := w.ids[d.ID-classicGroupCount]
 	if !id.permits(&d.txnRequest) {
-		w.violated("a fenced producer has caused entry %d with %+v; the producer is %v", r.index, d.txnRequest, id.current)
+		w.violated("a fenced producer has caused entry %d with %+v; the producer is %v",
+			r.index, d.txnRequest, id.current)
 	}
 	// The request decides the outcome. If the markers say something else, readers differ from the model.
 	i := slices.IndexFunc(w.open, func(t *transaction) bool { return t.id == id })
 	switch adds := d.Op == opAdd || d.Op == opOffset; {
 	case adds && i < 0:
-		w.open = append(w.open, &transaction{id: id, producer: d.Producer, offset: d.Offset, begun: r.index, begunAt: d.at})
+		w.open = append(w.open, &transaction{
+			id:       id,
+			producer: d.Producer,
+			offset:   d.Offset,
+			begun:    r.index,
+			begunAt:  d.at,
+		})
 	case d.Op == opOffset:
 		w.open[i].offset = d.Offset
 	case d.Op == opCommit:
@@ -174,7 +189,8 @@ func (w *world) addControl(r *record, d *decision) {
 	if d.Op == opInit {
 		if d.Producer == txn.NoProducer || !id.exists {
 			if d.next.ID == id.current.ID && d.next.Epoch <= id.current.Epoch {
-				w.violated("entry %d gives a new client the producer %v, which does not fence %v", r.index, d.next, id.current)
+				w.violated("entry %d gives a new client the producer %v, which does not fence %v",
+					r.index, d.next, id.current)
 			}
 			id.first = d.next
 		}
@@ -183,19 +199,21 @@ func (w *world) addControl(r *record, d *decision) {
 	id.current = d.next
 }
 
-func (w *world) addTimeout(t *transaction, index uint64, d *decision) {
+// addTimeout records that the entry at index aborts t because of its timeout, and checks that the timeout had passed.
+func (w *world) addTimeout(t *transaction, index uint64, d *txnDecision) {
 	if deadline := t.deadline(d.elected); d.at < deadline-rounding {
 		w.violated("the transaction of %v is aborted at %v, before its timeout at %v", t.producer, d.at, deadline)
 	}
 	w.stats.TxnTimeouts++
-	if w.room == core.SpaceForNone {
+	if w.freeSpace == core.SpaceForNone {
 		w.stats.FullTimeouts++
 	}
 	t.id.current.Epoch++
 	w.endTransaction(t, index, true)
 }
 
-func (w *world) addCommit(t *transaction, marker *record, d *decision) {
+// addCommit records the commit of t, and checks that its consumer offset, if any, is in the same entry as the marker.
+func (w *world) addCommit(t *transaction, marker *record, d *txnDecision) {
 	w.stats.TxnCommits++
 	t.endedAt = d.at
 	w.endTransaction(t, marker.index, false)
@@ -217,7 +235,8 @@ func (w *world) endTransaction(t *transaction, index uint64, aborted bool) {
 	w.open = slices.DeleteFunc(w.open, func(o *transaction) bool { return o == t })
 }
 
-// fenceAll records that a new cluster begins after an index.
+// fenceAll aborts all open transactions and fences all producers in the model, as a restore of the log up to index
+// does.
 func (w *world) fenceAll(index uint64) {
 	for len(w.open) > 0 {
 		w.stats.RestoredAborts++
@@ -228,12 +247,13 @@ func (w *world) fenceAll(index uint64) {
 	}
 }
 
-// beforeLateCommit returns the point before a commit that may have let the node compact older values away, or 0.
+// beforeLateCommit finds a dangerous point to restore to: the global offset just before a transaction's commit, when
+// the node may already have compacted away the values that the transaction overwrote. It returns 0 if there is none.
 func (n *node) beforeLateCommit() uint64 {
-	last, clean := uint64(0), max(n.base, n.catalog.Reader().Watermarks().Clean)
+	last, clean := uint64(0), max(n.cleanedEnd, n.catalog.Reader().Watermarks().Clean)
 	for _, r := range n.records {
-		if r.index <= n.base && r.partition.compacted && r.txn != nil && !r.txn.aborted && r.txn.ended > clean {
-			last = max(last, n.places[r.txn.ended-1].Offset)
+		if r.index <= n.cleanedEnd && r.partition.compacted && r.txn != nil && !r.txn.aborted && r.txn.ended > clean {
+			last = max(last, n.positions[r.txn.ended-1].Offset)
 		}
 	}
 	return last
@@ -241,7 +261,7 @@ func (n *node) beforeLateCommit() uint64 {
 
 func (r *record) aborted() bool { return r.txn != nil && r.txn.aborted }
 
-// openAt reports whether the record's transaction has not ended up to an index.
+// openAt reports whether r belongs to a transaction that is still open after the entry at index.
 func (r *record) openAt(index uint64) bool {
 	return r.txn != nil && (r.txn.ended == 0 || r.txn.ended > index)
 }

@@ -17,26 +17,29 @@ import (
 	"github.com/zue-log/zue/storage/repository"
 )
 
-// bucketTask is a task that uses the bucket. Its node is nil if it belongs to the other cluster.
+// bucketTask is a coroutine that accesses the object store. Its node is nil if it simulates a rival cluster.
 type bucketTask struct {
 	*bucketService
 	*task
-	// term is the term in which the node led when the present call began. listed is the cluster's term at the task's last listing.
-	term, listed uint64
-	began        time.Duration // when the present call began
-	local        store         // the node's mount.local at that time
-	tiering      bool          // the task calls Tier
-	lastPut      string        // key
+	// term is the term in which the node led when the current call of the uploader began. listedTerm is the cluster's
+	// term when the task last listed the bucket.
+	term, listedTerm uint64
+	began            time.Duration // when the present call began
+	local            store         // the node's mount.local at that time
+	tiering          bool          // the task calls Tier
+	lastPut          string        // the key of the task's last upload
 }
 
-// beginCall is called before each call of the uploader.
+// beginCall notes the node's term, the time, and whether the bucket is mounted. It runs before each call of the
+// uploader.
 func (t *bucketTask) beginCall() {
 	t.term, t.began, t.local = uploadNode{t.node}.Term(), t.now, t.node.mount.local
 }
 
-// localDir returns the directory that the task sees in place of the bucket, or nil. For tiering, that can change between any two requests.
-// The backup is not the only copy, so it checks the bucket only before an upload. An unmount during that upload has the same
-// effect as a deleted object, which bucketService.damage covers.
+// localDir returns the directory that the task sees while the bucket is unmounted, or nil. For tiered storage, the
+// result can change between any two requests. For the backup it is fixed during a call, because the backup is not the
+// only copy, and verifies the bucket only before an upload. An unmount during the upload would act like a deleted
+// object, which bucketService.damage covers.
 func (t *bucketTask) localDir() store {
 	if t.tiering {
 		return t.node.mount.local
@@ -54,7 +57,7 @@ func (b *bucketService) spawn(n *node, delay time.Duration, run func(*bucketTask
 // runningTask returns the task that is using the bucket.
 func (b *bucketService) runningTask() *bucketTask { return b.tasks.running.purpose.(*bucketTask) }
 
-// killNode ends the task's process, unless it has ended.
+// killNode kills the task's process or cuts its power, unless the task or the fault phase has ended.
 func (t *bucketTask) killNode() {
 	if t.faultsOver || !slices.Contains(t.tasks.all, t.task) {
 		return
@@ -67,19 +70,22 @@ func (t *bucketTask) killNode() {
 	}
 }
 
-// uploadNode implements upload.Node.
+// uploadNode adapts a simulated node to upload.Node, the interface that the backup and tiering uploader needs.
 type uploadNode struct{ *node }
 
 func (n uploadNode) Term() uint64             { return n.leadingTerm() }
 func (n uploadNode) Catalog() *catalog.Reader { return n.core.Catalog() }
-func (n uploadNode) DiskTight() bool          { return n.room != core.SpaceForAll }
+func (n uploadNode) DiskTight() bool          { return n.freeSpace != core.SpaceForAll }
 
+// MayPruneBucket reports whether the node may delete old objects from the bucket.
 func (n uploadNode) MayPruneBucket(context.Context) bool { return n.core.MayPruneBucket() }
 
+// Damaged reports a corrupt entry to the replication core, which then repairs it.
 func (n uploadNode) Damaged(e *storage.CorruptionError) {
 	n.inCore(func() { n.core.Damaged(e) })
 }
 
+// ReadIndex suspends the calling task until a linearizable read is possible, and returns the log's end offset.
 func (n uploadNode) ReadIndex(context.Context) (uint64, error) {
 	t := n.bucket.runningTask()
 	b := &core.ReadIndex{Tag: func(*core.ReadIndex) { t.wakeAfter(0) }}
@@ -88,10 +94,14 @@ func (n uploadNode) ReadIndex(context.Context) (uint64, error) {
 	return b.End, b.Err
 }
 
+// SawClaim reports that this node has found the leader's claim (its ownership marker) with this serial number in the
+// bucket.
 func (n uploadNode) SawClaim(_ context.Context, serial uint64) {
 	n.inCore(func() { n.core.SawClaim(serial) })
 }
 
+// MajoritySawClaim reports whether a majority of the voters has found the leader's claim (its ownership marker) with
+// this serial number, which shows that they see the same bucket.
 func (n uploadNode) MajoritySawClaim(_ context.Context, serial uint64) bool {
 	n.noteVoters()
 	return n.core.MajoritySawClaim(serial)
@@ -99,6 +109,7 @@ func (n uploadNode) MajoritySawClaim(_ context.Context, serial uint64) bool {
 
 func (n uploadNode) Partitions() readpath.Reader { return n.reader() }
 
+// Append appends an entry for the uploader and waits for the outcome. It sometimes delays the entry by seconds.
 func (n uploadNode) Append(_ context.Context, a *core.Append) error {
 	t := n.bucket.runningTask()
 	var delay time.Duration
@@ -114,13 +125,15 @@ func (n uploadNode) Append(_ context.Context, a *core.Append) error {
 	return a.Err
 }
 
+// Clocks returns the bounds on the cluster's time from [core.Core.Clocks], after a short random delay.
 func (n uploadNode) Clocks(context.Context) (low, high int64) {
 	n.bucket.runningTask().sleep(n.stream("uploaders").between(0, 10*time.Millisecond))
 	low, high, _ = n.core.Clocks()
 	return low, high
 }
 
-// scrubInterval is short enough for the scrub to find damage before a run gives up.
+// scrubInterval is the period of the bucket's integrity scan. It is short enough to find damage before a check times
+// out.
 const scrubInterval = 20 * time.Second
 
 // startUploader starts the uploader of a new process, if the run has a bucket.
@@ -130,10 +143,23 @@ func (n *node) startUploader() {
 		return
 	}
 	u := upload.New(upload.Options{
-		Config: upload.Config{Bucket: remote{b, b.prefix}, Interval: b.interval, Keep: b.keep, ScrubInterval: scrubInterval, Former: b.former},
-		Log:    n.log, Node: uploadNode{n}, Tier: n.tierOptions(), Random: n.stream("writer ids").Uint64,
-		Now:      func() time.Duration { return n.now + time.Duration(n.count) }, // it advances with each event, so a lag of 0 means none
-		Parallel: b.parallel, Serial: true, ArchivedSegmentBytes: b.archivedSegmentBytes, Logger: slog.New(slog.DiscardHandler),
+		Config: upload.Config{
+			Bucket:        remote{b, b.prefix},
+			Interval:      b.interval,
+			Keep:          b.keep,
+			ScrubInterval: scrubInterval,
+			Former:        b.former,
+		},
+		Log:    n.log,
+		Node:   uploadNode{n},
+		Tier:   n.tierOptions(),
+		Random: n.stream("writer ids").Uint64,
+		// This clock advances with each event, so a lag of 0 means that nothing waits to be uploaded.
+		Now:                  func() time.Duration { return n.now + time.Duration(n.eventCount) },
+		Parallel:             b.parallel,
+		Serial:               true,
+		ArchivedSegmentBytes: b.archivedSegmentBytes,
+		Logger:               slog.New(slog.DiscardHandler),
 	})
 	n.uploader = u
 	rng := n.stream("uploaders")
@@ -147,18 +173,19 @@ func (n *node) startUploader() {
 				t.beginCall()
 				work(context.Background())
 				if t.term != 0 {
-					n.checkStatus()
+					n.checkUploadStatus()
 				}
 				t.sleep(u.Period())
 			}
 		})
 	}
-	if n.tiers() {
+	if n.hasTiering() {
 		n.startTierer()
 	}
 }
 
-// hold returns core.Config.Hold. It notes when the leader has a reason to permit a gap.
+// hold returns the callback that keeps the cleaner away from entries that are not backed up yet (core.Config.Hold), or
+// nil without a backup. If an overdue upload lifts that limit, the callback notes that the backup may now have a gap.
 func (n *node) hold() func() uint64 {
 	b := n.bucket
 	if b == nil {
@@ -169,24 +196,26 @@ func (n *node) hold() func() uint64 {
 		if planted.Bug("cleaning ignores upload") {
 			index = math.MaxUint64
 		}
-		if index == math.MaxUint64 && !b.expired && n.uploader.Status().Lag > b.keep {
+		if index == math.MaxUint64 && !b.gapAllowed && n.uploader.Status().Lag > b.keep {
 			n.note("%d: its hold has expired", n.id)
 			n.stats.ExpiredHolds++
-			b.expired = true
+			b.gapAllowed = true
 		}
 		return index
 	}
 }
 
-// otherCluster is the id of a cluster that is configured with the same prefix.
+// otherCluster is the id of a simulated rival cluster that is configured with the same bucket location.
 const otherCluster repository.Cluster = 2
 
-// intrude tries to claim the prefix for another cluster, until it gets an answer. If it wins, an operator soon deletes its head.
-func (t *bucketTask) intrude() {
+// runRival simulates another cluster that tries to take the same bucket location, until it succeeds or is refused. If
+// it succeeds, an operator evicts it two seconds later.
+func (t *bucketTask) runRival() {
 	r := remote{t.bucketService, t.prefix}
 	err := errBucket
-	for ; err != nil && !errors.Is(err, repository.ErrForeign); err = repository.Acquire(context.Background(), r, otherCluster) {
+	for err != nil && !errors.Is(err, repository.ErrForeign) {
 		t.sleep(10 * time.Millisecond)
+		err = repository.Acquire(context.Background(), r, otherCluster)
 	}
 	t.note("another cluster claims the prefix: %v", err)
 	t.stats.Claims++
@@ -199,7 +228,7 @@ func (t *bucketTask) intrude() {
 	t.evict()
 }
 
-// evict deletes the head of the other cluster.
+// evict deletes the object with which a rival cluster has reserved this bucket location.
 func (p *prefix) evict() {
 	p.foreign = false
 	delete(p.objects, "head/"+otherCluster.String())

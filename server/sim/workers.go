@@ -19,19 +19,26 @@ import (
 // This file has the clients of share groups. queues.go has the model.
 
 const (
+	// activeShareGroups is the number of share groups that have workers at one time.
 	activeShareGroups = 2
 	workersPerGroup   = 2
-	// poison divides the offsets of the records that all workers release, until the faults are over.
-	poison = 40
+	// poisonInterval selects poison records: during the fault phase, all workers release offsets that are multiples of
+	// it.
+	poisonInterval = 40
 	// outputTopic gets the results and the dead letters. The share groups read all other topics of the clients.
 	outputTopic = "outputs"
 )
 
-// shareSettings has the settings of each share group. The second half replaces the first one if a disaster may have damaged the queues.
+// shareSettings has the settings of each share group, by number. The workers move to the second pair of groups if the
+// loss of the cluster may have damaged the state of the first pair.
 var shareSettings = slices.Repeat([]share.Settings{
 	{
-		Lock: 2 * time.Second, Backoff: share.Backoff{First: 200 * time.Millisecond}, DeliveryLimit: 3, MaxLocks: 50, Committed: true,
-		DeadLetters: share.DeadLetterSettings{Topic: outputTopic},
+		Lock:          2 * time.Second,
+		Backoff:       share.Backoff{First: 200 * time.Millisecond},
+		DeliveryLimit: 3,
+		MaxLocks:      50,
+		Committed:     true,
+		DeadLetters:   share.DeadLetterSettings{Topic: outputTopic},
 	},
 	{Lock: 5 * time.Second, DeliveryLimit: 5, MaxLocks: 200},
 }, 2)
@@ -57,7 +64,8 @@ func settingValues(s share.Settings) map[string]*string {
 	return values
 }
 
-func (w *world) hasQueues() bool { return w.plan.groups == shareGroups }
+// hasShareGroups reports whether the run exercises share groups.
+func (w *world) hasShareGroups() bool { return w.plan.groups == shareGroups }
 
 // shareGroup is a share group with workers.
 type shareGroup struct {
@@ -65,7 +73,8 @@ type shareGroup struct {
 	drained bool // it had no backlog after the faults, so the workers stop
 }
 
-// worker is a client that acknowledges its records, and asks for further ones. It is a member, as in Kafka's protocol, or uses receipts.
+// worker is a simulated share group consumer, which fetches and acknowledges records. It either has a share session, as
+// in Kafka's protocol, or gets a receipt for each record, as in the HTTP API.
 type worker struct {
 	*client
 	group  *shareGroup
@@ -73,15 +82,16 @@ type worker struct {
 	held   []heldJob
 }
 
-// heldJob is a job that a worker has got.
+// heldJob is a share group record that was delivered to a worker, with the acknowledgement that the worker has chosen.
 type heldJob struct {
 	job     job
 	holder  string
 	outcome share.Outcome // 0: not decided yet
 }
 
+// startWorkers configures the share groups and starts their workers, if the run has share groups.
 func (w *world) startWorkers() {
-	if !w.hasQueues() {
+	if !w.hasShareGroups() {
 		return
 	}
 	w.shareGroups = nil
@@ -92,6 +102,7 @@ func (w *world) startWorkers() {
 	}
 }
 
+// start starts the group's workers, and a client that checks all of the group's records at the end.
 func (g *shareGroup) start(w *world) {
 	w.shareGroups = append(w.shareGroups, g)
 	for range workersPerGroup {
@@ -116,25 +127,27 @@ func (n *node) sources() (sources []broker.PartitionRef) {
 	return sources
 }
 
+// addWaitingClient adds a client that counts as busy, so that the run cannot end until its waiting flag is cleared.
 func (w *world) addWaitingClient() *client {
 	c := &client{world: w, rng: w.stream("workers"), id: len(w.clients), waiting: true}
 	w.clients = append(w.clients, c)
 	return c
 }
 
-// fetchAfterPause serves a new worker of each group, which dies with its records. It is the first event of a frozen leader that wakes up:
-// after any append of that leader, a delivery would fail even without a barrier.
+// fetchAfterPause schedules a share fetch for each group as the first event after a paused leader wakes up, to test
+// that a deposed leader delivers no stale records. After any append by that leader, the fetch would fail even without a
+// read index. The fetched records are never acknowledged.
 func (n *node) fetchAfterPause() {
 	for _, g := range n.shareGroups {
 		r := &shareRequest{group: g.number}
 		n.serveAfter(n.pausedUntil-n.now, r, func(caller *broker.Caller) {
-			r.began = n.count
-			_, _ = n.shareFetch(caller, r, share.Holder{Name: fmt.Sprint("w", n.count)}, 5)
+			r.began = n.eventCount
+			_, _ = n.shareFetch(caller, r, share.Holder{Name: fmt.Sprint("w", n.eventCount)}, 5)
 		})
 	}
 }
 
-// findLeader mostly makes the client talk to the leader.
+// findLeader points the client at the leader three times out of four, and otherwise at the next node.
 func (c *client) findLeader() {
 	c.target++
 	if n, _, ok := c.leader(); ok && c.rng.IntN(4) > 0 {
@@ -153,21 +166,22 @@ func (c *client) audit(g *shareGroup) {
 		return
 	}
 	c.findLeader()
-	c.ask(func(n *node, answer func(func())) {
+	c.ask(func(n *node, respond func(func())) {
 		n.serve(nil, func(caller *broker.Caller) {
 			n.auditQueues(caller, g)
-			answer(c.done)
+			respond(c.done)
 		})
 	}, c.done)
 }
 
-// auditQueues checks all records of a group, unless it has a backlog or a request fails.
+// auditQueues checks that the share group has lost no record, and marks it as drained. It does nothing if the group
+// still has a backlog or a request fails.
 func (n *node) auditQueues(caller *broker.Caller, g *shareGroup) {
 	var queues []coordinator.Queue
 	ends := map[uint32]uint64{} // before the request
 	for _, p := range n.sources() {
 		queues = append(queues, coordinator.Queue{Partition: p})
-		view, _ := n.core.Catalog().View(p.Number()) // after an error, it is empty
+		view, _ := n.core.Catalog().View(p.Number()) // empty after an error
 		ends[p.Number()] = view.Stable
 	}
 	name, redrives := shareGroupName(g.number), n.stats.Redrives
@@ -177,13 +191,14 @@ func (n *node) auditQueues(caller *broker.Caller, g *shareGroup) {
 		return
 	}
 	failed, err := broker.Call(caller, api.ListFailedJobs, api.JobQuery{Group: name})
-	if err != nil || n.stats.Redrives != redrives || !n.modelled() {
+	if err != nil || n.stats.Redrives != redrives || !n.coveredByModel() {
 		return
 	}
 	g.drained = true
 	for _, q := range queues {
 		if end := ends[q.Partition.Number()]; q.End < end {
-			n.violated("share group %d stops at offset %d of partition %d, which ends at %d", g.number, q.End, q.Partition.Number(), end)
+			n.violated("share group %d stops at offset %d of partition %d, which ends at %d",
+				g.number, q.End, q.Partition.Number(), end)
 		}
 		var listed []api.JobRange
 		for _, p := range failed.Jobs.Partitions {
@@ -195,12 +210,13 @@ func (n *node) auditQueues(caller *broker.Caller, g *shareGroup) {
 	}
 }
 
-// restart continues with a new name, and without records.
+// restart makes the worker forget its records and continue under a new name, like a restarted process.
 func (k *worker) restart() {
-	k.holder, k.held = share.Holder{Name: fmt.Sprint("w", k.id, ".", k.count), Receipts: k.rng.IntN(2) == 0}, nil
+	k.holder, k.held = share.Holder{Name: fmt.Sprint("w", k.id, ".", k.eventCount), Receipts: k.rng.IntN(2) == 0}, nil
 	k.next()
 }
 
+// next performs the worker's next action. Usually it fetches, but sometimes it dies or hangs.
 func (k *worker) next() {
 	switch {
 	case k.gone || k.group.drained:
@@ -217,7 +233,8 @@ func (k *worker) next() {
 	}
 }
 
-// endSession begins a new session. The node may learn that the old one has ended.
+// endSession moves the worker to a new share session. Only sometimes is the coordinator told that the old one has
+// ended.
 func (k *worker) endSession() {
 	n, h := k.node(), k.holder
 	if !h.Receipts && k.rng.IntN(3) == 0 {
@@ -228,16 +245,23 @@ func (k *worker) endSession() {
 	k.holder.Session++
 }
 
-// retry follows a failed request. The worker keeps its records, so it acknowledges them again.
+// retry starts a new session after a failed request. The worker keeps its records, so it acknowledges them again.
 func (k *worker) retry() {
 	k.endSession()
 	k.findLeader()
 	k.after(k.rng.between(0, 300*time.Millisecond), k.next)
 }
 
+// fetch acknowledges the records that the worker holds, and asks for more. With receipts, a request does only one of
+// the two.
 func (k *worker) fetch() {
 	holder := k.holder
-	r := &shareRequest{group: k.group.number, receipts: holder.Receipts, acks: k.decide(), results: holder.Receipts && k.rng.IntN(3) > 0}
+	r := &shareRequest{
+		group:    k.group.number,
+		receipts: holder.Receipts,
+		acks:     k.decide(),
+		results:  holder.Receipts && k.rng.IntN(3) > 0,
+	}
 	if holder.Receipts && k.rng.IntN(3) == 0 {
 		r.delay = new(k.rng.between(0, 3*time.Second))
 	}
@@ -248,8 +272,8 @@ func (k *worker) fetch() {
 	if holder.Receipts { // it needs two requests for each job
 		pause /= 2
 	}
-	k.ask(func(n *node, answer func(func())) {
-		r.began = n.count
+	k.ask(func(n *node, respond func(func())) {
+		r.began = n.eventCount
 		n.serve(r, func(caller *broker.Caller) {
 			var held []heldJob
 			var err error
@@ -263,10 +287,10 @@ func (k *worker) fetch() {
 			}
 			k.note("%d: answers %v of share group %d: %d jobs, %v", n.id, holder, r.group, len(held), err)
 			if err != nil {
-				answer(k.retry)
+				respond(k.retry)
 				return
 			}
-			answer(func() {
+			respond(func() {
 				k.held = held
 				k.after(k.rng.between(0, pause), k.next)
 			})
@@ -274,9 +298,18 @@ func (k *worker) fetch() {
 	}, k.retry)
 }
 
-// shareFetch passes the request of a member to the coordinator, checks the response, and returns the jobs that the member now holds.
-func (n *node) shareFetch(caller *broker.Caller, r *shareRequest, h share.Holder, maxRecords int) (held []heldJob, err error) {
-	f := coordinator.ShareFetch{Group: shareGroupName(r.group), Holder: h, Acks: ackRanges(r.acks), MaxRecords: maxRecords, MaxBytes: 1 << 20}
+// shareFetch passes a ShareFetch request to the coordinator, checks the response, and returns the records that the
+// member now holds.
+func (n *node) shareFetch(
+	caller *broker.Caller, r *shareRequest, h share.Holder, maxRecords int,
+) (held []heldJob, err error) {
+	f := coordinator.ShareFetch{
+		Group:      shareGroupName(r.group),
+		Holder:     h,
+		Acks:       ackRanges(r.acks),
+		MaxRecords: maxRecords,
+		MaxBytes:   1 << 20,
+	}
 	if rng := n.stream("short fetches"); rng.chance(5) {
 		f.MaxBytes = 1 + rng.IntN(500)
 	}
@@ -287,7 +320,9 @@ func (n *node) shareFetch(caller *broker.Caller, r *shareRequest, h share.Holder
 	err = n.coordinator.ShareFetch(caller, &f)
 	confirmed := slices.Clone(r.acks)
 	for _, acks := range f.Acks {
-		confirmed = slices.DeleteFunc(confirmed, func(a heldJob) bool { return acks.Err != nil && a.job.partition == acks.Partition.Number() })
+		confirmed = slices.DeleteFunc(confirmed, func(a heldJob) bool {
+			return acks.Err != nil && a.job.partition == acks.Partition.Number()
+		})
 	}
 	n.checkAcknowledged(r, confirmed)
 	held = renewed(confirmed)
@@ -299,14 +334,15 @@ func (n *node) shareFetch(caller *broker.Caller, r *shareRequest, h share.Holder
 	return held, err
 }
 
-// ackRanges returns sorted acknowledgements in the form of Kafka's protocol.
+// ackRanges groups acknowledgements, which must be sorted, into offset ranges by partition, as in Kafka's protocol.
 func ackRanges(jobs []heldJob) (all []coordinator.ShareAcks) {
 	for _, a := range jobs {
 		if len(all) == 0 || all[len(all)-1].Partition.Number() != a.job.partition {
 			all = append(all, coordinator.ShareAcks{Partition: broker.Numbered(a.job.partition)})
 		}
 		acks := &all[len(all)-1]
-		if last := len(acks.List) - 1; last >= 0 && acks.List[last].End == a.job.offset && acks.List[last].Outcome == a.outcome {
+		last := len(acks.List) - 1
+		if last >= 0 && acks.List[last].End == a.job.offset && acks.List[last].Outcome == a.outcome {
 			acks.List[last].End++
 		} else {
 			acks.List = append(acks.List, share.Ack{First: a.job.offset, End: a.job.offset + 1, Outcome: a.outcome})
@@ -320,13 +356,18 @@ func renewed(acks []heldJob) []heldJob {
 	return slices.DeleteFunc(slices.Clone(acks), func(a heldJob) bool { return a.outcome != share.Renew })
 }
 
-// receive is like shareFetch, for a worker that asks for receipts from one topic.
+// receive fetches share group records of one topic as an HTTP worker does, checks the response, and returns the
+// records.
 func (n *node) receive(caller *broker.Caller, r *shareRequest, maxRecords int) (held []heldJob, err error) {
 	topic := catalog.Default // it has the most records
 	if rng, sources := n.stream("order of fetches"), n.sources(); len(sources) > 0 && rng.IntN(2) == 0 {
 		topic = sources[rng.IntN(len(sources))].Topic()
 	}
-	got, err := n.coordinator.Receive(caller, coordinator.Receive{Group: shareGroupName(r.group), Topic: topic, MaxRecords: maxRecords})
+	got, err := n.coordinator.Receive(caller, coordinator.Receive{
+		Group:      shareGroupName(r.group),
+		Topic:      topic,
+		MaxRecords: maxRecords,
+	})
 	for _, p := range got.Partitions {
 		for _, j := range n.deliver(r, p.Number, p.Locked, p.Batches) {
 			held = append(held, heldJob{job: j, holder: got.Holder})
@@ -335,7 +376,8 @@ func (n *node) receive(caller *broker.Caller, r *shareRequest, maxRecords int) (
 	return held, err
 }
 
-// acknowledgeReceipts is like shareFetch, for a worker that returns its receipts.
+// acknowledgeReceipts acknowledges share group records as an HTTP worker does, optionally producing a result for each
+// accepted one in the same entry. It checks the response, and returns the records whose locks were renewed.
 func (n *node) acknowledgeReceipts(caller *broker.Caller, r *shareRequest) (held []heldJob, err error) {
 	request := coordinator.Acknowledgement{Group: shareGroupName(r.group), Delay: r.delay}
 	var results []batch.Record
@@ -343,13 +385,15 @@ func (n *node) acknowledgeReceipts(caller *broker.Caller, r *shareRequest) (held
 		receipt := coordinator.Receipt{Holder: a.holder, Partition: a.job.partition, Offset: a.job.offset}
 		request.Outcomes = append(request.Outcomes, coordinator.ReceiptOutcome{Receipt: receipt, Outcome: a.outcome})
 		if r.results && a.outcome == share.Accept {
-			results = append(results, batch.Record{Value: fmt.Appendf(nil, resultFormat, r.group, a.job.partition, a.job.offset)})
+			value := fmt.Appendf(nil, resultFormat, r.group, a.job.partition, a.job.offset)
+			results = append(results, batch.Record{Value: value})
 		}
 	}
 	if len(results) > 0 {
 		outputs, _ := n.catalog.Reader().Lookup(outputTopic) // it is created before the workers start
 		body := batch.Append(nil, results, n.clock().UnixMilli())
-		request.Appends = []coordinator.Batch{{Partition: pick(n.stream("results"), outputs.Partitions...), Body: body, Checksum: batch.Checksum(body)}}
+		partition := pick(n.stream("results"), outputs.Partitions...)
+		request.Appends = []coordinator.Batch{{Partition: partition, Body: body, Checksum: batch.Checksum(body)}}
 	}
 	if planted.Bug("delay ignored") {
 		request.Delay = nil
@@ -375,7 +419,7 @@ func (k *worker) decide() (acks []heldJob) {
 		switch {
 		case k.rng.chance(60):
 			continue
-		case a.job.offset%poison == 0 && !k.faultsOver || k.rng.chance(15):
+		case a.job.offset%poisonInterval == 0 && !k.faultsOver || k.rng.chance(15):
 			a.outcome = share.Release
 		case k.rng.chance(20):
 			a.outcome = share.Reject

@@ -26,7 +26,7 @@ type Options struct {
 	Log io.Writer
 }
 
-// violation is a broken promise that a run has found.
+// violation is the panic value with which a failed check ends a run.
 type violation struct{ error }
 
 // Result is the result of a run.
@@ -36,7 +36,8 @@ type Result struct {
 	Stats Stats
 }
 
-// world is the state of a run.
+// world is the whole state of a simulation: the event queue, the nodes, the clients, and the model that they are
+// checked against.
 type world struct {
 	opts    Options
 	streams map[string]*stream // by name
@@ -45,32 +46,32 @@ type world struct {
 	trace uint64
 	stats Stats
 
-	nodes       []*node                 // by id, from 1
-	blocked     map[[2]core.NodeID]bool // from and to: messages between these nodes are lost
-	clients     []*client
-	transactors []*transactor
-	room        core.FreeSpace // that all disks report
-	faultsOver  bool
-	stopClients bool              // clients send no new requests
-	producers   map[int64]bool    // all producer ids that were ever given
-	originals   map[string]source // of the imported topics, by name
-	bucket      *bucketService    // nil if the run has no continuous backup
+	nodes         []*node                 // by id, from 1
+	blocked       map[[2]core.NodeID]bool // from and to: messages between these nodes are lost
+	clients       []*client
+	transactors   []*transactor
+	freeSpace     core.FreeSpace          // the level that all disks report
+	faultsOver    bool                    // the fault phase has ended
+	stopClients   bool                    // clients send no new requests
+	producers     map[int64]bool          // all producer ids that were ever given
+	importSources map[string]importSource // the data to import, by topic name
+	bucket        *bucketService          // nil if the run has no continuous backup
 
 	checker
 	queueHistory
 }
 
-// timeline has the simulated time, and the work that waits for it.
+// timeline holds the simulated clock, and the events and tasks that are waiting to run.
 type timeline struct {
-	now   time.Duration
-	queue []event // sorted by time
-	count uint64  // number of events
-	tasks taskList
+	now        time.Duration
+	queue      []event // sorted by time
+	eventCount uint64  // number of events so far, which also serves as a logical clock
+	tasks      taskList
 }
 
 func newWorld(o Options) *world {
 	w := &world{opts: o, streams: map[string]*stream{}, blocked: map[[2]core.NodeID]bool{}, producers: map[int64]bool{}}
-	w.checker, w.queueHistory, w.originals = newChecker(), newQueueHistory(), map[string]source{}
+	w.checker, w.queueHistory, w.importSources = newChecker(), newQueueHistory(), map[string]importSource{}
 	return w
 }
 
@@ -87,7 +88,8 @@ func (w *world) after(d time.Duration, do func()) {
 	w.queue = slices.Insert(w.queue, i, event{at, do})
 }
 
-// note adds a line to the trace.
+// note adds a line to the run's trace: it updates the hash that identifies the run, and prints the line if there is a
+// log.
 func (w *world) note(format string, args ...any) {
 	h := fnv.New64a()
 	fmt.Fprintf(h, "%x %d ", w.trace, w.now)
@@ -98,13 +100,14 @@ func (w *world) note(format string, args ...any) {
 	}
 }
 
-// violated ends the run with a violation.
+// violated ends the run because a check has failed. It does not return.
 func (w *world) violated(format string, args ...any) {
-	panic(violation{fmt.Errorf("seed %d, event %d, at %v: %s", w.opts.Seed, w.count, w.now, fmt.Sprintf(format, args...))})
+	message := fmt.Sprintf(format, args...)
+	panic(violation{fmt.Errorf("seed %d, event %d, at %v: %s", w.opts.Seed, w.eventCount, w.now, message)})
 }
 
-// Run runs a simulation. The error is a broken promise, or an unknown profile. A process can run only one simulation at a
-// time, because Run replaces crypto/rand's Reader until it returns.
+// Run runs a simulation. It returns an error if the cluster violates a guarantee, or if the profile is unknown. A
+// process can run only one simulation at a time, because Run replaces crypto/rand's Reader until it returns.
 func Run(o Options) (r Result, err error) {
 	if o.Duration == 0 {
 		o.Duration = time.Minute
@@ -155,7 +158,7 @@ func (w *world) run() {
 	w.checkFailover()
 }
 
-// startClients starts new clients.
+// startClients starts the ordinary clients, and any group members, share group workers and importers of the run.
 func (w *world) startClients() {
 	for range w.plan.clients {
 		c := &client{world: w, rng: w.stream("clients"), id: len(w.clients), producer: -1}
@@ -167,7 +170,7 @@ func (w *world) startClients() {
 	w.startImporters()
 }
 
-// maxEvents is far more than a run needs.
+// maxEvents is the number of events after which a run is considered livelocked. It is far more than a run needs.
 const maxEvents = 500_000
 
 // runUntil runs all events up to time t.
@@ -175,8 +178,8 @@ func (w *world) runUntil(t time.Duration) {
 	for len(w.queue) > 0 && w.queue[0].at <= t {
 		e := w.queue[0]
 		w.queue, w.now = w.queue[1:], e.at
-		w.count++
-		if w.count > maxEvents {
+		w.eventCount++
+		if w.eventCount > maxEvents {
 			w.violated("the nodes exchange messages without end")
 		}
 		e.do()
@@ -184,7 +187,8 @@ func (w *world) runUntil(t time.Duration) {
 	w.now = t
 }
 
-// converge ends all faults. Then it waits until an append succeeds, no client is waiting, and all nodes agree.
+// converge ends all faults, and waits until an append succeeds, no client is waiting, and all nodes have the same log.
+// It then runs the final checks.
 func (w *world) converge() {
 	w.note("the faults are over")
 	w.faultsOver = true
@@ -197,7 +201,8 @@ func (w *world) converge() {
 	deadline := w.now + timeout
 	w.awaitTimeouts(deadline)
 	w.probe()
-	// In almost every run, a node with an empty disk copies the log. It is impossible if too many others may be damaged.
+	// Almost every run wipes one disk here, to test a state transfer. That is impossible if too many others may be
+	// damaged.
 	copied := len(w.nodes) < 3
 	for w.now < deadline {
 		w.runUntil(w.now + 100*time.Millisecond)
@@ -222,12 +227,13 @@ func (w *world) converge() {
 		w.stopClients = w.stopClients || w.probed
 	}
 	w.noteNodes()
-	w.violated("the cluster has not recovered %v after the last fault (append succeeded: %t, clients idle: %t)", timeout, w.probed, w.idle())
+	w.violated("the cluster has not recovered %v after the last fault (append succeeded: %t, clients idle: %t)",
+		timeout, w.probed, w.idle())
 }
 
-// awaitTimeouts keeps all disks full until the transactions that the clients have abandoned are aborted.
+// awaitTimeouts checks that abandoned transactions time out by the deadline, even though all disks are full.
 func (w *world) awaitTimeouts(deadline time.Duration) {
-	if !w.transacts() {
+	if !w.hasTransactions() {
 		return
 	}
 	w.setFreeSpace(core.SpaceForNone)
@@ -248,7 +254,9 @@ func (w *world) noteNodes() {
 			w.note("node %d is down", n.id)
 			continue
 		}
-		w.note("node %d: %+v, log %+v to %+v, %+v, %+v", n.id, n.core.Status(), n.log.FirstPosition(), n.log.LastPosition(), *n.core.Watermarks(), n.core.Catalog().Watermarks())
+		w.note("node %d: %+v, log %+v to %+v, %+v, %+v",
+			n.id, n.core.Status(), n.log.CleanedEnd(), n.log.LastPosition(),
+			*n.core.Watermarks(), n.core.Catalog().Watermarks())
 	}
 }
 
@@ -257,8 +265,8 @@ func (w *world) idle() bool {
 	return !slices.ContainsFunc(w.clients, func(c *client) bool { return c.waiting })
 }
 
-// agreed reports whether all nodes are running, are voters, and have committed and applied the same log. One node may be a
-// learner, so that the number of voters is odd.
+// agreed reports whether all nodes are running, are voters, and have committed and applied the same log. One node may
+// be a learner, so that the number of voters is odd.
 func (w *world) agreed() bool {
 	var last storage.Position
 	leaders, learners := 0, 0
@@ -295,9 +303,10 @@ func (w *world) agreed() bool {
 		last = p
 	}
 	voters := len(w.nodes) - learners
+	same := func(o core.Node, x *node) bool { return o == core.Node{ID: x.id, Address: x.address} }
 	for _, n := range w.nodes {
 		s := n.core.Status()
-		if len(s.Voters) != voters || len(s.Learners) != learners || !slices.EqualFunc(n.core.Nodes(), w.nodes, func(o core.Node, x *node) bool { return o == core.Node{ID: x.id, Address: x.address} }) {
+		if len(s.Voters) != voters || len(s.Learners) != learners || !slices.EqualFunc(n.core.Nodes(), w.nodes, same) {
 			return false
 		}
 	}

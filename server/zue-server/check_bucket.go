@@ -16,16 +16,18 @@ import (
 	"github.com/zue-log/zue/storage/bucket"
 )
 
-// fullBucketCheck exceeds the 1,000 keys on a page of an S3 listing, and the limits that proxies put on a request's body by default.
+// fullBucketCheck sizes the tests of the check-bucket command. It lists more than the 1,000 keys that fit on one page
+// of an S3 listing, and uploads an object that exceeds the default body size limits of proxies.
 var fullBucketCheck = location.CheckOptions{LargeBytes: 16 << 20, ListedObjects: 1010}
 
 func checkBucketCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "check-bucket <location>",
 		Short: "Check that a bucket supports each operation that Zue needs",
-		Long: `check-bucket writes, reads, lists and deletes about 1,000 test objects below <location>/check, and prints which
-operations fail. It touches no other objects, so you can run it on a prefix that a cluster uses. It takes the endpoint
-and the credentials from the same places as the server: see docs/guides/providers.md. The exit code is 1 if a check fails.`,
+		Long: `check-bucket writes, reads, lists and deletes about 1,000 test objects below <location>/check, and
+prints which operations fail. It touches no other objects, so you can run it on a prefix that a cluster uses.
+It finds the endpoint and the credentials in the same way as the server: see docs/guides/providers.md.
+The exit code is 1 if a check fails.`,
 		Example: `  zue-server check-bucket s3://backups/zue
   zue-server check-bucket azblob://backups/zue
   zue-server check-bucket file:///mnt/backups`,
@@ -40,7 +42,8 @@ and the credentials from the same places as the server: see docs/guides/provider
 			}
 			if dir, isDir := b.(bucket.Dir); isDir {
 				if _, err := os.Stat(dir.Path); errors.Is(err, fs.ErrNotExist) {
-					fmt.Fprintf(cmd.OutOrStdout(), "Warning: %s does not exist, so the check creates it. If it belongs on a share, is that mounted?\n", dir.Path)
+					fmt.Fprintf(cmd.OutOrStdout(), "Warning: %s does not exist, so the check creates it. "+
+						"If it belongs on a share, is that mounted?\n", dir.Path)
 				}
 			}
 			return printBucketCheck(cmd.Context(), cmd.OutOrStdout(), b, fullBucketCheck)
@@ -64,7 +67,8 @@ func printBucketCheck(ctx context.Context, out io.Writer, b bucket.Bucket, o loc
 		return context.Cause(ctx)
 	}
 	if failed > 0 {
-		return fmt.Errorf("%s failed %d of %d checks: docs/guides/providers.md describes the settings and permissions", b, failed, tried)
+		return fmt.Errorf("%s failed %d of %d checks: docs/guides/providers.md describes the settings and permissions",
+			b, failed, tried)
 	}
 	fmt.Fprintf(out, "%s passed all %d checks.\n", b, tried)
 	return nil

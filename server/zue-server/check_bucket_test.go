@@ -21,6 +21,7 @@ func TestCheckBucketCommand(t *testing.T) {
 	require.Equal(t, 1, run(t.Context(), []string{"check-bucket", "file://" + os.DevNull}, &out, io.Discard))
 	require.Contains(t, out.String(), "FAILED  write an object: ")
 	for _, mistyped := range []string{"backups", "azblob:/backups", "gs://backups"} {
-		require.Equal(t, program.ExitUsage, run(t.Context(), []string{"check-bucket", mistyped}, io.Discard, io.Discard))
+		require.Equal(t, program.ExitUsage,
+			run(t.Context(), []string{"check-bucket", mistyped}, io.Discard, io.Discard))
 	}
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/zue-log/zue/server"
 )
 
-// readCluster reads cluster.conf and the number of this node. The error has a line for each fault.
+// readCluster reads the cluster.conf at path, and parses id as this node's id. The error has a line for each mistake.
 func (c *config) readCluster(path, id string) error {
 	m := &c.member
 	var errs []error
@@ -33,8 +33,9 @@ func (c *config) readCluster(path, id string) error {
 	return errors.Join(errs...)
 }
 
-// checkOwnNode checks that the cluster has this node, with the port on which the server listens. With --peers, that port is the default.
-// With --listen or --advertise, the ports may differ, because a router or a container may forward one to the other.
+// checkOwnNode checks that the cluster configuration lists this node, with the port on which the server listens. With
+// --peers, the listed port is the default. With --listen or --advertise, the two ports may differ, because a router or
+// a container may forward one to the other.
 func (c *config) checkOwnNode() error {
 	m := &c.member
 	node, ok := m.Conf.Node(m.Self)
@@ -45,12 +46,15 @@ func (c *config) checkOwnNode() error {
 		c.port = node.Port
 	}
 	if c.port != node.Port && (c.port == 0 || c.listen == "" && m.Advertise == "") {
-		return fmt.Errorf("port %d: must be %d, the port of node %d in %s. If a router or a container forwards that port to this one, set --listen",
+		return fmt.Errorf("port %d: must be %d, the port of node %d in %s. "+
+			"If a router or a container forwards that port to this one, set --listen",
 			c.port, node.Port, m.Self, c.confOrigin)
 	}
 	if c.port != node.Port {
-		c.warnings = append(c.warnings, warning{"other nodes connect to another port than this node listens on, so something must forward it",
-			[]any{"port", c.port, "address", node.Address()}})
+		c.warnings = append(c.warnings, warning{
+			"other nodes connect to a different port than this node listens on, so something must forward it",
+			[]any{"port", c.port, "address", node.Address()},
+		})
 	}
 	return nil
 }
@@ -67,14 +71,17 @@ func nodeNumbers(c *conf.Conf) string {
 	return "nodes " + strings.Join(numbers[:len(numbers)-1], ", ") + " and " + numbers[len(numbers)-1]
 }
 
-// readSecret checks the file of --cluster-secret-file.
+// readSecret checks that --cluster-secret-file contains a secret, and warns if all users of the machine can access it.
 func (c *config) readSecret() error {
 	path := c.member.SecretFile
 	if _, err := server.ReadSecrets(path); err != nil {
 		return err
 	}
 	if info, err := os.Stat(path); err == nil && info.Mode().Perm()&0o007 != 0 {
-		c.warnings = append(c.warnings, warning{"all users of this machine can read the cluster's secret: run chmod o= on the file", []any{"file", path}})
+		c.warnings = append(c.warnings, warning{
+			"all users of this machine can read the cluster's secret: run chmod o= on the file",
+			[]any{"file", path},
+		})
 	}
 	return nil
 }
@@ -83,8 +90,11 @@ func (c *config) readSecret() error {
 func (c *config) warnHosts() {
 	for _, n := range c.member.Conf.Nodes {
 		if ip := net.ParseIP(n.Host); ip != nil && ip.IsUnspecified() {
-			c.warnings = append(c.warnings, warning{"clients and other nodes cannot connect to this host: replace it by the node's address, and set --listen 0.0.0.0 on the node",
-				[]any{"file", c.confOrigin, "node", n.ID, "host", n.Host}})
+			c.warnings = append(c.warnings, warning{
+				"clients and other nodes cannot connect to this host: replace it by the node's address, " +
+					"and set --listen 0.0.0.0 on the node",
+				[]any{"file", c.confOrigin, "node", n.ID, "host", n.Host},
+			})
 		}
 	}
 }
@@ -98,7 +108,8 @@ func (c *config) listenHost(ctx context.Context) (string, error) {
 			hosts = append(hosts, n.Host)
 		}
 		node, _ := c.member.Conf.Node(c.member.Self)
-		return ownAddress(ctx, fmt.Sprintf("host %s of node %d in %s", node.Host, node.ID, c.confOrigin), node.Host, hosts)
+		what := fmt.Sprintf("host %s of node %d in %s", node.Host, node.ID, c.confOrigin)
+		return ownAddress(ctx, what, node.Host, hosts)
 	}
 	address, what := c.member.Advertise, "--advertise "+c.member.Advertise
 	if address == "" {
@@ -114,14 +125,14 @@ func (c *config) listenHost(ctx context.Context) (string, error) {
 	return ownAddress(ctx, what, host, []string{host})
 }
 
-// ownAddress returns the address of this machine that host means. It refuses a host that is not an address of this
-// machine, because clients and other nodes would not find the node. what describes the host in errors, and all has the
-// hosts of all nodes.
-func ownAddress(ctx context.Context, what, host string, all []string) (string, error) {
+// ownAddress resolves host to an IP address of this machine, on which the server can listen. It fails if there is none,
+// because clients and other nodes would not find the node. description names the host in errors. A name other than
+// localhost may resolve to loopback only if the hosts of all nodes, allHosts, do.
+func ownAddress(ctx context.Context, description, host string, allHosts []string) (string, error) {
 	const listenAll = "--listen 0.0.0.0 listens on all addresses"
 	ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 	if err != nil {
-		return "", fmt.Errorf("%s: %w: correct it, or set --listen", what, err)
+		return "", fmt.Errorf("%s: %w: correct it, or set --listen", description, err)
 	}
 	own, err := ownAddresses()
 	if err != nil {
@@ -142,10 +153,12 @@ func ownAddress(ctx context.Context, what, host string, all []string) (string, e
 	}
 	switch {
 	case loopback == "":
-		return "", fmt.Errorf("%s: not an address of this machine: check the host and the node id. If a router forwards it to this machine, set --listen; %s", what, listenAll)
-	case isName && !strings.EqualFold(host, "localhost") && !allLoopback(ctx, all):
+		return "", fmt.Errorf("%s: not an address of this machine: check the host and the node id. "+
+			"If a router forwards it to this machine, set --listen; %s", description, listenAll)
+	case isName && !strings.EqualFold(host, "localhost") && !allLoopback(ctx, allHosts):
 		// Debian's /etc/hosts maps a machine's own name to 127.0.1.1.
-		return "", fmt.Errorf("%s: is %s on this machine, which other machines cannot reach: set --listen; %s", what, loopback, listenAll)
+		return "", fmt.Errorf("%s: is %s on this machine, which other machines cannot reach: set --listen; %s",
+			description, loopback, listenAll)
 	}
 	return loopback, nil
 }

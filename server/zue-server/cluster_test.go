@@ -55,7 +55,8 @@ node 3 127.0.0.1 9003 follower
 func TestClusterUsage(t *testing.T) {
 	const forwarded = ". If a router or a container forwards that port to this one, set --listen"
 	dir := filepath.Join(t.TempDir(), "data")
-	good, bad := write(t, "cluster.conf", threeNodes), write(t, "bad.conf", "node 1 127.0.0.1 99999 leader\nnode 1 127.0.0.1 9002 leader\nfoo 3\n")
+	good, bad := write(t, "cluster.conf", threeNodes), write(t, "bad.conf",
+		"node 1 127.0.0.1 99999 leader\nnode 1 127.0.0.1 9002 leader\nfoo 3\n")
 	for _, c := range []struct {
 		args []string
 		want string
@@ -64,7 +65,8 @@ func TestClusterUsage(t *testing.T) {
 		{[]string{"9001"}, "zue-server: missing: <data_dir>"},
 		{[]string{}, "zue-server: missing: <port> <data_dir>"},
 		{[]string{"9001", dir, good, "1", "2"}, `zue-server: too many arguments, from "2" on`},
-		{[]string{"9005", dir, good, "1"}, "zue-server: port 9005: must be 9001, the port of node 1 in " + good + forwarded},
+		{[]string{"9005", dir, good, "1"},
+			"zue-server: port 9005: must be 9001, the port of node 1 in " + good + forwarded},
 		{[]string{"0", dir, good, "1"}, "zue-server: port 0: must be 9001, the port of node 1 in " + good + forwarded},
 		{[]string{"9001", dir, good, "7"}, "zue-server: node id 7: " + good + " has only nodes 1, 2 and 3"},
 		{[]string{"9001", dir, good, "one"}, `zue-server: node id "one": must be a number from 1 to 65534`},
@@ -74,13 +76,17 @@ func TestClusterUsage(t *testing.T) {
 ` + bad + `:2: the leader is already on line 1
 ` + bad + `:3: "foo": must be node, quorum, timeout, max_lag, heartbeat, election or election_timeout
 node id "0": must be a number from 1 to 65534`},
-		{[]string{"9001", dir, bad + "x", "1"}, "zue-server: read cluster.conf: open " + bad + "x: no such file or directory"},
+		{[]string{"9001", dir, bad + "x", "1"},
+			"zue-server: read cluster.conf: open " + bad + "x: no such file or directory"},
 		{[]string{"9001", dir, good, "1", "--join=1"}, "zue-server: --join 1: leave out <cluster.conf> and <node_id>: the cluster tells the new node about the others"},
 		{[]string{"9001", dir, "--join=0"}, "zue-server: --join 0: must be a number from 1 to 65534"},
 		{[]string{"9001", dir, "--join=65535"}, "zue-server: --join 65535: must be a number from 1 to 65534"},
-		{[]string{"9001", dir, "--advertise=host"}, "zue-server: --advertise host: must be host:port, such as log1.example:9001"},
-		{[]string{"9001", dir, good, "1", "--cluster-secret-file="}, `zue-server: --cluster-secret-file "": must be the name of a file`},
-		{[]string{"9001", dir, good, "1", "--listen="}, `zue-server: --listen "": must be an address; 0.0.0.0 listens on all`},
+		{[]string{"9001", dir, "--advertise=host"},
+			"zue-server: --advertise host: must be host:port, such as log1.example:9001"},
+		{[]string{"9001", dir, good, "1", "--cluster-secret-file="},
+			`zue-server: --cluster-secret-file "": must be the name of a file`},
+		{[]string{"9001", dir, good, "1", "--listen="},
+			`zue-server: --listen "": must be an address; 0.0.0.0 listens on all`},
 	} {
 		require.Equal(t, c.want, refused(t, exitUsage, c.args...))
 	}
@@ -101,7 +107,8 @@ func TestFlagsOutOfRange(t *testing.T) {
 
 func TestHostNamesThatCannotMatch(t *testing.T) {
 	for _, name := range []string{"zue.example:9001", "*.example", "http://zue.example"} {
-		require.Contains(t, refused(t, exitUsage, "9001", filepath.Join(t.TempDir(), "data"), "--http-host", name), "must be an exact name")
+		require.Contains(t, refused(t, exitUsage, "9001", filepath.Join(t.TempDir(), "data"), "--http-host", name),
+			"must be an exact name")
 	}
 }
 
@@ -127,10 +134,15 @@ func TestListenHost(t *testing.T) {
 	listens := func(host, others string) (string, error) {
 		parsed, err := conf.Parse("cluster.conf", []byte("node 1 "+host+" 9001 leader\n"+others))
 		require.NoError(t, err)
-		c := config{addressFlags: addressFlags{confOrigin: "cluster.conf"}, member: server.MemberOptions{Conf: parsed, Self: 1}}
+		c := config{
+			addressFlags: addressFlags{confOrigin: "cluster.conf"},
+			member:       server.MemberOptions{Conf: parsed, Self: 1},
+		}
 		return c.listenHost(t.Context())
 	}
-	for host, want := range map[string]string{"127.0.0.1": "127.0.0.1", "127.0.0.2": "127.0.0.2", "0.0.0.0": "0.0.0.0", "localhost": "127.0.0.1"} {
+	for host, want := range map[string]string{
+		"127.0.0.1": "127.0.0.1", "127.0.0.2": "127.0.0.2", "0.0.0.0": "0.0.0.0", "localhost": "127.0.0.1",
+	} {
 		got, err := listens(host, "")
 		require.NoError(t, err)
 		require.Equal(t, want, got)
@@ -185,7 +197,8 @@ func TestClusterProgram(t *testing.T) {
 		require.Contains(t, logs[i].String(), "msg=stopped")
 	}
 
-	require.Contains(t, refused(t, exitFailed, "0", filepath.Join(dir, "1"), "--join", "2"), "has the log of node 1 of cluster")
+	require.Contains(t, refused(t, exitFailed, "0", filepath.Join(dir, "1"), "--join", "2"),
+		"has the log of node 1 of cluster")
 	other := args(1)
 	other[1] = filepath.Join(dir, "1")
 	require.Contains(t, refused(t, exitFailed, other...), "not of node 2: give each node its own directory")

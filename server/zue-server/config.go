@@ -64,7 +64,7 @@ type addressFlags struct {
 	nodeID, join   uint16 // 0: not set
 }
 
-// warning is a log line.
+// warning is a problem with the configuration, which is logged when the server starts.
 type warning struct {
 	message string
 	attrs   []any // names and values, as in slog
@@ -112,122 +112,177 @@ func (c *config) flags(f *pflag.FlagSet) {
 	f.SortFlags = false
 	f.StringVar(&c.portText, "port", "", "`port` to listen on, instead of <port> (default as in --peers, or 9000)")
 	f.StringVar(&c.member.Dir, "data-dir", "", "`directory` of the log, instead of <data_dir>")
-	f.StringVar(&c.peers, "peers", "", "`addresses` of nodes 1, 2, ... as host:port with commas, instead of <cluster.conf>")
-	f.Uint16Var(&c.nodeID, "node-id", 0, "`number` of this node in --peers (default the node with this machine's host name)")
-	f.StringVar(&c.sync, "sync", "always", "`policy` for syncing appends to disk: always (before acknowledging them), never, or an interval such as interval=50ms")
-	f.StringVar(&c.listen, "listen", "", "`address` to listen on (default 127.0.0.1, or the host at which other nodes reach this one)")
-	f.StringVar(&c.member.Advertise, "advertise", "", "`host:port` at which other nodes and clients reach this server (default as in cluster.conf, or in the cluster)")
-	f.StringVar(&c.externalListen, "external-listen", "", "`port`, or address:port, of a second listener, for clients in another network")
-	f.StringVar(&c.member.ExternalAdvertise, "external-advertise", "", "`host:port` at which these clients reach the second listener")
-	f.StringVar(&c.member.Rack, "rack", "", "`name` of this machine's place; Kafka consumers with the same client.rack read from this node")
-	f.Uint16Var(&c.join, "join", 0, "start a new node with this `number`, which waits until \"zue-client cluster add\" adds it to a cluster")
-	f.StringVar(&c.topicsFile, "topics-file", "", "`file` with topics to create if they do not exist, on lines such as \"orders partitions=4\"")
-	f.StringVar(&c.adminPasswordFile, "admin-password-file", "", "`file` with the password of the first user; clients must log in from the start")
+	f.StringVar(&c.peers, "peers", "",
+		"`addresses` of nodes 1, 2, ... as host:port with commas, instead of <cluster.conf>")
+	f.Uint16Var(&c.nodeID, "node-id", 0,
+		"`number` of this node in --peers (default the node with this machine's host name)")
+	f.StringVar(&c.sync, "sync", "always", "`policy` for syncing appends to disk: "+
+		"always (before acknowledging them), never, or an interval such as interval=50ms")
+	f.StringVar(&c.listen, "listen", "",
+		"`address` to listen on (default 127.0.0.1, or the host at which other nodes reach this one)")
+	f.StringVar(&c.member.Advertise, "advertise", "", "`host:port` at which other nodes and clients reach this "+
+		"server (default as in cluster.conf, or in the cluster)")
+	f.StringVar(&c.externalListen, "external-listen", "",
+		"`port`, or address:port, of a second listener, for clients in another network")
+	f.StringVar(&c.member.ExternalAdvertise, "external-advertise", "",
+		"`host:port` at which clients reach --external-listen")
+	f.StringVar(&c.member.Rack, "rack", "",
+		"`name` of this machine's rack or zone; Kafka consumers with the same client.rack read from this node")
+	f.Uint16Var(&c.join, "join", 0,
+		"start a new node with this `number`, which waits until \"zue-client cluster add\" adds it to a cluster")
+	f.StringVar(&c.topicsFile, "topics-file", "",
+		"`file` with topics to create if they do not exist, on lines such as \"orders partitions=4\"")
+	f.StringVar(&c.adminPasswordFile, "admin-password-file", "",
+		"`file` with the password of the first user; clients must authenticate from the start")
 	f.StringVar(&c.adminUser, "admin-user", defaultAdmin, "`name` of the first user, an administrator")
-	f.StringSliceVar(&c.protocols, "protocols", []string{"zue", "http", "kafka"}, "`protocols` that the port serves: zue, and optionally http and kafka")
+	f.StringSliceVar(&c.protocols, "protocols", []string{"zue", "http", "kafka"},
+		"`protocols` that the port serves: zue, and optionally http and kafka")
 	f.BoolVar(&c.autoCreate, "auto-create-topics", true, "create topics when Kafka clients first use them")
-	f.IntVar(&c.member.Server.DefaultPartitions, "default-partitions", 1, "`number` of partitions of a new topic if the Kafka client names none")
-	f.StringSliceVar(&c.member.HTTP.Hosts, "http-host", nil, "`name` under which browsers or Prometheus reach this server, besides its IP addresses")
-	f.StringSliceVar(&c.member.HTTP.Origins, "http-origin", nil, "`origin` of a web page that may use the HTTP API, such as https://app.example")
+	f.IntVar(&c.member.Server.DefaultPartitions, "default-partitions", 1,
+		"`number` of partitions of a new topic if the Kafka client does not specify one")
+	f.StringSliceVar(&c.member.HTTP.Hosts, "http-host", nil,
+		"`name` under which browsers or Prometheus reach this server, besides its IP addresses")
+	f.StringSliceVar(&c.member.HTTP.Origins, "http-origin", nil,
+		"`origin` of a web page that may use the HTTP API, such as https://app.example")
 	f.StringVar(&c.console, "console", "read-write", "`mode` of the console and the HTTP API: read-write, or read-only")
 	f.BoolVar(&c.member.HTTP.Pprof, "pprof", false, "serve Go's profiles at /debug/pprof/")
-	f.StringVar(&c.member.SecretFile, "cluster-secret-file", "", "`file` with the secret that the nodes of the cluster share")
+	f.StringVar(&c.member.SecretFile, "cluster-secret-file", "",
+		"`file` with the secret that the nodes of the cluster share")
 	f.StringVar(&c.member.TLS.CertFile, "tls-cert", "", "`file` with this server's certificate; turns TLS on")
 	f.StringVar(&c.member.TLS.KeyFile, "tls-key", "", "`file` with the private key of the certificate")
-	f.StringVar(&c.member.TLS.CAFile, "tls-ca", "", "`file` with the authorities that sign the certificates of nodes")
-	f.StringVar(&c.member.TLS.ClientCAFile, "tls-client-ca", "", "`file` with the authorities that sign the certificates with which users log in")
-	f.StringVar(&c.tlsMode, "tls", "", "`mode` of TLS: required, or optional while a cluster changes over (default required with --tls-cert)")
+	f.StringVar(&c.member.TLS.CAFile, "tls-ca", "",
+		"`file` with the certificate authorities (CAs) that sign the certificates of nodes")
+	f.StringVar(&c.member.TLS.ClientCAFile, "tls-client-ca", "",
+		"`file` with the certificate authorities (CAs) that sign the client certificates of users (mTLS)")
+	f.StringVar(&c.tlsMode, "tls", "",
+		"`mode` of TLS: required, or optional while a cluster migrates to TLS (default required with --tls-cert)")
 	c.member.Storage.SegmentBytes = storage.DefaultSegmentBytes
 	f.Var((*size)(&c.member.Storage.SegmentBytes), "segment-size", "size of a segment file, 16KiB to 1GiB")
 	f.DurationVar(&c.member.Deadlines.SegmentAge, "segment-age", server.DefaultDeadline,
-		"default of segment.ms: removed records leave the files within this time")
+		"default of segment.ms: deleted records are erased from disk within this time")
 	f.DurationVar(&c.member.Deadlines.MaxCompactionLag, "max-compaction-lag", server.DefaultDeadline,
-		"default of max.compaction.lag.ms: overwritten records leave the files within this time")
+		"default of max.compaction.lag.ms: overwritten records are erased from disk within this time")
 	f.DurationVar(&c.member.Deadlines.Min, "min-deadline", server.DefaultMinDeadline,
-		"treat a topic's segment.ms and max.compaction.lag.ms as at least this long; a shorter --segment-age or --max-compaction-lag lowers this minimum")
-	f.Var((*size)(&c.member.RetentionBytes), "retention-size", "default of retention.bytes: remove the oldest records of a partition as long as this much remains (default never)")
-	f.DurationVar(&c.member.RetentionAge, "retention-age", 0, "default of retention.ms: remove records that are older than this (default never)")
-	f.DurationVar(&c.member.CleanInterval, "clean-interval", 0, "look for records to remove this often (default 10s, or a sixth of a shorter deadline)")
-	f.DurationVar(&c.member.MaxDowntime, "max-downtime", server.DefaultMaxDowntime, "keep removed records this long for a node that is down; after that, it copies the whole remaining log")
-	f.DurationVar(&c.member.Server.OffsetsRetention, "offsets-retention", server.DefaultOffsetsRetention, "keep the committed offsets of a consumer group without members this long")
-	f.DurationVar(&c.member.Server.TransactionalIDRetention, "transactional-id-retention", server.DefaultTransactionalIDRetention, "keep an unused transactional id this long")
-	f.DurationVar(&c.member.Server.MaxTransactionTimeout, "max-transaction-timeout", server.DefaultMaxTransactionTimeout, "refuse producers with a longer transaction.timeout.ms")
-	f.StringVar(&c.bucket, "bucket", "", "keep a continuous backup and tiered records at this `location`: s3://name/prefix, azblob://container/prefix or file:///directory; none: end the backup")
-	f.StringSliceVar(&c.formerBuckets, "former-bucket", nil, "copy the tiered records that --bucket lacks from these `locations`")
-	c.member.Backup = replication.Backup{Interval: replication.DefaultBackupInterval, Keep: replication.DefaultBackupKeep}
-	f.Var((*longDuration)(&c.member.Backup.Interval), "bucket-interval", "each acknowledged record is in the bucket within this time")
-	f.Var((*longDuration)(&c.member.Backup.Keep), "bucket-keep", "a restore from the bucket can go back this far")
+		"treat a topic's segment.ms and max.compaction.lag.ms as at least this long; "+
+			"a shorter --segment-age or --max-compaction-lag lowers this minimum")
+	f.Var((*size)(&c.member.RetentionBytes), "retention-size",
+		"default of retention.bytes: remove the oldest records of a partition as long as this much remains "+
+			"(default never)")
+	f.DurationVar(&c.member.RetentionAge, "retention-age", 0,
+		"default of retention.ms: remove records that are older than this (default never)")
+	f.DurationVar(&c.member.CleanInterval, "clean-interval", 0,
+		"look for records to remove this often (default 10s, or a sixth of a shorter deadline)")
+	f.DurationVar(&c.member.MaxDowntime, "max-downtime", server.DefaultMaxDowntime,
+		"keep removed records this long for a node that is down; after that, it copies the whole remaining log")
+	f.DurationVar(&c.member.Server.OffsetsRetention, "offsets-retention", server.DefaultOffsetsRetention,
+		"keep the committed offsets of a consumer group without members this long")
+	f.DurationVar(&c.member.Server.TransactionalIDRetention, "transactional-id-retention",
+		server.DefaultTransactionalIDRetention, "keep an unused transactional id this long")
+	f.DurationVar(&c.member.Server.MaxTransactionTimeout, "max-transaction-timeout",
+		server.DefaultMaxTransactionTimeout, "refuse producers with a longer transaction.timeout.ms")
+	f.StringVar(&c.bucket, "bucket", "", "keep a continuous backup and tiered records at this `location`: "+
+		"s3://name/prefix, azblob://container/prefix or file:///directory; none: end the backup")
+	f.StringSliceVar(&c.formerBuckets, "former-bucket", nil,
+		"copy the tiered records that are missing from --bucket from these `locations`")
+	c.member.Backup = replication.Backup{
+		Interval: replication.DefaultBackupInterval,
+		Keep:     replication.DefaultBackupKeep,
+	}
+	f.Var((*longDuration)(&c.member.Backup.Interval), "bucket-interval",
+		"upload each acknowledged record to the bucket within this time")
+	f.Var((*longDuration)(&c.member.Backup.Keep), "bucket-keep",
+		"how far back in time a restore from the bucket can go")
 	c.member.Backup.ScrubInterval = replication.DefaultBackupScrubInterval
-	f.Var((*longDuration)(&c.member.Backup.ScrubInterval), "bucket-scrub-interval", "read the whole bucket this often, to find damage; 0: never")
-	f.StringVar(&c.compression, "compression", "none", "`codec` for records that clients send one by one: none, gzip, snappy, lz4, zstd")
-	f.IntVar(&c.member.Storage.IndexInterval, "index-interval", storage.DefaultIndexInterval, "add an index entry after this many `bytes` of log, 64 to 1048576")
-	f.IntVar(&c.member.Server.MaxConnections, "max-connections", 0, "maximum `number` of client connections (default 20000, or 5000 with TLS; fewer with less than 512MiB of --max-memory, or a low ulimit -n)")
-	f.IntVar(&c.member.Server.MaxPartitions, "max-partitions", server.DefaultMaxPartitions, "maximum `number` of partitions of all topics together")
-	f.Var((*size)(&c.member.Server.MaxMemory), "max-memory", "memory from which the limits for requests, groups and replication follow (default 512MiB, or 3/4 of the cgroup's limit if that is less)")
+	f.Var((*longDuration)(&c.member.Backup.ScrubInterval), "bucket-scrub-interval",
+		"read the whole bucket this often, to find damage; 0: never")
+	f.StringVar(&c.compression, "compression", "none",
+		"`codec` for records that clients send one by one: none, gzip, snappy, lz4, zstd")
+	f.IntVar(&c.member.Storage.IndexInterval, "index-interval", storage.DefaultIndexInterval,
+		"add an index entry after this many `bytes` of log, 64 to 1048576")
+	f.IntVar(&c.member.Server.MaxConnections, "max-connections", 0,
+		"maximum `number` of client connections (default 20000, or 5000 with TLS; "+
+			"fewer with less than 512MiB of --max-memory, or a low ulimit -n)")
+	f.IntVar(&c.member.Server.MaxPartitions, "max-partitions", server.DefaultMaxPartitions,
+		"maximum `number` of partitions of all topics together")
+	f.Var((*size)(&c.member.Server.MaxMemory), "max-memory",
+		"memory budget, which determines the limits for requests, groups and replication (default 512MiB, "+
+			"or 3/4 of the cgroup's limit if that is less)")
 	c.member.Server.ScrubRate, c.member.CatchUpRate = server.DefaultScrubRate, replication.DefaultCatchUpRate
-	f.DurationVar(&c.member.Server.ScrubInterval, "scrub-interval", server.DefaultScrubInterval, "check the whole log for damage this often; 0: never")
+	f.DurationVar(&c.member.Server.ScrubInterval, "scrub-interval", server.DefaultScrubInterval,
+		"check the whole log for damage this often; 0: never")
 	f.Var((*size)(&c.member.Server.ScrubRate), "scrub-rate", "bytes per second that the check for damage reads")
-	f.Var((*size)(&c.member.CatchUpRate), "catch-up-rate", "bytes per second sent to lagging followers while clients are appending")
+	f.Var((*size)(&c.member.CatchUpRate), "catch-up-rate",
+		"bytes per second sent to lagging followers while clients are appending")
 	f.StringVar(&c.logFormat, "log-format", "text", "`format` of log lines: text, json")
 	f.StringVar(&c.logLevel, "log-level", "info", "lowest `level` of log lines: debug, info, warn, error")
 }
 
-// variable returns the name of the environment variable that sets a flag.
-func variable(flag string) string {
+// envVariable returns the name of the environment variable that sets a flag, such as ZUE_DATA_DIR for "data-dir".
+func envVariable(flag string) string {
 	return envPrefix + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
 }
 
-// argumentFlags has the flags that the arguments replace, in their order.
+// argumentFlags lists the flags that correspond to the positional arguments, in the order of the arguments.
 var argumentFlags = []string{"port", "data-dir", "peers", "node-id"}
 
-// environment sets flags from environment variables, unless the command line has set them, or its arguments replace them.
-// An empty variable counts as not set. settings has each flag with its value, as the user wrote them, for error messages:
-// "--sync bad", or "ZUE_SYNC=bad".
-func environment(f *pflag.FlagSet, args []string) (settings map[string]string, err error) {
+// applyEnvironment sets each flag from its environment variable, unless the command line gives the value as a flag or
+// as a positional argument. An empty variable counts as not set. For use in error messages, settings maps each flag's
+// name to the form in which the user wrote it: "--sync bad" or "ZUE_SYNC=bad".
+func applyEnvironment(f *pflag.FlagSet, args []string) (settings map[string]string, err error) {
 	var errs []error
 	settings = map[string]string{}
 	f.VisitAll(func(flag *pflag.Flag) {
-		settings[flag.Name] = setting(flag.Name, flag.Value.String())
-		name := variable(flag.Name)
+		settings[flag.Name] = formatFlag(flag.Name, flag.Value.String())
+		name := envVariable(flag.Name)
 		text := os.Getenv(name)
 		replaced := slices.Contains(argumentFlags[:len(args)], flag.Name)
 		if replaced && flag.Changed {
-			errs = append(errs, fmt.Errorf("%s: leave it out, because the arguments have this value", settings[flag.Name]))
+			errs = append(errs, fmt.Errorf("%s: leave it out, because a positional argument already sets it",
+				settings[flag.Name]))
 		}
 		if text == "" || flag.Changed || replaced || flag.Name == "help" || flag.Name == "version" {
 			return
 		}
 		settings[flag.Name] = name + "=" + text
 		if err := flag.Value.Set(text); err != nil {
-			errs = append(errs, fmt.Errorf("%s: %s", settings[flag.Name], invalid(flag, err)))
+			errs = append(errs, fmt.Errorf("%s: %s", settings[flag.Name], describeInvalid(flag, err)))
 		}
 	})
 	return settings, errors.Join(errs...)
 }
 
-// unknownVariables warns of environment variables that look like settings, but set no flag. The unit of the package uses
-// ZUE_ARGS, and zue-client uses the other exceptions.
+// unknownVariables returns a warning for each ZUE_ environment variable that corresponds to no flag.
 func unknownVariables(f *pflag.FlagSet) (warnings []warning) {
 	for _, v := range os.Environ() {
 		name, _, _ := strings.Cut(v, "=")
 		flag, ours := strings.CutPrefix(name, envPrefix)
-		if ours && f.Lookup(strings.ToLower(strings.ReplaceAll(flag, "_", "-"))) == nil && !slices.Contains([]string{"ARGS", "NODES", "USER", "PASSWORD_FILE"}, flag) {
-			warnings = append(warnings, warning{"this environment variable is no setting of the server, and has no effect", []any{"variable", name}})
+		if !ours {
+			continue
+		}
+		isFlag := f.Lookup(strings.ToLower(strings.ReplaceAll(flag, "_", "-"))) != nil
+		// The packaged systemd unit uses ZUE_ARGS, and zue-client uses the other three.
+		usedElsewhere := slices.Contains([]string{"ARGS", "NODES", "USER", "PASSWORD_FILE"}, flag)
+		if !isFlag && !usedElsewhere {
+			warnings = append(warnings, warning{
+				"this environment variable is not a server setting, and has no effect",
+				[]any{"variable", name},
+			})
 		}
 	}
 	return warnings
 }
 
-func setting(flag, value string) string {
+// formatFlag returns text such as "--sync bad", for error messages.
+func formatFlag(flag, value string) string {
 	if value == "" {
 		value = `""`
 	}
 	return "--" + flag + " " + value
 }
 
-// invalid describes a value that cannot be parsed. err is from the flag's Set, whose text names functions of strconv
-// and time.
-func invalid(flag *pflag.Flag, err error) string {
+// describeInvalid explains to the user why a flag's value cannot be parsed. err, which comes from the flag's Set
+// method, is not shown, because it names functions of packages strconv and time.
+func describeInvalid(flag *pflag.Flag, err error) string {
 	switch {
 	case errors.Is(err, strconv.ErrRange):
 		return "is out of range"
@@ -239,23 +294,26 @@ func invalid(flag *pflag.Flag, err error) string {
 	return "must be a whole number"
 }
 
-// flagError converts an error of the command line's parser.
+// flagError rewords an error of the flag parser: an invalid value becomes a valueError, and anything else a usage
+// error.
 func flagError(_ *cobra.Command, err error) error {
 	var value *pflag.InvalidValueError
 	if !errors.As(err, &value) {
 		return program.Usagef("%w", err)
 	}
 	flag := value.GetFlag()
-	return valueError{fmt.Errorf("%s: %s", setting(flag.Name, value.GetValue()), invalid(flag, value.Unwrap()))}
+	return valueError{fmt.Errorf("%s: %s", formatFlag(flag.Name, value.GetValue()),
+		describeInvalid(flag, value.Unwrap()))}
 }
 
-// checker notes a fault of a flag's value, unless ok is set.
+// checker records an error message about a flag's value if ok is false. Collecting the errors lets the server report
+// all invalid flags at once.
 type checker func(ok bool, flag, format string, args ...any)
 
 // read sets c from the arguments, the flags and the environment. The error has a line for each invalid value.
 func (c *config) read(args []string, flags *pflag.FlagSet, stderr io.Writer) error {
 	c.warnings = append(c.warnings, unknownVariables(flags)...)
-	settings, err := environment(flags, args)
+	settings, err := applyEnvironment(flags, args)
 	errs := []error{err}
 	check := func(ok bool, flag, format string, args ...any) {
 		if !ok {
@@ -275,17 +333,20 @@ func (c *config) read(args []string, flags *pflag.FlagSet, stderr io.Writer) err
 	c.member.Storage.Logger, c.member.Server.Logger = logger, logger
 	c.readNumbers(check)
 	c.readTLS(check, flags)
-	check(slices.Contains(c.protocols, "zue") && !slices.ContainsFunc(c.protocols, func(p string) bool { return !slices.Contains([]string{"zue", "http", "kafka"}, p) }),
+	isUnknown := func(protocol string) bool { return !slices.Contains([]string{"zue", "http", "kafka"}, protocol) }
+	check(slices.Contains(c.protocols, "zue") && !slices.ContainsFunc(c.protocols, isUnknown),
 		"protocols", "must be zue, and optionally http and kafka, separated by commas")
 	c.readHTTP(check)
 	errs = append(errs, c.readBucket(check, flags))
 	c.member.Server.NoKafka, c.member.Server.NoAutoCreate = !slices.Contains(c.protocols, "kafka"), !c.autoCreate
 	check(c.join != 0 || !flags.Changed("join"), "join", "must be a number from 1 to %d", core.MaxNodeID)
 	check(c.join <= core.MaxNodeID, "join", "must be a number from 1 to %d", core.MaxNodeID)
-	check(c.join == 0 || len(args) < 4, "join", "leave out <cluster.conf> and <node_id>: the cluster tells the new node about the others")
+	check(c.join == 0 || len(args) < 4, "join",
+		"leave out <cluster.conf> and <node_id>: the cluster tells the new node about the others")
 	check(c.join == 0 || c.peers == "", "join", "leave it out: with --peers, a new node also waits until it is added")
 	check(c.nodeID <= 1 || c.peers != "", "node-id", "needs --peers")
-	check(c.member.SecretFile != "" || !flags.Changed("cluster-secret-file"), "cluster-secret-file", "must be the name of a file")
+	check(c.member.SecretFile != "" || !flags.Changed("cluster-secret-file"), "cluster-secret-file",
+		"must be the name of a file")
 	if c.member.SecretFile != "" {
 		c.member.SecretFile = program.FromCaller(c.member.SecretFile)
 		err := c.readSecret()
@@ -295,13 +356,14 @@ func (c *config) read(args []string, flags *pflag.FlagSet, stderr io.Writer) err
 	return errors.Join(errs...)
 }
 
-// readArguments reads the port, the data directory and the cluster, from the arguments or else from their flags. peers is the
-// setting with the peers, for messages.
+// readArguments reads the port, the data directory and the cluster configuration, from the positional arguments or else
+// from the equivalent flags. peers is --peers or ZUE_PEERS as the user wrote it, for error messages.
 func (c *config) readArguments(args []string, peers string) error {
 	var errs []error
 	if len(args) > 0 {
 		c.portText = args[0]
-	} else if c.portText == "" || strings.HasPrefix(c.portText, "tcp://") { // Kubernetes sets such a ZUE_PORT for a Service named zue
+	} else if c.portText == "" || strings.HasPrefix(c.portText, "tcp://") {
+		// Kubernetes sets ZUE_PORT to tcp://... if there is a Service named zue.
 		c.portText, c.port = "", defaultPort
 	}
 	if len(args) > 0 || c.portText != "" {
@@ -344,13 +406,16 @@ func (c *config) readAddresses(check checker, flags *pflag.FlagSet) {
 	if c.externalListen == "" {
 		return
 	}
-	check(m.ExternalAdvertise != "", "external-listen", "needs --external-advertise, the host:port at which clients reach it")
+	check(m.ExternalAdvertise != "", "external-listen",
+		"needs --external-advertise, the host:port at which clients reach it")
 	_, port, err := c.externalAddress()
-	check(err == nil, "external-listen", "must be a port from 1 to 65535, or an address and a port, such as 0.0.0.0:9092")
-	check(err != nil || port != c.port, "external-listen", "must be another port than the server's own")
+	check(err == nil, "external-listen",
+		"must be a port from 1 to 65535, or an address and a port, such as 0.0.0.0:9092")
+	check(err != nil || port != c.port, "external-listen", "must differ from the server's main port")
 }
 
-// externalAddress returns the parts of --external-listen. If it has only a port, the host is that of the first listener.
+// externalAddress returns the parts of --external-listen. If it has only a port, the host is that of the first
+// listener.
 func (c *config) externalAddress() (host string, port uint16, err error) {
 	host, text, err := net.SplitHostPort(c.externalListen)
 	if err != nil {
@@ -366,17 +431,23 @@ func (c *config) externalAddress() (host string, port uint16, err error) {
 // readTLS checks the flags for TLS.
 func (c *config) readTLS(check checker, flags *pflag.FlagSet) {
 	o, inCluster := &c.member.TLS, len(c.member.Conf.Nodes) > 1 || c.join != 0
-	// zue-client has this variable, too. A server needs it only for connections to other nodes.
+	// ZUE_TLS_CA may have been set for zue-client. Ignore it unless the server can use it to connect to other nodes.
 	if !flags.Changed("tls-ca") && (o.CertFile == "" || !inCluster && !isNodeCertificate(o.CertFile, o.KeyFile)) {
 		o.CAFile = ""
 	}
 	check(slices.Contains([]string{"", "required", "optional"}, c.tlsMode), "tls", "must be required or optional")
-	for _, flag := range [][2]string{{"tls", c.tlsMode}, {"tls-key", o.KeyFile}, {"tls-ca", o.CAFile}, {"tls-client-ca", o.ClientCAFile}} {
+	needCert := [][2]string{
+		{"tls", c.tlsMode}, {"tls-key", o.KeyFile}, {"tls-ca", o.CAFile}, {"tls-client-ca", o.ClientCAFile},
+	}
+	for _, flag := range needCert {
 		check(flag[1] == "" || o.CertFile != "", flag[0], "needs --tls-cert")
 	}
 	check(o.CertFile == "" || o.KeyFile != "", "tls-cert", "needs --tls-key")
-	check(o.CertFile == "" || o.CAFile != "" || !inCluster, "tls-cert", "needs --tls-ca in a cluster, to check the certificates of other nodes")
-	o.CertFile, o.KeyFile, o.CAFile = program.FromCaller(o.CertFile), program.FromCaller(o.KeyFile), program.FromCaller(o.CAFile)
+	check(o.CertFile == "" || o.CAFile != "" || !inCluster, "tls-cert",
+		"needs --tls-ca in a cluster, to check the certificates of other nodes")
+	o.CertFile = program.FromCaller(o.CertFile)
+	o.KeyFile = program.FromCaller(o.KeyFile)
+	o.CAFile = program.FromCaller(o.CAFile)
 	o.Optional = c.tlsMode == "optional"
 }
 
@@ -385,20 +456,26 @@ func (c *config) readHTTP(check checker) {
 	o := &c.member.HTTP
 	o.Off, o.ReadOnly = !slices.Contains(c.protocols, "http"), c.console == "read-only"
 	check(o.ReadOnly || c.console == "read-write", "console", "must be read-write or read-only")
-	check(!slices.ContainsFunc(o.Hosts, cannotMatchHost), "http-host", "must be an exact name, without a port or a wildcard, such as zue.example")
-	check(!slices.ContainsFunc(o.Origins, func(origin string) bool { return !originPattern.MatchString(origin) }), "http-origin",
-		"must be a scheme and a host in lower case, without a path, such as https://app.example or http://localhost:3000")
+	check(!slices.ContainsFunc(o.Hosts, cannotMatchHost), "http-host",
+		"must be an exact name, without a port or a wildcard, such as zue.example")
+	isInvalid := func(origin string) bool { return !originPattern.MatchString(origin) }
+	check(!slices.ContainsFunc(o.Origins, isInvalid), "http-origin",
+		"must be a scheme and a host in lower case, without a path, "+
+			"such as https://app.example or http://localhost:3000")
 }
 
-// cannotMatchHost reports whether no request can have this host name.
+// cannotMatchHost reports whether a value of --http-host could never equal the host name of a request, because it
+// contains a port, a path, a wildcard or a space.
 func cannotMatchHost(name string) bool {
 	return net.ParseIP(name) == nil && strings.ContainsAny(name, ":/* ")
 }
 
-// readBucket checks the flags for the bucket. Its error does not repeat the location, which may have a secret.
+// readBucket validates the --bucket flags, and opens the buckets. Its error does not quote the location, which may
+// contain a secret.
 func (c *config) readBucket(check checker, flags *pflag.FlagSet) (err error) {
 	o := &c.member.Backup
-	check(o.Interval >= minBucketInterval && o.Interval <= time.Hour, "bucket-interval", "must be between %v and 1h", minBucketInterval)
+	check(o.Interval >= minBucketInterval && o.Interval <= time.Hour, "bucket-interval", "must be between %v and 1h",
+		minBucketInterval)
 	check(o.Keep >= time.Second, "bucket-keep", "must be at least 1s")
 	check(o.ScrubInterval == 0 || o.ScrubInterval >= time.Second, "bucket-scrub-interval", "must be at least 1s, or 0")
 	if o.ScrubInterval == 0 {
@@ -425,7 +502,7 @@ func (c *config) readBucket(check checker, flags *pflag.FlagSet) (err error) {
 	return err
 }
 
-// openBucket opens the location in a flag.
+// openBucket opens the bucket at url. flag names the flag that gave the URL, for error messages.
 func openBucket(flag, url string, create bool) (bucket.Bucket, error) {
 	if !location.IsURL(url) {
 		return nil, fmt.Errorf("--%s: %w", flag, location.ErrSyntax)
@@ -437,6 +514,7 @@ func openBucket(flag, url string, create bool) (bucket.Bucket, error) {
 	return b, nil
 }
 
+// minBucketInterval is the lowest valid value of --bucket-interval.
 const minBucketInterval = 100 * time.Millisecond
 
 // originPattern matches what browsers send as the origin of a page.
@@ -470,7 +548,8 @@ func (c *config) readNumbers(check checker) {
 	check(c.member.Server.MaxPartitions >= 0, "max-partitions", "must be at least 1")
 	check(c.member.Server.DefaultPartitions >= 1 && c.member.Server.DefaultPartitions <= server.MaxTopicPartitions,
 		"default-partitions", "must be between 1 and %d", server.MaxTopicPartitions)
-	check(within(c.member.Server.MaxMemory, server.MinMaxMemory, maxMaxMemory), "max-memory", "must be between %v and %v", size(server.MinMaxMemory), size(maxMaxMemory))
+	check(within(c.member.Server.MaxMemory, server.MinMaxMemory, maxMaxMemory), "max-memory",
+		"must be between %v and %v", size(server.MinMaxMemory), size(maxMaxMemory))
 	check(c.member.Server.ScrubInterval >= 0, "scrub-interval", "must not be negative")
 
 	if c.member.Server.MaxMemory == 0 {

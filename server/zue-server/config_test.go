@@ -69,7 +69,7 @@ func TestEnvironmentAlone(t *testing.T) {
 		"ZUE_ADVERTISE=0.0.0.0:1":                               "the host must be a name or an address",
 		"ZUE_EXTERNAL_LISTEN=9092":                              "needs --external-advertise",
 		"ZUE_EXTERNAL_ADVERTISE=a:1":                            "needs --external-listen",
-		"ZUE_EXTERNAL_ADVERTISE=a:1 ZUE_EXTERNAL_LISTEN=:9000":  "must be another port",
+		"ZUE_EXTERNAL_ADVERTISE=a:1 ZUE_EXTERNAL_LISTEN=:9000":  "must differ from the server's main port",
 		"ZUE_EXTERNAL_ADVERTISE=a:1 ZUE_EXTERNAL_LISTEN=host":   "must be a port from 1 to 65535",
 		"ZUE_ADMIN_USER=root":                                   "needs --admin-password-file",
 		"ZUE_ADMIN_PASSWORD_FILE=" + write(t, "empty", "\n"):    "empty is empty",
@@ -84,7 +84,9 @@ func TestEnvironmentAlone(t *testing.T) {
 func TestFindSelf(t *testing.T) {
 	c, err := parsePeers("zue-1.zue.svc.:1, zue-10.zue.svc:1, log:1, log:2, 10.0.0.1:1")
 	require.NoError(t, err)
-	for hostname, want := range map[string]int{"zue-1": 1, "ZUE-10": 2, "log.example": 4, "zue-1.other": 0, "zue": 0, "10": 0} {
+	for hostname, want := range map[string]int{
+		"zue-1": 1, "ZUE-10": 2, "log.example": 4, "zue-1.other": 0, "zue": 0, "10": 0,
+	} {
 		id, err := findSelf(c.Nodes, hostname, 2)
 		require.EqualValues(t, want, id, hostname)
 		require.Equal(t, want == 0, err != nil, hostname)
@@ -92,7 +94,8 @@ func TestFindSelf(t *testing.T) {
 }
 
 func TestTopicsFile(t *testing.T) {
-	topics, err := parseTopics("topics", []byte("# a comment\norders partitions=4 cleanup.policy=compact,delete\n\nplain\n"))
+	topics, err := parseTopics("topics",
+		[]byte("# a comment\norders partitions=4 cleanup.policy=compact,delete\n\nplain\n"))
 	require.NoError(t, err)
 	require.Equal(t, []server.Topic{
 		{Name: "orders", Partitions: 4, Settings: map[string]string{"cleanup.policy": "compact,delete"}}, {Name: "plain", Settings: map[string]string{}},
@@ -103,16 +106,21 @@ func TestTopicsFile(t *testing.T) {
 	}
 }
 
-// The variable that docs/guides/security.md exports for the client concerns only servers that can connect to other nodes.
-func TestAuthorityOfTheClient(t *testing.T) {
+// The variable that docs/guides/security.md exports for the client concerns only servers that can connect to other
+// nodes.
+func TestCAOfTheClient(t *testing.T) {
 	ca, err := pki.NewCA(time.Now().Add(time.Hour))
 	require.NoError(t, err)
 	files := func(node bool) string {
-		p, err := pki.Issue(ca, pki.Request{Hosts: []string{"localhost"}, Node: node, Expires: time.Now().Add(time.Hour)})
+		p, err := pki.Issue(ca, pki.Request{
+			Hosts: []string{"localhost"}, Node: node, Expires: time.Now().Add(time.Hour),
+		})
 		require.NoError(t, err)
 		return " --tls-cert " + write(t, "cert", string(p.Cert)) + " --tls-key " + write(t, "key", string(p.Key))
 	}
-	for flags, want := range map[string]string{"": "", files(false): "", files(true): "ca.pem", files(false) + " --join 2": "ca.pem"} {
+	for flags, want := range map[string]string{
+		"": "", files(false): "", files(true): "ca.pem", files(false) + " --join 2": "ca.pem",
+	} {
 		c, err := configured(t, "ZUE_TLS_CA=ca.pem 9000 data"+flags)
 		require.NoError(t, err)
 		require.Equal(t, want, c.member.TLS.CAFile)
@@ -147,5 +155,6 @@ func TestBucketFlags(t *testing.T) {
 func TestVersionCommand(t *testing.T) {
 	require.Contains(t, succeeds(t, "version"), server.Version)
 	require.Equal(t, succeeds(t, "--version"), succeeds(t, "version"))
-	require.EqualError(t, checkArgs(command(io.Discard), []string{"verison"}), `"verison" is neither a command nor a port`)
+	require.EqualError(t, checkArgs(command(io.Discard), []string{"verison"}),
+		`"verison" is neither a command nor a port`)
 }

@@ -31,6 +31,7 @@ import (
 )
 
 const (
+	// devPort is the default port of the first node of "zue-server dev".
 	devPort = 9001
 	// devTimeout limits how long the cluster takes to start.
 	devTimeout = 30 * time.Second
@@ -38,10 +39,10 @@ const (
 	parentInterval = 100 * time.Millisecond
 )
 
-// dev runs a cluster in one process.
+// dev holds the flags and the state of "zue-server dev", which runs a whole cluster in one process.
 type dev struct {
 	options  local.Options
-	nodesSet bool
+	nodesSet bool // --nodes was given explicitly
 	sync     string
 	logLevel string
 	useTLS   bool
@@ -86,12 +87,15 @@ cluster is ready, and ends when the process that has started it ends. See docs/s
 	f := cmd.Flags()
 	f.SortFlags = false
 	f.IntVar(&d.options.Nodes, "nodes", 3, fmt.Sprintf("`number` of nodes, 1 to %d", local.MaxNodes))
-	f.IntVar(&d.options.Port, "port", devPort, "`port` of the first node; the others use the next ones. 0: free ports, printed as JSON")
+	f.IntVar(&d.options.Port, "port", devPort,
+		"`port` of the first node; the others use the next ones. 0: free ports, printed as JSON")
 	f.StringVar(&d.options.Listen, "listen", "", "`address` to listen on; 0.0.0.0 listens on all (default 127.0.0.1)")
-	f.StringVar(&d.options.Advertise, "advertise", "", "`host` at which clients reach the nodes (default 127.0.0.1, or the one address of --listen)")
+	f.StringVar(&d.options.Advertise, "advertise", "",
+		"`host` at which clients reach the nodes (default 127.0.0.1, or the one address of --listen)")
 	f.StringVar(&d.options.Dir, "dir", "", "`directory` for cluster.conf and the data (default a temporary one)")
-	f.BoolVar(&d.useTLS, "tls", false, "require TLS, with certificates of a throw-away authority")
-	f.StringVar(&d.sync, "sync", "always", "`policy` for syncing appends to disk: always, never, or an interval such as interval=50ms")
+	f.BoolVar(&d.useTLS, "tls", false, "require TLS, with certificates from a throwaway certificate authority")
+	f.StringVar(&d.sync, "sync", "always",
+		"`policy` for syncing appends to disk: always, never, or an interval such as interval=50ms")
 	f.StringVar(&d.logLevel, "log-level", "error", "lowest `level` of log lines: debug, info, warn, error")
 	return cmd
 }
@@ -106,18 +110,19 @@ func (d *dev) read(stderr io.Writer) error {
 		errs = append(errs, fmt.Errorf("--port %d: must be between 0 and %d", d.options.Port, 65535-local.MaxNodes))
 	}
 	if !isHost(d.options.Listen) {
-		errs = append(errs, fmt.Errorf("--listen %s: must be an address without a port; 0.0.0.0 listens on all", d.options.Listen))
+		errs = append(errs, fmt.Errorf("--listen %s: must be an address without a port; 0.0.0.0 listens on all",
+			d.options.Listen))
 	}
 	if host := d.options.Advertise; !isHost(host) || net.ParseIP(host).IsUnspecified() {
 		errs = append(errs, fmt.Errorf("--advertise %s: must be a host that clients can reach, without a port", host))
 	}
 	var err error
 	if d.policy, err = storage.ParseSyncPolicy(d.sync); err != nil {
-		errs = append(errs, fmt.Errorf("%s: %s", setting("sync", d.sync), mustBeSync))
+		errs = append(errs, fmt.Errorf("%s: %s", formatFlag("sync", d.sync), mustBeSync))
 	}
 	var level slog.Level
 	if level.UnmarshalText([]byte(d.logLevel)) != nil {
-		errs = append(errs, fmt.Errorf("%s: %s", setting("log-level", d.logLevel), mustBeLevel))
+		errs = append(errs, fmt.Errorf("%s: %s", formatFlag("log-level", d.logLevel), mustBeLevel))
 	}
 	d.logger = newLogger("text", level, stderr)
 	return errors.Join(errs...)
@@ -170,13 +175,15 @@ func (d *dev) run(ctx context.Context) (err error) {
 	return d.serve(ctx)
 }
 
-// whileParentRuns returns a context that ends with ctx or with the parent process, however that ends. The caller must call release.
+// whileParentRuns returns a context that ends with ctx or with the parent process, however that ends. The caller must
+// call release.
 //
-// It polls, because macOS has no signal for the end of the parent. Linux's PR_SET_PDEATHSIG comes when the parent's thread ends,
-// which is too early in a program with a pool of threads.
+// It polls, because macOS has no signal for the end of the parent. Linux's PR_SET_PDEATHSIG comes when the parent's
+// thread ends, which is too early in a program with a pool of threads.
 func whileParentRuns(ctx context.Context) (_ context.Context, release func()) {
 	parent := os.Getppid()
-	ctx, cancel := signal.NotifyContext(ctx, syscall.SIGHUP) // a terminal that closes ends the parent and this process together
+	// A terminal that closes sends SIGHUP, which would otherwise end this process together with its parent.
+	ctx, cancel := signal.NotifyContext(ctx, syscall.SIGHUP)
 	stop := program.Repeat(parentInterval, func() {
 		if os.Getppid() != parent {
 			cancel()
@@ -195,7 +202,8 @@ func (d *dev) open() (err error) {
 	}
 	d.cluster, err = local.New(d.options)
 	if failed, ok := errors.AsType[*net.OpError](err); ok && errors.Is(err, syscall.EADDRINUSE) {
-		return fmt.Errorf("%w: stop the program that uses port %d, or choose another port with --port", err, failed.Addr.(*net.TCPAddr).Port)
+		return fmt.Errorf("%w: stop the program that uses port %d, or choose another port with --port",
+			err, failed.Addr.(*net.TCPAddr).Port)
 	}
 	if errors.Is(err, syscall.EADDRNOTAVAIL) {
 		return fmt.Errorf("%w: set --listen to an address of this machine", err)
@@ -206,7 +214,8 @@ func (d *dev) open() (err error) {
 // start starts the nodes, and waits until they are ready.
 func (d *dev) start(ctx context.Context) error {
 	if n := len(d.cluster.Nodes); d.nodesSet && n != d.options.Nodes {
-		return fmt.Errorf("--nodes %d: %s has %s: omit --nodes, or choose another --dir", d.options.Nodes, filepath.Join(d.options.Dir, "cluster.conf"), units.Count(n, "node"))
+		return fmt.Errorf("--nodes %d: %s has %s: omit --nodes, or choose another --dir",
+			d.options.Nodes, filepath.Join(d.options.Dir, "cluster.conf"), units.Count(n, "node"))
 	}
 	d.client.Dial = func(ctx context.Context, address string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "tcp", cmp.Or(d.cluster.Routes[address], address))
@@ -218,7 +227,8 @@ func (d *dev) start(ctx context.Context) error {
 		}
 	}
 	for _, n := range d.cluster.Nodes {
-		if err := n.Start(server.MemberOptions{TLS: d.tls, Storage: storage.Options{Sync: d.policy, Logger: d.logger}}); err != nil {
+		options := server.MemberOptions{TLS: d.tls, Storage: storage.Options{Sync: d.policy, Logger: d.logger}}
+		if err := n.Start(options); err != nil {
 			return err
 		}
 	}
@@ -228,14 +238,20 @@ func (d *dev) start(ctx context.Context) error {
 	return err
 }
 
-// printJSON prints the line that docs/start/testing.md describes. It fails if the parent has ended before whileParentRuns could see it,
-// because then nothing reads the pipe.
+// printJSON prints the nodes' addresses and directory as one line of JSON, for the test that has started this process
+// (see docs/start/testing.md). If that parent process ended before whileParentRuns began to watch it, the write fails,
+// because nothing reads the pipe.
 func (d *dev) printJSON() error {
 	addresses := d.cluster.Addresses()
-	return json.NewEncoder(d.stdout).Encode(map[string]any{"address": addresses[0], "addresses": addresses, "dir": d.options.Dir})
+	return json.NewEncoder(d.stdout).Encode(map[string]any{
+		"address":   addresses[0],
+		"addresses": addresses,
+		"dir":       d.options.Dir,
+	})
 }
 
-// introduce shows a person that the cluster works, and what to try. atEnd says what happens to the data.
+// introduce prints the welcome text of "zue-server dev": the console's URL, the result of a test append, the nodes, and
+// commands to try. atEnd tells the user whether the data is kept on exit.
 func (d *dev) introduce(ctx context.Context, atEnd string) error {
 	scheme := "http"
 	if d.useTLS {
@@ -245,7 +261,8 @@ func (d *dev) introduce(ctx context.Context, atEnd string) error {
 	fmt.Fprintf(d.stdout, "Open %s://%s in a browser to see the cluster.\n", scheme, first.Address)
 	fmt.Fprintf(d.stdout, "Started a cluster. Nodes: %d. Data: %s (%s).\n", len(d.cluster.Nodes), d.options.Dir, atEnd)
 	if !first.Member.Addr().(*net.TCPAddr).IP.IsLoopback() && !first.Member.Status().Security.AuthRequired {
-		fmt.Fprintln(d.stdout, "It listens beyond loopback and has no users, so anyone who can connect can read and write.")
+		fmt.Fprintln(d.stdout,
+			"It listens beyond loopback and has no users, so anyone who can connect can read and write.")
 	}
 	if err := d.tryOut(ctx); err != nil {
 		return err
@@ -313,7 +330,8 @@ func (d *dev) printNodes() {
 	fmt.Fprintln(w, "node\taddress\trole\tterm\tfirst\tcommitted\tend")
 	for _, n := range d.cluster.Nodes {
 		st := n.Member.Status()
-		fmt.Fprintf(w, "%d\t%s\t%s\t%d\t%d\t%d\t%d\n", n.ID, n.Address, st.Role, st.Cluster.Term, st.FirstOffset, st.CommittedOffset, st.EndOffset)
+		fmt.Fprintf(w, "%d\t%s\t%s\t%d\t%d\t%d\t%d\n", n.ID, n.Address, st.Role, st.Cluster.Term, st.FirstOffset,
+			st.CommittedOffset, st.EndOffset)
 	}
 	_ = w.Flush() // the cluster runs even if nothing reads standard output
 }
@@ -342,7 +360,8 @@ func (d *dev) printCommands() {
 	if d.useTLS {
 		fmt.Fprintf(d.stdout, "  export ZUE_TLS_CA=%s\n", d.tls.CAFile)
 	}
-	if address := d.cluster.Nodes[0].Address; address != fmt.Sprint("127.0.0.1:", devPort) { // the default of zue-client
+	// zue-client needs ZUE_NODES unless the first node has its default address.
+	if address := d.cluster.Nodes[0].Address; address != fmt.Sprint("127.0.0.1:", devPort) {
 		fmt.Fprintf(d.stdout, "  export ZUE_NODES=%s\n", address)
 	}
 	for _, args := range []string{

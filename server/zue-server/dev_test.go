@@ -50,7 +50,8 @@ func TestDev(t *testing.T) {
 	t.Setenv("BUILD_WORKING_DIRECTORY", "")
 	port := harness.FreePorts(t, 3)[0]
 	out := runDev(t, func() {
-		c, err := client.Dial(t.Context(), []string{net.JoinHostPort("127.0.0.1", strconv.Itoa(port+2))}, client.Options{})
+		c, err := client.Dial(t.Context(), []string{net.JoinHostPort("127.0.0.1", strconv.Itoa(port+2))},
+			client.Options{})
 		require.NoError(t, err)
 		defer c.Close()
 		offset, err := c.Append(t.Context(), nil, []byte("mine"))
@@ -80,15 +81,18 @@ func TestDevSuggestsAClientThatTheUserHas(t *testing.T) {
 func TestDevKeepsItsDirectory(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "cluster")
 	port := strconv.Itoa(harness.FreePorts(t, 1)[0])
-	require.Contains(t, runDev(t, func() {}, "--port", port, "--dir", dir, "--nodes", "1"), "Appended a record at offset 0.")
-	require.Contains(t, runDev(t, func() {}, "--dir", dir), "Appended a record at offset 1.", "dev must use the existing cluster.conf")
+	require.Contains(t, runDev(t, func() {}, "--port", port, "--dir", dir, "--nodes", "1"),
+		"Appended a record at offset 0.")
+	require.Contains(t, runDev(t, func() {}, "--dir", dir), "Appended a record at offset 1.",
+		"dev must use the existing cluster.conf")
 
 	var stdout, stderr bytes.Buffer
 	require.Equal(t, exitFailed, run(t.Context(), []string{"dev", "--dir", dir, "--nodes", "2"}, &stdout, &stderr))
 	require.Contains(t, stderr.String(), "has 1 node: omit --nodes")
 }
 
-// The nodes work although they cannot resolve the host that clients get, as in a container. The image's variables have no effect.
+// The nodes work although they cannot resolve the host that clients get, as in a container. The image's variables have
+// no effect.
 func TestDevListensOnAllAddresses(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("only Linux has 127.0.0.2")
@@ -111,7 +115,8 @@ func TestDevListensOnAllAddresses(t *testing.T) {
 		require.Contains(t, out, "anyone who can connect")
 	}
 	port := strconv.Itoa(harness.FreePorts(t, 3)[0])
-	require.Contains(t, runDev(t, func() {}, "--tls", "--advertise", "zue.invalid", "--port", port), "Read it from every node.")
+	require.Contains(t, runDev(t, func() {}, "--tls", "--advertise", "zue.invalid", "--port", port),
+		"Read it from every node.")
 }
 
 // brokersAt returns the addresses that a node gives Kafka's clients.
@@ -131,7 +136,9 @@ func TestDevFaults(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir())
 	var stdout, stderr bytes.Buffer
 	require.Equal(t, exitUsage, run(t.Context(), []string{"dev", "--nodes", "10", "--port", "-1", "--listen", "0.0.0.0:9001", "--advertise", "0.0.0.0", "--sync", "often", "--log-level", "all"}, &stdout, &stderr))
-	for _, flag := range []string{"--nodes 10", "--port -1", "--listen 0.0.0.0:9001", "--advertise 0.0.0.0", "--sync often", "--log-level all"} {
+	for _, flag := range []string{
+		"--nodes 10", "--port -1", "--listen 0.0.0.0:9001", "--advertise 0.0.0.0", "--sync often", "--log-level all",
+	} {
 		require.Contains(t, stderr.String(), flag+": ")
 	}
 	stderr.Reset()
@@ -144,7 +151,8 @@ func TestDevFaults(t *testing.T) {
 	port := strconv.Itoa(l.Addr().(*net.TCPAddr).Port)
 	require.Equal(t, exitFailed, run(t.Context(), []string{"dev", "--nodes", "1", "--port", port}, &stdout, &stderr))
 	require.Contains(t, stderr.String(), "stop the program that uses port "+port+", or choose another port with --port")
-	require.Equal(t, exitFailed, run(t.Context(), []string{"dev", "--listen", "192.0.2.1", "--port", "0"}, &stdout, &stderr))
+	require.Equal(t, exitFailed,
+		run(t.Context(), []string{"dev", "--listen", "192.0.2.1", "--port", "0"}, &stdout, &stderr))
 	require.Contains(t, stderr.String(), "set --listen to an address of this machine")
 	left, err := os.ReadDir(os.Getenv("TMPDIR"))
 	require.NoError(t, err)

@@ -13,8 +13,8 @@ import (
 	"github.com/zue-log/zue/server"
 )
 
-// writeCertificates writes a new certificate, and that of its authority. The authority's key is never written, so it can sign
-// nothing else.
+// writeCertificates creates a throwaway certificate authority (CA) and one certificate for all nodes, and writes them
+// to the cluster's directory. The CA's key is never written, so it can sign nothing else.
 func (d *dev) writeCertificates() error {
 	var errs []error
 	write := func(name string, b []byte) string {
@@ -37,7 +37,11 @@ func (d *dev) writeCertificates() error {
 	if err != nil {
 		return err
 	}
-	d.tls = server.TLSOptions{CertFile: write("node.pem", node.Cert), KeyFile: write("node.key", node.Key), CAFile: write("ca.pem", ca.Cert)}
+	d.tls = server.TLSOptions{
+		CertFile: write("node.pem", node.Cert),
+		KeyFile:  write("node.key", node.Key),
+		CAFile:   write("ca.pem", ca.Cert),
+	}
 	d.client.TLS = &tls.Config{RootCAs: x509.NewCertPool()}
 	d.client.TLS.RootCAs.AppendCertsFromPEM(ca.Cert)
 	return errors.Join(errs...)

@@ -22,9 +22,9 @@ import (
 )
 
 const (
-	// healthTimeout limits how long health waits for the server.
+	// healthTimeout limits how long "zue-server health" waits for the server.
 	healthTimeout = 3 * time.Second
-	// maxHealthBytes bounds the answer of the server.
+	// maxHealthBytes limits how much of the response of /readyz is included in an error message.
 	maxHealthBytes = 4 << 10
 )
 
@@ -32,13 +32,13 @@ func healthCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "health [<port>]",
 		Short: "Check that the server on this machine is ready",
-		Long: `health asks /readyz of the server that the ZUE_ variables of the environment configure, and fails unless the
-server is ready. It is the health check of the container image, and needs no login.`,
+		Long: `health requests /readyz from the server that the ZUE_ environment variables configure, and fails
+unless the server is ready. It is the health check of the container image, and needs no authentication.`,
 		Args: func(_ *cobra.Command, args []string) error {
 			return program.CheckArgs(args[min(len(args), 1):])
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			page, err := readyPage(args)
+			page, err := readyURL(args)
 			if err != nil {
 				return valueError{err}
 			}
@@ -51,12 +51,13 @@ server is ready. It is the health check of the container image, and needs no log
 	}
 }
 
-// readyPage returns the URL of /readyz of the server that the environment configures. args may have its port.
-func readyPage(args []string) (string, error) {
+// readyURL returns the /readyz URL of the server that the ZUE_ environment variables configure. If args is not empty,
+// args[0] is the port.
+func readyURL(args []string) (string, error) {
 	var c config
 	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
 	c.flags(flags)
-	settings, err := environment(flags, args)
+	settings, err := applyEnvironment(flags, args)
 	c.member.Dir = "." // any will do
 	if err = errors.Join(err, c.readArguments(args, settings["peers"])); err != nil {
 		return "", err
@@ -76,7 +77,7 @@ func readyPage(args []string) (string, error) {
 	return page.String(), nil
 }
 
-// checkReady returns an error unless a page answers with the status OK.
+// checkReady requests the URL page, and returns an error unless the response is 200 OK.
 func checkReady(ctx context.Context, page string) error {
 	ctx, cancel := context.WithTimeout(ctx, healthTimeout)
 	defer cancel()
@@ -84,16 +85,16 @@ func checkReady(ctx context.Context, page string) error {
 	if err != nil {
 		return err
 	}
-	// The certificate need not name loopback, and the request has no secret.
+	// Skip verification, because the certificate may not be valid for loopback, and the request contains no secret.
 	unverified := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}
-	answer, err := unverified.RoundTrip(request)
+	response, err := unverified.RoundTrip(request)
 	if err != nil {
 		return fmt.Errorf("get %s: %w", page, err)
 	}
-	defer answer.Body.Close()
-	if answer.StatusCode == http.StatusOK {
+	defer response.Body.Close()
+	if response.StatusCode == http.StatusOK {
 		return nil
 	}
-	checks, _ := io.ReadAll(io.LimitReader(answer.Body, maxHealthBytes)) // the status is enough
-	return fmt.Errorf("get %s: %s\n%s", page, answer.Status, strings.TrimSpace(string(checks)))
+	checks, _ := io.ReadAll(io.LimitReader(response.Body, maxHealthBytes)) // the status is enough
+	return fmt.Errorf("get %s: %s\n%s", page, response.Status, strings.TrimSpace(string(checks)))
 }

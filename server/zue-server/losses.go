@@ -13,29 +13,33 @@ import (
 	"github.com/zue-log/zue/replication/rebuild"
 )
 
-// The values of --accept-loss. --yes does not cover these losses, because they go beyond the damaged records.
+// The values of --accept-loss, with which the operator lets recover or salvage lose more than the damaged records.
+// --yes alone does not accept these losses.
 const (
-	lossOfTiered      = "tiered"
-	lossOfUsers       = "users"
-	lossOfConsistency = "consistency"
+	lossOfTiered      = "tiered"      // the list of the tiered objects in the bucket
+	lossOfUsers       = "users"       // the latest changes to users
+	lossOfConsistency = "consistency" // the files may have been copied from a running server
 )
 
-// addConsentFlags adds the flags of the commands that replace a log.
+// addConsentFlags adds --yes and --accept-loss to a command that replaces a log.
 func (r *rebuilder) addConsentFlags(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&r.yes, "yes", false, "do not ask for confirmation")
 	cmd.Flags().StringSliceVar(&r.acceptLoss, "accept-loss", nil,
-		"continue despite these `losses`: tiered (the list of tiered objects), users (the last changes of users), consistency (the files may have been copied from a running server)")
+		"continue despite these `losses`: tiered (the list of tiered objects), users (the latest changes to users), "+
+			"consistency (the files may have been copied from a running server)")
 	cmd.PreRunE = func(*cobra.Command, []string) error {
 		for _, loss := range r.acceptLoss {
 			if loss != lossOfTiered && loss != lossOfUsers && loss != lossOfConsistency {
-				return program.Usagef("--accept-loss %q: must be %s, %s or %s", loss, lossOfTiered, lossOfUsers, lossOfConsistency)
+				return program.Usagef("--accept-loss %q: must be %s, %s or %s",
+					loss, lossOfTiered, lossOfUsers, lossOfConsistency)
 			}
 		}
 		return nil
 	}
 }
 
-// checkLosses refuses a new log that may abandon intact objects or bring revoked credentials back, unless the operator has accepted that.
+// checkLosses returns an error if rebuilding the log from src may lose track of intact tiered objects, or bring back
+// revoked credentials or deleted records, unless the operator has accepted each such loss with --accept-loss.
 func (r *rebuilder) checkLosses(ctx context.Context, src *rebuild.Source) error {
 	usersLost, err := r.salvageUsers(ctx, src)
 	if err != nil {
@@ -62,15 +66,16 @@ It changes neither the bucket nor this log. If it ends at a lower global offset 
 		effects = append(effects, "bring back deleted keys, deleted users and aborted records")
 	}
 	if slices.ContainsFunc(losses, func(loss string) bool { return !slices.Contains(r.acceptLoss, loss) }) {
-		return fmt.Errorf("nothing was changed, because the new log may %s: restore a backup instead, or add --accept-loss %s",
+		return fmt.Errorf(
+			"nothing was changed, because the new log may %s: restore a backup instead, or add --accept-loss %s",
 			strings.Join(effects, " and "), strings.Join(losses, ","))
 	}
 	r.result.AcceptedLoss = losses
 	return nil
 }
 
-// describe lists the damage and the lost records.
-func (r *rebuilder) describe(src *rebuild.Source) {
+// printDamage prints the damage found in src, the records that are lost, and the other consequences.
+func (r *rebuilder) printDamage(src *rebuild.Source) {
 	fmt.Fprintln(r.out, "\nDamage:")
 	for _, d := range src.Damage {
 		fmt.Fprintf(r.out, "- %v\n", d)
@@ -80,16 +85,21 @@ func (r *rebuilder) describe(src *rebuild.Source) {
 		fmt.Fprintf(r.out, "- global offsets %d to %d\n", l.First, l.End-1)
 	}
 	if src.LostEnd != nil {
-		fmt.Fprintf(r.out, "- all records from global offset %d on. Their number is unknown, so new records get much higher offsets\n", *src.LostEnd)
+		fmt.Fprintf(r.out,
+			"- all records from global offset %d on. Their number is unknown, so new records get much higher offsets\n",
+			*src.LostEnd)
 	}
 	switch {
 	case src.UnknownObjects:
-		fmt.Fprintln(r.out, "- all tiered records whose objects were listed only in the damaged entries, although the bucket still has these objects")
+		fmt.Fprintln(r.out, "- all tiered records whose objects were listed only in the damaged entries, "+
+			"although the bucket still has these objects")
 	case src.Mixed:
-		fmt.Fprintln(r.out, "- if the files were copied from a running server: any that it overwrote, tiered or removed in the meantime")
+		fmt.Fprintln(r.out, "- if the files were copied from a running server: any that it overwrote, "+
+			"tiered or removed in the meantime")
 	case len(src.Lost) > 0 || src.LostEnd != nil || len(src.Holes) > 0:
 	case src.UnknownChanges:
-		fmt.Fprintln(r.out, "- the damaged entries had no records themselves, but they may have decided which records are kept")
+		fmt.Fprintln(r.out,
+			"- the damaged entries had no records themselves, but they may have decided which records are kept")
 	default:
 		fmt.Fprintln(r.out, "- none")
 	}
@@ -98,22 +108,29 @@ func (r *rebuilder) describe(src *rebuild.Source) {
 	}
 	if src.UnknownChanges {
 		fmt.Fprintln(r.out)
-		r.warn("changes of topics may be lost. Deleted topics and trimmed records can come back, and an earlier, shorter retention can apply again " +
-			"and remove records. Start the server with --clean-interval 24h at first, and check the topics and their settings")
+		r.warn("changes of topics may be lost. Deleted topics and trimmed records can come back, and an earlier, " +
+			"shorter retention can apply again " +
+			"and remove records. Start the server with --clean-interval 24h at first, " +
+			"and check the topics and their settings")
 	}
 	if src.Mixed && src.Peer == 0 {
 		fmt.Fprintln(r.out)
-		r.warn("without its state file, the log does not say whether it belongs to a cluster. If other nodes have it, stop here, and join them with an " +
-			"empty directory: this node would become node 1 of a second cluster, and accept records that the others never get")
+		r.warn("without its state file, the log does not say whether it belongs to a cluster. " +
+			"If other nodes have it, stop here, and join them with an " +
+			"empty directory: this node would become node 1 of a second cluster, " +
+			"and accept records that the others never get")
 	}
 	if src.UnknownOutcomes {
-		fmt.Fprintln(r.out, "\nThe list of aborted transactions is lost. Old aborted records that were not removed yet will count as committed.")
+		fmt.Fprintln(r.out, "\nThe list of aborted transactions is lost. "+
+			"Old aborted records that were not removed yet will count as committed.")
 	}
 	if topics := src.Importing(); len(topics) > 0 {
-		fmt.Fprintf(r.out, "\nThese topics are still being imported, and may lack records of their source: %s. Abort their imports, and begin again.\n",
+		fmt.Fprintf(r.out, "\nThese topics are still being imported, and may be missing records of their source: "+
+			"%s. Abort their imports, and begin again.\n",
 			strings.Join(topics, ", "))
 	}
 	if len(src.Unnamed) > 0 {
-		fmt.Fprintf(r.out, "\nThe names of some topics are lost. They get new ones: %s.\n", strings.Join(src.Unnamed, ", "))
+		fmt.Fprintf(r.out, "\nThe names of some topics are lost. They get new ones: %s.\n",
+			strings.Join(src.Unnamed, ", "))
 	}
 }

@@ -60,7 +60,9 @@ func TestCopyOfRunningServer(t *testing.T) {
 			text := fails(t, "salvage", mixed, "--yes")
 			require.Contains(t, text, "--accept-loss consistency")
 			require.NotContains(t, text, "- none")
-			for _, args := range [][]string{{"verify", mixed}, {"restore", mixed, t.TempDir()}, {"--listen", "127.0.0.1", "0", mixed}} {
+			for _, args := range [][]string{
+				{"verify", mixed}, {"restore", mixed, t.TempDir()}, {"--listen", "127.0.0.1", "0", mixed},
+			} {
 				require.Contains(t, fails(t, args...), c.refusal, args)
 			}
 			succeeds(t, "salvage", mixed, "--yes", "--accept-loss=consistency")
@@ -70,7 +72,8 @@ func TestCopyOfRunningServer(t *testing.T) {
 	}
 }
 
-// A refused start must not invent a state file. "cp -u" would keep it, and the next start would remove the segments before its origin.
+// A refused start must not invent a state file. "cp -u" would keep it, and the next start would remove the segments
+// before its origin.
 func TestMissingStateFile(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -1,4 +1,5 @@
-// Command zue-server stores a log in a directory and serves it over TCP.
+// Command zue-server stores a log in a directory and serves it over TCP, alone or as a node of a cluster. Its
+// subcommands verify and restore backups, repair data directories, and run a cluster for development.
 package main
 
 import (
@@ -29,7 +30,8 @@ import (
 )
 
 const (
-	exitSignal = 128 // plus the number of the second signal, the convention of shells
+	// exitSignal plus the signal's number is the exit code when a second signal interrupts the shutdown, as in shells.
+	exitSignal = 128
 
 	// stopTimeout limits how long a stopping server waits for its clients.
 	stopTimeout = 10 * time.Second
@@ -58,7 +60,8 @@ func handleSignals(signals <-chan os.Signal, stop context.CancelCauseFunc) {
 	os.Exit(exitSignal + int(second))
 }
 
-// valueError says which values of arguments, flags or files are invalid. The usage would not help.
+// valueError marks an error about an invalid value in an argument, a flag or a file. The program exits with the code of
+// a usage error, but does not print the usage, which would not help.
 type valueError struct{ error }
 
 // run runs the program until ctx ends, and returns the exit code.
@@ -71,13 +74,14 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	return code
 }
 
+// command returns the root command, which runs the server, with all subcommands.
 func command(stderr io.Writer) *cobra.Command {
 	var c config
 	cmd := &cobra.Command{
 		Use:   "zue-server <port> <data_dir> [<cluster.conf> <node_id>]",
 		Short: "Store a log and serve it to clients",
 		Long: `zue-server stores a log in <data_dir> and serves it to clients on <port>. With <cluster.conf> and
-<node_id>, it founds a cluster together with the other nodes in the file. With --join, it waits until
+<node_id>, it bootstraps a cluster together with the other nodes in the file. With --join, it waits until
 "zue-client cluster add" adds it to a running server or cluster.
 
 Flags can also be set by environment variables, such as ZUE_SYNC for --sync. With ZUE_PORT, ZUE_DATA_DIR
@@ -86,8 +90,10 @@ and ZUE_PEERS, it needs no arguments. docs/reference/configuration.md describes 
   zue-server 9001 /var/lib/zue cluster.conf 1
   zue-server --join 2 9001 /var/lib/zue --listen 0.0.0.0
   ZUE_DATA_DIR=/var/lib/zue ZUE_PEERS=log1:9000,log2:9000,log3:9000 zue-server`,
-		Version: fmt.Sprintf("%s (storage %s, format %d, wire %s, protocol %d, peers %d, level %d, %s)", program.Version(server.Version), storage.Version, storage.FormatVersion, wire.Version, wire.ProtocolVersion, wire.PeerVersion, catalog.MaxLevel, runtime.Version()),
-		Args:    checkArgs,
+		Version: fmt.Sprintf("%s (storage %s, format %d, wire %s, protocol %d, peers %d, level %d, %s)",
+			program.Version(server.Version), storage.Version, storage.FormatVersion,
+			wire.Version, wire.ProtocolVersion, wire.PeerVersion, catalog.MaxLevel, runtime.Version()),
+		Args: checkArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := c.read(args, cmd.Flags(), stderr); err != nil {
 				return valueError{err}
@@ -97,14 +103,24 @@ and ZUE_PEERS, it needs no arguments. docs/reference/configuration.md describes 
 	}
 	cmd.SetFlagErrorFunc(flagError)
 	c.flags(cmd.Flags())
-	cmd.AddCommand(checkBucketCommand(), devCommand(stderr), healthCommand(), recoverCommand(), restoreCommand(), salvageCommand(), verifyCommand(), program.DocsCommand())
+	cmd.AddCommand(
+		checkBucketCommand(),
+		devCommand(stderr),
+		healthCommand(),
+		recoverCommand(),
+		restoreCommand(),
+		salvageCommand(),
+		verifyCommand(),
+		program.DocsCommand(),
+	)
 	cmd.AddCommand(dismissCutCommand(), rejoinCommand(), staySeparateCommand(), program.VersionCommand())
 	cmd.CompletionOptions.HiddenDefaultCmd = true
 	return cmd
 }
 
+// checkArgs checks the number of the server's positional arguments. Flags and environment variables can replace them.
 func checkArgs(cmd *cobra.Command, args []string) error {
-	given := func(flag string) bool { return cmd.Flags().Changed(flag) || os.Getenv(variable(flag)) != "" }
+	given := func(flag string) bool { return cmd.Flags().Changed(flag) || os.Getenv(envVariable(flag)) != "" }
 	switch {
 	case len(args) == 1 && strings.ContainsFunc(args[0], unicode.IsLetter):
 		return program.Usagef("%q is neither a command nor a port", args[0])
@@ -175,7 +191,7 @@ func serve(ctx context.Context, c config) error {
 	return nil
 }
 
-// listen opens a port.
+// listen opens a TCP listener, and adds advice to the common errors.
 func listen(host string, port uint16) (*net.TCPListener, error) {
 	addr := net.JoinHostPort(host, strconv.Itoa(int(port)))
 	listener, err := net.Listen("tcp", addr)

@@ -15,13 +15,15 @@ import (
 	"github.com/zue-log/zue/server"
 )
 
-// readPeers makes the configuration of a cluster from --peers, and finds the number of this node. origin is the setting, for messages.
+// readPeers builds the cluster configuration from --peers, and determines this node's id from --node-id or the host
+// name. origin is the flag or environment variable as the user wrote it, for error messages.
 func (c *config) readPeers(origin string) (err error) {
 	m := &c.member
 	if m.Conf, err = parsePeers(c.peers); err != nil {
 		return fmt.Errorf("%s: %w", origin, err)
 	}
-	c.confOrigin, _, _ = strings.Cut(strings.ReplaceAll(origin, "=", " "), " ") // "--peers" or "ZUE_PEERS", without the value
+	// Keep "--peers" or "ZUE_PEERS", without the value.
+	c.confOrigin, _, _ = strings.Cut(strings.ReplaceAll(origin, "=", " "), " ")
 	if m.Self = core.NodeID(c.nodeID); m.Self != 0 {
 		return nil
 	}
@@ -35,7 +37,8 @@ func (c *config) readPeers(origin string) (err error) {
 	return nil
 }
 
-// parsePeers returns the configuration of a cluster whose nodes have these addresses, with commas between them. The first is node 1.
+// parsePeers returns the configuration of a cluster whose nodes have these addresses, with commas between them. The
+// first is node 1.
 func parsePeers(peers string) (conf.Conf, error) {
 	c := conf.Alone(1) // for its default settings
 	c.Nodes = nil
@@ -58,8 +61,8 @@ func parsePeers(peers string) (conf.Conf, error) {
 	return c, nil
 }
 
-// findSelf returns the node whose host is the name of this machine. Either name may be short: zue-1 matches zue-1.zue.svc.
-// If several nodes match, the port decides.
+// findSelf returns the node whose host is the name of this machine. Either name may be short: zue-1 matches
+// zue-1.zue.svc. If several nodes match, the port decides.
 func findSelf(nodes []conf.Node, hostname string, port uint16) (core.NodeID, error) {
 	own := strings.ToLower(hostname) + "."
 	found := slices.DeleteFunc(slices.Clone(nodes), func(n conf.Node) bool {

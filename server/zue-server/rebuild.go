@@ -33,23 +33,24 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// rebuilder runs the commands that verify the files of a log, or make a new log from them.
+// rebuilder holds the flags and the state of the offline commands, such as verify, restore, recover and salvage. They
+// read a backup or a stopped server's log, and most build a new log from it.
 type rebuilder struct {
 	out, stderr    io.Writer // with --json, out is standard error, too
 	in             io.Reader
 	yes, json      bool
 	users, history string                   // the values of --users and --history
 	acceptLoss     []string                 // the values of --accept-loss
-	read           atomic.Int64             // bytes, for the progress bar
-	size           int64                    // of the old log, in bytes
-	bucket         string                   // of the old cluster, if it is known
-	listings       []repository.TieredSizes // of that bucket, if it was listed
-	result         rebuilt
+	bytesRead      atomic.Int64             // for the progress bar
+	size           int64                    // size of the source log in bytes
+	bucket         string                   // location of the old cluster's bucket, if it is known
+	listings       []repository.TieredSizes // the tiered objects in that bucket, if it was listed
+	result         rebuildReport
 	report         any // what --json prints; default: result
 }
 
-// rebuilt is the result of a command that builds a log.
-type rebuilt struct {
+// rebuildReport is the result that restore, recover and salvage print with --json.
+type rebuildReport struct {
 	Dir          string        `json:"data_dir"`
 	Changed      bool          `json:"changed"`
 	Warnings     []string      `json:"warnings,omitempty"`
@@ -59,32 +60,33 @@ type rebuilt struct {
 	*newLog                    // nil if this run has built none
 }
 
-// newLog describes a log that was built.
+// newLog is the part of the --json output that describes the log that restore, recover or salvage has built.
 type newLog struct {
 	Cluster   string               `json:"cluster"`
 	Node      core.NodeID          `json:"node"`
 	EndOffset uint64               `json:"end_offset"`
 	OldDir    string               `json:"old_dir,omitempty"`
-	Lost      [][2]uint64          `json:"lost,omitempty"` // first and last global offsets
-	LostFrom  *uint64              `json:"lost_from,omitempty"`
+	Lost      [][2]uint64          `json:"lost,omitempty"`      // first and last global offsets
+	LostFrom  *uint64              `json:"lost_from,omitempty"` // all records from this global offset on are lost
 	Aborted   []abortedTransaction `json:"aborted_transactions,omitempty"`
 	Until     *untilReport         `json:"until,omitempty"`
 	Deletion  *deletionReport      `json:"deletion,omitempty"`
 }
 
-// abortedTransaction is a transaction that the new log has aborted.
+// abortedTransaction describes a transaction that was aborted when the log was rebuilt, for the --json output.
 type abortedTransaction struct {
-	ID       string   `json:"id,omitempty"` // unless its record is lost
+	ID       string   `json:"id,omitempty"` // the transactional id; empty if the record with it is lost
 	Producer int64    `json:"producer_id"`
 	From     []string `json:"from"` // its first record in each partition
 }
 
-// abortedIn returns the transactions that a new log from src aborts.
+// abortedIn returns the transactions that will be aborted when a new log is built from src.
 func abortedIn(src *rebuild.Source) (all []abortedTransaction) {
 	for _, t := range src.Aborted() {
 		aborted := abortedTransaction{ID: txn.IDOf(src.MarkerKey(t.Producer)), Producer: t.Producer, From: []string{}}
 		for _, s := range t.Starts {
-			aborted.From = append(aborted.From, fmt.Sprintf("%s, from offset %d", src.PartitionName(s.Partition), s.Offset))
+			from := fmt.Sprintf("%s, from offset %d", src.PartitionName(s.Partition), s.Offset)
+			aborted.From = append(aborted.From, from)
 		}
 		all = append(all, aborted)
 	}
@@ -94,33 +96,44 @@ func abortedIn(src *rebuild.Source) (all []abortedTransaction) {
 // build calls do, which builds a new log from src, and shows its progress.
 func (r *rebuilder) build(src *rebuild.Source, do func() (core.Identity, error)) (core.Identity, error) {
 	aborted := abortedIn(src)
-	r.read.Store(0)
-	stopProgress := progress.Start(r.stderr, "writing", "", r.size, r.read.Load)
+	r.bytesRead.Store(0)
+	stopProgress := progress.Start(r.stderr, "writing", "", r.size, r.bytesRead.Load)
 	id, err := do()
 	stopProgress()
 	if err == nil {
-		r.built(src, id, aborted)
+		r.reportBuilt(src, id, aborted)
 	}
 	return id, err
 }
 
-// built reports the transactions that a new log has aborted, and sets the result.
-func (r *rebuilder) built(src *rebuild.Source, id core.Identity, aborted []abortedTransaction) {
+// reportBuilt prints the transactions that were aborted in building a new log from src, and describes the new log in
+// r.result.
+func (r *rebuilder) reportBuilt(src *rebuild.Source, id core.Identity, aborted []abortedTransaction) {
 	for _, t := range aborted {
-		fmt.Fprintf(r.out, "Aborted the transaction %q of producer %d: %s.\n", t.ID, t.Producer, cmp.Or(strings.Join(t.From, "; "), "no records"))
+		fmt.Fprintf(r.out, "Aborted the transaction %q of producer %d: %s.\n",
+			t.ID, t.Producer, cmp.Or(strings.Join(t.From, "; "), "no records"))
 	}
 	if src.Transactional {
 		fmt.Fprintln(r.out, "All transactional producers are fenced: restart their programs.")
 	}
-	log := &newLog{Cluster: fmt.Sprintf("%016x", id.Cluster), Node: id.Peer.Node(), EndOffset: src.End.Offset, LostFrom: src.LostEnd, Aborted: aborted}
+	log := &newLog{
+		Cluster:   fmt.Sprintf("%016x", id.Cluster),
+		Node:      id.Peer.Node(),
+		EndOffset: src.End.Offset,
+		LostFrom:  src.LostEnd,
+		Aborted:   aborted,
+	}
 	for _, l := range src.Lost {
 		log.Lost = append(log.Lost, [2]uint64{l.First, l.End - 1})
 	}
 	r.result.Changed, r.result.newLog = true, log
 }
 
-// dirCommand returns a command whose arguments are directories.
-func dirCommand(use, short, long, example string, args []string, run func(r *rebuilder, ctx context.Context, dirs []string) error) (*cobra.Command, *rebuilder) {
+// dirCommand returns a subcommand whose arguments, named by args, are directories, together with the rebuilder that it
+// passes to run. Only an argument named "backup" may also be a URL. The command has a --json flag.
+func dirCommand(
+	use, short, long, example string, args []string, run func(r *rebuilder, ctx context.Context, dirs []string) error,
+) (*cobra.Command, *rebuilder) {
 	r := &rebuilder{}
 	cmd := &cobra.Command{
 		Use: use, Short: short, Long: long, Example: example,
@@ -154,7 +167,7 @@ func dirCommand(use, short, long, example string, args []string, run func(r *reb
 func recoverCommand() *cobra.Command {
 	var from string
 	cmd, r := dirCommand("recover <data_dir>", "Continue with one node after a majority of the nodes is lost",
-		`recover makes the log of one surviving node that of a new cluster, whose only member is this node. Use it
+		`recover forms a new cluster from the log of one surviving node, which becomes its only member. Use it
 only if a majority of the nodes has lost its disks for good. Choose the survivor with the latest records.
 
 The old log is kept in <data_dir>/old.`, "  zue-server recover /var/lib/zue", []string{"data_dir"},
@@ -164,12 +177,13 @@ The old log is kept in <data_dir>/old.`, "  zue-server recover /var/lib/zue", []
 			}
 			return r.recover(ctx, program.FromCaller(from), dirs[0])
 		})
-	cmd.Flags().StringVar(&from, "from", "", "take the log in this `directory`, such as a damaged one that the node has moved to <data_dir>/old")
+	cmd.Flags().StringVar(&from, "from", "",
+		"take the log in this `directory`, such as a damaged one that the node has moved to <data_dir>/old")
 	r.addConsentFlags(cmd)
 	return cmd
 }
 
-// explainRebuild adds to an error what to do.
+// explainRebuild adds advice to err if the data directory is locked by a running server, or the disk is full.
 func explainRebuild(err error) error {
 	switch {
 	case errors.Is(err, vfs.ErrLocked):
@@ -181,16 +195,17 @@ func explainRebuild(err error) error {
 }
 
 // count adds bytes to the progress bar.
-func (r *rebuilder) count(bytes int) { r.read.Add(int64(bytes)) }
+func (r *rebuilder) count(bytes int) { r.bytesRead.Add(int64(bytes)) }
 
-// open reads the log in dir.
+// open scans the log in dir while it shows a progress bar, and returns it as the source for a new log or a
+// verification.
 func (r *rebuilder) open(ctx context.Context, dir string, o rebuild.Options) (*rebuild.Source, error) {
 	fmt.Fprintf(r.out, "Reading %s ...\n", dir)
 	r.size = sizeOf(dir)
 	name, _ := os.ReadFile(filepath.Join(dir, server.BucketFile)) // only a data directory has it
 	r.bucket = string(name)
 	o.Progress = r.count
-	stopProgress := progress.Start(r.stderr, "reading", "", passes(o.Until)*r.size, r.read.Load)
+	stopProgress := progress.Start(r.stderr, "reading", "", passes(o.Until)*r.size, r.bytesRead.Load)
 	src, err := rebuild.Open(ctx, dir, o)
 	stopProgress()
 	if err != nil {
@@ -202,7 +217,8 @@ func (r *rebuilder) open(ctx context.Context, dir string, o rebuild.Options) (*r
 	return src, nil
 }
 
-// passes returns how often a log is read to end it at a point.
+// passes returns how many times rebuild.Open reads a log, to size the progress bar: once for the whole log, and three
+// times if the log is to end at an earlier point.
 func passes(until rebuild.Point) int64 {
 	if until == (rebuild.Point{}) {
 		return 1
@@ -224,8 +240,8 @@ func sizeOf(path string) (size int64) {
 	return size
 }
 
-// found prints which records a log has.
-func (r *rebuilder) found(src *rebuild.Source) {
+// printSource prints to which node and cluster a log belongs, and which records it contains.
+func (r *rebuilder) printSource(src *rebuild.Source) {
 	whose := "a log of the storage library, or one without its state file"
 	if src.Peer != 0 {
 		whose = fmt.Sprintf("the log of node %d of cluster %016x", src.Peer.Node(), src.Cluster)
@@ -234,35 +250,39 @@ func (r *rebuilder) found(src *rebuild.Source) {
 	if src.End.Offset == src.First.Offset {
 		fmt.Fprintln(r.out, "Its files have no records.")
 	} else {
-		fmt.Fprintf(r.out, "It has the global offsets %d to %d. Its newest record is of %s.\n", src.First.Offset, src.End.Offset-1, src.Newest.Format(time.RFC3339))
+		fmt.Fprintf(r.out, "It has the global offsets %d to %d. Its newest record is from %s.\n",
+			src.First.Offset, src.End.Offset-1, src.Newest.Format(time.RFC3339))
 	}
-	r.foundTiered(src)
+	r.printTiered(src)
 }
 
-// resume finishes an earlier run that was interrupted. It reports whether there was one.
+// resume finishes the replacement of the log in dir, if an earlier command was interrupted after building the new log.
+// It reports whether that was the case.
 func (r *rebuilder) resume(dir string) (bool, error) {
 	resumed, err := rebuild.Resume(vfs.OS{}, dir)
 	if resumed && err == nil {
 		r.result.Changed = true
-		fmt.Fprintf(r.out, "An earlier run had built a new log, and was interrupted. This log is now in place; nothing else was done.\n")
-		r.next(dir)
+		fmt.Fprintf(r.out, "An earlier run had built a new log, and was interrupted. This log is now in place; "+
+			"nothing else was done.\n")
+		r.printNextSteps(dir)
 	}
 	return resumed, err
 }
 
-// next says how to go on.
-func (r *rebuilder) next(dir string) {
+// printNextSteps tells the operator what to check, and how to start a server with the new log in dir.
+func (r *rebuilder) printNextSteps(dir string) {
 	if _, err := os.Stat(filepath.Join(dir, server.AuthRequiredFile)); err == nil {
-		fmt.Fprintln(r.out, `Changes of users that never reached the source are missing: check "zue-client user list" and "zue-client token list".`)
+		fmt.Fprintln(r.out, `Changes of users that never reached the source are missing: `+
+			`check "zue-client user list" and "zue-client token list".`)
 	}
 	if r.result.Tiered != nil || slices.Contains(r.result.AcceptedLoss, lossOfTiered) {
-		r.nextTiered(dir)
+		r.printTieredNextSteps(dir)
 		return
 	}
 	fmt.Fprintf(r.out, "Start the server with: zue-server <port> %s\n", dir)
 }
 
-// confirm asks whether to continue.
+// confirm asks the operator whether to continue, unless --yes was given. It returns nil only if the operator agrees.
 func (r *rebuilder) confirm(ctx context.Context) error {
 	if r.yes {
 		return nil
@@ -278,9 +298,14 @@ func (r *rebuilder) confirm(ctx context.Context) error {
 	return errors.New("nothing was changed")
 }
 
-// replace builds a new log from the one in the directory from, and puts it in the place of the one in dir. explain says what that
-// means, and where the old log will be. It returns false if there is nothing to do.
-func (r *rebuilder) replace(ctx context.Context, from, dir, why string, explain func(src *rebuild.Source, old string) (bool, error)) error {
+// replace implements recover and salvage. After confirmation, it builds a new log from the one in the directory from,
+// and installs it in dir. The previous log moves to a subdirectory whose name begins with why.
+//
+// explain is called first, with the path of that subdirectory, to print the consequences. If it returns false, replace
+// changes nothing.
+func (r *rebuilder) replace(
+	ctx context.Context, from, dir, why string, explain func(src *rebuild.Source, old string) (bool, error),
+) error {
 	if resumed, err := r.resume(dir); resumed || err != nil {
 		return err
 	}
@@ -289,7 +314,7 @@ func (r *rebuilder) replace(ctx context.Context, from, dir, why string, explain 
 		return err
 	}
 	defer src.Close()
-	r.found(src)
+	r.printSource(src)
 	old := rebuild.OldPath(vfs.OS{}, dir, why, time.Now())
 	if replace, err := explain(src, old); !replace || err != nil {
 		return err
@@ -306,31 +331,39 @@ func (r *rebuilder) replace(ctx context.Context, from, dir, why string, explain 
 	}
 	r.result.OldDir = old
 	if id.Member {
-		fmt.Fprintf(r.out, "Done: %s has the log of node %d of the new cluster %016x.\n", dir, id.Peer.Node(), id.Cluster)
+		fmt.Fprintf(r.out, "Done: %s has the log of node %d of the new cluster %016x.\n",
+			dir, id.Peer.Node(), id.Cluster)
 	} else {
-		fmt.Fprintf(r.out, "Done: the storage library can use the log in %s again, or a server can take it over.\n", dir)
+		fmt.Fprintf(r.out, "Done: the storage library can use the log in %s again, or a server can take it over.\n",
+			dir)
 	}
-	r.next(dir)
+	r.printNextSteps(dir)
 	return nil
 }
 
+// recover implements "zue-server recover": it turns the log of a surviving node into the log of a new one-node cluster.
+// It refuses if this node and those that are still running form a majority of the old cluster.
 func (r *rebuilder) recover(ctx context.Context, from, dir string) error {
 	return r.replace(ctx, from, dir, "before", func(src *rebuild.Source, old string) (bool, error) {
 		switch {
 		case src.Backup:
 			return false, fmt.Errorf("%s is a backup: run \"zue-server restore %s <data_dir>\"", from, from)
 		case src.Peer == 0 && src.Mixed:
-			return false, fmt.Errorf("without its state file, the log does not name the other nodes: use another node's log, or run \"zue-server salvage %s\"", from)
+			return false, fmt.Errorf("without its state file, the log does not name the other nodes: "+
+				"use another node's log, or run \"zue-server salvage %s\"", from)
 		case src.Peer == 0, src.Alone:
-			return false, fmt.Errorf("nothing to recover: no other node has belonged to this log. Start it with: zue-server <port> %s", dir)
+			return false, fmt.Errorf(
+				"nothing to recover: no other node has belonged to this log. Start it with: zue-server <port> %s", dir)
 		}
 		if len(src.Damage) > 0 {
-			r.describe(src)
+			r.printDamage(src)
 		}
 		others := slices.DeleteFunc(slices.Clone(src.Voters), func(p core.PeerID) bool { return p == src.Peer })
-		running := r.running(ctx, src, others)
+		running := r.runningNodes(ctx, src, others)
 		if left := len(src.Voters) - len(others) + len(running); left > len(src.Voters)/2 {
-			return false, fmt.Errorf("nothing was changed, because nothing is lost: %d of %s are a majority, and these still run: %s. Start this node again with %s", left, units.Count(len(src.Voters), "node"), list(running), dir)
+			return false, fmt.Errorf("nothing was changed, because nothing is lost: %d of %s are a majority, "+
+				"and these still run: %s. Start this node again with %s",
+				left, units.Count(len(src.Voters), "node"), formatNodes(running), dir)
 		}
 		fmt.Fprintf(r.out, `
 Node %d becomes the only member of a new cluster.
@@ -338,13 +371,17 @@ Node %d becomes the only member of a new cluster.
 - Do not start these nodes again with their old data directories. If a majority of them can still run, stop here,
   and start them instead: then nothing is lost.
 - The old log is kept in %s.
-`, src.Peer.Node(), list(others), old)
+`, src.Peer.Node(), formatNodes(others), old)
 		return true, nil
 	})
 }
 
-// running returns the nodes that still run with the data that they had, and prints where their logs end.
-func (r *rebuilder) running(ctx context.Context, src *rebuild.Source, nodes []core.PeerID) (running []core.PeerID) {
+// runningNodes polls the given nodes, and returns those that are running and still have their data. It prints where
+// their logs end. A node that requires TLS or authentication does not reveal its status, and is assumed to have its
+// data.
+func (r *rebuilder) runningNodes(
+	ctx context.Context, src *rebuild.Source, nodes []core.PeerID,
+) (running []core.PeerID) {
 	fmt.Fprintln(r.out, "Asking the other nodes whether they still run ...")
 	for _, n := range src.Nodes {
 		i := slices.IndexFunc(nodes, func(p core.PeerID) bool { return p.Node() == n.ID })
@@ -352,13 +389,17 @@ func (r *rebuilder) running(ctx context.Context, src *rebuild.Source, nodes []co
 			continue
 		}
 		st, err := status(ctx, n.Address)
-		if e, ok := errors.AsType[*wire.Error](err); ok && (e.Code == wire.CodeTLSRequired || e.Code == wire.CodeUnauthenticated) {
+		e, refused := errors.AsType[*wire.Error](err)
+		if refused && (e.Code == wire.CodeTLSRequired || e.Code == wire.CodeUnauthenticated) {
 			running = append(running, nodes[i])
-			fmt.Fprintf(r.out, "Node %d runs at %s, and does not tell strangers which records it has. If it has lost its disk, stop it.\n", n.ID, n.Address)
+			fmt.Fprintf(r.out, "Node %d runs at %s, but does not report its status without TLS or authentication. "+
+				"If it has lost its disk, stop it.\n", n.ID, n.Address)
 		}
-		if err == nil && st.Cluster != nil && st.Cluster.ID == fmt.Sprintf("%016x", src.Cluster) && st.Cluster.Incarnation == fmt.Sprintf("%012x", nodes[i].Incarnation()) {
+		sameCluster := err == nil && st.Cluster != nil && st.Cluster.ID == fmt.Sprintf("%016x", src.Cluster)
+		if sameCluster && st.Cluster.Incarnation == fmt.Sprintf("%012x", nodes[i].Incarnation()) {
 			running = append(running, nodes[i])
-			fmt.Fprintf(r.out, "Node %d runs at %s. It has all records before global offset %d.\n", n.ID, n.Address, st.EndOffset)
+			fmt.Fprintf(r.out, "Node %d runs at %s. It has all records before global offset %d.\n",
+				n.ID, n.Address, st.EndOffset)
 		}
 	}
 	return running
@@ -381,11 +422,14 @@ func salvageCommand() *cobra.Command {
 		`salvage makes a new log with all undamaged records of a damaged one. They keep their offsets. It lists the
 records that are lost. Use it for a single server; a node of a cluster gets its records from the other nodes.
 
-The damaged log is kept in <data_dir>/old.`, "  zue-server salvage /var/lib/zue", []string{"data_dir"}, (*rebuilder).salvage)
+The damaged log is kept in <data_dir>/old.`,
+		"  zue-server salvage /var/lib/zue", []string{"data_dir"}, (*rebuilder).salvage)
 	r.addConsentFlags(cmd)
 	return cmd
 }
 
+// salvage implements "zue-server salvage": it replaces a single server's damaged log with one that has all undamaged
+// records.
 func (r *rebuilder) salvage(ctx context.Context, dirs []string) error {
 	dir := dirs[0]
 	return r.replace(ctx, dir, dir, "damaged", func(src *rebuild.Source, old string) (bool, error) {
@@ -396,16 +440,19 @@ func (r *rebuilder) salvage(ctx context.Context, dirs []string) error {
 		case src.Backup:
 			return false, fmt.Errorf("%s is a backup: use another backup", dir)
 		case src.Peer != 0 && !src.Alone:
-			return false, fmt.Errorf("other nodes have copies of this log: start the node, and it gets its records from them. If a majority of the nodes is lost, run \"zue-server recover %s\", which also salvages", dir)
+			return false, fmt.Errorf("other nodes have copies of this log: start the node, "+
+				"and it gets its records from them. If a majority of the nodes is lost, "+
+				"run \"zue-server recover %s\", which also salvages", dir)
 		}
-		r.describe(src)
-		fmt.Fprintf(r.out, "\nThe new log has all other records, at the same offsets. The damaged log is kept in %s.\n", old)
+		r.printDamage(src)
+		fmt.Fprintf(r.out, "\nThe new log has all other records, at the same offsets. The damaged log is kept in %s.\n",
+			old)
 		return true, nil
 	})
 }
 
-// list returns the numbers of nodes as text.
-func list(nodes []core.PeerID) string {
+// formatNodes returns the ids of nodes as text, such as "2, 3".
+func formatNodes(nodes []core.PeerID) string {
 	text := make([]string, len(nodes))
 	for i, n := range nodes {
 		text[i] = strconv.Itoa(int(n.Node()))

@@ -22,17 +22,22 @@ import (
 const parallelDownloads = 16
 
 func (r *rebuilder) addHistoryFlag(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&r.history, "history", "", "if copies of a data directory have uploaded diverging logs to the prefix, use the one with this `id`")
+	cmd.Flags().StringVar(&r.history, "history", "",
+		"if copies of a data directory have uploaded diverging logs to the prefix, use the one with this `id`")
 }
 
-// isRepository reports whether a backup is a bucket, or a directory with its objects, or a base in one of them.
+// isRepository reports whether from names a backup repository (a bucket, or a directory with the same layout) or one
+// base backup in it, as opposed to a tar archive or a data directory.
 func isRepository(from string) bool {
 	_, base := repository.SplitLocation(from)
 	return base != "" || location.IsURL(from) || repository.IsIn(from)
 }
 
-// plan surveys a repository, and chooses the objects for a point. It warns of the problems that do not prevent that.
-func (r *rebuilder) plan(ctx context.Context, from string, point rebuild.Point) (plan *repository.Plan, contents *repository.Contents, err error) {
+// plan lists the backup repository at from, and chooses the base backup and the archived segments that are needed to
+// restore to point. It prints a warning for each problem that does not prevent the restore.
+func (r *rebuilder) plan(ctx context.Context, from string, point rebuild.Point) (
+	plan *repository.Plan, contents *repository.Contents, err error,
+) {
 	from, base := repository.SplitLocation(from)
 	b, err := openLocation(ctx, "<backup>", from)
 	if err != nil {
@@ -54,19 +59,24 @@ func (r *rebuilder) plan(ctx context.Context, from string, point rebuild.Point) 
 	if plan.BaseBackup.Cluster != 0 {
 		r.bucket, r.listings = b.String(), []repository.TieredSizes{contents.Tiered()}
 	}
-	fmt.Fprintf(r.out, "Using base %s and %s of the log after it: %s.\n", plan.BaseBackup.Name, units.Count(len(plan.ArchivedSegments), "piece"), units.Size(r.size))
+	fmt.Fprintf(r.out, "Using base backup %s and %s: %s.\n", plan.BaseBackup.Name,
+		units.Count(len(plan.ArchivedSegments), "archived segment"), units.Size(r.size))
 	if plan.Unreachable > 0 {
-		r.warn(fmt.Sprintf("the cluster had not finished an upload, so the global offsets %d to %d cannot be restored", plan.End.Offset, plan.Unreachable-1))
+		r.warn(fmt.Sprintf("the cluster had not finished an upload, so the global offsets %d to %d cannot be restored",
+			plan.End.Offset, plan.Unreachable-1))
 	}
 	if plan.BaseBackup.Cluster == 0 && base == "" && contents.Interrupted() {
 		r.warn("a later backup is running or was interrupted, or its manifest is missing")
 	}
 	ranges := contents.Ranges()
 	if last := ranges[len(ranges)-1].Until; point.Time.After(last) {
-		fmt.Fprintf(r.out, "The backup was last written at %s, before the time that you gave.\n", last.UTC().Format(time.RFC3339))
+		fmt.Fprintf(r.out, "The backup was last written at %s, before the time that you gave.\n",
+			last.UTC().Format(time.RFC3339))
 	}
-	if last := ranges[len(ranges)-1].BaseBackups[0]; point.DeletionOf != "" && last.Cluster != 0 && last.End.Index > plan.End.Index {
-		r.warn(fmt.Sprintf("the log before base %s has a gap, in which the topic may have been deleted again", last.Name))
+	last := ranges[len(ranges)-1].BaseBackups[0]
+	if point.DeletionOf != "" && last.Cluster != 0 && last.End.Index > plan.End.Index {
+		r.warn(fmt.Sprintf("the log before base backup %s has a gap, in which the topic may have been deleted again",
+			last.Name))
 	}
 	for _, p := range contents.Problems() {
 		r.warn(p.Error())
@@ -80,7 +90,8 @@ func (r *rebuilder) warn(text string) {
 	r.result.Warnings = append(r.result.Warnings, text)
 }
 
-// explainRepository adds to an error what to do.
+// explainRepository adds advice to an error about a backup repository that has diverging histories, a gap, or a missing
+// or changed object.
 func explainRepository(err error) error {
 	if _, ok := errors.AsType[*repository.ForkError](err); ok {
 		return fmt.Errorf("%w: choose one with --history <id>; each can have records that the others do not have", err)
@@ -92,54 +103,65 @@ func explainRepository(err error) error {
 		err = fmt.Errorf("%w; if it is in segments/, delete it, or later backups will use it, too", err)
 	}
 	if errors.Is(err, repository.ErrMissing) || errors.Is(err, repository.ErrChanged) {
-		return fmt.Errorf("%w; \"zue-server verify\" finds all damage, and \"zue-client backup list\" shows other bases to restore", err)
+		return fmt.Errorf("%w; \"zue-server verify\" finds all damage, "+
+			"and \"zue-client backup list\" shows other base backups to restore", err)
 	}
 	return err
 }
 
-// explainPoint explains why a continuous backup cannot end at a point.
+// explainPoint rewords err to tell the operator why a continuous backup cannot be restored to the requested point.
 func explainPoint(plan *repository.Plan, point rebuild.Point, err error) error {
 	const list = `"zue-client backup list" shows the restorable times`
 	switch {
 	case point.DeletionOf != "" && len(plan.ArchivedSegments) == 0:
-		return fmt.Errorf("the restorable part of the bucket has no deletion of topic %q: check the name, or wait for --bucket-interval if it was just deleted; %s",
+		return fmt.Errorf("the restorable part of the bucket has no deletion of topic %q: check the name, "+
+			"or wait for --bucket-interval if it was just deleted; %s",
 			point.DeletionOf, list)
 	case plan.Inside:
-		return fmt.Errorf("the bucket cannot restore this point, which is before base %s: %s", plan.BaseBackup.Name, list)
+		return fmt.Errorf("the bucket cannot restore this point, which is before base backup %s: %s",
+			plan.BaseBackup.Name, list)
 	}
 	return err
 }
 
-// restoreRepository restores from a repository.
-func (r *rebuilder) restoreRepository(ctx context.Context, from, dir string, point rebuild.Point, node core.NodeID) (*rebuild.Source, core.Identity, error) {
+// restoreRepository restores the backup repository at from (a bucket, or a directory with the same layout) into the
+// data directory dir, up to point. node is the value of --node-id.
+func (r *rebuilder) restoreRepository(
+	ctx context.Context, from, dir string, point rebuild.Point, node core.NodeID,
+) (*rebuild.Source, core.Identity, error) {
 	plan, contents, err := r.plan(ctx, from, point)
 	if err != nil {
 		return nil, core.Identity{}, err
 	}
 	if strings.HasPrefix(bucketURL(dir), bucketURL(r.bucket)+string(filepath.Separator)) && r.bucket != "" {
-		return nil, core.Identity{}, fmt.Errorf("%s is inside the bucket, and would be deleted with it: choose another directory", dir)
+		return nil, core.Identity{}, fmt.Errorf(
+			"%s is inside the bucket, and would be deleted with it: choose another directory", dir)
 	}
-	stopProgress := progress.Start(r.stderr, "restoring", "", (1+passes(point))*r.size, r.read.Load)
+	stopProgress := progress.Start(r.stderr, "restoring", "", (1+passes(point))*r.size, r.bytesRead.Load)
 	var src *rebuild.Source
 	var aborted []abortedTransaction
 	transfer := repository.Transfer{Parallel: parallelDownloads, Progress: r.count}
-	id, err := rebuild.Restore(ctx, plan, transfer, dir, rebuild.Options{Until: point, Progress: r.count}, func(s *rebuild.Source) error {
+	options := rebuild.Options{Until: point, Progress: r.count}
+	id, err := rebuild.Restore(ctx, plan, transfer, dir, options, func(s *rebuild.Source) error {
 		stopProgress()
-		src, aborted, s.Next = s, abortedIn(s), node
-		r.found(src)
+		src = s
+		aborted = abortedIn(s)
+		s.Next = node
+		r.printSource(src)
 		err := r.restoreUsers(ctx, src, contents)
-		r.read.Store(0)
-		stopProgress = progress.Start(r.stderr, "writing", "", r.size, r.read.Load)
+		r.bytesRead.Store(0)
+		stopProgress = progress.Start(r.stderr, "writing", "", r.size, r.bytesRead.Load)
 		return err
 	})
 	stopProgress()
-	if plan.BaseBackup.Cluster != 0 && (errors.Is(err, rebuild.ErrNoDeletion) || errors.Is(err, rebuild.ErrIncomplete)) {
+	pointUnreachable := errors.Is(err, rebuild.ErrNoDeletion) || errors.Is(err, rebuild.ErrIncomplete)
+	if plan.BaseBackup.Cluster != 0 && pointUnreachable {
 		return nil, id, explainPoint(plan, point, err)
 	}
 	if err != nil {
 		return nil, id, explainRepository(err)
 	}
-	r.built(src, id, aborted)
+	r.reportBuilt(src, id, aborted)
 	if plan.BaseBackup.Cluster != 0 {
 		fmt.Fprintln(r.out, "The bucket still belongs to the old cluster. Give the new one another prefix in --bucket.")
 	}

@@ -16,15 +16,15 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// milliseconds is the format of a time that --until accepts, as exact as the log has it.
-const milliseconds = "2006-01-02T15:04:05.000Z07:00"
+// millisecondLayout formats a time so that --until accepts it, with the millisecond precision that the log stores.
+const millisecondLayout = "2006-01-02T15:04:05.000Z07:00"
 
 func restoreCommand() *cobra.Command {
 	var until, topic string
 	var node uint16
 	cmd, r := dirCommand("restore <backup> <data_dir>", "Make a new data directory from a backup",
-		`restore makes the log of a new cluster with one member. <backup> is the location of a bucket, a directory that
-"zue-client backup" has written, a tar archive, or a data directory that no server uses. It does not change.
+		`restore builds the log of a new one-node cluster. <backup> is the location of a bucket, a directory that
+"zue-client backup" has written, a tar archive, or a data directory that no server uses. It is not modified.
 <data_dir> must not exist, or be empty; it may be a mount point.
 
 In a bucket or a directory with several backups, restore chooses the one that it needs. To choose one yourself,
@@ -48,10 +48,14 @@ an earlier point, so that nothing that was revoked becomes valid again. After an
 			}
 			return r.restore(ctx, dirs[0], dirs[1], point, core.NodeID(node))
 		})
-	cmd.Flags().StringVar(&until, "until", "", "restore only the records before this `point`: a global offset, or a time such as 2027-01-15T07:30:00Z")
-	cmd.Flags().StringVar(&topic, "before-deletion-of", "", "restore the log as it was just before this `topic` was last deleted")
-	cmd.Flags().Uint16Var(&node, "node-id", 0, "`number` of the node in the new cluster (default that of the node that was backed up)")
-	cmd.Flags().StringVar(&r.users, "users", newestUsers, "`which` users to keep: newest (the last ones in the backup) or restored (those of the restored point)")
+	cmd.Flags().StringVar(&until, "until", "",
+		"restore only the records before this `point`: a global offset, or a time such as 2027-01-15T07:30:00Z")
+	cmd.Flags().StringVar(&topic, "before-deletion-of", "",
+		"restore the log as it was just before this `topic` was last deleted")
+	cmd.Flags().Uint16Var(&node, "node-id", 0,
+		"`number` of the node in the new cluster (default that of the node that was backed up)")
+	cmd.Flags().StringVar(&r.users, "users", newestUsers,
+		"`which` users to keep: newest (the last ones in the backup) or restored (those of the restored point)")
 	r.addHistoryFlag(cmd)
 	return cmd
 }
@@ -69,11 +73,14 @@ func parsePoint(until, topic string) (rebuild.Point, error) {
 	}
 	at, err := time.Parse(time.RFC3339, until)
 	if err != nil || at.UnixMilli() <= 0 {
-		return rebuild.Point{}, fmt.Errorf("--until %q: must be a global offset above 0, or a time such as 2027-01-15T07:30:00Z", until)
+		return rebuild.Point{}, fmt.Errorf(
+			"--until %q: must be a global offset above 0, or a time such as 2027-01-15T07:30:00Z", until)
 	}
 	return rebuild.Point{Time: at}, nil
 }
 
+// restore implements "zue-server restore": it builds the data directory dir from the backup at from, up to point, and
+// reports what may be missing. node is the value of --node-id.
 func (r *rebuilder) restore(ctx context.Context, from, dir string, point rebuild.Point, node core.NodeID) error {
 	resumed, err := r.resume(dir)
 	if resumed || err != nil && !errors.Is(err, rebuild.ErrInterrupted) {
@@ -94,10 +101,13 @@ func (r *rebuilder) restore(ctx context.Context, from, dir string, point rebuild
 		fmt.Fprintf(r.out, "Some records that %s had at this point have expired since, and may be missing.\n", p)
 	}
 	for _, topic := range src.Doubtful {
-		fmt.Fprintf(r.out, "The topic %q has gaps, and may be incomplete. The missing records were aborted or compacted, or were removed after the topic was deleted.\n", topic)
+		fmt.Fprintf(r.out, "The topic %q has gaps, and may be incomplete. "+
+			"The missing records were aborted or compacted, or were removed after the topic was deleted.\n", topic)
 	}
 	for _, topic := range src.Importing() {
-		fmt.Fprintf(r.out, "The topic %q is still being imported, and refuses other records. Continue its import, or abort it.\n", topic)
+		fmt.Fprintf(r.out,
+			"The topic %q is still being imported, and refuses other records. Continue its import, or abort it.\n",
+			topic)
 	}
 	if !point.Time.IsZero() {
 		r.reportTime(src, point.Time)
@@ -107,13 +117,17 @@ func (r *rebuilder) restore(ctx context.Context, from, dir string, point rebuild
 			return err
 		}
 	}
-	fmt.Fprintf(r.out, "Done: %s has all records before global offset %d, as the log of node %d of the new cluster %016x.\n", dir, src.End.Offset, id.Peer.Node(), id.Cluster)
-	r.next(dir)
+	fmt.Fprintf(r.out,
+		"Done: %s has all records before global offset %d, as the log of node %d of the new cluster %016x.\n",
+		dir, src.End.Offset, id.Peer.Node(), id.Cluster)
+	r.printNextSteps(dir)
 	return nil
 }
 
-// restoreFiles restores an archive or a data directory.
-func (r *rebuilder) restoreFiles(ctx context.Context, from, dir string, point rebuild.Point, node core.NodeID) (*rebuild.Source, core.Identity, error) {
+// restoreFiles builds the data directory dir from a tar archive or another data directory, up to point.
+func (r *rebuilder) restoreFiles(
+	ctx context.Context, from, dir string, point rebuild.Point, node core.NodeID,
+) (*rebuild.Source, core.Identity, error) {
 	src, err := r.open(ctx, from, rebuild.Options{Copy: true, Until: point})
 	if err != nil {
 		return nil, core.Identity{}, err
@@ -125,7 +139,7 @@ func (r *rebuilder) restoreFiles(ctx context.Context, from, dir string, point re
 	if err := r.listTiered(ctx, src); err != nil {
 		r.warn(fmt.Sprintf("cannot tell whether the bucket still has the tiered records: %v", err))
 	}
-	r.found(src)
+	r.printSource(src)
 	if err := r.restoreUsers(ctx, src, nil); err != nil {
 		return nil, core.Identity{}, err
 	}
@@ -134,37 +148,47 @@ func (r *rebuilder) restoreFiles(ctx context.Context, from, dir string, point re
 	return src, id, err
 }
 
-// untilReport says how exactly a log ends at a time.
+// untilReport is the part of the --json output that says how precisely a restored log ends at the time given in
+// --until.
 type untilReport struct {
-	Exact     bool       `json:"exact"`
-	ClockTime *time.Time `json:"clock_time,omitempty"` // the log ends at this time; nil if timestamps of records have decided
-	Undecided *[2]uint64 `json:"undecided,omitempty"`  // first and last global offset of left-out records that may be old enough
+	Exact bool `json:"exact"`
+	// ClockTime is the server time at which the log ends. It is nil if the servers had not recorded their time in the
+	// log, so that the timestamps of the records were used instead.
+	ClockTime *time.Time `json:"clock_time,omitempty"`
+	// Undecided is the first and last global offset of the records that were left out although they may have been
+	// appended before the requested time.
+	Undecided *[2]uint64 `json:"undecided,omitempty"`
 }
 
-// reportTime says how exactly the new log ends at a time.
+// reportTime prints how precisely the restored log ends at the requested time, and adds the same to r.result.
 func (r *rebuilder) reportTime(src *rebuild.Source, until time.Time) {
 	undecided := src.Undecided.End - src.Undecided.First
 	report := &untilReport{Exact: !src.ClockTime.IsZero() && undecided == 0}
 	r.result.Until = report
 	if src.ClockTime.IsZero() {
-		fmt.Fprintln(r.out, "Not exact: the servers had not written the time into the log yet. The timestamps that clients gave their records have decided.")
+		fmt.Fprintln(r.out, "Not exact: the servers had not written the time into the log yet. "+
+			"The end was chosen by the timestamps that clients gave their records.")
 	} else {
 		report.ClockTime = &src.ClockTime
 	}
 	switch {
 	case report.Exact:
-		fmt.Fprintf(r.out, "Exact: of the records in the backup, the log has all that were appended until %s, and no later one.\n", until.Format(milliseconds))
+		fmt.Fprintf(r.out,
+			"Exact: of the records in the backup, the log has all that were appended until %s, and no later one.\n",
+			until.Format(millisecondLayout))
 	case report.ClockTime != nil:
-		fmt.Fprintf(r.out, "Not exact: the log ends at %s, %v before the time that you gave.\n", src.ClockTime.Format(milliseconds), until.Sub(src.ClockTime))
+		fmt.Fprintf(r.out, "Not exact: the log ends at %s, %v before the time that you gave.\n",
+			src.ClockTime.Format(millisecondLayout), until.Sub(src.ClockTime))
 	}
 	if undecided > 0 {
 		report.Undecided = &[2]uint64{src.Undecided.First, src.Undecided.End - 1}
-		fmt.Fprintf(r.out, "It lacks global offsets %d to %d, which were appended shortly before or after that time. To include them, restore with --until %d.\n",
+		fmt.Fprintf(r.out, "It does not include global offsets %d to %d, "+
+			"which were appended shortly before or after that time. To include them, restore with --until %d.\n",
 			src.Undecided.First, src.Undecided.End-1, src.Undecided.End)
 	}
 }
 
-// deletionReport describes the topic before whose deletion a log ends.
+// deletionReport is the part of the --json output that describes the topic restored with --before-deletion-of.
 type deletionReport struct {
 	Topic     string   `json:"topic"`
 	Records   uint64   `json:"records"`
@@ -172,20 +196,30 @@ type deletionReport struct {
 	Earlier   []uint64 `json:"earlier,omitempty"` // global offsets of the earlier deletions of a topic with this name
 }
 
-// reportDeletion says which topic with this name the new log has, and how to get the others.
+// reportDeletion describes the topic that --before-deletion-of has restored. If earlier or later topics had the same
+// name, it also prints how to restore those.
 func (r *rebuilder) reportDeletion(src *rebuild.Source, name string) error {
 	topics, err := src.Topics()
 	if err != nil {
 		return err
 	}
-	topic := topics[slices.IndexFunc(topics, func(t rebuild.Topic) bool { return t.Name == name })] // rebuild.Open has checked it
-	r.result.Deletion = &deletionReport{Topic: name, Records: topic.Records, Recreated: src.Recreated, Earlier: src.EarlierDeletions}
-	fmt.Fprintf(r.out, "The log ends just before the deletion of topic %s, which has %s.\n", name, units.Count(topic.Records, "record"))
+	// rebuild.Open has checked that the topic exists.
+	topic := topics[slices.IndexFunc(topics, func(t rebuild.Topic) bool { return t.Name == name })]
+	r.result.Deletion = &deletionReport{
+		Topic:     name,
+		Records:   topic.Records,
+		Recreated: src.Recreated,
+		Earlier:   src.EarlierDeletions,
+	}
+	fmt.Fprintf(r.out, "The log ends just before the deletion of topic %s, which has %s.\n",
+		name, units.Count(topic.Records, "record"))
 	for _, offset := range src.EarlierDeletions {
-		fmt.Fprintf(r.out, "An earlier topic with this name was deleted at global offset %d. To get that one, restore with --until %[1]d.\n", offset)
+		fmt.Fprintf(r.out, "An earlier topic with this name was deleted at global offset %d. To get that one, "+
+			"restore with --until %[1]d.\n", offset)
 	}
 	if src.Recreated {
-		fmt.Fprintln(r.out, "The backup also has a later topic with this name. To get that one, restore without --before-deletion-of.")
+		fmt.Fprintln(r.out,
+			"The backup also has a later topic with this name. To get that one, restore without --before-deletion-of.")
 	}
 	return nil
 }

@@ -13,10 +13,11 @@ import (
 	"github.com/zue-log/zue/server"
 )
 
-// setupFlags say what the server creates when it starts.
+// setupFlags holds the flags for the first user and the topics that the server creates at startup.
 type setupFlags struct{ adminUser, adminPasswordFile, topicsFile string }
 
-// readSetup reads the files of --admin-password-file and --topics-file. It returns the faults in the lines of the topics file.
+// readSetup reads the files of --admin-password-file and --topics-file. It returns the errors in the lines of the
+// topics file, and reports all others through check.
 func (c *config) readSetup(check checker) (err error) {
 	setup := &c.member.Setup
 	if c.adminPasswordFile != "" {
@@ -48,7 +49,7 @@ func parseTopics(path string, text []byte) (topics []server.Topic, err error) {
 	for words := range f.Lines(text) {
 		t, err := parseTopic(words)
 		if err != nil {
-			f.Fault("%v", err)
+			f.Errorf("%v", err)
 		} else if f.Once("topic " + t.Name) {
 			topics = append(topics, t)
 		}
@@ -56,12 +57,15 @@ func parseTopics(path string, text []byte) (topics []server.Topic, err error) {
 	return topics, f.Err()
 }
 
+// parseTopic parses one line of the topics file: the topic's name, followed by name=value settings.
 func parseTopic(words []string) (t server.Topic, err error) {
 	t = server.Topic{Name: words[0], Settings: map[string]string{}}
 	for _, word := range words[1:] {
 		name, value, ok := strings.Cut(word, "=")
 		if _, twice := t.Settings[name]; !ok || twice {
-			return t, fmt.Errorf("%q: must be a setting that the line does not have yet, such as partitions=4 or retention.ms=86400000", word)
+			return t, fmt.Errorf(
+				"%q: must be a setting that the line does not have yet, such as partitions=4 or retention.ms=86400000",
+				word)
 		}
 		t.Settings[name] = value
 	}

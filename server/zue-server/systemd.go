@@ -9,9 +9,9 @@ import (
 	"github.com/zue-log/zue/internal/program"
 )
 
-// notifySystemd tells systemd that the server is ready. If the unit has a watchdog, it also reports at regular intervals
-// that the server is alive, as long as alive returns nil. The returned function ends the reports, and tells systemd that
-// the server is stopping. Without systemd, nothing happens.
+// notifySystemd tells systemd that the server is ready. If the unit has a watchdog, it also reports at regular
+// intervals that the server is alive, as long as alive returns nil. The returned function ends the reports, and tells
+// systemd that the server is stopping. Without systemd, nothing happens.
 func notifySystemd(logger *slog.Logger, alive func() error) (stopping func()) {
 	notify := func(state string) {
 		if _, err := daemon.SdNotify(false, state); err != nil {
@@ -20,12 +20,14 @@ func notifySystemd(logger *slog.Logger, alive func() error) (stopping func()) {
 	}
 	timeout, err := daemon.SdWatchdogEnabled(false)
 	if err != nil {
-		logger.Warn("cannot read the watchdog's timeout: systemd will restart the server if it expects reports", "err", err)
+		logger.Warn("cannot read the watchdog's timeout: systemd will restart the server if it expects reports",
+			"err", err)
 	}
 	notify(daemon.SdNotifyReady)
 	stopReports := func() {}
 	if timeout > 0 {
-		stopReports = program.Repeat(max(timeout/4, time.Millisecond), func() { // one late or failed check must not end the server
+		// Report four times per timeout, so that one late or failed check does not make systemd kill the server.
+		stopReports = program.Repeat(max(timeout/4, time.Millisecond), func() {
 			if err := alive(); err != nil {
 				logger.Warn("the server is not alive: systemd will restart it", "watchdog_timeout", timeout, "err", err)
 			} else {

@@ -14,34 +14,38 @@ import (
 	"github.com/zue-log/zue/storage/repository"
 )
 
-// namedObjects is the number of absent objects that a command names.
-const namedObjects = 3
+// maxNamedObjects is how many missing tiered objects get a warning of their own. Further ones are only counted.
+const maxNamedObjects = 3
 
-// listTimeout limits how long the restore of a data directory waits for a bucket that it does not need.
+// listTimeout limits how long a restore from a data directory waits for the listing of the bucket, which it needs only
+// to warn about missing tiered objects.
 const listTimeout = time.Minute
 
-// tieredReport describes the tiered records of a log.
+// tieredReport is the part of the --json output that summarizes a log's objects in tiered storage.
 type tieredReport struct {
 	Objects int    `json:"objects"`
 	Bytes   int64  `json:"bytes"`
 	Bucket  string `json:"bucket,omitempty"` // for --former-bucket, if it is known
-	Absent  int    `json:"absent,omitempty"` // number of objects that the bucket lacks
+	Absent  int    `json:"absent,omitempty"` // number of objects that are missing from the bucket
 }
 
-// foundTiered says whether a log has tiered records, and warns of the objects that r.listings lack.
-func (r *rebuilder) foundTiered(src *rebuild.Source) {
+// printTiered prints how much of a log is in tiered storage, if any, and warns about objects that are missing from the
+// bucket according to r.listings.
+func (r *rebuilder) printTiered(src *rebuild.Source) {
 	objects, bytes, absent := src.Objects(r.listings...)
 	if objects == 0 {
 		return
 	}
 	r.result.Tiered = &tieredReport{Objects: objects, Bytes: bytes, Bucket: bucketURL(r.bucket), Absent: len(absent)}
-	fmt.Fprintf(r.out, "Its tiered records are only in %s: %s in %s. No data directory or backup of zue-client has them.\n",
+	fmt.Fprintf(r.out,
+		"Its tiered records are only in %s: %s in %s. No data directory or backup of zue-client has them.\n",
 		cmp.Or(r.bucket, "the bucket of its cluster"), units.Size(bytes), units.Count(objects, "object"))
-	for _, err := range absent[:min(len(absent), namedObjects)] {
+	for _, err := range absent[:min(len(absent), maxNamedObjects)] {
 		r.warn(err.Error())
 	}
-	if len(absent) > namedObjects {
-		r.warn(fmt.Sprintf("the bucket lacks %s more", units.Count(len(absent)-namedObjects, "tiered object")))
+	if len(absent) > maxNamedObjects {
+		r.warn(fmt.Sprintf("the bucket is missing another %s",
+			units.Count(len(absent)-maxNamedObjects, "tiered object")))
 	}
 	if len(absent) > 0 {
 		fmt.Fprintln(r.out, "If the old cluster had a --former-bucket, a new one needs that location, too.")
@@ -57,7 +61,7 @@ func bucketURL(name string) string {
 	return "file://" + path
 }
 
-// listTiered lists the bucket of a data directory with tiered records, so that foundTiered can warn of missing objects.
+// listTiered lists the bucket of a data directory with tiered records, so that printTiered can warn of missing objects.
 func (r *rebuilder) listTiered(ctx context.Context, src *rebuild.Source) error {
 	if objects, _, _ := src.Objects(); objects == 0 || r.bucket == "" {
 		return nil
@@ -76,15 +80,21 @@ func (r *rebuilder) listTiered(ctx context.Context, src *rebuild.Source) error {
 	return nil
 }
 
-// nextTiered says how to start a server with tiered records.
-func (r *rebuilder) nextTiered(dir string) {
+// printTieredNextSteps tells the operator how to start a server whose new log still refers to tiered records in the old
+// cluster's bucket, and how long to keep that bucket.
+func (r *rebuilder) printTieredNextSteps(dir string) {
 	old := cmp.Or(bucketURL(r.bucket), "<old prefix>")
-	fmt.Fprintf(r.out, "The tiered records were not read. To check them, run: zue-server verify %s --bucket %s\n", dir, old)
+	fmt.Fprintf(r.out, "The tiered records were not read. To check them, run: zue-server verify %s --bucket %s\n",
+		dir, old)
 	if slices.Contains(r.result.AcceptedLoss, lossOfTiered) {
-		fmt.Fprintln(r.out, "Do not delete the old prefix: it has the only copy of the tiered records that the new log does not list.")
+		fmt.Fprintln(r.out,
+			"Do not delete the old prefix: it has the only copy of the tiered records that the new log does not list.")
 	} else {
-		fmt.Fprintln(r.out, "Never delete the old prefix while the old cluster is in use, or while you may need records that the new log does not have.")
-		fmt.Fprintln(r.out, `Keep the old prefix until "zue-client status" no longer says that it is needed, and "zue-server verify <new prefix>" succeeds.`)
+		fmt.Fprintln(r.out, "Never delete the old prefix while the old cluster is in use, "+
+			"or while you may need records that the new log does not have.")
+		fmt.Fprintln(r.out, `Keep the old prefix until "zue-client status" no longer says that it is needed, `+
+			`and "zue-server verify <new prefix>" succeeds.`)
 	}
-	fmt.Fprintf(r.out, "Start the server with: zue-server <port> %s --bucket <new prefix> --former-bucket %s\n", dir, old)
+	fmt.Fprintf(r.out, "Start the server with: zue-server <port> %s --bucket <new prefix> --former-bucket %s\n",
+		dir, old)
 }

@@ -19,13 +19,17 @@ import (
 // startTiered starts a server, and waits until it has this number of tiered objects.
 func startTiered(t *testing.T, objects int) (s running, dir, bucketDir string) {
 	dir, bucketDir = t.TempDir(), t.TempDir()
-	o := server.MemberOptions{Dir: dir, Backup: replication.Backup{Bucket: bucket.Dir{Path: bucketDir}}, Storage: storage.Options{SegmentBytes: 1 << 20}}
+	o := server.MemberOptions{
+		Dir:     dir,
+		Backup:  replication.Backup{Bucket: bucket.Dir{Path: bucketDir}},
+		Storage: storage.Options{SegmentBytes: 1 << 20},
+	}
 	return connectTo(t, tiered.Start(t, o, objects), dir), dir, bucketDir
 }
 
 func TestRebuildWithTieredRecords(t *testing.T) {
 	t.Parallel()
-	s, dir, old := startTiered(t, namedObjects+2)
+	s, dir, old := startTiered(t, maxNamedObjects+2)
 	require.NoError(t, s.CreateTopics(t.Context(), 1, "local"))
 	local, err := s.Topic(t.Context(), "local")
 	require.NoError(t, err)
@@ -46,7 +50,7 @@ func TestRebuildWithTieredRecords(t *testing.T) {
 
 	require.NoError(t, os.RemoveAll(filepath.Join(old, "tier")))
 	for _, source := range []string{old, dir} {
-		require.Regexp(t, `(Warning: offsets \d to \d of default/0: an object is missing: .*\n){3}Warning: the bucket lacks \d tiered objects more`,
+		require.Regexp(t, `(Warning: offsets \d to \d of default/0: an object is missing: .*\n){3}Warning: the bucket is missing another \d tiered objects`,
 			succeeds(t, "restore", source, t.TempDir()))
 	}
 	require.Regexp(t, `"warnings":\["offsets 0 .*"absent":5}`, succeeds(t, "restore", old, t.TempDir(), "--json"))
@@ -64,7 +68,12 @@ func TestVerifyReadsTieredObjects(t *testing.T) {
 	intact := copyOf(t, prefix)
 	object := filesWith(t, prefix+"/tier/*/*", "value")[0]
 	damageText(t, object, "value")
-	commands := [][]string{{"verify", prefix}, {"verify", dir}, {"verify", backups, "--bucket", prefix}, {"verify", archive, "--bucket", "file://" + prefix}}
+	commands := [][]string{
+		{"verify", prefix},
+		{"verify", dir},
+		{"verify", backups, "--bucket", prefix},
+		{"verify", archive, "--bucket", "file://" + prefix},
+	}
 	for _, args := range commands {
 		text := fails(t, args...)
 		require.Contains(t, text, "offsets 0 to 0 of default/0: an object is damaged: tier/0/"+filepath.Base(object))
@@ -73,7 +82,8 @@ func TestVerifyReadsTieredObjects(t *testing.T) {
 	require.NoError(t, os.Remove(object))
 	for _, args := range commands {
 		require.Contains(t, fails(t, args...), "offsets 0 to 0 of default/0: an object is missing")
-		require.Contains(t, succeeds(t, append(args, "--former-bucket", intact)...), "The former bucket is still needed for 1 tiered object")
+		require.Contains(t, succeeds(t, append(args, "--former-bucket", intact)...),
+			"The former bucket is still needed for 1 tiered object")
 	}
 	require.Contains(t, fails(t, "verify", archive), "--bucket")
 	require.Contains(t, succeeds(t, "verify", intact, "--json"), `"tiered":{"objects":2,`)
@@ -90,7 +100,8 @@ func TestVerifyChecksObjectsOfEarlierPoints(t *testing.T) {
 	s.stop()
 	succeeds(t, "verify", prefix)
 	require.NoError(t, os.Remove(filesWith(t, prefix+"/tier/*/*", "value")[0]))
-	require.Contains(t, fails(t, "verify", prefix), "which only a restore to an earlier point needs: an object is missing")
+	require.Contains(t, fails(t, "verify", prefix),
+		"which only a restore to an earlier point needs: an object is missing")
 }
 
 func TestSalvageDoesNotAbandonObjects(t *testing.T) {

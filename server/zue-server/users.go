@@ -16,7 +16,7 @@ import (
 	"github.com/zue-log/zue/storage/repository"
 )
 
-// The values of --users.
+// The values of restore's --users flag: keep the newest users in the backup, or those as of the restored point.
 const (
 	newestUsers   = "newest"
 	restoredUsers = "restored"
@@ -31,12 +31,15 @@ type usersReport struct {
 	Changes []string `json:"changes,omitempty"` // from the restored point to the newest users
 }
 
-// requireAuthentication makes the new cluster refuse unauthenticated clients, even if it has no users. The topic of the users does that
-// for nodes that join later, and for backups of the new cluster.
+// requireAuthentication makes the cluster that is built from src refuse unauthenticated clients, even if it has no
+// users. Besides a marker file, the new log gets the internal users topic, which has the same effect on nodes that join
+// later and on backups of the new cluster.
 func requireAuthentication(src *rebuild.Source) {
 	src.Carry = &rebuild.Carry{Topic: statelog.Creation(wire.UsersTopic), Marker: server.AuthRequiredFile}
 }
 
+// parseUsers decodes the table of users from a record of the internal users topic. Without a record, the table is
+// empty.
 func parseUsers(state rebuild.State) (*auth.Table, error) {
 	if state.Value == nil {
 		return new(auth.Table), nil
@@ -44,8 +47,8 @@ func parseUsers(state rebuild.State) (*auth.Table, error) {
 	return auth.Parse(state.Value)
 }
 
-// restoreUsers gives the new cluster the users that --users asks for, and prints how they have changed since the restored point.
-// contents is nil unless the source is a repository.
+// restoreUsers gives the new cluster the users that --users selects, and prints how the users have changed since the
+// restored point. contents is the listing of the backup repository, or nil for a tar archive or a data directory.
 func (r *rebuilder) restoreUsers(ctx context.Context, src *rebuild.Source, contents *repository.Contents) error {
 	restored, err := src.State(ctx, wire.UsersTopic)
 	if err != nil {
@@ -56,7 +59,8 @@ func (r *rebuilder) restoreUsers(ctx context.Context, src *rebuild.Source, conte
 		return err
 	}
 	if newest.MayBeOutdated {
-		r.warn("a part of the backup after the restored point is missing or damaged, and may have had later changes of users")
+		r.warn("a part of the backup after the restored point is missing or damaged, " +
+			"and may have had later changes of users")
 	}
 	if !newest.Exists && src.Carry == nil {
 		return nil
@@ -82,22 +86,27 @@ func (r *rebuilder) restoreUsers(ctx context.Context, src *rebuild.Source, conte
 	return nil
 }
 
+// reportUsers prints the changes that were made to users after the restored point, and whether the new cluster keeps
+// them.
 func (r *rebuilder) reportUsers(changes []string) {
 	r.result.Users = &usersReport{Kept: r.users, Changes: changes}
 	switch {
 	case len(changes) == 0:
 		fmt.Fprintln(r.out, "The backup has no changes of users after the restored point.")
 	case r.users == newestUsers:
-		fmt.Fprintln(r.out, "The new cluster has the newest users of the backup. It keeps these changes from after the restored point (--users restored undoes them):")
+		fmt.Fprintln(r.out, "The new cluster has the newest users of the backup. "+
+			"It keeps these changes from after the restored point (--users restored undoes them):")
 	default:
-		fmt.Fprintln(r.out, "The new cluster has the users of the restored point. These later changes are undone, so what they revoked is valid again:")
+		fmt.Fprintln(r.out, "The new cluster has the users of the restored point. These later changes are undone, "+
+			"so what they revoked is valid again:")
 	}
 	for _, change := range changes {
 		fmt.Fprintf(r.out, "- %s\n", change)
 	}
 }
 
-// salvageUsers finds out whether damage may have destroyed the newest users. If so, it prints which users remain.
+// salvageUsers reports whether damage to the log may have destroyed the latest changes to users. If so, it prints which
+// users remain.
 func (r *rebuilder) salvageUsers(ctx context.Context, src *rebuild.Source) (lost bool, err error) {
 	state, err := src.State(ctx, wire.UsersTopic)
 	if err != nil {
@@ -120,21 +129,26 @@ func (r *rebuilder) salvageUsers(ctx context.Context, src *rebuild.Source) (lost
 	if err != nil {
 		return false, err
 	}
-	fmt.Fprintln(r.out, "\nThe last changes of users may be lost, so deleted users, old passwords and revoked tokens or permissions may be valid again. The new cluster has:")
+	fmt.Fprintln(r.out, "\nThe last changes of users may be lost, so deleted users, "+
+		"old passwords and revoked tokens or permissions may be valid again. The new cluster has:")
 	for _, u := range table.List() {
-		fmt.Fprintf(r.out, "- user %q with %s\n", u.Name, cmp.Or(strings.Join(u.AccessBeyond(nil), ", "), "no permissions"))
+		permissions := cmp.Or(strings.Join(u.AccessBeyond(nil), ", "), "no permissions")
+		fmt.Fprintf(r.out, "- user %q with %s\n", u.Name, permissions)
 	}
 	return true, nil
 }
 
-// findUnnamedUsers looks for users in the topics that have lost their names. It does not make them the cluster's users again, because
+// findUnnamedUsers checks whether one of the topics whose names were lost to damage looks like the internal users
+// topic. If so, it warns, and makes the new cluster require authentication. It does not reinstate those users, because
 // any client could have appended such a record to a topic of its own.
 func (r *rebuilder) findUnnamedUsers(ctx context.Context, src *rebuild.Source) error {
 	states, err := src.States(ctx, src.Unnamed...)
 	for i, state := range states {
 		if _, invalid := auth.Parse(state.Value); invalid == nil {
 			requireAuthentication(src)
-			r.warn(fmt.Sprintf("topic %s has the hashes of the former users' passwords and tokens: delete it before you add users", src.Unnamed[i]))
+			r.warn(fmt.Sprintf(
+				"topic %s has the hashes of the former users' passwords and tokens: delete it before you add users",
+				src.Unnamed[i]))
 		}
 	}
 	return err

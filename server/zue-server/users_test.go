@@ -42,7 +42,8 @@ func startIn(t *testing.T, dir, bucketDir string) running {
 func connectTo(t *testing.T, m *server.Member, dir string) running {
 	keys, err := server.ReadSecrets(filepath.Join(dir, server.AdminKeyFile))
 	require.NoError(t, err)
-	c, err := client.Dial(t.Context(), []string{m.Addr().String()}, client.Options{User: api.KeyUser(keys[0]), Password: keys[0]})
+	c, err := client.Dial(t.Context(), []string{m.Addr().String()},
+		client.Options{User: api.KeyUser(keys[0]), Password: keys[0]})
 	require.NoError(t, err)
 	t.Cleanup(func() { c.Close() })
 	return running{c, t, m}
@@ -66,7 +67,8 @@ func (s running) upload(value string) {
 	})
 }
 
-// backUp writes a backup into a directory, and as an archive. It returns the paths of the base backup and of the archive.
+// backUp writes a backup into a directory, and as an archive. It returns the paths of the base backup and of the
+// archive.
 func (s running) backUp(dir string) (base, archive string) {
 	from, err := s.Backup(s.t.Context())
 	require.NoError(s.t, err)
@@ -83,7 +85,8 @@ func (s running) backUp(dir string) (base, archive string) {
 
 // accepts reports whether a client with these credentials can append.
 func (s running) accepts(user, password string) bool {
-	c, err := client.Dial(s.t.Context(), []string{s.member.Addr().String()}, client.Options{User: user, Password: password})
+	c, err := client.Dial(s.t.Context(), []string{s.member.Addr().String()},
+		client.Options{User: user, Password: password})
 	if err != nil {
 		return false
 	}
@@ -195,7 +198,8 @@ func TestRestoreKeepsNewestUsers(t *testing.T) {
 			require.True(t, s.accepts("root", "new password"))
 			require.NoError(t, s.DeleteUser(t.Context(), "newcomer"))
 			require.Contains(t, text, `user "newcomer" was added`)
-			require.Equal(t, name == "gap" || name == "damaged", strings.Contains(text, "may have had later changes of users"), text)
+			require.Equal(t, name == "gap" || name == "damaged",
+				strings.Contains(text, "may have had later changes of users"), text)
 		})
 	}
 	require.NotContains(t, succeeds(t, "restore", h.bucket, t.TempDir(), "--json"), `"changes"`)

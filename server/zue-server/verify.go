@@ -26,16 +26,20 @@ func verifyCommand() *cobra.Command {
 	var current string
 	var former []string
 	cmd, r := dirCommand("verify <backup>", "Read and check everything that a restore or a reader needs",
-		`verify reads each byte of <backup>, which is anything that "zue-server restore" accepts. It checks all base backups and
-archived segments, and each tiered object that a reader or a restore to an earlier point needs. It needs no server
-and no disk space, and the bucket may be in use. The exit code is 0 only if all of that was read and is undamaged.
+		`verify reads every byte of <backup>, which is anything that "zue-server restore" accepts. It checks all base
+backups and archived segments, and each tiered object that a consumer or a restore to an earlier point needs. It needs
+no server and no disk space, and the bucket may be in use. The exit code is 0 only if everything could be read and is
+undamaged.
 
 To check only one base backup and what follows it, append base/ and its name.`,
 		`  zue-server verify s3://backups/zue
   zue-server verify /backups
   zue-server verify zue.tar --bucket s3://backups/zue --json`, []string{"backup"},
 		func(r *rebuilder, ctx context.Context, dirs []string) (err error) {
-			v := &rebuild.Verifier{History: r.history, Transfer: repository.Transfer{Parallel: parallelDownloads, Progress: r.count}}
+			v := &rebuild.Verifier{
+				History:  r.history,
+				Transfer: repository.Transfer{Parallel: parallelDownloads, Progress: r.count},
+			}
 			if current != "" {
 				if v.Bucket, err = openLocation(ctx, "--bucket", current); err != nil {
 					return err
@@ -50,8 +54,10 @@ To check only one base backup and what follows it, append base/ and its name.`,
 			}
 			return r.verify(ctx, v, dirs[0])
 		})
-	cmd.Flags().StringVar(&current, "bucket", "", "read tiered records from this `location` (default <backup> if it is a bucket, or the last bucket of a data directory)")
-	cmd.Flags().StringSliceVar(&former, "former-bucket", nil, "read the tiered records that are not in the bucket from these `locations`")
+	cmd.Flags().StringVar(&current, "bucket", "", "read tiered records from this `location` "+
+		"(default <backup> if it is a bucket, or the last bucket of a data directory)")
+	cmd.Flags().StringSliceVar(&former, "former-bucket", nil,
+		"read the tiered records that are not in the bucket from these `locations`")
 	r.addHistoryFlag(cmd)
 	return cmd
 }
@@ -68,7 +74,7 @@ func openLocation(ctx context.Context, argument, name string) (bucket.Bucket, er
 	return b, nil
 }
 
-// backupContents is what a backup has.
+// backupContents is what "zue-server verify --json" prints for an undamaged backup.
 type backupContents struct {
 	Cluster     string        `json:"cluster"` // 16 hexadecimal digits, because some JSON readers round 64-bit numbers
 	FirstOffset uint64        `json:"first_offset"`
@@ -80,12 +86,14 @@ type backupContents struct {
 	InFormer    int           `json:"objects_in_former_bucket,omitempty"`
 }
 
+// backupTopic describes one topic of a verified backup.
 type backupTopic struct {
 	Name       string `json:"name"`
 	Partitions int    `json:"partitions"`
 	Records    uint64 `json:"records"`
 }
 
+// verify implements "zue-server verify": it reads the whole backup at path, and prints its topics or its problems.
 func (r *rebuilder) verify(ctx context.Context, v *rebuild.Verifier, path string) error {
 	verify := r.verifyFiles
 	if isRepository(path) {
@@ -102,7 +110,7 @@ func (r *rebuilder) verify(ctx context.Context, v *rebuild.Verifier, path string
 		r.bucket = verdict.Bucket.String()
 	}
 	if verdict.Newest != nil {
-		r.found(verdict.Newest)
+		r.printSource(verdict.Newest)
 	}
 	if len(verdict.Problems) == 0 {
 		return r.reportVerified(path, verdict)
@@ -114,7 +122,8 @@ func (r *rebuilder) verify(ctx context.Context, v *rebuild.Verifier, path string
 	}
 	r.report = map[string][]string{"problems": problems}
 	if r.result.Tiered != nil && len(v.Former) == 0 {
-		fmt.Fprintln(r.out, "If the cluster still copies tiered objects from a former bucket, name that bucket with --former-bucket.")
+		fmt.Fprintln(r.out,
+			"If the cluster still copies tiered objects from a former bucket, name that bucket with --former-bucket.")
 	}
 	return fmt.Errorf("%s has %s: %w", path, units.Count(len(problems), "problem"), errProblems)
 }
@@ -132,8 +141,8 @@ func (r *rebuilder) verifyFiles(ctx context.Context, v *rebuild.Verifier, path s
 			return nil, err
 		}
 	}
-	r.read.Store(0)
-	defer progress.Start(r.stderr, "verifying", "", bytes, r.read.Load)()
+	r.bytesRead.Store(0)
+	defer progress.Start(r.stderr, "verifying", "", bytes, r.bytesRead.Load)()
 	return v.Log(ctx, src)
 }
 
@@ -145,7 +154,7 @@ func (r *rebuilder) verifyRepository(ctx context.Context, v *rebuild.Verifier, p
 		return nil, err
 	}
 	fmt.Fprintf(r.out, "Reading %s ...\n", b)
-	defer progress.Start(r.stderr, "verifying", "", -1, r.read.Load)()
+	defer progress.Start(r.stderr, "verifying", "", -1, r.bytesRead.Load)()
 	return v.Repository(ctx, b, base)
 }
 
@@ -164,7 +173,8 @@ func (r *rebuilder) reportVerified(path string, verdict *rebuild.Verdict) error 
 		c.Newest = &src.Newest
 	}
 	if c.InFormer > 0 {
-		fmt.Fprintf(r.out, "The former bucket is still needed for %s. Do not delete it.\n", units.Count(c.InFormer, "tiered object"))
+		fmt.Fprintf(r.out, "The former bucket is still needed for %s. Do not delete it.\n",
+			units.Count(c.InFormer, "tiered object"))
 	}
 	fmt.Fprintf(r.out, "%s is complete and undamaged. It has %s.\n\n", path, units.Size(c.Bytes))
 	table := tabwriter.NewWriter(r.out, 0, 0, 2, ' ', 0)

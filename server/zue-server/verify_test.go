@@ -47,7 +47,9 @@ func TestVerify(t *testing.T) {
 	require.NoError(t, err)
 	b[bytes.Index(b, []byte("ZUESEGM"))+100] ^= 1
 	require.NoError(t, os.WriteFile(archive, b, 0o600))
-	for path, want := range map[string]string{archive: "the log is damaged", filepath.Join(dir, "missing"): "no such file", t.TempDir(): "incomplete"} {
+	for path, want := range map[string]string{
+		archive: "the log is damaged", filepath.Join(dir, "missing"): "no such file", t.TempDir(): "incomplete",
+	} {
 		_, stderr := verify(exitFailed, path)
 		require.Contains(t, stderr, want)
 	}
@@ -70,8 +72,10 @@ func TestRestoreFromDirectory(t *testing.T) {
 	_, err := s.Append(t.Context(), nil, []byte("value"))
 	require.NoError(t, err)
 	second, _ := s.backUp(dir)
-	for from, base := range map[string]string{dir: second, "file://" + dir + "/": second, first: first, "file://" + first: first} {
-		require.Contains(t, succeeds(t, "restore", from, t.TempDir()), "Using base "+filepath.Base(base))
+	for from, base := range map[string]string{
+		dir: second, "file://" + dir + "/": second, first: first, "file://" + first: first,
+	} {
+		require.Contains(t, succeeds(t, "restore", from, t.TempDir()), "Using base backup "+filepath.Base(base))
 		require.Regexp(t, `^{"data_dir":"[^"]+","changed":true,"cluster":"\w{16}","node":1,"end_offset":2}\n$`,
 			succeeds(t, "restore", from, t.TempDir(), "--until", "2", "--json"))
 	}
@@ -104,7 +108,14 @@ func TestRestoreFromDirectory(t *testing.T) {
 }
 
 func TestSecretInLocationIsNotPrinted(t *testing.T) {
-	for _, location := range []string{"s3://key:hidden@name/prefix", "s3://key:hid/hidden@name", "s3://name?key=hidden", "https://hidden", "file://hidden/dir", "s3://key:hidden"} {
+	for _, location := range []string{
+		"s3://key:hidden@name/prefix",
+		"s3://key:hid/hidden@name",
+		"s3://name?key=hidden",
+		"https://hidden",
+		"file://hidden/dir",
+		"s3://key:hidden",
+	} {
 		for _, args := range [][]string{
 			{"verify", "backup", "--bucket", location}, {"verify", "backup", "--former-bucket", location},
 			{"verify", location}, {"restore", location, t.TempDir()}, {"restore", "backup", location}, {"0", t.TempDir(), "--bucket", location},
@@ -150,6 +161,7 @@ func TestTwoHistoriesInOnePrefix(t *testing.T) {
 	require.ElementsMatch(t, []string{"2", "3"}, []string{histories[0][2], histories[1][2]})
 	for _, history := range histories {
 		succeeds(t, "verify", prefix, "--history", history[1])
-		require.Contains(t, succeeds(t, "restore", prefix, t.TempDir(), "--history", history[1]), "before global offset "+history[2])
+		require.Contains(t, succeeds(t, "restore", prefix, t.TempDir(), "--history", history[1]),
+			"before global offset "+history[2])
 	}
 }

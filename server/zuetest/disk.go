@@ -11,15 +11,17 @@ import (
 
 var errCrashed = errors.New("the node has crashed")
 
-// disk is the file system of one run of a node. After a crash, it changes no file.
+// disk is the file system that a test node uses from one start to the next stop. Once crashed is set, all writes fail,
+// so the files stay as a real crash would leave them.
 //
-// It never syncs, because the files need not outlive the test's process. A sync takes tens of milliseconds on some machines.
+// It never syncs, because the files need not outlive the test's process. A sync takes tens of milliseconds on some
+// machines.
 type disk struct {
 	vfs.OS
 	crashed atomic.Bool
 }
 
-// change calls do, unless the node has crashed.
+// change runs do, an operation that modifies files, or returns errCrashed if the node has crashed.
 func (d *disk) change(do func() error) error {
 	if d.crashed.Load() {
 		return errCrashed
@@ -42,6 +44,7 @@ func (d *disk) Open(name string, writable bool) (vfs.File, error) {
 	return d.wrap(d.OS.Open(name, writable))
 }
 
+// wrap makes a newly opened file refuse writes once the node has crashed.
 func (d *disk) wrap(f vfs.File, err error) (vfs.File, error) {
 	if err != nil {
 		return nil, err
@@ -63,11 +66,11 @@ func (d *disk) Remove(name string) error {
 
 func (d *disk) SyncDir(string) error { return d.change(func() error { return nil }) }
 
-// Lock takes no lock, because only this node knows the directory. A program that a parallel test is starting would inherit the
-// lock until its exec, so a restart could fail.
+// Lock does nothing, because only this node knows the directory. A real lock could make a restart fail: a child process
+// that a parallel test is starting would inherit the lock, and hold it until its exec.
 func (d *disk) Lock(string, bool) (io.Closer, error) { return io.NopCloser(nil), nil }
 
-// file is a file of a disk.
+// file is an open file that never syncs, and refuses writes once its node has crashed.
 type file struct {
 	vfs.File
 	disk *disk

@@ -5,11 +5,11 @@ import (
 	"net"
 )
 
-// reservePort keeps the port of a listener for its node until release is called. Otherwise, the system could give the port to
-// another test while the node is down.
+// reservePort keeps the port of a listener for its node until release is called. Otherwise, the system could give the
+// port to another test while the node is down.
 //
-// It connects to the listener, and keeps both ends open. The system does not choose a port that a connection has, but a new
-// listener can ask for it, because Go sets SO_REUSEADDR. Without a listener, clients are refused as usual.
+// It connects to the listener, and keeps both ends open. The system does not choose a port that a connection has, but a
+// new listener can ask for it, because Go sets SO_REUSEADDR. Without a listener, clients are refused as usual.
 func reservePort(l *net.TCPListener) (release func(), err error) {
 	dialed, err := net.Dial("tcp", l.Addr().String())
 	if err != nil {

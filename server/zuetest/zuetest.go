@@ -6,8 +6,9 @@
 //		...
 //	}
 //
-// The nodes run the code of zue-server, on free ports of 127.0.0.1, so all clients of Kafka and of Zue work with them. They differ
-// in two ways: they do not wait for the disk, and their election timeout is 500 ms. If the test fails, it prints their log.
+// The nodes run the code of zue-server, on free ports of 127.0.0.1, so all clients of Kafka and of Zue work with them.
+// They differ in two ways: they do not wait for the disk, and their election timeout is 500 ms. If the test fails, it
+// prints their log.
 //
 // Each cluster has its own ports and files, so tests can run in parallel.
 package zuetest
@@ -53,20 +54,22 @@ type user struct {
 // Nodes sets the number of nodes, from 1 to 9. The default is 1.
 func Nodes(n int) Option { return func(c *config) { c.nodes = n } }
 
-// Topic creates a topic.
+// Topic makes [Start] create a topic.
 func Topic(name string, partitions int) Option {
 	return func(c *config) { c.topics = append(c.topics, topic{name, partitions}) }
 }
 
-// User adds a user, and with that makes all clients log in. As in every cluster, the first user is an administrator, so it takes
-// no grants. Further users have only the rights of their grants.
+// User makes [Start] add a user, after which all clients must authenticate. As in every cluster, the first user is an
+// administrator, so it takes no grants. Further users have only the permissions in their grants.
 func User(name, password string, grants ...api.Grant) Option {
 	return func(c *config) { c.users = append(c.users, user{name, password, grants}) }
 }
 
-// Cluster is a running cluster. Its nodes have the numbers 1, 2, 3 and so on, which are also their broker ids in Kafka's protocol.
+// Cluster is a running cluster. Its nodes have the numbers 1, 2, 3 and so on, which are also their broker ids in
+// Kafka's protocol.
 //
-// Any goroutine may call Addrs. The other methods report errors with [testing.TB.Fatal], so only the test's goroutine may call them.
+// Any goroutine may call Addrs. The other methods report errors with [testing.TB.Fatal], so only the test's goroutine
+// may call them.
 type Cluster struct {
 	t       testing.TB
 	local   *local.Cluster
@@ -77,8 +80,8 @@ type Cluster struct {
 	log      bytes.Buffer // logger guards it until all nodes have ended
 }
 
-// Start starts a cluster, and returns when all nodes serve its topics and know its users. When the test ends, the cluster ends its
-// goroutines, closes its ports and removes its files.
+// Start starts a cluster, and returns when all nodes serve its topics and know its users. When the test ends, the
+// cluster ends its goroutines, closes its ports and removes its files.
 func Start(t testing.TB, options ...Option) *Cluster {
 	t.Helper()
 	cfg := config{nodes: 1}
@@ -89,7 +92,8 @@ func Start(t testing.TB, options ...Option) *Cluster {
 		t.Fatalf("zuetest: Nodes(%d): must be between 1 and %d", cfg.nodes, local.MaxNodes)
 	}
 	if len(cfg.users) > 0 && len(cfg.users[0].grants) > 0 {
-		t.Fatalf("zuetest: User(%q): the first user has all rights: add an administrator before it", cfg.users[0].name)
+		t.Fatalf("zuetest: User(%q): the first user has all permissions: add an administrator before it",
+			cfg.users[0].name)
 	}
 	c := &Cluster{t: t, running: map[*local.Node]*disk{}}
 	c.logger = slog.New(slog.NewTextHandler(&c.log, &slog.HandlerOptions{Level: &c.logLevel}))
@@ -123,11 +127,11 @@ func (c *Cluster) start(n *local.Node) {
 func (c *Cluster) populate(cfg config) error {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	var login client.Options
-	if len(cfg.users) > 0 { // a login takes some milliseconds
-		login.User, login.Password = api.KeyUser(c.local.Secret), c.local.Secret
+	var options client.Options
+	if len(cfg.users) > 0 { // authentication takes a few milliseconds, so skip it if possible
+		options.User, options.Password = api.KeyUser(c.local.Secret), c.local.Secret
 	}
-	admin, err := client.Dial(ctx, c.Addrs(), login)
+	admin, err := client.Dial(ctx, c.Addrs(), options)
 	if err != nil {
 		return err
 	}
@@ -153,8 +157,8 @@ func (c *Cluster) populate(cfg config) error {
 // Addrs returns the host:port of each node, first that of node 1. They stay the same until the test ends.
 func (c *Cluster) Addrs() []string { return c.local.Addresses() }
 
-// Leader waits until the running nodes have a leader and have caught up with it, and returns its number. A majority of the nodes
-// must be running. The leader leads all partitions. On a busy machine, it can change at any time.
+// Leader waits until the running nodes have a leader and have caught up with it, and returns its number. A majority of
+// the nodes must be running. The leader leads all partitions. On a busy machine, it can change at any time.
 func (c *Cluster) Leader() int {
 	c.t.Helper()
 	if !c.hasMajority() {
@@ -170,8 +174,8 @@ func (c *Cluster) Leader() int {
 
 func (c *Cluster) hasMajority() bool { return 2*len(c.running) > len(c.local.Nodes) }
 
-// Stop stops a running node as SIGTERM does: the node transfers its leadership, answers the requests that have arrived, and
-// closes its log.
+// Stop stops a running node as SIGTERM does: the node transfers its leadership, answers the requests that have arrived,
+// and closes its log.
 func (c *Cluster) Stop(node int) {
 	c.t.Helper()
 	n := c.runningNode(node)
@@ -181,8 +185,8 @@ func (c *Cluster) Stop(node int) {
 	c.check(n.Member.Stop(ctx))
 }
 
-// Crash ends a running node as SIGKILL does: its connections break without answers, the other nodes must notice that it is gone,
-// and its files stay as they are, so that it must recover its log when it restarts.
+// Crash ends a running node as SIGKILL does: its connections break without responses, the other nodes must notice that
+// it is gone, and its files stay as they are, so that it must recover its log when it restarts.
 func (c *Cluster) Crash(node int) {
 	c.t.Helper()
 	c.check(c.crash(c.runningNode(node)))
@@ -199,8 +203,8 @@ func (c *Cluster) crash(n *local.Node) error {
 	return fmt.Errorf("node %d has ended by itself: %w", n.ID, err)
 }
 
-// Restart starts a node that was stopped or has crashed, with its address and its data. If a majority of the nodes is running then,
-// it waits like [Cluster.Leader].
+// Restart starts a node that was stopped or has crashed, with its address and its data. If a majority of the nodes is
+// running then, it waits like [Cluster.Leader].
 func (c *Cluster) Restart(node int) {
 	c.t.Helper()
 	n := c.node(node)

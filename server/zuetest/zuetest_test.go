@@ -68,7 +68,8 @@ func TestTopicsAreOnAllNodes(t *testing.T) {
 func TestUsers(t *testing.T) {
 	t.Parallel()
 	c := Start(t, Nodes(3), Topic("orders", 1), Topic("payments", 1),
-		User("root", "secret 1"), User("shop", "secret 2", api.Grant{Permission: api.PermissionWrite, Pattern: "orders"}))
+		User("root", "secret 1"),
+		User("shop", "secret 2", api.Grant{Permission: api.PermissionWrite, Pattern: "orders"}))
 	for _, n := range c.local.Nodes {
 		require.True(t, n.Member.Status().Security.AuthRequired, "node %d", n.ID)
 	}
@@ -187,12 +188,13 @@ func TestOnlyStopClosesTheLog(t *testing.T) {
 
 func TestOnlyStopAnswers(t *testing.T) {
 	t.Parallel()
-	answerAfter := func(end func(*Cluster, int)) []byte {
+	responseAfter := func(end func(*Cluster, int)) []byte {
 		c := Start(t)
 		conn, err := net.Dial("tcp", c.Addrs()[0])
 		require.NoError(t, err)
 		defer conn.Close()
-		// The answer to the first fetch shows that the node is reading. The second one waits, because the log has no records.
+		// The response to the first fetch shows that the node is reading. The second one waits, because the log has no
+		// records.
 		fetch := wire.FetchRequest{MaxBytes: 1000, MinBytes: 1, Partitions: []wire.FetchPartition{{}}}
 		requests := fetch.AppendTo(nil)
 		fetch.WaitMillis = 60_000
@@ -202,11 +204,11 @@ func TestOnlyStopAnswers(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, wire.TypeFetchResponse, first.Type)
 		end(c, 1)
-		answer, _ := io.ReadAll(conn) // a crash may reset the connection
-		return answer
+		response, _ := io.ReadAll(conn) // a crash may reset the connection
+		return response
 	}
-	require.NotEmpty(t, answerAfter((*Cluster).Stop))
-	require.Empty(t, answerAfter((*Cluster).Crash))
+	require.NotEmpty(t, responseAfter((*Cluster).Stop))
+	require.Empty(t, responseAfter((*Cluster).Crash))
 }
 
 func TestCrashTransfersNoLeadership(t *testing.T) {
@@ -233,7 +235,8 @@ func TestPortStaysReserved(t *testing.T) {
 	require.ErrorIs(t, err, syscall.EADDRINUSE)
 }
 
-// The test leaves one node running with a client, one stopped, and one crashed. It is not parallel, because it counts descriptors.
+// The test leaves one node running with a client, one stopped, and one crashed. It is not parallel, because it counts
+// descriptors.
 func TestCleansUp(t *testing.T) {
 	defer goleak.VerifyNone(t, goleak.IgnoreCurrent())
 	descriptors := func() int {
@@ -279,11 +282,13 @@ func TestMisuse(t *testing.T) {
 		"Nodes(0): must be between 1 and 9": func(t testing.TB) { Start(t, Nodes(0)) },
 		`Topic("a b", 1): `:                 func(t testing.TB) { Start(t, Topic("a b", 1)) },
 		`User("root"): `:                    func(t testing.TB) { Start(t, User("root", "")) },
-		"the first user has all rights":     func(t testing.TB) { Start(t, User("a", "b", api.Grant{Permission: api.PermissionRead, Pattern: "*"})) },
-		"node 0: must be between 1 and 1":   func(t testing.TB) { Start(t).Stop(0) },
-		"node 1 is running":                 func(t testing.TB) { Start(t).Restart(1) },
-		"node 1 is not running":             func(t testing.TB) { crashed(t).Stop(1) },
-		"only 0 of 1 node are running":      func(t testing.TB) { crashed(t).Leader() },
+		"the first user has all permissions": func(t testing.TB) {
+			Start(t, User("a", "b", api.Grant{Permission: api.PermissionRead, Pattern: "*"}))
+		},
+		"node 0: must be between 1 and 1": func(t testing.TB) { Start(t).Stop(0) },
+		"node 1 is running":               func(t testing.TB) { Start(t).Restart(1) },
+		"node 1 is not running":           func(t testing.TB) { crashed(t).Stop(1) },
+		"only 0 of 1 node are running":    func(t testing.TB) { crashed(t).Leader() },
 	} {
 		tb := &fatalTB{TB: t}
 		var test sync.WaitGroup

@@ -10,35 +10,39 @@ import (
 // noTimestamp is the timestamp of a record that has none.
 const noTimestamp = -1
 
-// Rules say which batches a partition admits. Begin with [NoRules].
+// Rules control how [Framed.Admit] validates a produced batch. The zero value is not useful: start from [NoRules].
 type Rules struct {
-	// MaxBytes limits all records together, after decompression. MaxCompressedRecord limits each record of a compressed batch.
+	// MaxBytes limits all records together, after decompression. MaxCompressedRecord limits each record of a compressed
+	// batch.
 	MaxBytes, MaxCompressedRecord int
 	// KeyRequired refuses records with the null key.
 	KeyRequired bool
 	// Earliest and Latest bound the timestamps of records that have one.
 	Earliest, Latest int64
-	// AppendTime, unless it is 0, becomes the timestamp of all records.
+	// AppendTime, if not 0, becomes the timestamp of all records, as with message.timestamp.type=LogAppendTime.
 	AppendTime int64
-	// Lenient accepts what Kafka's brokers accept, and corrects the header: a wrong maximum timestamp (several clients send -1, or
-	// the time of the last record), attributes without a meaning for producers, and an epoch or a sequence without a producer.
+	// Lenient accepts the header mistakes that Kafka's brokers tolerate, and corrects them: a wrong maximum timestamp
+	// (several clients send -1, or the time of the last record), attributes that have no meaning for producers, and an
+	// epoch or a sequence number without a producer id.
 	Lenient bool
 	// Transactional accepts the batches of transactions.
 	Transactional bool
-	// Imported accepts a batch as another log has stored it: its offsets may have gaps, it may be an [Empty] one, and it keeps
-	// the type of its timestamps. The batch loses its producer and its transaction. Imported needs Lenient.
+	// Imported accepts a batch that was copied from another log, such as Kafka's. Its offsets may have gaps, it may be
+	// [Empty], and it keeps its timestamp type. Its producer id and transactional flag are cleared. Imported requires
+	// Lenient.
 	Imported bool
-	// MaxListed is the maximum number of records in a [RecordsError]. It always has one.
+	// MaxListed is the maximum number of records that a [RecordsError] lists. At least one is always listed.
 	MaxListed int
 }
 
-// NoRules returns the rules of [Check].
+// NoRules returns Rules without topic-specific restrictions. Like [Check], they require only a well-formed batch with
+// at most maxBytes of decompressed records.
 func NoRules(maxBytes int) Rules {
 	return Rules{MaxBytes: maxBytes, MaxCompressedRecord: math.MaxInt, Earliest: math.MinInt64, Latest: math.MaxInt64}
 }
 
-// Admit is like [Check], with further rules. If it changes the header in f.Body, it updates f.Checksum. The caller must have
-// verified the checksum before. Admit returns the maximum timestamp of the batch.
+// Admit validates a produced batch like [Check], applies the given rules, and returns the batch's maximum timestamp.
+// It may rewrite the header in f.Body, and then recomputes f.Checksum, so the caller must verify the checksum first.
 //
 // If records break the rules for keys or timestamps, the error is a [*RecordsError].
 func (f *Framed) Admit(rules Rules) (maxTimestamp int64, err error) {
@@ -77,8 +81,8 @@ func (f *Framed) Admit(rules Rules) (maxTimestamp int64, err error) {
 	return h.MaxTimestamp, nil
 }
 
-// MarkAppendTime says in a body that a server has set its timestamps. All records then have the maximum timestamp. This changes
-// the body's checksum. It checks nothing: the body must have at least HeaderSize bytes.
+// MarkAppendTime sets the timestamp type of an encoded batch to LogAppendTime, which gives all its records the batch's
+// maximum timestamp. The caller must recompute the checksum. body must have at least HeaderSize bytes.
 func MarkAppendTime(body []byte) {
 	binary.BigEndian.PutUint16(body, binary.BigEndian.Uint16(body)|attrLogAppendTime)
 }
@@ -89,25 +93,26 @@ var (
 	ErrTimestamp = errors.New("invalid timestamp")
 )
 
-// RecordsError refuses a batch because of some of its records. It wraps [ErrTimestamp] if that applies to any record, and
-// otherwise [ErrNoKey].
+// RecordsError reports the records for which a batch was rejected. It wraps [ErrTimestamp] if any of them has an
+// invalid timestamp, and otherwise [ErrNoKey].
 type RecordsError struct {
-	Records []RefusedRecord // the first ones
-	Count   int             // of all refused records
+	Records []RefusedRecord // the first invalid records, up to Rules.MaxListed
+	Count   int             // the total number of invalid records
 
 	earliest, latest int64
 	prestamped       bool
 	example          RefusedRecord
 }
 
-// RefusedRecord is a record without a key, or with a timestamp out of bounds.
+// RefusedRecord identifies a record that was rejected because it has no key or because its timestamp is not allowed.
 type RefusedRecord struct {
 	Index     int32 // in the batch
 	NoKey     bool
 	Timestamp int64
 }
 
-// refuse adds a record to c.refused.
+// refuse adds an invalid record to the error with which the batch will be rejected. In the error's message, an invalid
+// timestamp takes precedence over a missing key.
 func (c *checker) refuse(r RefusedRecord) {
 	if c.refused == nil {
 		c.refused = &RecordsError{earliest: c.Earliest, latest: c.Latest, prestamped: c.prestamped, example: r}
@@ -130,7 +135,8 @@ func (e *RecordsError) Reason(r RefusedRecord) error {
 	case e.prestamped:
 		return fmt.Errorf("%w: the batch has the type LogAppendTime, which only the server may set", ErrTimestamp)
 	case r.Timestamp < e.earliest:
-		return fmt.Errorf("%w %d: message.timestamp.before.max.ms allows none before %d", ErrTimestamp, r.Timestamp, e.earliest)
+		return fmt.Errorf("%w %d: message.timestamp.before.max.ms allows none before %d",
+			ErrTimestamp, r.Timestamp, e.earliest)
 	}
 	return fmt.Errorf("%w %d: message.timestamp.after.max.ms allows none after %d", ErrTimestamp, r.Timestamp, e.latest)
 }

@@ -26,7 +26,8 @@ func TestAdmitRefusesRecords(t *testing.T) {
 	_, err = framed(t, CodecNone, Record{Timestamp: 10, Headers: headers}, Record{Key: key, Timestamp: 15}, Record{Key: key, Timestamp: 9},
 		Record{Key: key, Timestamp: 21}, Record{Timestamp: 15}).Admit(rules)
 	require.ErrorIs(t, err, ErrTimestamp)
-	require.EqualError(t, err, "record 2, and 3 more: invalid timestamp 9: message.timestamp.before.max.ms allows none before 10")
+	require.EqualError(t, err,
+		"record 2, and 3 more: invalid timestamp 9: message.timestamp.before.max.ms allows none before 10")
 	require.Equal(t, []RefusedRecord{{0, true, 0}, {2, false, 9}, {3, false, 21}}, err.(*RecordsError).Records)
 }
 
@@ -65,7 +66,8 @@ func TestAdmitSetsAppendTime(t *testing.T) {
 func TestAdmitCorrectsHeader(t *testing.T) {
 	f, rules := framed(t, CodecNone, Record{Timestamp: 9}), NoRules(1000)
 	want := Checksum(f.Body)
-	appendHeader(f.Body[:0], Header{Attributes: 0x148, BaseTimestamp: 9, MaxTimestamp: -1, ProducerID: -2, BaseSequence: 7, Count: 1})
+	appendHeader(f.Body[:0],
+		Header{Attributes: 0x148, BaseTimestamp: 9, MaxTimestamp: -1, ProducerID: -2, BaseSequence: 7, Count: 1})
 	_, err := f.Admit(rules)
 	require.Error(t, err)
 	rules.Lenient = true

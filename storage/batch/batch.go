@@ -1,6 +1,9 @@
-// Package batch encodes and decodes the body of a log entry: an Apache Kafka record batch of magic 2, from its
-// attributes field to its end. These are the bytes that Kafka's CRC-32C covers. They are the same on the wire, in the
-// log, and as returned to readers.
+// Package batch encodes, decodes and validates Apache Kafka record batches (magic 2).
+//
+// Most functions work on the "body" of a batch: the bytes from its attributes field to its end, which are those that
+// Kafka's CRC-32C covers. A body is the same on the wire and in the log. The fields that precede it in Kafka's protocol
+// (base offset, length, leader epoch, magic and CRC) are called the "frame"; see [Framed]. Zue's log can store batches
+// of several partitions in one entry, which then begins with a [Table] that lists them.
 //
 // The format is described in Kafka's protocol documentation ("Record Batch") and in ../FORMAT.md. Integers of the batch
 // header are big-endian; integers of records are zigzag varints.
@@ -17,27 +20,29 @@ import (
 	"math"
 )
 
-// HeaderSize is the length in bytes of the header of a body. The first record follows it.
+// HeaderSize is the length in bytes of a record batch's header from the attributes field up to the first record.
 const HeaderSize = 40
 
 // MaxRecords is the maximum number of records in a batch.
 const MaxRecords = math.MaxInt32
 
-// MaxHeaders is the maximum number of a record's headers. An empty one has 2 bytes in a batch, but needs 48 in a reader.
+// MaxHeaders is the maximum number of headers in a record. It bounds a reader's memory, because an empty header takes
+// only 2 bytes in a batch, but 48 once decoded.
 const MaxHeaders = 10_000
 
-// MaxRecordBytes is the maximum length of a record's key and value together. Zue's answer to a read carries that much.
+// MaxRecordBytes is the maximum combined length of a record's key and value. It is the most that a read response in
+// Zue's native protocol can carry.
 const MaxRecordBytes = 10<<20 - 9
 
-// MaxInFlight is the number of batches that an idempotent producer may have in flight to a partition, as in Kafka. A server
-// recognises that many when they are sent again.
+// MaxInFlight is the number of batches that an idempotent producer may have in flight to a partition, as in Kafka. A
+// server recognises that many when they are sent again.
 const MaxInFlight = 5
 
 // ErrMalformed is wrapped by every error about bytes that are not a valid batch.
 var ErrMalformed = errors.New("malformed record batch")
 
-// ErrUnsupported is wrapped by every error about a valid batch that this library does not support: an unknown codec, or an
-// attribute that the sender may not set.
+// ErrUnsupported is wrapped by every error about a valid batch that this library does not support: an unknown codec, or
+// an attribute that the sender may not set.
 var ErrUnsupported = errors.New("unsupported record batch")
 
 // ErrCompressed is wrapped by the error that NewReader returns for a compressed body. Call Decompress first.
@@ -48,7 +53,7 @@ var ErrTooLarge = errors.New("record batch too large")
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// Checksum returns the CRC-32C (Castagnoli) of a body: the crc field of a Kafka record batch.
+// Checksum returns the CRC-32C (Castagnoli) of a Kafka record batch, given its bytes from the attributes field on.
 func Checksum(body []byte) uint32 { return crc32.Checksum(body, castagnoli) }
 
 // Record is one record. A nil Key or Value is null, which differs from an empty one.
@@ -80,7 +85,7 @@ const (
 // null key, a null value, and the number of headers.
 const minRecord = 7
 
-// Header is the header of a body. Kafka's documentation describes the fields.
+// Header holds the header fields of a Kafka record batch, from the attributes on. Kafka's documentation describes them.
 type Header struct {
 	Attributes      int16
 	LastOffsetDelta int32
@@ -98,7 +103,7 @@ func (h Header) Codec() Codec { return Codec(h.Attributes & attrCodecMask) }
 // Transactional reports whether the batch belongs to a transaction.
 func (h Header) Transactional() bool { return h.Attributes&attrTransactional != 0 }
 
-// Size returns the number of bytes that Append adds for the same arguments.
+// Size returns the encoded size of records as an uncompressed batch: the number of bytes that [Append] would add.
 func Size(records []Record, now int64) int {
 	if len(records) == 0 {
 		return 0
@@ -119,20 +124,26 @@ func (r *Record) time(now int64) int64 {
 	return r.Timestamp
 }
 
-// Append appends to dst a body with the records, and returns the result. Records whose Timestamp is 0 get now. The
-// batch has no producer and is not compressed. Append returns dst unchanged if there are no records.
+// Append encodes records as an uncompressed batch without a producer id, and appends it to dst. A Timestamp of 0 is
+// replaced by now. If there are no records, Append returns dst unchanged.
 func Append(dst []byte, records []Record, now int64) []byte {
 	b := NewBuilder(dst)
 	b.Add(records, now)
 	return b.Body()
 }
 
-// Empty returns a body without records that takes up one offset.
+// Empty returns an encoded batch that has no records, but occupies one offset.
 func Empty() []byte {
-	return appendHeader(nil, Header{BaseTimestamp: noTimestamp, MaxTimestamp: noTimestamp, ProducerID: -1, ProducerEpoch: -1, BaseSequence: -1})
+	return appendHeader(nil, Header{
+		BaseTimestamp: noTimestamp,
+		MaxTimestamp:  noTimestamp,
+		ProducerID:    -1,
+		ProducerEpoch: -1,
+		BaseSequence:  -1,
+	})
 }
 
-// IsEmpty reports whether a body has no records. It checks nothing: the body must have at least HeaderSize bytes.
+// IsEmpty reports whether an encoded batch has no records. body must have at least HeaderSize bytes.
 func IsEmpty(body []byte) bool { return binary.BigEndian.Uint32(body[36:]) == 0 }
 
 // Builder encodes a batch whose records are added in several steps.
@@ -146,7 +157,7 @@ type Builder struct {
 // NewBuilder returns a Builder that appends a batch to dst.
 func NewBuilder(dst []byte) Builder { return Builder{buf: dst, start: len(dst)} }
 
-// Add adds copies of the records. Records whose Timestamp is 0 get now.
+// Add encodes records into the batch. A Timestamp of 0 is replaced by now.
 func (b *Builder) Add(records []Record, now int64) {
 	if len(records) == 0 {
 		return
@@ -185,8 +196,8 @@ func (b *Builder) Count() int { return b.count }
 // Size returns the length of the batch in bytes.
 func (b *Builder) Size() int { return len(b.buf) - b.start }
 
-// Body returns the slice that was passed to NewBuilder with the batch appended, or unchanged if no record was added.
-// The batch has no producer and is not compressed.
+// Body fills in the batch's header, and returns the slice given to NewBuilder with the batch appended. The batch is
+// uncompressed and has no producer id. If no record was added, the slice is returned unchanged.
 func (b *Builder) Body() []byte {
 	if b.count > 0 {
 		appendHeader(b.buf[:b.start], Header{
@@ -214,7 +225,7 @@ func appendHeader(dst []byte, h Header) []byte {
 	return be.AppendUint32(dst, uint32(h.Count))
 }
 
-// ParseHeader decodes and checks the header of a body, which may be compressed. It does not read the records.
+// ParseHeader decodes and checks the header of an encoded batch, which may be compressed. It does not read the records.
 func ParseHeader(body []byte) (Header, error) {
 	if len(body) < HeaderSize {
 		return Header{}, fmt.Errorf("%w: %d bytes, less than the header's %d", ErrMalformed, len(body), HeaderSize)
@@ -232,7 +243,8 @@ func ParseHeader(body []byte) (Header, error) {
 	}
 	// A compacted batch may have fewer records than offsets.
 	if h.Count < 0 || h.LastOffsetDelta < 0 || int64(h.Count) > int64(h.LastOffsetDelta)+1 {
-		return Header{}, fmt.Errorf("%w: %d records with a last offset delta of %d", ErrMalformed, h.Count, h.LastOffsetDelta)
+		return Header{}, fmt.Errorf("%w: %d records with a last offset delta of %d",
+			ErrMalformed, h.Count, h.LastOffsetDelta)
 	}
 	if h.Codec() > CodecZstd {
 		return Header{}, fmt.Errorf("%w: attributes %#x", ErrUnsupported, uint16(h.Attributes))
@@ -240,32 +252,35 @@ func ParseHeader(body []byte) (Header, error) {
 	return h, nil
 }
 
-// ProducerID returns the producer id in the header of a body, or a negative number if there is none. It checks nothing:
-// the body must have at least HeaderSize bytes.
+// ProducerID returns the producer id of an encoded batch, or a negative number if it has none. body must have at least
+// HeaderSize bytes.
 func ProducerID(body []byte) int64 { return int64(binary.BigEndian.Uint64(body[22:])) }
 
-// MaxTimestamp returns the greatest timestamp in the header of a body. It checks nothing: the body must have at least HeaderSize bytes.
+// MaxTimestamp returns the maximum timestamp field of an encoded batch. body must have at least HeaderSize bytes.
 func MaxTimestamp(body []byte) int64 { return int64(binary.BigEndian.Uint64(body[14:])) }
 
-// CodecOf returns the codec in the header of a body. It checks nothing: the body must have at least HeaderSize bytes.
+// CodecOf returns the compression codec of an encoded batch. body must have at least HeaderSize bytes.
 func CodecOf(body []byte) Codec { return Codec(body[1] & attrCodecMask) }
 
-// Transactional reports whether a body, which may be malformed, says that it belongs to a transaction.
+// Transactional reports whether an encoded batch has the transactional flag. It is safe to call on malformed input.
 func Transactional(body []byte) bool {
 	return len(body) >= HeaderSize && body[1]&attrTransactional != 0
 }
 
-// Control reports whether a body is a control batch: it has records of a server, which are not for its clients. It checks nothing: the
-// body must have at least HeaderSize bytes.
+// Control reports whether an encoded batch is a control batch, whose records are internal to the server and not meant
+// for clients. body must have at least HeaderSize bytes.
 func Control(body []byte) bool { return body[1]&attrControl != 0 }
 
-// MarkControl makes a body a control batch. This changes its checksum. The body must have at least HeaderSize bytes.
+// MarkControl sets the control flag of an encoded batch. The caller must recompute the checksum. body must have at
+// least HeaderSize bytes.
 func MarkControl(body []byte) { body[1] |= attrControl }
 
-// MarkTransactional says in a body that it belongs to a transaction. Otherwise it is like [MarkControl].
+// MarkTransactional sets the transactional flag of an encoded batch. The caller must recompute the checksum. body must
+// have at least HeaderSize bytes.
 func MarkTransactional(body []byte) { body[1] |= attrTransactional }
 
-// SetLastOffsetDelta sets the last offset of a batch, relative to its first one. No record of the batch may have a later offset.
+// SetLastOffsetDelta sets the last offset of a batch, relative to its first one. No record of the batch may have a
+// later offset.
 func SetLastOffsetDelta(body []byte, delta int32) {
 	binary.BigEndian.PutUint32(body[2:], uint32(delta))
 }
@@ -288,6 +303,7 @@ func recordSize(r *Record, timestampDelta int64, offsetDelta int) int {
 // bytesSize returns the encoded length of a field. The length -1 of a null field takes one byte, like the length 0.
 func bytesSize(b []byte) int { return varintSize(int64(len(b))) + len(b) }
 
+// appendBytes appends b with a varint length prefix. A nil slice is encoded as null, with the length -1.
 func appendBytes(dst, b []byte) []byte {
 	if b == nil {
 		return append(dst, 1) // zigzag of -1
@@ -300,7 +316,8 @@ func appendBytes(dst, b []byte) []byte {
 // is negative.
 func SetProducer(body []byte, id int64, epoch int16, sequence int32) error {
 	if len(body) < HeaderSize || id < 0 || epoch < 0 || sequence < 0 {
-		return fmt.Errorf("set producer %d, epoch %d, sequence %d in %d bytes: %w", id, epoch, sequence, len(body), ErrMalformed)
+		return fmt.Errorf("set producer %d, epoch %d, sequence %d in %d bytes: %w",
+			id, epoch, sequence, len(body), ErrMalformed)
 	}
 	be := binary.BigEndian
 	be.PutUint64(body[22:], uint64(id))

@@ -11,7 +11,12 @@ import (
 
 var sample = []Record{
 	{Timestamp: 1000, Key: []byte("k"), Value: []byte("v")},
-	{Timestamp: 1500, Key: nil, Value: []byte{}, Headers: []RecordHeader{{Key: []byte("h"), Value: []byte("x")}, {Key: []byte{}, Value: nil}}},
+	{
+		Timestamp: 1500,
+		Key:       nil,
+		Value:     []byte{},
+		Headers:   []RecordHeader{{Key: []byte("h"), Value: []byte("x")}, {Key: []byte{}, Value: nil}},
+	},
 	{Timestamp: 400, Key: []byte{}, Value: nil},
 }
 
@@ -44,7 +49,15 @@ func TestRoundTrip(t *testing.T) {
 	}
 	h, err := ParseHeader(body)
 	require.NoError(t, err)
-	require.Equal(t, Header{LastOffsetDelta: 2, BaseTimestamp: 1000, MaxTimestamp: 1500, ProducerID: -1, ProducerEpoch: -1, BaseSequence: -1, Count: 3}, h)
+	require.Equal(t, Header{
+		LastOffsetDelta: 2,
+		BaseTimestamp:   1000,
+		MaxTimestamp:    1500,
+		ProducerID:      -1,
+		ProducerEpoch:   -1,
+		BaseSequence:    -1,
+		Count:           3,
+	}, h)
 
 	require.Empty(t, Append(nil, nil, 0))
 	require.Zero(t, Size(nil, 0))
@@ -68,7 +81,7 @@ func TestSeek(t *testing.T) {
 	body := Append(nil, sample, 0)
 	r, err := NewReader(body, 0)
 	require.NoError(t, err)
-	var places []int
+	var positions []int
 	for {
 		at := r.Position()
 		off, ok, err := r.Skip()
@@ -76,11 +89,11 @@ func TestSeek(t *testing.T) {
 		if !ok {
 			break
 		}
-		require.EqualValues(t, len(places), off)
-		places = append(places, at)
+		require.EqualValues(t, len(positions), off)
+		positions = append(positions, at)
 	}
-	require.Len(t, places, 3)
-	for i, at := range places {
+	require.Len(t, positions, 3)
+	for i, at := range positions {
 		r, err := NewReader(body, 0)
 		require.NoError(t, err)
 		require.NoError(t, r.Seek(at))

@@ -5,15 +5,15 @@ import (
 	"math"
 )
 
-// Check verifies a body that a client encoded, before it is stored unchanged, and returns its header. The body must be
-// one that Kafka's own clients can write and read:
+// Check validates a record batch that a client has encoded, so that it can be stored unchanged, and returns its header.
+// body starts at the attributes field. The batch must be one that Kafka's own clients can write and read:
 //
 //   - It has at least one record, and the offset deltas are 0, 1, 2, ... without a gap.
 //   - The producer's id, epoch and sequence are either all set or all unset.
 //   - The header's maximum timestamp is the maximum of the records' timestamps.
 //
-// The error wraps ErrTooLarge if the records take more than limit bytes, decompressed, or if one exceeds MaxRecordBytes or
-// MaxHeaders; ErrUnsupported if an attribute other than the codec is set; and ErrMalformed in all other cases.
+// The error wraps ErrTooLarge if the records take more than limit bytes, decompressed, or if one exceeds MaxRecordBytes
+// or MaxHeaders; ErrUnsupported if an attribute other than the codec is set; and ErrMalformed in all other cases.
 //
 // The CRC is not part of the body; see Checksum. Check allocates nothing for a valid uncompressed body.
 func Check(body []byte, limit int) (Header, error) {
@@ -28,7 +28,7 @@ func Check(body []byte, limit int) (Header, error) {
 	return h, nil
 }
 
-// checker checks one batch.
+// checker holds the rules for validating one batch, and what has been found so far.
 type checker struct {
 	Rules
 	latest  int64 // the maximum of the records' timestamps
@@ -37,7 +37,7 @@ type checker struct {
 	prestamped bool
 }
 
-// checkBody checks a body with this header.
+// checkBody validates an encoded batch and its parsed header h, decompressing the records if necessary.
 func (c *checker) checkBody(body []byte, h Header) (err error) {
 	if c.Transactional && h.ProducerID >= 0 {
 		h.Attributes &^= attrTransactional
@@ -66,12 +66,14 @@ func (c *checker) checkBody(body []byte, h Header) (err error) {
 	case c.refused != nil:
 		return c.refused
 	case c.latest != h.MaxTimestamp && !c.Lenient:
-		return fmt.Errorf("%w: maximum timestamp %d, but the records' maximum is %d", ErrMalformed, h.MaxTimestamp, c.latest)
+		return fmt.Errorf("%w: maximum timestamp %d, but the records' maximum is %d",
+			ErrMalformed, h.MaxTimestamp, c.latest)
 	}
 	return nil
 }
 
-// check checks the header alone, before the records are decompressed. Only an imported batch may have gaps, or be empty.
+// check validates a batch header before the records are decompressed. limit is their maximum size in bytes. Only a
+// batch that is imported from another log may have gaps in its offsets, or be empty.
 func (h Header) check(limit int, imported bool) error {
 	dense := h.Count-1 == h.LastOffsetDelta
 	sparse := h.Count > 0 || h.LastOffsetDelta == 0
@@ -84,15 +86,18 @@ func (h Header) check(limit int, imported bool) error {
 		return fmt.Errorf("%w: %d records in at most %d bytes", ErrTooLarge, h.Count, limit)
 	}
 	if !h.withoutProducer() && (h.ProducerID < 0 || h.ProducerEpoch < 0 || h.BaseSequence < 0) {
-		return fmt.Errorf("%w: producer %d, epoch %d, sequence %d", ErrMalformed, h.ProducerID, h.ProducerEpoch, h.BaseSequence)
+		return fmt.Errorf("%w: producer %d, epoch %d, sequence %d",
+			ErrMalformed, h.ProducerID, h.ProducerEpoch, h.BaseSequence)
 	}
 	return nil
 }
 
-// withoutProducer reports whether the fields of the producer are unset. Some clients (franz-go, Sarama) then write the sequence 0.
-// kafkajs also writes the epoch 0.
+// withoutProducer reports whether the producer id, epoch and sequence are all unset. Besides -1, it accepts a sequence
+// of 0, which franz-go, Sarama and kafkajs write, and an epoch of 0, which kafkajs writes.
 func (h Header) withoutProducer() bool {
-	return h.ProducerID == -1 && (h.ProducerEpoch == -1 || h.ProducerEpoch == 0) && (h.BaseSequence == -1 || h.BaseSequence == 0)
+	return h.ProducerID == -1 &&
+		(h.ProducerEpoch == -1 || h.ProducerEpoch == 0) &&
+		(h.BaseSequence == -1 || h.BaseSequence == 0)
 }
 
 // checkRecords checks the decompressed records against the header and the rules, and sets c.latest and c.refused.
@@ -114,11 +119,13 @@ func (c *checker) checkRecords(section []byte, h Header) error {
 		switch {
 		case r.offsetDelta < next || r.offsetDelta > int64(h.LastOffsetDelta):
 			return fmt.Errorf("%w: record %d has the offset delta %d", ErrMalformed, i, r.offsetDelta)
-		case stamp < h.BaseTimestamp != (r.timestampDelta < 0):
-			return fmt.Errorf("%w: %w %d: too far from %d, the first timestamp of its batch; append the records separately",
+		case stamp < h.BaseTimestamp != (r.timestampDelta < 0): // the addition overflowed
+			return fmt.Errorf(
+				"%w: %w %d: too far from %d, the first timestamp of its batch; append the records separately",
 				ErrMalformed, ErrTimestamp, stamp, h.BaseTimestamp)
 		case r.end-at > longest && recordLength(section, at) > longest:
-			return fmt.Errorf("%w: record %d has %d bytes after decompression, but max.decompressed.message.bytes is %d",
+			return fmt.Errorf(
+				"%w: record %d has %d bytes after decompression, but max.decompressed.message.bytes is %d",
 				ErrTooLarge, i, recordLength(section, at), longest)
 		case c.KeyRequired && !r.hasKey:
 			c.refuse(RefusedRecord{Index: int32(i), NoKey: true})
@@ -141,15 +148,15 @@ func recordLength(b []byte, at int) int {
 	return int(n)
 }
 
-// checkedRecord is what the check of a batch needs to know about a record.
+// checkedRecord holds the fields of a record that are needed to validate its batch.
 type checkedRecord struct {
 	timestampDelta, offsetDelta int64
 	end                         int // position after the record
 	hasKey                      bool
 }
 
-// checkSimple reads the record at b[at:] if it is simple (see parseHead and simpleValue). Otherwise its end is -1, and
-// checkRecord must read it.
+// checkSimple is the fast path for validating the record at b[at:]. It handles the common case of a record with short
+// varints, a non-null value and no headers. For other records, the result's end is -1, and checkRecord must be used.
 func checkSimple(b []byte, at int) checkedRecord {
 	timestampDelta, offsetDelta, key, keyLength, end := parseHead(b, at)
 	if end < 0 || keyLength < -1 || keyLength > end-key || simpleValue(b[:end], key+max(keyLength, 0)) < 0 {
@@ -158,7 +165,8 @@ func checkSimple(b []byte, at int) checkedRecord {
 	return checkedRecord{timestampDelta, offsetDelta, end, keyLength >= 0}
 }
 
-// checkRecord is like checkSimple, for any record. Its error wraps ErrMalformed, ErrUnsupported or ErrTooLarge.
+// checkRecord validates the encoding and size of the record at b[at:]. If lenient is true, it ignores the record's
+// attributes. The error wraps ErrMalformed, ErrUnsupported or ErrTooLarge.
 func checkRecord(b []byte, at int, lenient bool) (r checkedRecord, err error) {
 	n, at := varint32(b, at)
 	if at < 0 || n < 1 || n > int64(len(b)-at) {
@@ -188,14 +196,15 @@ func checkRecord(b []byte, at int, lenient bool) (r checkedRecord, err error) {
 		return r, ErrMalformed
 	}
 	if size := max(keyLength, 0) + max(valueLength, 0); size > MaxRecordBytes {
-		return r, fmt.Errorf("%w: key and value have %d bytes, but at most %d are allowed", ErrTooLarge, size, MaxRecordBytes)
+		return r, fmt.Errorf("%w: key and value have %d bytes, but at most %d are allowed",
+			ErrTooLarge, size, MaxRecordBytes)
 	}
 	r.hasKey = keyLength >= 0
 	return r, nil
 }
 
-// checkField returns the length of the field at b[at:], and the position after it. least is the smallest valid length: 0,
-// or -1 if the field may be null.
+// checkField returns the length of the length-prefixed field at b[at:] and the position after it, which is -1 if the
+// field is invalid. least is the smallest valid length: 0, or -1 if the field may be null.
 func checkField(b []byte, at int, least int64) (length, next int) {
 	n, at := varint32(b, at)
 	if at < 0 || n < least || n > int64(len(b)-at) {
@@ -204,7 +213,7 @@ func checkField(b []byte, at int, least int64) (length, next int) {
 	return int(n), at + max(int(n), 0)
 }
 
-// varint32 is like varint, for numbers that have 32 bits in Kafka. Kafka's clients read at most five bytes of them.
+// varint32 is like varint, but rejects encodings longer than five bytes, as Kafka's clients do for 32-bit fields.
 func varint32(b []byte, at int) (int64, int) {
 	v, next := varint(b, at)
 	if next-at > 5 {

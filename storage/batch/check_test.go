@@ -43,15 +43,31 @@ func TestCheck(t *testing.T) {
 		{"negative count", ErrMalformed, func(b []byte) []byte { be.PutUint32(b[36:], 1<<31); return b }},
 		{"fewer records than offsets", ErrMalformed, func(b []byte) []byte { be.PutUint32(b[2:], 3); return b }},
 		{"more records than offsets", ErrMalformed, func(b []byte) []byte { be.PutUint32(b[36:], 4); return b }},
-		{"count beyond the bytes", ErrMalformed, func(b []byte) []byte { be.PutUint32(b[36:], 10); be.PutUint32(b[2:], 9); return b }},
-		{"count beyond the limit", ErrTooLarge, func(b []byte) []byte { be.PutUint32(b[36:], 1000); be.PutUint32(b[2:], 999); return b }},
+		{"count beyond the bytes", ErrMalformed, func(b []byte) []byte {
+			be.PutUint32(b[36:], 10)
+			be.PutUint32(b[2:], 9)
+			return b
+		}},
+		{"count beyond the limit", ErrTooLarge, func(b []byte) []byte {
+			be.PutUint32(b[36:], 1000)
+			be.PutUint32(b[2:], 999)
+			return b
+		}},
 		{"greatest count", ErrTooLarge, func(b []byte) []byte {
 			be.PutUint32(b[36:], math.MaxInt32)
 			be.PutUint32(b[2:], math.MaxInt32-1)
 			return b
 		}},
-		{"one record too many", ErrMalformed, func(b []byte) []byte { be.PutUint32(b[36:], 4); be.PutUint32(b[2:], 3); return b }},
-		{"one record too few", ErrMalformed, func(b []byte) []byte { be.PutUint32(b[36:], 2); be.PutUint32(b[2:], 1); return b }},
+		{"one record too many", ErrMalformed, func(b []byte) []byte {
+			be.PutUint32(b[36:], 4)
+			be.PutUint32(b[2:], 3)
+			return b
+		}},
+		{"one record too few", ErrMalformed, func(b []byte) []byte {
+			be.PutUint32(b[36:], 2)
+			be.PutUint32(b[2:], 1)
+			return b
+		}},
 		{"codec 5", ErrUnsupported, func(b []byte) []byte { b[1] = 5; return b }},
 		{"log append time", ErrUnsupported, func(b []byte) []byte { b[1] = 0x08; return b }},
 		{"transactional", ErrUnsupported, func(b []byte) []byte { b[1] = 0x10; return b }},
@@ -204,7 +220,9 @@ func FuzzCheck(f *testing.F) {
 	f.Add(Empty())
 	f.Add(withDeltas(9, 1, 4))
 	for _, codec := range codecs {
-		for _, records := range [][]Record{sample, sample[:1], {{Timestamp: 1, Value: text(5000)}, {Timestamp: 2, Headers: sample[1].Headers}}} {
+		for _, records := range [][]Record{
+			sample, sample[:1], {{Timestamp: 1, Value: text(5000)}, {Timestamp: 2, Headers: sample[1].Headers}},
+		} {
 			body, err := AppendCompressed(nil, records, 0, codec)
 			if err != nil {
 				f.Fatal(err)

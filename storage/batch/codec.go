@@ -54,7 +54,8 @@ func AppendCompressed(dst []byte, records []Record, now int64, codec Codec) ([]b
 	return Compress(dst, s.b, codec)
 }
 
-// Compress appends body, an uncompressed batch, to dst and compresses it like AppendCompressed.
+// Compress appends a compressed copy of body, an uncompressed batch, to dst. The copy stays uncompressed if codec would
+// not make it smaller. Errors are as for [AppendCompressed].
 func Compress(dst, body []byte, codec Codec) ([]byte, error) {
 	if codec > CodecZstd {
 		return dst, fmt.Errorf("%w: %v", ErrUnsupported, codec)
@@ -105,8 +106,8 @@ func Decompress(dst, body []byte, limit int) ([]byte, error) {
 	return out, nil
 }
 
-// DecompressedSize returns how many bytes [Decompress] and [Check] allocate for the records of body with this limit, without
-// decompressing them. It is 0 if they are not compressed, or so malformed that nothing is allocated.
+// DecompressedSize returns how many bytes [Decompress] and [Check] allocate for the records of body with this limit,
+// without decompressing them. It is 0 if they are not compressed, or so malformed that nothing is allocated.
 func DecompressedSize(body []byte, limit int) int {
 	h, err := ParseHeader(body)
 	if err != nil {
@@ -172,10 +173,10 @@ func badData(codec Codec, reason any) error {
 	return fmt.Errorf("%w: %v: %v", ErrMalformed, codec, reason)
 }
 
-// scratch is a buffer that one call uses at a time.
+// scratch is a pooled temporary buffer for compression and decompression.
 type scratch struct{ b []byte }
 
-// maxScratch is the capacity of the largest buffer that is kept, so that a rare huge batch does not hold memory.
+// maxScratch is the largest buffer capacity that is returned to the pool, so that a rare huge batch pins no memory.
 const maxScratch = 4 << 20
 
 var scratches = sync.Pool{New: func() any { return new(scratch) }}

@@ -69,12 +69,14 @@ func TestCompressRoundTrip(t *testing.T) {
 		wide[i] = RecordHeader{Key: fmt.Append(nil, "header", i), Value: text(i)}
 	}
 	cases := map[string][]Record{
-		"edges":     sample,
-		"one":       {{Timestamp: 1, Value: text(2000)}},
-		"tiny":      {{Timestamp: -5}},
-		"headers":   {{Timestamp: 1, Headers: wide}, {Timestamp: 2, Key: text(70), Value: text(9000), Headers: wide[:1]}},
-		"many":      many,
-		"large":     {{Timestamp: 1, Value: text(1 << 20)}, {Timestamp: 2, Key: text(1 << 20)}, {Timestamp: 3, Value: []byte{}}},
+		"edges": sample,
+		"one":   {{Timestamp: 1, Value: text(2000)}},
+		"tiny":  {{Timestamp: -5}},
+		"headers": {{Timestamp: 1, Headers: wide},
+			{Timestamp: 2, Key: text(70), Value: text(9000), Headers: wide[:1]}},
+		"many": many,
+		"large": {{Timestamp: 1, Value: text(1 << 20)}, {Timestamp: 2, Key: text(1 << 20)},
+			{Timestamp: 3, Value: []byte{}}},
 		"noise":     {{Timestamp: 1, Value: noise(1 << 20)}},
 		"both":      {{Timestamp: 1, Value: append(noise(200_000), text(200_000)...)}},
 		"far apart": {{Timestamp: -1 << 40, Value: text(100)}, {Timestamp: 1 << 40, Value: text(100)}},
@@ -152,7 +154,12 @@ func TestGolden(t *testing.T) {
 	want := []Record{
 		{Offset: 7, Timestamp: at, Key: []byte("key"), Value: []byte("value")},
 		{Offset: 8, Timestamp: at + 5, Value: value},
-		{Offset: 9, Timestamp: at + 3, Key: []byte{}, Headers: []RecordHeader{{Key: []byte("h"), Value: []byte("x")}, {Key: []byte{}}}},
+		{
+			Offset:    9,
+			Timestamp: at + 3,
+			Key:       []byte{},
+			Headers:   []RecordHeader{{Key: []byte("h"), Value: []byte("x")}, {Key: []byte{}}},
+		},
 		{Offset: 10, Timestamp: at + 200, Key: []byte("last"), Value: value},
 	}
 	for name, codec := range map[string]Codec{
@@ -202,7 +209,9 @@ func TestForeignFrames(t *testing.T) {
 			t.Run(fmt.Sprintf("lz4/%d/%d", size, flags), func(t *testing.T) {
 				var out bytes.Buffer
 				w := lz4.NewWriter(&out)
-				options := []lz4.Option{lz4.BlockSizeOption(size), lz4.ChecksumOption(flags&1 != 0), lz4.BlockChecksumOption(flags&2 != 0)}
+				options := []lz4.Option{
+					lz4.BlockSizeOption(size), lz4.ChecksumOption(flags&1 != 0), lz4.BlockChecksumOption(flags&2 != 0),
+				}
 				if flags&4 != 0 {
 					options = append(options, lz4.SizeOption(uint64(len(plain))))
 				}
@@ -243,7 +252,9 @@ func TestForeignFrames(t *testing.T) {
 
 // TestForeignReaders decodes this package's LZ4 frames with the LZ4 library's reader.
 func TestForeignReaders(t *testing.T) {
-	for _, plain := range [][]byte{{}, text(1), text(65536), text(65537), noise(65536), append(noise(100_000), text(100_000)...)} {
+	for _, plain := range [][]byte{
+		{}, text(1), text(65536), text(65537), noise(65536), append(noise(100_000), text(100_000)...),
+	} {
 		section, err := appendLZ4(nil, plain)
 		require.NoError(t, err)
 		var got bytes.Buffer
@@ -267,14 +278,14 @@ func bombs(t *testing.T) map[string][]byte {
 	const size = 1 << 30
 	le := binary.LittleEndian
 
-	// A gzip file: a compressed piece that starts and ends on a byte boundary, repeated.
-	var piece bytes.Buffer
-	w, err := flate.NewWriter(&piece, flate.BestCompression)
+	// A gzip file: a compressed chunk that starts and ends on a byte boundary, repeated.
+	var deflated bytes.Buffer
+	w, err := flate.NewWriter(&deflated, flate.BestCompression)
 	require.NoError(t, err)
 	_, err = w.Write(make([]byte, 1<<20))
 	require.NoError(t, err)
 	require.NoError(t, w.Flush())
-	zip := append([]byte{0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff}, bytes.Repeat(piece.Bytes(), size>>20)...)
+	zip := append([]byte{0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff}, bytes.Repeat(deflated.Bytes(), size>>20)...)
 	zip = append(zip, 1, 0, 0, 0xff, 0xff) // the last block: stored, empty
 	zip = le.AppendUint32(zip, 0)
 	lying := le.AppendUint32(bytes.Clone(zip), 1000)
@@ -335,7 +346,7 @@ func TestBombs(t *testing.T) {
 	const limit = 16 << 20
 	// Measure the allocation for limit bytes: the race detector doubles it.
 	var dst []byte
-	room := allocated(func() { dst = slices.Grow(dst, limit) })
+	baseline := allocated(func() { dst = slices.Grow(dst, limit) })
 	for name, section := range bombs(t) {
 		t.Run(name, func(t *testing.T) {
 			codec, err := ParseCodec(strings.Split(name, "/")[0])
@@ -349,7 +360,7 @@ func TestBombs(t *testing.T) {
 			require.ErrorIs(t, err, want)
 			used := allocated(func() { _, err = Decompress(nil, body, limit) })
 			require.ErrorIs(t, err, want)
-			most := room + 1<<20
+			most := baseline + 1<<20
 			if name == "zstd/literals" {
 				most += limit * 5 / 4 // see Decompress
 			}
@@ -374,18 +385,18 @@ func TestFalseClaims(t *testing.T) {
 	for _, codec := range codecs[1:] {
 		good, err := compress(nil, plain, codec)
 		require.NoError(t, err)
-		var places []int
+		var positions []int
 		switch codec {
 		case CodecGzip:
-			places = []int{len(good) - 4, len(good) - 3, len(good) - 8}
+			positions = []int{len(good) - 4, len(good) - 3, len(good) - 8}
 		case CodecSnappy:
-			places = []int{0, 1}
+			positions = []int{0, 1}
 		case CodecLZ4:
-			places = []int{4, 5, 6, 7, 8, 9}
+			positions = []int{4, 5, 6, 7, 8, 9}
 		default:
-			places = []int{5, 6}
+			positions = []int{5, 6}
 		}
-		for _, at := range places {
+		for _, at := range positions {
 			for bit := range 8 {
 				bad := bytes.Clone(good)
 				bad[at] ^= 1 << bit
@@ -405,7 +416,9 @@ func TestXXH32(t *testing.T) {
 
 func FuzzDecompress(f *testing.F) {
 	for _, codec := range codecs {
-		for _, records := range [][]Record{sample, {{Timestamp: 1, Value: text(5000)}, {Timestamp: 2, Value: noise(70_000)}}} {
+		for _, records := range [][]Record{
+			sample, {{Timestamp: 1, Value: text(5000)}, {Timestamp: 2, Value: noise(70_000)}},
+		} {
 			body, err := AppendCompressed(nil, records, 0, codec)
 			if err != nil {
 				f.Fatal(err)

@@ -5,7 +5,8 @@ import (
 	"fmt"
 )
 
-// FrameSize is the length in bytes of the header that Kafka's protocol puts in front of a body.
+// FrameSize is the length in bytes of the fields of a Kafka record batch that precede its attributes: base offset,
+// batch length, leader epoch, magic and CRC.
 const FrameSize = 21
 
 // magic is the version of the record batch format.
@@ -14,15 +15,16 @@ const magic = 2
 // afterLength is the length of the part of the header that the batch length field counts: leader epoch, magic and crc.
 const afterLength = 4 + 1 + 4
 
-// Framed is a batch with the fields that Kafka's protocol puts in front of its body.
+// Framed is a complete Kafka record batch: the checksummed body, and the fields that precede it on the wire.
 type Framed struct {
 	Offset   uint64 // offset of the first record
-	Term     uint64 // of its entry, if a log has returned the batch and can tell; otherwise 0
+	Term     uint64 // Raft term (leader epoch) of a batch read from the log, or 0 if unknown
 	Checksum uint32 // CRC-32C (Castagnoli) of Body
 	Body     []byte // from the attributes on
 }
 
-// AppendFrame appends the header of a framed batch to dst. The body, which has length bytes, must follow.
+// AppendFrame appends the leading fields of a Kafka record batch to dst: base offset, batch length, a leader epoch of
+// -1, magic and CRC. The caller must then append the rest of the batch, which is length bytes long.
 func AppendFrame(dst []byte, offset uint64, checksum uint32, length int) []byte {
 	return AppendFrameInEpoch(dst, offset, -1, checksum, length)
 }
@@ -36,12 +38,12 @@ func AppendFrameInEpoch(dst []byte, offset uint64, epoch int32, checksum uint32,
 	return be.AppendUint32(append(dst, magic), checksum)
 }
 
-// ParseFrame returns the first framed batch in b, and the bytes after it. Body is a part of b; ParseFrame checks
-// neither it nor its checksum. An error wraps [ErrMalformed], or [ErrUnsupported] if the batch has another magic than
-// 2.
+// ParseFrame splits the first Kafka record batch off b, and returns it with the remaining bytes. f.Body points into b,
+// and neither it nor its checksum is verified. The error wraps [ErrMalformed], or [ErrUnsupported] if magic is not 2.
 func ParseFrame(b []byte) (f Framed, rest []byte, err error) {
 	if len(b) < FrameSize {
-		return Framed{}, nil, fmt.Errorf("%w: %d bytes, less than the %d in front of a body", ErrMalformed, len(b), FrameSize)
+		return Framed{}, nil, fmt.Errorf("%w: %d bytes, less than the %d in front of a body",
+			ErrMalformed, len(b), FrameSize)
 	}
 	be := binary.BigEndian
 	if b[16] != magic {
@@ -50,7 +52,8 @@ func ParseFrame(b []byte) (f Framed, rest []byte, err error) {
 	f = Framed{Offset: be.Uint64(b), Checksum: be.Uint32(b[17:])}
 	length := int64(int32(be.Uint32(b[8:]))) - afterLength
 	if length < HeaderSize || length > int64(len(b)-FrameSize) || f.Offset > maxOffset {
-		return Framed{}, nil, fmt.Errorf("%w: a body of %d bytes at offset %d, with %d bytes left", ErrMalformed, length, f.Offset, len(b)-FrameSize)
+		return Framed{}, nil, fmt.Errorf("%w: a body of %d bytes at offset %d, with %d bytes left",
+			ErrMalformed, length, f.Offset, len(b)-FrameSize)
 	}
 	end := FrameSize + int(length)
 	f.Body = b[FrameSize:end:end]

@@ -49,7 +49,7 @@ const (
 	gzipRatio = 1032
 )
 
-// gzipSize returns the decompressed size that a file states.
+// gzipSize returns the decompressed size that the gzip trailer of src declares, unless that size is impossible.
 func gzipSize(src []byte) (int64, error) {
 	if len(src) < minGzip {
 		return 0, badData(CodecGzip, io.ErrUnexpectedEOF)
@@ -62,6 +62,7 @@ func gzipSize(src []byte) (int64, error) {
 	return size, nil
 }
 
+// readGzip decompresses src, a single gzip member, and appends the result to dst. It fails above limit bytes.
 func readGzip(dst, src []byte, limit int) ([]byte, error) {
 	size, err := gzipSize(src)
 	if err != nil {

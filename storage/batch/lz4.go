@@ -119,8 +119,8 @@ func (f *lz4Frame) next(b []byte) (block []byte, stored bool, rest []byte, err e
 	return block, stored, b[end:], nil
 }
 
-// bound returns the maximum size to which the blocks in b decompress. It fails if there are bytes after them, except
-// the content's checksum.
+// bound returns an upper bound on the decompressed size of the LZ4 blocks in b. It fails if anything other than the
+// content checksum follows them.
 func (f *lz4Frame) bound(b []byte) (int64, error) {
 	total := int64(0)
 	for {
@@ -143,27 +143,28 @@ func (f *lz4Frame) bound(b []byte) (int64, error) {
 	}
 }
 
+// readLZ4 decompresses src, a single LZ4 frame, and appends the result to dst. It fails above limit bytes.
 func readLZ4(dst, src []byte, limit int) ([]byte, error) {
 	le := binary.LittleEndian
 	f, b, err := parseLZ4(src)
 	if err != nil {
 		return nil, err
 	}
-	room, err := f.bound(b)
+	maxSize, err := f.bound(b)
 	if err != nil {
 		return nil, err
 	}
-	if f.size > room {
+	if f.size > maxSize {
 		return nil, badData(CodecLZ4, "claims more bytes than it can contain")
 	}
 	if f.size >= 0 {
-		room = f.size
+		maxSize = f.size
 	}
 	if f.size > int64(limit) {
 		return nil, tooLarge(CodecLZ4, limit)
 	}
 	start := len(dst)
-	end := start + int(min(room, int64(limit)))
+	end := start + int(min(maxSize, int64(limit)))
 	dst = slices.Grow(dst, end-start)
 	for {
 		block, stored, rest, err := f.next(b)
@@ -181,7 +182,7 @@ func readLZ4(dst, src []byte, limit int) ([]byte, error) {
 		to := dst[len(dst):min(len(dst)+f.blockMax, end)]
 		n, ok := readLZ4Block(to, block, stored)
 		switch {
-		case !ok && len(to) < f.blockMax && room > int64(limit):
+		case !ok && len(to) < f.blockMax && maxSize > int64(limit):
 			return nil, tooLarge(CodecLZ4, limit)
 		case !ok:
 			return nil, badData(CodecLZ4, "bad block")
@@ -219,7 +220,8 @@ func xxh32(b []byte) uint32 {
 				v[i] = bits.RotateLeft32(v[i]+le.Uint32(b[4*i:])*p2, 13) * p1
 			}
 		}
-		h = bits.RotateLeft32(v[0], 1) + bits.RotateLeft32(v[1], 7) + bits.RotateLeft32(v[2], 12) + bits.RotateLeft32(v[3], 18)
+		h = bits.RotateLeft32(v[0], 1) + bits.RotateLeft32(v[1], 7) +
+			bits.RotateLeft32(v[2], 12) + bits.RotateLeft32(v[3], 18)
 	}
 	h += n
 	for ; len(b) >= 4; b = b[4:] {

@@ -6,21 +6,21 @@ import (
 	"fmt"
 )
 
-// Reader reads the records of a body in order. It allocates memory only for records with headers. A Reader is not safe
-// for concurrent use, but a copy of it is independent.
+// Reader decodes the records of an uncompressed batch in order. It allocates memory only for records with headers. A
+// Reader is not safe for concurrent use, but a copy of it is independent.
 type Reader struct {
 	body   []byte
-	at     int
+	at     int // position of the next record in body
 	header Header
-	first  uint64
-	left   int32
+	first  uint64 // base offset of the batch
+	left   int32  // number of unread records, or -1 after Seek
 	// A record's timestamp is base + delta&mask. If a broker set the timestamps (LogAppendTime), base is MaxTimestamp
 	// and mask is 0.
 	base, mask int64
 }
 
-// NewReader returns a Reader at the first record of body, which has the offset first. The error wraps ErrCompressed if
-// the body is compressed; see Decompress.
+// NewReader returns a Reader for the encoded batch body, whose base offset is first. The error wraps ErrCompressed if
+// the batch is compressed; see Decompress.
 func NewReader(body []byte, first uint64) (Reader, error) {
 	h, err := ParseHeader(body)
 	if err != nil {
@@ -49,10 +49,10 @@ func Open(body []byte, first uint64, limit int) (Reader, error) {
 	return NewReader(body, first)
 }
 
-// Header returns the header of the body.
+// Header returns the header of the batch.
 func (r *Reader) Header() Header { return r.header }
 
-// Position returns the position in the body of the record that Next will read.
+// Position returns the byte position within the batch of the record that Next will read.
 func (r *Reader) Position() int { return r.at }
 
 // Seek moves to the record at position, a value that Position returned for the same body. After Seek, Next reads to the
@@ -72,19 +72,19 @@ func (r *Reader) Seek(position int) error {
 func (r *Reader) Next(rec *Record) (bool, error) {
 	stamp, delta, at, key, end := parseHead(r.body, r.at)
 	if end < 0 || r.left == 0 || uint64(delta) > uint64(r.header.LastOffsetDelta) {
-		return r.next(rec)
+		return r.nextSlow(rec)
 	}
-	// Decode a simple record here. next decodes all others, and returns the errors.
+	// Fast path for the common case. nextSlow decodes all other records, and reports errors.
 	b := r.body[:end:end]
 	rec.Key = nil
 	if key >= 0 && key <= end-at {
 		rec.Key = b[at : at+key : at+key]
 		at += key
 	} else if key != -1 {
-		return r.next(rec)
+		return r.nextSlow(rec)
 	}
 	if at = simpleValue(b, at); at < 0 {
-		return r.next(rec)
+		return r.nextSlow(rec)
 	}
 	rec.Value = b[at : end-1 : end-1]
 	rec.Headers = nil
@@ -94,8 +94,8 @@ func (r *Reader) Next(rec *Record) (bool, error) {
 	return true, nil
 }
 
-// next is like Next, for any record.
-func (r *Reader) next(rec *Record) (bool, error) {
+// nextSlow is the slow path of Next. It decodes any record, and reports malformed ones.
+func (r *Reader) nextSlow(rec *Record) (bool, error) {
 	if r.done() {
 		return false, r.end()
 	}
@@ -111,7 +111,7 @@ func (r *Reader) next(rec *Record) (bool, error) {
 		rec.Headers, at = headers(b, at, count)
 	}
 	if at != end || uint64(delta) > uint64(r.header.LastOffsetDelta) {
-		return false, r.bad()
+		return false, r.malformed()
 	}
 	rec.Timestamp = r.base + stamp&r.mask
 	rec.Offset = r.first + uint64(delta)
@@ -128,25 +128,25 @@ func (r *Reader) Skip() (offset uint64, ok bool, err error) {
 // SkipTime is like Skip, and returns the record's timestamp, too.
 func (r *Reader) SkipTime() (offset uint64, timestamp int64, ok bool, err error) {
 	if r.left == 0 || len(r.body)-r.at < 8 {
-		return r.skip()
+		return r.skipSlow()
 	}
-	// A simple record has only short varints before its key, which fit in one word.
+	// Fast path: in most records, all fields before the key fit in one 64-bit word.
 	w := binary.LittleEndian.Uint64(r.body[r.at:])
-	n, k := short(w)
+	n, k := shortVarint(w)
 	end := r.at + int(k>>3) + int(n>>1)
 	w >>= (k + 8) & 63
-	ts, k1 := short(w)
-	d, k2 := short(w >> (k1 & 63))
+	ts, k1 := shortVarint(w)
+	d, k2 := shortVarint(w >> (k1 & 63))
 	if k+k1+k2 >= notShort || n&1 != 0 || end > len(r.body) || n>>1 < uint64(8+k1+k2)>>3 ||
 		d&1 != 0 || d>>1 > uint64(r.header.LastOffsetDelta) {
-		return r.skip()
+		return r.skipSlow()
 	}
 	r.advance(end)
 	return r.first + d>>1, r.base + unzigzag(ts)&r.mask, true, nil
 }
 
-// skip is like SkipTime, for any record.
-func (r *Reader) skip() (offset uint64, timestamp int64, ok bool, err error) {
+// skipSlow is the slow path of SkipTime. It skips any record, and returns its offset and timestamp.
+func (r *Reader) skipSlow() (offset uint64, timestamp int64, ok bool, err error) {
 	if r.done() {
 		return 0, 0, false, nil
 	}
@@ -154,7 +154,7 @@ func (r *Reader) skip() (offset uint64, timestamp int64, ok bool, err error) {
 	stamp, at := varint(b, at+1)
 	delta, at := varint(b, at)
 	if at < 0 || uint64(delta) > uint64(r.header.LastOffsetDelta) {
-		return 0, 0, false, r.bad()
+		return 0, 0, false, r.malformed()
 	}
 	r.advance(len(b))
 	return r.first + uint64(delta), r.base + stamp&r.mask, true, nil
@@ -163,8 +163,8 @@ func (r *Reader) skip() (offset uint64, timestamp int64, ok bool, err error) {
 // done reports whether all records were read. After Seek their number is unknown, and the end of the body decides.
 func (r *Reader) done() bool { return r.left == 0 || r.left < 0 && r.at == len(r.body) }
 
-// frame returns the body up to the end of the next record, so that no field can extend beyond the record, and the
-// position after the record's length. If the length is invalid, it returns no bytes, and reading any field fails.
+// frame reads the next record's length prefix. It returns the batch cut off at the end of that record, so that no field
+// can overrun it, and the position after the prefix. For an invalid length it returns nil, which makes all reads fail.
 func (r *Reader) frame() ([]byte, int) {
 	n, at := varint(r.body, r.at)
 	if at < 0 || n < 0 || n > int64(len(r.body)-at) {
@@ -190,11 +190,11 @@ func (r *Reader) end() error {
 	return nil
 }
 
-func (r *Reader) bad() error {
+func (r *Reader) malformed() error {
 	return fmt.Errorf("%w: bad record at byte %d", ErrMalformed, r.at)
 }
 
-// headers reads count headers at b[at:].
+// headers decodes count record headers at b[at:]. It also returns the position after them, or -1 if they are malformed.
 func headers(b []byte, at int, count int64) ([]RecordHeader, int) {
 	// Each header takes at least two bytes. Check count before allocating memory for it.
 	if at < 0 || count < 0 || count > int64(len(b)-at)/2 {
@@ -210,18 +210,20 @@ func headers(b []byte, at int, count int64) ([]RecordHeader, int) {
 	return out, at
 }
 
-// parseHead decodes the fields before the key of the record at b[at:], and the key's length, if the record is simple:
-// it has no attributes, its numbers are short varints, and the key's length takes one byte. All of this fits in one
-// word. It returns the positions of the key and of the record's end, which is -1 if the record is not simple.
+// parseHead is a fast path that decodes the start of the record at b[at:] from a single 64-bit load. It returns the
+// timestamp delta, the offset delta, the key's position and length, and the position of the record's end.
+//
+// It only handles records without attributes whose length and deltas take at most two bytes each, and whose key length
+// takes one. For any other record, end is -1 and the caller must use the slow path.
 func parseHead(b []byte, at int) (stamp, delta int64, key, keyLength, end int) {
 	if len(b)-at < 8 {
 		return 0, 0, 0, 0, -1
 	}
 	w := binary.LittleEndian.Uint64(b[at:])
-	n, k := short(w)
+	n, k := shortVarint(w)
 	w >>= k & 63
-	ts, k1 := short(w >> 8)
-	d, k2 := short(w >> (8 + k1&63))
+	ts, k1 := shortVarint(w >> 8)
+	d, k2 := shortVarint(w >> (8 + k1&63))
 	rest := w >> ((8 + k1 + k2) & 63)
 	end = at + int(k>>3) + int(n>>1)
 	key = at + int((8+k+k1+k2)>>3) + 1
@@ -231,13 +233,14 @@ func parseHead(b []byte, at int) (stamp, delta int64, key, keyLength, end int) {
 	return unzigzag(ts), unzigzag(d), key, int(unzigzag(rest & 0x7f)), end
 }
 
-// simpleValue returns the position of the value whose length is at b[at:]. The record must end with b. The result is -1
-// if the record is not simple: its value is null or has a longer length, or it has headers.
+// simpleValue is a fast path that returns the position of a record's value, given its length prefix at b[at:]. b must
+// end where the record ends. The result is -1 if the slow path is needed: the value is null, its length takes more than
+// two bytes, or the record has headers.
 func simpleValue(b []byte, at int) int {
 	if len(b)-at < 3 {
 		return -1
 	}
-	u, length := short(uint64(b[at]) | uint64(b[at+1])<<8)
+	u, length := shortVarint(uint64(b[at]) | uint64(b[at+1])<<8)
 	at += int(length >> 3)
 	last := len(b) - 1
 	if length == notShort || at > last || u != uint64(last-at)<<1 || b[last] != 0 {
@@ -246,7 +249,8 @@ func simpleValue(b []byte, at int) int {
 	return at
 }
 
-// Find skips to the record at offset, and decodes it into rec like [Reader.Next]. It returns false if the rest of the batch has no such record.
+// Find skips to the record at offset, and decodes it into rec like [Reader.Next]. It returns false if the rest of the
+// batch has no such record.
 func (r *Reader) Find(offset uint64, rec *Record) (found bool, err error) {
 	for {
 		at := r.Position()

@@ -113,7 +113,7 @@ func TestLogAppendTime(t *testing.T) {
 }
 
 // compareWays reads body with all methods of a Reader. Next must agree with next, and SkipTime with skip. SkipTime may
-// go on where Next finds an error.
+// continue where Next finds an error.
 func compareWays(t *testing.T, body []byte, first uint64) {
 	t.Helper()
 	r, err := NewReader(body, first)
@@ -124,14 +124,15 @@ func compareWays(t *testing.T, body []byte, first uint64) {
 		fast, slow, skip, slowSkip := r, r, r, r
 		var a, b Record
 		ok, err := fast.Next(&a)
-		slowOK, slowErr := slow.next(&b)
+		slowOK, slowErr := slow.nextSlow(&b)
 		if ok != slowOK || (err == nil) != (slowErr == nil) || err != nil && err.Error() != slowErr.Error() {
 			t.Fatalf("at %d: %v %v, %v %v", r.at, ok, err, slowOK, slowErr)
 		}
 		offset, timestamp, skipOK, skipErr := skip.SkipTime()
-		offset2, timestamp2, skipOK2, skipErr2 := slowSkip.skip()
+		offset2, timestamp2, skipOK2, skipErr2 := slowSkip.skipSlow()
 		if offset != offset2 || timestamp != timestamp2 || skipOK != skipOK2 || (skipErr == nil) != (skipErr2 == nil) || skip.at != slowSkip.at {
-			t.Fatalf("at %d: %d %d %v %v, %d %d %v %v", r.at, offset, timestamp, skipOK, skipErr, offset2, timestamp2, skipOK2, skipErr2)
+			t.Fatalf("at %d: %d %d %v %v, %d %d %v %v", r.at, offset, timestamp, skipOK, skipErr, offset2, timestamp2,
+				skipOK2, skipErr2)
 		}
 		if !ok {
 			return

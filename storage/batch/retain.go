@@ -14,7 +14,7 @@ func (r *Reader) NextKey(rec *Record) (bool, error) {
 	stamp, delta, at, key, end := parseHead(r.body, r.at)
 	if end >= 0 && key >= 0 && key < end-at {
 		rec.Key, at = r.body[at:at+key:at+key], at+key
-	} else { // it is not simple
+	} else { // slow path
 		b, start := r.frame()
 		end = len(b)
 		stamp, at = varint(b, start+1) // skips the attributes: none are defined
@@ -23,7 +23,7 @@ func (r *Reader) NextKey(rec *Record) (bool, error) {
 	}
 	length, at := varint(r.body[:end], at)
 	if at < 0 || length < -1 || length > int64(end-at) || uint64(delta) > uint64(r.header.LastOffsetDelta) {
-		return false, r.bad()
+		return false, r.malformed()
 	}
 	rec.Value = nil
 	if length >= 0 {
@@ -36,10 +36,10 @@ func (r *Reader) NextKey(rec *Record) (bool, error) {
 	return true, nil
 }
 
-// Retain appends to dst a copy of body, an uncompressed batch, that has only some of its records: keep has an element
-// for each record in order, true to keep it. The records keep their offsets and timestamps. The batch keeps its
-// producer, and its first and last offset, even if the records there are removed. dst may be body[:0]; otherwise,
-// body must not overlap the free capacity of dst.
+// Retain filters the records of body, an uncompressed batch, as compaction does, and appends the resulting batch to
+// dst. keep[i] says whether to keep the i-th record. The remaining records keep their offsets and timestamps. The batch
+// keeps its producer id and its offset range, even if its first or last record is removed. dst may be body[:0];
+// otherwise, body must not overlap the free capacity of dst.
 //
 // On an error Retain returns dst. The error is that of [NewReader], or wraps ErrMalformed if keep does not
 // match the batch.
@@ -55,7 +55,7 @@ func Retain(dst, body []byte, keep []bool) ([]byte, error) {
 		at := r.Position()
 		_, stamp, ok, err := r.SkipTime()
 		if err != nil || !ok {
-			return dst, r.bad()
+			return dst, r.malformed()
 		}
 		if k {
 			latest = max(latest, stamp)
@@ -66,7 +66,7 @@ func Retain(dst, body []byte, keep []bool) ([]byte, error) {
 		from = r.Position()
 	}
 	if r.left != 0 || r.at != len(body) {
-		return dst, r.bad()
+		return dst, r.malformed()
 	}
 	out = append(out, body[from:]...)
 	h := out[len(dst):]

@@ -20,7 +20,9 @@ func randomRecords(rng *rand.Rand, n int) []Record {
 	}
 	records := make([]Record, n)
 	for i := range records {
-		records[i] = Record{Offset: 100 + uint64(i), Timestamp: 1 + rng.Int64N(1<<rng.IntN(40)), Key: field(), Value: field()}
+		records[i] = Record{
+			Offset: 100 + uint64(i), Timestamp: 1 + rng.Int64N(1<<rng.IntN(40)), Key: field(), Value: field(),
+		}
 		for range rng.IntN(8) / 5 {
 			records[i].Headers = append(records[i].Headers, RecordHeader{Key: []byte("h"), Value: field()})
 		}

@@ -21,7 +21,7 @@ const (
 func appendSnappy(dst, src []byte) []byte {
 	start := len(dst)
 	dst = slices.Grow(dst, s2.MaxEncodedLen(len(src)))
-	block := s2.EncodeSnappy(dst[start:cap(dst)], src) // in place, because there is room
+	block := s2.EncodeSnappy(dst[start:cap(dst)], src) // encodes directly into dst, which has enough capacity
 	return dst[:start+len(block)]
 }
 
@@ -47,7 +47,7 @@ func eachSnappyBlock(src []byte, visit func(block []byte) error) error {
 // takes 3.
 const snappyRatio = 22
 
-// snappySize returns the decompressed size that all blocks of src state.
+// snappySize returns the total decompressed size that the snappy blocks in src declare. It fails above limit bytes.
 func snappySize(src []byte, limit int) (total int, err error) {
 	err = eachSnappyBlock(src, func(block []byte) error {
 		size, err := s2.DecodedLen(block)
@@ -68,7 +68,8 @@ func snappySize(src []byte, limit int) (total int, err error) {
 	return total, nil
 }
 
-// readSnappy uses the strict decoder, because the default one accepts blocks that other clients cannot read.
+// readSnappy decompresses src and appends the result to dst. It uses the strict decoder, because the default one
+// accepts blocks that Kafka's clients cannot read.
 func readSnappy(dst, src []byte, limit int) ([]byte, error) {
 	total, err := snappySize(src, limit)
 	if err != nil {

@@ -7,7 +7,7 @@ import (
 	"math"
 )
 
-// Row describes one batch in a body with a [Table].
+// Row describes one record batch in the [Table] of contents of a log entry that holds several batches.
 type Row struct {
 	Partition uint32 // number of the partition that the batch belongs to
 	Count     uint32 // number of offsets that the batch takes up in its partition
@@ -16,26 +16,28 @@ type Row struct {
 	Checksum  uint32 // CRC-32C (Castagnoli) of the batch
 }
 
-// GapPartition is the partition number of a gap row. No partition has this number.
+// GapPartition marks a [Row] that is a placeholder for batches that were removed from a log entry. No real partition
+// has this number.
 const GapPartition = math.MaxUint32
 
-// IsGap reports whether the row is a gap row: it stands for batches that were removed. Count is the sum of their
-// counts, and all other fields are 0. Only [ParseCleaned] accepts gap rows.
+// IsGap reports whether the row is a placeholder for batches that the log cleaner has removed. In such a gap row, Count
+// is the number of offsets that they occupied, and Offset, Length and Checksum are 0. Only [ParseCleaned] accepts gaps.
 func (r Row) IsGap() bool { return r.Partition == GapPartition }
 
-// rowBytes is the length of an encoded row. The rows follow their number, which has 4 bytes.
+// rowBytes is the encoded length of a [Row]. A table consists of a 4-byte row count followed by the rows.
 const rowBytes = 24
 
-// MinTableBytes is the length in bytes of a table with one row.
+// MinTableBytes is the encoded length of the [Table] of contents of a log entry with a single batch.
 const MinTableBytes = 4 + rowBytes
 
-// maxOffset is the maximum of an offset.
+// maxOffset is the largest base offset that is accepted for a batch.
 const maxOffset = 1 << 62
 
-// TableBytes returns the length in bytes of a table with this number of rows.
+// TableBytes returns the encoded length of a log entry's [Table] of contents, which has one row for each batch.
 func TableBytes(rows int) int { return 4 + rows*rowBytes }
 
-// AppendTable appends the table of a body whose batches follow in the order of rows.
+// AppendTable encodes a log entry's [Table] of contents, and appends it to dst. The caller must then append the batches
+// in the order of rows.
 func AppendTable(dst []byte, rows []Row) []byte {
 	dst = binary.LittleEndian.AppendUint32(dst, uint32(len(rows)))
 	for _, r := range rows {
@@ -48,19 +50,20 @@ func AppendTable(dst []byte, rows []Row) []byte {
 	return dst
 }
 
-// Table is the encoded table at the start of a body with several batches. It says to which partition each batch
-// belongs, and has the checksum of each, so that a batch can be read and verified alone. The table points into the
-// body.
+// Table is the encoded table of contents at the start of a log entry that holds several record batches. It has one
+// [Row] for each batch, with its partition and checksum, so that a batch can be read and verified by itself. A Table
+// points into the entry's bytes.
 type Table []byte
 
-// ParseTable returns the table of a body. An error wraps [ErrMalformed]. A table without an error matches the length of
-// the body, and has at least one row. ParseTable does not read the batches.
+// ParseTable returns the table of contents at the start of body, a log entry's payload. It checks that the table lists
+// at least one batch and accounts for all of body, but does not read the batches. The error wraps [ErrMalformed].
 func ParseTable(body []byte) (Table, error) { return parseTable(body, false) }
 
-// ParseCleaned is like [ParseTable], but the table may have gap rows, as in an entry from which batches were removed.
-// At least one batch remains, and no gap row follows another one.
+// ParseCleaned is like [ParseTable], but also accepts an entry from which the log cleaner has removed batches, leaving
+// placeholder rows (see [Row.IsGap]). At least one batch must remain, and no two placeholders may be adjacent.
 func ParseCleaned(body []byte) (Table, error) { return parseTable(body, true) }
 
+// parseTable validates and returns the table of contents of a log entry. gaps allows placeholders for removed batches.
 func parseTable(body []byte, gaps bool) (Table, error) {
 	if len(body) < TableBytes(1) {
 		return nil, fmt.Errorf("%w: %d bytes are too few for a table", ErrMalformed, len(body))
@@ -79,13 +82,15 @@ func parseTable(body []byte, gaps bool) (Table, error) {
 		}
 		gap = false
 		if r.Count == 0 || r.Offset > maxOffset || r.Length < HeaderSize || r.IsGap() {
-			return nil, fmt.Errorf("%w: row %d of the table: %d bytes with %d offsets from %d on", ErrMalformed, i, r.Length, r.Count, r.Offset)
+			return nil, fmt.Errorf("%w: row %d of the table: %d bytes with %d offsets from %d on",
+				ErrMalformed, i, r.Length, r.Count, r.Offset)
 		}
 		size += int64(r.Length)
 		span += uint64(r.Count)
 	}
 	if size != int64(len(body)) || span > MaxRecords || size == int64(len(t)) {
-		return nil, fmt.Errorf("%w: a table of %d bytes with %d offsets, for a body of %d bytes", ErrMalformed, size, span, len(body))
+		return nil, fmt.Errorf("%w: a table of %d bytes with %d offsets, for a body of %d bytes",
+			ErrMalformed, size, span, len(body))
 	}
 	return t, nil
 }
@@ -93,7 +98,7 @@ func parseTable(body []byte, gaps bool) (Table, error) {
 // Len returns the number of rows.
 func (t Table) Len() int { return len(t) / rowBytes }
 
-// Row returns a row.
+// Row decodes the i-th row, which describes one batch of the entry.
 func (t Table) Row(i int) Row {
 	b := t[4+i*rowBytes:][:rowBytes]
 	return Row{
@@ -105,7 +110,7 @@ func (t Table) Row(i int) Row {
 	}
 }
 
-// Span returns the number of offsets of all batches together.
+// Span returns the total number of offsets that the entry's batches occupy, including batches that were removed.
 func (t Table) Span() (span uint32) {
 	for i := range t.Len() {
 		span += t.Row(i).Count
@@ -113,8 +118,8 @@ func (t Table) Span() (span uint32) {
 	return span
 }
 
-// Batches returns the row and the bytes of each batch in body, which must be the body that ParseTable or ParseCleaned
-// was given. For a gap row, there are no bytes.
+// Batches iterates over the rows and their encoded batches. body must be the bytes from which the table was parsed. For
+// a row that stands for removed batches, the slice is empty.
 func (t Table) Batches(body []byte) iter.Seq2[Row, []byte] {
 	return func(yield func(Row, []byte) bool) {
 		at := len(t)

@@ -13,7 +13,13 @@ func tableBody() (body []byte, rows []Row) {
 	for i := range 3 {
 		b := Append(nil, make([]Record, i+1), 5)
 		data = append(data, b...)
-		rows = append(rows, Row{Partition: uint32(i * 1000), Count: uint32(i + 1), Offset: uint64(i) << 40, Length: uint32(len(b)), Checksum: Checksum(b)})
+		rows = append(rows, Row{
+			Partition: uint32(i * 1000),
+			Count:     uint32(i + 1),
+			Offset:    uint64(i) << 40,
+			Length:    uint32(len(b)),
+			Checksum:  Checksum(b),
+		})
 	}
 	return append(AppendTable(nil, rows), data...), rows
 }

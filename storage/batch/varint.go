@@ -5,10 +5,10 @@ import (
 	"math/bits"
 )
 
-// The functions that read take a position in b and return the position after the bytes read. After an error they return
-// a negative position, and they pass a negative position on. So callers check it once per record.
+// The decoding functions take a position in b, and return the position after the bytes that they read. They return a
+// negative position on an error, and also when they are given one, so callers need to check only once per record.
 
-// varint reads a zigzag varint at b[at:].
+// varint decodes the zigzag varint at b[at:]. It returns the value and the position after it, or -1 on an error.
 func varint(b []byte, at int) (int64, int) {
 	if at < 0 || at >= len(b) {
 		return 0, -1
@@ -29,12 +29,13 @@ func varint(b []byte, at int) (int64, int) {
 // A short varint has one or two bytes. Nearly all varints in a batch are short. Several of them fit in a word and are
 // decoded from it.
 
-// notShort is the length in bits that short returns for a longer varint. Three short lengths add up to at most 48, so a
-// sum reaches notShort only if one of the varints is longer.
+// notShort is the bit length that shortVarint returns for a varint of more than two bytes. Three valid lengths add up
+// to at most 48, so callers can check three varints at once by comparing the sum with notShort.
 const notShort = 64
 
-// short returns the short varint in the low bytes of w, and its length in bits.
-func short(w uint64) (u uint64, length uint) {
+// shortVarint decodes a one- or two-byte varint from the low bytes of w, and returns it with its length in bits. For a
+// longer varint, the length is notShort.
+func shortVarint(w uint64) (u uint64, length uint) {
 	if w&0x80 == 0 {
 		return w & 0x7f, 8
 	}
@@ -53,7 +54,8 @@ func varintSize(v int64) int {
 	return (bits.Len64(u|1)*9 + 64) >> 6
 }
 
-// field reads a length, and as many bytes after it. It returns nil for a null field.
+// field reads the length-prefixed bytes at b[at:], which are nil for a null field. It also returns the position after
+// them, or -1 on an error.
 func field(b []byte, at int) ([]byte, int) {
 	n, at := varint(b, at)
 	if at < 0 || n > int64(len(b)-at) || n < -1 {

@@ -19,14 +19,15 @@ const (
 	zstdSlack = 16
 )
 
-// zstdWindow is the encoder's window. Records of more than twice that size get zstdLongWindow, the largest one of zstd's
-// ordinary levels. Otherwise a batch could grow tenfold when compaction compresses it again.
+// zstdWindow is the encoder's usual window size. Input of more than twice that size uses zstdLongWindow, the largest
+// window of zstd's ordinary levels. Otherwise a batch could grow tenfold when compaction recompresses it.
 const (
 	zstdWindow     = 1 << 20
 	zstdLongWindow = 8 << 20
 )
 
-// The pools contain encoders and decoders. Creating one fails only if an option is invalid, and the options are constant.
+// The pools contain encoders and decoders. Creating one fails only if an option is invalid, and the options are
+// constant.
 var (
 	zstdWriters     = sync.Pool{New: func() any { return newZstdWriter(zstdWindow, zstd.SpeedDefault) }}
 	longZstdWriters = sync.Pool{New: func() any { return newZstdWriter(zstdLongWindow, zstd.SpeedBetterCompression) }}
@@ -39,8 +40,8 @@ var (
 
 func newZstdWriter(window int, level zstd.EncoderLevel) *zstd.Encoder {
 	// The batch has a checksum, so the frame needs none, as in the Java client.
-	z, _ := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithEncoderCRC(false), zstd.WithEncoderLevel(level),
-		zstd.WithWindowSize(window), zstd.WithLowerEncoderMem(true))
+	z, _ := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithEncoderCRC(false),
+		zstd.WithEncoderLevel(level), zstd.WithWindowSize(window), zstd.WithLowerEncoderMem(true))
 	return z
 }
 
@@ -54,6 +55,7 @@ func appendZstd(dst, src []byte) []byte {
 	return z.EncodeAll(src, dst)
 }
 
+// readZstd decompresses src, a single Zstandard frame, and appends the result to dst. It fails above limit bytes.
 func readZstd(dst, src []byte, limit int) ([]byte, error) {
 	least, most, err := zstdSize(src)
 	if err != nil {
@@ -62,36 +64,37 @@ func readZstd(dst, src []byte, limit int) ([]byte, error) {
 	if least > int64(limit) {
 		return nil, tooLarge(CodecZstd, limit)
 	}
-	room := int(min(most, int64(limit)))
-	if least < most && room <= maxScratch {
+	maxSize := int(min(most, int64(limit)))
+	if least < most && maxSize <= maxScratch {
 		// Only a bound of the size is known, and it may be far too large for a small frame. Decode into a scratch
 		// buffer, and grow dst by the actual size.
 		s := getScratch()
 		defer s.put()
-		s.b = slices.Grow(s.b[:0], room+zstdSlack)
-		out, err := decodeZstd(s.b, src, room, limit)
+		s.b = slices.Grow(s.b[:0], maxSize+zstdSlack)
+		out, err := decodeZstd(s.b, src, maxSize, limit)
 		if err != nil {
 			return nil, err
 		}
 		return append(dst, out...), nil
 	}
 	start := len(dst)
-	dst = slices.Grow(dst, room+zstdSlack)
-	out, err := decodeZstd(dst[start:start], src, room, limit)
+	dst = slices.Grow(dst, maxSize+zstdSlack)
+	out, err := decodeZstd(dst[start:start], src, maxSize, limit)
 	if err != nil {
 		return nil, err
 	}
 	return dst[:start+len(out)], nil
 }
 
-// decodeZstd decodes src into dst, an empty slice with a capacity of at least room+zstdSlack.
-func decodeZstd(dst, src []byte, room, limit int) ([]byte, error) {
+// decodeZstd decodes src into dst, an empty slice with a capacity of at least maxSize+zstdSlack. maxSize is the most
+// output to expect. Output that exceeds limit is reported as ErrTooLarge, and other failures as ErrMalformed.
+func decodeZstd(dst, src []byte, maxSize, limit int) ([]byte, error) {
 	z := zstdReaders.Get().(*zstd.Decoder)
 	defer zstdReaders.Put(z)
-	out, err := z.DecodeAll(src, dst[:0:room+zstdSlack])
+	out, err := z.DecodeAll(src, dst[:0:maxSize+zstdSlack])
 	// The decoder returns the same errors for a block that does not fit and for an invalid one. out has the blocks
 	// before it.
-	full := err != nil && room == limit && len(out) > room-zstdBlock
+	full := err != nil && maxSize == limit && len(out) > maxSize-zstdBlock
 	switch {
 	case full, err == nil && len(out) > limit:
 		return nil, tooLarge(CodecZstd, limit)

@@ -7,17 +7,18 @@ import (
 	"time"
 )
 
-// Bucket is an object store, such as a prefix in a bucket of S3. Keys are paths with slashes. A request that has failed may still take
-// effect, also later. A request that has succeeded is visible to all later ones. The methods may be called concurrently. Their errors
-// contain no credentials.
+// Bucket is an object store, such as a prefix in a bucket of S3. Keys are paths with slashes. A request that has failed
+// may still take effect, also later. A request that has succeeded is visible to all later ones. The methods may be
+// called concurrently. Their errors contain no credentials.
 type Bucket interface {
-	// Put stores an object of size bytes atomically and durably, and replaces an object with the same key. write must write the contents. Put
-	// may call it again to retry, and returns its error.
+	// Put stores an object of size bytes atomically and durably, and replaces an object with the same key. write must
+	// write the contents. Put may call it again to retry, and returns its error.
 	Put(ctx context.Context, key string, size int64, write func(io.Writer) error) error
-	// Get returns length bytes of an object from offset on, or fewer if the object ends. A negative length means all. The caller must
-	// close the result. The error wraps [io/fs.ErrNotExist] if there is no such object.
+	// Get returns length bytes of an object from offset on, or fewer if the object ends. A negative length means all.
+	// The caller must close the result. The error wraps [io/fs.ErrNotExist] if there is no such object.
 	Get(ctx context.Context, key string, offset, length int64) (io.ReadCloser, error)
-	// List returns the objects whose keys begin with dir and a slash, and are greater than after. They are sorted by key.
+	// List returns the objects whose keys begin with dir and a slash, and are greater than after. They are sorted by
+	// key.
 	List(ctx context.Context, dir, after string) ([]Object, error)
 	// Delete deletes objects, in any order. They need not exist.
 	Delete(ctx context.Context, keys []string) error
@@ -25,7 +26,7 @@ type Bucket interface {
 	String() string
 }
 
-// Object describes an object.
+// Object describes an object in the result of [Bucket.List].
 type Object struct {
 	Key      string
 	Size     int64     // in bytes

@@ -17,15 +17,15 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// Unfinished follows the key in the name of a file that [Dir.Put] is writing, and a random text follows it. After a crash, such a file
-// is listed like an object.
+// Unfinished marks the temporary files of [Dir.Put], which are named <key>.unfinished-<random text>. If a crash leaves
+// such a file behind, it is listed like an object.
 const Unfinished = ".unfinished-"
 
 // Dir is a [Bucket] in a directory, with a file for each object.
 type Dir struct {
 	// Path is the directory. Put creates it if necessary.
 	Path string
-	// Private lets only their owner read new files.
+	// Private makes new files readable only by their owner.
 	Private bool
 }
 

@@ -45,7 +45,9 @@ func TestPutAndGet(t *testing.T) {
 	require.ErrorIs(t, err, fs.ErrNotExist)
 	require.NoError(t, put(t.Context(), d, "a/b", "an older and longer text"))
 	require.NoError(t, put(t.Context(), d, "a/b", "012345"))
-	for r, want := range map[[2]int64]string{{0, -1}: "012345", {2, -1}: "2345", {2, 2}: "23", {4, 9}: "45", {9, 1}: "", {1, 0}: ""} {
+	for r, want := range map[[2]int64]string{
+		{0, -1}: "012345", {2, -1}: "2345", {2, 2}: "23", {4, 9}: "45", {9, 1}: "", {1, 0}: "",
+	} {
 		require.Equal(t, want, get(t, d, "a/b", r[0], r[1]), r)
 	}
 	info, err := os.Stat(d.file("a/b"))

@@ -11,8 +11,8 @@ import (
 type Executor interface {
 	// Now returns the current time.
 	Now() time.Time
-	// After runs task once after d, on another goroutine, or at once if d is not positive. stop cancels the task. It
-	// returns false if the task has already started.
+	// After runs task once, on another goroutine, when d has passed. If d is not positive, there is no delay. Calling
+	// stop cancels the task, and returns false if the task has already started.
 	After(d time.Duration, task func()) (stop func() bool)
 }
 

@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// Manual is an Executor with a simulated clock, for tests. Its owner calls Step or Advance to run tasks, on the owner's
-// goroutine; only Advance changes the time. Tasks run in the order of their due times, and then of their submission. So
-// a single-threaded program is deterministic. The methods may be called concurrently, and by tasks.
+// Manual is an Executor with a simulated clock, for tests. Tasks run only within Step and Advance, on the caller's
+// goroutine, and only Advance moves the clock. Tasks run in order of their due time and then of their submission, which
+// makes a single-threaded program deterministic. The methods may be called concurrently, and from tasks.
 type Manual struct {
 	mu    sync.Mutex
 	now   time.Time

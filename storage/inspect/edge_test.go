@@ -136,7 +136,8 @@ func TestFooterVersion(t *testing.T) {
 	b[at+12] = 2
 	binary.LittleEndian.PutUint32(b[at:], batch.Checksum(b[at+4:at+layout.FooterUsed]))
 	memWrite(t, disk, path, b[at:], int64(at))
-	_, err := storage.Open("log", storage.Options{FS: disk, Executor: manual(), SegmentBytes: storage.MinSegmentBytes, IndexInterval: 256})
+	_, err := storage.Open("log",
+		storage.Options{FS: disk, Executor: manual(), SegmentBytes: storage.MinSegmentBytes, IndexInterval: 256})
 	require.ErrorIs(t, err, storage.ErrVersion)
 	r, err := Verify(t.Context(), disk, "log", Options{})
 	require.NoError(t, err)
@@ -191,7 +192,8 @@ func TestWalkIndexAfterTwoCrashes(t *testing.T) {
 			}
 			return nil
 		})
-		_, err := storage.Open("d", storage.Options{FS: disk, Executor: manual(), SegmentBytes: storage.MinSegmentBytes, IndexInterval: 64})
+		_, err := storage.Open("d",
+			storage.Options{FS: disk, Executor: manual(), SegmentBytes: storage.MinSegmentBytes, IndexInterval: 64})
 		require.ErrorIs(t, err, errPowerOff)
 		disk.Inject(nil)
 		disk = disk.Crash(nil)
@@ -201,7 +203,8 @@ func TestWalkIndexAfterTwoCrashes(t *testing.T) {
 			bad++
 			last = r.Damage[0]
 		}
-		again := open(t, "d", storage.Options{FS: disk, Executor: manual(), SegmentBytes: storage.MinSegmentBytes, IndexInterval: 64})
+		again := open(t, "d",
+			storage.Options{FS: disk, Executor: manual(), SegmentBytes: storage.MinSegmentBytes, IndexInterval: 64})
 		require.NoError(t, again.Close())
 	}
 	require.Zero(t, bad, "of 100 seeds; the last: %v", last)

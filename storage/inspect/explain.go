@@ -14,10 +14,10 @@ import (
 	"github.com/zue-log/zue/storage/internal/layout"
 )
 
-// Flaw is a difference between damaged bytes and the expected ones.
+// Flaw describes one field in a damaged log file whose value differs from the expected one.
 type Flaw struct {
-	// Field is a name from FORMAT.md, such as "entry index". For a "checksum", it is unknown which of the summed bytes
-	// are damaged, unless another Flaw names them.
+	// Field is a name from FORMAT.md, such as "entry index". If it ends in "checksum", any of the bytes that the
+	// checksum covers may be the damaged ones, unless another Flaw identifies them.
 	Field    string
 	Position int64  // in the file: of the field, or of the first byte that the checksum covers
 	Found    string // the value in the file
@@ -32,8 +32,8 @@ func (f Flaw) String() string {
 	return fmt.Sprintf("%s at position %d: found %s, expected %s", f.Field, f.Position, f.Found, f.Want)
 }
 
-// diagnosis computes the flaws of damaged bytes when it is called, because this can take long. A nil diagnosis has
-// none.
+// diagnosis works out which fields of a damaged range are wrong. It is a function so that this slow analysis only runs
+// on demand. A nil diagnosis reports nothing.
 type diagnosis func() []Flaw
 
 func (c diagnosis) flaws() []Flaw {
@@ -43,7 +43,8 @@ func (c diagnosis) flaws() []Flaw {
 	return c()
 }
 
-// structure has the bytes of a header or footer, which starts with a checksum of the other fields.
+// structure is an encoded header or footer that is being examined for damage. Its first field is a checksum of the
+// others.
 type structure struct {
 	name   string
 	fields []layout.Field
@@ -63,12 +64,12 @@ func show(f layout.Field, b []byte) string {
 	return fmt.Sprint(n)
 }
 
-// flaw returns a Flaw for field f, whose expected value is want.
+// flaw reports that field f of this header or footer is wrong, and should have the value want.
 func (s *structure) flaw(f layout.Field, want string) Flaw {
 	return Flaw{s.name + " " + f.Name, s.pos + int64(f.At), show(f, s.b), want}
 }
 
-// differs returns a Flaw for each field that differs from want, except the checksum.
+// differs encodes the struct want, and returns a Flaw for each field of s that differs from it, except the checksum.
 func (s *structure) differs(want any) (flaws []Flaw) {
 	b := make([]byte, len(s.b))
 	_, _ = binary.Encode(b, binary.LittleEndian, want) // cannot fail: b has the right length
@@ -80,10 +81,10 @@ func (s *structure) differs(want any) (flaws []Flaw) {
 	return flaws
 }
 
-// checksum verifies the checksum of s. If it does not match, but does after a change of one byte, that byte is the
-// damage, and all is true. (This happens by chance once in about 2^32 damaged bytes.) Otherwise it returns both
-// checksums.
-func (s *structure) checksum() (flaws []Flaw, all bool) {
+// checksum verifies the checksum of s. On a mismatch, it searches for a single-byte change that would fix it. If there
+// is one, it reports that byte and sets explained. (Each candidate matches by chance with a probability of about
+// 2^-32.) Otherwise it reports the computed and the stored checksum.
+func (s *structure) checksum() (flaws []Flaw, explained bool) {
 	le := binary.LittleEndian
 	want := s.sum(s.b[4:])
 	if le.Uint32(s.b) == want {
@@ -106,11 +107,12 @@ func (s *structure) checksum() (flaws []Flaw, all bool) {
 		}
 		fixed[i]++
 	}
-	return []Flaw{{s.name + " checksum", s.pos, fmt.Sprintf("0x%08x", want), fmt.Sprintf("0x%08x", le.Uint32(s.b))}}, false
+	computed, stored := fmt.Sprintf("0x%08x", want), fmt.Sprintf("0x%08x", le.Uint32(s.b))
+	return []Flaw{{s.name + " checksum", s.pos, computed, stored}}, false
 }
 
-// headerDiagnosis explains b, a damaged segment header or footer at pos. want has the expected values, as far as they
-// are known.
+// headerDiagnosis returns a function that lists the wrong fields of b, a damaged segment header or footer at file
+// position pos. want is a struct with the expected values, as far as they are known.
 func headerDiagnosis(name string, pos int64, b []byte, want any) diagnosis {
 	return func() []Flaw {
 		switch {
@@ -120,15 +122,16 @@ func headerDiagnosis(name string, pos int64, b []byte, want any) diagnosis {
 			return []Flaw{{Field: name, Position: pos, Found: "zeros"}}
 		}
 		s := structure{name: name, fields: layout.Fields(want), pos: pos, b: b, sum: batch.Checksum}
-		flaws, all := s.checksum()
-		if all {
+		flaws, explained := s.checksum()
+		if explained {
 			return flaws
 		}
 		return append(flaws, s.differs(want)...)
 	}
 }
 
-// segmentDiagnosis explains the header of a segment. If known is true, the segment should follow at.
+// segmentDiagnosis returns a function that lists the wrong fields of the segment header b. If known is true, the
+// segment is expected to start at the log position at.
 func segmentDiagnosis(b []byte, at storage.Position, known bool) diagnosis {
 	want, _ := layout.ParseSegmentHeader(b) // errors do not matter here
 	want.Magic, want.Version = layout.SegmentMagic, layout.Version
@@ -138,7 +141,8 @@ func segmentDiagnosis(b []byte, at storage.Position, known bool) diagnosis {
 	return headerDiagnosis("segment header", 0, b, want)
 }
 
-// footerDiagnosis explains the footer at pos. If known is true, last is the place after the segment's last entry.
+// footerDiagnosis returns a function that lists the wrong fields of the segment footer b, at file position pos. If
+// known is true, last is the log position after the segment's last entry.
 func footerDiagnosis(b []byte, pos int64, last storage.Position, known bool) diagnosis {
 	want, _ := layout.ParseFooter(b, pos) // errors do not matter here
 	want.Magic, want.Version = layout.FooterMagic, layout.Version
@@ -148,7 +152,8 @@ func footerDiagnosis(b []byte, pos int64, last storage.Position, known bool) dia
 	return headerDiagnosis("footer", pos, b, want)
 }
 
-// entryDiagnosis explains the damage at pos, which w has reached and for which it returned the error bad.
+// entryDiagnosis returns a function that lists the wrong fields of the entry at file position pos, which the segment
+// scan w has just rejected with the error bad.
 func entryDiagnosis(w *layout.Walk, pos int64, bad error) diagnosis {
 	at, known := w.At, w.Known && !w.Gaps
 	return func() []Flaw {
@@ -160,7 +165,8 @@ func entryDiagnosis(w *layout.Walk, pos int64, bad error) diagnosis {
 			return nil
 		}
 		if len(b) < layout.EntryHeaderSize {
-			return []Flaw{{"entry header", pos, fmt.Sprintf("%d bytes, then the file or its entries end", len(b)), "64 bytes"}}
+			found := fmt.Sprintf("%d bytes, then the file or its entries end", len(b))
+			return []Flaw{{"entry header", pos, found, "64 bytes"}}
 		}
 		next := "an entry"
 		if known {
@@ -169,9 +175,15 @@ func entryDiagnosis(w *layout.Walk, pos int64, bad error) diagnosis {
 		if layout.IsZero(b) {
 			return []Flaw{{"entry header", pos, "64 zeros", next}}
 		}
-		s := structure{name: "entry", fields: layout.Fields(layout.EntryHeader{}), pos: pos, b: bytes.Clone(b), sum: w.Seed.Checksum}
-		flaws, all := s.checksum()
-		if !all {
+		s := structure{
+			name:   "entry",
+			fields: layout.Fields(layout.EntryHeader{}),
+			pos:    pos,
+			b:      bytes.Clone(b),
+			sum:    w.Seed.Checksum,
+		}
+		flaws, explained := s.checksum()
+		if !explained {
 			flaws = append(flaws, s.entryFields(at, known, w.Limit-pos)...)
 		}
 		if flaws == nil {
@@ -181,9 +193,9 @@ func entryDiagnosis(w *layout.Walk, pos int64, bad error) diagnosis {
 	}
 }
 
-// entryFields returns a Flaw for each impossible value in an entry's header. room is the number of bytes available for
-// the entry.
-func (s *structure) entryFields(at storage.Position, known bool, room int64) []Flaw {
+// entryFields returns a Flaw for each impossible value in an entry header. The entry must come after the log position
+// at, and directly after it if known is true. available is the number of bytes left for the entry in the segment.
+func (s *structure) entryFields(at storage.Position, known bool, available int64) []Flaw {
 	h := layout.DecodeEntryHeader(s.b)
 	want := h
 	want.Zeros = [3]byte{}
@@ -202,9 +214,9 @@ func (s *structure) entryFields(at storage.Position, known bool, room int64) []F
 		bad("index", "more than %d", at.Index)
 	}
 	if h.DurableIndex >= h.Index {
-		bad("durable mark", "less than the index, %d", h.Index)
+		bad("durable index", "less than the index, %d", h.Index)
 	}
-	if most := min(layout.MaxEntryBytes, room-layout.EntryHeaderSize); int64(h.BodyLen) > most {
+	if most := min(layout.MaxEntryBytes, available-layout.EntryHeaderSize); int64(h.BodyLen) > most {
 		bad("body length", "at most %d", most)
 	}
 	switch {
@@ -219,7 +231,8 @@ func (s *structure) entryFields(at storage.Position, known bool, room int64) []F
 	return flaws
 }
 
-// bodyFlaws returns the flaws of an entry with the valid header h.
+// bodyFlaws locates the damage in the body of the entry at file position pos, whose header h is valid. bad is the error
+// with which the entry was rejected.
 func bodyFlaws(src *layout.Source, pos int64, h layout.EntryHeader, bad error) []Flaw {
 	if errors.Is(bad, batch.ErrMalformed) || errors.Is(bad, batch.ErrUnsupported) || errors.Is(bad, batch.ErrTooLarge) {
 		return []Flaw{{"entry body", pos + layout.EntryHeaderSize, bad.Error(), "a record batch"}}
@@ -230,32 +243,34 @@ func bodyFlaws(src *layout.Source, pos int64, h layout.EntryHeader, bad error) [
 		return nil
 	}
 	if int64(len(b)) < size {
-		return []Flaw{{"entry body", pos + layout.EntryHeaderSize, fmt.Sprintf("%d bytes, then the file ends", len(b)-layout.EntryHeaderSize),
-			fmt.Sprintf("%d bytes", h.BodyLen)}}
+		found := fmt.Sprintf("%d bytes, then the file ends", len(b)-layout.EntryHeaderSize)
+		return []Flaw{{"entry body", pos + layout.EntryHeaderSize, found, fmt.Sprintf("%d bytes", h.BodyLen)}}
 	}
 	body := b[layout.EntryHeaderSize:][:h.BodyLen]
 	start := pos + layout.EntryHeaderSize
 	if h.Kind != layout.KindBatches {
-		return changed("entry body", start, body, h.BodyCRC)
+		return checksumFlaws("entry body", start, body, h.BodyCRC)
 	}
 	t, err := batch.ParseCleaned(body)
 	if err != nil {
 		return []Flaw{{"entry table", start, err.Error(), "a table of the batches"}}
 	}
-	flaws := changed("entry table", start, t, h.BodyCRC)
+	flaws := checksumFlaws("entry table", start, t, h.BodyCRC)
 	if flaws != nil {
 		return flaws // the other checksums are in the table
 	}
 	start += int64(len(t))
 	for r, b := range t.Batches(body) {
-		flaws = append(flaws, changed(fmt.Sprintf("batch of partition %d", r.Partition), start, b, r.Checksum)...)
+		name := fmt.Sprintf("batch of partition %d", r.Partition)
+		flaws = append(flaws, checksumFlaws(name, start, b, r.Checksum)...)
 		start += int64(len(b))
 	}
 	return flaws
 }
 
-// changed returns the flaws of b, which starts at position start and should have the checksum want.
-func changed(name string, start int64, b []byte, want uint32) []Flaw {
+// checksumFlaws returns nil if b, which starts at file position start, has the checksum want. Otherwise it reports the
+// mismatch and, if it can find one, the likely cause: a single changed byte or a zeroed sector.
+func checksumFlaws(name string, start int64, b []byte, want uint32) []Flaw {
 	sum := batch.Checksum(b)
 	if sum == want {
 		return nil
@@ -266,18 +281,20 @@ func changed(name string, start int64, b []byte, want uint32) []Flaw {
 	}
 	for at := layout.FooterAt(start); at+layout.FooterSize <= start+int64(len(b)); at += layout.FooterSize {
 		if layout.IsZero(b[at-start:][:layout.FooterSize]) {
-			return append(flaws, Flaw{Field: name, Position: at, Found: "512 zeros, a whole sector: a write probably did not reach the disk"})
+			const found = "512 zeros, a whole sector: a write probably did not reach the disk"
+			return append(flaws, Flaw{Field: name, Position: at, Found: found})
 		}
 	}
 	return flaws
 }
 
-// maxSearched is the length in bytes of the longest body in which one changed byte is searched for. In a longer body,
-// the checksum matches by chance too often.
+// maxSearched is the maximum length of data in which a CRC mismatch is attributed to one changed byte, unless only a
+// single bit differs. In longer data, such a match occurs by chance too often.
 const maxSearched = 64 << 10
 
-// changedByte looks for a byte of b whose change, by xor with by, changes the CRC of b by difference. It returns a byte
-// with a single changed bit if there is one, and there is at most one. Otherwise it returns the only such byte.
+// changedByte searches for a single corrupted byte that explains a CRC mismatch. difference is the XOR of the computed
+// and the stored CRC of b. If ok is true, b[at] ^= by repairs b. A single flipped bit is unambiguous and is always
+// accepted. Any other change is accepted only if it is the sole candidate and b has at most maxSearched bytes.
 func changedByte(b []byte, difference uint32) (at int, by byte, ok bool) {
 	undo := undoTable()
 	found := 0
@@ -298,7 +315,7 @@ func changedByte(b []byte, difference uint32) (at int, by byte, ok bool) {
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// undoTable maps the high byte of a value in castagnoli to the index of that value.
+// undoTable returns a table for running CRC-32C backwards. It maps the high byte of each CRC table value to its index.
 func undoTable() (undo [256]byte) {
 	for i, v := range castagnoli {
 		undo[v>>24] = byte(i)
@@ -306,8 +323,8 @@ func undoTable() (undo [256]byte) {
 	return undo
 }
 
-// seedBehind returns the seed with which sum is the checksum of b. It computes the CRC backwards.
-func seedBehind(b []byte, sum uint32) layout.Seed {
+// recoverSeed returns the initial CRC value for which b has the checksum sum, by running the CRC backwards.
+func recoverSeed(b []byte, sum uint32) layout.Seed {
 	undo := undoTable()
 	state := ^sum
 	for i := len(b) - 1; i >= 0; i-- {

@@ -2,11 +2,13 @@ package inspect
 
 import "github.com/zue-log/zue/storage/internal/layout"
 
-// ErrMixed is the [DamageItem.Err] of a state file that describes other cleaned segments than the directory has. Each file may be intact,
-// but they were copied at different moments, or cleaned segments or their headers are lost.
+// ErrMixed is reported in [DamageItem.Err] if the cleaned (rewritten) segments in a data directory are not those that
+// its state file expects. Either the files are intact but were copied at different times, or a cleaned segment or its
+// header has been lost.
 var ErrMixed = layout.ErrMixed
 
-// checkFingerprint reports [ErrMixed] at the end of a walk.
+// checkFingerprint compares a hash of the cleaned (rewritten) segments that the walk has seen with the log's state
+// file, and reports [ErrMixed] if they differ. It reports nothing if the files were changing during the walk.
 func (d *dirWalk) checkFingerprint() error {
 	if d.vanished || d.state.fingerprints.Accept(layout.EmptyFingerprint+d.fingerprint) {
 		return nil

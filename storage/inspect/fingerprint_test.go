@@ -41,7 +41,8 @@ func verifyCopy(t *testing.T, files map[string][]byte) (dir string, damage []*st
 
 func keepAll(_ uint64, _ batch.Row, body []byte) ([]byte, error) { return body, nil }
 
-// rewritable returns a log with several sealed segments, and a function that rewrites one of them without removing anything.
+// rewritable returns a log with several sealed segments, and a function that rewrites one of them without removing
+// anything.
 func rewritable(t *testing.T, disk vfs.FS) (l *storage.Log, rewrite func(segment int)) {
 	clock := executor.NewManual(time.Unix(1, 0))
 	l, err := storage.Open("log", storage.Options{FS: disk, Executor: clock, SegmentBytes: storage.MinSegmentBytes})

@@ -12,18 +12,19 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// indexCheck compares an index with the entries that the walk visits.
+// indexCheck verifies a segment's sparse index file against the segment's entries as they are read.
 type indexCheck struct {
-	item    IndexItem
-	size    int64 // of the file
-	cover   layout.IndexHeader
-	at      int  // the next point to compare
-	blind   bool // the segment's header is damaged, so the points cannot be compared
-	gaps    bool // entries of the segment may be missing
-	damaged bool // some entries are damaged, and points may refer to them
+	item         IndexItem
+	size         int64              // of the file
+	header       layout.IndexHeader // says how much of the segment the index covers
+	at           int                // the next point (index record) to compare
+	unverifiable bool               // the segment's header is damaged, so the points cannot be compared
+	gaps         bool               // entries of the segment may be missing
+	damaged      bool               // some entries are damaged, and points may refer to them
 }
 
-// openIndex reads the index of s. It reads a wrong index again, because a process may be writing it.
+// openIndex reads the index file of segment s, and checks it against the segment's header and footer. It reads an
+// invalid file up to three times, because another process may be writing it.
 func (d *dirWalk) openIndex(s *walkedSegment) *indexCheck {
 	base := s.header.Before
 	if s.err != nil {
@@ -32,7 +33,7 @@ func (d *dirWalk) openIndex(s *walkedSegment) *indexCheck {
 			base.Index = first - 1
 		}
 	}
-	x := &indexCheck{blind: s.err != nil, gaps: s.cleaned()}
+	x := &indexCheck{unverifiable: s.err != nil, gaps: s.cleaned()}
 	for range 3 {
 		x.item = IndexItem{Path: filepath.Join(filepath.Dir(s.path), layout.IndexName(base.Index+1)), base: base}
 		x.read(d.fs, s.size)
@@ -40,23 +41,25 @@ func (d *dirWalk) openIndex(s *walkedSegment) *indexCheck {
 			break
 		}
 	}
-	if x.item.Health == IndexGood && s.err == nil && x.cover.Seed != s.header.Seed {
+	if x.item.Health == IndexGood && s.err == nil && x.header.Seed != s.header.Seed {
 		// A crash has interrupted Clean between two renames.
 		x.item.Health = IndexOpen
 	}
-	if x.item.Health == IndexGood && s.sealed && (x.cover.End != s.footer.End || x.cover.Last != s.footer.Last) {
-		x.wrong("it ends at position %d (offset %d), but the segment at %d (offset %d)", x.cover.End, x.cover.Last.Offset, s.footer.End, s.footer.Last.Offset)
+	if x.item.Health == IndexGood && s.sealed && (x.header.End != s.footer.End || x.header.Last != s.footer.Last) {
+		x.markWrong("it ends at position %d (offset %d), but the segment at %d (offset %d)",
+			x.header.End, x.header.Last.Offset, s.footer.End, s.footer.Last.Offset)
 	}
 	return x
 }
 
-func (x *indexCheck) wrong(format string, args ...any) {
+// markWrong marks the index file as invalid for the given reason, unless a problem has already been recorded.
+func (x *indexCheck) markWrong(format string, args ...any) {
 	if x.item.Health == IndexGood {
 		x.item.Health, x.item.Err = IndexWrong, fmt.Errorf(format, args...)
 	}
 }
 
-// read reads the index of a segment with segmentSize bytes.
+// read loads the index file of a segment of segmentSize bytes. It records any failure in x.item.
 func (x *indexCheck) read(fsys vfs.FS, segmentSize int64) {
 	f, err := fsys.Open(x.item.Path, false)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -64,75 +67,87 @@ func (x *indexCheck) read(fsys vfs.FS, segmentSize int64) {
 		return
 	}
 	if err != nil {
-		x.wrong("%w", err)
+		x.markWrong("%w", err)
 		return
 	}
 	defer f.Close() // only read, so the error does not matter
 	if x.size, err = f.Size(); err != nil {
-		x.wrong("%w", err)
+		x.markWrong("%w", err)
 		return
 	}
 	// Bound the number of points by the size of the segment, because the header may be damaged.
 	b, _ := layout.ReadUpTo(f, 0, min(x.size, layout.IndexHeaderSize)) // ParseIndex rejects missing bytes
-	if _, err := binary.Decode(b, binary.LittleEndian, &x.cover); err == nil {
-		count := min(int64(x.cover.Count), segmentSize/storage.MinIndexInterval+2)
+	if _, err := binary.Decode(b, binary.LittleEndian, &x.header); err == nil {
+		count := min(int64(x.header.Count), segmentSize/storage.MinIndexInterval+2)
 		b, _ = layout.ReadUpTo(f, 0, min(x.size, layout.IndexHeaderSize+count*layout.PointSize))
 	}
-	x.cover, err = layout.ParseIndex(b)
+	x.header, err = layout.ParseIndex(b)
 	switch {
 	case errors.Is(err, layout.ErrIndexOpen):
 		x.item.Health = IndexOpen
 		return
 	case err != nil:
-		x.wrong("%w", err)
+		x.markWrong("%w", err)
 		return
 	}
-	x.item.Count, x.item.End, x.item.Last, x.item.b = int(x.cover.Count), x.cover.End, x.cover.Last, b
+	x.item.Count, x.item.End, x.item.Last, x.item.b = int(x.header.Count), x.header.End, x.header.Last, b
 }
 
-// entry compares the index with an entry. maxTime is the largest timestamp before it in the segment.
+// entry checks the index points up to and including those that refer to the log entry e. maxTime is the largest
+// timestamp before e in the segment.
 func (x *indexCheck) entry(e *EntryItem, maxTime int64) {
-	if x.item.Health != IndexGood || x.blind || e.Position >= x.cover.End {
+	if x.item.Health != IndexGood || x.unverifiable || e.Position >= x.header.End {
 		return
 	}
 	for ; x.at < x.item.Count; x.at++ {
 		p := x.item.point(x.at)
 		switch {
 		case p.Position > e.Position:
-			x.reach(e)
+			x.checkEnd(e)
 			return
 		case p.Position < e.Position:
 			if !x.damaged {
-				x.wrong("point %d refers to position %d, where no entry starts", x.at, p.Position)
+				x.markWrong("point %d refers to position %d, where no entry starts", x.at, p.Position)
 			}
-		case p.Index != e.Entry.Index || p.Offset < e.Entry.Offset || p.Before < maxTime && !x.damaged ||
-			p.Offset-e.Entry.Offset > uint64(e.Entry.Span) || p.Record == 0 && p.Offset != e.Entry.Offset || int(p.Record) >= max(len(e.Entry.Body), 1):
-			x.wrong("point %d does not match the entry at position %d", x.at, e.Position)
+		case p.Index != e.Entry.Index,
+			p.Offset < e.Entry.Offset,
+			p.Before < maxTime && !x.damaged,
+			p.Offset-e.Entry.Offset > uint64(e.Entry.Span),
+			p.Record == 0 && p.Offset != e.Entry.Offset,
+			int(p.Record) >= max(len(e.Entry.Body), 1):
+			x.markWrong("point %d does not match the entry at position %d", x.at, e.Position)
 		}
 	}
-	x.reach(e)
+	x.checkEnd(e)
 }
 
-// reach compares the end of the index with the end of entry e.
-func (x *indexCheck) reach(e *EntryItem) {
+// checkEnd marks the index file as invalid if the range that it claims to cover ends inside the log entry e, or ends
+// with e but at a log position that does not fit.
+func (x *indexCheck) checkEnd(e *EntryItem) {
 	stop := e.Position + e.Size
-	last := storage.Position{Index: e.Entry.Index, Term: e.Entry.Term, Offset: e.Entry.Offset + uint64(e.Entry.Span), ChainHash: e.Entry.ChainHash}
-	if stop > x.cover.End || stop == x.cover.End && layout.CanEnd(last, x.cover.Last, x.gaps) != nil {
-		x.wrong("it ends at position %d (offset %d), but no entry ends there", x.cover.End, x.cover.Last.Offset)
+	last := storage.Position{
+		Index:     e.Entry.Index,
+		Term:      e.Entry.Term,
+		Offset:    e.Entry.Offset + uint64(e.Entry.Span),
+		ChainHash: e.Entry.ChainHash,
+	}
+	if stop > x.header.End || stop == x.header.End && layout.CanEnd(last, x.header.Last, x.gaps) != nil {
+		x.markWrong("it ends at position %d (offset %d), but no entry ends there", x.header.End, x.header.Last.Offset)
 	}
 }
 
-// finishIndex visits the index of s, whose entries end at stop.
+// finishIndex reports the index file of segment s, whose entries end at file position stop, to the visitor. It also
+// reports damage if the index is invalid and a crash cannot explain that.
 func (d *dirWalk) finishIndex(s *walkedSegment, stop int64) error {
 	x := d.index
-	if x.cover.End > stop && !x.damaged {
-		x.wrong("it ends at position %d, after the segment's last entry", x.cover.End)
+	if x.header.End > stop && !x.damaged {
+		x.markWrong("it ends at position %d, after the segment's last entry", x.header.End)
 	}
 	if err := d.visitor(&x.item); err != nil {
 		return err
 	}
-	// A crash can leave such an index. That of a sealed segment is complete when the next one is sealed, too.
-	if next := d.next(); x.item.Health != IndexWrong || !s.sealed || !d.alone && (next == nil || !next.sealed) {
+	// A crash can leave an invalid index. It is only known to be complete once the next segment is sealed too.
+	if next := d.next(); x.item.Health != IndexWrong || !s.sealed || !d.singleFile && (next == nil || !next.sealed) {
 		return nil
 	}
 	return d.visitor(&DamageItem{Path: x.item.Path, To: x.size, Err: fmt.Errorf("the index is wrong: %w", x.item.Err)})

@@ -22,63 +22,65 @@ func (*SpaceItem) item()   {}
 func (*FooterItem) item()  {}
 func (*IndexItem) item()   {}
 
-// StateItem is the state file, which has what a log stores outside its segments.
+// StateItem describes a log's state file, which holds the metadata that is not stored in segments.
 type StateItem struct {
 	Path    string
 	Missing bool // the file does not exist, or was never written
 	// Copies has an error for each of the two copies that is damaged. A crash may damage one of them; nothing is lost
 	// then.
 	Copies          [2]error
-	Sequence        uint64           // of the copy that is used; each change increments it
-	Origin          storage.Position // the place before the first entry of the log
-	Reset           bool             // a reset to Origin was interrupted: all segments are void
-	storage.State                    // what the log's user stores: Data and Shared
-	DurableIndex    uint64           // all entries up to this index were durable; 0: unknown
-	DurableIndexErr error            // why Mark cannot be read; Mark is then 0
+	Sequence        uint64           // version of the copy in use; each change increments it
+	Origin          storage.Position // the log position before the first entry
+	Reset           bool             // a reset to Origin was interrupted, so all segments are obsolete
+	storage.State                    // what the application has stored, such as Raft's term and vote
+	DurableIndex    uint64           // all entries up to this index were synced to disk; 0 if unknown
+	DurableIndexErr error            // why DurableIndex could not be read; it is then 0
 
 	fingerprints layout.Fingerprints
 }
 
-// SegmentItem is a segment. The items after it, up to the next SegmentItem, belong to it.
+// SegmentItem describes a segment file. The items that a walk reports after it, up to the next SegmentItem, belong to
+// this segment.
 type SegmentItem struct {
 	Path    string
 	Size    int64            // of the file, in bytes
-	Before  storage.Position // the place before its first entry; zero if Err is set
+	Before  storage.Position // the log position before its first entry; zero if Err is set
 	Created time.Time        // with a precision of 1 ms
-	Sealed  bool             // it has a footer
+	Sealed  bool             // the segment is complete, and ends with a footer
 	Cleaned bool             // entries may be missing: see [storage.Log.Clean]
-	// Void: the state file says that this segment does not belong to the log, or no longer does, or a cleaned segment has
-	// replaced it. The log will remove it when it is opened next. A walk does not visit its entries.
+	// Void is true for an obsolete segment: the state file excludes it from the log, or a cleaned segment has replaced
+	// it. It will be deleted when the log is next opened. A walk does not visit its entries.
 	Void bool
-	// Beyond: the log ends before this segment, which is not known to have been durable. The log will move it to a cut file when it is opened next.
-	// A walk does not visit its entries.
+	// Beyond is true if the log ends before this segment, which is not known to have been synced. It will be moved to a
+	// cut-*.saved file when the log is next opened. A walk does not visit its entries.
 	Beyond bool
 	Err    error // why its header is invalid; a *DamageItem follows
 }
 
-// EntryItem is an undamaged entry.
+// EntryItem describes an intact log entry and where it is in its segment file.
 type EntryItem struct {
 	Path     string
 	Position int64 // of its header, in the file
 	Size     int64 // in the file, with padding, in bytes
-	// Resumed: the bytes before this entry are damaged or missing. Its checksums are valid, but nothing proves that it
-	// is the next entry.
+	// Resumed is true if the bytes before this entry are damaged or missing. Its checksums are valid, but nothing
+	// proves that it is the next entry of the log.
 	Resumed bool
 	Entry   storage.Entry
 }
 
-// DamageItem is a range of damaged bytes. They were durable, or are below the end of an open log, and have changed
-// since.
+// DamageItem describes a corrupted range of a file. Unlike a torn write, these bytes are known to have been written
+// completely (they were synced, or lie before the end of an open log) and have changed since.
 type DamageItem struct {
 	Path     string
 	From, To int64  // positions of the first byte, and after the last byte
 	Index    uint64 // the entry that should be here; 0: none, or unknown
 	Offset   uint64 // its first offset, if Index is not 0
 	Err      error  // the reason
-	// DurableIndex proves that these bytes were durable. It is zero if their position proves it, as in a sealed segment.
+	// DurableIndex proves that these bytes were durable. It is zero if their position proves it, as in a sealed
+	// segment.
 	DurableIndex DurableIndex
-	// Entry has Index, Span, Kind and a copy of Body if the range is one entry with a valid header, and a valid table without gaps.
-	// Its batches are damaged. Otherwise it is nil.
+	// Entry is set if the range is exactly one entry in which only the batches are damaged, while its header and its
+	// table of batches are valid and no batch has been removed. It has Index, Span, Kind and a copy of Body.
 	Entry *storage.Entry
 
 	diagnosis diagnosis
@@ -86,21 +88,27 @@ type DamageItem struct {
 
 // Corruption returns d as an error.
 func (d *DamageItem) Corruption() *storage.CorruptionError {
-	return &storage.CorruptionError{Path: d.Path, Position: d.From, Index: d.Index, Offset: d.Offset, Reason: d.Err.Error()}
+	return &storage.CorruptionError{
+		Path:     d.Path,
+		Position: d.From,
+		Index:    d.Index,
+		Offset:   d.Offset,
+		Reason:   d.Err.Error(),
+	}
 }
 
 // Flaws compares the damaged bytes with the expected ones, field by field, in the order of their positions. It returns
 // nothing if the expected bytes are unknown. It can take up to a second for the largest body.
 func (d *DamageItem) Flaws() []Flaw { return d.diagnosis.flaws() }
 
-// GapItem reports missing entries: a segment does not follow the segment before it, or the origin in the state file. At
-// the end of the log, it reports that durable entries are missing there.
+// GapItem reports missing entries. Either a segment does not start where the previous one ends (or, for the first
+// segment, where the state file says that the log starts), or the log ends before entries that are known to be synced.
 type GapItem struct {
 	Path         string           // the segment after the gap; at the end, the directory
-	Want         storage.Position // the place before the gap
-	Found        storage.Position // the place that the segment follows; at the end, zero
-	AtEnd        bool
-	DurableIndex DurableIndex // at the end: proves that there were more entries
+	Want         storage.Position // the log position before the gap
+	Found        storage.Position // the log position at which the segment starts; zero if AtEnd
+	AtEnd        bool             // the gap is at the end of the log
+	DurableIndex DurableIndex     // at the end: proves that there were more entries
 }
 
 // Corruption returns g as an error.
@@ -109,10 +117,16 @@ func (g *GapItem) Corruption() *storage.CorruptionError {
 	if g.AtEnd {
 		reason = fmt.Errorf("entries up to %d were durable, but are missing", g.DurableIndex.Index)
 	}
-	return &storage.CorruptionError{Path: g.Path, Index: g.Want.Index + 1, Offset: g.Want.Offset, Reason: reason.Error()}
+	return &storage.CorruptionError{
+		Path:   g.Path,
+		Index:  g.Want.Index + 1,
+		Offset: g.Want.Offset,
+		Reason: reason.Error(),
+	}
 }
 
-// SpaceItem is the space after the last entry of a segment that is not sealed.
+// SpaceItem describes the rest of the file after the last entry of an unfinished segment. It normally holds only zeros,
+// but may contain a torn write.
 type SpaceItem struct {
 	Path     string
 	From, To int64 // positions of the end of the last entry, and of the end of the file
@@ -121,23 +135,23 @@ type SpaceItem struct {
 	// may be an entry that is being written.
 	Used int64
 	Err  error // why there is no valid entry at From, if Used is not 0
-	// Next is the place that the next entry will follow.
+	// Next is the log position at which the next entry will be appended.
 	Next storage.Position
-	// DurableIndex is the highest durable mark in the log. It is not higher than Next.
+	// DurableIndex is the highest entry index that is known to have been synced. It does not exceed Next.Index.
 	DurableIndex DurableIndex
 
 	diagnosis diagnosis
 }
 
-// Flaws is like [DamageItem.Flaws].
+// Flaws lists the fields of a torn write that differ from those of a valid entry, like [DamageItem.Flaws].
 func (s *SpaceItem) Flaws() []Flaw { return s.diagnosis.flaws() }
 
-// FooterItem is the footer of a segment.
+// FooterItem describes the footer that ends a completed segment file.
 type FooterItem struct {
 	Path     string
 	Position int64            // in the file
-	End      int64            // position after the last entry
-	Last     storage.Position // the place after the last entry
+	End      int64            // file position after the last entry
+	Last     storage.Position // log position after the last entry
 	// MaxTime is the largest timestamp of the segment's records, in milliseconds since the Unix epoch. It is valid if
 	// HasTime is true.
 	MaxTime int64
@@ -147,11 +161,11 @@ type FooterItem struct {
 // IndexHealth says whether an index file can be used.
 type IndexHealth int
 
-// The states of an index file. When the log is opened next, it writes missing, open and wrong indexes again. If the
-// index of a sealed segment is wrong, a *DamageItem follows.
+// The states of an index file. Any index that is not good is rebuilt when the log is next opened. If the index of a
+// sealed segment is wrong, a *DamageItem follows.
 const (
 	IndexGood    IndexHealth = iota // it matches the entries that it covers
-	IndexOpen                       // the log is open, or was not closed cleanly; or a crash has interrupted [storage.Log.Clean]
+	IndexOpen                       // unfinished: the log is open, was not closed cleanly, or crashed in Clean
 	IndexMissing                    // the file does not exist
 	IndexWrong                      // it is damaged, or belongs to another segment
 )
@@ -168,13 +182,13 @@ type IndexItem struct {
 	Err    error            // why it is wrong or cannot be read
 	Count  int              // number of points
 	End    int64            // position in the segment up to which it covers the entries
-	Last   storage.Position // the place at End
+	Last   storage.Position // the log position at End
 
 	base storage.Position
 	b    []byte
 }
 
-// IndexPoint is one point of an index. It locates a record.
+// IndexPoint is one element of a segment's sparse index. It maps a record's offset to its location in the segment.
 type IndexPoint struct {
 	Offset   uint64 // of the record
 	Index    uint64 // of its entry
@@ -184,7 +198,7 @@ type IndexPoint struct {
 	HasTime  bool
 }
 
-// Points returns the points in order, as they are in the file. Those of a wrong index may be wrong.
+// Points iterates over the contents of the index file in order. They are unreliable if Health is IndexWrong.
 func (x *IndexItem) Points() iter.Seq[IndexPoint] {
 	return func(yield func(IndexPoint) bool) {
 		for i := range x.Count {
@@ -195,42 +209,52 @@ func (x *IndexItem) Points() iter.Seq[IndexPoint] {
 	}
 }
 
+// point decodes the i-th element of the index file, and converts its relative offset and entry index to absolute ones.
 func (x *IndexItem) point(i int) IndexPoint {
 	p := layout.ParsePoint(x.b[layout.IndexHeaderSize+i*layout.PointSize:])
-	return IndexPoint{Offset: x.base.Offset + uint64(p.Offset), Index: x.base.Index + 1 + uint64(p.Index), Position: int64(p.Entry),
-		Record: int64(p.Record), Before: p.Before, HasTime: p.Before != layout.NoTime}
+	return IndexPoint{
+		Offset:   x.base.Offset + uint64(p.Offset),
+		Index:    x.base.Index + 1 + uint64(p.Index),
+		Position: int64(p.Entry),
+		Record:   int64(p.Record),
+		Before:   p.Before,
+		HasTime:  p.Before != layout.NoTime,
+	}
 }
 
-// DurableIndexSource says which part of a log contains a durable mark.
+// DurableIndexSource says where a [DurableIndex], the record of how far the log had been synced, was found.
 type DurableIndexSource int
 
-// The sources of durable marks.
+// The parts of a log's files that record how far the log had been synced.
 const (
-	SourceNone   DurableIndexSource = iota // there is no mark
+	SourceNone   DurableIndexSource = iota // no durable index was found
 	SourceState                            // the state file
 	SourceEntry                            // the header of an entry
 	SourceFooter                           // the footer of a segment
 )
 
-// DurableIndex is a statement in a log's files that all entries up to an index were durable. It distinguishes damage
-// from writes that a crash interrupted. The zero DurableIndex is no mark.
+// DurableIndex is evidence, found in a log's files, that all entries up to Index had been synced to disk, like Kafka's
+// recovery point. An invalid entry up to Index is damage, whereas a later one may be a write that a crash interrupted.
+// The zero value means that there is no such evidence.
 type DurableIndex struct {
 	Index    uint64
 	Source   DurableIndexSource
-	Path     string // of the file that contains the mark
+	Path     string // of the file that contains the evidence
 	Position int64  // in that file: of the entry header or the footer
 }
 
-// String returns a sentence that says where the mark is.
+// String returns a sentence that says up to which entry the log was synced, and which file says so.
 func (m DurableIndex) String() string {
 	switch m.Source {
 	case SourceState:
 		return fmt.Sprintf("the state file says that entries up to %d were durable", m.Index)
 	case SourceEntry:
-		return fmt.Sprintf("the entry header at position %d of %s says that entries up to %d were durable", m.Position, m.Path, m.Index)
+		return fmt.Sprintf("the entry header at position %d of %s says that entries up to %d were durable",
+			m.Position, m.Path, m.Index)
 	case SourceFooter:
-		return fmt.Sprintf("the footer at position %d of %s says that entries up to %d were durable", m.Position, m.Path, m.Index)
+		return fmt.Sprintf("the footer at position %d of %s says that entries up to %d were durable",
+			m.Position, m.Path, m.Index)
 	default:
-		return "there is no durable mark"
+		return "there is no durable index"
 	}
 }

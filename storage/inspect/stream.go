@@ -10,29 +10,35 @@ import (
 	"github.com/zue-log/zue/storage/internal/layout"
 )
 
-// tailBytes is the most that a sealed segment has after its last entry: zeros, and the footer.
+// tailBytes is the maximum number of bytes after the last entry of a completed segment: zero padding and the footer.
 const tailBytes = 2*layout.FooterSize - 1
 
-// CheckSegment reads r to its end, and verifies that it is the sealed segment with that name, which has size bytes. The
-// error is that of r, or a [*storage.CorruptionError].
+// CheckSegment reads r to its end, and verifies that it is a complete, undamaged segment file with the given name and
+// size. It returns the error from reading r, or a [*storage.CorruptionError].
 func CheckSegment(name string, size int64, r io.Reader) error {
 	buffer := min(size+1, layout.EntrySize(layout.MaxEntryBytes))
 	c := &segmentCheck{r: bufio.NewReaderSize(r, int(buffer)), maxTime: layout.NoTime}
 	err := c.segment(name, size)
 	if c.readErr == nil && err != nil {
-		return &storage.CorruptionError{Path: name, Position: c.pos, Index: c.at.Index + 1, Offset: c.at.Offset, Reason: err.Error()}
+		return &storage.CorruptionError{
+			Path:     name,
+			Position: c.pos,
+			Index:    c.at.Index + 1,
+			Offset:   c.at.Offset,
+			Reason:   err.Error(),
+		}
 	}
 	return c.readErr
 }
 
-// segmentCheck is one call of CheckSegment.
+// segmentCheck holds the state of CheckSegment while it verifies a segment file that is read as a stream.
 type segmentCheck struct {
 	r       *bufio.Reader
 	readErr error
 	pos     int64 // of r in the file
 
 	seed    layout.Seed
-	gaps    bool
+	gaps    bool             // the segment has been cleaned, so entries may be missing
 	at      storage.Position // after the last entry so far
 	maxTime int64
 }
@@ -52,6 +58,7 @@ func (c *segmentCheck) skip(n int64) {
 	c.pos += n
 }
 
+// segment verifies the header, entries and footer of the segment, which must have the given file name and size.
 func (c *segmentCheck) segment(name string, size int64) error {
 	h, err := layout.ParseSegmentHeader(c.peek(layout.SegmentHeaderSize))
 	c.seed, c.gaps, c.at = layout.NewSeed(h.Seed), h.Flags&layout.FlagCleaned != 0, h.Before

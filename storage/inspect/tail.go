@@ -14,20 +14,22 @@ type tailWalk struct {
 	s *walkedSegment
 	w *layout.Walk
 
-	scanned bool
+	scanned bool           // the rest of the file has been searched for entry headers
 	used    int64          // position after the last byte that is not zero
 	footer  *layout.Footer // the footer, if the file still has free space after it
 	broken  bool           // the file ends with a damaged footer
 }
 
-// mayEnd reports whether the entries may end at pos, by the rules of recovery: a footer follows, or nothing proves that
-// there were more entries.
+// mayEnd is called when there is no valid entry at file position pos, for the reason why. It reports whether this is a
+// legitimate end of the segment rather than damage. As in crash recovery, it is legitimate if a footer follows, or if
+// nothing proves that further entries had been synced.
 func (t *tailWalk) mayEnd(pos int64, why error) (bool, error) {
 	w := t.w
 	if t.findFooter(pos) {
 		return true, nil
 	}
-	if t.broken = t.endsBroken(pos); t.broken {
+	t.broken = t.endsBroken(pos)
+	if t.broken {
 		return true, nil
 	}
 	next := t.d.next()
@@ -43,19 +45,19 @@ func (t *tailWalk) mayEnd(pos int64, why error) (bool, error) {
 	if err := t.d.lookAhead(w); err != nil {
 		return false, err
 	}
-	if t.d.mark.Source == SourceState && t.d.mark.Index > w.At.Index {
-		// The end of the log may have been cut off, which lowers the mark in the state file. Read it again.
+	if t.d.durable.Source == SourceState && t.d.durable.Index > w.At.Index {
+		// The log may have been truncated meanwhile, which lowers the durable index in the state file. Read it again.
 		now, err := readState(t.d.fs, t.d.state.Path)
 		if err != nil {
 			return false, err
 		}
-		t.d.mark.Index = min(t.d.mark.Index, now.DurableIndex)
+		t.d.durable.Index = min(t.d.durable.Index, now.DurableIndex)
 	}
 	// A segment's file gets its name when the first entry is durable, so a segment cannot be empty.
-	return t.d.mark.Index <= w.At.Index && pos > layout.SegmentHeaderSize && !w.Gaps, nil
+	return t.d.durable.Index <= w.At.Index && pos > layout.SegmentHeaderSize && !w.Gaps, nil
 }
 
-// findFooter looks for a footer that follows entries that end at pos.
+// findFooter reports whether a valid footer follows the entries that end at file position pos, and sets t.footer.
 func (t *tailWalk) findFooter(pos int64) bool {
 	at := layout.FooterAt(pos)
 	b, err := t.w.Source.Read(pos, at-pos+layout.FooterUsed)
@@ -83,23 +85,25 @@ func (t *tailWalk) endsBroken(pos int64) bool {
 
 // next returns the segment after the current one, or nil.
 func (d *dirWalk) next() *walkedSegment {
-	if d.now+1 >= len(d.segments) {
+	if d.current+1 >= len(d.segments) {
 		return nil
 	}
-	return &d.segments[d.now+1]
+	return &d.segments[d.current+1]
 }
 
-// lookBeyond searches the file at path from pos on for headers of entries after w.At, and raises the mark to the
-// highest one in them. It returns the position after the last byte that is not zero.
+// lookBeyond searches the file at path, from pos on, for the headers of entries after w.At. Each header records how far
+// the log had been synced, which may prove that earlier invalid bytes are damage, so it is used to raise d.durable.
+// lookBeyond returns the file position after the last non-zero byte.
 func (d *dirWalk) lookBeyond(w *layout.Walk, path string, pos int64) (used int64) {
-	return w.Beyond(pos, func(at int64, mark uint64) {
-		d.raise(DurableIndex{Index: mark, Source: SourceEntry, Path: path, Position: at})
+	return w.Beyond(pos, func(at int64, durable uint64) {
+		d.raiseDurable(DurableIndex{Index: durable, Source: SourceEntry, Path: path, Position: at})
 	})
 }
 
-// lookAhead calls lookBeyond for all later segments.
+// lookAhead searches the entry headers of all later unsealed segments for evidence of how far the log had been synced,
+// and raises d.durable accordingly. Each segment is searched only once.
 func (d *dirWalk) lookAhead(w *layout.Walk) error {
-	for i := d.now + 1; i < len(d.segments); i++ {
+	for i := d.current + 1; i < len(d.segments); i++ {
 		s := &d.segments[i]
 		if s.read || s.sealed || s.err != nil || d.void(s) {
 			continue
@@ -123,7 +127,8 @@ func (d *dirWalk) lookAhead(w *layout.Walk) error {
 	return nil
 }
 
-// finish visits the bytes after the entries, which end at stop for the reason why.
+// finish reports what follows a segment's last entry: a footer, a damaged footer, or free space that may contain a torn
+// write. stop is the file position after that entry, and why is the error, if any, that ended the scan.
 func (t *tailWalk) finish(stop int64, why error) error {
 	d, s, w := t.d, t.s, t.w
 	d.at, d.known, d.ended, d.lost = w.At, w.Known, false, false
@@ -133,7 +138,7 @@ func (t *tailWalk) finish(stop int64, why error) error {
 	case t.footer != nil:
 		return t.finishFooter(t.footer, layout.FooterAt(t.footer.End))
 	case t.broken:
-		d.known = d.known && !w.Gaps // only the footer had the place at the end
+		d.known = d.known && !w.Gaps // in a cleaned segment, only the footer has the final log position
 		at := s.size - layout.FooterSize
 		return d.visitor(&DamageItem{Path: s.path, From: at, To: s.size, Err: errFooter,
 			diagnosis: footerDiagnosis(s.foot[:layout.FooterUsed], at, w.At, w.Known)})
@@ -143,7 +148,7 @@ func (t *tailWalk) finish(stop int64, why error) error {
 		return nil
 	}
 	d.ended = true
-	item := SpaceItem{Path: s.path, From: stop, To: max(s.size, stop), Next: w.At, DurableIndex: d.mark}
+	item := SpaceItem{Path: s.path, From: stop, To: max(s.size, stop), Next: w.At, DurableIndex: d.durable}
 	if item.Used = max(t.used-stop, 0); item.Used > 0 {
 		item.Err = why
 		item.diagnosis = entryDiagnosis(w, stop, why)
@@ -175,5 +180,12 @@ func (t *tailWalk) finishFooter(f *layout.Footer, at int64) error {
 			return err
 		}
 	}
-	return d.visitor(&FooterItem{Path: t.s.path, Position: at, End: f.End, Last: f.Last, MaxTime: f.MaxTime, HasTime: f.MaxTime != layout.NoTime})
+	return d.visitor(&FooterItem{
+		Path:     t.s.path,
+		Position: at,
+		End:      f.End,
+		Last:     f.Last,
+		MaxTime:  f.MaxTime,
+		HasTime:  f.MaxTime != layout.NoTime,
+	})
 }

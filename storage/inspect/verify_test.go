@@ -20,7 +20,10 @@ func TestVerifyDirectory(t *testing.T) {
 	ctx := t.Context()
 	r, err := Verify(ctx, disk, "log", Options{})
 	require.NoError(t, err)
-	require.Equal(t, Report{Report: storage.Report{Segments: 4, Sealed: 3, Entries: n, Records: n, Bytes: r.Bytes, EndOffset: n}, Indexes: [4]int{4}}, r)
+	require.Equal(t, Report{
+		Report:  storage.Report{Segments: 4, Sealed: 3, Entries: n, Records: n, Bytes: r.Bytes, EndOffset: n},
+		Indexes: [4]int{4},
+	}, r)
 
 	logs := memSegments(t, disk)
 	memWrite(t, disk, logs[0], []byte{0xff}, 3000)

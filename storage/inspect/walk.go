@@ -6,6 +6,10 @@
 //		fmt.Println(damage) // file, position, entry and reason
 //	}
 //
+// A log consists of a state file and of segment files, each with an index file. A segment holds entries, the units of
+// checksumming and replication, and is "sealed" with a footer when it is complete. To tell damage from a write that a
+// crash interrupted, the files record how far the log had been synced: see [DurableIndex].
+//
 // [Walk] visits the state, segments, entries and indexes in a data directory, and reports damage in them.
 // [DamageItem.Flaws] names the damaged bytes. Verify and Walk change no files and take no lock, so another process may
 // have the log open. For a log that this process has open, call [storage.Log.Verify]. The command zuedump prints the
@@ -28,7 +32,7 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// Options are the options of a walk. The zero value has the defaults.
+// Options control how thoroughly [Walk] and [Verify] check a log. The zero value selects the defaults.
 type Options struct {
 	// Batches also decompresses the body of each data entry and decodes its records. The walk then takes several times
 	// as long.
@@ -60,7 +64,7 @@ func Walk(fsys vfs.FS, dir string, o Options, visit func(Item) error) error {
 	if err := d.begin(); err != nil {
 		return err
 	}
-	for d.now = range d.segments {
+	for d.current = range d.segments {
 		if err := d.segment(); err != nil {
 			return err
 		}
@@ -71,7 +75,8 @@ func Walk(fsys vfs.FS, dir string, o Options, visit func(Item) error) error {
 	return d.checkFingerprint()
 }
 
-// ReadState returns the first item of a [Walk], without opening the segments. An error means that the state file could not be read.
+// ReadState reads the state file, which holds the metadata of the log in dir, without opening any segments. It returns
+// an error only if the file cannot be read. Damage is reported in the result.
 func ReadState(fsys vfs.FS, dir string) (StateItem, error) {
 	d := &dirWalk{fs: fsys, dir: dir}
 	err := d.readState()
@@ -81,13 +86,13 @@ func ReadState(fsys vfs.FS, dir string) (StateItem, error) {
 // WalkSegment is like [Walk], for the segment in one .log file. It uses only this file to decide which bytes were
 // durable, so it finds less damage than Walk.
 func WalkSegment(fsys vfs.FS, path string, o Options, visit func(Item) error) error {
-	d := &dirWalk{fs: fsys, dir: filepath.Dir(path), opts: o, visitor: visit, alone: true}
+	d := &dirWalk{fs: fsys, dir: filepath.Dir(path), opts: o, visitor: visit, singleFile: true}
 	s, err := d.peek(path)
 	if err != nil {
 		return fmt.Errorf("walk %s: %w", path, err)
 	}
 	d.segments = []walkedSegment{s}
-	d.raise(s.footerMark())
+	d.raiseDurable(s.footerDurableIndex())
 	if err := d.segment(); err != nil {
 		return err
 	}
@@ -97,33 +102,35 @@ func WalkSegment(fsys vfs.FS, path string, o Options, visit func(Item) error) er
 	return nil
 }
 
-// dirWalk is one walk through a directory.
+// dirWalk holds the state of one [Walk] through the files of a data directory.
 type dirWalk struct {
-	fs      vfs.FS
-	dir     string
-	opts    Options
-	visitor func(Item) error
-	alone   bool // walks a single file
+	fs         vfs.FS
+	dir        string
+	opts       Options
+	visitor    func(Item) error
+	singleFile bool // walks a single file
 
 	state       StateItem
-	fingerprint uint64 // what the segments so far add to it
+	fingerprint uint64 // sum of the fingerprints of the segments so far; see checkFingerprint
 	segments    []walkedSegment
-	now         int // position in segments of the current segment
+	current     int // position in segments of the current segment
 
-	// at is the place that the walk has reached. If known is false, the next entry comes there or later.
-	at    storage.Position
-	known bool
-	mark  DurableIndex // the highest one in the parts read so far
-	// ended: the log may end at this place. lost: the bytes after it are damaged, and this has been reported.
-	ended, lost bool
-	beyond      bool   // the log ended before the current segment
-	cleaned     uint64 // index of the last entry of the newest cleaned segment so far; it has replaced the segments up to there
-	vanished    bool   // the segment was removed after it was listed
-	source      layout.Source
-	walk        *layout.Walk // through the current segment
-	item        EntryItem    // reused for each entry
-	index       *indexCheck  // of the current segment
-	maxTime     int64        // largest timestamp in the current segment so far
+	// at is the log position that the walk has reached. If known is false, at is only a lower bound.
+	at      storage.Position
+	known   bool
+	durable DurableIndex // the highest entry index that the files read so far prove to have been synced
+	// cleanedEnd is the last entry index of the newest cleaned segment so far, which replaces all others up to there.
+	cleanedEnd uint64
+
+	ended    bool // the log may end at the current position
+	lost     bool // the bytes after the current position are damaged, which has been reported
+	beyond   bool // the log ended before the current segment
+	vanished bool // the segment was removed after it was listed
+	source   layout.Source
+	walk     *layout.Walk // through the current segment
+	item     EntryItem    // reused for each entry
+	index    *indexCheck  // of the current segment
+	maxTime  int64        // largest timestamp in the current segment so far
 }
 
 // walkedSegment describes a segment before the walk reads its entries.
@@ -139,23 +146,32 @@ type walkedSegment struct {
 	read   bool          // lookAhead has read its headers
 }
 
-// cleaned reports whether entries of the segment may be missing: see [storage.Log.Clean].
+// cleaned reports whether the log cleaner has rewritten the segment, so that entries may be missing from it.
 func (s *walkedSegment) cleaned() bool { return s.header.Flags&layout.FlagCleaned != 0 }
 
-func (s *walkedSegment) footerMark() DurableIndex {
+// footerDurableIndex returns the index up to which the segment's footer proves that the log was synced. It returns the
+// zero value if there is no footer.
+func (s *walkedSegment) footerDurableIndex() DurableIndex {
 	if !s.sealed {
 		return DurableIndex{}
 	}
-	return DurableIndex{Index: s.footer.Last.Index, Source: SourceFooter, Path: s.path, Position: s.size - layout.FooterSize}
-}
-
-func (d *dirWalk) raise(m DurableIndex) {
-	if m.Index > d.mark.Index {
-		d.mark = m
+	return DurableIndex{
+		Index:    s.footer.Last.Index,
+		Source:   SourceFooter,
+		Path:     s.path,
+		Position: s.size - layout.FooterSize,
 	}
 }
 
-// readState reads the state file. It reads a damaged state again, because a process may be writing it.
+// raiseDurable records m if it proves that the log was synced further than was known so far.
+func (d *dirWalk) raiseDurable(m DurableIndex) {
+	if m.Index > d.durable.Index {
+		d.durable = m
+	}
+}
+
+// readState loads the log's state file into d.state. It reads a damaged file up to three times, because another process
+// may be writing it.
 func (d *dirWalk) readState() error {
 	var err error
 	for range 3 {
@@ -166,9 +182,14 @@ func (d *dirWalk) readState() error {
 			break
 		}
 	}
-	d.raise(DurableIndex{Index: d.state.DurableIndex, Source: SourceState, Path: d.state.Path, Position: layout.DurableIndexAt})
+	d.raiseDurable(DurableIndex{
+		Index:    d.state.DurableIndex,
+		Source:   SourceState,
+		Path:     d.state.Path,
+		Position: layout.DurableIndexAt,
+	})
 	if d.state.Reset {
-		d.mark.Index = min(d.mark.Index, d.state.Origin.Index)
+		d.durable.Index = min(d.durable.Index, d.state.Origin.Index)
 	}
 	return nil
 }
@@ -176,8 +197,18 @@ func (d *dirWalk) readState() error {
 // readState reads the state file at path once.
 func readState(fsys vfs.FS, path string) (StateItem, error) {
 	s, err := layout.ReadState(fsys, path)
-	return StateItem{Path: path, Missing: s.Sequence == 0 && s.Copies == [2]error{}, Copies: s.Copies, Sequence: s.Sequence,
-		Origin: s.Origin, Reset: s.Reset, State: s.User, DurableIndex: s.DurableIndex, DurableIndexErr: s.DurableIndexErr, fingerprints: s.Fingerprints}, err
+	return StateItem{
+		Path:            path,
+		Missing:         s.Sequence == 0 && s.Copies == [2]error{},
+		Copies:          s.Copies,
+		Sequence:        s.Sequence,
+		Origin:          s.Origin,
+		Reset:           s.Reset,
+		State:           s.User,
+		DurableIndex:    s.DurableIndex,
+		DurableIndexErr: s.DurableIndexErr,
+		fingerprints:    s.Fingerprints,
+	}, err
 }
 
 // list finds the segments and reads their headers and footers.
@@ -199,7 +230,7 @@ func (d *dirWalk) list() error {
 		}
 		d.segments = append(d.segments, s)
 		if !d.void(&s) {
-			d.raise(s.footerMark())
+			d.raiseDurable(s.footerDurableIndex())
 		}
 	}
 	return nil
@@ -216,6 +247,7 @@ func (d *dirWalk) peek(path string) (walkedSegment, error) {
 	return s, s.readEnds(f)
 }
 
+// readEnds reads the segment's size, header and footer from f. An invalid header is recorded in s.err, not returned.
 func (s *walkedSegment) readEnds(f vfs.File) (err error) {
 	if s.size, err = f.Size(); err != nil {
 		return err
@@ -255,10 +287,12 @@ func (s *walkedSegment) first() (uint64, bool) {
 // replaced it.
 func (d *dirWalk) void(s *walkedSegment) bool {
 	first, _ := s.first()
-	return !d.alone && (d.state.Reset || d.state.Sequence > 0 && first <= d.state.Origin.Index || first <= d.cleaned)
+	return !d.singleFile &&
+		(d.state.Reset || d.state.Sequence > 0 && first <= d.state.Origin.Index || first <= d.cleanedEnd)
 }
 
-// begin visits the state and sets the place before the first entry.
+// begin reports the state file to the visitor, and takes the log's start position from it. It reports damage if both of
+// the file's redundant copies are invalid.
 func (d *dirWalk) begin() error {
 	if err := d.visitor(&d.state); err != nil {
 		return err
@@ -276,9 +310,9 @@ func (d *dirWalk) begin() error {
 	return d.visitor(&DamageItem{Path: d.state.Path, To: layout.DurableIndexAt, Err: bad})
 }
 
-// segment walks through the current segment.
+// segment opens the current segment, and reports it to the visitor, followed by its contents if it is part of the log.
 func (d *dirWalk) segment() error {
-	s := &d.segments[d.now]
+	s := &d.segments[d.current]
 	f, err := d.fs.Open(s.path, false)
 	if errors.Is(err, fs.ErrNotExist) {
 		return d.skip()
@@ -309,17 +343,17 @@ func (d *dirWalk) segment() error {
 	return d.walkEntries(s, f)
 }
 
-// skip skips a segment that was removed after it was listed. If the earlier segments were removed, too, the log now
-// starts at a later place.
+// skip handles a segment that was deleted after the directory was listed. It rereads the log's start position, which
+// has advanced if the earlier segments were deleted too.
 func (d *dirWalk) skip() error {
 	d.vanished, d.known = true, false
-	if d.alone {
+	if d.singleFile {
 		return nil
 	}
 	return d.readOrigin()
 }
 
-// readOrigin reads the origin of the log again, and continues there if the walk has not passed it.
+// readOrigin rereads the log's start position from the state file, and moves the walk there unless it is already past.
 func (d *dirWalk) readOrigin() error {
 	now, err := readState(d.fs, d.state.Path)
 	if err == nil && now.Sequence > 0 && now.Origin.Index >= d.at.Index {
@@ -329,10 +363,10 @@ func (d *dirWalk) readOrigin() error {
 	return err
 }
 
-// removed reports whether segment s is being removed: s does not follow the place that the walk has reached, and the
-// log now starts after s. If the log now starts with s, the walk continues with s.
+// removed reports whether another process is deleting segment s from the start of the log. If there is a gap before s,
+// it rereads the log's start position to find out. If the log now starts exactly at s, the walk continues there.
 func (d *dirWalk) removed(s *walkedSegment) (bool, error) {
-	if d.alone || d.void(s) || d.continues(s) || s.err != nil {
+	if d.singleFile || d.void(s) || d.continues(s) || s.err != nil {
 		return false, nil
 	}
 	was := d.state.Origin
@@ -342,7 +376,7 @@ func (d *dirWalk) removed(s *walkedSegment) (bool, error) {
 	return d.state.Origin != was && d.void(s), nil
 }
 
-// continues reports whether segment s follows the place that the walk has reached.
+// continues reports whether segment s starts at the log position that the walk has reached, as far as that is known.
 func (d *dirWalk) continues(s *walkedSegment) bool {
 	return s.err == nil && (!d.known || s.header.Before == d.at)
 }
@@ -357,7 +391,7 @@ func (d *dirWalk) walkEntries(s *walkedSegment, f vfs.File) error {
 		w.Limit = s.footer.End
 	}
 	if s.sealed && s.cleaned() {
-		defer func() { d.cleaned = s.footer.Last.Index }()
+		defer func() { d.cleanedEnd = s.footer.Last.Index }()
 	}
 	w.Check = func(h layout.EntryHeader, body []byte) error {
 		if !s.sealed && d.truncated(h.Index) {
@@ -399,8 +433,9 @@ func (d *dirWalk) truncated(index uint64) bool {
 	return ok && index >= first
 }
 
-// header checks the header of s, and sets the seed and the place with which w starts. If the header is damaged, header
-// derives the seed from the entries. If that fails, it reports the whole segment as damaged and returns false.
+// header checks the header of segment s, and gives the entry scan w its checksum seed and start position. If the header
+// is damaged, it tries to derive the seed from the entries. Failing that, it reports the whole segment as damaged and
+// returns false.
 func (d *dirWalk) header(s *walkedSegment, w *layout.Walk) (bool, error) {
 	damage := DamageItem{Path: s.path, To: min(layout.SegmentHeaderSize, s.size), Err: s.err,
 		diagnosis: segmentDiagnosis(s.head, d.at, d.known)}
@@ -420,7 +455,7 @@ func (d *dirWalk) header(s *walkedSegment, w *layout.Walk) (bool, error) {
 		return ok, d.visitor(&damage)
 	}
 	w.Seed, w.At, w.Known = layout.NewSeed(s.header.Seed), s.header.Before, true
-	if first, ok := s.first(); ok && !d.alone && first != s.header.Before.Index+1 {
+	if first, ok := s.first(); ok && !d.singleFile && first != s.header.Before.Index+1 {
 		damage.Err = errors.New("the file name does not match the index of the segment's first entry")
 		damage.diagnosis = func() []Flaw {
 			return []Flaw{{"segment header index before", 16, fmt.Sprint(s.header.Before.Index), fmt.Sprint(first - 1)}}
@@ -429,22 +464,22 @@ func (d *dirWalk) header(s *walkedSegment, w *layout.Walk) (bool, error) {
 			return false, err
 		}
 	}
-	if !d.alone && d.known && s.header.Before != d.at {
+	if !d.singleFile && d.known && s.header.Before != d.at {
 		g := GapItem{Path: s.path, Want: d.at, Found: s.header.Before}
 		return true, d.visitor(&g)
 	}
 	return true, nil
 }
 
-// findSeed derives the seed of segment s, whose header is damaged, from the checksum of the first entry. It accepts the
-// seed if the damaged header contains it, or if the entry continues the log, is the last one before the footer, or is
-// followed by another valid entry.
+// findSeed recovers w.Seed, the initial CRC value of a segment's entry headers, when the segment header that stores it
+// is damaged. It computes the seed from the first entry's checksum, and reports whether something confirms the result:
+// the damaged header still has the same seed, or the entry fits the previous segment, the footer or the next entry.
 func findSeed(w *layout.Walk, s *walkedSegment) bool {
 	b, err := w.Source.Read(layout.SegmentHeaderSize, layout.EntryHeaderSize)
 	if err != nil || len(b) < layout.EntryHeaderSize || layout.IsZero(b) {
 		return false
 	}
-	made := seedBehind(b[4:], layout.DecodeEntryHeader(b).CRC)
+	made := recoverSeed(b[4:], layout.DecodeEntryHeader(b).CRC)
 	stored := made
 	if len(s.head) == layout.SegmentHeaderSize {
 		stored = layout.NewSeed(s.header.Seed)
@@ -466,13 +501,28 @@ func findSeed(w *layout.Walk, s *walkedSegment) bool {
 	return err == nil && next.Follows(h.After()) == nil
 }
 
-// entry visits an entry of the current segment.
+// entry checks the valid entry at file position pos against the index file, and reports it to the visitor.
 func (d *dirWalk) entry(pos int64, h layout.EntryHeader, body []byte) error {
-	path := d.segments[d.now].path
-	d.raise(DurableIndex{Index: h.DurableIndex, Source: SourceEntry, Path: path, Position: pos})
-	d.item = EntryItem{Path: path, Position: pos, Size: layout.EntrySize(h.BodyLen), Resumed: !d.walk.Known,
-		Entry: storage.Entry{Index: h.Index, Term: h.Term, Offset: h.Offset, Span: h.Span, Kind: storage.Kind(h.Kind), Body: body,
-			Checksum: h.BodyCRC, Born: h.BornCRC, ChainHash: h.ChainHash, DurableIndex: h.DurableIndex}}
+	path := d.segments[d.current].path
+	d.raiseDurable(DurableIndex{Index: h.DurableIndex, Source: SourceEntry, Path: path, Position: pos})
+	d.item = EntryItem{
+		Path:     path,
+		Position: pos,
+		Size:     layout.EntrySize(h.BodyLen),
+		Resumed:  !d.walk.Known,
+		Entry: storage.Entry{
+			Index:        h.Index,
+			Term:         h.Term,
+			Offset:       h.Offset,
+			Span:         h.Span,
+			Kind:         storage.Kind(h.Kind),
+			Body:         body,
+			Checksum:     h.BodyCRC,
+			Born:         h.BornCRC,
+			ChainHash:    h.ChainHash,
+			DurableIndex: h.DurableIndex,
+		},
+	}
 	d.index.entry(&d.item, d.maxTime)
 	d.maxTime = max(d.maxTime, layout.MaxTime(h.Kind, body))
 	return d.visitor(&d.item)
@@ -481,15 +531,24 @@ func (d *dirWalk) entry(pos int64, h layout.EntryHeader, body []byte) error {
 // damage visits a damaged range among the entries of the current segment.
 func (d *dirWalk) damage(bad layout.Damage) error {
 	d.index.damaged = true
-	item := DamageItem{Path: d.segments[d.now].path, From: bad.From, To: bad.To, Index: bad.Index, Offset: bad.Offset, Err: bad.Err,
-		Entry: d.damagedEntry(&bad), diagnosis: entryDiagnosis(d.walk, bad.From, bad.Err)}
-	if d.mark.Index > d.walk.At.Index { // otherwise the mark says nothing about these bytes
-		item.DurableIndex = d.mark
+	item := DamageItem{
+		Path:      d.segments[d.current].path,
+		From:      bad.From,
+		To:        bad.To,
+		Index:     bad.Index,
+		Offset:    bad.Offset,
+		Err:       bad.Err,
+		Entry:     d.damagedEntry(&bad),
+		diagnosis: entryDiagnosis(d.walk, bad.From, bad.Err),
+	}
+	if d.durable.Index > d.walk.At.Index { // otherwise the durable index says nothing about these bytes
+		item.DurableIndex = d.durable
 	}
 	return d.visitor(&item)
 }
 
-// damagedEntry returns [DamageItem.Entry].
+// damagedEntry returns a copy of the entry in a damaged range, if the range is exactly one entry whose header and table
+// of batches are intact, so that only its batches are damaged. Otherwise it returns nil.
 func (d *dirWalk) damagedEntry(bad *layout.Damage) *storage.Entry {
 	b, err := d.walk.Source.Read(bad.From, min(bad.To-bad.From, layout.EntrySize(storage.MaxEntryBytes)))
 	if err != nil {
@@ -526,15 +585,15 @@ func checkRecords(h layout.EntryHeader, body []byte) error {
 
 // end reports entries that are missing after the last segment.
 func (d *dirWalk) end() error {
-	if d.mark.Index <= d.at.Index || d.lost || d.beyond {
+	if d.durable.Index <= d.at.Index || d.lost || d.beyond {
 		return nil
 	}
-	if d.mark.Source == SourceState {
-		// The end of the log may have been cut off, which lowers the mark in the state file. Read it again.
+	if d.durable.Source == SourceState {
+		// The log may have been truncated meanwhile, which lowers the durable index in the state file. Read it again.
 		now, err := readState(d.fs, d.state.Path)
 		if err != nil || now.DurableIndex <= d.at.Index || now.Origin != d.state.Origin {
 			return err
 		}
 	}
-	return d.visitor(&GapItem{Path: d.dir, Want: d.at, AtEnd: true, DurableIndex: d.mark})
+	return d.visitor(&GapItem{Path: d.dir, Want: d.at, AtEnd: true, DurableIndex: d.durable})
 }

@@ -278,7 +278,8 @@ func TestWalkState(t *testing.T) {
 		require.Len(t, w.entries, 9)
 		require.Equal(t, pos < stateUsed, w.state.Copies[0] != nil, pos)
 		require.Equal(t, pos >= layout.StateSlot && pos < layout.StateSlot+stateUsed, w.state.Copies[1] != nil, pos)
-		require.Equal(t, pos >= layout.DurableIndexAt && pos < layout.DurableIndexAt+layout.DurableIndexSize, w.state.DurableIndexErr != nil, pos)
+		require.Equal(t, pos >= layout.DurableIndexAt && pos < layout.DurableIndexAt+layout.DurableIndexSize,
+			w.state.DurableIndexErr != nil, pos)
 	}
 	memWrite(t, disk, path, []byte{1}, 20)
 	memWrite(t, disk, path, []byte{1}, layout.StateSlot+20)
@@ -429,7 +430,8 @@ func TestWalkTail(t *testing.T) {
 func TestWalkBeyond(t *testing.T) {
 	disk := vfs.NewMem()
 	ex := executor.NewManual(time.UnixMilli(1_700_000_000_000))
-	l := open(t, "log", storage.Options{SegmentBytes: storage.MinSegmentBytes, Sync: storage.SyncNever(), FS: disk, Executor: ex})
+	l := open(t, "log",
+		storage.Options{SegmentBytes: storage.MinSegmentBytes, Sync: storage.SyncNever(), FS: disk, Executor: ex})
 	for i := range 10 {
 		appendValue(t, l, walkValue(i))
 	}
@@ -461,7 +463,9 @@ func TestWalkFooter(t *testing.T) {
 	require.Len(t, w.footers, 3)
 	require.EqualValues(t, len(whole)-layout.FooterSize, w.footers[1].Position)
 
-	wrong := layout.Footer{End: w.footers[1].End, Last: storage.Position{Index: 14, Term: 1, Offset: 14, ChainHash: 5}, MaxTime: 1}
+	wrong := layout.Footer{
+		End: w.footers[1].End, Last: storage.Position{Index: 14, Term: 1, Offset: 14, ChainHash: 5}, MaxTime: 1,
+	}
 	copy(whole[len(whole)-layout.FooterSize:], wrong.Encode())
 	f, err = disk.Open(path, true)
 	require.NoError(t, err)
@@ -471,7 +475,7 @@ func TestWalkFooter(t *testing.T) {
 	w = walk(t, disk, "log")
 	require.Len(t, w.damage, 2, "the footer, and the index that does not end like it")
 	require.ErrorIs(t, w.damage[0].Err, errFooterLast)
-	require.Equal(t, "footer last chain", w.flaws[0][0].Field)
+	require.Equal(t, "footer last chain hash", w.flaws[0][0].Field)
 	require.Len(t, w.entries, 25)
 }
 
@@ -699,9 +703,9 @@ func TestWalkAfterCrash(t *testing.T) {
 		require.Empty(t, w.report.Damage, "seed %d", seed)
 		o.FS = disk
 		l = open(t, "log", o)
-		require.EqualValues(t, l.LastPosition().Index-l.FirstPosition().Index, len(w.entries), "seed %d", seed)
+		require.EqualValues(t, l.LastPosition().Index-l.CleanedEnd().Index, len(w.entries), "seed %d", seed)
 		for i, e := range w.entries {
-			require.Equal(t, l.FirstPosition().Index+1+uint64(i), e.Entry.Index, "seed %d", seed)
+			require.Equal(t, l.CleanedEnd().Index+1+uint64(i), e.Entry.Index, "seed %d", seed)
 		}
 		if w.report.Beyond == 0 {
 			require.Equal(t, l.Recovery().Torn, w.report.Torn, "seed %d", seed)
@@ -738,7 +742,13 @@ func TestWalkAgreesWithOpen(t *testing.T) {
 			memWrite(t, disk, path, bad, pos)
 		}
 		w := walk(t, disk, "log")
-		l, err := storage.Open("log", storage.Options{SegmentBytes: storage.MinSegmentBytes, IndexInterval: 256, AdoptSegments: true, FS: disk, Executor: executor.NewManual(time.Unix(1, 0))})
+		l, err := storage.Open("log", storage.Options{
+			SegmentBytes:  storage.MinSegmentBytes,
+			IndexInterval: 256,
+			AdoptSegments: true,
+			FS:            disk,
+			Executor:      executor.NewManual(time.Unix(1, 0)),
+		})
 		if err != nil {
 			require.NotEmpty(t, w.report.Damage, "seed %d: %v", seed, err)
 			continue

@@ -22,18 +22,22 @@ const (
 	minHeaderBytes = 2
 )
 
-// tooLarge is a power of two, so that keySize|valueSize >= tooLarge checks two sizes with one comparison. The engine
-// checks the exact limit.
+// tooLarge is a rough upper limit for the size of a key or value. Comparing keySize|valueSize with it checks both sizes
+// at once. The storage engine checks the exact limit.
 const tooLarge = 2 * C.ZUE_MAX_BYTES
 
-// keptRecords and keptHeaders are the maximum lengths of lists that are kept for later calls.
+// keptRecords and keptHeaders are the largest capacities of record and header slices that are pooled for reuse.
 const (
 	keptRecords = 4096
 	keptHeaders = 4096
 )
 
+// zueGoAppend implements zue_append: it appends one record, and stores its offset in *offset.
+//
 //export zueGoAppend
-func zueGoAppend(handle C.zue_log, key unsafe.Pointer, keySize C.size_t, value unsafe.Pointer, valueSize C.size_t, offset *C.zue_u64) C.int {
+func zueGoAppend(
+	handle C.zue_log, key unsafe.Pointer, keySize C.size_t, value unsafe.Pointer, valueSize C.size_t, offset *C.zue_u64,
+) C.int {
 	return withLog(handle, func(l *openLog) C.int {
 		if keySize|valueSize >= tooLarge || key == nil && keySize != 0 || value == nil && valueSize != 0 {
 			return badField(0, key, keySize, value, valueSize)
@@ -43,18 +47,19 @@ func zueGoAppend(handle C.zue_log, key unsafe.Pointer, keySize C.size_t, value u
 	})
 }
 
-// badField returns the error for a record with an invalid key or value.
+// badField returns the error code for the n-th record, whose key or value is too large, or is NULL with a nonzero size.
 func badField(n int, key unsafe.Pointer, keySize C.size_t, value unsafe.Pointer, valueSize C.size_t) C.int {
 	switch {
 	case key == nil && keySize != 0:
-		return explain(C.ZUE_EINVAL, fmt.Sprintf("record %d: key is NULL, but its size is %d", n, keySize))
+		return failText(C.ZUE_EINVAL, fmt.Sprintf("record %d: key is NULL, but its size is %d", n, keySize))
 	case value == nil && valueSize != 0:
-		return explain(C.ZUE_EINVAL, fmt.Sprintf("record %d: value is NULL, but its size is %d", n, valueSize))
+		return failText(C.ZUE_EINVAL, fmt.Sprintf("record %d: value is NULL, but its size is %d", n, valueSize))
 	}
-	return explain(C.ZUE_ETOOLARGE, fmt.Sprintf("record %d: key has %d bytes and value %d, together more than %d", n, keySize, valueSize, C.ZUE_MAX_BYTES))
+	return failText(C.ZUE_ETOOLARGE, fmt.Sprintf("record %d: key has %d bytes and value %d, together more than %d",
+		n, keySize, valueSize, C.ZUE_MAX_BYTES))
 }
 
-// records is a list of views of the C program's records. Later calls reuse it.
+// records holds the records of one append call as Go values that point into the C program's memory. It is pooled.
 type records struct {
 	list    []storage.Record
 	headers []storage.RecordHeader // of all records
@@ -63,9 +68,9 @@ type records struct {
 
 var lists = sync.Pool{New: func() any { return new(records) }}
 
-// keep clears the list and keeps it for later calls. A kept list must not point to the C program's memory: the program
-// may free it, and Go may then allocate the same addresses.
-func (r *records) keep() {
+// recycle clears r and returns it to the pool. A pooled value must not point to the C program's memory, because the
+// program may free it, and Go may then allocate the same addresses.
+func (r *records) recycle() {
 	clear(r.list)
 	clear(r.headers)
 	if cap(r.list) <= keptRecords && cap(r.headers) <= keptHeaders {
@@ -73,13 +78,14 @@ func (r *records) keep() {
 	}
 }
 
-// fill checks count records and creates views of them.
+// fill validates a C array of count records, and converts it into r.list without copying keys or values. It returns
+// ZUE_OK or an error code.
 func (r *records) fill(first *C.zue_record, count C.size_t) C.int {
 	if count == 0 {
-		return explain(C.ZUE_EINVAL, "count is 0")
+		return failText(C.ZUE_EINVAL, "count is 0")
 	}
 	if count > C.ZUE_MAX_BYTES/minRecordBytes {
-		return explain(C.ZUE_ETOOLARGE, fmt.Sprintf("%d records are too many for one batch", count))
+		return failText(C.ZUE_ETOOLARGE, fmt.Sprintf("%d records are too many for one batch", count))
 	}
 	views := unsafe.Slice(first, int(count))
 	if cap(r.list) < len(views) {
@@ -90,7 +96,9 @@ func (r *records) fill(first *C.zue_record, count C.size_t) C.int {
 	headers := 0
 	for i := range views {
 		v, rec := &views[i], &list[i]
-		if uint64(v.key_size|v.value_size) >= tooLarge || v.key == nil && v.key_size != 0 || v.value == nil && v.value_size != 0 {
+		if uint64(v.key_size|v.value_size) >= tooLarge ||
+			v.key == nil && v.key_size != 0 ||
+			v.value == nil && v.value_size != 0 {
 			return badField(i, v.key, v.key_size, v.value, v.value_size)
 		}
 		r.size += minRecordBytes + uint64(v.key_size+v.value_size)
@@ -122,22 +130,24 @@ func (r *records) fill(first *C.zue_record, count C.size_t) C.int {
 
 // refuseSize returns the error for a batch whose records up to number n are too large.
 func (r *records) refuseSize(n int) C.int {
-	return explain(C.ZUE_ETOOLARGE, fmt.Sprintf("the first %d records have %d bytes, more than %d", n+1, r.size, C.ZUE_MAX_BYTES))
+	return failText(C.ZUE_ETOOLARGE,
+		fmt.Sprintf("the first %d records have %d bytes, more than %d", n+1, r.size, C.ZUE_MAX_BYTES))
 }
 
-// countHeaders adds the least number of bytes that the headers of record n take to the size.
+// countHeaders validates the header count of v, the n-th record, and adds the headers' minimum encoded size to r.size.
 func (r *records) countHeaders(n int, v *C.zue_record) C.int {
 	if v.headers == nil {
-		return explain(C.ZUE_EINVAL, fmt.Sprintf("record %d: headers is NULL, but header_count is %d", n, v.header_count))
+		return failText(C.ZUE_EINVAL,
+			fmt.Sprintf("record %d: headers is NULL, but header_count is %d", n, v.header_count))
 	}
 	if uint64(v.header_count) > C.ZUE_MAX_BYTES/minHeaderBytes {
-		return explain(C.ZUE_ETOOLARGE, fmt.Sprintf("record %d: %d headers are too many", n, v.header_count))
+		return failText(C.ZUE_ETOOLARGE, fmt.Sprintf("record %d: %d headers are too many", n, v.header_count))
 	}
 	r.size += uint64(v.header_count) * minHeaderBytes
 	return C.ZUE_OK
 }
 
-// fillHeaders checks the headers of record n and creates views of them.
+// fillHeaders validates the headers of v, the n-th record, and sets r.list[n].Headers without copying their bytes.
 func (r *records) fillHeaders(n int, v *C.zue_record) C.int {
 	if v.header_count == 0 {
 		return C.ZUE_OK
@@ -145,25 +155,29 @@ func (r *records) fillHeaders(n int, v *C.zue_record) C.int {
 	begin := len(r.headers)
 	for i, h := range unsafe.Slice(v.headers, int(v.header_count)) {
 		if h.name == nil && h.name_size != 0 || h.value == nil && h.value_size != 0 {
-			return explain(C.ZUE_EINVAL, fmt.Sprintf("record %d, header %d: name or value is NULL, but its size is not 0", n, i))
+			return failText(C.ZUE_EINVAL,
+				fmt.Sprintf("record %d, header %d: name or value is NULL, but its size is not 0", n, i))
 		}
 		if h.name_size > C.ZUE_MAX_BYTES || h.value_size > C.ZUE_MAX_BYTES {
-			return explain(C.ZUE_ETOOLARGE, fmt.Sprintf("record %d, header %d: too large", n, i))
+			return failText(C.ZUE_ETOOLARGE, fmt.Sprintf("record %d, header %d: too large", n, i))
 		}
 		if r.size += uint64(h.name_size + h.value_size); r.size > C.ZUE_MAX_BYTES {
 			return r.refuseSize(n)
 		}
-		r.headers = append(r.headers, storage.RecordHeader{Key: view(h.name, h.name_size), Value: view(h.value, h.value_size)})
+		header := storage.RecordHeader{Key: view(h.name, h.name_size), Value: view(h.value, h.value_size)}
+		r.headers = append(r.headers, header)
 	}
 	r.list[n].Headers = r.headers[begin:len(r.headers):len(r.headers)]
 	return C.ZUE_OK
 }
 
+// zueGoAppendBatch implements zue_append_batch: it appends count records atomically, and stores the first offset.
+//
 //export zueGoAppendBatch
 func zueGoAppendBatch(handle C.zue_log, first *C.zue_record, count C.size_t, offset *C.zue_u64) C.int {
 	return withLog(handle, func(l *openLog) C.int {
 		r := lists.Get().(*records)
-		defer r.keep()
+		defer r.recycle()
 		if code := r.fill(first, count); code != C.ZUE_OK {
 			return code
 		}
@@ -172,26 +186,29 @@ func zueGoAppendBatch(handle C.zue_log, first *C.zue_record, count C.size_t, off
 	})
 }
 
-// pending is the append that a zue_pending handle refers to.
+// pending is an asynchronous append in progress. The C program refers to it by a zue_pending handle.
 type pending struct {
 	log *openLog
 	storage.Pending
 }
 
+// pendings maps zue_pending handles to asynchronous appends.
 var pendings = newTable[pending](3, maxHandles)
 
+// zueGoAppendAsync implements zue_append_async: it starts an append, and stores a handle for awaiting it in *out.
+//
 //export zueGoAppendAsync
 func zueGoAppendAsync(handle C.zue_log, first *C.zue_record, count C.size_t, out *C.zue_pending) C.int {
 	return withLog(handle, func(l *openLog) C.int {
 		r := lists.Get().(*records)
-		defer r.keep()
+		defer r.recycle()
 		if code := r.fill(first, count); code != C.ZUE_OK {
 			return code
 		}
 		// Create the handle first, because an append without one could not be undone.
 		h, ok := pendings.put(pending{log: l})
 		if !ok {
-			return refuse(C.ZUE_ELIMIT)
+			return failCode(C.ZUE_ELIMIT)
 		}
 		p := l.AppendAsync(r.list...)
 		if err := p.Refused(); err != nil {
@@ -206,14 +223,18 @@ func zueGoAppendAsync(handle C.zue_log, first *C.zue_record, count C.size_t, out
 	})
 }
 
+// zueGoWait implements zue_wait: it waits for an asynchronous append for timeout milliseconds, or indefinitely if
+// timeout is negative. Once the append is done, it releases the handle and stores the first record's offset.
+//
 //export zueGoWait
 func zueGoWait(handle C.zue_pending, timeout C.zue_i64, first *C.zue_u64) C.int {
 	p, ok := pendings.get(uint64(handle))
-	if !ok || p.Pending == (storage.Pending{}) { // the caller guessed a handle that zueGoAppendAsync has not returned yet
-		return refuse(C.ZUE_EBADF)
+	// A zero Pending means that the caller guessed a handle that zueGoAppendAsync has not returned yet.
+	if !ok || p.Pending == (storage.Pending{}) {
+		return failCode(C.ZUE_EBADF)
 	}
 	if timeout >= 0 && !p.within(timeout) {
-		return refuse(C.ZUE_ETIMEDOUT)
+		return failCode(C.ZUE_ETIMEDOUT)
 	}
 	n, err := p.Wait()
 	pendings.take(uint64(handle))
@@ -241,10 +262,12 @@ func (p *pending) within(timeout C.zue_i64) bool {
 	}
 }
 
+// zueGoDrop implements zue_drop: it releases the handle of an asynchronous append, without cancelling the append.
+//
 //export zueGoDrop
 func zueGoDrop(handle C.zue_pending) C.int {
 	if _, ok := pendings.take(uint64(handle)); !ok {
-		return refuse(C.ZUE_EBADF)
+		return failCode(C.ZUE_EBADF)
 	}
 	return C.ZUE_OK
 }

@@ -18,7 +18,7 @@ func TestKeptListHasNoPointers(t *testing.T) {
 		headers: []storage.RecordHeader{{Key: []byte("n"), Value: []byte("v")}},
 	}
 	r.list[1].Headers = r.headers
-	r.keep()
+	r.recycle()
 	require.Equal(t, make([]storage.Record, 2), r.list)
 	require.Equal(t, make([]storage.RecordHeader, 1), r.headers)
 }

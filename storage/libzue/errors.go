@@ -20,8 +20,8 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// codes maps errors to codes. The first error that matches counts, so ErrFailed hides its cause. fail checks for a full
-// disk before it uses this table.
+// codes maps Go errors to the C API's error codes. The first match wins, so ErrFailed takes precedence over the error
+// that it wraps. codeOf checks for a full disk before it consults this table.
 var codes = []struct {
 	err  error
 	code C.int
@@ -59,10 +59,10 @@ func fail(err error) C.int {
 	if err == nil {
 		return C.ZUE_OK
 	}
-	return explain(codeOf(err), err.Error())
+	return failText(codeOf(err), err.Error())
 }
 
-// deliver is like fail, and stores offset in *out if err is nil.
+// deliver returns the result of a call to C: it stores offset in *out and returns ZUE_OK, or returns the code for err.
 func deliver(out *C.zue_u64, offset uint64, err error) C.int {
 	if err == nil {
 		*out = C.zue_u64(offset)
@@ -70,7 +70,7 @@ func deliver(out *C.zue_u64, offset uint64, err error) C.int {
 	return fail(err)
 }
 
-// failOpen is like fail, for zue_open.
+// failOpen stores the text of an error of zue_open for zue_last_error, and returns its code, also consulting openCodes.
 func failOpen(err error) C.int {
 	code := codeOf(err)
 	for i := range openCodes {
@@ -78,7 +78,7 @@ func failOpen(err error) C.int {
 			code = openCodes[i].code
 		}
 	}
-	return explain(code, err.Error())
+	return failText(code, err.Error())
 }
 
 func codeOf(err error) C.int {
@@ -93,14 +93,14 @@ func codeOf(err error) C.int {
 	return C.ZUE_EIO
 }
 
-// explain stores text for zue_last_error and returns code.
-func explain(code C.int, text string) C.int {
+// failText stores text for zue_last_error and returns code.
+func failText(code C.int, text string) C.int {
 	C.zue_internal_set_error((*C.char)(unsafe.Pointer(unsafe.StringData(text))), C.size_t(len(text)))
 	return code
 }
 
-// refuse is like explain, with the text of zue_strerror.
-func refuse(code C.int) C.int {
+// failCode stores the standard description of code for zue_last_error, and returns code.
+func failCode(code C.int) C.int {
 	text := C.zue_strerror(code)
 	C.zue_internal_set_error(text, C.strlen(text))
 	return code

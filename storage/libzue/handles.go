@@ -7,8 +7,9 @@ import (
 	"sync/atomic"
 )
 
-// A handle has 4 bits for the kind, then 36 bits for the generation, then 24 bits for the slot. Each new handle of a
-// slot gets the next generation, starting with 1, so that no handle is returned twice.
+// A handle is the number by which a C program refers to a Go object. It has 4 bits for the kind of object, then 36 bits
+// for a generation, then 24 bits for a slot in a table. A slot's generation starts at 1 and grows with each reuse, so
+// that no handle is ever returned twice.
 const (
 	slotBits       = 24
 	generationBits = 36
@@ -20,7 +21,8 @@ const (
 	maxHandles = chunkSize * maxChunks // of each kind: 2^20
 )
 
-// table maps the handles of one kind to their values. Its methods may be called concurrently. get takes no lock.
+// table maps the numeric handles that a C program holds to Go objects of one kind, such as open logs. Its methods may
+// be called concurrently, and get takes no lock.
 type table[T any] struct {
 	kind   uint64
 	limit  uint32 // maximum number of slots
@@ -31,19 +33,23 @@ type table[T any] struct {
 	free []uint32
 }
 
+// chunk is the unit in which a handle table allocates its slots.
 type chunk[T any] [chunkSize]slot[T]
 
+// slot holds the object of one handle, and is reused once that handle has been released.
 type slot[T any] struct {
 	entry      atomic.Pointer[entry[T]]
 	generation uint64 // of the last handle; guarded by the table's mutex
 }
 
-// entry contains its handle, so that a single atomic load returns the value and proves that the handle is valid.
+// entry pairs a value with its handle, so that one atomic load both returns the value and shows whether a caller's
+// handle is still valid.
 type entry[T any] struct {
 	handle uint64
 	value  T
 }
 
+// newTable returns a table for up to limit handles. kind is encoded in each handle, so that other tables reject it.
 func newTable[T any](kind uint64, limit uint32) *table[T] {
 	return &table[T]{kind: kind, limit: limit}
 }
@@ -113,7 +119,7 @@ func (t *table[T]) take(handle uint64) (value T, ok bool) {
 	return value, ok
 }
 
-// takeAll takes all handles whose values satisfy wanted, and returns the values.
+// takeAll invalidates all handles whose values satisfy wanted, and returns those values.
 func (t *table[T]) takeAll(wanted func(T) bool) []T {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -128,7 +134,8 @@ func (t *table[T]) takeAll(wanted func(T) bool) []T {
 	return taken
 }
 
-// release empties a slot, and makes it available again unless it has used all generations. t.mu must be held.
+// release invalidates the handle in slot s, whose index is n. It frees the slot for reuse unless its generation counter
+// is exhausted, which would repeat a handle. t.mu must be held.
 func (t *table[T]) release(s *slot[T], n uint32) {
 	s.entry.Store(nil)
 	if s.generation < maxGeneration {

@@ -17,20 +17,20 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// iteratorBytes is the size of an iterator's memory for records. A larger record extends it.
+// iteratorBytes is the initial size of the C buffer into which an iterator copies records. It grows for larger records.
 const iteratorBytes = 256 << 10
 
-// iterator is the iterator that a zue_iter handle refers to.
+// iterator reads a log's records in order for a C program, which refers to it by a zue_iter handle.
 type iterator struct {
 	log    *openLog
 	ctx    context.Context // canceled when the iterator is closed
 	cancel context.CancelFunc
 
 	// mu guards the fields below. A call holds it while it uses the iterator.
-	mu     sync.Mutex
-	it     *storage.Iterator
-	held   bool // the current record of it has not been returned yet
-	closed bool
+	mu         sync.Mutex
+	it         *storage.Iterator
+	unreturned bool // it.Record() has been read from the log, but not yet returned to C
+	closed     bool
 	// memory is allocated by the C library, and has the records that were returned last.
 	memory unsafe.Pointer
 	size   uintptr
@@ -39,8 +39,11 @@ type iterator struct {
 // maxIterators is lower than the limit for other handles, because each iterator may allocate memory for records.
 const maxIterators = 1 << 16
 
+// iterators maps zue_iter handles to iterators.
 var iterators = newTable[*iterator](2, maxIterators)
 
+// zueGoIterOpen implements zue_iter_open: it creates an iterator at offset from, and stores its handle in *out.
+//
 //export zueGoIterOpen
 func zueGoIterOpen(handle C.zue_log, from C.zue_u64, out *C.zue_iter) C.int {
 	return withLog(handle, func(l *openLog) C.int {
@@ -53,37 +56,38 @@ func zueGoIterOpen(handle C.zue_log, from C.zue_u64, out *C.zue_iter) C.int {
 		h, ok := iterators.put(i)
 		if !ok {
 			i.close()
-			return refuse(C.ZUE_ELIMIT)
+			return failCode(C.ZUE_ELIMIT)
 		}
 		// zue_close may have closed the log's iterators before this one was added.
 		if l.closed.Load() {
 			if _, ok := iterators.take(h); ok {
 				i.close()
 			}
-			return refuse(C.ZUE_ECLOSED)
+			return failCode(C.ZUE_ECLOSED)
 		}
 		*out = C.zue_iter(h)
 		return C.ZUE_OK
 	})
 }
 
-// withIterator is like withLog, for an iterator. It holds the iterator's mutex during call.
+// withIterator looks up the iterator for handle, and runs call with its mutex held. It returns ZUE_EBADF for an invalid
+// handle, and ZUE_EBUSY if another thread is using the iterator.
 func withIterator(handle C.zue_iter, call func(*iterator) C.int) C.int {
 	i, ok := iterators.get(uint64(handle))
 	if !ok {
-		return refuse(C.ZUE_EBADF)
+		return failCode(C.ZUE_EBADF)
 	}
 	if !i.mu.TryLock() {
-		return refuse(C.ZUE_EBUSY)
+		return failCode(C.ZUE_EBUSY)
 	}
 	defer i.mu.Unlock()
 	if i.closed {
-		return refuse(C.ZUE_EBADF)
+		return failCode(C.ZUE_EBADF)
 	}
 	return call(i)
 }
 
-// close ends a waiting call, waits for a call that is using the iterator, and frees the memory.
+// close interrupts a blocked zue_iter_wait, waits until no call is using the iterator, and frees its buffer.
 func (i *iterator) close() {
 	i.cancel()
 	i.mu.Lock()
@@ -98,17 +102,19 @@ func (i *iterator) close() {
 func zueGoIterClose(handle C.zue_iter) C.int {
 	i, ok := iterators.take(uint64(handle))
 	if !ok {
-		return refuse(C.ZUE_EBADF)
+		return failCode(C.ZUE_EBADF)
 	}
 	i.close()
 	return C.ZUE_OK
 }
 
+// zueGoIterNext implements zue_iter_next: it reads up to capacity records into the array out, and sets *count.
+//
 //export zueGoIterNext
 func zueGoIterNext(handle C.zue_iter, out *C.zue_record, capacity C.size_t, count *C.size_t) C.int {
 	return withIterator(handle, func(i *iterator) C.int {
-		// Almost all records have at least one byte, so one call returns at most about iteratorBytes records. The minimum
-		// avoids a slice that is too long for Go.
+		// Almost all records have at least one byte, so one call returns at most about iteratorBytes records. The
+		// minimum avoids a slice that is too long for Go.
 		views := unsafe.Slice((*C.zue_internal_record)(unsafe.Pointer(out)), int(min(capacity, iteratorBytes)))
 		n, code := i.next(views)
 		*count = C.size_t(n)
@@ -116,8 +122,8 @@ func zueGoIterNext(handle C.zue_iter, out *C.zue_record, capacity C.size_t, coun
 	})
 }
 
-// next returns as many records as there are, up to the length of views and the size of memory. It returns their number,
-// or 0 and a code.
+// next fills views with as many of the next records as are available and fit into the iterator's buffer. It returns
+// their number, or 0 and an error code.
 func (i *iterator) next(views []C.zue_internal_record) (int, C.int) {
 	for {
 		n, fault := i.copyOut(views)
@@ -125,44 +131,45 @@ func (i *iterator) next(views []C.zue_internal_record) (int, C.int) {
 		case n > 0:
 			return n, C.ZUE_OK // the next call returns the error, if there was one
 		case fault:
-			return 0, refuse(C.ZUE_EFAULT)
-		case !i.held && i.it.Err() == nil:
-			return 0, refuse(C.ZUE_EEND)
-		case !i.held:
+			return 0, failCode(C.ZUE_EFAULT)
+		case !i.unreturned && i.it.Err() == nil:
+			return 0, failCode(C.ZUE_EEND)
+		case !i.unreturned:
 			return 0, fail(i.it.Err())
 		}
 		// The memory is not allocated yet, or too small for the record.
 		rec := i.it.Record()
 		if size := packedSize(rec); !i.grow(size) {
-			return 0, explain(C.ZUE_ENOMEM, fmt.Sprintf("cannot allocate %d bytes for record %d", size, rec.Offset))
+			return 0, failText(C.ZUE_ENOMEM, fmt.Sprintf("cannot allocate %d bytes for record %d", size, rec.Offset))
 		}
 	}
 }
 
-// copyOut copies records to memory and returns their number. It sets held if a record does not fit. If a record cannot
-// be read, it returns fault, and held stays true.
+// copyOut copies the next records into the iterator's C buffer, points views at them, and returns their number. It
+// stops at a record that does not fit or whose mapped file causes a memory fault, and keeps it for the next call.
 func (i *iterator) copyOut(views []C.zue_internal_record) (n int, fault bool) {
 	defer catchFault(&fault, debug.SetPanicOnFault(true))
 	used := uintptr(0)
 	for n < len(views) {
-		if !i.held && !i.it.Next() {
+		if !i.unreturned && !i.it.Next() {
 			break
 		}
-		i.held = true
+		i.unreturned = true
 		rec := i.it.Record()
 		size := packedSize(rec)
 		if size > i.size-used || i.memory == nil {
 			break // memory cannot be extended now, because records point into it
 		}
 		pack(rec, unsafe.Add(i.memory, used), &views[n])
-		i.held = false
+		i.unreturned = false
 		used += size
 		n++
 	}
 	return n, false
 }
 
-// grow allocates at least size bytes of memory. The contents are lost.
+// grow replaces the iterator's C buffer by one of at least size bytes, without copying. It returns false if malloc
+// fails.
 func (i *iterator) grow(size uintptr) bool {
 	size = max(size, iteratorBytes)
 	p := C.zue_internal_alloc(C.size_t(size))
@@ -174,10 +181,13 @@ func (i *iterator) grow(size uintptr) bool {
 	return true
 }
 
+// zueGoIterWait implements zue_iter_wait: it waits for the next record for timeout milliseconds, or indefinitely if
+// timeout is negative.
+//
 //export zueGoIterWait
 func zueGoIterWait(handle C.zue_iter, timeout C.zue_i64) C.int {
 	return withIterator(handle, func(i *iterator) C.int {
-		if i.held {
+		if i.unreturned {
 			return C.ZUE_OK
 		}
 		ctx := i.ctx
@@ -190,11 +200,13 @@ func zueGoIterWait(handle C.zue_iter, timeout C.zue_i64) C.int {
 	})
 }
 
+// zueGoIterOffset implements zue_iter_offset: it stores the offset of the next record that the iterator will return.
+//
 //export zueGoIterOffset
 func zueGoIterOffset(handle C.zue_iter, offset *C.zue_u64) C.int {
 	return withIterator(handle, func(i *iterator) C.int {
 		*offset = C.zue_u64(i.it.Offset())
-		if i.held {
+		if i.unreturned {
 			*offset = C.zue_u64(i.it.Record().Offset)
 		}
 		return C.ZUE_OK

@@ -4,6 +4,13 @@
 //
 // The package passes the C program's memory to the engine as slices. This is safe, because the engine does not keep
 // them after a call. C code never gets pointers to Go's memory.
+//
+// zue.c checks arguments and holds the error texts. The directory example has the program shown in README.md, bench
+// measures the overhead compared with the Go library, and test has tests written in C.
+//
+// The tests named *_asan run with AddressSanitizer, in ".ci/run packaging". It detects invalid accesses by the tests
+// and zue.c, use after free, and leaks, as test/sanitizer_test.c verifies. It does not see the Go code write past a
+// caller's buffer, so the tests check the bytes after their buffers themselves.
 package main
 
 /*
@@ -33,6 +40,7 @@ type openLog struct {
 	closed atomic.Bool // set before the log's iterators and pending appends are closed
 }
 
+// logs maps zue_log handles to open logs.
 var logs = newTable[*openLog](1, maxHandles)
 
 // empty is used for all slices that are empty, but not nil.
@@ -42,11 +50,13 @@ var empty = []byte{}
 func withLog(handle C.zue_log, call func(*openLog) C.int) C.int {
 	l, ok := logs.get(uint64(handle))
 	if !ok {
-		return refuse(C.ZUE_EBADF)
+		return failCode(C.ZUE_EBADF)
 	}
 	return call(l)
 }
 
+// zueGoOpen implements zue_open: it opens the log in dir, a path of size bytes, and stores its handle.
+//
 //export zueGoOpen
 func zueGoOpen(dir *C.char, size C.size_t, in *C.zue_options, handle *C.zue_log) C.int {
 	opts, code := goOptions(in)
@@ -61,7 +71,7 @@ func zueGoOpen(dir *C.char, size C.size_t, in *C.zue_options, handle *C.zue_log)
 	h, ok := logs.put(&openLog{Log: log})
 	if !ok {
 		_ = log.Close() // the log has no data to lose
-		return refuse(C.ZUE_ELIMIT)
+		return failCode(C.ZUE_ELIMIT)
 	}
 	*handle = C.zue_log(h)
 	return C.ZUE_OK
@@ -76,40 +86,44 @@ func goOptions(in *C.zue_options) (storage.Options, C.int) {
 		Compression:   batch.Codec(in.compression),
 	}
 	if in.flags&^(C.ZUE_READ_ONLY|C.ZUE_LOG_STDERR) != 0 {
-		return opts, explain(C.ZUE_ENOTSUP, "options->flags has a flag that this version of the library does not support")
+		return opts, failText(C.ZUE_ENOTSUP,
+			"options->flags has a flag that this version of the library does not support")
 	}
 	if in.compression > C.ZUE_COMPRESSION_ZSTD {
-		return opts, explain(C.ZUE_ENOTSUP, "options->compression has a value that this version of the library does not support")
+		return opts, failText(C.ZUE_ENOTSUP,
+			"options->compression has a value that this version of the library does not support")
 	}
 	if in.flags&C.ZUE_LOG_STDERR != 0 {
 		opts.Logger = slog.New(slog.NewTextHandler(standardError{}, nil))
 	}
 	const most = 1 << 53 // larger values are probably negative numbers
 	if in.segment_bytes > most || in.retention_bytes > most {
-		return opts, explain(C.ZUE_EINVAL, "options: a number of bytes is too large")
+		return opts, failText(C.ZUE_EINVAL, "options: a number of bytes is too large")
 	}
 	opts.SegmentBytes, opts.RetentionBytes = int64(in.segment_bytes), int64(in.retention_bytes)
 	interval, ok1 := milliseconds(in.sync_interval_ms)
 	segmentAge, ok2 := milliseconds(in.segment_age_ms)
 	retentionAge, ok3 := milliseconds(in.retention_age_ms)
 	if !ok1 || !ok2 || !ok3 {
-		return opts, explain(C.ZUE_EINVAL, "options: a number of milliseconds is too large")
+		return opts, failText(C.ZUE_EINVAL, "options: a number of milliseconds is too large")
 	}
 	opts.SegmentAge, opts.RetentionAge = segmentAge, retentionAge
 	switch {
 	case in.sync > C.ZUE_SYNC_NEVER:
-		return opts, explain(C.ZUE_ENOTSUP, "options->sync has a value that this version of the library does not support")
+		return opts, failText(C.ZUE_ENOTSUP,
+			"options->sync has a value that this version of the library does not support")
 	case in.sync == C.ZUE_SYNC_INTERVAL && interval > 0:
 		opts.Sync = storage.SyncInterval(interval)
 	case in.sync == C.ZUE_SYNC_INTERVAL:
-		return opts, explain(C.ZUE_EINVAL, "options->sync_interval_ms must be at least 1 with ZUE_SYNC_INTERVAL")
+		return opts, failText(C.ZUE_EINVAL, "options->sync_interval_ms must be at least 1 with ZUE_SYNC_INTERVAL")
 	case interval != 0:
-		return opts, explain(C.ZUE_EINVAL, "options->sync_interval_ms is set, but options->sync is not ZUE_SYNC_INTERVAL")
+		return opts, failText(C.ZUE_EINVAL,
+			"options->sync_interval_ms is set, but options->sync is not ZUE_SYNC_INTERVAL")
 	case in.sync == C.ZUE_SYNC_NEVER:
 		opts.Sync = storage.SyncNever()
 	}
 	if err := opts.Validate(); err != nil {
-		return opts, explain(C.ZUE_EINVAL, err.Error())
+		return opts, failText(C.ZUE_EINVAL, err.Error())
 	}
 	return opts, C.ZUE_OK
 }
@@ -129,14 +143,16 @@ func milliseconds(n C.zue_u64) (time.Duration, bool) {
 	return time.Duration(n) * time.Millisecond, uint64(n) <= maxMilliseconds
 }
 
-// maxMilliseconds is about 292 years.
+// maxMilliseconds is the longest time.Duration in milliseconds, about 292 years.
 const maxMilliseconds = uint64(1<<63-1) / uint64(time.Millisecond)
 
+// zueGoClose implements zue_close: it closes the log, and invalidates the handles of its iterators and pending appends.
+//
 //export zueGoClose
 func zueGoClose(handle C.zue_log) C.int {
 	l, ok := logs.take(uint64(handle))
 	if !ok {
-		return refuse(C.ZUE_EBADF)
+		return failCode(C.ZUE_EBADF)
 	}
 	l.closed.Store(true)
 	for _, it := range iterators.takeAll(func(it *iterator) bool { return it.log == l }) {
@@ -172,6 +188,8 @@ func zueGoSync(handle C.zue_log) C.int {
 	})
 }
 
+// zueGoTruncatePrefix implements zue_truncate_prefix: it deletes the oldest segments whose records all precede offset.
+//
 //export zueGoTruncatePrefix
 func zueGoTruncatePrefix(handle C.zue_log, offset C.zue_u64) C.int {
 	return withLog(handle, func(l *openLog) C.int {
@@ -191,11 +209,21 @@ func zueGoMetrics(handle C.zue_log, out *C.zue_metrics) C.int {
 	return withLog(handle, func(l *openLog) C.int {
 		m, recovery := l.Metrics(), l.Recovery()
 		*out = C.zue_metrics{
-			first_offset: C.zue_u64(m.FirstOffset), end_offset: C.zue_u64(m.EndOffset),
-			segments: C.zue_u64(m.Segments), file_bytes: C.zue_u64(m.FileBytes), queued_bytes: C.zue_u64(m.QueuedBytes),
-			groups: C.zue_u64(m.Groups), entries: C.zue_u64(m.Entries), records: C.zue_u64(m.Records), bytes: C.zue_u64(m.Bytes),
-			syncs: C.zue_u64(m.Syncs), sync_ns: C.zue_u64(m.SyncTime), removed_segments: C.zue_u64(m.RemovedSegments),
-			corruptions: C.zue_u64(m.Corruptions), recovery_scanned: C.zue_u64(recovery.Scanned), recovery_torn: C.zue_u64(recovery.Torn),
+			first_offset:     C.zue_u64(m.FirstOffset),
+			end_offset:       C.zue_u64(m.EndOffset),
+			segments:         C.zue_u64(m.Segments),
+			file_bytes:       C.zue_u64(m.FileBytes),
+			queued_bytes:     C.zue_u64(m.QueuedBytes),
+			groups:           C.zue_u64(m.Groups),
+			entries:          C.zue_u64(m.Entries),
+			records:          C.zue_u64(m.Records),
+			bytes:            C.zue_u64(m.Bytes),
+			syncs:            C.zue_u64(m.Syncs),
+			sync_ns:          C.zue_u64(m.SyncTime),
+			removed_segments: C.zue_u64(m.RemovedSegments),
+			corruptions:      C.zue_u64(m.Corruptions),
+			recovery_scanned: C.zue_u64(recovery.Scanned),
+			recovery_torn:    C.zue_u64(recovery.Torn),
 		}
 		if m.Failed != nil {
 			out.failed = 1

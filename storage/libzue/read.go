@@ -19,8 +19,14 @@ const (
 	headerSlack = uintptr(unsafe.Alignof(C.zue_internal_header{}) - 1)
 )
 
+// zueGoRead implements zue_read: it copies the record at offset into the caller's buffer, and points *record at the
+// copy. It stores the required buffer size in *needed, even if the buffer is too small.
+//
 //export zueGoRead
-func zueGoRead(handle C.zue_log, offset C.zue_u64, buffer unsafe.Pointer, capacity C.size_t, record *C.zue_record, needed *C.size_t) C.int {
+func zueGoRead(
+	handle C.zue_log, offset C.zue_u64, buffer unsafe.Pointer, capacity C.size_t,
+	record *C.zue_record, needed *C.size_t,
+) C.int {
 	out := (*C.zue_internal_record)(unsafe.Pointer(record))
 	return withLog(handle, func(l *openLog) C.int {
 		rec, lease, err := l.Read(uint64(offset))
@@ -32,24 +38,25 @@ func zueGoRead(handle C.zue_log, offset C.zue_u64, buffer unsafe.Pointer, capaci
 		if C.size_t(size) > capacity {
 			*needed = C.size_t(size)
 			describe(&rec, out)
-			return refuse(C.ZUE_ESMALL)
+			return failCode(C.ZUE_ESMALL)
 		}
 		if faulted := packOne(&rec, buffer, out); faulted {
-			return refuse(C.ZUE_EFAULT)
+			return failCode(C.ZUE_EFAULT)
 		}
 		*needed = C.size_t(size)
 		return C.ZUE_OK
 	})
 }
 
-// packOne is like pack, and reports whether a fault occurred.
+// packOne copies rec into a C buffer and points *out at the copy. It returns true, instead of crashing, if reading the
+// record from its memory-mapped file causes a fault.
 func packOne(rec *storage.Record, buffer unsafe.Pointer, out *C.zue_internal_record) (fault bool) {
 	defer catchFault(&fault, debug.SetPanicOnFault(true))
 	pack(rec, buffer, out)
 	return false
 }
 
-// packedSize returns the size of the buffer that pack needs for rec, whatever the buffer's alignment.
+// packedSize returns the size of a C buffer that can hold the key, value and headers of rec, whatever its alignment.
 func packedSize(rec *storage.Record) uintptr {
 	size := uintptr(len(rec.Key) + len(rec.Value))
 	if len(rec.Headers) != 0 {
@@ -58,7 +65,7 @@ func packedSize(rec *storage.Record) uintptr {
 	return size
 }
 
-// headersSize returns the part of packedSize that the headers need.
+// headersSize returns the bytes that record headers need in a C buffer: alignment, structs, keys and values.
 func headersSize(headers []storage.RecordHeader) uintptr {
 	size := headerSlack
 	for i := range headers {
@@ -81,7 +88,7 @@ func pack(rec *storage.Record, buffer unsafe.Pointer, out *C.zue_internal_record
 	out.key, out.value, out.headers = key, value, headers
 }
 
-// describe sets all fields of *out, the pointers to null.
+// describe copies the offset, timestamp and sizes of rec to *out, and sets its pointers to NULL.
 func describe(rec *storage.Record, out *C.zue_internal_record) {
 	out.offset, out.timestamp = C.zue_u64(rec.Offset), C.zue_i64(rec.Timestamp)
 	out.key, out.key_size = 0, C.size_t(len(rec.Key))
@@ -89,14 +96,15 @@ func describe(rec *storage.Record, out *C.zue_internal_record) {
 	out.headers, out.header_count = 0, C.size_t(len(rec.Headers))
 }
 
-// packer copies bytes to C memory, of which it has used the first used bytes. It never computes a pointer to the end of
-// the memory, because that may point into another allocation.
+// packer appends data to a C buffer. It never computes a pointer to the end of the buffer, because that may point into
+// another allocation.
 type packer struct {
 	memory unsafe.Pointer
 	used   uintptr
 }
 
-// headers copies a list of at least one header: first the array, then the bytes. It returns the address of the array.
+// headers writes one or more record headers to the buffer, as an aligned array of C structs followed by the keys and
+// values. It returns the address of the array.
 func (p *packer) headers(list []storage.RecordHeader) C.uintptr_t {
 	p.used += -(uintptr(p.memory) + p.used) & headerSlack
 	at := unsafe.Add(p.memory, p.used)

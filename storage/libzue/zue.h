@@ -21,11 +21,11 @@
  * together. If the server's cluster has several members, zue_open fails with ZUE_ESHARED.
  *
  * RESULTS. Functions that can fail return ZUE_OK, which is 0, or a negative code. zue_strerror
- * describes the code, zue_last_error the failure. Other results are written through pointers, which
- * must not be NULL unless the function's documentation permits it. After a failure they are
- * unchanged, except where documented. Any function that uses files can return ZUE_EIO, and any
- * function that can fail can return ZUE_EFORKED; the lists of errors below omit them. errno has no
- * meaning after a call.
+ * describes a code, and zue_last_error gives the details of the last failure. Other results are
+ * written through pointers, which must not be NULL unless the function's documentation permits it.
+ * After a failure they are unchanged, except where documented. Any function that uses files can
+ * return ZUE_EIO, and any function that can fail can return ZUE_EFORKED, so the lists of errors
+ * below omit these two. errno has no meaning after a call.
  *
  * HANDLES. A zue_log, zue_iter or zue_pending is a number, never 0. A call with a handle that is
  * closed, of another kind or invalid fails with ZUE_EBADF. Numbers are not used again.
@@ -53,10 +53,10 @@
  *     open logs. A program that becomes a daemon with daemon() or fork must exec itself, or load
  *     libzue.so with dlopen afterwards. The library never uses the descriptors 0, 1 and 2, even if
  *     they are closed.
- *   - Signals: the runtime handles SIGSEGV, SIGBUS, SIGFPE, SIGPIPE and SIGURG. It passes the first
- *     four to the previous handler, or applies the default action, if Go code did not cause them.
- *     If you install a handler for one of them later, it replaces Go's, and must pass on signals
- *     that it does not expect.
+ *   - Signals: the runtime handles SIGSEGV, SIGBUS, SIGFPE, SIGPIPE and SIGURG. Except for SIGURG,
+ *     it passes a signal that Go code did not cause to the previous handler, or applies the default
+ *     action. If you later install a handler for one of these signals, it replaces Go's, and must
+ *     pass on signals that it does not expect.
  *   - The runtime sends SIGURG to its threads, and to threads in a call, to switch between
  *     goroutines. GODEBUG=asyncpreemptoff=1 disables this.
  *   - A file that would exceed RLIMIT_FSIZE raises SIGXFSZ, as in any program. Ignore the signal to
@@ -69,8 +69,8 @@
  *     happen. Use a handler that writes to a pipe instead, or block the signal and then load
  *     libzue.so with dlopen.
  *   - The runtime does not use SIGPROF, so profilers work if their handlers follow the rules above.
- *   - A thread that has called the library uses some KiB until it ends. It must leave each call by
- *     its return: not by longjmp or pthread_exit in a signal handler, nor by asynchronous
+ *   - A thread that has called the library uses a few KiB until it exits. Every call must return
+ *     normally: do not leave it by longjmp or pthread_exit in a signal handler, or by asynchronous
  *     cancellation. It needs a stack of at least 64 KiB. Calls must run on the thread's own stack,
  *     not on a coroutine's.
  *   - A thread's first call installs an alternate signal stack (sigaltstack), unless there is one.
@@ -110,9 +110,9 @@ extern "C" {
 #endif
 
 /*
- * VERSIONS. A program works with every library that has the ABI version of its header. Within an
- * ABI version, structs may grow, because they contain their size, and codes and values never
- * change.
+ * VERSIONS. A program works with any library whose ABI version equals that of the header it was
+ * compiled with. Within an ABI version, error codes and constants never change, but structs that
+ * have a size field may gain members.
  */
 #define ZUE_VERSION "0.2.0" /* version of the library */
 #define ZUE_ABI_VERSION 1
@@ -207,8 +207,8 @@ enum {
 };
 
 /*
- * Compression of the records of one call. It is omitted if it would not make them smaller. Readers
- * get the original records.
+ * Codecs for compressing the records of one append call together. Records are stored uncompressed
+ * if the codec would not make them smaller. Reads decompress them automatically.
  */
 enum {
     ZUE_COMPRESSION_NONE = 0,
@@ -300,9 +300,9 @@ int zue_append(zue_log log, const void *key, size_t key_size, const void *value,
 int zue_append_batch(zue_log log, const zue_record *records, size_t count, zue_u64 *first);
 
 /*
- * Like zue_append_batch, but does not wait until the records are durable. They have their place in
- * the log when it returns, and become durable in the order of their offsets. *pending is set to a
- * handle for zue_wait or zue_drop. If 16 MiB of appends are pending, it waits for room.
+ * Like zue_append_batch, but does not wait until the records are durable. Their order in the log is
+ * fixed when the call returns, and they become durable in that order. *pending is set to a handle
+ * for zue_wait or zue_drop. The call blocks while 16 MiB of appends are pending.
  *
  * The errors are those of zue_append_batch, and ZUE_ELIMIT: nothing was appended.
  */
@@ -334,7 +334,7 @@ int zue_drop(zue_pending pending);
  * Errors:
  *   - ZUE_ESMALL: the buffer is too small. *needed is set, and so is *record, except its pointers,
  *     which are null. Call again with a larger buffer.
- *   - ZUE_EOFFSET: the log does not have the record yet, or no longer.
+ *   - ZUE_EOFFSET: the offset is before the first record of the log, or after the last.
  *   - ZUE_EREMOVED: a server has removed the record by retention or compaction. Iterators skip it.
  *   - ZUE_EINVAL, ZUE_EBADF, ZUE_ECORRUPT, ZUE_EFAULT, ZUE_ECLOSED.
  */
@@ -352,10 +352,10 @@ int zue_iter_open(zue_log log, zue_u64 from, zue_iter *iter);
 /*
  * Reads the next records: at least one, and at most capacity, which must be at least 1. *count is
  * set to their number, which may be less than capacity even if more records follow. records[0] to
- * records[*count-1] point to memory of the iterator. It is valid until the next zue_iter_next or
- * zue_iter_close with this handle, or zue_close of the log. It has 256 KiB, or the size of the
- * largest record so far. Reading many records in one call is several times as fast as reading one
- * at a time.
+ * records[*count-1] point into the iterator's buffer, and are valid until the next zue_iter_next or
+ * zue_iter_close with this handle, or zue_close of the log. The buffer has 256 KiB, and grows to
+ * fit larger records. Reading many records in one call is several times as fast as reading one at a
+ * time.
  *
  * Errors, after which *count is 0:
  *   - ZUE_EEND: there are no more records yet. See zue_iter_wait.
@@ -382,8 +382,8 @@ int zue_iter_wait(zue_iter iter, zue_i64 timeout_ms);
 int zue_iter_offset(zue_iter iter, zue_u64 *offset);
 
 /*
- * Closes the iterator and frees its memory. It ends a zue_iter_wait in another thread, and waits
- * for a zue_iter_next. Errors: ZUE_EBADF.
+ * Closes the iterator and frees its memory. If another thread is using the iterator, this call
+ * interrupts a zue_iter_wait, and waits for a zue_iter_next to finish. Errors: ZUE_EBADF.
  */
 int zue_iter_close(zue_iter iter);
 
@@ -418,17 +418,17 @@ int zue_truncate_prefix(zue_log log, zue_u64 offset);
 /*
  * Reads the whole log, and verifies the checksums and the order of all entries. Appends and reads
  * may continue; records that are appended during the call may not be checked. *damaged is set to
- * the number of damaged places; damaged may be NULL. A file that cannot be read or is too short
+ * the number of damaged ranges; damaged may be NULL. A file that cannot be read or is too short
  * counts as damaged.
  *
  * Errors:
- *   - ZUE_ECORRUPT: the log is damaged. zue_last_error names the first damaged place.
+ *   - ZUE_ECORRUPT: the log is damaged. zue_last_error names the first damaged range.
  *   - ZUE_ECLOSED: the log was closed during the call. *damaged has the number up to then.
  *   - ZUE_EBADF.
  */
 int zue_verify(zue_log log, zue_u64 *damaged);
 
-/* Metrics of a log since it was opened. See zue_options about the size. */
+/* Metrics of a log since it was opened. Like zue_options, the struct may grow in later versions. */
 typedef struct zue_metrics {
     size_t size;              /* sizeof(zue_metrics); set by the caller */
     zue_u64 first_offset;     /* see zue_range */
@@ -443,16 +443,17 @@ typedef struct zue_metrics {
     zue_u64 syncs;            /* number of syncs of segment files */
     zue_u64 sync_ns;          /* total duration of these syncs, in nanoseconds */
     zue_u64 removed_segments; /* number of segments removed by retention and zue_truncate_prefix */
-    zue_u64 corruptions;      /* number of times that a read or zue_verify found a damaged place */
+    zue_u64 corruptions;      /* number of times that a read or zue_verify found a damaged range */
     zue_u64 failed;           /* 1 if the log must be closed and opened again, else 0 */
     zue_u64 recovery_scanned; /* bytes that zue_open had to check; 0 after a clean close */
-    zue_u64 recovery_torn;    /* bytes that zue_open cut off and saved in cut-*.saved; they may have been acknowledged */
+    zue_u64 recovery_torn;    /* bytes that zue_open cut off and saved in cut-*.saved; they may
+                                 have been acknowledged */
 } zue_metrics;
 
 /*
- * Sets the first metrics->size bytes of *metrics. Fields that this library does not support become
- * zero. The call is cheap enough for once a second. Errors: ZUE_EBADF, or ZUE_EINVAL if metrics is
- * NULL or its size is invalid.
+ * Fills in the first metrics->size bytes of *metrics. Fields that this library does not support
+ * become zero. The function is cheap enough to call once a second. Errors: ZUE_EBADF, or ZUE_EINVAL
+ * if metrics is NULL or its size is invalid.
  */
 int zue_get_metrics(zue_log log, zue_metrics *metrics);
 

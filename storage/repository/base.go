@@ -21,10 +21,10 @@ import (
 )
 
 const (
-	// timeFormat is the time in the name of a base, in UTC.
+	// timeFormat is the layout of the UTC time in the name of a base backup.
 	timeFormat = "20060102T150405.000Z"
-	// maxParts is the number of objects that the open segment may have. maxPartBytes bounds each one but the first, because it is read
-	// into memory. Beyond these limits, the segment is sent whole again.
+	// Successive base backups upload the log's active segment incrementally, as up to maxParts objects. Each increment
+	// is read into memory, so it is limited to maxPartBytes. Beyond either limit, the whole segment is uploaded again.
 	maxParts     = 64
 	maxPartBytes = 16 << 20
 )
@@ -34,35 +34,37 @@ var (
 	segmentKey = regexp.MustCompile(`^` + segmentDir + `/([^/]+)/(\d{20}\.log)-[0-9a-f]{16}$`)
 )
 
-// BaseBackup is a snapshot of a log.
+// BaseBackup is a copy of the whole log at one moment. It consists of segment objects and a manifest that lists them.
 type BaseBackup struct {
-	// Name has a number that grows from base to base, and Time.
+	// Name consists of a sequence number and Time.
 	Name string
 	// Time is just after the snapshot was taken.
 	Time time.Time
-	// Cluster has written the base, and End is the place after its last entry. Both are zero if the manifest is damaged.
+	// Cluster is the cluster that wrote the backup, and End is the position after its last entry. Both are zero if the
+	// manifest is damaged.
 	Cluster Cluster
 	End     storage.Position
-	// Err says why the base cannot be restored, as far as a listing shows that. It wraps ErrMissing or ErrChanged.
+	// Err says why the backup cannot be restored, as far as a listing shows. It wraps ErrMissing or ErrChanged.
 	Err error
 
 	number   int64
 	manifest manifest // zero if it is damaged
 }
 
-// manifest is the object that makes a base complete.
+// manifest is the JSON object that lists the files of a base backup. It is written last, so the backup exists only once
+// it is complete. FORMAT.md describes the fields.
 type manifest struct {
 	document
-	Cluster   Cluster `json:"cluster"`
-	Origin    Cluster `json:"origin,omitzero"`
-	End       place   `json:"end"`
-	Confirmed uint64  `json:"confirmed"`
-	Files     []file  `json:"files"`
-	Open      open    `json:"open,omitzero"`
-	State     []byte  `json:"state"`
+	Cluster   Cluster       `json:"cluster"`
+	Origin    Cluster       `json:"origin,omitzero"`
+	End       jsonPosition  `json:"end"`
+	Confirmed uint64        `json:"confirmed"`
+	Files     []file        `json:"files"`
+	Open      activeSegment `json:"open,omitzero"`
+	State     []byte        `json:"state"`
 }
 
-// file is an object with a sealed segment.
+// file refers to an object in the bucket that holds a log segment.
 type file struct {
 	Key  string `json:"key"`
 	Size int64  `json:"size"`
@@ -71,8 +73,9 @@ type file struct {
 // name returns the name of the segment in a data directory.
 func (f file) name() string { return segmentKey.FindStringSubmatch(f.Key)[2] }
 
-// open describes the last segment of a snapshot, unless that is cleaned.
-type open struct {
+// activeSegment describes how a base backup stores the segment that was still receiving appends, so that the next
+// backup can upload only the new entries. It is zero if the cleaner has rewritten the last segment.
+type activeSegment struct {
 	Parts int   `json:"parts"` // it consists of the last Parts files
 	Bytes int64 `json:"bytes"` // of its entries
 }
@@ -80,7 +83,7 @@ type open struct {
 // Key returns the key of the manifest.
 func (b *BaseBackup) Key() string { return baseDir + "/" + b.Name }
 
-// Size returns the bytes of the base's segments.
+// Size returns the total size of the backup's segments, in bytes.
 func (b *BaseBackup) Size() (bytes int64) {
 	for _, f := range b.manifest.Files {
 		bytes += f.Size
@@ -88,12 +91,15 @@ func (b *BaseBackup) Size() (bytes int64) {
 	return bytes
 }
 
-// Origin returns BaseBackupOptions.Origin, or 0 if the manifest is damaged.
+// Origin returns the cluster whose log "zue-client backup" has copied. It is 0 for a backup that a server has uploaded,
+// or if the manifest is damaged.
 func (b *BaseBackup) Origin() Cluster { return b.manifest.Origin }
 
+// readable reports whether the manifest was read and is intact.
 func (b *BaseBackup) readable() bool { return b.manifest.Version != 0 }
 
-// SplitLocation splits the location of a manifest into the location of its repository and the name of its base. For other locations, name is empty.
+// SplitLocation splits a location of the form <repository>/base/<name> into the repository and the name of the base
+// backup. Any other location is returned unchanged, with an empty name.
 func SplitLocation(location string) (repository, name string) {
 	dir, name := path.Split(location)
 	repository, found := strings.CutSuffix("/"+dir, "/"+baseDir+"/")
@@ -106,7 +112,8 @@ func SplitLocation(location string) (repository, name string) {
 	return cmp.Or(repository[1:], "/"), name
 }
 
-// parseBaseKey returns a base without its manifest, or false if the key is not that of a manifest.
+// parseBaseKey returns the base backup that a manifest's key names, without reading the manifest. It returns false for
+// other keys.
 func parseBaseKey(key string) (*BaseBackup, bool) {
 	name, found := strings.CutPrefix(key, baseDir+"/")
 	match := baseName.FindStringSubmatch(name)
@@ -118,7 +125,8 @@ func parseBaseKey(key string) (*BaseBackup, bool) {
 	return &BaseBackup{Name: name, Time: at, number: number}, err == nil
 }
 
-// senderOf returns the base that has sent a segment, without its manifest, or false if the key is not that of a segment.
+// senderOf returns the base backup that first uploaded the segment with this key, without reading its manifest. It
+// returns false if the key is not a segment's.
 func senderOf(key string) (*BaseBackup, bool) {
 	match := segmentKey.FindStringSubmatch(key)
 	if match == nil {
@@ -143,7 +151,7 @@ func (b *BaseBackup) read(ctx context.Context, from bucket.Bucket) error {
 	return err
 }
 
-// Source is a snapshot of a log, here or on another machine.
+// Source gives access to the files of a log snapshot that is to be backed up. The snapshot may be on another machine.
 type Source struct {
 	// Files are as in [storage.Snapshot.Files]. They may come from an untrusted source.
 	Files []storage.SnapshotFile
@@ -189,7 +197,8 @@ func (s *Source) Check() error {
 	return nil
 }
 
-// Copy writes a file to w, by its position in Files. If the file is a damaged segment, the error is a [*storage.CorruptionError].
+// Copy writes a file to w, by its position in Files. If the file is a damaged segment, the error is a
+// [*storage.CorruptionError].
 func (s *Source) Copy(w io.Writer, i int) error {
 	if f := s.Files[i]; isSegment(f.Name) {
 		return inspect.CheckSegment(f.Name, f.Size, io.TeeReader(s.open(i), smallWrites{w}))
@@ -213,17 +222,18 @@ func (w smallWrites) Write(data []byte) (int, error) {
 
 func isSegment(name string) bool { return strings.HasSuffix(name, ".log") }
 
-// BaseBackupOptions describe a new base.
+// BaseBackupOptions configure [Contents.WriteBaseBackup].
 type BaseBackupOptions struct {
 	Transfer
-	// Cluster and Time describe the base. Time must not be before the snapshot.
+	// Cluster is the uploading cluster, or 0 for zue-client. Time dates the backup, and must not be before the
+	// snapshot.
 	Cluster Cluster
 	Time    time.Time
 	// Origin is the cluster whose log zue-client backs up, if Cluster is 0.
 	Origin Cluster
 	// Confirmed is an index up to which the repository could restore before the snapshot, or 0.
 	Confirmed uint64
-	// IfChanged writes no manifest if the newest base has the same files.
+	// IfChanged skips the backup if the newest base backup has the same files.
 	IfChanged bool
 	// Sending, if set, is called with the number of bytes to send, before the first one.
 	Sending func(bytes int64)
@@ -231,12 +241,14 @@ type BaseBackupOptions struct {
 	Confirm func() error
 }
 
-// WriteBaseBackup stores a snapshot as the newest base, and adds it to c. It returns the base, and the bytes of the segments that it has sent. It
-// verifies these, but not the segments that the repository has already. After an error, c is out of date; the next call, with a new survey,
-// does not send complete objects again.
+// WriteBaseBackup uploads a snapshot as a new base backup, and adds it to c. It uploads and verifies only the segments
+// that the repository does not have yet; sent is their size in bytes. After an error, c is out of date. A retry with a
+// new listing reuses the objects that were completed.
 //
 // Errors: an error of the source; a [*storage.CorruptionError] if it is damaged; [ErrForeign].
-func (c *Contents) WriteBaseBackup(ctx context.Context, source Source, o BaseBackupOptions) (base *BaseBackup, sent int64, err error) {
+func (c *Contents) WriteBaseBackup(
+	ctx context.Context, source Source, o BaseBackupOptions,
+) (base *BaseBackup, sent int64, err error) {
 	if err := errors.Join(c.CheckOwner(o.Cluster), source.Check()); err != nil {
 		return nil, 0, err
 	}
@@ -246,7 +258,12 @@ func (c *Contents) WriteBaseBackup(ctx context.Context, source Source, o BaseBac
 			ErrForeign, newest.manifest.Origin, o.Origin)
 	}
 	at := o.Time.UTC().Truncate(time.Millisecond)
-	base = &BaseBackup{Name: fmt.Sprintf("%06d-%s", c.lastNumber+1, at.Format(timeFormat)), Time: at, Cluster: o.Cluster, number: c.lastNumber + 1}
+	base = &BaseBackup{
+		Name:    fmt.Sprintf("%06d-%s", c.lastNumber+1, at.Format(timeFormat)),
+		Time:    at,
+		Cluster: o.Cluster,
+		number:  c.lastNumber + 1,
+	}
 	w := baseWriter{contents: c, source: &source, base: base, reusable: c.reusable()}
 	base.manifest = manifest{document: document{version}, Cluster: o.Cluster, Origin: o.Origin, Confirmed: o.Confirmed}
 	if err := w.plan(); err != nil {
@@ -280,8 +297,9 @@ func (c *Contents) WriteBaseBackup(ctx context.Context, source Source, o BaseBac
 	return base, sent, nil
 }
 
-// reusable returns the segments that no deletion can be under way for, by the last part of their keys. They belong to the newest base, or
-// to later ones that were interrupted.
+// reusable returns the uploaded segments that a new base backup may refer to, by the last element of their keys. Only
+// those of the newest base backup and of later, interrupted ones qualify, because a deletion could be under way for any
+// other.
 func (c *Contents) reusable() map[string]file {
 	found := map[string]file{}
 	for _, key := range c.interrupted() {
@@ -299,7 +317,7 @@ func (c *Contents) reusable() map[string]file {
 	return found
 }
 
-// baseWriter makes the manifest of a new base.
+// baseWriter builds the manifest of a new base backup, and works out which segments must be uploaded.
 type baseWriter struct {
 	contents *Contents
 	source   *Source
@@ -308,13 +326,14 @@ type baseWriter struct {
 	missing  []missingFile
 }
 
-// missingFile is a file that must be sent.
+// missingFile is a segment that the repository does not have yet, with a function that writes its contents.
 type missingFile struct {
 	file
 	write func(io.Writer) error
 }
 
-// plan fills in the manifest, and finds the missing files. Indexes are left out, because a log builds them again.
+// plan fills in the manifest, and collects the segments to upload in w.missing. Index files are left out, because the
+// log rebuilds them.
 func (w *baseWriter) plan() error {
 	var segments []int
 	for i, f := range w.source.Files {
@@ -337,12 +356,13 @@ func (w *baseWriter) plan() error {
 	return w.addLast(segments[len(segments)-1])
 }
 
+// addWhole adds file i of the snapshot to the backup as a single object.
 func (w *baseWriter) addWhole(i int) {
 	f := w.source.Files[i]
 	w.add(f.Name, f.ID, f.Size, func(to io.Writer) error { return w.source.Copy(to, i) })
 }
 
-// add adds a file, and sends it unless the repository has it.
+// add adds a segment to the manifest, and queues it for upload unless the repository already has it.
 func (w *baseWriter) add(name string, id uint64, size int64, write func(io.Writer) error) {
 	name = fmt.Sprintf("%s-%016x", name, id)
 	f, found := w.reusable[name]
@@ -353,14 +373,15 @@ func (w *baseWriter) add(name string, id uint64, size int64, write func(io.Write
 	w.base.manifest.Files = append(w.base.manifest.Files, f)
 }
 
-// addLast adds the last segment. If the newest base has its beginning, only the other entries are sent.
+// addLast adds the snapshot's last segment, which is file i. If the previous base backup has the beginning of that
+// segment, only the new entries are uploaded.
 func (w *baseWriter) addLast(i int) error {
 	f, m := w.source.Files[i], &w.base.manifest
 	segment, err := storage.DescribeSegment(w.source.open(i), f.Size)
 	if err != nil {
 		return fmt.Errorf("%s: %w", f.Name, err)
 	}
-	w.base.End, m.End = segment.Last, place(segment.Last)
+	w.base.End, m.End = segment.Last, jsonPosition(segment.Last)
 	parts, rest, err := w.split(i, segment)
 	if err != nil {
 		return err
@@ -374,12 +395,14 @@ func (w *baseWriter) addLast(i int) error {
 		w.add(rest.Name(), f.ID, rest.Size(), rest.Write)
 	}
 	if !segment.Cleaned {
-		m.Open = open{Parts: len(m.Files) - before, Bytes: segment.Bytes}
+		m.Open = activeSegment{Parts: len(m.Files) - before, Bytes: segment.Bytes}
 	}
 	return nil
 }
 
-// split returns the files of the newest base with the beginning of a segment, and its other entries. Each result may be nil.
+// split divides the snapshot's last segment into parts, the objects that the previous base backup already has, and
+// rest, the entries appended since. parts is nil if the segment must be uploaded whole, and rest is nil if there is
+// nothing to add to parts.
 func (w *baseWriter) split(i int, segment storage.Segment) (parts []file, rest *storage.Excerpt, err error) {
 	newest, f := w.contents.newest(), w.source.Files[i]
 	if newest == nil || newest.Err != nil || newest.manifest.Open.Parts == 0 || segment.Cleaned {

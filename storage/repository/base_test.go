@@ -14,7 +14,7 @@ import (
 	"github.com/zue-log/zue/storage/internal/layout"
 )
 
-// requireParts writes a base, and checks it and the number of objects of its open segment.
+// requireParts writes a base backup, and checks it and the number of objects of its open segment.
 func (f *fixture) requireParts(end uint64, parts int) (sent int64) {
 	f.Helper()
 	base, sent := f.base(end, 0)
@@ -37,7 +37,7 @@ func TestOpenSegmentIsSentInParts(t *testing.T) {
 	f.requireParts(maxParts+2, 2)
 
 	keys := f.keys("")
-	_, _, err := f.writeBase(f.survey(), BaseBackupOptions{IfChanged: true})
+	_, _, err := f.writeBase(f.listing(), BaseBackupOptions{IfChanged: true})
 	require.NoError(t, err)
 	require.Equal(t, keys, f.keys(""))
 
@@ -74,9 +74,9 @@ func TestCleanedSegmentIsSentAgain(t *testing.T) {
 func TestInterruptedBaseIsResumed(t *testing.T) {
 	f := newFixture(t, 0, storage.MinSegmentBytes)
 	f.padding = storage.MinSegmentBytes / 4
-	f.place(12)
+	f.position(12)
 	for stored := 1; ; stored++ {
-		c := f.survey()
+		c := f.listing()
 		require.Equal(t, stored > 1, c.Interrupted())
 		require.Empty(t, c.BaseBackups)
 		c.bucket = failAfter(f.memory, 1)
@@ -90,15 +90,15 @@ func TestInterruptedBaseIsResumed(t *testing.T) {
 		}
 		require.ErrorIs(t, err, io.ErrClosedPipe)
 	}
-	require.NoError(t, f.survey().Prune(t.Context(), 0, minute(0)))
-	require.False(t, f.survey().Interrupted())
+	require.NoError(t, f.listing().Prune(t.Context(), 0, minute(0)))
+	require.False(t, f.listing().Interrupted())
 	require.Equal(t, "12", f.describe(Point{}))
 }
 
 func TestDamagedPartIsNotSent(t *testing.T) {
 	f := newFixture(t, 0, storage.MinSegmentBytes)
 	f.base(3, 0)
-	f.place(6)
+	f.position(6)
 	file, err := f.disk.Open("d/"+layout.SegmentName(1), true)
 	require.NoError(t, err)
 	defer file.Close()
@@ -106,7 +106,7 @@ func TestDamagedPartIsNotSent(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, file.WriteSync([]byte("x"), int64(bytes.Index(data, []byte("record 5")))))
 	keys := f.keys("")
-	_, _, err = f.writeBase(f.survey(), BaseBackupOptions{})
+	_, _, err = f.writeBase(f.listing(), BaseBackupOptions{})
 	require.ErrorAs(t, err, new(*storage.CorruptionError))
 	require.Equal(t, keys, f.keys(""))
 }
@@ -127,7 +127,9 @@ func TestSourceCheck(t *testing.T) {
 }
 
 func TestCutBase(t *testing.T) {
-	for before, want := range map[string]string{"": ".", "/": "/", "a/": "a", "/a/base/": "/a/base", "s3://b/": "s3://b", "file:///a/": "file:///a"} {
+	for before, want := range map[string]string{
+		"": ".", "/": "/", "a/": "a", "/a/base/": "/a/base", "s3://b/": "s3://b", "file:///a/": "file:///a",
+	} {
 		repository, name := SplitLocation(before + "base/" + firstBase)
 		require.Equal(t, []string{want, firstBase}, []string{repository, name})
 	}
@@ -142,11 +144,11 @@ func TestOwner(t *testing.T) {
 	keys := f.keys("")
 	require.NoError(t, CheckAccess(t.Context(), f.memory))
 	require.NoError(t, Acquire(t.Context(), f.memory, f.cluster))
-	require.Equal(t, f.place(30), f.survey().head, "the claim keeps the head")
+	require.Equal(t, f.position(30), f.listing().head, "the claim keeps the head")
 	for _, f.cluster = range []Cluster{0, 2} {
 		require.ErrorContains(t, CheckOwner(t.Context(), f.memory, f.cluster), "belongs to cluster 00000000000000c1")
 		require.ErrorIs(t, Acquire(t.Context(), f.memory, f.cluster), ErrForeign)
-		_, _, err := f.writeBase(f.survey(), BaseBackupOptions{})
+		_, _, err := f.writeBase(f.listing(), BaseBackupOptions{})
 		require.ErrorIs(t, err, ErrForeign)
 	}
 	require.Equal(t, keys, f.keys(""))
@@ -156,7 +158,8 @@ func TestOwner(t *testing.T) {
 	require.ErrorContains(t, Acquire(t.Context(), f.memory, 1), "backups that zue-client has made")
 }
 
-// TestClaimRace tries all orders of the requests of two clusters. Each bit of order chooses the cluster that makes the next request.
+// TestClaimRace tries all orders of the requests of two clusters. Each bit of order chooses the cluster that makes the
+// next request.
 func TestClaimRace(t *testing.T) {
 	outcomes := map[int]bool{}
 	for order := range 1 << 12 {

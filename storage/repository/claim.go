@@ -13,8 +13,9 @@ import (
 // claimFormat is the key of a claim, with the cluster, the serial and the writer.
 const claimFormat = writerDir + "/%016x/%020d-%016x"
 
-// Claim names an empty object by which one history of a cluster recognizes its repository. Copies of a data directory have the same
-// cluster id, but write different claims. docs/internals/claims.md has the design. The zero Claim means none.
+// Claim names an empty object with which a leader marks a repository as its own. Copies of a data directory have the
+// same cluster id but write different claims, so they can detect each other. The zero Claim means none. See
+// docs/internals/claims.md.
 type Claim struct {
 	// Writer is the random id that a leader draws for its term.
 	Writer uint64
@@ -27,12 +28,12 @@ func (c Claim) Key(cluster Cluster) string {
 	return fmt.Sprintf(claimFormat, uint64(cluster), c.Serial, c.Writer)
 }
 
-// WriteClaim stores a claim.
+// WriteClaim stores the empty object with which a leader marks the repository as its own.
 func WriteClaim(ctx context.Context, b bucket.Bucket, cluster Cluster, c Claim) error {
 	return putEmpty(ctx, b, c.Key(cluster))
 }
 
-// ListClaims returns the claims of a cluster, in the order of their serials.
+// ListClaims returns the claims (ownership markers) of a cluster, ordered by serial number.
 func ListClaims(ctx context.Context, b bucket.Bucket, cluster Cluster) ([]Claim, error) {
 	objects, err := b.List(ctx, writerDir+"/"+cluster.String(), "")
 	if err != nil {
@@ -49,7 +50,7 @@ func ListClaims(ctx context.Context, b bucket.Bucket, cluster Cluster) ([]Claim,
 	return claims, nil
 }
 
-// DeleteClaims deletes claims. It makes no request if there are none.
+// DeleteClaims deletes the given claims (ownership markers). It makes no request if there are none.
 func DeleteClaims(ctx context.Context, b bucket.Bucket, cluster Cluster, claims []Claim) error {
 	var keys []string
 	for _, c := range claims {

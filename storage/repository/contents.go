@@ -18,7 +18,8 @@ import (
 	"github.com/zue-log/zue/storage/bucket"
 )
 
-// StrayAge is the age from which on no process needs an unfinished file, or the object of [CheckAccess].
+// StrayAge is the age at which a temporary object, from an unfinished upload or from [CheckAccess], counts as abandoned
+// and may be deleted.
 const StrayAge = time.Hour
 
 var checkKey = regexp.MustCompile(`^` + checkDir + `/[A-Z2-7]{26}$`)
@@ -31,43 +32,46 @@ func IsIn(dir string) bool {
 	})
 }
 
-// Contents is what a repository had during a survey. Its methods must not be called concurrently.
+// Contents is a listing of a backup repository, as returned by [List]. Its methods must not be called concurrently.
 type Contents struct {
-	// BaseBackups has the oldest base first.
+	// BaseBackups are sorted from oldest to newest.
 	BaseBackups []*BaseBackup
 
 	bucket     bucket.Bucket
-	heads      []Cluster
-	head       storage.Position // that the owner's head confirms
-	headErr    error            // why that is unknown
-	pieces     pieces           // of the owner
+	heads      []Cluster        // the clusters that have a head object
+	head       storage.Position // the restorable position according to the owner's head object
+	headErr    error            // why head is unknown
+	archived   archivedSegments // of the owning cluster
 	segments   map[string]bucket.Object
 	tiered     TieredSizes
 	markers    DamageMarkers   // see AvoidDamaged
-	lastNumber int64           // of all bases, also interrupted ones
+	lastNumber int64           // the highest number of any base backup, including interrupted ones
 	foreign    []string        // keys of the heads of other clusters
 	strays     []bucket.Object // unfinished files, and objects of CheckAccess
 }
 
-// List lists a repository, and reads its manifests. It ignores objects whose keys it does not know. Damage is in the result, and no error.
-// The error wraps storage.ErrVersion if a later version has written the repository.
+// List lists a repository and reads its manifests, ignoring unknown keys. Damage does not make it fail, but is reported
+// by [Contents.Problems]. The error wraps storage.ErrVersion if a later version has written the repository.
 func List(ctx context.Context, b bucket.Bucket, t Transfer) (*Contents, error) {
-	c, err := survey(ctx, b, t)
-	if err == nil && len(c.Problems()) > 0 { // a listing is no snapshot, so a writer can make objects look missing
-		c, err = survey(ctx, b, t)
+	c, err := listOnce(ctx, b, t)
+	// A listing is not atomic, so a concurrent writer can make objects look missing.
+	if err == nil && len(c.Problems()) > 0 {
+		c, err = listOnce(ctx, b, t)
 	}
 	return c, err
 }
 
-func survey(ctx context.Context, b bucket.Bucket, t Transfer) (*Contents, error) {
+// listOnce makes one attempt to do the work of [List].
+func listOnce(ctx context.Context, b bucket.Bucket, t Transfer) (*Contents, error) {
 	c := &Contents{bucket: b, segments: map[string]bucket.Object{}}
 	heads, err := c.list(ctx, headDir)
 	if err != nil {
 		return nil, err
 	}
-	c.heads = claimants(heads)
-	// Objects refer to earlier ones, so the order is: heads, manifests, pieces, segments.
-	confirmed, damage := map[Cluster]place{}, map[Cluster]error{}
+	c.heads = headOwners(heads)
+	// An object refers only to objects that were written before it, so list the referring ones first: heads, manifests,
+	// archived segments, and then the segments of base backups.
+	confirmed, damage := map[Cluster]jsonPosition{}, map[Cluster]error{}
 	for _, cluster := range c.heads {
 		var h head
 		err := getJSON(ctx, b, headKey(cluster), &h)
@@ -97,7 +101,7 @@ func survey(ctx context.Context, b bucket.Bucket, t Transfer) (*Contents, error)
 	return c, err
 }
 
-// list lists a directory, and sets the strays aside.
+// list returns the objects in a directory of the repository. Temporary objects go to c.strays instead.
 func (c *Contents) list(ctx context.Context, dir string) ([]bucket.Object, error) {
 	objects, err := c.bucket.List(ctx, dir, "")
 	return slices.DeleteFunc(objects, func(o bucket.Object) bool {
@@ -119,14 +123,18 @@ func (c *Contents) readBaseBackups(ctx context.Context, t Transfer) error {
 			c.BaseBackups, c.lastNumber = append(c.BaseBackups, base), max(c.lastNumber, base.number)
 		}
 	}
-	err = t.each(ctx, len(c.BaseBackups), func(ctx context.Context, i int) error { return c.BaseBackups[i].read(ctx, c.bucket) })
-	// Two leaders can use the same number, and their clocks do not say which base is later.
+	err = t.each(ctx, len(c.BaseBackups), func(ctx context.Context, i int) error {
+		return c.BaseBackups[i].read(ctx, c.bucket)
+	})
+	// Two leaders can use the same number, and their clocks do not say which backup is later.
 	slices.SortStableFunc(c.BaseBackups, func(a, b *BaseBackup) int {
 		return cmp.Or(cmp.Compare(a.number, b.number), cmp.Compare(a.End.Index, b.End.Index))
 	})
 	return err
 }
 
+// listArchivedSegments lists the archived segments of the owning cluster, and notes the head objects of other clusters
+// for deletion.
 func (c *Contents) listArchivedSegments(ctx context.Context) error {
 	owner := c.Owner()
 	for _, cluster := range c.heads {
@@ -137,13 +145,14 @@ func (c *Contents) listArchivedSegments(ctx context.Context) error {
 	objects, err := c.list(ctx, logDir)
 	for _, o := range objects {
 		if p, ok := parseArchivedSegment(o); ok && p.Cluster == owner {
-			c.pieces = append(c.pieces, p)
+			c.archived = append(c.archived, p)
 		}
 	}
-	c.pieces.sort()
+	c.archived.sort()
 	return err
 }
 
+// listSegments lists the segment objects of all base backups, and checks the manifests against them.
 func (c *Contents) listSegments(ctx context.Context) error {
 	objects, err := c.list(ctx, segmentDir)
 	for _, o := range objects {
@@ -155,7 +164,7 @@ func (c *Contents) listSegments(ctx context.Context) error {
 	return err
 }
 
-// checkBaseBackups sets the error of each base with a missing or damaged file.
+// checkBaseBackups sets Err in each base backup that has a missing or damaged file.
 func (c *Contents) checkBaseBackups() {
 	for _, base := range c.BaseBackups {
 		for _, f := range base.manifest.Files {
@@ -166,7 +175,7 @@ func (c *Contents) checkBaseBackups() {
 	}
 }
 
-// check returns an error unless the listing has a file.
+// check returns an error if f is not in the listing, has the wrong size, or is marked as damaged.
 func (c *Contents) check(f file) error {
 	o, found := c.segments[f.Key]
 	if !found {
@@ -175,7 +184,7 @@ func (c *Contents) check(f file) error {
 	return cmp.Or(checkSize(o, f.Size), c.markers.Check(f.Key))
 }
 
-// newest returns the newest base with a readable manifest, or nil.
+// newest returns the newest base backup with a readable manifest, or nil.
 func (c *Contents) newest() *BaseBackup {
 	for _, base := range slices.Backward(c.BaseBackups) {
 		if base.readable() {
@@ -196,12 +205,13 @@ func (c *Contents) Owner() Cluster {
 	return 0
 }
 
-// CheckOwner returns an error that wraps [ErrForeign] unless the repository is unused, or belongs to a cluster.
+// CheckOwner returns an error that wraps [ErrForeign] unless the repository is unused, or belongs to the given cluster.
 func (c *Contents) CheckOwner(cluster Cluster) error {
 	return ownership{c.newest(), c.heads}.check(cluster)
 }
 
-// interrupted returns the sorted keys of the segments that were sent for bases after the newest one.
+// interrupted returns the sorted keys of the segments that unfinished base backups have uploaded since the newest
+// complete one.
 func (c *Contents) interrupted() []string {
 	newest := c.newest()
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(c.segments)), func(key string) bool {
@@ -210,41 +220,44 @@ func (c *Contents) interrupted() []string {
 	})
 }
 
-// Interrupted reports whether a base was begun after the newest one. Its objects stay until there is a new base.
+// Interrupted reports whether a base backup was begun after the newest complete one. Its objects are kept until another
+// base backup is complete.
 func (c *Contents) Interrupted() bool { return len(c.interrupted()) > 0 }
 
-// HasHead reports whether the owner's head is undamaged.
+// HasHead reports whether the owning cluster's head object, which records how far the backup reaches, is present and
+// intact.
 func (c *Contents) HasHead() bool { return c.headErr == nil }
 
-// Size returns the bytes of all segments, pieces and tiered objects.
+// Size returns the total bytes of the base backups' segments, the archived segments and the tiered objects.
 func (c *Contents) Size() int64 {
 	bytes := c.tiered.Bytes() + int64(len(c.tiered))*trailerBytes
 	for _, o := range c.segments {
 		bytes += o.Size
 	}
-	for i := range c.pieces {
-		bytes += c.pieces[i].Size + trailerBytes
+	for i := range c.archived {
+		bytes += c.archived[i].Size + trailerBytes
 	}
 	return bytes
 }
 
-// Range is a part of the log's history in which a restore can end anywhere.
+// Range is a restore window: a stretch of the log's history to any point of which the backup can be restored.
 type Range struct {
-	// BaseBackups has at least one base. The range begins with the first one.
+	// BaseBackups is never empty. The window begins with the first one.
 	BaseBackups []*BaseBackup
-	// End is the place at which the range ends, and Until the time of its last upload.
+	// End is the position at which the window ends, and Until the time of its last upload.
 	End   storage.Position
 	Until time.Time
 }
 
-// Ranges returns what can be restored, oldest first, as far as a listing shows that. Each base without pieces is a range.
+// Ranges returns the restore windows, oldest first, judging by the listing alone. A base backup without archived
+// segments is a window of its own.
 func (c *Contents) Ranges() (ranges []Range) {
 	for _, base := range c.BaseBackups {
 		if base.Err != nil {
 			continue
 		}
 		if n := len(ranges); n == 0 || base.Cluster == 0 || base.End.Index > ranges[n-1].End.Index {
-			run, end := c.pieces.follow(base.End)
+			run, end := c.archived.follow(base.End)
 			ranges = append(ranges, Range{End: end})
 			if len(run) > 0 {
 				ranges[n].Until = run[len(run)-1].Modified
@@ -266,30 +279,32 @@ func (c *Contents) Problems() (problems []error) {
 	}
 	var reached uint64
 	for i, base := range c.BaseBackups {
-		if base.Err != nil && !slices.ContainsFunc(problems, func(p error) bool { return p.Error() == base.Err.Error() }) { // bases share files
+		// Base backups share files, so several can have the same error.
+		sameError := func(p error) bool { return p.Error() == base.Err.Error() }
+		if base.Err != nil && !slices.ContainsFunc(problems, sameError) {
 			problems = append(problems, base.Err)
 		}
 		if base.readable() && (i == 0 || base.End.Index > reached) {
-			_, end := c.pieces.follow(base.End)
-			if err := c.checkReach(i, end); err != nil {
+			_, end := c.archived.follow(base.End)
+			if err := c.checkForLoss(i, end); err != nil {
 				problems = append(problems, err)
 			}
 			reached = end.Index
 		}
 	}
 	if len(c.BaseBackups) == 0 && c.head.Index > 0 {
-		problems = append(problems, fmt.Errorf("%w: all bases are gone", ErrMissing))
+		problems = append(problems, fmt.Errorf("%w: all base backups are gone", ErrMissing))
 	}
-	for i := range c.pieces {
-		if c.pieces[i].Err != nil {
-			problems = append(problems, c.pieces[i].Err)
+	for i := range c.archived {
+		if c.archived[i].Err != nil {
+			problems = append(problems, c.archived[i].Err)
 		}
 	}
 	return problems
 }
 
-// after returns the first base after position i that ends after a place, or nil.
-func (c *Contents) after(i int, end storage.Position) *BaseBackup {
+// nextBaseBackup returns the first base backup after c.BaseBackups[i] that extends beyond end, or nil.
+func (c *Contents) nextBaseBackup(i int, end storage.Position) *BaseBackup {
 	for _, base := range c.BaseBackups[i+1:] {
 		if base.End.Index > end.Index {
 			return base
@@ -298,15 +313,17 @@ func (c *Contents) after(i int, end storage.Position) *BaseBackup {
 	return nil
 }
 
-// checkReach returns an error if an object confirms entries after end, the last place that the base at position i and its pieces reach.
-func (c *Contents) checkReach(i int, end storage.Position) error {
-	next := c.after(i, end)
+// checkForLoss returns a [*GapError] if an archived segment after end has been lost. end is the last position that can
+// be restored from c.BaseBackups[i]. Interrupted uploads leave harmless gaps, so a gap counts as a loss only if another
+// object records that later entries were once restorable, or the next segment is damaged.
+func (c *Contents) checkForLoss(i int, end storage.Position) error {
+	next := c.nextBaseBackup(i, end)
 	beyond := func(confirmed uint64) bool {
 		return confirmed > end.Index && (next == nil || confirmed < next.End.Index)
 	}
 	lost := beyond(c.head.Index) || next != nil && next.manifest.Confirmed > end.Index
-	for k := range c.pieces {
-		p := &c.pieces[k]
+	for k := range c.archived {
+		p := &c.archived[k]
 		lost = lost || beyond(p.Confirmed) || p.Err != nil && p.Before <= end.Index && p.Last.Index > end.Index
 	}
 	if lost {
@@ -315,20 +332,21 @@ func (c *Contents) checkReach(i int, end storage.Position) error {
 	return nil
 }
 
-// GapError says that the piece after a place is missing or damaged.
+// GapError means that a restore cannot continue beyond After, because the next archived segment is missing or damaged.
 type GapError struct{ After storage.Position }
 
 // Error implements error.
 func (e *GapError) Error() string {
-	return fmt.Sprintf("%v or damaged: the piece of the log after entry %d, from global offset %d on", ErrMissing, e.After.Index, e.After.Offset)
+	return fmt.Sprintf("%v or damaged: the archived segment after entry %d, from global offset %d on",
+		ErrMissing, e.After.Index, e.After.Offset)
 }
 
 // Unwrap returns ErrMissing.
 func (e *GapError) Unwrap() error { return ErrMissing }
 
-// Prune deletes the bases before position first in c.Bases, and all objects that the other bases do not need. Unless first is 0,
-// that base must be undamaged. The survey must not have seen a base that is still being written. Prune also deletes unfinished files
-// that are [StrayAge] older than now.
+// Prune deletes c.BaseBackups[:first], and all backup objects that the remaining base backups do not need. Unless first
+// is 0, c.BaseBackups[first] must be undamaged. The listing must not include a base backup that is still being written.
+// Prune also deletes temporary objects that are at least [StrayAge] old at now.
 func (c *Contents) Prune(ctx context.Context, first int, now time.Time) error {
 	if len(c.BaseBackups) == 0 {
 		return nil
@@ -337,7 +355,8 @@ func (c *Contents) Prune(ctx context.Context, first int, now time.Time) error {
 	for _, base := range c.BaseBackups[:first] {
 		manifests = append(manifests, base.Key())
 	}
-	if err := deleteKeys(ctx, c.bucket, manifests); err != nil { // first, so that no base is ever incomplete
+	// Delete the manifests first, so that no base backup is ever incomplete.
+	if err := deleteKeys(ctx, c.bucket, manifests); err != nil {
 		return err
 	}
 	c.BaseBackups = slices.Clone(c.BaseBackups[first:])
@@ -350,7 +369,8 @@ func (c *Contents) Prune(ctx context.Context, first int, now time.Time) error {
 	for _, key := range c.interrupted() {
 		delete(unneeded, key)
 	}
-	if c.Owner() != 0 { // a later base whose manifest is damaged or missing keeps its segments for as long as an intact one would
+	// A later base backup whose manifest is damaged or missing keeps its segments for as long as an intact one would.
+	if c.Owner() != 0 {
 		maps.DeleteFunc(unneeded, func(key string, _ bucket.Object) bool {
 			sender, _ := senderOf(key)
 			return sender.number > c.BaseBackups[0].number
@@ -358,7 +378,7 @@ func (c *Contents) Prune(ctx context.Context, first int, now time.Time) error {
 	}
 	keys := append(slices.Sorted(maps.Keys(unneeded)), c.foreign...)
 	maps.DeleteFunc(c.segments, func(key string, _ bucket.Object) bool { return unneeded[key].Key != "" })
-	c.pieces = slices.DeleteFunc(c.pieces, func(p ArchivedSegment) bool {
+	c.archived = slices.DeleteFunc(c.archived, func(p ArchivedSegment) bool {
 		old := p.Last.Index <= c.BaseBackups[0].End.Index
 		if old {
 			keys = append(keys, p.Key())
@@ -374,10 +394,10 @@ func (c *Contents) Prune(ctx context.Context, first int, now time.Time) error {
 	return deleteKeys(ctx, c.bucket, keys)
 }
 
-// errEmpty returns the error for a repository without a base.
+// errEmpty returns the error for a repository without a base backup.
 func (c *Contents) errEmpty() error {
 	if len(c.heads) > 0 && c.head.Index == 0 {
-		return fmt.Errorf("%w in %s: the cluster has not finished its first base", ErrEmpty, c.bucket)
+		return fmt.Errorf("%w in %s: the cluster has not finished its first base backup", ErrEmpty, c.bucket)
 	}
 	return errors.Join(append(c.Problems(), fmt.Errorf("%w in %s", ErrEmpty, c.bucket))...)
 }

@@ -33,7 +33,9 @@ type memory struct {
 func (m *memory) String() string { return "memory" }
 
 func (m *memory) keys(prefix string) []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(m.objects)), func(key string) bool { return !strings.HasPrefix(key, prefix) })
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(m.objects)), func(key string) bool {
+		return !strings.HasPrefix(key, prefix)
+	})
 }
 
 func (m *memory) Put(_ context.Context, key string, _ int64, write func(io.Writer) error) error {
@@ -120,7 +122,7 @@ func failAfter(b bucket.Bucket, n int) bucket.Bucket {
 // minute returns the time of the entry with this index.
 func minute(index uint64) time.Time { return time.Date(2027, 1, 15, 8, int(index), 0, 0, time.UTC) }
 
-// fixture is a log and its repository. Each entry has one record, so the index and the offset of a place are equal.
+// fixture is a log and its repository. Each entry has one record, so the index and the offset of a position are equal.
 type fixture struct {
 	testing.TB
 	*memory
@@ -133,28 +135,37 @@ type fixture struct {
 
 func newFixture(t testing.TB, cluster Cluster, segmentBytes int64) *fixture {
 	disk, background := vfs.NewMem(), executor.NewManual(minute(0))
-	log, err := storage.Open("d", storage.Options{FS: disk, Executor: background, ManualCommit: true, SegmentBytes: segmentBytes})
+	log, err := storage.Open("d",
+		storage.Options{FS: disk, Executor: background, ManualCommit: true, SegmentBytes: segmentBytes})
 	require.NoError(t, err)
 	t.Cleanup(func() { log.Close() })
-	return &fixture{TB: t, memory: &memory{objects: map[string][]byte{}}, log: log, disk: disk, background: background, cluster: cluster}
+	return &fixture{
+		TB:         t,
+		memory:     &memory{objects: map[string][]byte{}},
+		log:        log,
+		disk:       disk,
+		background: background,
+		cluster:    cluster,
+	}
 }
 
-// example has bases at 10 and 22, overlapping pieces from 8 to 35, and a head at 30. The last piece is unconfirmed.
+// example has base backups at 10 and 22, overlapping archived segments from 8 to 35, and a head at 30. The last
+// archived segment is unconfirmed.
 func example(t testing.TB) *fixture {
 	f := newFixture(t, 0xc1, storage.MinSegmentBytes)
 	f.base(10, 0)
-	f.piece(8, 15, 10)
-	f.piece(15, 20, 15)
+	f.archive(8, 15, 10)
+	f.archive(15, 20, 15)
 	f.base(22, 20)
-	f.piece(18, 25, 20)
-	f.piece(25, 30, 25)
+	f.archive(18, 25, 20)
+	f.archive(25, 30, 25)
 	f.head(30)
-	f.piece(30, 35, 30)
+	f.archive(30, 35, 30)
 	return f
 }
 
-// place appends entries up to an index if necessary, and returns the place after it.
-func (f *fixture) place(index uint64) storage.Position {
+// position appends entries up to an index if necessary, and returns the position after it.
+func (f *fixture) position(index uint64) storage.Position {
 	for i := f.log.LastPosition().Index + 1; i <= index; i++ {
 		value := append(fmt.Append(nil, "record ", i), make([]byte, f.padding)...)
 		body := batch.Append(nil, []batch.Record{{Timestamp: minute(i).UnixMilli(), Value: value}}, 0)
@@ -165,13 +176,13 @@ func (f *fixture) place(index uint64) storage.Position {
 	return p
 }
 
-func (f *fixture) survey() *Contents {
+func (f *fixture) listing() *Contents {
 	c, err := List(f.Context(), f.memory, Transfer{})
 	require.NoError(f, err)
 	return c
 }
 
-// writeBase writes a base of the whole log.
+// writeBase writes a base backup of the whole log.
 func (f *fixture) writeBase(c *Contents, o BaseBackupOptions) (*BaseBackup, int64, error) {
 	snap, err := f.log.Snapshot(func(saved []byte) ([]byte, error) { return saved, nil })
 	require.NoError(f, err)
@@ -181,37 +192,37 @@ func (f *fixture) writeBase(c *Contents, o BaseBackupOptions) (*BaseBackup, int6
 }
 
 func (f *fixture) base(end, confirmed uint64) (base *BaseBackup, sent int64) {
-	f.place(end)
-	base, sent, err := f.writeBase(f.survey(), BaseBackupOptions{Confirmed: confirmed})
+	f.position(end)
+	base, sent, err := f.writeBase(f.listing(), BaseBackupOptions{Confirmed: confirmed})
 	require.NoError(f, err)
 	return base, sent
 }
 
 func (f *fixture) upload(after, last, confirmed uint64) Upload {
-	f.place(last)
+	f.position(last)
 	entries, err := f.log.Excerpt(after, last, math.MaxInt, nil)
 	require.NoError(f, err)
 	f.Cleanup(entries.Release)
 	return Upload{ArchivedSegment{Cluster: f.cluster, Confirmed: confirmed, Passed: minute(last).UnixMilli()}, entries}
 }
 
-func (f *fixture) piece(after, last, confirmed uint64) {
+func (f *fixture) archive(after, last, confirmed uint64) {
 	_, err := WriteArchivedSegments(f.Context(), f.memory, []Upload{f.upload(after, last, confirmed)}, Transfer{})
 	require.NoError(f, err)
 }
 
 func (f *fixture) head(confirmed uint64) {
-	require.NoError(f, WriteHead(f.Context(), f.memory, f.cluster, f.place(confirmed)))
+	require.NoError(f, WriteHead(f.Context(), f.memory, f.cluster, f.position(confirmed)))
 }
 
-// archivedSegmentKey returns the key of the piece with this last index.
+// archivedSegmentKey returns the key of the archived segment with this last index.
 func (f *fixture) archivedSegmentKey(last uint64) string {
 	return f.keys(fmt.Sprintf("log/%s/%020d", f.cluster, last))[0]
 }
 
 // plan returns a plan, after it has checked that its files are the log up to its end.
 func (f *fixture) plan(p Point) (*Plan, error) {
-	plan, err := f.survey().Plan(p)
+	plan, err := f.listing().Plan(p)
 	if err != nil {
 		return nil, err
 	}
@@ -230,19 +241,19 @@ func (f *fixture) plan(p Point) (*Plan, error) {
 	})
 	require.NoError(f, err)
 	require.Equal(f, plan.End, log.LastPosition())
-	require.Equal(f, f.place(plan.End.Index), plan.End)
+	require.Equal(f, f.position(plan.End.Index), plan.End)
 	return plan, nil
 }
 
-// describe describes the plan for a point: the end of its base, and the ends of its pieces.
+// describe describes the plan for a point: the end of its base backup, and the ends of its archived segments.
 func (f *fixture) describe(p Point) string {
 	plan, err := f.plan(p)
 	if err != nil {
 		return err.Error()
 	}
 	text := fmt.Sprint(plan.BaseBackup.End.Index)
-	for _, piece := range plan.ArchivedSegments {
-		text += fmt.Sprint(" ", piece.Last.Index)
+	for _, segment := range plan.ArchivedSegments {
+		text += fmt.Sprint(" ", segment.Last.Index)
 	}
 	if plan.Inside {
 		text += " inside"

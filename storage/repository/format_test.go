@@ -25,7 +25,8 @@ var goldenUpdate = flag.Bool("golden.update", false, "rewrite testdata/golden af
 // segmentIDs differ from run to run, because segments have random seeds.
 var segmentIDs = regexp.MustCompile(`\.log-[0-9a-f]{16}`)
 
-// outline returns the keys and sizes of all objects, and the documents. It checks the trailers as FORMAT.md describes them.
+// outline returns the keys and sizes of all objects, and the documents. It checks the trailers as FORMAT.md describes
+// them.
 func outline(t *testing.T, m *memory) string {
 	var b strings.Builder
 	for _, key := range m.keys("") {
@@ -62,7 +63,7 @@ func TestGolden(t *testing.T) {
 		return err
 	}))
 	require.Equal(t, outline(t, f.memory), written)
-	problems, err := f.survey().Verify(t.Context(), Transfer{})
+	problems, err := f.listing().Verify(t.Context(), Transfer{})
 	require.NoError(t, err)
 	require.Empty(t, problems)
 	require.Equal(t, "22 25 30 35", f.describe(Point{}))
@@ -85,7 +86,9 @@ func FuzzObject(f *testing.F) {
 	for key, data := range original.objects {
 		f.Add(key, data[:len(data)-trailerBytes])
 	}
-	huge := ArchivedSegment{Cluster: original.cluster, Before: 35, Last: storage.Position{Index: 36}, Size: 4 << 30, Deletes: true}
+	huge := ArchivedSegment{
+		Cluster: original.cluster, Before: 35, Last: storage.Position{Index: 36}, Size: 4 << 30, Deletes: true,
+	}
 	f.Add(huge.Key(), []byte("small"))
 	for _, manifest := range []string{
 		``, `null`, `{"version":1}`, `{"version":1,"open":{"parts":1}}`, `{"version":1,"files":[{"key":"../x","size":1}]}`,
@@ -104,7 +107,7 @@ func FuzzObject(f *testing.F) {
 	})
 }
 
-// useAll ignores errors, because any of them is a valid answer to a strange object.
+// useAll ignores errors, because any of them is a valid response to a strange object.
 func useAll(t *testing.T, b bucket.Bucket, original *fixture) {
 	ctx := t.Context()
 	_, _ = Tail(ctx, b, original.cluster)

@@ -11,13 +11,16 @@ import (
 	"github.com/zue-log/zue/storage/bucket"
 )
 
-// Frame is the header of a batch in a tiered object. It has its own checksum, and also describes the previous batch. So a reader
-// that remembers one frame can continue in either direction, without the index and without downloading a whole block.
+// Frame is the header of a batch in a tiered object. It has its own checksum, and also describes the previous batch. So
+// a reader that remembers one frame can continue in either direction, without the index and without downloading a whole
+// block.
 type Frame struct {
 	Offset, Global uint64 // of the batch's first record
-	// PreviousEnd and PreviousGlobalEnd are the offsets after the previous batch of the object, or 0 for the first batch.
+	// PreviousEnd and PreviousGlobalEnd are the offsets after the previous batch of the object, or 0 for the first
+	// batch.
 	PreviousEnd, PreviousGlobalEnd uint64
-	// Position is where the frame begins in the object. Bytes and PreviousBytes are the lengths of the two batches with their frames.
+	// Position is where the frame begins in the object. Bytes and PreviousBytes are the lengths of the two batches with
+	// their frames.
 	Position, Bytes, PreviousBytes int
 
 	term           uint64
@@ -65,7 +68,8 @@ type Extent struct {
 // Bytes returns how many bytes were read for the extent.
 func (e *Extent) Bytes() int { return len(e.data) }
 
-// Frames returns the number of frames. It is one more than that of the batches if the extent also has the frame of the next batch.
+// Frames returns the number of batch headers in the extent. That is len(e.Batches), or one more if the extent ends with
+// a header whose batch is incomplete.
 func (e *Extent) Frames() int { return len(e.starts) }
 
 // Frame returns the frame of batch i, which must be less than [Extent.Frames].
@@ -74,9 +78,16 @@ func (e *Extent) Frame(i int) Frame { return e.decodeFrame(int(e.starts[i])) }
 func (e *Extent) decodeFrame(at int) Frame {
 	b, le := e.data[at:], binary.LittleEndian
 	return Frame{
-		Offset: le.Uint64(b), Global: le.Uint64(b[8:]), term: le.Uint64(b[16:]), PreviousEnd: le.Uint64(b[24:]), PreviousGlobalEnd: le.Uint64(b[32:]),
-		span: le.Uint32(b[40:]), checksum: le.Uint32(b[44:]), Bytes: int(le.Uint32(b[48:])), PreviousBytes: int(le.Uint32(b[52:])),
-		Position: e.position + at,
+		Offset:            le.Uint64(b),
+		Global:            le.Uint64(b[8:]),
+		term:              le.Uint64(b[16:]),
+		PreviousEnd:       le.Uint64(b[24:]),
+		PreviousGlobalEnd: le.Uint64(b[32:]),
+		span:              le.Uint32(b[40:]),
+		checksum:          le.Uint32(b[44:]),
+		Bytes:             int(le.Uint32(b[48:])),
+		PreviousBytes:     int(le.Uint32(b[52:])),
+		Position:          e.position + at,
 	}
 }
 
@@ -89,12 +100,15 @@ func (e *Extent) verifyFrame(at int) (f Frame, valid bool) {
 	return f, intact && ordered && f.Bytes > tieredFrameBytes
 }
 
-// parse adds the frames and batches from e.data[at] on, as far as they are complete. It reports whether all of them are valid.
+// parse adds the frames and batches from e.data[at] on, as far as they are complete. It reports whether all of them are
+// valid.
 func (e *Extent) parse(at int) (valid bool) {
 	var previous Frame
 	for at+tieredFrameBytes <= len(e.data) {
 		f, valid := e.verifyFrame(at)
-		linked := f.PreviousEnd == previous.End() && f.PreviousGlobalEnd == previous.GlobalEnd() && f.PreviousBytes == previous.Bytes
+		linked := f.PreviousEnd == previous.End() &&
+			f.PreviousGlobalEnd == previous.GlobalEnd() &&
+			f.PreviousBytes == previous.Bytes
 		if !valid || len(e.starts) > 0 && !linked {
 			return false
 		}
@@ -103,7 +117,8 @@ func (e *Extent) parse(at int) (valid bool) {
 		if end > len(e.data) {
 			break
 		}
-		b := TieredBatch{batch.Framed{Offset: f.Offset, Term: f.term, Checksum: f.checksum, Body: e.data[at+tieredFrameBytes : end : end]}, f.Global}
+		body := e.data[at+tieredFrameBytes : end : end]
+		b := TieredBatch{batch.Framed{Offset: f.Offset, Term: f.term, Checksum: f.checksum, Body: body}, f.Global}
 		if _, err := batch.ParseHeader(b.Body); err != nil || b.Reach().End != f.End() {
 			return false
 		}
@@ -113,9 +128,9 @@ func (e *Extent) parse(at int) (valid bool) {
 	return len(e.Batches) > 0
 }
 
-// ReadAround reads a frame that an earlier read has returned, with this many bytes before and after it, and returns the batches that
-// are complete in that range. There must be one. For example, with f.Bytes after it, the result has the batch of f and the next frame.
-// Errors: [ErrMissing], [ErrChanged].
+// ReadAround downloads the batch header f, known from an earlier read, with the given numbers of bytes before and after
+// it. It returns the complete batches in that range, of which there must be at least one. For example, if after is
+// f.Bytes, the result has the batch of f and the next header. Errors: [ErrMissing], [ErrChanged].
 func (o *Tiered) ReadAround(ctx context.Context, b bucket.Bucket, f Frame, before, after int) (Extent, error) {
 	e := Extent{position: max(f.Position-before, 0)}
 	end := min(f.Position+tieredFrameBytes+after, int(o.Size-o.IndexBytes()))
@@ -129,7 +144,8 @@ func (o *Tiered) ReadAround(ctx context.Context, b bucket.Bucket, f Frame, befor
 	return e, err
 }
 
-// parseAround is like parse, for data that contains a known frame, and that no checksum of a block covers.
+// parseAround parses data that may begin in the middle of a batch, by walking back from a known header to the first
+// complete one. It verifies each batch's own checksum, because no block checksum covers the data.
 func (e *Extent) parseAround(known Frame) (valid bool) {
 	at := known.Position - e.position
 	f, valid := e.verifyFrame(at)

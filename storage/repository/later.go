@@ -13,12 +13,14 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// VisitLater visits the undamaged entries after an index that the newest base backup and the later archived segments have. Unlike a
-// restore, it continues after gaps and damage, and then also reads older base backups. So entries come in any order, and may be repeated.
-// complete is false if entries may be missing for another reason than cleaning.
-func (c *Contents) VisitLater(ctx context.Context, index uint64, visit func(*storage.Entry)) (complete bool, err error) {
+// VisitLater visits the undamaged entries after index in the newest base backup and the archived segments that follow
+// it. Unlike a restore, it continues past gaps and damage, and then also reads older base backups, so entries may come
+// in any order and more than once. complete is false if entries may be missing for a reason other than log cleaning.
+func (c *Contents) VisitLater(
+	ctx context.Context, index uint64, visit func(*storage.Entry),
+) (complete bool, err error) {
 	newest := c.head.Index
-	for _, p := range c.pieces {
+	for _, p := range c.archived {
 		newest = max(newest, p.Last.Index)
 	}
 	intact := map[string]bool{} // for each key that was read
@@ -27,7 +29,7 @@ func (c *Contents) VisitLater(ctx context.Context, index uint64, visit func(*sto
 		if !base.readable() {
 			continue
 		}
-		_, end := c.pieces.follow(base.End)
+		_, end := c.archived.follow(base.End)
 		complete = end.Index >= newest && (base.Cluster != 0 || i == len(c.BaseBackups)-1)
 		for _, f := range c.filesAfter(base, index) {
 			if _, read := intact[f.Key]; !read {
@@ -44,7 +46,8 @@ func (c *Contents) VisitLater(ctx context.Context, index uint64, visit func(*sto
 	return complete, nil
 }
 
-// filesAfter returns the segments of a base, and the pieces after it, that may have entries after an index.
+// filesAfter returns the segments of a base backup, and the archived segments after it, that may contain entries after
+// index.
 func (c *Contents) filesAfter(base *BaseBackup, index uint64) (files []planFile) {
 	if base.End.Index > index {
 		for _, f := range base.manifest.Files {
@@ -54,7 +57,7 @@ func (c *Contents) filesAfter(base *BaseBackup, index uint64) (files []planFile)
 			files = append(files, planFile{name: f.name(), file: f})
 		}
 	}
-	for _, p := range c.pieces {
+	for _, p := range c.archived {
 		if p.Last.Index > max(index, base.End.Index) {
 			files = append(files, planFile{name: layout.SegmentName(p.Before + 1), file: file{p.Key(), p.Size}})
 		}
@@ -62,8 +65,11 @@ func (c *Contents) filesAfter(base *BaseBackup, index uint64) (files []planFile)
 	return files
 }
 
-// visitFile visits the entries after an index in one object. If the object is damaged, it relies on the checksum of each entry.
-func (c *Contents) visitFile(ctx context.Context, f planFile, index uint64, visit func(*storage.Entry)) (intact bool, err error) {
+// visitFile visits the entries after an index in one object. If the object is damaged, it relies on the checksum of
+// each entry.
+func (c *Contents) visitFile(
+	ctx context.Context, f planFile, index uint64, visit func(*storage.Entry),
+) (intact bool, err error) {
 	var data []byte
 	damage := Transfer{}.get(ctx, c.bucket, f.Key, f.Size, func(r io.Reader) (err error) {
 		data, err = io.ReadAll(r) // f.Size may be far too large
@@ -72,7 +78,8 @@ func (c *Contents) visitFile(ctx context.Context, f planFile, index uint64, visi
 	if damage != nil && !isDamage(damage) {
 		return false, damage
 	}
-	err = inspect.WalkSegment(loadedSegment{&View{}, f.name, data}, f.name, inspect.Options{}, func(item inspect.Item) error {
+	fsys := loadedSegment{&View{}, f.name, data}
+	err = inspect.WalkSegment(fsys, f.name, inspect.Options{}, func(item inspect.Item) error {
 		if e, ok := item.(*inspect.EntryItem); ok && e.Entry.Index > index {
 			visit(&e.Entry)
 		}

@@ -1,5 +1,12 @@
-// Package repository keeps backups of a log in a [bucket.Bucket]: bases, which are snapshots, and pieces, which have the entries after
-// them. FORMAT.md describes the objects, and docs/internals/continuous-backup.md the invariants.
+// Package repository reads and writes the objects that Zue keeps in a [bucket.Bucket]. A repository contains:
+//
+//   - base backups, which are snapshots of the whole log, each with a manifest that lists its segments;
+//   - archived segments, which hold the entries appended after a base backup, like PostgreSQL's archived WAL;
+//   - a head object, which reserves the repository for one cluster and records how far a restore reaches;
+//   - tiered objects, which hold old batches of one partition;
+//   - claims, empty objects with which copies of a cluster detect each other.
+//
+// FORMAT.md describes the objects, and docs/internals/continuous-backup.md the invariants. To back up and restore:
 //
 //	contents, err := repository.List(ctx, b, repository.Transfer{})
 //	written, err := contents.WriteBaseBackup(ctx, source, repository.BaseBackupOptions{Time: time.Now()})
@@ -47,7 +54,7 @@ const (
 )
 
 var (
-	// ErrEmpty says that a repository has no base.
+	// ErrEmpty means that a repository has no base backup, or not the requested one.
 	ErrEmpty = errors.New("there is no backup")
 	// ErrMissing says that an object was deleted by another program.
 	ErrMissing = errors.New("an object is missing")
@@ -55,7 +62,7 @@ var (
 	ErrChanged = errors.New("an object is damaged")
 )
 
-// Transfer says how many objects are read or written.
+// Transfer configures the concurrency and the progress reporting of uploads and downloads.
 type Transfer struct {
 	// Parallel is the number of concurrent requests. Below 2, the caller's goroutine makes them, in order.
 	Parallel int
@@ -126,8 +133,8 @@ func (t Transfer) put(ctx context.Context, b bucket.Bucket, key string, size int
 	})
 }
 
-// get passes the contents of an object to read, which must read all of them, and then verifies the checksum. The error wraps ErrMissing
-// or ErrChanged.
+// get passes the contents of an object to read, which must read all of them, and then verifies the checksum. The error
+// wraps ErrMissing or ErrChanged.
 func (t Transfer) get(ctx context.Context, b bucket.Bucket, key string, size int64, read func(io.Reader) error) error {
 	body, err := b.Get(ctx, key, 0, size+trailerBytes)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -169,14 +176,14 @@ func changed(key, reason string) error { return fmt.Errorf("%w: %s: %s", ErrChan
 // isDamage reports whether an error is about the contents of the repository, and not about reaching it.
 func isDamage(err error) bool { return errors.Is(err, ErrMissing) || errors.Is(err, ErrChanged) }
 
-// document is the beginning of a manifest and of a head.
+// document holds the format version, the field that all JSON objects in a repository begin with.
 type document struct {
 	Version int `json:"version"`
 }
 
 func (d document) formatVersion() int { return d.Version }
 
-// putJSON stores a document.
+// putJSON stores v as one line of JSON, followed by a checksum.
 func putJSON(ctx context.Context, b bucket.Bucket, key string, v any) error {
 	data, err := json.Marshal(v)
 	if err != nil {
@@ -189,7 +196,8 @@ func putJSON(ctx context.Context, b bucket.Bucket, key string, v any) error {
 	})
 }
 
-// getJSON reads a document. The error wraps ErrMissing, ErrChanged or storage.ErrVersion.
+// getJSON reads a JSON object into v, and verifies its checksum and version. The error wraps ErrMissing, ErrChanged or
+// storage.ErrVersion.
 func getJSON(ctx context.Context, b bucket.Bucket, key string, v interface{ formatVersion() int }) error {
 	body, err := b.Get(ctx, key, 0, -1) // a head can change its size at any time
 	if errors.Is(err, fs.ErrNotExist) {
@@ -219,15 +227,17 @@ func getJSON(ctx context.Context, b bucket.Bucket, key string, v interface{ form
 	return changed(key, fmt.Sprint(err))
 }
 
-// place is a storage.Position in a document. Many readers of JSON round large numbers, so the chain is a string.
-type place struct {
+// jsonPosition is the JSON form of a storage.Position. The chain hash is a string, because many JSON parsers round
+// large numbers.
+type jsonPosition struct {
 	Index     uint64 `json:"index"`
 	Term      uint64 `json:"term"`
 	Offset    uint64 `json:"offset"`
 	ChainHash uint64 `json:"chain,string"`
 }
 
-// Cluster is the id of a cluster. The bases of zue-client have 0, and no pieces follow them.
+// Cluster is the id of a cluster. It is 0 in base backups made by "zue-client backup", which no archived segments
+// follow.
 type Cluster uint64
 
 // String returns 16 hexadecimal digits.

@@ -19,21 +19,23 @@ var ErrForeign = errors.New("it is already in use")
 
 var errClientBackups = fmt.Errorf("%w: it has backups that zue-client has made; choose another prefix", ErrForeign)
 
-// head claims a repository for a cluster.
+// head is a small JSON object that reserves a repository for a cluster, and records a log position up to which the
+// backup can be restored.
 type head struct {
 	document
-	Confirmed place `json:"confirmed"`
+	Confirmed jsonPosition `json:"confirmed"`
 }
 
 func headKey(c Cluster) string { return headDir + "/" + c.String() }
 
-// WriteHead writes the head of a cluster. The repository must be able to restore up to confirmed, which may be zero.
+// WriteHead writes the head object, which reserves the repository for cluster c and records that it can be restored up
+// to confirmed. That position may be zero.
 func WriteHead(ctx context.Context, b bucket.Bucket, c Cluster, confirmed storage.Position) error {
-	return putJSON(ctx, b, headKey(c), head{document{version}, place(confirmed)})
+	return putJSON(ctx, b, headKey(c), head{document{version}, jsonPosition(confirmed)})
 }
 
-// claimants returns the clusters whose heads are among objects.
-func claimants(objects []bucket.Object) (clusters []Cluster) {
+// headOwners returns the cluster ids in a listing of head objects, with which clusters reserve a repository.
+func headOwners(objects []bucket.Object) (clusters []Cluster) {
 	for _, o := range objects {
 		var c Cluster
 		if c.UnmarshalText([]byte(path.Base(o.Key))) == nil && o.Key == headKey(c) {
@@ -43,7 +45,8 @@ func claimants(objects []bucket.Object) (clusters []Cluster) {
 	return clusters
 }
 
-// ownership has the objects that decide which cluster owns a repository.
+// ownership determines which cluster owns a repository: the one that wrote the newest base backup or, if there is none,
+// the only one that has reserved it with a head object.
 type ownership struct {
 	newest *BaseBackup // with a readable manifest; may be nil
 	heads  []Cluster
@@ -61,18 +64,20 @@ func (o ownership) check(c Cluster) error {
 		case owner == 0:
 			return errClientBackups
 		default:
-			return fmt.Errorf("%w: it belongs to cluster %s; choose another prefix, or restore that cluster with \"zue-server restore\"", ErrForeign, owner)
+			return fmt.Errorf("%w: it belongs to cluster %s; choose another prefix, or restore that cluster with \"zue-server restore\"",
+				ErrForeign, owner)
 		}
 	}
 	return nil
 }
 
+// readOwnership reads just enough of a repository to tell which cluster owns it.
 func readOwnership(ctx context.Context, b bucket.Bucket) (o ownership, err error) {
 	heads, err := b.List(ctx, headDir, "")
 	if err != nil {
 		return o, err
 	}
-	o.heads = claimants(heads)
+	o.heads = headOwners(heads)
 	manifests, err := b.List(ctx, baseDir, "")
 	for _, m := range slices.Backward(manifests) {
 		base, ok := parseBaseKey(m.Key)
@@ -86,8 +91,8 @@ func readOwnership(ctx context.Context, b bucket.Bucket) (o ownership, err error
 	return o, err
 }
 
-// CheckOwner returns an error that wraps [ErrForeign] unless the repository is unused, or belongs to c. It changes nothing.
-// c is 0 for a cluster that has no id yet, and so owns no repository.
+// CheckOwner returns an error that wraps [ErrForeign] unless the repository is unused, or belongs to c. It changes
+// nothing. c is 0 for a cluster that has no id yet, and so owns no repository.
 func CheckOwner(ctx context.Context, b bucket.Bucket, c Cluster) error {
 	o, err := readOwnership(ctx, b)
 	if err != nil {
@@ -102,8 +107,8 @@ func CheckOwner(ctx context.Context, b bucket.Bucket, c Cluster) error {
 	return o.check(c)
 }
 
-// Acquire makes a cluster the owner of a repository, unless it is already. Of several clusters, at most one succeeds. The others get an
-// error that wraps [ErrForeign].
+// Acquire makes a cluster the owner of a repository, unless it is already. Of several clusters, at most one succeeds.
+// The others get an error that wraps [ErrForeign].
 func Acquire(ctx context.Context, b bucket.Bucket, c Cluster) error {
 	o, err := readOwnership(ctx, b)
 	if err == nil && o.check(c) == nil && !slices.Contains(o.heads, c) {
@@ -121,13 +126,14 @@ func Acquire(ctx context.Context, b bucket.Bucket, c Cluster) error {
 	return refusal
 }
 
-// IsAcquired reports whether a repository has the head of any cluster. An empty mount point has none.
+// IsAcquired reports whether any cluster has reserved the repository with [Acquire]. It is false for the empty mount
+// point of an unmounted share.
 func IsAcquired(ctx context.Context, b bucket.Bucket) (bool, error) {
 	heads, err := b.List(ctx, headDir, "")
-	return len(claimants(heads)) > 0, err
+	return len(headOwners(heads)) > 0, err
 }
 
-// CheckAccess writes, reads and deletes an object.
+// CheckAccess verifies that the bucket is usable by writing, reading and deleting a temporary object.
 func CheckAccess(ctx context.Context, b bucket.Bucket) error {
 	text := rand.Text()
 	key := checkDir + "/" + text

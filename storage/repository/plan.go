@@ -18,12 +18,14 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// copyBytes is how much is written to a file at a time. For longer writes, Linux looks for large pages, which can take five times as long.
+// copyBytes is how much is written to a file at a time. For longer writes, Linux looks for large pages, which can take
+// five times as long.
 const copyBytes = 128 << 10
 
-// Point is a point in the history of a log. The zero Point is its end. At most one of Time, Offset and Index may be set.
+// Point is the target of a restore. The zero Point is the end of the backup. At most one of Time, Offset and Index may
+// be set.
 type Point struct {
-	// Base, if set, is the name of the base to begin with.
+	// BaseBackup, if set, is the name of the base backup to start from.
 	BaseBackup string
 	// Time is a time by the clocks of the cluster.
 	Time time.Time
@@ -33,7 +35,7 @@ type Point struct {
 	Index uint64
 }
 
-// after reports whether the point is not before the end of a base.
+// after reports whether the restore target p is at or after the end of a base backup.
 func (p *Point) after(base *BaseBackup) bool {
 	switch {
 	case p.Offset > 0:
@@ -44,29 +46,30 @@ func (p *Point) after(base *BaseBackup) bool {
 	return p.Time.IsZero() || !base.Time.After(p.Time)
 }
 
-// within reports whether no entry after a piece is needed to find the point.
-func (p *Point) within(piece *ArchivedSegment) bool {
-	return p.Offset > 0 && piece.Last.Offset >= p.Offset || p.Index > 0 && piece.Last.Index >= p.Index ||
-		!p.Time.IsZero() && piece.Passed > p.Time.UnixMilli()
+// within reports whether the log up to the end of segment is enough to reach the restore target p.
+func (p *Point) within(segment *ArchivedSegment) bool {
+	return p.Offset > 0 && segment.Last.Offset >= p.Offset || p.Index > 0 && segment.Last.Index >= p.Index ||
+		!p.Time.IsZero() && segment.Passed > p.Time.UnixMilli()
 }
 
-// Plan has the objects of a log that includes a point.
+// Plan lists the objects that a restore must download: one base backup, and the archived segments that lead from it to
+// the target.
 type Plan struct {
 	BaseBackup       *BaseBackup
 	ArchivedSegments []*ArchivedSegment
-	// End is the place after the log's last entry.
+	// End is the position after the last entry in these objects.
 	End storage.Position
-	// Inside says that the point may be before the end of Base, because no earlier base and pieces reach it.
+	// Inside means that the target may lie before the end of BaseBackup, because no earlier backup leads to it.
 	Inside bool
-	// Unreachable is the global offset at which later pieces end, if a gap keeps the plan from reaching the point; otherwise 0. The
-	// cluster has not finished its uploads, or the base after the gap.
+	// Unreachable is the global offset at which later archived segments end, if a gap keeps the plan from reaching the
+	// target; otherwise 0. The cluster has then not finished its uploads, or the base backup after the gap.
 	Unreachable uint64
 
 	bucket bucket.Bucket
 }
 
-// Plan chooses the objects for a restore to a point. It skips a damaged base if an earlier one and the pieces replace it. The error wraps
-// [ErrEmpty], [ErrChanged] or [ErrMissing]; it may be a [*GapError].
+// Plan chooses the objects for a restore to p. It avoids a damaged base backup if an earlier one and the archived
+// segments can replace it. The error wraps [ErrEmpty], [ErrChanged] or [ErrMissing]; it may be a [*GapError].
 func (c *Contents) Plan(p Point) (*Plan, error) {
 	if len(c.BaseBackups) == 0 {
 		return nil, c.errEmpty()
@@ -76,19 +79,20 @@ func (c *Contents) Plan(p Point) (*Plan, error) {
 		wanted--
 	}
 	if p.BaseBackup != "" {
-		if wanted = slices.IndexFunc(c.BaseBackups, func(b *BaseBackup) bool { return b.Name == p.BaseBackup }); wanted < 0 {
+		wanted = slices.IndexFunc(c.BaseBackups, func(b *BaseBackup) bool { return b.Name == p.BaseBackup })
+		if wanted < 0 {
 			return nil, fmt.Errorf("%w %s in %s", ErrEmpty, p.BaseBackup, c.bucket)
 		}
 	}
 	if !p.after(c.BaseBackups[wanted]) {
-		return c.inside(c.BaseBackups[wanted])
+		return c.planInside(c.BaseBackups[wanted])
 	}
 	used := wanted
 	for used > 0 && c.BaseBackups[used].Err != nil && c.Owner() != 0 && p.BaseBackup == "" {
 		used--
 	}
 	plan := &Plan{BaseBackup: c.BaseBackups[used], bucket: c.bucket}
-	plan.ArchivedSegments, plan.End = c.pieces.follow(plan.BaseBackup.End)
+	plan.ArchivedSegments, plan.End = c.archived.follow(plan.BaseBackup.End)
 	if plan.BaseBackup.Err != nil || plan.End.Index < c.BaseBackups[wanted].End.Index {
 		return nil, c.BaseBackups[wanted].Err
 	}
@@ -99,38 +103,43 @@ func (c *Contents) Plan(p Point) (*Plan, error) {
 	if p.Offset > 0 && p.Offset <= plan.End.Offset {
 		return plan, nil
 	}
-	if err := c.checkReach(used, plan.End); err != nil {
+	if err := c.checkForLoss(used, plan.End); err != nil {
 		return nil, err
 	}
-	if next := c.after(wanted, plan.End); next != nil && p.BaseBackup == "" {
-		return c.inside(next)
+	if next := c.nextBaseBackup(wanted, plan.End); next != nil && p.BaseBackup == "" {
+		return c.planInside(next)
 	}
-	for i := range c.pieces {
-		if last := c.pieces[i].Last; last.Offset > plan.End.Offset {
+	for i := range c.archived {
+		if last := c.archived[i].Last; last.Offset > plan.End.Offset {
 			plan.Unreachable = max(plan.Unreachable, last.Offset)
 		}
 	}
 	return plan, nil
 }
 
-// PlanRange returns the plan whose log passes through all points of a result of [Contents.Ranges].
+// PlanRange returns a plan that covers a whole restore window, from its first base backup to its end. r must come from
+// [Contents.Ranges].
 func (c *Contents) PlanRange(r Range) *Plan {
 	plan := &Plan{BaseBackup: r.BaseBackups[0], bucket: c.bucket}
-	plan.ArchivedSegments, plan.End = c.pieces.follow(plan.BaseBackup.End)
+	plan.ArchivedSegments, plan.End = c.archived.follow(plan.BaseBackup.End)
 	return plan
 }
 
-// inside returns the plan for a point inside a base.
-func (c *Contents) inside(base *BaseBackup) (*Plan, error) {
+// planInside returns the plan for a restore whose target lies before the end of base, and so needs no archived
+// segments.
+func (c *Contents) planInside(base *BaseBackup) (*Plan, error) {
 	if base.Err != nil {
 		return nil, base.Err
 	}
 	return &Plan{BaseBackup: base, End: base.End, Inside: true, bucket: c.bucket}, nil
 }
 
-// FindDeletion returns the index of the last control entry whose body matches, or 0. It reads only pieces with Piece.Deletes.
+// FindDeletion returns the index of the last archived control entry whose body satisfies matches, or 0. It downloads
+// only the archived segments whose keys say that they delete a topic.
 func (c *Contents) FindDeletion(ctx context.Context, matches func(body []byte) bool) (index uint64, err error) {
-	newestFirst := slices.SortedFunc(slices.Values(c.pieces), func(a, b ArchivedSegment) int { return cmp.Compare(b.Last.Index, a.Last.Index) })
+	newestFirst := slices.SortedFunc(slices.Values(c.archived), func(a, b ArchivedSegment) int {
+		return cmp.Compare(b.Last.Index, a.Last.Index)
+	})
 	for _, p := range newestFirst {
 		if !p.Deletes || p.Last.Index <= index {
 			continue
@@ -154,38 +163,39 @@ func (c *Contents) FindDeletion(ctx context.Context, matches func(body []byte) b
 // Size returns the bytes that Fetch downloads.
 func (p *Plan) Size() int64 {
 	bytes := p.BaseBackup.Size()
-	for _, piece := range p.ArchivedSegments {
-		bytes += piece.Size
+	for _, segment := range p.ArchivedSegments {
+		bytes += segment.Size
 	}
 	return bytes
 }
 
-// planFile is a file of the log of a plan.
+// planFile is a segment file that a restore creates, and the object from which it is downloaded.
 type planFile struct {
 	name string
 	file
-	// If overlap is not nil, the object is this piece, and the log needs only its entries after the place after.
+	// overlap is set if the object is an archived segment that overlaps the previous file. Only its entries that follow
+	// the position after are then needed.
 	overlap *ArchivedSegment
 	after   storage.Position
 }
 
-// files returns the segments of the log.
+// files returns the segment files of the restored log, in order.
 func (p *Plan) files() (files []planFile) {
 	for _, f := range p.BaseBackup.manifest.Files {
 		files = append(files, planFile{name: f.name(), file: f})
 	}
 	at := p.BaseBackup.End
-	for _, piece := range p.ArchivedSegments {
-		f := planFile{name: layout.SegmentName(at.Index + 1), file: file{piece.Key(), piece.Size}}
-		if piece.Before < at.Index {
-			f.overlap, f.after = piece, at
+	for _, segment := range p.ArchivedSegments {
+		f := planFile{name: layout.SegmentName(at.Index + 1), file: file{segment.Key(), segment.Size}}
+		if segment.Before < at.Index {
+			f.overlap, f.after = segment, at
 		}
-		files, at = append(files, f), piece.Last
+		files, at = append(files, f), segment.Last
 	}
 	return files
 }
 
-// copy writes a file to w. Its checksum is verified only afterwards.
+// copy downloads f to w. The checksum is verified only at the end, so w may have received damaged bytes if copy fails.
 func (p *Plan) copy(ctx context.Context, w io.Writer, f *planFile, t Transfer) error {
 	if f.overlap != nil {
 		entries, err := f.overlap.excerpt(ctx, p.bucket, f.after, t)
@@ -208,8 +218,8 @@ func (p *Plan) copy(ctx context.Context, w io.Writer, f *planFile, t Transfer) e
 	})
 }
 
-// Fetch writes the files of the log durably to an empty directory. It verifies the checksums of the objects, but not that the entries form
-// a log. Errors: [ErrMissing], [ErrChanged], and errors of the file system.
+// Fetch writes the files of the log durably to an empty directory. It verifies the checksums of the objects, but not
+// that the entries form a log. Errors: [ErrMissing], [ErrChanged], and errors of the file system.
 func (p *Plan) Fetch(ctx context.Context, fsys vfs.FS, dir string, t Transfer) error {
 	create := func(name string, write func(io.Writer) error) error {
 		f, err := fsys.Create(filepath.Join(dir, name))
@@ -235,8 +245,9 @@ func (p *Plan) Fetch(ctx context.Context, fsys vfs.FS, dir string, t Transfer) e
 	return cmp.Or(err, fsys.SyncDir(dir))
 }
 
-// Verify reads all segments and pieces, and checks them, their entries, and that the pieces continue the log. It returns
-// [Contents.Problems], and an error for each further object that is damaged. It marks these in c, so that later ranges and plans avoid them.
+// Verify downloads all base backups and archived segments, verifies their checksums and entries, and checks that the
+// archived segments continue the log. It returns [Contents.Problems], plus an error for each further damaged object. It
+// marks those objects in c, so that Ranges and Plan avoid them.
 func (c *Contents) Verify(ctx context.Context, t Transfer) (problems []error, err error) {
 	files := c.undamaged()
 	starts := make([]storage.Position, len(files))
@@ -264,8 +275,8 @@ func (c *Contents) Verify(ctx context.Context, t Transfer) (problems []error, er
 			base.Err = cmp.Or(base.Err, damage[f.Key])
 		}
 	}
-	for i := range c.pieces {
-		c.pieces[i].Err = cmp.Or(c.pieces[i].Err, damage[c.pieces[i].Key()])
+	for i := range c.archived {
+		c.archived[i].Err = cmp.Or(c.archived[i].Err, damage[c.archived[i].Key()])
 	}
 	forks, err := c.findForks(ctx, startOf)
 	if err != nil {
@@ -274,7 +285,8 @@ func (c *Contents) Verify(ctx context.Context, t Transfer) (problems []error, er
 	return append(problems, forks...), nil
 }
 
-// peekStart returns the place before the first entry of a segment, or the zero place after an error. The next reader gets that error, too.
+// peekStart returns the log position before a segment's first entry, without consuming any input. After an error it
+// returns zero, and leaves the error to the next read.
 func peekStart(segment *bufio.Reader) storage.Position {
 	data, err := segment.Peek(layout.SegmentHeaderSize)
 	if err != nil {
@@ -284,15 +296,16 @@ func peekStart(segment *bufio.Reader) storage.Position {
 	return header.Before
 }
 
-// findForks marks the first piece after each base that belongs to another history, and returns the errors of these pieces. startOf has the
-// place before each piece, by its key.
+// findForks finds, after each base backup, the first archived segment whose hash chain belongs to a diverged copy of
+// the log. It marks these segments as damaged and returns their errors. startOf maps each segment's key to its start
+// position.
 func (c *Contents) findForks(ctx context.Context, startOf map[string]storage.Position) (forks []error, err error) {
 	checked := map[storage.Position]bool{}
 	for _, base := range c.BaseBackups {
 		if base.Err != nil {
 			continue
 		}
-		run, _ := c.pieces.follow(base.End)
+		run, _ := c.archived.follow(base.End)
 		for at := base.End; len(run) > 0 && !checked[at]; at, run = run[0].Last, run[1:] {
 			checked[at] = true
 			p := run[0]
@@ -317,7 +330,7 @@ func (c *Contents) findForks(ctx context.Context, startOf map[string]storage.Pos
 	return forks, nil
 }
 
-// undamaged returns the segments and the pieces that look right in the listing.
+// undamaged returns the segments of base backups, and the archived segments, for which the listing shows no damage.
 func (c *Contents) undamaged() (files []planFile) {
 	seen := map[string]bool{}
 	for _, base := range c.BaseBackups {
@@ -328,7 +341,7 @@ func (c *Contents) undamaged() (files []planFile) {
 			seen[f.Key] = true
 		}
 	}
-	for _, p := range c.pieces {
+	for _, p := range c.archived {
 		if p.Err == nil {
 			files = append(files, planFile{name: layout.SegmentName(p.Before + 1), file: file{p.Key(), p.Size}})
 		}

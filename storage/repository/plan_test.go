@@ -39,44 +39,44 @@ func TestPlan(t *testing.T) {
 	} {
 		require.Equal(t, want, f.describe(p), "%+v", p)
 	}
-	c := f.survey()
-	require.Equal(t, []Range{{c.BaseBackups, f.place(35), minute(22)}}, c.Ranges())
+	c := f.listing()
+	require.Equal(t, []Range{{c.BaseBackups, f.position(35), minute(22)}}, c.Ranges())
 }
 
-func TestPlanWithLostPiece(t *testing.T) {
+func TestPlanWithLostArchivedSegment(t *testing.T) {
 	f := example(t)
 	delete(f.objects, f.archivedSegmentKey(20))
 	require.Equal(t, "22 25 30 35", f.describe(Point{}))
 	require.Equal(t, "10 15", f.describe(Point{Offset: 15}))
 	for _, p := range []Point{{Offset: 16}, {Time: minute(17)}, {BaseBackup: firstBase}} {
 		_, err := f.plan(p)
-		require.Equal(t, &GapError{f.place(15)}, err)
+		require.Equal(t, &GapError{f.position(15)}, err)
 	}
-	require.Len(t, f.survey().Ranges(), 2)
+	require.Len(t, f.listing().Ranges(), 2)
 	delete(f.objects, f.archivedSegmentKey(30))
-	require.Equal(t, []error{&GapError{f.place(15)}, &GapError{f.place(25)}}, f.survey().Problems())
+	require.Equal(t, []error{&GapError{f.position(15)}, &GapError{f.position(25)}}, f.listing().Problems())
 	delete(f.objects, f.archivedSegmentKey(35))
 	_, err := f.plan(Point{})
-	require.Equal(t, &GapError{f.place(25)}, err, "only the head confirms it")
+	require.Equal(t, &GapError{f.position(25)}, err, "only the head confirms it")
 }
 
 // Parallel uploads leave gaps after the confirmed index.
 func TestGapIsNoLoss(t *testing.T) {
 	f := example(t)
-	f.piece(40, 45, 35)
-	require.Empty(t, f.survey().Problems())
+	f.archive(40, 45, 35)
+	require.Empty(t, f.listing().Problems())
 	require.Equal(t, "22 25 30 35 not 45", f.describe(Point{}))
 	tail, err := Tail(t.Context(), f.memory, f.cluster)
 	require.NoError(t, err)
-	require.Equal(t, f.place(35), tail)
+	require.Equal(t, f.position(35), tail)
 
 	f.base(47, 35)
-	f.piece(45, 50, 47)
+	f.archive(45, 50, 47)
 	f.head(50)
-	require.Empty(t, f.survey().Problems())
+	require.Empty(t, f.listing().Problems())
 	require.Equal(t, "47 50", f.describe(Point{}))
 	require.Equal(t, "47 inside", f.describe(Point{Offset: 38}))
-	require.Len(t, f.survey().Ranges(), 2)
+	require.Len(t, f.listing().Ranges(), 2)
 }
 
 func TestPlanReplacesDamagedBase(t *testing.T) {
@@ -91,7 +91,7 @@ func TestPlanReplacesDamagedBase(t *testing.T) {
 		require.True(t, isDamage(err), "%v", err)
 	}
 
-	f := newFixture(t, 0, storage.MinSegmentBytes) // without pieces, an earlier base has fewer records
+	f := newFixture(t, 0, storage.MinSegmentBytes) // without archived segments, an earlier base backup has fewer records
 	f.base(10, 0)
 	f.base(22, 0)
 	f.objects["base/"+secondBase] = nil
@@ -105,10 +105,10 @@ func TestPlanWithoutBase(t *testing.T) {
 	f.head(0)
 	require.Contains(t, f.describe(Point{}), "the cluster has not finished its first base")
 	f.head(3)
-	require.Contains(t, f.describe(Point{}), "all bases are gone")
+	require.Contains(t, f.describe(Point{}), "all base backups are gone")
 }
 
-func TestWritePiecesCountsUpToTheFirstFailure(t *testing.T) {
+func TestWriteArchivedSegmentsCountsUpToTheFirstFailure(t *testing.T) {
 	f, requests := example(t), 0
 	second := hooked{f.memory, func() error {
 		if requests++; requests == 2 {
@@ -116,7 +116,8 @@ func TestWritePiecesCountsUpToTheFirstFailure(t *testing.T) {
 		}
 		return nil
 	}}
-	stored, err := WriteArchivedSegments(t.Context(), second, []Upload{f.upload(35, 36, 35), f.upload(36, 37, 35), f.upload(37, 38, 35)}, Transfer{})
+	stored, err := WriteArchivedSegments(t.Context(), second,
+		[]Upload{f.upload(35, 36, 35), f.upload(36, 37, 35), f.upload(37, 38, 35)}, Transfer{})
 	require.ErrorIs(t, err, io.ErrClosedPipe)
 	require.Equal(t, 1, stored)
 	require.Equal(t, "22 25 30 35 36 not 38", f.describe(Point{}))
@@ -126,7 +127,7 @@ func TestView(t *testing.T) {
 	f := newFixture(t, 1, 1<<20)
 	f.padding = copyBytes / 2
 	f.base(3, 0)
-	f.piece(2, 5, 3)
+	f.archive(2, 5, 3)
 	plan, err := f.plan(Point{})
 	require.NoError(t, err)
 	v := plan.View(t.Context())
@@ -143,7 +144,7 @@ func TestView(t *testing.T) {
 	}
 	s, err := describe(names[1])
 	require.NoError(t, err)
-	require.Equal(t, f.place(3), s.Before, "without the overlap")
+	require.Equal(t, f.position(3), s.Before, "without the overlap")
 
 	key := f.keys("segments/")[0]
 	f.objects[key][1000] ^= 1
@@ -169,11 +170,12 @@ func TestPrune(t *testing.T) {
 		_, err := f.log.Roll()
 		require.NoError(t, err)
 		newest, _ := f.base(37, 35)
-		f.piece(35, 40, 37)
-		f.place(41)
-		_, _, err = f.writeBase(f.survey(), BaseBackupOptions{Confirm: func() error { return io.EOF }})
+		f.archive(35, 40, 37)
+		f.position(41)
+		_, _, err = f.writeBase(f.listing(), BaseBackupOptions{Confirm: func() error { return io.EOF }})
 		require.ErrorIs(t, err, io.EOF)
-		want := slices.Concat(unknown, f.keys("head/"), f.keys("segments/000004"), []string{newest.Key(), f.archivedSegmentKey(40)})
+		want := slices.Concat(unknown, f.keys("head/"), f.keys("segments/000004"),
+			[]string{newest.Key(), f.archivedSegmentKey(40)})
 		for _, file := range newest.manifest.Files {
 			want = append(want, file.Key)
 		}
@@ -181,67 +183,69 @@ func TestPrune(t *testing.T) {
 			f.objects[key] = []byte("x")
 		}
 		all := f.keys("")
-		require.NoError(t, f.survey().Prune(t.Context(), 0, minute(0).Add(StrayAge-time.Second)))
+		require.NoError(t, f.listing().Prune(t.Context(), 0, minute(0).Add(StrayAge-time.Second)))
 		require.Equal(t, all, f.keys(""))
 
 		f.cluster++ // a cluster that has lost the race for the repository
 		f.head(0)
-		f.piece(0, 40, 0)
+		f.archive(0, 40, 0)
 		want = append(want, f.keys("log/"+f.cluster.String())...) // they may be its only copy
-		c := f.survey()
+		c := f.listing()
 		c.bucket = failAfter(f.memory, requests)
 		done = c.Prune(t.Context(), 2, minute(0).Add(StrayAge)) == nil
-		require.Empty(t, f.survey().Problems())
+		require.Empty(t, f.listing().Problems())
 		require.Equal(t, "37 40", f.describe(Point{}))
 		if done {
 			require.ElementsMatch(t, want, f.keys(""))
-			require.Equal(t, f.survey().Size(), c.Size())
+			require.Equal(t, f.listing().Size(), c.Size())
 		}
 	}
 }
 
 func TestPruneKeepsSharedSegments(t *testing.T) {
 	f := example(t)
-	require.NoError(t, f.survey().Prune(t.Context(), 1, minute(0)))
+	require.NoError(t, f.listing().Prune(t.Context(), 1, minute(0)))
 	require.Len(t, f.keys("segments/"+firstBase), 1)
 	require.Len(t, f.keys("log/"), 3)
 	require.Equal(t, "22 25 30 35", f.describe(Point{}))
 }
 
 // Two copies of a data directory have one cluster id, so both upload.
-func TestVerifyFindsPiecesOfAnotherHistory(t *testing.T) {
+func TestVerifyFindsArchivedSegmentsOfAnotherHistory(t *testing.T) {
 	for _, after := range []uint64{33, 35} { // with and without an overlap
 		f := example(t)
 		twin := newFixture(t, f.cluster, storage.MinSegmentBytes)
 		twin.memory, twin.padding = f.memory, 1
-		twin.piece(after, 40, after)
-		c := f.survey()
+		twin.archive(after, 40, after)
+		c := f.listing()
 		problems, err := c.Verify(t.Context(), Transfer{})
 		require.NoError(t, err)
 		require.Len(t, problems, 1)
 		require.ErrorIs(t, problems[0], ErrChanged)
 		require.ErrorContains(t, problems[0], f.archivedSegmentKey(40))
-		require.Equal(t, f.place(35), c.Ranges()[0].End)
+		require.Equal(t, f.position(35), c.Ranges()[0].End)
 	}
 }
 
 func TestChooseHistory(t *testing.T) {
 	for _, twinEnd := range []uint64{38, 40, 42} { // a plan would silently take the longer one
 		f := example(t)
-		require.NoError(t, f.survey().ChooseHistory(t.Context(), "", Transfer{}))
+		require.NoError(t, f.listing().ChooseHistory(t.Context(), "", Transfer{}))
 		twin := newFixture(t, f.cluster, storage.MinSegmentBytes)
-		require.Equal(t, f.place(35), twin.place(35))
+		require.Equal(t, f.position(35), twin.position(35))
 		twin.memory, twin.padding = f.memory, 1
-		twin.piece(35, twinEnd, 35)
+		twin.archive(35, twinEnd, 35)
 		twin.head(twinEnd)
-		f.piece(35, 40, 35)
+		f.archive(35, 40, 35)
 		f.base(41, 40)
-		f.piece(40, 45, 40)
+		f.archive(40, 45, 40)
 		var fork *ForkError
-		require.ErrorAs(t, f.survey().ChooseHistory(t.Context(), "", Transfer{}), &fork)
+		require.ErrorAs(t, f.listing().ChooseHistory(t.Context(), "", Transfer{}), &fork)
 		require.Len(t, fork.Histories, 2)
-		for named, end := range map[storage.Position]storage.Position{f.place(40): f.place(45), twin.place(twinEnd): twin.place(twinEnd)} {
-			c := f.survey()
+		for named, end := range map[storage.Position]storage.Position{
+			f.position(40): f.position(45), twin.position(twinEnd): twin.position(twinEnd),
+		} {
+			c := f.listing()
 			require.NoError(t, c.ChooseHistory(t.Context(), historyID(named), Transfer{}))
 			problems, err := c.Verify(t.Context(), Transfer{})
 			require.NoError(t, err)

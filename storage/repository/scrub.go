@@ -10,13 +10,13 @@ import (
 	"github.com/zue-log/zue/storage/bucket"
 )
 
-// A listing does not show changed bytes, so the leader scrubs the repository: it reads each object from time to time. It leaves a marker for
-// each damaged one, so that later leaders know of the damage without reading the object.
+// A listing does not show changed bytes, so the leader scrubs the repository: it reads each object from time to time.
+// It leaves a marker for each damaged one, so that later leaders know of the damage without reading the object.
 
 // DamageMarkers has the keys of the objects in which a scrub has found damage.
 type DamageMarkers map[string]bool
 
-// ListDamageMarkers returns the markers of a repository.
+// ListDamageMarkers returns the keys of the objects that a scrub has marked as damaged.
 func ListDamageMarkers(ctx context.Context, b bucket.Bucket) (DamageMarkers, error) {
 	objects, err := b.List(ctx, damagedDir, "")
 	markers := DamageMarkers{}
@@ -26,7 +26,8 @@ func ListDamageMarkers(ctx context.Context, b bucket.Bucket) (DamageMarkers, err
 	return markers, err
 }
 
-// SetDamageMarker writes or deletes the marker for the object with this key.
+// SetDamageMarker marks the object with this key as damaged, by writing the empty object damaged/<key>, or removes that
+// marker.
 func SetDamageMarker(ctx context.Context, b bucket.Bucket, key string, damaged bool) error {
 	marker := damagedDir + "/" + key
 	if damaged {
@@ -35,7 +36,7 @@ func SetDamageMarker(ctx context.Context, b bucket.Bucket, key string, damaged b
 	return b.Delete(ctx, []string{marker})
 }
 
-// Check returns an error that wraps [ErrChanged] if the object with this key has a marker.
+// Check returns an error that wraps [ErrChanged] if the object with this key is marked as damaged.
 func (m DamageMarkers) Check(key string) error {
 	if m[key] {
 		return changed(key, "the scrub has found a wrong checksum")
@@ -43,23 +44,25 @@ func (m DamageMarkers) Check(key string) error {
 	return nil
 }
 
-// AvoidDamaged makes c treat the marked segments and pieces as damaged, so that [Contents.Problems] reports them, and a new base does not use them.
+// AvoidDamaged makes c treat the marked objects as damaged, so that [Contents.Problems] reports them and a new base
+// backup does not reuse them.
 func (c *Contents) AvoidDamaged(markers DamageMarkers) {
 	c.markers = markers
 	c.checkBaseBackups()
-	for i := range c.pieces {
-		p := &c.pieces[i]
+	for i := range c.archived {
+		p := &c.archived[i]
 		p.Err = cmp.Or(p.Err, markers.Check(p.Key()))
 	}
 }
 
-// DataObjects returns the keys and the sizes of the segments, the pieces and the tiered objects, sorted by key. A survey does not read these.
+// DataObjects returns the objects whose contents [List] does not verify, sorted by key: the segments of base backups,
+// the archived segments and the tiered objects.
 func (c *Contents) DataObjects() (objects []bucket.Object) {
 	for _, o := range c.segments {
 		objects = append(objects, o)
 	}
-	for i := range c.pieces {
-		objects = append(objects, bucket.Object{Key: c.pieces[i].Key(), Size: c.pieces[i].Size + trailerBytes})
+	for i := range c.archived {
+		objects = append(objects, bucket.Object{Key: c.archived[i].Key(), Size: c.archived[i].Size + trailerBytes})
 	}
 	for id, size := range c.tiered {
 		objects = append(objects, bucket.Object{Key: id.Key(), Size: size + trailerBytes})
@@ -68,7 +71,8 @@ func (c *Contents) DataObjects() (objects []bucket.Object) {
 	return objects
 }
 
-// IsDamaged reads an object of [Contents.DataObjects], and reports whether its checksum is wrong. An object that no longer exists is not damaged.
+// IsDamaged reads an object of [Contents.DataObjects], and reports whether its checksum is wrong. An object that no
+// longer exists is not damaged.
 func IsDamaged(ctx context.Context, b bucket.Bucket, o bucket.Object, t Transfer) (bool, error) {
 	err := t.get(ctx, b, o.Key, max(o.Size-trailerBytes, 0), discard)
 	if isDamage(err) {

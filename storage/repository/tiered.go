@@ -17,8 +17,8 @@ import (
 	"github.com/zue-log/zue/storage/bucket"
 )
 
-// Tiered objects have the batches that nodes have removed from their disks. A repository only stores them: the cluster's log says which
-// ones exist. docs/internals/tiered-storage.md has the design.
+// Tiered objects have the batches that nodes have removed from their disks. A repository only stores them: the
+// cluster's log says which ones exist. docs/internals/tiered-storage.md has the design.
 
 // Lengths of the parts of a tiered object, in bytes: see FORMAT.md.
 const (
@@ -30,10 +30,11 @@ const (
 // MaxTieredBytes bounds the size of a tiered object.
 const MaxTieredBytes = 1 << 30
 
-// ErrNoBatch says that an object would be empty.
+// ErrNoBatch means that a tiered object was not written because it would have no batches.
 var ErrNoBatch = errors.New("there is no batch")
 
-// TieredID identifies a tiered object: the leader of Term has drawn its Serial at random.
+// TieredID identifies a tiered object, Zue's counterpart of a remote log segment. Term is the term of the leader that
+// uploaded it, and Serial is random, to keep keys unique.
 type TieredID struct {
 	Partition    uint32
 	First        uint64 // offset from which on the object has the partition's records
@@ -49,7 +50,10 @@ func (id TieredID) Key() string {
 
 // Compare orders objects by partition, term and serial.
 func (id TieredID) Compare(other TieredID) int {
-	return cmp.Or(cmp.Compare(id.Partition, other.Partition), cmp.Compare(id.Term, other.Term), cmp.Compare(id.Serial, other.Serial))
+	return cmp.Or(
+		cmp.Compare(id.Partition, other.Partition),
+		cmp.Compare(id.Term, other.Term),
+		cmp.Compare(id.Serial, other.Serial))
 }
 
 func parseTieredKey(key string) (id TieredID, ok bool) {
@@ -64,7 +68,7 @@ type Reach struct {
 	MaxTime        int64 // the greatest timestamp
 }
 
-// then returns the reach of r's batches and the following ones. The zero Reach has no batches.
+// then combines r with the summary of the batches that follow it. The zero Reach stands for no batches.
 func (r Reach) then(next Reach) Reach {
 	if r.End > 0 {
 		next.MaxTime = max(next.MaxTime, r.MaxTime)
@@ -90,7 +94,8 @@ func (o *Tiered) Valid() bool {
 	return o.First < o.End && o.Blocks > 0 && o.IndexBytes() < o.Size && o.Size <= MaxTieredBytes
 }
 
-// Block is a row of the index of a tiered object.
+// Block is an entry in the index of a tiered object. It describes consecutive batches that are downloaded and verified
+// together.
 type Block struct {
 	Reach
 	Bytes, Batches int
@@ -105,26 +110,27 @@ type TieredBatch struct {
 	Global uint64
 }
 
-// Reach returns the reach of a valid batch.
+// Reach returns the end offsets, the term and the greatest timestamp of the batch, which must be valid.
 func (b *TieredBatch) Reach() Reach {
 	h, _ := batch.ParseHeader(b.Body)
 	count := uint64(h.LastOffsetDelta) + 1
 	return Reach{End: b.Offset + count, GlobalEnd: b.Global + count, LastTerm: b.Term, MaxTime: h.MaxTimestamp}
 }
 
-// TieredSource has the contents of a new object.
+// TieredSource supplies the batches for a new tiered object.
 type TieredSource struct {
 	TieredID
-	// Batches yields valid batches in order, and the same ones each time. A batch need only be valid until the next one.
+	// Batches yields valid batches in order, and the same ones each time. A batch need only be valid until the next
+	// one.
 	Batches iter.Seq2[*TieredBatch, error]
 	// BlockBytes is the size at which a block is full.
 	BlockBytes int
 }
 
-// WriteTiered stores an object, and reads it back. Errors: an error of s.Batches; [ErrNoBatch]; [ErrMissing] or [ErrChanged] if the bucket
-// does not return what it was sent.
+// WriteTiered uploads a tiered object, and reads it back to verify it. Errors: an error of s.Batches; [ErrNoBatch];
+// [ErrMissing] or [ErrChanged] if the bucket does not return what it was sent.
 func WriteTiered(ctx context.Context, b bucket.Bucket, s TieredSource, t Transfer) (Tiered, error) {
-	o, err := s.encode(io.Discard) // a request begins with the size
+	o, err := s.encode(io.Discard) // a dry run, because an upload must state its size first
 	if err != nil {
 		return o, err
 	}
@@ -148,6 +154,7 @@ func CopyTiered(ctx context.Context, from, to bucket.Bucket, o *Tiered, t Transf
 	})
 }
 
+// putVerified uploads a tiered object, and reads it back to verify its checksum.
 func (t Transfer) putVerified(ctx context.Context, b bucket.Bucket, o *Tiered, write func(io.Writer) error) error {
 	if err := t.put(ctx, b, o.Key(), o.Size, write); err != nil {
 		return err
@@ -184,14 +191,20 @@ func (s *TieredSource) encode(w io.Writer) (Tiered, error) {
 			return o, err
 		}
 		k, reach := &blocks[len(blocks)-1], b.Reach()
-		k.Reach, k.Bytes, k.Batches, k.checksum = k.then(reach), k.Bytes+len(frame), k.Batches+1, crc32.Update(k.checksum, castagnoli, frame)
-		o.Reach, o.Size = o.then(reach), o.Size+int64(len(frame))
+		k.Reach = k.then(reach)
+		k.Bytes += len(frame)
+		k.Batches++
+		k.checksum = crc32.Update(k.checksum, castagnoli, frame)
+		o.Reach = o.then(reach)
+		o.Size += int64(len(frame))
 	}
 	if len(blocks) == 0 {
 		return o, ErrNoBatch
 	}
 	index := encodeIndex(blocks)
-	o.Size, o.Blocks, o.Checksum = o.Size+int64(len(index)), uint32(len(blocks)), crc32.Checksum(index, castagnoli)
+	o.Size += int64(len(index))
+	o.Blocks = uint32(len(blocks))
+	o.Checksum = crc32.Checksum(index, castagnoli)
 	if !o.Valid() {
 		return o, fmt.Errorf("write %s: an object cannot have %d bytes, and end at offset %d", o.Key(), o.Size, o.End)
 	}
@@ -202,14 +215,21 @@ func (s *TieredSource) encode(w io.Writer) (Tiered, error) {
 func encodeIndex(blocks []Block) (index []byte) {
 	le := binary.LittleEndian
 	for _, k := range blocks {
-		index = le.AppendUint64(le.AppendUint64(le.AppendUint64(le.AppendUint64(index, k.End), k.GlobalEnd), k.LastTerm), uint64(k.MaxTime))
-		index = le.AppendUint32(le.AppendUint32(le.AppendUint32(index, uint32(k.Bytes)), uint32(k.Batches)), k.checksum)
+		index = le.AppendUint64(index, k.End)
+		index = le.AppendUint64(index, k.GlobalEnd)
+		index = le.AppendUint64(index, k.LastTerm)
+		index = le.AppendUint64(index, uint64(k.MaxTime))
+		index = le.AppendUint32(index, uint32(k.Bytes))
+		index = le.AppendUint32(index, uint32(k.Batches))
+		index = le.AppendUint32(index, k.checksum)
 	}
 	return append(le.AppendUint32(index, uint32(len(blocks))), version)
 }
 
 // readRange passes the bytes of a range to visit, in parts of the given lengths. visit may keep them.
-func (o *Tiered) readRange(ctx context.Context, b bucket.Bucket, position int64, lengths []int, visit func(i int, data []byte) error) error {
+func (o *Tiered) readRange(
+	ctx context.Context, b bucket.Bucket, position int64, lengths []int, visit func(i int, data []byte) error,
+) error {
 	var total int64
 	for _, n := range lengths {
 		total += int64(n)
@@ -237,7 +257,8 @@ func (o *Tiered) readRange(ctx context.Context, b bucket.Bucket, position int64,
 	return nil
 }
 
-// ReadIndex returns the verified index of an object, whose description must be valid. Errors: [ErrMissing], [ErrChanged].
+// ReadIndex returns the verified index of an object, whose description must be valid. Errors: [ErrMissing],
+// [ErrChanged].
 func (o *Tiered) ReadIndex(ctx context.Context, b bucket.Bucket) (blocks []Block, err error) {
 	err = o.readRange(ctx, b, o.Size-o.IndexBytes(), []int{int(o.IndexBytes())}, func(_ int, data []byte) error {
 		if blocks = o.parseIndex(data); blocks == nil {
@@ -248,7 +269,7 @@ func (o *Tiered) ReadIndex(ctx context.Context, b bucket.Bucket) (blocks []Block
 	return blocks, err
 }
 
-// parseIndex returns nil unless the index is that of o.
+// parseIndex decodes the block index of a tiered object. It returns nil if the index is damaged or does not match o.
 func (o *Tiered) parseIndex(index []byte) []Block {
 	if crc32.Checksum(index, castagnoli) != o.Checksum || index[len(index)-1] != version {
 		return nil
@@ -259,13 +280,18 @@ func (o *Tiered) parseIndex(index []byte) []Block {
 	for i := range blocks {
 		row := index[i*blockRowBytes:]
 		k := Block{
-			Reach: Reach{le.Uint64(row), le.Uint64(row[8:]), le.Uint64(row[16:]), int64(le.Uint64(row[24:]))},
-			Bytes: int(le.Uint32(row[32:])), Batches: int(le.Uint32(row[36:])), checksum: le.Uint32(row[40:]), position: position,
+			Reach:    Reach{le.Uint64(row), le.Uint64(row[8:]), le.Uint64(row[16:]), int64(le.Uint64(row[24:]))},
+			Bytes:    int(le.Uint32(row[32:])),
+			Batches:  int(le.Uint32(row[36:])),
+			checksum: le.Uint32(row[40:]),
+			position: position,
 		}
 		if k.End <= all.End || k.Batches < 1 || k.Batches > k.Bytes/tieredFrameBytes {
 			return nil
 		}
-		blocks[i], all, position = k, all.then(k.Reach), position+int64(k.Bytes)
+		blocks[i] = k
+		all = all.then(k.Reach)
+		position += int64(k.Bytes)
 	}
 	if all != o.Reach || position != o.Size-o.IndexBytes() {
 		return nil
@@ -273,8 +299,8 @@ func (o *Tiered) parseIndex(index []byte) []Block {
 	return blocks
 }
 
-// ReadBlocks reads consecutive blocks of [Tiered.ReadIndex] with one request. It passes the verified batches of each block to visit, which may
-// keep them. Errors: [ErrMissing], [ErrChanged].
+// ReadBlocks reads consecutive blocks of [Tiered.ReadIndex] with one request. It passes the verified batches of each
+// block to visit, which may keep them. Errors: [ErrMissing], [ErrChanged].
 func (o *Tiered) ReadBlocks(ctx context.Context, b bucket.Bucket, blocks []Block, visit func(Extent)) error {
 	lengths := make([]int, len(blocks))
 	for i := range blocks {
@@ -290,9 +316,15 @@ func (o *Tiered) ReadBlocks(ctx context.Context, b bucket.Bucket, blocks []Block
 	})
 }
 
-// parse returns nil unless data is that of the block.
+// parse decodes the batches of a downloaded block. It returns nil if data is damaged or does not match the index entry
+// k.
 func (k *Block) parse(data []byte) *Extent {
-	e := &Extent{Batches: make([]TieredBatch, 0, k.Batches), data: data, position: int(k.position), starts: make([]int32, 0, k.Batches)}
+	e := &Extent{
+		Batches:  make([]TieredBatch, 0, k.Batches),
+		data:     data,
+		position: int(k.position),
+		starts:   make([]int32, 0, k.Batches),
+	}
 	if crc32.Checksum(data, castagnoli) != k.checksum || !e.parse(0) || len(e.Batches) != k.Batches {
 		return nil
 	}
@@ -310,7 +342,7 @@ func (k *Block) parse(data []byte) *Extent {
 // TieredSizes has the sizes of the contents of tiered objects, as a listing shows them.
 type TieredSizes map[TieredID]int64
 
-// Tiered returns the tiered objects of the survey. The caller must not modify the result.
+// Tiered returns the tiered objects in the listing. The caller must not modify the result.
 func (c *Contents) Tiered() TieredSizes { return c.tiered }
 
 // ListTiered lists the tiered objects of a repository.
@@ -319,8 +351,11 @@ func ListTiered(ctx context.Context, b bucket.Bucket) (TieredSizes, error) {
 	return tieredIn(objects), err
 }
 
-// ListTieredBefore is like [ListTiered], and also returns the objects that were uploaded before a time, by the bucket's clock.
-func ListTieredBefore(ctx context.Context, b bucket.Bucket, limit time.Time) (all TieredSizes, old []TieredID, err error) {
+// ListTieredBefore is like [ListTiered], and also returns the objects that were uploaded before a time, by the bucket's
+// clock.
+func ListTieredBefore(
+	ctx context.Context, b bucket.Bucket, limit time.Time,
+) (all TieredSizes, old []TieredID, err error) {
 	objects, err := b.List(ctx, tierDir, "")
 	for _, o := range objects {
 		if id, ok := parseTieredKey(o.Key); ok && o.Modified.Before(limit) {
@@ -339,9 +374,11 @@ func DeleteTiered(ctx context.Context, b bucket.Bucket, ids []TieredID) error {
 	return b.Delete(ctx, keys)
 }
 
-// Either returns a bucket that is like the first one, but reads an object that this lacks from the next one that has it.
+// Either returns a bucket whose Get reads from the first of buckets that has the object. All other methods use only the
+// first bucket.
 func Either(buckets ...bucket.Bucket) bucket.Bucket { return either{buckets[0], buckets[1:]} }
 
+// either is a bucket that falls back to others when it does not have the object to read.
 type either struct {
 	bucket.Bucket
 	others []bucket.Bucket
@@ -356,6 +393,7 @@ func (e either) Get(ctx context.Context, key string, offset, length int64) (io.R
 	return body, err
 }
 
+// tieredIn extracts the tiered objects and their sizes from a listing.
 func tieredIn(objects []bucket.Object) TieredSizes {
 	sizes := TieredSizes{}
 	for _, o := range objects {
@@ -366,7 +404,7 @@ func tieredIn(objects []bucket.Object) TieredSizes {
 	return sizes
 }
 
-// Check returns an error that wraps [ErrMissing] or [ErrChanged] unless the listing has an object.
+// Check returns an error that wraps [ErrMissing] if o is not in the listing, or [ErrChanged] if it has the wrong size.
 func (s TieredSizes) Check(o *Tiered) error {
 	switch size, found := s[o.TieredID]; {
 	case !found:

@@ -11,8 +11,8 @@ import (
 	"github.com/zue-log/zue/storage/bucket"
 )
 
-// CheckTiered reads each byte of objects, and compares it with the checksums that the log has recorded. For each object, it returns nil,
-// or an error that wraps [ErrMissing] or [ErrChanged].
+// CheckTiered reads each byte of objects, and compares it with the checksums that the log has recorded. For each
+// object, it returns nil, or an error that wraps [ErrMissing] or [ErrChanged].
 func CheckTiered(ctx context.Context, b bucket.Bucket, objects []Tiered, t Transfer) (damage []error, err error) {
 	return t.findDamage(ctx, len(objects), func(ctx context.Context, i int) error {
 		o := &objects[i]
@@ -35,9 +35,11 @@ func CheckTiered(ctx context.Context, b bucket.Bucket, objects []Tiered, t Trans
 	})
 }
 
-// CheckUnrecorded reads objects that are known only from a listing, and returns an error for each one whose own checksum is wrong.
-// It ignores missing objects, because the leader may have deleted them since the listing.
-func CheckUnrecorded(ctx context.Context, b bucket.Bucket, listed TieredSizes, t Transfer) (problems []error, err error) {
+// CheckUnrecorded reads objects that are known only from a listing, and returns an error for each one whose own
+// checksum is wrong. It ignores missing objects, because the leader may have deleted them since the listing.
+func CheckUnrecorded(
+	ctx context.Context, b bucket.Bucket, listed TieredSizes, t Transfer,
+) (problems []error, err error) {
 	ids := slices.SortedFunc(maps.Keys(listed), TieredID.Compare)
 	problems, err = t.findDamage(ctx, len(ids), func(ctx context.Context, i int) error {
 		return t.get(ctx, b, ids[i].Key(), listed[ids[i]], discard)
@@ -45,8 +47,11 @@ func CheckUnrecorded(ctx context.Context, b bucket.Bucket, listed TieredSizes, t
 	return slices.DeleteFunc(problems, func(err error) bool { return !errors.Is(err, ErrChanged) }), err
 }
 
-// findDamage is like each, but continues after damaged objects, and returns the result of each check.
-func (t Transfer) findDamage(ctx context.Context, n int, check func(ctx context.Context, i int) error) (damage []error, err error) {
+// findDamage calls check for each i from 0 to n-1, and returns each result. A missing or damaged object does not stop
+// it, but any other error does.
+func (t Transfer) findDamage(
+	ctx context.Context, n int, check func(ctx context.Context, i int) error,
+) (damage []error, err error) {
 	damage = make([]error, n)
 	return damage, t.each(ctx, n, func(ctx context.Context, i int) error {
 		damage[i] = check(ctx, i)

@@ -23,7 +23,9 @@ func newMemory() *memory { return &memory{objects: map[string][]byte{}} }
 func tieredBatches() (all []TieredBatch) {
 	for i, ms := range []int64{2000, 3000, 1000} {
 		body, n := batch.Append(nil, []batch.Record{{Value: []byte("a"), Timestamp: ms}, {Value: []byte("b"), Timestamp: ms}}, 0), uint64(i)
-		all = append(all, TieredBatch{batch.Framed{Offset: 101 + 3*n, Term: 4 + n/2, Checksum: batch.Checksum(body), Body: body}, 1000 + 10*n})
+		all = append(all, TieredBatch{
+			batch.Framed{Offset: 101 + 3*n, Term: 4 + n/2, Checksum: batch.Checksum(body), Body: body}, 1000 + 10*n,
+		})
 	}
 	return all
 }
@@ -85,7 +87,8 @@ func TestTieredDamageIsFound(t *testing.T) {
 	require.ErrorIs(t, err, ErrMissing)
 }
 
-// careless is a bucket that acknowledges an object, and stores the result of spoil instead. It drops the object if that is nil.
+// careless is a bucket that acknowledges an object, and stores the result of spoil instead. It drops the object if that
+// is nil.
 type careless struct {
 	*memory
 	spoil func([]byte) []byte
@@ -152,12 +155,12 @@ func TestEither(t *testing.T) {
 	require.ErrorIs(t, err, ErrMissing)
 }
 
-func TestSurveyOfTiered(t *testing.T) {
+func TestListingOfTiered(t *testing.T) {
 	f := example(t)
-	before := f.survey().Size()
+	before := f.listing().Size()
 	o := writeTiered(t, f.memory)
 	f.objects["tier/7/100-6-42"] = []byte("not the key of an object")
-	c := f.survey()
+	c := f.listing()
 	require.Equal(t, TieredSizes{o.TieredID: o.Size}, c.Tiered())
 	require.EqualValues(t, len(f.objects[o.Key()]), c.Size()-before)
 	require.NoError(t, c.Tiered().Check(o))
@@ -174,7 +177,7 @@ func TestSurveyOfTiered(t *testing.T) {
 	require.Len(t, verify(), 1)
 	require.ErrorIs(t, verify()[0], ErrChanged)
 	delete(f.objects, o.Key())
-	require.Empty(t, verify(), "the leader may delete an object after the survey")
+	require.Empty(t, verify(), "the leader may delete an object after the listing")
 }
 
 func TestCheckTieredFindsEachChangedByte(t *testing.T) {
@@ -194,7 +197,8 @@ func TestCheckTieredFindsEachChangedByte(t *testing.T) {
 	}
 	data[40] ^= 1
 	m.objects[o.Key()] = sealed(o.Key(), data[:o.Size])
-	require.ErrorIs(t, check(), ErrChanged, "its own checksum is right, but it is not the object that the log has recorded")
+	require.ErrorIs(t, check(), ErrChanged,
+		"its own checksum is right, but it is not the object that the log has recorded")
 }
 
 // FuzzTiered reads any contents. It first corrects their checksums, so that the parsers see them.

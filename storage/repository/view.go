@@ -15,8 +15,9 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// View is a file system in which every directory has the log of a plan, without a copy on a disk. It supports only List, Lock, and Open for
-// reading, and must not be used concurrently. An open file takes as much memory as it has bytes.
+// View is a read-only file system that presents a backup as a data directory, downloading files on demand instead of
+// copying them to disk. It ignores the directory part of paths, supports only List, Lock and Open, and must not be used
+// concurrently. An open file is held in memory.
 type View struct {
 	vfs.FS // nil
 
@@ -26,7 +27,7 @@ type View struct {
 	err   error
 }
 
-// View returns a view of the plan's log. ctx limits all reads.
+// View returns a file system that reads the plan's files directly from the bucket. ctx applies to all its reads.
 func (p *Plan) View(ctx context.Context) *View {
 	v := &View{ctx: ctx, plan: p, files: map[string]*planFile{}}
 	for _, f := range p.files() {
@@ -35,7 +36,8 @@ func (p *Plan) View(ctx context.Context) *View {
 	return v
 }
 
-// Err returns the first error of a read. A reader of the log may have taken it for damage.
+// Err returns the first download error. Callers should check it, because code that reads the log may have mistaken a
+// failed download for damage.
 func (v *View) Err() error { return v.err }
 
 // List implements [vfs.FS].
@@ -93,6 +95,7 @@ func (f *viewFile) ReadAt(p []byte, offset int64) (int, error) {
 	return f.data.ReadAt(p, offset)
 }
 
+// peek downloads a small range of the file, without verifying the object's checksum.
 func (f *viewFile) peek(p []byte, offset int64) (n int, err error) {
 	body, err := f.view.plan.bucket.Get(f.view.ctx, f.source.Key, offset, int64(len(p)))
 	if err == nil {

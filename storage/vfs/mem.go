@@ -60,23 +60,27 @@ type Mem struct {
 	fault  func(op Op, name string) error
 }
 
-// tree has all files and directories by name. A directory has no inode.
+// tree maps the path of each file to its inode, and the path of each directory to nil.
 type tree map[string]*inode
 
-// nameOp removes the name drop, and then sets the name set to the file to. Either name may be empty. If dir is set, drop is
-// a directory, which goes with all that is in it, or is renamed to set.
+// nameOp is a create, link, rename or removal, which is recorded so that a simulated crash can lose it. It removes
+// oldName, and then links newName to file. Either name may be empty. If dir is true, oldName is a directory, which is
+// renamed or removed with all its contents.
 type nameOp struct {
-	drop, set string
-	to        *inode
-	dir       bool
+	oldName, newName string
+	file             *inode
+	dir              bool
 }
 
+// inode holds the contents of an in-memory file, both as readers see them and as they would survive a crash.
 type inode struct {
 	mu     sync.Mutex
 	data   []byte
 	synced []byte
-	stuck  map[int]string // sectors that a failed Sync marked as clean, although they are not durable, with their contents at that time
-	maps   int
+	// stuck holds the sectors that a failed Sync marked as clean although they are not durable. It maps each sector's
+	// number to its contents at that time.
+	stuck map[int]string
+	maps  int // number of open mappings
 }
 
 // NewMem returns an empty file system.
@@ -84,8 +88,8 @@ func NewMem() *Mem {
 	return &Mem{names: tree{".": nil, "/": nil}, synced: tree{".": nil, "/": nil}, locked: map[string]int{}}
 }
 
-// Inject makes fault run before each operation. If fault returns an error, the operation fails with it. name is the
-// name with which the file was opened or created. Inject(nil) ends the injection.
+// Inject installs a hook that is called before each operation. If it returns an error, the operation fails with that
+// error. name is the name with which the file was opened or created. Inject(nil) removes the hook.
 func (m *Mem) Inject(fault func(op Op, name string) error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -120,6 +124,8 @@ func (m *Mem) Crash(rng *rand.Rand) *Mem {
 	return after
 }
 
+// crash returns the file's contents after a simulated power failure. rng decides whether each unsynced sector and an
+// unsynced change of length survive. If rng is nil, none of them do.
 func (n *inode) crash(rng *rand.Rand) []byte {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -141,42 +147,43 @@ func (n *inode) crash(rng *rand.Rand) []byte {
 	return out
 }
 
+// apply performs the create, link, rename or removal on the directory tree names.
 func (op nameOp) apply(names tree) {
 	if op.dir {
 		for _, name := range slices.Collect(maps.Keys(names)) {
-			if rest, in := strings.CutPrefix(name, op.drop); in && (rest == "" || rest[0] == filepath.Separator) {
+			if rest, in := strings.CutPrefix(name, op.oldName); in && (rest == "" || rest[0] == filepath.Separator) {
 				n := names[name]
 				delete(names, name)
-				if op.set != "" {
-					names[op.set+rest] = n
+				if op.newName != "" {
+					names[op.newName+rest] = n
 				}
 			}
 		}
 		return
 	}
-	if op.drop != "" {
-		delete(names, op.drop)
+	if op.oldName != "" {
+		delete(names, op.oldName)
 	}
-	if _, exists := names[filepath.Dir(op.set)]; exists && op.to != nil {
-		names[op.set] = op.to
+	if _, exists := names[filepath.Dir(op.newName)]; exists && op.file != nil {
+		names[op.newName] = op.file
 	}
 }
 
 // parent returns the directory whose sync makes op durable. For a rename, that is the directory of the new name.
 func (op nameOp) parent() string {
-	if op.set != "" {
-		return filepath.Dir(op.set)
+	if op.newName != "" {
+		return filepath.Dir(op.newName)
 	}
-	return filepath.Dir(op.drop)
+	return filepath.Dir(op.oldName)
 }
 
-// do applies and records a change of names. m.mu must be held.
+// do applies a directory operation, and records it as not yet synced. m.mu must be held.
 func (m *Mem) do(op nameOp) {
 	op.apply(m.names)
 	m.ops = append(m.ops, op)
 }
 
-// begin calls the injected fault. If it returns no error, begin locks m.mu.
+// begin starts an operation by calling the fault injection hook. On success, it returns with m.mu locked.
 func (m *Mem) begin(op Op, name string) error {
 	m.mu.Lock()
 	fault := m.fault
@@ -190,6 +197,7 @@ func (m *Mem) begin(op Op, name string) error {
 	return nil
 }
 
+// check returns the error, if any, that the fault injection hook chooses for an operation.
 func (m *Mem) check(op Op, name string) error {
 	if err := m.begin(op, name); err != nil {
 		return err
@@ -246,7 +254,7 @@ func (m *Mem) Create(name string) (File, error) {
 		return nil, &fs.PathError{Op: "create", Path: name, Err: fs.ErrNotExist}
 	}
 	n := &inode{}
-	m.do(nameOp{set: name, to: n})
+	m.do(nameOp{newName: name, file: n})
 	m.inUse++
 	return &memFile{fs: m, inode: n, name: name, writable: true}, nil
 }
@@ -280,7 +288,7 @@ func (m *Mem) Link(oldName, newName string) error {
 	if _, exists := m.names[newName]; exists {
 		return &fs.PathError{Op: "link", Path: newName, Err: fs.ErrExist}
 	}
-	m.do(nameOp{set: newName, to: n})
+	m.do(nameOp{newName: newName, file: n})
 	return nil
 }
 
@@ -303,9 +311,10 @@ func (m *Mem) Rename(oldName, newName string) error {
 	case n == nil && taken, m.isDir(newName):
 		return &fs.PathError{Op: "rename", Path: newName, Err: fs.ErrExist}
 	case n == nil && slices.ContainsFunc(m.ops, func(op nameOp) bool { return op.parent() == oldName }):
-		return &fs.PathError{Op: "rename", Path: oldName, Err: errors.New("the directory has changes that are not durable")}
+		err := errors.New("the directory has changes that are not durable")
+		return &fs.PathError{Op: "rename", Path: oldName, Err: err}
 	}
-	m.do(nameOp{drop: oldName, set: newName, to: n, dir: n == nil})
+	m.do(nameOp{oldName: oldName, newName: newName, file: n, dir: n == nil})
 	return nil
 }
 
@@ -325,7 +334,7 @@ func (m *Mem) Remove(name string) error {
 			return &fs.PathError{Op: "remove", Path: name, Err: syscall.ENOTEMPTY}
 		}
 	}
-	m.do(nameOp{drop: name, dir: n == nil})
+	m.do(nameOp{oldName: name, dir: n == nil})
 	return nil
 }
 
@@ -336,7 +345,7 @@ func (m *Mem) SyncDir(dir string) error {
 	}
 	defer m.mu.Unlock()
 	dir = filepath.Clean(dir)
-	if slices.ContainsFunc(m.ops, func(op nameOp) bool { return op.dir && op.set == dir }) {
+	if slices.ContainsFunc(m.ops, func(op nameOp) bool { return op.dir && op.newName == dir }) {
 		return &fs.PathError{Op: "sync", Path: dir, Err: errors.New("the rename of the directory is not durable")}
 	}
 	rest := m.ops[:0]
@@ -374,13 +383,14 @@ func (m *Mem) InUse() int {
 	return m.inUse
 }
 
+// use adds n to the count of open files and mappings.
 func (m *Mem) use(n int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.inUse += n
 }
 
-// UnlockAll releases all locks, like the end of the processes that hold them.
+// UnlockAll releases all locks, as if the processes that hold them had exited.
 func (m *Mem) UnlockAll() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -412,6 +422,7 @@ type memFile struct {
 
 var errReadOnly = errors.New("file is open read-only")
 
+// change calls do with the inode locked, unless a fault is injected for op or the file is read-only.
 func (f *memFile) change(op Op, do func(n *inode) error) error {
 	if err := f.fs.check(op, f.name); err != nil {
 		return err
@@ -519,7 +530,8 @@ func (f *memFile) sync(makeDurable func(n *inode)) error {
 	return nil
 }
 
-// sync makes the file durable, except the stuck sectors. n.mu must be held.
+// sync makes the file durable, except for sectors that an earlier failed sync marked as clean and that have not been
+// written since. n.mu must be held.
 func (n *inode) sync() {
 	if len(n.stuck) == 0 {
 		n.synced = append(n.synced[:0], n.data...)
@@ -540,7 +552,8 @@ func (n *inode) sync() {
 	}
 }
 
-// failSync marks all sectors that are not durable as stuck. n.mu must be held.
+// failSync simulates a failed fsync on Linux: it marks all dirty sectors as clean without making them durable, so that
+// later syncs skip them. n.mu must be held.
 func (n *inode) failSync() {
 	if n.stuck == nil {
 		n.stuck = map[int]string{}

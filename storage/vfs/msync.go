@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// msyncFile is a file whose Sync first writes the pages of its writable mappings. Linux does that in fdatasync, but POSIX
-// promises it only for msync.
+// msyncFile is a file whose Sync first writes the pages of its writable mappings. Linux does that in fdatasync, but
+// POSIX promises it only for msync.
 type msyncFile struct {
 	File
 
@@ -60,7 +60,7 @@ func (m *msyncMapping) msync() error {
 	return os.NewSyscallError("msync", retryEINTR(func() error { return unix.Msync(m.Bytes(), unix.MS_SYNC) }))
 }
 
-// Close implements [Mapping]. It writes the pages first, because a later Sync cannot.
+// Close implements [Mapping]. It flushes dirty pages first, because a later Sync cannot msync an unmapped region.
 func (m *msyncMapping) Close() error {
 	f := m.file
 	f.mu.Lock()

@@ -145,7 +145,8 @@ func (OS) Lock(name string, shared bool) (io.Closer, error) {
 
 type lockedFile struct{ *os.File }
 
-// Close releases the lock explicitly, because a child process that another goroutine is starting shares it until its exec.
+// Close releases the lock explicitly, because a child process that another goroutine is starting shares it until its
+// exec.
 func (f lockedFile) Close() error {
 	_ = unix.Flock(int(f.Fd()), unix.LOCK_UN) // otherwise, closing the last descriptor releases it
 	return f.File.Close()
@@ -223,7 +224,8 @@ func (m *osMapping) Close() error  { return m.m.Unmap() }
 
 func (m *osMapping) Store(p []byte, off int64) { copy(m.m[off:], p) }
 
-// prefetchChunk is the most bytes for one madvise. Linux ignores all beyond the disk's largest request, which can be this small.
+// prefetchChunk is the maximum number of bytes to prefetch with one madvise call. Linux ignores whatever exceeds the
+// disk's largest request size, which can be as small as this.
 const prefetchChunk = 128 << 10
 
 func (m *osMapping) Resident(off, n int64) bool { return resident(m.pages(off, n)) }
@@ -236,7 +238,7 @@ func (m *osMapping) Prefetch(off, n int64) {
 
 func (m *osMapping) Load(off, n int64) { populate(m.pages(off, n)) }
 
-// pages returns n bytes from position off on, and before them the rest of their first page.
+// pages returns the mapped bytes [off, off+n), extended back to a page boundary as madvise and mincore require.
 func (m *osMapping) pages(off, n int64) []byte { return m.m[off&^int64(os.Getpagesize()-1) : off+n] }
 
 // writeZeros allocates disk space by writing zeros, on systems without fallocate.

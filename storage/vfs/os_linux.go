@@ -42,12 +42,13 @@ func allocate(f *os.File, have, size int64) error {
 	return err
 }
 
-// resident reports whether all pages of b are known to be in memory. A filter for system calls may refuse mincore.
+// resident reports whether all pages of b are in memory. It returns false if mincore fails, for example under seccomp.
 func resident(b []byte) bool {
 	var status [256]byte
 	size := os.Getpagesize()
 	for chunk := range slices.Chunk(b, len(status)*size) {
-		_, _, errno := unix.Syscall(unix.SYS_MINCORE, uintptr(unsafe.Pointer(&chunk[0])), uintptr(len(chunk)), uintptr(unsafe.Pointer(&status)))
+		_, _, errno := unix.Syscall(unix.SYS_MINCORE,
+			uintptr(unsafe.Pointer(&chunk[0])), uintptr(len(chunk)), uintptr(unsafe.Pointer(&status)))
 		if errno != 0 || slices.ContainsFunc(status[:(len(chunk)+size-1)/size], func(s byte) bool { return s&1 == 0 }) {
 			return false
 		}

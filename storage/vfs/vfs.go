@@ -25,8 +25,8 @@ type FS interface {
 	Create(name string) (File, error)
 	// Open opens an existing file for reading and, if writable is true, for writing.
 	Open(name string, writable bool) (File, error)
-	// Link gives a file another name, which must not exist. The new name is durable after SyncDir. Some file systems have no
-	// links, and none has them from one file system to another.
+	// Link creates a hard link, whose name must not exist yet. The new name is durable after SyncDir. Link fails across
+	// file systems, and on those without hard links.
 	Link(oldName, newName string) error
 	// Rename renames a file, and replaces an existing file with the new name. It also renames a directory if there is
 	// nothing with the new name. The change is atomic, and durable after SyncDir of the directories above both names.
@@ -71,11 +71,12 @@ type Mapping interface {
 	Bytes() []byte
 	// Store copies p to position off of a writable mapping. It may be called during a Sync of the file.
 	Store(p []byte, off int64)
-	// Resident reports whether the pages with the n bytes from position off on are in memory. Prefetch begins to read them, and no
-	// others. Load returns when an access to them need not wait for the disk. All three are hints: if they fail, they do nothing,
-	// and Resident returns false. It returns true on a system that cannot load pages.
+	// Resident reports whether the bytes [off, off+n) are in memory. It returns false if the check fails, and true on
+	// systems that cannot preload pages.
 	Resident(off, n int64) bool
+	// Prefetch starts reading the pages of [off, off+n), and no others. It is a hint, and ignores errors.
 	Prefetch(off, n int64)
+	// Load blocks until [off, off+n) can be accessed without waiting for the disk. It is a hint, and ignores errors.
 	Load(off, n int64)
 	// Close unmaps the region. It must be called once.
 	Close() error

@@ -38,7 +38,9 @@ func filterOf(c creation) filter {
 
 // allOf returns the filter for all ACLs of a user.
 func allOf(user string) filter {
-	return filter{ResourceType: 1, ResourcePatternType: 1, Principal: new("User:" + user), Operation: 1, PermissionType: 1}
+	return filter{
+		ResourceType: 1, ResourcePatternType: 1, Principal: new("User:" + user), Operation: 1, PermissionType: 1,
+	}
 }
 
 func describeRequest(f filter) *kmsg.DescribeACLsRequest {
@@ -58,19 +60,22 @@ func (s *script) createACLs(all ...creation) {
 	s.settle()
 }
 
-// expectACLs makes the answer to a filter a case. Kafka's order is that of a hash table.
+// expectACLs makes the response to a filter a case. Kafka's order is that of a hash table.
 func (s *script) expectACLs(name string, f filter) {
-	answer, problem := s.start(describeRequest(f)).receive()
+	response, problem := s.start(describeRequest(f)).receive()
 	if problem != "" {
 		s.expect(name, struct{ Connection string }{problem})
 		return
 	}
-	a := answer.(*kmsg.DescribeACLsResponse)
+	a := response.(*kmsg.DescribeACLsResponse)
 	slices.SortFunc(a.Resources, func(a, b kmsg.DescribeACLsResponseResource) int {
-		return cmp.Or(cmp.Compare(a.ResourceType, b.ResourceType), cmp.Compare(a.ResourcePatternType, b.ResourcePatternType))
+		return cmp.Or(cmp.Compare(a.ResourceType, b.ResourceType),
+			cmp.Compare(a.ResourcePatternType, b.ResourcePatternType))
 	})
 	for _, r := range a.Resources {
-		slices.SortFunc(r.ACLs, func(a, b kmsg.DescribeACLsResponseResourceACL) int { return cmp.Compare(a.Operation, b.Operation) })
+		slices.SortFunc(r.ACLs, func(a, b kmsg.DescribeACLsResponseResourceACL) int {
+			return cmp.Compare(a.Operation, b.Operation)
+		})
 	}
 	s.expect(name, a)
 }
@@ -81,7 +86,8 @@ func (s *script) someACLs(user string) {
 	s.createACLs(
 		allow(user, topic, "orders", kmsg.ACLOperationRead), allow(user, topic, "orders", kmsg.ACLOperationCreate),
 		prefixed(allow(user, topic, "ord", kmsg.ACLOperationWrite)), allow(user, topic, "*", kmsg.ACLOperationAll),
-		allow(user, group, "orders", kmsg.ACLOperationDelete), allow(user, kmsg.ACLResourceTypeCluster, "kafka-cluster", kmsg.ACLOperationIdempotentWrite))
+		allow(user, group, "orders", kmsg.ACLOperationDelete),
+		allow(user, kmsg.ACLResourceTypeCluster, "kafka-cluster", kmsg.ACLOperationIdempotentWrite))
 }
 
 // aclFilters change the filter for all ACLs of a user.
@@ -103,7 +109,9 @@ var aclFilters = []struct {
 	{"match", func(f *filter) {
 		f.ResourcePatternType, f.ResourceName = kmsg.ACLResourcePatternTypeMatch, new("orders")
 	}},
-	{"match another", func(f *filter) { f.ResourcePatternType, f.ResourceName = kmsg.ACLResourcePatternTypeMatch, new("or") }},
+	{"match another", func(f *filter) {
+		f.ResourcePatternType, f.ResourceName = kmsg.ACLResourcePatternTypeMatch, new("or")
+	}},
 	{"match null", func(f *filter) { f.ResourcePatternType = kmsg.ACLResourcePatternTypeMatch }},
 	{"read", func(f *filter) { f.Operation = kmsg.ACLOperationRead }},
 	{"describe", func(f *filter) { f.Operation = kmsg.ACLOperationDescribe }},
@@ -137,15 +145,17 @@ func TestDescribeACLs(t *testing.T) {
 func TestDeleteACLs(t *testing.T) {
 	compare(t, withUsers, kmsg.DeleteACLs, func(s *script) {
 		ask := func(name string, filters ...filter) {
-			answer, problem := s.start(&kmsg.DeleteACLsRequest{Filters: filters}).receive()
+			response, problem := s.start(&kmsg.DeleteACLsRequest{Filters: filters}).receive()
 			if problem != "" {
 				s.expect(name, struct{ Connection string }{problem})
 				return
 			}
-			for _, r := range answer.(*kmsg.DeleteACLsResponse).Results {
-				slices.SortFunc(r.MatchingACLs, func(a, b kmsg.DeleteACLsResponseResultMatchingACL) int { return cmp.Compare(a.Operation, b.Operation) })
+			for _, r := range response.(*kmsg.DeleteACLsResponse).Results {
+				slices.SortFunc(r.MatchingACLs, func(a, b kmsg.DeleteACLsResponseResultMatchingACL) int {
+					return cmp.Compare(a.Operation, b.Operation)
+				})
 			}
-			s.expect(name, answer)
+			s.expect(name, response)
 		}
 		user := s.name("a")
 		for _, c := range aclFilters {
@@ -179,7 +189,8 @@ func TestCreateACLs(t *testing.T) {
 			}
 		}
 		valid := allow(user, kmsg.ACLResourceTypeTopic, s.name("other"), kmsg.ACLOperationRead)
-		ask("twice, and one without a name", valid, valid, allow(user, kmsg.ACLResourceTypeTopic, "", kmsg.ACLOperationRead))
+		ask("twice, and one without a name", valid, valid,
+			allow(user, kmsg.ACLResourceTypeTopic, "", kmsg.ACLOperationRead))
 		s.settle()
 		s.expectACLs("afterwards", allOf(user))
 
@@ -190,10 +201,16 @@ func TestCreateACLs(t *testing.T) {
 			return c
 		}
 		for _, value := range []int8{0, 1, 99} {
-			ask(fmt.Sprint("resource ", value), changed(func(c *creation) { c.ResourceType = kmsg.ACLResourceType(value) }))
-			ask(fmt.Sprint("pattern ", value), changed(func(c *creation) { c.ResourcePatternType = kmsg.ACLResourcePatternType(value) }))
+			ask(fmt.Sprint("resource ", value), changed(func(c *creation) {
+				c.ResourceType = kmsg.ACLResourceType(value)
+			}))
+			ask(fmt.Sprint("pattern ", value), changed(func(c *creation) {
+				c.ResourcePatternType = kmsg.ACLResourcePatternType(value)
+			}))
 			ask(fmt.Sprint("operation ", value), changed(func(c *creation) { c.Operation = kmsg.ACLOperation(value) }))
-			ask(fmt.Sprint("permission ", value), changed(func(c *creation) { c.PermissionType = kmsg.ACLPermissionType(value) }))
+			ask(fmt.Sprint("permission ", value), changed(func(c *creation) {
+				c.PermissionType = kmsg.ACLPermissionType(value)
+			}))
 		}
 		ask("pattern match", changed(func(c *creation) { c.ResourcePatternType = kmsg.ACLResourcePatternTypeMatch }))
 		ask("another cluster", changed(func(c *creation) { c.ResourceType = kmsg.ACLResourceTypeCluster }))

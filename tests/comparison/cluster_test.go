@@ -17,7 +17,9 @@ func TestApiVersions(t *testing.T) {
 				ClientSoftwareName: software, ClientSoftwareVersion: version, ClusterID: cluster, NodeID: node,
 			}).(*kmsg.ApiVersionsResponse)
 			// compare checks the versions of each request. The epoch of Kafka's features is an offset.
-			a.ApiKeys = slices.DeleteFunc(a.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool { return k.ApiKey != int16(kmsg.ApiVersions) })
+			a.ApiKeys = slices.DeleteFunc(a.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool {
+				return k.ApiKey != int16(kmsg.ApiVersions)
+			})
 			a.FinalizedFeaturesEpoch = min(a.FinalizedFeaturesEpoch, 0)
 			if name != "ordinary" {
 				a.SupportedFeatures, a.FinalizedFeatures = nil, nil
@@ -25,7 +27,9 @@ func TestApiVersions(t *testing.T) {
 			s.expect(name, a)
 		}
 		ask("ordinary", "some-client", "1.0", nil, -1)
-		for _, text := range []string{"", "a", "a b", "-a", "a.", "a_b", "ä", "a\n", "1.2-rc.3", strings.Repeat("a", 1000)} {
+		for _, text := range []string{
+			"", "a", "a b", "-a", "a.", "a_b", "ä", "a\n", "1.2-rc.3", strings.Repeat("a", 1000),
+		} {
 			ask(fmt.Sprintf("name %.10q", text), text, "1", nil, -1)
 			ask(fmt.Sprintf("version %.10q", text), "a", text, nil, -1)
 		}
@@ -40,7 +44,7 @@ func TestApiVersions(t *testing.T) {
 	})
 }
 
-// rawResponse is the answer to bytes that need not be a request.
+// rawResponse is the response to bytes that need not be a request.
 type rawResponse struct {
 	Closed bool
 	Start  []byte // the correlation id, and the next two bytes
@@ -99,9 +103,12 @@ func TestHeaders(t *testing.T) {
 func TestDescribeCluster(t *testing.T) {
 	compare(t, plain, kmsg.DescribeCluster, func(s *script) {
 		s.ask("ordinary", &kmsg.DescribeClusterRequest{EndpointType: 1})
-		s.ask("with all", &kmsg.DescribeClusterRequest{EndpointType: 1, IncludeClusterAuthorizedOperations: true, IncludeFencedBrokers: true})
+		s.ask("with all", &kmsg.DescribeClusterRequest{
+			EndpointType: 1, IncludeClusterAuthorizedOperations: true, IncludeFencedBrokers: true,
+		})
 		for _, endpoint := range []int8{-1, 0, 2, 3} {
-			s.ask(fmt.Sprint("endpoint ", endpoint), &kmsg.DescribeClusterRequest{EndpointType: endpoint, IncludeClusterAuthorizedOperations: true})
+			s.ask(fmt.Sprint("endpoint ", endpoint),
+				&kmsg.DescribeClusterRequest{EndpointType: endpoint, IncludeClusterAuthorizedOperations: true})
 		}
 	})
 }
@@ -114,7 +121,9 @@ func TestDescribeLogDirs(t *testing.T) {
 			for i := range a.Dirs { // these depend on the machine
 				d := &a.Dirs[i]
 				d.Dir, d.TotalBytes, d.UsableBytes = d.Dir[:1], min(d.TotalBytes, 1), min(d.UsableBytes, 1)
-				d.Topics = slices.DeleteFunc(d.Topics, func(t kmsg.DescribeLogDirsResponseDirTopic) bool { return !strings.HasPrefix(t.Topic, s.name("")) })
+				d.Topics = slices.DeleteFunc(d.Topics, func(t kmsg.DescribeLogDirsResponseDirTopic) bool {
+					return !strings.HasPrefix(t.Topic, s.name(""))
+				})
 			}
 			s.expect(name, a)
 		}
@@ -128,8 +137,11 @@ func TestDescribeLogDirs(t *testing.T) {
 		ask("one", asked{{Topic: orders.name, Partitions: []int32{0}}})
 		ask("no partitions", asked{{Topic: orders.name}})
 		ask("unknown partitions", asked{{Topic: orders.name, Partitions: []int32{-1, 1, 2}}})
-		ask("unknown topics", asked{{Topic: s.missing().name, Partitions: []int32{0}}, {Topic: "", Partitions: []int32{0}}, {Topic: "a b"}})
-		ask("twice", asked{{Topic: orders.name, Partitions: []int32{0, 0}}, {Topic: orders.name, Partitions: []int32{1, 0}}})
+		ask("unknown topics", asked{
+			{Topic: s.missing().name, Partitions: []int32{0}}, {Topic: "", Partitions: []int32{0}}, {Topic: "a b"},
+		})
+		ask("twice",
+			asked{{Topic: orders.name, Partitions: []int32{0, 0}}, {Topic: orders.name, Partitions: []int32{1, 0}}})
 	})
 }
 
@@ -172,22 +184,31 @@ func TestElectLeaders(t *testing.T) {
 			}
 			name := fmt.Sprintf("type %d, ", election)
 			all := s.send(request(nil)).(*kmsg.ElectLeadersResponse)
-			all.Topics = slices.DeleteFunc(all.Topics, func(t kmsg.ElectLeadersResponseTopic) bool { return t.Topic != orders })
+			all.Topics = slices.DeleteFunc(all.Topics,
+				func(t kmsg.ElectLeadersResponseTopic) bool { return t.Topic != orders })
 			s.expect(name+"all", all)
 			s.ask(name+"none", request(asked{}))
 			s.ask(name+"partitions", request(asked{{Topic: orders, Partitions: []int32{0, 1, 1, 2, -1}}}))
 			s.ask(name+"no partitions", request(asked{{Topic: orders}}))
-			s.ask(name+"twice", request(asked{{Topic: orders, Partitions: []int32{0}}, {Topic: orders, Partitions: []int32{1}}}))
-			s.ask(name+"unknown", request(asked{{Topic: s.missing().name, Partitions: []int32{0}}, {Topic: "a b", Partitions: []int32{0}}}))
+			s.ask(name+"twice",
+				request(asked{{Topic: orders, Partitions: []int32{0}}, {Topic: orders, Partitions: []int32{1}}}))
+			s.ask(name+"unknown", request(asked{
+				{Topic: s.missing().name, Partitions: []int32{0}}, {Topic: "a b", Partitions: []int32{0}},
+			}))
 		}
 	})
 }
 
 func reassignment(topic string, partition int32, replicas []int32) *kmsg.AlterPartitionAssignmentsRequest {
 	topics := []kmsg.AlterPartitionAssignmentsRequestTopic{
-		{Topic: topic, Partitions: []kmsg.AlterPartitionAssignmentsRequestTopicPartition{{Partition: partition, Replicas: replicas}}},
+		{
+			Topic:      topic,
+			Partitions: []kmsg.AlterPartitionAssignmentsRequestTopicPartition{{Partition: partition, Replicas: replicas}},
+		},
 	}
-	return &kmsg.AlterPartitionAssignmentsRequest{TimeoutMillis: 60_000, AllowReplicationFactorChange: true, Topics: topics}
+	return &kmsg.AlterPartitionAssignmentsRequest{
+		TimeoutMillis: 60_000, AllowReplicationFactorChange: true, Topics: topics,
+	}
 }
 
 func TestAlterPartitionReassignments(t *testing.T) {
@@ -226,11 +247,13 @@ func TestListPartitionReassignments(t *testing.T) {
 	})
 }
 
-// featureUpdate returns a request with one update for each level. It sets ValidateOnly, which version 0 lacks.
+// featureUpdate returns a request with one update for each level. It sets ValidateOnly, which version 0 does not have.
 func featureUpdate(feature string, kind int8, levels ...int16) *kmsg.UpdateFeaturesRequest {
 	r := &kmsg.UpdateFeaturesRequest{TimeoutMillis: 60_000, ValidateOnly: true}
 	for _, level := range levels {
-		u := kmsg.UpdateFeaturesRequestFeatureUpdate{Feature: feature, MaxVersionLevel: level, AllowDowngrade: kind > 1, UpgradeType: kind}
+		u := kmsg.UpdateFeaturesRequestFeatureUpdate{
+			Feature: feature, MaxVersionLevel: level, AllowDowngrade: kind > 1, UpgradeType: kind,
+		}
 		r.FeatureUpdates = append(r.FeatureUpdates, u)
 	}
 	return r
@@ -272,9 +295,11 @@ func TestDescribeClientQuotas(t *testing.T) {
 		for _, entity := range []string{"user", "client-id", "ip", "", "other"} {
 			for _, match := range []kmsg.QuotasMatchType{0, 1, 2, 3, -1} {
 				ask(fmt.Sprintf("%q, match %d", entity, match), component{EntityType: entity, MatchType: match})
-				ask(fmt.Sprintf("%q, match %d with a name", entity, match), component{EntityType: entity, MatchType: match, Match: new(s.name("a"))})
+				ask(fmt.Sprintf("%q, match %d with a name", entity, match),
+					component{EntityType: entity, MatchType: match, Match: new(s.name("a"))})
 			}
-			ask(fmt.Sprintf("user and %q", entity), component{EntityType: "user", MatchType: 2}, component{EntityType: entity, MatchType: 2})
+			ask(fmt.Sprintf("user and %q", entity), component{EntityType: "user", MatchType: 2},
+				component{EntityType: entity, MatchType: 2})
 		}
 	})
 }
@@ -284,7 +309,9 @@ func TestAlterReplicaLogDirs(t *testing.T) {
 		orders := s.topic("orders", 2).name
 		own := s.send(&kmsg.DescribeLogDirsRequest{Topics: []kmsg.DescribeLogDirsRequestTopic{}}).(*kmsg.DescribeLogDirsResponse).Dirs[0].Dir
 		move := func(dir, topic string, partitions ...int32) kmsg.AlterReplicaLogDirsRequestDir {
-			return kmsg.AlterReplicaLogDirsRequestDir{Dir: dir, Topics: []kmsg.AlterReplicaLogDirsRequestDirTopic{{Topic: topic, Partitions: partitions}}}
+			return kmsg.AlterReplicaLogDirsRequestDir{
+				Dir: dir, Topics: []kmsg.AlterReplicaLogDirsRequestDirTopic{{Topic: topic, Partitions: partitions}},
+			}
 		}
 		ask := func(name string, dirs ...kmsg.AlterReplicaLogDirsRequestDir) {
 			s.ask(name, &kmsg.AlterReplicaLogDirsRequest{Dirs: dirs})

@@ -41,7 +41,9 @@ func fetching(t topic, partitions ...int32) kmsg.OffsetFetchRequestGroupTopic {
 
 // fetchOffsets returns a request for the offsets of a group in these topics, or else in all.
 func fetchOffsets(group string, topics ...kmsg.OffsetFetchRequestGroupTopic) *kmsg.OffsetFetchRequest {
-	r := &kmsg.OffsetFetchRequest{Group: group, Groups: []kmsg.OffsetFetchRequestGroup{{Group: group, MemberEpoch: -1, Topics: topics}}}
+	r := &kmsg.OffsetFetchRequest{
+		Group: group, Groups: []kmsg.OffsetFetchRequestGroup{{Group: group, MemberEpoch: -1, Topics: topics}},
+	}
 	if topics != nil {
 		r.Topics = []kmsg.OffsetFetchRequestTopic{}
 	}
@@ -72,7 +74,8 @@ func TestOffsetCommit(t *testing.T) {
 		try("no topics")
 		try("no partitions", committing(orders), committing(s.missing()))
 		try("unknown partitions", committing(orders, 0, 3, -1))
-		try("unknown topics", committing(s.missing(), 0), committing(topic{}, 0), committing(topic{"a b", [16]byte{4}}, 0), committing(orders, 1))
+		try("unknown topics", committing(s.missing(), 0), committing(topic{}, 0),
+			committing(topic{"a b", [16]byte{4}}, 0), committing(orders, 1))
 		if s.version >= 2 { // the coordinator of Kafka 3.9 merges them
 			try("partition twice", one(func(p *committedPartition) { p.Partition = 1 }))
 			try("topic twice", committing(orders, 0), committing(orders, 1))
@@ -154,7 +157,9 @@ func TestOffsetDelete(t *testing.T) {
 		}
 		try := func(name, group string, topics ...kmsg.OffsetDeleteRequestTopic) {
 			s.ask(name, &kmsg.OffsetDeleteRequest{Group: group, Topics: topics})
-			s.with(kmsg.OffsetFetch, 8, func() { s.ask(name+": fetched", fetchOffsets(group, fetching(orders, 0, 1), fetching(other, 0))) })
+			s.with(kmsg.OffsetFetch, 8, func() {
+				s.ask(name+": fetched", fetchOffsets(group, fetching(orders, 0, 1), fetching(other, 0)))
+			})
 		}
 		simple := s.name("simple")
 		s.commit(simple, orders, 0, 1)

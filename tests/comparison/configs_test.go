@@ -29,7 +29,9 @@ func configsOf(kind kmsg.ConfigResourceType, name string, settings ...string) *k
 func (s *script) topicConfigs(name string) []kmsg.DescribeConfigsResponseResourceConfig {
 	out := s.send(configsOf(ofTopic, name)).(*kmsg.DescribeConfigsResponse).Resources[0]
 	require.NoError(s.t, kerr.ErrorForCode(out.ErrorCode))
-	slices.SortFunc(out.Configs, func(a, b kmsg.DescribeConfigsResponseResourceConfig) int { return strings.Compare(a.Name, b.Name) })
+	slices.SortFunc(out.Configs, func(a, b kmsg.DescribeConfigsResponseResourceConfig) int {
+		return strings.Compare(a.Name, b.Name)
+	})
 	return out.Configs
 }
 
@@ -57,8 +59,10 @@ var trialValues = []string{
 // TestSettingValues tries many values of each setting.
 func TestSettingValues(t *testing.T) {
 	compare(t, plain, kmsg.IncrementalAlterConfigs, func(s *script) { // the values do not depend on a version
-		s.use(kmsg.CreateTopics, 4) // the newest one whose answers have no settings
-		names := []string{"internal.segment.bytes", "message.format.version", "message.timestamp.difference.max.ms", "Retention.ms"}
+		s.use(kmsg.CreateTopics, 4) // the newest one whose responses have no settings
+		names := []string{
+			"internal.segment.bytes", "message.format.version", "message.timestamp.difference.max.ms", "Retention.ms",
+		}
 		for _, c := range s.topicConfigs(s.topic("orders", 1).name) {
 			names = append(names, c.Name)
 		}
@@ -79,7 +83,8 @@ func TestSettingValues(t *testing.T) {
 			s.expect(name, accepted)
 		}
 		for i, lags := range [][2]string{{"5", "4"}, {"5", "5"}, {"604800000", "9223372036854775807"}} {
-			topic := newTopic(s.name(fmt.Sprint("lags", i)), 1, 1, "min.compaction.lag.ms="+lags[0], "max.compaction.lag.ms="+lags[1])
+			topic := newTopic(s.name(fmt.Sprint("lags", i)), 1, 1, "min.compaction.lag.ms="+lags[0],
+				"max.compaction.lag.ms="+lags[1])
 			s.ask(fmt.Sprint("lags ", i), createTopics(topic))
 		}
 		s.expectOwn("read back", s.topic("unusual", 1, "retention.ms= +01 ", "preallocate= TRUE", "min.cleanable.dirty.ratio=1e-4",
@@ -95,7 +100,9 @@ func TestDescribeConfigs(t *testing.T) {
 		orders := s.topic("orders", 1, "retention.ms=5", "max.message.bytes=100", "cleanup.policy=compact, delete", "flush.ms=1").name
 		if s.version > 0 { // only Kafka 3.9 has version 0, and it has other settings
 			s.ask("all", changed(configsOf(ofTopic, orders), func(r *request) { r.IncludeSynonyms = true }))
-			s.ask("empty list", changed(configsOf(ofTopic, orders), func(r *request) { r.Resources[0].ConfigNames = []string{} }))
+			s.ask("empty list", changed(configsOf(ofTopic, orders), func(r *request) {
+				r.Resources[0].ConfigNames = []string{}
+			}))
 			s.ask("the cluster", changed(configsOf(ofNode, ""), func(r *request) { r.IncludeSynonyms = true }))
 			s.ask("group", configsOf(ofGroup, s.name("g"), "consumer.session.timeout.ms"))
 			s.ask("group without a name", configsOf(ofGroup, ""))
@@ -103,8 +110,11 @@ func TestDescribeConfigs(t *testing.T) {
 		}
 		s.ask("some", configsOf(ofTopic, orders, "retention.ms", "segment.ms", "color", "segment.ms", ""))
 		s.ask("defaults", configsOf(ofTopic, s.topic("users", 1).name, "retention.ms", "max.message.bytes"))
-		s.ask("documentation", changed(configsOf(ofTopic, orders, "retention.ms"), func(r *request) { r.IncludeDocumentation = true }))
-		s.ask("twice", changed(configsOf(ofTopic, orders, "flush.ms"), func(r *request) { r.Resources = append(r.Resources, r.Resources[0]) }))
+		s.ask("documentation",
+			changed(configsOf(ofTopic, orders, "retention.ms"), func(r *request) { r.IncludeDocumentation = true }))
+		s.ask("twice", changed(configsOf(ofTopic, orders, "flush.ms"), func(r *request) {
+			r.Resources = append(r.Resources, r.Resources[0])
+		}))
 		s.ask("no resources", &request{})
 		s.ask("missing topic", configsOf(ofTopic, s.missing().name))
 		for i, name := range append(s.badTopicNames(), "") {
@@ -129,7 +139,8 @@ func TestDescribeConfigs(t *testing.T) {
 // alterFunc returns a request that sets settings such as "retention.ms=5" of a resource.
 type alterFunc func(kind kmsg.ConfigResourceType, name string, dryRun bool, settings ...string) kmsg.Request
 
-// alterInBothWays has the cases that AlterConfigs and IncrementalAlterConfigs share. Only dry runs concern the shared node.
+// alterInBothWays has the cases that AlterConfigs and IncrementalAlterConfigs share. Only dry runs concern the shared
+// node.
 func alterInBothWays(s *script, alter alterFunc) {
 	orders := s.topic("orders", 1, "retention.ms=5", "flush.ms=7")
 	s.ask("ordinary", alter(ofTopic, orders.name, false, "retention.ms=6", "cleanup.policy=compact, delete"))
@@ -139,13 +150,15 @@ func alterInBothWays(s *script, alter alterFunc) {
 	s.ask("null", alter(ofTopic, orders.name, false, "retention.ms"))
 	s.ask("empty", alter(ofTopic, orders.name, false, "retention.ms="))
 	s.ask("long value", alter(ofTopic, orders.name, false, "retention.ms="+strings.Repeat("1", 30_000)))
-	s.ask("long list", alter(ofTopic, orders.name, true, "leader.replication.throttled.replicas="+strings.Repeat("0:1,", 30)))
+	s.ask("long list",
+		alter(ofTopic, orders.name, true, "leader.replication.throttled.replicas="+strings.Repeat("0:1,", 30)))
 	s.ask("setting twice", alter(ofTopic, orders.name, false, "segment.ms=6", "segment.ms=6"))
 	s.expectOwn("after these", orders)
 	s.ask("no settings", alter(ofTopic, orders.name, false))
 	s.expectOwn("after no settings", orders)
 	s.ask("missing topic", alter(ofTopic, s.missing().name, false, "retention.ms=6"))
-	s.ask("missing topic, deadline for compaction", alter(ofTopic, s.missing().name, false, "max.compaction.lag.ms=3600000"))
+	s.ask("missing topic, deadline for compaction",
+		alter(ofTopic, s.missing().name, false, "max.compaction.lag.ms=3600000"))
 	s.ask("missing topic, invalid value", alter(ofTopic, s.missing().name, false, "retention.ms=x"))
 	for i, name := range append(s.badTopicNames(), "") {
 		s.ask(fmt.Sprint("bad name ", i), alter(ofTopic, name, false, "retention.ms=6"))
@@ -185,7 +198,8 @@ func edit(kind kmsg.ConfigResourceType, name string, op kmsg.IncrementalAlterCon
 	in := kmsg.IncrementalAlterConfigsRequestResource{ResourceType: kind, ResourceName: name}
 	for _, setting := range settings {
 		name, value := splitSetting(setting)
-		in.Configs = append(in.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: name, Op: op, Value: value})
+		in.Configs = append(in.Configs,
+			kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: name, Op: op, Value: value})
 	}
 	return &kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{in}}
 }
@@ -201,7 +215,7 @@ func TestIncrementalAlterConfigs(t *testing.T) {
 		s.ask("no resources", &kmsg.IncrementalAlterConfigsRequest{})
 		users := s.topic("users", 1, "retention.ms=5", "flush.ms=7")
 		s.ask("resource twice", changed(edit(ofTopic, users.name, set, "segment.ms=6"), func(r *kmsg.IncrementalAlterConfigsRequest) {
-			r.Resources = append(r.Resources, r.Resources[0]) // Kafka never answers such an AlterConfigs
+			r.Resources = append(r.Resources, r.Resources[0]) // Kafka never responds to such an AlterConfigs
 		}))
 		step := func(name string, op kmsg.IncrementalAlterConfigOp, settings ...string) {
 			s.ask(name, edit(ofTopic, users.name, op, settings...))
@@ -230,7 +244,8 @@ func TestListConfigResources(t *testing.T) {
 			a.ConfigResources = slices.DeleteFunc(a.ConfigResources, func(r kmsg.ListConfigResourcesResponseConfigResource) bool {
 				return r.Name != orders.name && r.Name != "1" // the others belong to the server, or to other scripts
 			})
-			slices.SortFunc(a.ConfigResources, func(a, b kmsg.ListConfigResourcesResponseConfigResource) int { return int(a.Type - b.Type) })
+			slices.SortFunc(a.ConfigResources,
+				func(a, b kmsg.ListConfigResourcesResponseConfigResource) int { return int(a.Type - b.Type) })
 			s.expect(fmt.Sprint("types ", kinds), a)
 		}
 	})

@@ -13,7 +13,8 @@ import (
 	"github.com/zue-log/zue/tests/harness"
 )
 
-// This file has the groups with the consumer protocol. Most use the assignor range, whose result does not depend on the server.
+// This file has the groups with the consumer protocol. Most use the assignor range, whose result does not depend on the
+// server.
 
 type (
 	consumerBeat = kmsg.ConsumerGroupHeartbeatRequest
@@ -47,7 +48,9 @@ func (c *consumer) next() *consumerBeat {
 	if c.full.MemberEpoch == 0 {
 		return new(c.full)
 	}
-	r := &consumerBeat{Group: c.full.Group, MemberID: c.full.MemberID, MemberEpoch: c.full.MemberEpoch, RebalanceTimeoutMillis: -1}
+	r := &consumerBeat{
+		Group: c.full.Group, MemberID: c.full.MemberID, MemberEpoch: c.full.MemberEpoch, RebalanceTimeoutMillis: -1,
+	}
 	if !c.reported {
 		r.Topics = c.full.Topics
 	}
@@ -59,11 +62,11 @@ func (c *consumer) withEpoch(epoch int32) *consumerBeat {
 	return changed(c.next(), func(r *consumerBeat) { r.MemberEpoch, r.InstanceID = epoch, c.full.InstanceID })
 }
 
-// beat makes a case of the answer to the member's next request.
+// beat makes a case of the response to the member's next request.
 func (c *consumer) beat(name string) { c.note(c.ask(name, c.next())) }
 
-func (c *consumer) note(answer kmsg.Response) {
-	a := answer.(*kmsg.ConsumerGroupHeartbeatResponse)
+func (c *consumer) note(response kmsg.Response) {
+	a := response.(*kmsg.ConsumerGroupHeartbeatResponse)
 	if a.ErrorCode != 0 {
 		return
 	}
@@ -88,7 +91,7 @@ func settle(members ...*consumer) *consumer {
 	return members[0]
 }
 
-// await lets the member send heartbeats until it has a number of partitions, and makes a case of the last answer.
+// await lets the member send heartbeats until it has a number of partitions, and makes a case of the last response.
 func (c *consumer) await(name string, partitions int) {
 	var a kmsg.Response
 	harness.Eventually(c.script.t, name, func() error {
@@ -140,7 +143,9 @@ func TestConsumerRebalance(t *testing.T) {
 		a.ask("future epoch", a.withEpoch(a.full.MemberEpoch+1))
 		b.beat("second member gets partitions")
 		settle(a, b)
-		b.note(b.ask("one more topic", changed(b.next(), func(r *consumerBeat) { r.SubscribedTopicNames = []string{users.name, orders.name} })))
+		b.note(b.ask("one more topic", changed(b.next(), func(r *consumerBeat) {
+			r.SubscribedTopicNames = []string{users.name, orders.name}
+		})))
 		a.beat("new epoch, same partitions")
 		settle(a, b)
 		b.note(b.ask("no topics", changed(b.next(), func(r *consumerBeat) { r.SubscribedTopicNames = []string{} })))
@@ -160,7 +165,9 @@ func TestConsumerTopics(t *testing.T) {
 		a.beat("missing topic")
 		later := s.topic("later", 2)
 		a.await("created", 2)
-		s.send(&kmsg.CreatePartitionsRequest{TimeoutMillis: 60_000, Topics: []kmsg.CreatePartitionsRequestTopic{{Topic: later.name, Count: 3}}})
+		s.send(&kmsg.CreatePartitionsRequest{
+			TimeoutMillis: 60_000, Topics: []kmsg.CreatePartitionsRequestTopic{{Topic: later.name, Count: 3}},
+		})
 		a.await("grown", 3)
 		settle(a)
 		s.deleteTopic(later)
@@ -199,7 +206,8 @@ func TestConsumerStatic(t *testing.T) {
 		next.full.MemberID = "next"
 		next.beat("instance in use")
 		old.ask("unknown instance", changed(old.next(), func(r *consumerBeat) { r.InstanceID = new("x") }))
-		other.ask("instance of another member", changed(other.next(), func(r *consumerBeat) { r.InstanceID = new("static") }))
+		other.ask("instance of another member",
+			changed(other.next(), func(r *consumerBeat) { r.InstanceID = new("static") }))
 		old.ask("same member joins again", again)
 		old.ask("restart", old.withEpoch(-2))
 		old.beat("heartbeat during the restart")
@@ -232,10 +240,14 @@ func TestConsumerRefusals(t *testing.T) {
 		ask("empty rack", func(r *consumerBeat) { r.RackID = new("") })
 		ask("no rebalance timeout", func(r *consumerBeat) { r.RebalanceTimeoutMillis = -1 })
 		ask("null partitions", func(r *consumerBeat) { r.Topics = nil })
-		ask("partitions", func(r *consumerBeat) { r.Topics = []ownedTopic{{TopicID: orders.id, Partitions: []int32{0}}} })
+		ask("partitions", func(r *consumerBeat) {
+			r.Topics = []ownedTopic{{TopicID: orders.id, Partitions: []int32{0}}}
+		})
 		ask("null topics", func(r *consumerBeat) { r.SubscribedTopicNames = nil })
 		ask("no topics", func(r *consumerBeat) { r.SubscribedTopicNames = []string{} })
-		ask("odd topics", func(r *consumerBeat) { r.SubscribedTopicNames = []string{"", "a b", orders.name, orders.name} })
+		ask("odd topics", func(r *consumerBeat) {
+			r.SubscribedTopicNames = []string{"", "a b", orders.name, orders.name}
+		})
 		ask("unknown assignor", func(r *consumerBeat) { r.ServerAssignor = new("sticky") })
 		ask("empty assignor", func(r *consumerBeat) { r.ServerAssignor = new("") })
 		ask("epoch -3", func(r *consumerBeat) { r.MemberEpoch = -3 })
@@ -287,7 +299,8 @@ func TestConsumerGroupDescribe(t *testing.T) {
 		a.describe("new member")
 		a.note(a.send(a.next()))
 		a.describe("revoking")
-		s.listGroups("reconciling", &kmsg.ListGroupsRequest{StatesFilter: []string{"reconciling"}, TypesFilter: []string{"Consumer"}})
+		s.listGroups("reconciling",
+			&kmsg.ListGroupsRequest{StatesFilter: []string{"reconciling"}, TypesFilter: []string{"Consumer"}})
 		settle(a, b).describe("two members")
 		s.must(b.withEpoch(-2))
 		a.describe("restarting")
@@ -303,8 +316,8 @@ func TestConsumerGroupDescribe(t *testing.T) {
 	})
 }
 
-// inEachEpoch calls try with members, epochs and partitions for a request about offsets. Member a has held partition 0 since epoch 2,
-// and partition 1 since epoch 5. Member b holds partition 2.
+// inEachEpoch calls try with members, epochs and partitions for a request about offsets. Member a has held partition 0
+// since epoch 2, and partition 1 since epoch 5. Member b holds partition 2.
 func (s *script) inEachEpoch(orders topic, try func(name, member string, epoch, partition int32)) {
 	a, b, c := s.newConsumer("g", "a", orders), s.newConsumer("g", "b", orders), s.newConsumer("g", "c", orders)
 	settle(a)
@@ -382,7 +395,9 @@ func TestGroupSettings(t *testing.T) {
 		alter(kmsg.IncrementalAlterConfigOpAppend, session+"=1")
 		alter(kmsg.IncrementalAlterConfigOpSet, heartbeat+"=7000", session+"=x")
 		alter(kmsg.IncrementalAlterConfigOpDelete, session)
-		for _, setting := range []string{session + "=0", session + "=10000", session + "= +45001", session + "=2147483648", heartbeat + "=45000"} {
+		for _, setting := range []string{
+			session + "=0", session + "=10000", session + "= +45001", session + "=2147483648", heartbeat + "=45000",
+		} {
 			s.ask(setting, changed(edit(ofGroup, group, kmsg.IncrementalAlterConfigOpSet, setting), func(r *kmsg.IncrementalAlterConfigsRequest) {
 				r.ValidateOnly = true
 			}))

@@ -35,7 +35,7 @@ func replaceList(t *testing.T, page, name, text string) string {
 	begin, end := "<!-- "+name+": tests/comparison writes this -->\n", "<!-- end of "+name+" -->\n"
 	before, rest, _ := strings.Cut(page, begin)
 	_, after, found := strings.Cut(rest, end)
-	require.True(t, found, "the page lacks the comments around the %s", name)
+	require.True(t, found, "the page does not contain the comments around the %s", name)
 	return before + begin + text + end + after
 }
 

@@ -75,13 +75,24 @@ func TestFetch(t *testing.T) {
 		s.ask("negative partition limit", fetchRequest(at(a, 0, 0).maxBytes(-1), at(b, 0, 0)))
 		s.ask("partition limit inside a batch", fetchRequest(at(a, 0, 0).maxBytes(100)))
 		for _, limit := range []int32{-1, 0, 1, 148, 149} { // the first two batches have 149 bytes
-			s.ask(fmt.Sprint("limit of ", limit), changed(fetchRequest(at(a, 0, 0), at(b, 0, 0)), func(r *request) { r.MaxBytes = limit }))
+			s.ask(fmt.Sprint("limit of ", limit),
+				changed(fetchRequest(at(a, 0, 0), at(b, 0, 0)), func(r *request) { r.MaxBytes = limit }))
 		}
-		s.ask("waits in vain", changed(fetchRequest(at(a, 0, 3)), func(r *request) { r.MinBytes, r.MaxWaitMillis = 1, 20 }))
-		s.ask("waits for more", changed(fetchRequest(at(a, 0, 2)), func(r *request) { r.MinBytes, r.MaxWaitMillis = 1000, 20 }))
-		s.ask("negative wait", changed(fetchRequest(at(a, 0, 3)), func(r *request) { r.MinBytes, r.MaxWaitMillis = 1, -1 }))
-		s.ask("negative minimum", changed(fetchRequest(at(a, 0, 3)), func(r *request) { r.MinBytes, r.MaxWaitMillis = -1, math.MaxInt32 }))
-		waiting := s.dial("waiting").start(changed(fetchRequest(at(a, 1, 0)), func(r *request) { r.MinBytes, r.MaxWaitMillis = 1, 50_000 }))
+		s.ask("waits in vain", changed(fetchRequest(at(a, 0, 3)), func(r *request) {
+			r.MinBytes, r.MaxWaitMillis = 1, 20
+		}))
+		s.ask("waits for more", changed(fetchRequest(at(a, 0, 2)), func(r *request) {
+			r.MinBytes, r.MaxWaitMillis = 1000, 20
+		}))
+		s.ask("negative wait", changed(fetchRequest(at(a, 0, 3)), func(r *request) {
+			r.MinBytes, r.MaxWaitMillis = 1, -1
+		}))
+		s.ask("negative minimum", changed(fetchRequest(at(a, 0, 3)), func(r *request) {
+			r.MinBytes, r.MaxWaitMillis = -1, math.MaxInt32
+		}))
+		waiting := s.dial("waiting").start(changed(fetchRequest(at(a, 1, 0)), func(r *request) {
+			r.MinBytes, r.MaxWaitMillis = 1, 50_000
+		}))
 		s.produce(a, 1, "new")
 		waiting.expect("waits for a record")
 
@@ -146,16 +157,19 @@ type fetchSession struct {
 }
 
 func (f *fetchSession) request(positions ...position) *kmsg.FetchRequest {
-	return changed(fetchRequest(positions...), func(r *kmsg.FetchRequest) { r.SessionID, r.SessionEpoch = f.id, f.epoch })
+	return changed(fetchRequest(positions...), func(r *kmsg.FetchRequest) {
+		r.SessionID, r.SessionEpoch = f.id, f.epoch
+	})
 }
 
-// next sends a request, and continues with the session of its answer.
+// next sends a request, and continues with the session of its response.
 func (f *fetchSession) next(name string, r *kmsg.FetchRequest) {
 	f.id, f.epoch = f.ask(name, r).(*kmsg.FetchResponse).SessionID, r.SessionEpoch+1
 }
 
 func forget(r *kmsg.FetchRequest, t topic, partitions ...int32) *kmsg.FetchRequest {
-	r.ForgottenTopics = append(r.ForgottenTopics, kmsg.FetchRequestForgottenTopic{Topic: t.name, TopicID: t.id, Partitions: partitions})
+	r.ForgottenTopics = append(r.ForgottenTopics,
+		kmsg.FetchRequestForgottenTopic{Topic: t.name, TopicID: t.id, Partitions: partitions})
 	return r
 }
 
@@ -197,7 +211,9 @@ func TestFetchSessions(t *testing.T) {
 		s.ask("negative epoch", changed(f.request(), func(r *request) { r.SessionEpoch = -2 }))
 		s.ask("unknown session", changed(f.request(), func(r *request) { r.SessionID ^= 1 }))
 		s.ask("no session", changed(f.request(), func(r *request) { r.SessionID = 0 }))
-		s.with(kmsg.Fetch, map[bool]int16{true: 12, false: 13}[s.version >= 13], func() { s.ask("other kind of names", f.request()) })
+		s.with(kmsg.Fetch, map[bool]int16{true: 12, false: 13}[s.version >= 13], func() {
+			s.ask("other kind of names", f.request())
+		})
 		s.ask("fetch beside the session", fetchRequest(at(a, 1, 1)))
 		f.next("after the errors", f.request())
 		s.ask("forget all", forget(f.request(at(a, 1, 0)), a, 0, 1))

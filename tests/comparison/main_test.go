@@ -1,4 +1,4 @@
-// Package comparison compares Zue's answers with Apache Kafka's. README.md explains it.
+// Package comparison compares Zue's responses with Apache Kafka's. README.md explains it.
 package comparison
 
 import (
@@ -24,7 +24,7 @@ import (
 )
 
 var (
-	record  = flag.Bool("record", false, "record Kafka's answers again")
+	record  = flag.Bool("record", false, "record Kafka's responses again")
 	running = flag.String("kafka", "", "addresses of a running new and old Kafka, with a comma, for the setup plain")
 )
 
@@ -46,12 +46,13 @@ func TestMain(m *testing.M) {
 type setup struct {
 	kafka []string                  // lines of server.properties, besides sharedSettings
 	zue   func(t *testing.T) string // starts Zue until the test ends, and returns its address
-	login func(c *client)           // unless it is nil, it is called for each new connection
+	auth  func(c *client)           // unless it is nil, it is called for each new connection
 
 	kafkas []*target // the new and the old one, once they run
 }
 
-// sharedSettings give Kafka the timers and the policies of Zue's groups, and keep it from deleting records with old timestamps.
+// sharedSettings give Kafka the timers and the policies of Zue's groups, and keep it from deleting records with old
+// timestamps.
 var sharedSettings = []string{
 	"group.initial.rebalance.delay.ms=300", "group.min.session.timeout.ms=100", "log.initial.task.delay.ms=86400000",
 	"group.consumer.assignment.interval.ms=0", "group.consumer.assignor.offload.enable=false",
@@ -62,8 +63,8 @@ var sharedSettings = []string{
 // plain has the default settings, and no users.
 var plain = &setup{zue: func(t *testing.T) string { return startZue(t, server.MemberOptions{}) }}
 
-// startZue starts a server, and returns its address. Like Kafka, it ends a fetch at the end of a segment. So it must not start a
-// segment at a moment that depends on the disk, which it does if it syncs, or cleans.
+// startZue starts a server, and returns its address. Like Kafka, it ends a fetch at the end of a segment. So it must
+// not start a segment at a moment that depends on the disk, which it does if it syncs, or cleans.
 func startZue(t *testing.T, o server.MemberOptions) string {
 	l := harness.Listen(t)
 	o.Listener, o.Storage.Sync, o.CleanInterval = l.(server.Listener), storage.SyncNever(), time.Hour
@@ -106,7 +107,11 @@ var newestCompared = map[kmsg.Key]int16{kmsg.AddPartitionsToTxn: 3}
 
 // newTarget waits until a server serves topics and groups.
 func newTarget(t *testing.T, u *setup, address string) *target {
-	to := &target{setup: u, address: address, versions: map[kmsg.Key][2]int16{kmsg.SASLHandshake: {1, 1}, kmsg.SASLAuthenticate: {1, 1}}}
+	to := &target{
+		setup:    u,
+		address:  address,
+		versions: map[kmsg.Key][2]int16{kmsg.SASLHandshake: {1, 1}, kmsg.SASLAuthenticate: {1, 1}},
+	}
 	s := newScript(t, to, kmsg.ApiVersions, 0)
 	for _, k := range s.send(kmsg.NewPtrApiVersionsRequest()).(*kmsg.ApiVersionsResponse).ApiKeys {
 		if r := kmsg.RequestForKey(k.ApiKey); r != nil {
@@ -129,11 +134,13 @@ func newTarget(t *testing.T, u *setup, address string) *target {
 // firstWithBatches has the first version of each request that has the records of Kafka 0.11.
 var firstWithBatches = map[kmsg.Key]int16{kmsg.Produce: 3, kmsg.Fetch: 4}
 
-// scriptsPerServer is the number of scans that Zue allows a user at a time (docs/reference/limits.md). With more concurrent scripts, it
-// could postpone a group's assignment to the next heartbeat, and the responses would depend on timing.
+// scriptsPerServer is the number of scans that Zue allows a user at a time (docs/reference/limits.md). With more
+// concurrent scripts, it could postpone a group's assignment to the next heartbeat, and the responses would depend on
+// timing.
 const scriptsPerServer = 4
 
-// compare runs a script against Zue, once for each version of a request that Kafka serves, and compares the answers with Kafka's.
+// compare runs a script against Zue, once for each version of a request that Kafka serves, and compares the responses
+// with Kafka's.
 func compare(t *testing.T, u *setup, key kmsg.Key, run func(*script)) {
 	t.Parallel()
 	name := strings.TrimPrefix(t.Name(), "Test")

@@ -39,7 +39,8 @@ func (s *script) newMember(group, name string) *groupMember {
 func (m *groupMember) supporting(names ...string) *groupMember {
 	m.request.Protocols = nil
 	for _, name := range names {
-		m.request.Protocols = append(m.request.Protocols, kmsg.JoinGroupRequestProtocol{Name: name, Metadata: subscription("orders")})
+		m.request.Protocols = append(m.request.Protocols,
+			kmsg.JoinGroupRequestProtocol{Name: name, Metadata: subscription("orders")})
 	}
 	return m
 }
@@ -57,9 +58,9 @@ func (m *groupMember) startJoin() pending {
 	return m.start(new(m.request))
 }
 
-// joined notes the answer to a join request.
-func (m *groupMember) joined(answer kmsg.Response) {
-	a := answer.(*kmsg.JoinGroupResponse)
+// joined notes the response to a join request.
+func (m *groupMember) joined(response kmsg.Response) {
+	a := response.(*kmsg.JoinGroupResponse)
 	m.request.MemberID, m.generation = a.MemberID, a.Generation
 }
 
@@ -77,11 +78,17 @@ func (m *groupMember) sync(members ...*groupMember) *kmsg.SyncGroupRequest {
 }
 
 func (m *groupMember) heartbeat() *kmsg.HeartbeatRequest {
-	return &kmsg.HeartbeatRequest{Group: m.request.Group, Generation: m.generation, MemberID: m.request.MemberID, InstanceID: m.request.InstanceID}
+	return &kmsg.HeartbeatRequest{
+		Group:      m.request.Group,
+		Generation: m.generation,
+		MemberID:   m.request.MemberID,
+		InstanceID: m.request.InstanceID,
+	}
 }
 
 func (m *groupMember) leave() *kmsg.LeaveGroupRequest {
-	return leaveRequest(m.request.Group, kmsg.LeaveGroupRequestMember{MemberID: m.request.MemberID, InstanceID: m.request.InstanceID})
+	return leaveRequest(m.request.Group,
+		kmsg.LeaveGroupRequestMember{MemberID: m.request.MemberID, InstanceID: m.request.InstanceID})
 }
 
 func leaveRequest(group string, members ...kmsg.LeaveGroupRequestMember) *kmsg.LeaveGroupRequest {
@@ -129,7 +136,8 @@ func stabilize(members ...*groupMember) *groupMember {
 	return members[0]
 }
 
-// inEachState returns a member of a group in each state. The group has the name of its state. The member of "empty" has left.
+// inEachState returns a member of a group in each state. The group has the name of its state. The member of "empty" has
+// left.
 func (s *script) inEachState() []*groupMember {
 	stable, empty := stabilize(s.newMember("stable", "a")), stabilize(s.newMember("empty", "b"))
 	empty.send(empty.leave())
@@ -186,7 +194,9 @@ func (s *script) senders() (all []sender) {
 func TestFindCoordinator(t *testing.T) {
 	compare(t, plain, kmsg.FindCoordinator, func(s *script) {
 		find := func(name string, keyType int8, keys ...string) {
-			s.ask(name, &kmsg.FindCoordinatorRequest{CoordinatorType: keyType, CoordinatorKey: strings.Join(keys, ""), CoordinatorKeys: keys})
+			s.ask(name, &kmsg.FindCoordinatorRequest{
+				CoordinatorType: keyType, CoordinatorKey: strings.Join(keys, ""), CoordinatorKeys: keys,
+			})
 		}
 		find("group", 0, "g")
 		find("empty name", 0, "")
@@ -226,7 +236,8 @@ func TestJoinGroupRefusals(t *testing.T) {
 			s.ask("new member: "+c.name, changed(new(s.newMember("stable", "b").request), c.change))
 			s.ask("member: "+c.name, changed(new(stable.request), c.change))
 		}
-		s.ask("other type", changed(new(s.newMember("stable", "b").request), func(r *request) { r.ProtocolType = "connect" }))
+		s.ask("other type",
+			changed(new(s.newMember("stable", "b").request), func(r *request) { r.ProtocolType = "connect" }))
 		s.ask("other protocol", &s.newMember("stable", "b").supporting("sticky").request)
 		s.ask("member with another type", changed(new(stable.request), func(r *request) { r.ProtocolType = "connect" }))
 		s.ask("member with another protocol", &stable.supporting("sticky").request)
@@ -325,7 +336,8 @@ func joinStaticMembers(s *script) {
 		m.ask(m.id+" keeps its assignment", m.sync())
 		old.ask(m.id+" is fenced", &old.request)
 	}
-	s.ask("unknown instance", changed(new(follower.request), func(r *kmsg.JoinGroupRequest) { r.InstanceID = new("unknown") }))
+	s.ask("unknown instance",
+		changed(new(follower.request), func(r *kmsg.JoinGroupRequest) { r.InstanceID = new("unknown") }))
 	s.ask("without its instance", changed(new(follower.request), func(r *kmsg.JoinGroupRequest) { r.InstanceID = nil }))
 
 	restart(follower)
@@ -375,7 +387,9 @@ func TestSyncGroup(t *testing.T) {
 		a.ask("null protocol", changed(a.sync(), func(r *request) { r.Protocol = nil }))
 		a.ask("other type", changed(a.sync(), func(r *request) { r.ProtocolType = new("connect") }))
 		a.ask("other protocol", changed(a.sync(), func(r *request) { r.Protocol = new("") }))
-		a.ask("other protocol and generation", changed(a.sync(), func(r *request) { r.Protocol, r.Generation = new("x"), 9 }))
+		a.ask("other protocol and generation", changed(a.sync(), func(r *request) {
+			r.Protocol, r.Generation = new("x"), 9
+		}))
 
 		a, b = s.newMember("h", "leader"), s.newMember("h", "follower")
 		gather(a, b)
@@ -388,9 +402,11 @@ func TestSyncGroup(t *testing.T) {
 func TestHeartbeat(t *testing.T) {
 	compare(t, plain, kmsg.Heartbeat, func(s *script) {
 		for _, m := range s.senders() {
-			s.ask(m.name, &kmsg.HeartbeatRequest{Group: m.group, MemberID: m.id, InstanceID: m.instance, Generation: m.generation})
+			s.ask(m.name, &kmsg.HeartbeatRequest{
+				Group: m.group, MemberID: m.id, InstanceID: m.instance, Generation: m.generation,
+			})
 		}
-		// Short timeouts only end waits, so the answers do not depend on the speed of the machine.
+		// Short timeouts only end waits, so the responses do not depend on the speed of the machine.
 		unsynced, silent := s.newMember("unsynced", "a"), s.newMember("silent", "static")
 		unsynced.request.RebalanceTimeoutMillis, silent.request.SessionTimeoutMillis = 400, 400
 		gather(unsynced)
@@ -417,8 +433,10 @@ func TestLeaveGroup(t *testing.T) {
 		s.ask("unknown instance", leaveRequest(group, leaver{InstanceID: new("unknown")}))
 		s.ask("fenced", leaveRequest(group, leaver{MemberID: "unknown", InstanceID: instance}))
 		if s.version >= 3 {
-			s.ask("member with an unknown instance", leaveRequest(group, leaver{MemberID: dynamic.request.MemberID, InstanceID: new("unknown")}))
-			s.ask("member with the instance of another", leaveRequest(group, leaver{MemberID: dynamic.request.MemberID, InstanceID: instance}))
+			s.ask("member with an unknown instance",
+				leaveRequest(group, leaver{MemberID: dynamic.request.MemberID, InstanceID: new("unknown")}))
+			s.ask("member with the instance of another",
+				leaveRequest(group, leaver{MemberID: dynamic.request.MemberID, InstanceID: instance}))
 		}
 		s.ask("after the refusals", static.describe())
 		expected := s.newMember("g", "expected")
@@ -440,7 +458,8 @@ func TestDescribeGroups(t *testing.T) {
 	compare(t, plain, kmsg.DescribeGroups, func(s *script) {
 		describe := func(name string, groups ...string) {
 			s.ask(name, &kmsg.DescribeGroupsRequest{Groups: groups})
-			s.ask(name+", with operations", &kmsg.DescribeGroupsRequest{Groups: groups, IncludeAuthorizedOperations: true})
+			s.ask(name+", with operations",
+				&kmsg.DescribeGroupsRequest{Groups: groups, IncludeAuthorizedOperations: true})
 		}
 		var all []string
 		for _, m := range s.inEachState() {
@@ -459,7 +478,9 @@ func TestDescribeGroups(t *testing.T) {
 // listGroups makes a case of the script's own groups in a list.
 func (s *script) listGroups(name string, r *kmsg.ListGroupsRequest) {
 	a := s.send(r).(*kmsg.ListGroupsResponse)
-	a.Groups = slices.DeleteFunc(a.Groups, func(g kmsg.ListGroupsResponseGroup) bool { return !strings.HasPrefix(g.Group, s.name("")) })
+	a.Groups = slices.DeleteFunc(a.Groups, func(g kmsg.ListGroupsResponseGroup) bool {
+		return !strings.HasPrefix(g.Group, s.name(""))
+	})
 	s.expect(name, a)
 }
 
@@ -473,10 +494,13 @@ func TestListGroups(t *testing.T) {
 		} {
 			s.listGroups(fmt.Sprint("states ", states), &kmsg.ListGroupsRequest{StatesFilter: states})
 		}
-		for _, types := range [][]string{{"classic"}, {"Classic"}, {" classic"}, {"consumer"}, {"share", "classic"}, {"x"}, {""}} {
+		for _, types := range [][]string{
+			{"classic"}, {"Classic"}, {" classic"}, {"consumer"}, {"share", "classic"}, {"x"}, {""},
+		} {
 			s.listGroups(fmt.Sprint("types ", types), &kmsg.ListGroupsRequest{TypesFilter: types})
 		}
-		s.listGroups("both filters", &kmsg.ListGroupsRequest{StatesFilter: []string{"Empty"}, TypesFilter: []string{"classic"}})
+		s.listGroups("both filters",
+			&kmsg.ListGroupsRequest{StatesFilter: []string{"Empty"}, TypesFilter: []string{"classic"}})
 	})
 }
 
@@ -485,7 +509,14 @@ func TestDeleteGroups(t *testing.T) {
 		orders, simple, expected := s.topic("orders", 1), s.name("simple"), s.newMember("expecting", "expected")
 		s.commit(simple, orders, 0)
 		expected.joined(expected.send(&expected.request))
-		all := []string{simple, simple, s.name("unknown"), s.name("unknown"), s.name(strings.Repeat("g", 2000)), expected.request.Group}
+		all := []string{
+			simple,
+			simple,
+			s.name("unknown"),
+			s.name("unknown"),
+			s.name(strings.Repeat("g", 2000)),
+			expected.request.Group,
+		}
 		for _, m := range s.inEachState() {
 			all = append(all, m.request.Group)
 		}

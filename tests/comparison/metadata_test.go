@@ -37,7 +37,9 @@ func TestMetadata(t *testing.T) {
 			s.ask("no topics", metadataOf())
 		}
 		all := s.send(&request{}).(*kmsg.MetadataResponse)
-		all.Topics = slices.DeleteFunc(all.Topics, func(t kmsg.MetadataResponseTopic) bool { return *t.Topic != orders.name && *t.Topic != users.name })
+		all.Topics = slices.DeleteFunc(all.Topics, func(t kmsg.MetadataResponseTopic) bool {
+			return *t.Topic != orders.name && *t.Topic != users.name
+		})
 		s.expect("all topics", all)
 		if s.version < 4 {
 			return
@@ -46,7 +48,9 @@ func TestMetadata(t *testing.T) {
 		s.ask("operations on topics", changed(metadataOf(orders.name, missing.name, ".."), func(r *request) {
 			r.IncludeTopicAuthorizedOperations = true
 		}))
-		s.ask("operations on the cluster", changed(metadataOf(), func(r *request) { r.IncludeClusterAuthorizedOperations = true }))
+		s.ask("operations on the cluster", changed(metadataOf(), func(r *request) {
+			r.IncludeClusterAuthorizedOperations = true
+		}))
 		if s.version >= 10 {
 			metadataByID(s, orders, users)
 		}
@@ -63,7 +67,9 @@ func TestMetadata(t *testing.T) {
 func metadataByID(s *script, orders, users topic) {
 	type in = kmsg.MetadataRequestTopic
 	ask := func(name string, topics ...in) {
-		s.ask(name, &kmsg.MetadataRequest{Topics: topics, AllowAutoTopicCreation: true, IncludeTopicAuthorizedOperations: true})
+		s.ask(name, &kmsg.MetadataRequest{
+			Topics: topics, AllowAutoTopicCreation: true, IncludeTopicAuthorizedOperations: true,
+		})
 	}
 	ask("by id", in{TopicID: orders.id})
 	ask("by id with an empty name", in{TopicID: orders.id, Topic: new("")})

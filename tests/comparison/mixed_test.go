@@ -11,7 +11,8 @@ import (
 
 // This file has the groups with members of both protocols.
 
-// lastID sorts after the ids that a server chooses, so the assignor range gives the last partitions to the member with this id.
+// lastID sorts after the ids that a server chooses, so the assignor range gives the last partitions to the member with
+// this id.
 const lastID = "~"
 
 // classicConsumer is a classic member whose subscription and assignment are those of a real consumer of one topic.
@@ -26,7 +27,9 @@ func (s *script) newClassic(group, name string, t topic) classicConsumer {
 
 // owning sets the partitions that the member reports in its next join. An eager member reports none.
 func (m classicConsumer) owning(partitions ...int32) classicConsumer {
-	metadata := kmsg.ConsumerMemberMetadata{Version: 3, Topics: []string{m.topic.name}, Generation: m.generation, Rack: new("north")}
+	metadata := kmsg.ConsumerMemberMetadata{
+		Version: 3, Topics: []string{m.topic.name}, Generation: m.generation, Rack: new("north"),
+	}
 	if len(partitions) > 0 {
 		metadata.OwnedPartitions = []kmsg.ConsumerMemberMetadataOwnedPartition{{Topic: m.topic.name, Partitions: partitions}}
 	}
@@ -115,7 +118,8 @@ func TestMixedNewClassicMember(t *testing.T) {
 		classic.ask("leave", classic.leave())
 		classic.ask("leave again", classic.leave())
 		first.beat("alone")
-		s.ask("an administrator removes a member", leaveRequest(s.name("g"), kmsg.LeaveGroupRequestMember{MemberID: lastID}))
+		s.ask("an administrator removes a member",
+			leaveRequest(s.name("g"), kmsg.LeaveGroupRequestMember{MemberID: lastID}))
 		first.describe("empty")
 	})
 }
@@ -162,7 +166,8 @@ func TestMixedRefusedUpgrades(t *testing.T) {
 	})
 }
 
-// mixedGroup returns the classic member of a stable group with epoch 2. It has held partition 0 since epoch 1, and has given up partition 1.
+// mixedGroup returns the classic member of a stable group with epoch 2. It has held partition 0 since epoch 1, and has
+// given up partition 1.
 func (s *script) mixedGroup(orders topic) classicConsumer {
 	classic := s.newClassic("g", "a", orders).lead("", 0, 1)
 	next := settle(s.newConsumer("g", lastID, orders))
@@ -187,12 +192,17 @@ func TestMixedRefusedRequests(t *testing.T) {
 			m.ask(from.name+": heartbeat", wrong.heartbeat())
 			m.ask(from.name+": sync", wrong.sync())
 		}
-		m.ask("sync with another assignor", changed(m.sync(), func(r *kmsg.SyncGroupRequest) { r.Protocol = new("other") }))
+		m.ask("sync with another assignor",
+			changed(m.sync(), func(r *kmsg.SyncGroupRequest) { r.Protocol = new("other") }))
 		m.ask("no common assignor", &s.newMember("g", "b").supporting("other").request)
 		m.ask("no assignor", &s.newMember("g", "b").supporting().request)
-		m.ask("connect", changed(&s.newMember("g", "b").request, func(r *kmsg.JoinGroupRequest) { r.ProtocolType = "connect" }))
-		m.ask("malformed", changed(&s.newMember("g", "static").request, func(r *kmsg.JoinGroupRequest) { r.Protocols[0].Metadata = []byte{0} }))
-		m.ask("join with an unknown id", changed(new(m.request), func(r *kmsg.JoinGroupRequest) { r.MemberID = "unknown" }))
+		m.ask("connect",
+			changed(&s.newMember("g", "b").request, func(r *kmsg.JoinGroupRequest) { r.ProtocolType = "connect" }))
+		m.ask("malformed", changed(&s.newMember("g", "static").request, func(r *kmsg.JoinGroupRequest) {
+			r.Protocols[0].Metadata = []byte{0}
+		}))
+		m.ask("join with an unknown id",
+			changed(new(m.request), func(r *kmsg.JoinGroupRequest) { r.MemberID = "unknown" }))
 	})
 }
 
@@ -216,7 +226,8 @@ func TestMixedCommit(t *testing.T) {
 		for _, generation := range []int32{-1, 0, 1, 2, 3} {
 			for partition := range int32(2) {
 				name := fmt.Sprint("generation ", generation, ", partition ", partition)
-				commit, inTransaction := commitRequest(group, committing(orders, partition)), p.commitOffset(group, 1, orders, partition)
+				commit, inTransaction := commitRequest(group, committing(orders, partition)), p.commitOffset(group, 1,
+					orders, partition)
 				commit.MemberID, commit.Generation = member, generation
 				inTransaction.MemberID, inTransaction.Generation = member, generation
 				s.ask(name, commit)

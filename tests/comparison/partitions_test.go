@@ -57,13 +57,17 @@ func TestListOffsets(t *testing.T) {
 			r.Topics = append(r.Topics, offsetsAt(orders.name, -2, 2).Topics...)
 		}))
 		for _, id := range []int32{-2, -3, 7} {
-			s.ask(fmt.Sprint("replica ", id), changed(offsetsAt(orders.name, -1, 0), func(r *request) { r.ReplicaID = id }))
+			s.ask(fmt.Sprint("replica ", id),
+				changed(offsetsAt(orders.name, -1, 0), func(r *request) { r.ReplicaID = id }))
 		}
 		for _, level := range []int8{1, 2, -1} {
-			s.ask(fmt.Sprint("isolation ", level), changed(offsetsAt(orders.name, -1, 0), func(r *request) { r.IsolationLevel = level }))
+			s.ask(fmt.Sprint("isolation ", level),
+				changed(offsetsAt(orders.name, -1, 0), func(r *request) { r.IsolationLevel = level }))
 		}
 		s.ask("negative timeout", changed(offsetsAt(orders.name, -1, 0), func(r *request) { r.TimeoutMillis = -1 }))
-		for name, epoch := range map[string]int32{"current": s.target.epoch, "future": s.target.epoch + 1, "negative": -2} {
+		for name, epoch := range map[string]int32{
+			"current": s.target.epoch, "future": s.target.epoch + 1, "negative": -2,
+		} {
 			r := offsetsAt(orders.name, -1, 0, 4)
 			r.Topics[0].Partitions[0].CurrentLeaderEpoch, r.Topics[0].Partitions[1].CurrentLeaderEpoch = epoch, epoch
 			s.ask(name+" epoch", r)
@@ -137,7 +141,9 @@ func TestDeleteRecords(t *testing.T) {
 		for _, offset := range []int64{9, math.MaxInt64, -2, math.MinInt64} {
 			s.ask(fmt.Sprint("offset ", offset), recordsBefore(orders.name, offset, 0))
 		}
-		s.ask("a partition twice", changed(recordsBefore(orders.name, 5, 0, 0), func(r *request) { r.Topics[0].Partitions[1].Offset = 3 }))
+		s.ask("a partition twice", changed(recordsBefore(orders.name, 5, 0, 0), func(r *request) {
+			r.Topics[0].Partitions[1].Offset = 3
+		}))
 		s.ask("a topic twice", changed(recordsBefore(orders.name, 4, 0), func(r *request) {
 			r.Topics = append(r.Topics, recordsBefore(orders.name, 0, 1).Topics...)
 		}))

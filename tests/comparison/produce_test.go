@@ -50,7 +50,8 @@ func (s *script) expectStored(name string, t topic) {
 		r.Topics = []kmsg.FetchRequestTopic{{Topic: t.name, Partitions: []kmsg.FetchRequestTopicPartition{p}}}
 		var stored struct{ Batches []storedBatch }
 		for _, b := range decodeBatches(s.send(r).(*kmsg.FetchResponse).Topics[0].Partitions[0].RecordBatches) {
-			stored.Batches = append(stored.Batches, storedBatch{b.Attributes, b.FirstTimestamp, b.MaxTimestamp, b.NumRecords})
+			stored.Batches = append(stored.Batches,
+				storedBatch{b.Attributes, b.FirstTimestamp, b.MaxTimestamp, b.NumRecords})
 		}
 		s.expect(name, stored)
 	})
@@ -66,13 +67,15 @@ func TestProduce(t *testing.T) {
 		s.offer("second", orders, good)
 		s.ask("acks 1", with(func(r *kmsg.ProduceRequest) { r.Acks = 1 }))
 		s.ask("acks 2", with(func(r *kmsg.ProduceRequest) { r.Acks = 2 }))
-		s.ask("acks -2, missing topic", changed(produceRequest(s.missing(), 0, good), func(r *kmsg.ProduceRequest) { r.Acks = -2 }))
+		s.ask("acks -2, missing topic",
+			changed(produceRequest(s.missing(), 0, good), func(r *kmsg.ProduceRequest) { r.Acks = -2 }))
 		s.start(with(func(r *kmsg.ProduceRequest) { r.Acks = 0 }))
 		s.offer("after acks 0", orders, good)
 		s.ask("acks 0, refused", changed(produceRequest(orders, 9, good), func(r *kmsg.ProduceRequest) { r.Acks = 0 }))
 		s.ask("timeout 0", with(func(r *kmsg.ProduceRequest) { r.TimeoutMillis = 0 }))
 		s.ask("negative timeout", with(func(r *kmsg.ProduceRequest) { r.TimeoutMillis = -1 }))
-		s.ask("transactional id without a transaction", with(func(r *kmsg.ProduceRequest) { r.TransactionID = new("t") }))
+		s.ask("transactional id without a transaction",
+			with(func(r *kmsg.ProduceRequest) { r.TransactionID = new("t") }))
 		s.offer("transaction without an id", orders, batchWith(func(b *kmsg.RecordBatch) { b.Attributes = 0x10 }))
 		s.ask("no topics", with(func(r *kmsg.ProduceRequest) { r.Topics = nil }))
 		s.ask("no partitions", with(func(r *kmsg.ProduceRequest) { r.Topics[0].Partitions = nil }))
@@ -86,7 +89,8 @@ func TestProduce(t *testing.T) {
 			return produceRequest(t, partition, records).Topics[0]
 		}
 		s.ask("good and bad parts", with(func(r *kmsg.ProduceRequest) {
-			r.Topics = append(r.Topics, part(users, 0, good), part(orders, 1, good[:30]), part(s.missing(), 0, good), part(orders, 2, good))
+			r.Topics = append(r.Topics, part(users, 0, good), part(orders, 1, good[:30]), part(s.missing(), 0, good),
+				part(orders, 2, good))
 		}))
 		s.ask("partition twice", changed(produceRequest(users, 0, good), func(r *kmsg.ProduceRequest) {
 			r.Topics = append(r.Topics, r.Topics[0])
@@ -124,7 +128,9 @@ func TestProduceMalformed(t *testing.T) {
 			{"count -1", func(b *kmsg.RecordBatch) { b.NumRecords = -1 }},
 			{"count too low", func(b *kmsg.RecordBatch) { b.NumRecords, b.LastOffsetDelta = 1, 0 }},
 			{"count too high", func(b *kmsg.RecordBatch) { b.NumRecords, b.LastOffsetDelta = 3, 2 }},
-			{"largest count", func(b *kmsg.RecordBatch) { b.NumRecords, b.LastOffsetDelta = math.MaxInt32, math.MaxInt32-1 }},
+			{"largest count", func(b *kmsg.RecordBatch) {
+				b.NumRecords, b.LastOffsetDelta = math.MaxInt32, math.MaxInt32-1
+			}},
 			{"last offset too high", func(b *kmsg.RecordBatch) { b.LastOffsetDelta = 5 }},
 			{"last offset negative", func(b *kmsg.RecordBatch) { b.LastOffsetDelta = -5 }},
 			{"record cut off", func(b *kmsg.RecordBatch) { b.Records = b.Records[:len(b.Records)-1] }},
@@ -145,7 +151,8 @@ func TestProduceMalformed(t *testing.T) {
 		} {
 			s.offer(c.name, orders, batchWith(c.change))
 		}
-		s.offer("gap in the offsets", s.topic("gap", 1), encodeBatch(batchOf(kmsg.Record{}, kmsg.Record{OffsetDelta: 2})))
+		s.offer("gap in the offsets", s.topic("gap", 1),
+			encodeBatch(batchOf(kmsg.Record{}, kmsg.Record{OffsetDelta: 2})))
 		s.offer("byte after the batch", s.topic("byte", 1), append(slices.Clone(good), 0))
 		s.offer("2 MiB", s.topic("large", 1), encodeBatch(batchOf(kmsg.Record{Value: make([]byte, 2<<20)})))
 	})
@@ -193,7 +200,8 @@ func TestProduceRules(t *testing.T) {
 		s.offer("negative timestamp", usual, at(-5))
 		s.offer("largest timestamp", usual, at(math.MaxInt64))
 
-		bounded := s.topic("bounded", 1, "message.timestamp.before.max.ms=3600000", "message.timestamp.after.max.ms=36000000")
+		bounded := s.topic("bounded", 1, "message.timestamp.before.max.ms=3600000",
+			"message.timestamp.after.max.ms=36000000")
 		s.offer("within the bounds", bounded, at(now-hour/2, now+2*hour))
 		s.offer("out of bounds", bounded, at(now-2*hour, now, now+11*hour))
 		s.offer("no timestamp with bounds", bounded, at(-1))
@@ -207,7 +215,8 @@ func TestProduceRules(t *testing.T) {
 
 		compacted := s.topic("compacted", 1, "cleanup.policy=compact, delete")
 		s.offer("empty key", compacted, encodeBatch(batchOf(kmsg.Record{Key: []byte{}})))
-		s.offer("no keys", compacted, encodeBatch(batchOf(kmsg.Record{}, kmsg.Record{OffsetDelta: 1, Key: key}, kmsg.Record{OffsetDelta: 2})))
+		s.offer("no keys", compacted,
+			encodeBatch(batchOf(kmsg.Record{}, kmsg.Record{OffsetDelta: 1, Key: key}, kmsg.Record{OffsetDelta: 2})))
 		s.offer("no key, compressed", compacted, encodeBatch(s.compressed(long, batch.CodecLZ4)))
 		late := kmsg.Record{OffsetDelta: 1, Key: key, TimestampDelta64: now + 2*hour - firstTimestamp}
 		s.offer("no key, and too late", compacted, encodeBatch(batchOf(kmsg.Record{}, late)))
@@ -216,7 +225,8 @@ func TestProduceRules(t *testing.T) {
 		s.offer("longest batch", small, encodeBatch(batchOf(kmsg.Record{Value: make([]byte, 130)})))
 		s.offer("too long batch", small, encodeBatch(batchOf(kmsg.Record{Value: make([]byte, 131)})))
 		s.offer("longest record", small, encodeBatch(s.compressed(long, batch.CodecGzip)))
-		s.offer("too long record", small, encodeBatch(s.compressed(batchOf(kmsg.Record{Value: make([]byte, 501)}), batch.CodecGzip)))
+		s.offer("too long record", small,
+			encodeBatch(s.compressed(batchOf(kmsg.Record{Value: make([]byte, 501)}), batch.CodecGzip)))
 
 		s.offer("more copies than nodes", s.topic("copies", 1, "min.insync.replicas=3"), at(now))
 		gzipped := s.topic("gzipped", 1, "compression.type=gzip")

@@ -35,8 +35,11 @@ func TestInitProducerID(t *testing.T) {
 		s.ask("negative id and epoch", &request{ProducerID: -2, ProducerEpoch: -2})
 		s.ask("id without epoch", &request{ProducerID: id, ProducerEpoch: -1})
 		s.ask("epoch without id", &request{ProducerID: -1})
-		s.ask("empty transactional id", &request{TransactionalID: new(""), ProducerID: -1, ProducerEpoch: -1, TransactionTimeoutMillis: 1000})
-		s.ask("transactional", &request{TransactionalID: new(s.name("t")), ProducerID: -1, ProducerEpoch: -1, TransactionTimeoutMillis: -1})
+		s.ask("empty transactional id",
+			&request{TransactionalID: new(""), ProducerID: -1, ProducerEpoch: -1, TransactionTimeoutMillis: 1000})
+		s.ask("transactional", &request{
+			TransactionalID: new(s.name("t")), ProducerID: -1, ProducerEpoch: -1, TransactionTimeoutMillis: -1,
+		})
 	})
 }
 

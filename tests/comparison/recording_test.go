@@ -16,41 +16,43 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// testCase is an answer that a script has named.
+// testCase is a response that a script has named.
 type testCase struct {
-	name   string
-	answer answer
+	name     string
+	response flatResponse
 }
 
 // recording has the cases of a script for each version of its request.
 //
-// The first line of its file has the request's key. Paragraphs follow: a line with the name of a case and the versions that got
-// this answer, and a line for each struct in the answer. Tabs separate the fields.
+// The first line of its file has the request's key. Paragraphs follow: a line with the name of a case and the versions
+// that got this response, and a line for each struct in the response. Tabs separate the fields.
 type recording map[int16][]testCase
 
 func (r recording) format(key kmsg.Key) []byte {
-	type paragraph struct{ name, answer string }
+	type paragraph struct{ name, response string }
 	var names []string
 	var paragraphs []paragraph
 	versions := map[paragraph]string{}
 	for _, v := range slices.Sorted(maps.Keys(r)) {
 		for _, c := range r[v] {
-			p := paragraph{c.name, c.answer.format()}
+			p := paragraph{c.name, c.response.format()}
 			if versions[p] == "" {
 				names, paragraphs = append(names, c.name), append(paragraphs, p)
 			}
 			versions[p] += fmt.Sprint(" ", v)
 		}
 	}
-	slices.SortStableFunc(paragraphs, func(a, b paragraph) int { return slices.Index(names, a.name) - slices.Index(names, b.name) })
-	text := fmt.Appendf(nil, "%d %s: answers of Apache Kafka, recorded with -record\n", key, key.Name())
+	slices.SortStableFunc(paragraphs, func(a, b paragraph) int {
+		return slices.Index(names, a.name) - slices.Index(names, b.name)
+	})
+	text := fmt.Appendf(nil, "%d %s: responses of Apache Kafka, recorded with -record\n", key, key.Name())
 	for _, p := range paragraphs {
-		text = fmt.Appendf(text, "\n%s\tversions%s\n%s", p.name, versions[p], p.answer)
+		text = fmt.Appendf(text, "\n%s\tversions%s\n%s", p.name, versions[p], p.response)
 	}
 	return text
 }
 
-func (a answer) format() string {
+func (a flatResponse) format() string {
 	var text strings.Builder
 	for _, path := range slices.Sorted(maps.Keys(a)) {
 		if path == root && len(a[path]) == 0 {
@@ -75,7 +77,7 @@ func readRecording(t *testing.T, path string) (key kmsg.Key, r recording) {
 	for _, paragraph := range paragraphs[1:] {
 		lines := strings.Split(paragraph, "\n")
 		name, versions, _ := strings.Cut(lines[0], "\tversions")
-		a := answer{root: {}}
+		a := flatResponse{root: {}}
 		for _, line := range lines[1:] {
 			fields := strings.Split(line, "\t")
 			a[fields[0]] = map[string]string{}
@@ -93,18 +95,18 @@ func readRecording(t *testing.T, path string) (key kmsg.Key, r recording) {
 	return key, r
 }
 
-// diffCases returns a line for each difference between Kafka's and Zue's answers.
+// diffCases returns a line for each difference between Kafka's and Zue's responses.
 func diffCases(kafka, zue []testCase) (lines []string) {
-	recorded := map[string]answer{}
+	recorded := map[string]flatResponse{}
 	for _, c := range kafka {
-		recorded[c.name] = c.answer
+		recorded[c.name] = c.response
 	}
 	for _, c := range zue {
 		if recorded[c.name] == nil {
 			lines = append(lines, fmt.Sprintf("%q is not recorded", c.name))
 			continue
 		}
-		for _, d := range diffResponses(recorded[c.name], c.answer) {
+		for _, d := range diffResponses(recorded[c.name], c.response) {
 			lines = append(lines, fmt.Sprintf("%q %s", c.name, d))
 		}
 		delete(recorded, c.name)
@@ -115,19 +117,19 @@ func diffCases(kafka, zue []testCase) (lines []string) {
 	return lines
 }
 
-func diffResponses(kafka, zue answer) (lines []string) {
+func diffResponses(kafka, zue flatResponse) (lines []string) {
 	if k, z := kafka[root]["Connection"], zue[root]["Connection"]; k != z && (k == "closed" || z == "closed") {
 		return []string{fmt.Sprintf("Connection: %s => %s", cmp.Or(k, "-"), cmp.Or(z, "-"))}
 	}
-	lacking := "" // the last struct that only one answer has
+	missing := "" // the last struct that only one response has
 	for _, path := range allKeys(kafka, zue) {
 		k, z := kafka[path], zue[path]
 		switch {
-		case lacking != "" && strings.HasPrefix(path, lacking+"."):
+		case missing != "" && strings.HasPrefix(path, missing+"."):
 		case k == nil:
-			lacking, lines = path, append(lines, path+": absent => present")
+			missing, lines = path, append(lines, path+": absent => present")
 		case z == nil:
-			lacking, lines = path, append(lines, path+": present => absent")
+			missing, lines = path, append(lines, path+": present => absent")
 		default:
 			for _, field := range allKeys(k, z) {
 				if k[field] != z[field] {

@@ -47,15 +47,16 @@ func (s *script) name(name string) string { return s.labels.prefix + name }
 // use sets the version of further requests with a key.
 func (s *script) use(key kmsg.Key, version int16) { s.versions[key] = version }
 
-// expect makes an answer a case, which is compared. It is a response, or any other struct.
-func (s *script) expect(name string, answer any) { s.add(name, s.labels.describe(answer)) }
+// expect adds a response, or any other struct, to the cases that are compared.
+func (s *script) expect(name string, response any) { s.add(name, s.labels.describe(response)) }
 
-func (s *script) add(name string, a answer) {
-	require.False(s.t, slices.ContainsFunc(s.cases, func(c testCase) bool { return c.name == name }), "two cases are called %q", name)
+func (s *script) add(name string, a flatResponse) {
+	require.False(s.t, slices.ContainsFunc(s.cases, func(c testCase) bool { return c.name == name }),
+		"two cases are called %q", name)
 	s.cases = append(s.cases, testCase{name, a})
 }
 
-// until waits until try returns the error code 0. Kafka applies many changes only after its answer.
+// until waits until try returns the error code 0. Kafka applies many changes only after its response.
 func (s *script) until(what string, try func() int16) {
 	s.t.Helper()
 	harness.Eventually(s.t, what, func() error { return kerr.ErrorForCode(try()) })
@@ -65,13 +66,13 @@ func (s *script) until(what string, try func() int16) {
 type client struct {
 	script *script
 	id     string        // the client id in each request
-	login  func(*client) // unless it is nil, it is called for each new connection
+	auth   func(*client) // unless it is nil, it is called for each new connection
 	conn   net.Conn
 }
 
 // dial returns a further client with this client id.
 func (s *script) dial(id string) *client {
-	c := &client{script: s, id: id, login: s.target.login}
+	c := &client{script: s, id: id, auth: s.target.auth}
 	s.t.Cleanup(c.close)
 	return c
 }
@@ -83,16 +84,16 @@ func (c *client) close() {
 	}
 }
 
-// ask sends a request, and makes its answer a case.
+// ask sends a request, and makes its response a case.
 func (c *client) ask(name string, r kmsg.Request) kmsg.Response { return c.start(r).expect(name) }
 
-// send sends a request, and returns its answer without comparing it. The server must answer.
+// send sends a request, and returns its response without comparing it. The server must respond.
 func (c *client) send(r kmsg.Request) kmsg.Response {
 	c.script.t.Helper()
 	return c.start(r).wait()
 }
 
-// pending is a request whose answer was not read yet. Answers on one connection must be read in order.
+// pending is a request whose response was not read yet. Responses on one connection must be read in order.
 type pending struct {
 	client  *client
 	request kmsg.Request
@@ -115,8 +116,8 @@ func (c *client) write(b []byte) {
 		var err error
 		c.conn, err = net.Dial("tcp", c.script.target.address)
 		require.NoError(c.script.t, err)
-		if c.login != nil {
-			c.login(c)
+		if c.auth != nil {
+			c.auth(c)
 		}
 	}
 	require.NoError(c.script.t, c.conn.SetDeadline(time.Now().Add(harness.Timeout)))
@@ -131,7 +132,7 @@ func (c *client) read() (frame []byte) {
 		frame = make([]byte, size)
 		_, err = io.ReadFull(c.conn, frame)
 	}
-	require.False(c.script.t, errors.Is(err, os.ErrDeadlineExceeded), "no answer after %d cases", len(c.script.cases))
+	require.False(c.script.t, errors.Is(err, os.ErrDeadlineExceeded), "no response after %d cases", len(c.script.cases))
 	if err != nil {
 		c.close()
 		return nil
@@ -139,7 +140,7 @@ func (c *client) read() (frame []byte) {
 	return frame
 }
 
-// receive returns the answer. problem says why it is empty, or is not what a server must send.
+// receive returns the response. problem says why it is empty, or is not what a server must send.
 func (p pending) receive() (a kmsg.Response, problem string) {
 	a, body := p.request.ResponseKind(), p.client.read()
 	if body == nil {
@@ -157,7 +158,7 @@ func (p pending) receive() (a kmsg.Response, problem string) {
 	return a, ""
 }
 
-// wait returns the answer without comparing it. The server must answer.
+// wait returns the response without comparing it. The server must respond.
 func (p pending) wait() kmsg.Response {
 	s := p.client.script
 	s.t.Helper()
@@ -167,13 +168,13 @@ func (p pending) wait() kmsg.Response {
 	return a
 }
 
-// expect makes the answer a case. If the server has closed the connection, it returns an empty response.
+// expect makes the response a case. If the server has closed the connection, it returns an empty response.
 func (p pending) expect(name string) kmsg.Response {
 	s := p.client.script
 	a, problem := p.receive()
 	described := s.labels.describe(a)
 	if problem == "closed" || problem == "malformed" {
-		described = answer{root: {}}
+		described = flatResponse{root: {}}
 	}
 	if problem != "" {
 		described[root]["Connection"] = problem
@@ -271,7 +272,11 @@ func (s *script) produceBatch(t topic, partition int32, b kmsg.RecordBatch) {
 
 func produceRequest(t topic, partition int32, records []byte) *kmsg.ProduceRequest {
 	return &kmsg.ProduceRequest{Acks: -1, TimeoutMillis: 60_000, Topics: []kmsg.ProduceRequestTopic{
-		{Topic: t.name, TopicID: t.id, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: partition, Records: records}}},
+		{
+			Topic:      t.name,
+			TopicID:    t.id,
+			Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: partition, Records: records}},
+		},
 	}}
 }
 

@@ -18,7 +18,8 @@ type (
 // The types of acknowledgements.
 const gap, accept, release, reject, renew = 0, 1, 2, 3, 4
 
-// worker is a member of a share group that reads partition 0 of a topic. Each request that it makes takes an epoch of its session.
+// worker is a member of a share group that reads partition 0 of a topic. Each request that it makes takes an epoch of
+// its session.
 type worker struct {
 	*sharer
 	topic topic
@@ -75,12 +76,15 @@ func (w *worker) acknowledge(batches ...ackBatch) *shareAck {
 func (w *worker) acknowledgeIn(t topic, partition int32, batches ...ackBatch) *shareAck {
 	p := kmsg.ShareAcknowledgeRequestTopicPartition{Partition: partition}
 	for _, b := range batches {
-		p.AcknowledgementBatches = append(p.AcknowledgementBatches, kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch(b))
+		p.AcknowledgementBatches = append(p.AcknowledgementBatches,
+			kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch(b))
 	}
 	w.session++
 	return &shareAck{
 		GroupID: &w.full.GroupID, MemberID: &w.full.MemberID, ShareSessionEpoch: w.session - 1,
-		Topics: []kmsg.ShareAcknowledgeRequestTopic{{TopicID: t.id, Partitions: []kmsg.ShareAcknowledgeRequestTopicPartition{p}}},
+		Topics: []kmsg.ShareAcknowledgeRequestTopic{{
+			TopicID: t.id, Partitions: []kmsg.ShareAcknowledgeRequestTopicPartition{p},
+		}},
 	}
 }
 
@@ -151,7 +155,7 @@ func TestShareFetchLimits(t *testing.T) {
 func TestShareStart(t *testing.T) {
 	compare(t, plain, kmsg.ShareGroupHeartbeat, func(s *script) {
 		jobs := s.queue("earliest", 3)
-		s.must(changed(permissionsRequests[kmsg.DeleteRecords](resources{topic: jobs}).(*kmsg.DeleteRecordsRequest), func(r *kmsg.DeleteRecordsRequest) {
+		s.must(changed(permissionRequests[kmsg.DeleteRecords](resources{topic: jobs}).(*kmsg.DeleteRecordsRequest), func(r *kmsg.DeleteRecordsRequest) {
 			r.Topics[0].Partitions[0].Offset = 1
 		}))
 		w := s.newWorker("earliest", "a", jobs)
@@ -195,7 +199,9 @@ func TestShareSessions(t *testing.T) {
 		}
 		refused("no session", func(r *shareFetch) { r.ShareSessionEpoch = 1 })
 		refused("close without a session", func(r *shareFetch) { r.ShareSessionEpoch = -1 })
-		refused("first request acknowledges", func(r *shareFetch) { r.Topics = sharing(w.topic, 0, acks(0, 0, accept)) })
+		refused("first request acknowledges", func(r *shareFetch) {
+			r.Topics = sharing(w.topic, 0, acks(0, 0, accept))
+		})
 		refused("null group", func(r *shareFetch) { r.GroupID = nil })
 		refused("null member", func(r *shareFetch) { r.MemberID = nil })
 		refused("empty member", func(r *shareFetch) { r.MemberID = new("") })

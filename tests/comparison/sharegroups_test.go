@@ -75,7 +75,7 @@ func (c *sharer) exchange(r *shareBeat) *kmsg.ShareGroupHeartbeatResponse {
 
 func (c *sharer) beat(name string, r *shareBeat) { c.script.expect(name, c.exchange(r)) }
 
-// await lets the member send heartbeats until it has a number of partitions, and returns the last answer.
+// await lets the member send heartbeats until it has a number of partitions, and returns the last response.
 func (c *sharer) await(partitions int) (a *kmsg.ShareGroupHeartbeatResponse) {
 	harness.Eventually(c.script.t, "an assignment", func() error {
 		if a = c.exchange(c.next()); a.ErrorCode != 0 || c.assigned != partitions {
@@ -123,11 +123,15 @@ func TestShareHeartbeat(t *testing.T) {
 		a.await(2)
 		a.beat("old epoch", before)
 
-		a.exchange(changed(a.next(), func(r *shareBeat) { r.SubscribedTopicNames = []string{users.name, s.name("later")} }))
+		a.exchange(changed(a.next(), func(r *shareBeat) {
+			r.SubscribedTopicNames = []string{users.name, s.name("later")}
+		}))
 		a.await(1)
 		later := s.topic("later", 2)
 		s.expect("created", a.await(3))
-		s.must(&kmsg.CreatePartitionsRequest{TimeoutMillis: 60_000, Topics: []kmsg.CreatePartitionsRequestTopic{{Topic: later.name, Count: 3}}})
+		s.must(&kmsg.CreatePartitionsRequest{
+			TimeoutMillis: 60_000, Topics: []kmsg.CreatePartitionsRequestTopic{{Topic: later.name, Count: 3}},
+		})
 		s.expect("grown", a.await(4))
 		s.deleteTopic(later)
 		s.expect("deleted", a.await(1))
@@ -179,16 +183,19 @@ func TestShareKinds(t *testing.T) {
 
 		c, group := s.newSharer("share", "c", orders), s.name("share")
 		intrude := func(state string) {
-			s.listGroups(state+": list", &kmsg.ListGroupsRequest{TypesFilter: []string{"SHARE"}, StatesFilter: []string{state}})
+			s.listGroups(state+": list",
+				&kmsg.ListGroupsRequest{TypesFilter: []string{"SHARE"}, StatesFilter: []string{state}})
 			s.ask(state+": classic join", &s.newMember("share", "a").request)
 			s.ask(state+": classic heartbeat", &kmsg.HeartbeatRequest{Group: group, MemberID: c.full.MemberID})
-			s.ask(state+": classic leave", &kmsg.LeaveGroupRequest{Group: group, Members: []kmsg.LeaveGroupRequestMember{{MemberID: c.full.MemberID}}})
+			s.ask(state+": classic leave", &kmsg.LeaveGroupRequest{
+				Group: group, Members: []kmsg.LeaveGroupRequestMember{{MemberID: c.full.MemberID}},
+			})
 			s.ask(state+": classic description", &kmsg.DescribeGroupsRequest{Groups: []string{group}})
 			s.newConsumer("share", "a", orders).beat(state + ": consumer join")
 			s.ask(state+": consumer description", &kmsg.ConsumerGroupDescribeRequest{Groups: []string{group}})
 			s.ask(state+": commit", commitRequest(group, committing(orders, 0)))
 			s.ask(state+": committed offsets", fetchOffsets(group, fetching(orders, 0)))
-			s.ask(state+": delete committed offsets", permissionsRequests[kmsg.OffsetDelete](resources{orders, group}))
+			s.ask(state+": delete committed offsets", permissionRequests[kmsg.OffsetDelete](resources{orders, group}))
 			s.ask(state+": delete", &kmsg.DeleteGroupsRequest{Groups: []string{group}})
 		}
 		c.await(1)
@@ -231,7 +238,9 @@ func describeQueues(group string, t topic, partitions ...int32) *kmsg.DescribeSh
 
 func moveQueue(group string, t topic, partition int32, offset int64) *kmsg.AlterShareGroupOffsetsRequest {
 	p := []kmsg.AlterShareGroupOffsetsRequestTopicPartition{{Partition: partition, StartOffset: offset}}
-	return &kmsg.AlterShareGroupOffsetsRequest{GroupID: group, Topics: []kmsg.AlterShareGroupOffsetsRequestTopic{{Topic: t.name, Partitions: p}}}
+	return &kmsg.AlterShareGroupOffsetsRequest{
+		GroupID: group, Topics: []kmsg.AlterShareGroupOffsetsRequestTopic{{Topic: t.name, Partitions: p}},
+	}
 }
 
 func deleteQueues(group string, topics ...topic) *kmsg.DeleteShareGroupOffsetsRequest {

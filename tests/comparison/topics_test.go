@@ -34,7 +34,8 @@ func createTopics(topics ...kmsg.CreateTopicsRequestTopic) *kmsg.CreateTopicsReq
 func assigned(name string, replicas ...[]int32) kmsg.CreateTopicsRequestTopic {
 	t := newTopic(name, -1, -1)
 	for i, nodes := range replicas {
-		t.ReplicaAssignment = append(t.ReplicaAssignment, kmsg.CreateTopicsRequestTopicReplicaAssignment{Partition: int32(i), Replicas: nodes})
+		t.ReplicaAssignment = append(t.ReplicaAssignment,
+			kmsg.CreateTopicsRequestTopicReplicaAssignment{Partition: int32(i), Replicas: nodes})
 	}
 	return t
 }
@@ -69,11 +70,12 @@ func TestCreateTopics(t *testing.T) {
 		s.topic("a.b_c", 1)
 		s.ask("collision", createTopics(newTopic(s.name("a_b.c"), 1, 1), newTopic(s.name("a.b.c"), 1, 2)))
 		if s.version >= 1 {
-			dry := createTopics(newTopic(s.name("dry"), 1, 1), newTopic(s.name("ordinary"), 1, 1), newTopic(s.name("wrong"), 1, 1, "flush.ms=-1"))
+			dry := createTopics(newTopic(s.name("dry"), 1, 1), newTopic(s.name("ordinary"), 1, 1),
+				newTopic(s.name("wrong"), 1, 1, "flush.ms=-1"))
 			s.ask("validate only", changed(dry, func(r *kmsg.CreateTopicsRequest) { r.ValidateOnly = true }))
 			s.topic("dry", 1)
 		}
-		if s.version == 4 { // the newest one whose answers have no settings
+		if s.version == 4 { // the newest one whose responses have no settings
 			many := createTopics(newTopic(s.name("a"), 6000, 1), newTopic(s.name("b"), 6000, 1))
 			s.ask("12000 partitions", changed(many, func(r *kmsg.CreateTopicsRequest) { r.ValidateOnly = true }))
 		}

@@ -65,7 +65,9 @@ func TestTxnAddPartitions(t *testing.T) {
 		p.try("no partitions", p.addPartitions(orders))
 		p.try("partition twice", p.addPartitions(orders, 0, 0))
 		p.try("topic twice", two(p.addPartitions(orders, 0), p.addPartitions(orders, 1)))
-		s.inEachTxnState("add", orders, func(name string, p, sender *transactor) { p.try(name, sender.addPartitions(orders, 0)) })
+		s.inEachTxnState("add", orders, func(name string, p, sender *transactor) {
+			p.try(name, sender.addPartitions(orders, 0))
+		})
 	})
 }
 
@@ -75,7 +77,9 @@ func TestTxnAddOffsets(t *testing.T) {
 		p.try("unknown name", p.renamed(s.name("missing")).addGroup(group))
 		p.try("empty name", p.renamed("").addGroup(group))
 		p.try("empty group", p.addGroup(""))
-		s.inEachTxnState("add", orders, func(name string, p, sender *transactor) { p.try(name, sender.addGroup(group)) })
+		s.inEachTxnState("add", orders, func(name string, p, sender *transactor) {
+			p.try(name, sender.addGroup(group))
+		})
 	})
 }
 
@@ -101,7 +105,8 @@ func TestTxnTimeout(t *testing.T) {
 		}
 		orders, group := s.topic("orders", 1), s.name("g")
 		idle, p := s.transactor("idle").restart(1), s.transactor("p").restart(4000)
-		s.must(p.addPartitions(orders, 0), p.produce(orders, 0, "timed out"), p.addGroup(group), p.commitOffset(group, 1, orders, 0))
+		s.must(p.addPartitions(orders, 0), p.produce(orders, 0, "timed out"), p.addGroup(group),
+			p.commitOffset(group, 1, orders, 0))
 		s.produce(orders, 0, "plain")
 		p.await("CompleteAbort")
 		s.ask("described", describeTransactions(p.name, idle.name))
@@ -253,7 +258,9 @@ func TestTxnOffsetCommit(t *testing.T) {
 		p.try("stranger with the instance id", by(members, "stranger", instance, m.generation))
 		p.finish(min(s.version, 5), commit) // the newest version of EndTxn
 		s.ask("fetched", fetchOffsets(group))
-		s.inEachTxnState("commit", orders, func(name string, p, sender *transactor) { p.try(name, sender.commitOffset(group, 1, orders, 0)) })
+		s.inEachTxnState("commit", orders, func(name string, p, sender *transactor) {
+			p.try(name, sender.commitOffset(group, 1, orders, 0))
+		})
 	})
 }
 
@@ -291,13 +298,20 @@ func TestTxnPendingOffsets(t *testing.T) {
 			s.must(other.commitOffset(group, 200, orders, 0))
 			other.finish(5, commit)
 		})
-		try("later transaction ends last", commit, func(group string) { s.must(other.commitOffset(group, 200, orders, 0)) })
+		try("later transaction ends last", commit, func(group string) {
+			s.must(other.commitOffset(group, 200, orders, 0))
+		})
 		other.finish(5, commit)
 		fetch("both transactions have ended", s.name("later transaction ends last"))
-		try("group deleted", commit, func(group string) { s.ask("DeleteGroups", &kmsg.DeleteGroupsRequest{Groups: []string{group}}) })
+		try("group deleted", commit, func(group string) {
+			s.ask("DeleteGroups", &kmsg.DeleteGroupsRequest{Groups: []string{group}})
+		})
 		try("offsets deleted", commit, func(group string) {
 			s.ask("OffsetDelete", &kmsg.OffsetDeleteRequest{Group: group, Topics: []kmsg.OffsetDeleteRequestTopic{
-				{Topic: orders.name, Partitions: []kmsg.OffsetDeleteRequestTopicPartition{{Partition: 0}, {Partition: 1}}},
+				{
+					Topic:      orders.name,
+					Partitions: []kmsg.OffsetDeleteRequestTopicPartition{{Partition: 0}, {Partition: 1}},
+				},
 			}})
 		})
 		group := s.name("new")
@@ -362,7 +376,7 @@ func TestTxnDescribe(t *testing.T) {
 		orders, users, p := s.topic("orders", 1), s.topic("users", 2), s.transactor("p")
 		ask := func(name string) {
 			s.ask(name, describeTransactions(p.name))
-			s.ask(name+": producers", permissionsRequests[kmsg.DescribeProducers](resources{topic: orders}))
+			s.ask(name+": producers", permissionRequests[kmsg.DescribeProducers](resources{topic: orders}))
 		}
 		s.ask("nothing", describeTransactions())
 		s.ask("unknown, empty, and twice", describeTransactions(s.name("missing"), "", p.name, p.name))
@@ -402,14 +416,18 @@ func TestTxnList(t *testing.T) {
 		for _, states := range []string{
 			"Ongoing", "Empty CompleteCommit CompleteAbort", "PrepareCommit PrepareAbort PrepareEpochFence Dead", "ongoing", "Ongoing x x",
 		} {
-			ask("states "+states, func(r *request) { r.ProducerIDFilters, r.StateFilters = ids, strings.Fields(states) })
+			ask("states "+states, func(r *request) {
+				r.ProducerIDFilters, r.StateFilters = ids, strings.Fields(states)
+			})
 		}
 		ask("ids", func(r *request) { r.ProducerIDFilters = []int64{empty.id, -1} })
 		for _, ms := range []int64{-2, longTimeout, math.MaxInt64} {
 			ask(fmt.Sprint("duration ", ms), func(r *request) { r.ProducerIDFilters, r.DurationFilterMillis = ids, ms })
 		}
 		for _, pattern := range []string{"", ".*ted", "ted", ".*empty|zz", "("} {
-			ask(fmt.Sprintf("pattern %q", pattern), func(r *request) { r.ProducerIDFilters, r.TransactionalIDPattern = ids, &pattern })
+			ask(fmt.Sprintf("pattern %q", pattern), func(r *request) {
+				r.ProducerIDFilters, r.TransactionalIDPattern = ids, &pattern
+			})
 		}
 	})
 }
@@ -435,8 +453,8 @@ func TestTxnACLs(t *testing.T) {
 	})
 }
 
-// TestTxnRights sends the requests of a transaction as users with rights on its id, its topic and its group.
-func TestTxnRights(t *testing.T) {
+// TestTxnPermissions sends the requests of a transaction as users with permissions on its id, its topic and its group.
+func TestTxnPermissions(t *testing.T) {
 	const all, describe, read, write = kmsg.ACLOperationAll, kmsg.ACLOperationDescribe, kmsg.ACLOperationRead, kmsg.ACLOperationWrite
 	compare(t, withUsers, kmsg.DescribeTransactions, func(s *script) { // it has only one version
 		orders, open, group := s.topic("orders", 1), s.topic("open", 1), s.name("g")

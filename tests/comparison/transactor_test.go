@@ -17,12 +17,15 @@ import (
 	"github.com/zue-log/zue/tests/harness"
 )
 
-// withTransactions is like plain, but Kafka notices timeouts soon. It also keeps Kafka's topic for transactions out of plain.
+// withTransactions is like plain, but Kafka notices timeouts soon. It also keeps Kafka's topic for transactions out of
+// plain.
 var withTransactions = &setup{
 	zue: func(t *testing.T) string {
 		return startZue(t, server.MemberOptions{Server: server.Options{MaxTransactionTimeout: 15 * time.Minute}}) // Kafka's default
 	},
-	kafka: []string{"transaction.state.log.num.partitions=1", "transaction.abort.timed.out.transaction.cleanup.interval.ms=50"},
+	kafka: []string{
+		"transaction.state.log.num.partitions=1", "transaction.abort.timed.out.transaction.cleanup.interval.ms=50",
+	},
 }
 
 // transactor is a transactional producer.
@@ -43,13 +46,15 @@ func describeTransactions(names ...string) *kmsg.DescribeTransactionsRequest {
 
 // initRequest returns the request of a producer that has no id yet.
 func initRequest(name string, timeout int32) *kmsg.InitProducerIDRequest {
-	return &kmsg.InitProducerIDRequest{TransactionalID: &name, TransactionTimeoutMillis: timeout, ProducerID: -1, ProducerEpoch: -1}
+	return &kmsg.InitProducerIDRequest{
+		TransactionalID: &name, TransactionTimeoutMillis: timeout, ProducerID: -1, ProducerEpoch: -1,
+	}
 }
 
 // transactor returns a new producer with the epoch 0.
 func (s *script) transactor(name string) *transactor {
 	if s.labels.counts["ProducerID"] == 0 {
-		s.issueProducerID()                   // uses up the id 0, which answers leave out as a default value
+		s.issueProducerID()                   // uses up the id 0, which responses leave out as a default value
 		s.send(findTransaction(s.name(name))) // Kafka creates its topic for transactions
 	}
 	p := &transactor{script: s, name: s.name(name)}
@@ -66,8 +71,8 @@ func (s *script) errorCodes(response kmsg.Response) (codes []string) {
 	return codes
 }
 
-// verificationMu serializes transactional writes during a recording. Kafka verifies concurrent writes in one batch, and the
-// version of the first write decides between INVALID_TXN_STATE and TRANSACTION_ABORTABLE for all of them.
+// verificationMu serializes transactional writes during a recording. Kafka verifies concurrent writes in one batch, and
+// the version of the first write decides between INVALID_TXN_STATE and TRANSACTION_ABORTABLE for all of them.
 var verificationMu sync.Mutex
 
 // retry sends a request until the coordinator is ready for it.
@@ -166,7 +171,8 @@ func (p *transactor) end(result bool) *kmsg.EndTxnRequest {
 	return &kmsg.EndTxnRequest{TransactionalID: p.name, ProducerID: p.id, ProducerEpoch: p.epoch, Commit: result}
 }
 
-// finish ends the transaction with a version of EndTxn, waits until it is complete, and takes the next epoch if there is one.
+// finish ends the transaction with a version of EndTxn, waits until it is complete, and takes the next epoch if there
+// is one.
 func (p *transactor) finish(version int16, result bool) {
 	p.script.with(kmsg.EndTxn, version, func() { p.script.must(p.end(result)) })
 	p.epoch = p.await("Complete").ProducerEpoch
@@ -184,12 +190,12 @@ func (p *transactor) await(prefix string) (state kmsg.DescribeTransactionsRespon
 	return state
 }
 
-// try makes a case of the answer to a request, and of the producer's state afterwards.
+// try makes a case of the response to a request, and of the producer's state afterwards.
 func (p *transactor) try(name string, r kmsg.Request) {
 	p.expect(name, p.script.retry(r))
 }
 
-// expect makes a case of an answer, and of the producer's state.
+// expect makes a case of a response, and of the producer's state.
 func (p *transactor) expect(name string, response any) {
 	s := p.script
 	a, state := s.labels.describe(response), p.await("")
@@ -215,8 +221,9 @@ func (p *transactor) tryProduce(name string, t topic, r *kmsg.ProduceRequest) {
 	}{code, end() - before})
 }
 
-// inEachTxnState calls try with a new producer p for each state of a transaction and each kind of sender. The sender has p's
-// transactional id, but may have another epoch or producer id. An ongoing transaction has partition 0 and the group "g".
+// inEachTxnState calls try with a new producer p for each state of a transaction and each kind of sender. The sender
+// has p's transactional id, but may have another epoch or producer id. An ongoing transaction has partition 0 and the
+// group "g".
 func (s *script) inEachTxnState(what string, t topic, try func(name string, p, sender *transactor)) {
 	begin := func(p *transactor) { s.must(p.addPartitions(t, 0), p.addGroup(s.name("g"))) }
 	ended := func(version int16, result bool) func(*transactor) {

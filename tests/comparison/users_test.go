@@ -26,7 +26,7 @@ import (
 // password is that of all users.
 const password = "the-password"
 
-// withUsers requires logins, and checks rights. Scripts log in as the administrator root.
+// withUsers requires authentication, and checks permissions. Scripts authenticate as the administrator root.
 var withUsers = &setup{
 	kafka: []string{
 		"--add-scram=SCRAM-SHA-256=[name=root,password=" + password + "]",
@@ -48,12 +48,12 @@ var withUsers = &setup{
 		require.NoError(t, c.AddUser(t.Context(), "root", password))
 		return address
 	},
-	login: loginAs("root"),
+	auth: authenticateAs("root"),
 }
 
 const scramModule = `org.apache.kafka.common.security.scram.ScramLoginModule required username="root" password="` + password + `";`
 
-// authenticate logs in, and returns the last answer.
+// authenticate authenticates, and returns the last response.
 func (c *client) authenticate(m sasl.Mechanism) *kmsg.SASLAuthenticateResponse {
 	t := c.script.t
 	require.Zero(t, c.send(&kmsg.SASLHandshakeRequest{Mechanism: m.Name()}).(*kmsg.SASLHandshakeResponse).ErrorCode)
@@ -74,10 +74,10 @@ func (c *client) authenticate(m sasl.Mechanism) *kmsg.SASLAuthenticateResponse {
 	}
 }
 
-// guest returns a client that does not log in by itself.
-func (s *script) guest() *client {
-	c := s.dial("guest")
-	c.login = nil
+// unauthenticated returns a client that does not authenticate by itself.
+func (s *script) unauthenticated() *client {
+	c := s.dial("unauthenticated")
+	c.auth = nil
 	return c
 }
 
@@ -108,7 +108,8 @@ func (s *script) setCredentials(all ...upsertion) {
 // settle waits until Kafka uses all earlier changes of users and ACLs. It applies them in order.
 func (s *script) settle() {
 	s.labels.counts["marker"]++
-	marker := allow("marker", kmsg.ACLResourceTypeGroup, fmt.Sprintf("marker %x %d", s.name(""), s.labels.counts["marker"]), kmsg.ACLOperationDescribe)
+	marker := allow("marker", kmsg.ACLResourceTypeGroup,
+		fmt.Sprintf("marker %x %d", s.name(""), s.labels.counts["marker"]), kmsg.ACLOperationDescribe)
 	a := s.send(&kmsg.CreateACLsRequest{Creations: []creation{marker}}).(*kmsg.CreateACLsResponse)
 	require.NoError(s.t, kerr.ErrorForCode(a.Results[0].ErrorCode))
 	s.until("an ACL", func() int16 {
@@ -123,15 +124,17 @@ func TestSASLHandshake(t *testing.T) {
 			slices.Sort(a.SupportedMechanisms)
 			s.expect(name, a)
 		}
-		for _, mechanism := range []string{"SCRAM-SHA-256", "SCRAM-SHA-512", "scram-sha-256", "SCRAM-SHA-1", "PLAIN", "GSSAPI", ""} {
-			ask(s.guest(), fmt.Sprintf("%q", mechanism), mechanism)
+		for _, mechanism := range []string{
+			"SCRAM-SHA-256", "SCRAM-SHA-512", "scram-sha-256", "SCRAM-SHA-1", "PLAIN", "GSSAPI", "",
+		} {
+			ask(s.unauthenticated(), fmt.Sprintf("%q", mechanism), mechanism)
 		}
 		s.send(&kmsg.ListGroupsRequest{})
-		ask(s.client, "after the login", "SCRAM-SHA-256")
+		ask(s.client, "after authentication", "SCRAM-SHA-256")
 		s.ask("a request after that", &kmsg.ListPartitionReassignmentsRequest{TimeoutMillis: 60_000})
-		s.guest().ask("a request without a login", &kmsg.ListGroupsRequest{})
+		s.unauthenticated().ask("a request without authentication", &kmsg.ListGroupsRequest{})
 
-		c := s.guest()
+		c := s.unauthenticated()
 		c.send(&kmsg.SASLHandshakeRequest{Mechanism: "SCRAM-SHA-256"})
 		if s.version == 0 {
 			first := "n,,n=root,r=nonce"
@@ -148,7 +151,7 @@ func TestSASLAuthenticate(t *testing.T) {
 		only512, odd := s.name("only512"), s.name("a b,c=d")
 		s.setCredentials(credential(only512, 2), credential(odd, 1))
 		try := func(name string, m sasl.Mechanism) {
-			c := s.guest()
+			c := s.unauthenticated()
 			s.expect(name, c.authenticate(m))
 			c.ask(name+", and a request", &kmsg.DescribeClusterRequest{EndpointType: 1})
 		}
@@ -160,18 +163,21 @@ func TestSASLAuthenticate(t *testing.T) {
 		try("unknown user", scram.Auth{User: s.name("unknown"), Pass: password}.AsSha256Mechanism())
 		try("as itself", scram.Auth{Zid: only512, User: only512, Pass: password}.AsSha512Mechanism())
 		try("as another user", scram.Auth{Zid: "root", User: only512, Pass: password}.AsSha512Mechanism())
-		for _, message := range []string{"", "x", "n,,n=root", "n,,n=,r=x", "p=tls-unique,,n=root,r=x", "c=biws,r=x,p=AAAA"} {
-			c := s.guest()
+		for _, message := range []string{
+			"", "x", "n,,n=root", "n,,n=,r=x", "p=tls-unique,,n=root,r=x", "c=biws,r=x,p=AAAA",
+		} {
+			c := s.unauthenticated()
 			c.send(&kmsg.SASLHandshakeRequest{Mechanism: "SCRAM-SHA-256"})
 			c.ask(fmt.Sprintf("message %q", message), &kmsg.SASLAuthenticateRequest{SASLAuthBytes: []byte(message)})
 		}
-		s.guest().ask("without a handshake", &kmsg.SASLAuthenticateRequest{SASLAuthBytes: []byte("n,,n=root,r=x")})
-		s.ask("after the login", &kmsg.SASLAuthenticateRequest{SASLAuthBytes: []byte("n,,n=root,r=x")})
+		s.unauthenticated().ask("without a handshake",
+			&kmsg.SASLAuthenticateRequest{SASLAuthBytes: []byte("n,,n=root,r=x")})
+		s.ask("after authentication", &kmsg.SASLAuthenticateRequest{SASLAuthBytes: []byte("n,,n=root,r=x")})
 		s.ask("a request after that", &kmsg.DescribeClusterRequest{EndpointType: 1})
 	})
 }
 
-// TestWithoutUsers sends the requests for logins, users and ACLs to a server that has none.
+// TestWithoutUsers sends the requests for authentication, users and ACLs to a server that has none.
 func TestWithoutUsers(t *testing.T) {
 	compare(t, plain, kmsg.DescribeUserSCRAMCredentials, func(s *script) {
 		acl := allow("a", kmsg.ACLResourceTypeTopic, "a", kmsg.ACLOperationRead)
@@ -214,7 +220,8 @@ func TestDescribeUserSCRAMCredentials(t *testing.T) {
 		s.setCredentials(credential(one, 2), credential(both, 2))
 		s.setCredentials(credential(both, 1))
 		s.expectUsers("null", describeUsers())
-		s.expectUsers("empty", &kmsg.DescribeUserSCRAMCredentialsRequest{Users: []kmsg.DescribeUserSCRAMCredentialsRequestUser{}})
+		s.expectUsers("empty",
+			&kmsg.DescribeUserSCRAMCredentialsRequest{Users: []kmsg.DescribeUserSCRAMCredentialsRequestUser{}})
 		s.expectUsers("both", describeUsers(both))
 		s.ask("unknown", describeUsers(one, s.name("unknown"), onlyACL, "*"))
 		s.ask("empty name", describeUsers(""))
@@ -240,7 +247,8 @@ func TestAlterUserSCRAMCredentials(t *testing.T) {
 		ask("delete an empty name", deletions{{Mechanism: 1}})
 		ask("empty name", nil, credential("", 9))
 		for _, mechanism := range []int8{0, 3, -1} {
-			ask(fmt.Sprint("mechanism ", mechanism), deletions{{Name: a, Mechanism: mechanism}}, credential(b, mechanism))
+			ask(fmt.Sprint("mechanism ", mechanism), deletions{{Name: a, Mechanism: mechanism}},
+				credential(b, mechanism))
 		}
 		for _, iterations := range []int32{-1, 0, 4095, 16384, 16385} {
 			u := credential(b, 2)
@@ -249,7 +257,8 @@ func TestAlterUserSCRAMCredentials(t *testing.T) {
 		}
 		ask("empty salt", nil, upsertion{Name: s.name("f"), Mechanism: 1, Iterations: 4096, SaltedPassword: salted256})
 		ask("empty password", nil, upsertion{Name: s.name("g"), Mechanism: 1, Iterations: 4096, Salt: salt})
-		ask("short password", nil, upsertion{Name: s.name("h"), Mechanism: 1, Iterations: 4096, Salt: salt, SaltedPassword: []byte{1}})
+		ask("short password", nil,
+			upsertion{Name: s.name("h"), Mechanism: 1, Iterations: 4096, Salt: salt, SaltedPassword: []byte{1}})
 		ask("delete", deletions{{Name: a, Mechanism: 1}, {Name: s.name("d"), Mechanism: 1}})
 		s.settle()
 		s.expectUsers("afterwards", describeUsers())

@@ -14,12 +14,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// versionsPath has a line for each request that the new or the old Kafka offers: its key, its name, and its oldest and newest version.
+// versionsPath has a line for each request that the new or the old Kafka offers: its key, its name, and its oldest and
+// newest version.
 const versionsPath = "testdata/versions.tsv"
 
 type versionRange struct{ oldest, newest int16 }
 
-// TestMissingVersions checks that docs/reference/requests.md names exactly the requests and versions that only Kafka offers.
+// TestMissingVersions checks that docs/reference/requests.md names exactly the requests and versions that only Kafka
+// offers.
 func TestMissingVersions(t *testing.T) {
 	t.Parallel()
 	if *record {
@@ -58,7 +60,8 @@ func documentedAsMissing(t *testing.T) (entries []string) {
 	return entries
 }
 
-// offeredVersions returns the versions that any of the servers offers. Unlike target.versions, it includes those that no script sends.
+// offeredVersions returns the versions that any of the servers offers. Unlike target.versions, it includes those that
+// no script sends.
 func offeredVersions(t *testing.T, servers ...*target) map[kmsg.Key]versionRange {
 	offered := map[kmsg.Key]versionRange{}
 	for _, to := range servers {

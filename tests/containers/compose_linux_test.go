@@ -51,7 +51,8 @@ type project struct {
 func up(t *testing.T, file string) *project {
 	needs(t, "docker-compose")
 	p := &project{engine: newEngine(t), volumes: map[string]string{}}
-	config := harness.Command(t, "docker-compose", "--file", filepath.Join(repository, file), "config", "--format", "json")
+	config := harness.Command(t, "docker-compose", "--file", filepath.Join(repository, file), "config",
+		"--format", "json")
 	require.NoError(t, json.Unmarshal([]byte(config), p))
 	for _, name := range p.names() {
 		p.create(name)
@@ -115,24 +116,29 @@ func (p *project) awaitHealth() {
 
 // startLoad starts clients next to the containers and on the host.
 func (p *project) startLoad() *load {
-	inside := place{name: "inside", command: p.startShell().command, brokers: strings.Join(p.names(), ":9000,") + ":9000"}
-	return startLoad(p.t, client.Options{}, inside, place{name: "outside", command: onHost, brokers: strings.Join(p.published, ",")})
+	inside := clientSite{
+		name: "inside", command: p.startShell().command, brokers: strings.Join(p.names(), ":9000,") + ":9000",
+	}
+	return startLoad(p.t, client.Options{}, inside,
+		clientSite{name: "outside", command: onHost, brokers: strings.Join(p.published, ",")})
 }
 
 func TestComposeOne(t *testing.T) {
 	p := up(t, "tools/compose/one/compose.yaml")
 	l := p.startLoad()
-	l.goesOn()
+	l.awaitProgress()
 	require.NoError(t, p.container("zue").End(syscall.SIGTERM))
 	p.create("zue")
 	p.awaitHealth()
 	l.stop()
 }
 
-// Each node gets a new address under load: one after a stop, one after its machine has vanished, and one with an empty volume.
+// Each node gets a new address under load: one after a stop, one after its machine has vanished, and one with an empty
+// volume.
 func TestComposeThree(t *testing.T) {
 	p := up(t, "tools/compose/three/compose.yaml")
-	require.Less(t, strings.Count(p.container("zue1").Log.String(), "link is down"), 16, "each attempt to resolve a name is logged")
+	require.Less(t, strings.Count(p.container("zue1").Log.String(), "link is down"), 16,
+		"each attempt to resolve a name is logged")
 	l := p.startLoad()
 	for i, name := range p.names() {
 		id, old := fmt.Sprint(i+1), p.container(name)
@@ -140,7 +146,7 @@ func TestComposeThree(t *testing.T) {
 			_, err := old.run("zue-client", "cluster", "transfer", id)
 			return err
 		})
-		l.goesOn()
+		l.awaitProgress()
 		if i == 1 {
 			harness.Command(t, "ip", "link", "delete", old.link) // so that no connection is closed
 			require.Error(t, old.End(syscall.SIGKILL))
@@ -158,11 +164,17 @@ func TestComposeThree(t *testing.T) {
 	l.stop()
 
 	zueClient := filepath.Join(p.image.root, "usr/bin/zue-client")
-	require.Contains(t, harness.Command(t, zueClient, "cluster", "verify", "--nodes", "127.0.0.1:9093"), "the same: nodes 1, 2, 3")
+	require.Contains(t, harness.Command(t, zueClient, "cluster", "verify", "--nodes", "127.0.0.1:9093"),
+		"the same: nodes 1, 2, 3")
 	// The host reaches the first port of a container, but does not know the names of the others.
 	_, err := p.container("zue1").run("zue-client", "cluster", "transfer", "1")
 	require.NoError(t, err)
-	for _, command := range []string{"append %s 9000 key value", "produce default -b %s:9000", "topic create new -b %s:9000", "status --check -b %s:9000"} {
+	for _, command := range []string{
+		"append %s 9000 key value",
+		"produce default -b %s:9000",
+		"topic create new -b %s:9000",
+		"status --check -b %s:9000",
+	} {
 		args := strings.Fields(fmt.Sprintf(command, p.container("zue2").Address))
 		_, err := output(exec.Command(zueClient, append(args, "--timeout=2s")...), "a line\n")
 		require.ErrorContains(t, err, "at zue1:9000")

@@ -112,7 +112,8 @@ func (e *engine) start(s spec) *container {
 		}
 		_ = exec.Command("ip", "link", "delete", c.link).Run() // it may have gone with the container
 	})
-	harness.Command(t, "ip", "link", "add", c.link, "type", "veth", "peer", "name", "eth0", "netns", fmt.Sprint(cmd.Process.Pid))
+	harness.Command(t, "ip", "link", "add", c.link, "type", "veth", "peer", "name", "eth0", "netns",
+		fmt.Sprint(cmd.Process.Pid))
 	harness.Command(t, "ip", "link", "set", c.link, "master", "containers", "up")
 	require.NoError(t, json.NewEncoder(input).Encode(s))
 	harness.Eventually(t, "the start of "+s.Hostname, func() error {
@@ -127,7 +128,12 @@ func (e *engine) start(s spec) *container {
 
 // startShell starts a container with the programs of the host, for clients.
 func (e *engine) startShell() *container {
-	return e.start(spec{Hostname: "shell", Command: []string{"/bin/sleep", "infinity"}, Env: []string{"PATH=" + os.Getenv("PATH")}, Mounts: map[string]mount{}})
+	return e.start(spec{
+		Hostname: "shell",
+		Command:  []string{"/bin/sleep", "infinity"},
+		Env:      []string{"PATH=" + os.Getenv("PATH")},
+		Mounts:   map[string]mount{},
+	})
 }
 
 // enterContainer reads a spec, and replaces this program by its command. It returns only after an error.
@@ -155,7 +161,8 @@ func enterContainer() error {
 	for to, m := range s.Mounts {
 		errs = append(errs, bind(m.From, filepath.Join(s.Root, to), m.ReadOnly))
 	}
-	errs = append(errs, syscall.Chroot(s.Root+"/"), syscall.Chdir("/"), syscall.Setgroups(nil), syscall.Setgid(s.Group), syscall.Setuid(s.User))
+	errs = append(errs, syscall.Chroot(s.Root+"/"), syscall.Chdir("/"), syscall.Setgroups(nil), syscall.Setgid(s.Group),
+		syscall.Setuid(s.User))
 	if err := errors.Join(errs...); err != nil {
 		return err
 	}
@@ -183,7 +190,8 @@ func output(cmd *exec.Cmd, input string) (string, error) {
 	return string(out), err
 }
 
-// publish forwards the connections to an address of the host, as docker-proxy does. target returns where to, and is called concurrently.
+// publish forwards the connections to an address of the host, as docker-proxy does. target returns where to, and is
+// called concurrently.
 func (e *engine) publish(address string, target func() string) {
 	l, err := net.Listen("tcp", address)
 	require.NoError(e.t, err)

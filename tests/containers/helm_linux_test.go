@@ -19,7 +19,8 @@ import (
 	"github.com/zue-log/zue/tests/harness"
 )
 
-// newShell returns a function that runs the commands of docs/guides/kubernetes.md that begin with a text, in a directory with the chart.
+// newShell returns a function that runs the commands of docs/guides/kubernetes.md that begin with a text, in a
+// directory with the chart.
 func newShell(t *testing.T) (dir string, run func(beginning string) string) {
 	dir = t.TempDir()
 	harness.Command(t, "mkdir", filepath.Join(dir, "tools"))
@@ -59,13 +60,15 @@ func TestChart(t *testing.T) {
 	require.Contains(t, out, "0 in partition")
 
 	evict := func(pod string) error {
-		return k.call("POST", k.path("pods/"+pod+"/eviction"), `{"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "`+pod+`"}}`, nil)
+		return k.call("POST", k.path("pods/"+pod+"/eviction"),
+			`{"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "`+pod+`"}}`, nil)
 	}
 	harness.Eventually(t, "an eviction", func() error { return evict("zue-0") })
 	require.ErrorContains(t, evict("zue-1"), "disruption budget")
 }
 
-// playExec replaces "kubectl -n NAMESPACE exec", which needs a kubelet, with a shell function that runs the command in c.
+// playExec replaces "kubectl -n NAMESPACE exec", which needs a kubelet, with a shell function that runs the command in
+// c.
 func playExec(t *testing.T, c *container) {
 	cmd := c.command()
 	var enter strings.Builder
@@ -82,8 +85,8 @@ func playExec(t *testing.T, c *container) {
 	t.Setenv("BASH_ENV", path)
 }
 
-// The guide for production works with another release and namespace. With TLS, a user and clients outside, an update gives each pod a
-// new address, and loses no append.
+// The guide for production works with another release and namespace. With TLS, a user and clients outside, an update
+// gives each pod a new address, and loses no append.
 func TestRollingUpdate(t *testing.T) {
 	needs(t, "openssl")
 	k := startKubernetes(t)
@@ -98,18 +101,19 @@ func TestRollingUpdate(t *testing.T) {
 
 	const getPassword = "kubectl -n $namespace get secret"
 	password, ca := run(getPassword), filepath.Join(dir, "ca.crt")
-	login := strings.Fields("-X security.protocol=SASL_SSL -X ssl.endpoint.identification.algorithm=https -X sasl.mechanism=SCRAM-SHA-256 " +
+	auth := strings.Fields("-X security.protocol=SASL_SSL -X ssl.endpoint.identification.algorithm=https -X sasl.mechanism=SCRAM-SHA-256 " +
 		"-X sasl.username=admin -X sasl.password=" + password + " -X ssl.ca.location=" + ca)
 	options := client.Options{User: "admin", Password: password, TLS: &tls.Config{RootCAs: x509.NewCertPool()}}
-	authority, err := os.ReadFile(ca)
+	caPEM, err := os.ReadFile(ca)
 	require.NoError(t, err)
-	options.TLS.RootCAs.AppendCertsFromPEM(authority)
+	options.TLS.RootCAs.AppendCertsFromPEM(caPEM)
 	l := startLoad(t, options,
-		place{"inside", k.startShell().command, "events.shop.svc.cluster.local:9000", login},
-		place{"outside", onHost, hostAddress + ":30090", login})
+		clientSite{"inside", k.startShell().command, "events.shop.svc.cluster.local:9000", auth},
+		clientSite{"outside", onHost, hostAddress + ":30090", auth})
 
 	before := k.started
-	harness.Command(t, "sed", "-i", `s/^topics: .*/topics: [payments]\nminReadySeconds: 5/`, filepath.Join(dir, "values.yaml"))
+	harness.Command(t, "sed", "-i", `s/^topics: .*/topics: [payments]\nminReadySeconds: 5/`,
+		filepath.Join(dir, "values.yaml"))
 	run("helm -n $namespace upgrade")
 	k.rollOut("events")
 	require.Equal(t, before+3, k.started)
@@ -123,7 +127,7 @@ func TestRollingUpdate(t *testing.T) {
 		harness.Eventually(t, command, func() error {
 			out, err := k.pod("events-1").run(strings.Fields("zue-client " + command + " --key-file /etc/zue/secret/cluster-secret")...)
 			if err == nil && !strings.Contains(out, want) {
-				err = fmt.Errorf("%q lacks %q", out, want)
+				err = fmt.Errorf("%q does not contain %q", out, want)
 			}
 			return err
 		})
@@ -139,7 +143,7 @@ func TestValues(t *testing.T) {
 	}
 	for values, want := range map[string]string{
 		"replicas=2": "replicas", "replicaCount=3": "replicaCount", "external.firstPort=30001": "firstPort",
-		"external.enabled=true,external.type=LoadBalancer": "external.host", "admin=root,serviceMonitor.enabled=true": "must log in over TLS",
+		"external.enabled=true,external.type=LoadBalancer": "external.host", "admin=root,serviceMonitor.enabled=true": "must authenticate over TLS",
 	} {
 		_, err := render(values)
 		require.ErrorContains(t, err, want)

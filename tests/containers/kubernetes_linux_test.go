@@ -32,9 +32,13 @@ const (
 )
 
 // unverified is a client that accepts all certificates, as the probes of Kubernetes do.
-var unverified = &http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}}
+var unverified = &http.Client{
+	Timeout:   10 * time.Second,
+	Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true},
+}
 
-// kubernetes has the real API server and controllers. The test is the scheduler, the kubelet, the DNS server and the proxy.
+// kubernetes has the real API server and controllers. The test is the scheduler, the kubelet, the DNS server and the
+// proxy.
 type kubernetes struct {
 	*engine
 	namespace string                // of the release: see use
@@ -87,8 +91,8 @@ func (k *kubernetes) path(object string) string {
 	return "/api/v1/namespaces/" + k.namespace + "/" + object
 }
 
-// call sends a request to the API server, and decodes its answer unless answer is nil.
-func (k *kubernetes) call(method, path, body string, answer any) error {
+// call sends a request to the API server, and decodes its response into result unless that is nil.
+func (k *kubernetes) call(method, path, body string, result any) error {
 	r, err := http.NewRequest(method, apiServer+strings.TrimSuffix(path, "/"), strings.NewReader(body))
 	if err != nil {
 		return err
@@ -106,14 +110,14 @@ func (k *kubernetes) call(method, path, body string, answer any) error {
 	if err != nil || a.StatusCode >= http.StatusMultipleChoices {
 		return fmt.Errorf("%s %s: %s: %s: %v", method, path, a.Status, b, err)
 	}
-	if answer == nil {
+	if result == nil {
 		return nil
 	}
-	return json.Unmarshal(b, answer)
+	return json.Unmarshal(b, result)
 }
 
-func (k *kubernetes) get(path string, answer any) {
-	require.NoError(k.t, k.call("GET", path, "", answer))
+func (k *kubernetes) get(path string, result any) {
+	require.NoError(k.t, k.call("GET", path, "", result))
 }
 
 type metadata struct {
@@ -164,8 +168,8 @@ type volume struct {
 	}
 }
 
-// rollOut does the work of the machine until all pods of a StatefulSet have its newest version, and are ready. It fails if the
-// controller deletes a pod while another one is not ready.
+// rollOut does the work of the machine until all pods of a StatefulSet have its newest version, and are ready. It fails
+// if the controller deletes a pod while another one is not ready.
 func (k *kubernetes) rollOut(name string) {
 	for done, last := false, -1; !done; { // each step has its own time limit
 		harness.Eventually(k.t, "the StatefulSet", func() error {

@@ -19,8 +19,8 @@ import (
 	"github.com/zue-log/zue/tests/harness"
 )
 
-// place is where clients run: next to the containers, or on the host.
-type place struct {
+// clientSite is where clients run: next to the containers, or on the host.
+type clientSite struct {
 	name    string
 	command func(args ...string) *exec.Cmd
 	brokers string   // with commas
@@ -30,14 +30,14 @@ type place struct {
 func onHost(args ...string) *exec.Cmd { return exec.Command(args[0], args[1:]...) }
 
 // kcat returns a command for the topic that all set-ups start with.
-func (p *place) kcat(args ...string) *exec.Cmd {
+func (p *clientSite) kcat(args ...string) *exec.Cmd {
 	return p.command(slices.Concat([]string{"kcat", "-b", p.brokers, "-t", "orders", "-m", "30"}, p.options, args)...)
 }
 
-// load appends numbered lines: with kcat in each place, and with Zue's client on the host.
+// load appends numbered lines: with kcat at each site, and with Zue's client on the host.
 type load struct {
 	t       *testing.T
-	places  []place
+	sites   []clientSite
 	cancel  context.CancelFunc
 	tasks   sync.WaitGroup
 	written sync.Map // has each line as a key
@@ -45,12 +45,12 @@ type load struct {
 	acknowledged atomic.Int64 // appends of Zue's client
 }
 
-// startLoad starts the clients. The last place is the host.
-func startLoad(t *testing.T, options client.Options, places ...place) *load {
+// startLoad starts the clients. The last site is the host.
+func startLoad(t *testing.T, options client.Options, sites ...clientSite) *load {
 	ctx, cancel := context.WithCancel(context.Background())
-	l := &load{t: t, places: places, cancel: cancel}
+	l := &load{t: t, sites: sites, cancel: cancel}
 	t.Cleanup(func() { cancel(); l.tasks.Wait() })
-	for _, p := range places {
+	for _, p := range sites {
 		description, err := output(p.kcat("-L"), "")
 		require.NoError(t, err)
 		require.Contains(t, description, `topic "orders" with 3 partitions`)
@@ -70,7 +70,7 @@ func startLoad(t *testing.T, options client.Options, places ...place) *load {
 			}
 		})
 	}
-	c, err := client.Dial(ctx, strings.Split(places[len(places)-1].brokers, ","), options)
+	c, err := client.Dial(ctx, strings.Split(sites[len(sites)-1].brokers, ","), options)
 	require.NoError(t, err)
 	topic, err := c.Topic(ctx, "orders")
 	require.NoError(t, err)
@@ -112,14 +112,14 @@ func (l *load) write(ctx context.Context, name string, send func(line string) er
 	}
 }
 
-// goesOn waits until further appends are acknowledged.
-func (l *load) goesOn() {
+// awaitProgress waits until further appends are acknowledged.
+func (l *load) awaitProgress() {
 	harness.AwaitCount(l.t, "acknowledged appends", l.acknowledged.Load()+50, l.acknowledged.Load)
 }
 
-// stop ends the load, and checks that kcat reads each line exactly once, in each place.
+// stop ends the load, and checks that kcat reads each line exactly once, at each site.
 func (l *load) stop() {
-	l.goesOn()
+	l.awaitProgress()
 	l.cancel()
 	l.tasks.Wait()
 	var want []string
@@ -127,12 +127,12 @@ func (l *load) stop() {
 		want = append(want, line.(string))
 	}
 	slices.Sort(want)
-	for _, p := range l.places {
+	for _, p := range l.sites {
 		out, err := output(p.kcat("-C", "-E", "-e", "-q"), "")
 		require.NoError(l.t, err)
 		got := strings.Split(strings.TrimSpace(out), "\n")
 		slices.Sort(got)
 		require.True(l.t, slices.Equal(want, got), "%s: read %d lines, and wrote %d", p.name, len(got), len(want))
 	}
-	l.t.Logf("each place has read each of the %d lines once", len(want))
+	l.t.Logf("each site has read each of the %d lines once", len(want))
 }

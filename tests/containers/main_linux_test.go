@@ -1,7 +1,8 @@
 //go:build packaging
 
-// Package containers runs the container image as the Compose files and the Helm chart say, without a container engine. The tests
-// take its place: they start the image's files in namespaces, give out addresses and names, and forward ports.
+// Package containers runs the container image as the Compose files and the Helm chart say, without a container engine.
+// The tests take its place: they start the image's files in namespaces, give out addresses and names, and forward
+// ports.
 package containers
 
 import (

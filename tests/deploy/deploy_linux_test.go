@@ -31,7 +31,8 @@ import (
 	"github.com/zue-log/zue/tests/harness"
 )
 
-// operator is the user who deploys. dir has the inventory, and home the ssh keys. The last machine has the Debian packages.
+// operator is the user who deploys. dir has the inventory, and home the ssh keys. The last machine has the Debian
+// packages.
 type operator struct {
 	dir, home string
 	hosts     []*host
@@ -90,8 +91,8 @@ func (o *operator) fails(t *testing.T, args ...string) string {
 	return string(out)
 }
 
-// disturb runs zue-deploy, calls do at the first event of this kind, and returns what zue-deploy prints to standard error.
-// zue-deploy must fail.
+// disturb runs zue-deploy, calls do at the first event of this kind, and returns what zue-deploy prints to standard
+// error. zue-deploy must fail.
 func (o *operator) disturb(t *testing.T, kind string, do func(node int, deploy *os.Process), args ...string) string {
 	t.Helper()
 	cmd := o.command(t.Context(), append(args, "--json")...)
@@ -126,7 +127,8 @@ func (o *operator) addresses() (all []string) {
 	return all
 }
 
-// TestDeploy takes a cluster through its life: from empty machines through upgrades and the death of machines to its end.
+// TestDeploy takes a cluster through its life: from empty machines through upgrades and the death of machines to its
+// end.
 func TestDeploy(t *testing.T) {
 	o := newOperator(t, 5)
 	first, second := newBuild(t, ""), newBuild(t, "second build")
@@ -184,13 +186,16 @@ func testMistakes(t *testing.T, o *operator) {
 	}
 }
 
-// testBadBuild upgrades to a build that starts, but cannot connect to other nodes. The upgrade must stop after the first
-// node, although the leader counts this node as in sync for some seconds more. Then it goes back to the programs in good.
+// testBadBuild upgrades to a build that starts, but cannot connect to other nodes. The upgrade must stop after the
+// first node, although the leader counts this node as in sync for some seconds more. Then it goes back to the programs
+// in good.
 func testBadBuild(t *testing.T, o *operator, good string) {
 	current, err := os.Readlink(filepath.Join(o.hosts[0].root, ".upper/lib/zue/current"))
 	require.NoError(t, err)
 	bad := t.TempDir()
-	for program, environment := range map[string]string{"zue-client": "", "zue-server": "ZUE_CLUSTER_SECRET_FILE=/etc/hosts"} {
+	for program, environment := range map[string]string{
+		"zue-client": "", "zue-server": "ZUE_CLUSTER_SECRET_FILE=/etc/hosts",
+	} {
 		script := fmt.Sprintf("#!/bin/sh\n%s exec /usr/lib/zue/%s/%s \"$@\"\n", environment, current, program)
 		require.NoError(t, os.WriteFile(filepath.Join(bad, program), []byte(script), 0o755))
 	}
@@ -235,7 +240,8 @@ func testUpgrade(t *testing.T, o *operator, l *load, second string) (before stri
 	l.pause()
 	start := time.Now()
 	out := o.run(t, "upgrade", "--programs", second)
-	t.Logf("FIGURE: the upgrade took %v; the longest append took %v", time.Since(start).Round(time.Millisecond), l.pause())
+	t.Logf("FIGURE: the upgrade took %v; the longest append took %v",
+		time.Since(start).Round(time.Millisecond), l.pause())
 	require.Equal(t, 3, strings.Count(out, "uses build"))
 	require.Regexp(t, `(?s)restarts.*restarts.*leads no longer.*restarts`, out, "the leader is the last")
 	require.NotContains(t, o.run(t, "upgrade", "--programs", second), "restarts", "nothing is left to upgrade")
@@ -244,8 +250,8 @@ func testUpgrade(t *testing.T, o *operator, l *load, second string) (before stri
 	return before
 }
 
-// testDeathDuringUpgrade goes back to a build, and kills a machine when zue-deploy restarts its server. The machine comes
-// back with another secret.
+// testDeathDuringUpgrade goes back to a build, and kills a machine when zue-deploy restarts its server. The machine
+// comes back with another secret.
 func testDeathDuringUpgrade(t *testing.T, o *operator, l *load, build string) {
 	var dead *host
 	stderr := o.disturb(t, "restarting", func(node int, _ *os.Process) {
@@ -258,7 +264,8 @@ func testDeathDuringUpgrade(t *testing.T, o *operator, l *load, build string) {
 	require.NoError(t, os.WriteFile(filepath.Join(dead.root, "etc/zue/secret"), []byte(other), 0o640))
 	dead.boot(t)
 	// If the dead machine was the jump host of node 3, the lock there stays until it expires.
-	harness.Command(t, "flock", "--wait", "60", fmt.Sprintf("/proc/%d/root/run/zue-deploy.lock", o.hosts[2].process.Process.Pid), "true")
+	harness.Command(t, "flock", "--wait", "60",
+		fmt.Sprintf("/proc/%d/root/run/zue-deploy.lock", o.hosts[2].process.Process.Pid), "true")
 	require.Contains(t, o.run(t, "upgrade", "--to", build), "has new files: secret")
 }
 

@@ -124,7 +124,8 @@ func (h *host) boot(t *testing.T) {
 	ready, err := h.process.StdoutPipe()
 	require.NoError(t, err)
 	require.NoError(t, h.process.Start())
-	harness.Command(t, "ip", "link", "add", h.name, "type", "veth", "peer", "name", "eth0", "netns", fmt.Sprint(h.process.Process.Pid))
+	harness.Command(t, "ip", "link", "add", h.name, "type", "veth", "peer", "name", "eth0", "netns",
+		fmt.Sprint(h.process.Process.Pid))
 	harness.Command(t, "ip", "link", "set", h.name, "master", "machines", "up")
 	_, err = power.Write([]byte{'\n'})
 	require.NoError(t, err)
@@ -132,8 +133,8 @@ func (h *host) boot(t *testing.T) {
 	require.NoError(t, err, "%s did not start", h.name)
 }
 
-// kill removes the machine from the network, and ends all its processes at once, so that no connection is closed. It has
-// no effect on a machine that is down.
+// kill removes the machine from the network, and ends all its processes at once, so that no connection is closed. It
+// has no effect on a machine that is down.
 func (h *host) kill(t *testing.T) {
 	t.Helper()
 	if h.process == nil {
@@ -146,8 +147,8 @@ func (h *host) kill(t *testing.T) {
 	h.process = nil
 }
 
-// runHost is the first process of a machine. Its standard input gives the signal that the network device exists. Its end
-// is the end of the machine.
+// runHost is the first process of a machine. Its standard input gives the signal that the network device exists. Its
+// end is the end of the machine.
 func runHost(root, name string) error {
 	runtime.LockOSThread()
 	address := os.Args[4]

@@ -33,7 +33,8 @@ func TestUpgradeAndLevel(t *testing.T) {
 		return dir
 	}
 
-	require.Regexp(t, `the format level stays 1, .* "zue-client cluster raise-level 2 --nodes \S+:9000"`, o.run(t, "upgrade", "--programs", newer(1)))
+	require.Regexp(t, `the format level stays 1, .* "zue-client cluster raise-level 2 --nodes \S+:9000"`,
+		o.run(t, "upgrade", "--programs", newer(1)))
 	require.NotContains(t, o.run(t, "upgrade", "--to", current), "raise-level")
 	require.NotContains(t, o.run(t, "upgrade", "--programs", newer(2)), "raise-level")
 	out := o.fails(t, "upgrade", "--to", current)

@@ -91,7 +91,7 @@ func (l *load) stop(t *testing.T) {
 	t.Helper()
 	l.cancel()
 	l.tasks.Wait()
-	end, err := l.client.ReadIndex(t.Context())
+	end, err := l.client.EndOffset(t.Context())
 	require.NoError(t, err)
 	tail := l.client.Tail(0, client.TailOptions{To: []uint64{end}})
 	defer tail.Close()

@@ -38,7 +38,8 @@ func TestMain(m *testing.M) {
 			fmt.Fprintln(os.Stderr, err)
 			return 1
 		}
-		return harness.InNamespaces(m, deployVariable+"="+deploy, "ZUE_SERVER="+harness.Server, "ZUE_CLIENT="+harness.Client, "TEST_SRCDIR=/")
+		return harness.InNamespaces(m, deployVariable+"="+deploy, "ZUE_SERVER="+harness.Server,
+			"ZUE_CLIENT="+harness.Client, "TEST_SRCDIR=/")
 	}))
 }
 

@@ -26,7 +26,7 @@ func (o *operator) read(t *testing.T, name string) []byte {
 	return content
 }
 
-// keyAuth returns the options of a client that uses TLS, and logs in with the operator's current secret.
+// keyAuth returns the options of a client that uses TLS, and authenticates with the operator's current secret.
 func (o *operator) keyAuth(t *testing.T) client.Options {
 	t.Helper()
 	config := &tls.Config{RootCAs: x509.NewCertPool()}
@@ -36,10 +36,10 @@ func (o *operator) keyAuth(t *testing.T) client.Options {
 }
 
 // security asks the server on a machine for its status.
-func (h *host) security(t *testing.T, login client.Options) api.SecurityStatus {
+func (h *host) security(t *testing.T, auth client.Options) api.SecurityStatus {
 	t.Helper()
-	login.NoRetry = true
-	c, err := client.Dial(t.Context(), []string{h.address + ":9000"}, login)
+	auth.NoRetry = true
+	c, err := client.Dial(t.Context(), []string{h.address + ":9000"}, auth)
 	require.NoError(t, err)
 	defer c.Close()
 	st, err := c.Status(t.Context())
@@ -47,7 +47,7 @@ func (h *host) security(t *testing.T, login client.Options) api.SecurityStatus {
 	return st.Security
 }
 
-// testSecure gives a running cluster TLS and a user. It ends the load, and returns one that logs in.
+// testSecure gives a running cluster TLS and a user. It ends the load, and returns one that authenticates.
 func testSecure(t *testing.T, o *operator, plain *load) *load {
 	o.run(t, "init", "--tls")
 	o.edit(t, "#tls ", "tls ")
@@ -68,24 +68,24 @@ func testSecure(t *testing.T, o *operator, plain *load) *load {
 	plain.stop(t)
 	require.Empty(t, plain.errors())
 
-	login := o.keyAuth(t)
-	c, err := client.Dial(t.Context(), o.addresses()[:3], login)
+	auth := o.keyAuth(t)
+	c, err := client.Dial(t.Context(), o.addresses()[:3], auth)
 	require.NoError(t, err)
-	login.User, login.Password = "root", "the password of root"
-	require.NoError(t, c.AddUser(t.Context(), login.User, login.Password))
+	auth.User, auth.Password = "root", "the password of root"
+	require.NoError(t, c.AddUser(t.Context(), auth.User, auth.Password))
 	require.NoError(t, c.Close())
-	l := startLoad(t, login, o.addresses()...)
+	l := startLoad(t, auth, o.addresses()...)
 	o.edit(t, "\nall --tls=optional #", "\n#all")
 	o.run(t, "up")
 	t.Logf("FIGURE: TLS was turned on; the longest append took %v", max(plain.pause(), l.pause()))
-	require.Equal(t, soon.Unix(), o.hosts[0].security(t, login).CertificateExpires)
+	require.Equal(t, soon.Unix(), o.hosts[0].security(t, auth).CertificateExpires)
 
 	require.NoError(t, os.Remove(name+".pem"))
 	require.Regexp(t, `change /etc/zue/node.pem\n[^\n]* node 2 `, o.run(t, "plan"), "the plan shows no key")
 	out := o.run(t, "up")
 	require.Equal(t, 1, strings.Count(out, "reloads"))
 	require.NotContains(t, out, "restarts")
-	require.Greater(t, o.hosts[0].security(t, login).CertificateExpires, soon.Unix())
+	require.Greater(t, o.hosts[0].security(t, auth).CertificateExpires, soon.Unix())
 	return l
 }
 
@@ -96,13 +96,13 @@ func testChangeSecret(t *testing.T, o *operator, l *load) {
 	out := o.run(t, "change-secret")
 	t.Logf("FIGURE: the secret was changed; the longest append took %v", l.pause())
 	require.Empty(t, l.errors())
-	login := o.keyAuth(t)
-	require.NotEqual(t, old.Password, login.Password)
+	auth := o.keyAuth(t)
+	require.NotEqual(t, old.Password, auth.Password)
 	require.NotContains(t, out, "restarts")
-	require.NotContains(t, out, login.Password)
+	require.NotContains(t, out, auth.Password)
 	for _, h := range o.hosts[:3] {
-		security := h.security(t, login)
-		require.Equal(t, []string{login.User}, security.Secrets)
+		security := h.security(t, auth)
+		require.Equal(t, []string{auth.User}, security.Secrets)
 		require.Equal(t, "required", security.TLS)
 		for _, name := range []string{"secret", "node.pem"} {
 			info, err := os.Stat(filepath.Join(h.root, "etc/zue", name))
@@ -120,7 +120,7 @@ func testNewWithTLS(t *testing.T, home string, h *host) {
 	o.run(t, "up")
 	require.Equal(t, "required", h.security(t, o.keyAuth(t)).TLS)
 
-	// A node that has just copied the users requires a login before it writes the file login-required.
+	// A node that has just copied the users requires authentication before it writes the file login-required.
 	c, err := client.Dial(t.Context(), []string{h.address + ":9000"}, o.keyAuth(t))
 	require.NoError(t, err)
 	defer c.Close()

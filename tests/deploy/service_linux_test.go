@@ -39,13 +39,13 @@ const (
 	stampFormat  = "2006-01-02T15:04:05.000000-0700"
 )
 
-// request is a call of systemctl or journalctl, and answer its result.
+// request is a call of systemctl or journalctl, and response its result.
 type request struct {
 	Program string
 	Args    []string
 }
 
-type answer struct {
+type response struct {
 	Output string
 	Error  string
 	Status int
@@ -58,12 +58,12 @@ func askHost(program string, args []string) int {
 		defer c.Close()
 		err = json.NewEncoder(c).Encode(request{program, args})
 	}
-	var a answer
+	var a response
 	if err == nil {
 		err = json.NewDecoder(c).Decode(&a)
 	}
 	if err != nil {
-		a = answer{Error: err.Error() + "\n", Status: 1}
+		a = response{Error: err.Error() + "\n", Status: 1}
 	}
 	_, _ = io.WriteString(os.Stdout, a.Output)
 	_, _ = io.WriteString(os.Stderr, a.Error)
@@ -94,7 +94,7 @@ func newManager() (*manager, error) {
 	return &manager{requests: l, notify: n}, os.Chmod(notifyPath, 0o777)
 }
 
-// serve answers requests until the machine is killed.
+// serve responds to requests until the machine is killed.
 func (m *manager) serve() {
 	for {
 		c, err := m.requests.Accept()
@@ -112,7 +112,7 @@ func (m *manager) serve() {
 				do = journalctl
 			}
 			output, status, err := do(r.Args)
-			a := answer{Output: output, Status: status}
+			a := response{Output: output, Status: status}
 			if err != nil {
 				a.Error, a.Status = err.Error()+"\n", max(1, status)
 			}
@@ -269,7 +269,8 @@ func (m *manager) watch(cmd *exec.Cmd, output io.Reader, unit map[string]string,
 	}
 	defer journal.Close()
 	for lines := bufio.NewScanner(output); lines.Scan(); {
-		fmt.Fprintf(journal, "%s %s %s[%d]: %s\n", time.Now().UTC().Format(stampFormat), host, service, cmd.Process.Pid, lines.Text())
+		fmt.Fprintf(journal, "%s %s %s[%d]: %s\n", time.Now().UTC().Format(stampFormat), host, service,
+			cmd.Process.Pid, lines.Text())
 	}
 	failed := cmd.Wait() != nil
 	m.mu.Lock()

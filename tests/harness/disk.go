@@ -12,16 +12,18 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// withDisk returns a command that runs its further arguments with an empty disk at dir, which no other process sees.
+// withDisk returns a command prefix that runs a program with an empty tmpfs of the given size mounted at dir. The mount
+// is in a private namespace, so other processes do not see it.
 func withDisk(size, dir string) []string {
 	namespaces := "-rm"
 	if os.Geteuid() == 0 {
 		namespaces = "-m" // in a user namespace, root would lose its privileges on the machine
 	}
-	return []string{"unshare", namespaces, "sh", "-c", `mount -t tmpfs -o size="$1" none "$2" && shift 2 && exec "$@"`, "sh", size, dir}
+	const script = `mount -t tmpfs -o size="$1" none "$2" && shift 2 && exec "$@"`
+	return []string{"unshare", namespaces, "sh", "-c", script, "sh", size, dir}
 }
 
-// tryMount returns an error if the command of withDisk does not work on this machine.
+// tryMount returns an error if this machine does not allow mounting a tmpfs in a private namespace.
 func tryMount() error {
 	args := append(withDisk("1m", "/mnt"), "true")
 	if out, err := exec.Command(args[0], args[1:]...).CombinedOutput(); err != nil {
@@ -30,9 +32,9 @@ func tryMount() error {
 	return nil
 }
 
-// UseEmptyDisk is for the TestMain of tests that expect a cluster without any warnings, which a machine with an almost full disk
-// would cause. It restarts the test program with an empty disk in memory for all temporary directories, so call it first.
-// If the machine does not allow that, UseEmptyDisk prints the reason, and the tests use the machine's disk.
+// UseEmptyDisk re-executes the test binary with TMPDIR on an empty tmpfs. Call it first in TestMain if the tests expect
+// a cluster without warnings, because servers warn when the machine's disk is almost full. If the machine does not
+// allow the mount, UseEmptyDisk prints the reason, and the tests use the machine's disk.
 func UseEmptyDisk() {
 	const restarted = "TEST_EMPTY_DISK"
 	if os.Getenv(restarted) != "" {
@@ -47,8 +49,8 @@ func UseEmptyDisk() {
 	fmt.Fprintln(os.Stderr, "the tests use the machine's disk, and fail if it is 90 % full:", err)
 }
 
-// StartOnDisk starts a node that is not running, on an empty disk of a size such as "16m". The disk ends with the process.
-// A wrapper, as for [Node.Start], already sees the disk.
+// StartOnDisk starts a stopped node with its data directory on an empty tmpfs of a size such as "16m", which disappears
+// when the process exits. wrapper is an optional command prefix, as for [Node.Start], and also sees the tmpfs.
 func (n *Node) StartOnDisk(size string, wrapper ...string) {
 	n.t.Helper()
 	if err := tryMount(); err != nil {
@@ -59,8 +61,8 @@ func (n *Node) StartOnDisk(size string, wrapper ...string) {
 	n.Start(append(withDisk(size, n.Dir), wrapper...)...)
 }
 
-// FillDisk acts as another program that leaves only this many bytes of the disk from [Node.StartOnDisk]. The node must have
-// answered a request. free gives the space back.
+// FillDisk fills the disk of a node started by [Node.StartOnDisk] with a file, so that only leave bytes remain free.
+// The node must have responded to a request, which shows that the disk is mounted. free deletes the file.
 func (n *Node) FillDisk(leave int64) (free func()) {
 	n.t.Helper()
 	dir := fmt.Sprintf("/proc/%d/root%s", n.Cmd.Process.Pid, n.Dir)

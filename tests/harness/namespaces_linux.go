@@ -10,12 +10,13 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// namespacesVariable has the reason why there are no namespaces, or "ready".
+// namespacesVariable is an environment variable that is "ready" if the tests run in their own Linux namespaces, and
+// otherwise says why the namespaces could not be created.
 const namespacesVariable = "TEST_NAMESPACES"
 
-// InNamespaces is for TestMain. It runs the tests in a process with its own network, mounts and processes, and returns the exit code.
-// So the kernel ends and removes everything that the tests leave behind. That process gets the variables, and runs TestMain again.
-// If there can be no namespaces, [NewBridge] skips the tests.
+// InNamespaces runs the tests in a child process with its own network, mount and PID namespaces, so that the kernel
+// cleans up whatever they leave behind. Call it from TestMain; it returns the exit code. The child runs TestMain again,
+// with variables added to its environment. If namespaces are unavailable, [NewBridge] skips the tests.
 func InNamespaces(m *testing.M, variables ...string) int {
 	if os.Getenv(namespacesVariable) != "" {
 		return m.Run()
@@ -23,7 +24,10 @@ func InNamespaces(m *testing.M, variables ...string) int {
 	tests := exec.Command("/proc/self/exe", os.Args[1:]...)
 	tests.Stdin, tests.Stdout, tests.Stderr = os.Stdin, os.Stdout, os.Stderr
 	tests.Env = append(append(os.Environ(), variables...), namespacesVariable+"=ready")
-	tests.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET | syscall.CLONE_NEWNS | syscall.CLONE_NEWPID, Pdeathsig: syscall.SIGKILL}
+	tests.SysProcAttr = &syscall.SysProcAttr{
+		Cloneflags: syscall.CLONE_NEWNET | syscall.CLONE_NEWNS | syscall.CLONE_NEWPID,
+		Pdeathsig:  syscall.SIGKILL,
+	}
 	runtime.LockOSThread() // the kernel sends Pdeathsig when the thread ends
 	defer runtime.UnlockOSThread()
 	if err := tests.Start(); err != nil {
@@ -36,7 +40,8 @@ func InNamespaces(m *testing.M, variables ...string) int {
 	return 0
 }
 
-// NewBridge gives a test of [InNamespaces] a network, in which this process has an address such as 10.0.0.100/24.
+// NewBridge creates a network bridge on which this process has the given address, such as 10.0.0.100/24. The test must
+// run under [InNamespaces].
 func NewBridge(t testing.TB, name, address string) {
 	t.Helper()
 	if reason := os.Getenv(namespacesVariable); reason != "ready" {

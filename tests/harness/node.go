@@ -16,16 +16,16 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Node is a zue-server that can be started again. A test may change the fields while it does not run.
+// Node is a zue-server process that a test can stop and restart. The fields may be changed while it is stopped.
 type Node struct {
 	ID     int
 	Host   string
 	Port   int
 	Dir    string
-	Conf   string // path of cluster.conf; empty: the node founds no cluster with others
+	Conf   string // path of cluster.conf; if empty, the node does not bootstrap a cluster with others
 	Flags  []string
 	Launch func(*exec.Cmd) error // starts a command, on this host or on a simulated one
-	Log    *Output               // of all its runs
+	Log    *Output               // the output of all its runs
 
 	*Process // nil: not running
 	t        testing.TB
@@ -68,7 +68,7 @@ func (n *Node) Configure(conf string) {
 // Address returns "host:port".
 func (n *Node) Address() string { return net.JoinHostPort(n.Host, strconv.Itoa(n.Port)) }
 
-// Start starts the node if it is not running. A wrapper is a command that runs its last arguments.
+// Start starts the node unless it is running. wrapper is an optional command prefix, such as "env", "NAME=value".
 func (n *Node) Start(wrapper ...string) {
 	n.t.Helper()
 	if n.Process != nil {
@@ -104,7 +104,8 @@ func (n *Node) Wipe() {
 	require.NoError(n.t, os.RemoveAll(n.Dir))
 }
 
-// CheckErased returns an error if a file of the node has a text, or if the node renames a file during the search.
+// CheckErased returns an error if text still occurs in a file of the node's data directory, not counting
+// subdirectories. It also fails if the node renames a file during the search.
 func (n *Node) CheckErased(text string) error {
 	files, err := os.ReadDir(n.Dir)
 	if err != nil {

@@ -9,17 +9,17 @@ import (
 )
 
 // Listen listens on a port of 127.0.0.1 that stays free after the listener is closed, so that a server can restart on
-// it. The port is outside Linux's default range for automatic ports, and this process does not use it twice. Until the test
-// ends, the tests of other processes do not use it either.
+// it. The port is outside Linux's default range for automatic ports, and this process does not use it twice. Until the
+// test ends, the tests of other processes do not use it either.
 func Listen(t testing.TB) net.Listener {
 	t.Helper()
-	return listenInRow(t, 1)[0]
+	return listenConsecutive(t, 1)[0]
 }
 
 // FreePorts returns n consecutive free ports, which stay free like the port of [Listen].
 func FreePorts(t testing.TB, n int) (ports []int) {
 	t.Helper()
-	for _, l := range listenInRow(t, n) {
+	for _, l := range listenConsecutive(t, n) {
 		ports = append(ports, l.Addr().(*net.TCPAddr).Port)
 		_ = l.Close()
 	}
@@ -32,8 +32,8 @@ var (
 	used   = map[int]bool{}
 )
 
-// listenInRow listens on n consecutive ports.
-func listenInRow(t testing.TB, n int) []net.Listener {
+// listenConsecutive listens on n consecutive ports.
+func listenConsecutive(t testing.TB, n int) []net.Listener {
 	t.Helper()
 	usedMu.Lock()
 	defer usedMu.Unlock()
@@ -58,8 +58,8 @@ func listenInRow(t testing.TB, n int) []net.Listener {
 	return nil
 }
 
-// reserveAndListen listens on a TCP port. The UDP port with the same number serves as a lock between test processes, because it
-// can stay open while a server restarts on the TCP port.
+// reserveAndListen listens on a TCP port. The UDP port with the same number serves as a lock between test processes,
+// because it can stay open while a server restarts on the TCP port.
 func reserveAndListen(t testing.TB, port int) (net.Listener, error) {
 	address := net.JoinHostPort("127.0.0.1", strconv.Itoa(port))
 	lock, err := net.ListenPacket("udp", address)

@@ -20,8 +20,8 @@ import (
 // Timeout is how long tests wait for a condition.
 const Timeout = time.Minute
 
-// Eventually waits until holds returns nil. what names the condition in the error. To wait for an amount of work, such as
-// a number of appends, use [AwaitCount].
+// Eventually waits until holds returns nil. what names the condition in the error. To wait for an amount of work, such
+// as a number of appends, use [AwaitCount].
 func Eventually(t testing.TB, what string, holds func() error) {
 	t.Helper()
 	deadline := time.Now().Add(Timeout)
@@ -33,8 +33,8 @@ func Eventually(t testing.TB, what string, holds func() error) {
 	}
 }
 
-// AwaitCount waits until count returns at least want. It fails only if the count has not risen for [Timeout], so the speed of
-// the machine does not matter. what names the counted things in the error, for example "acknowledged appends".
+// AwaitCount waits until count returns at least want. It fails only if the count has not risen for [Timeout], so the
+// speed of the machine does not matter. what names the counted things in the error, for example "acknowledged appends".
 func AwaitCount[N int | int64 | uint64](t testing.TB, what string, want N, count func() N) {
 	t.Helper()
 	for reached := count(); reached < want; {
@@ -67,6 +67,7 @@ func Start(t testing.TB, cmd *exec.Cmd) *Process {
 	return p
 }
 
+// start starts cmd by calling launch, and collects its output in log. The caller must end the process.
 func start(t testing.TB, cmd *exec.Cmd, launch func(*exec.Cmd) error, log *Output) *Process {
 	t.Helper()
 	p := &Process{Cmd: cmd, Log: log, Done: make(chan struct{}), t: t}

@@ -1,5 +1,5 @@
-// Package harness runs the real zue-server and zue-client for tests. It imports no package of Zue, so the tests of each one
-// can use it.
+// Package harness runs the real zue-server and zue-client binaries for tests. It imports no other Zue package, so that
+// the tests of any package can use it without an import cycle.
 package harness
 
 import (
@@ -16,15 +16,15 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Server and Client are the paths of the programs. Main sets them.
+// Server and Client are the paths of the zue-server and zue-client binaries. Main sets them.
 var Server, Client string
 
-// Main is for TestMain. It finds the programs, runs the tests, and returns the exit code. Bazel passes the paths of the
-// programs in ZUE_SERVER and ZUE_CLIENT. Without these variables, Main builds the programs.
+// Main locates zue-server and zue-client, runs the tests, and returns the exit code for TestMain. Bazel passes the
+// paths of the binaries in ZUE_SERVER and ZUE_CLIENT. Without these variables, Main builds the binaries.
 func Main(m *testing.M) int { return With(m.Run) }
 
-// With finds the programs, and returns the result of run. The programs exist until then. If the race detector has found a
-// data race in one of them, the result is 1.
+// With locates or builds zue-server and zue-client, calls run, and returns its exit code, or 1 if either binary has
+// reported a data race. Binaries that it has built are deleted afterwards.
 func With(run func() int) int {
 	dir, err := os.MkdirTemp("", "zue-bin-")
 	if err != nil {
@@ -32,12 +32,12 @@ func With(run func() int) int {
 		return 1
 	}
 	defer os.RemoveAll(dir)
-	if err := find(dir); err != nil {
+	if err := findBinaries(dir); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
-	// Tests kill servers and ignore their exit codes, so the reports of the race detector go to files. Its pause at the exit would
-	// add a second to each command.
+	// Tests kill servers and ignore their exit codes, so the reports of the race detector go to files. Its pause at the
+	// exit would add a second to each command.
 	os.Setenv("GORACE", "atexit_sleep_ms=0 log_path="+filepath.Join(dir, "race"))
 	code := run()
 	if printRaceReports(dir) {
@@ -59,13 +59,15 @@ func printRaceReports(dir string) bool {
 	return len(paths) > 0
 }
 
-// HasRaceDetector reports whether "go test -race" has built the test. [Server] and [Client] then have the race detector too.
+// HasRaceDetector reports whether "go test -race" has built the test. [Server] and [Client] then have the race detector
+// too.
 func HasRaceDetector() bool {
 	info, ok := debug.ReadBuildInfo()
 	return ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"})
 }
 
-func find(dir string) error {
+// findBinaries sets Server and Client to the binaries that Bazel provides, or else builds them in dir.
+func findBinaries(dir string) error {
 	if s, c := os.Getenv("ZUE_SERVER"), os.Getenv("ZUE_CLIENT"); s != "" && c != "" {
 		runfiles := os.Getenv("TEST_SRCDIR")
 		Server, Client = filepath.Join(runfiles, s), filepath.Join(runfiles, c)
@@ -73,7 +75,8 @@ func find(dir string) error {
 	}
 	Server, Client = filepath.Join(dir, "zue-server"), filepath.Join(dir, "zue-client")
 	for path, pkg := range map[string]string{Server: "server/zue-server", Client: "client/zue-client"} {
-		build := exec.Command("go", "build", fmt.Sprint("-race=", HasRaceDetector()), "-o", path, "github.com/zue-log/zue/"+pkg)
+		build := exec.Command("go", "build", fmt.Sprint("-race=", HasRaceDetector()),
+			"-o", path, "github.com/zue-log/zue/"+pkg)
 		if out, err := build.CombinedOutput(); err != nil {
 			return fmt.Errorf("go build %s: %w\n%s", pkg, err, out)
 		}

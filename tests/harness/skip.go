@@ -7,10 +7,10 @@ import (
 	"testing"
 )
 
-// Measure is the flag -measure. Without it, no test judges a speed or a latency, because the machine may be busy.
+// Measure is the flag -measure. Without it, no test asserts on throughput or latency, because the machine may be busy.
 var Measure = flag.Bool("measure", false, "also run measurements, and judge speeds and latencies")
 
-// SkipUnlessMeasuring skips a test that only measures.
+// SkipUnlessMeasuring skips a performance test unless the flag -measure is set.
 func SkipUnlessMeasuring(t testing.TB) {
 	t.Helper()
 	if !*Measure {

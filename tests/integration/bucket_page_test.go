@@ -11,8 +11,9 @@ import (
 	"github.com/zue-log/zue/tests/harness"
 )
 
-// varying matches what differs between two runs: numbers, times, ids, the widths of columns, and the plural of pieces.
-var varying = regexp.MustCompile(`(\S*\d\S*|\s|pieces?)+`)
+// varying matches what differs between two runs: numbers, times, ids, the widths of columns, and the plural of archived
+// segments.
+var varying = regexp.MustCompile(`(\S*\d\S*|\s|archived segments?)+`)
 
 func TestBucketPage(t *testing.T) {
 	t.Parallel()
@@ -33,11 +34,13 @@ func TestBucketMistakesPage(t *testing.T) {
 // runBucketPage runs the commands of a page that restores a topic to a second server.
 func runBucketPage(t *testing.T, path string) shell {
 	sh, port := runUntilShown(t, path)
-	require.Equal(t, sh.run(0, "seq 100"), sh.run(0, fmt.Sprint("zue-client consume orders --nodes 127.0.0.1:", port+1)))
+	require.Equal(t, sh.run(0, "seq 100"),
+		sh.run(0, fmt.Sprint("zue-client consume orders --nodes 127.0.0.1:", port+1)))
 	return sh
 }
 
-// runUntilShown runs the commands of a page, and repeats each one until the upload lets it print what the page shows. It returns the first port.
+// runUntilShown runs the commands of a page, and repeats each one until the upload lets it print what the page shows.
+// It returns the first port.
 func runUntilShown(t *testing.T, path string) (shell, int) {
 	sh, port := newShell(t), harness.FreePorts(t, 2)[0]
 	sh.env = []string{fmt.Sprint("ZUE_NODES=127.0.0.1:", port)}

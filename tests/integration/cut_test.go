@@ -18,7 +18,8 @@ func TestDoctorRepeatsACutUntilItIsDismissed(t *testing.T) {
 	dir := t.TempDir()
 	s := startServer(t, dir)
 	harness.Command(t, harness.Client, "append", s.Host, s.port, "-", "first")
-	// After an idle second, the state file proves that the last write was durable. The old file makes the kill seem immediate.
+	// After an idle second, the state file proves that the last write was durable. The old file makes the kill seem
+	// immediate.
 	statePath := filepath.Join(dir, "state")
 	state, err := os.ReadFile(statePath)
 	require.NoError(t, err)

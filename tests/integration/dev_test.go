@@ -101,5 +101,6 @@ func TestDevTLS(t *testing.T) {
 	require.Contains(t, out, "Open https://")
 	commands := regexp.MustCompile(`(export|zue-client append|zue-client user) .*`).FindAllString(out, -1)
 	require.Contains(t, sh.run(1, commands[2]), "only connections with TLS")
-	require.Equal(t, "1\nadded user root\n", sh.run(0, strings.Join(commands[:3], "\n")+"\necho battery-staple | "+commands[3]))
+	require.Equal(t, "1\nadded user root\n",
+		sh.run(0, strings.Join(commands[:3], "\n")+"\necho battery-staple | "+commands[3]))
 }

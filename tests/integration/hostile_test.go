@@ -76,13 +76,23 @@ var attacks = map[string]attack{
 			}
 		}
 	},
-	"blocking fetches":                  flood(wire.FetchRequest{MaxBytes: 1 << 31, MinBytes: 1 << 31, WaitMillis: 1 << 31, Partitions: make([]wire.FetchPartition, 1)}),
-	"fetches of many small batches":     flood(wire.FetchRequest{MaxBytes: 1 << 31, Partitions: partitions(1, 1000)}),
-	"blocking fetches of small batches": flood(wire.FetchRequest{MaxBytes: 1 << 31, MinBytes: 1 << 31, WaitMillis: 1 << 31, Partitions: partitions(1, 1000)}),
-	"fetches in order":                  flood(wire.FetchRequest{MaxBytes: 1 << 31, InOrder: true, Partitions: partitions(1, 1000)}),
-	"fetches of unknown partitions":     flood(wire.FetchRequest{MaxBytes: 1 << 31, Partitions: partitions(1_000_000, wire.MaxFetchPartitions)}),
-	"refused changes":                   floodCalls(api.ChangeTopics, api.TopicChanges{Changes: slices.Repeat([]api.TopicChange{{Op: api.DeleteTopic}}, 7000)}),
-	"descriptions of large topics":      floodCalls(api.LookUpTopics, api.TopicLookup{Usage: true, Names: slices.Repeat([]string{"large"}, 100)}),
+	"blocking fetches": flood(wire.FetchRequest{
+		MaxBytes: 1 << 31, MinBytes: 1 << 31, WaitMillis: 1 << 31, Partitions: make([]wire.FetchPartition, 1),
+	}),
+	"fetches of many small batches": flood(wire.FetchRequest{MaxBytes: 1 << 31, Partitions: partitions(1, 1000)}),
+	"blocking fetches of small batches": flood(wire.FetchRequest{
+		MaxBytes: 1 << 31, MinBytes: 1 << 31, WaitMillis: 1 << 31, Partitions: partitions(1, 1000),
+	}),
+	"fetches in order": flood(wire.FetchRequest{
+		MaxBytes: 1 << 31, InOrder: true, Partitions: partitions(1, 1000),
+	}),
+	"fetches of unknown partitions": flood(wire.FetchRequest{
+		MaxBytes: 1 << 31, Partitions: partitions(1_000_000, wire.MaxFetchPartitions),
+	}),
+	"refused changes": floodCalls(api.ChangeTopics, api.TopicChanges{Changes: slices.Repeat([]api.TopicChange{{Op: api.DeleteTopic}}, 7000)}),
+	"descriptions of large topics": floodCalls(api.LookUpTopics, api.TopicLookup{
+		Usage: true, Names: slices.Repeat([]string{"large"}, 100),
+	}),
 	"half closed": func(c net.Conn, _ *rand.Rand) {
 		_, _ = c.Write(appendFrame(nil, []byte("y"))[:5])
 		_ = c.(*net.TCPConn).CloseWrite()
@@ -211,7 +221,8 @@ func TestIdleConnections(t *testing.T) {
 	require.NoError(t, s.End(syscall.SIGTERM))
 }
 
-// TestConnectionsLeaveDescriptors opens more connections than the server has file descriptors. It needs some to start segments, and to map them.
+// TestConnectionsLeaveDescriptors opens more connections than the server has file descriptors. It needs some to start
+// segments, and to map them.
 func TestConnectionsLeaveDescriptors(t *testing.T) {
 	t.Parallel()
 	for name, flags := range map[string][]string{"default": nil, "limit above ulimit": {"--max-connections", "5000"}} {

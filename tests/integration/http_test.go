@@ -64,8 +64,8 @@ func runPage(t *testing.T, path string) {
 	require.Equal(t, want, sh.run(0, script))
 }
 
-// schemathesisConfig has all checks. It allows the status 422 for requests that match the description, because a schema cannot say what
-// the settings of a topic accept.
+// schemathesisConfig has all checks. It allows the status 422 for requests that match the description, because a schema
+// cannot say what the settings of a topic accept.
 const schemathesisConfig = `
 parameters = { "query.wait" = "10ms" }
 [checks.positive_data_acceptance]
@@ -84,8 +84,8 @@ include-operation-id = "topic.trim"
 checks.ensure_resource_availability.enabled = false # the topic exists, but not the partition
 `
 
-// TestOpenAPI lets schemathesis send valid and invalid requests to a follower, and compare the answers with /v1/openapi.json.
-// -schemathesis chooses other seeds, and more examples.
+// TestOpenAPI lets schemathesis send valid and invalid requests to a follower, and compare the responses with
+// /v1/openapi.json. -schemathesis chooses other seeds, and more examples.
 func TestOpenAPI(t *testing.T) {
 	t.Parallel()
 	sh, port := startDev(t, "schemathesis")
@@ -97,7 +97,8 @@ func TestOpenAPI(t *testing.T) {
 		t.Log(sh.run(0, command+" >report || code=$?; cut -c -1000 report; exit ${code:-0}")) // testify shows no message that has a very long line
 	}
 	run("--exclude-path-regex '^/v1/cluster/(add|remove|transfer)$'")
-	// These come last, because they may take the cluster apart. "add" is left out, because the nodes would connect to random hosts.
+	// These come last, because they may take the cluster apart. "add" is left out, because the nodes would connect to
+	// random hosts.
 	run("--include-path-regex '^/v1/cluster/(remove|transfer)$'")
 }
 

@@ -221,7 +221,11 @@ func TestIncompleteFrames(t *testing.T) {
 func TestExitCodesOfTheClient(t *testing.T) {
 	t.Parallel()
 	port := strconv.Itoa(harness.FreePorts(t, 1)[0])
-	for _, args := range [][]string{{"append", "127.0.0.1", port, "k", "v"}, {"read", "127.0.0.1", port, "0"}, {"produce", "default", "--nodes", "127.0.0.1:" + port}} {
+	for _, args := range [][]string{
+		{"append", "127.0.0.1", port, "k", "v"},
+		{"read", "127.0.0.1", port, "0"},
+		{"produce", "default", "--nodes", "127.0.0.1:" + port},
+	} {
 		r := harness.RunClient(t, strings.NewReader("x\n"), args...)
 		require.Equal(t, 1, r.Code, args)
 		require.Empty(t, r.Stdout)
@@ -248,7 +252,8 @@ func TestExitCodesOfTheServer(t *testing.T) {
 			{"0", file + "/below/x"}, // cannot be created
 			{s.port, fresh},          // port in use: the server must not create the directory
 		},
-		2: {{}, {"0"}, {"x", "d"}, {"65536", "d"}, {"0", ""}, {"0", "d", "--sync", "no"}, {"0", "d", "--no-such"}, {"0", "d", "cluster.conf", "1"}},
+		2: {{}, {"0"}, {"x", "d"}, {"65536", "d"}, {"0", ""}, {"0", "d", "--sync", "no"}, {"0", "d", "--no-such"},
+			{"0", "d", "cluster.conf", "1"}},
 	} {
 		for _, args := range cases {
 			out, err := exec.Command(harness.Server, args...).CombinedOutput()
@@ -397,7 +402,8 @@ func TestTextFile(t *testing.T) {
 	s = s.restart()
 	check(s)
 	require.Equal(t, lines[4321], s.read("4321"))
-	r = harness.RunClient(t, strings.NewReader(`{"value":"one more"}`+"\n"+`{"value":"and another"}`), "produce", "default", "--nodes", s.Address(), "--json")
+	r = harness.RunClient(t, strings.NewReader(`{"value":"one more"}`+"\n"+`{"value":"and another"}`), "produce",
+		"default", "--nodes", s.Address(), "--json")
 	require.Contains(t, r.Stdout, `"records":2,"first_offset":10000,"last_offset":10001}`)
 	r = harness.RunClient(t, strings.NewReader(""), "produce", "default", "--nodes", s.Address())
 	require.Equal(t, harness.Result{Stdout: "stored 0 records in default\n"}, r)
@@ -430,7 +436,8 @@ func TestKillDuringStdin(t *testing.T) {
 	s.Kill()
 	require.Error(t, cmd.Wait())
 	require.NoError(t, pr.Close()) // ends the writer
-	require.Equal(t, strings.Contains(stderr.String(), "\nunknown: "), cmd.ProcessState.ExitCode() == 3, stderr.String())
+	require.Equal(t, strings.Contains(stderr.String(), "\nunknown: "), cmd.ProcessState.ExitCode() == 3,
+		stderr.String())
 	s = s.restart()
 	for _, i := range []int{0, 1, 4999, 5000} {
 		require.Equal(t, fmt.Sprint("line ", i), s.read(strconv.Itoa(i)))
@@ -449,7 +456,8 @@ func TestIdempotentStdin(t *testing.T) {
 	}
 	got := make(chan harness.Result, 1)
 	go func() {
-		got <- harness.RunClient(t, &lines, "produce", "default", "--nodes", s.Address(), "--batch-bytes", "5000", "--timeout", "60s")
+		got <- harness.RunClient(t, &lines, "produce", "default", "--nodes", s.Address(), "--batch-bytes", "5000",
+			"--timeout", "60s")
 	}()
 	for _, reached := range []string{"10000", "60000", "100000"} {
 		require.Eventually(t, func() bool {

@@ -24,7 +24,7 @@ func newLargeNode(t *testing.T, dir string, flags ...string) *largeNode {
 	return n
 }
 
-// start returns the time until the server answers a request.
+// start returns the time until the server responds to a request.
 func (n *largeNode) start() time.Duration {
 	began := time.Now()
 	n.Log = &harness.Output{}
@@ -33,7 +33,7 @@ func (n *largeNode) start() time.Duration {
 	c, err := client.Dial(n.t.Context(), []string{n.Address()}, client.Options{StallTimeout: time.Minute})
 	require.NoError(n.t, err)
 	n.t.Cleanup(func() { _ = c.Close() })
-	_, err = c.Log().ReadIndex(n.t.Context())
+	_, err = c.Log().EndOffset(n.t.Context())
 	require.NoError(n.t, err)
 	n.c = c
 	return time.Since(began).Round(time.Millisecond)
@@ -46,7 +46,8 @@ func (n *largeNode) partitions(topic string) []*client.Partition {
 }
 
 func (n *largeNode) batch(size int, at time.Time) client.Batch {
-	b, err := client.EncodeBatch([]client.Record{{Timestamp: at.UnixMilli(), Value: make([]byte, size)}}, batch.CodecNone)
+	b, err := client.EncodeBatch([]client.Record{{Timestamp: at.UnixMilli(), Value: make([]byte, size)}},
+		batch.CodecNone)
 	require.NoError(n.t, err)
 	return b
 }

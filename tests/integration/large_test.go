@@ -28,8 +28,9 @@ import (
 var (
 	largeSegments = flag.Int("large.segments", 200_000, "number of segments in TestManySegments")
 	largeDir      = flag.String("large.dir", "", "directory that keeps the logs of TestManySegments for the next run")
-	largeCold     = flag.Bool("large.cold", false, "also measure after emptying the machine's page cache, which needs root")
-	largeCopy     = flag.Bool("large.copy", false, "also measure a scrub, a backup and the copy to a new node")
+	largeCold     = flag.Bool("large.cold", false,
+		"also measure after emptying the machine's page cache, which needs root")
+	largeCopy = flag.Bool("large.copy", false, "also measure a scrub, a backup and the copy to a new node")
 )
 
 // quietBatches is the number of batches of the quiet partition, which are spread evenly over the log.
@@ -142,7 +143,8 @@ func timesOf(n int, do func()) []time.Duration {
 // The records in a log of fillSegments are dated from epoch on, one in each second.
 var epoch = time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// fillSegments returns a running server with this many segments. Each has one batch of the topic busy, and one of the topic future.
+// fillSegments returns a running server with this many segments. Each has one batch of the topic busy, and one of the
+// topic future.
 func fillSegments(t *testing.T, segments int) *largeNode {
 	dir := *largeDir
 	if dir == "" {
@@ -156,7 +158,7 @@ func fillSegments(t *testing.T, segments int) *largeNode {
 		require.NoError(t, n.c.CreateTopicsWith(t.Context(), 1, anyTime, "busy", "future", "quiet"))
 	}
 	busy, future, quiet := n.partitions("busy")[0], n.partitions("future")[0], n.partitions("quiet")[0]
-	filled, err := busy.ReadIndex(t.Context())
+	filled, err := busy.EndOffset(t.Context())
 	require.NoError(t, err)
 	if int(filled) == segments {
 		return n
@@ -164,7 +166,9 @@ func fillSegments(t *testing.T, segments int) *largeNode {
 	began, from := time.Now(), int(filled)
 	for i := from; i < segments; i++ {
 		at := epoch.Add(time.Duration(i) * time.Second)
-		batches := []client.PartitionBatch{{Partition: busy, Batch: n.batch(8000, at)}, {Partition: future, Batch: n.batch(10, at.AddDate(50, 0, 0))}}
+		batches := []client.PartitionBatch{
+			{Partition: busy, Batch: n.batch(8000, at)}, {Partition: future, Batch: n.batch(10, at.AddDate(50, 0, 0))},
+		}
 		if i%(segments/quietBatches) == 1 {
 			batches = append(batches, client.PartitionBatch{Partition: quiet, Batch: n.batch(100, at)})
 		}
@@ -179,7 +183,8 @@ func fillSegments(t *testing.T, segments int) *largeNode {
 	return n
 }
 
-// measureReads returns the best time of a read of the quiet partition by the storage library, without the network's noise. It stops the server.
+// measureReads returns the best time of a read of the quiet partition by the storage library, without the network's
+// noise. It stops the server.
 func (n *largeNode) measureReads(segments int) (read time.Duration) {
 	t, ctx := n.t, n.t.Context()
 	busy, quiet, i := n.partitions("busy")[0], n.partitions("quiet")[0], uint64(0)
@@ -214,7 +219,8 @@ func (n *largeNode) measureReads(segments int) (read time.Duration) {
 	return read
 }
 
-// TestManySegments measures a server with many small segments. Filling takes six syncs for each, so use a directory in memory.
+// TestManySegments measures a server with many small segments. Filling takes six syncs for each, so use a directory in
+// memory.
 func TestManySegments(t *testing.T) {
 	harness.SkipUnlessMeasuring(t)
 	few, many := fillSegments(t, 100), fillSegments(t, *largeSegments)
@@ -234,8 +240,8 @@ func TestManySegments(t *testing.T) {
 	}
 }
 
-// TestManyPartitions measures a server with 200,000 partitions and 2 GiB. Batches of 1 KiB go to the partitions in turn, so no
-// segment has two batches of one partition. That is the worst case for summaries.
+// TestManyPartitions measures a server with 200,000 partitions and 2 GiB. Batches of 1 KiB go to the partitions in
+// turn, so no segment has two batches of one partition. That is the worst case for summaries.
 func TestManyPartitions(t *testing.T) {
 	harness.SkipUnlessMeasuring(t)
 	n := newLargeNode(t, filepath.Join(t.TempDir(), "data"), "--max-partitions", "200001") // one is the default topic

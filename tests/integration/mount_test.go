@@ -15,8 +15,8 @@ import (
 	"github.com/zue-log/zue/tests/harness"
 )
 
-// volume is a directory that programs see as a container sees its volume: a mount point in a read-only directory, with a
-// lost+found that they cannot read. The programs have no privileges.
+// volume is a directory that programs see as a container sees its volume: a mount point in a read-only directory, with
+// a lost+found that they cannot read. The programs have no privileges.
 type volume struct {
 	t          *testing.T
 	files, dir string // the path for the test, and for the programs
@@ -109,7 +109,8 @@ func TestMountPoint(t *testing.T) {
 	for _, n := range append(others, s) {
 		n.Kill()
 	}
-	require.Contains(t, second.run(0, harness.Server, "recover", second.dir, "--yes"), "The old log is kept in "+second.dir+"/old/before-")
+	require.Contains(t, second.run(0, harness.Server, "recover", second.dir, "--yes"),
+		"The old log is kept in "+second.dir+"/old/before-")
 	s = second.start()
 	require.Equal(t, []string{"kept", "newest"}, []string{s.read("0"), s.read("2")})
 	s.await(`(?s)/old/before-\w+ is a former.*/old/damaged-\w+ is a former`, "doctor")

@@ -35,7 +35,8 @@ func checkCommands(t *testing.T, path string, least int) {
 	address := func(text string) string {
 		for i := range 3 {
 			for _, separator := range []string{" ", ":"} {
-				text = strings.ReplaceAll(text, fmt.Sprint("127.0.0.1", separator, 9001+i), fmt.Sprint("127.0.0.1", separator, port+i))
+				text = strings.ReplaceAll(text, fmt.Sprint("127.0.0.1", separator, 9001+i),
+					fmt.Sprint("127.0.0.1", separator, port+i))
 			}
 		}
 		return text
@@ -57,7 +58,8 @@ func checkCommands(t *testing.T, path string, least int) {
 			return string(out), err
 		}
 		got, err := run()
-		// A follower may get a record shortly after the leader has acknowledged it. Repeat commands that append nothing.
+		// A follower may get a record shortly after the leader has acknowledged it. Repeat commands that append
+		// nothing.
 		for deadline := time.Now().Add(time.Minute); got != want && !appends.MatchString(command) && time.Now().Before(deadline); {
 			got, err = run()
 		}

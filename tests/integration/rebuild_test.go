@@ -35,8 +35,8 @@ func fill(t *testing.T, port string) {
 	require.NoError(t, err, "%s", out)
 }
 
-// survivor returns the data directory of node 2 of a cluster that had three. It calls while with a copy of this directory
-// and the port of node 2, while the nodes run.
+// survivor returns the data directory of node 2 of a cluster that had three. It calls while with a copy of this
+// directory and the port of node 2, while the nodes run.
 func survivor(t *testing.T, while func(dir, port string)) string {
 	dir := t.TempDir()
 	ports := harness.FreePorts(t, 3)
@@ -113,7 +113,8 @@ func TestRebuildIsKilled(t *testing.T) {
 	dir := survivor(t, func(dir, _ string) {
 		out, err := exec.Command(harness.Server, "recover", dir, "--yes").CombinedOutput()
 		require.Error(t, err)
-		require.Contains(t, string(out), "3 of 3 nodes are a majority, and these still run: 1, 3. Start this node again with "+dir)
+		require.Contains(t, string(out),
+			"3 of 3 nodes are a majority, and these still run: 1, 3. Start this node again with "+dir)
 	})
 	want := values(t, dir)
 	require.Len(t, want, rebuildRecords)
@@ -172,7 +173,8 @@ func TestRebuildForScripts(t *testing.T) {
 	require.Contains(t, startServer(t, filepath.Join(tmp, "third")).Log.String(), "node=3")
 	require.Regexp(t, `^{"data_dir":".*/data","changed":false}\n$`, output(harness.Server, "salvage", dir, "--json"))
 	damage(t, dir, "second")
-	require.Regexp(t, `"old_dir":".*/data/old/damaged-\w+","lost":\[\[1,1]]}\n$`, output(harness.Server, "salvage", dir, "--json", "--yes"))
+	require.Regexp(t, `"old_dir":".*/data/old/damaged-\w+","lost":\[\[1,1]]}\n$`,
+		output(harness.Server, "salvage", dir, "--json", "--yes"))
 }
 
 // damage flips a bit in the only segment with this text.
@@ -229,10 +231,10 @@ func TestUsersSurviveRebuilds(t *testing.T) {
 		out, err := exec.Command(harness.Server, args...).CombinedOutput()
 		require.NoError(t, err, "%s", out)
 		s := startServer(t, dir, "--cluster-secret-file", secret)
-		require.Contains(t, harness.RunClient(t, nil, "read", s.Host, s.port, "0").Stderr, "requires a login")
+		require.Contains(t, harness.RunClient(t, nil, "read", s.Host, s.port, "0").Stderr, "requires authentication")
 		return s
 	}
-	dir := survivor(t, func(dir, port string) { // the answer of node 2 says that it has the user
+	dir := survivor(t, func(dir, port string) { // the response of node 2 says that it has the user
 		run("user", "add", "--nodes", "127.0.0.1:"+port, "root", "--key-file", filepath.Join(dir, "admin.key"))
 	})
 	s := rebuilt(dir, "recover", dir, "--yes")
@@ -254,11 +256,13 @@ func TestUsersSurviveRebuilds(t *testing.T) {
 	require.NoError(t, s.End(syscall.SIGTERM))
 	damage(t, dir, "newest-user")
 	s = rebuilt(dir, "salvage", dir, "--yes", "--accept-loss", "users")
-	require.Equal(t, "user  rights\nroot  admin *\n", asRoot("user", "list", "--nodes", s.Address()), "the table before the lost one")
+	require.Equal(t, "user  permissions\nroot  admin *\n", asRoot("user", "list", "--nodes", s.Address()),
+		"the table before the lost one")
 
 	// A new node knows no users before it has joined.
 	joining := startServer(t, filepath.Join(files, "joining"), "--join", "3", "--cluster-secret-file", secret)
-	require.Contains(t, asRoot("cluster", "add", "--force", "--nodes", s.Address(), "3", joining.Address()), "node 3 has joined")
+	require.Contains(t, asRoot("cluster", "add", "--force", "--nodes", s.Address(), "3", joining.Address()),
+		"node 3 has joined")
 }
 
 // A server finishes a replacement of its log that was interrupted while the files were moved.

@@ -14,8 +14,8 @@ import (
 	"github.com/zue-log/zue/tests/harness"
 )
 
-// TestSecurityGuide runs the five steps and the tokens of docs/guides/security.md, the login of docs/guides/certificates-and-acls.md, and then the other commands
-// for users.
+// TestSecurityGuide runs the five steps and the tokens of docs/guides/security.md, the authentication of
+// docs/guides/certificates-and-acls.md, and then the other commands for users.
 func TestSecurityGuide(t *testing.T) {
 	t.Parallel()
 	if version, _ := exec.Command("openssl", "version").Output(); string(version) < "OpenSSL 3" {
@@ -27,8 +27,8 @@ func TestSecurityGuide(t *testing.T) {
 	for i := range steps {
 		steps[i], _, _ = strings.Cut(steps[i], "```")
 	}
-	logins := strings.Split(strings.ReplaceAll(document(t, "docs/guides/certificates-and-acls.md"), "9000", port), "```")
-	usersCA, certified := strings.TrimPrefix(logins[1], "sh"), strings.TrimPrefix(logins[3], "sh")
+	authBlocks := strings.Split(strings.ReplaceAll(document(t, "docs/guides/certificates-and-acls.md"), "9000", port), "```")
+	usersCA, certified := strings.TrimPrefix(authBlocks[1], "sh"), strings.TrimPrefix(authBlocks[3], "sh")
 	sh.run(0, steps[0]+steps[1]+usersCA)
 	log := sh.serve(strings.TrimSpace(steps[2])+" --tls-client-ca users-ca.pem", "listening")
 	require.Equal(t, `added user root
@@ -37,11 +37,11 @@ added user shop
 granted write on orders* to shop
 created topic orders
 stored 1 record in orders/0, at offset 0
-user  rights
+user  permissions
 root  admin *
 shop  write orders*
 `, sh.run(0, steps[3]+steps[4]))
-	require.Contains(t, sh.run(0, certified), "user  rights\nshop  write orders*\n")
+	require.Contains(t, sh.run(0, certified), "user  permissions\nshop  write orders*\n")
 	exports := regexp.MustCompile(`export .*\n`).FindAllString(steps[3]+steps[4], -1)
 	require.Regexp(t, `till 3\nrevoked token \w{16} of shop\n$`, sh.run(0, strings.Join(exports, "")+steps[5]))
 
@@ -51,8 +51,8 @@ shop  write orders*
 	status := "zue-client status --nodes 127.0.0.1:" + port
 	require.Contains(t, sh.run(1, status), "hint: set --tls-ca")
 	require.Contains(t, sh.run(1, status+" --tls"), "unknown authority")
-	require.Contains(t, sh.run(1, status+" --tls-ca ca.pem"), "requires a login")
-	require.Contains(t, sh.run(1, as("shop", "consume", "orders")), `user shop lacks the right read on topic "orders"`)
+	require.Contains(t, sh.run(1, status+" --tls-ca ca.pem"), "requires authentication")
+	require.Contains(t, sh.run(1, as("shop", "consume", "orders")), `user "shop" is not allowed to read topic "orders"`)
 	sh.run(0, as("root", "group list", ""))
 	sh.run(0, "zue-client profile set prod --nodes 127.0.0.1:"+port+" --tls-ca ca.pem --user root --save-password <root.password")
 	require.Equal(t, "a book\n", sh.run(0, "cd /; zue-client consume orders --profile prod --group billing"))

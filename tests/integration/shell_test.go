@@ -30,7 +30,8 @@ func newShell(t *testing.T) shell {
 
 func (s shell) command(script string) *exec.Cmd {
 	cmd := exec.Command("sh", "-ec", script)
-	cmd.Dir, cmd.Env = s.dir, slices.Concat(os.Environ(), []string{"PATH=" + s.dir + ":" + os.Getenv("PATH"), "XDG_CONFIG_HOME=" + s.dir}, s.env)
+	cmd.Dir, cmd.Env = s.dir, slices.Concat(os.Environ(),
+		[]string{"PATH=" + s.dir + ":" + os.Getenv("PATH"), "XDG_CONFIG_HOME=" + s.dir}, s.env)
 	return cmd
 }
 

@@ -40,13 +40,16 @@ func (s *soak) dial(ctx context.Context, _ string) (net.Conn, error) {
 
 // produce appends the values "name/number" until the end of the test, and returns the number of acknowledged records.
 func (s *soak) produce(name int) (acked int) {
-	c, err := client.Dial(s.t.Context(), []string{"soak:1"}, client.Options{Dial: s.dial, Backoff: time.Millisecond, MaxBackoff: 10 * time.Millisecond})
+	c, err := client.Dial(s.t.Context(), []string{"soak:1"},
+		client.Options{Dial: s.dial, Backoff: time.Millisecond, MaxBackoff: 10 * time.Millisecond})
 	if err != nil {
 		s.t.Error(err)
 		return 0
 	}
 	defer c.Close()
-	p, err := c.Producer(client.ProducerOptions{MaxBytes: 500, MaxBuffered: 20_000, Idempotent: true, Timeout: 5 * time.Minute})
+	p, err := c.Producer(client.ProducerOptions{
+		MaxBytes: 500, MaxBuffered: 20_000, Idempotent: true, Timeout: 5 * time.Minute,
+	})
 	if err != nil {
 		s.t.Error(err)
 		return 0

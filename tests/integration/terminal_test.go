@@ -23,10 +23,14 @@ func TestQuestionNamesTheCluster(t *testing.T) {
 	sh, s := newShell(t), startServer(t, t.TempDir())
 	sh.run(0, "zue-client profile set prod --nodes "+s.Address()+"; zue-client profile use prod; zue-client topic create orders; zue-client consume orders -g g")
 	cluster := `, in cluster [0-9a-f]{16} at ` + s.Address() + ` \(profile prod\)\? \[y/N\] `
-	for _, command := range []string{"topic delete orders", "topic trim orders --before end", "group delete g", "transaction abort id"} {
-		require.Regexp(t, cluster+"(?s:.*)nothing was deleted", sh.run(1, fmt.Sprintf("echo n | script -qec 'zue-client %s' /dev/null", command)))
+	for _, command := range []string{
+		"topic delete orders", "topic trim orders --before end", "group delete g", "transaction abort id",
+	} {
+		require.Regexp(t, cluster+"(?s:.*)nothing was deleted",
+			sh.run(1, fmt.Sprintf("echo n | script -qec 'zue-client %s' /dev/null", command)))
 	}
-	require.Regexp(t, cluster+"(?s:.*)deleted topic orders", sh.run(0, "echo y | script -qec 'zue-client topic rm orders' /dev/null"))
+	require.Regexp(t, cluster+"(?s:.*)deleted topic orders",
+		sh.run(0, "echo y | script -qec 'zue-client topic rm orders' /dev/null"))
 }
 
 // TestShellsComplete lets each shell load its script, and complete the name of a topic.

@@ -29,7 +29,8 @@ func (s *server) commit(group, topic string, offset int64) {
 	require.NoError(s.t, kadm.NewClient(s.kafka()).CommitAllOffsets(s.t.Context(), group, offsets))
 }
 
-// TestTopicDeletedByMistake runs the recipe in docs/guides/point-in-time-recovery.md. The last 10 records come after the last mark of the time.
+// TestTopicDeletedByMistake runs the recipe in docs/guides/point-in-time-recovery.md. The last 10 records come after
+// the last mark of the time.
 func TestTopicDeletedByMistake(t *testing.T) {
 	t.Parallel()
 	sh, s := newShell(t), startServer(t, t.TempDir())
@@ -42,15 +43,16 @@ func TestTopicDeletedByMistake(t *testing.T) {
 		out, _ := sh.command(script).CombinedOutput() // it has the error
 		return string(out)
 	}
-	require.EventuallyWithT(t, func(c *assert.CollectT) { // until a mark follows the records
+	require.EventuallyWithT(t, func(c *assert.CollectT) { // until a clock entry follows the records
 		assert.Regexp(c, `(?s)\nExact: .*"until":{"exact":true,"clock_time":`, restore(time.Now()))
 	}, time.Minute, 500*time.Millisecond)
 	between := time.Now()
 	sh.run(0, "seq 105 114 | zue-client produce orders --nodes "+s.Address())
 	s.client("topic delete", "orders", "--yes")
-	require.Regexp(t, `(?s)Not exact: the log ends at .*It lacks global offsets 106 to 11\d, .*"until":{"exact":false,"clock_time":"[^"]+","undecided":\[106,11\d]}`, restore(between))
+	require.Regexp(t, `(?s)Not exact: the log ends at .*It does not include global offsets 106 to 11\d, .*"until":{"exact":false,"clock_time":"[^"]+","undecided":\[106,11\d]}`, restore(between))
 
-	_, recipe, _ := strings.Cut(document(t, "docs/guides/point-in-time-recovery.md"), "## A topic was deleted by mistake")
+	_, recipe, _ := strings.Cut(document(t, "docs/guides/point-in-time-recovery.md"),
+		"## A topic was deleted by mistake")
 	recipe = strings.Split(recipe, "```")[1]
 	recipe = strings.NewReplacer("9000", s.port, "9001", fmt.Sprint(harness.FreePorts(t, 1)[0])).Replace(recipe)
 	steps := strings.Split(recipe, "\n$ ")[1:]
@@ -69,7 +71,10 @@ func TestTopicDeletedByMistake(t *testing.T) {
 	require.NoError(t, fetched.Err())
 	require.Equal(t, "42", string(fetched.Records()[0].Value))
 
-	require.Contains(t, sh.run(0, "zue-server restore rescue again --before-deletion-of orders --json"), `"deletion":{"topic":"orders","records":110,"recreated":false}`)
-	require.Contains(t, sh.run(1, "zue-server restore rescue typo --before-deletion-of order"), `no deletion of topic "order", and never had such a topic`)
-	require.Contains(t, sh.run(2, "zue-server restore rescue both --before-deletion-of orders --until 5"), "exclude each other")
+	require.Contains(t, sh.run(0, "zue-server restore rescue again --before-deletion-of orders --json"),
+		`"deletion":{"topic":"orders","records":110,"recreated":false}`)
+	require.Contains(t, sh.run(1, "zue-server restore rescue typo --before-deletion-of order"),
+		`no deletion of topic "order", and never had such a topic`)
+	require.Contains(t, sh.run(2, "zue-server restore rescue both --before-deletion-of orders --until 5"),
+		"exclude each other")
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/zue-log/zue/tests/harness"
 )
 
-// grow starts a server with the log in dir, adds two nodes, and returns all three.
+// grow starts a server with the authenticate dir, adds two nodes, and returns all three.
 func grow(t *testing.T, dir string, flags ...string) []*server {
 	nodes := []*server{startServer(t, dir, flags...)}
 	for _, id := range []int{7, 8} {
@@ -27,8 +27,8 @@ func grow(t *testing.T, dir string, flags ...string) []*server {
 	return nodes
 }
 
-// forge restarts a server with another value in place of the record with this value, or without the record if other is empty.
-// The record must be alone in its batch, and in a cleaned segment. All checksums and chains stay valid.
+// forge restarts a server with another value in place of the record with this value, or without the record if other is
+// empty. The record must be alone in its batch, and in a cleaned segment. All checksums and chains stay valid.
 func (s *server) forge(value, other string) {
 	t := s.t
 	s.Stop()
@@ -118,7 +118,7 @@ func TestVerifyAfterRebuild(t *testing.T) {
 	}
 }
 
-// A node may lack only dead records.
+// A node may be missing only dead records.
 func TestVerifyMissingRecords(t *testing.T) {
 	t.Parallel()
 	s := startServer(t, t.TempDir())
@@ -165,7 +165,9 @@ func TestVerifyCleanedLogs(t *testing.T) {
 	for i := range 40 { // 8 segments, because the newest three or four are not cleaned
 		value := []byte(strings.Repeat("v", 100_000))
 		require.NoError(t, transactor.BeginTransaction())
-		require.NoError(t, transactor.ProduceSync(t.Context(), &kgo.Record{Topic: "accounts", Key: []byte{byte(i % 3)}, Value: value},
+		require.NoError(t, transactor.ProduceSync(t.Context(), &kgo.Record{
+			Topic: "accounts", Key: []byte{byte(i % 3)}, Value: value,
+		},
 			&kgo.Record{Topic: "events", Value: value}).FirstErr())
 		require.NoError(t, transactor.EndTransaction(t.Context(), i%5 != 0))
 		s.commit("billing", "events", int64(i))

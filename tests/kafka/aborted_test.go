@@ -10,8 +10,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// TestAbortedTail lets each client pass many aborted records at the end of a partition, and then get a committed record. Kafka
-// would send the aborted batches and a marker. Zue sends only a marker, at the last aborted offset.
+// TestAbortedTail lets each client pass many aborted records at the end of a partition, and then get a committed
+// record. Kafka would send the aborted batches and a marker. Zue sends only a marker, at the last aborted offset.
 func TestAbortedTail(t *testing.T) {
 	t.Parallel()
 	const aborted = 20_000

@@ -9,12 +9,16 @@ import (
 	"github.com/zue-log/zue/tests/harness/apache"
 )
 
-var adminClients = map[string]*javaProgram{apache.New: newAdminClient(apache.New), apache.Old: newAdminClient(apache.Old)}
+var adminClients = map[string]*javaProgram{
+	apache.New: newAdminClient(apache.New), apache.Old: newAdminClient(apache.Old),
+}
 
 func newAdminClient(version string) *javaProgram {
 	return &javaProgram{
 		name: "admin-" + version, classes: []string{"Shell", "AdminChecks" + version[:1], "AdminChecks"},
-		artifacts: []string{"org.apache.kafka:kafka-clients:" + version, "org.junit.jupiter:junit-jupiter-api:6.1.3", gson},
+		artifacts: []string{
+			"org.apache.kafka:kafka-clients:" + version, "org.junit.jupiter:junit-jupiter-api:6.1.3", gson,
+		},
 	}
 }
 
@@ -27,8 +31,8 @@ func init() {
 	})
 }
 
-// TestAdminClient runs the checks of java/AdminChecks.java with one client. It kills the leader before every sixth check, and with
-// -long before each.
+// TestAdminClient runs the checks of java/AdminChecks.java with one client. It kills the leader before every sixth
+// check, and with -long before each.
 func TestAdminClient(t *testing.T) {
 	t.Parallel()
 	for version, p := range adminClients {

@@ -24,8 +24,8 @@ type client interface {
 	produce(ctx context.Context, servers []string, topic, codec string, records <-chan record) error
 	// consume returns the first n records of a topic. It waits for them.
 	consume(ctx context.Context, servers []string, topic string, n int) ([]record, error)
-	// produceAs logs in over TLS, and sends one record.
-	produceAs(ctx context.Context, l *login, topic string) error
+	// produceAs authenticates over TLS, and sends one record.
+	produceAs(ctx context.Context, l *authConfig, topic string) error
 	// member returns the process of a member of a group: see members_test.go.
 	member(m membership) *exec.Cmd
 	// version returns the version that runs.
@@ -46,16 +46,29 @@ type tested struct {
 	needs     []string // a command that succeeds if the client is installed
 	long      bool     // it runs only with -long
 
-	uncommitted bool // it lacks read_committed
+	uncommitted bool // it does not have read_committed
 }
 
 var clients = []tested{
 	{name: "franz-go", client: franz{}, codecs: allCodecs, idempotent: true},
 	{name: "sarama", client: driver{"installed/new", "sarama"}, codecs: allCodecs, idempotent: true},
-	{name: "sarama-1.38", client: driver{"installed/old", "sarama"}, codecs: allCodecs[:4], idempotent: true, regroups: true, terse: true},
+	{
+		name:       "sarama-1.38",
+		client:     driver{"installed/old", "sarama"},
+		codecs:     allCodecs[:4],
+		idempotent: true,
+		regroups:   true,
+		terse:      true,
+	},
 	{name: "kafka-go", client: segmentio{}, codecs: allCodecs},
 	{name: "confluent-kafka-go", client: driver{"installed/new", "confluent"}, codecs: allCodecs, idempotent: true},
-	{name: "confluent-kafka-go-1.4", client: driver{"installed/old", "confluent"}, codecs: allCodecs, idempotent: true, terse: true},
+	{
+		name:       "confluent-kafka-go-1.4",
+		client:     driver{"installed/old", "confluent"},
+		codecs:     allCodecs,
+		idempotent: true,
+		terse:      true,
+	},
 	{name: "kcat", client: kcat{}, codecs: allCodecs, idempotent: true, setsTimes: true, needs: []string{"kcat", "-V"}},
 	{
 		name: "kafkajs", client: driver{"node", "driver/kafkajs.js"}, codecs: allCodecs[:2], idempotent: true,
@@ -64,8 +77,21 @@ var clients = []tested{
 	kafkaPython("kafka-python", "3.0.13"),
 	kafkaPython("kafka-python-2.3", "2.3.3"),
 	kafkaPython("kafka-python-2.0", "2.0.2"),
-	{name: "java", client: newJavaClient(apache.New), codecs: allCodecs, idempotent: true, needs: []string{"which", "javac", "mvn"}},
-	{name: "java-3.9", client: newJavaClient(apache.Old), codecs: allCodecs, idempotent: true, needs: []string{"which", "javac", "mvn"}, long: true},
+	{
+		name:       "java",
+		client:     newJavaClient(apache.New),
+		codecs:     allCodecs,
+		idempotent: true,
+		needs:      []string{"which", "javac", "mvn"},
+	},
+	{
+		name:       "java-3.9",
+		client:     newJavaClient(apache.Old),
+		codecs:     allCodecs,
+		idempotent: true,
+		needs:      []string{"which", "javac", "mvn"},
+		long:       true,
+	},
 }
 
 func clientNamed(name string) *tested {
@@ -84,7 +110,7 @@ func init() {
 		if d.regroups {
 			records = "consumes each record once, but does not produce during the kills"
 		}
-		programs = append(programs, program{name: d.name, checks: "groups, logins, " + codecs + "; " + records, version: func(t *testing.T) string {
+		programs = append(programs, program{name: d.name, checks: "groups, authentication, " + codecs + "; " + records, version: func(t *testing.T) string {
 			d.skipIfMissing(t)
 			return d.client.version(t)
 		}})
@@ -144,7 +170,8 @@ func TestCodecs(t *testing.T) {
 	})
 }
 
-// oneCall returns the context for one call of a client. Each call may start a process, which takes long on a busy machine.
+// oneCall returns the context for one call of a client. Each call may start a process, which takes long on a busy
+// machine.
 func oneCall(t *testing.T) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	t.Cleanup(cancel)

@@ -27,9 +27,12 @@ import (
 // timeout limits each test, so that a client that hangs fails.
 const timeout = 4 * time.Minute
 
-// TestMain builds the programs and runs the tests, unless this process is a member of a group or a worker of a pipeline.
+// TestMain builds the programs and runs the tests, unless this process is a member of a group or a worker of a
+// pipeline.
 func TestMain(m *testing.M) {
-	roles := map[string]func([]string) error{"member": runMember, "journal": runJournalMember, "share": runShareMember, "worker": runWorker}
+	roles := map[string]func([]string) error{
+		"member": runMember, "journal": runJournalMember, "share": runShareMember, "worker": runWorker,
+	}
 	if len(os.Args) < 2 || roles[os.Args[1]] == nil {
 		os.Exit(harness.With(func() int {
 			if err := buildDrivers(); err != nil {
@@ -52,7 +55,7 @@ type cluster struct {
 	servers []string // their addresses
 	nodes   []*harness.Node
 	network network.Network
-	login   []kgo.Opt // for a cluster with users
+	auth    []kgo.Opt // for a cluster with users
 	client  *kgo.Client
 	admin   *kadm.Client
 }
@@ -85,17 +88,18 @@ func (c *cluster) start() *cluster {
 // root is the administrator of a cluster with users.
 var root = scram.Auth{User: "root", Pass: "a password"}
 
-// newClusterWithUsers starts a cluster of three nodes, to which clients must log in. It has no TLS.
+// newClusterWithUsers starts a cluster of three nodes, to which clients must authenticate. It has no TLS.
 func newClusterWithUsers(t *testing.T) *cluster {
 	secret := writeFile(t, rand.Text()+rand.Text())
 	c := newClusterOf(t, 3, "--cluster-secret-file", secret)
-	r := harness.RunClient(t, strings.NewReader(root.Pass), "user", "add", "--nodes", "127.0.0.1:"+fmt.Sprint(c.nodes[0].Port), root.User, "--key-file", secret)
+	r := harness.RunClient(t, strings.NewReader(root.Pass), "user", "add", "--nodes",
+		"127.0.0.1:"+fmt.Sprint(c.nodes[0].Port), root.User, "--key-file", secret)
 	require.Zero(t, r.Code, r.Stderr)
-	c.login = []kgo.Opt{kgo.SASL(root.AsSha256Mechanism())}
+	c.auth = []kgo.Opt{kgo.SASL(root.AsSha256Mechanism())}
 	c.client = c.newClient()
 	c.admin = kadm.NewClient(c.client)
 	for _, node := range c.nodes {
-		c.eventually("a login", func(ctx context.Context) error {
+		c.eventually("authentication", func(ctx context.Context) error {
 			_, err := c.client.Broker(node.ID).Request(ctx, kmsg.NewPtrApiVersionsRequest())
 			return err
 		})
@@ -105,7 +109,7 @@ func newClusterWithUsers(t *testing.T) *cluster {
 
 // newClient returns a client of franz-go, which is closed at the end of the test.
 func (c *cluster) newClient(opts ...kgo.Opt) *kgo.Client {
-	cl, err := kgo.NewClient(append(slices.Concat(opts, c.login), kgo.SeedBrokers(c.servers...))...)
+	cl, err := kgo.NewClient(append(slices.Concat(opts, c.auth), kgo.SeedBrokers(c.servers...))...)
 	require.NoError(c.t, err)
 	c.t.Cleanup(cl.Close)
 	return cl
@@ -115,7 +119,7 @@ func (c *cluster) newClient(opts ...kgo.Opt) *kgo.Client {
 func (c *cluster) leader() (leader int) {
 	c.eventually("a leader", func(ctx context.Context) error {
 		noTopics := kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{}}
-		m, err := noTopics.RequestWith(ctx, c.client) // the methods of admin would cache the answer
+		m, err := noTopics.RequestWith(ctx, c.client) // the methods of admin would cache the response
 		if err != nil {
 			return err
 		}
@@ -160,7 +164,7 @@ func dial(t *testing.T, addr string) net.Conn {
 
 var formatter = kmsg.NewRequestFormatter(kmsg.FormatterClientID("test"))
 
-// ask sends a request, and reads the answer. Unlike a client, it changes nothing and never tries again.
+// ask sends a request, and reads the response. Unlike a client, it changes nothing and never tries again.
 func ask(conn io.ReadWriter, r kmsg.Request) (kmsg.Response, error) {
 	if _, err := conn.Write(formatter.AppendRequest(make([]byte, 0, 128), r, 1)); err != nil {
 		return nil, err

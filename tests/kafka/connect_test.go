@@ -35,8 +35,8 @@ type connect struct {
 	url         string             // of the newest worker
 }
 
-// TestConnect copies numbers from a source to a sink while leaders are killed, and a worker. Then a new worker takes over. It must
-// find the connectors and their offsets in Zue.
+// TestConnect copies numbers from a source to a sink while leaders are killed, and a worker. Then a new worker takes
+// over. It must find the connectors and their offsets in Zue.
 func TestConnect(t *testing.T) { runConnect(t, "disabled") }
 
 // TestConnectExactlyOnce is TestConnect with a source that must write each number once.
@@ -63,7 +63,8 @@ func runConnect(t *testing.T, exactlyOnce string) *connect {
 	c.countTo(1000)
 	// The source must create the topic. The sink would create it with one partition, which only one worker reads.
 	c.request("GET", "/connectors/source/offsets", "", `"number":`)
-	c.request("PUT", "/connectors/sink/config", `{"connector.class": "Connectors$Printer", "tasks.max": 2, "topics": "numbers"}`, `"name":"sink"`)
+	c.request("PUT", "/connectors/sink/config",
+		`{"connector.class": "Connectors$Printer", "tasks.max": 2, "topics": "numbers"}`, `"name":"sink"`)
 	for _, worker := range c.workers {
 		worker.Await("sink got")
 	}
@@ -112,7 +113,8 @@ exactly.once.source.support=%s
 	return worker
 }
 
-// request repeats a request to the newest worker until the answer matches a pattern. Workers refuse requests during a rebalance.
+// request repeats a request to the newest worker until the response matches a pattern. Workers refuse requests during a
+// rebalance.
 func (c *connect) request(method, path, body, pattern string) {
 	c.t.Helper()
 	harness.Eventually(c.t, method+" "+path, func() error { return c.try(method, path, body, pattern) })
@@ -127,9 +129,9 @@ func (c *connect) try(method, path, body, pattern string) error {
 		return err
 	}
 	defer response.Body.Close()
-	answer, err := io.ReadAll(response.Body)
-	if err == nil && !regexp.MustCompile(pattern).Match(answer) {
-		err = fmt.Errorf("%s lacks %s", answer, pattern)
+	content, err := io.ReadAll(response.Body)
+	if err == nil && !regexp.MustCompile(pattern).Match(content) {
+		err = fmt.Errorf("%s does not contain %s", content, pattern)
 	}
 	return err
 }
@@ -137,7 +139,8 @@ func (c *connect) try(method, path, body, pattern string) error {
 // countTo creates the source, or changes its last number. Connect creates the topic.
 func (c *connect) countTo(last int) {
 	c.request("PUT", "/connectors/source/config", fmt.Sprintf(`{"connector.class": "Connectors$Numbers", "tasks.max": 2, "last": %d,
-		"topic.creation.default.partitions": 4, "topic.creation.default.replication.factor": 3}`, last), `"name":"source"`)
+		"topic.creation.default.partitions": 4, "topic.creation.default.replication.factor": 3}`, last),
+		`"name":"source"`)
 }
 
 // awaitNumbers waits until the sink has got each number of both tasks, and both connectors have stored their offsets.

@@ -55,13 +55,19 @@ func newConsumerGroup(t *testing.T, c *cluster, name string) *consumerGroup {
 
 // setSession sets the session timeout of a group with the consumer protocol, and a short heartbeat interval.
 func (c *cluster) setSession(group string, session time.Duration) {
-	c.configureGroup(group, map[string]any{"consumer.session.timeout.ms": session.Milliseconds(), "consumer.heartbeat.interval.ms": heartbeat.Milliseconds()})
+	c.configureGroup(group, map[string]any{
+		"consumer.session.timeout.ms":    session.Milliseconds(),
+		"consumer.heartbeat.interval.ms": heartbeat.Milliseconds(),
+	})
 }
 
 func (c *cluster) configureGroup(group string, settings map[string]any) {
-	resource := kmsg.IncrementalAlterConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: group}
+	resource := kmsg.IncrementalAlterConfigsRequestResource{
+		ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: group,
+	}
 	for name, value := range settings {
-		resource.Configs = append(resource.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: name, Value: new(fmt.Sprint(value))})
+		resource.Configs = append(resource.Configs,
+			kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: name, Value: new(fmt.Sprint(value))})
 	}
 	r := kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{resource}}
 	c.eventually("the settings of "+group, func(ctx context.Context) error {
@@ -86,7 +92,8 @@ func (c *cluster) describeStable(ctx context.Context, group string, n int) (kadm
 	all, err := c.admin.DescribeConsumerGroups(ctx, group)
 	d := all[group]
 	if d.State != "Stable" || len(d.Members) != n {
-		return d, fmt.Errorf("%s with %d of %d members %v: %v", d.State, len(d.Members), n, d.Members, cmp.Or(err, d.Err))
+		return d, fmt.Errorf("%s with %d of %d members %v: %v", d.State, len(d.Members), n, d.Members,
+			cmp.Or(err, d.Err))
 	}
 	return d, nil
 }
@@ -106,7 +113,9 @@ func (g *consumerGroup) awaitListed(kind, state string) {
 // join starts a member. It uses the consumer protocol, unless a setting names another.
 func (g *consumerGroup) join(client string, settings ...string) consumer {
 	name := fmt.Sprint(client, "-", len(g.outputs))
-	args := []string{g.journal.Name(), g.subscription, "group.id=" + g.name, "client.id=" + name, "group.protocol=consumer"}
+	args := []string{
+		g.journal.Name(), g.subscription, "group.id=" + g.name, "client.id=" + name, "group.protocol=consumer",
+	}
 	cmd, _ := journalDriver(client).command(context.Background(), g.servers, append(args, settings...)...)
 	return consumer{g.startMember(cmd), name}
 }
@@ -187,7 +196,8 @@ func (g *consumerGroup) requireMoves(n int, change func()) int {
 	return len(want) / 2
 }
 
-// consume produces records, and waits until the group has processed and committed all. It returns the number of repetitions.
+// consume produces records, and waits until the group has processed and committed all. It returns the number of
+// repetitions.
 func (g *consumerGroup) consume() (repeated int) {
 	g.t.Helper()
 	g.produce()

@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// TestConsumerTransactions checks that the output of a pipeline has each input exactly once, while a worker joins each group,
-// a worker of each group dies, and the leader dies.
+// TestConsumerTransactions checks that the output of a pipeline has each input exactly once, while a worker joins each
+// group, a worker of each group dies, and the leader dies.
 func TestConsumerTransactions(t *testing.T) {
 	t.Parallel()
 	clientNamed("java").skipIfMissing(t)

@@ -12,11 +12,12 @@ import (
 // consumerClients are the clients that have the consumer protocol (KIP-848).
 var consumerClients = []string{"java", "franz-go", "confluent-kafka-go"}
 
-// killSession is the session of a group in which members will die. It also applies to the others, so shortSession is too short.
+// killSession is the session of a group in which members will die. It also applies to the others, so shortSession is
+// too short.
 const killSession = 10 * time.Second
 
-// TestMixedConsumers runs all clients in one group, while members join, leave and die, and leaders die. Each step checks
-// that no partition ever had two owners. With -long, it has ten rounds.
+// TestMixedConsumers runs all clients in one group, while members join, leave and die, and leaders die. Each step
+// checks that no partition ever had two owners. With -long, it has ten rounds.
 func TestMixedConsumers(t *testing.T) {
 	t.Parallel()
 	clientNamed("java").skipIfMissing(t)
@@ -48,7 +49,8 @@ func (g *consumerGroup) keepThroughFailover() {
 	require.Zero(g.t, moved)
 }
 
-// replaceCleanly adds a member with each client, and stops the former one. Each join moves only the new member's partition.
+// replaceCleanly adds a member with each client, and stops the former one. Each join moves only the new member's
+// partition.
 func (g *consumerGroup) replaceCleanly(members []consumer) {
 	for i, client := range consumerClients {
 		former := members[i]
@@ -58,8 +60,8 @@ func (g *consumerGroup) replaceCleanly(members []consumer) {
 	}
 }
 
-// replaceKilled adds a member with each client, kills the leader during that rebalance, and then kills the former members.
-// The rebalance waits for the member stalling.
+// replaceKilled adds a member with each client, kills the leader during that rebalance, and then kills the former
+// members. The rebalance waits for the member stalling.
 func (g *consumerGroup) replaceKilled(members []consumer, stalling consumer) {
 	former := slices.Clone(members)
 	g.signal(stalling.Cmd, syscall.SIGSTOP)
@@ -124,7 +126,8 @@ func (g *consumerGroup) pattern(client string) {
 	require.Zero(g.t, later.awaitProcessed())
 }
 
-// static checks that a static member gets its partitions back after a restart, and that the other member gets no callback.
+// static checks that a static member gets its partitions back after a restart, and that the other member gets no
+// callback.
 func (g *consumerGroup) static(client string) {
 	before := g.join(client, "group.instance.id=a")
 	g.join("franz-go")

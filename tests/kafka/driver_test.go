@@ -25,11 +25,12 @@ import (
 //	SERVERS produce TOPIC CODEC
 //	SERVERS consume TOPIC NUMBER
 //	SERVERS member TOPIC SESSION_MS ISOLATION_LEVEL
-//	SERVERS login TOPIC MECHANISM USER PASSWORD CA_FILE
+//	SERVERS authenticate TOPIC MECHANISM USER PASSWORD CA_FILE
 //	SERVERS transform GROUP TRANSACTIONAL_ID (only for TestPipeline)
 type driver []string
 
-// buildDrivers builds the program in the directory driver with the new clients, and again with the imports of the old ones.
+// buildDrivers builds the program in the directory driver with the new clients, and again with the imports of the old
+// ones.
 func buildDrivers() error {
 	old := strings.NewReplacer("IBM/sarama", "Shopify/sarama", "confluent-kafka-go/v2", "confluent-kafka-go")
 	const dir = "installed/_old" // Go's patterns skip a name with an underscore
@@ -89,12 +90,13 @@ func (d driver) createTopic(ctx context.Context, servers []string, topic string)
 	return runWithOutput(d.command(ctx, servers, "create", topic))
 }
 
-func (d driver) produceAs(ctx context.Context, l *login, topic string) error {
-	return runWithOutput(d.command(ctx, []string{l.server}, "login", topic, l.mechanism, l.user, l.password, l.caFile))
+func (d driver) produceAs(ctx context.Context, l *authConfig, topic string) error {
+	return runWithOutput(d.command(ctx, []string{l.server}, "authenticate", topic, l.mechanism, l.user, l.password, l.caFile))
 }
 
 func (d driver) member(m membership) *exec.Cmd {
-	cmd, _ := d.command(context.Background(), m.servers, "member", m.name, fmt.Sprint(m.session.Milliseconds()), m.isolation)
+	cmd, _ := d.command(context.Background(), m.servers, "member", m.name,
+		fmt.Sprint(m.session.Milliseconds()), m.isolation)
 	return cmd
 }
 

@@ -27,7 +27,9 @@ func TestEraseGroup(t *testing.T) {
 	for _, commit := range [][2]string{{"kept", "SECRET-older"}, {"deleted", "SECRET-deleted"}, {"kept", "KEPT"}} {
 		var offsets kadm.Offsets
 		offsets.Add(kadm.Offset{Topic: "orders", At: 7, LeaderEpoch: -1, Metadata: commit[1]})
-		c.eventually("the commit", func(ctx context.Context) error { return c.admin.CommitAllOffsets(ctx, commit[0], offsets) })
+		c.eventually("the commit", func(ctx context.Context) error {
+			return c.admin.CommitAllOffsets(ctx, commit[0], offsets)
+		})
 	}
 	require.Error(t, c.find("SECRET-deleted"))
 	_, err := c.admin.DeleteGroup(t.Context(), "deleted")

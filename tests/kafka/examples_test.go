@@ -35,14 +35,17 @@ func TestPytestExample(t *testing.T) {
 	require.Contains(t, runExample(t, pytest, "PYTHONPATH="+packages), "1 passed")
 }
 
-// With a timeout in a separate thread, the thread that has started dev ends before the test begins. dev must outlive it.
+// With a timeout in a separate thread, the thread that has started dev ends before the test begins. dev must outlive
+// it.
 func TestJUnitExample(t *testing.T) {
 	t.Parallel()
-	jars := apache.Classpath(t, "org.apache.kafka:kafka-clients:"+apache.New, gson, "org.junit.platform:junit-platform-console-standalone:1.13.4")
+	jars := apache.Classpath(t, "org.apache.kafka:kafka-clients:"+apache.New, gson,
+		"org.junit.platform:junit-platform-console-standalone:1.13.4")
 	classes := t.TempDir()
 	mustRun(t, exec.Command("javac", "-proc:none", "-cp", jars, "-d", classes, "examples/OrdersTest.java"))
 	junit := apache.Java(classes+":"+jars, "org.junit.platform.console.ConsoleLauncher", "execute", "--select-class", "OrdersTest",
-		"--config", "junit.jupiter.execution.timeout.default=5m", "--config", "junit.jupiter.execution.timeout.thread.mode.default=SEPARATE_THREAD")
+		"--config", "junit.jupiter.execution.timeout.default=5m", "--config",
+		"junit.jupiter.execution.timeout.thread.mode.default=SEPARATE_THREAD")
 	require.Contains(t, runExample(t, junit), " 1 tests successful")
 }
 
@@ -50,9 +53,12 @@ func TestDocumentedExamples(t *testing.T) {
 	t.Parallel()
 	page, err := os.ReadFile("../../docs/start/testing.md")
 	require.NoError(t, err)
-	for name, language := range map[string]string{"conftest.py": "python", "test_orders.py": "python", "OrdersTest.java": "java"} {
+	for name, language := range map[string]string{
+		"conftest.py": "python", "test_orders.py": "python", "OrdersTest.java": "java",
+	} {
 		file, err := os.ReadFile(filepath.Join("examples", name))
 		require.NoError(t, err)
-		require.Contains(t, string(page), "```"+language+"\n"+string(file)+"```\n", "docs/start/testing.md must show examples/%s", name)
+		require.Contains(t, string(page), "```"+language+"\n"+string(file)+"```\n",
+			"docs/start/testing.md must show examples/%s", name)
 	}
 }

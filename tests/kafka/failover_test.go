@@ -58,7 +58,8 @@ func TestLeaderKilled(t *testing.T) {
 			producer = franz{}
 		}
 		f.done.Go(func() {
-			assert.NoError(t, producer.produce(ctx, c.servers, f.name, "none", numbers(ctx, killing)), "producing with %s", f.name)
+			assert.NoError(t, producer.produce(ctx, c.servers, f.name, "none", numbers(ctx, killing)),
+				"producing with %s", f.name)
 		})
 		f.done.Go(func() {
 			var err error
@@ -95,7 +96,8 @@ func TestLeaderKilled(t *testing.T) {
 // beforeKill returns the number of records that each client must have stored before a kill.
 func beforeKill(kill int) int { return (kill + 1) * produced / (kills + 2) }
 
-// numbers returns records whose values count from 0. It waits for each kill, so that no client ends before a slow one starts.
+// numbers returns records whose values count from 0. It waits for each kill, so that no client ends before a slow one
+// starts.
 func numbers(ctx context.Context, killing [kills]chan struct{}) <-chan record {
 	to := make(chan record, 100)
 	go func() {
@@ -159,7 +161,7 @@ func (f *failover) check(ctx context.Context, t *testing.T, c *cluster) {
 }
 
 // TestStartingNode lets kafka-go take its metadata from a node that has just started. kafka-go does not retry if the
-// metadata lacks the topic or its leader.
+// metadata does not have the topic or its leader.
 func TestStartingNode(t *testing.T) {
 	c := newCluster(t)
 	i := (c.leader() + 1) % len(c.nodes)

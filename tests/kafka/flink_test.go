@@ -26,8 +26,8 @@ func init() {
 	})
 }
 
-// TestFlink runs java/FlinkJob.java while leaders are killed, its topic gets more partitions, and the job restarts from a checkpoint.
-// A record that the source skips or repeats would change the counts.
+// TestFlink runs java/FlinkJob.java while leaders are killed, its topic gets more partitions, and the job restarts from
+// a checkpoint. A record that the source skips or repeats would change the counts.
 func TestFlink(t *testing.T) {
 	skipUnlessLong(t)
 	t.Parallel()
@@ -53,8 +53,8 @@ func TestFlink(t *testing.T) {
 	require.NoFileExists(t, poison)
 }
 
-// TestFlinkExactlyOnce runs java/FlinkJob.java with a transactional sink. A new process commits the transactions of the last
-// checkpoint again, and aborts the later ones.
+// TestFlinkExactlyOnce runs java/FlinkJob.java with a transactional sink. A new process commits the transactions of the
+// last checkpoint again, and aborts the later ones.
 func TestFlinkExactlyOnce(t *testing.T) {
 	skipUnlessLong(t)
 	t.Parallel()

@@ -31,7 +31,8 @@ func (franz) createTopic(ctx context.Context, servers []string, topic string) er
 }
 
 func (franz) produce(ctx context.Context, servers []string, topic, codec string, records <-chan record) error {
-	cl, err := kgo.NewClient(kgo.SeedBrokers(servers...), kgo.DefaultProduceTopic(topic), kgo.ProducerBatchCompression(franzCodecs[codec]))
+	cl, err := kgo.NewClient(kgo.SeedBrokers(servers...), kgo.DefaultProduceTopic(topic),
+		kgo.ProducerBatchCompression(franzCodecs[codec]))
 	if err != nil {
 		return err
 	}
@@ -54,7 +55,8 @@ func (franz) consume(ctx context.Context, servers []string, topic string, n int)
 
 // fetchAll returns the first n records of a topic, and the codecs of their batches.
 func fetchAll(ctx context.Context, servers []string, topic string, n int) (records []record, codecs []string, err error) {
-	cl, err := kgo.NewClient(kgo.SeedBrokers(servers...), kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {0: kgo.NewOffset().AtStart()}}))
+	cl, err := kgo.NewClient(kgo.SeedBrokers(servers...),
+		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {0: kgo.NewOffset().AtStart()}}))
 	if err != nil {
 		return nil, nil, err
 	}

@@ -12,7 +12,8 @@ import (
 	"github.com/zue-log/zue/tests/harness"
 )
 
-// The first group of a server consumes and commits while appends are refused. kafkajs reads the records again after each failed commit.
+// The first group of a server consumes and commits while appends are refused. kafkajs reads the records again after
+// each failed commit.
 func TestConsumersOnFullDisk(t *testing.T) {
 	t.Parallel()
 	d := clients[slices.IndexFunc(clients, func(d tested) bool { return d.name == "kafkajs" })]

@@ -17,18 +17,21 @@ import (
 	"github.com/zue-log/zue/tests/harness"
 )
 
-// commitsRecords has the clients whose members commit the offset after their last record, and not their position. With Kafka, too,
-// they show a lag if a partition ends with a transaction marker.
-var commitsRecords = []string{"franz-go", "sarama", "sarama-1.38", "kafka-go", "kafkajs", "confluent-kafka-go", "confluent-kafka-go-1.4"}
+// commitsRecords has the clients whose members commit the offset after their last record, and not their position. With
+// Kafka, too, they show a lag if a partition ends with a transaction marker.
+var commitsRecords = []string{
+	"franz-go", "sarama", "sarama-1.38", "kafka-go", "kafkajs", "confluent-kafka-go", "confluent-kafka-go-1.4",
+}
 
-// TestGaps lets each client read a gapTopic with each isolation level. It must get exactly the remaining records, and reach the
-// end of each partition without spinning.
+// TestGaps lets each client read a gapTopic with each isolation level. It must get exactly the remaining records, and
+// reach the end of each partition without spinning.
 func TestGaps(t *testing.T) {
 	t.Parallel()
 	const shareClient = "confluent-kafka-python"
 	external := fmt.Sprint("127.0.0.1:", harness.FreePorts(t, 1)[0])
 	proxy := startFetchProxy(t, external)
-	c := newClusterOf(t, 1, "--min-deadline=1s", "--clean-interval=200ms", "--external-listen", external, "--external-advertise", proxy.address)
+	c := newClusterOf(t, 1, "--min-deadline=1s", "--clean-interval=200ms", "--external-listen", external,
+		"--external-advertise", proxy.address)
 	var names []string
 	for _, level := range []string{committedLevel, uncommittedLevel} {
 		names = append(names, shareClient+"_"+level)
@@ -94,7 +97,9 @@ func (g *gapGroup) testConsumer() {
 			p.processed = max(p.processed, gapLength/2)
 		}
 	}
-	g.eventually("the first offsets", func(ctx context.Context) error { return g.admin.CommitAllOffsets(ctx, g.name, starts) })
+	g.eventually("the first offsets", func(ctx context.Context) error {
+		return g.admin.CommitAllOffsets(ctx, g.name, starts)
+	})
 
 	member := g.startMember(membership{[]string{g.proxy.address}, g.name, longSession, g.level}.command(g.clientName))
 	g.eventually("the records", g.checkRecords)
@@ -110,7 +115,8 @@ func (g *gapGroup) testConsumer() {
 	for _, p := range g.topic.partitions {
 		records = append(records, g.topic.nextRecord(p))
 	}
-	producer := g.newClient(kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()))
+	producer := g.newClient(kgo.RecordPartitioner(kgo.ManualPartitioner()),
+		kgo.ProducerBatchCompression(kgo.NoCompression()))
 	require.NoError(g.t, producer.ProduceSync(oneCall(g.t), records...).FirstErr())
 	g.eventually("the records after the gaps", g.checkRecords)
 	g.eventually("the commits after the gaps", g.checkCommits)
@@ -134,7 +140,8 @@ func (g *gapGroup) checkRecords(context.Context) error {
 
 // checkPositions checks that the client fetches at the end of each partition.
 func (g *gapGroup) checkPositions(context.Context) (err error) {
-	// With Fetch 4 and read_uncommitted, sarama advances by one offset after each wait. Its application cannot see that position.
+	// With Fetch 4 and read_uncommitted, sarama advances by one offset after each wait. Its application cannot see that
+	// position.
 	creeps := g.clientName == "sarama-1.38" && g.level == uncommittedLevel
 	positions := g.proxy.stats(g.name).positions
 	for _, p := range g.topic.partitions {
@@ -169,8 +176,11 @@ func (g *gapGroup) testShareConsumer() {
 	require.NoError(g.t, err)
 	defer journal.Close()
 	shared := &shareGroup{consumerGroup: consumerGroup{group: g.group, journal: journal}}
-	g.configureGroup(g.name, map[string]any{"share.auto.offset.reset": "earliest", "share.isolation.level": g.level, "share.delivery.count.limit": 2})
-	member, _ := driver{"python3", "driver/share_member.py", confluentPython}.command(context.Background(), g.servers, journal.Name(), g.name, "member")
+	g.configureGroup(g.name, map[string]any{
+		"share.auto.offset.reset": "earliest", "share.isolation.level": g.level, "share.delivery.count.limit": 2,
+	})
+	member, _ := driver{"python3", "driver/share_member.py", confluentPython}.command(context.Background(), g.servers,
+		journal.Name(), g.name, "member")
 	g.startMember(member)
 	mayShowAborted := map[string]bool{}
 	for _, p := range g.topic.partitions {

@@ -31,7 +31,8 @@ const (
 	removedKey = "REMOVED"
 )
 
-// gapShapes has an r for each record of a partition, and an underscore for each gap. A group starts in the middle of a gap with a ^.
+// gapShapes has an r for each record of a partition, and an underscore for each gap. A group starts in the middle of a
+// gap with a ^.
 var gapShapes = []string{"_r", "r_r", "r_", "_", "^r", "^"}
 
 // gapPartition is a partition of a gapTopic.
@@ -58,9 +59,12 @@ type gapTopic struct {
 // importGapTopic creates a compacted topic, and fills the partitions whose gaps come from an import.
 func importGapTopic(t *testing.T, native *zue.Client, name string) *gapTopic {
 	g := &gapTopic{name: name}
-	for _, cause := range []gapCause{byImport, byLongImport, byCompaction, byCompactedBatch, byCleanedAbort, byFreshAbort} {
+	for _, cause := range []gapCause{
+		byImport, byLongImport, byCompaction, byCompactedBatch, byCleanedAbort, byFreshAbort,
+	} {
 		for _, shape := range gapShapes {
-			g.partitions = append(g.partitions, &gapPartition{index: int32(len(g.partitions)), cause: cause, shape: shape})
+			g.partitions = append(g.partitions,
+				&gapPartition{index: int32(len(g.partitions)), cause: cause, shape: shape})
 		}
 	}
 	settings := zue.Settings{"cleanup.policy": "compact", "delete.retention.ms": "0"}
@@ -74,7 +78,9 @@ func importGapTopic(t *testing.T, native *zue.Client, name string) *gapTopic {
 			continue
 		}
 		for _, step := range p.shape {
-			b := wire.ImportBatch{Partition: topic.Partitions()[p.index].Number(), EndOffset: uint64(p.end), Body: batch.Empty()}
+			b := wire.ImportBatch{
+				Partition: topic.Partitions()[p.index].Number(), EndOffset: uint64(p.end), Body: batch.Empty(),
+			}
 			if step == 'r' {
 				r := g.nextRecord(p)
 				b.Body = batch.Append(nil, []batch.Record{{Key: r.Key, Value: r.Value}}, 1)
@@ -103,7 +109,9 @@ func (g *gapTopic) nextRecord(p *gapPartition) *kgo.Record {
 // nextGap returns records that will become a gap. The caller must append them.
 func (g *gapTopic) nextGap(p *gapPartition) (records []*kgo.Record) {
 	for range gapLength {
-		records = append(records, &kgo.Record{Topic: g.name, Partition: p.index, Key: []byte(removedKey), Value: []byte(p.cause)})
+		records = append(records, &kgo.Record{
+			Topic: g.name, Partition: p.index, Key: []byte(removedKey), Value: []byte(p.cause),
+		})
 	}
 	if p.cause == byCompaction || p.cause == byCompactedBatch {
 		records[gapLength-1].Value = nil // a tombstone
@@ -115,7 +123,8 @@ func (g *gapTopic) nextGap(p *gapPartition) (records []*kgo.Record) {
 // produceGaps fills the partitions with one cause in all topics.
 func produceGaps(c *cluster, topics []*gapTopic, cause gapCause) {
 	producer := c.newClient(kgo.TransactionalID(string(cause)), kgo.TransactionTimeout(timeout), kgo.ManualFlushing(),
-		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MaxBufferedRecords(1<<20), kgo.ProducerBatchCompression(kgo.NoCompression()))
+		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MaxBufferedRecords(1<<20),
+		kgo.ProducerBatchCompression(kgo.NoCompression()))
 	transact := func(records []*kgo.Record, end kgo.TransactionEndTry) {
 		require.NoError(c.t, producer.BeginTransaction())
 		var failure kgo.FirstErrPromise

@@ -21,7 +21,8 @@ import (
 
 const (
 	partitions = 6
-	// shortSession is for members that will die or stall. The others have longSession, so that a busy machine removes none.
+	// shortSession is for members that will die or stall. The others have longSession, so that a busy machine removes
+	// none.
 	shortSession = 3 * time.Second
 	longSession  = time.Minute
 )
@@ -103,7 +104,8 @@ func (g *group) await(state string, n int) (ids []string) {
 		}
 		shared := busy == n && assigned == partitions && len(d.AssignedPartitions()[g.name]) == partitions
 		if d.State != state || len(d.Members) != n || state == "Stable" && !shared {
-			return fmt.Errorf("%s with the members %v, of which %d have %d partitions: %v", d.State, ids, busy, assigned, cmp.Or(err, d.Err))
+			return fmt.Errorf("%s with the members %v, of which %d have %d partitions: %v", d.State, ids, busy,
+				assigned, cmp.Or(err, d.Err))
 		}
 		return nil
 	})
@@ -206,8 +208,9 @@ func TestGroups(t *testing.T) {
 	}
 }
 
-// TestCoordinatorKilled kills the leader while a group commits, and the next leader while the group rebalances. Each client has
-// its own cluster. Otherwise a stalled member would wait until the members of all clients have started, and its session could end.
+// TestCoordinatorKilled kills the leader while a group commits, and the next leader while the group rebalances. Each
+// client has its own cluster. Otherwise a stalled member would wait until the members of all clients have started, and
+// its session could end.
 func TestCoordinatorKilled(t *testing.T) {
 	t.Parallel()
 	for _, d := range clients {
@@ -265,7 +268,8 @@ func TestManyGroups(t *testing.T) {
 		groups.Go(func() {
 			seen := map[string]bool{}
 			for _, left := range []int{i, g.sent - i} {
-				cl := g.newClient(kgo.ConsumerGroup(fmt.Sprint("g", i)), kgo.ConsumeTopics(g.name), kgo.DisableAutoCommit())
+				cl := g.newClient(kgo.ConsumerGroup(fmt.Sprint("g", i)), kgo.ConsumeTopics(g.name),
+					kgo.DisableAutoCommit())
 				for left > 0 && ctx.Err() == nil {
 					for r := range cl.PollRecords(ctx, left).RecordsAll() {
 						seen[string(r.Value)] = true

@@ -14,14 +14,16 @@ import (
 	"github.com/zue-log/zue/tests/harness"
 )
 
-// TestImportSpeed compares an import with a producer of the same records, which works like cold-100-fill of tools/compare.
+// TestImportSpeed compares an import with a producer of the same records, which works like cold-100-fill of
+// tools/compare.
 func TestImportSpeed(t *testing.T) {
 	harness.SkipUnlessMeasuring(t)
 	const partitions, batch, size, total = 100, 16, 1 << 10, 2 << 30
 	value := make([]byte, size)
 	rand.Read(value)
 	fill := func(c *cluster) time.Duration {
-		producer := c.producer(kgo.MaxBufferedRecords(partitions*batch+1), kgo.ProducerBatchCompression(kgo.NoCompression()))
+		producer := c.producer(kgo.MaxBufferedRecords(partitions*batch+1),
+			kgo.ProducerBatchCompression(kgo.NoCompression()))
 		began := time.Now()
 		for range total / (partitions * batch * size) {
 			for i := range partitions * batch {

@@ -24,7 +24,8 @@ import (
 	"github.com/zue-log/zue/tests/harness/apache"
 )
 
-// move is an import from a real Kafka. Its tests do not run in parallel with others, because Kafka needs both cores of a small machine.
+// move is an import from a real Kafka. Its tests do not run in parallel with others, because Kafka needs both cores of
+// a small machine.
 type move struct {
 	t           *testing.T
 	kafka       *apache.Kafka
@@ -33,12 +34,13 @@ type move struct {
 }
 
 // newMove starts a Kafka that compacts and saves trims soon, and whose retention runs only at its start.
-func newMove(t *testing.T, zue *cluster, login []kgo.Opt, settings ...string) *move {
+func newMove(t *testing.T, zue *cluster, auth []kgo.Opt, settings ...string) *move {
 	settings = append(settings, "log.cleaner.backoff.ms=200", "log.retention.check.interval.ms=86400000", "log.initial.task.delay.ms=0",
-		"log.flush.start.offset.checkpoint.interval.ms=200", "group.initial.rebalance.delay.ms=0", "auto.create.topics.enable=false")
+		"log.flush.start.offset.checkpoint.interval.ms=200", "group.initial.rebalance.delay.ms=0",
+		"auto.create.topics.enable=false")
 	k := apache.Start(t, apache.New, settings...)
 	t.Cleanup(k.Stop)
-	source := &cluster{t: t, servers: []string{k.Address}, login: login}
+	source := &cluster{t: t, servers: []string{k.Address}, auth: auth}
 	source.client = source.newClient()
 	source.admin = kadm.NewClient(source.client)
 	source.eventually("Kafka", source.client.Ping)
@@ -100,7 +102,12 @@ func (c *cluster) producer(opts ...kgo.Opt) *kgo.Client {
 func (c *cluster) send(producer *kgo.Client, topic string, partition int32, n int) {
 	c.t.Helper()
 	for range n {
-		r := &kgo.Record{Topic: topic, Partition: partition, Key: fmt.Append(nil, "key", rand.N(20)), Timestamp: time.Now().Add(-rand.N(time.Hour))}
+		r := &kgo.Record{
+			Topic:     topic,
+			Partition: partition,
+			Key:       fmt.Append(nil, "key", rand.N(20)),
+			Timestamp: time.Now().Add(-rand.N(time.Hour)),
+		}
 		r.Value = [][]byte{nil, {}, fmt.Appendf(nil, "%0100d", rand.Int()), []byte("value")}[rand.N(4)]
 		r.Headers = []kgo.RecordHeader{{Key: "null"}, {Key: "", Value: []byte{}}, {Key: "h", Value: r.Key}}[:rand.N(4)]
 		producer.Produce(c.t.Context(), r, func(_ *kgo.Record, err error) { assert.NoError(c.t, err) })
@@ -123,7 +130,9 @@ func (c *cluster) bounds(topic string) (bounds [][2]int64) {
 			return fmt.Errorf("%v, %v", err, ends.Error())
 		}
 		bounds = make([][2]int64, len(ends[topic]))
-		ends.Each(func(o kadm.ListedOffset) { bounds[o.Partition] = [2]int64{starts[topic][o.Partition].Offset, o.Offset} })
+		ends.Each(func(o kadm.ListedOffset) {
+			bounds[o.Partition] = [2]int64{starts[topic][o.Partition].Offset, o.Offset}
+		})
 		return nil
 	})
 	return bounds
@@ -144,7 +153,7 @@ func (c *cluster) contents(topic string) map[int32][]string {
 	defer consumer.Close()
 	for ctx := oneCall(c.t); len(unread) > 0; {
 		fetches := consumer.PollFetches(ctx)
-		require.NoError(c.t, ctx.Err(), "%s lacks the last offsets %v", topic, unread)
+		require.NoError(c.t, ctx.Err(), "%s does not contain the last offsets %v", topic, unread)
 		for r := range fetches.RecordsAll() {
 			codec := r.Attrs.CompressionType()
 			if bounds[r.Partition][0] > 0 { // if a trim has cut a batch, the import may store the rest uncompressed
@@ -193,7 +202,13 @@ func (m *move) trim(topic string, partition int32, before int64) {
 func (m *move) fill() {
 	s, plain := m.source, m.source.producer()
 	m.create("codecs", 5, "max.message.bytes=2000000", "remote.log.copy.disable=false")
-	for i, codec := range []kgo.CompressionCodec{kgo.NoCompression(), kgo.GzipCompression(), kgo.SnappyCompression(), kgo.Lz4Compression(), kgo.ZstdCompression()} {
+	for i, codec := range []kgo.CompressionCodec{
+		kgo.NoCompression(),
+		kgo.GzipCompression(),
+		kgo.SnappyCompression(),
+		kgo.Lz4Compression(),
+		kgo.ZstdCompression(),
+	} {
 		producer := s.producer(kgo.ProducerBatchCompression(codec))
 		for range 20 {
 			s.send(producer, "codecs", int32(i), 100)
@@ -208,7 +223,9 @@ func (m *move) fill() {
 
 	m.create("transactions", 1)
 	producers := []*kgo.Client{s.producer(kgo.TransactionalID("a")), s.producer(kgo.TransactionalID("b"))}
-	for _, commits := range [][]kgo.TransactionEndTry{{false, false}, {true, false}, {false, true}, {true, true}, {false, false}} {
+	for _, commits := range [][]kgo.TransactionEndTry{
+		{false, false}, {true, false}, {false, true}, {true, true}, {false, false},
+	} {
 		for _, p := range producers {
 			require.NoError(m.t, p.BeginTransaction())
 		}
@@ -232,7 +249,8 @@ func (m *move) fill() {
 	s.send(plain, "compacted", 0, 30)
 }
 
-// lastValues is like contents, with only the last record of each key in partition 0. It omits the codec, which compaction can change.
+// lastValues is like contents, with only the last record of each key in partition 0. It omits the codec, which
+// compaction can change.
 func (c *cluster) lastValues(topic string) map[string]string {
 	last := map[string]string{}
 	for _, r := range c.contents(topic)[0] {
@@ -287,7 +305,7 @@ func TestImport(t *testing.T) {
 	m.create("latest", 1)
 	finish := m.start("finish", "--quiet-for", "1ms", "--rate", "60KiB", "--timeout", "2m")
 	finish.Await(`compared \d+ record`)
-	m.kafka.Crash(t, func(string) {}) // the comparison must go on with the next leader epoch
+	m.kafka.Crash(t, func(string) {}) // the comparison must continue with the next leader epoch
 	<-finish.Done
 	finished := finish.Log.String()
 	require.Contains(t, finished, "the offsets of 1 group")
@@ -334,9 +352,11 @@ func (m *move) refuseToFinish() {
 	require.Contains(m.t, finish.Log.String(), "the source still grows: the end of later/0")
 }
 
-// consumeSome lets the group "shop" commit some records in the source, and returns the offset of the next one. Its commits have a leader epoch.
+// consumeSome lets the group "shop" commit some records in the source, and returns the offset of the next one. Its
+// commits have a leader epoch.
 func (m *move) consumeSome() (next int64) {
-	consumer := m.source.newClient(kgo.ConsumerGroup("shop"), kgo.ConsumeTopics("transactions"), readCommitted, kgo.DisableAutoCommit())
+	consumer := m.source.newClient(kgo.ConsumerGroup("shop"), kgo.ConsumeTopics("transactions"), readCommitted,
+		kgo.DisableAutoCommit())
 	var records []*kgo.Record
 	for ctx := oneCall(m.t); len(records) < 13; {
 		require.NoError(m.t, ctx.Err())
@@ -344,7 +364,8 @@ func (m *move) consumeSome() (next int64) {
 	}
 	records[11].LeaderEpoch = 1000
 	require.NoError(m.t, consumer.CommitRecords(oneCall(m.t), records[11]))
-	m.fails(fmt.Sprintf(`group "shop" has members in the source, and has not committed offset %d`, records[12].Offset), "finish", "--quiet-for", "1ms")
+	m.fails(fmt.Sprintf(`group "shop" has members in the source, and has not committed offset %d`, records[12].Offset),
+		"finish", "--quiet-for", "1ms")
 	consumer.Close()
 	return records[12].Offset
 }
@@ -382,7 +403,8 @@ func TestImportNoticesChanges(t *testing.T) {
 	_, err := m.source.admin.DeleteTopics(oneCall(t), "recreated", "deleted")
 	require.NoError(t, err)
 	m.create("recreated", 1)
-	_, err = m.source.admin.AlterTopicConfigs(oneCall(t), []kadm.AlterConfig{{Op: kadm.DeleteConfig, Name: "cleanup.policy"}}, "uncompacted")
+	_, err = m.source.admin.AlterTopicConfigs(oneCall(t),
+		[]kadm.AlterConfig{{Op: kadm.DeleteConfig, Name: "cleanup.policy"}}, "uncompacted")
 	require.NoError(t, err)
 	m.source.send(m.source.producer(), "recreated", 0, 20)
 	m.source.send(m.source.producer(), "expired", 0, 10)
@@ -438,10 +460,14 @@ func (m *move) expireOldRecords() {
 	for group, at := range map[string]int64{"behind": 1, "current": 2} {
 		var offsets kadm.Offsets
 		offsets.AddOffset("old", 0, at, -1)
-		m.source.eventually("a commit", func(ctx context.Context) error { return m.source.admin.CommitAllOffsets(ctx, group, offsets) })
+		m.source.eventually("a commit", func(ctx context.Context) error {
+			return m.source.admin.CommitAllOffsets(ctx, group, offsets)
+		})
 	}
-	require.Contains(m.t, m.succeeds("plan", "--topics", "old"), `topic old: group "behind" has not read records beyond the retention`)
-	require.NotContains(m.t, m.succeeds("finish", "--topics", "old", "--quiet-for", "1ms", "--allow-expired"), `group "current"`)
+	require.Contains(m.t, m.succeeds("plan", "--topics", "old"),
+		`topic old: group "behind" has not read records beyond the retention`)
+	require.NotContains(m.t, m.succeeds("finish", "--topics", "old", "--quiet-for", "1ms", "--allow-expired"),
+		`group "current"`)
 	produce(m.zue, 3*time.Hour)
 	harness.Eventually(m.t, "the expiry", func() error {
 		if bounds := m.zue.bounds("old")[0]; bounds != [2]int64{2, 4} {
@@ -451,8 +477,8 @@ func (m *move) expireOldRecords() {
 	})
 }
 
-// TestImportStreams moves an application of Kafka Streams with exactly_once_v2. Its counts must go on in Zue, whether an instance keeps its
-// directory, or restores its state from the imported changelogs.
+// TestImportStreams moves an application of Kafka Streams with exactly_once_v2. Its counts must continue in Zue,
+// whether an instance keeps its directory, or restores its state from the imported changelogs.
 func TestImportStreams(t *testing.T) {
 	skipUnlessLong(t)
 	m, dir := newMove(t, newCluster(t), nil), t.TempDir()

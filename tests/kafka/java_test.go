@@ -51,7 +51,8 @@ func (p *javaProgram) build(t *testing.T) {
 	require.NoError(t, os.RemoveAll(p.path("")))
 	require.NoError(t, os.MkdirAll(p.path(""), 0o755))
 	require.NoError(t, os.Symlink(jars, p.path("jars")))
-	javac := exec.Command("javac", "-J-XX:TieredStopAtLevel=1", "-J-XX:+UseSerialGC", "-proc:none", "-cp", p.classpath(), "-d", p.path("classes"))
+	javac := exec.Command("javac", "-J-XX:TieredStopAtLevel=1", "-J-XX:+UseSerialGC", "-proc:none", "-cp",
+		p.classpath(), "-d", p.path("classes"))
 	for _, class := range p.classes {
 		javac.Args = append(javac.Args, filepath.Join("java", class+".java"))
 	}
@@ -127,7 +128,11 @@ type javaClient struct {
 }
 
 func newJavaClient(version string) javaClient {
-	p := &javaProgram{name: "client-" + version, classes: []string{"Client"}, artifacts: []string{"org.apache.kafka:kafka-clients:" + version, gson}}
+	p := &javaProgram{
+		name:      "client-" + version,
+		classes:   []string{"Client"},
+		artifacts: []string{"org.apache.kafka:kafka-clients:" + version, gson},
+	}
 	if version == apache.New {
 		p.classes = append(p.classes, "JournalMember", "ShareMember")
 	}
@@ -158,7 +163,9 @@ type shell struct {
 // newShell starts a program whose main class is Shell, with the jars of a version of Kafka.
 func newShell(c *cluster, p *javaProgram, version string) *shell {
 	p.build(c.t)
-	exit := map[string]string{apache.New: "org.apache.kafka.common.utils.internals.Exit", apache.Old: "org.apache.kafka.common.utils.Exit"}
+	exit := map[string]string{
+		apache.New: "org.apache.kafka.common.utils.internals.Exit", apache.Old: "org.apache.kafka.common.utils.Exit",
+	}
 	s := &shell{cluster: c, process: apache.Java(p.classpath(), "Shell", exit[version])}
 	s.process.Stderr = os.Stderr
 	var err error
@@ -190,7 +197,7 @@ func (s *shell) run(t *testing.T, stdin, class string, args ...string) (r harnes
 	return r
 }
 
-// javaSettings returns a file with the settings for Java's clients to log in to a cluster of newClusterWithUsers.
+// javaSettings returns a file with the settings for Java's clients to authenticate to a cluster of newClusterWithUsers.
 func (c *cluster) javaSettings(user, password string) string {
 	return writeFile(c.t, fmt.Sprintf(`bootstrap.servers=%s
 security.protocol=SASL_PLAINTEXT

@@ -14,13 +14,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// revokeTime is how long a member takes to give up partitions. A server that does not wait for it causes an overlap in the journal.
-// It is also in java/JournalMember.java.
+// revokeTime is how long a member takes to give up partitions. A server that does not wait for it causes an overlap in
+// the journal. It is also in java/JournalMember.java.
 const revokeTime = 2 * heartbeat
 
 // journalMember is a member as in members_test.go that also writes its callbacks to a journal, with lines such as
 // "java-1 assigned orders-0". All members of a group append to one file, so its lines have the order of the callbacks.
-// A member starts with the arguments below. The settings have Kafka's names, and a topic that begins with ^ is a pattern.
+// A member starts with the arguments below. The settings have Kafka's names, and a topic that begins with ^ is a
+// pattern.
 //
 //	SERVERS JOURNAL TOPIC SETTING=VALUE...
 type journalMember struct {

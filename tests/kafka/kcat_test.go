@@ -44,7 +44,9 @@ func (kcat) produce(ctx context.Context, servers []string, topic, codec string, 
 	if !ok {
 		return nil
 	}
-	args := []string{"-P", "-t", topic, "-z", codec, "-Z", "-K", afterKey, "-D", afterValue, "-X", "enable.idempotence=true"}
+	args := []string{
+		"-P", "-t", topic, "-z", codec, "-Z", "-K", afterKey, "-D", afterValue, "-X", "enable.idempotence=true",
+	}
 	for _, h := range first.Headers {
 		args = append(args, "-H", h.Key+"="+string(h.Value))
 	}
@@ -72,7 +74,8 @@ func (kcat) produce(ctx context.Context, servers []string, topic, codec string, 
 }
 
 func (kcat) consume(ctx context.Context, servers []string, topic string, n int) (records []record, err error) {
-	cmd, errs := runKcat(ctx, servers, "-C", "-t", topic, "-p", "0", "-o", "0", "-c", strconv.Itoa(n), "-u", "-f", `%K %S %T %h\n%k%s`)
+	cmd, errs := runKcat(ctx, servers, "-C", "-t", topic, "-p", "0", "-o", "0", "-c", strconv.Itoa(n), "-u", "-f",
+		`%K %S %T %h\n%k%s`)
 	out, err := cmd.StdoutPipe()
 	if err != nil {
 		return nil, err

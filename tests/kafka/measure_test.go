@@ -39,7 +39,8 @@ func TestRates(t *testing.T) {
 		franzGo = append(franzGo, perRound/c.franzProducer(t, value).Seconds())
 		ratios = append(ratios, franzGo[len(franzGo)-1]/own[len(own)-1])
 	}
-	t.Logf("produced records/s, medians: franz-go %.0f, Zue's client %.0f, ratio %.2f", median(franzGo), median(own), median(ratios))
+	t.Logf("produced records/s, medians: franz-go %.0f, Zue's client %.0f, ratio %.2f", median(franzGo),
+		median(own), median(ratios))
 
 	var consumed, server []float64
 	const all = 2 * rounds * perRound
@@ -49,7 +50,8 @@ func TestRates(t *testing.T) {
 		consumed = append(consumed, all/time.Since(start).Seconds())
 		server = append(server, (processorTime(t, c.leaderPid())-before).Seconds()*1e6/all)
 	}
-	t.Logf("consumed records/s, median: %.0f; leader's processor time for 1,000,000 records: %.3f s", median(consumed), median(server))
+	t.Logf("consumed records/s, median: %.0f; leader's processor time for 1,000,000 records: %.3f s",
+		median(consumed), median(server))
 }
 
 func median(of []float64) float64 {
@@ -83,7 +85,8 @@ func (c *cluster) ownProducer(t *testing.T, value []byte) time.Duration {
 }
 
 func (c *cluster) franzProducer(t *testing.T, value []byte) time.Duration {
-	cl, err := kgo.NewClient(kgo.SeedBrokers(c.servers...), kgo.DefaultProduceTopic("rates"), kgo.ProducerBatchCompression(kgo.NoCompression()))
+	cl, err := kgo.NewClient(kgo.SeedBrokers(c.servers...), kgo.DefaultProduceTopic("rates"),
+		kgo.ProducerBatchCompression(kgo.NoCompression()))
 	require.NoError(t, err)
 	defer cl.Close()
 	require.NoError(t, cl.Ping(t.Context()))
@@ -97,7 +100,8 @@ func (c *cluster) franzProducer(t *testing.T, value []byte) time.Duration {
 }
 
 func (c *cluster) consumeAll(t *testing.T, n int) {
-	cl, err := kgo.NewClient(kgo.SeedBrokers(c.servers...), kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{"rates": {0: kgo.NewOffset().AtStart()}}))
+	cl, err := kgo.NewClient(kgo.SeedBrokers(c.servers...),
+		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{"rates": {0: kgo.NewOffset().AtStart()}}))
 	require.NoError(t, err)
 	defer cl.Close()
 	for got := 0; got < n; {

@@ -21,8 +21,8 @@ import (
 	"github.com/zue-log/zue/tests/harness/apache"
 )
 
-// TestIdleGroups logs what 1,000 groups with nothing to read cost Zue's leader, and a single Kafka. By default, a fetch of
-// franz-go waits for 5 s, and one of librdkafka or Java for 500 ms.
+// TestIdleGroups logs what 1,000 groups with nothing to read cost Zue's leader, and a single Kafka. By default, a fetch
+// of franz-go waits for 5 s, and one of librdkafka or Java for 500 ms.
 func TestIdleGroups(t *testing.T) {
 	harness.SkipUnlessMeasuring(t)
 	for _, load := range []idleLoad{{5 * time.Second, 1}, {500 * time.Millisecond, 1}, {500 * time.Millisecond, 100}} {
@@ -67,7 +67,8 @@ func (l idleLoad) measure(c *cluster, pid int) {
 	before := processorTime(t, pid)
 	time.Sleep(period)
 	t.Logf("%.3f cores; resident memory %.1f MB, of which %.1f MB are mapped files; without groups %.1f MB",
-		(processorTime(t, pid)-before).Seconds()/period.Seconds(), megabytes(t, pid, "VmRSS"), megabytes(t, pid, "RssFile"), empty)
+		(processorTime(t, pid)-before).Seconds()/period.Seconds(), megabytes(t, pid, "VmRSS"),
+		megabytes(t, pid, "RssFile"), empty)
 }
 
 // megabytes returns a field of /proc/pid/status.
@@ -81,7 +82,7 @@ func megabytes(t *testing.T, pid int, field string) float64 {
 	return kib * 1024 / 1e6
 }
 
-// TestCommitRate compares commits with single appends of 100 B. Each of 64 clients waits for one answer at a time.
+// TestCommitRate compares commits with single appends of 100 B. Each of 64 clients waits for one response at a time.
 func TestCommitRate(t *testing.T) {
 	c := newMeasured(t)
 	var bare, franzGo, own []func() error
@@ -125,19 +126,22 @@ func rate(t *testing.T, clients []func() error) float64 {
 	return float64(calls.Load()) / time.Since(start).Seconds()
 }
 
-// TestLeaveTime logs the time from a member's leave until the two others have read from all partitions. The member leaves
-// right after a rebalance, so the next heartbeats of the others are almost a whole interval away.
+// TestLeaveTime logs the time from a member's leave until the two others have read from all partitions. The member
+// leaves right after a rebalance, so the next heartbeats of the others are almost a whole interval away.
 func TestLeaveTime(t *testing.T) {
 	c := newMeasured(t)
 	t.Run("eager", func(t *testing.T) { leaveTime(t, newGroup(t, c, "eager"), kgo.Balancers(kgo.RangeBalancer())) })
 	// A cooperative member asks for its new partitions only when its current fetch has ended.
-	t.Run("cooperative", func(t *testing.T) { leaveTime(t, newGroup(t, c, "cooperative"), kgo.FetchMaxWait(50*time.Millisecond)) })
+	t.Run("cooperative", func(t *testing.T) {
+		leaveTime(t, newGroup(t, c, "cooperative"), kgo.FetchMaxWait(50*time.Millisecond))
+	})
 }
 
 func leaveTime(t *testing.T, g *group, option kgo.Opt) {
 	const interval = 500 * time.Millisecond
 	join := func() *kgo.Client {
-		return g.newClient(kgo.ConsumerGroup(g.name), kgo.ConsumeTopics(g.name), kgo.HeartbeatInterval(interval), option)
+		return g.newClient(kgo.ConsumerGroup(g.name), kgo.ConsumeTopics(g.name),
+			kgo.HeartbeatInterval(interval), option)
 	}
 	records := make(chan *kgo.Record, 10_000)
 	for range 2 {
@@ -162,5 +166,6 @@ func leaveTime(t *testing.T, g *group, option kgo.Opt) {
 		}
 		beyond = append(beyond, (time.Since(start)-interval).Seconds()*1000)
 	}
-	t.Logf("ms beyond the heartbeat interval of %v: median %.0f, most %.0f", interval, median(beyond), slices.Max(beyond))
+	t.Logf("ms beyond the heartbeat interval of %v: median %.0f, most %.0f", interval, median(beyond),
+		slices.Max(beyond))
 }

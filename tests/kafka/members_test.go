@@ -15,8 +15,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// Each member of a group is a process, so that tests can kill and stall it. It prints the value of each record as a line, and
-// then commits it. SIGTERM stops it cleanly.
+// Each member of a group is a process, so that tests can kill and stall it. It prints the value of each record as a
+// line, and then commits it. SIGTERM stops it cleanly.
 
 // heartbeat is the time between two heartbeats, commits and fetches of a member.
 const heartbeat = 200 * time.Millisecond
@@ -48,8 +48,11 @@ func (segmentio) member(m membership) *exec.Cmd {
 }
 
 func (kcat) member(m membership) *exec.Cmd {
-	cmd, _ := runKcat(context.Background(), m.servers, "-u", "-E", "-X", "auto.offset.reset=earliest", "-X", "isolation.level="+m.isolation)
-	for name, value := range map[string]time.Duration{"session.timeout": m.session, "heartbeat.interval": heartbeat, "auto.commit.interval": heartbeat} {
+	cmd, _ := runKcat(context.Background(), m.servers, "-u", "-E", "-X", "auto.offset.reset=earliest", "-X",
+		"isolation.level="+m.isolation)
+	for name, value := range map[string]time.Duration{
+		"session.timeout": m.session, "heartbeat.interval": heartbeat, "auto.commit.interval": heartbeat,
+	} {
 		cmd.Args = append(cmd.Args, "-X", fmt.Sprint(name, ".ms=", value.Milliseconds()))
 	}
 	cmd.Args = append(cmd.Args, "-G", m.name, m.name)
@@ -75,7 +78,8 @@ func (m membership) franz(ctx context.Context) error {
 		isolation = kgo.FetchIsolationLevel(kgo.ReadUncommitted())
 	}
 	cl, err := kgo.NewClient(kgo.SeedBrokers(m.servers...), kgo.ConsumerGroup(m.name), kgo.ConsumeTopics(m.name), kgo.AutoCommitMarks(), isolation,
-		kgo.SessionTimeout(m.session), kgo.HeartbeatInterval(heartbeat), kgo.AutoCommitInterval(heartbeat), kgo.BlockRebalanceOnPoll())
+		kgo.SessionTimeout(m.session), kgo.HeartbeatInterval(heartbeat), kgo.AutoCommitInterval(heartbeat),
+		kgo.BlockRebalanceOnPoll())
 	if err != nil {
 		return err
 	}

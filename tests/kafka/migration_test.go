@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestRollingDeployment restarts the members of a group one after another with the consumer protocol, and then with the classic
-// protocol, while records arrive. No partition may ever have two owners, and no member may be fenced.
+// TestRollingDeployment restarts the members of a group one after another with the consumer protocol, and then with the
+// classic protocol, while records arrive. No partition may ever have two owners, and no member may be fenced.
 func TestRollingDeployment(t *testing.T) {
 	t.Parallel()
 	clientNamed("java").skipIfMissing(t)
@@ -68,7 +68,8 @@ func (d deployment) start(client, protocol string) consumer {
 			classes := map[string]string{"range": "RangeAssignor", "cooperative-sticky": "CooperativeStickyAssignor"}
 			assignor = "org.apache.kafka.clients.consumer." + classes[assignor]
 		}
-		settings = append(settings, "partition.assignment.strategy="+assignor, fmt.Sprint("heartbeat.interval.ms=", heartbeat.Milliseconds()))
+		settings = append(settings, "partition.assignment.strategy="+assignor,
+			fmt.Sprint("heartbeat.interval.ms=", heartbeat.Milliseconds()))
 	}
 	return d.join(client, settings...)
 }
@@ -87,7 +88,8 @@ func (g *consumerGroup) awaitShared(members []consumer) {
 	})
 }
 
-// TestClassicClientsInMixedGroups takes each client through an upgrade and a downgrade, and lets it join a consumer group.
+// TestClassicClientsInMixedGroups takes each client through an upgrade and a downgrade, and lets it join a consumer
+// group.
 func TestClassicClientsInMixedGroups(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)

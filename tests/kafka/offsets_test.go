@@ -17,8 +17,8 @@ import (
 	"github.com/zue-log/zue/tests/harness"
 )
 
-// TestOffsetsNeverGoBack commits rising offsets, and reads them from all nodes, while a leader stalls, a leader is killed,
-// and all nodes are killed. No read may return less than was acknowledged or read before it began.
+// TestOffsetsNeverGoBack commits rising offsets, and reads them from all nodes, while a leader stalls, a leader is
+// killed, and all nodes are killed. No read may return less than was acknowledged or read before it began.
 func TestOffsetsNeverGoBack(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
@@ -123,7 +123,9 @@ func commitOffset(conn io.ReadWriter, group string, offset int64) error {
 
 // fetchOffset returns the offset of commitOffset.
 func fetchOffset(conn io.ReadWriter, group string) (int64, error) {
-	a, err := ask(conn, &kmsg.OffsetFetchRequest{Version: 1, Group: group, Topics: []kmsg.OffsetFetchRequestTopic{{Topic: "default", Partitions: []int32{0}}}})
+	a, err := ask(conn, &kmsg.OffsetFetchRequest{
+		Version: 1, Group: group, Topics: []kmsg.OffsetFetchRequestTopic{{Topic: "default", Partitions: []int32{0}}},
+	})
 	if err != nil {
 		return 0, err
 	}

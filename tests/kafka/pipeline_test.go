@@ -23,12 +23,12 @@ import (
 	"github.com/zue-log/zue/tests/harness/network"
 )
 
-var pipelineTime = flag.Duration("pipeline", 0, "how long TestPipeline goes on with random faults")
+var pipelineTime = flag.Duration("pipeline", 0, "how long TestPipeline continues with random faults")
 
 var readCommitted = kgo.FetchIsolationLevel(kgo.ReadCommitted())
 
-// pipeline has a group of two workers for each client: see workers_test.go. All groups write to the same partitions, so their
-// transactions interleave. The values of each input partition count from 0.
+// pipeline has a group of two workers for each client: see workers_test.go. All groups write to the same partitions, so
+// their transactions interleave. The values of each input partition count from 0.
 type pipeline struct {
 	*cluster
 	groups  []string
@@ -45,14 +45,15 @@ func inputKey(partition int32, value int) string { return fmt.Sprint(partition, 
 func newPipeline(c *cluster) *pipeline {
 	c.createTopic("input", partitions)
 	c.createTopic("output", partitions)
-	_, err := c.admin.CreateTopic(c.t.Context(), partitions, -1, map[string]*string{"cleanup.policy": new("compact")}, "latest")
+	_, err := c.admin.CreateTopic(c.t.Context(), partitions, -1,
+		map[string]*string{"cleanup.policy": new("compact")}, "latest")
 	require.NoError(c.t, err)
 	return &pipeline{cluster: c}
 }
 
-// TestPipeline checks that the output has each input exactly once and in order, while nodes and workers fail. One reader follows
-// the output during the faults. Others read it from each node at the end, when the aborted records have left the files.
-// With -long, further groups have the consumer protocol.
+// TestPipeline checks that the output has each input exactly once and in order, while nodes and workers fail. One
+// reader follows the output during the faults. Others read it from each node at the end, when the aborted records have
+// left the files. With -long, further groups have the consumer protocol.
 func TestPipeline(t *testing.T) {
 	java := clientNamed("java")
 	java.skipIfMissing(t)
@@ -142,11 +143,14 @@ func (p *pipeline) startWorker(group, id string, d driver) (kill func()) {
 
 // feed produces the input until stop is called.
 func (p *pipeline) feed() (stop func()) {
-	producer := p.newClient(kgo.DefaultProduceTopic("input"), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MetadataMinAge(heartbeat))
+	producer := p.newClient(kgo.DefaultProduceTopic("input"), kgo.RecordPartitioner(kgo.ManualPartitioner()),
+		kgo.MetadataMinAge(heartbeat))
 	return every(p.t, 50*time.Millisecond, func(context.Context) {
 		var records []*kgo.Record
 		for i := range int32(partitions) {
-			records = append(records, &kgo.Record{Partition: i, Key: []byte(inputKey(i, p.sent)), Value: fmt.Append(nil, p.sent)})
+			records = append(records, &kgo.Record{
+				Partition: i, Key: []byte(inputKey(i, p.sent)), Value: fmt.Append(nil, p.sent),
+			})
 		}
 		assert.NoError(p.t, producer.ProduceSync(context.Background(), records...).FirstErr())
 		p.sent++

@@ -32,7 +32,7 @@ func TestDocumentedPrograms(t *testing.T) {
 	page, err := os.ReadFile(path)
 	require.NoError(t, err)
 	before, rest, found := strings.Cut(string(page), head)
-	require.True(t, found, "%s lacks the table of programs", path)
+	require.True(t, found, "%s does not contain the table of programs", path)
 	documented := regexp.MustCompile(`^(\|.*\n)*`).FindString(rest)
 
 	var rows []string
@@ -51,7 +51,8 @@ func TestDocumentedPrograms(t *testing.T) {
 	require.Equal(t, table, documented, "the table is stale: run go test -run TestDocumentedPrograms -update")
 }
 
-// printedVersion runs a command, and returns the first match of pattern in its output, or the pattern's group if it has one.
+// printedVersion runs a command, and returns the first match of pattern in its output, or the pattern's group if it has
+// one.
 func printedVersion(t *testing.T, cmd *exec.Cmd, pattern string) string {
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, "%s: %s", cmd, out)

@@ -13,7 +13,8 @@ func TestTopicRecreated(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
 	for _, d := range clients {
-		// franz-go refuses a topic whose id has changed, also with Kafka. kcat does not send a single record before its input ends.
+		// franz-go refuses a topic whose id has changed, also with Kafka. kcat does not send a single record before its
+		// input ends.
 		if !d.idempotent || d.name == "franz-go" || d.name == "kcat" {
 			continue
 		}

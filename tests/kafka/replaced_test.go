@@ -10,8 +10,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 )
 
-// TestClusterReplaced replaces the cluster of a running producer by an empty one, which has not issued the producer's id.
-// The producer is idle then, and the cluster has one node, because librdkafka gives up if a retry gets UNKNOWN_PRODUCER_ID.
+// TestClusterReplaced replaces the cluster of a running producer by an empty one, which has not issued the producer's
+// id. The producer is idle then, and the cluster has one node, because librdkafka gives up if a retry gets
+// UNKNOWN_PRODUCER_ID.
 func TestClusterReplaced(t *testing.T) {
 	for _, d := range clients {
 		// kcat exits when all nodes are down. kafka-python 2.3 keeps its id, and its last records never fail.

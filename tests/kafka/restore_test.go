@@ -93,7 +93,8 @@ func (r *runningConsumers) expect(values ...string) {
 
 // append appends one batch for each value.
 func (r *runningConsumers) append(servers []string, values ...string) {
-	cl, err := kgo.NewClient(kgo.SeedBrokers(servers...), kgo.DefaultProduceTopic(r.topic), kgo.MetadataMinAge(100*time.Millisecond))
+	cl, err := kgo.NewClient(kgo.SeedBrokers(servers...), kgo.DefaultProduceTopic(r.topic),
+		kgo.MetadataMinAge(100*time.Millisecond))
 	require.NoError(r.t, err)
 	defer cl.Close()
 	ctx, cancel := context.WithTimeout(r.t.Context(), timeout)
@@ -117,8 +118,8 @@ func (c *cluster) backUp() string {
 	return path
 }
 
-// rebuild runs a command of zue-server that makes a new cluster in the directory of a node. The node gets these values at another
-// port first, so that its partition is long enough again when the consumers come back.
+// rebuild runs a command of zue-server that makes a new cluster in the directory of a node. The node gets these values
+// at another port first, so that its partition is long enough again when the consumers come back.
 func (r *runningConsumers) rebuild(n *harness.Node, command []string, values ...string) {
 	r.t.Helper()
 	out, err := exec.Command(harness.Server, command...).CombinedOutput()
@@ -132,7 +133,8 @@ func (r *runningConsumers) rebuild(n *harness.Node, command []string, values ...
 	n.Start()
 }
 
-// restore replaces the cluster with one node that has the records of a backup, and then these values. The consumers must get them all.
+// restore replaces the cluster with one node that has the records of a backup, and then these values. The consumers
+// must get them all.
 func (r *runningConsumers) restore(backup string, values ...string) {
 	r.t.Helper()
 	for _, n := range r.nodes {
@@ -184,7 +186,7 @@ func TestConsumersNoticeRecover(t *testing.T) {
 	r, survivor := startConsumers(c, "orders"), c.nodes[0]
 	r.appendAndExpect("a1", "a2")
 	c.eventually("node 1 has the records", func(ctx context.Context) error {
-		_, err := c.client.Broker(survivor.ID).Request(ctx, kmsg.NewPtrListOffsetsRequest()) // waits for a barrier
+		_, err := c.client.Broker(survivor.ID).Request(ctx, kmsg.NewPtrListOffsetsRequest()) // waits for a read index
 		return err
 	})
 	survivor.Kill()

@@ -30,7 +30,8 @@ var shareClients = []string{"java-implicit", "java-explicit", "franz-go", "librd
 func init() {
 	programs = append(programs, program{name: "confluent-kafka-python", checks: "share groups", version: func(t *testing.T) string {
 		skipWithoutConfluentPython(t)
-		python := exec.Command("python3", "-c", "import confluent_kafka; print('librdkafka', confluent_kafka.libversion()[0])")
+		python := exec.Command("python3", "-c",
+			"import confluent_kafka; print('librdkafka', confluent_kafka.libversion()[0])")
 		python.Dir = confluentPython
 		return printedVersion(t, python, `librdkafka \S+`)
 	}})
@@ -112,7 +113,9 @@ func TestShareGroupWithGaps(t *testing.T) {
 func (g *shareGroup) transact(end kgo.TransactionEndTry) {
 	var records []*kgo.Record
 	for i := range int32(25 * partitions) {
-		records = append(records, &kgo.Record{Partition: i % partitions, Key: make([]byte, 100), Value: fmt.Append(nil, g.sent)})
+		records = append(records, &kgo.Record{
+			Partition: i % partitions, Key: make([]byte, 100), Value: fmt.Append(nil, g.sent),
+		})
 		g.aborted[g.sent] = end == kgo.TryAbort
 		g.sent++
 	}
@@ -121,7 +124,8 @@ func (g *shareGroup) transact(end kgo.TransactionEndTry) {
 	assert.NoError(g.t, g.producer.EndTransaction(context.Background(), end))
 }
 
-// shareGroup is a share group (KIP-932) whose members are of type shareMember. The field partition of an event names a record.
+// shareGroup is a share group (KIP-932) whose members are of type shareMember. The field partition of an event names a
+// record.
 type shareGroup struct {
 	consumerGroup
 	members []consumer   // the live ones
@@ -132,7 +136,9 @@ func newShareGroup(t *testing.T, c *cluster, name string) *shareGroup {
 	journal, err := os.OpenFile(writeFile(t, ""), os.O_WRONLY|os.O_APPEND, 0)
 	require.NoError(t, err)
 	t.Cleanup(func() { journal.Close() })
-	g := &shareGroup{consumerGroup: consumerGroup{group: newGroup(t, c, name), journal: journal}, aborted: map[int]bool{}}
+	g := &shareGroup{
+		consumerGroup: consumerGroup{group: newGroup(t, c, name), journal: journal}, aborted: map[int]bool{},
+	}
 	g.createTopic(g.deadLetterTopic(), 1)
 	g.configureGroup(name, map[string]any{
 		"share.auto.offset.reset": "earliest", "share.heartbeat.interval.ms": heartbeat.Milliseconds(),
@@ -166,7 +172,8 @@ func (g *shareGroup) joinAll() {
 
 // joinIdler returns a further member that has locked records, and never acknowledges them.
 func (g *shareGroup) joinIdler() *kgo.Client {
-	idler := g.newClient(kgo.ShareGroup(g.name), kgo.ConsumeTopics(g.name), kgo.ShareMaxRecords(10), kgo.ShareMaxRecordsStrict())
+	idler := g.newClient(kgo.ShareGroup(g.name), kgo.ConsumeTopics(g.name), kgo.ShareMaxRecords(10),
+		kgo.ShareMaxRecordsStrict())
 	g.eventually("records for the idler", func(ctx context.Context) error {
 		if fetches := idler.PollFetches(ctx); fetches.NumRecords() == 0 {
 			return fmt.Errorf("a poll has no records: %v", fetches.Err())
@@ -182,7 +189,8 @@ func (g *shareGroup) stopAll() {
 	}
 }
 
-// awaitWork waits until the server has confirmed an acceptance of a further record for each member, and a renewal if the member renews.
+// awaitWork waits until the server has confirmed an acceptance of a further record for each member, and a renewal if
+// the member renews.
 func (g *shareGroup) awaitWork() {
 	g.t.Helper()
 	known := len(g.events())
@@ -220,7 +228,8 @@ func (g *shareGroup) awaitNoBacklog() {
 			}
 		}
 		if done != g.sent || backlog != 0 {
-			return fmt.Errorf("%d of %d records are done, and the backlog is %d: %v", done, g.sent, backlog, kerr.ErrorForCode(a.Groups[0].ErrorCode))
+			return fmt.Errorf("%d of %d records are done, and the backlog is %d: %v", done, g.sent, backlog,
+				kerr.ErrorForCode(a.Groups[0].ErrorCode))
 		}
 		return nil
 	})
@@ -235,8 +244,8 @@ func recordNumber(t *testing.T, record string) int {
 	return o*partitions + p
 }
 
-// checkAcceptances checks that no member has fetched a record after the confirmation of its acceptance. Clients fetch ahead by one answer,
-// so a request can be as old as the poll that returned the member's previous records.
+// checkAcceptances checks that no member has fetched a record after the confirmation of its acceptance. Clients fetch
+// ahead by one response, so a request can be as old as the poll that returned the member's previous records.
 func (g *shareGroup) checkAcceptances() {
 	type polls struct {
 		previous, current int // positions in the journal
@@ -251,7 +260,8 @@ func (g *shareGroup) checkAcceptances() {
 		case e.kind == "polling" && p.delivered:
 			*p = polls{previous: p.current, current: i}
 		case e.kind == "delivered":
-			require.False(g.t, accepted && at < p.previous, "event %d, %v: event %d has confirmed the acceptance", i, e, at)
+			require.False(g.t, accepted && at < p.previous,
+				"event %d, %v: event %d has confirmed the acceptance", i, e, at)
 			p.delivered = true
 		case e.kind == "accepted" && !accepted:
 			acceptedAt[e.partition] = i
@@ -259,7 +269,8 @@ func (g *shareGroup) checkAcceptances() {
 	}
 }
 
-// checkOutcomes checks that a member has processed each record that has no dead letter. An aborted record must have neither outcome.
+// checkOutcomes checks that a member has processed each record that has no dead letter. An aborted record must have
+// neither outcome.
 func (g *shareGroup) checkOutcomes() {
 	processed, deadLetters := map[int]int{}, g.deadLetters()
 	for _, e := range g.events() {
@@ -269,7 +280,8 @@ func (g *shareGroup) checkOutcomes() {
 	}
 	repeated, kinds := 0, map[int]int{}
 	for n := range g.sent {
-		require.Equal(g.t, !g.aborted[n], processed[n] > 0 || deadLetters[n], "whether record %d@%d has an outcome", n%partitions, n/partitions)
+		require.Equal(g.t, !g.aborted[n], processed[n] > 0 || deadLetters[n], "whether record %d@%d has an outcome",
+			n%partitions, n/partitions)
 		repeated += max(processed[n]-1, 0)
 		if deadLetters[n] {
 			kinds[n/partitions%jobKinds]++

@@ -13,12 +13,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// shareMember is a member of a share group, whose topic has the same name. java/ShareMember.java and driver/share_member.py are the
-// same program for other clients. A member starts with the arguments below, and stops cleanly on SIGTERM.
+// shareMember is a member of a share group, whose topic has the same name. java/ShareMember.java and
+// driver/share_member.py are the same program for other clients. A member starts with the arguments below, and stops
+// cleanly on SIGTERM.
 //
 //	SERVERS JOURNAL GROUP NAME
 //
-// All members of a group append to one journal, with lines such as "java-1 delivered 2@17" for partition 2 and offset 17:
+// All members of a group append to one journal, with lines such as "java-1 delivered 2@17" for partition 2 and offset
+// 17:
 //
 //	polling    the member is about to poll; the line has no record
 //	delivered  a poll has returned the record
@@ -34,7 +36,8 @@ type shareMember struct {
 	results kgo.ShareAckResults // since the last flush
 }
 
-// The offset of a record modulo jobKinds says what a member with explicit acknowledgements does. It accepts the other records at once.
+// The offset of a record modulo jobKinds says what a member with explicit acknowledgements does. It accepts the other
+// records at once.
 const (
 	jobKinds = 20
 
@@ -98,7 +101,8 @@ func (m *shareMember) collect(_ *kgo.Client, results kgo.ShareAckResults) {
 	m.results = append(m.results, results...)
 }
 
-// flush sends the acknowledgements, and notes the records of the partitions for which the server has confirmed all of them.
+// flush sends the acknowledgements, and notes the records of the partitions for which the server has confirmed all of
+// them.
 func (m *shareMember) flush(ctx context.Context, kind string, records []*kgo.Record) {
 	if m.client.FlushAcks(ctx) != nil {
 		return

@@ -19,7 +19,11 @@ import (
 	"github.com/zue-log/zue/tests/harness/apache"
 )
 
-var streamsJob = &javaProgram{name: "streams", classes: []string{"StreamsJob"}, artifacts: []string{"org.apache.kafka:kafka-streams:" + apache.New}}
+var streamsJob = &javaProgram{
+	name:      "streams",
+	classes:   []string{"StreamsJob"},
+	artifacts: []string{"org.apache.kafka:kafka-streams:" + apache.New},
+}
 
 var streamsTopics = []string{"orders", "payments", "addresses", "by-customer", "by-minute", "paid", "shipped", "counts"}
 
@@ -29,7 +33,8 @@ func init() {
 	})
 }
 
-// shop produces the input of Streams and Flink, and knows the results. An order has its number as key, and its customer as value.
+// shop produces the input of Streams and Flink, and knows the results. An order has its number as key, and its customer
+// as value.
 type shop struct {
 	*cluster
 	start  time.Time
@@ -95,8 +100,8 @@ func includes(got, want map[string]string) error {
 	return nil
 }
 
-// TestStreams runs java/StreamsJob.java with two instances. Leaders are killed, and then both instances. A third one starts with an
-// empty directory, so its results are right only if it restores the state from the changelogs.
+// TestStreams runs java/StreamsJob.java with two instances. Leaders are killed, and then both instances. A third one
+// starts with an empty directory, so its results are right only if it restores the state from the changelogs.
 func TestStreams(t *testing.T) {
 	skipUnlessLong(t)
 	t.Parallel()
@@ -149,8 +154,8 @@ func TestStreamsExactlyOnce(t *testing.T) {
 	s.awaitStreams("Rome", 0)
 }
 
-// countExactlyOnce sells while it kills leaders, and an application that counts the orders of each customer. The topic "counts"
-// must have 1, 2, 3, ... for each customer.
+// countExactlyOnce sells while it kills leaders, and an application that counts the orders of each customer. The topic
+// "counts" must have 1, 2, 3, ... for each customer.
 func (s *shop) countExactlyOnce(start func() *harness.Process) {
 	reader, counts, counted := s.newClient(kgo.ConsumeTopics("counts"), readCommitted), map[string]int{}, 0
 	await := func(orders int64) {
@@ -159,7 +164,8 @@ func (s *shop) countExactlyOnce(start func() *harness.Process) {
 			for r := range reader.PollFetches(ctx).RecordsAll() {
 				counted++
 				counts[string(r.Key)]++
-				require.Equal(s.t, fmt.Sprint(counts[string(r.Key)]), string(r.Value), "%s at offset %d", r.Key, r.Offset)
+				require.Equal(s.t, fmt.Sprint(counts[string(r.Key)]), string(r.Value), "%s at offset %d",
+					r.Key, r.Offset)
 			}
 		}
 	}
@@ -193,7 +199,9 @@ func (s *shop) countExactlyOnce(start func() *harness.Process) {
 func (s *shop) pay(orders []*kgo.Record) {
 	var payments []*kgo.Record
 	for _, o := range orders {
-		payments = append(payments, &kgo.Record{Topic: "payments", Key: o.Key, Value: o.Key, Timestamp: o.Timestamp.Add(time.Second)})
+		payments = append(payments, &kgo.Record{
+			Topic: "payments", Key: o.Key, Value: o.Key, Timestamp: o.Timestamp.Add(time.Second),
+		})
 	}
 	s.produce(payments)
 }
@@ -203,7 +211,9 @@ func (s *shop) move(town string) {
 	var addresses []*kgo.Record
 	for i := range customers {
 		customer := s.order(i).Value
-		addresses = append(addresses, &kgo.Record{Topic: "addresses", Key: customer, Value: slices.Concat(customer, []byte(" in "+town))})
+		addresses = append(addresses, &kgo.Record{
+			Topic: "addresses", Key: customer, Value: slices.Concat(customer, []byte(" in "+town)),
+		})
 	}
 	s.produce(addresses)
 }

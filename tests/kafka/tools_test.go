@@ -54,10 +54,12 @@ var oldTools = map[string]struct{ class, flags string }{
 	"cluster":             {flags: "--command-config --config"},
 	"configs":             {class: "kafka.admin.ConfigCommand"},
 	"console-consumer":    {flags: "--command-config --consumer.config --formatter-property --property"},
-	"console-producer":    {class: "kafka.tools.ConsoleProducer", flags: "--command-config --producer.config --reader-property --property"},
-	"consumer-perf-test":  {flags: "--command-config --consumer.config --num-records --messages"},
-	"leader-election":     {flags: "--command-config --admin.config"},
-	"producer-perf-test":  {flags: "--command-config --producer.config"},
+	"console-producer": {
+		class: "kafka.tools.ConsoleProducer", flags: "--command-config --producer.config --reader-property --property",
+	},
+	"consumer-perf-test": {flags: "--command-config --consumer.config --num-records --messages"},
+	"leader-election":    {flags: "--command-config --admin.config"},
+	"producer-perf-test": {flags: "--command-config --producer.config"},
 }
 
 // terminal runs Kafka's tools for a test.
@@ -68,10 +70,12 @@ type terminal struct {
 	stdin             string // for the next tool
 }
 
-// try runs a command line such as "topics $ --list". $ stands for the flags that connect to the cluster and log in.
+// try runs a command line such as "topics $ --list". $ stands for the flags that connect to the cluster and
+// authenticate.
 func (s *terminal) try(line string) (output string, err error) {
 	name, flags, _ := strings.Cut(line, " ")
-	flags = strings.Replace(flags, "$", "--bootstrap-server "+strings.Join(s.cluster.servers, ",")+" --command-config "+s.settings, 1)
+	flags = strings.Replace(flags, "$",
+		"--bootstrap-server "+strings.Join(s.cluster.servers, ",")+" --command-config "+s.settings, 1)
 	class := toolsPackage + toolClasses[name]
 	if old := oldTools[name]; s.version == apache.Old {
 		class, flags = cmp.Or(old.class, class), strings.NewReplacer(strings.Fields(old.flags)...).Replace(flags)
@@ -84,13 +88,13 @@ func (s *terminal) try(line string) (output string, err error) {
 	return regexp.MustCompile(`[ \t]+`).ReplaceAllString(r.Stdout, " "), err
 }
 
-// check runs a tool, and returns an error unless it succeeds and each pattern matches its output. In the output, a run of blanks
-// counts as one space. ^ and $ match at each line.
+// check runs a tool, and returns an error unless it succeeds and each pattern matches its output. In the output, a run
+// of blanks counts as one space. ^ and $ match at each line.
 func (s *terminal) check(line string, patterns ...string) error {
 	output, err := s.try(line)
 	for _, pattern := range patterns {
 		if err == nil && !regexp.MustCompile("(?m)"+pattern).MatchString(output) {
-			err = fmt.Errorf("kafka-%s: the output lacks %s:\n%s", line, pattern, output)
+			err = fmt.Errorf("kafka-%s: the output does not contain %s:\n%s", line, pattern, output)
 		}
 	}
 	return err
@@ -115,7 +119,8 @@ func (s *terminal) produce(topic string) {
 	s.expect("console-producer $ --reader-property parse.key=true --topic " + topic)
 }
 
-// TestTools runs Kafka's command-line tools. It kills the leader before every third scenario, and with -long before each.
+// TestTools runs Kafka's command-line tools. It kills the leader before every third scenario, and with -long before
+// each.
 func TestTools(t *testing.T) {
 	t.Parallel()
 	scenarios := []struct {
@@ -147,7 +152,8 @@ func TestTools(t *testing.T) {
 }
 
 func (s *terminal) topics() {
-	s.expect("topics $ --create --topic orders --partitions 2 --replication-factor 3 --config retention.ms=3600000", "^Created topic orders")
+	s.expect("topics $ --create --topic orders --partitions 2 --replication-factor 3 --config retention.ms=3600000",
+		"^Created topic orders")
 	s.expect("topics $ --create --topic orders --if-not-exists", `\A\z`)
 	s.expect("topics $ --create --topic assigned --replica-assignment 1:2:3,2:3:1", "^Created topic assigned")
 	s.expect("topics $ --alter --topic orders --partitions 3")
@@ -164,7 +170,8 @@ func (s *terminal) topics() {
 
 func (s *terminal) configs() {
 	s.expect("topics $ --create --topic settings")
-	s.expect("configs $ --alter --topic settings --add-config cleanup.policy=[compact,delete],retention.ms=60000", "^Completed updating")
+	s.expect("configs $ --alter --topic settings --add-config cleanup.policy=[compact,delete],retention.ms=60000",
+		"^Completed updating")
 	s.expect("configs $ --alter --topic settings --delete-config retention.ms", "^Completed updating")
 	s.expect("configs $ --describe --topic settings",
 		`are:\n cleanup.policy=compact,delete sensitive=false synonyms=\{DYNAMIC_TOPIC_CONFIG:cleanup.policy=compact,delete.*\n\z`)
@@ -239,12 +246,16 @@ func (s *terminal) consumers() {
 
 func (s *terminal) groupConfigs() {
 	const configs = "configs $ --entity-type groups --entity-name shipping "
-	s.expect(configs+"--alter --add-config consumer.heartbeat.interval.ms=200,consumer.session.timeout.ms=50000", "^Completed updating")
+	s.expect(configs+"--alter --add-config consumer.heartbeat.interval.ms=200,consumer.session.timeout.ms=50000",
+		"^Completed updating")
 	s.expect(configs+"--alter --delete-config consumer.session.timeout.ms", "^Completed updating")
-	s.expect(configs+"--describe", `are:\n consumer.heartbeat.interval.ms=200 sensitive=false synonyms=\{DYNAMIC_GROUP_CONFIG:.*\n\z`)
+	s.expect(configs+"--describe",
+		`are:\n consumer.heartbeat.interval.ms=200 sensitive=false synonyms=\{DYNAMIC_GROUP_CONFIG:.*\n\z`)
 	s.expect(configs+"--describe --all", "^ consumer.session.timeout.ms=45000 ")
-	s.expect("configs $ --entity-type groups --describe", `^Dynamic configs for group shipping are:\n consumer.heartbeat.interval.ms=200 `)
-	require.ErrorContains(s.t, s.check(configs+"--alter --add-config consumer.session.timeout.ms=1"), "InvalidConfigurationException")
+	s.expect("configs $ --entity-type groups --describe",
+		`^Dynamic configs for group shipping are:\n consumer.heartbeat.interval.ms=200 `)
+	require.ErrorContains(s.t, s.check(configs+"--alter --add-config consumer.session.timeout.ms=1"),
+		"InvalidConfigurationException")
 }
 
 // describeMember runs the tools while the group shipping has a member, which commits nothing.
@@ -253,9 +264,11 @@ func (s *terminal) describeMember(group string) {
 		kgo.ClientID("packer"))
 	defer member.Close()
 	s.await(group+"--describe --state --verbose", `^shipping 127.0.0.1:\d+ \(\d\) uniform Stable [1-9]\d* [1-9]\d* 1`)
-	s.expect("consumer-groups $ --timeout 60000 --list --type consumer --state stable", `\AGROUP TYPE STATE ?\nshipping Consumer Stable ?\n\z`)
+	s.expect("consumer-groups $ --timeout 60000 --list --type consumer --state stable",
+		`\AGROUP TYPE STATE ?\nshipping Consumer Stable ?\n\z`)
 	s.expect(group+"--describe --offsets", `^shipping parcels 0 2 3 1 \S+ /127.0.0.1 packer`)
-	s.expect(group+"--describe --members --verbose", `^shipping \S+ /127.0.0.1 packer 1 [1-9]\d* parcels:0 [1-9]\d* parcels:0`)
+	s.expect(group+"--describe --members --verbose",
+		`^shipping \S+ /127.0.0.1 packer 1 [1-9]\d* parcels:0 [1-9]\d* parcels:0`)
 	for flags, refusal := range map[string]string{
 		"--delete":                         "GroupNotEmptyException",
 		"--delete-offsets --topic parcels": "actively subscribed",
@@ -298,15 +311,19 @@ func (s *terminal) shareConfigs() {
 	const configs = "configs $ --entity-type groups --entity-name crew "
 	s.expect("topics $ --create --topic failed-tasks")
 	s.expect(configs+"--alter --add-config share.auto.offset.reset=earliest,share.heartbeat.interval.ms=200,"+
-		"errors.deadletterqueue.topic.name=failed-tasks,errors.deadletterqueue.copy.record.enable=true", "^Completed updating")
-	s.expect(configs+"--describe", "^ share.auto.offset.reset=earliest ", "^ errors.deadletterqueue.topic.name=failed-tasks ")
+		"errors.deadletterqueue.topic.name=failed-tasks,errors.deadletterqueue.copy.record.enable=true",
+		"^Completed updating")
+	s.expect(configs+"--describe", "^ share.auto.offset.reset=earliest ",
+		"^ errors.deadletterqueue.topic.name=failed-tasks ")
 	s.expect(configs+"--describe --all", "^ share.delivery.count.limit=5 ", "^ share.record.lock.duration.ms=30000 ")
-	require.ErrorContains(s.t, s.check(configs+"--alter --add-config share.isolation.level=x"), "InvalidConfigurationException")
+	require.ErrorContains(s.t, s.check(configs+"--alter --add-config share.isolation.level=x"),
+		"InvalidConfigurationException")
 }
 
 // describeSharer runs the tools while the group crew has a member, which never polls.
 func (s *terminal) describeSharer(group string) {
-	member := s.cluster.newClient(kgo.ShareGroup("crew"), kgo.ConsumeTopics("tasks"), kgo.ShareMaxRecordsStrict(), kgo.ClientID("digger"))
+	member := s.cluster.newClient(kgo.ShareGroup("crew"), kgo.ConsumeTopics("tasks"), kgo.ShareMaxRecordsStrict(),
+		kgo.ClientID("digger"))
 	defer member.Close()
 	s.await(group+"--describe --state --verbose", `^crew 127.0.0.1:\d+ \(\d\) Stable [1-9]\d* [1-9]\d* 1`)
 	s.expect("share-groups $ --timeout 60000 --list --state stable", `\AGROUP STATE ?\ncrew Stable ?\n\z`)
@@ -322,8 +339,10 @@ func (s *terminal) describeSharer(group string) {
 }
 
 func (s *terminal) nodes() {
-	s.expect("metadata-quorum $ describe --status", `^ClusterId: \S+`, "^LeaderId: [123]$", `^CurrentVoters: (.*"id": \d){3}`)
-	s.await("metadata-quorum $ describe --replication", `^\d \S+ [1-9]\d* 0 .* Leader`, `(^\d \S+ [1-9]\d* 0 .* Follower ?\n){2}`)
+	s.expect("metadata-quorum $ describe --status", `^ClusterId: \S+`, "^LeaderId: [123]$",
+		`^CurrentVoters: (.*"id": \d){3}`)
+	s.await("metadata-quorum $ describe --replication", `^\d \S+ [1-9]\d* 0 .* Leader`,
+		`(^\d \S+ [1-9]\d* 0 .* Follower ?\n){2}`)
 	s.expect("cluster cluster-id $", `^Cluster ID: \S+$`)
 	if s.version == apache.New {
 		s.await("cluster list-endpoints $", `(^\d 127.0.0.1 \d+ .*\n){3}`)
@@ -334,7 +353,8 @@ func (s *terminal) nodes() {
 
 func (s *terminal) replicas() {
 	s.expect("topics $ --create --topic moved --replica-assignment 1:2:3")
-	s.expect("leader-election $ --election-type preferred --topic moved --partition 0", "^Valid replica already elected for partitions moved-0")
+	s.expect("leader-election $ --election-type preferred --topic moved --partition 0",
+		"^Valid replica already elected for partitions moved-0")
 	s.expect("leader-election $ --election-type preferred --all-topic-partitions")
 	topics := writeFile(s.t, `{"topics": [{"topic": "moved"}]}`)
 	generate := "reassign-partitions $ --generate --broker-list 1,2,3 --topics-to-move-json-file " + topics
@@ -356,7 +376,8 @@ func (s *terminal) acls() {
 	s.expect("configs $ --describe --user shop", "'shop' are SCRAM-SHA-256=iterations=4096")
 	s.expect(acls + "--add --producer")
 	s.expect(acls + "--add --consumer --group checkout")
-	s.expect("acls $ --list --topic carts", `principal=User:shop, host=\*, operation=WRITE, permissionType=ALLOW`, "operation=READ")
+	s.expect("acls $ --list --topic carts", `principal=User:shop, host=\*, operation=WRITE, permissionType=ALLOW`,
+		"operation=READ")
 
 	shop := *s
 	shop.settings = s.cluster.javaSettings("shop", "secret")
@@ -374,23 +395,27 @@ func (s *terminal) speed() {
 	s.expect("topics $ --create --topic speed --partitions 3")
 	s.expect("producer-perf-test --command-config "+s.settings+" --topic speed --num-records 5000 --record-size 100 --throughput -1",
 		"^5000 records sent")
-	s.expect("consumer-perf-test $ --topic speed --num-records 5000 --timeout 60000", `^[^,]+, [^,]+, 0.4768, [^,]+, 5000, `)
+	s.expect("consumer-perf-test $ --topic speed --num-records 5000 --timeout 60000",
+		`^[^,]+, [^,]+, 0.4768, [^,]+, 5000, `)
 }
 
-// TestVerifiable runs the producer and the consumer of Kafka's system tests while two leaders are killed. The consumer must get each
-// acknowledged record at its offset.
+// TestVerifiable runs the producer and the consumer of Kafka's system tests while two leaders are killed. The consumer
+// must get each acknowledged record at its offset.
 func TestVerifiable(t *testing.T) {
 	skipUnlessLong(t)
 	t.Parallel()
 	c, classpath := newCluster(t), apache.Classpath(t, kafkaTools[apache.New].artifacts...)
 	c.createTopic("verified", 3)
 	start := func(class string, flags ...string) *harness.Process {
-		args := []string{toolsPackage + class, "--bootstrap-server", strings.Join(c.servers, ","), "--topic", "verified"}
+		args := []string{
+			toolsPackage + class, "--bootstrap-server", strings.Join(c.servers, ","), "--topic", "verified",
+		}
 		tool := startJava(t, classpath, append(args, flags...)...)
 		awaitStart(t, tool, func() bool { return strings.Contains(tool.Log.String(), "startup_complete") })
 		return tool
 	}
-	producer, consumer := start("VerifiableProducer", "--throughput", "200"), start("VerifiableConsumer", "--group-id", "g", "--verbose")
+	producer, consumer := start("VerifiableProducer", "--throughput", "200"), start("VerifiableConsumer", "--group-id",
+		"g", "--verbose")
 	for kills := 0; ; kills++ {
 		acknowledged := func() int { return len(verifiedRecords(producer, "producer_send_success")) }
 		harness.AwaitCount(t, "acknowledgements", acknowledged()+500, acknowledged)
@@ -401,7 +426,9 @@ func TestVerifiable(t *testing.T) {
 	}
 	_ = producer.End(syscall.SIGTERM) // its error names the signal
 	acknowledged := verifiedRecords(producer, "producer_send_success")
-	harness.Eventually(t, "the consumer", func() error { return includes(verifiedRecords(consumer, "record_data"), acknowledged) })
+	harness.Eventually(t, "the consumer", func() error {
+		return includes(verifiedRecords(consumer, "record_data"), acknowledged)
+	})
 }
 
 // verifiedRecords returns the values in the events of a verifiable tool, by partition and offset.

@@ -25,18 +25,21 @@ const (
 
 var outputs = []string{"output", "latest"}
 
-// worker is a process of the pipeline. It copies each record of the topic "input" to the same partition of the outputs, and puts
-// its group before the key. It aborts some transactions on purpose, whose records have abortedValue. It exits after an error from
-// which its client cannot recover.
+// worker is a process of the pipeline. It copies each record of the topic "input" to the same partition of the outputs,
+// and puts its group before the key. It aborts some transactions on purpose, whose records have abortedValue. It exits
+// after an error from which its client cannot recover.
 type worker struct{ servers, group, id string }
 
-// runWorker runs a worker in the test program. It takes the arguments of a driver. The group has the name of the client,
-// which ends with -consumer for the consumer protocol.
+// runWorker runs a worker in the test program. It takes the arguments of a driver. The group has the name of the
+// client, which ends with -consumer for the consumer protocol.
 func runWorker(args []string) error {
 	w := worker{args[0], args[2], args[3]}
 	switch w.group {
 	case "librdkafka":
-		return w.librdkafka(rdkafka.ConfigMap{"session.timeout.ms": int(shortSession.Milliseconds()), "heartbeat.interval.ms": int(heartbeat.Milliseconds())})
+		return w.librdkafka(rdkafka.ConfigMap{
+			"session.timeout.ms":    int(shortSession.Milliseconds()),
+			"heartbeat.interval.ms": int(heartbeat.Milliseconds()),
+		})
 	case "librdkafka-consumer":
 		return w.librdkafka(rdkafka.ConfigMap{"group.protocol": "consumer"})
 	case "franz-go-consumer":
@@ -103,7 +106,9 @@ func (w worker) librdkafka(settings rdkafka.ConfigMap) error {
 	rebalanced := func(_ *rdkafka.Consumer, event rdkafka.Event) error {
 		revoked, _ := event.(rdkafka.RevokedPartitions)
 		for _, gone := range revoked.Partitions { // the next owners start at the committed offsets
-			batch = slices.DeleteFunc(batch, func(m *rdkafka.Message) bool { return m.TopicPartition.Partition == gone.Partition })
+			batch = slices.DeleteFunc(batch, func(m *rdkafka.Message) bool {
+				return m.TopicPartition.Partition == gone.Partition
+			})
 		}
 		return nil
 	}

@@ -51,7 +51,9 @@ func available() error { return nil }
 func (s *scene) useBucket() {
 	s.bucket.Path = s.t.TempDir()
 	for _, n := range s.nodes {
-		n.options.Backup = replication.Backup{Bucket: &s.bucket, Interval: 200 * time.Millisecond, Keep: 4 * time.Second}
+		n.options.Backup = replication.Backup{
+			Bucket: &s.bucket, Interval: 200 * time.Millisecond, Keep: 4 * time.Second,
+		}
 	}
 }
 
@@ -107,7 +109,8 @@ func contestBucket(s *scene) func() {
 	s.awaitBase()
 	var cluster repository.Cluster
 	require.NoError(s.t, cluster.UnmarshalText([]byte(s.nodes[0].member.Status().Cluster.ID)))
-	require.NoError(s.t, repository.WriteClaim(s.t.Context(), s.bucket.Dir, cluster, repository.Claim{Writer: 1, Serial: 1}))
+	require.NoError(s.t,
+		repository.WriteClaim(s.t.Context(), s.bucket.Dir, cluster, repository.Claim{Writer: 1, Serial: 1}))
 	return nil
 }
 
@@ -183,7 +186,7 @@ func TestFirstBase(t *testing.T) {
 	s.start(s.nodes[0])
 	s.awaitOutput("doctor", "the first base")
 	s.awaitWarning("the first base")
-	s.awaitOutput("status", "waits for a base")
+	s.awaitOutput("status", "is waiting for a base backup")
 	s.await("zue_bucket_needs_base_backup", 1, 1)
 	require.NoError(t, succeeded(s.run("status", "--check")))
 }

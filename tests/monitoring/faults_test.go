@@ -55,28 +55,115 @@ var faults = []fault{
 	{name: "appends time out", nodes: 3, conf: calm + "timeout 1000\n", cause: stallFollowers, reason: "timeout"},
 	{name: "no file can be created", tune: smallSegments, cause: exhaustFiles, reason: "io_error", ready: true},
 	{name: "a disk is stuck", cause: stallDisk, reason: "disk_stuck"},
-	{name: "a majority is down", nodes: 3, cause: stopMajority, reason: "no_leader", alerts: []string{"ZueNoLeader", "ZueServerDown"}},
-	{name: "the static leader is down", nodes: 3, conf: calm + "election static\n", cause: stopFirst, reason: "no_leader"},
+	{
+		name:   "a majority is down",
+		nodes:  3,
+		cause:  stopMajority,
+		reason: "no_leader",
+		alerts: []string{"ZueNoLeader", "ZueServerDown"},
+	},
+	{
+		name:   "the static leader is down",
+		nodes:  3,
+		conf:   calm + "election static\n",
+		cause:  stopFirst,
+		reason: "no_leader",
+	},
 	{
 		name: "too few nodes are in sync", nodes: 3, conf: calm + "quorum 3\n", cause: stopFollower, reason: "not_in_sync", ready: true,
 		alerts: []string{"ZueReplicaNotInSync"},
 	},
 	{name: "a sync fails", cause: failSync, reason: "log_failed", ready: true},
-	{name: "appends fill three disks", nodes: 3, disk: "16m", cause: fillLog, reason: "disk_full", ready: true, alerts: []string{"ZueDiskAlmostFull"}},
-	{name: "the disks of the followers are full", nodes: 3, disk: "16m", cause: fillFollowers, reason: "disk_full", ready: true},
+	{
+		name:   "appends fill three disks",
+		nodes:  3,
+		disk:   "16m",
+		cause:  fillLog,
+		reason: "disk_full",
+		ready:  true,
+		alerts: []string{"ZueDiskAlmostFull"},
+	},
+	{
+		name:   "the disks of the followers are full",
+		nodes:  3,
+		disk:   "16m",
+		cause:  fillFollowers,
+		reason: "disk_full",
+		ready:  true,
+	},
 	{name: "the disk of an idle server is full", disk: "16m", cause: fillDisk(0), reason: "disk_full", ready: true},
-	{name: "a small disk is almost full", disk: "16m", cause: almostFillDisk, alerts: []string{"ZueDiskAlmostFull"}, shown: "zue_disk_free", most: 4 << 20},
-	{name: "a disk fills", disk: "16m", cause: fillDisk(8 << 20), alerts: []string{"ZueDiskFull24Hours"}, shown: "zue_disk_free", most: 8 << 20, minutes: 180},
-	{name: "a disk is slow", cause: slowDisk, alerts: []string{"ZueSlowAppends"}, shown: "zue_appended_records", least: 1},
-	{name: "a record is damaged", cause: damageRecord, alerts: []string{"ZueDamaged"}, shown: "zue_damaged_reads", least: 1},
-	{name: "a deadline is missed", nodes: 3, tune: shortDeadlines, cause: holdErasure, alerts: []string{"ZueErasureOverdue"}, shown: "zue_erasure", least: 0.001},
+	{
+		name:   "a small disk is almost full",
+		disk:   "16m",
+		cause:  almostFillDisk,
+		alerts: []string{"ZueDiskAlmostFull"},
+		shown:  "zue_disk_free",
+		most:   4 << 20,
+	},
+	{
+		name:    "a disk fills",
+		disk:    "16m",
+		cause:   fillDisk(8 << 20),
+		alerts:  []string{"ZueDiskFull24Hours"},
+		shown:   "zue_disk_free",
+		most:    8 << 20,
+		minutes: 180,
+	},
+	{
+		name:   "a disk is slow",
+		cause:  slowDisk,
+		alerts: []string{"ZueSlowAppends"},
+		shown:  "zue_appended_records",
+		least:  1,
+	},
+	{
+		name:   "a record is damaged",
+		cause:  damageRecord,
+		alerts: []string{"ZueDamaged"},
+		shown:  "zue_damaged_reads",
+		least:  1,
+	},
+	{
+		name:   "a deadline is missed",
+		nodes:  3,
+		tune:   shortDeadlines,
+		cause:  holdErasure,
+		alerts: []string{"ZueErasureOverdue"},
+		shown:  "zue_erasure",
+		least:  0.001,
+	},
 	{
 		name: "uploads fail", nodes: 3, bucket: true, cause: failUploads, text: "503 SlowDown",
 		alerts: []string{"ZueBucketLag", "ZueBucketFails"}, shown: "zue_bucket_lag", least: 1,
 	},
-	{name: "deletions fail", bucket: true, cause: refuseDeletions, text: "403 AccessDenied", alerts: []string{"ZueBucketFails"}, shown: "zue_bucket_failures", least: 1},
-	{name: "the bucket is damaged", bucket: true, tune: keepLong, cause: damageBucket, text: "is damaged", alerts: []string{"ZueBucketDamaged"}, shown: "zue_bucket_damaged", least: 1},
-	{name: "the bucket has another owner", bucket: true, cause: replaceOwner, text: "uploads nothing", alerts: []string{"ZueBucketLag"}, shown: "zue_bucket_lag", least: 1},
+	{
+		name:   "deletions fail",
+		bucket: true,
+		cause:  refuseDeletions,
+		text:   "403 AccessDenied",
+		alerts: []string{"ZueBucketFails"},
+		shown:  "zue_bucket_failures",
+		least:  1,
+	},
+	{
+		name:   "the bucket is damaged",
+		bucket: true,
+		tune:   keepLong,
+		cause:  damageBucket,
+		text:   "is damaged",
+		alerts: []string{"ZueBucketDamaged"},
+		shown:  "zue_bucket_damaged",
+		least:  1,
+	},
+	{
+		name:   "the bucket has another owner",
+		bucket: true,
+		cause:  replaceOwner,
+		text:   "uploads nothing",
+		alerts: []string{"ZueBucketLag"},
+		shown:  "zue_bucket_lag",
+		least:  1,
+	},
 	{
 		name: "the nodes see different buckets", nodes: 3, bucket: true, tune: ownBucket, text: "the nodes see different buckets",
 		alerts: []string{"ZueBucketsDiffer"}, shown: "zue_bucket_differs", least: 1,
@@ -94,20 +181,78 @@ var faults = []fault{
 		alerts: []string{"ZueTierLag", "ZueBucketFails"}, shown: "zue_tier_lag", least: 0.001,
 	},
 	{
-		name: "a tiered object is missing", bucket: true, tune: tierSoon, cause: readLostObject, text: "lacks 1 tiered object",
+		name: "a tiered object is missing", bucket: true, tune: tierSoon, cause: readLostObject, text: "is missing 1 tiered object",
 		alerts: []string{"ZueTierMissing", "ZueTierReadsFail"}, shown: "zue_tier_missing", least: 1,
 	},
-	{name: "the leader changes", nodes: 3, cause: changeLeaders, alerts: []string{"ZueLeaderChanges"}, shown: "zue_leader_changes", least: 7},
-	{name: "many connections", tune: fewConnections, cause: connect, alerts: []string{"ZueConnections"}, shown: `zue_connections\{`, least: 19},
-	{name: "a certificate expires", tune: shortCertificate, alerts: []string{"ZueCertificateExpires"}, shown: "zue_certificate", least: 1},
+	{
+		name:   "the leader changes",
+		nodes:  3,
+		cause:  changeLeaders,
+		alerts: []string{"ZueLeaderChanges"},
+		shown:  "zue_leader_changes",
+		least:  7,
+	},
+	{
+		name:   "many connections",
+		tune:   fewConnections,
+		cause:  connect,
+		alerts: []string{"ZueConnections"},
+		shown:  `zue_connections\{`,
+		least:  19,
+	},
+	{
+		name:   "a certificate expires",
+		tune:   shortCertificate,
+		alerts: []string{"ZueCertificateExpires"},
+		shown:  "zue_certificate",
+		least:  1,
+	},
 	{name: "the log was cut", tune: leaveCutFile, alerts: []string{"ZueLogCut"}, shown: "zue_log_cut_files", least: 1},
-	{name: "logins fail", cause: guessPasswords, alerts: []string{"ZueAuthenticationFailures"}, shown: "zue_failed_authentications", least: 25, minutes: 10},
-	{name: "a transaction stays open", cause: leaveOpen, alerts: []string{"ZueLongTransaction"}, shown: "zue_oldest_transaction", least: 0.001},
-	{name: "aborts pile up", nodes: 3, cause: abortMany, alerts: []string{"ZueAbortedTransactions"}, shown: `zue_aborted_ranges\{`, least: 100_001},
+	{
+		name:    "authentications fail",
+		cause:   guessPasswords,
+		alerts:  []string{"ZueAuthenticationFailures"},
+		shown:   "zue_failed_authentications",
+		least:   25,
+		minutes: 10,
+	},
+	{
+		name:   "a transaction stays open",
+		cause:  leaveOpen,
+		alerts: []string{"ZueLongTransaction"},
+		shown:  "zue_oldest_transaction",
+		least:  0.001,
+	},
+	{
+		name:   "aborts pile up",
+		nodes:  3,
+		cause:  abortMany,
+		alerts: []string{"ZueAbortedTransactions"},
+		shown:  `zue_aborted_ranges\{`,
+		least:  100_001,
+	},
 	{name: "a group stalls", cause: stallGroup, alerts: []string{"ZueGroupStalled"}, shown: "zue_group_lag", least: 1},
-	{name: "a job is old", cause: leaveJob, alerts: []string{"ZueOldQueueRecord", "ZueGroupStalled"}, shown: "zue_queue_oldest", least: 3601},
-	{name: "a job is dropped", cause: dropJob, alerts: []string{"ZueDroppedJobs"}, shown: "zue_queue_unresolved", least: 1},
-	{name: "a dead letter fails", cause: failDeadLetter, alerts: []string{"ZueUnwrittenDeadLetters"}, shown: "zue_queue_unwritten", least: 1},
+	{
+		name:   "a job is old",
+		cause:  leaveJob,
+		alerts: []string{"ZueOldQueueRecord", "ZueGroupStalled"},
+		shown:  "zue_queue_oldest",
+		least:  3601,
+	},
+	{
+		name:   "a job is dropped",
+		cause:  dropJob,
+		alerts: []string{"ZueDroppedJobs"},
+		shown:  "zue_queue_unresolved",
+		least:  1,
+	},
+	{
+		name:   "a dead letter fails",
+		cause:  failDeadLetter,
+		alerts: []string{"ZueUnwrittenDeadLetters"},
+		shown:  "zue_queue_unwritten",
+		least:  1,
+	},
 }
 
 // refusalAlert fires for each reason.
@@ -148,7 +293,7 @@ func (f *fault) begin(t *testing.T) *scene {
 	return s
 }
 
-// awaitGreen waits until all nodes answer, and none refuses appends.
+// awaitGreen waits until all nodes respond, and none refuses appends.
 func (s *scene) awaitGreen() {
 	s.roles()
 	harness.Eventually(s.t, "green metrics", func() error {
@@ -202,7 +347,8 @@ func (f *fault) test(t *testing.T) {
 		require.Less(t, took, 10*time.Second)
 	}
 	s.requireRed(f.ready)
-	requireAlerts(t, before, after, minutes, append(alerts, fmt.Sprintf("alertname=%q,reason=%q", refusalAlert, f.reason))...)
+	requireAlerts(t, before, after, minutes,
+		append(alerts, fmt.Sprintf("alertname=%q,reason=%q", refusalAlert, f.reason))...)
 	if end != nil {
 		end()
 		s.awaitGreen()
@@ -373,7 +519,7 @@ func fillDisk(leave int64) func(*scene) func() {
 	return func(s *scene) func() { return s.nodes[0].FillDisk(leave) }
 }
 
-// almostFillDisk leaves far more than 5 %, and room for records.
+// almostFillDisk leaves far more than 5 %, and space for records.
 func almostFillDisk(s *scene) func() {
 	require.Equal(s.t, "no problems found on 1 node\n", s.run("doctor").Stdout)
 	s.nodes[0].FillDisk(3500 << 10)
@@ -474,12 +620,12 @@ func guessPasswords(s *scene) func() {
 	keys, err := server.ReadSecrets(filepath.Join(s.nodes[0].Dir, server.AdminKeyFile))
 	require.NoError(s.t, err)
 	require.NoError(s.t, s.dial(client.Options{User: api.KeyUser(keys[0]), Password: keys[0]}).AddUser(s.t.Context(), "root", "password"))
-	s.login = "root:password@"
+	s.userInfo = "root:password@"
 	var guesses sync.WaitGroup
 	defer guesses.Wait()
 	for i := range 25 {
 		guesses.Go(func() {
-			_, err := (&scene{login: fmt.Sprintf("user%d:guess@", i)}).get(s.nodes[0], "/metrics")
+			_, err := (&scene{userInfo: fmt.Sprintf("user%d:guess@", i)}).get(s.nodes[0], "/metrics")
 			assert.ErrorContains(s.t, err, "401")
 		})
 	}
@@ -557,6 +703,8 @@ func dropJob(s *scene) func() {
 // A group that always lags, but makes progress, fires no alert.
 func TestBusyGroup(t *testing.T) {
 	const labels = `{group="g",topic="t"}`
-	after := samples{"zue_is_leader{}": 1, "zue_group_lag_records" + labels: 500, "zue_group_position_records" + labels: 60}
+	after := samples{
+		"zue_is_leader{}": 1, "zue_group_lag_records" + labels: 500, "zue_group_position_records" + labels: 60,
+	}
 	requireAlerts(t, samples{}, after, 60)
 }

@@ -87,8 +87,9 @@ var gradual = regexp.MustCompile(`^(\w+_(total|bucket|count|sum)|zue_disk_free_b
 
 var aging = regexp.MustCompile(`^zue_(oldest_transaction_age|tier_lag)_seconds`)
 
-// stretch returns the series that Prometheus would have if the time between two scrapes had been this many minutes. Counters, the
-// free space and the positions of groups change evenly. Other gauges have their second value at once, and ages grow.
+// stretch returns the series that Prometheus would have if the time between two scrapes had been this many minutes.
+// Counters, the free space and the positions of groups change evenly. Other gauges have their second value at once, and
+// ages grow.
 func stretch(before, after samples, minutes int) (input []map[string]string) {
 	for series, last := range after {
 		first, step := last, 0.0
@@ -100,17 +101,24 @@ func stretch(before, after samples, minutes int) (input []map[string]string) {
 		case strings.HasPrefix(series, "zue_certificate_expiry_timestamp_seconds") && last > 0:
 			first -= float64(time.Now().Unix()) // promtool's clock begins at 0
 		}
-		input = append(input, map[string]string{"series": series, "values": fmt.Sprintf("%f%+fx%d", first, step, minutes)})
+		input = append(input, map[string]string{
+			"series": series, "values": fmt.Sprintf("%f%+fx%d", first, step, minutes),
+		})
 	}
 	return input
+}
+
+func requirePromtool(t *testing.T) {
+	t.Helper()
+	if _, err := exec.LookPath("promtool"); err != nil {
+		harness.Missing(t, "promtool is not installed")
+	}
 }
 
 // promtool runs a command of promtool on a file with this content. JSON is YAML, too.
 func promtool(t *testing.T, command string, content any) {
 	t.Helper()
-	if _, err := exec.LookPath("promtool"); err != nil {
-		harness.Missing(t, "promtool is not installed")
-	}
+	requirePromtool(t)
 	b, err := json.Marshal(content)
 	require.NoError(t, err)
 	path := filepath.Join(t.TempDir(), "input.yml")
@@ -119,7 +127,8 @@ func promtool(t *testing.T, command string, content any) {
 	require.NoError(t, err, "%s", out)
 }
 
-// requireAlerts checks that these alerts fire at the end of the stretched time. Without alerts, it checks that none has fired.
+// requireAlerts checks that these alerts fire at the end of the stretched time. Without alerts, it checks that none has
+// fired.
 func requireAlerts(t *testing.T, before, after samples, minutes int, alerts ...string) {
 	t.Helper()
 	type object = map[string]any
@@ -131,13 +140,17 @@ func requireAlerts(t *testing.T, before, after samples, minutes int, alerts ...s
 		})
 	}
 	if len(alerts) == 0 {
-		checks = append(checks, object{"expr": `count_over_time(ALERTS{alertstate="firing"}[` + end + `])`, "eval_time": end})
+		checks = append(checks, object{
+			"expr": `count_over_time(ALERTS{alertstate="firing"}[` + end + `])`, "eval_time": end,
+		})
 	}
 	rules, err := filepath.Abs(alertsFile)
 	require.NoError(t, err)
 	promtool(t, "test", object{
 		"rule_files": []string{rules}, "evaluation_interval": "1m",
-		"tests": []object{{"interval": "1m", "input_series": stretch(before, after, minutes), "promql_expr_test": checks}},
+		"tests": []object{{
+			"interval": "1m", "input_series": stretch(before, after, minutes), "promql_expr_test": checks,
+		}},
 	})
 }
 
@@ -151,7 +164,9 @@ func TestQueries(t *testing.T) {
 	var rules []map[string]string
 	for _, panel := range dashboard.Panels {
 		for _, target := range panel.Targets {
-			rules = append(rules, map[string]string{"record": fmt.Sprint("query", len(rules)), "expr": variables.Replace(target.Expr)})
+			rules = append(rules, map[string]string{
+				"record": fmt.Sprint("query", len(rules)), "expr": variables.Replace(target.Expr),
+			})
 		}
 	}
 	require.NotEmpty(t, rules)
@@ -161,9 +176,34 @@ func TestQueries(t *testing.T) {
 	s.start(s.nodes[0])
 	served, err := s.get(s.nodes[0], "/metrics")
 	require.NoError(t, err)
-	listed := read(t, metricsFile) // also has the metrics that a new server lacks
+	listed := read(t, metricsFile) // also has the metrics that a new server does not have
 	for _, name := range regexp.MustCompile(`\b(zue|go|process)_\w+`).FindAllString(read(t, dashboardFile)+read(t, alertsFile), -1) {
 		exists := strings.Contains(listed, "| `"+name+"` |") || regexp.MustCompile(`(?m)^`+name+`[ {]`).MatchString(served)
 		require.True(t, exists, "there is no metric %s", name)
+	}
+}
+
+// The Prometheus configurations in the monitoring guide are valid, load the alert rules, and use the job name that the
+// rules expect.
+func TestScrapeConfigs(t *testing.T) {
+	requirePromtool(t)
+	alerts := read(t, alertsFile)
+	require.Contains(t, alerts, `up{job="zue"}`)
+	examples := strings.Split(read(t, guideFile), "```yaml\n")[1:]
+	require.Len(t, examples, 2, "one example without TLS, and one with TLS and a token")
+
+	for _, example := range examples {
+		config, _, _ := strings.Cut(example, "```")
+		require.Contains(t, config, "job_name: zue\n")
+
+		// promtool does not read the certificate and the token, so empty files are enough.
+		files := map[string]string{"prometheus.yml": config, "alerts.yml": alerts, "ca.pem": "", "zue.token": ""}
+		dir := t.TempDir()
+		for name, content := range files {
+			require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600))
+		}
+		out, err := exec.Command("promtool", "check", "config", filepath.Join(dir, "prometheus.yml")).CombinedOutput()
+		require.NoError(t, err, "%s", out)
+		require.Contains(t, string(out), "1 rule files found")
 	}
 }

@@ -37,10 +37,10 @@ const calm = "election_timeout 2000\nheartbeat 500\n"
 
 // scene is a cluster or a single server.
 type scene struct {
-	t      *testing.T
-	nodes  []*node
-	login  string // "user:password@", or empty
-	bucket faultyBucket
+	t        *testing.T
+	nodes    []*node
+	userInfo string // "user:password@", or empty
+	bucket   faultyBucket
 }
 
 // node is a process with a small disk, or else a member in the test's process, whose disk can fail.
@@ -145,14 +145,14 @@ func (s *scene) roles() (leader *node, followers []*node) {
 // get returns a page of a node, or an error unless its status is 200.
 func (s *scene) get(n *node, path string) (string, error) {
 	browser := http.Client{Timeout: harness.Timeout, Transport: &http.Transport{DisableKeepAlives: true}}
-	answer, err := browser.Get("http://" + s.login + n.Address() + path)
+	response, err := browser.Get("http://" + s.userInfo + n.Address() + path)
 	if err != nil {
 		return "", err
 	}
-	defer answer.Body.Close()
-	body, err := io.ReadAll(answer.Body)
-	if err == nil && answer.StatusCode != http.StatusOK {
-		err = fmt.Errorf("%s: %s", answer.Status, body)
+	defer response.Body.Close()
+	body, err := io.ReadAll(response.Body)
+	if err == nil && response.StatusCode != http.StatusOK {
+		err = fmt.Errorf("%s: %s", response.Status, body)
 	}
 	return string(body), err
 }

@@ -56,7 +56,7 @@ func readLostObject(s *scene) func() {
 func TestFormerBucket(t *testing.T) {
 	s := (&fault{bucket: true, tune: tierSoon}).begin(t)
 	former := s.loseTiered()
-	s.awaitOutput("status", "lacks 1 tiered object")
+	s.awaitOutput("status", "is missing 1 tiered object")
 	require.Equal(t, 1, s.run("status", "--check").Code)
 	require.Equal(t, 1, s.run("doctor").Code)
 
@@ -80,15 +80,20 @@ func TestDescribeTieredTopic(t *testing.T) {
 	s.await("zue_tier_bytes", 1, math.MaxFloat64)
 	topic, err := s.get(s.nodes[0], "/v1/topics/default")
 	require.NoError(t, err)
-	require.Contains(t, topic, fmt.Sprintf(`"bytes":%v,"tiered_bytes":%[1]v}`, s.scrapeNode(s.nodes[0])["zue_tier_bytes{}"]))
+	require.Contains(t, topic,
+		fmt.Sprintf(`"bytes":%v,"tiered_bytes":%[1]v}`, s.scrapeNode(s.nodes[0])["zue_tier_bytes{}"]))
 
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	req.Resources = []kmsg.DescribeConfigsRequestResource{
-		{ResourceType: kmsg.ConfigResourceTypeBroker, ResourceName: "1", ConfigNames: []string{"remote.log.storage.system.enable"}},
+		{
+			ResourceType: kmsg.ConfigResourceTypeBroker,
+			ResourceName: "1",
+			ConfigNames:  []string{"remote.log.storage.system.enable"},
+		},
 	}
-	answer, err := req.RequestWith(t.Context(), s.kafka())
+	response, err := req.RequestWith(t.Context(), s.kafka())
 	require.NoError(t, err)
-	require.Equal(t, "true", *answer.Resources[0].Configs[0].Value)
+	require.Equal(t, "true", *response.Resources[0].Configs[0].Value)
 }
 
 const manyObjectsAlert = "ZueTierManyObjects"

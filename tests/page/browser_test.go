@@ -39,14 +39,16 @@ type browser struct {
 	base string
 }
 
-// newBrowser starts Chromium in the zone UTC+5:30, and logs in at an address. Exceptions and violations of the CSP fail the test.
+// newBrowser starts Chromium in the zone UTC+5:30, and logs in at an address. Exceptions and violations of the CSP fail
+// the test.
 func newBrowser(t *testing.T, address, user string) *browser {
 	t.Helper()
 	path, err := exec.LookPath("chromium")
 	if err != nil {
 		harness.Missing(t, "chromium is not installed")
 	}
-	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(path), chromedp.NoSandbox, chromedp.Env("TZ=Asia/Kolkata"))
+	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(path), chromedp.NoSandbox,
+		chromedp.Env("TZ=Asia/Kolkata"))
 	ctx, stopBrowser := chromedp.NewExecAllocator(context.Background(), options...)
 	ctx, closeTab := chromedp.NewContext(ctx)
 	messages := chromedp.Console(ctx)
@@ -68,8 +70,9 @@ func newBrowser(t *testing.T, address, user string) *browser {
 	t.Cleanup(cancel)
 
 	b := &browser{t: t, ctx: ctx, base: "http://" + address + "/"}
-	// The browser answers the server's challenge with the password in this address, and remembers it.
-	b.do(chromedp.EmulateViewport(1400, 900), chromedp.Navigate(fmt.Sprintf("http://%s:%s@%s/", user, password, address)))
+	// The browser responds to the server's challenge with the password in this address, and remembers it.
+	b.do(chromedp.EmulateViewport(1400, 900),
+		chromedp.Navigate(fmt.Sprintf("http://%s:%s@%s/", user, password, address)))
 	b.see("#user", user)
 	return b
 }
@@ -102,7 +105,8 @@ func (b *browser) until(format string, args ...any) {
 		if evaluate[bool](b, "Boolean("+format+")", args...) {
 			return nil
 		}
-		return fmt.Errorf("the page has: %s", evaluate[string](b, `location.hash + "\n" + document.body.innerText.slice(-3000)`))
+		return fmt.Errorf("the page has: %s",
+			evaluate[string](b, `location.hash + "\n" + document.body.innerText.slice(-3000)`))
 	})
 }
 
@@ -140,7 +144,8 @@ func (b *browser) seeNo(selector string) {
 // seeColumn waits until the cells of a column of the page's table begin with the given texts, in this order.
 func (b *browser) seeColumn(title string, texts ...string) {
 	b.t.Helper()
-	b.until(visible+`.slice(0, %s).map((e) => e.innerText).join() === %s`, cells(title), len(texts), strings.Join(texts, ","))
+	b.until(visible+`.slice(0, %s).map((e) => e.innerText).join() === %s`, cells(title), len(texts),
+		strings.Join(texts, ","))
 }
 
 func cells(title string) string { return fmt.Sprintf("main td[data-label=%q]", title) }
@@ -203,7 +208,8 @@ func (b *browser) activate(label string) {
 func (b *browser) download(name string) (data []byte) {
 	b.t.Helper()
 	dir := b.t.TempDir()
-	_, err := chromedp.CallBrowser(b.ctx, cdpbrowser.SetDownloadBehavior, cdpbrowser.SetDownloadBehaviorParams{Behavior: "allow", DownloadPath: dir})
+	_, err := chromedp.CallBrowser(b.ctx, cdpbrowser.SetDownloadBehavior,
+		cdpbrowser.SetDownloadBehaviorParams{Behavior: "allow", DownloadPath: dir})
 	require.NoError(b.t, err)
 	b.click("Download")
 	harness.Eventually(b.t, "the download", func() error {
@@ -216,12 +222,14 @@ func (b *browser) download(name string) (data []byte) {
 	return data
 }
 
-// checkLayout fails if the page is too wide for a desktop or a phone. With -screenshots, it saves the page in both colour schemes.
+// checkLayout fails if the page is too wide for a desktop or a phone. With -screenshots, it saves the page in both
+// colour schemes.
 func (b *browser) checkLayout(name string) {
 	b.t.Helper()
 	for _, width := range []int64{400, 1400} {
 		b.do(chromedp.EmulateViewport(width, 900))
-		wide := evaluate[[]string](b, visible+`.filter((e) => e.scrollWidth > e.clientWidth).map((e) => e.tagName)`, "html, section, dialog, .scroll")
+		wide := evaluate[[]string](b, visible+`.filter((e) => e.scrollWidth > e.clientWidth).map((e) => e.tagName)`,
+			"html, section, dialog, .scroll")
 		require.Empty(b.t, wide, "%s is too wide at %d pixels", name, width)
 		if *screenshots == "" {
 			continue
@@ -230,7 +238,8 @@ func (b *browser) checkLayout(name string) {
 			b.setColorScheme(scheme)
 			png, err := chromedp.Run(b.ctx, chromedp.CaptureScreenshot())
 			require.NoError(b.t, err)
-			require.NoError(b.t, os.WriteFile(filepath.Join(*screenshots, fmt.Sprintf("%s-%d-%s.png", name, width, scheme)), png, 0o666))
+			require.NoError(b.t,
+				os.WriteFile(filepath.Join(*screenshots, fmt.Sprintf("%s-%d-%s.png", name, width, scheme)), png, 0o666))
 		}
 	}
 }

@@ -36,7 +36,9 @@ func (b *failingBucket) Put(ctx context.Context, key string, size int64, write f
 
 func TestBucket(t *testing.T) {
 	store, listener := &failingBucket{Dir: bucket.Dir{Path: t.TempDir()}}, harness.Listen(t)
-	member.Start(t, server.MemberOptions{Listener: listener.(server.Listener), Backup: replication.Backup{Bucket: store, Interval: time.Second}})
+	member.Start(t, server.MemberOptions{
+		Listener: listener.(server.Listener), Backup: replication.Backup{Bucket: store, Interval: time.Second},
+	})
 	b := newBrowser(t, listener.Addr().String(), "")
 	b.see("#bucket", store.Path, "ago")
 
@@ -57,6 +59,6 @@ func TestBucket(t *testing.T) {
 func TestTieredRecords(t *testing.T) {
 	m := tiered.Start(t, server.MemberOptions{Backup: replication.Backup{Bucket: bucket.Dir{Path: t.TempDir()}}}, 1)
 	b := newBrowser(t, m.Addr().String(), "")
-	b.see("#bucket", "Tiered", "Waits for tiering")
+	b.see("#bucket", "Tiered", "Tiering backlog")
 	b.checkLayout("tiered")
 }

@@ -34,7 +34,8 @@ const hostile = `<img src=x onerror="throw 1"><b style="color:red">`
 // epoch is the timestamp of the first record of [cluster.produceOrders]. It is 15:30 in the browser's zone.
 var epoch = time.Date(2026, 1, 5, 10, 0, 0, 0, time.UTC)
 
-// cluster has three nodes, the topic orders with three partitions, the administrator root, and the user clerk with few rights.
+// cluster has three nodes, the topic orders with three partitions, the administrator root, and the user clerk with few
+// permissions.
 type cluster struct {
 	*zuetest.Cluster
 	t      *testing.T
@@ -60,8 +61,8 @@ func startCluster(t *testing.T, options ...zuetest.Option) *cluster {
 
 func newKafkaClient(t *testing.T, addresses []string, options ...kgo.Opt) *kgo.Client {
 	t.Helper()
-	login := scram.Auth{User: "root", Pass: password}.AsSha256Mechanism()
-	kafka, err := kgo.NewClient(append(options, kgo.SeedBrokers(addresses...), kgo.SASL(login), kgo.ProducerLinger(0),
+	mechanism := scram.Auth{User: "root", Pass: password}.AsSha256Mechanism()
+	kafka, err := kgo.NewClient(append(options, kgo.SeedBrokers(addresses...), kgo.SASL(mechanism), kgo.ProducerLinger(0),
 		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchMaxBytes(8<<20), kgo.MetadataMinAge(100*time.Millisecond))...)
 	require.NoError(t, err)
 	t.Cleanup(kafka.Close)
@@ -73,7 +74,8 @@ func (c *cluster) browse(user string) *browser {
 	return newBrowser(c.t, c.Addrs()[c.follower-1], user)
 }
 
-// browseThrough logs in as root through a proxy, which passes each request to intercept. next forwards a request to the follower.
+// browseThrough logs in as root through a proxy, which passes each request to intercept. next forwards a request to the
+// follower.
 func (c *cluster) browseThrough(intercept func(w http.ResponseWriter, r *http.Request, next http.Handler)) *browser {
 	c.t.Helper()
 	next := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: c.Addrs()[c.follower-1]})
@@ -86,7 +88,8 @@ func (c *cluster) browseThrough(intercept func(w http.ResponseWriter, r *http.Re
 // awaitCount waits until a counter of requests in a proxy has a value.
 func awaitCount(t *testing.T, requests *atomic.Int32, want int32) {
 	t.Helper()
-	require.Eventually(t, func() bool { return requests.Load() == want }, harness.Timeout, 10*time.Millisecond, "want %d open requests", want)
+	require.Eventually(t, func() bool { return requests.Load() == want }, harness.Timeout, 10*time.Millisecond,
+		"want %d open requests", want)
 }
 
 // produce appends records, and waits until the follower has them.
@@ -131,7 +134,8 @@ func (c *cluster) load(batch int) (stop func()) {
 	running.Go(func() {
 		for ticks := time.Tick(10 * time.Millisecond); ctx.Err() == nil; <-ticks {
 			for range batch {
-				c.kafka.TryProduce(c.t.Context(), &kgo.Record{Topic: "default", Value: fmt.Appendf(nil, "%-100s", "load")}, nil)
+				c.kafka.TryProduce(c.t.Context(),
+					&kgo.Record{Topic: "default", Value: fmt.Appendf(nil, "%-100s", "load")}, nil)
 			}
 		}
 	})

@@ -12,7 +12,7 @@ import (
 func TestOverview(t *testing.T) {
 	c := startCluster(t)
 	b := c.browse("root")
-	b.see("#headline", "All 3 nodes work")
+	b.see("#headline", "3 of 3 nodes healthy")
 	b.see("#nodes", "leader", "follower")
 	b.checkLayout("empty-cluster")
 
@@ -47,8 +47,8 @@ func TestFaults(t *testing.T) {
 	b.see("#charts figcaption b", "median")
 
 	c.Stop(c.follower%3 + 1)
-	b.see("#headline", "2 of 3 nodes answer")
-	b.see("#warnings", "does not answer")
+	b.see("#headline", "2 of 3 nodes reachable")
+	b.see("#warnings", "does not respond")
 	b.checkLayout("fault-one-node-down")
 	b.click("Topics")
 	b.see(".rate", "KiB")
@@ -75,10 +75,10 @@ func TestFaults(t *testing.T) {
 	b.click("Cancel")
 
 	c.Restart(c.follower%3 + 1)
-	b.see("#headline", "2 of 3 nodes answer")
+	b.see("#headline", "2 of 3 nodes reachable")
 	b.until(visible+`.some((e) => e.innerText !== "unknown")`, ".rate")
 	c.Crash(c.follower)
-	b.see("#headline", "this node does not answer")
+	b.see("#headline", "this node does not respond")
 	b.see(".facts", "Records/s\nunknown")
 	b.checkLayout("fault-node-gone-topic")
 	b.click("Cluster")

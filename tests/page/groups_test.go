@@ -42,7 +42,8 @@ func TestGroups(t *testing.T) {
 	b.back()
 	testReset(b)
 
-	newKafkaClient(t, c.Addrs(), kgo.ConsumerGroup("billing"), kgo.ConsumeTopics("orders"), kgo.ClientID(hostile), kgo.DisableAutoCommit())
+	newKafkaClient(t, c.Addrs(), kgo.ConsumerGroup("billing"), kgo.ConsumeTopics("orders"), kgo.ClientID(hostile),
+		kgo.DisableAutoCommit())
 	b.click("Members")
 	b.reload()
 	b.see("tbody tr", hostile, "127.0.0.1", "orders 0–2")
@@ -75,7 +76,8 @@ func TestGroupWithConsumerProtocol(t *testing.T) {
 	b.see("main", "consumer", "uniform")
 	b.seeColumn("Protocol", "consumer")
 	// The id of a classic member begins with its client id, so this member is listed last.
-	newKafkaClient(t, c.Addrs(), kgo.ConsumerGroup("billing"), kgo.ConsumeTopics("orders"), kgo.ClientID("zzzzzz"), kgo.DisableAutoCommit())
+	newKafkaClient(t, c.Addrs(), kgo.ConsumerGroup("billing"), kgo.ConsumeTopics("orders"), kgo.ClientID("zzzzzz"),
+		kgo.DisableAutoCommit())
 	b.seeColumn("Protocol", "consumer", "classic")
 	b.checkLayout("group-consumer")
 	b.click("Reset offsets")

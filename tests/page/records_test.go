@@ -111,11 +111,23 @@ func TestRecordContents(t *testing.T) {
 	large := strings.Repeat("0123456789 é😀 ", 200_000) + "the end"
 	c.produce(
 		&kgo.Record{Topic: "orders", Value: []byte(`{"b":12345678901234567890,"b":1.0,"2":[],"1":["a\",:\u00e9"]}`)},
-		&kgo.Record{Topic: "orders", Key: []byte{0xff, 0}, Value: []byte{0xfe, 'A', 0}, Headers: []kgo.RecordHeader{{Key: "id", Value: []byte{0xfd}}}},
+		&kgo.Record{
+			Topic:   "orders",
+			Key:     []byte{0xff, 0},
+			Value:   []byte{0xfe, 'A', 0},
+			Headers: []kgo.RecordHeader{{Key: "id", Value: []byte{0xfd}}},
+		},
 		&kgo.Record{Topic: "orders", Key: []byte("gone")},
-		&kgo.Record{Topic: "orders", Key: []byte(hostile), Value: []byte(hostile), Headers: []kgo.RecordHeader{{Key: hostile, Value: []byte(hostile)}}},
+		&kgo.Record{
+			Topic:   "orders",
+			Key:     []byte(hostile),
+			Value:   []byte(hostile),
+			Headers: []kgo.RecordHeader{{Key: hostile, Value: []byte(hostile)}},
+		},
 		&kgo.Record{Topic: "orders", Key: []byte(strings.Repeat("k", 1000)), Value: []byte(large)},
-		&kgo.Record{Topic: "orders", Key: []byte{}, Value: []byte(strings.Repeat("[", 1000) + strings.Repeat("]", 1000))})
+		&kgo.Record{
+			Topic: "orders", Key: []byte{}, Value: []byte(strings.Repeat("[", 1000) + strings.Repeat("]", 1000)),
+		})
 	b := c.browse("root")
 	b.open("topics/orders")
 	b.see("#records", "hex ff 00", "hex fe 41 00", "tombstone", "empty", hostile)
@@ -160,7 +172,8 @@ func TestRecordContents(t *testing.T) {
 
 	b.open("topics/orders?record=0-4")
 	b.see("#value h3", "3.4 MiB")
-	require.True(t, large == evaluate[string](b, `document.querySelector("#value pre").textContent`), "the value is not whole")
+	require.True(t, large == evaluate[string](b, `document.querySelector("#value pre").textContent`),
+		"the value is not whole")
 	b.checkLayout("record-large")
 	b.open("topics/orders?record=0-5")
 	b.see("#value [aria-pressed=true]", "JSON")

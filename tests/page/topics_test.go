@@ -152,7 +152,8 @@ func TestRefreshKeepsFocus(t *testing.T) {
 	b.until(`((e) => (e.focus(), getSelection().selectAllChildren(e), e))(`+control+`)`, "default")
 	c.load(1)
 	b.seeColumn("Topic", "default", "orders")
-	require.Equal(t, []string{"default", "default"}, evaluate[[]string](b, `[document.activeElement.textContent, String(getSelection())]`))
+	require.Equal(t, []string{"default", "default"},
+		evaluate[[]string](b, `[document.activeElement.textContent, String(getSelection())]`))
 }
 
 func TestKeyboard(t *testing.T) {

@@ -1,5 +1,5 @@
-// Package release checks that another module can use Zue's modules when they are tagged. It is a module of its own, so that users
-// of Zue do not depend on golang.org/x/mod. It needs git and the whole tree, so Bazel does not run it.
+// Package release checks that another module can use Zue's modules when they are tagged. It is a module of its own, so
+// that users of Zue do not depend on golang.org/x/mod. It needs git and the whole tree, so Bazel does not run it.
 package release
 
 import (
@@ -44,8 +44,8 @@ func run(t *testing.T, dir string, env []string, args ...string) string {
 	return string(out)
 }
 
-// versions returns the version of each module by its directory: that of the server for the root, and for the libraries the ones
-// that the go.mod files require.
+// versions returns the version of each module by its directory: that of the server for the root, and for the libraries
+// the ones that the go.mod files require.
 func versions(t *testing.T) map[string]string {
 	server := regexp.MustCompile(`Version = "(.*)"`).FindStringSubmatch(read(t, "server/version.go"))
 	all := map[string]string{".": "v" + server[1]}
@@ -93,8 +93,8 @@ func publish(t *testing.T, proxy, dir, version string) {
 	}
 }
 
-// A new module runs the example of docs/start/testing.md. It gets Zue from a proxy with the tagged modules, and all other modules
-// from this machine's cache, so it uses no network. Its own cache is thrown away.
+// A new module runs the example of docs/start/testing.md. It gets Zue from a proxy with the tagged modules, and all
+// other modules from this machine's cache, so it uses no network. Its own cache is thrown away.
 func TestAnotherModule(t *testing.T) {
 	proxy, user := t.TempDir(), t.TempDir()
 	for dir, version := range versions(t) {

@@ -53,8 +53,8 @@ func (b *backups) interrupted() bool {
 	return len(unfinished) > 0 || c.Interrupted()
 }
 
-// during starts a backup of a node, calls do as soon as files are being written, and returns the path of the backup, or "" if
-// it has failed.
+// during starts a backup of a node, calls do as soon as files are being written, and returns the path of the backup, or
+// "" if it has failed.
 func (b *backups) during(n *node, do func(cmd *exec.Cmd)) string {
 	b.t.Helper()
 	before := b.begun()
@@ -117,7 +117,8 @@ func (s *stream) checkRestored(n *node, least uint64) {
 		r := tail.Record()
 		want := s.record(int(r.Offset))
 		require.Equal(s.t, want.Key, r.Key, "%s, offset %d", s.topic.Name(), r.Offset)
-		require.True(s.t, bytes.Equal(want.Value, r.Value) && (want.Value == nil) == (r.Value == nil), "%s, offset %d", s.topic.Name(), r.Offset)
+		require.True(s.t, bytes.Equal(want.Value, r.Value) && (want.Value == nil) == (r.Value == nil), "%s, offset %d",
+			s.topic.Name(), r.Offset)
 		found[r.Offset] = true
 	}
 	require.NoError(s.t, tail.Err())
@@ -128,17 +129,18 @@ func (s *stream) checkRestored(n *node, least uint64) {
 	for i := first; i < end; i++ {
 		r := s.record(int(i))
 		if s.keys == 0 || r.Value != nil && last[string(r.Key)] == i {
-			require.True(s.t, found[i], "%s lacks offset %d", s.topic.Name(), i)
+			require.True(s.t, found[i], "%s does not contain offset %d", s.topic.Name(), i)
 		}
 	}
 	s.t.Logf("%s: offsets %d to %d, %d records", s.topic.Name(), first, end, len(found))
 }
 
-// TestBackupUnderLoad backs up a follower while clients append, and records expire and are compacted. It kills the leader
-// during a backup, and the client, and restores all backups.
+// TestBackupUnderLoad backs up a follower while clients append, and records expire and are compacted. It kills the
+// leader during a backup, and the client, and restores all backups.
 func TestBackupUnderLoad(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3, "heartbeat 200\ntimeout 20000\n", "--segment-size", "1MiB", "--clean-interval", "300ms", "--max-downtime", "2s")
+	c := newCluster(t, 3, "heartbeat 200\ntimeout 20000\n", "--segment-size", "1MiB", "--clean-interval", "300ms",
+		"--max-downtime", "2s")
 	c.waitHealthy()
 	f := c.startFlood(t, "much", client.Settings{})
 	harness.AwaitCount(t, "records of 1 KB", 100_000, f.acked.Load)

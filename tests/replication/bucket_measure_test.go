@@ -30,8 +30,8 @@ import (
 	"github.com/zue-log/zue/tests/harness/seaweed"
 )
 
-// startRemote starts an S3 server that keeps its data in memory, because a real one does not share the node's disk. wrapper is as in
-// [seaweed.Start].
+// startRemote starts an S3 server that keeps its data in memory, because a real one does not share the node's disk.
+// wrapper is as in [seaweed.Start].
 func startRemote(t *testing.T, wrapper ...string) *seaweed.Server {
 	harness.SkipUnlessMeasuring(t)
 	dir, err := os.MkdirTemp("/dev/shm", "zue")
@@ -50,8 +50,8 @@ func startSingle(t *testing.T, s client.Settings, flags ...string) *cluster {
 	return c
 }
 
-// produceAt appends records of 1,000 random bytes to all partitions at a rate, whether or not the server keeps up. It returns the sorted times
-// from when each record was due to its acknowledgement.
+// produceAt appends records of 1,000 random bytes to all partitions at a rate, whether or not the server keeps up. It
+// returns the sorted times from when each record was due to its acknowledgement.
 func produceAt(t *testing.T, n *node, megabytesPerSecond int, duration time.Duration) (latencies []time.Duration) {
 	k, err := kgo.NewClient(kgo.SeedBrokers(n.Address()), kgo.DefaultProduceTopic("load"), kgo.ProducerLinger(0),
 		kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.RecordPartitioner(kgo.ManualPartitioner()))
@@ -80,9 +80,9 @@ func middleOf[T cmp.Ordered](values []T) T {
 	return slices.Sorted(slices.Values(values))[len(values)/2]
 }
 
-// TestCostOfUpload compares appends at 20 MB/s without a bucket, with one, and with a topic whose records all move there in objects of 2 MiB.
-// Nodes clean such a topic, so it is also compared with one whose records expire. The S3 server gets only idle processors, because a real
-// one has its own.
+// TestCostOfUpload compares appends at 20 MB/s without a bucket, with one, and with a topic whose records all move
+// there in objects of 2 MiB. Nodes clean such a topic, so it is also compared with one whose records expire. The S3
+// server gets only idle processors, because a real one has its own.
 func TestCostOfUpload(t *testing.T) {
 	s3 := startRemote(t, "chrt", "--idle", "0")
 	s3.Bypass()
@@ -102,7 +102,8 @@ func TestCostOfUpload(t *testing.T) {
 		}
 	}
 	for i, name := range []string{"without a bucket", "with a bucket", "with retention", "tiered"} {
-		t.Logf("%s: processor time %.2f s, ratio %.2f; p99 %.2f ms, ratio %.2f", name, cpu[i], middleOf(cpu[i])/middleOf(cpu[0]), p99[i], middleOf(p99[i])/middleOf(p99[0]))
+		t.Logf("%s: processor time %.2f s, ratio %.2f; p99 %.2f ms, ratio %.2f", name, cpu[i],
+			middleOf(cpu[i])/middleOf(cpu[0]), p99[i], middleOf(p99[i])/middleOf(p99[0]))
 		assert.LessOrEqual(t, middleOf(cpu[i]), 1.5*middleOf(cpu[0]))
 	}
 	assert.LessOrEqual(t, middleOf(p99[1]), 1.5*middleOf(p99[0]))
@@ -129,11 +130,12 @@ func TestSpeedOfRestore(t *testing.T) {
 		restore = append(restore, time.Since(start).Seconds())
 		n.Wipe()
 	}
-	t.Logf("seconds: download %.2f, restore %.2f: ratio of the rates %.2f", plain, restore, middleOf(plain)/middleOf(restore))
+	t.Logf("seconds: download %.2f, restore %.2f: ratio of the rates %.2f", plain, restore,
+		middleOf(plain)/middleOf(restore))
 	assert.GreaterOrEqual(t, middleOf(plain)/middleOf(restore), 0.5)
 }
 
-// download copies the pieces of a bucket to a new directory, 16 at a time.
+// download copies the archived segments of a bucket to a new directory, 16 at a time.
 func download(t *testing.T, b bucket.Bucket, dir string) {
 	require.NoError(t, os.Mkdir(dir, 0o700))
 	objects, err := b.List(t.Context(), "log", "")
@@ -158,15 +160,17 @@ func download(t *testing.T, b bucket.Bucket, dir string) {
 	require.NoError(t, group.Wait())
 }
 
-// TestRequestsToBucket counts the requests at 1 MB/s, and then while the server is idle. It computes the requests of bases and surveys, which are rare.
+// TestRequestsToBucket counts the requests at 1 MB/s, and then while the server is idle. It computes the requests of
+// base backups and listings, which are rare.
 func TestRequestsToBucket(t *testing.T) {
 	const (
 		month    = 30 * 24 * time.Hour
 		duration = 5 * time.Minute
-		segments = 1e6 * 30 * 86400 / (64 << 20) // each one is sent for a base, and again if cleaning has changed it
-		// Four surveys a day list and delete a week's pieces and a month's segments, a thousand at a time, and read up to 170 manifests.
-		surveys = 120 * ((7*8640+segments)/1000 + 170 + 10)
-		scrubs  = 7*8640 + segments // each object once a month
+		segments = 1e6 * 30 * 86400 / (64 << 20) // each one is sent for a base backup, and again if cleaning has changed it
+		// Four garbage collections a day list and delete a week's archived segments and a month's segments, a thousand
+		// at a time, and read up to 170 manifests.
+		listingRequests = 120 * ((7*8640+segments)/1000 + 170 + 10)
+		scrubs          = 7*8640 + segments // each object once a month
 	)
 	s3 := startRemote(t)
 	c := startSingle(t, nil, "--bucket", s3.Location("zue"))
@@ -175,18 +179,20 @@ func TestRequestsToBucket(t *testing.T) {
 	before := s3.Requests.Load()
 	produceAt(t, c.nodes[0], 1, duration)
 	seen := s3.Requests.Load() - before
-	total := float64(seen*int64(month/duration)) + 2*segments + surveys + scrubs
-	t.Logf("%d requests in %v; %.0f a month, with %.0f for bases and %.0f for surveys", seen, duration, total, 2*segments, surveys)
+	total := float64(seen*int64(month/duration)) + 2*segments + listingRequests + scrubs
+	t.Logf("%d requests in %v; %.0f a month, with %.0f for base backups and %.0f for listings", seen, duration, total,
+		2*segments, listingRequests)
 	assert.Less(t, total, 1_150_000.0) // most are reads that check the bucket, which cost a tenth of an upload
 
 	<-time.After(time.Minute)
 	before = s3.Requests.Load()
 	<-time.After(time.Minute)
-	assert.LessOrEqual(t, s3.Requests.Load(), before+2, "an idle minute has one check of the claims and of the last piece")
+	assert.LessOrEqual(t, s3.Requests.Load(), before+2,
+		"an idle minute has one check of the claims and of the last archived segment")
 }
 
-// TestAgeOfUpload measures how long acknowledged records are not in the bucket, with 30 ms for each request, while leaders are killed
-// just before they would upload.
+// TestAgeOfUpload measures how long acknowledged records are not in the bucket, with 30 ms for each request, while
+// leaders are killed just before they would upload.
 func TestAgeOfUpload(t *testing.T) {
 	s3 := startRemote(t)
 	c := newDirectCluster(t, "--bucket", s3.Location("zue"))
@@ -210,8 +216,8 @@ func TestAgeOfUpload(t *testing.T) {
 		}
 	})
 	for range 5 {
-		u.awaitBucket("a piece", func(b *api.BucketStatus) bool { return b.LagSeconds < 5 })
-		u.awaitBucket("the next piece", func(b *api.BucketStatus) bool { return b.LagSeconds > 9.7 })
+		u.awaitBucket("an archived segment", func(b *api.BucketStatus) bool { return b.LagSeconds < 5 })
+		u.awaitBucket("the next archived segment", func(b *api.BucketStatus) bool { return b.LagSeconds > 9.7 })
 		leader := c.leader()
 		leader.Kill()
 		c.leader()

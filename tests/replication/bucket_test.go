@@ -63,7 +63,7 @@ func (u *uploading) awaitBucket(what string, holds func(*api.BucketStatus) bool)
 // awaitUpload waits until the bucket has all records that are acknowledged now.
 func (u *uploading) awaitUpload() {
 	u.t.Helper()
-	end, err := u.dial().Log().ReadIndex(u.t.Context())
+	end, err := u.dial().Log().EndOffset(u.t.Context())
 	require.NoError(u.t, err)
 	u.awaitBucket("the upload", func(b *api.BucketStatus) bool { return b.EndOffset >= end && !b.NeedsBaseBackup })
 }
@@ -128,12 +128,12 @@ func flaky(*http.Request) seaweed.Fault {
 // pipelinePartitions is the number of partitions of the topics of a pipeline.
 const pipelinePartitions = 3
 
-// runPipeline copies each record of the topic "in" to the same partition of "left" and "right", with its offset as the value. It aborts every
-// third transaction.
+// runPipeline copies each record of the topic "in" to the same partition of "left" and "right", with its offset as the
+// value. It aborts every third transaction.
 func (c *cluster) runPipeline(ctx context.Context, commits *atomic.Int64) {
 	dial := func(ctx context.Context, _, address string) (net.Conn, error) { return c.connect(ctx, address) }
 	addresses := []string{c.nodes[0].Address(), c.nodes[1].Address(), c.nodes[2].Address()}
-	for ctx.Err() == nil { // a session that has failed cannot go on
+	for ctx.Err() == nil { // a session that has failed cannot continue
 		s, err := kgo.NewGroupTransactSession(kgo.SeedBrokers(addresses...), kgo.TransactionalID("pipeline"), kgo.ConsumerGroup("pipeline"),
 			kgo.InstanceID("only"), kgo.ConsumeTopics("in"), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.WithContext(ctx),
 			kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.MetadataMinAge(100*time.Millisecond), kgo.ProducerLinger(0), kgo.Dialer(dial),
@@ -151,7 +151,9 @@ func (c *cluster) runPipeline(ctx context.Context, commits *atomic.Int64) {
 			var copies []*kgo.Record
 			for _, r := range records {
 				for _, topic := range []string{"left", "right"} {
-					copies = append(copies, &kgo.Record{Topic: topic, Partition: r.Partition, Value: strconv.AppendInt(nil, r.Offset, 10)})
+					copies = append(copies, &kgo.Record{
+						Topic: topic, Partition: r.Partition, Value: strconv.AppendInt(nil, r.Offset, 10),
+					})
 				}
 			}
 			sent := s.ProduceSync(ctx, copies...).FirstErr() == nil
@@ -164,8 +166,8 @@ func (c *cluster) runPipeline(ctx context.Context, commits *atomic.Int64) {
 	}
 }
 
-// testAllDisksLost deletes all disks while an exactly-once pipeline runs. Before, the bucket is flaky, leaders die, bases are made and
-// deleted, and the nodes compact the offsets and forget aborted transactions.
+// testAllDisksLost deletes all disks while an exactly-once pipeline runs. Before, the bucket is flaky, leaders die,
+// base backups are made and deleted, and the nodes compact the offsets and forget aborted transactions.
 func testAllDisksLost(t *testing.T, s3 *seaweed.Server, prefix string) {
 	u := newUploading(t, s3, prefix, 3, "--bucket-keep", "16s")
 	cl := u.dial()
@@ -198,7 +200,7 @@ func testAllDisksLost(t *testing.T, s3 *seaweed.Server, prefix string) {
 		u.waitHealthy()
 	}
 	began := time.Now().UnixMilli()
-	u.awaitBucket("a new base", func(b *api.BucketStatus) bool { return b.NewestBaseBackup > began })
+	u.awaitBucket("a new base backup", func(b *api.BucketStatus) bool { return b.NewestBaseBackup > began })
 	s3.SetFaults(func(r *http.Request) seaweed.Fault {
 		if r.Method == http.MethodPost || r.Method == http.MethodDelete { // without deletions, the next moment stays restorable on a slow machine
 			return seaweed.Fault{Status: 403}
@@ -264,7 +266,9 @@ func testBucketFaults(t *testing.T, s3 *seaweed.Server, prefix string) {
 	u := newUploading(t, s3, prefix, 3)
 	l := u.startLoad(2)
 	u.awaitUpload()
-	for _, fault := range []seaweed.Fault{{Status: 503}, {Status: 403}, {Status: 500, Stored: true}, {Delay: 2 * time.Second}} {
+	for _, fault := range []seaweed.Fault{
+		{Status: 503}, {Status: 403}, {Status: 500, Stored: true}, {Delay: 2 * time.Second},
+	} {
 		s3.SetFaults(func(*http.Request) seaweed.Fault { return fault })
 		u.awaitBucket("lag", func(b *api.BucketStatus) bool {
 			require.NotContains(t, b.Problem, seaweed.AccessKey)
@@ -361,7 +365,7 @@ func testOutageOnSmallDisk(t *testing.T, s3 *seaweed.Server, prefix string) {
 	u.awaitUpload()
 	s3.SetFaults(func(*http.Request) seaweed.Fault { return seaweed.Fault{Status: 503} })
 	for i := range 1000 {
-		u.eventually("room", func() error { // the test appends faster than a node cleans
+		u.eventually("free space", func() error { // the test appends faster than a node cleans
 			_, err := short.Partitions()[0].Append(t.Context(), nil, make([]byte, 100_000))
 			return err
 		})
@@ -383,12 +387,18 @@ func testTwoClusters(t *testing.T, s3 *seaweed.Server, prefix string) {
 
 	manual := s3.Location(prefix + "-manual")
 	require.Zero(t, run(t, "backup", manual, "--nodes", first.nodes[0].Address()).Code)
-	require.Contains(t, run(t, "backup", s3.Location(prefix), "--nodes", first.nodes[0].Address()).Stderr, "it belongs to cluster")
-	require.Contains(t, run(t, "backup", "s3:/typo", "--nodes", first.nodes[0].Address()).Stderr, "must be s3://name/prefix")
-	for location, refusal := range map[string]string{s3.Location(prefix): "it belongs to cluster", manual: "backups that zue-client has made"} {
+	require.Contains(t, run(t, "backup", s3.Location(prefix), "--nodes", first.nodes[0].Address()).Stderr,
+		"it belongs to cluster")
+	require.Contains(t, run(t, "backup", "s3:/typo", "--nodes", first.nodes[0].Address()).Stderr,
+		"must be s3://name/prefix")
+	for location, refusal := range map[string]string{
+		s3.Location(prefix): "it belongs to cluster", manual: "backups that zue-client has made",
+	} {
 		single := harness.NewNode(t, 1, "--bucket", location)
 		single.Start()
-		first.eventually("a refusal", func() error { return errorUnless(strings.Contains(single.Log.String(), refusal), single.Log.String()) })
+		first.eventually("a refusal", func() error {
+			return errorUnless(strings.Contains(single.Log.String(), refusal), single.Log.String())
+		})
 		require.NoDirExists(t, single.Dir)
 	}
 
@@ -446,6 +456,7 @@ func testIdleBucket(t *testing.T, s3 *seaweed.Server, prefix string) {
 		}
 		l := u.listing()
 		const trailerBytes = 9
-		return errorUnless(len(l.BaseBackups) == 1 && l.Bytes == l.BaseBackups[0].Bytes+int64(len(all)-2)*trailerBytes, fmt.Sprint(all))
+		return errorUnless(len(l.BaseBackups) == 1 && l.Bytes == l.BaseBackups[0].Bytes+int64(len(all)-2)*trailerBytes,
+			fmt.Sprint(all))
 	})
 }

@@ -76,7 +76,8 @@ func (n *node) client() *client.Client {
 	n.t.Helper()
 	ctx, cancel := context.WithTimeout(n.t.Context(), clusterTimeout)
 	defer cancel()
-	c, err := client.Dial(ctx, []string{n.Address()}, client.Options{NoRetry: true, DialTimeout: 5 * time.Second, Dial: n.connect})
+	c, err := client.Dial(ctx, []string{n.Address()},
+		client.Options{NoRetry: true, DialTimeout: 5 * time.Second, Dial: n.connect})
 	require.NoError(n.t, err)
 	n.t.Cleanup(func() { _ = c.Close() })
 	return c
@@ -181,7 +182,8 @@ func (c *cluster) waitEqual() (end uint64) {
 		end = all[0].EndOffset
 		for i, st := range all {
 			if st.CommittedOffset != end || st.EndOffset != end {
-				return fmt.Errorf("node %d ends at %d, with %d committed; node 1 ends at %d", i+1, st.EndOffset, st.CommittedOffset, end)
+				return fmt.Errorf("node %d ends at %d, with %d committed; node 1 ends at %d", i+1, st.EndOffset,
+					st.CommittedOffset, end)
 			}
 		}
 		return nil
@@ -198,7 +200,8 @@ func (c *cluster) healthy() (all []api.Status, err error) {
 		case err != nil:
 			return nil, fmt.Errorf("node %d: %w", n.ID, err)
 		case len(st.Cluster.Voters) != len(c.nodes) || st.Cluster.Changing || len(st.Cluster.Learners) > 0:
-			return nil, fmt.Errorf("node %d: the membership is %v, learners %v, changing %t", n.ID, st.Cluster.Voters, st.Cluster.Learners, st.Cluster.Changing)
+			return nil, fmt.Errorf("node %d: the membership is %v, learners %v, changing %t", n.ID, st.Cluster.Voters,
+				st.Cluster.Learners, st.Cluster.Changing)
 		case st.Role == "leader", st.Role == "standalone":
 			leaders++
 			if st.Cluster.InSync != len(c.nodes) {

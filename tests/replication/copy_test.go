@@ -79,8 +79,8 @@ func newDirectCluster(t *testing.T, flags ...string) *cluster {
 	return c
 }
 
-// TestCopyRate compares the rate at which a wiped node copies a cleaned log with that of cp, while clients append, and how
-// much that slows down the clients.
+// TestCopyRate compares the rate at which a wiped node copies a cleaned log with that of cp, while clients append, and
+// how much that slows down the clients.
 func TestCopyRate(t *testing.T) {
 	harness.SkipUnlessMeasuring(t)
 	c := newDirectCluster(t, "--clean-interval", "500ms", "--retention-size", "64MiB")

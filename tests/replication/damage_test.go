@@ -28,18 +28,22 @@ const inHeader, inBody = 20, 65
 
 // newest returns the entry with records that has n later ones.
 func (f files) newest(n int) inspect.EntryItem {
-	data := slices.DeleteFunc(slices.Clone(f.entries), func(e inspect.EntryItem) bool { return e.Entry.Kind == storage.KindControl })
+	data := slices.DeleteFunc(slices.Clone(f.entries), func(e inspect.EntryItem) bool {
+		return e.Entry.Kind == storage.KindControl
+	})
 	return data[len(data)-1-n]
 }
 
 func (f files) active() string { return f.segments[len(f.segments)-1].Path }
 
-// places are the kinds of places for damage. Each returns a different byte for each node.
-var places = []struct {
+// damageSites lists the parts of a log that the tests damage. Each returns a different byte for each node.
+var damageSites = []struct {
 	name string
 	find func(f files, node int) (path string, at int64)
 }{
-	{"header of a cleaned segment", func(f files, node int) (string, int64) { return f.segments[0].Path, int64(20 * node) }},
+	{"header of a cleaned segment", func(f files, node int) (string, int64) {
+		return f.segments[0].Path, int64(20 * node)
+	}},
 	{"header of the active segment", func(f files, node int) (string, int64) { return f.active(), int64(19 * node) }},
 	{"footer", func(f files, node int) (string, int64) {
 		return f.segments[0].Path, f.segments[0].Size - 512 + int64(20*node)
@@ -81,7 +85,7 @@ var places = []struct {
 	}},
 }
 
-// One bit flips on each node, in each kind of place, after a stop and after a kill. No node gives up its log.
+// One bit flips on each node, in each part of the log, after a stop and after a kill. No node gives up its log.
 func TestDamageAtStart(t *testing.T) {
 	t.Parallel()
 	b := startTable(t)
@@ -94,10 +98,10 @@ func TestDamageAtStart(t *testing.T) {
 		require.NoError(t, err)
 	}
 	for _, how := range []string{"stop", "kill"} {
-		for _, place := range places {
-			t.Log(how, place.name)
+		for _, site := range damageSites {
+			t.Log(how, site.name)
 			for i := range 5 {
-				b.put(fmt.Sprint("new", i), how+place.name)
+				b.put(fmt.Sprint("new", i), how+site.name)
 			}
 			b.waitEqual()
 			for _, n := range b.nodes {
@@ -107,7 +111,7 @@ func TestDamageAtStart(t *testing.T) {
 				n.Kill()
 			}
 			for _, n := range b.nodes {
-				path, at := place.find(n.files(), n.ID)
+				path, at := site.find(n.files(), n.ID)
 				n.flip(path, at, 0x10)
 				n.Start()
 			}
@@ -120,7 +124,8 @@ func TestDamageAtStart(t *testing.T) {
 	}
 }
 
-// No log of a majority can be opened. The operator follows "A damaged disk" in docs/guides/disaster-recovery.md, and loses no record.
+// No log of a majority can be opened. The operator follows "A damaged disk" in docs/guides/disaster-recovery.md, and
+// loses no record.
 func TestMajorityCannotOpenLogs(t *testing.T) {
 	t.Parallel()
 	for _, damaged := range []int{2, 3} {
@@ -182,7 +187,8 @@ func TestMajorityCannotOpenLogs(t *testing.T) {
 	}
 }
 
-// Each node has damage in the users and in the offsets of groups. Logins and offsets work again without an operator.
+// Each node has damage in the users and in the offsets of groups. Authentication and offsets work again without an
+// operator.
 func TestDamageInInternalTopics(t *testing.T) {
 	t.Parallel()
 	s := newSiege(t, "--segment-size", "1MiB", "--clean-interval", "100ms")
@@ -219,11 +225,15 @@ func TestDamageInInternalTopics(t *testing.T) {
 			n.Start()
 		}
 		for _, n := range s.nodes {
-			s.eventually("a login", func() error {
+			s.eventually("authentication", func() error {
 				_, err := s.statusOf(n)
 				return err
 			})
-			fetch := &kmsg.OffsetFetchRequest{Version: 5, Group: group(n), Topics: []kmsg.OffsetFetchRequestTopic{{Topic: "t-wide", Partitions: []int32{0}}}}
+			fetch := &kmsg.OffsetFetchRequest{
+				Version: 5,
+				Group:   group(n),
+				Topics:  []kmsg.OffsetFetchRequestTopic{{Topic: "t-wide", Partitions: []int32{0}}},
+			}
 			ask("the offset", fetch, func(r kmsg.Response) error {
 				a := r.(*kmsg.OffsetFetchResponse)
 				if a.ErrorCode == 0 {
@@ -236,8 +246,8 @@ func TestDamageInInternalTopics(t *testing.T) {
 	}
 }
 
-// settle appends until all nodes have the earlier entries, and know that they are durable. If cleaned is set, it goes on until
-// these entries are in cleaned segments.
+// settle appends until all nodes have the earlier entries, and know that they are durable. If cleaned is set, it
+// continues until these entries are in cleaned segments.
 func (s *siege) settle(cleaned bool) {
 	ctx := s.t.Context()
 	require.NoError(s.t, s.root.AlterTopics(ctx, client.Settings{"retention.bytes": "1"}, "honest"))

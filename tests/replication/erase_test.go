@@ -105,9 +105,11 @@ func removeSecrets(t *testing.T, c *client.Client) {
 	future.Timestamp, past.Timestamp = time.Now().AddDate(1, 0, 0).UnixMilli(), 1
 	topicWith(t, c, "table", client.Settings{
 		"cleanup.policy": "compact", "max.compaction.lag.ms": "100", "delete.retention.ms": "100", "message.timestamp.after.max.ms": "99999999999",
-	}, keyed("SECRET-key", "SECRET-value"), future, past, client.Record{Key: []byte("SECRET-key")}, keyed("bob", "KEPT-bob"), keyed("eve", "e"))
+	}, keyed("SECRET-key", "SECRET-value"), future, past, client.Record{Key: []byte("SECRET-key")},
+		keyed("bob", "KEPT-bob"), keyed("eve", "e"))
 	topicWith(t, c, "by-time", client.Settings{"retention.ms": "100", "segment.ms": "100"}, keyed("k", "SECRET-time"))
-	topicWith(t, c, "by-size", client.Settings{"retention.bytes": "1", "segment.ms": "100"}, keyed("k", "SECRET-size"), keyed("k", "KEPT-size"))
+	topicWith(t, c, "by-size", client.Settings{"retention.bytes": "1", "segment.ms": "100"}, keyed("k", "SECRET-size"),
+		keyed("k", "KEPT-size"))
 	trimmed := topicWith(t, c, "trimmed", client.Settings{"segment.ms": "100"})
 	_, err := appendBatch(ctx, trimmed, keyed("k", "SECRET-trim"), keyed("k", "KEPT-trim"))
 	require.NoError(t, err)
@@ -150,7 +152,9 @@ func TestErase(t *testing.T) {
 				c.waitErased("SECRET")
 				for _, n := range c.nodes {
 					c.eventually("the kept records", func() error {
-						for _, read := range [][3]string{{"trimmed", "1", "KEPT-trim"}, {"table", "4", "KEPT-bob"}, {"by-size", "1", "KEPT-size"}} {
+						for _, read := range [][3]string{
+							{"trimmed", "1", "KEPT-trim"}, {"table", "4", "KEPT-bob"}, {"by-size", "1", "KEPT-size"},
+						} {
 							if out := n.command("read", read[1], "--topic", read[0]); out != read[2]+"\n" {
 								return fmt.Errorf("node %d: %s: %s", n.ID, read[0], out)
 							}
@@ -173,7 +177,8 @@ func TestEraseDefaultTopic(t *testing.T) {
 			all, ctx, n := c.dial(), t.Context(), c.nodes[0]
 			_, err := appendBatch(ctx, &all.Partition, keyed("k", "SECRET"+strings.Repeat(".", 50_000)))
 			require.NoError(t, err)
-			_, err = appendBatch(ctx, &all.Partition, keyed("k", "SECRET"), keyed("alice", "HIDDEN"), keyed("k", "KEPT"))
+			_, err = appendBatch(ctx, &all.Partition, keyed("k", "SECRET"), keyed("alice", "HIDDEN"),
+				keyed("k", "KEPT"))
 			require.NoError(t, err)
 			c.eventually("the size", func() error { return within(n.metric("zue_log_live_bytes"), 50_000, 60_000) })
 			_, err = all.Trim(ctx, 2)
@@ -204,7 +209,8 @@ func TestEraseUser(t *testing.T) {
 	n := c.nodes[0]
 	key := "--key-file=" + filepath.Join(n.Dir, "admin.key")
 	for _, name := range []string{"root", "SECRET-user"} {
-		r := harness.RunClient(t, strings.NewReader("a long password\n"), "user", "add", "--nodes", n.Address(), name, key)
+		r := harness.RunClient(t, strings.NewReader("a long password\n"), "user", "add", "--nodes",
+			n.Address(), name, key)
 		require.Zero(t, r.Code, r.Stderr)
 	}
 	require.Error(t, c.find("SECRET-user"))
@@ -259,9 +265,11 @@ func TestDoctorNamesWhatHoldsTombstonesBack(t *testing.T) {
 	var lagging []string // one more than the exceptions of a watermark
 	for i := range 65 {
 		lagging = append(lagging, fmt.Sprint("lagging", i))
-		topicWith(t, all, lagging[i], client.Settings{"cleanup.policy": "compact", "min.compaction.lag.ms": "3600000"}, keyed("k", "v"))
+		topicWith(t, all, lagging[i], client.Settings{"cleanup.policy": "compact", "min.compaction.lag.ms": "3600000"},
+			keyed("k", "v"))
 	}
-	topicWith(t, all, "table", client.Settings{"cleanup.policy": "compact", "delete.retention.ms": "100"}, client.Record{Key: []byte("SECRET")})
+	topicWith(t, all, "table", client.Settings{"cleanup.policy": "compact", "delete.retention.ms": "100"},
+		client.Record{Key: []byte("SECRET")})
 	doctorSays := func(want bool) func() error {
 		return func() error {
 			if out := n.command("doctor"); strings.Contains(out, "if more than 64 topics have it") != want {
@@ -284,7 +292,8 @@ func TestDoctorNamesExpensiveTopic(t *testing.T) {
 	all, settings := c.dial(), client.Settings{"cleanup.policy": "compact", "delete.retention.ms": "100"}
 	bomb := topicWith(t, all, "bomb", nil) // it becomes compacted when one compaction can take all its batches
 	for i := range 10 {                    // with equal keys, the topic would be cheap after its first compaction
-		b, err := client.EncodeBatch([]client.Record{keyed(strings.Repeat(strconv.Itoa(i), 9<<20), "v")}, batch.CodecZstd)
+		b, err := client.EncodeBatch([]client.Record{keyed(strings.Repeat(strconv.Itoa(i), 9<<20), "v")},
+			batch.CodecZstd)
 		require.NoError(t, err)
 		_, err = bomb.AppendBatch(t.Context(), b)
 		require.NoError(t, err)
@@ -301,14 +310,18 @@ func TestDoctorNamesExpensiveTopic(t *testing.T) {
 		return within(c.nodes[0].metric("zue_compaction_slow_topics"), 1, 1)
 	})
 	require.NoError(t, all.DeleteTopics(t.Context(), "bomb"))
-	c.eventually("the end of the diagnosis", func() error { return within(c.nodes[0].metric("zue_compaction_slow_topics"), 0, 0) })
+	c.eventually("the end of the diagnosis", func() error {
+		return within(c.nodes[0].metric("zue_compaction_slow_topics"), 0, 0)
+	})
 }
 
 // After --max-downtime, a quiet cluster removes tombstones without a node. The key must not come back with the node.
 func TestEraseTombstoneWithoutNode(t *testing.T) {
 	t.Parallel()
 	c := startErasing(t, 3, "--min-deadline=1s", "--max-downtime=1s")
-	settings := client.Settings{"cleanup.policy": "compact", "max.compaction.lag.ms": "100", "delete.retention.ms": "100"}
+	settings := client.Settings{
+		"cleanup.policy": "compact", "max.compaction.lag.ms": "100", "delete.retention.ms": "100",
+	}
 	p := topicWith(t, c.dial(), "table", settings, keyed("SECRET-key", "SECRET-value"), keyed("bob", "KEPT"))
 	c.waitEqual()
 	down := c.nodes[2]

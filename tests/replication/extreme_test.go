@@ -40,7 +40,8 @@ type extremes struct {
 	*rand.Rand
 	left   int                     // bytes that the current request may still have, roughly
 	joined *kmsg.JoinGroupResponse // the last one without an error
-	// If only is not 0, the field with this number is the only extreme one. fields counts the fields of the current request.
+	// If only is not 0, the field with this number is the only extreme one. fields counts the fields of the current
+	// request.
 	only, fields int
 }
 
@@ -73,15 +74,18 @@ var extremeBatches = sync.OnceValue(func() [][]byte {
 func (r *extremes) text(field string) string {
 	switch {
 	case r.extreme():
-		return strings.Repeat(oneOf(r, "o", "\xff", "\x00", "é"), r.upTo(0, 124, 512, 1024, 4096, 16_383, math.MaxInt16))
+		return strings.Repeat(oneOf(r, "o", "\xff", "\x00", "é"),
+			r.upTo(0, 124, 512, 1024, 4096, 16_383, math.MaxInt16))
 	case strings.HasPrefix(field, "Topic"), strings.HasPrefix(field, "Resource"), field == "Names", field == "After":
-		return oneOf(r, "t", "t-wide", "t-wide", "own", fmt.Sprint("own", r.IntN(1e6)), "own"+strings.Repeat("n", 246), "honest", "__consumer_offsets")
+		return oneOf(r, "t", "t-wide", "t-wide", "own", fmt.Sprint("own", r.IntN(1e6)), "own"+strings.Repeat("n", 246),
+			"honest", "__consumer_offsets")
 	case strings.HasPrefix(field, "Group"):
 		return oneOf(r, "g", "g", fmt.Sprint("g", r.IntN(1e6)), strings.Repeat("g", 1024))
 	case field == "MemberID" && r.joined != nil && r.IntN(2) == 0:
 		return r.joined.MemberID
 	case field == "Name":
-		return oneOf(r, "range", "own", "retention.ms", "retention.bytes", "cleanup.policy", "compression.type", "max.message.bytes")
+		return oneOf(r, "range", "own", "retention.ms", "retention.bytes", "cleanup.policy", "compression.type",
+			"max.message.bytes")
 	case field == "Op":
 		return oneOf(r, "create", "delete", "grow", "alter")
 	case field == "Value":
@@ -94,7 +98,8 @@ func (r *extremes) text(field string) string {
 func (r *extremes) number(field string, index int) int64 {
 	switch {
 	case r.extreme():
-		return oneOf[int64](r, 0, 1, -1, -2, 10_000, math.MaxInt16, math.MaxInt32, math.MinInt32, math.MaxInt64, math.MinInt64)
+		return oneOf[int64](r, 0, 1, -1, -2, 10_000, math.MaxInt16, math.MaxInt32, math.MinInt32,
+			math.MaxInt64, math.MinInt64)
 	case field == "Generation" && r.joined != nil && r.IntN(2) == 0:
 		return int64(r.joined.Generation)
 	case strings.HasPrefix(field, "Partition") && !strings.HasSuffix(field, "Bytes"):
@@ -179,7 +184,7 @@ func (r *extremes) request(pointer any) {
 	r.fill(reflect.ValueOf(pointer).Elem(), "", 0)
 }
 
-// patience is how long the test waits for an answer. Then it hangs up, as an impatient client does.
+// patience is how long the test waits for a response. Then it hangs up, as an impatient client does.
 func (r *extremes) patience() time.Time {
 	return time.Now().Add(time.Duration(r.upTo(1, 500, 1000)) * time.Millisecond)
 }
@@ -203,14 +208,14 @@ func (r *extremes) kafka(t *testing.T, n *node, apis []kmsg.ApiVersionsResponseA
 		case c.err == nil:
 			answered++
 		case !errors.Is(c.err, io.EOF) && !errors.Is(c.err, io.ErrUnexpectedEOF) && !errors.As(c.err, new(*net.OpError)):
-			t.Errorf("%s, version %d: malformed answer: %v", kmsg.NameForKey(key.ApiKey), request.GetVersion(), c.err)
+			t.Errorf("%s, version %d: malformed response: %v", kmsg.NameForKey(key.ApiKey), request.GetVersion(), c.err)
 		}
 	}
 	return max(sent, 1), answered
 }
 
-// sweep sends a request with one extreme field, for each of its fields.
-func (r *extremes) sweep(t *testing.T, n *node, key kmsg.ApiVersionsResponseApiKey) {
+// tryEachField sends a request with one extreme field, for each of its fields.
+func (r *extremes) tryEachField(t *testing.T, n *node, key kmsg.ApiVersionsResponseApiKey) {
 	key.MinVersion = key.MaxVersion
 	for r.only = 1; r.only <= r.fields+1; r.only++ {
 		r.kafka(t, n, []kmsg.ApiVersionsResponseApiKey{key}, 1)
@@ -249,7 +254,7 @@ func (r *extremes) zue(t *testing.T, n *node) bool {
 		return false
 	}
 	defer conn.Close()
-	if conn.SetDeadline(time.Now().Add(clusterTimeout)) != nil || wire.Login(conn, hostileUser, password) != nil {
+	if conn.SetDeadline(time.Now().Add(clusterTimeout)) != nil || wire.Authenticate(conn, hostileUser, password) != nil {
 		return false
 	}
 	m := oneOf[interface{ AppendTo([]byte) []byte }](r, &wire.FetchRequest{}, &wire.PartitionReadRequest{}, &wire.OffsetForTimeRequest{},
@@ -263,16 +268,22 @@ func (r *extremes) zue(t *testing.T, n *node) bool {
 		_, err = wire.NewDecoder(conn, wire.MaxLargeFrame).Read()
 	}
 	if errors.As(err, new(*wire.FrameError)) {
-		t.Errorf("%T: malformed answer: %v", m, err)
+		t.Errorf("%T: malformed response: %v", m, err)
 	}
 	return err == nil
 }
 
-// http sends a read of the HTTP API, and reports whether it was answered. TestOpenAPI in tests/integration sends the other requests.
+// http sends a read of the HTTP API, and reports whether it was answered. TestOpenAPI in tests/integration sends the
+// other requests.
 func (r *extremes) http(n *node) bool {
 	query := url.Values{"order": {oneOf(r, "oldest", "newest")}}
 	query.Set(oneOf(r, "partition", "offset", "limit", "cut", "search"), fmt.Sprint(r.number("", 0)))
-	u := url.URL{Scheme: "http", User: url.UserPassword(hostileUser, password), Host: n.Address(), Path: oneOf(r, "/v1/topics", "/v1/groups", "/v1/cluster", "/metrics")}
+	u := url.URL{
+		Scheme: "http",
+		User:   url.UserPassword(hostileUser, password),
+		Host:   n.Address(),
+		Path:   oneOf(r, "/v1/topics", "/v1/groups", "/v1/cluster", "/metrics"),
+	}
 	if oneOf(r, true, false) {
 		u.Path, u.RawQuery = "/v1/topics/"+r.text("Topic")+"/records", query.Encode()
 	}
@@ -284,8 +295,8 @@ func (r *extremes) http(n *node) bool {
 	return err == nil
 }
 
-// TestExtremeRequests sends well-formed requests of all protocols with the longest strings, the most elements, duplicates and
-// extreme numbers. -extreme-seed and -extreme-requests choose others, and more.
+// TestExtremeRequests sends well-formed requests of all protocols with the longest strings, the most elements,
+// duplicates and extreme numbers. -extreme-seed and -extreme-requests choose others, and more.
 func TestExtremeRequests(t *testing.T) {
 	t.Parallel()
 	const attackerCount = 16
@@ -302,7 +313,7 @@ func TestExtremeRequests(t *testing.T) {
 			attackers.Go(func() {
 				r := &extremes{Rand: rand.New(rand.NewPCG(*extremeSeed, uint64(i)))}
 				for at := i; at < len(apis); at += attackerCount {
-					r.sweep(t, led, apis[at])
+					r.tryEachField(t, led, apis[at])
 				}
 				for sent.Load() < int64(*extremeRequests) {
 					n, count, ok := oneOf(r, led, led, oneOf(r, s.nodes...)), 1, 0

@@ -58,8 +58,9 @@ func TestKillLeader(t *testing.T) {
 // Clients soon continue at the new leader, whether the old leader closes their connections or not.
 func TestFailover(t *testing.T) {
 	for name, how := range map[string]struct{ fail, recover func(leader *node) }{
-		"killed":   {(*node).Kill, func(n *node) { n.Start() }},
-		"isolated": {func(leader *node) { leader.network.Isolate(leader.ID) }, func(leader *node) { leader.network.Heal() }},
+		"killed": {(*node).Kill, func(n *node) { n.Start() }},
+		"isolated": {func(leader *node) { leader.network.Isolate(leader.ID) },
+			func(leader *node) { leader.network.Heal() }},
 	} {
 		t.Run(name, func(t *testing.T) { newCluster(t, 3, "").failover(how.fail, how.recover) })
 	}
@@ -138,7 +139,8 @@ func TestPauseLeader(t *testing.T) {
 	})
 }
 
-// Some calls of Kafka's clients need an answer from each node in the metadata. So no node may go on listing a process that hangs.
+// Some calls of Kafka's clients need a response from each node in the metadata. So no node may keep listing a process
+// that hangs.
 func TestPausedNodeLeavesMetadata(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3, fastElections)
@@ -312,7 +314,8 @@ func TestBitFlipInACommittedSegment(t *testing.T) {
 	}, "--segment-size", "64KiB")
 }
 
-// A node finds damage that it cannot correct when it starts. It moves its data directory aside and joins again with an empty log.
+// A node finds damage that it cannot correct when it starts. It moves its data directory aside and joins again with an
+// empty log.
 func TestDamageThatIsFoundAtStart(t *testing.T) {
 	t.Parallel()
 	withLoad(t, 3, fastElections, func(c *cluster, l *load) {

@@ -78,8 +78,9 @@ func (c *cluster) useReserve() {
 	})
 }
 
-// Disks of the same size fill at the same time, here faster than the cleaner runs. No node may fail, because only a working
-// cluster can remove records. Trimming one topic frees space, although each segment also has records of another one.
+// Disks of the same size fill at the same time, here faster than the cleaner runs. No node may fail, because only a
+// working cluster can remove records. Trimming one topic frees space, although each segment also has records of another
+// one.
 func TestAllDisksFill(t *testing.T) {
 	t.Parallel()
 	c := newSmallCluster(t)
@@ -103,7 +104,7 @@ func TestAllDisksFill(t *testing.T) {
 	require.Contains(t, refusal.Message, "zue-client topic trim")
 	c.useReserve()
 	c.eventually("trimming", func() error {
-		end, err := large.ReadIndex(t.Context())
+		end, err := large.EndOffset(t.Context())
 		if err == nil {
 			_, err = large.Trim(t.Context(), end)
 		}
@@ -119,7 +120,8 @@ func TestAllDisksFill(t *testing.T) {
 	c.waitEqual()
 }
 
-// Commits that overwrite each other go on for ever, because the cleaner removes the old ones at once. These are far more than the reserve.
+// Commits that overwrite each other continue for ever, because the cleaner removes the old ones at once. These are far
+// more than the reserve.
 func TestCommitsOnFullDisks(t *testing.T) {
 	t.Parallel()
 	c := newSmallCluster(t)
@@ -154,7 +156,7 @@ func TestCommitsOnFullDisks(t *testing.T) {
 	c.waitHealthy()
 }
 
-// Changes of topics are entries, too. They have used up the room for removing records, and all nodes have failed.
+// Changes of topics are entries, too. They have used up the space for removing records, and all nodes have failed.
 func TestChangesOnFullDisks(t *testing.T) {
 	t.Parallel()
 	s, ctx := besiege(t, newSmallCluster), t.Context()
@@ -174,7 +176,7 @@ func TestChangesOnFullDisks(t *testing.T) {
 	for i := range names {
 		names[i] = fmt.Sprintf("own%0246d", i)
 	}
-	hostile, records, value := s.login(hostileUser, password), s.honest.Partitions()[0], make([]byte, 50_000)
+	hostile, records, value := s.connectAs(hostileUser, password), s.honest.Partitions()[0], make([]byte, 50_000)
 	require.NoError(t, hostile.CreateTopics(ctx, 1, names...))
 	appendOne := func() error {
 		_, err := records.Append(ctx, nil, value)
@@ -191,7 +193,7 @@ func TestChangesOnFullDisks(t *testing.T) {
 		return hostile.AlterTopics(ctx, client.Settings{"retention.ms": fmt.Sprint(1e9 + int64(n))}, names...)
 	})
 	s.eventually("trimming", func() error {
-		end, err := records.ReadIndex(ctx)
+		end, err := records.EndOffset(ctx)
 		if err == nil {
 			_, err = records.Via(s.root).Trim(ctx, end)
 		}
@@ -200,8 +202,8 @@ func TestChangesOnFullDisks(t *testing.T) {
 	s.eventually("an append", appendOne)
 }
 
-// Another program takes the whole disks. The room that the logs have allocated suffices for commits of offsets, and for the abort
-// of a transaction that could not begin.
+// Another program takes the whole disks. The space that the logs have allocated suffices for commits of offsets, and
+// for the abort of a transaction that could not begin.
 func TestDisksFilledByAnotherProgram(t *testing.T) {
 	t.Parallel()
 	c := newSmallCluster(t)
@@ -269,7 +271,7 @@ func TestTransactionsOnFullDisks(t *testing.T) {
 	c.useReserve()
 	k := dialAnonymous(c.leader())
 	defer k.close()
-	for i := range 10_000 { // cleaning frees some room at first
+	for i := range 10_000 { // cleaning frees some space at first
 		k.ask(commit(fmt.Sprint("late", i), 1, 4000))
 	}
 	require.NoError(t, committed.end(true))
@@ -291,7 +293,9 @@ func TestConversionNeedsFreeSpace(t *testing.T) {
 	}
 	require.NoError(t, log.Close())
 
-	for size, want := range map[string]string{"16m": "converting it needs .* of free space", "32m": "the log is converted"} {
+	for size, want := range map[string]string{
+		"16m": "converting it needs .* of free space", "32m": "the log is converted",
+	} {
 		n := harness.NewNode(t, 1, "--segment-size", "1MiB")
 		n.StartOnDisk(size, "sh", "-c", `cp -r "$1"/. "$2" && shift 2 && exec "$@"`, "sh", original, n.Dir)
 		n.Await(want)

@@ -37,7 +37,7 @@ func (c *cluster) newNode(id int) *node {
 		n.Flags = []string{"--join", strconv.Itoa(id)}
 	}
 	n.Start()
-	c.eventually("an answer of the new server", func() error {
+	c.eventually("a response from the new server", func() error {
 		_, err := n.status()
 		return err
 	})

@@ -26,9 +26,11 @@ type table struct {
 
 const tableKeys = 300
 
-// startTable fills a compacted topic, and deletes each tenth key. It returns when all nodes have removed the tombstones.
+// startTable fills a compacted topic, and deletes each tenth key. It returns when all nodes have removed the
+// tombstones.
 func startTable(t *testing.T) *table {
-	c := newCluster(t, 3, "heartbeat 200\ntimeout 20000\n", "--segment-size", "1MiB", "--retention-size", "4MiB", "--clean-interval", "100ms")
+	c := newCluster(t, 3, "heartbeat 200\ntimeout 20000\n", "--segment-size", "1MiB", "--retention-size", "4MiB",
+		"--clean-interval", "100ms")
 	c.waitHealthy()
 	cl := c.dial()
 	settings := client.Settings{"cleanup.policy": "compact", "delete.retention.ms": "0", "retention.bytes": "-1"}
@@ -84,7 +86,7 @@ func (b *table) read(n *node) (map[uint64]*client.Record, error) {
 	if err != nil {
 		return nil, err
 	}
-	ends, err := topic.ReadIndex(ctx)
+	ends, err := topic.EndOffsets(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -97,7 +99,7 @@ func (b *table) read(n *node) (map[uint64]*client.Record, error) {
 	return records, tail.Err()
 }
 
-// requireValues waits until a node answers all reads, and requires that it has the last value of each key.
+// requireValues waits until a node responds to all reads, and requires that it has the last value of each key.
 func (b *table) requireValues(n *node) {
 	b.t.Helper()
 	var records map[uint64]*client.Record
@@ -113,7 +115,8 @@ func (b *table) requireValues(n *node) {
 	require.True(b.t, maps.Equal(b.values, values), "node %d has %d keys, of %d", n.ID, len(values), len(b.values))
 }
 
-// All nodes have damage in cleaned segments. Each record has a good copy, so all are repaired, and no deleted key comes back.
+// All nodes have damage in cleaned segments. Each record has a good copy, so all are repaired, and no deleted key comes
+// back.
 func TestDamageOnAllNodes(t *testing.T) {
 	t.Parallel()
 	b := startTable(t)

@@ -29,7 +29,8 @@ import (
 const (
 	// memoryBound is what docs/reference/limits.md promises for the anonymous memory of a node with default settings.
 	memoryBound = 600 << 20
-	// The hostile user may do everything with topics that begin with "own", and read and write topics that begin with "t".
+	// The hostile user may do everything with topics that begin with "own", and read and write topics that begin with
+	// "t".
 	hostileUser, honestUser, password = "hostile", "honest", "a good password"
 	widePartitions                    = 10_000
 )
@@ -54,28 +55,33 @@ func besiege(t *testing.T, start func(t *testing.T, flags ...string) *cluster) *
 	s := &siege{cluster: start(t, "--cluster-secret-file", secret)}
 	s.waitHealthy()
 	key, ctx := "a secret with 32 or more characters", t.Context()
-	s.root = s.login(api.KeyUser(key), key)
+	s.root = s.connectAs(api.KeyUser(key), key)
 	for _, user := range []string{"root", hostileUser, honestUser} {
 		require.NoError(t, s.root.AddUser(ctx, user, password))
 	}
-	for _, g := range []api.Grant{{Permission: api.PermissionAdmin, Pattern: "own*"}, {Permission: api.PermissionRead, Pattern: "t*"}, {Permission: api.PermissionWrite, Pattern: "t*"}} {
+	for _, g := range []api.Grant{
+		{Permission: api.PermissionAdmin, Pattern: "own*"},
+		{Permission: api.PermissionRead, Pattern: "t*"},
+		{Permission: api.PermissionWrite, Pattern: "t*"},
+	} {
 		require.NoError(t, s.root.Grant(ctx, hostileUser, g))
 	}
 	require.NoError(t, s.root.Grant(ctx, honestUser, api.Grant{Permission: api.PermissionWrite, Pattern: "honest"}))
 	require.NoError(t, s.root.CreateTopics(ctx, 1, "honest", "t"))
 	require.NoError(t, s.root.CreateTopics(ctx, widePartitions, "t-wide"))
 	var err error
-	s.honest, err = s.login(honestUser, password).Topic(ctx, "honest")
+	s.honest, err = s.connectAs(honestUser, password).Topic(ctx, "honest")
 	require.NoError(t, err)
 	return s
 }
 
-func (s *siege) login(user, password string) *client.Client {
+func (s *siege) connectAs(user, password string) *client.Client {
 	var addresses []string
 	for _, n := range s.nodes {
 		addresses = append(addresses, n.Address())
 	}
-	c, err := client.Dial(s.t.Context(), addresses, client.Options{User: user, Password: password, Dial: s.connect, DialTimeout: clusterTimeout})
+	c, err := client.Dial(s.t.Context(), addresses,
+		client.Options{User: user, Password: password, Dial: s.connect, DialTimeout: clusterTimeout})
 	require.NoError(s.t, err)
 	s.t.Cleanup(func() { _ = c.Close() })
 	return c
@@ -85,7 +91,8 @@ func (s *siege) login(user, password string) *client.Client {
 func (s *siege) statusOf(n *node) (api.Status, error) {
 	ctx, cancel := context.WithTimeout(s.t.Context(), clusterTimeout)
 	defer cancel()
-	c, err := client.Dial(ctx, []string{n.Address()}, client.Options{User: "root", Password: password, NoRetry: true, DialTimeout: clusterTimeout})
+	c, err := client.Dial(ctx, []string{n.Address()},
+		client.Options{User: "root", Password: password, NoRetry: true, DialTimeout: clusterTimeout})
 	if err != nil {
 		return api.Status{}, err
 	}
@@ -120,8 +127,8 @@ func (n *node) memory() (int64, error) {
 	return kib << 10, err
 }
 
-// withstand runs an attack, and checks the three promises: no node dies or panics, memory stays bounded, and the appends of
-// the honest user go on.
+// withstand runs an attack, and checks the three promises: no node dies or panics, memory stays bounded, and the
+// appends of the honest user continue.
 func (s *siege) withstand(t *testing.T, attack func()) {
 	done := make(chan struct{})
 	var watchers sync.WaitGroup
@@ -183,7 +190,7 @@ func dialKafka(n *node) *kafkaConn {
 	return c
 }
 
-// skip reads an answer without keeping it.
+// skip reads a response without keeping it.
 func (c *kafkaConn) skip() {
 	if size := c.size(); c.err == nil {
 		_, c.err = c.in.Discard(size)
@@ -200,13 +207,13 @@ func onMany(t *testing.T, n *node, connections int, do func(i int, c *kafkaConn)
 		require.NoError(t, conns[i].err)
 	}
 	for i, c := range conns {
-		c.err = c.SetDeadline(time.Now().Add(5 * time.Second)) // the server need not read or answer in that time
+		c.err = c.SetDeadline(time.Now().Add(5 * time.Second)) // the server need not read or respond in that time
 		calls.Go(func() { do(i, c) })
 	}
 	calls.Wait()
 }
 
-// repeat returns a function for onMany that sends a request, and reads its answer.
+// repeat returns a function for onMany that sends a request, and reads its response.
 func repeat(r kmsg.Request) func(int, *kafkaConn) {
 	frame := new(kafkaConn).encode(r)
 	return func(_ int, c *kafkaConn) {
@@ -239,9 +246,12 @@ func produce(topic string, records []byte) *kmsg.ProduceRequest {
 func commit(group string, partitions, metadata int) *kmsg.OffsetCommitRequest {
 	topic, text := kmsg.OffsetCommitRequestTopic{Topic: "t-wide"}, strings.Repeat("m", metadata)
 	for i := range int32(partitions) {
-		topic.Partitions = append(topic.Partitions, kmsg.OffsetCommitRequestTopicPartition{Partition: i, Metadata: &text})
+		topic.Partitions = append(topic.Partitions,
+			kmsg.OffsetCommitRequestTopicPartition{Partition: i, Metadata: &text})
 	}
-	return &kmsg.OffsetCommitRequest{Version: 7, Group: group, Generation: -1, Topics: []kmsg.OffsetCommitRequestTopic{topic}}
+	return &kmsg.OffsetCommitRequest{
+		Version: 7, Group: group, Generation: -1, Topics: []kmsg.OffsetCommitRequestTopic{topic},
+	}
 }
 
 func join(group string, version int16, metadata int) *kmsg.JoinGroupRequest {
@@ -286,7 +296,7 @@ var floods = []struct {
 		frame := new(kafkaConn).encode(produce("t", make([]byte, 99<<20)))
 		onMany(t, led, 20, func(_ int, c *kafkaConn) { c.send(frame[:len(frame)-1]) })
 	}},
-	{"answers that are never read", func(t *testing.T, led *node) {
+	{"responses that are never read", func(t *testing.T, led *node) {
 		r := produce("t", framed([]batch.Record{{}}, batch.CodecNone))
 		r.Topics[0].Partitions = append(r.Topics[0].Partitions, make([]kmsg.ProduceRequestTopicPartition, 20_000)...)
 		frames := [][]byte{new(kafkaConn).encode(r), new(kafkaConn).encode(&kmsg.MetadataRequest{Version: 8})}
@@ -321,8 +331,8 @@ var floods = []struct {
 	}},
 }
 
-// TestFloods runs the attacks of one user one after the other. Then the next leader loads the remaining groups and offsets.
-// It is not parallel, because the floods take all processors.
+// TestFloods runs the attacks of one user one after the other. Then the next leader loads the remaining groups and
+// offsets. It is not parallel, because the floods take all processors.
 func TestFloods(t *testing.T) {
 	s := newSiege(t)
 	for _, f := range floods {

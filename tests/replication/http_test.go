@@ -29,11 +29,11 @@ const streamHeader = "Accept: text/event-stream\r\n"
 
 // httpRequest returns a request of the hostile user. headers is empty, or ends with a line break.
 func httpRequest(route, headers, body string) []byte {
-	login := base64.StdEncoding.EncodeToString([]byte(hostileUser + ":" + password))
-	return fmt.Appendf(nil, "%s HTTP/1.1\r\nHost: localhost\r\nAuthorization: Basic %s\r\n%sContent-Length: %d\r\n\r\n%s", route, login, headers, len(body), body)
+	credentials := base64.StdEncoding.EncodeToString([]byte(hostileUser + ":" + password))
+	return fmt.Appendf(nil, "%s HTTP/1.1\r\nHost: localhost\r\nAuthorization: Basic %s\r\n%sContent-Length: %d\r\n\r\n%s", route, credentials, headers, len(body), body)
 }
 
-// askHTTP sends a request, and returns the status of its answer, or 0.
+// askHTTP sends a request, and returns the status of its response, or 0.
 func (c *kafkaConn) askHTTP(request []byte) int {
 	c.send(request)
 	if c.err != nil {
@@ -58,7 +58,8 @@ func logInHTTP(t *testing.T, n *node, connections int) []*kafkaConn {
 	return conns
 }
 
-// floodHTTP sends a request on many connections, again and again for 3 s. Unless read is set, it sends it 20 times, and reads nothing.
+// floodHTTP sends a request on many connections, again and again for 3 s. Unless read is set, it sends it 20 times, and
+// reads nothing.
 func floodHTTP(t *testing.T, n *node, connections int, request []byte, read bool) {
 	var calls sync.WaitGroup
 	conns := logInHTTP(t, n, connections)
@@ -95,18 +96,23 @@ func TestHTTPFloods(t *testing.T) {
 		request     []byte
 		read        bool
 	}{
-		{"5,000 streams that are never read", 5000, httpRequest("GET /v1/topics/t/records?offset=5", streamHeader, ""), false},
-		{"batches that expand, and are never read", 200, httpRequest("GET /v1/topics/t/records?order=newest&offset=5", "", ""), false},
+		{"5,000 streams that are never read", 5000,
+			httpRequest("GET /v1/topics/t/records?offset=5", streamHeader, ""), false},
+		{"batches that expand, and are never read", 200,
+			httpRequest("GET /v1/topics/t/records?order=newest&offset=5", "", ""), false},
 		{"searches in these batches", 200, httpRequest("GET /v1/topics/t/records?search=none", "", ""), true},
 		{"streams of 10,000 partitions", 3000, httpRequest("GET /v1/topics/t-wide/records", streamHeader, ""), true},
 		{"descriptions that are never read", 500, httpRequest("GET /v1/topics/t-wide", "", ""), false},
 		{"the API's description, never read", 2000, httpRequest("GET /v1/openapi.json", "", ""), false},
-		{"long headers", 3000, httpRequest("GET /v1/topics/t/records?from=end&wait=1m", strings.Repeat("a: b\r\n", 2500), ""), true},
+		{"long headers", 3000,
+			httpRequest("GET /v1/topics/t/records?from=end&wait=1m", strings.Repeat("a: b\r\n", 2500), ""), true},
 		{"bodies that never end", 100, large[:len(large)-1], true},
 		{"large appends", 100, large, true},
 		{"bodies that expand", 100, httpRequest("POST /v1/topics/t/records", "", `{"records":[{"headers":[`+strings.Repeat("{},", 250_000)+`{}]}]}`), true},
 	} {
-		t.Run(f.name, func(t *testing.T) { s.withstand(t, func() { floodHTTP(t, n, f.connections, f.request, f.read) }) })
+		t.Run(f.name, func(t *testing.T) {
+			s.withstand(t, func() { floodHTTP(t, n, f.connections, f.request, f.read) })
+		})
 	}
 }
 
@@ -119,7 +125,8 @@ func followWithMany(t *testing.T, n *node, count int) {
 		require.NoError(t, awaitLine(c, "id: "))
 	}
 	require.NoError(t, conns[0].SetDeadline(time.Now().Add(clusterTimeout)))
-	require.Equal(t, http.StatusOK, conns[0].askHTTP(httpRequest("POST /v1/topics/t/records", "", `{"records":[{"value":"for all"}]}`)))
+	require.Equal(t, http.StatusOK,
+		conns[0].askHTTP(httpRequest("POST /v1/topics/t/records", "", `{"records":[{"value":"for all"}]}`)))
 	for _, c := range conns[1:] {
 		require.NoError(t, awaitLine(c, `"for all"`))
 	}
@@ -133,8 +140,8 @@ func awaitLine(c *kafkaConn, text string) error {
 	return c.err
 }
 
-// TestHTTPSpeed compares HTTP with Zue's protocol: 64 connections, each with a login and one record of 100 bytes in flight. Both
-// clients send prepared bytes, so that they leave the processors to the servers.
+// TestHTTPSpeed compares HTTP with Zue's protocol: 64 connections, each authenticated and with one record of 100 bytes
+// in flight. Both clients send prepared bytes, so that they leave the processors to the servers.
 func TestHTTPSpeed(t *testing.T) {
 	harness.SkipUnlessMeasuring(t)
 	for _, nodes := range []int{1, 3} {
@@ -150,7 +157,8 @@ func TestHTTPSpeed(t *testing.T) {
 			}
 			slices.Sort(native)
 			slices.Sort(web)
-			t.Logf("%d nodes, topic %s: medians of %.0f appends/s with Zue's protocol, and %.0f with HTTP: %.2f", nodes, name, native[2], web[2], web[2]/native[2])
+			t.Logf("%d nodes, topic %s: medians of %.0f appends/s with Zue's protocol, and %.0f with HTTP: %.2f", nodes,
+				name, native[2], web[2], web[2]/native[2])
 			assert.Greater(t, web[2], native[2]/2)
 		}
 		for _, n := range s.nodes {
@@ -168,7 +176,7 @@ func nativeAppender(t *testing.T, partition uint32) appender {
 	request, err := wire.PartitionAppendRequest{Partition: partition, Value: []byte(speedValue)}.AppendTo(nil)
 	require.NoError(t, err)
 	return func(c net.Conn) func() bool {
-		require.NoError(t, wire.Login(c, hostileUser, password))
+		require.NoError(t, wire.Authenticate(c, hostileUser, password))
 		in := wire.NewDecoder(c, wire.MaxFrame)
 		return func() bool {
 			_, _ = c.Write(request) // Read fails, too

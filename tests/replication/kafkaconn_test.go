@@ -18,7 +18,7 @@ type kafkaConn struct {
 	err      error
 }
 
-// dialAnonymous connects without a login.
+// dialAnonymous connects without authenticating.
 func dialAnonymous(n *node) *kafkaConn {
 	c := &kafkaConn{}
 	if c.Conn, c.err = net.Dial("tcp", n.Address()); c.err != nil {
@@ -54,7 +54,7 @@ func (c *kafkaConn) size() int {
 	return int(size)
 }
 
-// ask sends a request, and returns its answer, which is empty after an error.
+// ask sends a request, and returns its response, which is empty after an error.
 func (c *kafkaConn) ask(r kmsg.Request) kmsg.Response {
 	c.send(c.encode(r))
 	a, b := r.ResponseKind(), make([]byte, c.size())

@@ -17,8 +17,8 @@ import (
 	"github.com/zue-log/zue/tests/harness"
 )
 
-// TestLatencyWhileCleaning compares the latency of appends while other clients append to a topic that is cleaned all the
-// time, and to one that is not.
+// TestLatencyWhileCleaning compares the latency of appends while other clients append to a topic that is cleaned all
+// the time, and to one that is not.
 func TestLatencyWhileCleaning(t *testing.T) {
 	harness.SkipUnlessMeasuring(t)
 	kinds := []struct {
@@ -34,19 +34,22 @@ func TestLatencyWhileCleaning(t *testing.T) {
 	for round := range rounds {
 		for i := range kinds {
 			kind := kinds[(round+i)%len(kinds)] // the machine may get slower or faster in the meantime
-			t.Run(kind.name, func(t *testing.T) { all[kind.name] = append(all[kind.name], latencyWith(t, kind.settings)) })
+			t.Run(kind.name, func(t *testing.T) {
+				all[kind.name] = append(all[kind.name], latencyWith(t, kind.settings))
+			})
 		}
 	}
 	for _, kind := range kinds {
 		p99 := all[kind.name]
 		slices.Sort(p99)
 		// If the ranges overlap widely, the machine was too busy to compare the medians.
-		t.Logf("%-10s p99 of %d rounds: median %.1f ms, %.1f to %.1f ms", kind.name, rounds, p99[rounds/2]/1000, p99[0]/1000, p99[rounds-1]/1000)
+		t.Logf("%-10s p99 of %d rounds: median %.1f ms, %.1f to %.1f ms", kind.name, rounds, p99[rounds/2]/1000,
+			p99[0]/1000, p99[rounds-1]/1000)
 	}
 }
 
-// latencyWith returns the 99th percentile, in microseconds, while a topic with these settings gets records. It starts a new
-// cluster, because a used one would still clean the records of the last measurement.
+// latencyWith returns the 99th percentile, in microseconds, while a topic with these settings gets records. It starts a
+// new cluster, because a used one would still clean the records of the last measurement.
 func latencyWith(t *testing.T, settings client.Settings) float64 {
 	c := newDirectCluster(t, "--segment-size", "2MiB", "--clean-interval", "500ms")
 	c.waitHealthy()
@@ -63,7 +66,8 @@ func latencyWith(t *testing.T, settings client.Settings) float64 {
 		s.run(ctx)
 	}()
 	<-time.After(3 * time.Second) // until there is something to clean
-	r := run(t, "bench", "--nodes", "127.0.0.1:"+strconv.Itoa(c.leader().Port), "--clients", "16", "--rate", "500", "--duration", "4s", "--json")
+	r := run(t, "bench", "--nodes", "127.0.0.1:"+strconv.Itoa(c.leader().Port), "--clients", "16", "--rate", "500",
+		"--duration", "4s", "--json")
 	require.Zero(t, r.Code, r.Stderr)
 	stop()
 	<-done

@@ -58,7 +58,8 @@ func (n *node) requireTooOld() {
 	n.Process = nil
 }
 
-// filesIn returns the contents of all files in a directory by their names, and of directories next to it with longer names.
+// filesIn returns the contents of all files in a directory by their names, and of directories next to it with longer
+// names.
 func filesIn(t *testing.T, dir string) map[string]string {
 	names, err := filepath.Glob(dir + "*/*")
 	require.NoError(t, err)

@@ -16,8 +16,8 @@ import (
 	"github.com/zue-log/zue/tests/harness"
 )
 
-// load is a group of clients. Each client sends one request at a time: appends, reads and barriers. All responses are
-// recorded.
+// load is a group of clients. Each client sends one request at a time: appends, reads and read index requests. All
+// responses are recorded.
 type load struct {
 	*cluster
 	start time.Time
@@ -38,7 +38,14 @@ type load struct {
 func (c *cluster) startLoad(clients int) *load {
 	c.t.Helper()
 	ctx, stop := context.WithCancel(c.t.Context())
-	l := &load{cluster: c, start: time.Now(), stop: stop, read: map[uint64]string{}, failures: map[string]int{}, lastAck: time.Now()}
+	l := &load{
+		cluster:  c,
+		start:    time.Now(),
+		stop:     stop,
+		read:     map[uint64]string{},
+		failures: map[string]int{},
+		lastAck:  time.Now(),
+	}
 	for id := range clients {
 		cl := c.dial()
 		l.tasks.Go(func() { l.run(ctx, id, cl) })
@@ -82,7 +89,7 @@ func (l *load) run(ctx context.Context, id int, c *client.Client) {
 			l.readSome(ctx, id, rng)
 		default:
 			o := l.called(&history.Operation{Client: id, Kind: history.ReadIndex})
-			if end, err := c.ReadIndex(ctx); err == nil {
+			if end, err := c.EndOffset(ctx); err == nil {
 				l.returned(o, end)
 			}
 		}
@@ -107,8 +114,8 @@ func (l *load) append(ctx context.Context, c *client.Client, id int, value strin
 	return false
 }
 
-// appendAll appends values, one after the other. A busy machine causes elections, so an append can fail. It may be in the log
-// then, so the next attempt has a longer value.
+// appendAll appends values, one after the other. A busy machine causes elections, so an append can fail. It may be in
+// the log then, so the next attempt has a longer value.
 func (l *load) appendAll(values ...string) {
 	l.t.Helper()
 	c := l.dial()

@@ -101,5 +101,6 @@ func TestCatchUpCurve(t *testing.T) {
 		return sum / int64(len(rates))
 	}
 	b, d, a := mean(before), mean(during), mean(after)
-	t.Logf("means: before %d, during %d (%.0f %% of before), after %d records/s; caught up in %v", b, d, 100*float64(d)/float64(b), a, time.Duration(len(during))*step)
+	t.Logf("means: before %d, during %d (%.0f %% of before), after %d records/s; caught up in %v", b, d,
+		100*float64(d)/float64(b), a, time.Duration(len(during))*step)
 }

@@ -13,7 +13,7 @@ import (
 // TestMain finds the programs.
 func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
 
-// run runs zue-client. The result lacks the last newline of standard output.
+// run runs zue-client. The result does not have the last newline of standard output.
 func run(t testing.TB, args ...string) harness.Result {
 	t.Helper()
 	r := harness.RunClient(t, nil, args...)

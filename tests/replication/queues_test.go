@@ -15,16 +15,17 @@ import (
 	"github.com/zue-log/zue/net/wire"
 )
 
-// On full disks, a queue delivers records and takes outcomes. Results are refused, and dead letters wait for room.
+// On full disks, a queue delivers records and takes outcomes. Results are refused, and dead letters wait for space.
 func TestQueueOnFullDisks(t *testing.T) {
 	t.Parallel()
 	c := newSmallCluster(t)
 	cl := c.dial()
 	require.NoError(t, cl.CreateTopics(t.Context(), 1, "jobs", "dead"))
 	// want repeats a request until it has this status.
-	want := func(status int, method, path, body string) (answer []byte) {
+	want := func(status int, method, path, body string) (response []byte) {
 		c.eventually(path, func() error {
-			request, err := http.NewRequestWithContext(t.Context(), method, "http://"+c.leader().Address()+path, strings.NewReader(body))
+			request, err := http.NewRequestWithContext(t.Context(), method, "http://"+c.leader().Address()+path,
+				strings.NewReader(body))
 			require.NoError(t, err)
 			r, err := http.DefaultClient.Do(request)
 			if err != nil {
@@ -32,16 +33,17 @@ func TestQueueOnFullDisks(t *testing.T) {
 			}
 			defer r.Body.Close()
 			require.False(t, status == http.StatusOK && r.StatusCode == http.StatusConflict, "the receipt is lost")
-			if answer, err = io.ReadAll(r.Body); err == nil && r.StatusCode != status {
-				err = fmt.Errorf("%s: %s", r.Status, answer)
+			if response, err = io.ReadAll(r.Body); err == nil && r.StatusCode != status {
+				err = fmt.Errorf("%s: %s", r.Status, response)
 			}
 			return err
 		})
-		return answer
+		return response
 	}
 	want(http.StatusOK, "POST", "/v1/topics/jobs/records", `{"records":[{"value":"a"},{"value":"b"}]}`)
 	want(http.StatusOK, "POST", "/v1/queues/other/receive", `{"topic":"jobs"}`)
-	c.leader().ask("group", "alter", "g", "errors.deadletterqueue.topic.name=dead", "share.record.lock.duration.ms=600000")
+	c.leader().ask("group", "alter", "g", "errors.deadletterqueue.topic.name=dead",
+		"share.record.lock.duration.ms=600000")
 	c.eventually("full disks", func() error {
 		for {
 			if _, err := cl.Append(t.Context(), nil, make([]byte, 50_000)); codeOf(err) == wire.CodeLogFull {
@@ -64,7 +66,7 @@ func TestQueueOnFullDisks(t *testing.T) {
 	want(http.StatusOK, "POST", acknowledge, fmt.Sprintf(`{"reject":[%q]}`, got.Deliveries[1].Receipt))
 	require.Contains(t, string(want(http.StatusOK, "GET", "/v1/groups/g", "")), `"unwritten_dead_letters":1`)
 	c.eventually("trimming", func() error {
-		end, err := cl.ReadIndex(t.Context())
+		end, err := cl.EndOffset(t.Context())
 		if err == nil {
 			_, err = cl.Trim(t.Context(), end)
 		}

@@ -42,8 +42,8 @@ type stream struct {
 
 const groupRecords = 16
 
-// keyRecords is the number of records of each key. Then other keys follow, so that the last records of most keys are in cleaned
-// segments.
+// keyRecords is the number of records of each key. Then other keys follow, so that the last records of most keys are in
+// cleaned segments.
 const keyRecords = 20
 
 // record returns the record with this number. Each 23rd one deletes its key, which also has records with values.
@@ -211,8 +211,8 @@ type streams struct {
 	held                            atomic.Bool
 }
 
-// waitCaughtUp waits for a healthy cluster. After a while it holds the appends back, because on a busy machine a node may copy
-// records more slowly than the streams append them.
+// waitCaughtUp waits for a healthy cluster. After a while it holds the appends back, because on a busy machine a node
+// may copy records more slowly than the streams append them.
 func (s *streams) waitCaughtUp() {
 	s.t.Helper()
 	hold := time.AfterFunc(clusterTimeout/6, func() { s.held.Store(true) })
@@ -246,16 +246,18 @@ func (c *cluster) startStreams() *streams {
 		return one
 	}
 	s.all = start("all", 30*time.Millisecond, 0, client.Settings{})
-	s.recent = start("recent", 5*time.Millisecond, 0, client.Settings{"retention.ms": strconv.Itoa(int(retentionAge.Milliseconds()))})
+	s.recent = start("recent", 5*time.Millisecond, 0,
+		client.Settings{"retention.ms": strconv.Itoa(int(retentionAge.Milliseconds()))})
 	s.trimmed = start("trimmed", 20*time.Millisecond, 0, client.Settings{})
-	s.compacted = start("compacted", 5*time.Millisecond, 100, client.Settings{"cleanup.policy": "compact", "delete.retention.ms": "1000"})
+	s.compacted = start("compacted", 5*time.Millisecond, 100,
+		client.Settings{"cleanup.policy": "compact", "delete.retention.ms": "1000"})
 	s.appending.Go(func() { s.trimmed.trim(ctx) })
 	s.appending.Go(func() { s.recent.watch(ctx) })
 	return s
 }
 
-// TestKillWhileRemoving kills nodes while they clean their logs, copy what is left of a cleaned log, and write checkpoints.
-// In the end, readers of all nodes find the records that must be left, and the disk space is free again.
+// TestKillWhileRemoving kills nodes while they clean their logs, copy what is left of a cleaned log, and write
+// checkpoints. In the end, readers of all nodes find the records that must be left, and the disk space is free again.
 func TestKillWhileRemoving(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3, "heartbeat 200\ntimeout 20000\n", "--segment-size", "1MiB", "--retention-size", "4MiB", "--clean-interval", "300ms",
@@ -290,7 +292,8 @@ func TestKillWhileRemoving(t *testing.T) {
 	s.check()
 }
 
-// stayAway stops a node until the others have cleaned entries that it lacks. Then it kills the node while it copies the log.
+// stayAway stops a node until the others have cleaned entries that it does not have. Then it kills the node while it
+// copies the log.
 func (c *cluster) stayAway(away *node) {
 	c.t.Helper()
 	before, err := away.status()
@@ -298,7 +301,8 @@ func (c *cluster) stayAway(away *node) {
 	away.Kill()
 	c.eventually("cleaning without the node", func() error {
 		if st, err := c.leader().status(); err != nil || st.FirstHashOffset <= before.EndOffset {
-			return fmt.Errorf("the log begins at %d, but the node ends at %d: %v", st.FirstHashOffset, before.EndOffset, err)
+			return fmt.Errorf("the log begins at %d, but the node ends at %d: %v", st.FirstHashOffset,
+				before.EndOffset, err)
 		}
 		return nil
 	})
@@ -317,7 +321,7 @@ func (c *cluster) stayAway(away *node) {
 func (s *stream) trim(ctx context.Context) {
 	p := s.topic.Partitions()[0]
 	for ; ctx.Err() == nil; <-time.After(100 * time.Millisecond) {
-		end, err := p.ReadIndex(ctx)
+		end, err := p.EndOffset(ctx)
 		if err != nil || end < 100 {
 			continue
 		}
@@ -360,7 +364,9 @@ func (s *streams) check() {
 			}
 			return nil
 		})
-		s.eventually("free disk space", func() error { return n.checkSpace(int64(len(s.all.sent)+len(s.compacted.sent)/keyRecords) * 1100) })
+		s.eventually("free disk space", func() error {
+			return n.checkSpace(int64(len(s.all.sent)+len(s.compacted.sent)/keyRecords) * 1100)
+		})
 	}
 }
 

@@ -22,7 +22,8 @@ import (
 // slowest is the longest sync, and the longest round trip, with which Zue promises to work on its default settings.
 const slowest = 200 * time.Millisecond
 
-// slowCluster is a cluster with slow disks and long links. The operator is as far away from the nodes as they are from each other.
+// slowCluster is a cluster with slow disks and long links. The operator is as far away from the nodes as they are from
+// each other.
 type slowCluster struct {
 	*cluster
 	hosts *hosts
@@ -58,7 +59,8 @@ func newSlowCluster(t *testing.T, flags ...string) *slowCluster {
 	return c
 }
 
-// operate runs zue-client on the operator's host, and returns its output. Only with -measure does it keep its default timeout.
+// operate runs zue-client on the operator's host, and returns its output. Only with -measure does it keep its default
+// timeout.
 func (c *slowCluster) operate(stdin string, args ...string) string {
 	c.t.Helper()
 	args = append(args, "--nodes", c.running()[0].Address())

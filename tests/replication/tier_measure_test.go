@@ -22,9 +22,10 @@ import (
 	"github.com/zue-log/zue/tests/harness/seaweed"
 )
 
-// TestSpeedOfTieredRead compares one consumer of a tiered partition of 2 GB with a download of its objects, 16 at a time. Each request to the
-// bucket takes 30 ms. The consumer has the default settings of franz-go. Without a limit for each connection, the processors decide: the S3
-// server, the proxy, the node and the consumer share them. So the test also reads a local partition.
+// TestSpeedOfTieredRead compares one consumer of a tiered partition of 2 GB with a download of its objects, 16 at a
+// time. Each request to the bucket takes 30 ms. The consumer has the default settings of franz-go. Without a limit for
+// each connection, the processors decide: the S3 server, the proxy, the node and the consumer share them. So the test
+// also reads a local partition.
 func TestSpeedOfTieredRead(t *testing.T) {
 	s3 := startRemote(t)
 	u := &uploading{startSingle(t, nil, "--bucket", s3.Location("zue"), "--segment-age", "20s"), s3, "zue"}
@@ -35,7 +36,9 @@ func TestSpeedOfTieredRead(t *testing.T) {
 	u.awaitUpload()
 	for _, rate := range []int{16_000_000, 0} {
 		t.Run(fmt.Sprint(rate, " B/s"), func(t *testing.T) {
-			s3.SetFaults(func(*http.Request) seaweed.Fault { return seaweed.Fault{Delay: 30 * time.Millisecond, Rate: rate} })
+			s3.SetFaults(func(*http.Request) seaweed.Fault {
+				return seaweed.Fault{Delay: 30 * time.Millisecond, Rate: rate}
+			})
 			var plain, remote, disk, first []float64
 			for range 3 {
 				plain = append(plain, u.timeDownload())
@@ -47,7 +50,8 @@ func TestSpeedOfTieredRead(t *testing.T) {
 				_, all = local.timeConsumer()
 				disk = append(disk, all)
 			}
-			t.Logf("seconds: download %.2f, tiered %.2f, local %.2f: ratio of the rates %.2f", plain, remote, disk, middleOf(plain)/middleOf(remote))
+			t.Logf("seconds: download %.2f, tiered %.2f, local %.2f: ratio of the rates %.2f", plain, remote, disk,
+				middleOf(plain)/middleOf(remote))
 			t.Logf("first record in ms, from the creation of the client: %.0f", first)
 			if rate > 0 {
 				assert.GreaterOrEqual(t, middleOf(plain)/middleOf(remote), 0.7)
@@ -89,15 +93,16 @@ func (n *counted) timeConsumer() (first, all float64) {
 	return first, time.Since(began).Seconds()
 }
 
-// TestRequestsOfTiering counts the requests for objects and bases at 1 MB/s in 100 tiered partitions. An object takes hours to fill, so the test
-// is a model: segments and objects are 128 times smaller, and time passes 384 times as fast. The other requests are as in TestRequestsToBucket.
+// TestRequestsOfTiering counts the requests for objects and base backups at 1 MB/s in 100 tiered partitions. An object
+// takes hours to fill, so the test is a model: segments and objects are 128 times smaller, and time passes 384 times as
+// fast. The other requests are as in TestRequestsToBucket.
 func TestRequestsOfTiering(t *testing.T) {
 	const (
-		speed, rate = 384, 3 // MB/s
-		month       = 30 * 24 * time.Hour
-		pieces      = 3 * float64(month/(10*time.Second)+month/(5*time.Minute))               // and heads; each follows reads of the claim and the last piece
-		checks      = 2*float64(month/time.Minute) + 7*8640 + 7*2200 + 1e6*30*86400/(128<<20) // listings of the claims, and the scrub
-		// A survey lists a week's pieces and segments, and a month's objects twice, a thousand at a time.
+		speed, rate      = 384, 3 // MB/s
+		month            = 30 * 24 * time.Hour
+		archivedSegments = 3 * float64(month/(10*time.Second)+month/(5*time.Minute))               // and heads; each follows reads of the claim and the last archived segment
+		checks           = 2*float64(month/time.Minute) + 7*8640 + 7*2200 + 1e6*30*86400/(128<<20) // listings of the claims, and the scrub
+		// A listing covers a week's archived segments and segments, and a month's objects twice, a thousand at a time.
 		listings = (7*8640+7*2200+2*1e6*30*86400/(128<<20))/1000 + 10
 	)
 	s3 := startRemote(t)
@@ -121,9 +126,9 @@ func TestRequestsOfTiering(t *testing.T) {
 		return seaweed.Fault{}
 	})
 	produceAt(t, n, rate, 24*time.Hour/speed)
-	surveys := 4 * 30 * (listings + float64(7*baseBackups.Load())) // each one reads a week's manifests
-	total := float64(30*(objects.Load()+segments.Load()+baseBackups.Load())) + pieces + surveys + checks
-	t.Logf("%.0f requests a month: %d for objects, %d for segments, %d for manifests, %.0f for pieces, %.0f for surveys",
-		total, 30*objects.Load(), 30*segments.Load(), 30*baseBackups.Load(), pieces, surveys)
+	listingRequests := 4 * 30 * (listings + float64(7*baseBackups.Load())) // each one reads a week's manifests
+	total := float64(30*(objects.Load()+segments.Load()+baseBackups.Load())) + archivedSegments + listingRequests + checks
+	t.Logf("%.0f requests a month: %d for objects, %d for segments, %d for manifests, %.0f for archived segments, %.0f for listings",
+		total, 30*objects.Load(), 30*segments.Load(), 30*baseBackups.Load(), archivedSegments, listingRequests)
 	assert.Less(t, total, 1_300_000.0)
 }

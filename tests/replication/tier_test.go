@@ -38,7 +38,8 @@ import (
 // tierAtOnce are the settings of a topic whose records leave the disks as soon as they can.
 var tierAtOnce = client.Settings{"remote.storage.enable": "true", "local.retention.ms": "0", "segment.bytes": "1048576"}
 
-// kafka returns a client of Kafka's protocol that sends each record to its partition, without compression, and reads committed records.
+// kafka returns a client of Kafka's protocol that sends each record to its partition, without compression, and reads
+// committed records.
 func (c *cluster) kafka(options ...kgo.Opt) *kgo.Client {
 	var addresses []string
 	for _, n := range c.nodes {
@@ -84,7 +85,8 @@ func (n *counted) produce(records int) {
 
 // consume checks that a consumer that begins at an offset gets each later record once, and in order.
 func (n *counted) consume(from int64) {
-	k := n.kafka(kgo.ConsumeTopics(n.name), kgo.ConsumeStartOffset(kgo.NewOffset().At(from)), kgo.ConsumeResetOffset(kgo.NoResetOffset()))
+	k := n.kafka(kgo.ConsumeTopics(n.name), kgo.ConsumeStartOffset(kgo.NewOffset().At(from)),
+		kgo.ConsumeResetOffset(kgo.NoResetOffset()))
 	defer k.Close()
 	for next := slices.Repeat([]int64{from}, len(n.ends)); !slices.Equal(next, n.ends); {
 		ctx, cancel := context.WithTimeout(n.t.Context(), harness.Timeout)
@@ -93,7 +95,8 @@ func (n *counted) consume(from int64) {
 		require.NoError(n.t, fetches.Err(), "at the offsets %d of %d", next, n.ends)
 		for r := range fetches.RecordsAll() {
 			if want := next[r.Partition]; r.Offset != want || binary.BigEndian.Uint64(r.Value) != uint64(r.Partition)<<48|uint64(want) {
-				n.t.Fatalf("partition %d has offset %d with %x instead of offset %d", r.Partition, r.Offset, r.Value[:8], want)
+				n.t.Fatalf("partition %d has offset %d with %x instead of offset %d", r.Partition, r.Offset,
+					r.Value[:8], want)
 			}
 			next[r.Partition]++
 		}
@@ -130,7 +133,9 @@ func (u *uploading) tiered() []bucket.Object {
 // awaitNoOrphans waits until the bucket has just the live objects.
 func (u *uploading) awaitNoOrphans() {
 	u.t.Helper()
-	u.awaitBucket("the deletion of objects", func(b *api.BucketStatus) bool { return b.Tier.Objects == len(u.tiered()) && b.Tier.Missing == 0 })
+	u.awaitBucket("the deletion of objects", func(b *api.BucketStatus) bool {
+		return b.Tier.Objects == len(u.tiered()) && b.Tier.Missing == 0
+	})
 }
 
 // onTiered applies faults only to tiered objects.
@@ -149,7 +154,8 @@ func TestTiering(t *testing.T) {
 		name string
 		run  func(t *testing.T, s3 *seaweed.Server, prefix string)
 	}{
-		{"clients see no difference", testTieredLikeLocal}, {"faults", testTierFaults}, {"the leader dies at each step", testLeaderDiesInTiering},
+		{"clients see no difference", testTieredLikeLocal}, {"faults", testTierFaults}, {"the leader dies at each step",
+			testLeaderDiesInTiering},
 		{"objects are deleted", testObjectsAreDeleted}, {"restore", testRestoreOfTiered}, {"damage", testDamagedObjects},
 		{"slow readers", testSlowReadersOfTiered},
 	} {
@@ -157,8 +163,9 @@ func TestTiering(t *testing.T) {
 	}
 }
 
-// askJSON sends an HTTP request to a node until that is available, and decodes the answer. Without a body, it is a GET.
-func (c *cluster) askJSON(n *node, path, body string, answer any) {
+// askJSON sends an HTTP request to a node until that is available, and decodes the response. Without a body, it is a
+// GET.
+func (c *cluster) askJSON(n *node, path, body string, response any) {
 	c.t.Helper()
 	c.eventually(path, func() error {
 		request, err := http.NewRequestWithContext(c.t.Context(), map[bool]string{true: "GET", false: "POST"}[body == ""], "http://"+n.Address()+path, strings.NewReader(body))
@@ -171,7 +178,7 @@ func (c *cluster) askJSON(n *node, path, body string, answer any) {
 			return errors.New(string(text))
 		}
 		require.Equal(c.t, http.StatusOK, r.StatusCode, "%s", text)
-		require.NoError(c.t, cmp.Or(err, json.Unmarshal(text, answer)))
+		require.NoError(c.t, cmp.Or(err, json.Unmarshal(text, response)))
 		return nil
 	})
 }
@@ -200,7 +207,9 @@ func (c *cluster) readEverywhere(n *node, topic string, committed int, times []i
 			got["times"] = append(got["times"], fmt.Sprint(ms, o.Offset, o.Timestamp, o.LeaderEpoch))
 		}
 	}
-	for _, query := range []string{"order=oldest", "order=newest", "since=" + time.UnixMilli(times[1]).UTC().Format(time.RFC3339Nano)} {
+	for _, query := range []string{
+		"order=oldest", "order=newest", "since=" + time.UnixMilli(times[1]).UTC().Format(time.RFC3339Nano),
+	} {
 		var page struct {
 			Records   []record
 			Cursor    string
@@ -220,7 +229,8 @@ func (c *cluster) readEverywhere(n *node, topic string, committed int, times []i
 				Record  record
 			}
 		}
-		c.askJSON(n, "/v1/queues/"+topic+"/receive", `{"topic":"`+topic+`","from":"start","limit":1000,"wait":"1s"}`, &received)
+		c.askJSON(n, "/v1/queues/"+topic+"/receive",
+			`{"topic":"`+topic+`","from":"start","limit":1000,"wait":"1s"}`, &received)
 		var receipts []string
 		for _, d := range received.Deliveries {
 			got["queue"], receipts = append(got["queue"], fmt.Sprint(d.Record)), append(receipts, strconv.Quote(d.Receipt))
@@ -256,7 +266,13 @@ func testTieredLikeLocal(t *testing.T, s3 *seaweed.Server, prefix string) {
 				var records []*kgo.Record
 				for _, late := range times {
 					value := fmt.Sprintf("%-20s", key) + strings.Repeat("in "+topic[:5]+",", 150)
-					records = append(records, &kgo.Record{Topic: topic, Partition: p, Key: []byte(key), Value: []byte(value), Timestamp: time.UnixMilli(began + int64(10*round+late))})
+					records = append(records, &kgo.Record{
+						Topic:     topic,
+						Partition: p,
+						Key:       []byte(key),
+						Value:     []byte(value),
+						Timestamp: time.UnixMilli(began + int64(10*round+late)),
+					})
 				}
 				require.NoError(t, k.ProduceSync(t.Context(), records...).FirstErr())
 			}
@@ -310,16 +326,20 @@ func (c *cluster) fetchCode(topic string, offset int64) int16 {
 	require.NoError(c.t, err)
 	r, p := kmsg.NewPtrFetchRequest(), kmsg.NewFetchRequestTopicPartition()
 	p.FetchOffset, p.PartitionMaxBytes = offset, 1000
-	r.Topics = []kmsg.FetchRequestTopic{{Topic: topic, TopicID: described[topic].ID, Partitions: []kmsg.FetchRequestTopicPartition{p}}}
-	answer, err := r.RequestWith(c.t.Context(), k.Broker(c.leader().ID))
+	r.Topics = []kmsg.FetchRequestTopic{{
+		Topic: topic, TopicID: described[topic].ID, Partitions: []kmsg.FetchRequestTopicPartition{p},
+	}}
+	response, err := r.RequestWith(c.t.Context(), k.Broker(c.leader().ID))
 	require.NoError(c.t, err)
-	return answer.Topics[0].Partitions[0].ErrorCode
+	return response.Topics[0].Partitions[0].ErrorCode
 }
 
 func testTierFaults(t *testing.T, s3 *seaweed.Server, prefix string) {
 	u := newUploading(t, s3, prefix, 3, "--bucket-keep", "8s")
 	n, local := u.newCounted("tiered", 2, tierAtOnce), u.newCounted("local", 1, nil)
-	for _, fault := range []seaweed.Fault{{Status: 503}, {Status: 403}, {Status: 500, Stored: true}, {Cut: true}, {Delay: 3 * time.Second}} {
+	for _, fault := range []seaweed.Fault{
+		{Status: 503}, {Status: 403}, {Status: 500, Stored: true}, {Cut: true}, {Delay: 3 * time.Second},
+	} {
 		unread := n.ends[0]
 		n.produce(1500)
 		n.awaitTiered()
@@ -338,7 +358,8 @@ func testTierFaults(t *testing.T, s3 *seaweed.Server, prefix string) {
 		})
 		if fault.Delay == 0 { // a slow download is no error, and neither is one that the server is still retrying
 			u.eventually("a failed fetch", func() error {
-				return errorUnless(u.fetchCode("tiered", unread) == kerr.KafkaStorageError.Code, fmt.Sprintf("%+v", fault))
+				return errorUnless(u.fetchCode("tiered", unread) == kerr.KafkaStorageError.Code,
+					fmt.Sprintf("%+v", fault))
 			})
 		}
 		local.consume(0)
@@ -404,9 +425,13 @@ func testObjectsAreDeleted(t *testing.T, s3 *seaweed.Server, prefix string) {
 	alter := func(name string, s client.Settings) error { return cl.AlterTopics(t.Context(), s, name) }
 	require.NoError(t, alter("old", client.Settings{"retention.ms": "1"}))
 	require.NoError(t, alter("large", client.Settings{"retention.bytes": "2000000"}))
-	require.ErrorContains(t, alter("large", client.Settings{"cleanup.policy": "compact"}), "compacted topics stay local")
-	require.ErrorContains(t, alter("disabled", client.Settings{"remote.storage.enable": "false"}), "remote.log.delete.on.disable=true")
-	require.NoError(t, alter("disabled", client.Settings{"remote.storage.enable": "false", "remote.log.delete.on.disable": "true"}))
+	require.ErrorContains(t, alter("large", client.Settings{"cleanup.policy": "compact"}),
+		"compacted topics stay local")
+	require.ErrorContains(t, alter("disabled", client.Settings{"remote.storage.enable": "false"}),
+		"remote.log.delete.on.disable=true")
+	require.NoError(t, alter("disabled", client.Settings{
+		"remote.storage.enable": "false", "remote.log.delete.on.disable": "true",
+	}))
 	require.NoError(t, cl.DeleteTopics(t.Context(), "deleted"))
 	_ = alter("disabled", client.Settings{"remote.log.delete.on.disable": "false"}) // it is refused unless the records are gone
 	admin, trim := kadm.NewClient(u.kafka()), kadm.Offsets{}
@@ -442,9 +467,9 @@ func testRestoreOfTiered(t *testing.T, s3 *seaweed.Server, prefix string) {
 	_, err := old.dial().Append(t.Context(), nil, []byte("after the deletion"))
 	require.NoError(t, err)
 	old.awaitUpload()
-	old.nodes[0].Stop() // the next leader sweeps
+	old.nodes[0].Stop() // the next leader collects garbage
 	old.nodes[0].Start()
-	old.awaitBucket("a survey", func(b *api.BucketStatus) bool { return b.StoredBytes > 0 })
+	old.awaitBucket("a listing", func(b *api.BucketStatus) bool { return b.StoredBytes > 0 })
 	old.loseDisks()
 
 	u := &uploading{old.restore("--before-deletion-of", "tiered"), s3, prefix + "-new"}
@@ -456,7 +481,9 @@ func testRestoreOfTiered(t *testing.T, s3 *seaweed.Server, prefix string) {
 	}
 	require.Equal(t, kerr.KafkaStorageError.Code, u.fetchCode("tiered", 0), "without a bucket")
 	restart("--bucket", s3.Location(u.prefix))
-	u.awaitBucket("a refusal", func(b *api.BucketStatus) bool { return b.Refused && strings.Contains(b.Problem, "--former-bucket") })
+	u.awaitBucket("a refusal", func(b *api.BucketStatus) bool {
+		return b.Refused && strings.Contains(b.Problem, "--former-bucket")
+	})
 	require.Equal(t, kerr.KafkaStorageError.Code, u.fetchCode("tiered", 0), "without the former bucket")
 
 	s3.SetFaults(onTiered(func(r *http.Request) seaweed.Fault {
@@ -490,20 +517,26 @@ func testDamagedObjects(t *testing.T, s3 *seaweed.Server, prefix string) {
 	require.NoError(t, cmp.Or(err, body.Close()))
 	flip := func() {
 		data[500]++
-		require.NoError(t, direct.Put(t.Context(), first.Key, first.Size, func(w io.Writer) error { _, err := w.Write(data); return err }))
+		require.NoError(t, direct.Put(t.Context(), first.Key, first.Size, func(w io.Writer) error {
+			_, err := w.Write(data)
+			return err
+		}))
 	}
 
 	flip()
 	require.Equal(t, kerr.KafkaStorageError.Code, u.fetchCode("tiered", 0))
-	require.Contains(t, run(t, "consume", "tiered", "--timeout", "5s", "--nodes", u.nodes[0].Address()).Stderr, "an object is damaged")
+	require.Contains(t, run(t, "consume", "tiered", "--timeout", "5s", "--nodes", u.nodes[0].Address()).Stderr,
+		"an object is damaged")
 	verified, err := exec.Command(harness.Server, "verify", s3.Location(prefix)).CombinedOutput()
 	require.Error(t, err)
 	require.Contains(t, string(verified), first.Key)
 
 	require.NoError(t, direct.Delete(t.Context(), []string{first.Key}))
-	u.awaitBucket("the missing object", func(b *api.BucketStatus) bool { return strings.Contains(b.Tier.Damage, "offsets 0 to") })
+	u.awaitBucket("the missing object", func(b *api.BucketStatus) bool {
+		return strings.Contains(b.Tier.Damage, "offsets 0 to")
+	})
 	require.Equal(t, kerr.KafkaStorageError.Code, u.fetchCode("tiered", 0))
-	u.eventually("a base without records", func() error {
+	u.eventually("a base backup without records", func() error {
 		out, _ := exec.Command(harness.Server, "verify", s3.Location(prefix)).CombinedOutput()
 		return errorUnless(strings.Contains(string(out), "Its files have no records"), string(out))
 	})
@@ -517,7 +550,8 @@ func testDamagedObjects(t *testing.T, s3 *seaweed.Server, prefix string) {
 	u.awaitNoOrphans()
 }
 
-// Clients that never read their answers must not keep more tiered batches on the heap than the server's memory permits.
+// Clients that never read their responses must not keep more tiered batches on the heap than the server's memory
+// permits.
 func testSlowReadersOfTiered(t *testing.T, s3 *seaweed.Server, prefix string) {
 	const batches, batchBytes, readers = 16, 5 << 20, 96
 	u := newUploading(t, s3, prefix, 1, "--max-memory", "64MiB")
@@ -531,10 +565,12 @@ func testSlowReadersOfTiered(t *testing.T, s3 *seaweed.Server, prefix string) {
 	for i := range int64(readers) {
 		c, r := dialAnonymous(node), kmsg.FetchRequest{Version: 4, ReplicaID: -1, MaxBytes: batchBytes}
 		t.Cleanup(c.close)
-		r.Topics = []kmsg.FetchRequestTopic{{Topic: "tiered", Partitions: []kmsg.FetchRequestTopicPartition{{FetchOffset: i % batches}}}}
+		r.Topics = []kmsg.FetchRequestTopic{{
+			Topic: "tiered", Partitions: []kmsg.FetchRequestTopicPartition{{FetchOffset: i % batches}},
+		}}
 		c.send(new(kmsg.RequestFormatter).AppendRequest(nil, &r, 1))
 		require.NoError(t, c.SetDeadline(time.Now().Add(100*time.Millisecond)))
-		_, _ = c.in.Peek(1) // the answer may wait for memory
+		_, _ = c.in.Peek(1) // the response may wait for memory
 		bytes, err := node.memory()
 		require.NoError(t, err)
 		most = max(most, bytes)
@@ -543,8 +579,8 @@ func testSlowReadersOfTiered(t *testing.T, s3 *seaweed.Server, prefix string) {
 	require.Less(t, most, int64(readers*batchBytes/2))
 }
 
-// TestSmallDisk appends ten times the size of a server's disk to a topic, and reads it. With -measure, the disk has 1 GiB, and the
-// server has only the flag --bucket. The bucket then needs up to 25 GB.
+// TestSmallDisk appends ten times the size of a server's disk to a topic, and reads it. With -measure, the disk has 1
+// GiB, and the server has only the flag --bucket. The bucket then needs up to 25 GB.
 func TestSmallDisk(t *testing.T) {
 	s3 := seaweed.Start(t, t.TempDir())
 	s3.Bypass()
@@ -556,7 +592,8 @@ func TestSmallDisk(t *testing.T) {
 	c.connect = c.connectPastDoors
 	c.add(flags).StartOnDisk(strconv.Itoa(disk))
 	c.waitHealthy()
-	n := c.newCounted("large", partitions, client.Settings{"remote.storage.enable": "true", "local.retention.bytes": strconv.Itoa(disk / 200)})
+	n := c.newCounted("large", partitions,
+		client.Settings{"remote.storage.enable": "true", "local.retention.bytes": strconv.Itoa(disk / 200)})
 	began := time.Now()
 	n.produce(10*disk/partitions/1000 + 1)
 	appended := time.Now()

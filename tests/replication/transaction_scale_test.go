@@ -50,7 +50,8 @@ func TestMillionTransactions(t *testing.T) {
 	c.requireCommitted("committed")
 }
 
-// Each timed commit follows an append to 1,000 partitions, because any request is slower after such an append, or after a pause.
+// Each timed commit follows an append to 1,000 partitions, because any request is slower after such an append, or after
+// a pause.
 func TestCommitOfManyPartitions(t *testing.T) {
 	harness.SkipUnlessMeasuring(t)
 	const rounds = 301

@@ -20,7 +20,8 @@ import (
 	"github.com/zue-log/zue/tests/harness"
 )
 
-// transactor is a producer of the second version of the protocol. Each transaction has one batch for each of its partitions.
+// transactor is a producer of the second version of the protocol. Each transaction has one batch for each of its
+// partitions.
 type transactor struct {
 	cluster *cluster
 	conn    *kafkaConn // to the leader, or nil
@@ -43,7 +44,7 @@ func (p *transactor) hangUp() {
 	}
 }
 
-// ask sends a request to the leader until code finds an outcome in the answer that clients do not retry.
+// ask sends a request to the leader until code finds an outcome in the response that clients do not retry.
 func (p *transactor) ask(r kmsg.Request, code func(kmsg.Response) int16) (err error) {
 	p.cluster.eventually(kmsg.NameForKey(r.Key()), func() error {
 		if p.conn == nil {
@@ -92,7 +93,9 @@ func (p *transactor) send(topic string, partitions int32, value string) error {
 }
 
 func (p *transactor) end(commit bool) error {
-	r := &kmsg.EndTxnRequest{Version: 5, TransactionalID: p.name, ProducerID: p.id, ProducerEpoch: p.epoch, Commit: commit}
+	r := &kmsg.EndTxnRequest{
+		Version: 5, TransactionalID: p.name, ProducerID: p.id, ProducerEpoch: p.epoch, Commit: commit,
+	}
 	return p.ask(r, func(response kmsg.Response) int16 {
 		a := response.(*kmsg.EndTxnResponse)
 		if a.ErrorCode == 0 {
@@ -209,7 +212,7 @@ func TestRestoreOfDeletedTopicWithAborts(t *testing.T) {
 	n.Start()
 	p.transact("before the deletion", true)
 	cl := c.dial()
-	point, err := cl.Log().ReadIndex(t.Context())
+	point, err := cl.Log().EndOffset(t.Context())
 	require.NoError(t, err)
 	require.NoError(t, cl.DeleteTopics(t.Context(), "orders"))
 	n.Stop()

@@ -7,7 +7,7 @@ import (
 	"github.com/zue-log/zue/net/wire"
 )
 
-// Calls reports whether a request calls an operation.
+// Calls reports whether the frame f is a request to call the API operation op.
 func Calls[A, R any](f wire.Frame, op api.Op[A, R]) bool {
 	if f.Type != wire.TypeCallRequest {
 		return false
@@ -16,7 +16,7 @@ func Calls[A, R any](f wire.Frame, op api.Op[A, R]) bool {
 	return err == nil && m.Operation == op.Name
 }
 
-// Argument returns the argument of a call request.
+// Argument decodes the JSON argument of the API call in the frame f.
 func Argument[A any](f wire.Frame) (argument A, err error) {
 	m, err := wire.Parse[wire.CallRequest](f.Payload)
 	if err != nil {
@@ -26,7 +26,7 @@ func Argument[A any](f wire.Frame) (argument A, err error) {
 	return argument, err
 }
 
-// Result returns the action that responds to a call with a result.
+// Result returns an action that makes the proxy respond to an API call with result, encoded as JSON.
 func Result(result any) *Action {
 	encoded, err := json.Marshal(result)
 	if err != nil {

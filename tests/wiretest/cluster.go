@@ -10,8 +10,8 @@ import (
 	"github.com/zue-log/zue/server"
 )
 
-// Cluster is a set of proxies of one real server. They play nodes, so that a test decides at once which one leads. It is
-// safe for concurrent use.
+// Cluster is a fake cluster for client tests. Its nodes are proxies in front of a single real server, so a test can
+// change the leader instantly, without an election. It is safe for concurrent use.
 type Cluster struct {
 	// Nodes are the proxies, starting with node 1.
 	Nodes []*Server
@@ -34,7 +34,11 @@ func StartCluster(t testing.TB, nodes int) *Cluster {
 	defer c.mu.Unlock()
 	for i := range nodes {
 		act := func(f wire.Frame) *Action { return c.act(i+1, f) }
-		c.Nodes = append(c.Nodes, Start(t, Options{Member: c.Member, Status: act, Script: func(_ int, f wire.Frame) *Action { return act(f) }}))
+		c.Nodes = append(c.Nodes, Start(t, Options{
+			Member: c.Member,
+			Status: act,
+			Script: func(_ int, f wire.Frame) *Action { return act(f) },
+		}))
 	}
 	return c
 }
@@ -63,14 +67,14 @@ func (c *Cluster) Hook(hook func(node int, f wire.Frame) *Action) {
 	c.hook = hook
 }
 
-// ChangeStatus sets a function that changes the status of each node.
+// ChangeStatus sets a function that may modify each status response before a node sends it.
 func (c *Cluster) ChangeStatus(change func(node int, s *api.Status)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.change = change
 }
 
-// act is the script of a node. nil lets the real server answer.
+// act decides how a fake node handles the request f. It returns nil to forward the request to the real server.
 func (c *Cluster) act(node int, f wire.Frame) *Action {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -79,9 +83,11 @@ func (c *Cluster) act(node int, f wire.Frame) *Action {
 			return a
 		}
 	}
-	needsLeader := Calls(f, api.ChangeTopics) || Calls(f, api.Transfer) || Calls(f, api.RemoveNodes) || Calls(f, api.AddNode)
+	needsLeader := Calls(f, api.ChangeTopics) || Calls(f, api.Transfer) ||
+		Calls(f, api.RemoveNodes) || Calls(f, api.AddNode)
 	switch f.Type {
-	case wire.TypeAppendRequest, wire.TypePartitionAppendRequest, wire.TypeBatchAppendRequest, wire.TypeImportRequest, wire.TypeProducerRequest:
+	case wire.TypeAppendRequest, wire.TypePartitionAppendRequest, wire.TypeBatchAppendRequest,
+		wire.TypeImportRequest, wire.TypeProducerRequest:
 		needsLeader = true
 	}
 	switch {
@@ -99,7 +105,7 @@ func (c *Cluster) act(node int, f wire.Frame) *Action {
 	return nil
 }
 
-// leaderAddress returns the address of the leader, or "". c.mu is held, also in the functions below.
+// leaderAddress returns the address of the leader, or "" if there is none. c.mu must be held.
 func (c *Cluster) leaderAddress() string {
 	if c.leader == 0 {
 		return ""
@@ -107,6 +113,7 @@ func (c *Cluster) leaderAddress() string {
 	return c.Nodes[c.leader-1].Address()
 }
 
+// transfer handles a request to transfer the leadership of the fake cluster. c.mu must be held.
 func (c *Cluster) transfer(f wire.Frame) *Action {
 	m, err := Argument[api.NodeID](f)
 	if err != nil || int(m.Node) > len(c.Nodes) {
@@ -119,6 +126,7 @@ func (c *Cluster) transfer(f wire.Frame) *Action {
 	return Result(api.NodeID{Node: m.Node})
 }
 
+// remove handles a request to remove nodes from the fake cluster. c.mu must be held.
 func (c *Cluster) remove(f wire.Frame) *Action {
 	m, err := Argument[api.NodeIDs](f)
 	if err != nil {
@@ -130,10 +138,16 @@ func (c *Cluster) remove(f wire.Frame) *Action {
 	return Result(api.None{})
 }
 
-// status returns the status of the real server, as if it were this node.
+// status returns the real server's status, rewritten to look like that of the given fake node. c.mu must be held.
 func (c *Cluster) status(node int) api.Status {
 	s := c.Member.Status()
-	cl := &api.ClusterStatus{ID: s.Cluster.ID, Node: uint16(node), Term: c.term, Leader: uint16(c.leader), Quorum: len(c.Nodes)/2 + 1}
+	cl := &api.ClusterStatus{
+		ID:     s.Cluster.ID,
+		Node:   uint16(node),
+		Term:   c.term,
+		Leader: uint16(c.leader),
+		Quorum: len(c.Nodes)/2 + 1,
+	}
 	s.Role, s.Cluster, s.Warnings = "follower", cl, nil
 	cl.Address = c.Nodes[node-1].Address()
 	for i, n := range c.Nodes {

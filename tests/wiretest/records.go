@@ -9,10 +9,10 @@ import (
 	"github.com/zue-log/zue/net/wire"
 )
 
-// Record is a record of the real server. Its key is nil if it is null.
+// Record is a record that was read from the real server behind the proxy. A null key is nil.
 type Record struct{ Key, Value []byte }
 
-// Append appends a record to partition 0 of the topic "default", past the script.
+// Append appends a record to partition 0 of the topic "default", directly on the real server behind the proxy.
 func (s *Server) Append(key, value []byte) {
 	conn := s.dial()
 	defer conn.Close()
@@ -25,7 +25,7 @@ func (s *Server) Append(key, value []byte) {
 // Records returns all records in partition 0 of the topic "default".
 func (s *Server) Records() []Record { return s.RecordsOf("default", 0) }
 
-// RecordsOf reads all records in a partition, which must exist, past the script.
+// RecordsOf reads all records of an existing partition, directly from the real server behind the proxy.
 func (s *Server) RecordsOf(topic string, partition int) (records []Record) {
 	conn := s.dial()
 	defer conn.Close()
@@ -37,12 +37,12 @@ func (s *Server) RecordsOf(topic string, partition int) (records []Record) {
 	require.NoError(s.t, err)
 	p := found.Topics[0].Partitions[partition]
 	var reads []byte
-	for offset := p.First; offset < p.End; offset++ {
+	for offset := p.LogStartOffset; offset < p.LastStableOffset; offset++ {
 		reads = wire.PartitionReadRequest{Partition: p.Number, Offset: offset}.AppendTo(reads)
 	}
 	go conn.Write(reads) // if it fails, so does the next read
 	responses := wire.NewDecoder(conn, wire.MaxFrame)
-	for range p.End - p.First {
+	for range p.LastStableOffset - p.LogStartOffset {
 		f, err := responses.Read()
 		require.NoError(s.t, err)
 		require.Equal(s.t, wire.TypeReadResponse, f.Type)

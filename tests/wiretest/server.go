@@ -1,5 +1,6 @@
-// Package wiretest provides a proxy between a client and a real server. A test can make it misbehave. Several proxies of
-// one server can play a cluster.
+// Package wiretest provides a proxy for testing clients of Zue's native protocol. The proxy stands in front of a real
+// server, and a test can script it to refuse requests, drop responses or close connections. Several proxies of one
+// server can pose as a cluster.
 package wiretest
 
 import (
@@ -25,7 +26,7 @@ import (
 	"github.com/zue-log/zue/tests/harness/member"
 )
 
-// Action replaces the server's answer to a request. At most one field is set.
+// Action is what the test proxy does with a request instead of forwarding it normally. At most one field may be set.
 type Action struct {
 	// Reply is sent as the response.
 	Reply []byte
@@ -37,12 +38,13 @@ type Action struct {
 	ApplyAndHang bool
 }
 
-// Refuse returns an action that refuses a request.
+// Refuse returns an action that makes the proxy respond with an error.
 func Refuse(code wire.Code, message string) *Action {
 	return &Action{Reply: wire.Refusal{Code: code, Message: message}.AppendTo(nil)}
 }
 
-// NotLeader returns the refusal of a follower. leader is the leader's address, or "" during an election.
+// NotLeader returns an action that makes the proxy respond with a "not leader" error, as a follower would. leader is
+// the leader's address, or "" during an election.
 func NotLeader(leader string) *Action {
 	m := wire.Refusal{Code: wire.CodeNotLeader, Leader: leader, Message: "another node leads"}
 	if leader == "" {
@@ -53,26 +55,30 @@ func NotLeader(leader string) *Action {
 
 // Options configures the misbehaviour of a proxy. The zero value means none.
 type Options struct {
-	// Script returns the action for a request; nil lets the server answer. Requests are numbered from 0 over all
-	// connections, without hello and status requests. The calls are not concurrent.
+	// Script returns the action for a request, or nil to forward it to the server. n counts the requests of all
+	// connections from 0. Hello and status requests bypass Script. The calls are not concurrent.
 	Script func(n int, f wire.Frame) *Action
 	// Status is like Script, for status requests.
 	Status func(f wire.Frame) *Action
 	// ReplyChunk splits responses into writes of this size; 0 means no splitting.
 	ReplyChunk int
-	// Member is the real server. Default: one of [StartMember].
+	// Member is the real server. If it is nil, one is started with [StartMember].
 	Member *server.Member
 }
 
-// StartMember starts a real server that does not wait for its disk.
+// StartMember starts a real server in the test process, with fsync turned off.
 func StartMember(t testing.TB) *server.Member {
-	return member.Start(t, server.MemberOptions{Storage: storage.Options{Sync: storage.SyncNever(), SegmentBytes: 1 << 20}})
+	return member.Start(t, server.MemberOptions{
+		Storage: storage.Options{Sync: storage.SyncNever(), SegmentBytes: 1 << 20},
+	})
 }
 
-// StartCompacting starts a real server that soon compacts all full segments. They have [storage.MinSegmentBytes].
+// StartCompacting starts a real server that compacts almost at once: its segments have the minimum size, and its log
+// cleaner runs at very short intervals.
 func StartCompacting(t testing.TB) *server.Member {
 	l := harness.Listen(t).(server.Listener)
-	shortTicks, err := conf.Parse("cluster.conf", []byte(harness.ClusterConf(l.Addr().String())+"election_timeout 100\nheartbeat 10\n"))
+	text := harness.ClusterConf(l.Addr().String()) + "election_timeout 100\nheartbeat 10\n"
+	shortTicks, err := conf.Parse("cluster.conf", []byte(text))
 	require.NoError(t, err)
 	return member.Start(t, server.MemberOptions{
 		Listener: l, Conf: shortTicks, Self: 1, CleanInterval: time.Millisecond,
@@ -80,8 +86,8 @@ func StartCompacting(t testing.TB) *server.Member {
 	})
 }
 
-// Server is a proxy, which clients take for a server. With faults, or without a port, it passes on one request of a
-// connection at a time. It is safe for concurrent use.
+// Server is a fault-injecting proxy that clients use as if it were a Zue server. If any faults are configured, or if it
+// was started by [StartPiped], it forwards one request at a time on each connection. It is safe for concurrent use.
 type Server struct {
 	t        testing.TB
 	opts     Options
@@ -113,8 +119,9 @@ func Start(t testing.TB, opts Options) *Server {
 	return s
 }
 
-// StartPiped starts a proxy without a port, which serves only the connections given to [Server.Serve]. It can run in a
-// synctest bubble, if m was started outside: the clock stands still while m answers. It is closed when the test ends.
+// StartPiped starts a proxy for m that has no listener, and serves only the connections given to [Server.Serve]. It can
+// run in a synctest bubble if m was started outside the bubble; the fake clock then stands still while m handles a
+// request. The proxy is closed when the test ends.
 func StartPiped(t testing.TB, m *server.Member, opts Options) *Server {
 	opts.Member = m
 	s := &Server{t: t, opts: opts, conns: map[net.Conn]net.Conn{}}
@@ -181,8 +188,8 @@ func (s *Server) relay(conn, upstream net.Conn) {
 	_, _ = io.Copy(conn, upstream)
 }
 
-// serve answers requests until a connection breaks, or the script hangs up. It keeps no buffer of responses, so that tests
-// can measure the client's memory.
+// serve handles a client's requests one at a time, until a connection breaks or the test's script closes it. It does
+// not buffer responses, so that tests can measure the client's memory.
 func (s *Server) serve(conn, upstream net.Conn) {
 	requests, silent := wire.NewDecoder(conn, wire.MaxLargeFrame), false
 	for {
@@ -207,7 +214,7 @@ func (s *Server) serve(conn, upstream net.Conn) {
 	}
 }
 
-// action returns the script's action for a request.
+// action asks the test's callbacks what to do with a request. It returns nil if the request is to be forwarded.
 func (s *Server) action(f wire.Frame) *Action {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -221,6 +228,7 @@ func (s *Server) action(f wire.Frame) *Action {
 	return s.opts.Script(s.requests-1, f)
 }
 
+// write sends b to a client, in writes of at most Options.ReplyChunk bytes if that is set.
 func (s *Server) write(conn net.Conn, b []byte) error {
 	for chunk := range slices.Chunk(b, cmp.Or(s.opts.ReplyChunk, math.MaxInt)) {
 		if _, err := conn.Write(chunk); err != nil {

@@ -1,9 +1,10 @@
-// Baseline compares the speed of builds of zue-server with that of the first one, so that small losses cannot add up unnoticed:
+// Baseline compares the speed of one or more builds of zue-server with a baseline build, which is the first argument,
+// so that small regressions cannot add up unnoticed:
 //
 //	go run ./tools/baseline /tmp/baseline/zue-server ./zue-server
 //
-// It uses only the original five messages, which each commit understands. It needs Linux and an idle machine. docs/contributing.md
-// names the commit to compare with.
+// It uses only the five original messages of Zue's native protocol, which every commit of the server understands. It
+// needs Linux and an idle machine. docs/contributing.md names the commit to use as the baseline.
 package main
 
 import (
@@ -47,18 +48,21 @@ func main() {
 	report(flag.Args(), results)
 }
 
-// cell names a workload, and a program by its position among the arguments.
+// cell is the key for the results of one workload on one build. program is the build's index in the arguments.
 type cell struct {
 	workload string
 	program  int
 }
 
+// result is one measurement of a workload on one server.
 type result struct {
 	rate float64 // records per second
 	cpu  float64 // the server's processor time for each record, in microseconds
 }
 
-// runRound runs each workload on all servers in turn, so that a slow minute affects them alike. Each round begins with another server.
+// runRound starts a server from each program, runs every workload on them, and adds the measurements to results. The
+// servers take turns at each workload, so that a temporary slowdown of the machine affects them alike. Each round
+// begins with a different server.
 func runRound(programs []string, round int, results map[cell][]result) error {
 	var servers []*server
 	for _, program := range programs {
@@ -82,7 +86,8 @@ func runRound(programs []string, round int, results map[cell][]result) error {
 	return nil
 }
 
-// report prints medians. A ratio is the median of the ratios within each round.
+// report prints the median throughput and CPU cost of each program, and their ratios to the baseline. Each ratio is
+// computed within a round, and the median over all rounds is printed.
 func report(programs []string, results map[cell][]result) {
 	out := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
 	defer out.Flush()
@@ -95,7 +100,8 @@ func report(programs []string, results map[cell][]result) {
 				rate, rateRatio = append(rate, r.rate), append(rateRatio, r.rate/base.rate)
 				cpu, cpuRatio = append(cpu, r.cpu), append(cpuRatio, r.cpu/base.cpu)
 			}
-			fmt.Fprintf(out, "%s\t%s\t%.0f\t%.2f\t%.2f\t%.2f\n", w.name, program, median(rate), median(rateRatio), median(cpu), median(cpuRatio))
+			fmt.Fprintf(out, "%s\t%s\t%.0f\t%.2f\t%.2f\t%.2f\n",
+				w.name, program, median(rate), median(rateRatio), median(cpu), median(cpuRatio))
 		}
 	}
 }
@@ -109,9 +115,10 @@ func median(values []float64) float64 {
 type server struct {
 	cmd          *exec.Cmd
 	dir, address string
-	records      uint64 // in its log
+	records      uint64 // the number of records in its log
 }
 
+// start runs a zue-server binary on a free port with a temporary data directory, and waits until it accepts an append.
 func start(program string) (*server, error) {
 	free, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -144,8 +151,9 @@ func (s *server) stop() {
 	_ = os.RemoveAll(s.dir)
 }
 
-// cpuTimeWhenIdle waits until the server is idle, and returns the processor time that it has used. So background work, such as preparing
-// the next segment, counts for the workload that has caused it, and does not slow down the next server.
+// cpuTimeWhenIdle waits until the server is idle, and returns the processor time that it has used. So background work,
+// such as preparing the next segment, counts for the workload that has caused it, and does not slow down the next
+// server.
 func (s *server) cpuTimeWhenIdle() (time.Duration, error) {
 	const interval = 50 * time.Millisecond
 	clock := int32(^s.cmd.Process.Pid<<3 | 2) // as from clock_getcpuclockid(3)

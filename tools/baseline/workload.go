@@ -16,6 +16,7 @@ import (
 	"github.com/zue-log/zue/net/wire"
 )
 
+// workload is one benchmark scenario, in which clients append or read single records as fast as they can.
 type workload struct {
 	name    string
 	clients int
@@ -31,6 +32,7 @@ var workloads = []workload{
 	{"read, 64 clients", 64, 1, true},
 }
 
+// measure runs the workload against s for the time given by -duration.
 func (w workload) measure(s *server) (result, error) {
 	before, err := s.cpuTimeWhenIdle()
 	if err != nil {
@@ -57,7 +59,8 @@ func (w workload) measure(s *server) (result, error) {
 	return result{rate: records / elapsed.Seconds(), cpu: float64((after - before).Microseconds()) / records}, err
 }
 
-// runClient sends at least one request, and then further ones until the end. It returns the number of responses.
+// runClient opens a connection and keeps up to w.window requests in flight until the time end. It sends at least one
+// request, even if end has passed, and returns the number of responses.
 func (w workload) runClient(s *server, end time.Time) (responses uint64, err error) {
 	conn, err := net.Dial("tcp", s.address)
 	if err != nil {
@@ -87,6 +90,7 @@ func (w workload) runClient(s *server, end time.Time) (responses uint64, err err
 	}
 }
 
+// appendRequest encodes the workload's next request, a read or an append, at the end of dst.
 func (w workload) appendRequest(dst []byte, s *server, value []byte) ([]byte, error) {
 	if w.reads {
 		return wire.ReadRequest{Offset: rand.Uint64N(s.records)}.AppendTo(dst), nil

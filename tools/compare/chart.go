@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// titles describe the works for readers of a chart. Other works appear under their names.
+// titles maps workload names to their labels in the chart. A workload without a title appears under its name.
 var titles = map[string]string{
 	"stream-100B": "Stream records of 100 B",
 	"stream-1KiB": "Stream records of 1 KiB",
@@ -23,21 +23,21 @@ var titles = map[string]string{
 	"consume":     "Consume from memory",
 }
 
-// bar is the main figure of a work, as medians.
+// bar is one bar of the chart. It compares Zue's and Kafka's medians for the main figure of a workload.
 type bar struct {
-	work, unit string
-	zue, kafka float64
-	lead       float64 // log2 of the factor by which Zue is ahead; negative if Kafka is ahead
+	workload, unit string
+	zue, kafka     float64
+	lead           float64 // log2 of the factor by which Zue is ahead; negative if Kafka is ahead
 }
 
-// bars returns a bar for each work that both systems have completed.
+// bars returns a bar for each workload that both systems have completed.
 func (t *table) bars() (bars []bar) {
 	for _, r := range t.rows {
-		if r.figure != t.mainFigure(r.work) {
+		if r.figure != t.mainFigure(r.workload) {
 			continue
 		}
 		unit, isRate := strings.CutPrefix(r.figure, "rate, ")
-		b := bar{work: r.work, unit: unit, zue: median(r.values["zue"]), kafka: median(r.values["kafka"])}
+		b := bar{workload: r.workload, unit: unit, zue: median(r.values["zue"]), kafka: median(r.values["kafka"])}
 		b.lead = math.Log2(b.kafka / b.zue)
 		if isRate {
 			b.lead = -b.lead
@@ -49,10 +49,11 @@ func (t *table) bars() (bars []bar) {
 	return bars
 }
 
-// mainFigure returns the name of a work's rate, or else of its p99, or else of its first figure.
-func (t *table) mainFigure(work string) string {
+// mainFigure returns the name of the result that represents a workload in the chart: its throughput if it has one,
+// otherwise its p99 latency, otherwise its first result.
+func (t *table) mainFigure(workload string) string {
 	for _, prefix := range []string{"rate, ", "p99", ""} {
-		i := slices.IndexFunc(t.rows, func(r row) bool { return r.work == work && strings.HasPrefix(r.figure, prefix) })
+		i := slices.IndexFunc(t.rows, func(r row) bool { return r.workload == workload && strings.HasPrefix(r.figure, prefix) })
 		if i >= 0 {
 			return t.rows[i].figure
 		}
@@ -60,7 +61,8 @@ func (t *table) mainFigure(work string) string {
 	return ""
 }
 
-// The chart has its own background, because a page can be dark while the browser prefers light colours.
+// chartHead is the format string for the start of the SVG document; its argument is the height. The chart paints its
+// own background, because a page can be dark while the browser prefers light colours.
 const chartHead = `<svg xmlns="http://www.w3.org/2000/svg" width="860" height="%[1]d" viewBox="0 0 860 %[1]d" font-family="sans-serif" font-size="14">
 <style>
 svg { fill: #1f2328 } .page { fill: #fff } .note { fill: #59636e; font-size: 12px } .zue { fill: #0969da } .kafka { fill: #bc4c00 }
@@ -75,12 +77,13 @@ svg { fill: #f0f6fc } .page { fill: #0d1117 } .note { fill: #9198a1 } .zue { fil
 </g>
 `
 
-// chart draws the bars as SVG. Their scale is logarithmic, so a lead of either system has the same length.
+// chart draws the results as an SVG bar chart. The scale is logarithmic, so that a factor of two has the same length
+// whichever system is ahead.
 func (t *table) chart(caption string) ([]byte, error) {
 	const axis, longest, top, rowHeight = 430, 100, 40, 42 // pixels
 	bars := t.bars()
 	if len(bars) == 0 {
-		return nil, errors.New("cannot draw the chart: no work has figures of both zue and kafka")
+		return nil, errors.New("cannot draw the chart: no workload has figures of both zue and kafka")
 	}
 	widest := 1.0
 	for _, b := range bars {
@@ -89,17 +92,18 @@ func (t *table) chart(caption string) ([]byte, error) {
 	bottom := top + rowHeight*len(bars)
 	svg := fmt.Appendf(nil, chartHead, bottom+52)
 	text := func(class, anchor string, x, y int, s string) {
-		svg = fmt.Appendf(svg, `<text class="%s" text-anchor="%s" x="%d" y="%d">%s</text>`+"\n", class, anchor, x, y, html.EscapeString(s))
+		svg = fmt.Appendf(svg, `<text class="%s" text-anchor="%s" x="%d" y="%d">%s</text>`+"\n",
+			class, anchor, x, y, html.EscapeString(s))
 	}
 	for i, b := range bars {
 		y := top + rowHeight*i
-		name, nodes, _ := strings.Cut(b.work, "/")
+		name, nodes, _ := strings.Cut(b.workload, "/")
 		if title, ok := titles[name]; ok {
 			text("", "start", 16, y+18, title)
 		} else {
 			text("", "start", 16, y+18, name)
 		}
-		text("note", "start", 16, y+33, map[string]string{"1": "1 node: ", "3": "3 nodes: "}[nodes]+b.work)
+		text("note", "start", 16, y+33, map[string]string{"1": "1 node: ", "3": "3 nodes: "}[nodes]+b.workload)
 		length := int(math.Round(math.Abs(b.lead) / widest * longest))
 		factor := fmt.Sprintf("%.3g×", math.Exp2(math.Abs(b.lead)))
 		winner, left := "zue", axis
@@ -109,13 +113,15 @@ func (t *table) chart(caption string) ([]byte, error) {
 			winner, left = "kafka", axis-length
 			text(winner, "end", left-6, y+26, factor)
 		}
-		svg = fmt.Appendf(svg, `<rect class="%s" x="%d" y="%d" width="%d" height="22"/>`+"\n", winner, left, y+10, length)
+		svg = fmt.Appendf(svg, `<rect class="%s" x="%d" y="%d" width="%d" height="22"/>`+"\n",
+			winner, left, y+10, length)
 		text("", "end", 664, y+26, format(b.zue))
 		text("", "end", 750, y+26, format(b.kafka))
 		text("note", "start", 760, y+26, b.unit)
 	}
 	svg = fmt.Appendf(svg, `<rect class="note" x="%d" y="%d" width="1" height="%d"/>`+"\n", axis, top, bottom-top)
-	text("note", "start", 16, bottom+22, "Default settings: Zue syncs each write, and Kafka does not. The bars have a logarithmic scale.")
+	text("note", "start", 16, bottom+22,
+		"Default settings: Zue syncs each write, and Kafka does not. The bars have a logarithmic scale.")
 	text("note", "start", 16, bottom+38, caption)
 	return append(svg, "</svg>\n"...), nil
 }

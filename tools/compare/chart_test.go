@@ -10,13 +10,13 @@ import (
 
 func TestChart(t *testing.T) {
 	var tb table
-	add := func(work, name string, zue, kafka float64) {
-		tb.add(work, "zue", figure{name, zue})
-		tb.add(work, "kafka", figure{name, kafka})
+	add := func(workload, name string, zue, kafka float64) {
+		tb.add(workload, "zue", figure{name, zue})
+		tb.add(workload, "kafka", figure{name, kafka})
 	}
 	tb.add("single-64-native/1", "zue", figure{"rate, records/s", 1})
 	_, err := tb.chart("")
-	require.ErrorContains(t, err, "no work has figures of both")
+	require.ErrorContains(t, err, "no workload has figures of both")
 
 	add("consume/3", "time, s", 8, 1)
 	add("consume/3", "rate, records/s", 1000, 4000)

@@ -29,10 +29,11 @@ type cluster struct {
 	system    system
 	dir       string
 	nodes     []*node
-	startTime time.Duration // until all nodes answered
-	warmUps   []*job        // that the current processes have had
+	startTime time.Duration // how long the last start took, until all nodes responded
+	warmUps   []*job        // the warm-up jobs that have run since the last start
 }
 
+// node is one broker process, of Zue or of Kafka.
 type node struct {
 	address string
 	args    []string
@@ -73,6 +74,7 @@ func (c *comparison) startCluster(ctx context.Context, sys system, nodes int) (*
 	return cl, nil
 }
 
+// configureZue writes cluster.conf and prepares the command line of a Zue node for each address.
 func (cl *cluster) configureZue(server string, addresses []string) error {
 	conf := filepath.Join(cl.dir, "cluster.conf")
 	for i, address := range addresses {
@@ -82,7 +84,7 @@ func (cl *cluster) configureZue(server string, addresses []string) error {
 		if len(addresses) > 1 {
 			args = append(args, conf, id)
 		}
-		if cl.system.variant {
+		if cl.system.oppositeSync {
 			args = append(args, "--sync", "never")
 		}
 		cl.nodes = append(cl.nodes, &node{address: address, args: args})
@@ -90,6 +92,7 @@ func (cl *cluster) configureZue(server string, addresses []string) error {
 	return os.WriteFile(conf, []byte(harness.ClusterConf(addresses...)), 0o600)
 }
 
+// kafkaProperties is the format string for the server.properties of a Kafka node.
 const kafkaProperties = `process.roles=broker,controller
 node.id=%d
 controller.quorum.voters=%s
@@ -103,21 +106,25 @@ share.coordinator.state.topic.replication.factor=%[6]d
 share.coordinator.state.topic.min.isr=%[7]d
 `
 
+// configureKafka writes the properties, formats the log directory and prepares the command line of each Kafka node.
 func (cl *cluster) configureKafka(ctx context.Context, classpath string, addresses, controllers []string) error {
 	var voters []string
 	for i, address := range controllers {
 		voters = append(voters, fmt.Sprintf("%d@%s", i+1, address))
 	}
-	java := slices.Concat([]string{"java"}, apache.ScriptOptions, []string{"-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", classpath})
+	java := slices.Concat([]string{"java"}, apache.ScriptOptions,
+		[]string{"-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", classpath})
 	n := len(addresses)
 	for i, address := range addresses {
 		data := filepath.Join(cl.dir, strconv.Itoa(i+1))
 		file := data + ".properties"
-		properties := fmt.Appendf(nil, kafkaProperties, i+1, strings.Join(voters, ","), address, controllers[i], data, n, n/2+1)
+		properties := fmt.Appendf(nil, kafkaProperties,
+			i+1, strings.Join(voters, ","), address, controllers[i], data, n, n/2+1)
 		if err := os.WriteFile(file, properties, 0o600); err != nil {
 			return err
 		}
-		format := slices.Concat(java, []string{"kafka.tools.StorageTool", "format", "-t", "emJlbmNoLWthZmthLTAwMQ", "-c", file})
+		format := slices.Concat(java,
+			[]string{"kafka.tools.StorageTool", "format", "-t", "emJlbmNoLWthZmthLTAwMQ", "-c", file})
 		if out, err := command(ctx, format...).CombinedOutput(); err != nil {
 			return fmt.Errorf("cannot format the directory of Kafka, which needs Java 17 or later: %w\n%s", err, out)
 		}
@@ -126,7 +133,7 @@ func (cl *cluster) configureKafka(ctx context.Context, classpath string, address
 	return nil
 }
 
-// start starts all nodes, and waits until they answer. They are killed when ctx ends.
+// start starts all nodes, and waits until they respond to requests. They are killed when ctx ends.
 func (cl *cluster) start(ctx context.Context) error {
 	began := time.Now()
 	for _, n := range cl.nodes {
@@ -144,12 +151,12 @@ func (cl *cluster) start(ctx context.Context) error {
 	}
 	timeout := time.After(nodeTimeout)
 	for _, n := range cl.nodes {
-		for !responses(n.address) {
+		for !responds(n.address) {
 			select {
 			case <-n.exited:
 				return fmt.Errorf("the node at %s has exited:\n%s", n.address, n.log)
 			case <-timeout:
-				return fmt.Errorf("the node at %s does not answer after %v:\n%s", n.address, nodeTimeout, n.log)
+				return fmt.Errorf("the node at %s does not respond after %v:\n%s", n.address, nodeTimeout, n.log)
 			case <-time.After(10 * time.Millisecond):
 			}
 		}
@@ -158,8 +165,9 @@ func (cl *cluster) start(ctx context.Context) error {
 	return nil
 }
 
-// responses reports whether a node answers Metadata, and names at least one broker. A client's back-off would distort the time of a start.
-func responses(address string) bool {
+// responds reports whether a node responds to a Metadata request with at least one broker. It sends the request by
+// hand, because a client library's backoff would distort the measured startup time.
+func responds(address string) bool {
 	conn, err := net.DialTimeout("tcp", address, time.Second)
 	if err != nil {
 		return false
@@ -175,7 +183,8 @@ func responses(address string) bool {
 	return err == nil && binary.BigEndian.Uint32(response[8:]) > 0
 }
 
-// restart stops the nodes gracefully, starts them, and gives them time for the work that follows a start.
+// restart stops the nodes gracefully and starts them again. It then pauses for settle, so that the background tasks
+// that follow a start can finish.
 func (cl *cluster) restart(ctx context.Context, settle time.Duration) error {
 	for _, n := range cl.nodes {
 		_ = n.cmd.Process.Signal(syscall.SIGTERM) // it may have exited

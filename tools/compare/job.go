@@ -17,20 +17,20 @@ import (
 // jobVariable is the environment variable that makes this program run a job. Its value is the job as JSON.
 const jobVariable = "ZUE_COMPARE_JOB"
 
-// job is the clients' side of a work. Each job runs in a new process, so that it inherits neither a heap nor connections.
-// That process exits at its first error, and its clients end with it.
+// job describes the load that clients put on the brokers during a benchmark. Each job runs in a new process, so that it
+// inherits neither a heap nor connections. That process exits at its first error, and its clients end with it.
 type job struct {
 	Kind       string // a key of kinds
 	Topic      string // "": a new topic
-	ColdTopic  string // the topic that disturbs the producers
+	ColdTopic  string // for "disturb": the topic that is read from disk while the producers run
 	Partitions int
 	Clients    int
 	Size       int   // bytes in a value; at least 8
 	Rate       int   // records per second
-	Batch      int   // records per partition and request of a fill
-	Take       int   // records that a client of a queue takes at a time
-	Bytes      int64 // of a fill or a queue; -bytes is the default and the maximum
-	Flush      bool  // the topic has flush.messages=1, so that Kafka syncs before it answers
+	Batch      int   // for "fill" and "queue": records per partition in each produce request
+	Take       int   // for "queue": records that a share consumer fetches at a time
+	Bytes      int64 // for "fill" and "queue": bytes to write; -bytes is the default and the maximum
+	Flush      bool  // set flush.messages=1 on the topic, so that Kafka syncs before it responds
 	Duration   time.Duration
 	Brokers    []string
 	Pids       []int // of the brokers
@@ -38,7 +38,7 @@ type job struct {
 	figures []figure
 }
 
-// figure is one result of a job. Its name ends with the unit.
+// figure is one measured value of a benchmark job. Its name ends with the unit, as in "p99, ms".
 type figure struct {
 	Name  string
 	Value float64
@@ -96,12 +96,14 @@ func must[T any](v T, err error) T {
 	return v
 }
 
+// report adds a measured value to the job's results.
 func (j *job) report(name string, value float64) { j.figures = append(j.figures, figure{name, value}) }
 
-// reportRate reports the rate of records since start, and what the brokers have used for them.
+// reportRate reports the throughput since start, the brokers' CPU time per record, and their current memory. before
+// is the brokers' resource usage at start.
 func (j *job) reportRate(records int64, start time.Time, before usage) {
 	j.report("rate, records/s", float64(records)/time.Since(start).Seconds())
-	after := j.used()
+	after := j.brokerUsage()
 	j.report("processor, us/record", (after.processor-before.processor)/float64(records)*1e6)
 	j.report("memory, MiB", after.memory/(1<<20))
 }
@@ -118,16 +120,17 @@ func percentile(latencies []time.Duration, p int) float64 {
 	return latencies[min(len(latencies)*p/100, len(latencies)-1)].Seconds() * 1000
 }
 
-// usage is what processes have used since they started.
+// usage is the total resource usage of a set of processes since they started.
 type usage struct {
 	processor     float64 // seconds
 	read, written float64 // bytes, from and to the disk
 	memory        float64 // bytes now, without mapped files
 }
 
-// used returns the usage of all brokers.
-func (j *job) used() usage { return must(usageOf(j.Pids...)) }
+// brokerUsage returns the total resource usage of the broker processes.
+func (j *job) brokerUsage() usage { return must(usageOf(j.Pids...)) }
 
+// usageOf reads the resource usage of the processes from /proc, and adds it up.
 func usageOf(pids ...int) (u usage, err error) {
 	for _, pid := range pids {
 		var words []string
@@ -144,11 +147,11 @@ func usageOf(pids ...int) (u usage, err error) {
 		number := func(i int) float64 {
 			v, invalid := strconv.ParseFloat(words[i], 64)
 			if invalid != nil {
-				err = fmt.Errorf("/proc/%d lacks a figure: the process may have exited", pid)
+				err = fmt.Errorf("a counter is missing in /proc/%d: the process may have exited", pid)
 			}
 			return v
 		}
-		// Without the label, this reads the first word, which is a letter.
+		// If the label is missing, this reads the first word, the process state, which fails to parse as a number.
 		after := func(label string) float64 { return number(slices.Index(words, label) + 1) }
 		u.processor += (number(11) + number(12)) / 100 // ticks in user mode and in the kernel
 		u.read += after("read_bytes:")

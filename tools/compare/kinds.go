@@ -20,15 +20,28 @@ import (
 	"github.com/zue-log/zue/client"
 )
 
+// kinds maps each value of job.Kind to the method that generates and measures that kind of load.
 var kinds = map[string]func(*job){
-	"create": (*job).create, "stream": (*job).stream, "single": (*job).single, "native": (*job).native, "latency": (*job).latency,
-	"idle": (*job).idle, "fill": (*job).fill, "consume": (*job).consume, "replay": (*job).replay, "seek": (*job).seek,
-	"disturb": (*job).disturb, "failover": (*job).failover, "transact": (*job).transact, "queue": (*job).queue,
+	"create":   (*job).create,
+	"stream":   (*job).stream,
+	"single":   (*job).single,
+	"native":   (*job).native,
+	"latency":  (*job).latency,
+	"idle":     (*job).idle,
+	"fill":     (*job).fill,
+	"consume":  (*job).consume,
+	"replay":   (*job).replay,
+	"seek":     (*job).seek,
+	"disturb":  (*job).disturb,
+	"failover": (*job).failover,
+	"transact": (*job).transact,
+	"queue":    (*job).queue,
 }
 
-// forever is the context of all requests. The parent kills a job that takes too long.
+// forever is the context of all requests. It needs no deadline, because the parent process kills a job that hangs.
 var forever = context.Background()
 
+// connect returns a new Kafka client with the options that all benchmarks share, followed by more.
 func (j *job) connect(more ...kgo.Opt) *kgo.Client {
 	return must(kgo.NewClient(append([]kgo.Opt{
 		kgo.SeedBrokers(j.Brokers...), kgo.DefaultProduceTopic(j.Topic), kgo.DisableClientMetrics(),
@@ -37,7 +50,7 @@ func (j *job) connect(more ...kgo.Opt) *kgo.Client {
 	}, more...)...))
 }
 
-// createTopic creates the topic with a copy on each broker, and returns when each partition has accepted a record.
+// createTopic creates the topic with a replica on each broker, and returns when each partition has accepted a record.
 func (j *job) createTopic() {
 	c := j.connect(kgo.RequestTimeoutOverhead(time.Minute), kgo.UnknownTopicRetries(-1))
 	defer c.Close()
@@ -51,7 +64,7 @@ func (j *job) createTopic() {
 		if err == nil || errors.Is(err, kerr.TopicAlreadyExists) { // an earlier attempt has created it
 			break
 		}
-		// A new cluster may still lack its leader, or a broker.
+		// A new cluster may not have a leader or all its brokers yet.
 		if !kerr.IsRetriable(err) && !errors.Is(err, kerr.InvalidReplicationFactor) {
 			log.Fatal(err)
 		}
@@ -80,7 +93,8 @@ func poll(c *kgo.Client) kgo.Fetches {
 	return fetches
 }
 
-// consumerAtEnd returns a consumer that has read the records of createTopic.
+// consumerAtEnd returns a consumer that is at the end of a new topic, after the one record that createTopic has
+// written to each partition.
 func (j *job) consumerAtEnd() *kgo.Client {
 	c := j.connect(kgo.ConsumeTopics(j.Topic), kgo.FetchMaxWait(500*time.Millisecond))
 	for n := 0; n < j.Partitions; {
@@ -94,14 +108,14 @@ func (j *job) create() {
 	start := time.Now()
 	j.createTopic()
 	j.report("time, s", time.Since(start).Seconds())
-	j.report("memory, MiB", j.used().memory/(1<<20))
+	j.report("memory, MiB", j.brokerUsage().memory/(1<<20))
 }
 
 // stream produces as fast as one client can, to all partitions in turn.
 func (j *job) stream() {
 	j.createTopic()
 	c := j.connect(kgo.ProducerLinger(5*time.Millisecond), kgo.MaxBufferedRecords(1<<20), kgo.MaxBufferedBytes(16<<20))
-	value, before, start, n := j.randomValue(), j.used(), time.Now(), int64(0)
+	value, before, start, n := j.randomValue(), j.brokerUsage(), time.Now(), int64(0)
 	for ; n == 0 || n%256 != 0 || time.Since(start) < j.Duration; n++ {
 		c.Produce(forever, &kgo.Record{Value: value, Partition: int32(n % int64(j.Partitions))}, checkProduced)
 	}
@@ -109,7 +123,7 @@ func (j *job) stream() {
 	j.reportRate(n, start, before)
 }
 
-// span is the time of one request.
+// span is a time interval, such as that from a request to its response.
 type span struct{ start, end time.Time }
 
 func latenciesOf(spans []span) []time.Duration {
@@ -120,7 +134,8 @@ func latenciesOf(spans []span) []time.Duration {
 	return latencies
 }
 
-// repeat calls each step again and again in its own goroutine, at least once, until ctx ends. It returns the times of all calls.
+// repeat runs each step in a loop, in its own goroutine, at least once and until ctx ends. It returns the start and end
+// times of all calls.
 func repeat(ctx context.Context, steps []func()) []span {
 	spans := make([][]span, len(steps))
 	var wg sync.WaitGroup
@@ -137,13 +152,15 @@ func repeat(ctx context.Context, steps []func()) []span {
 	return slices.Concat(spans...)
 }
 
+// repeatFor runs the steps in concurrent loops for the duration d, and returns the start and end times of all calls.
 func repeatFor(d time.Duration, steps []func()) []span {
 	ctx, cancel := context.WithTimeout(forever, d)
 	defer cancel()
 	return repeat(ctx, steps)
 }
 
-// producers creates the topic, and returns one step for each client. Each step has run once, so its client is connected.
+// producers creates the topic and calls newStep once per client. Each call returns a step: a function that produces
+// once and waits for the acknowledgement. producers runs each step once, to connect its client, and returns the steps.
 func (j *job) producers(newStep func() func()) []func() {
 	j.createTopic()
 	steps := make([]func(), j.Clients)
@@ -154,7 +171,7 @@ func (j *job) producers(newStep func() func()) []func() {
 	return steps
 }
 
-// kafkaStep returns a function that produces one record to a random partition, with a new client of Kafka.
+// kafkaStep creates a Kafka client, and returns a function that uses it to produce one record to a random partition.
 func (j *job) kafkaStep() func() {
 	c, value := j.connect(), j.randomValue()
 	return func() {
@@ -169,19 +186,23 @@ func (j *job) nativeStep() func() {
 	return func() { must(partitions[j.randomPartition()].Append(forever, nil, value)) }
 }
 
+// single measures Kafka clients that produce one record at a time.
 func (j *job) single() { j.oneAtATime(j.kafkaStep) }
+
+// native measures clients of Zue's native protocol that append one record at a time.
 func (j *job) native() { j.oneAtATime(j.nativeStep) }
 
-// oneAtATime lets each client wait for the acknowledgement of a record before it sends the next one.
+// oneAtATime measures the throughput and latency of clients that wait for each record's acknowledgement before they
+// send the next. newStep creates a client, and returns the function that sends one record.
 func (j *job) oneAtATime(newStep func() func()) {
 	steps := j.producers(newStep)
-	before, start := j.used(), time.Now()
+	before, start := j.brokerUsage(), time.Now()
 	spans := repeatFor(j.Duration, steps)
 	j.reportRate(int64(len(spans)), start, before)
 	j.reportLatencies(latenciesOf(spans))
 }
 
-// transact lets each client commit one transaction after another, with one record for each partition.
+// transact measures clients that commit one transaction after another, each with one record per partition.
 func (j *job) transact() {
 	steps := j.producers(func() func() {
 		c, value := j.connect(kgo.TransactionalID(rand.Text())), j.randomValue()
@@ -205,7 +226,7 @@ func (j *job) latency() {
 	j.createTopic()
 	producer, consumer := j.connect(), j.consumerAtEnd()
 	total := int(j.Duration.Seconds() * float64(j.Rate))
-	before, start := j.used(), time.Now()
+	before, start := j.brokerUsage(), time.Now()
 	go func() {
 		for i := range total {
 			due := time.Duration(i) * time.Second / time.Duration(j.Rate)
@@ -222,7 +243,7 @@ func (j *job) latency() {
 		})
 	}
 	j.reportLatencies(latencies)
-	j.report("processor, cores", (j.used().processor-before.processor)/time.Since(start).Seconds())
+	j.report("processor, cores", (j.brokerUsage().processor-before.processor)/time.Since(start).Seconds())
 }
 
 // idle measures what consumers of all partitions cost while no records arrive.
@@ -232,24 +253,25 @@ func (j *job) idle() {
 		go j.consumerAtEnd().PollFetches(forever)
 	}
 	time.Sleep(j.Duration / 2)
-	before := j.used()
+	before := j.brokerUsage()
 	time.Sleep(j.Duration)
-	after := j.used()
+	after := j.brokerUsage()
 	j.report("processor, cores", (after.processor-before.processor)/j.Duration.Seconds())
 	j.report("memory, MiB", after.memory/(1<<20))
 }
 
-// fill measures write on a new topic. The bytes to disk count from the start of the brokers.
+// fill writes j.Bytes to a new topic, and reports the throughput and the write amplification. The write amplification
+// includes everything that the brokers have written to disk since they started.
 func (j *job) fill() {
 	j.createTopic()
-	before, start := j.used(), time.Now()
+	before, start := j.brokerUsage(), time.Now()
 	n := j.write()
 	j.reportRate(n, start, before)
-	j.report("bytes to disk/byte", j.used().written/float64(n*int64(j.Size)))
+	j.report("bytes to disk/byte", j.brokerUsage().written/float64(n*int64(j.Size)))
 }
 
-// write writes Bytes, and returns the number of records. Each round gives every partition Batch records, so the partitions are
-// interleaved as in production.
+// write produces j.Bytes of values, and returns the number of records. Each round gives every partition j.Batch
+// records, so that the partitions are interleaved as in production.
 func (j *job) write() (n int64) {
 	c, value := j.connect(kgo.ManualFlushing(), kgo.MaxBufferedRecords(j.Partitions*j.Batch+1)), j.randomValue()
 	for n*int64(j.Size) < j.Bytes {
@@ -268,7 +290,8 @@ func (j *job) endOffsets() map[int32]kadm.ListedOffset {
 	return listed[j.Topic]
 }
 
-// read reads partitions from their start to their end.
+// read consumes partitions from their beginning to the given end offsets, and reports the throughput and the read
+// amplification.
 func (j *job) read(ends map[int32]kadm.ListedOffset) {
 	starts, want := map[int32]kgo.Offset{}, int64(0)
 	for p, end := range ends {
@@ -276,13 +299,13 @@ func (j *job) read(ends map[int32]kadm.ListedOffset) {
 		want += end.Offset
 	}
 	c := j.connect(kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{j.Topic: starts}))
-	before, start, n, bytes := j.used(), time.Now(), int64(0), 0
+	before, start, n, bytes := j.brokerUsage(), time.Now(), int64(0), 0
 	for n < want {
 		poll(c).EachRecord(func(r *kgo.Record) { n, bytes = n+1, bytes+len(r.Value) })
 	}
 	j.report("time, s", time.Since(start).Seconds())
 	j.reportRate(n, start, before)
-	j.report("bytes from disk/byte", (j.used().read-before.read)/float64(bytes))
+	j.report("bytes from disk/byte", (j.brokerUsage().read-before.read)/float64(bytes))
 }
 
 // consume reads all partitions of an existing topic.
@@ -295,7 +318,8 @@ func (j *job) replay() {
 	j.read(map[int32]kadm.ListedOffset{p: ends[p]})
 }
 
-// seek looks up, in all partitions of an existing topic, the offset for the time of the record in its middle.
+// seek measures a ListOffsets lookup by timestamp in all partitions of an existing topic. It uses the timestamp of the
+// record in the middle of partition 0.
 func (j *job) seek() {
 	middle := j.endOffsets()[0].Offset / 2
 	c := j.connect(kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{j.Topic: {0: kgo.NewOffset().At(middle)}}),
@@ -310,8 +334,9 @@ func (j *job) seek() {
 	}
 }
 
-// disturb measures producers alone, and then while a consumer reads all partitions of ColdTopic. The consumer has its own
-// process, so that its garbage does not delay the producers.
+// disturb measures how much a consumer of cold data delays producers. It measures their p99 latency first alone, and
+// then while a consumer reads all of j.ColdTopic. The consumer has its own process, so that its garbage collection
+// does not delay the producers.
 //
 // A broker that reads ahead can serve the rest of the topic from memory. So a request counts only if it overlaps an
 // interval in which the broker read from the disk.
@@ -347,13 +372,13 @@ func (j *job) disturb() {
 // diskReads returns the intervals of 100 ms in which the brokers read from the disk, until ctx ends.
 func (j *job) diskReads(ctx context.Context) (intervals []span) {
 	const least = 256 << 10 // bytes; a write also causes a few reads, of the file system's metadata
-	start, before := time.Now(), j.used()
+	start, before := time.Now(), j.brokerUsage()
 	for ctx.Err() == nil {
 		select {
 		case <-ctx.Done():
 		case <-time.After(100 * time.Millisecond):
 		}
-		end, after := time.Now(), j.used()
+		end, after := time.Now(), j.brokerUsage()
 		if after.read-before.read >= least {
 			intervals = append(intervals, span{start, end})
 		}
@@ -377,7 +402,8 @@ func overlapping(requests, intervals []span) (found []span) {
 func (j *job) failover() {
 	const pause = 10 * time.Millisecond
 	j.createTopic()
-	c, value := j.connect(kgo.RetryBackoffFn(func(int) time.Duration { return 100 * time.Millisecond })), j.randomValue()
+	c := j.connect(kgo.RetryBackoffFn(func(int) time.Duration { return 100 * time.Millisecond }))
+	value := j.randomValue()
 	steps := make([]func(), j.Partitions)
 	for p := range steps {
 		steps[p] = func() {
@@ -385,7 +411,8 @@ func (j *job) failover() {
 			check(c.ProduceSync(forever, &kgo.Record{Value: value, Partition: int32(p)}).FirstErr())
 		}
 	}
-	for _, step := range steps { // otherwise, on a slow machine, the kill could hit the first handshake, which the client does not retry
+	// Connect first. On a slow machine, the kill could otherwise hit the first handshake, which is not retried.
+	for _, step := range steps {
 		step()
 	}
 	ctx, cancel := context.WithCancel(forever)

@@ -1,4 +1,8 @@
-// Command compare gives Zue and Apache Kafka the same works, and prints a table of the medians. README.md describes it.
+// Command compare benchmarks Zue and Apache Kafka with the same workloads, and prints a table of the median results.
+//
+// A workload is one scenario, such as 64 producers that send one record at a time. Its clients run as a job in a child
+// process, which reports measured values, called figures. A pass runs each selected workload once on each system.
+// README.md describes the flags and the workloads.
 package main
 
 import (
@@ -63,14 +67,17 @@ func main() {
 func parseFlags(args []string) (o options, err error) {
 	flags := flag.NewFlagSet("compare", flag.ExitOnError)
 	nodes := flags.String("nodes", "1,3", "`sizes` of the clusters: 1, 3 or both")
-	names := flags.String("systems", "zue,kafka", "`columns` of the table: any of zue, kafka, zue-nosync and kafka-sync")
-	workloads := flags.String("workloads", "", "run only the works whose name, such as stream-100B/3, matches this `regexp` (default all)")
+	names := flags.String("systems", "zue,kafka",
+		"`columns` of the table: any of zue, kafka, zue-nosync and kafka-sync")
+	workloads := flags.String("workloads", "",
+		"run only the workloads whose name, such as stream-100B/3, matches this `regexp` (default all)")
 	bytes := flags.String("bytes", "2GiB", "`size` of each cold topic")
-	flags.IntVar(&o.passes, "passes", 3, "`number` of times that each work runs")
-	flags.DurationVar(&o.duration, "duration", 4*time.Second, "length of a measurement; warm-ups and pauses are proportional to it")
+	flags.IntVar(&o.passes, "passes", 3, "`number` of times that each workload runs")
+	flags.DurationVar(&o.duration, "duration", 4*time.Second,
+		"length of a measurement; warm-ups and pauses are proportional to it")
 	flags.StringVar(&o.server, "server", "", "`path` of zue-server (default: build it)")
 	flags.IntVar(&o.port, "port", 19092, "first of six `ports` on 127.0.0.1")
-	flags.StringVar(&o.chart, "chart", "", "also draw the main figure of each work into this SVG `file`")
+	flags.StringVar(&o.chart, "chart", "", "also draw the main figure of each workload into this SVG `file`")
 	_ = flags.Parse(args) // it exits after an error
 	if flags.NArg() > 0 {
 		return o, fmt.Errorf("unexpected argument %q: -help lists the flags", flags.Arg(0))
@@ -102,7 +109,8 @@ func parseFlags(args []string) (o options, err error) {
 		return o, fmt.Errorf("-workloads: %w", err)
 	}
 	if len(o.sessions()) == 0 {
-		return o, fmt.Errorf("-workloads %s: matches no work of these nodes and systems; tools/compare/README.md lists the works", *workloads)
+		return o, fmt.Errorf("-workloads %s: matches no workload of these nodes and systems; tools/compare/README.md lists the workloads",
+			*workloads)
 	}
 	return o, nil
 }
@@ -110,14 +118,14 @@ func parseFlags(args []string) (o options, err error) {
 // comparison is one run of the command.
 type comparison struct {
 	options
-	dir       string // of all files
-	classpath string // of Kafka
+	dir       string // the temporary directory for all files of the run
+	classpath string // Kafka's Java class path
 	progress  *log.Logger
 	table     table
 }
 
-// compare runs the selected works, and writes the table to out. A failed work leaves its cells empty, and the others go on.
-// If ctx ends, the table has the results so far. No process or file remains.
+// compare runs the selected workloads, and writes the table of results to out. If a workload fails, its cells stay
+// empty and the others continue. If ctx ends, the table has the results so far. No process or file is left behind.
 func compare(ctx context.Context, o options, out io.Writer, progress *log.Logger) error {
 	dir, err := os.MkdirTemp("", "zue-compare-")
 	if err != nil {
@@ -147,8 +155,9 @@ func compare(ctx context.Context, o options, out io.Writer, progress *log.Logger
 }
 
 func (c *comparison) writeChart() error {
-	svg, err := c.table.chart(fmt.Sprintf("Kafka %s. All nodes and clients share one machine with %d cores. Medians of %s.",
-		apache.New, runtime.NumCPU(), english.Plural(c.passes, "pass", "passes")))
+	caption := fmt.Sprintf("Kafka %s. All nodes and clients share one machine with %d cores. Medians of %s.",
+		apache.New, runtime.NumCPU(), english.Plural(c.passes, "pass", "passes"))
+	svg, err := c.table.chart(caption)
 	if err != nil {
 		return err
 	}
@@ -169,13 +178,15 @@ func (c *comparison) findPrograms(ctx context.Context) (err error) {
 	}
 	c.progress.Print("building zue-server")
 	c.server = filepath.Join(c.dir, "zue-server")
-	if out, err := command(ctx, "go", "build", "-o", c.server, "github.com/zue-log/zue/server/zue-server").CombinedOutput(); err != nil {
-		return fmt.Errorf("cannot build zue-server: run this command in Zue's repository, or use -server: %w\n%s", err, out)
+	build := command(ctx, "go", "build", "-o", c.server, "github.com/zue-log/zue/server/zue-server")
+	if out, err := build.CombinedOutput(); err != nil {
+		return fmt.Errorf("cannot build zue-server: run this command in Zue's repository, or use -server: %w\n%s",
+			err, out)
 	}
 	return nil
 }
 
-// runSession starts a new cluster, and runs the works of the session on it.
+// runSession starts a new cluster, and runs the workloads of the session on it.
 func (c *comparison) runSession(ctx context.Context, s session) error {
 	cl, err := c.startCluster(ctx, s.system, s.nodes)
 	if err != nil {
@@ -187,7 +198,7 @@ func (c *comparison) runSession(ctx context.Context, s session) error {
 	var failures []error
 	for _, w := range s.workloads {
 		name := w.nameWith(s.nodes)
-		figures, err := c.runWork(ctx, cl, w)
+		figures, err := c.runWorkload(ctx, cl, w)
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
@@ -205,8 +216,8 @@ func (c *comparison) runSession(ctx context.Context, s session) error {
 	return errors.Join(failures...)
 }
 
-// runWork prepares the cluster for a work, and measures it.
-func (c *comparison) runWork(ctx context.Context, cl *cluster, w work) ([]figure, error) {
+// runWorkload prepares the cluster for a workload, and measures it.
+func (c *comparison) runWorkload(ctx context.Context, cl *cluster, w workload) ([]figure, error) {
 	if w.job.Kind == "" {
 		return []figure{{"time, s", cl.startTime.Seconds()}}, nil
 	}
@@ -230,12 +241,12 @@ func (c *comparison) runWork(ctx context.Context, cl *cluster, w work) ([]figure
 		}
 	}
 	j := c.jobFor(cl, w.job)
-	j.Flush = cl.system.kafka && cl.system.variant
+	j.Flush = cl.system.kafka && cl.system.oppositeSync
 	return j.run(ctx)
 }
 
-// warmUp runs the jobs that Kafka's processes have not had yet. Java compiles the hot code while it runs, and three brokers
-// on two cores need minutes for that.
+// warmUp runs the warm-up jobs that a Kafka cluster has not run since it started, so that the JVM has compiled the hot
+// code before the measurement. Three brokers on two cores need minutes for that. It does nothing for Zue.
 func (c *comparison) warmUp(ctx context.Context, cl *cluster, jobs []*job) error {
 	for _, warmUp := range jobs {
 		if !cl.system.kafka || slices.Contains(cl.warmUps, warmUp) {
@@ -254,7 +265,7 @@ func (c *comparison) warmUp(ctx context.Context, cl *cluster, jobs []*job) error
 	return nil
 }
 
-// jobFor completes a job of the plan with the cluster and the options.
+// jobFor returns a copy of j with the brokers' addresses and process ids, and the duration and size set by the flags.
 func (c *comparison) jobFor(cl *cluster, j job) job {
 	for _, n := range cl.nodes {
 		j.Brokers = append(j.Brokers, n.address)

@@ -46,7 +46,7 @@ func requireNothingLeft(t *testing.T, o options, dir string) {
 	require.NoError(t, l.Close())
 }
 
-func TestEachWork(t *testing.T) {
+func TestEachWorkload(t *testing.T) {
 	o, dir := tinyOptions(t, "-workloads", "/1|failover")
 	var out strings.Builder
 	require.NoError(t, compare(t.Context(), o, &out, log.New(t.Output(), "", log.Lmicroseconds)))
@@ -88,7 +88,9 @@ func TestWithoutJava(t *testing.T) {
 }
 
 func TestSelection(t *testing.T) {
-	o, err := parseFlags([]string{"-workloads", "cold-100-one|(consume|single-64.*)/3", "-systems", "zue,kafka,kafka-sync"})
+	o, err := parseFlags([]string{
+		"-workloads", "cold-100-one|(consume|single-64.*)/3", "-systems", "zue,kafka,kafka-sync",
+	})
 	require.NoError(t, err)
 	var got []string
 	for _, s := range o.sessions() {
@@ -107,7 +109,7 @@ func TestSelection(t *testing.T) {
 	}, got)
 
 	_, err = parseFlags([]string{"-workloads", "failover", "-nodes", "1"})
-	assert.ErrorContains(t, err, "matches no work")
+	assert.ErrorContains(t, err, "matches no workload")
 }
 
 func TestTable(t *testing.T) {
@@ -120,7 +122,7 @@ func TestTable(t *testing.T) {
 	tb.add("a/1", "kafka", figure{"rate", 3000})
 	var out strings.Builder
 	tb.write(&out, systems[:2])
-	assert.Equal(t, `| work/nodes | figure | zue | kafka | zue / kafka |
+	assert.Equal(t, `| workload/nodes | figure | zue | kafka | zue / kafka |
 |---|---|---:|---:|---:|
 | a/1 | rate | 3,000 | 2,000 | 1.5 |
 | b/1 | time | 0.123 |  |  |
@@ -130,5 +132,6 @@ func TestTable(t *testing.T) {
 func TestOverlapping(t *testing.T) {
 	s := func(start, end int64) span { return span{time.Unix(start, 0), time.Unix(end, 0)} }
 	requests := []span{s(1, 9), s(9, 11), s(12, 13), s(19, 21), s(21, 29), s(25, 45), s(41, 42)}
-	assert.Equal(t, []span{s(9, 11), s(12, 13), s(19, 21), s(25, 45)}, overlapping(requests, []span{s(10, 20), s(30, 40)}))
+	assert.Equal(t, []span{s(9, 11), s(12, 13), s(19, 21), s(25, 45)},
+		overlapping(requests, []span{s(10, 20), s(30, 40)}))
 }

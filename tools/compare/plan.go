@@ -5,36 +5,44 @@ import (
 	"slices"
 )
 
-// system is a column of the table.
+// system is a configuration of Zue or Kafka that is benchmarked. Each one gets a column in the table of results.
 type system struct {
-	name    string
-	kafka   bool
-	variant bool // Kafka syncs before it answers, or Zue does not: the opposite of its default
+	name         string
+	kafka        bool
+	oppositeSync bool // the opposite of the default: Kafka syncs before it responds, or Zue does not
 }
 
-var systems = []system{{"zue", false, false}, {"kafka", true, false}, {"zue-nosync", false, true}, {"kafka-sync", true, true}}
+// systems lists the values of -systems. The two default configurations must come first.
+var systems = []system{
+	{name: "zue"},
+	{name: "kafka", kafka: true},
+	{name: "zue-nosync", oppositeSync: true},
+	{name: "kafka-sync", kafka: true, oppositeSync: true},
+}
 
-// work is a measurement, and what it needs.
-type work struct {
+// workload is one benchmark scenario: the client job that is measured, and the preparation that it needs.
+type workload struct {
 	name    string
-	job     job    // without a Kind, the work reports the time of the cluster's start
+	job     job    // if job.Kind is empty, the workload reports the cluster's startup time
 	warmUps []*job // only for Kafka
 	before  []job  // run first, and are not measured
 	cold    bool   // the job starts with a restarted server and an empty page cache
-	writes  bool   // the variants of the systems run it, too
+	writes  bool   // the result depends on syncing, so zue-nosync and kafka-sync run it too
 }
 
-// nameWith returns the name in the table, which -workloads selects.
-func (w work) nameWith(nodes int) string { return fmt.Sprintf("%s/%d", w.name, nodes) }
+// nameWith returns the workload's name with the cluster size, such as "consume/3". The table shows this name, and
+// -workloads matches it.
+func (w workload) nameWith(nodes int) string { return fmt.Sprintf("%s/%d", w.name, nodes) }
 
-// suite is a list of works that share a cluster.
+// suite is a list of workloads that share a cluster.
 type suite struct {
 	nodes      int  // 0: any number
-	needsFirst bool // the first work writes the topic that the others read
-	workloads  []work
+	needsFirst bool // the first workload writes the topic that the others read
+	workloads  []workload
 }
 
-// Each list of warm-ups has warmRequests, which compiles the code that all requests share.
+// The jobs that warm up Kafka's JVM, and the lists of them for each kind of workload. Every list includes warmRequests,
+// which gets the code that all requests share compiled.
 var (
 	warmStream   = &job{Kind: "stream", Partitions: 8, Size: 100}
 	warmRequests = &job{Kind: "single", Clients: 8, Partitions: 8, Size: 100}
@@ -51,19 +59,38 @@ var (
 	forQueues    = []*job{warmStream, warmRequests, queueOfMany, queueOfOne}
 )
 
+// suites lists all workloads, grouped by the cluster that they share.
 var suites = []suite{
-	{workloads: []work{
+	{workloads: []workload{
 		{name: "start"},
 		{name: "stream-100B", writes: true, warmUps: forProducers, job: job{Kind: "stream", Partitions: 1, Size: 100}},
-		{name: "stream-1KiB", writes: true, warmUps: forProducers, job: job{Kind: "stream", Partitions: 100, Size: 1024}},
-		{name: "single-1", writes: true, warmUps: forOneClient, job: job{Kind: "single", Clients: 1, Partitions: 1, Size: 100}},
-		{name: "single-64", writes: true, warmUps: forProducers, job: job{Kind: "single", Clients: 64, Partitions: 100, Size: 100}},
+		{
+			name: "stream-1KiB", writes: true, warmUps: forProducers,
+			job: job{Kind: "stream", Partitions: 100, Size: 1024},
+		},
+		{
+			name: "single-1", writes: true, warmUps: forOneClient,
+			job: job{Kind: "single", Clients: 1, Partitions: 1, Size: 100},
+		},
+		{
+			name: "single-64", writes: true, warmUps: forProducers,
+			job: job{Kind: "single", Clients: 64, Partitions: 100, Size: 100},
+		},
 		{name: "single-64-native", writes: true, job: job{Kind: "native", Clients: 64, Partitions: 100, Size: 100}},
-		{name: "transact-1", writes: true, warmUps: forCommits, job: job{Kind: "transact", Clients: 1, Partitions: 4, Size: 100}},
-		{name: "transact-16", writes: true, warmUps: forCommits, job: job{Kind: "transact", Clients: 16, Partitions: 4, Size: 100}},
+		{
+			name: "transact-1", writes: true, warmUps: forCommits,
+			job: job{Kind: "transact", Clients: 1, Partitions: 4, Size: 100},
+		},
+		{
+			name: "transact-16", writes: true, warmUps: forCommits,
+			job: job{Kind: "transact", Clients: 16, Partitions: 4, Size: 100},
+		},
 		{name: "queue-1", writes: true, warmUps: forQueues, job: *queueOfOne},
 		{name: "queue-500", writes: true, warmUps: forQueues, job: *queueOfMany},
-		{name: "end-to-end", writes: true, warmUps: forConsumers, job: job{Kind: "latency", Rate: 5000, Partitions: 100, Size: 100}},
+		{
+			name: "end-to-end", writes: true, warmUps: forConsumers,
+			job: job{Kind: "latency", Rate: 5000, Partitions: 100, Size: 100},
+		},
 		{
 			name: "consume", warmUps: forConsumers, job: job{Kind: "consume", Topic: "warm"},
 			before: []job{
@@ -74,16 +101,20 @@ var suites = []suite{
 		{name: "create", warmUps: forProducers, job: job{Kind: "create", Partitions: 2000}},
 		{name: "idle", warmUps: forConsumers, job: job{Kind: "idle", Clients: 10, Partitions: 500}},
 	}},
-	{nodes: 3, workloads: []work{{name: "failover", job: job{Kind: "failover", Partitions: 12, Size: 100}}}},
+	{nodes: 3, workloads: []workload{{name: "failover", job: job{Kind: "failover", Partitions: 12, Size: 100}}}},
 	coldSuite(1000, 1),
 	coldSuite(100, 16),
 }
 
-// coldSuite fills a topic with batches of that many records of 1 KiB, and reads it from the disk.
+// coldSuite returns the workloads that fill a topic and then read it with an empty page cache. batch is the number of
+// 1 KiB records in each record batch.
 func coldSuite(partitions, batch int) suite {
 	prefix := fmt.Sprintf("cold-%d-", partitions)
-	return suite{nodes: 1, needsFirst: true, workloads: []work{
-		{name: prefix + "fill", job: job{Kind: "fill", Topic: "cold", Partitions: partitions, Size: 1024, Batch: batch}},
+	return suite{nodes: 1, needsFirst: true, workloads: []workload{
+		{
+			name: prefix + "fill",
+			job:  job{Kind: "fill", Topic: "cold", Partitions: partitions, Size: 1024, Batch: batch},
+		},
 		{name: prefix + "one", cold: true, job: job{Kind: "replay", Topic: "cold"}},
 		{name: prefix + "all", cold: true, job: job{Kind: "consume", Topic: "cold"}},
 		{name: prefix + "seek", cold: true, job: job{Kind: "seek", Topic: "cold"}},
@@ -94,14 +125,15 @@ func coldSuite(partitions, batch int) suite {
 	}}
 }
 
-// session is the life of one cluster.
+// session describes one cluster to start, and the workloads to run on it before it is removed.
 type session struct {
 	system    system
 	nodes     int
-	workloads []work
+	workloads []workload
 }
 
-// sessions returns the sessions of one pass. The systems alternate, so that a slow minute of the machine hits each of them.
+// sessions returns the clusters to start, with their workloads, for one pass over the selected benchmarks. Zue and
+// Kafka alternate, so that a temporary slowdown of the machine affects both.
 func (o options) sessions() (all []session) {
 	for _, nodes := range o.nodes {
 		for _, s := range suites {
@@ -115,13 +147,15 @@ func (o options) sessions() (all []session) {
 	return all
 }
 
-func (o options) selectWorkloads(s suite, sys system, nodes int) []work {
+// selectWorkloads returns the workloads of s that match -workloads and apply to this system and cluster size. If they
+// read a topic that the suite's first workload writes, that workload is included too.
+func (o options) selectWorkloads(s suite, sys system, nodes int) []workload {
 	if s.nodes != 0 && s.nodes != nodes {
 		return nil
 	}
-	workloads := slices.DeleteFunc(slices.Clone(s.workloads), func(w work) bool {
+	workloads := slices.DeleteFunc(slices.Clone(s.workloads), func(w workload) bool {
 		impossible := sys.kafka && w.job.Kind == "native"
-		sameAsDefault := sys.variant && !w.writes
+		sameAsDefault := sys.oppositeSync && !w.writes
 		return impossible || sameAsDefault || !o.workloads.MatchString(w.nameWith(nodes))
 	})
 	if s.needsFirst && len(workloads) > 0 && workloads[0].name != s.workloads[0].name {

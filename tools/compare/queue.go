@@ -11,8 +11,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// queue lets the clients work through Bytes as a share group, for Duration at most. Each takes up to Take records, accepts them, and waits
-// for the confirmation.
+// queue measures how fast a share group consumes j.Bytes of records, for at most j.Duration. Each client fetches up to
+// j.Take records, accepts them, and waits for the broker to confirm the acknowledgement.
 func (j *job) queue() {
 	j.createTopic()
 	producer := j.connect()
@@ -21,10 +21,12 @@ func (j *job) queue() {
 	var paused sync.RWMutex
 	running, stop := context.WithCancel(forever)
 	defer stop()
-	var records int64 // in the measurement; paused guards it
+	var records int64 // the number of records to consume in the measurement; guarded by paused
 	for range j.Clients {
-		c := j.connect(kgo.ShareGroup(j.Topic), kgo.ConsumeTopics(j.Topic), kgo.ShareMaxRecords(int32(j.Take)), kgo.ShareMaxRecordsStrict(),
-			kgo.FetchMaxWait(500*time.Millisecond), kgo.ShareAckCallback(func(_ *kgo.Client, r kgo.ShareAckResults) { check(r.Error()) }))
+		c := j.connect(kgo.ShareGroup(j.Topic), kgo.ConsumeTopics(j.Topic),
+			kgo.ShareMaxRecords(int32(j.Take)), kgo.ShareMaxRecordsStrict(),
+			kgo.FetchMaxWait(500*time.Millisecond),
+			kgo.ShareAckCallback(func(_ *kgo.Client, r kgo.ShareAckResults) { check(r.Error()) }))
 		join := sync.OnceFunc(func() { joined.Add(1) })
 		go func() {
 			for running.Err() == nil {
@@ -51,7 +53,7 @@ func (j *job) queue() {
 	paused.Lock()
 	records = j.write()
 	accepted.Store(0)
-	before, start := j.used(), time.Now()
+	before, start := j.brokerUsage(), time.Now()
 	paused.Unlock()
 	time.AfterFunc(j.Duration, stop)
 	<-running.Done()

@@ -11,7 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// checkMachine returns an error if the machine lacks what the measurements need.
+// checkMachine returns an error unless the machine has I/O accounting in /proc, and a temporary directory on a real
+// disk with enough free space.
 func checkMachine(o options) error {
 	if _, err := usageOf(os.Getpid()); err != nil {
 		return fmt.Errorf("cannot measure processes: Linux's /proc must be mounted, with I/O accounting: %w", err)
@@ -27,7 +28,7 @@ func checkMachine(o options) error {
 	// An estimate: how much the streams write depends on the machine.
 	need := 2*uint64(o.bytes) + uint64(o.duration.Seconds()*(1<<30))
 	if free := disk.Bavail * uint64(disk.Bsize); free < need {
-		return fmt.Errorf("%s has %s free, and the works need about %s: set TMPDIR to another disk, or lower -bytes and -duration",
+		return fmt.Errorf("%s has %s free, and the workloads need about %s: set TMPDIR to another disk, or lower -bytes and -duration",
 			dir, humanize.IBytes(free), humanize.IBytes(need))
 	}
 	return nil

@@ -10,22 +10,24 @@ import (
 	"github.com/dustin/go-humanize"
 )
 
-// table has the figures of all passes, in the order in which they first came.
+// table collects the benchmark results of all passes. Its rows are in the order in which they were first reported.
 type table struct{ rows []row }
 
+// row holds the measurements of one figure, such as "p99, ms", of one workload: a value for each system and pass.
 type row struct {
-	work, figure string
-	values       map[string][]float64 // by system
+	workload, figure string
+	values           map[string][]float64 // by system
 }
 
-// ratios are the pairs of systems that the table divides: the defaults, and the two pairs with equal durability.
+// ratios lists the pairs of systems that get a ratio column: the defaults, and the two pairs with equal durability.
 var ratios = [][2]string{{"zue", "kafka"}, {"zue", "kafka-sync"}, {"zue-nosync", "kafka"}}
 
-func (t *table) add(work, system string, f figure) {
-	i := slices.IndexFunc(t.rows, func(r row) bool { return r.work == work && r.figure == f.Name })
+// add records a value that was measured for a workload on a system.
+func (t *table) add(workload, system string, f figure) {
+	i := slices.IndexFunc(t.rows, func(r row) bool { return r.workload == workload && r.figure == f.Name })
 	if i < 0 {
 		i = len(t.rows)
-		t.rows = append(t.rows, row{work, f.Name, map[string][]float64{}})
+		t.rows = append(t.rows, row{workload, f.Name, map[string][]float64{}})
 	}
 	t.rows[i].values[system] = append(t.rows[i].values[system], f.Value)
 }
@@ -43,9 +45,10 @@ func (t *table) write(out io.Writer, columns []system) {
 	for _, p := range pairs {
 		header = append(header, p[0]+" / "+p[1])
 	}
-	fmt.Fprintf(out, "| work/nodes | figure | %s |\n|---|---|%s\n", strings.Join(header, " | "), strings.Repeat("---:|", len(header)))
+	fmt.Fprintf(out, "| workload/nodes | figure | %s |\n|---|---|%s\n",
+		strings.Join(header, " | "), strings.Repeat("---:|", len(header)))
 	for _, r := range t.rows {
-		cells := []string{r.work, r.figure}
+		cells := []string{r.workload, r.figure}
 		for _, name := range names {
 			cells = append(cells, format(median(r.values[name])))
 		}
@@ -56,7 +59,7 @@ func (t *table) write(out io.Writer, columns []system) {
 	}
 }
 
-// median returns NaN if there are no values.
+// median returns the median of values, or NaN if there are none.
 func median(values []float64) float64 {
 	n := len(values)
 	if n == 0 {

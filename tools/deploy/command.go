@@ -20,7 +20,7 @@ import (
 	"github.com/zue-log/zue/tools/deploy/internal/machine"
 )
 
-// app is one run of the program.
+// app holds the standard streams and the global flags of one invocation of zue-deploy.
 type app struct {
 	stdin          io.Reader
 	stdout, stderr io.Writer
@@ -32,23 +32,25 @@ type app struct {
 	started   time.Time
 }
 
+// run executes a command line, and returns the exit code.
 func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	a := &app{stdin: stdin, stdout: stdout, stderr: stderr, started: time.Now()}
 	cmd, err := program.Execute(ctx, a.rootCommand(), args, stdout, stderr)
 	if err != nil && a.json {
 		a.report(cluster.Event{Time: time.Now(), Event: "failed", Message: err.Error()})
 	}
-	return program.Report(cmd, err, fmt.Sprintf("\nUsage:\n  %s\n\n\"%s --help\" explains it\n", cmd.UseLine(), cmd.CommandPath()))
+	usage := fmt.Sprintf("\nUsage:\n  %s\n\nRun \"%s --help\" for details.\n", cmd.UseLine(), cmd.CommandPath())
+	return program.Report(cmd, err, usage)
 }
 
 func (a *app) rootCommand() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "zue-deploy",
 		Short: "Install, upgrade and change Zue clusters over ssh",
-		Long: `zue-deploy installs, upgrades and changes Zue clusters. It needs only ssh access to the machines, as root or as a
-user with sudo without a password. An inventory lists the machines; "zue-deploy init" creates it.
+		Long: `zue-deploy installs, upgrades and changes Zue clusters. It needs only ssh access to the machines, as
+root or as a user with passwordless sudo. The machines are listed in an inventory file, which "zue-deploy init" creates.
 
-After a failure, run a command again: it continues where it stopped.`,
+If a command fails, run it again: it continues where it stopped.`,
 		Version: program.Version(client.Version),
 		Args:    cobra.ArbitraryArgs, // RunE reports unknown commands
 		RunE: func(_ *cobra.Command, args []string) error {
@@ -61,34 +63,53 @@ After a failure, run a command again: it continues where it stopped.`,
 	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return program.Usagef("%w", err) })
 	flags := root.PersistentFlags()
 	flags.StringVarP(&a.inventory, "inventory", "i", cluster.InventoryName, "`file` that lists the machines")
-	flags.StringVar(&a.programs, "programs", "", "`directory` with the zue-server and zue-client to install (default as in the inventory, or that of zue-deploy)")
-	flags.DurationVar(&a.timeout, "timeout", 5*time.Minute, "longest wait for the cluster in one step")
+	flags.StringVar(&a.programs, "programs", "",
+		"`directory` with the zue-server and zue-client to install (default as in the inventory, or that of zue-deploy)")
+	flags.DurationVar(&a.timeout, "timeout", 5*time.Minute, "how long each step may wait for the cluster")
 	flags.BoolVar(&a.json, "json", false, "print each step as a JSON object")
 	root.AddCommand(program.VersionCommand())
 	root.AddCommand(a.initCommand(), a.upgradeCommand(), a.restartCommand(), a.downCommand(), a.logsCommand(),
-		a.simple("status", "Show all machines and nodes", `status shows which machines can be reached, which programs they run, and the output of "zue-client status".`, a.status),
-		a.simple("collect", "Write an archive for a bug report", `collect writes an archive with the status, the metrics, the log lines and the settings of all servers. It has no
-records and no secrets. It has the names of topics and machines.`, a.collect),
-		a.simple("check", "Look for problems of the machines", `check tries each machine: ssh, connections to the ports of all nodes in every direction, clocks, free disk space
-and limits. It changes nothing.`, (*cluster.Cluster).Check),
-		a.simple("plan", "Show what up and upgrade would change", `plan shows how each machine differs from the inventory, and changes nothing.`, (*cluster.Cluster).Plan),
-		a.simple("up", "Install and start the cluster", `up installs the programs on machines that have none, writes the settings and the service, starts all servers, and
-waits until the cluster accepts appends. If settings have changed, it restarts one node after the other.
-It renews certificates without a restart. It does not upgrade programs.`, (*cluster.Cluster).Up),
-		a.simple("change-secret", "Give the running cluster a new secret", `change-secret replaces the cluster's secret with a new one, in the inventory's file and on all machines. It restarts
-no server. All servers must run.`, (*cluster.Cluster).ChangeSecret),
-		a.member("add", "Add a node on a new machine", `add installs a server on the machine of node <id>, which is new in the inventory, and adds it to the cluster. It
-returns when the node has all records.`, (*cluster.Cluster).Add),
-		a.member("replace", "Replace the dead machine of a node", `replace installs a server on the machine that takes the place of a dead one. Change the line of node <id> in the
-inventory before, so that it has the new machine. replace returns when the node has all records.`, (*cluster.Cluster).Replace),
-		a.member("remove", "Remove a node for good", `remove takes node <id> out of the cluster and stops its server. The machine may be dead.`, (*cluster.Cluster).Remove))
+		a.clusterCommand("status", "Show all machines and nodes",
+			`status shows which machines can be reached, which build they run, and the output of "zue-client status".`,
+			a.status),
+		a.clusterCommand("collect", "Write an archive for a bug report",
+			`collect writes an archive with the status, the metrics, the log lines and the settings of all servers.
+The archive contains no records and no secrets, but it does contain the names of topics and machines.`,
+			a.collect),
+		a.clusterCommand("check", "Check the machines for problems",
+			`check tests each machine's ssh access, its connections to the ports of all nodes, its clock, its free
+disk space and its limit on open files. It changes nothing.`,
+			(*cluster.Cluster).Check),
+		a.clusterCommand("plan", "Show what up and upgrade would change",
+			`plan shows how each machine differs from the inventory, and changes nothing.`,
+			(*cluster.Cluster).Plan),
+		a.clusterCommand("up", "Install and start the cluster",
+			`up installs Zue on machines that do not have it, writes the settings and the systemd service, starts all
+servers, and waits until the cluster accepts appends. If settings have changed, it restarts the nodes one at a time.
+It renews certificates without a restart. It does not upgrade the programs.`,
+			(*cluster.Cluster).Up),
+		a.clusterCommand("change-secret", "Rotate the secret of a running cluster",
+			`change-secret replaces the cluster secret with a new one, both in the local secret file and on all
+machines. All servers must be running, and none is restarted.`,
+			(*cluster.Cluster).ChangeSecret),
+		a.nodeCommand("add", "Add a node on a new machine",
+			`add installs a server on the machine of node <id>, and adds the node to the cluster. Add the node to the
+inventory first. The command returns when the node has all records.`,
+			(*cluster.Cluster).Add),
+		a.nodeCommand("replace", "Replace the dead machine of a node",
+			`replace moves node <id> from a dead machine to a new one. First change the node's line in the inventory
+so that it names the new machine. The command returns when the node has all records.`,
+			(*cluster.Cluster).Replace),
+		a.nodeCommand("remove", "Remove a node permanently",
+			`remove takes node <id> out of the cluster and stops its server. It also works if the machine is dead.`,
+			(*cluster.Cluster).Remove))
 	return root
 }
 
-// noArgs and oneArg check the number of arguments.
-
+// noArgs returns a usage error if a command has positional arguments.
 func noArgs(_ *cobra.Command, args []string) error { return program.CheckArgs(args) }
 
+// oneArg returns a usage error unless a command has exactly one positional argument, the node id.
 func oneArg(_ *cobra.Command, args []string) error {
 	if len(args) != 1 {
 		return program.Usagef("want one <id>, not %s", units.Count(len(args), "argument"))
@@ -96,22 +117,28 @@ func oneArg(_ *cobra.Command, args []string) error {
 	return nil
 }
 
-// simple returns a command without arguments.
-func (a *app) simple(name, short, long string, do func(*cluster.Cluster, context.Context) error) *cobra.Command {
-	return &cobra.Command{Use: name, Short: short, Long: long, Args: noArgs, RunE: func(cmd *cobra.Command, _ []string) error {
+// clusterCommand returns a subcommand without arguments that connects to the cluster's machines and calls do.
+func (a *app) clusterCommand(
+	name, short, long string, do func(*cluster.Cluster, context.Context) error,
+) *cobra.Command {
+	runE := func(cmd *cobra.Command, _ []string) error {
 		return a.withCluster(cmd.Context(), func(c *cluster.Cluster) error { return do(c, cmd.Context()) })
-	}}
+	}
+	return &cobra.Command{Use: name, Short: short, Long: long, Args: noArgs, RunE: runE}
 }
 
-// member returns a command for one node.
-func (a *app) member(name, short, long string, do func(*cluster.Cluster, context.Context, core.NodeID) error) *cobra.Command {
-	return &cobra.Command{Use: name + " <id>", Short: short, Long: long, Args: oneArg, RunE: func(cmd *cobra.Command, args []string) error {
+// nodeCommand returns a subcommand that takes a node id, connects to the cluster's machines, and calls do with the id.
+func (a *app) nodeCommand(
+	name, short, long string, do func(*cluster.Cluster, context.Context, core.NodeID) error,
+) *cobra.Command {
+	runE := func(cmd *cobra.Command, args []string) error {
 		ids, err := parseNodes(args)
 		if err != nil {
 			return err
 		}
 		return a.withCluster(cmd.Context(), func(c *cluster.Cluster) error { return do(c, cmd.Context(), ids[0]) })
-	}}
+	}
+	return &cobra.Command{Use: name + " <id>", Short: short, Long: long, Args: oneArg, RunE: runE}
 }
 
 func parseNodes(args []string) (ids []core.NodeID, err error) {
@@ -144,17 +171,17 @@ func (a *app) withCluster(ctx context.Context, do func(*cluster.Cluster) error) 
 		}
 		inventory.Programs = filepath.Dir(self)
 	}
-	login, err := machine.NewAuth()
+	auth, err := machine.NewAuth()
 	if err != nil {
 		return err
 	}
-	defer login.Close()
-	c := cluster.Connect(ctx, inventory, login, cluster.Options{Timeout: a.timeout, Report: a.report})
+	defer auth.Close()
+	c := cluster.Connect(ctx, inventory, auth, cluster.Options{Timeout: a.timeout, Report: a.report})
 	defer c.Close()
 	return do(c)
 }
 
-// report prints an event.
+// report prints a progress event: as JSON on standard output with --json, and otherwise as text on standard error.
 func (a *app) report(e cluster.Event) {
 	if a.json {
 		_ = json.NewEncoder(a.stdout).Encode(e)

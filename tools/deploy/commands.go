@@ -21,8 +21,8 @@ func (a *app) initCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "init [<user>@<host>...]",
 		Short: "Write an inventory and a cluster secret",
-		Long: `init writes an inventory for these machines, with comments, and next to it a file with a new secret for the
-cluster. With --tls, it also creates an authority for certificates. It does not replace files that exist.`,
+		Long: `init writes a commented inventory for the given machines, and next to it a file with a new cluster
+secret. With --tls, it also creates a certificate authority (CA). It never overwrites existing files.`,
 		Example: `  zue-deploy init root@10.0.0.1 root@10.0.0.2 root@10.0.0.3`,
 		RunE: func(_ *cobra.Command, args []string) error {
 			if len(args) == 0 {
@@ -40,16 +40,22 @@ cluster. With --tls, it also creates an authority for certificates. It does not 
 				}
 			}
 			next := "look through " + a.inventory
-			if err := create(a.inventory, cluster.Template(args, withTLS), 0o644); withTLS && errors.Is(err, fs.ErrExist) {
-				next = fmt.Sprintf("add the line \"tls %s\" to %s, for a running cluster also \"all --tls=optional\"", cluster.TLSName, a.inventory)
+			err = create(a.inventory, cluster.Template(args, withTLS), 0o644)
+			if withTLS && errors.Is(err, fs.ErrExist) {
+				next = fmt.Sprintf("add the line \"tls %s\" to %s, for a running cluster also \"all --tls=optional\"",
+					cluster.TLSName, a.inventory)
 			} else if err != nil {
 				return err
 			}
-			a.report(cluster.Event{Time: time.Now(), Event: "created", Message: next + ", and then run \"zue-deploy up\""})
+			a.report(cluster.Event{
+				Time:    time.Now(),
+				Event:   "created",
+				Message: next + ", and then run \"zue-deploy up\"",
+			})
 			return nil
 		},
 	}
-	cmd.Flags().BoolVar(&withTLS, "tls", false, "also create an authority, so that the cluster can use TLS")
+	cmd.Flags().BoolVar(&withTLS, "tls", false, "also create a certificate authority, so that the cluster can use TLS")
 	return cmd
 }
 
@@ -67,11 +73,13 @@ func (a *app) upgradeCommand() *cobra.Command {
 	to := ""
 	cmd := &cobra.Command{
 		Use:   "upgrade",
-		Short: "Install other programs, one node after the other",
-		Long: `upgrade installs the programs on all machines, and restarts one node after the other, the leader last. The cluster
-accepts appends all the time. upgrade refuses programs that cannot work together with the running ones, and stops
-at the first problem. Each machine keeps the programs that it had before: --to goes back to them, until you
-raise the format level with "zue-client cluster raise-level". upgrade itself never raises it.`,
+		Short: "Upgrade or roll back the programs, one node at a time",
+		Long: `upgrade does a rolling upgrade: it installs the programs on all machines, and restarts the nodes one at
+a time, the leader last. The cluster keeps accepting appends. upgrade refuses programs that are incompatible with the
+running ones, and stops at the first problem.
+
+Each machine keeps its previous build, so you can roll back with --to until you raise the format level with
+"zue-client cluster raise-level". upgrade itself never raises the format level.`,
 		Example: `  zue-deploy upgrade --programs new
   zue-deploy upgrade --to 4be2f0a9c1d3`,
 		Args: noArgs,
@@ -79,15 +87,15 @@ raise the format level with "zue-client cluster raise-level". upgrade itself nev
 			return a.withCluster(cmd.Context(), func(c *cluster.Cluster) error { return c.Upgrade(cmd.Context(), to) })
 		},
 	}
-	cmd.Flags().StringVar(&to, "to", "", "`build` that the machines have, as in \"zue-deploy status\"")
+	cmd.Flags().StringVar(&to, "to", "", "id of an installed `build` to switch to, as shown by \"zue-deploy status\"")
 	return cmd
 }
 
 func (a *app) restartCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "restart [<id>...]",
-		Short: "Restart nodes, one after the other",
-		Long:  `restart restarts these nodes, or all, one after the other. The cluster accepts appends all the time.`,
+		Short: "Restart nodes, one at a time",
+		Long:  `restart does a rolling restart of the given nodes, or of all. The cluster keeps accepting appends.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ids, err := parseNodes(args)
 			if err != nil {
@@ -103,23 +111,26 @@ func (a *app) downCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "down",
 		Short: "Stop the cluster",
-		Long:  `down stops all servers, after a question. The machines keep all records, and "zue-deploy up" starts the cluster again.`,
-		Args:  noArgs,
+		Long: `down asks for confirmation, and then stops all servers. The machines keep all records, and
+"zue-deploy up" starts the cluster again.`,
+		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if !yes {
-				fmt.Fprint(a.stderr, "Clients can neither append nor read until the next \"zue-deploy up\". Stop all nodes? [y/N] ")
-				answer, _ := bufio.NewReader(a.stdin).ReadString('\n') // without an answer, it is no
+				fmt.Fprint(a.stderr,
+					"Clients can neither append nor read until the next \"zue-deploy up\". Stop all nodes? [y/N] ")
+				answer, _ := bufio.NewReader(a.stdin).ReadString('\n') // a failed read counts as "no"
 				if answer = strings.ToLower(strings.TrimSpace(answer)); answer != "y" && answer != "yes" {
-					return errors.New("stopped nothing; --yes does not ask")
+					return errors.New("stopped nothing; use --yes to skip the confirmation")
 				}
 			}
 			return a.withCluster(cmd.Context(), func(c *cluster.Cluster) error { return c.Down(cmd.Context()) })
 		},
 	}
-	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
+	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
 	return cmd
 }
 
+// status implements "zue-deploy status".
 func (a *app) status(c *cluster.Cluster, ctx context.Context) error {
 	text, err := c.Status(ctx, a.json)
 	if err != nil {
@@ -134,14 +145,16 @@ func (a *app) logsCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "logs",
 		Short: "Show the log lines of all servers",
-		Long:  `logs shows the last log lines of all servers in the order of their times, each one after the number of its node.`,
+		Long:  `logs shows the latest log lines of all servers, merged by time and prefixed with their node ids.`,
 		Args:  noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			w := a.stdout
 			if a.json {
 				w = nil
 			}
-			return a.withCluster(cmd.Context(), func(c *cluster.Cluster) error { return c.Logs(cmd.Context(), w, lines, since) })
+			return a.withCluster(cmd.Context(), func(c *cluster.Cluster) error {
+				return c.Logs(cmd.Context(), w, lines, since)
+			})
 		},
 	}
 	cmd.Flags().IntVarP(&lines, "lines", "n", 100, "`number` of lines of each server")
@@ -149,6 +162,7 @@ func (a *app) logsCommand() *cobra.Command {
 	return cmd
 }
 
+// collect implements "zue-deploy collect". It writes a diagnostic archive to the current directory and prints its name.
 func (a *app) collect(c *cluster.Cluster, ctx context.Context) error {
 	name := "zue-" + time.Now().UTC().Format("20060102T150405Z") + ".tar.gz"
 	f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)

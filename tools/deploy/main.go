@@ -1,7 +1,7 @@
 // Command zue-deploy installs, upgrades and changes Zue clusters over ssh.
 //
 //	zue-deploy init root@10.0.0.1 root@10.0.0.2 root@10.0.0.3   writes an inventory and a secret
-//	zue-deploy check                                            looks for problems of the machines
+//	zue-deploy check                                            checks the machines for problems
 //	zue-deploy up                                               installs and starts the cluster
 //	zue-deploy upgrade                                          installs new programs, one node after the other
 //

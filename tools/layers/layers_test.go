@@ -1,4 +1,5 @@
-// Package layers checks the rules of ARCHITECTURE.md on the source. It needs the whole tree, so "go test" runs it, and Bazel does not.
+// Package layers checks the rules of ARCHITECTURE.md on the source. It needs the whole tree, so "go test" runs it, and
+// Bazel does not.
 package layers
 
 import (
@@ -57,7 +58,8 @@ func matches(patterns []string, pkg string) bool {
 	})
 }
 
-// eachFile parses the Go files in a directory and below it, without tests. It passes visit the file's package, such as "net/wire".
+// eachFile parses the Go files in a directory and below it, without tests. It passes visit the file's package, such as
+// "net/wire".
 func eachFile(t *testing.T, dir string, visit func(pkg string, f *ast.File, at func(ast.Node) token.Position)) {
 	const root = "../../"
 	files, count := token.NewFileSet(), 0
@@ -70,7 +72,8 @@ func eachFile(t *testing.T, dir string, visit func(pkg string, f *ast.File, at f
 		}
 		f, err := parser.ParseFile(files, name, nil, 0)
 		if err == nil {
-			visit(path.Dir(strings.TrimPrefix(name, root)), f, func(n ast.Node) token.Position { return files.Position(n.Pos()) })
+			visit(path.Dir(strings.TrimPrefix(name, root)), f,
+				func(n ast.Node) token.Position { return files.Position(n.Pos()) })
 			count++
 		}
 		return err
@@ -125,7 +128,8 @@ func TestImportsOfClient(t *testing.T) {
 	}
 }
 
-// largeStructs has the structs that had more than maxFields when the limit was extended to the whole tree. Do not add any.
+// largeStructs has the structs that had more than maxFields when the limit was extended to the whole tree. Do not add
+// any.
 var largeStructs = []string{
 	"client.conn", "client.Producer", "client.Tail",
 	"api.Status",
@@ -148,7 +152,8 @@ func TestSizeOfStructs(t *testing.T) {
 	})
 }
 
-// The count includes the methods of embedded types of the same package, because a reader of the code must know those too.
+// The count includes the methods of embedded types of the same package, because a reader of the code must know those
+// too.
 func TestNumberOfMethods(t *testing.T) {
 	nameOf := func(e ast.Expr) string {
 		name, _, _ := strings.Cut(strings.TrimPrefix(types.ExprString(e), "*"), "[")

@@ -8,7 +8,8 @@ import (
 	"testing"
 )
 
-// A protocol gets only a broker.Caller, whose methods check permissions. The coordinator is given the node when it starts.
+// A protocol gets only a broker.Caller, whose methods check permissions. The coordinator is given the node when it
+// starts.
 func TestNoLayerReachesThroughTheBroker(t *testing.T) {
 	wholeBroker := regexp.MustCompile(`^broker\.Broker$`)
 	forbidden := map[string]*regexp.Regexp{

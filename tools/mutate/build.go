@@ -12,7 +12,7 @@ import (
 	"strings"
 )
 
-// code is the source of the packages that are measured, without their tests.
+// code holds the non-test source files of the packages under mutation testing, and all their possible mutants.
 type code struct {
 	packages []*build.Package
 	sources  map[string][]byte // by the file's path
@@ -47,7 +47,8 @@ func load(dirs []string) (*code, error) {
 	return c, nil
 }
 
-// writeOverlay writes copies of the files that contain the mutants, and returns the flag with which Go compiles these copies.
+// writeOverlay writes copies of the files that contain the mutants, and returns the flag with which Go compiles these
+// copies.
 func (c *code) writeOverlay(scratch string, mutants []mutant) (flag string, err error) {
 	edits := map[string][]edit{}
 	for _, m := range mutants {
@@ -75,7 +76,8 @@ func (c *code) writeOverlay(scratch string, mutants []mutant) (flag string, err 
 	return "-overlay=" + path, os.WriteFile(path, overlay, 0o600)
 }
 
-// build compiles the packages' tests and the simulator with the mutants, and returns a check for each test and each seed.
+// build compiles the packages' tests and the simulator with the mutants, and returns a check for each test and each
+// seed.
 func (c *code) build(ctx context.Context, scratch string, mutants []mutant, seeds int) ([]*check, error) {
 	overlay, err := c.writeOverlay(scratch, mutants)
 	if err != nil {
@@ -108,7 +110,11 @@ func (c *code) build(ctx context.Context, scratch string, mutants []mutant, seed
 	}
 	for i := range seeds {
 		seed := strconv.Itoa(i + 1)
-		checks = append(checks, &check{name: "seed " + seed, command: []string{simulator, "--seed", seed}, simulated: true})
+		checks = append(checks, &check{
+			name:      "seed " + seed,
+			command:   []string{simulator, "--seed", seed},
+			simulated: true,
+		})
 	}
 	return checks, nil
 }

@@ -14,12 +14,13 @@ import (
 // memoryLimitKiB stops a mutant that allocates in an endless loop before it exhausts the machine.
 const memoryLimitKiB = 6 << 20
 
+// errFailed and errTimedOut are the two ways in which a test or a simulator run can kill a mutant.
 var (
 	errFailed   = errors.New("fails")
 	errTimedOut = errors.New("times out")
 )
 
-// check is one test function or one seed of the simulator.
+// check is a command that may detect a mutant: it runs one test function, or the cluster simulator with one seed.
 type check struct {
 	name      string
 	dir       string
@@ -31,7 +32,8 @@ type check struct {
 	reaches  map[string]bool // the IDs of the mutants that can change the check's outcome
 }
 
-// calibrate runs the check without a mutant. It must pass, or else it would seem to kill each mutant.
+// calibrate runs the check without a mutant, to learn how long it takes and which mutants it reaches. The check must
+// pass, or else it would seem to kill every mutant.
 func (c *check) calibrate(ctx context.Context, scratch string) error {
 	dir, err := os.MkdirTemp(scratch, "")
 	if err != nil {
@@ -53,7 +55,8 @@ func (c *check) calibrate(ctx context.Context, scratch string) error {
 	return nil
 }
 
-// run runs the check with one more environment variable. If the check does not pass, the error is errFailed or errTimedOut.
+// run runs the check with one more environment variable. If the check does not pass, the error is errFailed or
+// errTimedOut.
 func (c *check) run(ctx context.Context, scratch, variable string, timeout time.Duration) error {
 	temp, err := os.MkdirTemp(scratch, "") // a test that crashes does not remove its files
 	if err != nil {
@@ -83,7 +86,7 @@ func (c *check) run(ctx context.Context, scratch, variable string, timeout time.
 	return fmt.Errorf("start %s: %w", c.name, err)
 }
 
-// outcome is what became of a mutant.
+// outcome is the result of testing a mutant. A mutant is killed if it makes a test or a simulator run fail.
 type outcome string
 
 const (

@@ -1,9 +1,9 @@
-// Command mutate measures tests: it makes small mechanical changes to packages, and counts how many of these mutants the packages'
-// tests or the simulator notice. docs/internals/mutation-testing.md explains the output.
+// Command mutate does mutation testing: it makes small mechanical changes to packages, and counts how many of these
+// mutants the packages' tests or the simulator detect. docs/internals/mutation-testing.md explains the output.
 //
-// All mutants are compiled into one program, each behind a switch (Untch, Offutt and Harrold, "Mutation analysis using mutant
-// schemata", 1993). The source files stay unchanged. The exit status is 0 even if mutants survive, 1 after an error, and 2 for wrong
-// usage.
+// All mutants are compiled into one program, each behind a switch (Untch, Offutt and Harrold, "Mutation analysis using
+// mutant schemata", 1993). The source files stay unchanged. The exit status is 0 even if mutants survive, 1 after an
+// error, and 2 for wrong usage.
 package main
 
 import (
@@ -73,6 +73,7 @@ func (o *options) choose(all []mutant) ([]mutant, error) {
 	return slices.DeleteFunc(slices.Clone(all), func(m mutant) bool { return !slices.Contains(o.only, m.id) }), nil
 }
 
+// measure compiles the selected mutants of the packages in dirs, tests each mutant, and prints the outcomes.
 func (o *options) measure(ctx context.Context, dirs []string, stdout, stderr io.Writer) error {
 	code, err := load(dirs)
 	if err != nil {
@@ -102,7 +103,7 @@ func (o *options) measure(ctx context.Context, dirs []string, stdout, stderr io.
 	return tryAll(ctx, scratch, mutants, checks, stdout)
 }
 
-// tryAll prints a line for each mutant as soon as its outcome is known, and then the totals.
+// tryAll runs the checks against all mutants. It prints each outcome as soon as it is known, and then the totals.
 func tryAll(ctx context.Context, scratch string, mutants []mutant, checks []*check, stdout io.Writer) error {
 	var mu sync.Mutex
 	totals := map[outcome]int{}

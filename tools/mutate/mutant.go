@@ -15,8 +15,8 @@ import (
 
 // mutant is one small change of the code that a test should notice.
 type mutant struct {
-	// id is a hash of the file's name, the function and the change. It does not depend on the line, so that a sample stays nearly
-	// the same while the code around it changes.
+	// id is a hash of the file's name, the function and the change. It does not depend on the line, so that a sample
+	// stays nearly the same while the code around it changes.
 	id     string
 	file   string
 	line   int
@@ -32,7 +32,12 @@ type edit struct {
 }
 
 // offByOne maps each comparison to the one that differs from it only if both sides are equal.
-var offByOne = map[token.Token]token.Token{token.LSS: token.LEQ, token.LEQ: token.LSS, token.GTR: token.GEQ, token.GEQ: token.GTR}
+var offByOne = map[token.Token]token.Token{
+	token.LSS: token.LEQ,
+	token.LEQ: token.LSS,
+	token.GTR: token.GEQ,
+	token.GEQ: token.GTR,
+}
 
 // finder collects the mutants of one file.
 type finder struct {
@@ -60,6 +65,7 @@ func findMutants(name string, source []byte) ([]mutant, error) {
 	return f.mutants, nil
 }
 
+// visit is the callback for ast.Inspect. It adds the mutants of node, and reports whether to visit its children.
 func (f *finder) visit(node ast.Node) bool {
 	switch n := node.(type) {
 	case *ast.GenDecl:
@@ -96,6 +102,8 @@ func (f *finder) visit(node ast.Node) bool {
 	return true
 }
 
+// visitIf adds the mutants of an if statement, and reports whether to visit its children. It skips a branch that is
+// empty, that only logs or counts, or that belongs to a bug which test builds inject on purpose.
 func (f *finder) visitIf(n *ast.IfStmt) bool {
 	body := n.Body.List
 	if needsPlantedBug(n.Cond) || len(body) == 0 || len(body) == 1 && isIgnored(body[0]) {
@@ -112,10 +120,12 @@ func (f *finder) visitIf(n *ast.IfStmt) bool {
 	return true
 }
 
+// negate adds a mutant that inverts a condition.
 func (f *finder) negate(condition ast.Expr) {
 	f.add("negate", condition, "mutantActive(%q) != (", ")")
 }
 
+// moveBound adds an off-by-one mutant, such as <= instead of <, if n is an ordering comparison.
 func (f *finder) moveBound(n *ast.BinaryExpr) {
 	moved, ok := offByOne[n.Op]
 	if !ok {
@@ -126,6 +136,7 @@ func (f *finder) moveBound(n *ast.BinaryExpr) {
 	m.edits = append(m.edits, edit{start: at, end: at + len(n.Op.String()), text: fmt.Sprintf(", %q,", n.Op)})
 }
 
+// drop adds a mutant that skips a statement.
 func (f *finder) drop(statement ast.Stmt) {
 	f.add("drop", statement, "if !mutantActive(%q) { ", " }")
 }
@@ -160,11 +171,18 @@ func (f *finder) add(kind string, n ast.Node, before, after string) *mutant {
 	// An outer node is added before the nodes in it, so its bracket opens first and closes last.
 	order := len(f.mutants) + 1
 	edits := []edit{{start, start, fmt.Sprintf(before, id), order}, {end, end, after, -order}}
-	f.mutants = append(f.mutants, mutant{id: id, file: f.file.Name(), line: f.file.Line(n.Pos()), change: change, edits: edits})
+	f.mutants = append(f.mutants, mutant{
+		id:     id,
+		file:   f.file.Name(),
+		line:   f.file.Line(n.Pos()),
+		change: change,
+		edits:  edits,
+	})
 	return &f.mutants[len(f.mutants)-1]
 }
 
-// isIgnored reports whether a statement only marks a branch for the simulator, or logs something less important than a warning.
+// isIgnored reports whether a statement is not worth mutating, because it only logs at the debug or info level, or
+// tells the simulator that a rare branch was reached.
 func isIgnored(statement ast.Stmt) bool {
 	s, ok := statement.(*ast.ExprStmt)
 	if !ok {
@@ -174,7 +192,8 @@ func isIgnored(statement ast.Stmt) bool {
 	return name == "planted.Rare" || strings.HasSuffix(name, ".Debug") || strings.HasSuffix(name, ".Info")
 }
 
-// needsPlantedBug reports whether a condition can be true only while a planted bug is switched on.
+// needsPlantedBug reports whether a condition can be true only if planted.Bug is, which switches on a deliberate bug in
+// test builds. Such code never runs in production, so it is not mutated.
 func needsPlantedBug(condition ast.Expr) bool {
 	if and, ok := condition.(*ast.BinaryExpr); ok && and.Op == token.LAND {
 		return needsPlantedBug(and.X) || needsPlantedBug(and.Y)
@@ -190,12 +209,13 @@ func callee(e ast.Expr) string {
 	return ""
 }
 
+// hash returns a hash of the printed values, as ten hex digits.
 func hash(values ...any) string {
 	return fmt.Sprintf("%.5x", sha256.Sum256(fmt.Appendln(nil, values...)))
 }
 
-// sample returns up to n mutants at random, in their original order. Each mutant draws its own lot, so that adding or removing one
-// mutant changes at most one member of the sample.
+// sample returns up to n mutants at random, in their original order. It picks those with the lowest hashes of seed and
+// ID, so that adding or removing one mutant changes at most one member of the sample.
 func sample(mutants []mutant, n int, seed uint64) []mutant {
 	if n >= len(mutants) {
 		return mutants
@@ -221,8 +241,9 @@ func applyEdits(source []byte, edits []edit) []byte {
 	return append(result, source[copied:]...)
 }
 
-// switchSource is a file, without its package clause, that is added to each mutated package. ZUE_MUTANT selects the active mutant. If
-// ZUE_MUTANTS_REACHED names a directory, each mutant that would have changed the run creates a file there.
+// switchSource is a file, without its package clause, that is added to each mutated package. ZUE_MUTANT selects the
+// active mutant. If ZUE_MUTANTS_REACHED names a directory, each mutant that would have changed the run creates a file
+// there.
 const switchSource = `
 import (
 	"cmp"

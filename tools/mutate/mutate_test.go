@@ -50,7 +50,8 @@ func TestMutantsCompileTogether(t *testing.T) {
 	require.Equal(t, []string{"13 drop: n++", "9 negate: v >= limit", "11 drop: return n", "9 use >: v >= limit"}, changes)
 
 	source := string(applyEdits([]byte(example), edits))
-	require.Contains(t, source, fmt.Sprintf(`if mutantActive(%q) != (mutantCompare(%q, v , ">=", limit)) {`, mutants[1].id, mutants[3].id))
+	require.Contains(t, source,
+		fmt.Sprintf(`if mutantActive(%q) != (mutantCompare(%q, v , ">=", limit)) {`, mutants[1].id, mutants[3].id))
 	require.Equal(t, strings.Count(example, "\n"), strings.Count(source, "\n"))
 	source += "func mutantActive(string) bool { return false }; func mutantCompare(string, int, string, int) bool { return false }"
 	files := token.NewFileSet()
@@ -77,7 +78,13 @@ func TestSampleOutlastsOtherChanges(t *testing.T) {
 func TestOutcomes(t *testing.T) {
 	scratch := t.TempDir()
 	script := func(reaches, kills string) []string {
-		return []string{"sh", "-c", `if [ -n "$ZUE_MUTANT" ]; then [ "$ZUE_MUTANT" != $1 ]; else cd "$ZUE_MUTANTS_REACHED" && touch $0; fi`, reaches, kills}
+		return []string{
+			"sh",
+			"-c",
+			`if [ -n "$ZUE_MUTANT" ]; then [ "$ZUE_MUTANT" != $1 ]; else cd "$ZUE_MUTANTS_REACHED" && touch $0; fi`,
+			reaches,
+			kills,
+		}
 	}
 	checks := []*check{{command: script("a b c", "a")}, {command: script("a b", "b"), simulated: true}}
 	for _, c := range checks {

@@ -83,6 +83,7 @@ func TestDebVersions(t *testing.T) {
 		file, dir := deb(t, name), t.TempDir()
 		output(t, "dpkg-deb", "--extract", file, dir)
 		version := output(t, "dpkg-deb", "--field", file, "Version")
-		require.Regexp(t, `^`+name+` (version )?`+version+` \(commit [0-9a-f]{40}`, output(t, filepath.Join(dir, "usr/bin", name), "--version"))
+		require.Regexp(t, `^`+name+` (version )?`+version+` \(commit [0-9a-f]{40}`,
+			output(t, filepath.Join(dir, "usr/bin", name), "--version"))
 	}
 }

@@ -7,16 +7,16 @@ groups:
         expr: up{job="zue"} == 0
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "{{ $labels.instance }} does not answer"}
+        annotations: {summary: "{{ $labels.instance }} is down or unreachable"}
       - alert: ZueNoLeader
         expr: max(zue_is_leader) == 0
         for: 30s
         labels: {severity: critical}
-        annotations: {summary: "no node leads, so appends fail"}
+        annotations: {summary: "the cluster has no leader, so appends fail"}
       - alert: ZueRefusesAppends
         expr: zue_refusing_appends == 1 or increase(zue_failed_appends_total[2m]) > 0
         labels: {severity: critical}
-        annotations: {summary: "{{ $labels.instance }} refuses or fails appends: {{ $labels.reason }}"}
+        annotations: {summary: "{{ $labels.instance }} is refusing or failing appends: {{ $labels.reason }}"}
       - alert: ZueDiskAlmostFull
         expr: zue_disk_free_bytes < 0.05 * zue_disk_size_bytes or zue_disk_free_bytes < 2 * zue_disk_reserve_bytes
         labels: {severity: critical}
@@ -40,12 +40,12 @@ groups:
         expr: zue_erasure_overdue_seconds > 0
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }} keeps removed records after their deadline"}
+        annotations: {summary: "{{ $labels.instance }} has not erased deleted records by their deadline"}
       - alert: ZueBucketLag
         expr: max(zue_bucket_lag_seconds) > max(zue_bucket_interval_seconds)
         for: 5m
         labels: {severity: critical}
-        annotations: {summary: "a restore from the bucket would lack the last {{ $value | humanizeDuration }}"}
+        annotations: {summary: "a restore from the bucket would lose the last {{ $value | humanizeDuration }}"}
       # The lag restarts at each election, but the counters do not.
       - alert: ZueBucketFails
         expr: sum(increase(zue_bucket_failures_total[5m])) > 0 or max(zue_bucket_failing) == 1
@@ -64,16 +64,16 @@ groups:
       - alert: ZueBucketRefused
         expr: max(zue_bucket_refused) == 1
         labels: {severity: critical}
-        annotations: {summary: "the leader uploads nothing, because it is the wrong bucket, or two servers use the prefix"}
+        annotations: {summary: "the leader has stopped uploading, because the bucket is the wrong one or another server writes to the same prefix"}
       - alert: ZueTierManyObjects
         expr: max(zue_tier_kept_objects / zue_tier_max_objects) >= 0.5
         labels: {severity: warning}
-        annotations: {summary: "the cluster has {{ $value | humanizePercentage }} of the objects at which tiering stops"}
+        annotations: {summary: "the number of tiered objects is at {{ $value | humanizePercentage }} of the limit at which tiering stops"}
       - alert: ZueLeaderWithoutBucket
         expr: (zue_is_leader == 1 unless on (instance) zue_bucket_interval_seconds) and on () zue_bucket_interval_seconds
         for: 5m
         labels: {severity: critical}
-        annotations: {summary: "{{ $labels.instance }} leads without --bucket, so no node uploads the log"}
+        annotations: {summary: "{{ $labels.instance }} is the leader but has no --bucket, so the log is not being backed up"}
       - alert: ZueTierLag
         expr: max(zue_tier_lag_seconds) > 900
         labels: {severity: warning}
@@ -95,12 +95,12 @@ groups:
       - alert: ZueLeaderChanges
         expr: increase(zue_leader_changes_total[30m]) > 4
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }} has seen more than 4 changes of leader in half an hour"}
+        annotations: {summary: "{{ $labels.instance }} has seen more than 4 leader changes in half an hour"}
       - alert: ZueConnections
         expr: zue_connections > 0.9 * zue_connections_limit
         for: 1m
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }} has more than 90 % of its maximum of connections"}
+        annotations: {summary: "{{ $labels.instance }} is using more than 90 % of its connection limit"}
       - alert: ZueCertificateExpires
         expr: (zue_certificate_expiry_timestamp_seconds > 0) - time() < 7 * 24 * 3600
         labels: {severity: warning}
@@ -108,20 +108,20 @@ groups:
       - alert: ZueLogCut
         expr: zue_log_cut_files > 0
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }} has cut off the end of its log after a crash; the records may have been acknowledged"}
+        annotations: {summary: "{{ $labels.instance }} truncated the end of its log after a crash; the records may have been acknowledged"}
       - alert: ZueAuthenticationFailures
         expr: increase(zue_failed_authentications_total[10m]) > 20
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }} has refused more than 20 logins in 10 minutes"}
+        annotations: {summary: "{{ $labels.instance }} has had more than 20 failed authentication attempts in 10 minutes"}
       - alert: ZueLongTransaction
         expr: zue_oldest_transaction_age_seconds >= 15 * 60
         labels: {severity: warning}
-        annotations: {summary: "{{ with $labels.transactional_id }}transaction {{ . }}{{ else }}a transaction{{ end }} has held readers back for 15 minutes"}
+        annotations: {summary: "{{ with $labels.transactional_id }}transaction {{ . }}{{ else }}a transaction{{ end }} has been blocking read_committed consumers for 15 minutes"}
       - alert: ZueAbortedTransactions
         expr: max(zue_aborted_ranges / zue_aborted_ranges_limit) > 0.5
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: "aborted transactions pile up, so new transactions may soon be refused"}
+        annotations: {summary: "aborted transactions are piling up, so new transactions may soon be refused"}
       - alert: ZueGroupStalled
         expr: max by (group, topic) (zue_group_lag_records > 0 and changes(zue_group_position_records[5m]) == 0)
         for: 15m

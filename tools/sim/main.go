@@ -3,8 +3,8 @@
 //	sim --seeds 20000            run 20,000 seeds on all processors
 //	sim --seed 4711 --verbose    repeat one seed and print each event
 //
-// It prints each seed that has found a violation, and stops at a seed that exceeds --timeout. The exit status is 0, or 1
-// after a violation or an error, or 2 for wrong usage.
+// It prints each seed that finds a violation, and stops if a seed exceeds --timeout. The exit status is 0 on success, 1
+// after a violation or an error, and 2 for wrong usage.
 package main
 
 import (
@@ -47,6 +47,7 @@ type options struct {
 	every       uint64 // a worker runs every nth seed
 }
 
+// run executes the command line in args, and returns the exit status.
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	var o options
 	cmd := &cobra.Command{
@@ -62,7 +63,8 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 				}
 			}
 			if o.nodes < 0 || o.nodes > 7 || o.workers < 1 || o.every < 1 || o.duration <= 0 || o.timeout <= 0 {
-				return program.Usagef("--nodes must be between 0 and 7, --workers at least 1, and --duration and --timeout more than 0")
+				return program.Usagef("--nodes must be between 0 and 7, --workers at least 1, " +
+					"and --duration and --timeout more than 0")
 			}
 			if o.profile != "" && !slices.Contains(sim.Profiles(), o.profile) {
 				return program.Usagef("--profile %s: must be one of %s", o.profile, strings.Join(sim.Profiles(), ", "))
@@ -79,7 +81,8 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	f := cmd.Flags()
 	f.Uint64Var(&o.seeds, "seeds", 0, "number of seeds to run (default 1000, or 1 with --seed)")
 	f.Uint64Var(&o.seed, "seed", 1, "first seed")
-	f.StringVar(&o.profile, "profile", "", "workloads and faults to concentrate on: "+strings.Join(sim.Profiles(), ", "))
+	f.StringVar(&o.profile, "profile", "",
+		"workloads and faults to concentrate on: "+strings.Join(sim.Profiles(), ", "))
 	f.IntVar(&o.nodes, "nodes", 0, "number of nodes, 1 to 7; 0: drawn from the seed")
 	f.DurationVar(&o.duration, "duration", 30*time.Second, "simulated time during which faults happen")
 	f.DurationVar(&o.timeout, "timeout", 5*time.Minute, "fail if one seed takes longer than this, in real time")
@@ -94,20 +97,22 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	return program.Report(cmd, err, cmd.UsageString())
 }
 
-// simulate runs a seed. log may be nil. After the timeout, it prints the stacks and exits, because a simulation cannot be
-// interrupted.
+// simulate runs a seed. log may be nil. After the timeout, it prints the stacks and exits, because a simulation cannot
+// be interrupted.
 func (o *options) simulate(seed uint64, log io.Writer) (sim.Result, error) {
 	timer := time.AfterFunc(o.timeout, func() {
 		stacks := make([]byte, 1<<20)
 		stacks = stacks[:runtime.Stack(stacks, true)]
-		fmt.Fprintf(os.Stderr, "%s\nsim: seed %d has not finished after %v; look for an endless loop above, or raise --timeout\n", stacks, seed, o.timeout)
+		fmt.Fprintf(os.Stderr,
+			"%s\nsim: seed %d has not finished after %v; look for an endless loop above, or raise --timeout\n",
+			stacks, seed, o.timeout)
 		os.Exit(program.ExitFailed)
 	})
 	defer timer.Stop()
 	return sim.Run(sim.Options{Seed: seed, Profile: o.profile, Nodes: o.nodes, Duration: o.duration, Log: log})
 }
 
-// runOne runs one seed.
+// runOne runs one seed in this process, and prints its result, trace hash and counters.
 func (o *options) runOne(stdout io.Writer) error {
 	w := bufio.NewWriter(stdout)
 	var log io.Writer
@@ -131,7 +136,7 @@ func (o *options) runOne(stdout io.Writer) error {
 	return nil
 }
 
-// outcome is the outcome of one seed.
+// outcome is the result of one seed, which a worker process reports to its parent as JSON.
 type outcome struct {
 	Violation string `json:",omitempty"`
 	Stats     sim.Stats
@@ -185,7 +190,8 @@ func (o *options) runAll(ctx context.Context, stdout, stderr io.Writer) error {
 				done, o.seeds, found, float64(done)/time.Since(began).Seconds(), sum.Simulated.Round(time.Minute))
 		}
 	}
-	fmt.Fprintf(stdout, "%d seeds from %d, %d with violations, %v\n", done, o.seed, found, time.Since(began).Round(time.Second))
+	elapsed := time.Since(began).Round(time.Second)
+	fmt.Fprintf(stdout, "%d seeds from %d, %d with violations, %v\n", done, o.seed, found, elapsed)
 	printStats(stdout, &sum)
 	if err := workers.Wait(); err != nil {
 		return err
@@ -196,10 +202,17 @@ func (o *options) runAll(ctx context.Context, stdout, stderr io.Writer) error {
 	return nil
 }
 
+// runWorker runs the executable self as worker process number i, and forwards the result of each of its seeds to
+// outcomes.
 func (o *options) runWorker(ctx context.Context, self string, i uint64, outcomes chan<- outcome) error {
 	cmd := exec.CommandContext(ctx, self, "--worker",
-		"--seed", strconv.FormatUint(o.seed+i, 10), "--seeds", strconv.FormatUint(o.seeds-i, 10), "--every", strconv.Itoa(o.workers),
-		"--profile", o.profile, "--nodes", strconv.Itoa(o.nodes), "--duration", o.duration.String(), "--timeout", o.timeout.String())
+		"--seed", strconv.FormatUint(o.seed+i, 10),
+		"--seeds", strconv.FormatUint(o.seeds-i, 10),
+		"--every", strconv.Itoa(o.workers),
+		"--profile", o.profile,
+		"--nodes", strconv.Itoa(o.nodes),
+		"--duration", o.duration.String(),
+		"--timeout", o.timeout.String())
 	cmd.Stderr = os.Stderr
 	out, err := cmd.StdoutPipe()
 	if err != nil {

@@ -48,13 +48,21 @@ func TestTimeout(t *testing.T) {
 	require.EqualError(t, err, "exit status 1")
 	require.Contains(t, string(out), "seed 7 has not finished after 1ms")
 
-	code, _, stderr := runSim(t, "--seed", "7", "--seeds", "2", "--workers", "1", "--duration", "1h", "--timeout", "1ms")
+	code, _, stderr := runSim(t, "--seed", "7", "--seeds", "2", "--workers", "1", "--duration", "1h",
+		"--timeout", "1ms")
 	require.Equal(t, program.ExitFailed, code)
 	require.Contains(t, stderr, "worker 0: exit status 1")
 }
 
 func TestUsage(t *testing.T) {
-	for _, args := range [][]string{{"--nodes", "8"}, {"--bogus"}, {"--profile", "bogus"}, {"--duration", "0s"}, {"--timeout", "0s"}, {"--workers", "0"}} {
+	for _, args := range [][]string{
+		{"--nodes", "8"},
+		{"--bogus"},
+		{"--profile", "bogus"},
+		{"--duration", "0s"},
+		{"--timeout", "0s"},
+		{"--workers", "0"},
+	} {
 		code, _, stderr := runSim(t, args...)
 		require.Equal(t, program.ExitUsage, code)
 		require.Contains(t, stderr, "sim: ")

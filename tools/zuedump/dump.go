@@ -18,20 +18,21 @@ import (
 // maxShown is the number of bytes of a key or value that are printed without --full.
 const maxShown = 64
 
-// dumper prints the items of a walk.
+// dumper prints the segments, entries and damage that inspect.Walk finds, as text or JSON.
 type dumper struct {
-	ctx    context.Context
-	config config
-	out    *bufio.Writer
-	alone  bool // a single file, not a directory
-	report inspect.Report
+	ctx        context.Context
+	config     config
+	out        *bufio.Writer
+	singleFile bool // a single file, not a directory
+	report     inspect.Report
 
 	path      string // of the current segment
 	sealed    bool
 	heading   bool // the column headings must still be printed
-	explained bool // a first damaged place was explained; later ones are only listed
+	explained bool // the first problem has been explained; later ones are only listed
 }
 
+// visit is the callback for inspect.Walk. It adds item to the summary, and prints it if the flags select it.
 func (d *dumper) visit(item inspect.Item) error {
 	if err := d.ctx.Err(); err != nil {
 		return err
@@ -52,7 +53,7 @@ func (d *dumper) visit(item inspect.Item) error {
 	return err
 }
 
-// wanted reports whether the item is printed. Damage is always printed.
+// wanted reports whether the command-line flags select item for printing. Damage is always printed.
 func (d *dumper) wanted(item inspect.Item) bool {
 	c := &d.config
 	switch item := item.(type) {
@@ -61,7 +62,7 @@ func (d *dumper) wanted(item inspect.Item) bool {
 	case *inspect.SegmentItem, *inspect.FooterItem:
 		return c.entries()
 	case *inspect.IndexItem:
-		if d.alone && !c.index && item.Health == inspect.IndexMissing {
+		if d.singleFile && !c.index && item.Health == inspect.IndexMissing {
 			return false
 		}
 		return c.index || c.entries()
@@ -97,7 +98,7 @@ func (d *dumper) text(item inspect.Item) {
 	}
 }
 
-// printf prints to the buffer. visit and finish return the first error.
+// printf writes to the output buffer. It can ignore errors, because the buffer keeps them for visit and finish.
 func (d *dumper) printf(format string, args ...any) { _, _ = fmt.Fprintf(d.out, format, args...) }
 
 // start describes the start of a log or segment, which is at p.
@@ -105,9 +106,11 @@ func start(p storage.Position) string {
 	if p == (storage.Position{}) {
 		return "starts with entry 1"
 	}
-	return fmt.Sprintf("starts after entry %d (term %d, next offset %d, chain %016x)", p.Index, p.Term, p.Offset, p.ChainHash)
+	return fmt.Sprintf("starts after entry %d (term %d, next offset %d, chain hash %016x)",
+		p.Index, p.Term, p.Offset, p.ChainHash)
 }
 
+// stamp formats a timestamp in Unix milliseconds, or returns "none" if ok is false.
 func stamp(ms int64, ok bool) string {
 	if !ok {
 		return "none"
@@ -115,12 +118,14 @@ func stamp(ms int64, ok bool) string {
 	return time.UnixMilli(ms).UTC().Format("2006-01-02T15:04:05.000Z")
 }
 
+// state prints the contents of the log's state file, and any problems with it.
 func (d *dumper) state(s *inspect.StateItem) {
 	if s.Missing {
 		d.printf("%s: missing, or never written\n", s.Path)
 		return
 	}
-	d.printf("%s: the log %s; durable up to entry %d; %d bytes of user data\n", s.Path, start(s.Origin), s.DurableIndex, len(s.Data))
+	d.printf("%s: the log %s; durable index %d; %d bytes of user data\n",
+		s.Path, start(s.Origin), s.DurableIndex, len(s.Data))
 	if s.Shared {
 		d.printf("  shared: the log belongs to a node of a cluster with several members; only zue-server can open it\n")
 	}
@@ -143,13 +148,15 @@ func (d *dumper) state(s *inspect.StateItem) {
 	}
 }
 
+// segment prints the line that introduces a segment file, with its size, condition and start position.
 func (d *dumper) segment(s *inspect.SegmentItem) {
 	kind := "not sealed"
 	switch {
 	case s.Void:
 		kind = "void: it does not belong to the log, which will remove it when it is opened next"
 	case s.Beyond:
-		kind = "after the end of the log, and not known to have been durable; the log will move it to a cut file when it is opened next"
+		kind = "after the end of the log, and not known to have been durable; " +
+			"the log will move it to a cut file when it is opened next"
 	case s.Err != nil:
 		kind = s.Err.Error()
 	case s.Cleaned:
@@ -164,18 +171,20 @@ func (d *dumper) segment(s *inspect.SegmentItem) {
 	d.printf("\n")
 }
 
+// entry prints a line for a log entry, followed by its batches and, with --records, its records.
 func (d *dumper) entry(item *inspect.EntryItem) {
 	if d.heading {
 		d.heading = false
-		d.printf("%12s %8s %5s %-14s %-7s %8s %-6s %-16s %s\n", "position", "index", "term", "global offsets", "kind", "bytes", "codec", "chain", "timestamps")
+		d.printf("%12s %8s %5s %-14s %-7s %8s %-6s %-16s %s\n",
+			"position", "index", "term", "global offsets", "kind", "bytes", "codec", "chain hash", "timestamps")
 	}
 	e := &item.Entry
 	codec, times := "-", "-"
 	if e.Kind == storage.KindData {
 		codec, times = describe(e.Body)
 	}
-	d.printf("%12d %8d %5d %-14s %-7s %8d %-6s %016x %s\n", item.Position, e.Index, e.Term, offsets(e.Offset, e.Span), e.Kind, len(e.Body),
-		codec, e.ChainHash, times)
+	d.printf("%12d %8d %5d %-14s %-7s %8d %-6s %016x %s\n",
+		item.Position, e.Index, e.Term, offsets(e.Offset, e.Span), e.Kind, len(e.Body), codec, e.ChainHash, times)
 	if e.Kind == storage.KindBatches {
 		d.table(item)
 	}
@@ -195,7 +204,7 @@ func (d *dumper) entry(item *inspect.EntryItem) {
 	})
 }
 
-// offsets returns the range of n offsets from first on.
+// offsets formats the range of n offsets that starts at first, such as "7-9".
 func offsets(first uint64, n uint32) string {
 	switch n {
 	case 0:
@@ -206,7 +215,7 @@ func offsets(first uint64, n uint32) string {
 	return fmt.Sprintf("%d-%d", first, first+uint64(n)-1)
 }
 
-// describe returns the codec of a batch, and its timestamps, followed by its role in transactions.
+// describe formats the codec and time range of a batch. times also says if it is a transactional or control batch.
 func describe(body []byte) (codec, times string) {
 	h, err := batch.ParseHeader(body)
 	if err != nil {
@@ -238,7 +247,7 @@ func (d *dumper) table(item *inspect.EntryItem) {
 	}
 }
 
-// batchItem is a batch of an entry.
+// batchItem is one record batch of a log entry, with its location in the file and in the log.
 type batchItem struct {
 	batch.Row
 	body     []byte
@@ -246,7 +255,7 @@ type batchItem struct {
 	first    uint64 // global offset of the first record
 }
 
-// batches returns the batches of an entry, and its gap rows.
+// batches iterates over the record batches of a log entry, including the placeholders for removed batches.
 func batches(item *inspect.EntryItem) iter.Seq[batchItem] {
 	return func(yield func(batchItem) bool) {
 		e := &item.Entry
@@ -266,8 +275,8 @@ func batches(item *inspect.EntryItem) iter.Seq[batchItem] {
 	}
 }
 
-// eachRecord calls print for the records of a data entry that are in the requested range, with the partition and the
-// offset there. If a batch cannot be decoded, it prints a note: --check reports such batches as damage.
+// eachRecord calls print for each record of an entry that lies between --from and --to, passing its partition and its
+// offset in that partition. If a batch cannot be decoded, it only prints a note; --check reports that as damage.
 func (d *dumper) eachRecord(item *inspect.EntryItem, print func(partition uint32, offset uint64, r *storage.Record)) {
 	for b := range batches(item) {
 		if b.IsGap() {
@@ -302,6 +311,7 @@ func quote(b []byte, full bool) string {
 	return fmt.Sprintf("%s... (%d bytes)", strconv.Quote(string(b[:maxShown])), len(b))
 }
 
+// index prints the condition of a segment's index file and, with --index, its contents.
 func (d *dumper) index(x *inspect.IndexItem) {
 	d.printf("%12s  %s: %s", "index", x.Path, x.Health)
 	switch x.Health {
@@ -351,7 +361,7 @@ func (d *dumper) finish() error {
 		if len(r.Damage) == 0 {
 			d.printf("no damage\n")
 		} else {
-			d.printf("damaged places: %d\n", len(r.Damage))
+			d.printf("damaged ranges: %d\n", len(r.Damage))
 		}
 	}
 	return d.out.Flush()

@@ -11,14 +11,14 @@ import (
 	"github.com/zue-log/zue/storage/inspect"
 )
 
-// explanation says what a damaged place means, and what to do about it.
+// explanation tells the operator what a problem in a log's files means, and what to do about it.
 type explanation struct {
 	meaning string
 	advice  string
 }
 
-// where prints the position of the first wrong byte, as precisely as it is known, and the flaws.
-func (d *dumper) where(flaws []inspect.Flaw) {
+// printFlaws prints the position of the first wrong byte, as precisely as it is known, and each wrong field.
+func (d *dumper) printFlaws(flaws []inspect.Flaw) {
 	first, summed := int64(-1), int64(-1)
 	for _, f := range flaws {
 		switch {
@@ -39,7 +39,7 @@ func (d *dumper) where(flaws []inspect.Flaw) {
 	}
 }
 
-// damage prints a damaged range. It explains only the first one.
+// damage prints a damaged byte range, with a detailed explanation if it is the first problem found.
 func (d *dumper) damage(x *inspect.DamageItem) {
 	where := fmt.Sprintf("position %d to %d of %s", x.From, x.To-1, x.Path)
 	if x.To <= x.From {
@@ -49,6 +49,7 @@ func (d *dumper) damage(x *inspect.DamageItem) {
 	d.explainFirst(x.Flaws, d.explainDamage(x))
 }
 
+// expected returns a phrase that names the entry that belongs at a damaged location, or "" if index is 0 (unknown).
 func expected(index, offset uint64) string {
 	if index == 0 {
 		return ""
@@ -56,24 +57,26 @@ func expected(index, offset uint64) string {
 	return fmt.Sprintf(" (where entry %d, offset %d, should be)", index, offset)
 }
 
-// explainFirst prints the flaws and e, unless an earlier place was explained.
+// explainFirst prints the wrong fields and the explanation e, but only for the first problem found in the log.
 func (d *dumper) explainFirst(flaws func() []inspect.Flaw, e explanation) {
 	if d.explained {
 		return
 	}
 	d.explained = true
-	d.where(flaws())
+	d.printFlaws(flaws())
 	d.printf("  means: %s\n  do:    %s\n", e.meaning, e.advice)
 }
 
+// Sentences of advice that several explanations of damage share.
 const (
 	copyFirst = "First copy the whole directory."
-	replace   = "Restore the file from a backup, unless the log belongs to a cluster: a node repairs damaged entries itself, " +
+	replace   = "Restore the file from a backup, unless the log belongs to a cluster: " +
+		"a node repairs damaged entries itself, " +
 		"and gets the whole log from the other nodes if you start it with an empty directory."
 	disk = "Look for disk errors in the kernel log."
 )
 
-// explainDamage explains a damaged range.
+// explainDamage returns what a damaged range means and what the operator should do, depending on where it is.
 func (d *dumper) explainDamage(x *inspect.DamageItem) explanation {
 	var unreadable *fs.PathError
 	switch {
@@ -81,24 +84,34 @@ func (d *dumper) explainDamage(x *inspect.DamageItem) explanation {
 		return explanation{"The file has a format version that this zuedump does not support.",
 			"Use a newer zuedump."}
 	case strings.HasSuffix(x.Path, ".index"):
-		return explanation{"Damaged: the index was durable when its segment was sealed. No record is lost, because an index only makes reads faster.",
+		return explanation{"Damaged: the index was durable when its segment was sealed. " +
+			"No record is lost, because an index only makes reads faster.",
 			"Delete the file. The log will write it again when it is opened next. " + disk}
-	case x.Path != d.path:
-		return explanation{"Damaged: each copy is durable before the other is written, so no crash damages both. The user data in the file is lost, which is the term and vote of a node.",
-			copyFirst + " Restore the state file from a backup, but start a node of a cluster with an empty directory instead. " + disk}
+	case x.Path != d.path: // the state file
+		return explanation{
+			meaning: "Damaged: each copy is durable before the other is written, so no crash damages both. " +
+				"The user data in the file is lost, which is the term and vote of a node.",
+			advice: copyFirst + " Restore the state file from a backup, " +
+				"but start a node of a cluster with an empty directory instead. " + disk,
+		}
 	case errors.As(x.Err, &unreadable):
 		return explanation{"The operating system cannot read these bytes. The disk or the file system is failing.",
 			copyFirst + " " + disk + " " + replace}
 	case storage.IsCutFile(filepath.Base(x.Path)):
-		return explanation{"These bytes were cut from the end of the log. Either a crash interrupted their write, or the disk damaged them afterwards, so their records may have been acknowledged.",
-			"If a single byte is wrong, correct it in a copy of this file, and run zuedump --records on the copy. See docs/guides/cut-log.md."}
+		return explanation{
+			meaning: "These bytes were cut from the end of the log. Either a crash interrupted their write, " +
+				"or the disk damaged them afterwards, so their records may have been acknowledged.",
+			advice: "If a single byte is wrong, correct it in a copy of this file, " +
+				"and run zuedump --records on the copy. See docs/guides/cut-log.md.",
+		}
 	}
 	meaning := "Damaged: "
 	switch {
 	case x.DurableIndex.Source != inspect.SourceNone:
 		meaning += x.DurableIndex.String() + ", so these bytes were on disk and have changed since."
 	case d.sealed:
-		meaning += "everything in a sealed segment was durable before its footer was written, so these bytes have changed since."
+		meaning += "everything in a sealed segment was durable before its footer was written, " +
+			"so these bytes have changed since."
 	case x.From == 0:
 		meaning += "a segment's header is durable before the file gets its name, so these bytes have changed since."
 	default:
@@ -106,58 +119,71 @@ func (d *dumper) explainDamage(x *inspect.DamageItem) explanation {
 	}
 	switch {
 	case x.Index == 0 && x.From > 0:
-		return explanation{meaning, "Nothing, if there is no other damage. No record is lost, and the log will check the segment and write its footer again when it is opened next. " + disk}
+		return explanation{meaning, "Nothing, if there is no other damage. No record is lost, " +
+			"and the log will check the segment and write its footer again when it is opened next. " + disk}
 	case d.sealed && x.From > 0:
-		return explanation{meaning, copyFirst + " The log can still be opened, and all other entries can be read. " + replace + " " + disk}
+		const effect = " The log can still be opened, and all other entries can be read. "
+		return explanation{meaning, copyFirst + effect + replace + " " + disk}
 	}
-	return explanation{meaning, copyFirst + " Opening the log may fail, because it would cut off entries that can still be saved. " + replace + " " + disk}
+	const effect = " Opening the log may fail, because it would cut off entries that can still be saved. "
+	return explanation{meaning, copyFirst + effect + replace + " " + disk}
 }
 
-// gap prints missing entries.
+// gap reports that entries are missing from the log.
 func (d *dumper) gap(g *inspect.GapItem) {
 	d.printf("DAMAGE: %s%s: %s\n", g.Path, expected(g.Want.Index+1, g.Want.Offset), g.Corruption().Reason)
 	d.explainFirst(func() []inspect.Flaw { return nil }, explainGap(g))
 }
 
+// explainGap returns the likely reason for missing entries, and what the operator should do.
 func explainGap(g *inspect.GapItem) explanation {
 	missing := fmt.Sprintf("%020d.log", g.Want.Index+1)
 	switch {
 	case g.AtEnd:
-		return explanation{"Missing: " + g.DurableIndex.String() + ". One or more segments at the end of the log are missing.",
+		return explanation{
+			"Missing: " + g.DurableIndex.String() + ". One or more segments at the end of the log are missing.",
 			copyFirst + " Look for " + missing + " and later .log files, and put them back. " + replace}
 	case g.Found.Index > g.Want.Index:
-		return explanation{fmt.Sprintf("Missing: the .log files with entries %d to %d (offsets %d to %d) are not in the directory. Zue removes segments only from the start of the log, and updates the state file first.",
-			g.Want.Index+1, g.Found.Index, g.Want.Offset, g.Found.Offset-1),
+		const format = "Missing: the .log files with entries %d to %d (offsets %d to %d) are not in the directory. " +
+			"Zue removes segments only from the start of the log, and updates the state file first."
+		return explanation{fmt.Sprintf(format, g.Want.Index+1, g.Found.Index, g.Want.Offset, g.Found.Offset-1),
 			copyFirst + " Look for " + missing + ", and put it back. " + replace}
 	default:
-		return explanation{"The segment belongs to another log, or to an older version of this log whose end was replaced.",
+		return explanation{
+			"The segment belongs to another log, or to an older version of this log whose end was replaced.",
 			copyFirst + " Find out how the file got here. " + replace}
 	}
 }
 
-// space prints the space after the last entry of a segment.
+// space prints what follows the last entry of an unfinished segment: free space or a torn write.
 func (d *dumper) space(s *inspect.SpaceItem) {
 	if s.Used == 0 {
-		d.printf("%12d  free space: %d bytes; the next entry will be %d, offset %d\n", s.From, s.To-s.From, s.Next.Index+1, s.Next.Offset)
+		d.printf("%12d  free space: %d bytes; the next entry will be %d, offset %d\n",
+			s.From, s.To-s.From, s.Next.Index+1, s.Next.Offset)
 		return
 	}
 	reason := "zeros, followed by other bytes"
 	if s.Err != nil {
 		reason = s.Err.Error()
 	}
-	d.printf("torn write: position %d to %d of %s (where entry %d, offset %d, will be): %s\n", s.From, s.From+s.Used-1, s.Path,
-		s.Next.Index+1, s.Next.Offset, reason)
+	d.printf("torn write: position %d to %d of %s (where entry %d, offset %d, will be): %s\n",
+		s.From, s.From+s.Used-1, s.Path, s.Next.Index+1, s.Next.Offset, reason)
 	d.explainFirst(s.Flaws, d.explainSpace(s))
 }
 
+// explainSpace returns the explanation of a torn write at the end of the log.
 func (d *dumper) explainSpace(s *inspect.SpaceItem) explanation {
 	e := explanation{
-		fmt.Sprintf("Probably no damage: nothing proves that entry %d was ever durable (%s). Most likely it was being written when the process or the machine stopped, or it is being written now.",
+		fmt.Sprintf("Probably no damage: nothing proves that entry %d was ever durable (%s). "+
+			"Most likely it was being written when the process or the machine stopped, or it is being written now.",
 			s.Next.Index+1, s.DurableIndex),
-		"Nothing: the log will move these bytes to a cut file when it is opened next. With sync \"always\", they contain no acknowledged append, unless the process was killed less than a second after the acknowledgement and the disk damaged the entry later.",
+		"Nothing: the log will move these bytes to a cut file when it is opened next. " +
+			"With sync \"always\", they contain no acknowledged append, unless the process was killed " +
+			"less than a second after the acknowledgement and the disk damaged the entry later.",
 	}
-	if d.alone {
-		e.advice += " Run zuedump on the whole directory to be sure, because the state file or another segment may prove that the entry was durable."
+	if d.singleFile {
+		e.advice += " Run zuedump on the whole directory to be sure, " +
+			"because the state file or another segment may prove that the entry was durable."
 	}
 	return e
 }

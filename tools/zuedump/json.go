@@ -25,8 +25,17 @@ func (d *dumper) json(item inspect.Item) {
 	case *inspect.StateItem:
 		d.write("state", stateObject(item))
 	case *inspect.SegmentItem:
-		d.write("segment", object{"path": item.Path, "size": item.Size, "before": positionObject(item.Before), "created": item.Created.UnixMilli(),
-			"sealed": item.Sealed, "cleaned": item.Cleaned, "void": item.Void, "beyond": item.Beyond, "error": text(item.Err)})
+		d.write("segment", object{
+			"path":    item.Path,
+			"size":    item.Size,
+			"before":  positionObject(item.Before),
+			"created": item.Created.UnixMilli(),
+			"sealed":  item.Sealed,
+			"cleaned": item.Cleaned,
+			"void":    item.Void,
+			"beyond":  item.Beyond,
+			"error":   text(item.Err),
+		})
 	case *inspect.EntryItem:
 		d.write("entry", entryObject(item))
 		for b := range batches(item) {
@@ -41,31 +50,66 @@ func (d *dumper) json(item inspect.Item) {
 		}
 	case *inspect.DamageItem:
 		e := d.explainDamage(item)
-		d.write("damage", object{"path": item.Path, "from": item.From, "to": item.To, "index": item.Index, "offset": item.Offset,
-			"reason": text(item.Err), "durable_index": markObject(item.DurableIndex), "flaws": flawObjects(item.Flaws()), "meaning": e.meaning, "advice": e.advice})
+		d.write("damage", object{
+			"path":          item.Path,
+			"from":          item.From,
+			"to":            item.To,
+			"index":         item.Index,
+			"offset":        item.Offset,
+			"reason":        text(item.Err),
+			"durable_index": durableIndexObject(item.DurableIndex),
+			"flaws":         flawObjects(item.Flaws()),
+			"meaning":       e.meaning,
+			"advice":        e.advice,
+		})
 	case *inspect.GapItem:
 		e := explainGap(item)
-		d.write("gap", object{"path": item.Path, "want": positionObject(item.Want), "found": positionObject(item.Found), "at_end": item.AtEnd,
-			"reason": item.Corruption().Reason, "durable_index": markObject(item.DurableIndex), "meaning": e.meaning, "advice": e.advice})
+		d.write("gap", object{
+			"path":          item.Path,
+			"want":          positionObject(item.Want),
+			"found":         positionObject(item.Found),
+			"at_end":        item.AtEnd,
+			"reason":        item.Corruption().Reason,
+			"durable_index": durableIndexObject(item.DurableIndex),
+			"meaning":       e.meaning,
+			"advice":        e.advice,
+		})
 	case *inspect.SpaceItem:
 		d.write("space", d.spaceObject(item))
 	case *inspect.FooterItem:
-		d.write("footer", object{"path": item.Path, "position": item.Position, "end": item.End, "last": positionObject(item.Last),
-			"max_timestamp": optional(item.MaxTime, item.HasTime)})
+		d.write("footer", object{
+			"path":          item.Path,
+			"position":      item.Position,
+			"end":           item.End,
+			"last":          positionObject(item.Last),
+			"max_timestamp": optional(item.MaxTime, item.HasTime),
+		})
 	case *inspect.IndexItem:
-		d.write("index", object{"path": item.Path, "health": item.Health.String(), "error": text(item.Err), "points": item.Count,
-			"end": item.End, "last": positionObject(item.Last)})
+		d.write("index", object{
+			"path":   item.Path,
+			"health": item.Health.String(),
+			"error":  text(item.Err),
+			"points": item.Count,
+			"end":    item.End,
+			"last":   positionObject(item.Last),
+		})
 		if d.config.index {
 			d.jsonPoints(item)
 		}
 	}
 }
 
+// jsonPoints prints a JSON object for each element of an index file whose offset lies between --from and --to.
 func (d *dumper) jsonPoints(x *inspect.IndexItem) {
 	for p := range x.Points() {
 		if d.config.inRange(p.Offset) {
-			d.write("point", object{"offset": p.Offset, "index": p.Index, "position": p.Position, "record": p.Record,
-				"max_timestamp_before": optional(p.Before, p.HasTime)})
+			d.write("point", object{
+				"offset":               p.Offset,
+				"index":                p.Index,
+				"position":             p.Position,
+				"record":               p.Record,
+				"max_timestamp_before": optional(p.Before, p.HasTime),
+			})
 		}
 	}
 }
@@ -78,6 +122,7 @@ func text(err error) any {
 	return err.Error()
 }
 
+// optional returns v if ok is true, and otherwise nil, which becomes null in JSON.
 func optional(v int64, ok bool) any {
 	if !ok {
 		return nil
@@ -102,15 +147,20 @@ func positionObject(p storage.Position) object {
 	return object{"index": p.Index, "term": p.Term, "offset": p.Offset, "chain_hash": fmt.Sprintf("%016x", p.ChainHash)}
 }
 
-// markObject returns nil if there is no mark.
-func markObject(m inspect.DurableIndex) any {
-	source := map[inspect.DurableIndexSource]string{inspect.SourceState: "state", inspect.SourceEntry: "entry", inspect.SourceFooter: "footer"}[m.Source]
+// durableIndexObject returns the JSON form of the evidence of how far the log was synced, or nil if there is none.
+func durableIndexObject(m inspect.DurableIndex) any {
+	source := map[inspect.DurableIndexSource]string{
+		inspect.SourceState:  "state",
+		inspect.SourceEntry:  "entry",
+		inspect.SourceFooter: "footer",
+	}[m.Source]
 	if source == "" {
 		return nil
 	}
 	return object{"index": m.Index, "source": source, "path": m.Path, "position": m.Position}
 }
 
+// flawObjects returns the JSON form of the wrong fields in a damaged range.
 func flawObjects(flaws []inspect.Flaw) []object {
 	out := []object{}
 	for _, f := range flaws {
@@ -119,19 +169,45 @@ func flawObjects(flaws []inspect.Flaw) []object {
 	return out
 }
 
+// stateObject returns the JSON form of a log's state file.
 func stateObject(s *inspect.StateItem) object {
-	o := object{"path": s.Path, "missing": s.Missing, "sequence": s.Sequence, "origin": positionObject(s.Origin), "reset": s.Reset, "shared": s.Shared, "keep": s.Keep,
-		"durable_index": s.DurableIndex, "copies": []any{text(s.Copies[0]), text(s.Copies[1])}, "durable_index_error": text(s.DurableIndexErr)}
+	o := object{
+		"path":                s.Path,
+		"missing":             s.Missing,
+		"sequence":            s.Sequence,
+		"origin":              positionObject(s.Origin),
+		"reset":               s.Reset,
+		"shared":              s.Shared,
+		"keep":                s.Keep,
+		"durable_index":       s.DurableIndex,
+		"copies":              []any{text(s.Copies[0]), text(s.Copies[1])},
+		"durable_index_error": text(s.DurableIndexErr),
+	}
 	putBytes(o, "data", s.Data)
 	return o
 }
 
 func entryObject(item *inspect.EntryItem) object {
 	e := &item.Entry
-	o := object{"path": item.Path, "position": item.Position, "size": item.Size, "index": e.Index, "term": e.Term, "offset": e.Offset,
-		"span": e.Span, "kind": e.Kind.String(), "bytes": len(e.Body), "checksum": fmt.Sprintf("%08x", e.Checksum),
-		"chain_hash": fmt.Sprintf("%016x", e.ChainHash), "durable_index": e.DurableIndex, "resumed": item.Resumed,
-		"codec": nil, "records": 0, "base_timestamp": nil, "max_timestamp": nil}
+	o := object{
+		"path":           item.Path,
+		"position":       item.Position,
+		"size":           item.Size,
+		"index":          e.Index,
+		"term":           e.Term,
+		"offset":         e.Offset,
+		"span":           e.Span,
+		"kind":           e.Kind.String(),
+		"bytes":          len(e.Body),
+		"checksum":       fmt.Sprintf("%08x", e.Checksum),
+		"chain_hash":     fmt.Sprintf("%016x", e.ChainHash),
+		"durable_index":  e.DurableIndex,
+		"resumed":        item.Resumed,
+		"codec":          nil,
+		"records":        0,
+		"base_timestamp": nil,
+		"max_timestamp":  nil,
+	}
 	if e.Kind == storage.KindData {
 		describeBatch(o, e.Body)
 	} else if r, err := e.Records(); err == nil {
@@ -155,8 +231,15 @@ func describeBatch(o object, body []byte) {
 }
 
 func batchObject(b *batchItem) object {
-	o := object{"position": b.position, "offset": b.first, "span": b.Count, "partition": b.Partition, "partition_offset": b.Offset,
-		"bytes": b.Length, "checksum": fmt.Sprintf("%08x", b.Checksum)}
+	o := object{
+		"position":         b.position,
+		"offset":           b.first,
+		"span":             b.Count,
+		"partition":        b.Partition,
+		"partition_offset": b.Offset,
+		"bytes":            b.Length,
+		"checksum":         fmt.Sprintf("%08x", b.Checksum),
+	}
 	describeBatch(o, b.body)
 	return o
 }
@@ -176,9 +259,20 @@ func recordObject(partition uint32, offset uint64, r *storage.Record) object {
 	return o
 }
 
+// spaceObject returns the JSON form of the free space or torn write after a segment's last entry.
 func (d *dumper) spaceObject(s *inspect.SpaceItem) object {
-	o := object{"path": s.Path, "from": s.From, "to": s.To, "torn_bytes": s.Used, "reason": text(s.Err), "next": positionObject(s.Next),
-		"durable_index": markObject(s.DurableIndex), "flaws": flawObjects(s.Flaws()), "meaning": "zeros", "advice": ""}
+	o := object{
+		"path":          s.Path,
+		"from":          s.From,
+		"to":            s.To,
+		"torn_bytes":    s.Used,
+		"reason":        text(s.Err),
+		"next":          positionObject(s.Next),
+		"durable_index": durableIndexObject(s.DurableIndex),
+		"flaws":         flawObjects(s.Flaws()),
+		"meaning":       "zeros",
+		"advice":        "",
+	}
 	if s.Used > 0 {
 		e := d.explainSpace(s)
 		o["meaning"], o["advice"] = e.meaning, e.advice
@@ -186,12 +280,23 @@ func (d *dumper) spaceObject(s *inspect.SpaceItem) object {
 	return o
 }
 
+// summary returns the type and the fields of the JSON object with the totals that --check prints.
 func (d *dumper) summary() (string, object) {
 	r := &d.report
 	indexes := object{}
 	for health, n := range r.Indexes {
 		indexes[inspect.IndexHealth(health).String()] = n
 	}
-	return "summary", object{"segments": r.Segments, "sealed": r.Sealed, "entries": r.Entries, "records": r.Records, "bytes": r.Bytes,
-		"end_offset": r.EndOffset, "torn_bytes": r.Torn, "segments_beyond": r.Beyond, "indexes": indexes, "damaged": len(r.Damage)}
+	return "summary", object{
+		"segments":        r.Segments,
+		"sealed":          r.Sealed,
+		"entries":         r.Entries,
+		"records":         r.Records,
+		"bytes":           r.Bytes,
+		"end_offset":      r.EndOffset,
+		"torn_bytes":      r.Torn,
+		"segments_beyond": r.Beyond,
+		"indexes":         indexes,
+		"damaged":         len(r.Damage),
+	}
 }

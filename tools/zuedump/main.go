@@ -56,7 +56,7 @@ type config struct {
 // entries reports whether entries are printed.
 func (c *config) entries() bool { return !c.check && !c.index && !c.state }
 
-// inRange reports whether a global offset is printed.
+// inRange reports whether offset lies between --from and --to, inclusive.
 func (c *config) inRange(offset uint64) bool { return c.from <= offset && offset <= c.to }
 
 const longHelp = `zuedump shows the contents of a Zue log: of a data directory, or of a single .log file.
@@ -80,7 +80,8 @@ func command() *cobra.Command {
 		Version: storage.Version,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) != 1 || args[0] == "" {
-				return program.Usagef("got %s, want the path of a data directory or of a .log file", units.Count(len(args), "argument"))
+				return program.Usagef("got %s, want the path of a data directory or of a .log file",
+					units.Count(len(args), "argument"))
 			}
 			c.path = program.FromCaller(args[0])
 			return c.validate()
@@ -131,7 +132,7 @@ func dump(ctx context.Context, c config, stdout io.Writer) error {
 	if c.state && !st.IsDir() {
 		return program.Usagef("--state needs a data directory; %s is a file", c.path)
 	}
-	d := &dumper{ctx: ctx, config: c, out: bufio.NewWriterSize(stdout, 64<<10), alone: !st.IsDir()}
+	d := &dumper{ctx: ctx, config: c, out: bufio.NewWriterSize(stdout, 64<<10), singleFile: !st.IsDir()}
 	options := inspect.Options{Batches: c.check}
 	if st.IsDir() {
 		err = inspect.Walk(vfs.OS{}, c.path, options, d.visit)
@@ -151,7 +152,7 @@ func dump(ctx context.Context, c config, stdout io.Writer) error {
 		return errors.New("interrupted")
 	}
 	if n := len(d.report.Damage); err == nil && n > 0 {
-		return fmt.Errorf("%s: the log is damaged (places: %d)", c.path, n)
+		return fmt.Errorf("%s: the log is damaged (ranges: %d)", c.path, n)
 	}
 	return err
 }

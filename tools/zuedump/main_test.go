@@ -36,7 +36,9 @@ func makeLog(t *testing.T) string {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), "data")
 	ex := executor.NewManual(time.UnixMilli(1_700_000_000_000))
-	l, err := storage.Open(dir, storage.Options{SegmentBytes: storage.MinSegmentBytes, IndexInterval: 1024, Executor: ex})
+	l, err := storage.Open(dir, storage.Options{
+		SegmentBytes: storage.MinSegmentBytes, IndexInterval: 1024, Executor: ex,
+	})
 	require.NoError(t, err)
 	require.NoError(t, l.SetState(storage.State{Data: []byte("term 1")}))
 	add := func(records ...storage.Record) {
@@ -44,8 +46,14 @@ func makeLog(t *testing.T) string {
 		require.NoError(t, err)
 		ex.Advance(10 * time.Millisecond)
 	}
-	add(storage.Record{Key: []byte("user:1"), Value: []byte("signed up"), Headers: []storage.RecordHeader{{Key: []byte("from"), Value: []byte("web")}}})
-	add(storage.Record{Key: []byte("user:1"), Value: []byte("logged in")}, storage.Record{Timestamp: 1_700_000_001_000, Key: nil, Value: []byte{0, 1, 0xff}},
+	add(storage.Record{
+		Key:     []byte("user:1"),
+		Value:   []byte("signed up"),
+		Headers: []storage.RecordHeader{{Key: []byte("from"), Value: []byte("web")}},
+	})
+	add(storage.Record{Key: []byte("user:1"), Value: []byte("logged in")}, storage.Record{
+		Timestamp: 1_700_000_001_000, Key: nil, Value: []byte{0, 1, 0xff},
+	},
 		storage.Record{Key: []byte{}, Value: nil})
 	text := bytes.Repeat([]byte("the same words, "), 20)
 	body, err := batch.AppendCompressed(nil, []batch.Record{{Timestamp: 1_700_000_000_500, Key: []byte("c"), Value: text}, {Timestamp: 1_700_000_000_600, Value: text}}, 0, batch.CodecSnappy)
@@ -64,10 +72,16 @@ func makeLog(t *testing.T) string {
 // addBatches appends an entry with the batches of two partitions.
 func addBatches(t *testing.T, dir string) {
 	t.Helper()
-	l, err := storage.Open(dir, storage.Options{SegmentBytes: storage.MinSegmentBytes, IndexInterval: 1024, Executor: executor.NewManual(time.UnixMilli(1_700_000_100_000))})
+	l, err := storage.Open(dir, storage.Options{
+		SegmentBytes:  storage.MinSegmentBytes,
+		IndexInterval: 1024,
+		Executor:      executor.NewManual(time.UnixMilli(1_700_000_100_000)),
+	})
 	require.NoError(t, err)
 	one := batch.Append(nil, []batch.Record{{Timestamp: 1_700_000_002_000, Key: []byte("a"), Value: []byte("first of 7")}}, 0)
-	two, err := batch.AppendCompressed(nil, []batch.Record{{Timestamp: 1_700_000_003_000, Value: bytes.Repeat([]byte("again "), 20)},
+	two, err := batch.AppendCompressed(nil, []batch.Record{{
+		Timestamp: 1_700_000_003_000, Value: bytes.Repeat([]byte("again "), 20),
+	},
 		{Timestamp: 1_700_000_003_001, Value: []byte("b")}}, 0, batch.CodecSnappy)
 	require.NoError(t, err)
 	body := batch.AppendTable(nil, []batch.Row{
@@ -88,7 +102,9 @@ func TestBatchesOfTransactions(t *testing.T) {
 		body := batch.Append(nil, []batch.Record{{Value: []byte("a")}}, 0)
 		body[1] = attributes
 		copy(body[22:], []byte{7: 7, 9: 2, 13: 0}) // producer id, epoch and sequence
-		table := batch.AppendTable(nil, []batch.Row{{Partition: 1, Count: 1, Length: uint32(len(body)), Checksum: batch.Checksum(body)}})
+		table := batch.AppendTable(nil, []batch.Row{{
+			Partition: 1, Count: 1, Length: uint32(len(body)), Checksum: batch.Checksum(body),
+		}})
 		dir := t.TempDir()
 		l, err := storage.Open(dir, storage.Options{})
 		require.NoError(t, err)
@@ -109,7 +125,13 @@ func TestImportedBatches(t *testing.T) {
 	for _, b := range batches {
 		h, err := batch.ParseHeader(b.Body)
 		require.NoError(t, err)
-		rows = append(rows, batch.Row{Partition: 1, Offset: b.Offset, Count: uint32(h.LastOffsetDelta + 1), Length: uint32(len(b.Body)), Checksum: b.Checksum})
+		rows = append(rows, batch.Row{
+			Partition: 1,
+			Offset:    b.Offset,
+			Count:     uint32(h.LastOffsetDelta + 1),
+			Length:    uint32(len(b.Body)),
+			Checksum:  b.Checksum,
+		})
 		bodies = append(bodies, b.Body...)
 	}
 	dir := t.TempDir()
@@ -156,7 +178,9 @@ const (
 func clean(t *testing.T, dir string) {
 	t.Helper()
 	addBatches(t, dir)
-	l, err := storage.Open(dir, storage.Options{SegmentBytes: storage.MinSegmentBytes, Executor: executor.NewManual(time.UnixMilli(1_700_000_200_000))})
+	l, err := storage.Open(dir, storage.Options{
+		SegmentBytes: storage.MinSegmentBytes, Executor: executor.NewManual(time.UnixMilli(1_700_000_200_000)),
+	})
 	require.NoError(t, err)
 	w, err := l.Extend() // seals the last segment
 	require.NoError(t, err)

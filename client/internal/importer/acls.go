@@ -17,10 +17,11 @@ import (
 type acl kmsg.CreateACLsRequestCreation
 
 func (a *acl) String() string {
-	return fmt.Sprintf("ACL %s %s from %s to %s %s %s %q", a.PermissionType, a.Principal, a.Host, a.Operation, a.ResourcePatternType, a.ResourceType, a.ResourceName)
+	return fmt.Sprintf("ACL %s %s from %s to %s %s %s %q",
+		a.PermissionType, a.Principal, a.Host, a.Operation, a.ResourcePatternType, a.ResourceType, a.ResourceName)
 }
 
-// prefix returns the start of the names to which the ACL applies, and whether that is the whole name.
+// prefix returns the prefix of the resource names to which the ACL applies. whole is true if it must match exactly.
 func (a *acl) prefix() (prefix string, whole bool) {
 	if a.ResourcePatternType == kmsg.ACLResourcePatternTypePrefixed {
 		return a.ResourceName, false
@@ -37,20 +38,30 @@ func (a *acl) covers(name string) bool {
 	return name == prefix || !whole && strings.HasPrefix(name, prefix)
 }
 
-// limits reports whether an ACL that denies may take away a part of what another one allows.
+// limits reports whether a is a DENY rule that may override part of what allow permits.
 func (a *acl) limits(allow *acl) bool {
 	const everyone = "User:*"
 	own, _ := a.prefix()
 	other, _ := allow.prefix()
-	implied := a.Operation == kmsg.ACLOperationDescribe || a.Operation == kmsg.ACLOperationDescribeConfigs // other operations include them
-	return a.PermissionType == kmsg.ACLPermissionTypeDeny && a.ResourceType == allow.ResourceType && (a.covers(other) || allow.covers(own)) &&
-		(a.Principal == allow.Principal || a.Principal == everyone || allow.Principal == everyone) &&
-		(a.Operation == allow.Operation || a.Operation == kmsg.ACLOperationAll || allow.Operation == kmsg.ACLOperationAll || implied)
+	implied := a.Operation == kmsg.ACLOperationDescribe || a.Operation == kmsg.ACLOperationDescribeConfigs
+	resourcesOverlap := a.ResourceType == allow.ResourceType && (a.covers(other) || allow.covers(own))
+	principalsOverlap := a.Principal == allow.Principal || a.Principal == everyone || allow.Principal == everyone
+	operationsOverlap := a.Operation == allow.Operation ||
+		a.Operation == kmsg.ACLOperationAll ||
+		allow.Operation == kmsg.ACLOperationAll ||
+		implied // other operations include Describe and DescribeConfigs
+	return a.PermissionType == kmsg.ACLPermissionTypeDeny && resourcesOverlap && principalsOverlap && operationsOverlap
 }
 
-// obstacle returns why Zue cannot have one of these ACLs, or "". No user may get a right that it lacks in the source.
+// obstacle returns the reason why the ACL cannot be copied to Zue, or "" if it can. all holds every ACL of the source.
+// Zue has no DENY rules, so an ACL that one of them restricts is not copied: no user may gain a permission.
 func (a *acl) obstacle(all []acl) string {
-	resources := []kmsg.ACLResourceType{kmsg.ACLResourceTypeTopic, kmsg.ACLResourceTypeGroup, kmsg.ACLResourceTypeTransactionalId, kmsg.ACLResourceTypeCluster}
+	resources := []kmsg.ACLResourceType{
+		kmsg.ACLResourceTypeTopic,
+		kmsg.ACLResourceTypeGroup,
+		kmsg.ACLResourceTypeTransactionalId,
+		kmsg.ACLResourceTypeCluster,
+	}
 	prefix, _ := a.prefix()
 	switch {
 	case a.PermissionType != kmsg.ACLPermissionTypeAllow:
@@ -70,43 +81,50 @@ func (a *acl) obstacle(all []acl) string {
 	return ""
 }
 
-// describeACLs returns the ACLs of a cluster. The error is kerr.SecurityDisabled if it checks no rights.
+// describeACLs returns all ACLs of a cluster, sorted. The error is kerr.SecurityDisabled if authorization is turned
+// off.
 func (im *Importer) describeACLs(ctx context.Context, cluster *kgo.Client) (all []acl, err error) {
 	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
 	defer cancel()
 	r := kmsg.NewPtrDescribeACLsRequest()
 	r.ResourceType, r.ResourcePatternType = kmsg.ACLResourceTypeAny, kmsg.ACLResourcePatternTypeAny
 	r.Operation, r.PermissionType = kmsg.ACLOperationAny, kmsg.ACLPermissionTypeAny
-	answer, err := r.RequestWith(ctx, cluster)
+	response, err := r.RequestWith(ctx, cluster)
 	if err != nil {
 		return nil, err
 	}
-	for _, resource := range answer.Resources {
+	for _, resource := range response.Resources {
 		for _, a := range resource.ACLs {
 			all = append(all, acl{
-				ResourceType: resource.ResourceType, ResourceName: resource.ResourceName, ResourcePatternType: resource.ResourcePatternType,
-				Principal: a.Principal, Host: a.Host, Operation: a.Operation, PermissionType: a.PermissionType,
+				ResourceType:        resource.ResourceType,
+				ResourceName:        resource.ResourceName,
+				ResourcePatternType: resource.ResourcePatternType,
+				Principal:           a.Principal,
+				Host:                a.Host,
+				Operation:           a.Operation,
+				PermissionType:      a.PermissionType,
 			})
 		}
 	}
 	slices.SortFunc(all, func(a, b acl) int { return cmp.Compare(a.String(), b.String()) })
-	return all, kerr.ErrorForCode(answer.ErrorCode)
+	return all, kerr.ErrorForCode(response.ErrorCode)
 }
 
-// acls returns the source's ACLs that Zue can have, and a line about each other one. Unless the survey has all topics, it ignores
-// ACLs that concern only other topics.
-func (im *Importer) acls(ctx context.Context, s *survey) (kept []acl, left []string, err error) {
+// acls returns the source's ACLs that can be copied to Zue, and a message for each one that cannot. If only some topics
+// are selected, it ignores the ACLs that apply only to other topics.
+func (im *Importer) acls(ctx context.Context, s *snapshot) (kept []acl, left []string, err error) {
 	all, err := im.describeACLs(ctx, im.o.Source)
 	switch {
 	case errors.Is(err, kerr.ClusterAuthorizationFailed):
-		return nil, []string{"all ACLs: the source's user lacks the right to describe the cluster"}, nil
+		return nil, []string{"all ACLs: the source's user is not allowed to describe the cluster"}, nil
 	case errors.Is(err, kerr.SecurityDisabled), err == nil && len(all) == 0:
 		return nil, nil, nil
 	case err != nil:
 		return nil, nil, fmt.Errorf("describe the source's ACLs: %w", err)
 	}
 	if _, err := im.describeACLs(ctx, im.o.ZueKafka); errors.Is(err, kerr.SecurityDisabled) {
-		return nil, []string{fmt.Sprintf(`all %d ACLs: Zue has no users, and allows everything: first run "zue-client user add"`, len(all))}, nil
+		const format = `all %d ACLs: Zue has no users, and allows everything: first run "zue-client user add"`
+		return nil, []string{fmt.Sprintf(format, len(all))}, nil
 	}
 	for _, a := range all {
 		covered := func(t *topic) bool { return a.covers(t.name) }
@@ -122,13 +140,14 @@ func (im *Importer) acls(ctx context.Context, s *survey) (kept []acl, left []str
 	return kept, left, nil
 }
 
-// copyACLs creates the source's ACLs in Zue, and returns their number. It warns of the others.
-func (im *Importer) copyACLs(ctx context.Context, s *survey) (copied int, err error) {
+// copyACLs creates the source's ACLs in Zue, and returns how many it has created. It warns about each ACL that it
+// skips.
+func (im *Importer) copyACLs(ctx context.Context, s *snapshot) (copied int, err error) {
 	kept, left, err := im.acls(ctx, s)
 	if err != nil {
 		return 0, err
 	}
-	for _, a := range kept { // one at a time, because Zue refuses a whole request
+	for _, a := range kept { // one at a time, because a single invalid ACL makes Zue refuse the whole request
 		switch err := im.createACL(ctx, a); {
 		case errors.Is(err, kerr.InvalidRequest):
 			left = append(left, fmt.Sprintf("%s: %v", &a, err))
@@ -149,11 +168,11 @@ func (im *Importer) createACL(ctx context.Context, a acl) error {
 	defer cancel()
 	r := kmsg.NewPtrCreateACLsRequest()
 	r.Creations = []kmsg.CreateACLsRequestCreation{kmsg.CreateACLsRequestCreation(a)}
-	answer, err := r.RequestWith(ctx, im.o.ZueKafka)
+	response, err := r.RequestWith(ctx, im.o.ZueKafka)
 	if err != nil {
 		return err
 	}
-	for _, result := range answer.Results {
+	for _, result := range response.Results {
 		if code := kerr.ErrorForCode(result.ErrorCode); code != nil {
 			return &refusal{code, *cmp.Or(result.ErrorMessage, new(code.Error()))}
 		}

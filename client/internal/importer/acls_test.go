@@ -13,7 +13,13 @@ func parseACL(t *testing.T, permission kmsg.ACLPermissionType, text string) acl 
 	words := strings.Fields(text)
 	operation, err := kmsg.ParseACLOperation(words[1])
 	require.NoError(t, err)
-	a := acl{Principal: "User:" + words[0], Host: "*", Operation: operation, PermissionType: permission, ResourceType: kmsg.ACLResourceTypeTopic}
+	a := acl{
+		Principal:      "User:" + words[0],
+		Host:           "*",
+		Operation:      operation,
+		PermissionType: permission,
+		ResourceType:   kmsg.ACLResourceTypeTopic,
+	}
 	a.ResourceName, a.ResourcePatternType = words[2], kmsg.ACLResourcePatternTypeLiteral
 	if prefix, found := strings.CutSuffix(words[2], "..."); found {
 		a.ResourceName, a.ResourcePatternType = prefix, kmsg.ACLResourcePatternTypePrefixed

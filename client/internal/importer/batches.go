@@ -14,20 +14,21 @@ import (
 )
 
 const (
-	// All versions of Kafka's message format begin with an offset and a length, and have their version at the same place.
+	// In every version of Kafka's message format, the offset and length fields end at byte lengthEnd, and the magic
+	// (version) byte is at magicAt.
 	lengthEnd, magicAt = 12, 16
-	// rebuiltBytes is the size at which the records of a batch that is encoded again continue in another one.
+	// rebuiltBytes is the approximate size at which a batch that has to be re-encoded is split.
 	rebuiltBytes = 1 << 20
 )
 
 var decompressor = kgo.DefaultDecompressor()
 
-// committedBatches returns the batches of an answer that have committed records from an offset on, and the offset after all its batches.
-// Most batches point into the answer.
-func committedBatches(answer *fetched, from int64) (batches []batch.Framed, next int64, err error) {
+// committedBatches extracts the batches with committed records at or after the offset from out of a fetch response.
+// next is the offset at which to fetch next. Batches that need no re-encoding share memory with the response.
+func committedBatches(response *fetched, from int64) (batches []batch.Framed, next int64, err error) {
 	next = from
-	transactions := newAborts(answer.AbortedTransactions)
-	for rest := answer.RecordBatches; len(rest) > magicAt; {
+	transactions := newAborts(response.AbortedTransactions)
+	for rest := response.RecordBatches; len(rest) > magicAt; {
 		size := lengthEnd + int(binary.BigEndian.Uint32(rest[lengthEnd-4:]))
 		if size > len(rest) { // the limit of the fetch has cut it off
 			break
@@ -39,12 +40,15 @@ func committedBatches(answer *fetched, from int64) (batches []batch.Framed, next
 		if err != nil {
 			return nil, 0, fmt.Errorf("the batch at offset %d: %w", binary.BigEndian.Uint64(rest), err)
 		}
-		batches, next, rest = append(batches, found...), max(next, end), rest[size:]
+		batches = append(batches, found...)
+		next = max(next, end)
+		rest = rest[size:]
 	}
 	return batches, next, nil
 }
 
-// convert returns the batches that Zue needs for the records in one batch from an offset on, and the offset after that batch.
+// convert turns one Kafka batch into the batches to append to Zue, without any records before the offset from. Usually
+// that is the batch itself; aborted, control and empty batches yield nothing. end is the offset after the batch.
 func convert(raw []byte, from int64, transactions *aborts) (batches []batch.Framed, end int64, err error) {
 	if raw[magicAt] < 2 { // from before Kafka 0.11
 		return rebuild(raw, from)
@@ -71,9 +75,9 @@ func convert(raw []byte, from int64, transactions *aborts) (batches []batch.Fram
 	return []batch.Framed{b}, end, nil
 }
 
-// aborts follows the aborted transactions through the batches of an answer, as Kafka's consumers do (KIP-98).
+// aborts tracks aborted transactions while the batches of a fetch response are read, as Kafka's consumers do (KIP-98).
 type aborts struct {
-	later []kmsg.FetchResponseTopicPartitionAbortedTransaction // by their first offsets
+	later []kmsg.FetchResponseTopicPartitionAbortedTransaction // not reached yet, sorted by first offset
 	open  map[int64]bool                                       // the producers whose current transaction is aborted
 }
 
@@ -84,10 +88,12 @@ func newAborts(listed []kmsg.FetchResponseTopicPartitionAbortedTransaction) abor
 	return aborts{listed, map[int64]bool{}}
 }
 
-// hide reports whether the next batch, which ends at offset end, is aborted or a marker.
+// hide reports whether a batch must be skipped because it is aborted or a transaction marker. end is the offset after
+// the batch. It must be called for every batch, in order.
 func (a *aborts) hide(h *batch.Header, marker bool, end int64) bool {
 	for len(a.later) > 0 && a.later[0].FirstOffset < end {
-		a.open[a.later[0].ProducerID], a.later = true, a.later[1:]
+		a.open[a.later[0].ProducerID] = true
+		a.later = a.later[1:]
 	}
 	if marker {
 		delete(a.open, h.ProducerID)
@@ -95,14 +101,18 @@ func (a *aborts) hide(h *batch.Header, marker bool, end int64) bool {
 	return marker || h.Transactional() && a.open[h.ProducerID]
 }
 
-// rebuild is like convert for a batch that Zue cannot take as it is. The new batches have its codec, and consecutive offsets.
+// rebuild re-encodes a batch that Zue cannot store as it is, because it has an old format, is too large, or begins
+// before the offset from. Each new batch has the original codec and consecutive offsets. end is the offset after raw.
 func rebuild(raw []byte, from int64) (batches []batch.Framed, end int64, err error) {
-	decoded, end := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{Offset: from}, &fetched{RecordBatches: raw}, decompressor, nil)
+	options := kgo.ProcessFetchPartitionOpts{Offset: from}
+	decoded, end := kgo.ProcessFetchPartition(options, &fetched{RecordBatches: raw}, decompressor, nil)
 	if decoded.Err != nil {
 		return nil, 0, decoded.Err
 	}
 	for rest := decoded.Records; len(rest) > 0; {
-		attributes, records, size := rest[0].Attrs, []batch.Record{recordOf(rest[0])}, 0
+		attributes := rest[0].Attrs
+		records := []batch.Record{recordOf(rest[0])}
+		size := 0
 		for _, r := range rest[1:] {
 			record := recordOf(r)
 			size += batch.Size([]batch.Record{record}, 0)
@@ -116,9 +126,10 @@ func rebuild(raw []byte, from int64) (batches []batch.Framed, end int64, err err
 			return nil, 0, err
 		}
 		if len(body) > wire.MaxBatchBody {
-			return nil, 0, fmt.Errorf("%w: the record at offset %d needs %d bytes, but Zue accepts %d", batch.ErrTooLarge, records[0].Offset, len(body), wire.MaxBatchBody)
+			return nil, 0, fmt.Errorf("%w: the record at offset %d needs %d bytes, but Zue accepts %d",
+				batch.ErrTooLarge, records[0].Offset, len(body), wire.MaxBatchBody)
 		}
-		if attributes.TimestampType() == 1 {
+		if attributes.TimestampType() == 1 { // LogAppendTime
 			batch.MarkAppendTime(body)
 		}
 		batches = append(batches, batch.Framed{Offset: records[0].Offset, Checksum: batch.Checksum(body), Body: body})

@@ -88,8 +88,10 @@ func TestCommittedBatches(t *testing.T) {
 				frame(0, 1, 0, of(1, false)), frame(1, 1, 0, of(1, true)), frame(2, 2, 0, of(1, false)), frame(4, 1, 0, of(2, false)), frame(5, 1, 0, nil),
 				frame(6, 1, 0, of(1, true)), frame(7, 1, 0, of(1, false)), frame(8, 1, 0, of(3, false)),
 			},
-			aborted: []kmsg.FetchResponseTopicPartitionAbortedTransaction{{ProducerID: 3, FirstOffset: 8}, {ProducerID: 1, FirstOffset: 2}},
-			next:    9, offsets: []uint64{0, 4, 5, 7},
+			aborted: []kmsg.FetchResponseTopicPartitionAbortedTransaction{
+				{ProducerID: 3, FirstOffset: 8}, {ProducerID: 1, FirstOffset: 2},
+			},
+			next: 9, offsets: []uint64{0, 4, 5, 7},
 		},
 		"the abort began before the fetch": {
 			raw:     [][]byte{frame(10, 2, 0, of(1, false))},
@@ -99,10 +101,18 @@ func TestCommittedBatches(t *testing.T) {
 		"the fetch begins in a compacted batch": {
 			raw: [][]byte{frame(10, 6, 0, retain(true, true, true, false, true, false))}, from: 11, next: 16, offsets: []uint64{11, 12, 14},
 		},
-		"compaction has left a header":    {raw: [][]byte{frame(3, 2, 0, retain(false, false))}, next: 5},
-		"the last batch is cut off":       {raw: [][]byte{frame(0, 1, 0, nil), frame(1, 1, 9, nil)[:65]}, next: 1, offsets: []uint64{0}},
-		"a batch is too large for Zue":    {raw: [][]byte{frame(0, 3, 4<<20, nil)}, next: 3, offsets: []uint64{0, 1, 2}},
-		"messages from before Kafka 0.11": {raw: [][]byte{oldMessage(0, 1), oldMessage(1, 5), frame(6, 1, 0, nil)}, next: 7, offsets: []uint64{1, 5, 6}},
+		"compaction has left a header": {raw: [][]byte{frame(3, 2, 0, retain(false, false))}, next: 5},
+		"the last batch is cut off": {
+			raw: [][]byte{frame(0, 1, 0, nil), frame(1, 1, 9, nil)[:65]}, next: 1, offsets: []uint64{0},
+		},
+		"a batch is too large for Zue": {
+			raw: [][]byte{frame(0, 3, 4<<20, nil)}, next: 3, offsets: []uint64{0, 1, 2},
+		},
+		"messages from before Kafka 0.11": {
+			raw:     [][]byte{oldMessage(0, 1), oldMessage(1, 5), frame(6, 1, 0, nil)},
+			next:    7,
+			offsets: []uint64{1, 5, 6},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			batches, next, err := committedBatches(&fetched{RecordBatches: bytes.Join(c.raw, nil), AbortedTransactions: c.aborted}, c.from)

@@ -16,17 +16,18 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// A comparison shares no code with the copy: franz-go decodes the source's batches, and leaves out aborted records.
+// This file verifies an import by comparing Kafka and Zue record by record. The check is independent of the code that
+// copies batches: here, franz-go decodes the source's batches and leaves out aborted records.
 
-// compareBytes is the size of a fetch. Its records can take many times as much memory.
+// compareBytes is the fetch size for comparing records. The decoded records can take many times as much memory.
 const compareBytes = 512 << 10
 
-// reader reads the committed records of a partition, on either side.
+// reader iterates over the committed records of a partition, in either the source cluster or Zue.
 type reader struct {
 	// fetch returns the records from an offset on, and the offset at which to continue.
 	fetch     func(from int64) (records []batch.Record, next int64, err error)
-	next, end int64
-	records   []batch.Record // fetched, and not taken
+	next, end int64          // the offsets [next, end) remain to be fetched
+	records   []batch.Record // fetched, but not consumed yet
 }
 
 // peek returns the next record, or nil at the end.
@@ -37,7 +38,7 @@ func (r *reader) peek() (_ *batch.Record, err error) {
 			return nil, err
 		}
 		if r.next <= from {
-			return nil, fmt.Errorf("the answer for offset %d has no complete batch", from)
+			return nil, fmt.Errorf("the response for offset %d has no complete batch", from)
 		}
 	}
 	if len(r.records) == 0 || int64(r.records[0].Offset) >= r.end {
@@ -46,6 +47,7 @@ func (r *reader) peek() (_ *batch.Record, err error) {
 	return &r.records[0], nil
 }
 
+// readSource returns a reader for the offsets [from, end) of p in the source cluster.
 func (im *Importer) readSource(ctx context.Context, p *partition, from, end int64) *reader {
 	return &reader{next: from, end: end, fetch: func(from int64) (records []batch.Record, next int64, err error) {
 		responses, err := im.source.fetch(ctx, []position{{p.sourcePartition, from}}, compareBytes)
@@ -62,6 +64,7 @@ func (im *Importer) readSource(ctx context.Context, p *partition, from, end int6
 	}}
 }
 
+// readZue returns a reader for the offsets [from, end) of Zue's copy of p.
 func (im *Importer) readZue(ctx context.Context, p *partition, from, end int64) *reader {
 	return &reader{next: from, end: end, fetch: func(from int64) (records []batch.Record, next int64, err error) {
 		ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
@@ -70,21 +73,22 @@ func (im *Importer) readZue(ctx context.Context, p *partition, from, end int64) 
 		if err != nil {
 			return nil, 0, err
 		}
-		answer, err := copied.Fetch(ctx, uint64(from), client.FetchOptions{MaxBytes: compareBytes})
+		response, err := copied.Fetch(ctx, uint64(from), client.FetchOptions{MaxBytes: compareBytes})
 		if err != nil {
 			return nil, 0, err
 		}
-		for r, err := range answer.Records() {
+		for r, err := range response.Records() {
 			if err != nil {
 				return nil, 0, err
 			}
 			records = append(records, r)
 		}
-		return records, int64(answer.Next()), nil
+		return records, int64(response.Next()), nil
 	}}
 }
 
-// zuePartition returns the copy of a partition.
+// zuePartition returns the client's handle for Zue's copy of p, from a cache if possible. It fails if the copy has been
+// deleted.
 func (im *Importer) zuePartition(ctx context.Context, p *partition) (*client.Partition, error) {
 	find := func(t *client.Topic) *client.Partition {
 		if t == nil || int(p.index) >= len(t.Partitions()) || t.Partitions()[p.index].Number() != p.number {
@@ -111,10 +115,12 @@ func (im *Importer) zuePartition(ctx context.Context, p *partition) (*client.Par
 	return nil, fmt.Errorf("the copy of %s was deleted", p)
 }
 
-// compareEnd returns a *conflict unless a copy ends as its original does: with the same record, and the same gap after it.
+// compareEnd detects a truncation of the source partition. It compares the last record of Zue's copy, and any gap in
+// the offsets after it, with the source, and returns a *conflict if they differ.
 func (im *Importer) compareEnd(ctx context.Context, p *partition) error {
 	if p.zueEnd > p.end {
-		return restart(p.topic.name, "the source has truncated partition %d to offset %d, but Zue has copied it up to %d", p.index, p.end, p.zueEnd)
+		return unusableCopy(p.topic.name, "the source has truncated partition %d to offset %d, "+
+			"but Zue has copied it up to %d", p.index, p.end, p.zueEnd)
 	}
 	first, last := max(p.start, p.zueStart), int64(-1)
 	for distance, end := int64(1), p.zueEnd; last < 0 && end > first; distance *= 4 {
@@ -131,8 +137,9 @@ func (im *Importer) compareEnd(ctx context.Context, p *partition) error {
 	return im.compare(ctx, p, max(last, first), true)
 }
 
-// compare returns a *conflict if a copy differs from its original, from an offset to the end of the copy. In a compacted topic, either
-// side may lack a record that a later one replaces. With partial, that one may be beyond the end of the copy.
+// compare compares Zue's copy of p with the source, from an offset to the end of the copy, and returns a *conflict if
+// they differ. In a compacted topic, either side may be missing a record that a newer one has replaced. partial means
+// that the copy is incomplete, so that the newer record may not have been copied yet.
 func (im *Importer) compare(ctx context.Context, p *partition, from int64, partial bool) error {
 	var compared int64
 	c := comparison{compacted: p.compacted, partial: partial, maxKeys: maxKeys, count: func() {
@@ -147,36 +154,40 @@ func (im *Importer) compare(ctx context.Context, p *partition, from int64, parti
 		return fmt.Errorf("compare %s: %w", p, err)
 	}
 	if difference != "" {
-		return restart(p.topic.name, "partition %d differs from the source, which may have been truncated: %s", p.index, difference)
+		return unusableCopy(p.topic.name, "partition %d differs from the source, which may have been truncated: %s",
+			p.index, difference)
 	}
 	return nil
 }
 
-// comparison compares a partition on both sides.
+// comparison holds the state of comparing a source partition with its copy in Zue.
 type comparison struct {
-	compacted, partial bool
-	maxKeys            int    // in one pass
-	count              func() // is called for each record of the source
+	compacted bool   // the topic is compacted, so only each key's newest record must be on both sides
+	partial   bool   // the source may have records after the compared range
+	maxKeys   int    // the number of keys that one pass may keep in memory
+	count     func() // called for each record of the source
 
 	keys       lastRecords // of the current pass, if compacted
 	difference string      // the first one, or ""
 }
 
-// run describes the first difference, or returns "". It makes a pass for each share of the keys.
+// run compares the records of two readers, and describes the first difference, or returns "". If a compacted partition
+// has too many keys to keep in memory, run reads it several times, and checks a subset of the keys in each pass.
 func (c *comparison) run(source, zue reader) (difference string, err error) {
 	seed := maphash.MakeSeed()
-	for shares := []keyShare{{}}; len(shares) > 0 && c.difference == ""; shares = append(shares[1:], c.keys.postponed...) {
+	for shares := []keyShare{{}}; len(shares) > 0 && c.difference == ""; {
 		c.keys = lastRecords{keyShare: shares[0], seed: seed, limit: c.maxKeys}
 		if err := c.pass(source, zue); err != nil {
 			return "", err
 		}
 		c.difference = cmp.Or(c.difference, c.keys.difference(c.partial))
 		c.count = func() {} // later passes read the same records
+		shares = append(shares[1:], c.keys.postponed...)
 	}
 	return c.difference, nil
 }
 
-// pass reads both sides up to the first difference.
+// pass reads the source and Zue's copy in lockstep, until both end or c.difference is set.
 func (c *comparison) pass(source, zue reader) error {
 	for c.difference == "" {
 		original, err := source.peek()
@@ -211,15 +222,15 @@ func offsetOf(r *batch.Record) uint64 {
 	return r.Offset
 }
 
-// add compares the records at an offset. One of them may be nil.
+// add compares the source's record and Zue's record at one offset. A side that has no record there is nil.
 func (c *comparison) add(offset uint64, original, copied *batch.Record) {
 	switch {
 	case original != nil && copied != nil && !equal(original, copied):
 		c.difference = fmt.Sprintf("the records at offset %d are not equal", offset)
 	case copied == nil && (!c.compacted || original.Key == nil):
-		c.difference = fmt.Sprintf("Zue lacks the record at offset %d", offset)
+		c.difference = fmt.Sprintf("Zue is missing the record at offset %d", offset)
 	case original == nil && !c.compacted:
-		c.difference = fmt.Sprintf("the source lacks the record at offset %d", offset)
+		c.difference = fmt.Sprintf("the source is missing the record at offset %d", offset)
 	case c.compacted:
 		c.keys.add(original, copied)
 	}
@@ -227,17 +238,19 @@ func (c *comparison) add(offset uint64, original, copied *batch.Record) {
 
 func equal(a, b *batch.Record) bool {
 	same := func(a, b []byte) bool { return bytes.Equal(a, b) && (a == nil) == (b == nil) }
+	sameHeader := func(a, b batch.RecordHeader) bool { return bytes.Equal(a.Key, b.Key) && same(a.Value, b.Value) }
 	return a.Timestamp == b.Timestamp && same(a.Key, b.Key) && same(a.Value, b.Value) &&
-		slices.EqualFunc(a.Headers, b.Headers, func(a, b batch.RecordHeader) bool { return bytes.Equal(a.Key, b.Key) && same(a.Value, b.Value) })
+		slices.EqualFunc(a.Headers, b.Headers, sameHeader)
 }
 
-// maxKeys is the number of keys that one pass remembers. They take about 20 MiB.
+// maxKeys limits the keys that are kept in memory while a compacted partition is compared. They take about 20 MiB.
 const maxKeys = 400_000
 
-// keyShare has the keys whose hashes have a value in the bits of a mask. The zero value has all.
+// keyShare selects the subset of record keys for which hash&mask == value. The zero value selects all keys.
 type keyShare struct{ mask, value uint64 }
 
-// lastRecords has the last record of each key in a share, on both sides. If the keys exceed the limit, it postpones half of them.
+// lastRecords tracks the offset of each key's newest record in the source and in Zue, for a subset of the keys. When it
+// holds more than limit keys, it halves the subset, and adds the other half to postponed for a later pass.
 type lastRecords struct {
 	keyShare
 	seed      maphash.Seed
@@ -246,10 +259,11 @@ type lastRecords struct {
 	postponed []keyShare
 }
 
-// lastOffsets has the offsets of a key's last records, plus 1. 0 stands for a tombstone, or no record.
+// lastOffsets holds 1 + the offset of a key's newest record in the source and in Zue. 0 means that the key has no
+// value there: it has no record, or the newest one is a tombstone.
 type lastOffsets struct{ original, copied uint64 }
 
-// add adds the records at an offset. One of them may be nil.
+// add notes the source's record and Zue's record at one offset as the newest of their key. One of them may be nil.
 func (l *lastRecords) add(original, copied *batch.Record) {
 	key := cmp.Or(original, copied).Key
 	hash := maphash.Bytes(l.seed, key)
@@ -269,7 +283,8 @@ func (l *lastRecords) add(original, copied *batch.Record) {
 	}
 }
 
-// latest returns a field of lastOffsets after a record, which may be nil.
+// latest returns the updated value of a lastOffsets field after seeing r: 1 + r's offset, or 0 if r is a tombstone.
+// If r is nil, the value stays as before.
 func latest(before uint64, r *batch.Record) uint64 {
 	switch {
 	case r == nil:
@@ -280,14 +295,16 @@ func latest(before uint64, r *batch.Record) uint64 {
 	return r.Offset + 1
 }
 
-// difference describes a key whose last values differ, or returns "". With partial, the source may lack a last value.
+// difference describes a key whose newest record differs between the source and Zue, or returns "". With partial, a
+// record that only Zue has is tolerated, because the source may have a newer one after the compared range.
 func (l *lastRecords) difference(partial bool) string {
 	for _, last := range l.offsets {
 		switch {
 		case last.original > last.copied:
-			return fmt.Sprintf("Zue lacks the record at offset %d, which is the last one of its key", last.original-1)
+			return fmt.Sprintf("Zue is missing the record at offset %d, which is the last one of its key",
+				last.original-1)
 		case last.original < last.copied && !partial:
-			return fmt.Sprintf("the source lacks the record at offset %d, which is the last one of its key; "+
+			return fmt.Sprintf("the source is missing the record at offset %d, which is the last one of its key; "+
 				"or its tombstone has expired before it was copied", last.copied-1)
 		}
 	}

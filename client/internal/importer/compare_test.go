@@ -26,7 +26,7 @@ func readerOf(text string) *reader {
 	}}
 }
 
-// differenceOf compares with room for few keys.
+// differenceOf compares with a low limit on the keys in memory.
 func differenceOf(t *testing.T, source, zue string, compacted, partial bool) string {
 	c := comparison{compacted: compacted, partial: partial, maxKeys: 4, count: func() {}}
 	difference, err := c.run(*readerOf(source), *readerOf(zue))
@@ -42,13 +42,19 @@ func TestComparison(t *testing.T) {
 	}{
 		{source: "a=1 - b", zue: "a=1 - b"},
 		{source: "a=1 b=", zue: "a=1 b", want: "the records at offset 1 are not equal"},
-		{source: "a=1 a=2", zue: "- a=2", want: "Zue lacks the record at offset 0"},
-		{source: "a=1 -", zue: "a=1 a=2", want: "the source lacks the record at offset 1"},
+		{source: "a=1 a=2", zue: "- a=2", want: "Zue is missing the record at offset 0"},
+		{source: "a=1 -", zue: "a=1 a=2", want: "the source is missing the record at offset 1"},
 		{source: "a=1 - a=3 b=1 b", zue: "- a=2 a=3 - -", compacted: true},
-		{source: "a=1 a", zue: "a=1 -", compacted: true, want: "the source lacks the record at offset 0"},
+		{source: "a=1 a", zue: "a=1 -", compacted: true, want: "the source is missing the record at offset 0"},
 		{source: "- - b=1", zue: "a=1 - b=1", compacted: true, want: "its tombstone has expired"},
 		{source: "- - b=1", zue: "a=1 - b=1", compacted: true, partial: true},
-		{source: "a=1 a=2", zue: "a=1 -", compacted: true, partial: true, want: "Zue lacks the record at offset 1"},
+		{
+			source:    "a=1 a=2",
+			zue:       "a=1 -",
+			compacted: true,
+			partial:   true,
+			want:      "Zue is missing the record at offset 1",
+		},
 	} {
 		got := differenceOf(t, c.source, c.zue, c.compacted, c.partial)
 		require.Contains(t, got, c.want, "%+v", c)
@@ -65,6 +71,7 @@ func TestComparisonOfManyKeys(t *testing.T) {
 	require.Empty(t, differenceOf(t, all, all, true, false))
 	for key := range 50 {
 		lacking := strings.Replace(all, fmt.Sprintf("key%d=1", key), "-", 1)
-		require.Contains(t, differenceOf(t, all, lacking, true, false), fmt.Sprintf("Zue lacks the record at offset %d,", key))
+		require.Contains(t, differenceOf(t, all, lacking, true, false),
+			fmt.Sprintf("Zue is missing the record at offset %d,", key))
 	}
 }

@@ -9,10 +9,14 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// CopyPartition imports the offsets within bounds from a partition of another Zue cluster. The partition to must be empty, and its topic
-// must be importing. Of the options, it needs only Zue and Timeout.
+// CopyPartition copies the offsets [bounds.First, bounds.End) from one Zue partition to another, usually in a different
+// cluster, and preserves the offsets. The target must be empty, and its topic must have been created with BeginImport.
+// Only Options.Zue and Options.Timeout need to be set.
 func (im *Importer) CopyPartition(ctx context.Context, from, to *client.Partition, bounds client.Usage) error {
-	p := &partition{sourcePartition: &sourcePartition{start: int64(bounds.First), stable: int64(bounds.End)}, number: to.Number()}
+	p := &partition{
+		sourcePartition: &sourcePartition{start: int64(bounds.First), stable: int64(bounds.End)},
+		number:          to.Number(),
+	}
 	for p.zueEnd < p.stable {
 		batches, next, err := im.fetchZue(ctx, from, p)
 		if err != nil {
@@ -24,7 +28,7 @@ func (im *Importer) CopyPartition(ctx context.Context, from, to *client.Partitio
 	}
 	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
 	defer cancel()
-	end, err := to.ReadIndex(ctx) // a repeated request may have been refused for an attempt that was never committed
+	end, err := to.EndOffset(ctx) // a repeated request may have been refused for an attempt that was never committed
 	if err != nil {
 		return err
 	}
@@ -37,8 +41,10 @@ func (im *Importer) CopyPartition(ctx context.Context, from, to *client.Partitio
 	return err
 }
 
-// fetchZue returns the next batches that a copy needs, and the offset after them.
-func (im *Importer) fetchZue(ctx context.Context, from *client.Partition, p *partition) (batches []batch.Framed, next int64, err error) {
+// fetchZue fetches the next batches to copy from a source partition in a Zue cluster. next is the offset after them.
+func (im *Importer) fetchZue(
+	ctx context.Context, from *client.Partition, p *partition,
+) (batches []batch.Framed, next int64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
 	defer cancel()
 	f, err := from.Fetch(ctx, uint64(p.next()), client.FetchOptions{})
@@ -56,7 +62,7 @@ func (im *Importer) fetchZue(ctx context.Context, from *client.Partition, p *par
 	return batches, min(int64(f.Next()), p.stable), nil
 }
 
-// appendCopied appends batches, and the gap from their end to next.
+// appendCopied appends batches to Zue's copy of p, and then advances its end offset to next if there is a gap.
 func (im *Importer) appendCopied(ctx context.Context, p *partition, batches []batch.Framed, next int64) error {
 	a := appender{Importer: im, soleWriter: true}
 	for _, b := range batches {

@@ -17,19 +17,19 @@ import (
 
 // FinishOptions configures [Importer.Finish].
 type FinishOptions struct {
-	// Quiet is how long the source must not have grown, at least.
+	// Quiet is the minimum time for which the source must receive no new records.
 	Quiet time.Duration
 	// SkipComparison compares only the last record of each partition.
 	SkipComparison bool
 	// AllowMembers copies the offsets of groups that still consume from the source. They can get records twice.
 	AllowMembers bool
-	// AllowExpired finishes although groups have not read records that are beyond their retention. Zue then removes these records.
+	// AllowExpired finishes even if Zue's retention will then remove records that a group has not read.
 	AllowExpired bool
 	// SkipGroups has groups whose offsets are not copied.
 	SkipGroups []string
 }
 
-// Finished says what [Importer.Finish] has done. It has no topics if an earlier call has finished them all.
+// Finished lists what [Importer.Finish] has migrated. Topics is empty if an earlier call had finished all topics.
 type Finished struct {
 	Topics []string `json:"topics"`
 	Groups []string `json:"groups"`
@@ -37,15 +37,17 @@ type Finished struct {
 	Others []string `json:"other_topics"` // of the source, which were not selected
 }
 
-// Finish copies the remaining records, compares both sides, copies the offsets of groups and the ACLs, and lets clients append. It refuses
-// while the source grows, or has an open transaction. After an error, it can be repeated.
+// Finish completes an import. It copies the remaining records, compares Zue with the source, copies the committed
+// offsets and the ACLs, and opens the topics for appends. It fails if the source still receives records or has an open
+// transaction. After an error, it is safe to call Finish again.
 //
-// Without a selection, it finishes the topics that are being imported. If these were imported without one, too, it includes new topics.
+// If Options.Selection is empty, Finish applies to the topics that are being imported. If that import was also started
+// without a selection, Finish includes the topics that have been created in the source since.
 func (im *Importer) Finish(ctx context.Context, o FinishOptions) (*Finished, error) {
 	if err := im.inheritSelection(ctx); err != nil {
 		return nil, err
 	}
-	first, err := im.survey(ctx)
+	first, err := im.takeSnapshot(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -66,7 +68,8 @@ func (im *Importer) Finish(ctx context.Context, o FinishOptions) (*Finished, err
 	if err := pause(ctx, time.Until(quiet)); err != nil {
 		return nil, err
 	}
-	checked, groups, err := im.finalState(ctx, first, o) // the comparison can take long, so the other reasons to refuse come first
+	// The comparison can take a long time, so check the other preconditions first, and again afterwards.
+	checked, groups, err := im.finalState(ctx, first, o)
 	if err != nil {
 		return nil, err
 	}
@@ -86,38 +89,43 @@ func (im *Importer) Finish(ctx context.Context, o FinishOptions) (*Finished, err
 	return done, im.finishTopics(ctx, checked)
 }
 
-// inheritSelection limits an importer without a selection to the topics that are being imported, unless their import has selected all.
+// inheritSelection determines the topics to finish if the user has not selected any: all topics of the source if the
+// import was started for all topics, and otherwise only those whose import has begun.
 func (im *Importer) inheritSelection(ctx context.Context) error {
 	if im.o.Selection != (Selection{}) {
 		return nil
 	}
 	im.begunOnly = true
-	s, err := im.survey(ctx)
+	s, err := im.takeSnapshot(ctx)
 	if err != nil {
 		return err
 	}
-	im.begunOnly = !slices.ContainsFunc(s.topics, func(t *topic) bool { return strings.HasSuffix(t.zue.Source, allSuffix) })
+	im.begunOnly = !slices.ContainsFunc(s.topics, func(t *topic) bool {
+		return strings.HasSuffix(t.zue.Source, allSuffix)
+	})
 	return nil
 }
 
-// checkNoTransaction returns an error if a survey has found an unavailable partition or an open transaction. A survey asks for the last
-// stable offset before the end, so an ordinary append in between looks like a transaction. A second survey tells the two apart.
-func (im *Importer) checkNoTransaction(ctx context.Context, s *survey) error {
+// checkNoTransaction returns an error if s shows an unavailable partition or an open transaction in the source. The
+// last stable offset is requested before the end offset, so an ordinary append in between looks like a transaction.
+// A second snapshot tells the two cases apart.
+func (im *Importer) checkNoTransaction(ctx context.Context, s *snapshot) error {
 	if err := s.unavailable(); err != nil {
 		return err
 	}
-	if s.checkStill(s) == nil {
+	if s.checkUnchanged(s) == nil {
 		return nil
 	}
-	again, err := im.survey(ctx)
+	again, err := im.takeSnapshot(ctx)
 	if err != nil {
 		return err
 	}
-	return again.checkStill(s)
+	return again.checkUnchanged(s)
 }
 
-// checkStill returns an error unless the source has the same partitions and ends as in an earlier survey, and no open transaction.
-func (s *survey) checkStill(earlier *survey) error {
+// checkUnchanged returns an error if the source has an open transaction, or has new partitions or different end offsets
+// compared with an earlier snapshot.
+func (s *snapshot) checkUnchanged(earlier *snapshot) error {
 	if err := s.unavailable(); err != nil {
 		return err
 	}
@@ -133,26 +141,31 @@ func (s *survey) checkStill(earlier *survey) error {
 			case !known:
 				return fmt.Errorf("the source still changes: %s is new; run the command again", p)
 			case end != p.end:
-				return fmt.Errorf("the source still grows: the end of %s has moved from %d to %d: stop its producers", p, end, p.end)
+				return fmt.Errorf("the source still grows: the end of %s has moved from %d to %d: stop its producers",
+					p, end, p.end)
 			case p.stable < p.end:
-				return fmt.Errorf("the source has an open transaction in %s, from offset %d on: stop its producer, and wait for its end", p, p.stable)
+				return fmt.Errorf("the source has an open transaction in %s, from offset %d on: stop its producer, "+
+					"and wait for its end", p, p.stable)
 			}
 		}
 	}
 	return nil
 }
 
-// finalState returns the groups, and a survey in which Zue has all records. The source must not have changed since the first survey.
-func (im *Importer) finalState(ctx context.Context, first *survey, o FinishOptions) (*survey, []group, error) {
-	groups, err := im.groups(ctx, first, o.SkipGroups) // before the survey, so that none has committed a later record
+// finalState checks that the import can be finished: the source has not changed since the snapshot first, Zue has all
+// records and, unless o allows it, no group would skip or repeat records. It returns a new snapshot and the source's
+// groups.
+func (im *Importer) finalState(ctx context.Context, first *snapshot, o FinishOptions) (*snapshot, []group, error) {
+	// Fetch the groups before the end offsets, so that no committed offset is beyond the end of its partition.
+	groups, err := im.groups(ctx, first, o.SkipGroups)
 	if err != nil {
 		return nil, nil, err
 	}
-	s, err := im.survey(ctx)
+	s, err := im.takeSnapshot(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
-	if err := cmp.Or(im.reportConflicts(s), s.checkStill(first)); err != nil {
+	if err := cmp.Or(im.reportConflicts(s), s.checkUnchanged(first)); err != nil {
 		return nil, nil, err
 	}
 	if len(s.topics) != len(first.topics) {
@@ -173,8 +186,8 @@ func (im *Importer) finalState(ctx context.Context, first *survey, o FinishOptio
 	return s, groups, im.checkStopped(ctx, s, groups)
 }
 
-// compareAll compares all records of a survey.
-func (im *Importer) compareAll(ctx context.Context, s *survey) error {
+// compareAll compares every record of the topics in s between the source and Zue, several partitions at a time.
+func (im *Importer) compareAll(ctx context.Context, s *snapshot) error {
 	comparisons, ctx := errgroup.WithContext(ctx)
 	comparisons.SetLimit(lanes)
 	for _, p := range s.pairs() {
@@ -183,8 +196,8 @@ func (im *Importer) compareAll(ctx context.Context, s *survey) error {
 	return comparisons.Wait()
 }
 
-// compareWhole compares all records of a partition. It begins again if the source's retention overtakes it, and for Options.Timeout after
-// a failure, such as a change of the leader.
+// compareWhole compares all records of a partition between the source and Zue. It starts over if the source's retention
+// removes records in the meantime. It retries temporary failures, such as a change of leader, for Options.Timeout.
 func (im *Importer) compareWhole(ctx context.Context, p *partition) error {
 	var failed time.Time // of the first failure
 	for {
@@ -200,26 +213,29 @@ func (im *Importer) compareWhole(ctx context.Context, p *partition) error {
 		if failed.IsZero() {
 			failed = time.Now()
 		}
-		if errors.As(err, new(*conflict)) || isFinal(err) || time.Since(failed) > im.o.Timeout || pause(ctx, roundPause) != nil {
+		permanent := errors.As(err, new(*conflict)) || isFinal(err)
+		if permanent || time.Since(failed) > im.o.Timeout || pause(ctx, roundPause) != nil {
 			return err
 		}
 	}
 }
 
-// warnOfGrowth warns of finished partitions that are longer in the source than in Zue.
+// warnOfGrowth warns about partitions that are longer in the source than in Zue although their import is finished,
+// which means that a producer has kept writing to the source.
 func (im *Importer) warnOfGrowth(ctx context.Context, finished []*topic) {
 	for _, t := range finished {
 		im.source.listOffsets(ctx, t.partitions)
 		for i, p := range t.partitions[:min(len(t.partitions), len(t.zue.Partitions))] {
-			if end := t.zue.Partitions[i].End; p.err == nil && uint64(p.end) > end {
-				im.warn(fmt.Sprintf("%s ends at offset %d in the source, but at %d in Zue: a producer has written to the source after the finish", p, p.end, end))
+			if end := t.zue.Partitions[i].LastStableOffset; p.err == nil && uint64(p.end) > end {
+				im.warn(fmt.Sprintf("%s ends at offset %d in the source, but at %d in Zue: "+
+					"a producer has written to the source after the finish", p, p.end, end))
 			}
 		}
 	}
 }
 
 // handOver copies the latest settings of the topics, the offsets of groups, and the ACLs.
-func (im *Importer) handOver(ctx context.Context, s *survey, groups []group) (*Finished, error) {
+func (im *Importer) handOver(ctx context.Context, s *snapshot, groups []group) (*Finished, error) {
 	clear(im.configured)
 	_, err := im.adjust(ctx, s)
 	if err := cmp.Or(err, im.reportConflicts(s)); err != nil {
@@ -239,13 +255,16 @@ func (im *Importer) handOver(ctx context.Context, s *survey, groups []group) (*F
 	return done, err
 }
 
-// finishTopics finishes the copies that a survey has seen, unless an abort or a restore has replaced one of them.
-func (im *Importer) finishTopics(ctx context.Context, s *survey) error {
+// finishTopics ends the import of the topics in s, which opens them for appends. It fails if an abort or a restore has
+// replaced or shortened one of Zue's copies since s was taken.
+func (im *Importer) finishTopics(ctx context.Context, s *snapshot) error {
 	copies, err := im.zueTopics(ctx)
 	if err != nil {
 		return err
 	}
-	intact := func(then, now api.TopicPartition) bool { return now.Number == then.Number && now.End >= then.End }
+	intact := func(then, now api.TopicPartition) bool {
+		return now.Number == then.Number && now.LastStableOffset >= then.LastStableOffset
+	}
 	topics := map[string]uint32{}
 	for _, t := range s.topics {
 		if !slices.EqualFunc(t.zue.Partitions, copies[t.name].Partitions, intact) {
@@ -257,11 +276,13 @@ func (im *Importer) finishTopics(ctx context.Context, s *survey) error {
 	defer cancel()
 	err = im.o.Zue.FinishImports(ctx, topics)
 	if refusedWith(err, wire.CodeUnknownTopic) {
-		return fmt.Errorf(`%w: another command has just removed it, but the other topics are finished; begin again with "import run"`, err)
+		return fmt.Errorf(`%w: another command has just removed it, but the other topics are finished; `+
+			`begin again with "import run"`, err)
 	}
 	return err
 }
 
 func errChangedCopy(t *topic) error {
-	return fmt.Errorf(`another command has changed the copy of topic %s; run "import run" and this command again`, t.name)
+	return fmt.Errorf(`another command has changed the copy of topic %s; run "import run" and this command again`,
+		t.name)
 }

@@ -98,7 +98,9 @@ func TestFinishRefusesCopyThatItHasNotCompared(t *testing.T) {
 
 func TestRefusedFinishOpensNoTopic(t *testing.T) {
 	m := beginMove(t)
-	topics, err := m.finish(&interruption{key: kmsg.DescribeACLs, n: 1, do: func() { assert.NoError(t, m.zue.AbortImports(t.Context(), map[string]uint32{"b": 0})) }})
+	topics, err := m.finish(&interruption{key: kmsg.DescribeACLs, n: 1, do: func() {
+		assert.NoError(t, m.zue.AbortImports(t.Context(), map[string]uint32{"b": 0}))
+	}})
 	require.ErrorContains(t, err, "has changed the copy of topic b")
 	require.True(t, topics["a"].Importing)
 }
@@ -106,9 +108,9 @@ func TestRefusedFinishOpensNoTopic(t *testing.T) {
 // A restore keeps the numbers of partitions.
 func TestFinishRefusesShorterCopy(t *testing.T) {
 	im := beginMove(t).importer()
-	s, err := im.survey(t.Context())
+	s, err := im.takeSnapshot(t.Context())
 	require.NoError(t, err)
-	s.topics[1].zue.Partitions[0].End++
+	s.topics[1].zue.Partitions[0].LastStableOffset++
 	require.ErrorContains(t, im.finishTopics(t.Context(), s), "has changed the copy of topic b")
 }
 

@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// group is a group of the source, with its offsets in the imported topics.
+// group is a consumer group or share group of the source cluster, with its offsets in the imported topics.
 type group struct {
 	name    string
 	kind    string // Kafka's type, such as "classic"; "" before Kafka 3.8
@@ -22,8 +22,8 @@ type group struct {
 
 func (g *group) shared() bool { return g.kind == "share" }
 
-// groups returns the source's groups that have offsets in the topics of a survey, by name, except for those to skip.
-func (im *Importer) groups(ctx context.Context, s *survey, skip []string) (groups []group, err error) {
+// groups returns the source's groups that have offsets in the topics of s, sorted by name. It omits the groups in skip.
+func (im *Importer) groups(ctx context.Context, s *snapshot, skip []string) (groups []group, err error) {
 	limited, cancel := context.WithTimeout(ctx, im.o.Timeout)
 	defer cancel()
 	listed, err := kadm.NewClient(im.o.Source).ListGroups(limited)
@@ -43,7 +43,8 @@ func (im *Importer) groups(ctx context.Context, s *survey, skip []string) (group
 			return nil, fmt.Errorf("fetch the offsets of the source's group %q: %w", g.name, err)
 		}
 		if g.running && l.ProtocolType == "consumer" && len(g.offsets.Sorted()) == 0 {
-			im.warn(fmt.Sprintf("group %q has members in the source, but no committed offsets: in Zue, it starts where auto.offset.reset says", g.name))
+			im.warn(fmt.Sprintf("group %q has members in the source, but no committed offsets: in Zue, "+
+				"it starts where auto.offset.reset says", g.name))
 		}
 		g.offsets.KeepFunc(func(o kadm.Offset) bool { return o.Partition < partitions[o.Topic] })
 		if len(g.offsets.Sorted()) > 0 {
@@ -53,17 +54,18 @@ func (im *Importer) groups(ctx context.Context, s *survey, skip []string) (group
 	return groups, nil
 }
 
-// fetchOffsets returns the offsets of a group in a cluster. They have no leader epochs, which mean nothing in another cluster.
+// fetchOffsets returns the offsets of a group in a cluster. They have no leader epochs, which mean nothing in another
+// cluster.
 func (im *Importer) fetchOffsets(ctx context.Context, cluster *kgo.Client, g *group) (offsets kadm.Offsets, err error) {
 	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
 	defer cancel()
 	if g.shared() {
 		all, failed := kadm.NewClient(cluster).DescribeShareGroupOffsets(ctx, g.name)
-		answer := all[g.name]
-		for _, o := range answer.Offsets.Sorted() {
+		response := all[g.name]
+		for _, o := range response.Offsets.Sorted() {
 			offsets.AddOffset(o.Topic, o.Partition, o.StartOffset, -1)
 		}
-		err = cmp.Or(failed, answer.Err, answer.Offsets.Error())
+		err = cmp.Or(failed, response.Err, response.Offsets.Error())
 	} else {
 		responses, failed := kadm.NewClient(cluster).FetchOffsets(kadm.RequireStable(ctx), g.name)
 		for _, o := range responses.Sorted() {
@@ -79,8 +81,9 @@ func (im *Importer) fetchOffsets(ctx context.Context, cluster *kgo.Client, g *gr
 	return offsets, err
 }
 
-// checkStopped returns an error for each group whose offsets can still change: it has members, and records that it has not committed.
-func (im *Importer) checkStopped(ctx context.Context, s *survey, groups []group) error {
+// checkStopped returns an error for each group whose offsets can still change: it has members, and records that it has
+// not committed.
+func (im *Importer) checkStopped(ctx context.Context, s *snapshot, groups []group) error {
 	var errs []error
 	pairs := s.pairs()
 	for _, g := range groups {
@@ -94,7 +97,8 @@ func (im *Importer) checkStopped(ctx context.Context, s *survey, groups []group)
 				return err
 			}
 			if unread != nil {
-				errs = append(errs, fmt.Errorf("group %q has members in the source, and has not committed offset %d of %s: "+
+				errs = append(errs, fmt.Errorf("group %q has members in the source, "+
+					"and has not committed offset %d of %s: "+
 					"stop them, or add --allow-members", g.name, unread.Offset, p))
 				break
 			}
@@ -103,7 +107,8 @@ func (im *Importer) checkStopped(ctx context.Context, s *survey, groups []group)
 	return errors.Join(errs...)
 }
 
-// commit replaces a group's offsets in Zue by its offsets in the source, in the imported topics. topics must be sorted.
+// commit copies a group's offsets for the imported topics to Zue, replacing any that it has there. topics must be
+// sorted.
 func (im *Importer) commit(ctx context.Context, g *group, topics []string) error {
 	present, err := im.fetchOffsets(ctx, im.o.ZueKafka, g)
 	present.KeepFunc(func(o kadm.Offset) bool {
@@ -114,15 +119,17 @@ func (im *Importer) commit(ctx context.Context, g *group, topics []string) error
 		err = im.replaceOffsets(ctx, g, present.TopicsSet())
 	}
 	switch {
-	case errors.Is(err, kerr.UnknownMemberID), errors.Is(err, kerr.NonEmptyGroup), errors.Is(err, kerr.GroupSubscribedToTopic):
-		return fmt.Errorf("group %q has members in Zue: stop them, or keep their offsets with --skip-group %q", g.name, g.name)
+	case errors.Is(err, kerr.UnknownMemberID), errors.Is(err, kerr.NonEmptyGroup),
+		errors.Is(err, kerr.GroupSubscribedToTopic):
+		return fmt.Errorf("group %q has members in Zue: stop them, or keep their offsets with --skip-group %q",
+			g.name, g.name)
 	case err != nil:
-		return fmt.Errorf("commit the offsets of group %q, which --skip-group leaves out: %w", g.name, err)
+		return fmt.Errorf("commit the offsets of group %q (use --skip-group to leave it out): %w", g.name, err)
 	}
 	return nil
 }
 
-// replaceOffsets deletes the offsets of a group in some partitions, and then sets all its offsets.
+// replaceOffsets deletes the offsets that the group has in Zue for the partitions in old, and then commits g.offsets.
 func (im *Importer) replaceOffsets(ctx context.Context, g *group, old kadm.TopicsSet) error {
 	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
 	defer cancel()

@@ -1,5 +1,11 @@
-// Package importer copies topics from a Kafka cluster to Zue with their offsets, and then the offsets of groups, and ACLs. It only reads
-// from the source. It saves no state: the ends of the partitions in Zue say where to continue. docs/internals/import.md has the design.
+// Package importer migrates topics from a Kafka cluster, called the source, to Zue. Records keep their offsets, so the
+// committed offsets of groups stay valid. The importer only reads from the source.
+//
+// [Importer.Plan] is a dry run, [Importer.Run] copies records while the source is in use, and [Importer.Finish]
+// verifies the copy, copies committed offsets and ACLs, and opens the topics for appends.
+//
+// The importer saves no state. It works in rounds, each of which takes a snapshot of the topics and offsets of both
+// clusters, and continues at the end offsets in Zue. docs/internals/import.md describes the design.
 package importer
 
 import (
@@ -15,7 +21,8 @@ import (
 
 // Selection selects topics by their whole names. The zero value selects all.
 type Selection struct {
-	Topics, Exclude *regexp.Regexp // nil: all, and none
+	Topics  *regexp.Regexp // the topics to include; nil includes all
+	Exclude *regexp.Regexp // the topics to leave out; nil leaves out none
 }
 
 // Has reports whether a topic is selected.
@@ -26,7 +33,7 @@ func (s Selection) Has(topic string) bool {
 // Options configures an [Importer]. Only Selection and BytesPerSecond are optional.
 type Options struct {
 	Source *kgo.Client
-	// Zue and ZueKafka are an administrator's clients of the same cluster, for its two protocols.
+	// Zue and ZueKafka connect to the target cluster as an administrator, with Zue's protocol and with Kafka's.
 	Zue      *client.Client
 	ZueKafka *kgo.Client
 
@@ -35,26 +42,30 @@ type Options struct {
 	BytesPerSecond int
 	// Timeout limits each request.
 	Timeout time.Duration
-	// Warn gets each event that the user must know of, and that does not end the work. Calls do not overlap.
+	// Warn is called for each problem that the user should know about, but that does not stop the import. It is not
+	// called concurrently.
 	Warn func(message string)
 }
 
-// Importer imports topics. Only [Importer.Progress] may be called concurrently with another method.
+// Importer copies topics from a Kafka cluster to Zue, preserving their offsets. Only [Importer.Progress] may be called
+// concurrently with another method.
 type Importer struct {
 	o      Options
 	source source
 	// begunOnly leaves out the topics whose import has not begun.
 	begunOnly bool
 
-	settings   settingsCheck
-	configured map[uint32]bool  // the topics that have the source's settings, by the number of their first partition
-	verified   map[uint32]int32 // the source's leader epoch in which each partition was found to be a prefix of its original
-	starts     map[uint32]int64 // the source's start of each partition in the last round
+	settings settingsCheck
+
+	// These maps are keyed by Zue's cluster-wide partition number. A topic is represented by its first partition.
+	configured map[uint32]bool  // the topics whose settings have been copied
+	verified   map[uint32]int32 // the source's leader epoch at the last successful check for truncation
+	starts     map[uint32]int64 // the source's log start offset in the previous round
 
 	records, bytes, lag, refused, compared atomic.Int64
 	lagKnown                               atomic.Bool
 
-	mu      sync.Mutex // guards the following fields, which lanes share
+	mu      sync.Mutex // guards the following fields, which the copying goroutines share
 	warned  map[string]bool
 	stopped map[string]*conflict     // the topics with a record that Zue cannot store, by name
 	copies  map[string]*client.Topic // a cache, by name
@@ -72,12 +83,12 @@ func New(o Options) *Importer {
 
 // Progress says what an importer has done since it was created.
 type Progress struct {
-	Records int64 `json:"records"` // that it has copied
-	Bytes   int64 `json:"bytes"`   // of their batches
-	// Lag is the number of offsets that Zue lacks, as of the last survey. It includes gaps and open transactions. It is -1 if
-	// the end of any partition is unknown.
+	Records int64 `json:"records"` // number of records copied
+	Bytes   int64 `json:"bytes"`   // size of the copied batches
+	// Lag is the number of offsets that remain to be copied, up to the source's last known end offsets. It includes
+	// gaps and open transactions. It is -1 if the end offset of any partition is unknown.
 	Lag      int64 `json:"lag"`
-	Refused  int64 `json:"refused_topics"` // that cannot be imported, and do not count for Lag
+	Refused  int64 `json:"refused_topics"` // number of topics that cannot be imported; Lag excludes them
 	Compared int64 `json:"compared"`       // records of the source that [Importer.Finish] has compared
 }
 
@@ -90,7 +101,7 @@ func (im *Importer) Progress() Progress {
 	return p
 }
 
-// maxWarned is the number of warnings that an importer remembers.
+// maxWarned limits the number of warnings that an importer remembers in order not to repeat them.
 const maxWarned = 10_000
 
 // warn passes a message to Options.Warn, unless it has done so recently.

@@ -22,7 +22,8 @@ type Plan struct {
 	Finished []string       `json:"finished"` // topics that an earlier import has finished
 	Groups   []string       `json:"groups"`   // whose offsets would be copied
 	ACLs     int            `json:"acls"`     // that would be copied
-	// Refused has a line for each topic that cannot be imported, and Left one for each other thing that would not be copied.
+	// Refused has a message for each topic that cannot be imported. Left has one for everything else that would not be
+	// copied, such as unsupported settings and ACLs.
 	Refused []string `json:"refused"`
 	Left    []string `json:"left_behind"`
 }
@@ -31,7 +32,8 @@ type Plan struct {
 type PlannedTopic struct {
 	Name       string `json:"name"`
 	Partitions int    `json:"partitions"`
-	// Offsets counts from the starts to the ends, with gaps. Lag counts the offsets that Zue lacks.
+	// Offsets is the sum of end offset minus log start offset over the source's partitions, so it includes gaps. Lag is
+	// the number of those offsets that remain to be copied.
 	Offsets int64 `json:"offsets"`
 	Lag     int64 `json:"lag"`
 	// Bytes is the size of one replica on the source's disks, or -1 if the source does not tell.
@@ -40,7 +42,7 @@ type PlannedTopic struct {
 
 // Plan returns what [Importer.Run] and [Importer.Finish] would copy now. It changes nothing.
 func (im *Importer) Plan(ctx context.Context) (*Plan, error) {
-	s, err := im.survey(ctx)
+	s, err := im.takeSnapshot(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -73,20 +75,21 @@ func (im *Importer) Plan(ctx context.Context) (*Plan, error) {
 	return plan, err
 }
 
-// groupNotes says what a group of a type loses.
+// groupNotes maps a Kafka group type to the plan's note on what is not copied for groups of that type.
 var groupNotes = map[string]string{
 	"share":   "its settings, and its acknowledgements after the first unfinished record: those records are delivered again",
 	"streams": "its protocol: start its application with group.protocol=classic",
 }
 
+// neverCopied lists what no import copies. Every plan includes these notes.
 var neverCopied = []string{
 	"passwords, certificates, delegation tokens and super.users: add the users to Zue",
 	"settings of brokers and of groups, and the placement of replicas",
 	"ids of producers, and transactional ids: restart the producers, which get new ones",
 }
 
-// planTopics adds the topics that Zue accepts to the plan, and sets the others aside.
-func (im *Importer) planTopics(ctx context.Context, s *survey, plan *Plan) error {
+// planTopics adds the topics that Zue would accept to the plan, and moves the others to s.conflicts.
+func (im *Importer) planTopics(ctx context.Context, s *snapshot, plan *Plan) error {
 	settings, err := im.settingsOf(ctx, s.topics)
 	if err != nil {
 		return err
@@ -97,7 +100,7 @@ func (im *Importer) planTopics(ctx context.Context, s *survey, plan *Plan) error
 		if !t.begun() {
 			_, err := im.settings.validate(ctx, t.name, len(t.partitions), wanted.accepted)
 			if refused, ok := errors.AsType[*refusal](err); ok {
-				_ = s.setAside(&conflict{t.name, "Zue refuses it: " + refused.message}) // it is a conflict
+				_ = s.skipTopic(&conflict{t.name, "Zue refuses it: " + refused.message}) // it is a conflict
 				continue
 			}
 			if err != nil {
@@ -109,18 +112,20 @@ func (im *Importer) planTopics(ctx context.Context, s *survey, plan *Plan) error
 			plan.Left = append(plan.Left, fmt.Sprintf("topic %s: %s", t.name, reason))
 		}
 		if limit, _ := strconv.Atoi(wanted.accepted["max.message.bytes"]); limit > wire.MaxBatchBody+batch.FrameSize {
-			plan.Left = append(plan.Left, fmt.Sprintf("topic %s: max.message.bytes=%d: a record of more than 10 MiB would stop its import", t.name, limit))
+			plan.Left = append(plan.Left, fmt.Sprintf("topic %s: max.message.bytes=%d: "+
+				"a record of more than 10 MiB would stop its import", t.name, limit))
 		}
 	}
 	return nil
 }
 
+// planned returns the topic's row in the import plan. sizes is nil if the source does not report partition sizes.
 func (t *topic) planned(sizes map[partitionKey]int64) PlannedTopic {
 	planned := PlannedTopic{Name: t.name, Partitions: len(t.partitions)}
 	for i, p := range t.partitions {
 		next := p.start
 		if i < len(t.zue.Partitions) {
-			next = max(next, int64(t.zue.Partitions[i].End))
+			next = max(next, int64(t.zue.Partitions[i].LastStableOffset))
 		}
 		planned.Offsets += p.end - p.start
 		planned.Lag += max(p.end-next, 0)
@@ -136,7 +141,8 @@ func (t *topic) planned(sizes map[partitionKey]int64) PlannedTopic {
 func (im *Importer) sizes(ctx context.Context) (sizes map[partitionKey]int64) {
 	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
 	defer cancel()
-	brokers, _ := kadm.NewClient(im.o.Source).DescribeAllLogDirs(ctx, nil) // another replica can stand in for a broker that is down
+	// Errors are ignored, because another replica can stand in for a broker that is down.
+	brokers, _ := kadm.NewClient(im.o.Source).DescribeAllLogDirs(ctx, nil)
 	for _, dirs := range brokers {
 		dirs.EachPartition(func(p kadm.DescribedLogDirPartition) {
 			if sizes == nil {
@@ -149,7 +155,7 @@ func (im *Importer) sizes(ctx context.Context) (sizes map[partitionKey]int64) {
 	return sizes
 }
 
-// usersAndQuotas returns a line for each password and each quota that the source shows.
+// usersAndQuotas returns a note for the plan about each SCRAM user and client quota in the source. Neither is copied.
 func (im *Importer) usersAndQuotas(ctx context.Context) (lines []string) {
 	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
 	defer cancel()
@@ -160,9 +166,11 @@ func (im *Importer) usersAndQuotas(ctx context.Context) (lines []string) {
 	}
 	quotas, failed := source.DescribeClientQuotas(ctx, false, nil)
 	for _, q := range quotas {
-		lines = append(lines, fmt.Sprintf("the quota of %s: Zue has no quotas of Kafka", strings.Trim(q.Entity.String(), "{}")))
+		entity := strings.Trim(q.Entity.String(), "{}")
+		lines = append(lines, fmt.Sprintf("the quota of %s: Zue does not support Kafka's quotas", entity))
 	}
-	if errors.Is(errors.Join(err, failed), kerr.ClusterAuthorizationFailed) { // an old source has other errors, and neither of these
+	// Other errors are ignored, because old versions of Kafka support neither request.
+	if errors.Is(errors.Join(err, failed), kerr.ClusterAuthorizationFailed) {
 		lines = append(lines, "passwords and quotas that the source does not show to this user")
 	}
 	return lines

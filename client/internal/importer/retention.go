@@ -12,11 +12,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 )
 
-// Kafka removes whole segments, so it keeps records beyond their retention. Zue removes these when the import is finished.
+// Kafka deletes only whole segments, so it often still has records that are past their retention. Zue removes such
+// records once the import is finished, even if a group has yet to read them.
 
-// checkExpiring warns of groups that have not read such records. Unless o allows that loss, it also returns an error, because after the
-// finish it is too late to keep the records.
-func (im *Importer) checkExpiring(ctx context.Context, s *survey, groups []group, o FinishOptions) error {
+// checkExpiring warns about groups with unread records that Zue's retention will remove once the import is finished.
+// Unless o.AllowExpired is set, it also returns an error, because afterwards it is too late to keep the records.
+func (im *Importer) checkExpiring(ctx context.Context, s *snapshot, groups []group, o FinishOptions) error {
 	lines, err := im.expiring(ctx, s, groups)
 	if err != nil {
 		return err
@@ -25,13 +26,14 @@ func (im *Importer) checkExpiring(ctx context.Context, s *survey, groups []group
 		im.warn(line)
 	}
 	if len(lines) > 0 && !o.AllowExpired {
-		return errors.New("unread records would expire: raise the retention in the source, let the groups catch up, or add --allow-expired")
+		return errors.New("unread records would expire: " +
+			"raise the retention in the source, let the groups catch up, or add --allow-expired")
 	}
 	return nil
 }
 
-// expiring returns a line for each group and topic in which the group has not read such records.
-func (im *Importer) expiring(ctx context.Context, s *survey, groups []group) (lines []string, err error) {
+// expiring returns a warning for each group and topic where the group has unread records that are past their retention.
+func (im *Importer) expiring(ctx context.Context, s *snapshot, groups []group) (lines []string, err error) {
 	consumed := slices.DeleteFunc(slices.Clone(s.topics), func(t *topic) bool {
 		return !slices.ContainsFunc(groups, func(g group) bool { return g.offsets[t.name] != nil })
 	})
@@ -54,7 +56,8 @@ func (im *Importer) expiring(ctx context.Context, s *survey, groups []group) (li
 				return committed && max(o.At, p.start) < starts[p.index]
 			}
 			if slices.ContainsFunc(t.partitions, loses) {
-				lines = append(lines, fmt.Sprintf("topic %s: group %q has not read records beyond the retention, which Zue removes after the finish", t.name, g.name))
+				lines = append(lines, fmt.Sprintf("topic %s: group %q has not read records beyond the retention, "+
+					"which Zue removes after the finish", t.name, g.name))
 			}
 		}
 	}
@@ -62,7 +65,9 @@ func (im *Importer) expiring(ctx context.Context, s *survey, groups []group) (li
 }
 
 // retainedFrom estimates the first offset within the retention, for each partition of a topic.
-func (im *Importer) retainedFrom(ctx context.Context, t *topic, settings topicSettings, sizes map[partitionKey]int64) ([]int64, error) {
+func (im *Importer) retainedFrom(
+	ctx context.Context, t *topic, settings topicSettings, sizes map[partitionKey]int64,
+) ([]int64, error) {
 	value := func(name string) string { return cmp.Or(settings.accepted[name], im.settings.defaults[name]) }
 	starts := make([]int64, len(t.partitions))
 	if value("cleanup.policy") == "compact" {
@@ -72,7 +77,8 @@ func (im *Importer) retainedFrom(ctx context.Context, t *topic, settings topicSe
 	if age, err := strconv.ParseInt(value("retention.ms"), 10, 64); err == nil && age >= 0 {
 		ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
 		defer cancel()
-		if young, err = kadm.NewClient(im.o.Source).ListOffsetsAfterMilli(ctx, max(time.Now().UnixMilli()-age, 0), t.name); err != nil {
+		cutoff := max(time.Now().UnixMilli()-age, 0)
+		if young, err = kadm.NewClient(im.o.Source).ListOffsetsAfterMilli(ctx, cutoff, t.name); err != nil {
 			return nil, err
 		}
 	}

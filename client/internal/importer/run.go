@@ -18,22 +18,24 @@ import (
 )
 
 const (
-	// lanes is the number of fetches or appends in flight. Each one has about laneBytes, of at most lanePartitions.
+	// lanes is the number of goroutines that copy or compare records concurrently. For copying, each one fetches about
+	// laneBytes at a time, from at most lanePartitions partitions.
 	lanes          = 4
 	laneBytes      = 4 << 20
 	lanePartitions = 500
-	// roundTime is the time after which a round ends, so that the next one finds new topics and partitions.
+	// roundTime is how long the importer copies records before it looks for new topics and partitions again.
 	roundTime = 30 * time.Second
-	// roundPause is the time before the next round, if a round has failed or has copied all records.
+	// roundPause is how long the importer waits after a failure, or after it has caught up, before it tries again.
 	roundPause = time.Second
 	// settingsTime is the time after which the settings of topics are copied again, and stopped topics are tried again.
 	settingsTime = time.Minute
 )
 
-// Run copies the committed records of the selected topics until it has caught up with the source. With follow, it goes on until ctx ends.
+// Run copies the committed records of the selected topics until it has caught up with the source. With follow, it keeps
+// copying until ctx is canceled.
 //
-// It retries after failures: for Options.Timeout without progress, or with follow for ever. A topic that cannot be imported does not stop the
-// others; the error names it at the end.
+// Run retries temporary failures until it has made no progress for Options.Timeout, or indefinitely with follow. A
+// topic that cannot be imported causes a warning and an error at the end, but does not stop the other topics.
 func (im *Importer) Run(ctx context.Context, follow bool) error {
 	progressed, configured := time.Now(), time.Now()
 	for {
@@ -50,7 +52,7 @@ func (im *Importer) Run(ctx context.Context, follow bool) error {
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
-		case errors.As(err, new(*conflict)): // the next round sets its topic aside
+		case errors.As(err, new(*conflict)): // the next round skips the topic
 			continue
 		case errors.Is(err, errOvertaken):
 			im.warn("another import is copying the same records, which does no harm")
@@ -71,12 +73,17 @@ func (im *Importer) Run(ctx context.Context, follow bool) error {
 	}
 }
 
+// errOvertaken means that Zue has refused an append because the partition's end offset was not the expected one,
+// usually because a second importer is running.
 var errOvertaken = errors.New("another import has copied these records")
 
 // isFinal reports whether a retry would fail with the same error.
 func isFinal(err error) bool {
-	return refusedWith(err, wire.CodeForbidden, wire.CodeUnauthenticated, wire.CodeInvalidMessage, wire.CodeSerialization) ||
-		errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.ClusterAuthorizationFailed) || errors.Is(err, kerr.SaslAuthenticationFailed)
+	return refusedWith(err, wire.CodeForbidden, wire.CodeUnauthenticated) ||
+		refusedWith(err, wire.CodeInvalidMessage, wire.CodeSerialization) ||
+		errors.Is(err, kerr.TopicAuthorizationFailed) ||
+		errors.Is(err, kerr.ClusterAuthorizationFailed) ||
+		errors.Is(err, kerr.SaslAuthenticationFailed)
 }
 
 // refusedWith reports whether Zue has refused a request with one of the codes.
@@ -85,8 +92,9 @@ func refusedWith(err error, codes ...wire.Code) bool {
 	return ok && slices.Contains(codes, refused.Code)
 }
 
-// round surveys both sides, and copies the records that the source had then. complete is false if roundTime was too short for that.
-func (im *Importer) round(ctx context.Context) (s *survey, complete bool, err error) {
+// round takes a snapshot of both clusters' topics and offsets, and copies the records that the source had at that
+// moment. complete is false if it could not copy them all within roundTime.
+func (im *Importer) round(ctx context.Context) (s *snapshot, complete bool, err error) {
 	if s, err = im.prepare(ctx); err != nil {
 		im.lagKnown.Store(false)
 		return nil, false, err
@@ -109,10 +117,10 @@ func (im *Importer) round(ctx context.Context) (s *survey, complete bool, err er
 	return s, !slices.ContainsFunc(behind, (*partition).behind), cmp.Or(err, unverified, s.unavailable())
 }
 
-// prepare returns a survey after which Zue has all its topics and partitions.
-func (im *Importer) prepare(ctx context.Context) (*survey, error) {
+// prepare creates the missing topics and partitions in Zue, and returns a snapshot of both clusters that includes them.
+func (im *Importer) prepare(ctx context.Context) (*snapshot, error) {
 	for {
-		s, err := im.survey(ctx)
+		s, err := im.takeSnapshot(ctx)
 		if err != nil {
 			return nil, err
 		}
@@ -122,12 +130,13 @@ func (im *Importer) prepare(ctx context.Context) (*survey, error) {
 	}
 }
 
-// behind reports whether the copy lacks offsets, or has not followed the start of its original.
+// behind reports whether Zue's copy of the partition needs an update: the source has more committed records, or a
+// higher log start offset.
 func (p *partition) behind() bool { return p.zueEnd < p.stable || p.zueStart < p.start }
 
-// verify checks that the source has not lost records which Zue has, in the partitions whose leader has changed. It sets their topics
-// aside otherwise.
-func (im *Importer) verify(ctx context.Context, s *survey) (failure error) {
+// verify checks that the source has not truncated records that Zue has already copied, and excludes the affected topics
+// from s. It checks a partition when it first sees it, when its leader epoch changes, and when the copy is longer.
+func (im *Importer) verify(ctx context.Context, s *snapshot) (failure error) {
 	pairs := slices.DeleteFunc(s.pairs(), func(p *partition) bool { return p.err != nil })
 	errs := make([]error, len(pairs))
 	var checks errgroup.Group
@@ -147,25 +156,29 @@ func (im *Importer) verify(ctx context.Context, s *survey) (failure error) {
 		im.verified[p.number] = p.epoch
 		if errs[i] != nil {
 			delete(im.verified, p.number)
-			failure = cmp.Or(failure, s.setAside(errs[i]))
+			failure = cmp.Or(failure, s.skipTopic(errs[i]))
 		}
 	}
 	return failure
 }
 
-// checkStart warns of records that the source has removed before they were copied, and of records that only Zue has removed.
+// checkStart warns of records that the source has removed before they were copied, and of records that only Zue has
+// removed.
 func (im *Importer) checkStart(p *partition) {
 	before, seen := im.starts[p.number]
 	im.starts[p.number] = p.start
 	if first := max(before, p.zueEnd); first < p.start && (seen || p.zueEnd > 0) {
-		im.warn(fmt.Sprintf("the source has removed the offsets %d to %d of %s before they were copied", first, p.start-1, p))
+		im.warn(fmt.Sprintf("the source has removed the offsets %d to %d of %s before they were copied",
+			first, p.start-1, p))
 	}
 	if p.zueStart > p.start { // Kafka can forget a trim in a crash
-		im.warn(fmt.Sprintf("%s starts at offset %d in Zue, but at %d in the source: a trim has removed these records", p, p.zueStart, p.start))
+		im.warn(fmt.Sprintf("%s starts at offset %d in Zue, but at %d in the source: a trim has removed these records",
+			p, p.zueStart, p.start))
 	}
 }
 
-// copyAll copies partitions for at most about roundTime. A failure of one lane does not stop the others.
+// copyAll copies partitions concurrently for at most about roundTime. It divides them into lanes, which are sets of
+// partitions with the same leader that one goroutine copies. A failure in one lane does not stop the others.
 func (im *Importer) copyAll(ctx context.Context, partitions []*partition) error {
 	byLeader := map[int32][]*partition{}
 	for _, p := range partitions {
@@ -182,7 +195,8 @@ func (im *Importer) copyAll(ctx context.Context, partitions []*partition) error 
 	return copies.Wait()
 }
 
-// copyLane copies partitions of one broker. Each lane takes at least one step.
+// copyLane copies partitions that have the same leader in the source, until they have caught up or the deadline has
+// passed. It runs at least one step even after the deadline, so that no partition starves.
 func (im *Importer) copyLane(ctx context.Context, lane []*partition, until time.Time) error {
 	for len(lane) > 0 {
 		if err := im.step(ctx, lane); err != nil {
@@ -196,14 +210,16 @@ func (im *Importer) copyLane(ctx context.Context, lane []*partition, until time.
 	return nil
 }
 
-// step copies the records of one fetch, and moves the starts of the copies. After an error, the partitions are out of date.
+// step fetches once from the given source partitions, appends the records to Zue, and advances Zue's log start offsets
+// to those of the source. After an error, the offsets in lane may no longer match Zue's.
 func (im *Importer) step(ctx context.Context, lane []*partition) error {
 	a := appender{Importer: im}
 	var from []position
 	var reading []*partition
 	for _, p := range lane {
 		if p.next() < p.stable {
-			from, reading = append(from, position{p.sourcePartition, p.next()}), append(reading, p)
+			from = append(from, position{p.sourcePartition, p.next()})
+			reading = append(reading, p)
 		} else if err := a.skipTo(ctx, p, p.start); err != nil {
 			return err
 		}
@@ -232,7 +248,7 @@ func (im *Importer) step(ctx context.Context, lane []*partition) error {
 	return nil
 }
 
-// trim moves the start of a copy to that of its original.
+// trim advances the log start offset of Zue's copy of p to that of the source partition.
 func (im *Importer) trim(ctx context.Context, p *partition) error {
 	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
 	defer cancel()
@@ -248,20 +264,22 @@ func (im *Importer) trim(ctx context.Context, p *partition) error {
 // appender gathers batches into requests to Zue.
 type appender struct {
 	*Importer
-	// soleWriter says that no other importer appends to the partitions, so that a request with an unknown outcome can be repeated.
+	// soleWriter says that no other importer appends to the partitions, so that a request with an unknown outcome can
+	// be repeated.
 	soleWriter bool
 
 	batches []wire.ImportBatch
 	size    int
-	done    Progress // what the batches add to the progress, or take from the lag
+	done    Progress // the number of records in batches, and by how much they reduce the lag
 }
 
-// addResponse adds the committed records of a partition from a fetch, and the gap after them.
-func (a *appender) addResponse(ctx context.Context, p *partition, answer *fetched) error {
+// addResponse queues the committed batches from a partition's fetch response, and any gap in the offsets after them.
+func (a *appender) addResponse(ctx context.Context, p *partition, response *fetched) error {
 	from := p.next()
-	batches, next, err := committedBatches(answer, from)
+	batches, next, err := committedBatches(response, from)
 	if errors.Is(err, batch.ErrTooLarge) || errors.Is(err, batch.ErrUnsupported) {
-		return a.stop(&conflict{p.topic.name, fmt.Sprintf("partition %d: %v: trim it in the source, or leave it out with --exclude", p.index, err)})
+		reason := fmt.Sprintf("partition %d: %v: trim it in the source, or leave it out with --exclude", p.index, err)
+		return a.stop(&conflict{p.topic.name, reason})
 	}
 	if err != nil {
 		return fmt.Errorf("read the source's %s: %w", p, err)
@@ -272,12 +290,13 @@ func (a *appender) addResponse(ctx context.Context, p *partition, answer *fetche
 		}
 	}
 	if next == from {
-		return nil // other partitions have filled the answer
+		return nil // other partitions have filled the response
 	}
 	return a.skipTo(ctx, p, next)
 }
 
-// skipTo moves the end of a copy past a gap, unless it is there.
+// skipTo advances the end offset of Zue's copy of p to end by queuing an empty batch. It is used for offsets without
+// records, such as transaction markers, and does nothing if the copy has already reached end.
 func (a *appender) skipTo(ctx context.Context, p *partition, end int64) error {
 	if end <= p.zueEnd {
 		return nil
@@ -286,7 +305,7 @@ func (a *appender) skipTo(ctx context.Context, p *partition, end int64) error {
 	return a.add(ctx, p, batch.Framed{Offset: uint64(end - 1), Checksum: batch.Checksum(body), Body: body})
 }
 
-// add adds a valid batch, and moves p.zueEnd after it.
+// add queues a valid batch for p, and advances p.zueEnd past it. It flushes first if the request is full.
 func (a *appender) add(ctx context.Context, p *partition, b batch.Framed) error {
 	if len(a.batches) == wire.MaxAppendBatches || a.size+len(b.Body) > wire.MaxBatchBody {
 		if err := a.flush(ctx); err != nil {
@@ -294,7 +313,13 @@ func (a *appender) add(ctx context.Context, p *partition, b batch.Framed) error 
 		}
 	}
 	h, _ := batch.ParseHeader(b.Body) // convert has checked it
-	a.batches = append(a.batches, wire.ImportBatch{Partition: p.number, EndOffset: uint64(p.zueEnd), Offset: b.Offset, Checksum: b.Checksum, Body: b.Body})
+	a.batches = append(a.batches, wire.ImportBatch{
+		Partition: p.number,
+		EndOffset: uint64(p.zueEnd),
+		Offset:    b.Offset,
+		Checksum:  b.Checksum,
+		Body:      b.Body,
+	})
 	before := p.next()
 	p.zueEnd = int64(b.Offset) + int64(h.LastOffsetDelta) + 1
 	a.size += len(b.Body)
@@ -303,7 +328,7 @@ func (a *appender) add(ctx context.Context, p *partition, b batch.Framed) error 
 	return nil
 }
 
-// flush appends the batches.
+// flush appends the queued batches to Zue in one request, and updates the progress counters.
 func (a *appender) flush(ctx context.Context) error {
 	if len(a.batches) == 0 {
 		return nil

@@ -26,7 +26,8 @@ func TestWarningOfExpiredRecords(t *testing.T) {
 	require.Equal(t, []string{"the source has removed the offsets 100 to 119 of a/0 before they were copied"}, warnings)
 }
 
-// serveMetadata answers each request on a connection with metadata in which the topic of the groups has this leader.
+// serveMetadata responds to each request on a connection with metadata in which the topic of the groups has this
+// leader.
 func serveMetadata(conn net.Conn, leader int32) {
 	defer conn.Close()
 	for size := make([]byte, 4); ; {
@@ -37,10 +38,10 @@ func serveMetadata(conn net.Conn, leader int32) {
 		if _, err := io.ReadFull(conn, request); err != nil {
 			return
 		}
-		answer := kmsg.MetadataResponse{Topics: []kmsg.MetadataResponseTopic{{
+		response := kmsg.MetadataResponse{Topics: []kmsg.MetadataResponseTopic{{
 			Topic: new(wire.OffsetsTopic), Partitions: []kmsg.MetadataResponseTopicPartition{{Partition: 3, Leader: leader}},
 		}}}
-		body := answer.AppendTo(request[4:8:8]) // after the correlation id
+		body := response.AppendTo(request[4:8:8]) // after the correlation id
 		if _, err := conn.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(body))), body...)); err != nil {
 			return
 		}

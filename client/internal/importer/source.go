@@ -18,7 +18,8 @@ import (
 	"github.com/zue-log/zue/net/wire"
 )
 
-// source is the Kafka cluster. The importer sends its own fetch requests, because a consumer would decompress the batches.
+// source is a client of the Kafka cluster that is being imported. It sends raw fetch requests, because a consumer would
+// decompress the batches.
 type source struct {
 	*kgo.Client
 	timeout time.Duration
@@ -28,7 +29,7 @@ type source struct {
 // readCommitted is the isolation level that ends at the first open transaction.
 const readCommitted = 1
 
-// sourceTopic is a topic of the source.
+// sourceTopic is a topic in the Kafka cluster that is being imported.
 type sourceTopic struct {
 	name string
 	id   [16]byte // zero before Kafka 2.8
@@ -37,41 +38,52 @@ type sourceTopic struct {
 	partitions []*sourcePartition
 }
 
-// sourcePartition is a partition of the source, as a survey has found it.
+// sourcePartition holds the leader and the offsets of a Kafka partition at the time when they were last requested.
 type sourcePartition struct {
 	topic                *sourceTopic
 	index, leader, epoch int32
-	start, stable, end   int64 // stable is the first offset of an open transaction, or end
-	err                  error // why it has no offsets
+	start, stable, end   int64 // log start offset, last stable offset and high watermark
+	err                  error // set if the offsets could not be listed
 }
 
 func (p *sourcePartition) String() string { return fmt.Sprintf("%s/%d", p.topic.name, p.index) }
 
-// maxClusterID is the number of bytes of a cluster's id that fit into the source of an import.
+// maxClusterID is the length to which a Kafka cluster id is truncated, so that "<cluster id>/<topic id>" fits into the
+// field in which Zue stores the origin of an imported topic.
 const maxClusterID = 60
 
-// topics returns the start of the topics' identities, and the topics that Kafka does not use itself, by name. They have no offsets yet.
+// topics returns the source's non-internal topics, sorted by name and without offsets. cluster is "<cluster id>/", the
+// prefix of every topic's identity.
 func (s *source) topics(ctx context.Context) (cluster string, topics []*sourceTopic, err error) {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
-	answer, err := kmsg.NewPtrMetadataRequest().RequestWith(ctx, s)
+	response, err := kmsg.NewPtrMetadataRequest().RequestWith(ctx, s)
 	if err != nil {
 		return "", nil, fmt.Errorf("list the source's topics: %w", err)
 	}
-	if answer.ClusterID != nil {
-		cluster = url.QueryEscape(*answer.ClusterID)
+	if response.ClusterID != nil {
+		cluster = url.QueryEscape(*response.ClusterID)
 	}
 	cluster = cluster[:min(len(cluster), maxClusterID)] + "/"
-	for _, in := range answer.Topics {
+	for _, in := range response.Topics {
 		if in.Topic == nil || in.IsInternal || wire.ReservedTopic(*in.Topic) {
 			continue
 		}
 		if err := kerr.ErrorForCode(in.ErrorCode); err != nil {
 			return "", nil, fmt.Errorf("describe the source's topic %s: %w", *in.Topic, err)
 		}
-		t := &sourceTopic{name: *in.Topic, id: in.TopicID, identity: cluster + base64.RawURLEncoding.EncodeToString(in.TopicID[:])}
+		t := &sourceTopic{
+			name:     *in.Topic,
+			id:       in.TopicID,
+			identity: cluster + base64.RawURLEncoding.EncodeToString(in.TopicID[:]),
+		}
 		for _, p := range in.Partitions {
-			t.partitions = append(t.partitions, &sourcePartition{topic: t, index: p.Partition, leader: p.Leader, epoch: p.LeaderEpoch})
+			t.partitions = append(t.partitions, &sourcePartition{
+				topic:  t,
+				index:  p.Partition,
+				leader: p.Leader,
+				epoch:  p.LeaderEpoch,
+			})
 		}
 		slices.SortFunc(t.partitions, func(a, b *sourcePartition) int { return cmp.Compare(a.index, b.index) })
 		topics = append(topics, t)
@@ -80,7 +92,8 @@ func (s *source) topics(ctx context.Context) (cluster string, topics []*sourceTo
 	return cluster, topics, nil
 }
 
-// listOffsets sets the offsets of partitions, or their errors. It asks for the lowest offset first, because all of them can grow.
+// listOffsets fills in the log start offset, last stable offset and end offset of each partition, or its error. It
+// requests them in that order, so that start <= stable <= end holds even while they grow.
 func (s *source) listOffsets(ctx context.Context, partitions []*sourcePartition) {
 	const earliest, latest = -2, -1
 	byLeader := map[int32][]*sourcePartition{}
@@ -98,7 +111,7 @@ func (s *source) listOffsets(ctx context.Context, partitions []*sourcePartition)
 	requests.Wait()
 }
 
-// refresh updates the leader and the start of a partition, unless the source cannot tell them.
+// refresh updates the leader and the log start offset of p. It leaves p unchanged if the requests fail.
 func (s *source) refresh(ctx context.Context, p *sourcePartition) {
 	_, topics, _ := s.topics(ctx)
 	for _, t := range topics {
@@ -113,15 +126,15 @@ func (s *source) refresh(ctx context.Context, p *sourcePartition) {
 	}
 }
 
-// checkCoordinators returns an error if a coordinator of groups is down, because the list of groups would silently lack its groups.
+// checkCoordinators returns an error if a group coordinator is down, because ListGroups would silently omit its groups.
 func (s *source) checkCoordinators(ctx context.Context) error {
 	r := kmsg.NewPtrMetadataRequest()
 	r.Topics = []kmsg.MetadataRequestTopic{{Topic: new(wire.OffsetsTopic)}}
-	answer, err := r.RequestWith(ctx, s)
+	response, err := r.RequestWith(ctx, s)
 	if err != nil {
 		return err
 	}
-	for _, t := range answer.Topics { // it has no partitions if it does not exist, or the user may not describe it
+	for _, t := range response.Topics { // it has no partitions if it does not exist, or the user may not describe it
 		for _, p := range t.Partitions {
 			if p.Leader < 0 {
 				return fmt.Errorf("%s/%d has no leader: start its brokers", wire.OffsetsTopic, p.Partition)
@@ -131,15 +144,19 @@ func (s *source) checkCoordinators(ctx context.Context) error {
 	return nil
 }
 
-var errNotAnswered = errors.New("the answer lacks the partition")
+var errPartitionMissing = errors.New("the partition is missing from the response")
 
 type partitionKey struct {
 	topic string
 	index int32
 }
 
-// listOffset sets one offset of partitions that have the same leader, and are sorted by topic.
-func (s *source) listOffset(ctx context.Context, partitions []*sourcePartition, timestamp int64, isolation int8, field func(*sourcePartition) *int64) {
+// listOffset sends one ListOffsets request, and stores each partition's result in *field(p), or its error in p.err. The
+// partitions must have the same leader, and be sorted by topic.
+func (s *source) listOffset(
+	ctx context.Context, partitions []*sourcePartition, timestamp int64, isolation int8,
+	field func(*sourcePartition) *int64,
+) {
 	r := kmsg.NewPtrListOffsetsRequest()
 	r.IsolationLevel = isolation
 	for i, p := range partitions {
@@ -152,9 +169,9 @@ func (s *source) listOffset(ctx context.Context, partitions []*sourcePartition, 
 		t.Partitions = append(t.Partitions, wanted)
 	}
 	listed := map[partitionKey]kmsg.ListOffsetsResponseTopicPartition{}
-	answer, err := s.ask(ctx, partitions[0].leader, r)
+	response, err := s.ask(ctx, partitions[0].leader, r)
 	if err == nil {
-		for _, t := range answer.(*kmsg.ListOffsetsResponse).Topics {
+		for _, t := range response.(*kmsg.ListOffsetsResponse).Topics {
 			for _, p := range t.Partitions {
 				listed[partitionKey{t.Topic, p.Partition}] = p
 			}
@@ -162,9 +179,10 @@ func (s *source) listOffset(ctx context.Context, partitions []*sourcePartition, 
 	}
 	for _, p := range partitions {
 		got, found := listed[partitionKey{p.topic.name, p.index}]
-		*field(p), p.err = got.Offset, cmp.Or(p.err, err, kerr.ErrorForCode(got.ErrorCode))
+		*field(p) = got.Offset
+		p.err = cmp.Or(p.err, err, kerr.ErrorForCode(got.ErrorCode))
 		if p.err == nil && (!found || got.Offset < 0) {
-			p.err = errNotAnswered
+			p.err = errPartitionMissing
 		}
 	}
 }
@@ -185,11 +203,11 @@ type position struct {
 	offset int64
 }
 
-// fetched is the answer for a partition.
+// fetched is one partition's part of a fetch response.
 type fetched = kmsg.FetchResponseTopicPartition
 
-// fetch reads about maxBytes of committed batches, from partitions that have the same leader, and are sorted by topic. It returns an answer
-// for each position. If it has no error, a partition has records.
+// fetch reads about maxBytes of batches with read_committed isolation, and returns a response for each position. The
+// partitions must have the same leader, and be sorted by topic. On success, at least one response has records.
 func (s *source) fetch(ctx context.Context, from []position, maxBytes int) ([]fetched, error) {
 	if rate := s.pace.bytesPerSecond; rate > 0 {
 		maxBytes = min(maxBytes, max(rate/10, 1))
@@ -199,15 +217,15 @@ func (s *source) fetch(ctx context.Context, from []position, maxBytes int) ([]fe
 		if err := s.pace.wait(ctx); err != nil {
 			return nil, err
 		}
-		response, err := s.ask(ctx, from[0].leader, r)
+		untyped, err := s.ask(ctx, from[0].leader, r)
 		if err != nil {
 			return nil, fmt.Errorf("read from the source's broker %d: %w", from[0].leader, err)
 		}
-		answer := response.(*kmsg.FetchResponse)
-		if answer.ThrottleMillis > 0 && len(answer.Topics) == 0 {
+		response := untyped.(*kmsg.FetchResponse)
+		if response.ThrottleMillis > 0 && len(response.Topics) == 0 {
 			continue // the source's quota is exceeded, and the client delays its next request
 		}
-		responses, bytes, err := match(from, answer)
+		responses, bytes, err := splitResponse(from, response)
 		s.pace.add(bytes)
 		return responses, err
 	}
@@ -215,27 +233,33 @@ func (s *source) fetch(ctx context.Context, from []position, maxBytes int) ([]fe
 
 func fetchRequest(from []position, maxBytes int32) *kmsg.FetchRequest {
 	r := kmsg.NewPtrFetchRequest()
-	r.MinBytes, r.MaxBytes, r.MaxWaitMillis, r.IsolationLevel = 1, maxBytes, 500, readCommitted
+	r.MinBytes, r.MaxBytes = 1, maxBytes
+	r.MaxWaitMillis = 500
+	r.IsolationLevel = readCommitted
 	for i, p := range from {
 		if i == 0 || p.topic != from[i-1].topic {
 			r.Topics = append(r.Topics, kmsg.FetchRequestTopic{Topic: p.topic.name, TopicID: p.topic.id})
 		}
 		wanted := kmsg.NewFetchRequestTopicPartition()
-		wanted.Partition, wanted.CurrentLeaderEpoch, wanted.FetchOffset, wanted.PartitionMaxBytes = p.index, p.epoch, p.offset, maxBytes
+		wanted.Partition = p.index
+		wanted.CurrentLeaderEpoch = p.epoch
+		wanted.FetchOffset = p.offset
+		wanted.PartitionMaxBytes = maxBytes
 		t := &r.Topics[len(r.Topics)-1]
 		t.Partitions = append(t.Partitions, wanted)
 	}
 	return r
 }
 
-// match returns the answer for each position, and the length of all batches.
-func match(from []position, answer *kmsg.FetchResponse) (responses []fetched, bytes int, err error) {
+// splitResponse returns the part of a fetch response for each requested position, and the total size of the batches.
+// It fails if any partition has an error, or if none has records.
+func splitResponse(from []position, response *kmsg.FetchResponse) (responses []fetched, bytes int, err error) {
 	names := map[[16]byte]string{} // newer versions have only the ids of topics
 	for _, p := range from {
 		names[p.topic.id] = p.topic.name
 	}
 	byKey := map[partitionKey]fetched{}
-	for _, t := range answer.Topics {
+	for _, t := range response.Topics {
 		for _, p := range t.Partitions {
 			byKey[partitionKey{cmp.Or(t.Topic, names[t.TopicID]), p.Partition}] = p
 			bytes += len(p.RecordBatches)
@@ -243,26 +267,27 @@ func match(from []position, answer *kmsg.FetchResponse) (responses []fetched, by
 	}
 	for _, p := range from {
 		a := byKey[partitionKey{p.topic.name, p.index}]
-		if err := cmp.Or(kerr.ErrorForCode(answer.ErrorCode), kerr.ErrorForCode(a.ErrorCode)); err != nil {
+		if err := cmp.Or(kerr.ErrorForCode(response.ErrorCode), kerr.ErrorForCode(a.ErrorCode)); err != nil {
 			return nil, bytes, fmt.Errorf("read the source's %s at offset %d: %w", p, p.offset, err)
 		}
 		responses = append(responses, a)
 	}
-	if bytes == 0 { // this does not prove a gap: Kafka also answers so when its remote storage is slow
-		return nil, 0, fmt.Errorf("read the source's %s at offset %d: the answer has no records", from[0], from[0].offset)
+	if bytes == 0 { // this does not prove a gap: Kafka also returns nothing when its remote storage is slow
+		return nil, 0, fmt.Errorf("read the source's %s at offset %d: the response has no records",
+			from[0], from[0].offset)
 	}
 	return responses, bytes, nil
 }
 
-// pacer limits a rate. Its methods may be called concurrently.
+// pacer limits the rate at which bytes are read from the source. Its methods may be called concurrently.
 type pacer struct {
 	bytesPerSecond int // 0: no limit
 
 	mu   sync.Mutex
-	next time.Time // from when on the bytes so far are within the rate
+	next time.Time // the earliest time for the next read
 }
 
-// wait returns when the bytes so far are within the rate.
+// wait blocks until the rate limit allows another read, or ctx is done.
 func (p *pacer) wait(ctx context.Context) error {
 	for {
 		p.mu.Lock()
@@ -277,7 +302,7 @@ func (p *pacer) wait(ctx context.Context) error {
 	}
 }
 
-// add counts bytes. A pause earns credit for at most a tenth of a second.
+// add charges bytes against the rate limit. Idle time earns credit for at most a tenth of a second.
 func (p *pacer) add(bytes int) {
 	if p.bytesPerSecond == 0 {
 		return
@@ -290,7 +315,7 @@ func (p *pacer) add(bytes int) {
 	p.next = p.next.Add(time.Duration(bytes) * time.Second / time.Duration(p.bytesPerSecond))
 }
 
-// pause waits for some time. It fails if ctx ends before.
+// pause sleeps for d. If ctx is done first, it returns the context's error.
 func pause(ctx context.Context, d time.Duration) error {
 	select {
 	case <-time.After(d):

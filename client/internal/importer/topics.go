@@ -20,25 +20,30 @@ import (
 	"github.com/zue-log/zue/net/wire"
 )
 
-// inherited has the settings that a topic needs even if it has them only from its broker, because they decide which records it keeps
-// and accepts. Zue's defaults may differ: Kafka keeps records for a week, and Zue for ever.
+// inherited lists the topic configs that are copied even if a Kafka topic only inherits them from its broker, because
+// they decide which records it keeps and accepts. Zue's defaults may differ: Kafka keeps records for a week, and Zue
+// forever.
 var inherited = []string{
 	"cleanup.policy", "retention.ms", "retention.bytes", "delete.retention.ms", "min.compaction.lag.ms",
 	"message.timestamp.type", "message.timestamp.before.max.ms", "message.timestamp.after.max.ms",
 }
 
-// ofTiering reports whether a setting says which records leave the disks. The user may change these in Zue during the import.
-func ofTiering(name string) bool {
-	return strings.HasPrefix(name, "remote.") || strings.HasPrefix(name, "local.retention.") || name == "segment.bytes" || name == "segment.ms"
+// isTieringSetting reports whether a topic setting controls tiered storage. The importer does not keep these settings
+// in sync with the source, so that the user can change them in Zue during the import.
+func isTieringSetting(name string) bool {
+	return strings.HasPrefix(name, "remote.") ||
+		strings.HasPrefix(name, "local.retention.") ||
+		name == "segment.bytes" ||
+		name == "segment.ms"
 }
 
-// topicSettings are the settings for the copy of a topic.
+// topicSettings divides the configs of a Kafka topic into those that Zue accepts and those that it refuses.
 type topicSettings struct {
 	accepted client.Settings
-	refused  []string // Zue's reason for each of the others
+	refused  []string // Zue's error message for each refused setting
 }
 
-// settingsOf returns the settings for the copies of topics, by name.
+// settingsOf reads the configs of topics from the source, and returns the settings for their copies, by topic name.
 func (im *Importer) settingsOf(ctx context.Context, topics []*topic) (map[string]topicSettings, error) {
 	const topicsPerRequest = 500
 	all := map[string]topicSettings{}
@@ -66,13 +71,13 @@ type settingsCheck struct {
 	zue      *kgo.Client
 	timeout  time.Duration
 	defaults map[string]string        // nil until the first check
-	known    map[string]topicSettings // by the text of the wanted settings
+	known    map[string]topicSettings // cached results, keyed by the formatted settings
 }
 
-// probeTopic is the name of a topic that is validated, and never created.
+// probeTopic is the topic name in the validate-only CreateTopics requests that test which settings Zue accepts.
 const probeTopic = "zue-import-probe"
 
-// check returns the settings for the copy of a topic with these configs.
+// check selects the configs of a Kafka topic that should be copied, and asks Zue which of them it accepts.
 func (c *settingsCheck) check(ctx context.Context, configs []kadm.Config) (topicSettings, error) {
 	if err := c.learnDefaults(ctx); err != nil {
 		return topicSettings{}, err
@@ -103,16 +108,17 @@ func (c *settingsCheck) check(ctx context.Context, configs []kadm.Config) (topic
 	return result, nil
 }
 
+// learnDefaults fetches Zue's default topic settings, unless they are already known.
 func (c *settingsCheck) learnDefaults(ctx context.Context) error {
 	if c.defaults != nil {
 		return nil
 	}
-	answer, err := c.validate(ctx, probeTopic, 1, nil)
+	response, err := c.validate(ctx, probeTopic, 1, nil)
 	if err != nil {
 		return fmt.Errorf("ask for Zue's default settings: %w", err)
 	}
 	c.defaults, c.known = map[string]string{}, map[string]topicSettings{}
-	for name, s := range answer.Configs {
+	for name, s := range response.Configs {
 		c.defaults[name] = s.MaybeValue()
 	}
 	return nil
@@ -128,7 +134,9 @@ func (r *refusal) Error() string { return r.message }
 func (r *refusal) Unwrap() error { return r.code }
 
 // validate asks whether Zue would create a topic. If not, the error is a *refusal.
-func (c *settingsCheck) validate(ctx context.Context, name string, partitions int, settings client.Settings) (kadm.CreateTopicResponse, error) {
+func (c *settingsCheck) validate(
+	ctx context.Context, name string, partitions int, settings client.Settings,
+) (kadm.CreateTopicResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	configs := map[string]*string{}
@@ -136,16 +144,16 @@ func (c *settingsCheck) validate(ctx context.Context, name string, partitions in
 		configs[name] = &value
 	}
 	responses, err := kadm.NewClient(c.zue).ValidateCreateTopics(ctx, int32(partitions), -1, configs, name)
-	answer := responses[name]
-	if err == nil && answer.Err != nil {
-		err = &refusal{answer.Err, cmp.Or(answer.ErrMessage, answer.Err.Error())}
+	response := responses[name]
+	if err == nil && response.Err != nil {
+		err = &refusal{response.Err, cmp.Or(response.ErrMessage, response.Err.Error())}
 	}
-	return answer, err
+	return response, err
 }
 
-// adjust creates the topics and partitions that Zue lacks. It gives the source's settings to the topics that are not configured.
-// changed reports that the survey is out of date.
-func (im *Importer) adjust(ctx context.Context, s *survey) (changed bool, err error) {
+// adjust creates the topics and partitions that are missing in Zue, and copies the settings of each topic for which
+// that has not been done recently. changed reports that Zue may have been modified, so that s is out of date.
+func (im *Importer) adjust(ctx context.Context, s *snapshot) (changed bool, err error) {
 	stale := slices.DeleteFunc(slices.Clone(s.topics), func(t *topic) bool {
 		return len(t.zue.Partitions) == len(t.partitions) && im.configured[t.zue.Partitions[0].Number]
 	})
@@ -155,20 +163,21 @@ func (im *Importer) adjust(ctx context.Context, s *survey) (changed bool, err er
 	}
 	for _, t := range stale {
 		for _, reason := range settings[t.name].refused {
-			im.warn(fmt.Sprintf("topic %s lacks a setting of the source: %s", t.name, reason))
+			im.warn(fmt.Sprintf("topic %s is missing a setting of the source: %s", t.name, reason))
 		}
 		err := im.adjustTopic(ctx, t, settings[t.name].accepted)
 		if refused, ok := errors.AsType[*wire.Error](err); ok && refused.Code == wire.CodeInvalidTopic {
 			err = &conflict{t.name, "Zue refuses it: " + refused.Message}
 		}
 		changed = changed || err == nil
-		if err := s.setAside(err); err != nil {
+		if err := s.skipTopic(err); err != nil {
 			return false, err
 		}
 	}
 	return changed, nil
 }
 
+// adjustTopic creates Zue's copy of a topic, or updates its partition count and settings to match the source.
 func (im *Importer) adjustTopic(ctx context.Context, t *topic, settings client.Settings) error {
 	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
 	defer cancel()
@@ -179,12 +188,14 @@ func (im *Importer) adjustTopic(ctx context.Context, t *topic, settings client.S
 		}
 		err := im.o.Zue.BeginImport(ctx, t.name, source, len(t.partitions), settings)
 		if refusedWith(err, wire.CodeTopicExists) {
-			return nil // the next survey shows whether a second importer has created it
+			return nil // the next snapshot shows whether a second importer has created it
 		}
 		return err
 	}
-	if t.compacted() && !strings.Contains(cmp.Or(settings["cleanup.policy"], im.settings.defaults["cleanup.policy"]), "compact") {
-		return restart(t.name, "the source no longer compacts it, and may have records that Zue's compaction has removed")
+	policy := cmp.Or(settings["cleanup.policy"], im.settings.defaults["cleanup.policy"])
+	if t.compacted() && !strings.Contains(policy, "compact") {
+		return unusableCopy(t.name, "the source no longer compacts it, "+
+			"and may have records that Zue's compaction has removed")
 	}
 	if len(t.zue.Partitions) < len(t.partitions) {
 		if err := im.o.Zue.SetPartitions(ctx, t.name, len(t.partitions)); err != nil {
@@ -200,7 +211,8 @@ func (im *Importer) adjustTopic(ctx context.Context, t *topic, settings client.S
 	return nil
 }
 
-// changesFor returns the changes after which the copy has these settings, and no others. It leaves tiering alone as far as it can.
+// changesFor returns the changes that give Zue's copy of the topic exactly the given overrides. It leaves the settings
+// for tiered storage alone, except that it lowers a local retention that would exceed the new total retention.
 func (t *topic) changesFor(settings client.Settings) client.Settings {
 	changes := maps.Clone(settings)
 	for _, s := range t.zue.Settings {
@@ -211,7 +223,7 @@ func (t *topic) changesFor(settings client.Settings) client.Settings {
 			delete(changes, s.Name)
 		}
 	}
-	maps.DeleteFunc(changes, func(name, _ string) bool { return ofTiering(name) })
+	maps.DeleteFunc(changes, func(name, _ string) bool { return isTieringSetting(name) })
 	for _, s := range t.zue.Settings {
 		total, isLocal := strings.CutPrefix(s.Name, "local.")
 		if isLocal && exceedsRetention(s.Value, changes[total]) { // Zue would refuse the new retention
@@ -221,7 +233,8 @@ func (t *topic) changesFor(settings client.Settings) client.Settings {
 	return changes
 }
 
-// exceedsRetention reports whether a local retention keeps more than a total one. -1 means no limit, and an empty total is not a change.
+// exceedsRetention reports whether the value of a local.retention setting is greater than the new value of the matching
+// retention setting. -1 means no limit. It returns false if total is empty.
 func exceedsRetention(local, total string) bool {
 	limit, err := strconv.ParseInt(total, 10, 64)
 	if err != nil || limit < 0 {

@@ -1,4 +1,5 @@
-// Command eventstore keeps bank accounts as events. Any number of copies can run at once, and none overdraws an account.
+// Command eventstore stores bank accounts as sequences of events. It uses conditional appends, so any number of
+// instances can run at once without overdrawing an account.
 //
 //	eventstore [-node host:port] ACCOUNT AMOUNT
 package main
@@ -18,16 +19,16 @@ import (
 
 var errOverdrawn = errors.New("not enough money")
 
-// account is the state that results from the events before the offset version. An event is an amount.
+// account is the state of a bank account, built by replaying its events. Each event is an amount to add to the balance.
 type account struct {
 	events  *client.Partition
-	version uint64
+	version uint64 // the offset of the next event to apply
 	balance int
 }
 
 // catchUp applies all events that were acknowledged before the call.
 func (a *account) catchUp(ctx context.Context) error {
-	end, err := a.events.ReadIndex(ctx)
+	end, err := a.events.EndOffset(ctx)
 	if err != nil {
 		return err
 	}

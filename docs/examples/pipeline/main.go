@@ -1,4 +1,4 @@
-// Command pipeline writes an invoice for each record of the topic orders, exactly once, even if it is killed.
+// Command pipeline writes an invoice for each record of the topic "orders", exactly once, even if it is killed.
 package main
 
 import (
@@ -12,14 +12,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// connect returns a session that consumes orders and produces invoices. Each running copy needs its own id.
+// connect returns a session that consumes orders and produces invoices. Each running instance needs its own id.
 func connect(node, id string, more ...kgo.Opt) (*kgo.GroupTransactSession, error) {
 	options := []kgo.Opt{
 		kgo.SeedBrokers(node),
 		kgo.ConsumeTopics("orders"),
 		kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 		kgo.ConsumerGroup("billing"),
-		kgo.InstanceID(id), // a restarted copy gets its partitions back without waiting for a session timeout
+		kgo.InstanceID(id), // a restarted instance gets its partitions back without waiting for a session timeout
 		kgo.DefaultProduceTopic("invoices"),
 		kgo.TransactionalID(id),
 	}
@@ -28,7 +28,8 @@ func connect(node, id string, more ...kgo.Opt) (*kgo.GroupTransactSession, error
 
 // run processes orders until ctx ends or an error occurs. After an error, start the program again.
 func run(ctx context.Context, session *kgo.GroupTransactSession) error {
-	// Getting the producer id fences the former run, and aborts its open transaction. The group would wait for that transaction.
+	// Getting the producer id fences the previous run and aborts its open transaction, for which the group would
+	// otherwise have to wait.
 	if _, _, err := session.Client().ProducerID(ctx); err != nil {
 		return err
 	}
@@ -42,7 +43,8 @@ func run(ctx context.Context, session *kgo.GroupTransactSession) error {
 		}
 		var invoices []*kgo.Record
 		for order := range orders.RecordsAll() {
-			invoices = append(invoices, &kgo.Record{Key: order.Key, Value: fmt.Appendf(nil, "invoice for %s", order.Value)})
+			invoice := fmt.Appendf(nil, "invoice for %s", order.Value)
+			invoices = append(invoices, &kgo.Record{Key: order.Key, Value: invoice})
 		}
 		if err := session.ProduceSync(ctx, invoices...).FirstErr(); err != nil {
 			return err
@@ -58,7 +60,7 @@ func run(ctx context.Context, session *kgo.GroupTransactSession) error {
 func main() {
 	log.SetFlags(0)
 	node := flag.String("node", "127.0.0.1:9001", "`host:port` of any node")
-	id := flag.String("id", "billing-1", "`name` of this copy, which must stay the same when it restarts")
+	id := flag.String("id", "billing-1", "`name` of this instance, which must stay the same when it restarts")
 	flag.Parse()
 	session, err := connect(*node, *id)
 	if err != nil {

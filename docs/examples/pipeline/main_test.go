@@ -14,7 +14,8 @@ import (
 	"github.com/zue-log/zue/server/zuetest"
 )
 
-// interruption is a hook that cancels a run when the server has stored a number of its invoices. Their transaction stays open.
+// interruption is a hook that cancels a run when the server has stored a number of its invoices. Their transaction
+// stays open.
 type interruption struct {
 	left   int
 	cancel func()

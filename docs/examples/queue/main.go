@@ -1,4 +1,5 @@
-// Command queue is a worker for the topic jobs. Each job is a URL to call. A failed job is delivered again, to any worker.
+// Command queue is a share group worker for the topic "jobs". Each job is a URL to call. A failed job is delivered
+// again, to any worker.
 package main
 
 import (
@@ -15,16 +16,16 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// errHopeless marks a job that would fail again.
-var errHopeless = errors.New("giving up")
+// errPermanent marks the failure of a job that a retry would not fix.
+var errPermanent = errors.New("giving up")
 
-// call does one job. A job can run twice, because a worker can die before the server has its outcome.
+// call runs one job by requesting its URL. A job can run twice, because a worker can crash before acknowledging it.
 func call(ctx context.Context, url string) error {
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Second) // the job's lock lasts 30 s
 	defer cancel()
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
-		return fmt.Errorf("%w: %w", err, errHopeless)
+		return fmt.Errorf("%w: %w", err, errPermanent)
 	}
 	response, err := http.DefaultClient.Do(request)
 	if err != nil {
@@ -35,7 +36,7 @@ func call(ctx context.Context, url string) error {
 	case response.StatusCode >= 500:
 		return errors.New(response.Status)
 	case response.StatusCode >= 400:
-		return fmt.Errorf("%s: %w", response.Status, errHopeless)
+		return fmt.Errorf("%s: %w", response.Status, errPermanent)
 	}
 	return nil
 }
@@ -64,12 +65,12 @@ func run(ctx context.Context, node string) error {
 			case err == nil:
 				log.Printf("%s: done", job.Value)
 				job.Ack(kgo.AckAccept)
-			case errors.Is(err, errHopeless):
+			case errors.Is(err, errPermanent):
 				log.Printf("%s: %v", job.Value, err)
 				job.Ack(kgo.AckReject) // becomes a dead letter, if the group has a topic for them
 			default:
 				log.Printf("%s: attempt %d: %v", job.Value, job.DeliveryCount(), err)
-				job.Ack(kgo.AckRelease) // comes again at once, up to 5 deliveries
+				job.Ack(kgo.AckRelease) // is redelivered immediately, up to 5 deliveries in total
 			}
 		}
 	}

@@ -49,9 +49,9 @@ func TestFailedJobIsDeliveredAgain(t *testing.T) {
 			{Name: "errors.deadletterqueue.topic.name", Value: new("dead")},
 		},
 	}}}
-	answer, err := settings.RequestWith(ctx, kafka)
+	response, err := settings.RequestWith(ctx, kafka)
 	require.NoError(t, err)
-	require.Zero(t, answer.Resources[0].ErrorCode)
+	require.Zero(t, response.Resources[0].ErrorCode)
 	for _, path := range []string{"/fine", "/flaky", "/missing", "/down"} {
 		require.NoError(t, kafka.ProduceSync(ctx, kgo.StringRecord(site.URL+path)).FirstErr())
 	}

@@ -15,8 +15,8 @@ func AppendUvarints(b []byte, values ...uint64) []byte {
 	return b
 }
 
-// Reader reads fields in order. Numbers of fixed length are little-endian. After the first fault, all fields are zero and
-// no bytes are left, so a decoder checks for a fault only once, at its end.
+// Reader decodes binary fields in order. Numbers of fixed length are little-endian. After the first error, all fields
+// read as zero and no bytes are left, so a decoder needs to check for an error only once, at the end.
 type Reader struct {
 	rest   []byte
 	length int // of all fields
@@ -26,21 +26,21 @@ type Reader struct {
 // NewReader returns a reader of b.
 func NewReader(b []byte) Reader { return Reader{rest: b, length: len(b)} }
 
-// Fail notes a fault, unless there is an earlier one.
-func (r *Reader) Fail(fault string) {
+// Fail records a decoding error, unless there is an earlier one, and discards the remaining bytes.
+func (r *Reader) Fail(reason string) {
 	if r.err == nil {
-		r.err = fmt.Errorf("%s, after %d bytes of fields", fault, r.length-len(r.rest))
+		r.err = fmt.Errorf("%s, after %d bytes of fields", reason, r.length-len(r.rest))
 	}
 	r.rest = nil
 }
 
-// Failed reports whether there was a fault.
+// Failed reports whether there was a decoding error.
 func (r *Reader) Failed() bool { return r.err != nil }
 
 // Len returns the number of bytes that are left.
 func (r *Reader) Len() int { return len(r.rest) }
 
-// End returns the first fault, or nil. Bytes that are left are a fault.
+// End returns the first decoding error, or nil. Unread bytes count as an error.
 func (r *Reader) End() error {
 	if len(r.rest) > 0 {
 		r.Fail("extra bytes at its end")
@@ -59,10 +59,10 @@ func (r *Reader) Bytes(n uint64) []byte {
 	return b
 }
 
-// zeros are the bytes of each number after a fault.
+// zeros is what a Reader decodes fixed-length numbers from after an error.
 var zeros [8]byte
 
-// fixed reads the bytes of a number.
+// fixed reads the n bytes of a fixed-length number, or returns zeros if fewer are left.
 func (r *Reader) fixed(n uint64) []byte {
 	if b := r.Bytes(n); b != nil {
 		return b

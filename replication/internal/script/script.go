@@ -1,7 +1,8 @@
 // Package script runs the tests in a package's testdata/scripts, which are files of github.com/cockroachdb/datadriven.
 //
-// The directive "new" begins a test, and "then" continues it. Their input has one command on each line, or several with semicolons
-// between them. "repeat N" at the beginning of a line repeats the rest of it. The expected output has a line for each command with a result:
+// The directive "new" begins a test, and "then" continues it. Their input has one command on each line, or several with
+// semicolons between them. "repeat N" at the beginning of a line repeats the rest of it. The expected output has a line
+// for each command with a result:
 //
 //	new
 //	create orders 1
@@ -54,7 +55,8 @@ func (a Args) Duration(i int) time.Duration {
 	return d
 }
 
-// Run runs each file as a subtest. It calls begin for each directive "new".
+// Run runs each file in testdata/scripts as a subtest. For each directive "new", it calls begin to set up a fresh test
+// and get its commands.
 func Run(t *testing.T, begin func(*testing.T) Commands) {
 	datadriven.Walk(t, "testdata/scripts", func(file *testing.T, path string) {
 		var commands Commands
@@ -72,6 +74,7 @@ func Run(t *testing.T, begin func(*testing.T) Commands) {
 	})
 }
 
+// runLine executes the commands on one line of a script, and prints their results to out.
 func (c Commands) runLine(t *testing.T, out io.Writer, line string) {
 	times := uint64(1)
 	if words := strings.Fields(line); len(words) > 0 && words[0] == "repeat" {

@@ -1,5 +1,5 @@
-// Package argument decodes the arguments of operations, and enforces the JSON Schema that their tags declare. Zue's protocol and
-// HTTP both use it, so they accept the same arguments.
+// Package argument decodes the arguments of operations, and enforces the JSON Schema that their tags declare. Zue's
+// protocol and HTTP both use it, so they accept the same arguments.
 package argument
 
 import (
@@ -15,17 +15,19 @@ import (
 )
 
 const (
-	// MaxViolations is the number of violations of a schema that an error names.
+	// MaxViolations is the maximum number of schema violations that one error message lists.
 	MaxViolations = 3
-	// Decoding needs textFactor times the length of the text, and elementMemory bytes for each element of an array or object.
+	// Decoding needs textFactor times the length of the text, and elementMemory bytes for each element of an array or
+	// object.
 	textFactor    = 2
 	elementMemory = 300
 )
 
-// Schema describes the arguments of one operation. It is safe for concurrent use, and must not be modified.
+// Schema is the JSON Schema of an administrative operation's argument. It is safe for concurrent use, and must not be
+// modified.
 type Schema struct {
 	*huma.Schema
-	// Fields has the struct field of each member.
+	// Fields maps the name of each JSON property to its struct field.
 	Fields map[string]reflect.StructField
 
 	registry huma.Registry
@@ -33,7 +35,10 @@ type Schema struct {
 
 // SchemaOf returns the schema of a struct type.
 func SchemaOf(t reflect.Type) *Schema {
-	s := &Schema{Fields: map[string]reflect.StructField{}, registry: huma.NewMapRegistry("#/components/schemas/", huma.DefaultSchemaNamer)}
+	s := &Schema{
+		Fields:   map[string]reflect.StructField{},
+		registry: huma.NewMapRegistry("#/components/schemas/", huma.DefaultSchemaNamer),
+	}
 	s.Schema = huma.SchemaFromType(s.registry, t)
 	for _, f := range reflect.VisibleFields(t) {
 		if name, _, _ := strings.Cut(f.Tag.Get("json"), ","); s.Properties[name] != nil {
@@ -49,8 +54,8 @@ func Memory(text []byte) int {
 	return textFactor*len(text) + elementMemory*elements
 }
 
-// Decode checks a JSON object, and stores it in the struct to which argument points. A member that is missing or null gets its
-// default. The error is a fault.
+// Decode checks a JSON object, and stores it in the struct to which argument points. A member that is missing or null
+// gets its default. The error is an [errcode.Error].
 func (s *Schema) Decode(text []byte, argument any) error {
 	var members map[string]any
 	if err := recordtext.Decode(text, &members); err != nil {

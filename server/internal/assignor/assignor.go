@@ -1,5 +1,5 @@
-// Package assignor shares the partitions of topics among the members of a consumer group (KIP-848). Its functions are pure: they
-// neither modify nor keep their arguments, and may be called concurrently.
+// Package assignor implements the server-side assignors of KIP-848, which divide partitions among the members of a
+// consumer group. Its functions are pure: they neither modify nor keep their arguments, and may be called concurrently.
 package assignor
 
 import (
@@ -9,13 +9,13 @@ import (
 	"slices"
 )
 
-// Topic is a topic that exists.
+// Topic is a topic's id and partition count.
 type Topic struct {
 	ID         [16]byte
 	Partitions int32
 }
 
-// Partition is a partition of the topic with an id.
+// Partition identifies a partition by its topic's id and its index in the topic.
 type Partition struct {
 	Topic [16]byte
 	Index int32
@@ -26,7 +26,7 @@ func Compare(a, b Partition) int {
 	return cmp.Or(bytes.Compare(a.Topic[:], b.Topic[:]), cmp.Compare(a.Index, b.Index))
 }
 
-// ByTopic returns the id of each topic of sorted partitions, with the indexes of its partitions.
+// ByTopic iterates over a sorted list of partitions, and yields each topic id with the indexes of its partitions.
 func ByTopic(sorted []Partition) iter.Seq2[[16]byte, []int32] {
 	return func(yield func([16]byte, []int32) bool) {
 		var indexes []int32
@@ -45,25 +45,26 @@ func ByTopic(sorted []Partition) iter.Seq2[[16]byte, []int32] {
 
 // Member is a member of a group.
 type Member struct {
-	// Subscription is the position of the member's topics in [Group.Subscriptions].
+	// Subscription is the index of the member's topics in [Group.Subscriptions].
 	Subscription int
-	// Target has the partitions that the last assignment has given to the member. Some may not exist any more.
+	// Target is the member's previous target assignment. Some of its partitions may no longer exist.
 	Target []Partition
 }
 
 // Group is the input of an assignor.
 type Group struct {
-	// Subscriptions are lists of distinct topics. Equal ids have equal numbers of partitions. Each list has at least one member.
+	// Subscriptions holds lists of distinct topics, each used by at least one member. A topic that is in several lists
+	// must have the same partition count in all of them.
 	Subscriptions [][]Topic
 	// Members are in an order that decides ties. It should be the same in each call.
 	Members []Member
 }
 
-// Assignor returns the partitions of each member, sorted by [Compare]. Each partition of a subscription goes to exactly one member
-// that subscribes to it.
+// Assignor returns the partitions of each member, sorted by [Compare]. Each partition of a subscription goes to exactly
+// one member that subscribes to it.
 type Assignor func(Group) [][]Partition
 
-// subscribedTopic is a topic with the positions of the subscriptions that have it, in ascending order.
+// subscribedTopic is a topic with the ascending indexes of the elements of [Group.Subscriptions] that include it.
 type subscribedTopic struct {
 	Topic
 	subscriptions []int
@@ -77,7 +78,8 @@ func (g Group) topics() (all []subscribedTopic) {
 			i, known := at[t.ID]
 			if !known {
 				i = len(all)
-				at[t.ID], all = i, append(all, subscribedTopic{Topic: t})
+				at[t.ID] = i
+				all = append(all, subscribedTopic{Topic: t})
 			}
 			all[i].subscriptions = append(all[i].subscriptions, s)
 		}
@@ -86,7 +88,7 @@ func (g Group) topics() (all []subscribedTopic) {
 	return all
 }
 
-// subscribers returns the positions of the members of each subscription, in ascending order.
+// subscribers returns, for each subscription, the ascending indexes of the members that use it.
 func (g Group) subscribers() [][]int {
 	members := make([][]int, len(g.Subscriptions))
 	for i, m := range g.Members {
@@ -95,15 +97,17 @@ func (g Group) subscribers() [][]int {
 	return members
 }
 
-// Range is an [Assignor] that divides each topic into ranges, for its subscribers in their order. So topics with the same
-// subscribers and the same number of partitions are divided alike, which joins need. It ignores the targets.
+// Range is an [Assignor] that gives each subscriber of a topic, in order, a contiguous range of its partitions. Topics
+// with the same subscribers and partition count are divided alike, as stream joins require. It ignores the previous
+// assignment.
 func Range(g Group) [][]Partition {
 	targets, subscribers := make([][]Partition, len(g.Members)), g.subscribers()
-	var members, of []int // the members of the subscriptions of
+	// Consecutive topics often have the same subscriptions, so the list of their members is reused.
+	var members, subscriptions []int
 	for _, t := range g.topics() {
-		if !slices.Equal(of, t.subscriptions) {
-			members, of = members[:0], t.subscriptions
-			for _, s := range of {
+		if !slices.Equal(subscriptions, t.subscriptions) {
+			members, subscriptions = members[:0], t.subscriptions
+			for _, s := range subscriptions {
 				members = append(members, subscribers[s]...)
 			}
 			slices.Sort(members)

@@ -102,7 +102,9 @@ func TestRandomGroups(t *testing.T) {
 				require.True(t, slices.IsSortedFunc(m.Target, Compare))
 				for _, p := range m.Target {
 					_, twice := owners[p]
-					subscribed := slices.ContainsFunc(g.Subscriptions[m.Subscription], func(t Topic) bool { return t.ID == p.Topic && p.Index < t.Partitions })
+					subscribed := slices.ContainsFunc(g.Subscriptions[m.Subscription], func(t Topic) bool {
+						return t.ID == p.Topic && p.Index < t.Partitions
+					})
 					require.True(t, subscribed && !twice && p.Index >= 0, "%s, seed %d: %v", name, seed, p)
 					owners[p] = m
 				}
@@ -111,7 +113,8 @@ func TestRandomGroups(t *testing.T) {
 				for _, subscribed := range g.Subscriptions[m.Subscription] {
 					for index := range subscribed.Partitions {
 						owner, assigned := owners[Partition{subscribed.ID, index}]
-						require.True(t, assigned && (name == "range" || len(owner.Target) <= len(m.Target)+1), "%s, seed %d", name, seed)
+						require.True(t, assigned && (name == "range" || len(owner.Target) <= len(m.Target)+1),
+							"%s, seed %d", name, seed)
 					}
 				}
 			}

@@ -6,12 +6,13 @@ import (
 	"slices"
 )
 
-// maxPasses bounds the work for long chains of overlapping subscriptions. Equal subscriptions need one pass.
+// maxPasses limits the balancing passes of the uniform assignor, of which long chains of overlapping subscriptions need
+// many. If all members have the same subscription, one pass is enough.
 const maxPasses = 32
 
-// Uniform is an [Assignor] that gives the members equal numbers of partitions, as far as their subscriptions allow: no member has a
-// partition whose topic has a subscriber with two partitions fewer. Members keep their targets unless that rule forbids it.
-// With equal subscriptions, the fewest possible partitions move.
+// Uniform is an [Assignor] that balances the members' partition counts as far as their subscriptions allow: a partition
+// moves if another subscriber of its topic has at least two partitions fewer than its owner. Otherwise members keep
+// their previous partitions. If all subscriptions are equal, the fewest possible partitions move.
 func Uniform(g Group) [][]Partition {
 	b := newBalancer(g)
 	b.assignFree(b.keepTargets(g))
@@ -19,7 +20,9 @@ func Uniform(g Group) [][]Partition {
 	}
 	targets := make([][]Partition, len(b.members))
 	for i, m := range b.members {
-		slices.SortFunc(m.slots, func(a, b slot) int { return cmp.Or(cmp.Compare(a.topic, b.topic), cmp.Compare(a.index, b.index)) })
+		slices.SortFunc(m.slots, func(a, b slot) int {
+			return cmp.Or(cmp.Compare(a.topic, b.topic), cmp.Compare(a.index, b.index))
+		})
 		targets[i] = make([]Partition, len(m.slots))
 		for k, s := range m.slots {
 			targets[i][k] = Partition{b.topics[s.topic].ID, s.index}
@@ -28,27 +31,30 @@ func Uniform(g Group) [][]Partition {
 	return targets
 }
 
-// slot is a partition of the topic at a position of balancer.topics.
+// slot is a compact form of a partition, in which topic is an index into balancer.topics.
 type slot struct{ topic, index int32 }
 
-// load has the partitions of a member.
+// load holds the partitions that the uniform assignor has given to one member so far.
 type load struct {
-	member, subscription int
+	member, subscription int // indexes into Group.Members and Group.Subscriptions
 	slots                []slot
-	// The first unchecked slots may still move in this pass.
+	// slots[:unchecked] may still move to another member in this pass.
 	unchecked int
-	// positions has the member's position in the heap of its subscription, and in that of the donors; -1: it is no donor.
+	// positions holds the member's index in the heap of receivers and in the heap of donors, or -1 if it is not there.
 	positions [2]int
 }
 
-// loadHeap implements heap.Interface. The member with the fewest partitions is on top, or with the most in the heap of donors.
+// loadHeap is a heap of members, ordered by partition count. A heap of receivers has the member with the fewest
+// partitions on top, and the heap of donors has the member with the most.
 type loadHeap struct {
 	loads []*load
 	kind  int // receivers or donors
 }
 
+// The kinds of loadHeap: members that may receive a partition, and members that may give one up.
 const receivers, donors = 0, 1
 
+// compareLoads orders members by partition count, and breaks ties by their order in the group.
 func compareLoads(a, b *load) int {
 	return cmp.Or(cmp.Compare(len(a.slots), len(b.slots)), cmp.Compare(a.member, b.member))
 }
@@ -78,7 +84,7 @@ func (h *loadHeap) Pop() any {
 	return last
 }
 
-// balancer is the state of [Uniform].
+// balancer holds the working state of one run of the [Uniform] assignor.
 type balancer struct {
 	topics    []subscribedTopic
 	members   []*load
@@ -87,18 +93,24 @@ type balancer struct {
 }
 
 func newBalancer(g Group) *balancer {
-	b := &balancer{topics: g.topics(), receivers: make([]loadHeap, len(g.Subscriptions)), donors: loadHeap{kind: donors}}
+	b := &balancer{
+		topics:    g.topics(),
+		receivers: make([]loadHeap, len(g.Subscriptions)),
+		donors:    loadHeap{kind: donors},
+	}
 	for i, m := range g.Members {
 		b.members = append(b.members, &load{member: i, subscription: m.Subscription, positions: [2]int{-1, -1}})
 	}
 	return b
 }
 
-// keepTargets gives each member the partitions of its target that it may have. It returns which partitions of each topic are taken.
+// keepTargets gives each member those of its previous partitions that still exist and that it still subscribes to. It
+// returns which partitions of each topic are now taken.
 func (b *balancer) keepTargets(g Group) (taken [][]bool) {
 	at := make(map[[16]byte]int32, len(b.topics))
 	for i, t := range b.topics {
-		at[t.ID], taken = int32(i), append(taken, make([]bool, t.Partitions))
+		at[t.ID] = int32(i)
+		taken = append(taken, make([]bool, t.Partitions))
 	}
 	for i, m := range b.members {
 		for _, p := range g.Members[i].Target {
@@ -107,22 +119,25 @@ func (b *balancer) keepTargets(g Group) (taken [][]bool) {
 				continue
 			}
 			if _, subscribed := slices.BinarySearch(b.topics[topic].subscriptions, m.subscription); subscribed {
-				taken[topic][p.Index], m.slots = true, append(m.slots, slot{topic, p.Index})
+				taken[topic][p.Index] = true
+				m.slots = append(m.slots, slot{topic, p.Index})
 			}
 		}
-		// A donor gives up its last slots. In this order, these are from all its topics, so a busy topic does not stay with one member.
+		// A donor gives up its last slots first. Sorting by index interleaves the topics, so that it gives up a part of
+		// each, and a busy topic does not stay with one member.
 		slices.SortStableFunc(m.slots, func(a, b slot) int { return cmp.Compare(a.index, b.index) })
 		heap.Push(&b.receivers[m.subscription], m)
 	}
 	return taken
 }
 
-// assignFree assigns the partitions that are not taken. Topics with fewer subscriptions come first, because they leave less choice.
+// assignFree assigns the partitions that are not taken. Topics with fewer subscriptions come first, because they leave
+// less choice.
 func (b *balancer) assignFree(taken [][]bool) {
 	var free []slot
 	for topic := range taken {
-		for index, is := range taken[topic] {
-			if !is {
+		for index, isTaken := range taken[topic] {
+			if !isTaken {
 				free = append(free, slot{int32(topic), int32(index)})
 			}
 		}
@@ -135,7 +150,7 @@ func (b *balancer) assignFree(taken [][]bool) {
 	}
 }
 
-// receiver returns the member with the fewest partitions that subscribes to the topic of a slot.
+// receiver returns the member with the fewest partitions among those that subscribe to the topic of partition s.
 func (b *balancer) receiver(s slot) (least *load) {
 	for _, subscription := range b.topics[s.topic].subscriptions {
 		if top := b.receivers[subscription].loads[0]; least == nil || compareLoads(top, least) < 0 {
@@ -145,12 +160,13 @@ func (b *balancer) receiver(s slot) (least *load) {
 	return least
 }
 
+// give assigns partition s to member m.
 func (b *balancer) give(m *load, s slot) {
 	m.slots = append(m.slots, s)
 	b.reorder(m)
 }
 
-// reorder follows each change of a member's number of partitions.
+// reorder restores the order of the heaps after a member's partition count has changed.
 func (b *balancer) reorder(m *load) {
 	heap.Fix(&b.receivers[m.subscription], m.positions[receivers])
 	if at := m.positions[donors]; at >= 0 {
@@ -158,7 +174,8 @@ func (b *balancer) reorder(m *load) {
 	}
 }
 
-// movePartitions checks each partition once, always one of the member with the most. It reports whether any has moved.
+// movePartitions runs one balancing pass, and reports whether any partition has moved. It considers each partition
+// once, always from the most loaded member, and moves it if another subscriber has at least two partitions fewer.
 func (b *balancer) movePartitions() (moved bool) {
 	for _, m := range b.members {
 		m.unchecked = len(m.slots)

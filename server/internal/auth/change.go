@@ -28,12 +28,12 @@ const (
 	UserDelete
 	// UserGrant adds a grant to a user.
 	UserGrant
-	// UserRevoke removes a user's grants with this right and pattern, whether they are ACLs or not.
+	// UserRevoke removes a user's grants with this permission and pattern, whether they are ACLs or not.
 	UserRevoke
 	// UserSetCredentials replaces the credentials of some mechanisms, and adds the user if necessary.
 	UserSetCredentials
-	// UserDeleteCredential deletes the credential of one mechanism. The user keeps its grants, but loses its tokens with its
-	// last credential.
+	// UserDeleteCredential deletes the credential of one mechanism. The user keeps its grants, but loses its tokens
+	// with its last credential.
 	UserDeleteCredential
 	// UserCreateToken adds a token to a user. The server sets the token's ID and Created.
 	UserCreateToken
@@ -48,12 +48,14 @@ type UserChange struct {
 	Credentials []scram.Credential `json:",omitzero"` // only for UserAdd, UserPassword and UserSetCredentials
 	Mechanism   scram.Mechanism    `json:",omitzero"` // only for UserDeleteCredential
 	Grant       api.Grant          `json:",omitzero"` // only for UserGrant and UserRevoke
-	Token       api.Token          `json:",omitzero"` // only for UserCreateToken, without the ID, and for UserRevokeToken, with only the ID
-	TokenHash   api.TokenHash      `json:",omitzero"` // only for UserCreateToken
+	// Token is set for UserCreateToken, without the ID, and for UserRevokeToken, with only the ID.
+	Token     api.Token     `json:",omitzero"`
+	TokenHash api.TokenHash `json:",omitzero"` // only for UserCreateToken
 }
 
-// Change returns the encoded table after all changes, or a fault if one of them is impossible. The first user becomes an
-// administrator. Adding the same user or token again succeeds, so that clients can retry.
+// Change applies changes on behalf of by to a copy of the user table, and returns the copy encoded. It fails if any
+// change is invalid or not allowed. The first user becomes an administrator. Adding the same user or token again
+// succeeds, so that clients can retry.
 func (t *Table) Change(changes []UserChange, by Identity) ([]byte, error) {
 	permissions := All
 	if by.IsUser() { // checked again, or a waiting change could undo the lockout of its author
@@ -80,17 +82,20 @@ func (t *Table) Change(changes []UserChange, by Identity) ([]byte, error) {
 			delete(next.users, m.Name)
 		}
 		if u := t.users[m.Name]; u != nil && u.canAdminister() && !next.hasAdministrator() {
-			return nil, errcode.New(errcode.InvalidUser, "%s is the last administrator: first grant admin on * to another user", m.Name)
+			return nil, errcode.New(errcode.InvalidUser,
+				"%s is the last administrator: first grant admin on * to another user", m.Name)
 		}
 	}
 	b := next.encode()
 	if len(b) > MaxBytes || len(next.users) > api.MaxUsers {
-		return nil, errcode.New(errcode.InvalidUser, "too many users, grants and tokens: the limits are %d users and %d bytes", api.MaxUsers, MaxBytes)
+		return nil, errcode.New(errcode.InvalidUser,
+			"too many users, grants and tokens: the limits are %d users and %d bytes", api.MaxUsers, MaxBytes)
 	}
 	createsToken := slices.ContainsFunc(changes, func(m UserChange) bool { return m.Op == UserCreateToken })
 	if createsToken && len(b) > maxTokenBytes && !permissions.Administrator() {
 		return nil, errcode.New(errcode.InvalidUser,
-			"users, grants and tokens would take more than %d bytes: revoke tokens, or ask an administrator to create this one", maxTokenBytes)
+			"users, grants and tokens would take more than %d bytes: revoke tokens, or ask an administrator to create this one",
+			maxTokenBytes)
 	}
 	return b, nil
 }
@@ -116,22 +121,24 @@ func (t *Table) hasAdministrator() bool {
 }
 
 var (
-	// plainName matches the names that UserAdd accepts. Kafka's tools may use others, such as the subject of a certificate.
+	// plainName matches the names that UserAdd accepts. Kafka's tools may use others, such as the subject of a
+	// certificate.
 	plainName    = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9._@-]{0,63}$`)
 	validName    = regexp.MustCompile(`^[^@\pC]\PC*$`)
 	validPattern = regexp.MustCompile(`^(\*|[a-zA-Z0-9._-]+\*?|(group|transaction):(\*|[^*\pC]+\*?)|cluster:kafka-cluster\*?)$`)
 )
 
-// CheckNewName returns a fault unless [UserAdd] accepts a name.
+// CheckNewName returns an error unless [UserAdd] accepts a name.
 func CheckNewName(name string) error {
 	if !plainName.MatchString(name) {
 		return errcode.New(errcode.InvalidUser,
-			"user name %.100q: must start with a letter or digit, and have up to 64 letters, digits, '.', '_', '@' and '-'", name)
+			"user name %.100q: must start with a letter or digit, and have up to 64 letters, digits, '.', '_', '@' and '-'",
+			name)
 	}
 	return nil
 }
 
-// Validate returns a fault if no table would accept a change.
+// Validate checks that a change is well-formed, regardless of which users exist.
 func Validate(m UserChange) error {
 	if m.Op == UserAdd {
 		if err := CheckNewName(m.Name); err != nil {
@@ -144,12 +151,13 @@ func Validate(m UserChange) error {
 	return checkFields(m)
 }
 
-// checkFields returns a fault if a table cannot have the name, the credentials, the grant or the token of a change.
+// checkFields validates the user name, credentials, grant and token in a change.
 func checkFields(m UserChange) error {
 	switch {
 	case !validName.MatchString(m.Name) || len(m.Name) > api.MaxUserName || !utf8.ValidString(m.Name):
 		return errcode.New(errcode.InvalidUser,
-			"user name %.100q: must have 1 to %d bytes of printable text, and not start with @", m.Name, api.MaxUserName)
+			"user name %.100q: must have 1 to %d bytes of printable text, and not start with @",
+			m.Name, api.MaxUserName)
 	case m.Name == api.Everyone && (len(m.Credentials) > 0 || m.Op == UserGrant && !m.Grant.ACL):
 		return errcode.New(errcode.InvalidUser, "the name * means all users, and can have only ACLs")
 	case m.Op == UserGrant:
@@ -160,40 +168,50 @@ func checkFields(m UserChange) error {
 	for i, c := range m.Credentials {
 		switch {
 		case !slices.Contains(scram.Mechanisms, c.Mechanism):
-			return errcode.New(errcode.InvalidUser, "mechanism %d: must be %d or %d", c.Mechanism, scram.SHA256, scram.SHA512)
+			return errcode.New(errcode.InvalidUser, "mechanism %d: must be %d or %d",
+				c.Mechanism, scram.SHA256, scram.SHA512)
 		case i > 0 && c.Mechanism <= m.Credentials[i-1].Mechanism:
 			return errcode.New(errcode.InvalidUser, "the mechanisms of the credentials must ascend")
 		case c.Iterations < scram.MinIterations || c.Iterations > scram.MaxIterations:
-			return errcode.New(errcode.InvalidUser, "%d iterations: must be %d to %d", int32(c.Iterations), scram.MinIterations, scram.MaxIterations)
+			return errcode.New(errcode.InvalidUser, "%d iterations: must be %d to %d",
+				int32(c.Iterations), scram.MinIterations, scram.MaxIterations)
 		case len(c.Salt) > scram.MaxSalt:
-			return errcode.New(errcode.InvalidUser, "salt of %d bytes: must have at most %d", len(c.Salt), scram.MaxSalt)
+			return errcode.New(errcode.InvalidUser, "salt of %d bytes: must have at most %d",
+				len(c.Salt), scram.MaxSalt)
 		case len(c.StoredKey) != c.Mechanism.KeySize() || len(c.ServerKey) != c.Mechanism.KeySize():
-			return errcode.New(errcode.InvalidUser, "the keys of mechanism %d must have %d bytes", c.Mechanism, c.Mechanism.KeySize())
+			return errcode.New(errcode.InvalidUser, "the keys of mechanism %d must have %d bytes",
+				c.Mechanism, c.Mechanism.KeySize())
 		}
 	}
 	return nil
 }
 
+// checkGrant validates a grant's permission and resource pattern. Kafka ACLs allow more combinations than Zue's own
+// grants.
 func checkGrant(g api.Grant) error {
 	switch {
 	case g.Permission < api.PermissionDescribe || g.Permission > api.MaxPermission:
 		return errcode.New(errcode.InvalidUser, "%s does not exist", g.Permission)
 	case !validPattern.MatchString(g.Pattern) || len(g.Pattern) > api.MaxPattern || !utf8.ValidString(g.Pattern):
 		return errcode.New(errcode.InvalidUser,
-			"%.300q: must be a topic, a prefix followed by *, or either of them after %q or %q", g.Pattern, api.GroupPrefix, api.TransactionPrefix)
+			"%.300q: must be a topic, a prefix followed by *, or either of them after %q or %q",
+			g.Pattern, api.GroupPrefix, api.TransactionPrefix)
 	case !g.ACL && onTransactions(g) && g.Permission != api.PermissionWrite && g.Permission != api.PermissionDescribe:
-		return errcode.New(errcode.InvalidUser, "right %s on transactional ids: must be write or describe", g.Permission)
+		return errcode.New(errcode.InvalidUser, "permission %s on transactional ids: must be write or describe",
+			g.Permission)
 	case g.ACL:
 		return nil
 	case g.Permission > api.PermissionAdmin || onCluster(g):
-		return errcode.New(errcode.InvalidUser, "only an ACL can allow %s on %s: use kafka-acls", g.Permission, g.Pattern)
+		return errcode.New(errcode.InvalidUser, "only an ACL can allow %s on %s: use kafka-acls",
+			g.Permission, g.Pattern)
 	case onGroups(g) && g.Permission == api.PermissionWrite:
-		return errcode.New(errcode.InvalidUser, "consumer groups have no right write: their members need read")
+		return errcode.New(errcode.InvalidUser, "consumer groups have no write permission: their members need read")
 	}
 	return nil
 }
 
-// apply makes a change that has passed checkFields, in a table that is not in use yet. A deleted user stays, with nothing.
+// apply makes a change that has passed checkFields. It modifies t, which must not be shared yet. A deleted user remains
+// as an empty entry, for the caller to remove.
 func (t *Table) apply(m UserChange) error {
 	u := &User{User: api.User{Name: m.Name}}
 	if old := t.users[m.Name]; old != nil {
@@ -206,7 +224,7 @@ func (t *Table) apply(m UserChange) error {
 	case UserAdd:
 		same := func(a, b scram.Credential) bool { return bytes.Equal(a.StoredKey, b.StoredKey) }
 		if len(u.Credentials) > 0 && !slices.EqualFunc(u.Credentials, m.Credentials, same) {
-			return errcode.New(errcode.InvalidUser, "user %s exists already", m.Name)
+			return errcode.New(errcode.InvalidUser, "user %s already exists", m.Name)
 		}
 		u.Credentials = m.Credentials
 	case UserPassword:
@@ -232,7 +250,8 @@ func (t *Table) apply(m UserChange) error {
 	return nil
 }
 
-// deleteCredential deletes the tokens with the last credential, because Kafka's tools lock a user out in this way.
+// deleteCredential deletes the user's credential for a SCRAM mechanism. Deleting the last one also deletes the user's
+// tokens, because this is how Kafka's tools lock a user out.
 func (u *User) deleteCredential(m scram.Mechanism) {
 	rest := u.credentialsWithout(m)
 	if len(rest) == 0 && len(u.Credentials) > 0 {
@@ -249,14 +268,16 @@ func (u *User) grant(g api.Grant) error {
 	switch {
 	case slices.Contains(u.Grants, g):
 	case len(u.Grants) == api.MaxGrants:
-		return errcode.New(errcode.InvalidUser, "user %s has the maximum of %d grants: replace some with a prefix", u.Name, api.MaxGrants)
+		return errcode.New(errcode.InvalidUser, "user %s has the maximum of %d grants: replace some with a prefix",
+			u.Name, api.MaxGrants)
 	default:
 		u.Grants = append(slices.Clip(u.Grants), g)
 	}
 	return nil
 }
 
-// revoke removes the grants with the right and the pattern of g. If g is an ACL, it may be missing, and an administrator stays one.
+// revoke removes the user's grants with the permission and pattern of g. If g is a Kafka ACL, finding none is not an
+// error, and the grant that makes the user an administrator is kept.
 func (u *User) revoke(g api.Grant) error {
 	before := len(u.Grants)
 	u.Grants = slices.DeleteFunc(slices.Clone(u.Grants), func(has api.Grant) bool {

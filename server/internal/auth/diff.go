@@ -9,7 +9,8 @@ import (
 	"github.com/zue-log/zue/net/api"
 )
 
-// ChangesSince describes how a table differs from an older one, in one sentence for each difference. The sentences contain no secrets.
+// ChangesSince describes how a table differs from an older one, in one sentence for each difference. The sentences
+// contain no secrets.
 func (t *Table) ChangesSince(older *Table) (changes []string) {
 	names := slices.AppendSeq(slices.Collect(maps.Keys(t.users)), maps.Keys(older.users))
 	slices.Sort(names)

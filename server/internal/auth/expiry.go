@@ -14,13 +14,15 @@ import (
 // expiryNotice is how long before the expiry of a certificate the status reports it.
 const expiryNotice = 14 * 24 * time.Hour
 
-// watchedCertificate is a certificate whose expiry makes connections fail: the server's own, an intermediate one, or that of a CA.
+// watchedCertificate is a certificate whose expiry makes connections fail: the server's own, an intermediate one, or
+// that of a CA.
 type watchedCertificate struct {
 	*x509.Certificate
 	path string
 }
 
-// watch adds the certificates in the contents of a PEM file, except those of which the file also has a renewed version.
+// watch registers the certificates of a PEM file for expiry warnings. It skips a CA certificate if the file also
+// contains a renewed version of it.
 func (c *certificates) watch(path, contents string) {
 	var all []*x509.Certificate
 	for block, rest := pem.Decode([]byte(contents)); block != nil; block, rest = pem.Decode(rest) {
@@ -36,7 +38,7 @@ func (c *certificates) watch(path, contents string) {
 	}
 }
 
-// renews reports whether next verifies all that old has signed, and for longer.
+// renews reports whether next is a renewal of old: it has the same subject and key, and expires later.
 func renews(next, old *x509.Certificate) bool {
 	sameKey := bytes.Equal(next.RawSubjectPublicKeyInfo, old.RawSubjectPublicKeyInfo)
 	return sameKey && bytes.Equal(next.RawSubject, old.RawSubject) && next.NotAfter.After(old.NotAfter)
@@ -58,7 +60,8 @@ func (c *certificates) describeExpiry(st *api.Status) {
 				cert.Subject.CommonName, until, cert.path)
 		}
 		st.Security.Expiring = append(st.Security.Expiring, text)
-		// Tools renew short-lived certificates after two thirds of their lifetime, so the expiry is urgent only after that.
+		// Tools renew short-lived certificates after two thirds of their lifetime, so the expiry is urgent only after
+		// that.
 		if left < cert.NotAfter.Sub(cert.NotBefore)/4 {
 			st.Warnings = append(st.Warnings, text)
 		}

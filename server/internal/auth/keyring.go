@@ -19,42 +19,45 @@ import (
 )
 
 const (
-	// AdminKeyFile is the file in the data directory with a key that logs in as an administrator, on this server only. The
-	// server writes a new key when it starts.
+	// AdminKeyFile is a file in the data directory with a random key that authenticates its holder as an administrator,
+	// on this server only. The server writes a new key each time it starts.
 	AdminKeyFile = "admin.key"
-	// minSecret is the length from which on a secret can protect users. A stranger can test guesses of a secret offline.
+	// minSecret is the minimum length, in bytes, of the cluster secret once a cluster has users. The secret must be
+	// long because an attacker can test guesses offline.
 	minSecret = 32
 )
 
-// Keyring has a server's certificate, secrets and keys. Its methods may be called concurrently, except Reload.
+// Keyring holds a server's TLS certificates, the cluster secrets with which nodes authenticate each other, and its
+// admin key. Its methods may be called concurrently, except Reload.
 type Keyring struct {
-	// Routes has addresses that DialNode uses in place of the addresses of other nodes. It must not change after the first call.
+	// Routes has addresses that DialNode uses in place of the addresses of other nodes. It must not change after the
+	// first call.
 	Routes map[string]string
 
 	files      TLSOptions
 	secretFile string
 	adminKey   string
 
-	tls     atomic.Pointer[certificates] // nil: TLS is off
-	secrets atomic.Pointer[secrets]
-	trouble atomic.Pointer[string] // why the last reload has failed; nil: it has not
+	tls       atomic.Pointer[certificates] // nil: TLS is off
+	secrets   atomic.Pointer[secrets]
+	reloadErr atomic.Pointer[string] // why the last reload has failed; nil: it has not
 }
 
 // secrets is one version of the file with the cluster's secrets.
 type secrets struct {
 	all    []string
 	strong bool                    // there are secrets, and all have minSecret bytes
-	keys   map[string]func() *User // by the names that log in with them
+	keys   map[string]func() *User // the admin key and the strong secrets, by their api.KeyUser name
 }
 
-// NewKeyring reads the files, of which each may be missing from the options.
+// NewKeyring loads the TLS files and the cluster secrets, both of which are optional, and generates an admin key.
 func NewKeyring(files TLSOptions, secretFile string) (*Keyring, error) {
 	k := &Keyring{files: files, secretFile: secretFile, adminKey: rand.Text() + rand.Text()}
 	return k, errors.Join(k.loadCertificates(), k.loadSecrets())
 }
 
-// ReadSecrets returns the secrets in a file: its lines that are not empty, without white space at their ends. It fails if
-// there are none.
+// ReadSecrets returns the secrets in a file: its lines that are not empty, without white space at their ends. It fails
+// if there are none.
 func ReadSecrets(path string) (all []string, err error) {
 	b, err := os.ReadFile(path)
 	if err != nil {
@@ -65,15 +68,17 @@ func ReadSecrets(path string) (all []string, err error) {
 			all = append(all, line)
 		}
 	}
+	isCommentOrHeader := func(s string) bool { return strings.HasPrefix(s, "#") || strings.HasPrefix(s, "-----") }
 	switch {
 	case len(all) == 0:
 		return nil, errors.New("the file is empty: write a secret to it, such as the output of \"openssl rand -hex 32\", and copy it to all nodes")
-	case len(all) > 1 && slices.ContainsFunc(all, func(s string) bool { return strings.HasPrefix(s, "#") || strings.HasPrefix(s, "-----") }):
+	case len(all) > 1 && slices.ContainsFunc(all, isCommentOrHeader):
 		return nil, errors.New("each line of the file is a secret: remove comments and headers")
 	}
 	return all, nil
 }
 
+// loadSecrets reads or rereads the cluster secrets. It refuses to replace strong secrets with ones that are too short.
 func (k *Keyring) loadSecrets() (err error) {
 	s := &secrets{keys: map[string]func() *User{}}
 	if k.secretFile != "" {
@@ -91,20 +96,22 @@ func (k *Keyring) loadSecrets() (err error) {
 	}
 	for _, key := range append([]string{k.adminKey}, s.all...) {
 		if len(key) >= minSecret {
-			s.keys[api.KeyUser(key)] = sync.OnceValue(func() *User { return &User{Credentials: scram.NewCredentials(key)} })
+			s.keys[api.KeyUser(key)] = sync.OnceValue(func() *User {
+				return &User{Credentials: scram.NewCredentials(key)}
+			})
 		}
 	}
 	k.secrets.Store(s)
 	return nil
 }
 
-// Reload reads the files again, and keeps the old contents of invalid ones. It reports whether nodes that were trusted
-// before may no longer be.
+// Reload rereads the certificates and secrets, and keeps the old contents of invalid files. distrust reports that the
+// CAs have changed or a secret was removed, so that connected nodes should authenticate again.
 func (k *Keyring) Reload(logger *slog.Logger) (distrust bool) {
 	certificates, secrets := k.tls.Load(), k.secrets.Load()
 	if err := errors.Join(k.loadCertificates(), k.loadSecrets()); err == nil {
-		k.trouble.Store(nil)
-	} else if old := k.trouble.Swap(new(err.Error())); old == nil || *old != err.Error() {
+		k.reloadErr.Store(nil)
+	} else if old := k.reloadErr.Swap(new(err.Error())); old == nil || *old != err.Error() {
 		logger.Warn("a changed file is invalid: the server keeps using its old contents", "err", err)
 	}
 	if now := k.tls.Load(); now != certificates {
@@ -113,7 +120,8 @@ func (k *Keyring) Reload(logger *slog.Logger) (distrust bool) {
 	}
 	if now := k.secrets.Load(); now != secrets {
 		logger.Info("cluster secrets reloaded", "count", len(now.all))
-		distrust = distrust || slices.ContainsFunc(secrets.all, func(s string) bool { return !slices.Contains(now.all, s) })
+		removed := func(s string) bool { return !slices.Contains(now.all, s) }
+		distrust = distrust || slices.ContainsFunc(secrets.all, removed)
 	}
 	return distrust
 }
@@ -130,7 +138,7 @@ func (k *Keyring) WriteAdminKey(dir string) error {
 	return errors.Join(err, f.Close())
 }
 
-// Describe adds the certificate and the secrets to a status.
+// Describe adds the TLS mode, certificate expiry and identifiers of the cluster secrets to a status.
 func (k *Keyring) Describe(st *api.Status) {
 	st.Security.TLS = "off"
 	if c := k.tls.Load(); c != nil {
@@ -138,7 +146,8 @@ func (k *Keyring) Describe(st *api.Status) {
 		st.Security.TLS, st.Security.CertificateExpires = "required", leaf.NotAfter.Unix()
 		if k.files.Optional {
 			st.Security.TLS = "optional"
-			st.Warnings = append(st.Warnings, "this server also accepts connections without TLS: remove --tls=optional when all nodes and clients use TLS")
+			st.Warnings = append(st.Warnings,
+				"this server also accepts connections without TLS: remove --tls=optional when all nodes and clients use TLS")
 		}
 		c.describeExpiry(st)
 	}
@@ -147,15 +156,16 @@ func (k *Keyring) Describe(st *api.Status) {
 			st.Security.Secrets = append(st.Security.Secrets, api.KeyUser(secret))
 		}
 	}
-	if trouble := k.trouble.Load(); trouble != nil {
-		st.Warnings = append(st.Warnings, "a changed file is invalid, and the server keeps using its old contents: "+*trouble)
+	if reloadErr := k.reloadErr.Load(); reloadErr != nil {
+		st.Warnings = append(st.Warnings,
+			"a changed file is invalid, and the server keeps using its old contents: "+*reloadErr)
 	}
 }
 
 // Secrets returns the cluster's secrets, which the caller must not modify.
 func (k *Keyring) Secrets() []string { return k.secrets.Load().all }
 
-// CheckStrong returns a fault unless the cluster has secrets that can protect users.
+// CheckStrong returns an error unless there is a cluster secret, and each secret has at least minSecret bytes.
 func (k *Keyring) CheckStrong() error {
 	if !k.secrets.Load().strong {
 		return errNoSecret
@@ -168,8 +178,8 @@ func (k *Keyring) anyStrong() bool {
 	return slices.ContainsFunc(k.Secrets(), func(secret string) bool { return len(secret) >= minSecret })
 }
 
-// NodeToken returns the value of the header Authorization with which one node gets the status of another one, or
-// "" without a strong secret. It allows nothing else, because it can be overheard if there is no TLS.
+// NodeToken returns the HTTP Authorization header with which one node requests the status of another, or "" if the
+// cluster secret is missing or too short. The token allows nothing else, because without TLS it can be overheard.
 func (k *Keyring) NodeToken() string {
 	if s := k.secrets.Load(); s.strong {
 		return nodeToken(s.all[0])
@@ -180,7 +190,8 @@ func (k *Keyring) NodeToken() string {
 // IsNodeToken reports whether a header is the NodeToken of any of the secrets.
 func (k *Keyring) IsNodeToken(header string) bool {
 	s := k.secrets.Load()
-	return s.strong && slices.ContainsFunc(s.all, func(secret string) bool { return hmac.Equal([]byte(header), []byte(nodeToken(secret))) })
+	matches := func(secret string) bool { return hmac.Equal([]byte(header), []byte(nodeToken(secret))) }
+	return s.strong && slices.ContainsFunc(s.all, matches)
 }
 
 func nodeToken(secret string) string {

@@ -13,26 +13,29 @@ import (
 )
 
 const (
-	// rejectionLifetime is how long the fast digest of a wrong password is kept. Such a password may be valid elsewhere, and the digest
-	// is cheap to crack with a dump of the process, so it must not outlive the password's request by much.
+	// rejectionLifetime is how long the fast digest of a wrong password is kept. Such a password may be valid
+	// elsewhere, and the digest is cheap to crack with a dump of the process, so it must not outlive the password's
+	// request by much.
 	rejectionLifetime = time.Second
-	// maxRejections bounds the number of these digests.
+	// maxRejections limits the number of wrong passwords whose digests are cached.
 	maxRejections = 1024
 )
 
-// Fingerprint identifies a wrong password for one credential. It is derived with PBKDF2, so it is as hard to crack as a stored
-// credential. The zero value stands for a password that the server has not seen.
+// Fingerprint identifies a wrong password for one credential. It is derived with PBKDF2, so it is as hard to crack as a
+// stored credential. The zero value stands for a password that the server has not seen.
 type Fingerprint [sha256.Size]byte
 
-// CheckPassword reports whether a password proves an identity from [Store.Claim], and returns its fingerprint if it does not.
-// A password that was right before, or wrong within the last second, takes about a microsecond. All others take milliseconds,
-// whether or not the user exists. The caller must limit the rate of wrong passwords.
+// CheckPassword verifies a password against the credential of id, which comes from [Store.Claim]. For a wrong password,
+// it returns a fingerprint by which repeats can be recognized. The caller must limit the rate of wrong passwords.
+//
+// A password that was correct before, or wrong within the last second, takes about a microsecond. All others take
+// milliseconds, whether or not the user exists.
 func (s *Store) CheckPassword(id *Identity, password string) (wrong Fingerprint, ok bool) {
 	return s.passwords.check(id, password)
 }
 
-// passwordCache remembers the last right password of each user and key, and the latest wrong ones.
-// Its methods may be called concurrently.
+// passwordCache avoids running PBKDF2 for each authentication. It keeps keyed hashes of the last correct password of
+// each user and admin key, and of recent wrong passwords. Its methods may be called concurrently.
 type passwordCache struct {
 	key []byte // random, and never leaves the process
 
@@ -45,6 +48,7 @@ func newPasswordCache() *passwordCache {
 	return &passwordCache{key: []byte(rand.Text()), digests: map[string][]byte{}, rejections: map[string]Fingerprint{}}
 }
 
+// check implements [Store.CheckPassword]. It runs PBKDF2 only if the password is not in the cache.
 func (p *passwordCache) check(id *Identity, password string) (wrong Fingerprint, ok bool) {
 	digest := p.digest(&id.Credential, password)
 	p.mu.Lock()
@@ -59,7 +63,8 @@ func (p *passwordCache) check(id *Identity, password string) (wrong Fingerprint,
 	}
 	storedKey := id.Credential.StoredKeyOf(password)
 	if !hmac.Equal(storedKey, id.Credential.StoredKey) {
-		// The digest includes the credential, so the same password is a new guess after a change, even if the salt stays.
+		// The digest includes the credential, so the same password is a new guess after a change, even if the salt
+		// stays.
 		wrong = Fingerprint(p.digest(&id.Credential, string(storedKey)))
 		p.reject(string(digest), wrong)
 		return wrong, false
@@ -85,18 +90,21 @@ func (p *passwordCache) reject(digest string, wrong Fingerprint) {
 	})
 }
 
-// digest covers the password and all that it is checked against, so a change of the credential invalidates the cached digest.
+// digest returns a fast keyed hash of a password together with the credential, so that changing the credential
+// invalidates the cached digest.
 func (p *passwordCache) digest(c *scram.Credential, password string) []byte {
 	b := binary.LittleEndian.AppendUint32([]byte{byte(c.Mechanism)}, c.Iterations)
 	b = binary.LittleEndian.AppendUint32(b, uint32(len(c.Salt)))
 	h := hmac.New(sha256.New, p.key)
-	for _, part := range [][]byte{b, c.Salt, c.StoredKey, []byte(password)} { // the mechanism fixes the length of the key
+	// The mechanism fixes the length of the key.
+	for _, part := range [][]byte{b, c.Salt, c.StoredKey, []byte(password)} {
 		h.Write(part)
 	}
 	return h.Sum(nil)
 }
 
-// prune forgets the names that are not users of a table. That includes keys, which then need one more slow check.
+// prune drops the cached passwords of all names that are not users in t. This includes admin keys, which then need one
+// more slow check.
 func (p *passwordCache) prune(t *Table) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

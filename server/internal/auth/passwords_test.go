@@ -26,7 +26,8 @@ func TestPasswordCache(t *testing.T) {
 	require.False(t, check("a", "wrong") || check("root", "old"))
 
 	id := table.claim("a", 0)
-	require.Equal(t, map[string][]byte{"a": p.digest(&id.Credential, "old")}, p.digests, "a wrong password evicts nothing")
+	require.Equal(t, map[string][]byte{"a": p.digest(&id.Credential, "old")}, p.digests,
+		"a wrong password evicts nothing")
 	require.NotEqual(t, p.digests["a"], newPasswordCache().digest(&id.Credential, "old"))
 	p.digests["a"] = p.digest(&id.Credential, "planted")
 	require.True(t, check("a", "planted"), "a hit skips PBKDF2")

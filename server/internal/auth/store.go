@@ -25,25 +25,31 @@ import (
 )
 
 const (
-	// AuthRequiredFile is a file in the data directory. If it exists, clients must log in, even if the log shows no users.
-	// The server writes it when it sees users. It has their version as a decimal number, or is empty.
+	// AuthRequiredFile is a file in the data directory whose existence makes clients authenticate, even if the log
+	// shows no users. The server writes it when it sees users. It holds the version of the user table in the log
+	// ([Store.Version]) as a decimal number, or is empty.
 	AuthRequiredFile = "login-required"
-	// CatchUpWait is how long a request waits for a node that may not have the newest users. It is short, because each request to a
-	// joining node waits this long, even one for its status. On a slow link, the node catches up in the background.
+	// CatchUpWait is how long a request waits for a node that may not have the newest users. It is short, because each
+	// request to a joining node waits this long, even one for its status. On a slow link, the node catches up in the
+	// background.
 	CatchUpWait = 200 * time.Millisecond
-	// noUsersWait is how long a node may take to confirm that its cluster has no users. A follower needs two round trips.
+	// noUsersWait is how long a node may take to confirm that its cluster has no users. A follower needs two round
+	// trips.
 	noUsersWait = time.Second
 )
 
 var (
-	errUsersUnknown = errcode.New(errcode.Overloaded, "this node has not caught up with its cluster, so it cannot check rights: retry, or try another node")
-	errUnreadable   = errcode.New(errcode.Overloaded, "this node cannot read its users: try another node, or log in with a key")
-	errNoSecret     = errcode.New(errcode.InvalidUser, "a cluster with users needs a secret of at least %d characters, or any host could connect as a node: "+
-		"restart all nodes with --cluster-secret-file", minSecret)
+	errUsersUnknown = errcode.New(errcode.Overloaded,
+		"this node has not caught up with its cluster, so it cannot check permissions: retry, or try another node")
+	errUnreadable = errcode.New(errcode.Overloaded,
+		"this node cannot read its users: try another node, or authenticate with a key")
+	errNoSecret = errcode.New(errcode.InvalidUser,
+		"a cluster with users needs a secret of at least %d characters, or any host could connect as a node: "+
+			"restart all nodes with --cluster-secret-file", minSecret)
 )
 
-// Store has the users that a node knows: the table in the last record of [wire.UsersTopic]. Its methods may be called
-// concurrently.
+// Store provides a node's current table of users, which it reads from the last record of the internal topic
+// [wire.UsersTopic]. Its methods may be called concurrently.
 type Store struct {
 	keys      *Keyring
 	dir       string
@@ -53,17 +59,19 @@ type Store struct {
 	passwords *passwordCache
 
 	authRequired atomic.Bool   // is never reset
-	remembered   atomic.Uint64 // the version in AuthRequiredFile
+	savedVersion atomic.Uint64 // the version in AuthRequiredFile
 	loaded       atomic.Pointer[Table]
-	// needsReadIndex is set from the start of a joining node until its first successful barrier. The node's role does not show when
-	// it has the users, because it can become a voter before the entries that it has copied are readable.
+	// needsReadIndex is set from the start of a joining node until its first successful read index request. The node's
+	// role does not show when it has the users, because it can become a voter before the entries that it has copied are
+	// readable.
 	needsReadIndex atomic.Bool
 
 	loading sync.Mutex
 	encoded []byte // the last record that the follower has applied, until it is parsed; loading guards it
 }
 
-// NewStore returns the store of a node with its data directory. It must be called before the node accepts connections from other nodes.
+// NewStore returns the store of a node with its data directory. It must be called before the node accepts connections
+// from other nodes.
 func NewStore(node *replication.Node, dir string, keys *Keyring, logger *slog.Logger) *Store {
 	s := &Store{keys: keys, dir: dir, logger: logger, node: node, passwords: newPasswordCache()}
 	s.needsReadIndex.Store(s.joining(context.Background()))
@@ -73,13 +81,14 @@ func NewStore(node *replication.Node, dir string, keys *Keyring, logger *slog.Lo
 	})
 	if b, err := os.ReadFile(filepath.Join(dir, AuthRequiredFile)); !errors.Is(err, fs.ErrNotExist) {
 		version, _ := strconv.ParseUint(strings.TrimSpace(string(b)), 10, 64) // the file may be empty
-		s.remembered.Store(max(version, 1))
+		s.savedVersion.Store(max(version, 1))
 		s.authRequired.Store(true)
 	}
 	return s
 }
 
-// AuthRequired reports whether the node has seen users. It does not wait for the node to catch up.
+// AuthRequired reports whether clients must authenticate, as they must once the node has seen any user. It does not
+// wait for the node to catch up.
 func (s *Store) AuthRequired() bool {
 	if !s.authRequired.Load() {
 		_, _ = s.version() // sets authRequired
@@ -87,13 +96,14 @@ func (s *Store) AuthRequired() bool {
 	return s.authRequired.Load()
 }
 
-// RequireAuth makes clients log in, even if the log shows no users.
+// RequireAuth makes clients authenticate, even if the log shows no users.
 func (s *Store) RequireAuth() { s.authRequired.Store(true) }
 
-// Open reports whether the node knows that its cluster has no users.
+// Open reports whether the cluster is known to have no users, and is therefore open to anonymous clients.
 func (s *Store) Open() bool { return s.loaded.Load() != nil && !s.authRequired.Load() }
 
-// CheckSecret returns a fault if other nodes cannot be trusted with the log, because they have proved no strong secret.
+// CheckSecret returns an error if the cluster requires authentication but has no strong cluster secret. Any host could
+// then pose as a node, so other nodes must not be trusted with the log.
 func (s *Store) CheckSecret() error {
 	if s.authRequired.Load() {
 		return s.keys.CheckStrong()
@@ -101,12 +111,13 @@ func (s *Store) CheckSecret() error {
 	return nil
 }
 
-// Table returns the newest users in this node's log. If the node has not caught up since it began to join, or AuthRequiredFile
-// names a newer version, it first waits up to patience for a barrier. The error is a fault.
-func (s *Store) Table(ctx context.Context, patience time.Duration) (*Table, error) {
+// Table returns the newest user table in this node's log. If that may be stale, because the node has not caught up
+// since joining or has seen a newer version before, Table first waits up to timeout to catch up with the leader. The
+// error is an [errcode.Error].
+func (s *Store) Table(ctx context.Context, timeout time.Duration) (*Table, error) {
 	// This comes first, because the node may have loaded an empty table before it got the cluster's secret.
 	if s.needsReadIndex.Load() && s.mayHaveUsers() {
-		if err := s.catchUp(ctx, patience); err != nil {
+		if err := s.catchUp(ctx, timeout); err != nil {
 			return nil, err
 		}
 	}
@@ -119,17 +130,17 @@ func (s *Store) Table(ctx context.Context, patience time.Duration) (*Table, erro
 		return loaded, nil
 	}
 	mayMissUsers := loaded == nil && s.mayHaveUsers() && s.joining(ctx)
-	if mayMissUsers || version < s.remembered.Load() {
-		if err := s.catchUp(ctx, patience); err != nil {
+	if mayMissUsers || version < s.savedVersion.Load() {
+		if err := s.catchUp(ctx, timeout); err != nil {
 			return nil, err
 		}
 	}
 	return s.load()
 }
 
-// catchUp waits up to patience until the node's log has all committed users. The error is a fault.
-func (s *Store) catchUp(ctx context.Context, patience time.Duration) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+// catchUp waits up to timeout until this node has all committed changes of users. The error is an [errcode.Error].
+func (s *Store) catchUp(ctx context.Context, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	if _, err := s.node.ReadIndex(ctx); err != nil {
 		return errUsersUnknown
@@ -138,7 +149,8 @@ func (s *Store) catchUp(ctx context.Context, patience time.Duration) error {
 	return nil
 }
 
-// Version returns a number that changes whenever the users in this node's log change. It is 0 while the node cannot read them.
+// Version returns a number that changes whenever the users in this node's log change. It is 0 while the node cannot
+// read them.
 func (s *Store) Version() uint64 {
 	version, _ := s.version()
 	return version
@@ -162,7 +174,7 @@ func (s *Store) version() (uint64, error) {
 // mayHaveUsers reports whether the cluster may have users that this node has not seen.
 func (s *Store) mayHaveUsers() bool { return s.authRequired.Load() || s.keys.anyStrong() }
 
-// joining reports whether the node may be reading the cluster's log from its beginning.
+// joining reports whether the node may still be joining its cluster, so that its log may be incomplete.
 func (s *Store) joining(ctx context.Context) bool {
 	st, err := s.node.Status(ctx)
 	return err != nil || st.Role == core.RoleWaiting || st.Role == core.RoleJoining
@@ -192,9 +204,9 @@ func (s *Store) load() (*Table, error) {
 	if version > 0 {
 		s.authRequired.Store(true)
 	}
-	if s.remembered.Swap(version) != version {
-		if err := s.remember(version); err != nil {
-			s.logger.Warn("cannot record in the data directory that clients must log in", "err", err)
+	if s.savedVersion.Swap(version) != version {
+		if err := s.saveAuthRequired(version); err != nil {
+			s.logger.Warn("cannot record in the data directory that clients must authenticate", "err", err)
 		}
 	}
 	s.passwords.prune(t)
@@ -202,8 +214,9 @@ func (s *Store) load() (*Table, error) {
 	return t, nil
 }
 
-// remember writes AuthRequiredFile, and closes the data directory to the other users of the machine.
-func (s *Store) remember(version uint64) error {
+// saveAuthRequired writes the user table's version to AuthRequiredFile, and removes world access from the data
+// directory.
+func (s *Store) saveAuthRequired(version uint64) error {
 	if info, err := os.Stat(s.dir); err == nil {
 		_ = os.Chmod(s.dir, info.Mode()&^0o007) // a mounted volume may have another owner
 	}
@@ -215,7 +228,8 @@ func (s *Store) remember(version uint64) error {
 	return errors.Join(err, f.Sync(), f.Close(), vfs.OS{}.SyncDir(s.dir))
 }
 
-// Change changes users in one step, if this node leads. The error is a fault, or one of [statelog.Follower.Write].
+// Change commits changes to users atomically. This node must be the leader. The error is an [errcode.Error], or comes
+// from [statelog.Follower.Write].
 func (s *Store) Change(ctx context.Context, changes []UserChange, by Identity) error {
 	return s.follower.Write(ctx, func() (version uint64, records []batch.Record, err error) {
 		t, err := s.load()

@@ -10,7 +10,8 @@ import (
 	"strings"
 )
 
-// attributeSET is one part of a subject. Package asn1 needs the suffix.
+// attributeSET is one relative distinguished name in a certificate's subject. The suffix SET makes package asn1 decode
+// it as a set.
 type attributeSET []struct {
 	Type  asn1.ObjectIdentifier
 	Value asn1.RawValue
@@ -19,15 +20,22 @@ type attributeSET []struct {
 var (
 	// attributeNames has the keywords of RFC 2253.
 	attributeNames = map[string]string{
-		"2.5.4.3": "CN", "2.5.4.6": "C", "2.5.4.7": "L", "2.5.4.8": "ST", "2.5.4.9": "STREET", "2.5.4.10": "O", "2.5.4.11": "OU",
-		"0.9.2342.19200300.100.1.25": "DC", "0.9.2342.19200300.100.1.1": "UID",
+		"2.5.4.3":                    "CN",
+		"2.5.4.6":                    "C",
+		"2.5.4.7":                    "L",
+		"2.5.4.8":                    "ST",
+		"2.5.4.9":                    "STREET",
+		"2.5.4.10":                   "O",
+		"2.5.4.11":                   "OU",
+		"0.9.2342.19200300.100.1.25": "DC",
+		"0.9.2342.19200300.100.1.1":  "UID",
 	}
 	textTags       = []int{asn1.TagUTF8String, asn1.TagPrintableString, asn1.TagT61String, asn1.TagIA5String}
 	specialInValue = regexp.MustCompile(`[,=+<>#;"\\]|^ | $`)
 )
 
-// subject returns the subject of a certificate as Java writes it, such as CN=shop,O=Example, because Kafka's ACLs have this name.
-// Package pkix has another order, other keywords, and other escapes.
+// subject returns the subject of a certificate as Java writes it, such as CN=shop,O=Example, because Kafka's ACLs have
+// this name. Package pkix has another order, other keywords, and other escapes.
 func subject(c *x509.Certificate) string {
 	var sets []attributeSET
 	if _, err := asn1.Unmarshal(c.RawSubject, &sets); err != nil {

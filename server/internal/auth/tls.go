@@ -14,24 +14,26 @@ import (
 	"github.com/zue-log/zue/net/transport"
 )
 
-// nodeProtocol is the application protocol (ALPN) that nodes offer. Only their certificates are checked against the authorities
-// of nodes. Other clients are asked for a certificate only with ClientCAFile, because a browser would ask its user to choose one.
+// nodeProtocol is the application protocol (ALPN) that nodes offer to each other. It makes the server require a
+// certificate from the nodes' CA. Other clients are asked for a certificate only if ClientCAFile is set, because a
+// browser would prompt its user to choose one.
 const nodeProtocol = "zue-node"
 
-// TLSOptions configure TLS. The zero value turns it off. The files are PEM, and the server reloads them when they change.
+// TLSOptions configure TLS. The zero value turns it off. The files are PEM, and the server reloads them when they
+// change.
 type TLSOptions struct {
 	// CertFile has the server's certificate, followed by intermediate ones, and KeyFile its private key.
 	CertFile, KeyFile string
-	// CAFile has the authorities that sign the certificates of nodes. A single server needs none. With it, the server's own
+	// CAFile has the CAs that sign the certificates of nodes. A single server needs none. With it, the server's own
 	// certificate must be that of a node, too: it must have the alternative name URI:zue:node.
 	CAFile string
-	// ClientCAFile has the authorities that sign the certificates with which users log in. Without it, they cannot.
+	// ClientCAFile has the CAs that sign the certificates with which users authenticate. Without it, they cannot.
 	ClientCAFile string
 	// Optional also allows connections without TLS, from clients and between nodes.
 	Optional bool
 }
 
-// certificates is one version of the files of TLSOptions.
+// certificates holds the parsed TLS files. It is replaced as a whole when one of them changes.
 type certificates struct {
 	files      [4]string // their contents
 	own        tls.Certificate
@@ -40,6 +42,7 @@ type certificates struct {
 	watched    []watchedCertificate
 }
 
+// loadCertificates reads and validates the TLS files, and starts using them if they have changed.
 func (k *Keyring) loadCertificates() (err error) {
 	o := &k.files
 	if *o == (TLSOptions{}) {
@@ -68,7 +71,11 @@ func (k *Keyring) loadCertificates() (err error) {
 		}
 	}
 	// A resumed session would skip the check of a certificate.
-	c.accepting = &tls.Config{Certificates: []tls.Certificate{c.own}, SessionTicketsDisabled: true, DynamicRecordSizingDisabled: true}
+	c.accepting = &tls.Config{
+		Certificates:                []tls.Certificate{c.own},
+		SessionTicketsDisabled:      true,
+		DynamicRecordSizingDisabled: true,
+	}
 	if o.ClientCAFile != "" {
 		c.accepting.ClientAuth, c.accepting.ClientCAs = tls.VerifyClientCertIfGiven, x509.NewCertPool()
 		if !c.accepting.ClientCAs.AppendCertsFromPEM([]byte(c.files[3])) {
@@ -103,6 +110,7 @@ func (c *certificates) checkOwn() error {
 	return checkNode([]*x509.Certificate{c.own.Leaf})
 }
 
+// checkNode returns an error unless the leaf of a certificate chain identifies a cluster node.
 func checkNode(chain []*x509.Certificate) error {
 	if len(chain) == 0 || !pki.IsNode(chain[0]) {
 		return errors.New("a node needs a certificate with the alternative name URI:zue:node")
@@ -110,7 +118,8 @@ func checkNode(chain []*x509.Certificate) error {
 	return nil
 }
 
-// betweenNodes returns the configuration for both ends of a connection between nodes. The dialer names the other host.
+// betweenNodes returns the mutual TLS configuration for a connection between nodes. host is the other node's host name
+// when dialing, and "" when accepting.
 func (c *certificates) betweenNodes(host string) *tls.Config {
 	return &tls.Config{
 		Certificates: []tls.Certificate{c.own}, NextProtos: []string{nodeProtocol}, MinVersion: tls.VersionTLS13,
@@ -148,8 +157,8 @@ func (k *Keyring) DialNode(ctx context.Context, address string) (net.Conn, error
 	return nil, err
 }
 
-// Accepting returns the configuration for the connections that the server accepts; nil if TLS is off. required reports that
-// connections without TLS are refused.
+// Accepting returns the configuration for the connections that the server accepts; nil if TLS is off. required reports
+// that connections without TLS are refused.
 func (k *Keyring) Accepting() (c *tls.Config, required bool) {
 	if certificates := k.tls.Load(); certificates != nil {
 		return certificates.accepting, !k.files.Optional
@@ -164,13 +173,14 @@ func CheckNode(conn net.Conn) error {
 		return nil
 	}
 	state := secure.ConnectionState()
-	if state.NegotiatedProtocol != nodeProtocol { // an authority of users may have signed the certificate
+	if state.NegotiatedProtocol != nodeProtocol { // the CA for users may have signed the certificate
 		return checkNode(nil)
 	}
 	return checkNode(state.PeerCertificates)
 }
 
-// UserCertificate returns the verified certificate that a client has shown, or nil. A node's certificate is no user's.
+// UserCertificate returns a client's verified certificate. It returns nil if there is none, or if it is a node's
+// certificate.
 func UserCertificate(conn net.Conn) *x509.Certificate {
 	if secure, ok := conn.(*transport.TLSConn); ok {
 		if chains := secure.ConnectionState().VerifiedChains; len(chains) > 0 && !pki.IsNode(chains[0][0]) {

@@ -13,12 +13,15 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// maxTokenBytes is the size of a table up to which users create their own tokens. The rest is reserved for administrators.
+// maxTokenBytes is the size of the encoded user table beyond which only administrators may create tokens, so that other
+// users cannot fill the table.
 const maxTokenBytes = MaxBytes / 4 * 3
 
 var (
-	errTokenUnknown = errcode.New(errcode.Unauthenticated, "login failed: the token is unknown, or was revoked")
-	errTokenRevoked = errcode.New(errcode.Unauthenticated, "the login has ended: the token was revoked, or its user was deleted")
+	errTokenUnknown = errcode.New(errcode.Unauthenticated,
+		"authentication failed: the token is unknown, or was revoked")
+	errTokenRevoked = errcode.New(errcode.Unauthenticated,
+		"authentication is no longer valid: the token was revoked, or its user was deleted")
 	errTokenExpired = errcode.New(errcode.Unauthenticated, "the token has expired: create a new one")
 
 	validLabel = regexp.MustCompile(`^\PC*$`)
@@ -30,8 +33,8 @@ type ownedToken struct {
 	user *User
 }
 
-// IdentifyToken returns the identity that the text of a token proves. The error is a fault, of kind Unauthenticated if the token
-// is unknown, revoked or expired.
+// IdentifyToken returns the identity of the user who owns an access token. It returns an Unauthenticated error if the
+// token is unknown, revoked or expired.
 func (s *Store) IdentifyToken(ctx context.Context, text string) (Identity, error) {
 	t, err := s.Table(ctx, CatchUpWait)
 	if err != nil {
@@ -40,7 +43,8 @@ func (s *Store) IdentifyToken(ctx context.Context, text string) (Identity, error
 	return t.identifyToken(api.HashToken(text))
 }
 
-// identifyToken need not take constant time: its duration can reveal only parts of a hash, and a hash does not log in.
+// identifyToken looks up the user who owns the token with this hash. The lookup need not take constant time: its
+// duration can reveal only parts of a hash, and a hash is not enough to authenticate.
 func (t *Table) identifyToken(hash api.TokenHash) (Identity, error) {
 	token, ok := t.tokens[hash]
 	switch {
@@ -52,7 +56,8 @@ func (t *Table) identifyToken(hash api.TokenHash) (Identity, error) {
 	return Identity{Name: token.user.Name, Exists: true, Token: hash}, nil
 }
 
-// tokenPermissions returns the rights of a login by token, unless it has ended.
+// tokenPermissions returns the permissions of a client that has authenticated with a token. They deny everything if the
+// token has since been revoked or has expired.
 func (t *Table) tokenPermissions(id *Identity) Authorizer {
 	token, ok := t.tokens[id.Token]
 	switch {
@@ -64,12 +69,14 @@ func (t *Table) tokenPermissions(id *Identity) Authorizer {
 	return Authorizer{user: token.user, table: t}
 }
 
+// checkToken validates the user name, the label and the times of a token that is being added.
 func checkToken(m UserChange) error {
 	switch label := m.Token.Label; {
 	case m.Name == api.Everyone:
 		return errcode.New(errcode.InvalidUser, "the name * means all users, and cannot have tokens")
 	case len(label) > api.MaxTokenLabel || !utf8.ValidString(label) || !validLabel.MatchString(label):
-		return errcode.New(errcode.InvalidUser, "label %.100q: must have at most %d bytes of printable text", label, api.MaxTokenLabel)
+		return errcode.New(errcode.InvalidUser, "label %.100q: must have at most %d bytes of printable text",
+			label, api.MaxTokenLabel)
 	}
 	if _, err := json.Marshal(m.Token); err != nil {
 		return errcode.New(errcode.InvalidUser, "the times of a token must be in the years 0 to 9999")
@@ -77,7 +84,8 @@ func checkToken(m UserChange) error {
 	return nil
 }
 
-// createToken applies a client's request for a token. A retry changes nothing. A user at its limit first loses its expired tokens.
+// createToken adds a token at a client's request. Repeating the request changes nothing. If the user already has the
+// maximum number of tokens, the expired ones are deleted first.
 func (t *Table) createToken(m UserChange, now time.Time) error {
 	id := m.TokenHash.ID()
 	for _, u := range t.users { // clients choose the hashes, so ids can collide on purpose
@@ -90,7 +98,7 @@ func (t *Table) createToken(m UserChange, now time.Time) error {
 		if u.Name == m.Name && u.hashes[i] == m.TokenHash && old.Label == m.Token.Label && sameExpiry {
 			return nil
 		}
-		return errcode.New(errcode.InvalidUser, "a token with the id %s exists already: generate another one", id)
+		return errcode.New(errcode.InvalidUser, "a token with the id %s already exists: generate another one", id)
 	}
 	if m.Token.Expired(now) {
 		return errcode.New(errcode.InvalidUser, "expiry %s: must be after %s, the time on the leader",
@@ -112,7 +120,8 @@ func (u *User) findToken(id string) int {
 
 func (u *User) addToken(token api.Token, hash api.TokenHash) error {
 	if len(u.Tokens) == api.MaxTokens {
-		return errcode.New(errcode.InvalidUser, "user %s has the maximum of %d tokens: revoke some", u.Name, api.MaxTokens)
+		return errcode.New(errcode.InvalidUser, "user %s has the maximum of %d tokens: revoke some",
+			u.Name, api.MaxTokens)
 	}
 	token.ID = hash.ID()
 	u.Tokens, u.hashes = append(slices.Clip(u.Tokens), token), append(slices.Clip(u.hashes), hash)
@@ -127,7 +136,8 @@ func (u *User) revokeToken(id string) error {
 	return nil
 }
 
-// deleteTokens deletes the tokens that fulfil a condition. It builds new slices, because older tables share the old ones.
+// deleteTokens deletes the tokens that satisfy a condition. It builds new slices, because older tables share the old
+// ones.
 func (u *User) deleteTokens(condition func(api.Token) bool) {
 	tokens, hashes := u.Tokens, u.hashes
 	u.Tokens, u.hashes = nil, nil

@@ -46,7 +46,7 @@ func tryChange(table *Table, by Identity, changes ...UserChange) error {
 	return err
 }
 
-func TestTokenHasPresentRightsUntilItExpires(t *testing.T) {
+func TestTokenHasCurrentPermissionsUntilItExpires(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := time.Now().UnixMilli()
 		create := withDetails(createToken("a", "t"), "ci", now+2000)
@@ -79,9 +79,11 @@ func TestEndOfToken(t *testing.T) {
 	}{
 		"revoked":             {changes{add("a")}, changes{revokeToken("a", "t")}, errTokenRevoked},
 		"another one revoked": {changes{add("a"), createToken("a", "u")}, changes{revokeToken("a", "u")}, nil},
-		"hash reused":         {changes{add("a")}, changes{revokeToken("a", "t"), createToken("root", "t")}, errTokenRevoked},
-		"user added again":    {changes{add("a")}, changes{{Op: UserDelete, Name: "a"}, add("a")}, errTokenRevoked},
-		"new password":        {changes{add("a")}, changes{{Op: UserPassword, Name: "a", Credentials: second.Credentials}}, nil},
+		"hash reused": {changes{add("a")}, changes{revokeToken("a", "t"), createToken("root", "t")},
+			errTokenRevoked},
+		"user added again": {changes{add("a")}, changes{{Op: UserDelete, Name: "a"}, add("a")}, errTokenRevoked},
+		"new password": {changes{add("a")},
+			changes{{Op: UserPassword, Name: "a", Credentials: second.Credentials}}, nil},
 		"one credential left": {changes{add("a"), second}, changes{deleteFirst}, nil},
 		"only an ACL left":    {changes{add("a"), read}, changes{deleteFirst, second}, errTokenRevoked},
 		"only password left":  {changes{add("a"), read}, changes{revoke(read)}, nil},
@@ -98,7 +100,7 @@ func TestEndOfToken(t *testing.T) {
 	}
 }
 
-func TestRightsOnTokens(t *testing.T) {
+func TestPermissionsOnTokens(t *testing.T) {
 	table := changed(t, &Table{}, add("root"), add("a"), add("b"), acl("b", api.PermissionAlter, "cluster:kafka-cluster"),
 		createToken("a", "of a"), createToken("root", "of root"))
 	for name, c := range map[string]struct {
@@ -120,7 +122,9 @@ func TestRightsOnTokens(t *testing.T) {
 	require.NoError(t, tryChange(table, Identity{Name: "root", Certified: true}, createToken("root", "new")))
 	require.ErrorIs(t, tryChange(table, table.claim("a", 0), revokeToken("a", "of root")), errcode.UnknownUser)
 	password := UserChange{Op: UserPassword, Name: "root", Credentials: add("").Credentials}
-	for _, m := range []UserChange{add("c"), password, grant("a", api.PermissionRead, "x"), acl("a", api.PermissionRead, "x")} {
+	for _, m := range []UserChange{
+		add("c"), password, grant("a", api.PermissionRead, "x"), acl("a", api.PermissionRead, "x"),
+	} {
 		require.ErrorIs(t, tryChange(table, byToken(t, table, "of root"), m), errcode.ClusterForbidden)
 	}
 }
@@ -141,7 +145,8 @@ func TestInvalidTokens(t *testing.T) {
 
 func TestLimitOfTokensPerUser(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		table := changed(t, &Table{}, add("root"), withDetails(createToken("root", "brief"), "", time.Now().UnixMilli()+1))
+		table := changed(t, &Table{}, add("root"),
+			withDetails(createToken("root", "brief"), "", time.Now().UnixMilli()+1))
 		for i := range api.MaxTokens - 1 {
 			table = changed(t, table, createToken("root", fmt.Sprint(i)))
 		}
@@ -152,7 +157,7 @@ func TestLimitOfTokensPerUser(t *testing.T) {
 	})
 }
 
-func TestTokensLeaveRoomForAdministrators(t *testing.T) {
+func TestTokensLeaveSpaceForAdministrators(t *testing.T) {
 	table := changed(t, &Table{}, add("root"), add("a"), createToken("a", "t"))
 	for i := range maxTokenBytes / 500 {
 		require.NoError(t, table.apply(acl(fmt.Sprintf("%0250d", i), api.PermissionRead, strings.Repeat("x", 200))))

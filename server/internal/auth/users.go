@@ -1,12 +1,17 @@
-// Package auth decides who a client is and what it may do. A [Keyring] has the server's certificate, secrets and keys. A [Store]
-// follows the [Table] of users, with their credentials, grants and tokens, and returns the [Authorizer] of an [Identity]. Tables and
-// users never change, so they are safe for concurrent use.
+// Package auth authenticates clients and decides what they may do.
+//
+// A [Store] follows the replicated [Table] of users, with their SCRAM credentials, grants and tokens, and returns the
+// [Authorizer] for a client's [Identity]. A grant is a permission on a pattern of resources; a Kafka ACL is a grant
+// with a flag that selects Kafka's rules. Tables and users are immutable, so they are safe for concurrent use.
+//
+// A [Keyring] holds the server's certificates and its admin keys: the file admin.key and the cluster secrets. An admin
+// key authenticates as an administrator without the table, under a name that begins with "@".
 //
 // A table is stored as the value of one record, which is the JSON of a [storedTable]. TestGolden has an example.
 //
-// Kafka's ACLs can name a user before it has a password, and outlive the password. So a user is in the table as long as it has a
-// credential or a grant. The ACLs for all users belong to the name [api.Everyone], which cannot log in.
-// Tokens do not keep a user in the table.
+// Kafka's ACLs can name a user before it has a password, and outlive the password, so a user stays in the table as long
+// as it has a credential or a grant. Tokens alone do not keep it there. The ACLs for all users belong to the name
+// [api.Everyone], which cannot authenticate.
 package auth
 
 import (
@@ -25,9 +30,10 @@ import (
 )
 
 const (
-	// MaxBytes bounds an encoded table, because each change appends all of it.
+	// MaxBytes limits the size of the encoded user table, because each change appends the whole table to the log.
 	MaxBytes = 2 << 20
-	version  = 4
+	// version is the version of the format in which the user table is stored.
+	version = 4
 )
 
 // User is a user with its credentials, sorted by their mechanisms. The zero value has no grants.
@@ -73,7 +79,7 @@ type Table struct {
 	users    map[string]*User
 	tokens   map[api.TokenHash]ownedToken
 	everyone []api.Grant // the ACLs for all users
-	reserved []string    // the patterns of all grants that allow using consumer groups
+	reserved []string    // patterns of the groups on which some user has been granted read or admin
 	version  uint64      // in the log: see [statelog.Follower.Version]
 }
 
@@ -82,8 +88,9 @@ func (t *Table) List() []*User {
 	return slices.SortedFunc(maps.Values(t.users), func(a, b *User) int { return strings.Compare(a.Name, b.Name) })
 }
 
-// claim returns the identity that a client must prove with a mechanism, or with any if m is 0. Without such a credential, it
-// invents one that no password matches. Its salt is the same on all nodes, so that a login does not reveal which users exist.
+// claim returns a user's identity with the credential for mechanism m, or with the first credential if m is 0. If there
+// is none, it makes up a decoy that no password matches. The decoy's salt is the same on all nodes, so that
+// authentication does not reveal which users exist.
 func (t *Table) claim(name string, m scram.Mechanism) Identity {
 	invented := scram.Credential{Mechanism: max(m, scram.SHA256), Iterations: scram.Iterations}
 	h := hmac.New(sha256.New, t.seed[:])
@@ -95,7 +102,7 @@ func (t *Table) claim(name string, m scram.Mechanism) Identity {
 	return Identity{Name: name, Credential: invented}
 }
 
-// storedTable is the format of a table in the log.
+// storedTable is the JSON form in which the user table is stored in the log.
 type storedTable struct {
 	Version int          `json:"version"`
 	Seed    []byte       `json:"seed"`  // 32 random bytes, for the salts of users that do not exist
@@ -135,7 +142,7 @@ func (t *Table) encode() []byte {
 // ErrFormat is wrapped by the errors of Parse.
 var ErrFormat = errors.New("invalid table of users")
 
-// Parse parses the result of [Table.Change]. The table does not refer to b.
+// Parse decodes a stored user table, as encoded by [Table.Change]. The result does not refer to b.
 func Parse(b []byte) (*Table, error) {
 	var stored storedTable
 	if err := json.Unmarshal(b, &stored); err != nil {
@@ -155,7 +162,7 @@ func Parse(b []byte) (*Table, error) {
 	return t, nil
 }
 
-// restore adds a stored user, with the same checks as for the changes that have made it.
+// restore adds a decoded user to the table, and validates its fields as if they had arrived as individual changes.
 func (t *Table) restore(u storedUser) error {
 	changes := []UserChange{{Op: UserAdd, Name: u.Name, Credentials: u.Credentials}}
 	for _, g := range u.Grants {
@@ -176,7 +183,7 @@ func (t *Table) restore(u storedUser) error {
 	return nil
 }
 
-// index fills in the fields that follow from the users.
+// index builds the lookup structures that are derived from t.users.
 func (t *Table) index() {
 	t.tokens = map[api.TokenHash]ownedToken{}
 	for name, u := range t.users {

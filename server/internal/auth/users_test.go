@@ -63,22 +63,26 @@ func TestGolden(t *testing.T) {
 	require.Equal(t, want, string(table.encode()))
 }
 
-func TestRights(t *testing.T) {
+func TestPermissions(t *testing.T) {
 	table := changed(t, &Table{}, add("root"), add("a"), add("b"), add("none"),
-		grant("a", api.PermissionRead, "*"), grant("b", api.PermissionAdmin, "g*"), grant("b", api.PermissionWrite, "x"), grant("a", api.PermissionRead, "group:a-*"))
+		grant("a", api.PermissionRead, "*"), grant("b", api.PermissionAdmin, "g*"),
+		grant("b", api.PermissionWrite, "x"), grant("a", api.PermissionRead, "group:a-*"))
 	permissions := func(user string) Authorizer { return Authorizer{user: table.users[user], table: table} }
 	a, b := permissions("a"), permissions("b")
 	require.True(t, b.Allows(api.PermissionRead, "g") && b.Allows(api.PermissionDescribe, "x"))
 	require.False(t, b.Administrator() || b.Allows(api.PermissionRead, "x") || b.Allows(api.PermissionWrite, "xy"))
 	require.ErrorIs(t, a.CheckWriter(), errcode.ClusterForbidden)
 	require.False(t, a.Allows(api.PermissionRead, wire.OffsetsTopic) || All.Allows(api.PermissionRead, wire.UsersTopic))
-	for user, want := range map[string][2]bool{"root": {true, true}, "a": {true, true}, "b": {false, true}, "none": {false, false}} {
+	for user, want := range map[string][2]bool{
+		"root": {true, true}, "a": {true, true}, "b": {false, true}, "none": {false, false},
+	} {
 		r := permissions(user)
-		require.Equal(t, want, [2]bool{r.MayUseGroup(api.PermissionRead, "a-1"), r.MayUseGroup(api.PermissionRead, "free")}, user)
+		require.Equal(t, want,
+			[2]bool{r.MayUseGroup(api.PermissionRead, "a-1"), r.MayUseGroup(api.PermissionRead, "free")}, user)
 	}
 }
 
-func TestRightsOnTransactionalIDs(t *testing.T) {
+func TestPermissionsOnTransactionalIDs(t *testing.T) {
 	table := changed(t, &Table{}, add("root"), add("topics"), add("ids"),
 		grant("topics", api.PermissionWrite, "*"), grant("topics", api.PermissionAdmin, "t*"),
 		grant("ids", api.PermissionWrite, "transaction:a-*"), grant("ids", api.PermissionDescribe, "transaction:b"))
@@ -108,7 +112,12 @@ func TestACLsAreExact(t *testing.T) {
 				for wanted := api.PermissionDescribe; wanted <= api.MaxPermission; wanted++ {
 					var want [4]bool
 					want[on] = has == wanted || has == api.PermissionAdmin || implied[has] == wanted
-					got := [4]bool{r.Allows(wanted, "x"), r.MayUseGroup(wanted, "x"), r.MayUseCluster(wanted), r.MayUseTransactionalID(wanted, "x")}
+					got := [4]bool{
+						r.Allows(wanted, "x"),
+						r.MayUseGroup(wanted, "x"),
+						r.MayUseCluster(wanted),
+						r.MayUseTransactionalID(wanted, "x"),
+					}
 					require.Equal(t, want, got, "%s with %s on %s", wanted, has, pattern)
 				}
 			}
@@ -122,7 +131,8 @@ func TestUsersWithoutPasswords(t *testing.T) {
 	require.True(t, table.users["root"].administrator())
 	require.False(t, table.claim("CN=a", 0).Exists)
 
-	table = changed(t, table, UserChange{Op: UserSetCredentials, Name: "CN=a", Credentials: []scram.Credential{credential(scram.SHA512)}})
+	table = changed(t, table,
+		UserChange{Op: UserSetCredentials, Name: "CN=a", Credentials: []scram.Credential{credential(scram.SHA512)}})
 	require.False(t, table.claim("CN=a", scram.SHA256).Exists)
 	id := table.claim("CN=a", 0)
 	require.True(t, table.permissions(&id).Allows(api.PermissionRead, "x"))
@@ -142,9 +152,17 @@ func TestInvalidChanges(t *testing.T) {
 		add(""), add("@key"), add("a\n"), add(strings.Repeat("a", 65)), {Op: UserAdd, Name: "weak"},
 		{Op: UserAdd, Name: "root", Credentials: scram.NewCredentials("other")},
 		{Op: UserSetCredentials, Name: "*", Credentials: add("").Credentials},
-		{Op: UserPassword, Name: "root", Credentials: []scram.Credential{credential(scram.SHA256), credential(scram.SHA256)}},
+		{
+			Op:          UserPassword,
+			Name:        "root",
+			Credentials: []scram.Credential{credential(scram.SHA256), credential(scram.SHA256)},
+		},
 		{Op: UserPassword, Name: "root", Credentials: []scram.Credential{{Mechanism: 3, Iterations: scram.Iterations}}},
-		{Op: UserPassword, Name: "root", Credentials: []scram.Credential{{Mechanism: scram.SHA256, Iterations: scram.Iterations}}},
+		{
+			Op:          UserPassword,
+			Name:        "root",
+			Credentials: []scram.Credential{{Mechanism: scram.SHA256, Iterations: scram.Iterations}},
+		},
 		acl("root", 0, "a"), acl("root", api.MaxPermission+1, "a"),
 		{Op: UserDeleteCredential, Name: "root", Mechanism: scram.SHA256},
 		grant("root", api.PermissionCreate, "a"), grant("root", api.PermissionAdmin, "cluster:kafka-cluster"), acl("@key", api.PermissionRead, "a"),
@@ -159,7 +177,7 @@ func TestInvalidChanges(t *testing.T) {
 	}
 	require.Equal(t, before, table.encode())
 	_, err := new(Table).Change([]UserChange{acl("a", api.PermissionRead, "a")}, byKey)
-	require.ErrorIs(t, err, errcode.UnknownUser, "an ACL would turn on logins without an administrator")
+	require.ErrorIs(t, err, errcode.UnknownUser, "an ACL would require authentication without an administrator")
 }
 
 func TestUnknownUsersHaveStableSalts(t *testing.T) {

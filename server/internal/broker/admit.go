@@ -17,19 +17,23 @@ import (
 )
 
 const (
-	// maxListed is the number of refused records that the errors of an append name, besides one for each batch.
+	// maxListed limits how many invalid records the errors of one append list individually. Beyond the limit, the error
+	// of a batch still lists one record.
 	maxListed = 1000
-	// listedMemory is the memory, in bytes, for such a record in an error and in an answer.
+	// listedMemory is the memory, in bytes, needed to report one invalid record in an error and in the response.
 	listedMemory = 300
 )
 
-// batchChecks is what admit knows about the earlier batches of an append.
+// batchChecks is the state that validation carries from one batch of an append to the next.
 type batchChecks struct {
-	seen   map[uint32]bool // their partitions
-	listed int             // number of records that their errors name
+	// seen holds the partitions of the earlier batches, to detect a second batch for the same partition.
+	seen map[uint32]bool
+	// listed is the number of invalid records that the errors of the earlier batches list.
+	listed int
 }
 
-// admit checks the next batch of an append. It sets the error of an invalid one, or else of the whole append.
+// admit validates batch b of append a. If the batch is invalid, admit sets b.Err. If the append is atomic rather than
+// Independent, it also fails the whole append by setting a.Err.
 func (c *Caller) admit(a *Append, b *Batch, earlier *batchChecks) {
 	if b.Err == nil {
 		b.Err = c.checkBatch(a, b, maxListed-earlier.listed)
@@ -51,7 +55,8 @@ func (c *Caller) admit(a *Append, b *Batch, earlier *batchChecks) {
 		a.Err = b.Err
 		return
 	}
-	b.Body, a.ResponseBytes = nil, a.ResponseBytes+AppendOverhead+errcode.MaxMessage
+	b.Body = nil
+	a.ResponseBytes += AppendOverhead + errcode.MaxMessage
 	if refused, ok := errors.AsType[*batch.RecordsError](b.Err); ok {
 		earlier.listed += len(refused.Records)
 		a.ResponseBytes += len(refused.Records) * listedMemory
@@ -60,7 +65,8 @@ func (c *Caller) admit(a *Append, b *Batch, earlier *batchChecks) {
 
 var errTwoBatches = errcode.New(errcode.InvalidRequest, "the request has two batches for this partition")
 
-// checkBatch checks a batch against the settings of its topic. Its error names up to listed records.
+// checkBatch checks that the caller may write a batch, and validates it against the settings of its topic. The error
+// lists at most listed invalid records.
 func (c *Caller) checkBatch(a *Append, b *Batch, listed int) error {
 	if a.Imported && !c.Administrator() {
 		return c.CheckAdministrator()
@@ -90,8 +96,12 @@ func (c *Caller) checkBatch(a *Append, b *Batch, listed int) error {
 	if err := c.Meter.ReserveBatch(batch.DecompressedSize(b.Body, storage.MaxDecompressedBytes)); err != nil {
 		return err
 	}
-	rules, f := rulesOf(&policy, c.broker.Scheduler.Now().UnixMilli()), batch.Framed{Body: b.Body, Checksum: b.Checksum}
-	rules.Lenient, rules.Imported, rules.Transactional, rules.MaxListed = a.Lenient || a.Imported, a.Imported, a.transactional, listed
+	rules := rulesOf(&policy, c.broker.Scheduler.Now().UnixMilli())
+	rules.Lenient = a.Lenient || a.Imported
+	rules.Imported = a.Imported
+	rules.Transactional = a.transactional
+	rules.MaxListed = listed
+	f := batch.Framed{Body: b.Body, Checksum: b.Checksum}
 	if b.MaxTimestamp, err = f.Admit(rules); err != nil {
 		return c.broker.Error(fmt.Errorf("append batch: %w", err))
 	}
@@ -99,7 +109,8 @@ func (c *Caller) checkBatch(a *Append, b *Batch, listed int) error {
 	return nil
 }
 
-// policy returns the policy and the start of a partition.
+// policy returns the effective topic settings and the log start offset of a partition, or the default settings if the
+// partition does not exist.
 func (b *Broker) policy(partition uint32) (p catalog.Policy, start uint64) {
 	p, start, exists := b.catalog.Policy(partition)
 	if !exists {
@@ -108,7 +119,7 @@ func (b *Broker) policy(partition uint32) (p catalog.Policy, start uint64) {
 	return p, start
 }
 
-// rulesOf returns the rules for batches at a time, in milliseconds since 1970.
+// rulesOf converts a topic's settings to the rules for validating a batch that arrives at now, in Unix milliseconds.
 func rulesOf(p *catalog.Policy, now int64) batch.Rules {
 	rules := batch.NoRules(storage.MaxDecompressedBytes)
 	rules.KeyRequired, rules.MaxCompressedRecord = p.Compact, int(p.MaxDecompressedMessageBytes)
@@ -120,24 +131,28 @@ func rulesOf(p *catalog.Policy, now int64) batch.Rules {
 	return rules
 }
 
-// checkMessage returns an error if a batch whose body has size bytes is longer than limit.
+// checkMessage enforces max.message.bytes: it returns an error if a batch with a body of size bytes exceeds limit.
 func checkMessage(size int, limit int64) error {
 	length := int64(size + batch.FrameSize)
 	switch {
 	case length <= limit:
 		return nil
 	case limit == LargestBatch:
-		return errcode.New(errcode.TooLarge, "record too large: its batch has %d bytes, but no topic accepts more than %d", length, limit)
+		return errcode.New(errcode.TooLarge,
+			"record too large: its batch has %d bytes, but no topic accepts more than %d", length, limit)
 	}
-	return errcode.New(errcode.TooLarge, "record too large: its batch has %d bytes, but max.message.bytes of the topic is %d", length, limit)
+	return errcode.New(errcode.TooLarge,
+		"record too large: its batch has %d bytes, but max.message.bytes of the topic is %d", length, limit)
 }
 
-// checkRecord checks a record for a run. It gets its timestamp from the server, so the bounds for timestamps do not apply.
+// checkRecord checks that a record satisfies the topic's size limit, and has a key if the topic is compacted. The
+// server assigns the record's timestamp, so the timestamp limits do not apply.
 func (r *Run) checkRecord(rec *batch.Record, size int) error {
 	if r.keyRequired && rec.Key == nil {
 		return errNoKey
 	}
-	if r.maxMessage >= LargestBatch || int64(size+maxRecordOverhead) <= r.maxMessage { // the node checks the limit for records
+	// At the largest possible limit, the node checks the record's size itself.
+	if r.maxMessage >= LargestBatch || int64(size+maxRecordOverhead) <= r.maxMessage {
 		return nil
 	}
 	return checkMessage(batch.Size([]batch.Record{*rec}, 0), r.maxMessage)
@@ -151,20 +166,21 @@ type refusals struct {
 	loggedAt atomic.Int64 // Unix time in seconds
 }
 
-// contentFaults are the kinds of faults that the program of a producer causes.
-var contentFaults = []errcode.Kind{
-	errcode.InvalidRequest, errcode.InvalidRecord, errcode.Importing, errcode.NoKey, errcode.InvalidTimestamp, errcode.Checksum, errcode.TooLarge,
+// contentErrorKinds lists the kinds of append errors that are caused by what the producer sent, not by the server.
+var contentErrorKinds = []errcode.Kind{
+	errcode.InvalidRequest, errcode.InvalidRecord, errcode.Importing, errcode.NoKey, errcode.InvalidTimestamp,
+	errcode.Checksum, errcode.TooLarge,
 	errcode.UnknownProducer, errcode.ProducerFenced, errcode.SequenceGap,
 }
 
-// noteRefusal counts a batch that has failed. If its contents are the reason, it logs that, because most of Kafka's clients do not
-// show it. It logs at most one line per second.
+// noteRefusal counts a failed batch for the metrics. If the batch was refused because of its contents, noteRefusal also
+// logs the reason, at most once per second, because most Kafka clients do not show it.
 func (b *Broker) noteRefusal(client string, to *PartitionRef, err error) {
-	f, isFault := errors.AsType[*errcode.Error](err)
-	if !isFault {
+	f, ok := errors.AsType[*errcode.Error](err)
+	if !ok {
 		return
 	}
-	if !slices.Contains(contentFaults, f.Kind) {
+	if !slices.Contains(contentErrorKinds, f.Kind) {
 		b.noteFailure(f)
 		return
 	}

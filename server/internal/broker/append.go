@@ -19,19 +19,21 @@ import (
 const (
 	// AppendOverhead is the memory, in bytes, that the server needs to track an append, and each further batch in it.
 	AppendOverhead = 256
-	// maxEntry is the length, in bytes, at which records continue in another entry. streamEntry is the same for independent
-	// batches. It leaves room for the table in a pooled buffer.
-	maxEntry    = 4 << 20
-	streamEntry = limit.MaxPooled - 1<<10
+	// maxEntry is the size, in bytes, at which a [Run] is full, so that further records go into the next log entry.
+	maxEntry = 4 << 20
+	// maxStreamedEntry is the size, in bytes, at which the independent batches of a request continue in the next log
+	// entry. It leaves space for the entry's table of batches in a pooled buffer.
+	maxStreamedEntry = limit.MaxPooled - 1<<10
 	// maxRun is the maximum number of records in a [Run].
 	maxRun = 1024
 	// maxRecordOverhead is the maximum difference, in bytes, between a record and a batch that has only this record.
 	maxRecordOverhead = 128
 )
 
-// Append is a request to append, and its outcome. The broker uses it until it calls Done.
+// Append is a produce request together with its result. The broker owns the struct until it calls Done.
 type Append struct {
-	// Batches are appended all or none, unless Independent is set. They are unused for a [Run].
+	// Batches are appended atomically, unless Independent lets each succeed or fail on its own, as in Kafka. Batches is
+	// unused for a [Run].
 	Batches     []Batch
 	Independent bool
 	// Lenient accepts and corrects the headers that Kafka accepts: see [batch.Rules].
@@ -40,8 +42,8 @@ type Append struct {
 	Imported bool
 	// ResponseBytes is the memory that the caller keeps until Done, besides AppendOverhead for each batch.
 	ResponseBytes int
-	// Last says that the client has sent no further request, and Alone that this is its only append in flight. The node uses both
-	// to decide how long it gathers the records of a [Run], or small independent batches, for one entry.
+	// Last says that the client has sent no further request, and Alone that this is its only append in flight. The node
+	// uses both to decide how long it gathers the records of a [Run], or small independent batches, for one entry.
 	Last, Alone bool
 	// Done is called once when the outcome is known: from any goroutine, possibly at once. It must not block.
 	Done func()
@@ -50,18 +52,21 @@ type Append struct {
 	Err error
 	// First is the offset of the first record of a Run.
 	First uint64
-	// Term is the leader's term, and Copies the number of disks that have the batches. They are unset for independent batches.
+	// Term is the leader's term, and Copies the number of disks that have the batches. They are unset for independent
+	// batches.
 	Term   uint64
 	Copies int
 
-	transactional bool         // see AppendTransactional
-	open          atomic.Int32 // entries in flight, and one more while they are submitted
+	transactional bool // transactional batches are allowed: see AppendTransactional
+	// pending counts the log entries in flight, plus one until all have been submitted. Done is called at zero.
+	pending atomic.Int32
 }
 
-// Batch is a batch of an [Append].
+// Batch is a record batch to be appended to one partition, together with the result of appending it.
 type Batch struct {
 	To PartitionRef
-	// Body is the record batch from its attributes on. The broker may change its header, and copies it before Append returns.
+	// Body is the record batch from its attributes on. The broker may change its header, and copies it before Append
+	// returns.
 	Body     []byte
 	Checksum uint32
 	// If Conditional is set, the partition must end at EndOffset.
@@ -69,33 +74,37 @@ type Batch struct {
 	EndOffset   uint64
 	// Gap is the number of offsets between EndOffset and an imported batch.
 	Gap uint64
-	// Malformed is why the protocol has found no body. It becomes Err if the caller may append to the partition.
+	// Malformed is the protocol's error from extracting Body from the request. It becomes Err only if the caller may
+	// write to the partition, so authorization errors take precedence.
 	Malformed error
 
 	// Err is why an independent batch has failed. If the caller sets it, the broker skips the batch.
 	Err error
-	// First is the offset of the first record, and Count the number of records. Duplicate says that an idempotent producer has
-	// sent the batch before. Start is the partition's start at the time of the request.
+	// First is the offset of the first record, and Start the log start offset at the time of the request.
 	First, Start uint64
 	// End is the partition's end, if [Caller.AppendAndWait] has failed with errcode.NotAtEnd.
-	End       uint64
+	End uint64
+	// Count is the number of records. Duplicate reports that an idempotent producer has sent the batch before.
 	Count     uint32
 	Duplicate bool
-	// MaxTimestamp is the greatest timestamp in the batch. LogAppendTime says that the broker has given it to all records.
+	// MaxTimestamp is the greatest timestamp in the batch. LogAppendTime says that the broker has given it to all
+	// records.
 	LogAppendTime bool
 	MaxTimestamp  int64
 }
 
-// Append appends batches, if the caller has the right write on their topics. It returns when the batches have their place in
-// the order of appends, and waits only while the appends of all clients exceed their limit.
+// Append starts appending batches, and calls a.Done when the result is known. It requires the write permission on their
+// topics. It returns once the order of the batches among other appends is fixed, and blocks only while too many bytes
+// are in flight for all clients together.
 func (c *Caller) Append(a *Append) {
-	a.open.Store(1)
+	a.pending.Store(1)
 	c.submitAll(a)
 	a.finish()
 }
 
-// AppendTransactional is like [Caller.Append], and also accepts transactional batches. It is for the coordinator, which has checked
-// that their producer belongs to a transactional id of the caller. The node refuses them unless their transaction is open.
+// AppendTransactional is like [Caller.Append], and also accepts transactional batches. It is for the coordinator, which
+// has checked that their producer belongs to a transactional id of the caller. The node refuses them unless their
+// transaction is open.
 func (b *Broker) AppendTransactional(c *Caller, a *Append) {
 	a.transactional = true
 	c.Append(a)
@@ -115,25 +124,27 @@ func (c *Caller) submitAll(a *Append) {
 		if b.Err != nil {
 			continue
 		}
-		if a.Independent && size > 0 && size+len(b.Body) > streamEntry { // the disk writes this entry while the next one is checked
+		// Split a large request, so that the disk can write one entry while the batches of the next are validated.
+		if a.Independent && size > 0 && size+len(b.Body) > maxStreamedEntry {
 			c.submit(a, a.Batches[from:i], size)
 			from, size = i, 0
 		}
 		size += len(b.Body) + AppendOverhead
 	}
 	if size > 0 {
-		c.submit(a, a.Batches[from:], size+a.ResponseBytes) // the answer stays until the last entry is complete
+		c.submit(a, a.Batches[from:], size+a.ResponseBytes) // the response stays until the last entry is complete
 	}
 }
 
-// submit passes the batches without an error to the node, as one entry. It needs size bytes while it is in flight.
+// submit passes the valid batches to the replication layer as one log entry, and reserves size bytes of memory while
+// the entry is in flight.
 func (c *Caller) submit(a *Append, batches []Batch, size int) {
 	e := c.newEntry(a, size, nil)
 	e.fill(batches, c.sender())
 	c.broker.Node.AppendShared(&e.append, a.next(), e.onBatches)
 }
 
-// fill copies the batches without an error into e.append.
+// fill builds the request for the replication layer, e.append, by copying the valid batches into one buffer.
 func (e *entry) fill(batches []Batch, sender catalog.Owner) {
 	valid, size := 0, 0
 	for i := range batches {
@@ -152,10 +163,12 @@ func (e *entry) fill(batches []Batch, sender catalog.Owner) {
 			data, b.Body = append(data, b.Body...), nil
 		}
 	}
-	e.batches, e.append = batches, core.Append{Data: data, Batches: rows, Independent: e.of.Independent, Imported: e.of.Imported}
+	e.batches = batches
+	e.append = core.Append{Data: data, Batches: rows, Independent: e.parent.Independent, Imported: e.parent.Imported}
 }
 
-// next returns when the client will append again.
+// next predicts when the client will send its next append. The node uses this hint to decide how long to wait for more
+// records before it writes a log entry.
 func (a *Append) next() gather.Next {
 	switch {
 	case a.Last && a.Alone:
@@ -166,7 +179,8 @@ func (a *Append) next() gather.Next {
 	return gather.NextAtOnce
 }
 
-// sender returns the owner of the caller's producer ids. All keys are one owner, together with clients that have not logged in.
+// sender identifies the caller's user, so that a producer id can be used only by the user who obtained it. All admin
+// keys and anonymous clients count as one user.
 func (c *Caller) sender() catalog.Owner {
 	if c.id == nil {
 		return catalog.OwnerOf("")
@@ -174,20 +188,21 @@ func (c *Caller) sender() catalog.Owner {
 	return catalog.OwnerOf(c.id.Name)
 }
 
+// finish marks one pending part of the append as complete, and calls Done after the last one.
 func (a *Append) finish() {
-	if a.open.Add(-1) == 0 {
+	if a.pending.Add(-1) == 0 {
 		a.Done()
 	}
 }
 
-// entry is a part of an append that the node works on.
+// entry tracks one in-flight log entry of an [Append]. A large append may be split into several entries.
 type entry struct {
-	broker  *Broker
-	of      *Append
-	client  string  // for the log
-	batches []Batch // those without an error are in append
-	append  core.Append
-	held    int64 // bytes taken from Limits.Appends
+	broker   *Broker
+	parent   *Append
+	client   string  // the user or address, for log lines
+	batches  []Batch // the valid ones have been copied into append
+	append   core.Append
+	reserved int64 // bytes taken from Limits.Appends
 
 	// Callbacks for the node. They are allocated once, because entries are reused.
 	onBatches func(*core.Append)
@@ -196,28 +211,29 @@ type entry struct {
 
 var entries sync.Pool
 
-// newEntry returns an entry of size bytes, when the appends in flight have room for it. Before a wait, it frees the buffers of
-// the connection, and of a run unless that is nil.
+// newEntry returns a tracker for one log entry of append a, after waiting until size more bytes may be in flight. If it
+// has to wait, it first releases the pooled buffers of the connection and of r, which may be nil.
 func (c *Caller) newEntry(a *Append, size int, r *Run) *entry {
 	e, _ := entries.Get().(*entry)
 	if e == nil {
 		e = new(entry)
 		e.onBatches, e.onRecords = e.batchesDone, e.recordsDone
 	}
-	e.broker, e.of, e.client = c.broker, a, c.Meter.Owner()
-	e.held = c.broker.Limits.Appends.Take(c.broker.Limits.Aborted, size, func() {
+	e.broker, e.parent, e.client = c.broker, a, c.Meter.Owner()
+	e.reserved = c.broker.Limits.Appends.Take(c.broker.Limits.Aborted, size, func() {
 		_ = c.Meter.BeforeWait() // the connection's next write fails, too
 		if r != nil {
-			r.park(slices.Clone(r.records))
+			r.releaseBuffer(slices.Clone(r.records))
 		}
 	})
-	a.open.Add(1)
+	a.pending.Add(1)
 	return e
 }
 
+// batchesDone is called by the node when the entry is committed or has failed. It copies the results to the batches.
 func (e *entry) batchesDone(done *core.Append) {
-	a, rows := e.of, done.Batches
-	err := e.broker.faultOf(done.Err, done.Leader)
+	a, rows := e.parent, done.Batches
+	err := e.broker.clientError(done.Err, done.Leader)
 	if !a.Independent {
 		a.Err, a.Term = err, done.Term
 		if e.broker.Sync == storage.SyncAlways() {
@@ -230,7 +246,8 @@ func (e *entry) batchesDone(done *core.Append) {
 			continue
 		}
 		row := &rows[0]
-		b.First, b.Count, b.Duplicate, b.Err = row.First, row.Count(), row.Duplicate, cmp.Or(err, e.broker.Error(row.Err))
+		b.First, b.Count, b.Duplicate = row.First, row.Count(), row.Duplicate
+		b.Err = cmp.Or(err, e.broker.Error(row.Err))
 		if b.Err != nil {
 			e.broker.noteRefusal(e.client, &b.To, b.Err)
 		}
@@ -242,23 +259,26 @@ func (e *entry) batchesDone(done *core.Append) {
 	e.finish()
 }
 
+// recordsDone is called by the node when the records of a [Run] are committed or have failed. It stores the result.
 func (e *entry) recordsDone(first uint64, leader core.NodeID, err error) {
-	e.of.First, e.of.Err = first, e.broker.faultOf(err, leader)
+	e.parent.First, e.parent.Err = first, e.broker.clientError(err, leader)
 	if err != nil {
-		e.broker.noteFailure(errcode.Of(e.of.Err))
+		e.broker.noteFailure(errcode.Of(e.parent.Err))
 	}
 	e.finish()
 }
 
+// finish releases the entry's reserved memory, recycles e, and completes the append if this was its last entry.
 func (e *entry) finish() {
-	a := e.of
-	e.broker.Limits.Appends.GiveBack(e.held)
+	a := e.parent
+	e.broker.Limits.Appends.GiveBack(e.reserved)
 	*e = entry{onBatches: e.onBatches, onRecords: e.onRecords}
 	entries.Put(e)
 	a.finish()
 }
 
-// Run gathers single records for one partition, so that the node gets them in one call. The zero value is empty.
+// Run collects consecutive single-record appends to one partition, so that they can be appended in one call. The zero
+// value is an empty run.
 type Run struct {
 	partition   uint32
 	maxMessage  int64
@@ -277,14 +297,15 @@ func (r *Run) Len() int { return len(r.records) }
 // Bytes returns the memory that the run needs while it is in flight.
 func (r *Run) Bytes() int { return r.bytes + AppendOverhead }
 
-// Takes reports whether a further record of size bytes for a partition fits into the run. Otherwise, the caller must append
-// the run first.
-func (r *Run) Takes(partition uint32, size int) bool {
+// Fits reports whether a record of size bytes for a partition can be added to the run. If not, the caller must first
+// flush the run with [Caller.AppendRun].
+func (r *Run) Fits(partition uint32, size int) bool {
 	return len(r.records) == 0 || partition == r.partition && len(r.records) < maxRun && r.bytes+size <= maxEntry
 }
 
-// AddRecord adds a record to a run that takes it, if the caller has the right write on the partition. Its key and value must
-// stay valid until AppendRun. The topic's max.message.bytes applies to a batch with only this record.
+// AddRecord validates a record and buffers it in r, for which [Run.Fits] must be true. It requires the write
+// permission. The key and value must stay valid until [Caller.AppendRun] appends the buffered records. The topic's
+// max.message.bytes applies as if the record were a batch of its own.
 func (c *Caller) AddRecord(r *Run, partition uint32, key, value []byte, size int) error {
 	if len(r.records) == 0 {
 		_, err := c.ResolveOnLeader(api.PermissionWrite, &PartitionRef{number: partition})
@@ -307,6 +328,7 @@ func (c *Caller) AddRecord(r *Run, partition uint32, key, value []byte, size int
 	return nil
 }
 
+// add buffers a record. The first record is stored inline, and the second moves the run to a pooled buffer.
 func (r *Run) add(key, value []byte) {
 	switch len(r.records) {
 	case 0:
@@ -316,12 +338,13 @@ func (r *Run) add(key, value []byte) {
 		r.records = append((*r.pooled)[:0], r.first[0])
 	}
 	r.records = append(r.records, batch.Record{})
-	last := &r.records[len(r.records)-1] // filled in place, because a copy of the struct costs more than parsing the request
+	// Filled in place, because a copy of the struct costs more than parsing the request.
+	last := &r.records[len(r.records)-1]
 	last.Key, last.Value = key, value
 }
 
-// park returns the buffer of the run to the pool, and continues with other records.
-func (r *Run) park(records []batch.Record) {
+// releaseBuffer returns the run's buffer to the pool, and replaces the run's contents with records.
+func (r *Run) releaseBuffer(records []batch.Record) {
 	if r.pooled != nil {
 		clear(r.records) // they point into requests
 		*r.pooled = r.records
@@ -331,17 +354,19 @@ func (r *Run) park(records []batch.Record) {
 	r.records, r.pooled = records, nil
 }
 
-// AppendRun is like Append for the records of a run, and empties it.
+// AppendRun is like [Caller.Append], but appends the single records that r has collected. It leaves r empty.
 func (c *Caller) AppendRun(r *Run, a *Append) {
 	e := c.newEntry(a, r.Bytes(), r)
 	c.broker.Node.AppendRecords(r.partition, r.records, a.next(), e.onRecords)
-	r.park(nil)
+	r.releaseBuffer(nil)
 	r.bytes = 0
 }
 
+// newProducerID is the internal operation that asks the leader for a new producer id.
 var newProducerID = api.Op[api.None, int64]{Name: "producer.id", OnLeader: true}
 
-// createProducerID creates a producer id. The id follows from the index of a new control entry.
+// createProducerID allocates a producer id on the leader. It appends a control entry to the log, and derives the id
+// from that entry's unique index.
 func (c *Caller) createProducerID(api.None) (int64, error) {
 	b := c.broker
 	a := core.NewControl(catalog.IssueProducerID())
@@ -351,8 +376,8 @@ func (c *Caller) createProducerID(api.None) (int64, error) {
 	return b.catalog.Producers().ID(a.Index), b.syncNow() // or another producer could get the same id after a crash
 }
 
-// NewProducerID returns an id for an idempotent producer, if the caller may append to some topic. Only the caller's user can
-// use the id.
+// NewProducerID returns an id for an idempotent producer, if the caller may append to some topic. Only the caller's
+// user can use the id.
 func (c *Caller) NewProducerID() (int64, error) {
 	if err := c.CheckWriter(); err != nil {
 		return 0, err
@@ -360,8 +385,8 @@ func (c *Caller) NewProducerID() (int64, error) {
 	return c.broker.NewProducerID(c)
 }
 
-// NewProducerID is like [Caller.NewProducerID], but checks no rights.
+// NewProducerID is like [Caller.NewProducerID], but checks no permissions.
 func (b *Broker) NewProducerID(c *Caller) (int64, error) {
 	id, _, err := attempt(c, newProducerID, struct{}{})
-	return c.sender().Claim(id), err
+	return c.sender().Bind(id), err
 }

@@ -11,11 +11,13 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// AppendAndWait appends 1 to [wire.MaxAppendBatches] batches of different partitions, all or none, and returns when the outcome is
-// known. It needs the right write. Any node may be asked. It sets First of each batch or, with a fault of kind NotAtEnd, End. The
-// batches must have no producer, and at most [wire.MaxBatchBody] bytes together.
+// AppendAndWait atomically appends 1 to [wire.MaxAppendBatches] batches for different partitions, and blocks until the
+// result is known. A follower forwards them to the leader. It requires the write permission. The batches must have no
+// producer id, and at most [wire.MaxBatchBody] bytes together.
 //
-// It waits for an election like [Caller.AwaitLeader]. It never repeats an attempt that may have succeeded.
+// On success it sets First in each batch. If a conditional append fails with errcode.NotAtEnd, it sets End.
+//
+// It retries during an election like [Caller.AwaitLeader], but never repeats an attempt that may have succeeded.
 func (c *Caller) AppendAndWait(batches []Batch) error {
 	if err := c.resolveBatches(batches); err != nil {
 		return err
@@ -23,7 +25,7 @@ func (c *Caller) AppendAndWait(batches []Batch) error {
 	var outcome appendOutcome
 	err := c.AwaitLeader(func() (err error) {
 		if c.Leads() {
-			outcome, err = c.appendHere(batches)
+			outcome, err = c.appendLocally(batches)
 		} else {
 			outcome, _, err = attempt(c, forwardAppend, batches)
 		}
@@ -36,7 +38,8 @@ func (c *Caller) AppendAndWait(batches []Batch) error {
 		return err
 	}
 	if len(outcome.Offsets) != len(batches) {
-		return errcode.New(errcode.IO, "the leader has answered %d of %s", len(outcome.Offsets), units.Count(len(batches), "batch"))
+		return errcode.New(errcode.IO, "the leader returned results for %d of %s",
+			len(outcome.Offsets), units.Count(len(batches), "batch"))
 	}
 	for i, offset := range outcome.Offsets {
 		batches[i].First, batches[i].End = offset, offset
@@ -47,8 +50,8 @@ func (c *Caller) AppendAndWait(batches []Batch) error {
 	return nil
 }
 
-// PrepareAppend waits until this node has the newest permissions and numbers of partitions, on which the partition of a key depends.
-// The leader does not wait: if it has been deposed, its append fails.
+// PrepareAppend waits until a follower has the current permissions and partition counts, so that it maps record keys to
+// the correct partitions. The leader need not wait: if it has been deposed, its append fails anyway.
 func (c *Caller) PrepareAppend() error {
 	if c.Leads() {
 		return nil
@@ -70,28 +73,38 @@ func (c *Caller) resolveBatches(batches forwardedBatches) error {
 	return nil
 }
 
-// appendOutcome has the first offset of each batch, or else the end of each batch's partition.
+// appendOutcome is the result of an atomic append. Offsets holds the base offset of each batch. If NotAtEnd is set, a
+// conditional append found an unexpected end offset, and Offsets holds each partition's actual end offset.
 type appendOutcome struct {
 	Offsets  []uint64
 	NotAtEnd bool
 }
 
+// forwardAppend is the internal operation with which a follower passes a client's batches to the leader.
 var forwardAppend = api.Op[forwardedBatches, appendOutcome]{Name: "append", OnLeader: true}
 
+// appendForwarded runs on the leader: it checks the client's permissions again, and appends the forwarded batches.
 func (c *Caller) appendForwarded(batches forwardedBatches) (appendOutcome, error) {
 	if err := c.resolveBatches(batches); err != nil {
 		return appendOutcome{}, err
 	}
 	system := c.broker.System()
 	defer system.Meter.Close()
-	return system.appendHere(batches)
+	return system.appendLocally(batches)
 }
 
-// appendHere appends on this node, and leaves the batches unchanged for another attempt.
-func (c *Caller) appendHere(batches []Batch) (outcome appendOutcome, err error) {
+// appendLocally appends on this node, without forwarding, and waits for the result. It works on a copy of the slice, so
+// that the caller can retry.
+func (c *Caller) appendLocally(batches []Batch) (outcome appendOutcome, err error) {
 	done := make(chan struct{})
 	// A single batch may share its entry with other appends.
-	a := Append{Batches: slices.Clone(batches), Independent: len(batches) == 1, Last: true, Alone: true, Done: func() { close(done) }}
+	a := Append{
+		Batches:     slices.Clone(batches),
+		Independent: len(batches) == 1,
+		Last:        true,
+		Alone:       true,
+		Done:        func() { close(done) },
+	}
 	c.Append(&a)
 	<-done
 	err = cmp.Or(a.Err, a.Batches[0].Err)
@@ -101,7 +114,8 @@ func (c *Caller) appendHere(batches []Batch) (outcome appendOutcome, err error) 
 	}
 	for i := range a.Batches {
 		offset := a.Batches[i].First
-		if outcome.NotAtEnd { // the node refuses only when the appends in the way are committed
+		// The node refuses only once the conflicting appends are committed, so the catalog has the new end offset.
+		if outcome.NotAtEnd {
 			u, _ := c.broker.catalog.Usage(a.Batches[i].To.number) // it is empty if the topic was just deleted
 			offset = u.End
 		}
@@ -110,7 +124,8 @@ func (c *Caller) appendHere(batches []Batch) (outcome appendOutcome, err error) 
 	return outcome, nil
 }
 
-// forwardedBatches pass between nodes as a request of Zue's protocol.
+// forwardedBatches are batches that a follower forwards to the leader. They are encoded as a [wire.BatchAppendRequest]
+// instead of JSON.
 type forwardedBatches []Batch
 
 // AppendBinary implements encoding.BinaryAppender.
@@ -119,7 +134,11 @@ func (f forwardedBatches) AppendBinary(dst []byte) ([]byte, error) {
 	for i := range f {
 		b := &f[i]
 		m.Batches = append(m.Batches, wire.AppendBatch{
-			Partition: b.To.number, Conditional: b.Conditional, EndOffset: b.EndOffset, Checksum: b.Checksum, Body: b.Body,
+			Partition:   b.To.number,
+			Conditional: b.Conditional,
+			EndOffset:   b.EndOffset,
+			Checksum:    b.Checksum,
+			Body:        b.Body,
 		})
 	}
 	return m.AppendTo(dst)
@@ -136,7 +155,13 @@ func (f *forwardedBatches) UnmarshalBinary(frame []byte) error {
 func BatchesOf(dst []Batch, m wire.BatchAppendRequest) []Batch {
 	dst = slices.Grow(dst, len(m.Batches))
 	for _, b := range m.Batches {
-		dst = append(dst, Batch{To: Numbered(b.Partition), Body: b.Body, Checksum: b.Checksum, Conditional: b.Conditional, EndOffset: b.EndOffset})
+		dst = append(dst, Batch{
+			To:          Numbered(b.Partition),
+			Body:        b.Body,
+			Checksum:    b.Checksum,
+			Conditional: b.Conditional,
+			EndOffset:   b.EndOffset,
+		})
 	}
 	return dst
 }

@@ -12,9 +12,9 @@ import (
 
 // The leader logs each change of a topic, a group, a user or a node. docs/guides/monitoring.md lists the lines.
 
-// Origin is the client that has asked for a change. A follower forwards it with the change.
+// Origin identifies, for the audit log, the client that requested a change. A follower forwards it with the change.
 type Origin struct {
-	User    string // "@anonymous" without a login; no user's name begins with @
+	User    string // "@anonymous" if unauthenticated; no user name begins with @
 	Address string // host:port
 }
 
@@ -29,12 +29,13 @@ func (c *Caller) Origin() Origin {
 	return Origin{cmp.Or(c.id.Name, "@anonymous"), c.Meter.Client.String()}
 }
 
-// LogChange logs a change that has just ended with err, unless it was refused. Its global offset is the end of the log.
+// LogChange writes an audit line for an administrative change that has just finished with err. It logs changes that
+// succeeded or whose outcome is unknown, but not refused ones. The line includes the log's current end offset.
 func (b *Broker) LogChange(origin Origin, err error, event string, attrs ...any) {
 	b.logChangeAt(b.Log.EndOffset(), origin, err, event, attrs...)
 }
 
-// logChangeAt is like LogChange for a change whose global offset is known.
+// logChangeAt is like [Broker.LogChange], but the audit line gives offset as the change's position in the whole log.
 func (b *Broker) logChangeAt(offset uint64, origin Origin, err error, event string, attrs ...any) {
 	attrs = append(attrs, "by", origin.User, "client", origin.Address, "global_offset", offset)
 	if err == nil {
@@ -47,27 +48,34 @@ func (b *Broker) logChangeAt(offset uint64, origin Origin, err error, event stri
 	}
 }
 
-// offsetOf returns the global offset of the first record after a control entry, whose append has ended with err. If that is
-// unknown, it returns the end of the log.
+// offsetOf returns the position of metadata change a for its audit line: the global (log-wide) offset of the first
+// record after it. err is the result of the append. If the position is unknown, offsetOf returns the log's end offset.
 func (b *Broker) offsetOf(a *core.Append, err error) uint64 {
 	if err == nil && a.Index > 0 { // after an error, the node may still use a
-		if place, err := b.Log.PositionAfter(a.Index); err == nil {
-			return place.Offset
+		if position, err := b.Log.PositionAfter(a.Index); err == nil {
+			return position.Offset
 		}
 	}
 	return b.Log.EndOffset()
 }
 
+// topicEvents maps each kind of topic change to the message of its audit line.
 var topicEvents = map[catalog.Op]string{
 	catalog.Create: "topic created", catalog.Delete: "topic deleted", catalog.Grow: "partitions added",
 	catalog.Alter: "settings changed", catalog.Replace: "settings replaced",
 }
 
+// importSteps names, for audit lines, the step of a topic import that each kind of change performs.
 var importSteps = map[catalog.Op]string{catalog.Create: "begun", catalog.Alter: "finished", catalog.Delete: "aborted"}
 
-var settingOperators = map[SettingOp]string{SetSetting: "=", UnsetSetting: "=", AppendToList: "+=", RemoveFromList: "-="}
+var settingOperators = map[SettingOp]string{
+	SetSetting:     "=",
+	UnsetSetting:   "=",
+	AppendToList:   "+=",
+	RemoveFromList: "-=",
+}
 
-// topicAttrs describes a change for the log.
+// topicAttrs returns the slog attributes of the audit line for a topic change.
 func topicAttrs(ch *catalog.Change) []any {
 	attrs := []any{"topic", ch.Name}
 	if ch.Partitions > 0 {

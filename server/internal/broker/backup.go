@@ -20,40 +20,46 @@ import (
 // MaxBackups is the maximum number of snapshots that clients read at the same time.
 const MaxBackups = 4
 
-// Backup is a snapshot of the log that one client reads. The broker ends it when the client has paused for too long, or when
-// the disk is almost full. Its methods must not be called concurrently.
+// Backup is a snapshot of the log that one client reads. The broker ends it when the client has paused for too long, or
+// when the disk is almost full. Its methods must not be called concurrently.
 type Backup struct {
 	// Files are the snapshot's files. The caller must not modify them.
 	Files []storage.SnapshotFile
 
-	broker  *Broker
-	snap    *storage.Snapshot
-	used    atomic.Int64 // Unix time of the end of the last read, in ns; math.MaxInt64 during a read, which has its own timeout
-	reason  atomic.Pointer[string]
-	ended   chan struct{}
-	endOnce sync.Once
+	broker *Broker
+	snap   *storage.Snapshot
+	// lastReadAt is when the last read ended, in Unix nanoseconds. It is math.MaxInt64 during a read, which has its own
+	// timeout.
+	lastReadAt atomic.Int64
+	reason     atomic.Pointer[string] // why the backup was ended; nil until then
+	ended      chan struct{}
+	endOnce    sync.Once
 
-	// file is the segment that the client reads, by its position in Files. It is nil if that segment is not on the disk as
-	// the snapshot has it.
-	at   int
-	file *os.File
+	// file is the open segment that the client is reading, and fileIndex its index in Files. file is nil if the segment
+	// on disk differs from the one in the snapshot.
+	fileIndex int
+	file      *os.File
 }
 
-// StartBackup takes a snapshot, for administrators. The caller must close it.
+// StartBackup takes a snapshot of the log for the client to download. Only administrators may call it. The caller must
+// close the backup.
 func (c *Caller) StartBackup() (*Backup, error) {
 	b := c.broker
 	if err := c.CheckAdministrator(); err != nil {
 		return nil, err
 	}
 	if b.DiskTight() {
-		return nil, errcode.New(errcode.DiskFull, "the disk of this node is almost full: back up another node, or free some space")
+		return nil, errcode.New(errcode.DiskFull,
+			"the disk of this node is almost full: back up another node, or free some space")
 	}
 	if !b.catalog.CoversLog() {
 		return nil, b.Error(catalog.ErrIncomplete)
 	}
 	if b.backups.Add(1) > MaxBackups {
 		b.backups.Add(-1)
-		return nil, errcode.New(errcode.Overloaded, "%d backups of this node are in progress, which is the maximum: retry later, or back up another node", MaxBackups)
+		return nil, errcode.New(errcode.Overloaded,
+			"%d backups of this node are in progress, which is the maximum: retry later, or back up another node",
+			MaxBackups)
 	}
 	snap, err := b.Log.Snapshot(core.BackupState)
 	if errors.Is(err, core.ErrState) { // the node is still copying the log
@@ -63,8 +69,8 @@ func (c *Caller) StartBackup() (*Backup, error) {
 		b.backups.Add(-1)
 		return nil, b.Error(err)
 	}
-	backup := &Backup{Files: snap.Files(), broker: b, snap: snap, ended: make(chan struct{}), at: -1}
-	backup.used.Store(time.Now().UnixNano())
+	backup := &Backup{Files: snap.Files(), broker: b, snap: snap, ended: make(chan struct{}), fileIndex: -1}
+	backup.lastReadAt.Store(time.Now().UnixNano())
 	b.snapshots.Store(snap, nil)
 	b.tasks.Go(backup.watch)
 	return backup, nil
@@ -73,7 +79,8 @@ func (c *Caller) StartBackup() (*Backup, error) {
 // EndOffset returns the global offset after the last record of the snapshot.
 func (b *Backup) EndOffset() uint64 { return b.snap.EndOffset() }
 
-// watch returns when the backup has ended, and ends it if necessary.
+// watch ends the backup if the disk becomes almost full or the client stays idle for too long, because a snapshot pins
+// the disk space of deleted segments. It returns when the backup has ended.
 func (b *Backup) watch() {
 	idle := b.broker.Limits.Timeouts.BackupIdle
 	for {
@@ -83,7 +90,7 @@ func (b *Backup) watch() {
 		case now := <-time.After(min(time.Second, idle/4)):
 			if b.broker.DiskTight() {
 				b.end("the disk of this node is almost full, and the backup kept the space of removed records: back up another node, or free some space")
-			} else if now.Sub(time.Unix(0, b.used.Load())) > idle {
+			} else if now.Sub(time.Unix(0, b.lastReadAt.Load())) > idle {
 				b.end(fmt.Sprintf("the client has read nothing for %v", idle))
 			}
 		}
@@ -107,9 +114,10 @@ func (b *Backup) Close() {
 	b.closeFile()
 }
 
-// ArchivedSegment is a range of a file of a backup. It is valid until Release.
-type ArchivedSegment struct {
-	// File is positioned at the range. If it is nil, the range is Mapped, which only AppendMapped may read, followed by Rest.
+// BackupChunk is a byte range of one file of a backup, ready to be sent to the client. It is valid until Release.
+type BackupChunk struct {
+	// File, if not nil, is positioned at the start of the range. Otherwise the range consists of Mapped followed by
+	// Rest. Mapped is memory-mapped, and must be read only through AppendMapped.
 	File         *os.File
 	Mapped, Rest []byte
 
@@ -117,26 +125,28 @@ type ArchivedSegment struct {
 	lease  storage.Lease
 }
 
-// ReadBackup returns length bytes of a file of a backup, for administrators. It refuses a nil backup.
-func (c *Caller) ReadBackup(b *Backup, file int, offset, length int64) (ArchivedSegment, error) {
+// ReadBackup returns length bytes at offset of the file b.Files[file]. Only administrators may call it. It returns an
+// error if b is nil.
+func (c *Caller) ReadBackup(b *Backup, file int, offset, length int64) (BackupChunk, error) {
 	if err := c.CheckAdministrator(); err != nil {
-		return ArchivedSegment{}, err
+		return BackupChunk{}, err
 	}
 	if b == nil {
-		return ArchivedSegment{}, errcode.New(errcode.InvalidRequest, "snapshot read request without a snapshot request before it on this connection")
+		return BackupChunk{}, errcode.New(errcode.InvalidRequest,
+			"snapshot read request without a snapshot request before it on this connection")
 	}
 	mapped, rest, lease, err := b.snap.Read(file, offset, length)
 	if reason := b.reason.Load(); err != nil && reason != nil {
-		return ArchivedSegment{}, errcode.New(errcode.Overloaded, "the server has ended the backup: %s", *reason)
+		return BackupChunk{}, errcode.New(errcode.Overloaded, "the server has ended the backup: %s", *reason)
 	}
 	if errors.Is(err, storage.ErrBusy) || errors.Is(err, storage.ErrOutdated) || errors.Is(err, storage.ErrFault) {
-		return ArchivedSegment{}, c.broker.Error(err)
+		return BackupChunk{}, c.broker.Error(err)
 	}
 	if err != nil {
-		return ArchivedSegment{}, errcode.New(errcode.InvalidRequest, "%w", err)
+		return BackupChunk{}, errcode.New(errcode.InvalidRequest, "%w", err)
 	}
-	b.used.Store(math.MaxInt64)
-	p := ArchivedSegment{Mapped: mapped, Rest: rest, backup: b, lease: lease}
+	b.lastReadAt.Store(math.MaxInt64)
+	p := BackupChunk{Mapped: mapped, Rest: rest, backup: b, lease: lease}
 	if f := b.open(file); f != nil {
 		if _, err := f.Seek(offset, io.SeekStart); err == nil {
 			p.File = f
@@ -145,8 +155,9 @@ func (c *Caller) ReadBackup(b *Backup, file int, offset, length int64) (Archived
 	return p, nil
 }
 
-// AppendMapped appends a part of p.Mapped. If the disk cannot read it, it appends zeros, and the client finds the damage.
-func (p *ArchivedSegment) AppendMapped(dst, part []byte) []byte {
+// AppendMapped appends part, a subslice of the memory-mapped p.Mapped, to dst. After a disk error it appends zeros
+// instead, and leaves it to the client to detect the damage.
+func (p *BackupChunk) AppendMapped(dst, part []byte) []byte {
 	dst, err := p.lease.Append(dst, part)
 	if err != nil {
 		p.damaged(err)
@@ -155,33 +166,34 @@ func (p *ArchivedSegment) AppendMapped(dst, part []byte) []byte {
 	return dst
 }
 
-// Unreadable reports that the disk could not read p.File.
-func (p *ArchivedSegment) Unreadable() { p.damaged(&storage.FaultError{Path: p.File.Name()}) }
+// Unreadable tells the broker that reading p.File failed with a disk error, so that the segment gets repaired.
+func (p *BackupChunk) Unreadable() { p.damaged(&storage.FaultError{Path: p.File.Name()}) }
 
-func (p *ArchivedSegment) damaged(err error) {
+// damaged logs err and requests a repair, if err indicates that the log is corrupt.
+func (p *BackupChunk) damaged(err error) {
 	if damage := storage.DamageIn(err); damage != nil {
 		p.backup.broker.Logger.Error("a backup found damage", "err", damage)
 		p.backup.broker.foundDamage(damage)
 	}
 }
 
-// Release ends the use of p.
-func (p *ArchivedSegment) Release() {
+// Release invalidates the chunk's bytes, and restarts the backup's idle timeout.
+func (p *BackupChunk) Release() {
 	p.lease.Release()
-	p.backup.used.Store(time.Now().UnixNano())
+	p.backup.lastReadAt.Store(time.Now().UnixNano())
 }
 
-// open returns the file of a segment if the disk has it as the snapshot does: it is sealed, and was not removed or cleaned.
-// Otherwise, it returns nil.
+// open opens b.Files[i], so that it can be sent without copying. It returns nil unless the file is a segment that is
+// still identical to the snapshot's version: sealed, and neither deleted nor rewritten by the cleaner.
 func (b *Backup) open(i int) *os.File {
-	if i == b.at {
+	if i == b.fileIndex {
 		return b.file
 	}
 	b.closeFile()
-	b.at = i
+	b.fileIndex = i
 	want := &b.Files[i]
 	if filepath.Ext(want.Name) != ".log" {
-		return nil // for indexes, it does not pay
+		return nil // not worthwhile for index files
 	}
 	f, err := os.Open(b.snap.Path(i))
 	if err != nil {
@@ -202,5 +214,5 @@ func (b *Backup) closeFile() {
 	if b.file != nil {
 		_ = b.file.Close() // only read
 	}
-	b.at, b.file = -1, nil
+	b.fileIndex, b.file = -1, nil
 }

@@ -1,7 +1,16 @@
-// Package broker has the rules that all protocols share: rights, topics, appends, reads, repair and retry, forwarding to the
-// leader, and health. A protocol gets only a [Caller], whose methods check its rights, so a new request cannot forget to.
+// Package broker implements the request handling that Kafka's protocol, Zue's own protocol and HTTP share:
+// authorization, topics, appends, reads, retries after a repair, forwarding to the leader, and health checks.
 //
-// Unless a comment says otherwise, the errors of this package are faults, or errors of the connection's writes.
+// A protocol sees the broker only through a [Caller], which represents one client during one request. The methods of
+// Caller check the client's permissions, so that a new request type cannot forget to. They also charge the memory that
+// they use to the connection's [limit.Meter].
+//
+// All partitions share one replicated log with one leader. A partition has an index within its topic, as in Kafka, and
+// a cluster-wide number that is never reused. A global offset counts the records of all partitions together. The
+// catalog is the topic metadata that each node derives from the log. A "scan" is a slow request, such as listing all
+// topics, of which each user may run only a few at a time.
+//
+// Unless a comment says otherwise, an error from this package is an [errcode.Error] or a write error of the connection.
 package broker
 
 import (
@@ -28,7 +37,7 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// Options are the parts that a [Broker] works with. All fields are required.
+// Options holds the dependencies and the configuration of a [Broker]. All fields are required.
 type Options struct {
 	Log     *storage.Log
 	Dir     string             // of Log
@@ -38,15 +47,17 @@ type Options struct {
 	Keys    *auth.Keyring
 	Users   *auth.Store
 	Limits  *limit.Limits
-	// Scheduler runs the coordinator, and the waits of the broker that the simulator reaches.
+	// Scheduler provides the goroutines and the clock for the coordinator and for some of the broker's waits, so that
+	// the simulator can control them.
 	Scheduler scheduler.Scheduler
-	// Describe adds what only the broker's owner knows to a status.
+	// Describe fills in the parts of a status that only the enclosing server knows.
 	Describe func(*api.Status)
-	// SettingUp reports whether the owner has yet to create the users and topics that the node should start with.
+	// SettingUp reports whether the server has yet to create its initial users and topics.
 	SettingUp func() bool
 	// DiskTight is [replication.Node.DiskTight], except in tests.
 	DiskTight func() bool
-	// ScrubInterval is the time between two scrubs; negative: none. ScrubRate is the bytes per second that a scrub reads.
+	// ScrubInterval is the time between two scrubs, which read the whole log to find corruption. A negative value
+	// disables them. ScrubRate is their speed in bytes per second.
 	ScrubInterval time.Duration
 	ScrubRate     int64
 	Logger        *slog.Logger
@@ -61,20 +72,27 @@ type Broker struct {
 	deadlines  *deadlines            // of long polls
 	operations map[string]*Operation // see Handle
 
-	badPositions atomic.Int64 // places in segment files that the last scrub has found; at least 1 if a reader has found one since
-	backups      atomic.Int64
-	snapshots    sync.Map // has the *storage.Snapshot of each backup as a key
-	sentRecords  atomic.Uint64
-	refusals     refusals
-	imports      atomic.Pointer[importCount]
-	outages      outages
-	deleting     sync.RWMutex   // see KeepTopics
-	tasks        sync.WaitGroup // the scrub, logOutages, and the watches of backups
+	// damageCount is the number of damaged ranges that the last scrub found in segment files. It is at least 1 if a
+	// read has found damage since.
+	damageCount atomic.Int64
+	backups     atomic.Int64
+	snapshots   sync.Map // has the *storage.Snapshot of each backup as a key
+	sentRecords atomic.Uint64
+	refusals    refusals
+	imports     atomic.Pointer[importCount]
+	outages     outages
+	deleting    sync.RWMutex   // see KeepTopics
+	tasks       sync.WaitGroup // the scrub, logOutages, and the watches of backups
 }
 
 // New returns a broker, and starts its goroutines. The caller must call Wait.
 func New(o Options) *Broker {
-	b := &Broker{Options: o, catalog: o.Node.Catalog(), deadlines: newDeadlines(o.Limits.Stopping), operations: map[string]*Operation{}}
+	b := &Broker{
+		Options:    o,
+		catalog:    o.Node.Catalog(),
+		deadlines:  newDeadlines(o.Limits.Stopping),
+		operations: map[string]*Operation{},
+	}
 	b.partitions = o.Node.Partitions().With(partition.ReadUncommitted)
 	Handle(b, forwardAppend, (*Caller).appendForwarded)
 	Handle(b, newProducerID, (*Caller).createProducerID)
@@ -93,43 +111,47 @@ func New(o Options) *Broker {
 // Wait waits for the broker's goroutines. They end when Limits.Stopping has ended, and all backups are closed.
 func (b *Broker) Wait() { b.tasks.Wait() }
 
-// Caller is a client during one request. Its methods must not be called concurrently.
+// Caller is the broker's API for one client during one request. Its methods check the client's permissions and resource
+// limits. They must not be called concurrently.
 type Caller struct {
-	// Rights are those at the start of the request, or after its last wait. If Rights.Err is set, all methods that need a right
-	// return it.
+	// Authorizer holds the client's permissions as of the start of the request, or the end of its last wait. If
+	// Authorizer.Err is set, every method that requires a permission returns that error.
 	auth.Authorizer
-	// Meter pays for the request.
+	// Meter accounts for the memory and processor time that the request uses.
 	Meter *limit.Meter
-	// External says that the client has come through the external listener, so an operation must name external addresses.
+	// External says that the client has come through the external listener, so an operation must name external
+	// addresses.
 	External bool
 
 	broker   *Broker
-	id       *auth.Identity   // nil: Rights never change
+	id       *auth.Identity   // nil if Authorizer never changes
 	origin   *Origin          // nil, unless another node has forwarded the request
 	defaults *settingDefaults // nil until the request needs them
-	caughtUp bool             // a barrier has succeeded
+	caughtUp bool             // this node has caught up with the leader during the request
 	repaired bool             // the request has waited for a repair, and does not wait again
 
 	downloads downloads
 }
 
-// Access returns the caller for the next request of a connection. It is [Broker.As], and all that a protocol gets of the broker.
+// Access creates the [Caller] for the next request of a connection. [Broker.As] implements it. Protocols receive this
+// function instead of the broker, so that they cannot bypass authorization.
 type Access func(id *auth.Identity, m *limit.Meter) Caller
 
-// As returns a caller with the present rights of an identity, which must not change during the request. It does not allocate.
-// A nil identity has the rights [auth.Observer].
+// As returns a caller with the current permissions of id, which must not change during the request. A nil id may only
+// see the server's status ([auth.Observer]). As does not allocate.
 func (b *Broker) As(id *auth.Identity, m *limit.Meter) Caller {
 	c := Caller{Authorizer: auth.Observer, Meter: m, broker: b, id: id}
 	c.refresh()
 	return c
 }
 
-// System returns a caller for the server's own work, with the rights of an administrator. If it takes memory, close its Meter.
+// System returns a caller with an administrator's permissions, for the server's own work. Its Meter must be closed if
+// the work reserves memory.
 func (b *Broker) System() Caller {
 	return Caller{Authorizer: auth.All, Meter: b.Limits.NewMeter("@server"), broker: b}
 }
 
-// refresh updates the rights after a wait.
+// refresh reloads the caller's permissions, which may have changed while the request was waiting.
 func (c *Caller) refresh() {
 	if c.id != nil {
 		c.Authorizer = c.broker.Users.Authorize(c.broker.Limits.Stopping, c.id)
@@ -142,20 +164,21 @@ func (c *Caller) Alone() bool { return c.broker.Cluster.Alone() }
 // SettingUp reports whether the node has yet to create the topics that it should start with.
 func (c *Caller) SettingUp() bool { return c.broker.SettingUp() }
 
-// CheckLeader returns a fault that names the leader, unless this node leads.
+// CheckLeader returns nil if this node is the leader, and otherwise a NotLeader error that names the leader.
 func (c *Caller) CheckLeader() error { return c.broker.Cluster.CheckLeader() }
 
-// Leads reports whether this node led when it last ran its core. Unlike CheckLeader, it does not wait for the core.
+// Leads reports whether this node was the leader after its latest Raft step. Unlike CheckLeader, it never blocks.
 func (c *Caller) Leads() bool { return c.broker.Node.Term() != 0 }
 
 // ReadReplica returns the follower from which a consumer in a rack should read, or 0 if it should stay with this node.
 func (c *Caller) ReadReplica(rack string) uint16 { return uint16(c.broker.Cluster.ReadReplica(rack)) }
 
-// CheckMember returns a fault if this node was removed from its cluster.
+// CheckMember returns an error if this node was removed from its cluster.
 func (c *Caller) CheckMember() error { return c.broker.Cluster.CheckMember() }
 
-// checkObserver checks that the caller may see the state of the server. All users may. Until a node has seen users, all clients
-// may, even if it cannot tell their rights: operators need the status of a node that cannot catch up.
+// checkObserver returns an error unless the caller may see the server's status, as every authenticated user may. Until
+// the node knows of any users, all clients may, even if their permissions cannot be determined, because operators need
+// the status of a node that cannot catch up.
 func (c *Caller) checkObserver() error {
 	if c.Err != nil && c.broker.Users.AuthRequired() {
 		return c.Err
@@ -163,8 +186,9 @@ func (c *Caller) checkObserver() error {
 	return nil
 }
 
-// ReadIndex waits until this node has all that any client was told before the call: records, topics and users. It returns the
-// global offset after these records. With a timeout of 0, it waits until the node gives up.
+// ReadIndex makes later reads linearizable, using Raft's read index: it waits until this node has all records, topics
+// and users that were acknowledged before the call. It returns the global (log-wide) offset after those records. With a
+// timeout of 0, it waits until the node itself gives up.
 func (c *Caller) ReadIndex(timeout time.Duration) (end uint64, err error) {
 	if err := c.checkObserver(); err != nil {
 		return 0, err
@@ -184,8 +208,9 @@ func (c *Caller) ReadIndex(timeout time.Duration) (end uint64, err error) {
 	return end, err
 }
 
-// CatchUp is like [Caller.AwaitCurrent] for requests that should also work without a quorum. It does not wait if the node has long
-// been without a leader, and reports whether the node is current.
+// CatchUp tries to catch up with the leader, and reports whether it succeeded. It is a best-effort
+// [Caller.AwaitCurrent] for requests that should also work without a quorum, so it does not wait if the node has had no
+// leader for a long time.
 func (c *Caller) CatchUp() bool {
 	if c.CheckConnected() != nil {
 		return c.caughtUp
@@ -193,7 +218,8 @@ func (c *Caller) CatchUp() bool {
 	return c.AwaitCurrent() == nil
 }
 
-// CheckConnected returns a fault if this node has reached no leader for longer than an election should take. It does not wait.
+// CheckConnected returns an error if this node has reached no leader for longer than an election should take. It does
+// not wait.
 func (c *Caller) CheckConnected() error {
 	st := c.broker.Cluster.Observation()
 	if !c.Alone() && st.At.Sub(st.Led) > leaderlessAfter {
@@ -202,8 +228,8 @@ func (c *Caller) CheckConnected() error {
 	return nil
 }
 
-// AwaitCurrent is a barrier for requests whose response must not be based on outdated state. It fails without a
-// quorum. It waits for an election like [Caller.AwaitLeader].
+// AwaitCurrent waits until this node has caught up with the leader, for requests that must not see stale data. It fails
+// without a quorum, and retries during an election like [Caller.AwaitLeader].
 func (c *Caller) AwaitCurrent() error {
 	if c.caughtUp {
 		return nil
@@ -218,15 +244,17 @@ func (c *Caller) AwaitCurrent() error {
 	return err
 }
 
-var errNotCurrent = errcode.New(errcode.NotLeader, "this node reaches no leader or lags behind it, so its data may be outdated: retry, or try another node")
+var errNotCurrent = errcode.New(errcode.NotLeader,
+	"this node cannot reach a leader or lags behind it, so its data may be outdated: retry, or try another node")
 
-var errBehind = errcode.New(errcode.Overloaded, "this node has not caught up with its cluster: retry, or try another node")
+var errBehind = errcode.New(errcode.Overloaded,
+	"this node has not caught up with its cluster: retry, or try another node")
 
 // leaderPoll is the time between two attempts of AwaitLeader.
 const leaderPoll = 20 * time.Millisecond
 
-// AwaitLeader calls do, and repeats that for up to 3 s while it fails with a fault of kind NotLeader, after which nothing has changed.
-// So the client of a request that goes to the leader does not notice an election.
+// AwaitLeader calls do, and retries for up to 3 s while it fails with errcode.NotLeader, so that the client does not
+// notice an election. Retrying is safe because this error means that nothing was changed.
 func (c *Caller) AwaitLeader(do func() error) error {
 	taken, clock := c.Meter.Taken(), c.broker.Scheduler
 	for began := clock.Now(); ; c.Meter.Keep(taken) {
@@ -235,14 +263,17 @@ func (c *Caller) AwaitLeader(do func() error) error {
 			return err
 		}
 		if clock.Now().Sub(began) >= leaderlessAfter || clock.Sleep(c.broker.Limits.Stopping, leaderPoll) != nil {
-			return errcode.New(errcode.NotLeader, "this node reaches no leader: retry, or try another node")
+			return errcode.New(errcode.NotLeader, "this node cannot reach a leader: retry, or try another node")
 		}
 	}
 }
 
-// CaughtUp reports whether a barrier of this request has succeeded.
+// CaughtUp reports whether this node has caught up with the leader during this request, for example in
+// [Caller.ReadIndex].
 func (c *Caller) CaughtUp() bool { return c.caughtUp }
 
+// readIndex waits until this node has everything that the leader has committed, and returns the log's end offset. It
+// translates failures to errors for clients.
 func (b *Broker) readIndex(ctx context.Context) (end uint64, err error) {
 	end, err = b.Node.ReadIndex(ctx)
 	switch {
@@ -251,16 +282,17 @@ func (b *Broker) readIndex(ctx context.Context) (end uint64, err error) {
 	case b.Cluster.Alone() && b.failure() != nil: // the log has all acknowledged records, and cannot grow
 		return b.Log.EndOffset(), nil
 	case errors.Is(err, core.ErrOverloaded):
-		return 0, errcode.New(errcode.Overloaded, "too many barriers are in progress: retry")
+		return 0, errcode.New(errcode.Overloaded, "too many read index requests are in progress: retry")
 	case errors.Is(err, core.ErrQuorumFailed):
-		return 0, errcode.New(errcode.NotLeader, "the leader has changed during the barrier: retry")
+		return 0, errcode.New(errcode.NotLeader, "the leader changed during the read index request: retry")
 	case errors.Is(err, core.ErrNoLeader):
-		return 0, errcode.New(errcode.NotLeader, "no leader answered this node in time: retry, or try another node")
+		return 0, errcode.New(errcode.NotLeader, "no leader responded to this node in time: retry, or try another node")
 	}
 	return 0, cluster.ErrUnavailable
 }
 
-// syncNow makes all entries durable on a node that does not sync each one. Some must not be lost, whatever the policy.
+// syncNow fsyncs the log, unless the sync policy already does so for each entry. It is for changes that must survive a
+// crash under any policy, such as a revoked permission.
 func (b *Broker) syncNow() error {
 	if b.Sync == storage.SyncAlways() {
 		return nil
@@ -268,13 +300,15 @@ func (b *Broker) syncNow() error {
 	return b.Log.Sync()
 }
 
-type kindOf struct {
+// errorMapping assigns a client-visible error kind to an error of the replication or storage layer.
+type errorMapping struct {
 	err  error
 	kind errcode.Kind
 }
 
-// kinds has the kinds of the errors of the node and the log. The first match counts. All other errors are of kind IO.
-var kinds = []kindOf{
+// errorMappings translates errors of the replication and storage layers. The first match wins, and the default is
+// errcode.IO.
+var errorMappings = []errorMapping{
 	{core.ErrInsufficientISR, errcode.NotEnoughReplicas},
 	{core.ErrOverloaded, errcode.Overloaded},
 	{core.ErrDiskFull, errcode.DiskFull},
@@ -282,7 +316,8 @@ var kinds = []kindOf{
 	{core.ErrStopped, errcode.QuorumFailed},
 	{core.ErrReplicationTimeout, errcode.Timeout},
 	{core.ErrNoLeader, errcode.NotLeader},
-	// These two come before the errors that they may wrap. After the first, the record may be in the log, whatever the cause.
+	// These two precede the errors that they may wrap. After ErrFailed, the record may be in the log, whatever the
+	// cause.
 	{storage.ErrFailed, errcode.IO},
 	{storage.ErrCorrupt, errcode.IO},
 	{partition.ErrBucket, errcode.BucketUnavailable},
@@ -290,7 +325,8 @@ var kinds = []kindOf{
 	{storage.ErrOutdated, errcode.Overloaded},
 	{catalog.ErrUnknownProducer, errcode.UnknownProducer},
 	{catalog.ErrFenced, errcode.ProducerFenced},
-	{catalog.ErrNoTransaction, errcode.NotEnoughReplicas}, // the coordinator has accepted the batch, and decides again about the retry
+	// This kind makes the client retry. The coordinator has accepted the batch, and will check the retry again.
+	{catalog.ErrNoTransaction, errcode.NotEnoughReplicas},
 	{catalog.ErrInTransaction, errcode.TransactionState},
 	{catalog.ErrGap, errcode.SequenceGap},
 	{catalog.ErrForgotten, errcode.DuplicateForgotten},
@@ -313,15 +349,16 @@ var kinds = []kindOf{
 	{batch.ErrTooLarge, errcode.InvalidRecord},
 }
 
-// freeSpace says what to do about a full disk.
-const freeSpace = `shorten the retention of large topics with "zue-client topic alter", remove old records with "zue-client topic trim", or make the disk larger`
+// diskFullAdvice is appended to messages about a full disk, to tell the operator what to do.
+const diskFullAdvice = `shorten the retention of large topics with "zue-client topic alter", remove old records with "zue-client topic trim", or make the disk larger`
 
-// Error returns the fault for an error of the node or the log. It returns a fault, and nil, unchanged. It does not wait for the
-// node, so the node's callbacks may call it.
-func (b *Broker) Error(err error) error { return b.faultOf(err, 0) }
+// Error converts an error of the replication or storage layer to an [errcode.Error] for the client. It returns nil for
+// nil, and keeps an existing errcode.Error. It does not wait for the node, so the node's callbacks may call it.
+func (b *Broker) Error(err error) error { return b.clientError(err, 0) }
 
-// faultOf is like Fault. leader is the node that an append has named as the leader, or 0.
-func (b *Broker) faultOf(err error, leader core.NodeID) error {
+// clientError converts an internal error to an [errcode.Error], like [Broker.Error]. If leader is not 0, a NotLeader
+// error redirects the client to that node.
+func (b *Broker) clientError(err error, leader core.NodeID) error {
 	if err == nil {
 		return nil
 	}
@@ -342,13 +379,13 @@ func (b *Broker) faultOf(err error, leader core.NodeID) error {
 	}
 	kind := errcode.IO
 	errors.As(err, &kind)
-	if i := slices.IndexFunc(kinds, func(k kindOf) bool { return errors.Is(err, k.err) }); i >= 0 {
-		kind = kinds[i].kind
+	if i := slices.IndexFunc(errorMappings, func(k errorMapping) bool { return errors.Is(err, k.err) }); i >= 0 {
+		kind = errorMappings[i].kind
 	} else if storage.IsFull(err) {
 		kind = errcode.DiskFull
 	}
 	if kind == errcode.DiskFull {
-		return errcode.New(kind, "%w: %s", err, freeSpace)
+		return errcode.New(kind, "%w: %s", err, diskFullAdvice)
 	}
 	return errcode.New(kind, "%w", err)
 }

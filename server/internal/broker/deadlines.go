@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// deadlineStep is the precision of long waits: the deadline of a wait of ten steps or more is rounded down to a step.
+// deadlineStep is the granularity of long-poll deadlines. A wait of ten steps or more is rounded down to a multiple of
+// it, so that many waits share one timer.
 const deadlineStep = 50 * time.Millisecond
 
 // deadlines lets long polls share their timers. The server then wakes once for many idle consumers.

@@ -9,15 +9,15 @@ import (
 	"github.com/zue-log/zue/server/internal/cluster"
 )
 
-// downloads is the state of a request that reads tiered records.
+// downloads is the state of a request that may have to download records from tiered storage.
 type downloads struct {
 	overlapped *partition.Reader // the reader for the current call of EachPartition, or nil
-	leaveScan  func()            // set while the request counts as a scan
-	waited     time.Duration     // for the bucket, so far
-	hurried    bool              // see [partition.Reader.Hurried]
+	leaveScan  func()            // releases the request's slot from EnterScan; nil if it holds none
+	waited     time.Duration     // total time spent waiting for downloads
+	hurried    bool              // wait only briefly for a download
 }
 
-// uncommitted returns the reader of this request that includes open and aborted transactions.
+// uncommitted returns a read_uncommitted partition reader for this request: it includes open and aborted transactions.
 func (c *Caller) uncommitted() partition.Reader {
 	if r := c.downloads.overlapped; r != nil {
 		return *r
@@ -29,12 +29,14 @@ func (c *Caller) uncommitted() partition.Reader {
 	return r
 }
 
-// committed returns the reader of this request for committed records.
+// committed returns a read_committed partition reader for this request.
 func (c *Caller) committed() partition.Reader { return c.uncommitted().With(partition.ReadCommitted) }
 
-// EachPartition calls do for each i from 0 to n-1, and returns the first error. If do searches tiered partitions with methods of c,
-// the downloads of all calls overlap. The calls are not concurrent, but come in any order. A call in which a method has failed
-// for lack of a download is repeated later, so do must overwrite its earlier result for the same i.
+// EachPartition calls do for each i from 0 to n-1, and returns the first error. Unlike a plain loop, it lets the
+// downloads from tiered storage that do triggers through c run in parallel.
+//
+// The calls themselves are sequential, but in any order. A call that fails because its download is not ready is
+// repeated later, so do must overwrite its earlier result for the same i.
 func (c *Caller) EachPartition(n int, do func(i int) error) error {
 	outer := c.downloads.overlapped
 	defer func() { c.downloads.overlapped = outer }()
@@ -44,11 +46,12 @@ func (c *Caller) EachPartition(n int, do func(i int) error) error {
 	})
 }
 
-// downloadWaiter waits for the bucket as long as the caller's client does.
+// downloadWaiter is a [Caller] acting as a [partition.Waiter]: it waits for downloads from tiered storage, and gives up
+// when the client disconnects.
 type downloadWaiter Caller
 
-// AwaitDownload implements [partition.Waiter]. The request does not count as a scan meanwhile, because a slow bucket would
-// otherwise block the user's other scans, such as the status.
+// AwaitDownload implements [partition.Waiter]. While it waits, the request gives up its slot among the user's slow
+// requests ([limit.MaxScans]). A slow bucket would otherwise block the user's other ones, such as status requests.
 func (w *downloadWaiter) AwaitDownload(done <-chan struct{}, timeout time.Duration) (err error) {
 	began := time.Now()
 	defer func() { w.downloads.waited += time.Since(began) }()
@@ -60,7 +63,8 @@ func (w *downloadWaiter) AwaitDownload(done <-chan struct{}, timeout time.Durati
 	return err
 }
 
-// await ends early if the client has gone, the server stops, or other requests need the memory of this one.
+// await waits until done is closed or the timeout passes. It fails early if the client disconnects, the server stops,
+// or other requests need this request's memory.
 func (w *downloadWaiter) await(done <-chan struct{}, timeout time.Duration) error {
 	m := w.Meter
 	if err := errors.Join(m.Account.Err(), m.BeforeWait()); err != nil {
@@ -79,7 +83,8 @@ func (w *downloadWaiter) await(done <-chan struct{}, timeout time.Duration) erro
 	return nil
 }
 
-// endScan ends the request's scan, and reports whether it had one.
+// endScan releases the request's slot among its user's slow requests ([limit.MaxScans]), and reports whether it held
+// one.
 func (d *downloads) endScan() bool {
 	if d.leaveScan == nil {
 		return false

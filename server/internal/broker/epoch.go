@@ -8,16 +8,18 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// A leader epoch is Kafka's name for a term. Consumers remember the epoch of their last batch, and ask each new leader where that
-// epoch has ended. A failover loses no record that a consumer saw. A restore does, and it begins a higher epoch: see core.Rebootstrap.
+// A leader epoch is Kafka's name for a term. Consumers remember the epoch of their last batch, and ask each new leader
+// where that epoch has ended. A failover loses no record that a consumer saw. A restore does, and it begins a higher
+// epoch: see core.Rebootstrap.
 
 // NoEpoch stands for an unknown leader epoch.
 const NoEpoch = -1
 
-// firstTerm is the term of a new cluster's first leader, which has epoch 0, as in Kafka.
+// firstTerm is the Raft term of a new cluster's first leader. It maps to leader epoch 0, Kafka's first epoch.
 const firstTerm = 2
 
-// epochOf returns the leader epoch of a term. Term 0 is unknown, and only the storage library appends records in term 1.
+// epochOf converts a Raft term to a Kafka leader epoch. Term 0 means unknown. Term 1 maps to epoch 0 like firstTerm;
+// only direct users of the storage library append records in it.
 func epochOf(term uint64) int32 {
 	if term == 0 {
 		return NoEpoch
@@ -28,8 +30,9 @@ func epochOf(term uint64) int32 {
 // BatchEpoch returns the leader epoch in which a batch was appended, or NoEpoch.
 func BatchEpoch(b *storage.PartitionBatch) int32 { return epochOf(b.Term) }
 
-// Epoch returns the leader epoch of all partitions: that in which this node leads, or else that of its last committed entry. The term
-// of a candidate does not count, because clients would ignore a leader with a lower one.
+// Epoch returns the current leader epoch, which all partitions share. The leader derives it from its own Raft term, and
+// other nodes from their last committed entry. A candidate's term is not used, because clients that had seen it would
+// ignore a leader with a lower epoch.
 func (c *Caller) Epoch() int32 { return epochOf(max(c.broker.Node.Term(), c.broker.catalog.Term())) }
 
 var (
@@ -37,7 +40,8 @@ var (
 	errUnknownEpoch = errcode.New(errcode.UnknownEpoch, "this node does not know the client's leader epoch yet: retry")
 )
 
-// CheckEpoch returns a fault unless the epoch that a client takes for the current one is [Caller.Epoch] or NoEpoch.
+// CheckEpoch validates the current leader epoch in a client's request. It returns a FencedEpoch error if the epoch is
+// older than [Caller.Epoch], and UnknownEpoch if it is newer. NoEpoch always passes.
 func (c *Caller) CheckEpoch(current int32) error {
 	if current == NoEpoch {
 		return nil
@@ -51,8 +55,8 @@ func (c *Caller) CheckEpoch(current int32) error {
 	return nil
 }
 
-// EndOfEpoch returns the offset at which a leader epoch has ended in a partition, or the partition's end for the current epoch.
-// For NoEpoch and for future epochs, it returns -1. It needs the right describe.
+// EndOfEpoch returns the offset at which a leader epoch has ended in a partition, or the partition's end for the
+// current epoch. For NoEpoch and for future epochs, it returns -1. It requires the describe permission.
 func (c *Caller) EndOfEpoch(p PartitionRef, epoch int32) (int64, error) {
 	bounds, err := c.bounds(api.PermissionDescribe, &p)
 	switch current := c.Epoch(); {
@@ -75,8 +79,8 @@ func (c *Caller) EndOfEpoch(p PartitionRef, epoch int32) (int64, error) {
 	return int64(end), nil
 }
 
-// EpochAt returns the leader epoch of the first batch of a partition from an offset on, or else the current epoch.
-// It needs the right describe. If it cannot tell, it returns NoEpoch, with which clients still work.
+// EpochAt returns the leader epoch of a partition's first batch at or after offset, or the current epoch if there is no
+// such batch. It requires the describe permission. On any error it returns NoEpoch, which clients tolerate.
 func (c *Caller) EpochAt(p PartitionRef, offset uint64) int32 {
 	c.Meter.Yield()
 	bounds, err := c.bounds(api.PermissionDescribe, &p)

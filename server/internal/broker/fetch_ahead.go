@@ -2,53 +2,64 @@ package broker
 
 import "slices"
 
-// minBacklog is the bytes of records in an answer from which on it pays to prepare the next one.
+// minBacklog is the size of a fetch response, in bytes of records, from which prefetching the next one is worthwhile.
 const minBacklog = 512 << 10
 
-// Prepared has the batches that a client will probably fetch next. A client with a backlog sends its next fetch only when it has
-// decoded the last answer, and the server can read in that time. It belongs to the goroutine of the connection.
+// Prepared holds prefetched batches that a client will probably ask for next. A client with a backlog sends its next
+// fetch only after decoding the last response, so the server can read ahead in the meantime. Only the connection's
+// goroutine may use it.
 type Prepared struct {
-	fetch *Fetch
-	of    map[uint32]*Fetched // by the number of the partition
+	fetch       *Fetch
+	byPartition map[uint32]*Fetched // by the number of the partition
 }
 
-// Following returns the next fetch, or nil if the client has no large backlog. Partitions without records in the answer
-// come first. The caller must call Read, and then pass the result to [Fetch.Use] or release it.
+// Following predicts the client's next fetch, for prefetching. It returns nil if the client has no large backlog.
+// Partitions that got no records this time come first. The caller must call Read on the result, and then pass it to
+// [Fetch.Use] or release it.
 func (f *Fetch) Following() *Prepared {
-	if f.records < minBacklog || !slices.ContainsFunc(f.Answer, hasBacklog) {
+	if f.recordBytes < minBacklog || !slices.ContainsFunc(f.Response, hasBacklog) {
 		return nil
 	}
-	next := f.caller.NewFetch(len(f.Answer), FetchOptions{MaxBytes: f.options.MaxBytes, AllPartitions: true, Uncommitted: f.options.Uncommitted})
+	next := f.caller.NewFetch(len(f.Response), FetchOptions{
+		MaxBytes:      f.options.MaxBytes,
+		AllPartitions: true,
+		Uncommitted:   f.options.Uncommitted,
+	})
 	for _, served := range []bool{false, true} {
-		for _, p := range f.Answer {
+		for _, p := range f.Response {
 			if hasBacklog(p) && served == (p.Bytes > 0) {
-				next.Partitions = append(next.Partitions, FetchPartition{Ref: p.Ref, Offset: p.Next, MaxBytes: p.MaxBytes})
+				next.Partitions = append(next.Partitions, FetchPartition{
+					Ref:      p.Ref,
+					Offset:   p.Next,
+					MaxBytes: p.MaxBytes,
+				})
 			}
 		}
 	}
 	return &Prepared{fetch: next}
 }
 
+// hasBacklog reports whether a partition has more readable records than the fetch has returned.
 func hasBacklog(p Fetched) bool { return p.Err == nil && !p.Diverged && p.Next < p.Until }
 
-// Read reads the batches, if the server can spare the memory.
+// Read prefetches the batches, unless the server is short of memory.
 func (a *Prepared) Read() {
 	f := a.fetch
-	memory := len(f.Partitions) * (waitingMemory + answeredMemory)
+	memory := len(f.Partitions) * (waitingMemory + fetchedPartitionMemory)
 	if !f.caller.Meter.Account.TryTakeSpare(int64(memory)) {
 		return
 	}
 	f.next = f.next[:len(f.Partitions)]
 	f.read()
-	f.paid, f.memory = f.paid+memory, f.memory+memory
-	if f.paid < f.memory {
+	f.reserved, f.memory = f.reserved+memory, f.memory+memory
+	if f.reserved < f.memory {
 		f.dropResult()
 		return
 	}
-	a.of = make(map[uint32]*Fetched, len(f.Answer))
-	for i := range f.Answer {
-		if p := &f.Answer[i]; p.Bytes > 0 {
-			a.of[p.Ref.number] = p
+	a.byPartition = make(map[uint32]*Fetched, len(f.Response))
+	for i := range f.Response {
+		if p := &f.Response[i]; p.Bytes > 0 {
+			a.byPartition[p.Ref.number] = p
 		}
 	}
 }
@@ -60,16 +71,18 @@ func (a *Prepared) Release() {
 	}
 }
 
-// Use lets Read take batches from a, which may be nil, instead of the log. It still checks rights, epochs and bounds. The fetch releases a.
+// Use lets Read take prefetched batches from a, which may be nil, instead of reading the log. Read still checks
+// permissions, epochs and offsets. The fetch takes ownership of a, and releases it.
 func (f *Fetch) Use(a *Prepared) { f.prepared = a }
 
-// takePrepared gives a partition without batches the prepared ones, if they begin at its offset and fit.
+// takePrepared fills p, which has no batches yet, with prefetched batches if they begin at the requested offset and fit
+// into the response. It reports whether it did.
 func (f *Fetch) takePrepared(p *Fetched) bool {
 	if f.prepared == nil || f.prepared.fetch.options.Uncommitted != f.options.Uncommitted {
 		return false
 	}
-	q := f.prepared.of[p.Ref.number]
-	if q == nil || q.Offset != p.Offset || q.Bytes > f.room(p).Bytes {
+	q := f.prepared.byPartition[p.Ref.number]
+	if q == nil || q.Offset != p.Offset || q.Bytes > f.remainingLimit(p).Bytes {
 		return false
 	}
 	p.Batches, p.Next, p.records = slices.Clip(q.Batches), q.Next, q.records

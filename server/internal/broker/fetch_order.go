@@ -9,10 +9,12 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// fewRanges is the number of partitions with records above which a merge counts as a scan, because it searches each of them.
-const fewRanges = 100
+// maxCheapMerge is the largest number of partitions that an in-order fetch can merge without counting as one of its
+// user's slow requests ([limit.MaxScans]). A merge has to search each partition that has records.
+const maxCheapMerge = 100
 
-// readInOrder fills the answer with batches in the order of the log. "Fetches in order" in net/PROTOCOL.md says why no batch is missed.
+// readInOrder fills the response with batches in the order of the log. "Fetches in order" in net/PROTOCOL.md says why
+// no batch is missed.
 func (f *Fetch) readInOrder() {
 	all := f.readBounds()
 	var ranges []storage.PartitionRange
@@ -20,27 +22,31 @@ func (f *Fetch) readInOrder() {
 	for i := range all {
 		p := &all[i]
 		if p.Err != nil {
-			f.answer(*p)
+			f.addToResponse(*p)
 			continue
 		}
 		// A partition that has got records since readBounds may end the merge. So may one that was just deleted.
 		if u, err := f.caller.broker.catalog.Usage(p.Ref.number); err != nil || u.End > p.Offset {
-			ranges, ranged = append(ranges, storage.PartitionRange{Partition: p.Ref.number, Offset: p.Offset, End: p.Until}), append(ranged, p)
+			ranges = append(ranges, storage.PartitionRange{Partition: p.Ref.number, Offset: p.Offset, End: p.Until})
+			ranged = append(ranged, p)
 		}
 	}
-	if len(f.Answer) == 0 && len(ranges) > 0 {
+	if len(f.Response) == 0 && len(ranges) > 0 {
 		f.readRuns(ranges, ranged)
 	}
-	if f.final = len(f.Answer) > 0; !f.final && len(all) > 0 {
+	f.final = len(f.Response) > 0
+	if !f.final && len(all) > 0 {
 		first := all[0]
-		first.Until = min(first.Until, first.Offset) // otherwise the client would skip the records that a transaction holds back
-		f.Answer = append(f.Answer, first)
+		// Otherwise the client would skip the records that a transaction holds back.
+		first.Until = min(first.Until, first.Offset)
+		f.Response = append(f.Response, first)
 	}
 }
 
-// readBounds returns all partitions with their bounds, or with an error.
+// readBounds returns a result for each requested partition, with its log start, last stable and end offsets or an
+// error, but without records.
 func (f *Fetch) readBounds() []Fetched {
-	topics := resolver{caller: &f.caller, right: api.PermissionRead}
+	topics := resolver{caller: &f.caller, permission: api.PermissionRead}
 	all := make([]Fetched, len(f.Partitions))
 	for i := range all {
 		p := &all[i]
@@ -55,24 +61,25 @@ func (f *Fetch) readBounds() []Fetched {
 	return all
 }
 
-// readRuns adds the next batches of the ranges to the answer. ranged has the partition of each range.
+// readRuns adds the next batches of several partitions to the response, in the order in which they were appended.
+// ranged[i] is the partition whose offsets ranges[i] selects.
 func (f *Fetch) readRuns(ranges []storage.PartitionRange, ranged []*Fetched) {
 	b := f.caller.broker
 	runs, onHeap, err := f.merge(ranges)
 	if err != nil {
 		p := ranged[max(0, slices.IndexFunc(ranges, func(r storage.PartitionRange) bool { return r.Failed }))]
 		p.Err = b.Error(err)
-		f.answer(*p)
+		f.addToResponse(*p)
 		return
 	}
 	// If retention has removed records in the meantime, the client must learn of it.
 	for _, p := range ranged {
 		if u, err := b.catalog.Usage(p.Ref.number); err == nil && u.Start > p.Offset {
 			p.Start, p.Err = u.Start, b.Error(&storage.OffsetError{Offset: p.Offset, First: u.Start, End: u.End})
-			f.answer(*p)
+			f.addToResponse(*p)
 		}
 	}
-	if len(f.Answer) > 0 {
+	if len(f.Response) > 0 {
 		return
 	}
 	for _, run := range runs {
@@ -81,11 +88,12 @@ func (f *Fetch) readRuns(ranges []storage.PartitionRange, ranged []*Fetched) {
 		if onHeap && !f.full {
 			f.countHeap(p.Batches)
 		}
-		f.answer(p)
+		f.addToResponse(p)
 	}
 }
 
-// merge returns the next runs, which are valid until the result is dropped. onHeap says that their batches take memory.
+// merge reads the next batches of the ranges in log order, as runs of consecutive batches from one partition. They are
+// valid until dropResult. onHeap reports that the batches are on the heap instead of in a mapped file.
 func (f *Fetch) merge(ranges []storage.PartitionRange) (runs []partition.Run, onHeap bool, err error) {
 	read := func() error {
 		var lease storage.Lease
@@ -94,7 +102,7 @@ func (f *Fetch) merge(ranges []storage.PartitionRange) (runs []partition.Run, on
 		onHeap = lease == storage.Lease{}
 		return err
 	}
-	if len(ranges) > fewRanges {
+	if len(ranges) > maxCheapMerge {
 		err = f.caller.scan(read)
 	} else if f.caller.retry(read()) {
 		err = read()
@@ -102,8 +110,8 @@ func (f *Fetch) merge(ranges []storage.PartitionRange) (runs []partition.Run, on
 	return runs, onHeap, err
 }
 
-// answer adds a partition to the answer, unless that is full.
-func (f *Fetch) answer(p Fetched) {
+// addToResponse adds a partition and its batches to the response. If they do not fit, it marks the response as full.
+func (f *Fetch) addToResponse(p Fetched) {
 	if f.full {
 		return
 	}
@@ -114,11 +122,12 @@ func (f *Fetch) answer(p Fetched) {
 	for _, b := range p.Batches {
 		bytes += batch.FrameSize + len(b.Body)
 	}
-	if f.full = len(f.Answer) > 0 && f.size+header+bytes > f.options.MaxBytes; f.full {
+	f.full = len(f.Response) > 0 && f.size+header+bytes > f.options.MaxBytes
+	if f.full {
 		return
 	}
-	f.size, f.memory = f.size+header, f.memory+answeredMemory+cap(p.Batches)*batchMemory
+	f.size, f.memory = f.size+header, f.memory+fetchedPartitionMemory+cap(p.Batches)*batchMemory
 	f.countBatches(&p, p.Batches)
-	f.Answer = append(f.Answer, p)
-	f.settle()
+	f.Response = append(f.Response, p)
+	f.checkLimits()
 }

@@ -14,38 +14,43 @@ import (
 )
 
 const (
-	// Approximate memory, in bytes, for a batch in an answer, and for keeping a further segment mapped.
+	// Approximate memory, in bytes, for a batch in a response, and for keeping a further segment mapped.
 	batchMemory    = 48
 	logBatchMemory = 64
 	segmentMemory  = 2 << 10
-	// basicMemory is what a result may take like any request. Beyond it, it gets only memory that the server can spare.
+	// basicMemory is the memory, in bytes, that a fetch result may reserve like any other request. The result grows
+	// beyond it only while the server has memory to spare.
 	basicMemory = 64 << 10
-	// basicLeases is the same for the number of segments that a result keeps mapped.
+	// basicLeases is the number of segments that a fetch result may always keep memory-mapped. It gets more only while
+	// the log has mappings to spare.
 	basicLeases = 4
-	// An answer is full when the next batches of maxMisfits partitions were too long for its remaining bytes.
+	// maxMisfits is the number of partitions whose next batch did not fit at which a fetch response counts as full.
 	maxMisfits = 8
-	// longResponse is a number of bytes. A fetch with more records lets other connections run between its reads.
+	// longResponse is the size of a fetch response, in bytes of records, from which the fetch yields the processor to
+	// other connections between its reads.
 	longResponse = 256 << 10
 )
 
 // fetchResult is what a [Fetch] has read.
 type fetchResult struct {
-	Answer []Fetched
+	Response []Fetched
 	// LogBatches has the records in the response to a fetch of the whole log, which is the only partition then.
 	LogBatches []partition.LogBatch
 
-	applied uint64                     // for the whole log: the catalog's last entry
-	leases  map[storage.Lease]struct{} // one for each segment
-	began   time.Time                  // when it read its first records
-	size    int                        // of the answer
-	records int                        // bytes of the records in it
-	memory  int                        // bytes that the result needs, besides Fetch.responseMemory
-	heap    int                        // the part of memory for tiered batches
-	paid    int                        // bytes that it has taken from the account
-	misfits int                        // see maxMisfits
-	stalled bool                       // a read from the bucket has failed, so it waits for no further one
-	full    bool                       // it gets no more records
-	final   bool                       // waiting is useless: there is an error, or there are records that do not fit in the answer
+	applied uint64 // index of the last entry that the catalog had applied; only for the whole log
+	// leases keeps each segment mapped that the batches point into.
+	leases map[storage.Lease]struct{}
+	began  time.Time // when the first records were read
+
+	size        int  // bytes in the response
+	recordBytes int  // the part of size that is records
+	memory      int  // bytes of memory that the result needs, besides Fetch.responseMemory
+	heap        int  // the part of memory for batches from tiered storage
+	reserved    int  // the part of memory that is reserved in the connection's account
+	misfits     int  // number of partitions whose next batch did not fit
+	stalled     bool // a read from the bucket has failed, so the fetch waits for no further download
+	full        bool // no more records can be added
+	final       bool // waiting is useless: there is an error, or there are records that do not fit
 }
 
 var fetchResults = sync.Pool{New: func() any { return &fetchResult{leases: map[storage.Lease]struct{}{}} }}
@@ -57,20 +62,20 @@ func (f *Fetch) dropResult() {
 	if f.fetchResult == nil {
 		return
 	}
-	f.caller.Meter.Account.GiveBack(int64(f.paid))
+	f.caller.Meter.Account.GiveBack(int64(f.reserved))
 	for lease := range f.leases {
 		lease.Release()
 	}
-	if max(cap(f.Answer), len(f.leases)) <= maxPooled {
-		clear(f.Answer)
+	if max(cap(f.Response), len(f.leases)) <= maxPooled {
+		clear(f.Response)
 		clear(f.leases)
-		*f.fetchResult = fetchResult{Answer: f.Answer[:0], leases: f.leases}
+		*f.fetchResult = fetchResult{Response: f.Response[:0], leases: f.leases}
 		fetchResults.Put(f.fetchResult)
 	}
 	f.fetchResult = nil
 }
 
-// read fills the answer.
+// read builds a new response from the records that are available now.
 func (f *Fetch) read() {
 	f.fetchResult = fetchResults.Get().(*fetchResult)
 	if f.options.InOrder {
@@ -80,23 +85,23 @@ func (f *Fetch) read() {
 	}
 }
 
-// readInRounds gives each partition its batches in one segment in each round. So all partitions have a turn before any has a
-// second one, and a consumer of many partitions moves through the log from front to back.
+// readInRounds fills the response round-robin: in each round, each partition adds its batches from one segment. All
+// partitions share the same segments, so a consumer of many partitions moves through the log from front to back.
 func (f *Fetch) readInRounds() {
 	unfinished := f.firstRound()
 	for len(unfinished) > 0 && !f.full {
 		next := unfinished[:0]
 		for _, i := range unfinished {
-			p := &f.Answer[i]
+			p := &f.Response[i]
 			if !f.full && f.readBatches(p) == nil && p.Next < p.Until { // the next fetch finds the error again
 				next = append(next, i)
 			}
-			f.settle()
+			f.checkLimits()
 		}
 		unfinished = next
 	}
-	for i := range f.Answer {
-		p := &f.Answer[i]
+	for i := range f.Response {
+		p := &f.Response[i]
 		if f.options.TrimTail {
 			f.trimTail(p)
 		}
@@ -105,9 +110,10 @@ func (f *Fetch) readInRounds() {
 	}
 }
 
-// firstRound puts the partitions into the answer. It returns the positions in it of the partitions that have further batches.
+// firstRound adds the requested partitions to the response, each with its first batches. It returns the indexes in
+// f.Response of the partitions that have more batches to read.
 func (f *Fetch) firstRound() (unfinished []int) {
-	topics := resolver{caller: &f.caller, right: api.PermissionRead}
+	topics := resolver{caller: &f.caller, permission: api.PermissionRead}
 	var first Fetched
 	for i := range f.Partitions {
 		p, fits := f.readPartition(&topics, i)
@@ -120,27 +126,27 @@ func (f *Fetch) firstRound() (unfinished []int) {
 				continue
 			}
 			size := headerSize(&p)
-			if !fits || f.full || len(f.Answer) > 0 && f.size+size > f.options.MaxBytes {
+			if !fits || f.full || len(f.Response) > 0 && f.size+size > f.options.MaxBytes {
 				f.full, f.final = true, true
 				return nil
 			}
-			f.size, f.memory = f.size+size, f.memory+answeredMemory
+			f.size, f.memory = f.size+size, f.memory+fetchedPartitionMemory
 		}
 		if !p.Ref.wholeLog() && p.Offset < p.Next && p.Next < p.Until {
-			unfinished = append(unfinished, len(f.Answer))
+			unfinished = append(unfinished, len(f.Response))
 		}
-		f.Answer = append(f.Answer, p)
+		f.Response = append(f.Response, p)
 		if p.Bytes > 0 || !f.options.AllPartitions {
-			f.settle()
+			f.checkLimits()
 		}
 	}
-	if len(f.Answer) == 0 && len(f.Partitions) > 0 {
-		f.Answer = append(f.Answer, first)
+	if len(f.Response) == 0 && len(f.Partitions) > 0 {
+		f.Response = append(f.Response, first)
 	}
 	return unfinished
 }
 
-// awaited returns the position at which the fetch waits for further records of a partition.
+// awaited returns the position in a partition at which new records should wake up the waiting fetch.
 func (f *Fetch) awaited(p *Fetched) catalog.Position {
 	switch {
 	case !p.Ref.wholeLog():
@@ -151,7 +157,7 @@ func (f *Fetch) awaited(p *Fetched) catalog.Position {
 	return catalog.Position{Offset: max(p.Next, p.End)}
 }
 
-// headerSize returns the bytes that a partition takes in an answer of Zue's protocol, without its records.
+// headerSize returns the bytes that a partition takes in a response of Zue's protocol, without its records.
 func headerSize(p *Fetched) int {
 	size := new(wire.FetchedPartition).Size()
 	if p.Err != nil {
@@ -160,37 +166,41 @@ func headerSize(p *Fetched) int {
 	return size
 }
 
-// settle pays for the additions to the answer. The answer is full if there is no memory for that, or no room for further segments,
-// or it has all the bytes that the client wants, or the client has waited long enough for a slow disk. In a long answer, the
-// connection's turn may end here.
-func (f *Fetch) settle() {
+// checkLimits runs after each addition to the response, and reserves memory for it. It marks the response as full if
+// memory or segment mappings are scarce, MaxBytes is reached, or reading from a slow disk has taken too long. For a
+// large response, it may yield the processor to other connections.
+func (f *Fetch) checkLimits() {
 	if f.began.IsZero() {
 		f.began = time.Now()
 	}
 	crowded := len(f.leases) >= basicLeases && !f.caller.broker.Log.CanSpareLeases()
-	f.full = f.full || !f.pay() || crowded || f.size >= f.options.MaxBytes || time.Since(f.began) > f.caller.broker.Limits.Timeouts.Fetch
-	if !f.full && f.records >= longResponse {
+	f.full = f.full || !f.tryReserve() || crowded ||
+		f.size >= f.options.MaxBytes ||
+		time.Since(f.began) > f.caller.broker.Limits.Timeouts.Fetch
+	if !f.full && f.recordBytes >= longResponse {
 		f.caller.Meter.Yield()
 	}
 }
 
-// pay takes the memory that the result needs, if that is free.
-func (f *Fetch) pay() bool {
-	account, due := f.caller.Meter.Account, int64(f.memory-f.paid)
+// tryReserve reserves the memory that the fetch result still needs, without waiting, and reports whether it succeeded.
+func (f *Fetch) tryReserve() bool {
+	account, due := f.caller.Meter.Account, int64(f.memory-f.reserved)
 	if f.memory <= basicMemory && f.prepaid {
 		return true
 	}
 	if f.memory <= basicMemory && account.TryTake(due) || account.TryTakeSpare(due) {
-		f.paid = f.memory
+		f.reserved = f.memory
 	}
-	return f.paid == f.memory
+	return f.reserved == f.memory
 }
 
-// readPartition reads the bounds of a partition, and its first records. fits is false if it has records for which there is no room.
+// readPartition reads the offsets and the first batches of f.Partitions[i]. fits is false if the partition has records
+// that do not fit into the response, or that are still being downloaded from tiered storage.
 func (f *Fetch) readPartition(topics *resolver, i int) (p Fetched, fits bool) {
 	p = Fetched{FetchPartition: &f.Partitions[i], Next: f.Partitions[i].Offset}
 	if p.Ref.wholeLog() {
-		f.applied = f.caller.broker.catalog.Applied() // before the bounds, so that the wait misses no end of a transaction
+		// Read this before the offsets, so that a later wait cannot miss the end of a transaction.
+		f.applied = f.caller.broker.catalog.Applied()
 	}
 	bounds, err := topics.bounds(&p.Ref)
 	p.Start, p.Stable, p.End, p.Until = bounds.Start, bounds.Stable, bounds.End, bounds.Stable
@@ -205,7 +215,8 @@ func (f *Fetch) readPartition(topics *resolver, i int) (p Fetched, fits bool) {
 			err = f.readRecords(&p)
 		}
 	}
-	downloading := f.caller.downloads.hurried && errors.Is(err, partition.ErrSlow) // no error: a later fetch gets the records
+	// A download in progress is not an error, because a later fetch gets the records.
+	downloading := f.caller.downloads.hurried && errors.Is(err, partition.ErrSlow)
 	if downloading || errors.Is(err, storage.ErrBeyondLimit) {
 		return p, false
 	}
@@ -213,7 +224,8 @@ func (f *Fetch) readPartition(topics *resolver, i int) (p Fetched, fits bool) {
 	return p, true
 }
 
-// checkEpochs refuses a wrong current epoch, and finds out whether the client's last batch is lost (KIP-320, KIP-595).
+// checkEpochs validates the client's current leader epoch, and sets p.Diverged if the log no longer contains the
+// client's last batch (KIP-320, KIP-595).
 func (f *Fetch) checkEpochs(p *Fetched) error {
 	if err := f.caller.CheckEpoch(p.Epoch); err != nil || p.LastEpoch == NoEpoch || int64(p.Offset) < int64(p.Start) {
 		return err
@@ -226,6 +238,7 @@ func (f *Fetch) checkEpochs(p *Fetched) error {
 	return err
 }
 
+// readRecords checks that the requested offset is in range, and adds the first batches from there to p.
 func (f *Fetch) readRecords(p *Fetched) error {
 	switch {
 	case p.Offset < p.Start || p.Offset > p.End:
@@ -242,9 +255,12 @@ func (f *Fetch) readRecords(p *Fetched) error {
 	return f.readBatches(p)
 }
 
-// readLog reads the next batches of the whole log.
+// readLog reads the next batches for a fetch of the whole log, that is, of all partitions in the order of their
+// appends.
 func (f *Fetch) readLog(p *Fetched) error {
-	batches, next, lease, err := f.caller.committed().LogBatches(f.caller.broker.catalog.LogView(), p.Offset, p.Until, f.options.MaxBytes)
+	reader := f.caller.committed()
+	view := f.caller.broker.catalog.LogView()
+	batches, next, lease, err := reader.LogBatches(view, p.Offset, p.Until, f.options.MaxBytes)
 	if err != nil {
 		return err
 	}
@@ -260,7 +276,7 @@ func (f *Fetch) readLog(p *Fetched) error {
 	return nil
 }
 
-// readBatches adds the batches that a partition has in its next segment, as far as they fit. After an error, it has added none.
+// readBatches adds to p as many of the partition's next batches as fit, all from one segment. On error it adds none.
 func (f *Fetch) readBatches(p *Fetched) error {
 	b, had := f.caller.broker, len(p.Batches)
 	reader := f.caller.committed()
@@ -270,7 +286,7 @@ func (f *Fetch) readBatches(p *Fetched) error {
 	if f.stalled {
 		reader = reader.Impatient()
 	}
-	batches, next, lease, err := reader.Visible(p.Batches, p.Ref.number, p.Next, p.Until, f.room(p))
+	batches, next, lease, err := reader.Visible(p.Batches, p.Ref.number, p.Next, p.Until, f.remainingLimit(p))
 	f.stalled = f.stalled || errors.Is(err, partition.ErrBucket)
 	if err == nil && (len(batches) == had || batches[had].Offset > p.Next) {
 		// Compaction may have made this gap. But if retention has, in the meantime, the client must learn of it.
@@ -300,7 +316,7 @@ func (f *Fetch) readBatches(p *Fetched) error {
 	return nil
 }
 
-// countBatches adds the records and the bytes of batches to a partition.
+// countBatches adds the record counts and sizes of batches to the totals of p and of the response.
 func (f *Fetch) countBatches(p *Fetched, batches []storage.PartitionBatch) {
 	for i := range batches {
 		h, _ := batch.ParseHeader(batches[i].Body) // the log has verified the batch
@@ -309,31 +325,33 @@ func (f *Fetch) countBatches(p *Fetched, batches []storage.PartitionBatch) {
 	}
 }
 
-// room returns the limit for further batches of a partition. Only the first batch of the answer may exceed a limit (KIP-74).
-func (f *Fetch) room(p *Fetched) storage.Limit {
-	room := storage.Limit{Bytes: f.options.MaxBytes - f.size, Strict: f.records > 0}
+// remainingLimit returns how many more bytes of a partition fit into the response. Only the first batch of a response
+// may exceed the limits (KIP-74).
+func (f *Fetch) remainingLimit(p *Fetched) storage.Limit {
+	remaining := storage.Limit{Bytes: f.options.MaxBytes - f.size, Strict: f.recordBytes > 0}
 	if p.MaxBytes > 0 {
-		room.Bytes = min(room.Bytes, p.MaxBytes-p.Bytes)
+		remaining.Bytes = min(remaining.Bytes, p.MaxBytes-p.Bytes)
 	}
-	if !f.options.AllPartitions && p.Bytes == 0 && len(f.Answer) > 0 {
-		room = storage.Limit{Bytes: room.Bytes - headerSize(p), Strict: true}
+	if !f.options.AllPartitions && p.Bytes == 0 && len(f.Response) > 0 {
+		remaining = storage.Limit{Bytes: remaining.Bytes - headerSize(p), Strict: true}
 	}
-	return room
+	return remaining
 }
 
-// count adds n bytes of records to a partition.
+// count adds n bytes of records to the sizes of p and of the response.
 func (f *Fetch) count(p *Fetched, n int) {
-	p.Bytes, f.size, f.records = p.Bytes+n, f.size+n, f.records+n
+	p.Bytes, f.size, f.recordBytes = p.Bytes+n, f.size+n, f.recordBytes+n
 }
 
-// countHeap adds the memory of batches from the bucket.
+// countHeap adds batches from tiered storage to the result's memory use. Unlike memory-mapped ones, they are on the
+// heap.
 func (f *Fetch) countHeap(batches []storage.PartitionBatch) {
 	for i := range batches {
 		f.memory, f.heap = f.memory+len(batches[i].Body), f.heap+len(batches[i].Body)
 	}
 }
 
-// hold keeps a segment mapped until the result is dropped.
+// hold takes ownership of a lease, which keeps a segment memory-mapped until the fetch result is dropped.
 func (f *Fetch) hold(lease storage.Lease) {
 	if _, held := f.leases[lease]; held {
 		lease.Release()

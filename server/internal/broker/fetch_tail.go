@@ -7,8 +7,9 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// trimTail implements [FetchOptions.TrimTail] for a partition of the answer. If the server cannot spare the memory, the last batch
-// stays as it is, which is also valid.
+// trimTail shortens or drops a partition's last batch if compaction has removed records from the batch's end, so that
+// the client does not fetch the same batch again and again. If memory is scarce, the batch stays unchanged, which is
+// also valid.
 func (f *Fetch) trimTail(p *Fetched) {
 	if len(p.Batches) == 0 || p.Next < p.Until {
 		return
@@ -57,13 +58,13 @@ func (f *Fetch) lastRecord(b *storage.PartitionBatch) (last uint64, known bool) 
 	}
 }
 
-// shorten replaces a batch with a copy that ends at an earlier offset, unless there is no memory for the copy.
+// shorten replaces a batch with a copy whose header has a smaller lastOffsetDelta, unless memory is scarce.
 func (f *Fetch) shorten(b *storage.PartitionBatch, lastOffsetDelta int32) {
 	if !f.caller.Meter.Account.TryTakeSpare(int64(len(b.Body))) {
 		return
 	}
 	f.memory += len(b.Body)
-	f.paid += len(b.Body)
+	f.reserved += len(b.Body)
 	b.Body = slices.Clone(b.Body)
 	batch.SetLastOffsetDelta(b.Body, lastOffsetDelta)
 	b.Checksum = batch.Checksum(b.Body)

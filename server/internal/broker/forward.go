@@ -13,18 +13,21 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// The argument and the result of an operation pass between the nodes as JSON. An argument with a binary form follows the request's
-// JSON instead, after a line feed.
+// The argument and the result of an operation pass between the nodes as JSON. An argument with a binary form follows
+// the request's JSON instead, after a line feed.
 
+// forwardedRequest asks another node, usually the leader, to run an operation on behalf of a client.
 type forwardedRequest struct {
 	Operation string          `json:"operation"`
 	Argument  json.RawMessage `json:"argument,omitempty"`
-	// By is the client, who may be anonymous. It is nil for the server itself, and for a key, which only the node that has it can check.
+	// By is the client, who may be anonymous. It is nil for the server itself, and for a client with an admin key,
+	// because only the node that has the key can verify it.
 	By     *auth.Identity `json:"by,omitempty"`
 	Owner  string         `json:"owner,omitempty"` // see [limit.Meter.Owner]
 	Origin Origin         `json:"origin"`
 }
 
+// forwardedResponse is the result or the error of a forwarded operation.
 type forwardedResponse struct {
 	Result json.RawMessage `json:"result,omitempty"`
 	Error  *errcode.Error  `json:"error,omitempty"`
@@ -48,16 +51,17 @@ func (c *Caller) forward(ctx context.Context, node core.NodeID, name string, arg
 	if err != nil {
 		return err
 	}
-	var answer forwardedResponse
-	if err := decode(encoded, &answer); err != nil {
+	var response forwardedResponse
+	if err := decode(encoded, &response); err != nil {
 		return err
 	}
-	if answer.Error != nil {
-		return answer.Error
+	if response.Error != nil {
+		return response.Error
 	}
-	return decode(answer.Result, result)
+	return decode(response.Result, result)
 }
 
+// encodeRequest encodes an operation for forwarding, together with the client's identity.
 func (c *Caller) encodeRequest(name string, argument any) (encoded []byte, err error) {
 	request := forwardedRequest{Operation: name, Owner: c.Meter.Owner(), Origin: c.Origin()}
 	if c.id != nil && (c.id.IsUser() || c.id.Name == "") {
@@ -79,23 +83,25 @@ func (c *Caller) encodeRequest(name string, argument any) (encoded []byte, err e
 	return encode(request)
 }
 
-// Answer answers a request that another node has forwarded.
-func (b *Broker) Answer(request []byte) []byte {
-	var answer forwardedResponse
+// ServeForwarded runs an operation that another node has forwarded, and returns the encoded response.
+func (b *Broker) ServeForwarded(request []byte) []byte {
+	var response forwardedResponse
 	result, err := b.runForwarded(request)
 	if err == nil {
-		answer.Result, err = encode(result)
+		response.Result, err = encode(result)
 	}
-	if len(answer.Result) > wire.MaxCallJSON {
-		err = errcode.New(errcode.IO, "the leader's answer of %d bytes is too large for another node: ask the leader", len(answer.Result))
+	if len(response.Result) > wire.MaxCallJSON {
+		err = errcode.New(errcode.IO, "the leader's response of %d bytes is too large for another node: ask the leader",
+			len(response.Result))
 	}
 	if err != nil {
-		answer = forwardedResponse{Error: errcode.Of(b.Error(err))}
+		response = forwardedResponse{Error: errcode.Of(b.Error(err))}
 	}
-	encoded, _ := encode(answer) // it has only strings, and valid JSON
+	encoded, _ := encode(response) // it has only strings, and valid JSON
 	return encoded
 }
 
+// runForwarded decodes a forwarded request, and runs its operation with the permissions of the original client.
 func (b *Broker) runForwarded(encoded []byte) (result any, err error) {
 	defer func() {
 		if value := recover(); value != nil {
@@ -113,14 +119,21 @@ func (b *Broker) runForwarded(encoded []byte) (result any, err error) {
 	}
 	op := b.operations[request.Operation]
 	if op == nil {
-		return nil, errcode.New(errcode.InvalidRequest, "the leader does not know the operation %q: upgrade all nodes", request.Operation)
+		return nil, errcode.New(errcode.InvalidRequest, "the leader does not know the operation %q: upgrade all nodes",
+			request.Operation)
 	}
 	if !op.AboutNode {
 		if err := b.Cluster.CheckLeader(); err != nil {
 			return nil, err
 		}
 	}
-	c := Caller{Authorizer: auth.All, Meter: b.Limits.NewMeter(request.Owner), broker: b, id: request.By, origin: &request.Origin}
+	c := Caller{
+		Authorizer: auth.All,
+		Meter:      b.Limits.NewMeter(request.Owner),
+		broker:     b,
+		id:         request.By,
+		origin:     &request.Origin,
+	}
 	defer c.Meter.Close()
 	c.refresh()
 	if c.Err != nil {
@@ -138,7 +151,8 @@ func encode(value any) ([]byte, error) {
 	return bytes.TrimSuffix(out.Bytes(), []byte("\n")), err
 }
 
-// decode refuses fields that this program does not know, because it would do something else than the other node has asked for.
+// decode decodes a message from another node. It rejects unknown JSON fields, because by ignoring them this node would
+// do something other than what was requested.
 func decode(encoded []byte, to any) error {
 	if binary, ok := to.(encoding.BinaryUnmarshaler); ok {
 		return binary.UnmarshalBinary(encoded)

@@ -10,23 +10,27 @@ import (
 // docs/internals/import.md describes imports.
 
 var (
-	errImporting    = errcode.New(errcode.Importing, `the topic is being imported: it accepts records after "zue-client import finish"`)
-	errImportOffset = errcode.New(errcode.InvalidRequest, "an imported batch cannot begin after offset %d", uint64(catalog.MaxImportOffset))
+	errImporting = errcode.New(errcode.Importing,
+		`the topic is being imported: it accepts records after "zue-client import finish"`)
+	errImportOffset = errcode.New(errcode.InvalidRequest, "an imported batch cannot begin after offset %d",
+		uint64(catalog.MaxImportOffset))
 )
 
-// importPolicy replaces the policy of a topic for imported batches, which may be older than the topic's rules.
+// importPolicy replaces a topic's settings for validating batches that are imported from Kafka, because such batches
+// may predate the current settings.
 var importPolicy = func() catalog.Policy {
 	p := BuiltinPolicy()
 	p.TimestampAfterMillis = math.MaxInt64
 	return p
 }()
 
-// ImportSource returns the source from which a topic is or was imported, or "". The caller has checked the right to describe the topic.
+// ImportSource returns the source from which a topic is or was imported, or "", and whether the import is still
+// running. The caller must have checked the describe permission.
 func (c *Caller) ImportSource(topic string) (source string, importing bool) {
 	return c.broker.catalog.ImportSource(topic)
 }
 
-// importCount is the number of importing topics at a version of the topics and their settings.
+// importCount caches the number of topics that are being imported. It is valid until topics or their settings change.
 type importCount struct {
 	version [2]uint64
 	topics  int
@@ -53,7 +57,8 @@ func (b *Broker) importingTopics() int {
 	return count
 }
 
-// describeImported adds the partition and the offset to the error of an imported batch, because its append has many.
+// describeImported returns the error of an imported batch with the partition and the offset added to its message, so
+// that the client can tell which of the request's batches failed.
 func (c *Caller) describeImported(b *Batch) error {
 	topic, index, known := c.PartitionName(b.To.number)
 	f := *errcode.Of(b.Err)

@@ -12,16 +12,17 @@ import (
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
-// Inventory shows the partitions of all topics to a caller with a right on the cluster, whatever its rights on the topics.
+// Inventory lists all topics and their disk usage on this node, for requests such as DescribeLogDirs that require a
+// permission on the cluster instead of on each topic.
 type Inventory struct {
 	broker *Broker
 	meter  *limit.Meter
 	large  func() bool // the log has more than maxMeasured segments; counting them can block
 }
 
-// Inventory returns the inventory of this node, if the caller has a right on the cluster.
-func (c *Caller) Inventory(right api.Permission) (*Inventory, error) {
-	if err := c.CheckCluster(right); err != nil {
+// Inventory returns a view of all topics and their disk usage, if the caller has the given permission on the cluster.
+func (c *Caller) Inventory(permission api.Permission) (*Inventory, error) {
+	if err := c.CheckCluster(permission); err != nil {
 		return nil, err
 	}
 	large := sync.OnceValue(func() bool { return c.broker.Log.Metrics().Segments > maxMeasured })
@@ -37,7 +38,8 @@ func (v *Inventory) Topic(name string) (Topic, bool) {
 	return Topic(t), exists
 }
 
-// Topics returns all topics, in order. The request must have entered [limit.Meter.EnterScan].
+// Topics returns all topics, sorted by name. This is slow, so the request must hold a slot from
+// [limit.Meter.EnterScan].
 func (v *Inventory) Topics() iter.Seq[Topic] {
 	return func(yield func(Topic) bool) {
 		for t := range allTopics(v.broker.catalog, "") {
@@ -48,23 +50,25 @@ func (v *Inventory) Topics() iter.Seq[Topic] {
 	}
 }
 
-// maxMeasured is the number of segments up to which Size reads their indexes. It may need all of them for each partition.
+// maxMeasured is the largest number of segments for which [Inventory.Size] is exact rather than estimated. An exact
+// size can require reading the index of every segment, for each partition.
 const maxMeasured = 1024
 
-// Size returns the length of the batches that readers of a partition see. In a large log, it may be the cleaner's estimate.
-// The request must have entered [limit.Meter.EnterScan].
+// Size returns the size, in bytes, of a partition's readable batches on the local disk. In a large log it may be an
+// estimate. This is slow, so the request must hold a slot from [limit.Meter.EnterScan].
 func (v *Inventory) Size(t Topic, index int) (bytes int64, err error) {
 	b, number := v.broker, t.Partitions[index]
 	u, err := b.catalog.Usage(number)
 	policy, _, _ := b.catalog.Policy(number)
-	u.Start = min(max(u.Start, b.localStart(number)), u.End)
+	u.Start = min(max(u.Start, b.localLogStart(number)), u.End)
 	switch {
 	case err != nil:
 	case u.Start == 0 && !policy.Compact:
 		bytes = int64(u.Bytes)
 	case v.large():
 		bytes = int64(b.Node.Size(number, u))
-	case v.meter.Gone() || v.meter.Account.Err() != nil || b.Limits.Stopping.Err() != nil: // reading all indexes can take minutes
+	// Reading all indexes can take minutes.
+	case v.meter.Gone() || v.meter.Account.Err() != nil || b.Limits.Stopping.Err() != nil:
 		err = errcode.New(errcode.Overloaded, "the server has stopped measuring partitions: retry with fewer ones")
 	default:
 		bytes, err = b.measure(number, u)
@@ -72,7 +76,8 @@ func (v *Inventory) Size(t Topic, index int) (bytes int64, err error) {
 	return bytes, b.Error(err)
 }
 
-// measure returns the length of a partition's batches, including one that a trim has cut.
+// measure computes the size, in bytes, of a partition's batches from the segment indexes. A batch that straddles the
+// log start offset counts in full.
 func (b *Broker) measure(number uint32, u catalog.Usage) (int64, error) {
 	first, _, found, err := b.Log.Locate(number, u.Start)
 	if !found || u.Start == u.End {
@@ -89,13 +94,14 @@ func (v *Inventory) Disk() (dir string, host api.HostStatus, err error) {
 	return dir, st.Host, v.broker.Error(err)
 }
 
-// Quorum is the state of all members, which only the leader knows.
+// Quorum is the replication state of all cluster members, which only the leader knows.
 type Quorum struct {
 	api.ClusterStatus
 	// Committed and End are global offsets of the leader's log.
 	Committed, End uint64
 }
 
+// describeQuorum is the internal operation that asks the leader for the replication state of all members.
 var describeQuorum = api.Op[api.None, Quorum]{Name: "cluster.quorum", OnLeader: true}
 
 func (c *Caller) describeQuorum(api.None) (Quorum, error) {
@@ -106,7 +112,7 @@ func (c *Caller) describeQuorum(api.None) (Quorum, error) {
 	return Quorum{*st.Cluster, committed, max(st.EndOffset, committed)}, nil
 }
 
-// Quorum asks the leader for the state of all members. It needs the right describe on the cluster.
+// Quorum asks the leader for the state of all members. It requires the describe permission on the cluster.
 func (c *Caller) Quorum() (Quorum, error) {
 	if err := c.CheckCluster(api.PermissionDescribe); err != nil {
 		return Quorum{}, err

@@ -15,7 +15,8 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// Node is a [replication.Node], which documents the methods, or a simulated node.
+// Node is what the broker needs from the local replica of the log. [replication.Node] implements it and documents the
+// methods; the simulator has its own implementation.
 type Node interface {
 	statelog.Replica
 	AppendRecords(partition uint32, records []storage.Record, next gather.Next, done gather.Done)
@@ -34,7 +35,8 @@ type Node interface {
 	Usage() (live, dead int64)
 }
 
-// Cluster is a [cluster.Cluster], which documents the methods, or a simulated node's view of its cluster.
+// Cluster is what the broker needs to know about and ask of the other nodes. [cluster.Cluster] implements it and
+// documents the methods; the simulator has its own implementation.
 type Cluster interface {
 	Add(ctx context.Context, n core.Node, reached string) error
 	Alone() bool

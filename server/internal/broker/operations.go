@@ -15,7 +15,8 @@ import (
 
 // docs/internals/operations.md has the design of the table of operations.
 
-// Operation is a row of the table. It never changes.
+// Operation is an administrative operation, such as creating a topic, that [Handle] has registered with its handler. It
+// is immutable.
 type Operation struct {
 	api.Spec
 	// Argument and Result are the types of the [api.Op].
@@ -28,13 +29,20 @@ type Operation struct {
 	fromClient, fromNode func(c *Caller, encoded []byte) (result any, err error)
 }
 
-// Handle adds an operation to the table. The handler gets a caller with the client's identity, also on another node. It must check
-// the permissions, and pay for a large result. Each node must call Handle before it accepts connections.
+// Handle registers the handler of an administrative operation. It must be called before the node accepts connections.
+//
+// The handler receives a caller with the client's identity, even if another node has forwarded the request. It must
+// check the client's permissions, and reserve the memory for a large result.
 func Handle[A, R any](b *Broker, op api.Op[A, R], handler func(*Caller, A) (R, error)) {
 	if b.operations[op.Name] != nil {
 		panic("two handlers for the operation " + op.Name)
 	}
-	row := &Operation{Spec: api.Spec(op), Argument: reflect.TypeFor[A](), Result: reflect.TypeFor[R](), handler: handler}
+	row := &Operation{
+		Spec:     api.Spec(op),
+		Argument: reflect.TypeFor[A](),
+		Result:   reflect.TypeFor[R](),
+		handler:  handler,
+	}
 	row.Schema = sync.OnceValue(func() *argument.Schema { return argument.SchemaOf(row.Argument) })
 	row.fromClient = func(c *Caller, encoded []byte) (any, error) {
 		taken := c.Meter.Taken()
@@ -45,7 +53,7 @@ func Handle[A, R any](b *Broker, op api.Op[A, R], handler func(*Caller, A) (R, e
 		if err := row.Schema().Decode(encoded, &a); err != nil {
 			return nil, err
 		}
-		c.Meter.Keep(taken) // the protocol has paid for the decoded argument
+		c.Meter.Keep(taken) // the protocol has reserved memory for the decoded argument
 		return Call(c, op, a)
 	}
 	row.fromNode = func(c *Caller, encoded []byte) (any, error) {
@@ -60,7 +68,8 @@ func Handle[A, R any](b *Broker, op api.Op[A, R], handler func(*Caller, A) (R, e
 
 // Operations returns the operations that clients can call, sorted by name.
 func (b *Broker) Operations() []*Operation {
-	all := slices.SortedFunc(maps.Values(b.operations), func(x, y *Operation) int { return cmp.Compare(x.Name, y.Name) })
+	all := slices.SortedFunc(maps.Values(b.operations),
+		func(x, y *Operation) int { return cmp.Compare(x.Name, y.Name) })
 	return slices.DeleteFunc(all, func(op *Operation) bool { return !op.Public() })
 }
 
@@ -73,7 +82,8 @@ func (c *Caller) Operation(name string) (*Operation, error) {
 	return op, nil
 }
 
-// Invoke is like [Call] for the JSON of a client, which it pays for and validates. It returns the result as JSON.
+// Invoke validates and decodes a client's JSON argument, runs the operation like [Call], and returns the result as
+// JSON. It charges the memory for decoding to the caller.
 func (op *Operation) Invoke(c *Caller, encoded []byte) ([]byte, error) {
 	if !op.AboutNode {
 		if err := cmp.Or(c.CheckMember(), c.Err); err != nil {
@@ -88,15 +98,16 @@ func (op *Operation) Invoke(c *Caller, encoded []byte) ([]byte, error) {
 	if err != nil || !op.OnLeader || c.Leads() {
 		return encoded, err
 	}
-	// The handler has paid only on the leader. A wait would keep the result without paying, and a refusal must not hide a change.
+	// The handler has reserved memory only on the leader, so reserve it here too. Do not wait, because the result would
+	// occupy unreserved memory meanwhile, and do not fail a change that has already been applied.
 	if !c.Meter.TryTake(limit.GrowthFactor*len(encoded)) && !op.Changes() {
 		return nil, limit.ErrExhausted
 	}
 	return encoded, nil
 }
 
-// Call runs an operation: on the leader if the operation says so, and otherwise on this node. It waits for an election like
-// [Caller.AwaitLeader], and never repeats an attempt that may have been applied.
+// Call runs an operation: on the leader if the operation says so, and otherwise on this node. It waits for an election
+// like [Caller.AwaitLeader], and never repeats an attempt that may have been applied.
 func Call[A, R any](c *Caller, op api.Op[A, R], a A) (result R, err error) {
 	if op.AboutNode {
 		result, _, err = attempt(c, op, a)
@@ -108,13 +119,15 @@ func Call[A, R any](c *Caller, op api.Op[A, R], a A) (result R, err error) {
 		return err
 	})
 	if err == nil && forwarded && api.Spec(op).Changes() {
-		// The client's next request to this node should see the change, which is committed even if the barrier fails.
+		// The client's next request to this node should see the change, which is committed even if the read index
+		// request fails.
 		_, _ = c.ReadIndex(leaderlessAfter)
 	}
 	return result, err
 }
 
-// attempt is like [Call], but does not wait for an election. forwarded reports that this node may not have the operation's entries yet.
+// attempt runs an operation once, on the leader if the operation requires it. Unlike [Call], it does not retry during
+// an election. If forwarded is true, the operation was sent to another node, and this node may not see its effects yet.
 func attempt[A, R any](c *Caller, op api.Op[A, R], a A) (result R, forwarded bool, err error) {
 	b := c.broker
 	if op.OnLeader {

@@ -16,9 +16,10 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
+// handleCluster registers the operations that inspect and change the cluster.
 func (b *Broker) handleCluster() {
 	Handle(b, api.GetStatus, getStatus)
-	Handle(b, api.GetHash, getChain)
+	Handle(b, api.GetHash, getChainHash)
 	Handle(b, api.CanStop, canStop)
 	Handle(b, api.Transfer, transfer)
 	Handle(b, api.AddNode, addNode)
@@ -45,7 +46,8 @@ const pollTimeout = 3 * time.Second
 
 var errNotCaughtUp = errors.New("it has not caught up with the leader")
 
-// pollNodes returns the statuses of all nodes in the order of its own list, if this node leads.
+// pollNodes asks every node for its status, and returns the results in the order of the member list. It fails unless
+// this node is the leader.
 func (c *Caller) pollNodes() (health.Cluster, error) {
 	leave, err := c.Meter.EnterScan()
 	if err != nil {
@@ -70,7 +72,8 @@ func (c *Caller) pollNodes() (health.Cluster, error) {
 		switch r := self.Replica(n.ID); {
 		case n.ID == own.Cluster.Node:
 			n.Status = &own
-		case r == nil || r.Kind != "voter" && !r.InSync: // it may not have the list of nodes yet, and would then close the connection
+			// A node that is still joining may not have the member list yet, and would then close the connection.
+		case r == nil || r.Kind != "voter" && !r.InSync:
 			n.Err = errNotCaughtUp
 		default:
 			polls.Go(func() { n.Status, n.Err = c.broker.statusOf(ctx, n.ID) })
@@ -80,9 +83,9 @@ func (c *Caller) pollNodes() (health.Cluster, error) {
 	return health.Cluster{Nodes: nodes, Leader: &own}, nil
 }
 
-var errNoStatus = errors.New("the leader has got no status from it")
+var errNoStatus = errors.New("the leader has received no status from it")
 
-// statusOf asks another node for its status. It ignores unknown members, because the node may run a newer version.
+// statusOf asks another node for its status. It ignores unknown JSON fields, because that node may run a newer version.
 func (b *Broker) statusOf(ctx context.Context, node uint16) (*api.Status, error) {
 	system := b.System()
 	defer system.Meter.Close()
@@ -97,6 +100,7 @@ func (b *Broker) statusOf(ctx context.Context, node uint16) (*api.Status, error)
 	return &st, nil
 }
 
+// canStop reports whether a node can be stopped safely, judging by the statuses of all nodes.
 func canStop(c *Caller, m api.NodeID) (api.StopVerdict, error) {
 	nodes, err := c.pollNodes()
 	if err != nil {
@@ -105,7 +109,8 @@ func canStop(c *Caller, m api.NodeID) (api.StopVerdict, error) {
 	return nodes.CanStop(m.Node), nil
 }
 
-// checkMembership refuses a change of the membership if the statuses of the nodes show a reason against it.
+// checkMembership checks that the caller is an administrator, and that a membership change is safe. It passes the
+// statuses of all nodes to objection, which returns a reason to refuse the change, or "".
 func (c *Caller) checkMembership(objection func(*health.Cluster) string) error {
 	if err := c.CheckAdministrator(); err != nil {
 		return err
@@ -118,7 +123,8 @@ func (c *Caller) checkMembership(objection func(*health.Cluster) string) error {
 		r := nodes.Replica(n.ID)
 		isUp := r != nil && r.InSync && nodes.Leader.Cluster.Nodes[i].Connected
 		if isUp && n.Status == nil { // its status could show a reason against the change
-			return errcode.New(errcode.Overloaded, "node %d is running, but has not sent its status to the leader: retry", n.ID)
+			return errcode.New(errcode.Overloaded,
+				"node %d is running, but has not sent its status to the leader: retry", n.ID)
 		}
 	}
 	if reason := objection(&nodes); reason != "" {
@@ -135,6 +141,7 @@ func (c *Caller) changeCluster(do func(context.Context) error) error {
 	return c.broker.Cluster.Change(c.broker.Limits.Stopping, do)
 }
 
+// transfer moves the leadership to the given node, or to any suitable one for node 0, and returns the new leader.
 func transfer(c *Caller, m api.NodeID) (api.NodeID, error) {
 	var next core.NodeID
 	err := c.changeCluster(func(ctx context.Context) (err error) {
@@ -146,7 +153,8 @@ func transfer(c *Caller, m api.NodeID) (api.NodeID, error) {
 }
 
 func removeNodes(c *Caller, m api.NodeIDs) (api.None, error) {
-	if err := c.checkMembership(func(nodes *health.Cluster) string { return nodes.AgainstRemoving(m.Nodes) }); err != nil {
+	objection := func(nodes *health.Cluster) string { return nodes.AgainstRemoving(m.Nodes) }
+	if err := c.checkMembership(objection); err != nil {
 		return api.None{}, err
 	}
 	ids := make([]core.NodeID, len(m.Nodes))
@@ -172,6 +180,7 @@ func addNode(c *Caller, m api.NewNode) (api.None, error) {
 // claimTimeout limits claimBucket, which may have to list all objects of a slow bucket.
 const claimTimeout = 10 * time.Minute
 
+// claimBucket declares this cluster to be the writer of its bucket, which holds backups and tiered records.
 func claimBucket(c *Caller, m api.BucketClaim) (api.None, error) {
 	ctx, cancel := context.WithTimeout(c.broker.Limits.Stopping, claimTimeout)
 	defer cancel()
@@ -180,32 +189,45 @@ func claimBucket(c *Caller, m api.BucketClaim) (api.None, error) {
 	return api.None{}, err
 }
 
+// raiseLevel raises the cluster's format level, the equivalent of Kafka's metadata.version.
 func raiseLevel(c *Caller, m api.FormatLevel) (api.None, error) {
-	err := c.changeCluster(func(ctx context.Context) error { return c.broker.Node.RaiseLevel(ctx, catalog.Level(m.Level)) })
+	err := c.changeCluster(func(ctx context.Context) error {
+		return c.broker.Node.RaiseLevel(ctx, catalog.Level(m.Level))
+	})
 	c.broker.LogChange(c.Origin(), err, "format level raised", "format_level", m.Level)
 	return api.None{}, err
 }
 
-func getChain(c *Caller, m api.GlobalOffset) (api.LogHash, error) {
+// getChainHash returns a hash of the log up to the entry that contains an offset, so that an administrator can compare
+// replicas.
+func getChainHash(c *Caller, m api.GlobalOffset) (api.LogHash, error) {
 	if err := c.CheckAdministrator(); err != nil {
 		return api.LogHash{}, err
 	}
-	chain, err := c.broker.chain(m.Offset)
+	hash, err := c.broker.chainHashAt(m.Offset)
 	if c.retry(err) {
-		chain, err = c.broker.chain(m.Offset)
+		hash, err = c.broker.chainHashAt(m.Offset)
 	}
-	return chain, c.broker.Error(err)
+	return hash, c.broker.Error(err)
 }
 
-func (b *Broker) chain(offset uint64) (api.LogHash, error) {
+// chainHashAt describes the log entry that contains a global (log-wide) offset. The result includes the chain hash,
+// which covers that entry and all earlier ones.
+func (b *Broker) chainHashAt(offset uint64) (api.LogHash, error) {
 	index, err := b.Log.FindEntry(offset)
 	if err != nil {
 		return api.LogHash{}, err
 	}
 	before, err := b.Log.PositionAfter(index - 1)
-	place, failed := b.Log.PositionAfter(index)
+	after, failed := b.Log.PositionAfter(index)
 	if err = cmp.Or(err, failed); errors.Is(err, storage.ErrNoEntry) { // compaction has removed entries around it
-		err = &storage.OffsetError{Offset: offset, First: b.Log.FirstPosition().Offset, End: b.Log.EndOffset()}
+		err = &storage.OffsetError{Offset: offset, First: b.Log.CleanedEnd().Offset, End: b.Log.EndOffset()}
 	}
-	return api.LogHash{Index: place.Index, Term: place.Term, First: before.Offset, Next: place.Offset, ChainHash: api.Hash(place.ChainHash)}, err
+	return api.LogHash{
+		Index:     after.Index,
+		Term:      after.Term,
+		First:     before.Offset,
+		Next:      after.Offset,
+		ChainHash: api.Hash(after.ChainHash),
+	}, err
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
+// handleTopicChanges registers the operations that create, change, trim and delete topics.
 func (b *Broker) handleTopicChanges() {
 	Handle(b, api.AddTopic, addTopic)
 	Handle(b, api.UpdateTopic, updateTopic)
@@ -20,10 +21,12 @@ func (b *Broker) handleTopicChanges() {
 
 func addTopic(c *Caller, in api.NewTopic) (api.None, error) {
 	own := slices.DeleteFunc(settingChanges(in.Settings), func(s SettingChange) bool { return s.Op == UnsetSetting })
-	return api.None{}, c.changeTopic(Change{Op: api.CreateTopic, Name: in.Name, Partitions: in.Partitions, Settings: own}, false)
+	change := Change{Op: api.CreateTopic, Name: in.Name, Partitions: in.Partitions, Settings: own}
+	return api.None{}, c.changeTopic(change, false)
 }
 
-// settingChanges returns a change for each value. nil stands for the default.
+// settingChanges converts a map of topic settings to changes, sorted by name. A nil value resets a setting to its
+// default.
 func settingChanges(values map[string]*string) (changes []SettingChange) {
 	for _, name := range slices.Sorted(maps.Keys(values)) {
 		change := SettingChange{Name: name, Op: UnsetSetting}
@@ -35,7 +38,8 @@ func settingChanges(values map[string]*string) (changes []SettingChange) {
 	return changes
 }
 
-// updateTopic checks both changes before it makes one, because they cannot share an entry.
+// updateTopic adds partitions to a topic, changes its settings, or both. The two changes cannot be committed
+// atomically, so it validates both before it applies either.
 func updateTopic(c *Caller, in api.TopicUpdate) (done api.None, err error) {
 	t, err := c.FindTopic(in.Topic)
 	if err != nil {
@@ -55,7 +59,8 @@ func updateTopic(c *Caller, in api.TopicUpdate) (done api.None, err error) {
 	}
 	for i, change := range changes {
 		if err := c.changeTopic(change, false); err != nil && i > 0 {
-			return done, errcode.New(errcode.QuorumFailed, "the partitions were added, but the change of the settings has failed: %w", err)
+			return done, errcode.New(errcode.QuorumFailed,
+				"the partitions were added, but the change of the settings has failed: %w", err)
 		} else if err != nil {
 			return done, err
 		}
@@ -67,21 +72,23 @@ func removeTopic(c *Caller, in api.TopicName) (api.None, error) {
 	return api.None{}, c.changeTopic(Change{Op: api.DeleteTopic, Name: in.Topic}, false)
 }
 
-// changeTopic makes or checks one change of a topic.
+// changeTopic applies one change to a topic. With dryRun, it only validates the change.
 func (c *Caller) changeTopic(change Change, dryRun bool) error {
 	changes := []Change{change}
 	err := c.ChangeTopics(changes, dryRun)
 	return cmp.Or(err, changes[0].Err)
 }
 
+// changeTopics applies several independent topic changes, and returns those that were refused.
 func changeTopics(c *Caller, in api.TopicChanges) (out api.RefusedChanges, err error) {
-	if err := c.Meter.Take(len(in.Changes) * 2 * errcode.MaxMessage); err != nil { // for the refusals, and for their JSON
+	// Reserve memory for an error message for each change, and for its copy in the JSON.
+	if err := c.Meter.Take(len(in.Changes) * 2 * errcode.MaxMessage); err != nil {
 		return out, err
 	}
 	changes := make([]Change, len(in.Changes))
 	for i := range changes {
 		changes[i] = changeOf(&in.Changes[i])
-		if err := cmp.Or(checkMembers(&in.Changes[i]), c.CheckTopicChange(&changes[i])); err != nil {
+		if err := cmp.Or(checkUnusedFields(&in.Changes[i]), c.CheckTopicChange(&changes[i])); err != nil {
 			return out, err
 		}
 	}
@@ -98,8 +105,9 @@ func changeTopics(c *Caller, in api.TopicChanges) (out api.RefusedChanges, err e
 	return out, nil
 }
 
-// checkMembers refuses a change with a member that its kind would ignore.
-func checkMembers(ch *api.TopicChange) error {
+// checkUnusedFields returns an error if a topic change sets a field that its operation would ignore, such as the number
+// of partitions in a deletion.
+func checkUnusedFields(ch *api.TopicChange) error {
 	var member string
 	switch {
 	case ch.Import && ch.Op == api.GrowTopic:
@@ -115,11 +123,20 @@ func checkMembers(ch *api.TopicChange) error {
 	default:
 		return nil
 	}
-	return errcode.New(errcode.Contradiction, "%s topic %.250q: this change cannot have the member %s", ch.Op, ch.Name, member)
+	return errcode.New(errcode.Contradiction, "%s topic %.250q: this change cannot have the member %s",
+		ch.Op, ch.Name, member)
 }
 
+// changeOf converts a topic change from its API form. An empty value resets a setting to its default.
 func changeOf(in *api.TopicChange) Change {
-	change := Change{Op: in.Op, Name: in.Name, Partitions: in.Partitions, Import: in.Import, Source: in.Source, First: in.First}
+	change := Change{
+		Op:         in.Op,
+		Name:       in.Name,
+		Partitions: in.Partitions,
+		Import:     in.Import,
+		Source:     in.Source,
+		First:      in.First,
+	}
 	for _, s := range in.Settings {
 		setting := SettingChange{Name: s.Name, Value: s.Value}
 		if s.Value == "" {
@@ -130,9 +147,11 @@ func changeOf(in *api.TopicChange) Change {
 	return change
 }
 
+// trimPartition deletes a partition's records before an offset, like Kafka's DeleteRecords.
 func trimPartition(c *Caller, in api.Trim) (api.Trimmed, error) {
 	t := Trim{Partition: Named(in.Topic, in.Partition), Before: in.Before}
-	if _, err := c.ReadIndex(leaderlessAfter); err != nil { // on a new leader, the name could still mean a deleted topic
+	// On a new leader, the name could still mean a deleted topic.
+	if _, err := c.ReadIndex(leaderlessAfter); err != nil {
 		return api.Trimmed{}, err
 	}
 	number, err := c.Resolve(api.PermissionDelete, &t.Partition)
@@ -140,7 +159,8 @@ func trimPartition(c *Caller, in api.Trim) (api.Trimmed, error) {
 		return api.Trimmed{}, err
 	}
 	if in.Number != nil && *in.Number != number {
-		return api.Trimmed{}, errcode.New(errcode.UnknownTopic, "topic %q was deleted and created again: look it up again", in.Topic)
+		return api.Trimmed{}, errcode.New(errcode.UnknownTopic,
+			"topic %q was deleted and created again: look it up again", in.Topic)
 	}
 	c.Trim(&t)
 	return api.Trimmed{LogStartOffset: t.Start}, t.Err

@@ -11,49 +11,56 @@ import (
 )
 
 const (
-	// ratedTopics is the number of busiest topics whose rates are known.
+	// ratedTopics limits how many topics, the busiest first, are shown with their append rates.
 	ratedTopics = 1000
-	// Approximate memory, in bytes, for a topic while a list is sorted, and for a topic or a partition in an answer.
+	// Approximate memory, in bytes, for a topic while a list is sorted, and for a topic or a partition in a response.
 	sortedMemory = 200
 	shownMemory  = 600
 
-	// topicsBytes is the memory, in bytes, at which the result of a lookup ends. A topic with many partitions can need more.
+	// topicsBytes is the estimated memory, in bytes, at which the result of a topic lookup is cut off. A single topic
+	// with many partitions can exceed it.
 	topicsBytes = 2 << 20
 	// maxFoundTopics is the maximum number of topics in the response to a request without names.
 	maxFoundTopics = 1000
-	// Approximate memory, in bytes, for a topic in a list, for a topic in a response, for each of its partitions, and for all
-	// of its settings.
+	// Approximate memory, in bytes, for a topic in a list, for a topic in a response, for each of its partitions, and
+	// for all of its settings.
 	foundMemory     = 320
 	topicMemory     = 100
 	partitionMemory = 80
 	settingsMemory  = 3000
-	// usageMemory is for the offsets and sizes of a partition, as JSON and in the frame.
+	// usageMemory is the approximate memory, in bytes, for a partition's offsets and sizes in a response, both as JSON
+	// and in the frame.
 	usageMemory = 200
 )
 
+// handleTopicReads registers the operations that list and describe topics.
 func (b *Broker) handleTopicReads() {
 	Handle(b, api.ListTopics, listTopics)
 	Handle(b, api.DescribeTopic, describeTopic)
 	Handle(b, api.LookUpTopics, lookUpTopics)
 }
 
-// rates has the loads of the busiest topics.
+// rates is a snapshot of the append rates of the busiest topics.
 type rates struct {
 	busy   map[string]*Load
 	others *Load // the load of each other topic; nil if it is unknown
 }
 
+// newRates takes a snapshot of the append rates of the ratedTopics busiest topics.
 func newRates(c *Caller) rates {
 	r, loads := rates{map[string]*Load{}, new(Load)}, c.Busiest(ratedTopics)
 	for i := range loads {
 		r.busy[loads[i].Name] = &loads[i]
 	}
-	if len(loads) >= ratedTopics-1 && loads[len(loads)-1].BytesPerSecond > 0 { // Busiest leaves out the topic of the users
+	// If the list is full of active topics, the rates of the others are unknown. A full list can be one short, because
+	// Busiest omits the internal topic that stores the users.
+	if len(loads) >= ratedTopics-1 && loads[len(loads)-1].BytesPerSecond > 0 {
 		r.others = nil
 	}
 	return r
 }
 
+// usage returns a topic's size and, if they are known, its append rates.
 func (r rates) usage(c *Caller, topic string) api.TopicUsage {
 	u := api.TopicUsage{Name: topic}
 	u.Records, u.Bytes = c.Stored(topic)
@@ -85,6 +92,7 @@ func compareTopics(q *api.TopicQuery, a, b api.TopicSummary) (order int) {
 	return cmp.Or(order, cmp.Compare(a.Name, b.Name))
 }
 
+// listTopics returns one page of the topics that match a query and that the caller may describe.
 func listTopics(c *Caller, q api.TopicQuery) (list api.TopicList, err error) {
 	if err := c.CheckCatalog(); err != nil {
 		return list, err
@@ -95,11 +103,11 @@ func listTopics(c *Caller, q api.TopicQuery) (list api.TopicList, err error) {
 	}
 	defer leave()
 	wanted := min(q.Skip+q.Limit, c.TopicCount())
-	room := min(2*wanted+ratedTopics, c.TopicCount()+1) // when it is full, only the wanted topics stay
-	if err := c.Meter.Take(room*sortedMemory + q.Limit*shownMemory); err != nil {
+	capacity := min(2*wanted+ratedTopics, c.TopicCount()+1) // when it is full, only the wanted topics stay
+	if err := c.Meter.Take(capacity*sortedMemory + q.Limit*shownMemory); err != nil {
 		return list, err
 	}
-	found, rates, search := make([]api.TopicSummary, 0, room), newRates(c), strings.ToLower(q.Search)
+	found, rates, search := make([]api.TopicSummary, 0, capacity), newRates(c), strings.ToLower(q.Search)
 	keepWanted := func() {
 		slices.SortFunc(found, func(a, b api.TopicSummary) int { return compareTopics(&q, a, b) })
 		found = found[:min(len(found), wanted)]
@@ -110,7 +118,7 @@ func listTopics(c *Caller, q api.TopicQuery) (list api.TopicList, err error) {
 		}
 		list.Count++
 		found = append(found, api.TopicSummary{TopicUsage: rates.usage(c, t.Name), Partitions: len(t.Partitions)})
-		if len(found) == room {
+		if len(found) == capacity {
 			keepWanted()
 		}
 	}
@@ -136,7 +144,10 @@ func describeTopic(c *Caller, in api.TopicName) (out api.TopicDetails, err error
 	may := func(r api.Permission) bool { return c.Allows(r, t.Name) }
 	out = api.TopicDetails{TopicUsage: newRates(c).usage(c, t.Name), Settings: []api.SettingDetails{}}
 	out.Permissions = api.TopicPermissions{
-		Read: may(api.PermissionRead), Write: may(api.PermissionWrite), Alter: may(api.PermissionAlter) || may(api.PermissionAlterConfigs), Delete: may(api.PermissionDelete),
+		Read:   may(api.PermissionRead),
+		Write:  may(api.PermissionWrite),
+		Alter:  may(api.PermissionAlter) || may(api.PermissionAlterConfigs),
+		Delete: may(api.PermissionDelete),
 	}
 	for i, number := range t.Partitions {
 		b, err := c.Bounds(t.Partition(i))
@@ -144,7 +155,12 @@ func describeTopic(c *Caller, in api.TopicName) (out api.TopicDetails, err error
 			return out, err
 		}
 		out.Partitions = append(out.Partitions, api.PartitionDetails{
-			Partition: i, LogStartOffset: b.Start, End: b.End, LastStableOffset: b.Stable, Bytes: c.Size(number, b), Tiered: c.TieredSize(number),
+			Partition:        i,
+			LogStartOffset:   b.Start,
+			End:              b.End,
+			LastStableOffset: b.Stable,
+			Bytes:            c.Size(number, b),
+			Tiered:           c.TieredSize(number),
 		})
 	}
 	if !may(api.PermissionDescribeConfigs) {
@@ -153,13 +169,19 @@ func describeTopic(c *Caller, in api.TopicName) (out api.TopicDetails, err error
 	all, err := c.Settings(t.Name)
 	for _, s := range all {
 		if s.Effective || s.Overridden {
-			out.Settings = append(out.Settings, api.SettingDetails{Name: s.Name, Value: s.Value, Default: s.Default, Overridden: s.Overridden})
+			out.Settings = append(out.Settings, api.SettingDetails{
+				Name:       s.Name,
+				Value:      s.Value,
+				Default:    s.Default,
+				Overridden: s.Overridden,
+			})
 		}
 	}
 	return out, err
 }
 
-// lookUpTopics describes the topics that a request names, or else the next ones that the caller may describe.
+// lookUpTopics describes the topics in m.Names. Without names, it returns the page of topics after m.After that the
+// caller may describe.
 func lookUpTopics(c *Caller, m api.TopicLookup) (a api.FoundTopics, err error) {
 	if err := c.CheckCatalog(); err != nil {
 		return a, err
@@ -214,7 +236,8 @@ func lookUpTopics(c *Caller, m api.TopicLookup) (a api.FoundTopics, err error) {
 	return a, nil
 }
 
-// lookUpTopic returns the partitions of a topic. usage adds their bounds, and the settings.
+// lookUpTopic returns the partitions of a topic. If usage is set, it includes their offsets and sizes, and the topic's
+// settings.
 func lookUpTopic(c *Caller, name string, usage bool) (out api.Topic, err error) {
 	t, err := c.Topic(name)
 	if err != nil {
@@ -231,8 +254,12 @@ func lookUpTopic(c *Caller, name string, usage bool) (out api.Topic, err error) 
 			return out, err
 		}
 		out.Partitions[i] = api.TopicPartition{
-			Number: number, First: bounds.Start, End: bounds.Stable, Withheld: bounds.End - bounds.Stable, Bytes: c.Size(number, bounds),
-			TieredBytes: c.TieredSize(number),
+			Number:           number,
+			LogStartOffset:   bounds.Start,
+			LastStableOffset: bounds.Stable,
+			Withheld:         bounds.End - bounds.Stable,
+			Bytes:            c.Size(number, bounds),
+			TieredBytes:      c.TieredSize(number),
 		}
 	}
 	if usage {

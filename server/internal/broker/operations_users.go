@@ -13,6 +13,7 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
+// handleUsers registers the operations on users, permissions and tokens.
 func (b *Broker) handleUsers() {
 	Handle(b, api.ListUsers, listUsers)
 	Handle(b, api.AddUser, setPassword(auth.UserAdd))
@@ -25,6 +26,7 @@ func (b *Broker) handleUsers() {
 	Handle(b, commitUsers, (*Caller).commitUsers)
 }
 
+// listUsers returns all users to an administrator, and only the caller's own user to anyone else.
 func listUsers(c *Caller, _ api.None) (list api.UserList, err error) {
 	all := []*auth.User{{User: c.User()}}
 	if c.Administrator() {
@@ -36,16 +38,22 @@ func listUsers(c *Caller, _ api.None) (list api.UserList, err error) {
 	for _, u := range all {
 		rows += len(u.Grants) + len(u.Tokens)
 	}
-	if err := c.Meter.Take(min(rows*shownMemory, 4*auth.MaxBytes)); err != nil { // the JSON is no longer than the stored table
+	// The JSON is no longer than the stored table.
+	if err := c.Meter.Take(min(rows*shownMemory, 4*auth.MaxBytes)); err != nil {
 		return list, err
 	}
 	list.Users = make([]api.User, len(all))
 	for i, u := range all { // empty lists must not become null
-		list.Users[i] = api.User{Name: u.Name, Grants: append([]api.Grant{}, u.Grants...), Tokens: append([]api.Token{}, u.Tokens...)}
+		list.Users[i] = api.User{
+			Name:   u.Name,
+			Grants: append([]api.Grant{}, u.Grants...),
+			Tokens: append([]api.Token{}, u.Tokens...),
+		}
 	}
 	return list, nil
 }
 
+// setPassword returns the handler that adds a user or changes a password, depending on op.
 func setPassword(op auth.UserOp) func(*Caller, api.Password) (api.None, error) {
 	return func(c *Caller, in api.Password) (done api.None, err error) {
 		change := auth.UserChange{Op: op, Name: in.User, Credentials: in.Credentials}
@@ -71,12 +79,14 @@ func deleteUser(c *Caller, in api.UserName) (api.None, error) {
 	return api.None{}, c.ChangeUsers(auth.UserChange{Op: auth.UserDelete, Name: in.User})
 }
 
+// changeGrant returns the handler that grants or revokes a permission, depending on op.
 func changeGrant(op auth.UserOp) func(*Caller, api.UserGrant) (api.None, error) {
 	return func(c *Caller, in api.UserGrant) (api.None, error) {
 		return api.None{}, c.ChangeUsers(auth.UserChange{Op: op, Name: in.User, Grant: in.Grant})
 	}
 }
 
+// createToken adds an access token to a user. It generates the token, unless the client has sent the hash of its own.
 func createToken(c *Caller, in api.NewToken) (out api.CreatedToken, err error) {
 	if in.Hash == (api.TokenHash{}) {
 		out.Token = api.RandomToken()
@@ -87,15 +97,17 @@ func createToken(c *Caller, in api.NewToken) (out api.CreatedToken, err error) {
 	if in.Expires != nil {
 		token.Expires = new(in.Expires.UTC().Truncate(time.Millisecond))
 	}
-	return out, c.ChangeUsers(auth.UserChange{Op: auth.UserCreateToken, Name: in.User, Token: token, TokenHash: in.Hash})
+	change := auth.UserChange{Op: auth.UserCreateToken, Name: in.User, Token: token, TokenHash: in.Hash}
+	return out, c.ChangeUsers(change)
 }
 
 func revokeToken(c *Caller, in api.TokenID) (api.None, error) {
-	return api.None{}, c.ChangeUsers(auth.UserChange{Op: auth.UserRevokeToken, Name: in.User, Token: api.Token{ID: in.ID}})
+	change := auth.UserChange{Op: auth.UserRevokeToken, Name: in.User, Token: api.Token{ID: in.ID}}
+	return api.None{}, c.ChangeUsers(change)
 }
 
-// AllUsers returns all users with their credentials, which the caller must neither modify nor reveal. It needs the right describe on
-// the cluster.
+// AllUsers returns all users with their credentials, which the caller must neither modify nor reveal. It requires the
+// describe permission on the cluster.
 func (c *Caller) AllUsers() ([]*auth.User, error) {
 	if err := c.CheckCluster(api.PermissionDescribe); err != nil {
 		return nil, err
@@ -110,12 +122,15 @@ func (c *Caller) AllUsers() ([]*auth.User, error) {
 // maxUserChanges is the number of changes of users that one request can make, as in Kafka.
 const maxUserChanges = 10_000
 
-// author returns the identity that makes a change of users. The server itself counts as a key.
+// author returns the identity on whose behalf users are changed: the client's, or "@server" for the server's own work,
+// which is treated like an admin key.
 func (c *Caller) author() *auth.Identity { return cmp.Or(c.id, &auth.Identity{Name: "@server"}) }
 
+// commitUsers is the internal operation that asks the leader to change users.
 var commitUsers = api.Op[[]auth.UserChange, api.None]{Name: "user.commit", OnLeader: true}
 
-// commitUsers leaves the permissions to [auth.Store.Change], which checks them in the table that it changes.
+// commitUsers applies changes to users on the leader, and makes them durable. It does not check permissions itself:
+// [auth.Store.Change] does so against the same version of the user table that it modifies.
 func (c *Caller) commitUsers(changes []auth.UserChange) (done api.None, err error) {
 	b := c.broker
 	// The leader checks this, because any host can pose as a node without a secret.
@@ -132,12 +147,13 @@ func (c *Caller) commitUsers(changes []auth.UserChange) (done api.None, err erro
 	case err != nil:
 		return done, err
 	}
-	_, _ = b.Users.Table(b.Limits.Stopping, auth.CatchUpWait) // writes the file that requires logins
-	return done, b.syncNow()                                  // or a crash could bring back a revoked right
+	_, _ = b.Users.Table(b.Limits.Stopping, auth.CatchUpWait) // writes auth.AuthRequiredFile
+	// Without the sync, a crash could bring back a revoked permission.
+	return done, b.syncNow()
 }
 
-// ChangeUsers makes all changes, or none. [auth.Authorizer.CheckChange] has the rights that they need. Any node may be asked, and has
-// the changes afterwards.
+// ChangeUsers applies changes to users atomically. [auth.Authorizer.CheckChange] defines the required permissions. A
+// follower forwards the changes to the leader, and waits until it has replicated them.
 func (c *Caller) ChangeUsers(changes ...auth.UserChange) error {
 	b, by := c.broker, c.author()
 	for _, m := range changes {
@@ -149,7 +165,8 @@ func (c *Caller) ChangeUsers(changes ...auth.UserChange) error {
 		return nil
 	}
 	if len(changes) > maxUserChanges {
-		return errcode.New(errcode.InvalidUser, "%s of users and grants: a request can make at most %d", units.Count(len(changes), "change"), maxUserChanges)
+		return errcode.New(errcode.InvalidUser, "%s of users and grants: a request can make at most %d",
+			units.Count(len(changes), "change"), maxUserChanges)
 	}
 	leave, err := c.Meter.EnterChange()
 	if err != nil {
@@ -167,10 +184,17 @@ func (c *Caller) ChangeUsers(changes ...auth.UserChange) error {
 	return nil
 }
 
+// userEvents maps each kind of user change to the message of its audit line.
 var userEvents = map[auth.UserOp]string{
-	auth.UserAdd: "user added", auth.UserPassword: "password changed", auth.UserDelete: "user deleted", auth.UserGrant: "right granted",
-	auth.UserRevoke: "right revoked", auth.UserSetCredentials: "credential set", auth.UserDeleteCredential: "credential deleted",
-	auth.UserCreateToken: "token created", auth.UserRevokeToken: "token revoked",
+	auth.UserAdd:              "user added",
+	auth.UserPassword:         "password changed",
+	auth.UserDelete:           "user deleted",
+	auth.UserGrant:            "permission granted",
+	auth.UserRevoke:           "permission revoked",
+	auth.UserSetCredentials:   "credential set",
+	auth.UserDeleteCredential: "credential deleted",
+	auth.UserCreateToken:      "token created",
+	auth.UserRevokeToken:      "token revoked",
 }
 
 // userAttrs returns the attributes of the log line for a change.

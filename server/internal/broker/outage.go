@@ -17,28 +17,31 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// An outage is a time in which a node refuses or fails appends for a reason that is not the client's. The state of the node shows
-// most outages, also while no client appends. Failed appends show the others. The status, the metrics and the log all take their
-// outages from refusalStatus.
+// An outage is a period in which a node refuses or fails appends through no error of the client. Most outages are
+// visible in the node's state, even while no client appends, and the others are detected when an append fails. The
+// status, the metrics and the server's log all get their outages from refusalStatus.
 
 const (
 	// outageInterval is the time between two checks for outages.
 	outageInterval = 250 * time.Millisecond
-	// leaderlessAfter is how long a node may be without a leader. So an ordinary election or transfer is no outage.
+	// leaderlessAfter is how long a node may be without a leader before this counts as an outage. It is longer than an
+	// ordinary election or leadership transfer.
 	leaderlessAfter = 3 * time.Second
-	// stuckAfter is how long a node may wait for its disk. It is the default timeout of appends.
+	// stuckAfter is how long a node may wait for its disk before the disk counts as stuck. It equals the default
+	// timeout of appends.
 	stuckAfter = 5 * time.Second
-	// failureLasts is how long an outage lasts after a failed append, if the node's state does not explain the failure.
+	// failureLasts is how long an outage is reported after a failed append that the node's state does not explain.
 	failureLasts = 10 * time.Second
-	// stateLag is how long after an obstacle was last seen a failed append still counts as its result.
+	// stateLag is how long failed appends are still attributed to a problem, such as a full disk, after the node's
+	// state last showed it.
 	stateLag = time.Second
 )
 
-// reason is the cause of an outage.
-type reason int
+// outageReason is a server-side cause of failing appends.
+type outageReason int
 
 const (
-	diskFull reason = iota
+	diskFull outageReason = iota
 	diskStuck
 	logFailed
 	ioError
@@ -49,9 +52,10 @@ const (
 	numReasons
 )
 
-// reasons has the label of each reason, and what to do about it. docs/guides/monitoring.md lists them.
+// reasons holds the metric label of each outage reason, and advice for the operator. docs/guides/monitoring.md lists
+// them.
 var reasons = [numReasons]struct{ label, remedy string }{
-	diskFull:   {"disk_full", freeSpace},
+	diskFull:   {"disk_full", diskFullAdvice},
 	diskStuck:  {"disk_stuck", "check the disk"},
 	logFailed:  {"log_failed", "correct the cause, and restart the server"},
 	ioError:    {"io_error", "check the disk, and look at the server's log"},
@@ -61,10 +65,10 @@ var reasons = [numReasons]struct{ label, remedy string }{
 	overloaded: {"overloaded", `look at the limits that "zue-client doctor" names`},
 }
 
-// outages has what the broker knows about each reason.
+// outages records, for each server-side cause, how many appends have failed and when the cause was last seen.
 type outages struct {
-	mu sync.Mutex
-	of [numReasons]struct {
+	mu       sync.Mutex
+	byReason [numReasons]struct {
 		failures uint64
 		last     *errcode.Error // the last failure
 		failedAt time.Time
@@ -72,8 +76,8 @@ type outages struct {
 	}
 }
 
-// reasonOf returns the reason for a failed append. ok is false if the client is the cause.
-func (b *Broker) reasonOf(f *errcode.Error) (r reason, ok bool) {
+// reasonOf classifies the error of a failed append. ok is false if the client caused the error.
+func (b *Broker) reasonOf(f *errcode.Error) (r outageReason, ok bool) {
 	switch f.Kind {
 	case errcode.DiskFull:
 		return diskFull, true
@@ -94,7 +98,7 @@ func (b *Broker) reasonOf(f *errcode.Error) (r reason, ok bool) {
 	return 0, false
 }
 
-// noteFailure counts a failed append, unless the client is the cause. It does not call the node.
+// noteFailure counts a failed append, unless the client is the cause. It does not wait for the Raft node.
 func (b *Broker) noteFailure(f *errcode.Error) {
 	r, ok := b.reasonOf(f)
 	if !ok {
@@ -102,7 +106,7 @@ func (b *Broker) noteFailure(f *errcode.Error) {
 	}
 	b.outages.mu.Lock()
 	defer b.outages.mu.Unlock()
-	switch o := &b.outages.of[r]; {
+	switch o := &b.outages.byReason[r]; {
 	case r != noLeader:
 		o.failures, o.last, o.failedAt = o.failures+1, f, time.Now()
 	case time.Since(o.shownAt) < stateLag: // otherwise the client finds the leader at once
@@ -110,7 +114,7 @@ func (b *Broker) noteFailure(f *errcode.Error) {
 	}
 }
 
-// failure returns the error because of which the node takes no appends until it is restarted, or nil.
+// failure returns the fatal error that keeps the node from accepting appends until it is restarted, or nil.
 func (b *Broker) failure() error {
 	if err := cmp.Or(b.Log.Err(), b.Node.Err()); !errors.Is(err, replication.ErrStopped) {
 		return err
@@ -118,7 +122,8 @@ func (b *Broker) failure() error {
 	return nil
 }
 
-// obstacles returns why the next append would fail, as far as the node's state shows it. It does not call the node.
+// obstacles describes, for each outage reason, the problem that would make the next append fail, or "" if there is
+// none. It uses the node's cached state, so it works even if the node is stuck.
 func (b *Broker) obstacles() (found [numReasons]string) {
 	if err := b.failure(); err != nil {
 		found[logFailed] = err.Error()
@@ -149,30 +154,32 @@ func (b *Broker) obstacles() (found [numReasons]string) {
 	return found
 }
 
-// refusalStatus returns the state of each reason, in their order. It does not call the node.
+// refusalStatus returns, indexed by outage reason, the number of failed appends and the current problem, if any. It
+// uses the node's cached state, so it works even if the node is stuck.
 func (b *Broker) refusalStatus() []api.RefusalStatus {
 	obstacles, all := b.obstacles(), make([]api.RefusalStatus, numReasons)
 	b.outages.mu.Lock()
 	defer b.outages.mu.Unlock()
 	for r, cause := range obstacles {
-		o := &b.outages.of[r]
+		o := &b.outages.byReason[r]
 		all[r] = api.RefusalStatus{Reason: reasons[r].label, Count: o.failures}
 		switch {
 		case cause != "":
 			o.shownAt = time.Now()
 			all[r].Problem = fmt.Sprintf("appends are refused (%s): %s", cause, reasons[r].remedy)
 		case time.Since(o.failedAt) < failureLasts && o.failedAt.Sub(o.shownAt) > stateLag:
-			all[r].Problem = fmt.Sprintf("appends have just failed (%s): %s", strings.TrimSuffix(o.last.Message, ": "+freeSpace), reasons[r].remedy)
+			message := strings.TrimSuffix(o.last.Message, ": "+diskFullAdvice)
+			all[r].Problem = fmt.Sprintf("appends have just failed (%s): %s", message, reasons[r].remedy)
 		}
 	}
 	return all
 }
 
-// logOutages logs the outages, until the server stops.
+// logOutages logs when appends begin and cease to fail for a server-side reason. It runs until the server stops.
 func (b *Broker) logOutages() {
 	var episodes [numReasons]Episode
 	for r := range episodes {
-		episodes[r] = Episode{StartCursor: "appends fail", Ended: "appends no longer fail"}
+		episodes[r] = Episode{Began: "appends fail", Ended: "appends no longer fail"}
 	}
 	for b.Scheduler.Sleep(b.Limits.Stopping, outageInterval) == nil {
 		for r, st := range b.refusalStatus() {
@@ -182,16 +189,18 @@ func (b *Broker) logOutages() {
 }
 
 const (
-	// episodeRepeat is the time between two lines about a problem that lasts.
+	// episodeRepeat is the time between two log lines about a persistent problem.
 	episodeRepeat = time.Minute
-	// episodeQuiet is how long a problem must be gone before it is over. So a problem that comes and goes cannot flood the log.
+	// episodeQuiet is how long a problem must be absent before it is logged as resolved, so that an intermittent
+	// problem cannot flood the log.
 	episodeQuiet = 2 * time.Second
 )
 
-// Episode logs a problem when it begins, once a minute while it lasts, and when it is over. Its methods must not be called concurrently.
+// Episode logs a problem when it begins, once a minute while it lasts, and when it is over. Its methods must not be
+// called concurrently.
 type Episode struct {
-	// StartCursor and Ended are the messages of the lines.
-	StartCursor, Ended string
+	// Began is the message that is logged while the problem exists, and Ended the one when it is resolved.
+	Began, Ended string
 
 	first, last, logged time.Time // zero while there is no problem
 }
@@ -202,13 +211,13 @@ func (e *Episode) Log(logger *slog.Logger, problem string, attrs ...any) {
 	if problem == "" {
 		if !e.first.IsZero() && now.Sub(e.last) >= episodeQuiet {
 			logger.Info(e.Ended, append(attrs, "lasted", e.last.Sub(e.first).Round(time.Second))...)
-			*e = Episode{StartCursor: e.StartCursor, Ended: e.Ended}
+			*e = Episode{Began: e.Began, Ended: e.Ended}
 		}
 		return
 	}
 	e.first, e.last = cmp.Or(e.first, now), now
 	if now.Sub(e.logged) >= episodeRepeat {
-		logger.Warn(e.StartCursor, append(attrs, "problem", problem)...)
+		logger.Warn(e.Began, append(attrs, "problem", problem)...)
 		e.logged = now
 	}
 }

@@ -12,7 +12,8 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// PartitionRef names a partition: by its topic's name or id and its index there, as Kafka does, or by its number in the log.
+// PartitionRef identifies a partition in one of three ways: by topic name and index or by topic id and index, as in
+// Kafka, or by its number, which is unique across all topics.
 type PartitionRef struct {
 	topic    string
 	id       TopicID
@@ -23,45 +24,51 @@ type PartitionRef struct {
 	numbered bool // number is set
 }
 
-// Named refers to a partition of a topic.
+// Named returns a reference to a partition by topic name and index.
 func Named(topic string, index int32) PartitionRef {
 	return PartitionRef{topic: topic, index: index, named: true}
 }
 
-// Identified refers to a partition of the topic with an id.
+// Identified returns a reference to a partition by topic id and index.
 func Identified(id TopicID, index int32) PartitionRef {
 	return PartitionRef{id: id, index: index, byID: true}
 }
 
-// Numbered refers to a partition by its number in the log. Fetches and searches by time also accept [wire.WholeLog].
+// Numbered returns a reference to a partition by its number, which is unique across all topics. Fetches and searches by
+// time also accept [wire.WholeLog], which stands for all partitions together.
 func Numbered(number uint32) PartitionRef { return PartitionRef{number: number, numbered: true} }
 
-// ID returns the id of a reference from [Identified].
+// ID returns the topic id. It is set only if p was created by [Identified].
 func (p *PartitionRef) ID() TopicID { return p.id }
 
-// Topic returns the topic of a reference from [Named], or of one from [Identified] whose topic [Caller.Resolve] has found.
+// Topic returns the topic name. If p was created from a topic id, the name is set only once [Caller.Resolve] has found
+// it.
 func (p *PartitionRef) Topic() string { return p.topic }
 
-// Index returns the index of a reference from [Named] or [Identified].
+// Index returns the partition's index within its topic. It is unset if p was created by [Numbered].
 func (p *PartitionRef) Index() int32 { return p.index }
 
-// Number returns the number of a reference from [Numbered], or of one that [Caller.Resolve] has resolved.
+// Number returns the partition's cluster-wide number. Unless p was created by [Numbered], the number is set only after
+// [Caller.Resolve].
 func (p *PartitionRef) Number() uint32 { return p.number }
 
+// wholeLog reports whether p stands for the records of all partitions together instead of a single partition.
 func (p *PartitionRef) wholeLog() bool { return !p.named && p.number == wire.WholeLog }
 
-// Resolve returns the number of a partition in the log, if the caller has a right on its topic. All methods for partitions
-// begin with it. p remembers the number, so it never refers to a topic that is created again.
-func (c *Caller) Resolve(right api.Permission, p *PartitionRef) (uint32, error) {
-	r := resolver{caller: c, right: right}
+// Resolve checks that the caller has a permission on a partition's topic, and returns the partition's cluster-wide
+// number. Every method that takes a partition begins with this step. The number is cached in p, so p never switches to
+// a new topic of the same name.
+func (c *Caller) Resolve(permission api.Permission, p *PartitionRef) (uint32, error) {
+	r := resolver{caller: c, permission: permission}
 	return r.resolve(p)
 }
 
-// resolver resolves partitions for one right. It looks up a topic and checks the right only once for consecutive partitions of
-// that topic. Rights and topics can change, so each pass over a request needs a new resolver.
+// resolver looks up partitions and checks one permission on them, like [Caller.Resolve], but does the work only once
+// for consecutive partitions of a topic. Permissions and topics can change, so each pass over a request needs a new
+// resolver.
 type resolver struct {
-	caller *Caller
-	right  api.Permission
+	caller     *Caller
+	permission api.Permission
 
 	topic Topic        // the last one that has passed the check
 	key   PartitionRef // the topicKey for which it was checked
@@ -74,13 +81,14 @@ func (p *PartitionRef) topicKey() PartitionRef {
 	return key
 }
 
+// resolve checks the permission on p's topic, and returns the partition's cluster-wide number, which it caches in p.
 func (r *resolver) resolve(p *PartitionRef) (uint32, error) {
 	c := r.caller
 	if !p.named && !p.byID {
-		return p.number, c.checkNumber(r.right, p.number)
+		return p.number, c.checkNumber(r.permission, p.number)
 	}
 	if key := p.topicKey(); key != r.key {
-		t, err := c.topicOf(r.right, p)
+		t, err := c.topicOf(r.permission, p)
 		if err != nil {
 			return p.number, err
 		}
@@ -99,11 +107,12 @@ func (r *resolver) resolve(p *PartitionRef) (uint32, error) {
 	return 0, errcode.New(errcode.UnknownTopic, "%v: partition %d of %q", errcode.UnknownTopic, p.index, p.topic)
 }
 
-// topicOf returns the topic of p, if the caller has a right on it. The result has no partitions if the topic does not exist, or
-// p has its number already. If p has an id, topicOf adds the topic's name to p, even if the right is missing.
-func (c *Caller) topicOf(right api.Permission, p *PartitionRef) (t Topic, err error) {
+// topicOf looks up the topic of p, and checks the caller's permission on it. The result has no partitions if the topic
+// does not exist, or if p is already resolved. If p has a topic id, topicOf stores the topic's name in p, even if the
+// permission is missing.
+func (c *Caller) topicOf(permission api.Permission, p *PartitionRef) (t Topic, err error) {
 	switch {
-	case p.numbered: // only the right can have changed
+	case p.numbered: // only the permission can have changed
 	case p.byID:
 		if t, err = c.TopicByID(p.id); err != nil {
 			return Topic{}, err
@@ -114,11 +123,11 @@ func (c *Caller) topicOf(right api.Permission, p *PartitionRef) (t Topic, err er
 		t.Partitions = found.Partitions
 	}
 	t.Name = p.topic
-	return t, c.CheckTopic(right, p.topic)
+	return t, c.CheckTopic(permission, p.topic)
 }
 
-// checkNumber checks that a partition exists, and that the caller has a right on its topic.
-func (c *Caller) checkNumber(right api.Permission, number uint32) error {
+// checkNumber checks that a partition exists, and that the caller has a permission on its topic.
+func (c *Caller) checkNumber(permission api.Permission, number uint32) error {
 	b := c.broker
 	if c.Err != nil || number == wire.WholeLog {
 		return c.CheckAdministrator()
@@ -126,9 +135,9 @@ func (c *Caller) checkNumber(right api.Permission, number uint32) error {
 	if _, err := b.catalog.Usage(number); err != nil {
 		return b.Error(err)
 	}
-	if c.Administrator() { // has all rights on other topics, so their names do not matter
+	if c.Administrator() { // has all permissions on other topics, so their names do not matter
 		if name, reserved := b.names.reserved(b.catalog, number); reserved {
-			return c.CheckTopic(right, name)
+			return c.CheckTopic(permission, name)
 		}
 		return nil
 	}
@@ -136,13 +145,14 @@ func (c *Caller) checkNumber(right api.Permission, number uint32) error {
 	if !exists {
 		return b.Error(catalog.ErrUnknown)
 	}
-	return c.CheckTopic(right, name)
+	return c.CheckTopic(permission, name)
 }
 
-// ResolveOnLeader is like Resolve, for requests that only the leader answers. It refuses an unknown partition only on the leader
-// and after a barrier, because a new leader may not have applied all changes of topics yet.
-func (c *Caller) ResolveOnLeader(right api.Permission, p *PartitionRef) (uint32, error) {
-	number, err := c.Resolve(right, p)
+// ResolveOnLeader is like [Caller.Resolve], for requests that only the leader serves. Before it reports a partition as
+// unknown, it confirms that this node leads and is up to date, because a new leader may not have applied all topic
+// changes yet.
+func (c *Caller) ResolveOnLeader(permission api.Permission, p *PartitionRef) (uint32, error) {
+	number, err := c.Resolve(permission, p)
 	if err == nil || c.caughtUp || !mayExist(err) {
 		return number, err
 	}
@@ -154,25 +164,30 @@ func (c *Caller) ResolveOnLeader(right api.Permission, p *PartitionRef) (uint32,
 	}
 	c.caughtUp = true
 	c.refresh()
-	return c.Resolve(right, p)
+	return c.Resolve(permission, p)
 }
 
-// mayExist reports whether an error of Resolve could be due to a node that lags.
+// mayExist reports whether a failed partition lookup could be due to stale metadata on this node.
 func mayExist(err error) bool {
-	return errors.Is(err, errcode.UnknownTopic) || errors.Is(err, errcode.UnknownTopicID) || errors.Is(err, catalog.ErrIncomplete)
+	return errors.Is(err, errcode.UnknownTopic) ||
+		errors.Is(err, errcode.UnknownTopicID) ||
+		errors.Is(err, catalog.ErrIncomplete)
 }
 
-// Bounds say which records of a partition readers see.
+// Bounds is the readable range of a partition: its log start offset, last stable offset and end offset.
 type Bounds = catalog.View
 
-// Bounds returns the bounds of a partition on this node. It needs the right describe.
+// Bounds returns a partition's log start, last stable and end offsets on this node. It requires the describe
+// permission.
 func (c *Caller) Bounds(p PartitionRef) (Bounds, error) { return c.bounds(api.PermissionDescribe, &p) }
 
-func (c *Caller) bounds(right api.Permission, p *PartitionRef) (Bounds, error) {
-	r := resolver{caller: c, right: right}
+// bounds returns a partition's log start, last stable and end offsets, if the caller has the given permission.
+func (c *Caller) bounds(permission api.Permission, p *PartitionRef) (Bounds, error) {
+	r := resolver{caller: c, permission: permission}
 	return r.bounds(p)
 }
 
+// bounds resolves p, and returns the partition's log start, last stable and end offsets.
 func (r *resolver) bounds(p *PartitionRef) (Bounds, error) {
 	c := r.caller
 	number, err := r.resolve(p)
@@ -189,14 +204,16 @@ func (r *resolver) bounds(p *PartitionRef) (Bounds, error) {
 	return bounds, c.broker.Error(err)
 }
 
-// logBounds returns the bounds of the whole log, in global offsets. It begins after its last tiered record.
+// logBounds returns the readable range of the whole log in global offsets, which count the records of all partitions.
+// The range begins after the last record that was moved to tiered storage.
 func (b *Broker) logBounds() Bounds {
 	tiered, _ := b.catalog.Objects().End() // a read gets the error
 	u := catalog.Usage{Start: max(b.Log.FirstOffset(), tiered), End: b.Log.EndOffset()}
 	return Bounds{Usage: u, Stable: max(u.Start, min(u.End, b.catalog.LogView().FirstOpen))}
 }
 
-// LastStableOffset returns the global offset up to which fetches of the whole log get records. It needs no right.
+// LastStableOffset returns the last stable offset of the whole log, counted across all partitions. Fetches of the whole
+// log stop there. It requires no permission.
 func (c *Caller) LastStableOffset() uint64 { return c.broker.logBounds().Stable }
 
 // PartitionName returns the topic of a partition and its index there, if it exists and the caller may describe it.
@@ -206,8 +223,8 @@ func (c *Caller) PartitionName(number uint32) (topic string, index int32, ok boo
 	return t.Name, int32(at), found && c.Allows(api.PermissionDescribe, t.Name)
 }
 
-// Stored returns the number of offsets that readers of a topic see, and about the length of their batches. It is cheap. The caller
-// has checked the right to describe the topic.
+// Stored returns the number of readable offsets in a topic, and their approximate size in bytes. It is cheap. The
+// caller must have checked the describe permission.
 func (c *Caller) Stored(topic string) (records, bytes uint64) {
 	t, _ := c.broker.catalog.Lookup(topic)
 	for _, number := range t.Partitions {
@@ -217,21 +234,23 @@ func (c *Caller) Stored(topic string) (records, bytes uint64) {
 	return records, bytes
 }
 
-// Size returns about the length of the batches that readers see of the partition with this number and these bounds. It is cheap.
+// Size returns a cheap estimate of a partition's readable bytes, including tiered storage. b holds the partition's
+// current offsets.
 func (c *Caller) Size(number uint32, b Bounds) uint64 {
 	return c.broker.Node.Size(number, b.Usage) + c.TieredSize(number)
 }
 
-// HasBucket reports whether topics can be tiered.
+// HasBucket reports whether the server is configured with object storage, which tiered topics require.
 func (c *Caller) HasBucket() bool { return c.broker.Node.HasBucket() }
 
-// TieredSize returns the part of [Caller.Size] that is in the bucket.
+// TieredSize returns how many bytes of a partition are in tiered storage.
 func (c *Caller) TieredSize(number uint32) uint64 {
 	objects, _ := c.broker.catalog.Objects().Live(number) // an estimate can do without them
 	return uint64(objects.Bytes())
 }
 
-// LocalLogStartOffset returns the offset before which the records of a partition are in the bucket, or 0 if none is. It needs the right describe.
+// LocalLogStartOffset returns the offset before which the records of a partition are in the bucket, or 0 if none is. It
+// requires the describe permission.
 func (c *Caller) LocalLogStartOffset(p PartitionRef) (uint64, error) {
 	number, err := c.Resolve(api.PermissionDescribe, &p)
 	if err != nil {
@@ -241,20 +260,23 @@ func (c *Caller) LocalLogStartOffset(p PartitionRef) (uint64, error) {
 	return objects.End(), c.broker.Error(err)
 }
 
-// localStart is like [Caller.LocalLogStartOffset], and returns 0 if the node cannot tell.
-func (b *Broker) localStart(number uint32) uint64 {
+// localLogStart returns the offset before which a partition's records are in tiered storage. It returns 0 if there are
+// none, or if the node cannot tell.
+func (b *Broker) localLogStart(number uint32) uint64 {
 	objects, _ := b.catalog.Objects().Live(number)
 	return objects.End()
 }
 
-// topicNames caches the topics of partitions. Numbers ascend, and are never used again, so the names never become wrong.
+// topicNames maps cluster-wide partition numbers to topic names. Numbers ascend and are never reused, so a cached name
+// never becomes wrong.
 type topicNames struct {
 	all      atomic.Pointer[map[uint32]string]
 	building sync.Mutex
 	internal atomic.Pointer[reservedNames]
 }
 
-// reservedNames has all partitions of reserved topics whose numbers are at most highest.
+// reservedNames maps the partitions of reserved (internal) topics to their topic names. It is complete for partition
+// numbers up to highest.
 type reservedNames struct {
 	names   map[uint32]string
 	highest uint32
@@ -266,7 +288,7 @@ func (r *reservedNames) add(t catalog.Topic) {
 	}
 }
 
-// reserved returns the topic of a partition that exists, if the topic is reserved.
+// reserved reports whether an existing partition belongs to a reserved (internal) topic, and if so, returns its name.
 func (n *topicNames) reserved(topics *catalog.Reader, number uint32) (name string, reserved bool) {
 	known := n.internal.Load()
 	if known == nil || number > known.highest {
@@ -286,7 +308,7 @@ func (n *topicNames) reserved(topics *catalog.Reader, number uint32) (name strin
 	return name, reserved
 }
 
-// lookup returns the topic of a partition. If the cache lacks the partition, lookup reads the whole catalog.
+// lookup returns the name of a partition's topic. On a cache miss, it rebuilds the cache from all topics.
 func (n *topicNames) lookup(topics *catalog.Reader, number uint32) (name string, exists bool) {
 	cached := func() bool {
 		if names := n.all.Load(); names != nil {

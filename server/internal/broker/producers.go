@@ -7,7 +7,7 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// producerMemory is the approximate memory, in bytes, for a producer in an answer.
+// producerMemory is the approximate memory, in bytes, for a producer in a response.
 const producerMemory = 200
 
 // Producer describes the last batch of an idempotent producer in a partition.
@@ -17,13 +17,14 @@ type Producer struct {
 	LastTimestamp int64
 }
 
-// PartitionProducers has the producers of a partition, or the reason why it has none.
+// PartitionProducers holds the idempotent producers of a partition, or the error from looking them up.
 type PartitionProducers struct {
 	Producers []Producer
 	Err       error
 }
 
-// Producers returns the producers that each partition remembers. It needs the right read. It fails if the request exceeds its limits.
+// Producers returns the state of each partition's idempotent producers, as for Kafka's DescribeProducers. It requires
+// the read permission. The call as a whole fails only if the request exceeds its memory or time limits.
 func (c *Caller) Producers(partitions []PartitionRef) ([]PartitionProducers, error) {
 	result, numbers := make([]PartitionProducers, len(partitions)), make([]uint32, len(partitions))
 	for i := range partitions {
@@ -60,7 +61,7 @@ func (c *Caller) Producers(partitions []PartitionRef) ([]PartitionProducers, err
 
 // batchTime returns the greatest timestamp of the committed batch that begins at an offset, or NoTime.
 func (b *Broker) batchTime(partition uint32, offset uint64) int64 {
-	if offset < b.localStart(partition) { // a download for each producer would take too long
+	if offset < b.localLogStart(partition) { // a download for each producer would take too long
 		return NoTime
 	}
 	u, _ := b.catalog.Usage(partition)

@@ -12,9 +12,10 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// This file has the steps of reads and appends for the coordinator of share groups, which chooses the offsets and builds the entries.
+// This file exposes individual steps of reads and appends to the share group coordinator, which chooses the offsets and
+// builds the log entries itself.
 
-// AsUser returns a caller with the present rights of a user, or [Broker.System] for the name "". Close its Meter.
+// AsUser returns a caller with the current permissions of a user, or [Broker.System] for the name "". Close its Meter.
 func (b *Broker) AsUser(name string) Caller {
 	if name == "" {
 		return b.System()
@@ -22,8 +23,8 @@ func (b *Broker) AsUser(name string) Caller {
 	return b.As(&auth.Identity{Name: name, Certified: true}, b.Limits.NewMeter(name))
 }
 
-// KeepTopics waits for the deletions of topics that are in flight, and delays further ones until release is called. So a partition that
-// the catalog has in the meantime still exists when the node gets an append for it.
+// KeepTopics waits for topic deletions in flight, and blocks new ones until release is called. In between, a partition
+// that was found to exist still exists when an append for it reaches the node.
 func (b *Broker) KeepTopics() (release func()) {
 	b.deleting.RLock()
 	return b.deleting.RUnlock
@@ -32,18 +33,19 @@ func (b *Broker) KeepTopics() (release func()) {
 // Forwarded reports whether another node has passed the request to this one.
 func (c *Caller) Forwarded() bool { return c.origin != nil }
 
-// Span selects the batches of a partition that have offsets from From to End, without End.
+// Span selects the batches of a partition in the offset range [From, End).
 type Span struct {
 	Partition PartitionRef
 	From, End uint64
-	// Committed hides the batches of aborted transactions. Then End must not be after the stable end.
+	// Committed hides the batches of aborted transactions. Then End must not be after the last stable offset.
 	Committed bool
 	// Bytes limits the batches of one call, except for the first one.
 	Bytes int
 }
 
-// Batches passes the first batches of a span to visit. They are valid during the call. It returns the offset at which the span continues:
-// visit has got all records before it. It needs the right read.
+// Batches reads batches from the start of the offset range s, and passes them to visit. They are valid only during that
+// call. It returns the offset at which to continue: visit has seen all records before it. It requires the read
+// permission.
 func (c *Caller) Batches(s Span, visit func([]storage.PartitionBatch)) (next uint64, err error) {
 	bounds, err := c.bounds(api.PermissionRead, &s.Partition)
 	if err != nil {
@@ -58,7 +60,8 @@ func (c *Caller) Batches(s Span, visit func([]storage.PartitionBatch)) (next uin
 		reader = c.committed()
 	}
 	read := func() error {
-		batches, after, lease, err := reader.Visible(nil, s.Partition.number, s.From, s.End, storage.Limit{Bytes: s.Bytes})
+		maxBytes := storage.Limit{Bytes: s.Bytes}
+		batches, after, lease, err := reader.Visible(nil, s.Partition.number, s.From, s.End, maxBytes)
 		defer lease.Release()
 		if err != nil {
 			return err
@@ -82,12 +85,13 @@ func (c *Caller) Compacted(p PartitionRef) bool {
 	return policy.Compact
 }
 
-// DecompressedSize is [batch.DecompressedSize] for a batch of the log.
+// DecompressedSize returns the memory, in bytes, needed to decompress a stored batch: see [batch.DecompressedSize].
 func DecompressedSize(body []byte) int {
 	return batch.DecompressedSize(body, storage.MaxDecompressedBytes)
 }
 
-// OpenBatch returns a reader of a batch. The request pays for its decompression until the next one, or [limit.Meter.FreeBatch].
+// OpenBatch returns a reader for the records of a batch. The memory for decompression stays reserved until the next
+// batch is opened, or until [limit.Meter.FreeBatch].
 func (c *Caller) OpenBatch(b *batch.Framed) (batch.Reader, error) {
 	if err := c.Meter.ReserveBatch(DecompressedSize(b.Body)); err != nil {
 		return batch.Reader{}, err
@@ -95,11 +99,12 @@ func (c *Caller) OpenBatch(b *batch.Framed) (batch.Reader, error) {
 	return batch.Open(b.Body, b.Offset, storage.MaxDecompressedBytes)
 }
 
-// CountSent counts records that a client gets.
+// CountSent adds to the metric of records sent to clients.
 func (c *Caller) CountSent(records int) { c.broker.sentRecords.Add(uint64(records)) }
 
-// Await waits until a partition has a record at its position, ctx ends, or for about wait. It ends early if other requests need the
-// memory of this one. It reports whether the request should go on: it has time left, its client is connected, and the server runs.
+// Await blocks until a record arrives at one of the positions, ctx ends, or about wait has passed. It returns early if
+// other requests need this request's memory. It reports whether the request should continue: it has time left, its
+// client is still connected, and the server is not stopping.
 func (c *Caller) Await(ctx context.Context, wait time.Duration, positions []catalog.Position) bool {
 	m := c.Meter
 	if wait <= 0 || m.Account.InTheWay() || m.BeforeWait() != nil {
@@ -117,7 +122,8 @@ func (c *Caller) Await(ctx context.Context, wait time.Duration, positions []cata
 	return watched.Err() == nil && !m.Gone()
 }
 
-// CheckBatch checks a batch like [Caller.Append], and appends nothing. It also refuses the batch if the node would do so now.
+// CheckBatch validates a batch like [Caller.Append], without appending it. It also fails if the node is currently
+// refusing records.
 func (c *Caller) CheckBatch(b *Batch) error {
 	defer c.Meter.FreeBatch()
 	var a Append
@@ -125,8 +131,8 @@ func (c *Caller) CheckBatch(b *Batch) error {
 	return cmp.Or(a.Err, c.broker.Error(c.broker.Node.RefusalOfRecords()))
 }
 
-// CheckRecord returns an error unless the caller may append a record without a timestamp to a partition. It returns the length of the
-// longest batch that the partition accepts, without its frame.
+// CheckRecord returns an error unless the caller may append a record without a timestamp to a partition. It returns the
+// length of the longest batch that the partition accepts, without its frame.
 func (c *Caller) CheckRecord(p PartitionRef, rec *batch.Record) (maxBody int, err error) {
 	number, err := c.Resolve(api.PermissionWrite, &p)
 	if err != nil {

@@ -13,12 +13,13 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// Each read that meets damage reports it, waits for the repair, and tries again: see Caller.retry.
+// Each read that finds corrupt data reports it, waits for the repair, and tries again: see Caller.retry.
 
 // NoTime is the timestamp that [Caller.OffsetForTime] returns if it finds no record.
 const NoTime = partition.NoTime
 
-// Record returns one committed record without its headers. It needs the right read. The record is valid until the lease is released.
+// Record returns the committed record at an offset, without its headers. It requires the read permission. The record
+// may point into a memory-mapped segment, and is valid until the caller releases the lease.
 func (c *Caller) Record(p PartitionRef, offset uint64) (batch.Record, storage.Lease, error) {
 	number, err := c.Resolve(api.PermissionRead, &p)
 	if err != nil {
@@ -35,8 +36,8 @@ func (c *Caller) Record(p PartitionRef, offset uint64) (batch.Record, storage.Le
 	return rec, lease, nil
 }
 
-// OffsetForTime returns the offset and the timestamp of a partition's first record with a timestamp of at least ms, or else the
-// partition's end and NoTime. It needs the right describe. For the whole log, it returns no timestamp.
+// OffsetForTime returns the offset and the timestamp of a partition's first record with a timestamp of at least ms, or
+// else the partition's end and NoTime. It requires the describe permission. For the whole log, it returns no timestamp.
 func (c *Caller) OffsetForTime(p PartitionRef, ms int64) (offset uint64, at int64, err error) {
 	if _, err := c.Resolve(api.PermissionDescribe, &p); err != nil {
 		return 0, NoTime, err
@@ -45,20 +46,22 @@ func (c *Caller) OffsetForTime(p PartitionRef, ms int64) (offset uint64, at int6
 		offset, at, err = c.search(&p, ms)
 		return err
 	})
-	return offset, at, searchFault(err, ms, offset)
+	return offset, at, searchError(err, ms, offset)
 }
 
-// searchFault explains the error of a search by time that has got as far as offset.
-func searchFault(err error, ms int64, offset uint64) error {
+// searchError converts the timeout of a search for timestamp ms to a SearchTooLong error that names the offset reached.
+// It returns other errors unchanged.
+func searchError(err error, ms int64, offset uint64) error {
 	if errors.Is(err, context.DeadlineExceeded) {
-		return errcode.New(errcode.SearchTooLong, "search for the first record from %v on: it took too long; it is not before offset %d",
+		return errcode.New(errcode.SearchTooLong,
+			"search for the first record from %v on: it took too long; it is not before offset %d",
 			time.UnixMilli(ms).UTC(), offset)
 	}
 	return err
 }
 
-// LatestRecord returns the offset and the timestamp of a partition's first record with the greatest timestamp. Otherwise, it is like
-// OffsetForTime.
+// LatestRecord returns the offset and the timestamp of a partition's first record with the greatest timestamp.
+// Otherwise, it is like OffsetForTime.
 func (c *Caller) LatestRecord(p PartitionRef) (offset uint64, at int64, err error) {
 	number, err := c.Resolve(api.PermissionDescribe, &p)
 	if err != nil {
@@ -76,12 +79,14 @@ func (c *Caller) LatestRecord(p PartitionRef) (offset uint64, at int64, err erro
 	return offset, at, err
 }
 
-// timedScan is like scan, for a read with a timeout. The read is repeated after each download, so that a slow bucket does not use up its time.
+// timedScan is like [Caller.scan], for a read that has its own timeout. The read restarts after each download from
+// tiered storage, so that waiting for a slow bucket does not count towards the timeout.
 func (c *Caller) timedScan(read func() error) error {
 	return c.EachPartition(1, func(int) error { return c.scan(read) })
 }
 
-// scan runs a read that may take long, within the limit of such reads.
+// scan runs a potentially slow read, after waiting for one of the user's [limit.MaxScans] slots. If the read finds
+// corrupt data, scan retries it once after the repair.
 func (c *Caller) scan(read func() error) error {
 	leave, err := c.Meter.EnterScan()
 	if err != nil {
@@ -99,6 +104,8 @@ func (c *Caller) scan(read func() error) error {
 	return c.broker.Error(err)
 }
 
+// search returns the offset and the timestamp of the first record in p with a timestamp of at least ms. p must be
+// resolved. For the whole log, the timestamp is NoTime.
 func (c *Caller) search(p *PartitionRef, ms int64) (offset uint64, at int64, err error) {
 	b := c.broker
 	if p.wholeLog() {
@@ -110,7 +117,8 @@ func (c *Caller) search(p *PartitionRef, ms int64) (offset uint64, at int64, err
 	return c.uncommitted().OffsetForTime(ctx, p.number, ms, c.Meter.ReserveBatch)
 }
 
-// FirstTimestampFrom returns the earliest timestamp, in milliseconds, that is not before a time. The log cannot search before 1970.
+// FirstTimestampFrom rounds t up to a Unix timestamp in milliseconds. It returns 0 for times before 1970, which the log
+// cannot search for.
 func FirstTimestampFrom(t time.Time) int64 {
 	return max(t.Add(time.Millisecond-time.Nanosecond).UnixMilli(), 0)
 }

@@ -23,29 +23,34 @@ const (
 	// maxReaderPartitions is the number of partitions that a Reader can have.
 	maxReaderPartitions = MaxPartitions
 	// Approximate memory, in bytes, for a topic of a Reader besides its name, and for a partition.
-	readerTopicMemory = 96
-	placeMemory       = 32
+	readerTopicMemory  = 96
+	readPositionMemory = 32
 )
 
-// Cursor is a point in the log between two records. It is valid on all nodes, for readers of the same partitions.
-// docs/internals/http.md has its invariants.
+// Cursor is a resumable read position across several partitions, which HTTP clients receive as a token. It is valid on
+// any node, for a [Reader] of the same partitions. docs/internals/http.md has its invariants.
 type Cursor struct {
-	Global uint64 // offset of the point
-	Sum    uint64 // of the offsets at the point, in the partitions that are not compacted
+	// Global is the position as a global offset, which counts the records of all partitions in the shared log.
+	Global uint64
+	// Sum adds up the offsets of the non-compacted partitions at the position. If a resumed read computes a larger sum,
+	// unread records may have been deleted.
+	Sum    uint64
 	Check  uint32 // identifies the cluster and the partitions
 	Summed uint32 // identifies the partitions in Sum
 }
 
-// Reader reads the committed records of several partitions in the order of the log, forwards or backwards from a cursor. It needs
-// the right read, and includes partitions that are added to its topics. It holds no resources, but its caller must stay valid.
+// Reader reads the committed records of several partitions in the order in which they were appended, forwards or
+// backwards from a cursor. It requires the read permission, and picks up partitions that are added to its topics. It
+// needs no closing, but the [Caller] that created it must stay valid.
 type Reader struct {
 	caller    *Caller
 	partition int           // or AllPartitions
 	topics    []readerTopic // sorted by name
-	places    []place
+	positions []readPosition
 	cursor    Cursor
 	sum       uint64 // see Cursor.Sum
-	// pinned says that the client expects the records after the cursor, so their removal is an error. lost is such an error.
+	// pinned is set once the client expects every record after the cursor, so that deleting unread records must cause
+	// an error. lost holds that error, if a seek has detected it.
 	pinned bool
 	lost   error
 }
@@ -55,17 +60,18 @@ type readerTopic struct {
 	compacted bool // when the reader was created
 }
 
-// place is a partition of a [Reader], and its offset at the cursor.
-type place struct {
-	topic, index int32
+// readPosition is a [Reader]'s current offset in one partition.
+type readPosition struct {
+	topic, index int32 // indexes into Reader.topics, and into that topic's partitions
 	offset       uint64
 }
 
-// Visit gets a record, which is valid until it returns. The reader's cursor has passed the record. Visit returns whether it wants more.
+// Visit is called by a [Reader] for each record, and returns whether to continue. The record is valid only during the
+// call, and the reader's cursor is already past it.
 type Visit func(topic string, partition int, r *batch.Record) (more bool)
 
-// NewReader returns a reader of a partition of each topic, or of AllPartitions. One of its methods Seek must come first.
-// The caller decides how current the records must be, with [Caller.AwaitCurrent] or [Caller.CatchUp].
+// NewReader returns a reader of the given partition index in each topic, or of AllPartitions. One of the Seek methods
+// must be called before reading. To avoid stale reads, first call [Caller.AwaitCurrent] or [Caller.CatchUp].
 func (c *Caller) NewReader(topics []string, partition int) (*Reader, error) {
 	if err := c.CheckMember(); err != nil {
 		return nil, err
@@ -89,13 +95,14 @@ func (c *Caller) NewReader(topics []string, partition int) (*Reader, error) {
 			if !c.caughtUp {
 				return nil, errBehind
 			}
-			return nil, errcode.New(errcode.UnknownTopic, "partition %d: %s has only the partitions 0 to %d", partition, name, len(t.Partitions)-1)
+			return nil, errcode.New(errcode.UnknownTopic, "partition %d: %s has only the partitions 0 to %d",
+				partition, name, len(t.Partitions)-1)
 		}
-		places := len(t.Partitions)
+		count := len(t.Partitions)
 		if partition != AllPartitions {
-			places = 1
+			count = 1
 		}
-		if err := c.Meter.Take(readerTopicMemory + len(name) + places*placeMemory); err != nil {
+		if err := c.Meter.Take(readerTopicMemory + len(name) + count*readPositionMemory); err != nil {
 			return nil, err
 		}
 		policy, _ := c.broker.policy(t.Partitions[0])
@@ -112,30 +119,32 @@ func (c *Caller) NewReader(topics []string, partition int) (*Reader, error) {
 	return r, nil
 }
 
-// Memory returns about the bytes that the reader needs.
+// Memory returns the reader's approximate memory use in bytes.
 func (r *Reader) Memory() (n int) {
 	for _, t := range r.topics {
 		n += readerTopicMemory + len(t.Name)
 	}
-	return n + len(r.places)*placeMemory
+	return n + len(r.positions)*readPositionMemory
 }
 
-// addPositions adds the selected partitions of a topic, from an index on.
+// addPositions starts tracking the selected partitions of r.topics[topic], beginning with the partition index from.
 func (r *Reader) addPositions(topic, from int) error {
 	for index := from; index < len(r.topics[topic].Partitions); index++ {
 		if r.partition == AllPartitions || r.partition == index {
-			r.places = append(r.places, place{topic: int32(topic), index: int32(index)})
+			r.positions = append(r.positions, readPosition{topic: int32(topic), index: int32(index)})
 		}
 	}
-	if len(r.places) > maxReaderPartitions {
-		return errcode.New(errcode.InvalidPartitions, "a read can have at most %d partitions: name fewer topics", maxReaderPartitions)
+	if len(r.positions) > maxReaderPartitions {
+		return errcode.New(errcode.InvalidPartitions, "a read can have at most %d partitions: name fewer topics",
+			maxReaderPartitions)
 	}
 	return nil
 }
 
-// addNewPartitions adds the partitions that the reader's topics have got, and reports whether there were any.
+// addNewPartitions starts tracking partitions that were added to the reader's topics, and reports whether there were
+// any. It fails if a topic was deleted.
 func (r *Reader) addNewPartitions() (added bool, err error) {
-	before := len(r.places)
+	before := len(r.positions)
 	for i, old := range r.topics {
 		t, err := r.caller.Topic(old.Name)
 		if errors.Is(err, errcode.UnknownTopic) || err == nil && t.Partitions[0] != old.Partitions[0] {
@@ -149,18 +158,20 @@ func (r *Reader) addNewPartitions() (added bool, err error) {
 			return false, err
 		}
 	}
-	return len(r.places) > before, nil
+	return len(r.positions) > before, nil
 }
 
-func (r *Reader) ref(p *place) PartitionRef { return r.topics[p.topic].Partition(int(p.index)) }
+// ref returns a reference to the partition of a read position.
+func (r *Reader) ref(p *readPosition) PartitionRef { return r.topics[p.topic].Partition(int(p.index)) }
 
 // Cursor returns the reader's position.
 func (r *Reader) Cursor() Cursor { return r.cursor }
 
-// Remaining returns the number of offsets before the cursor, and of those from the cursor to the stable ends.
+// Remaining returns how many readable offsets lie before and after the cursor, summed over the reader's partitions. It
+// counts up to the last stable offsets.
 func (r *Reader) Remaining() (before, after uint64) {
-	for i := range r.places {
-		p := &r.places[i]
+	for i := range r.positions {
+		p := &r.positions[i]
 		b, _ := r.caller.broker.catalog.View(r.ref(p).number) // it is empty if the topic was just deleted
 		offset := min(max(p.offset, b.Start), b.Stable)
 		before, after = before+offset-b.Start, after+b.Stable-offset
@@ -168,38 +179,40 @@ func (r *Reader) Remaining() (before, after uint64) {
 	return before, after
 }
 
-// eachPosition calls do with each partition and its bounds, as a scan. It may repeat calls: see [Caller.EachPartition]. After damage, it
-// begins again.
-func (r *Reader) eachPosition(do func(p *place, number uint32, b Bounds) error) error {
+// eachPosition calls do for each of the reader's partitions, with its cluster-wide number and its readable range. It
+// counts as a slow request ([limit.MaxScans]). do must be idempotent, because calls are repeated after a download from
+// tiered storage or the repair of corrupt data.
+func (r *Reader) eachPosition(do func(p *readPosition, number uint32, b Bounds) error) error {
 	c := r.caller
 	return c.scan(func() error {
-		began, topics := time.Now(), resolver{caller: c, right: api.PermissionRead}
+		began, topics := time.Now(), resolver{caller: c, permission: api.PermissionRead}
 		c.downloads.waited = 0
-		return c.EachPartition(len(r.places), func(i int) error {
+		return c.EachPartition(len(r.positions), func(i int) error {
 			if time.Since(began)-c.downloads.waited > c.broker.Limits.Timeouts.Frame {
-				return errcode.New(errcode.SearchTooLong, "the search in %s has taken too long: retry, or read fewer", units.Count(len(r.places), "partition"))
+				return errcode.New(errcode.SearchTooLong, "the search in %s has taken too long: retry, or read fewer",
+					units.Count(len(r.positions), "partition"))
 			}
-			ref := r.ref(&r.places[i])
+			ref := r.ref(&r.positions[i])
 			bounds, err := topics.bounds(&ref)
 			if err = cmp.Or(err, c.Meter.Account.Err()); err != nil {
 				return err
 			}
-			return do(&r.places[i], ref.number, bounds)
+			return do(&r.positions[i], ref.number, bounds)
 		})
 	})
 }
 
-// move sets the offset of a partition.
-func (r *Reader) move(p *place, to uint64) {
+// move sets the reader's offset in one partition, and keeps the sum of the offsets up to date.
+func (r *Reader) move(p *readPosition, to uint64) {
 	if !r.topics[p.topic].compacted {
 		r.sum += to - p.offset
 	}
 	p.offset = to
 }
 
-// seek moves the reader to a global offset.
+// seek moves the reader to a global (log-wide) offset, by finding the corresponding offset in each partition.
 func (r *Reader) seek(global uint64) error {
-	err := r.eachPosition(func(p *place, number uint32, b Bounds) (err error) {
+	err := r.eachPosition(func(p *readPosition, number uint32, b Bounds) (err error) {
 		offset := b.Start
 		if global > 0 {
 			offset, err = r.caller.committed().OffsetAt(number, global, b.Start, b.End)
@@ -216,21 +229,23 @@ func (r *Reader) SeekStart() error { return r.seek(0) }
 
 // SeekEnd moves the reader after the last record, or else before the first one of an open transaction.
 func (r *Reader) SeekEnd() error {
-	return r.seekFirst(func(_ *place, b Bounds) (uint64, error) { return b.Stable, nil })
+	return r.seekFirst(func(_ *readPosition, b Bounds) (uint64, error) { return b.Stable, nil })
 }
 
-// SeekTime moves the reader before the first record with a timestamp of at least ms, unless SeekEnd moves it to an earlier point.
+// SeekTime moves the reader before the first record with a timestamp of at least ms, but not past the first record of
+// an open transaction.
 func (r *Reader) SeekTime(ms int64) error {
-	return r.seekFirst(func(p *place, b Bounds) (uint64, error) {
+	return r.seekFirst(func(p *readPosition, b Bounds) (uint64, error) {
 		offset, _, err := r.caller.search(new(r.ref(p)), ms)
-		return min(offset, b.Stable), searchFault(err, ms, offset)
+		return min(offset, b.Stable), searchError(err, ms, offset)
 	})
 }
 
-// seekFirst moves the reader to the earliest of the offsets that choose returns for the partitions.
-func (r *Reader) seekFirst(choose func(*place, Bounds) (uint64, error)) error {
+// seekFirst calls choose to pick an offset in each partition, and moves the reader before whichever of those records
+// was appended first.
+func (r *Reader) seekFirst(choose func(*readPosition, Bounds) (uint64, error)) error {
 	first := r.caller.broker.appliedEnd()
-	err := r.eachPosition(func(p *place, number uint32, b Bounds) error {
+	err := r.eachPosition(func(p *readPosition, number uint32, b Bounds) error {
 		offset, err := choose(p, b)
 		if err != nil || offset == b.End {
 			return err
@@ -247,21 +262,23 @@ func (r *Reader) seekFirst(choose func(*place, Bounds) (uint64, error)) error {
 	return r.seek(first)
 }
 
-// appliedEnd returns the global offset up to which the partitions' bounds include all records. The log can be ahead of the catalog.
+// appliedEnd returns the global (log-wide) offset up to which records are reflected in the partitions' end offsets. The
+// log itself can be further ahead, because the metadata is derived from it.
 func (b *Broker) appliedEnd() uint64 {
-	if place, err := b.Log.PositionAfter(b.catalog.Applied()); err == nil {
-		return min(place.Offset, b.Log.EndOffset())
+	if position, err := b.Log.PositionAfter(b.catalog.Applied()); err == nil {
+		return min(position.Offset, b.Log.EndOffset())
 	}
 	return b.Log.EndOffset()
 }
 
 // SeekOffset moves the reader before an offset of its only partition. With several partitions, the offset must be 0.
 func (r *Reader) SeekOffset(offset uint64) error {
-	if len(r.places) > 1 && offset > 0 {
-		return errcode.New(errcode.OutOfRange, "offset %d: name one of the %s, which have their own offsets", offset, units.Count(len(r.places), "partition"))
+	if len(r.positions) > 1 && offset > 0 {
+		return errcode.New(errcode.OutOfRange, "offset %d: name one of the %s, which have their own offsets",
+			offset, units.Count(len(r.positions), "partition"))
 	}
 	r.pinned, r.cursor.Global = true, math.MaxUint64
-	return r.eachPosition(func(p *place, number uint32, b Bounds) error {
+	return r.eachPosition(func(p *readPosition, number uint32, b Bounds) error {
 		if offset > b.End && !r.caller.caughtUp {
 			return errBehind
 		}
@@ -277,14 +294,15 @@ func (r *Reader) SeekOffset(offset uint64) error {
 	})
 }
 
-// SeekCursor moves the reader to a cursor of a reader of the same partitions.
+// SeekCursor resumes reading at a cursor, which must come from a reader of the same partitions.
 func (r *Reader) SeekCursor(c Cursor) error {
 	ahead := c.Global > r.caller.broker.Log.EndOffset()
 	if c.Check != r.cursor.Check || ahead {
 		if !r.caller.caughtUp {
 			return errBehind
 		}
-		return errcode.New(errcode.OutOfRange, "the cursor is not for these partitions, or a topic was created again, or the cluster was restored: begin without it")
+		return errcode.New(errcode.OutOfRange,
+			"the cursor is not for these partitions, or a topic was created again, or the cluster was restored: begin without it")
 	}
 	if err := r.seek(c.Global); err != nil {
 		return err
@@ -297,17 +315,19 @@ func (r *Reader) SeekCursor(c Cursor) error {
 	return r.checkRemoved(c.Sum)
 }
 
-// checkRemoved sets r.lost if the offsets at the cursor have grown beyond the cursor's sum, because unread records were removed.
+// checkRemoved sets r.lost if unread records were deleted after the client received its cursor. Such a deletion pushes
+// the partitions' offsets forwards, so their sum exceeds cursorSum, the sum that the cursor has recorded.
 func (r *Reader) checkRemoved(cursorSum uint64) error {
 	if r.sum <= cursorSum {
 		return nil
 	}
-	removalReachesCursor := slices.ContainsFunc(r.places, r.atRaisedStart)
+	removalReachesCursor := slices.ContainsFunc(r.positions, r.atRaisedStart)
 	// The cursor may be from a node that has already cleaned aborted records away, and so has not counted them.
 	if err := r.eachPosition(r.backOverAborted); err != nil {
 		return err
 	}
-	// If the sum is too small now, the cursor has counted the aborted records, so they do not explain why the sum was too large.
+	// If the sum is too small now, the cursor has counted the aborted records, so they do not explain why the sum was
+	// too large.
 	unexplained := r.sum < cursorSum && removalReachesCursor
 	if r.sum > cursorSum || unexplained {
 		r.lost = errRemoved
@@ -315,9 +335,9 @@ func (r *Reader) checkRemoved(cursorSum uint64) error {
 	return nil
 }
 
-// atRaisedStart reports whether retention or a trim has removed all of a partition's records before the cursor. Only then can
-// it have removed unread records, too.
-func (r *Reader) atRaisedStart(p place) bool {
+// atRaisedStart reports whether retention or a trim has removed all of a partition's records before the cursor. Only
+// then can it have removed unread records, too.
+func (r *Reader) atRaisedStart(p readPosition) bool {
 	if r.topics[p.topic].compacted {
 		return false
 	}
@@ -325,10 +345,12 @@ func (r *Reader) atRaisedStart(p place) bool {
 	return bounds.Start > 0 && p.offset <= bounds.Start
 }
 
-var errRemoved = errcode.New(errcode.OutOfRange, "retention or a trim has removed records that were not read yet: begin again at the start")
+var errRemoved = errcode.New(errcode.OutOfRange,
+	"retention or a trim has removed records that were not read yet: begin again at the start")
 
-// Forward visits some of the records after the cursor. At the end of the log, it blocks for at most wait. It reports whether
-// the reader has moved, or the caller should try again at once. The error may be that of the connection.
+// Forward calls visit for the next records after the cursor, as many as one fetch returns. If there are none, it blocks
+// for at most wait. moved reports that the reader has advanced, or that the caller should call again at once. The error
+// may be a write error of the connection.
 func (r *Reader) Forward(wait time.Duration, visit Visit) (moved bool, err error) {
 	if r.lost != nil {
 		return false, r.lost
@@ -336,14 +358,14 @@ func (r *Reader) Forward(wait time.Duration, visit Visit) (moved bool, err error
 	c := r.caller
 	c.refresh()
 	defer c.Meter.Keep(c.Meter.Taken())
-	// The fetch would pay only when it has its partitions.
-	if err := c.Meter.Take(len(r.places) * (waitingMemory + answeredMemory)); err != nil {
+	// Reserve the memory now, because the fetch would do so only after allocating its partitions.
+	if err := c.Meter.Take(len(r.positions) * (waitingMemory + fetchedPartitionMemory)); err != nil {
 		return false, err
 	}
-	f := c.NewFetch(len(r.places), FetchOptions{MaxBytes: longResponse, MinBytes: 1, Wait: wait, InOrder: true})
+	f := c.NewFetch(len(r.positions), FetchOptions{MaxBytes: longResponse, MinBytes: 1, Wait: wait, InOrder: true})
 	defer f.Release()
-	for i := range r.places {
-		f.Partitions = append(f.Partitions, FetchPartition{Ref: r.ref(&r.places[i]), Offset: r.places[i].offset})
+	for i := range r.positions {
+		f.Partitions = append(f.Partitions, FetchPartition{Ref: r.ref(&r.positions[i]), Offset: r.positions[i].offset})
 	}
 	if err := f.Read(); err != nil {
 		return false, err
@@ -361,23 +383,23 @@ func (r *Reader) Forward(wait time.Duration, visit Visit) (moved bool, err error
 		return added, err
 	}
 	more := true
-	for i := 0; i < len(f.Answer) && more && err == nil; i++ {
-		p := &r.places[f.Answer[i].Position]
+	for i := 0; i < len(f.Response) && more && err == nil; i++ {
+		p := &r.positions[f.Response[i].Position]
 		before := p.offset
-		more, err = r.visitRun(p, &f.Answer[i], visit)
+		more, err = r.visitRun(p, &f.Response[i], visit)
 		moved = moved || p.offset != before
 	}
 	return moved || !more, c.broker.Error(err)
 }
 
-// visitRun visits the records that the answer to a fetch has for a partition.
-func (r *Reader) visitRun(p *place, run *Fetched, visit Visit) (more bool, err error) {
+// visitRun calls visit for the records that a fetch has returned for one partition, and advances the reader past them.
+func (r *Reader) visitRun(p *readPosition, run *Fetched, visit Visit) (more bool, err error) {
 	removed := errors.Is(run.Err, errcode.OutOfRange) && p.offset < run.Start
 	switch {
 	case removed && r.pinned && !r.topics[p.topic].compacted:
 		return false, errRemoved
 	case removed:
-		r.pass(p, run.Start, 0)
+		r.advance(p, run.Start, 0)
 		return true, nil
 	case run.Err != nil:
 		return false, run.Err
@@ -390,7 +412,8 @@ func (r *Reader) visitRun(p *place, run *Fetched, visit Visit) (more bool, err e
 	if run.Next <= p.offset {
 		return true, nil
 	}
-	global, stored, err := r.globalOffset(r.caller.committed(), run.Ref.number, run.Next-1) // the last records are hidden, or were removed
+	// The last records of the run are hidden or were removed, so the cursor has yet to pass them.
+	global, stored, err := r.globalOffset(r.caller.committed(), run.Ref.number, run.Next-1)
 	if err != nil {
 		return false, err
 	}
@@ -398,17 +421,19 @@ func (r *Reader) visitRun(p *place, run *Fetched, visit Visit) (more bool, err e
 	if stored {
 		after = global + 1
 	}
-	r.pass(p, run.Next, after)
+	r.advance(p, run.Next, after)
 	return true, nil
 }
 
-// pass moves a partition forwards to an offset, and the cursor to a global offset, unless it is further already.
-func (r *Reader) pass(p *place, offset, global uint64) {
+// advance moves one partition to offset, and the cursor to the log-wide offset global. The cursor never moves
+// backwards.
+func (r *Reader) advance(p *readPosition, offset, global uint64) {
 	r.move(p, offset)
 	r.cursor.Global, r.cursor.Sum = max(r.cursor.Global, global), max(r.cursor.Sum, r.sum)
 }
 
-func (r *Reader) visitBatch(p *place, b *storage.PartitionBatch, visit Visit) (more bool, err error) {
+// visitBatch calls visit for each unread record of a batch, and advances the reader past it.
+func (r *Reader) visitBatch(p *readPosition, b *storage.PartitionBatch, visit Visit) (more bool, err error) {
 	ref := r.ref(p)
 	first, stored, err := r.globalOffset(r.caller.committed(), ref.number, b.Offset)
 	if !stored { // the next fetch finds out why the batch was just removed
@@ -428,7 +453,7 @@ func (r *Reader) visitBatch(p *place, b *storage.PartitionBatch, visit Visit) (m
 		}
 		global := first + rec.Offset - b.Offset
 		unread := global >= r.cursor.Global // otherwise this node was behind the cursor at the seek
-		r.pass(p, rec.Offset+1, global+1)
+		r.advance(p, rec.Offset+1, global+1)
 		r.pinned = true
 		if unread && !visit(ref.topic, int(ref.index), rec) {
 			return false, nil
@@ -436,14 +461,19 @@ func (r *Reader) visitBatch(p *place, b *storage.PartitionBatch, visit Visit) (m
 	}
 }
 
-func (r *Reader) globalOffset(committed partition.Reader, number uint32, offset uint64) (global uint64, stored bool, err error) {
+// globalOffset converts a partition's offset to an offset in the whole log. stored is false if the record is not
+// stored. If the lookup finds corrupt data, it is retried once after the repair.
+func (r *Reader) globalOffset(
+	committed partition.Reader, number uint32, offset uint64,
+) (global uint64, stored bool, err error) {
 	if global, stored, err = committed.GlobalOffset(number, offset); r.caller.retry(err) {
 		return committed.GlobalOffset(number, offset)
 	}
 	return global, stored, err
 }
 
-// open returns the records of a batch. The caller must call FreeBatch of the meter.
+// open returns a reader for the records of a batch. The caller must release the memory for decompression with
+// [limit.Meter.FreeBatch].
 func (r *Reader) open(b *storage.PartitionBatch) (batch.Reader, error) {
 	if err := r.caller.Meter.ReserveBatch(batch.DecompressedSize(b.Body, storage.MaxDecompressedBytes)); err != nil {
 		return batch.Reader{}, err

@@ -17,22 +17,25 @@ const (
 	positionMemory   = 4
 )
 
-// lastRecord is the last stored offset of a partition before a reader's cursor.
+// lastRecord locates a partition's newest stored record before a reader's cursor, by its offset in the partition and in
+// the whole log. It is the partition's next candidate in a backward read.
 type lastRecord struct {
-	place          *place
+	position       *readPosition
 	offset, global uint64
 }
 
+// compareGlobal orders records by their position in the whole log.
 func compareGlobal(a, b lastRecord) int { return cmp.Compare(a.global, b.global) }
 
-// Backward visits the records before the cursor, the newest first. It ends at the start, or after a batch if the deadline has passed.
+// Backward visits the records before the cursor, the newest first. It ends at the start, or after a batch if the
+// deadline has passed.
 func (r *Reader) Backward(deadline time.Time, visit Visit) error {
 	c := r.caller
-	if err := c.Meter.Take(len(r.places) * lastRecordMemory); err != nil {
+	if err := c.Meter.Take(len(r.positions) * lastRecordMemory); err != nil {
 		return err
 	}
-	lastOf := map[*place]lastRecord{}
-	err := r.eachPosition(func(p *place, _ uint32, _ Bounds) error {
+	lastOf := map[*readPosition]lastRecord{}
+	err := r.eachPosition(func(p *readPosition, _ uint32, _ Bounds) error {
 		last, found, err := r.findLast(p)
 		if found {
 			lastOf[p] = last
@@ -48,7 +51,7 @@ func (r *Reader) Backward(deadline time.Time, visit Visit) error {
 			more, err = r.visitBackward(last, visit)
 		}
 		if err == nil {
-			last, found, err = r.findLast(last.place)
+			last, found, err = r.findLast(last.position)
 		}
 		if found {
 			at, _ := slices.BinarySearchFunc(lasts, last, compareGlobal)
@@ -59,11 +62,12 @@ func (r *Reader) Backward(deadline time.Time, visit Visit) error {
 	return c.broker.Error(err)
 }
 
-// backward returns the reader for the batches before the cursor.
-func (r *Reader) backward() partition.Reader { return r.caller.committed().Backward(len(r.places)) }
+// backward returns a read_committed partition reader for reading backwards.
+func (r *Reader) backward() partition.Reader { return r.caller.committed().Backward(len(r.positions)) }
 
-// findLast returns the last record of a partition before the cursor. Without such a record, it moves the partition to its start.
-func (r *Reader) findLast(p *place) (last lastRecord, found bool, err error) {
+// findLast returns the last record of a partition before the cursor. Without such a record, it moves the partition to
+// its start.
+func (r *Reader) findLast(p *readPosition) (last lastRecord, found bool, err error) {
 	b, number := r.caller.broker, r.ref(p).number
 	for {
 		bounds, err := b.catalog.View(number)
@@ -85,9 +89,10 @@ func (r *Reader) findLast(p *place) (last lastRecord, found bool, err error) {
 	}
 }
 
-// visitBackward visits the records of a batch, from last down to the batch's first one or the partition's start.
+// visitBackward visits the records of the batch that contains last, from last down to the batch's first record or the
+// log start offset.
 func (r *Reader) visitBackward(last lastRecord, visit Visit) (more bool, err error) {
-	c, ref := r.caller, r.ref(last.place)
+	c, ref := r.caller, r.ref(last.position)
 	b, hidden, lease, err := r.batchAt(ref.number, last.offset)
 	defer lease.Release()
 	usage, unknown := c.broker.catalog.Usage(ref.number)
@@ -95,7 +100,7 @@ func (r *Reader) visitBackward(last lastRecord, visit Visit) (more bool, err err
 		return true, err
 	}
 	moveTo := func(offset uint64) {
-		r.move(last.place, offset)
+		r.move(last.position, offset)
 		r.cursor.Global = last.global - (last.offset - offset)
 	}
 	from, more := max(b.Offset, usage.Start), true
@@ -112,11 +117,14 @@ func (r *Reader) visitBackward(last lastRecord, visit Visit) (more bool, err err
 	return more, err
 }
 
-// batchAt returns the batch that has an offset of a partition, or nil. hidden reports that readers of committed records do not see it.
-// The caller must release the lease.
-func (r *Reader) batchAt(number uint32, offset uint64) (found *storage.PartitionBatch, hidden bool, lease storage.Lease, err error) {
+// batchAt returns the batch that contains an offset of a partition, or nil. hidden reports that read_committed
+// consumers do not see the batch. The caller must release the lease, which keeps the batch's bytes valid.
+func (r *Reader) batchAt(
+	number uint32, offset uint64,
+) (found *storage.PartitionBatch, hidden bool, lease storage.Lease, err error) {
 	batches, _, lease, err := r.backward().Visible(nil, number, offset, offset+1, storage.Limit{})
-	if hidden = len(batches) == 0 && err == nil; hidden {
+	hidden = len(batches) == 0 && err == nil
+	if hidden {
 		lease.Release()
 		batches, lease, err = r.backward().Batches(nil, number, offset, offset+1, storage.Limit{})
 	}
@@ -126,8 +134,8 @@ func (r *Reader) batchAt(number uint32, offset uint64) (found *storage.Partition
 	return &batches[0], hidden, lease, nil
 }
 
-// backOverAborted moves a partition back to the end of its last batch that readers see.
-func (r *Reader) backOverAborted(p *place, number uint32, bounds Bounds) error {
+// backOverAborted moves the reader's offset in a partition back over any aborted batches directly before it.
+func (r *Reader) backOverAborted(p *readPosition, number uint32, bounds Bounds) error {
 	for p.offset > bounds.Start {
 		b, hidden, lease, err := r.batchAt(number, p.offset-1)
 		lease.Release()
@@ -144,7 +152,9 @@ func (r *Reader) backOverAborted(p *place, number uint32, bounds Bounds) error {
 }
 
 // eachBackward calls do with the records of a batch from the offset last down to first, as long as it returns true.
-func (r *Reader) eachBackward(b *storage.PartitionBatch, first, last uint64, do func(*batch.Record) bool) (more bool, err error) {
+func (r *Reader) eachBackward(
+	b *storage.PartitionBatch, first, last uint64, do func(*batch.Record) bool,
+) (more bool, err error) {
 	m := r.caller.Meter
 	defer m.Keep(m.Taken())
 	defer m.FreeBatch()

@@ -11,30 +11,32 @@ import (
 )
 
 const (
-	// firstScrub is the time from the start of the server to its first scrub, unless ScrubInterval is shorter. The
-	// delay keeps scrubs from slowing down the recovery of a cluster that was down.
+	// firstScrub is the delay before a server first reads its log to look for corruption, unless ScrubInterval is
+	// shorter. The delay keeps these scrubs from slowing down the recovery of a cluster that was down.
 	firstScrub = 10 * time.Minute
 	// repairTimeout limits how long a reader waits for a repair. repairPoll is the time between two checks.
 	repairTimeout = 3 * time.Second
 	repairPoll    = 5 * time.Millisecond
 )
 
-// scrubStart is where in the log the scrubs of this process begin, as a fraction. It is random, because a node that restarts more often than
-// a scrub takes would otherwise never check its newest segments.
+// scrubStart is where in the log the scrubs of this process begin, as a fraction. It is random, because a node that
+// restarts more often than a scrub takes would otherwise never check its newest segments.
 var scrubStart = rand.Float64()
 
-// foundDamage tells the node of damage, and reports whether the repair needs another node's copy.
+// foundDamage asks the node to repair corrupt data. It reports whether the damage is in a segment file, whose repair
+// needs a copy from another node.
 func (b *Broker) foundDamage(e *storage.CorruptionError) (needsCopy bool) {
 	needsCopy = strings.HasSuffix(e.Path, ".log")
 	if needsCopy {
-		b.badPositions.CompareAndSwap(0, 1)
+		b.damageCount.CompareAndSwap(0, 1)
 	}
 	b.Node.Damaged(e)
 	return needsCopy
 }
 
-// retry reports whether to repeat a read that has failed with err. If err reports damage, retry tells the node. For the first
-// damage of a request, it then waits until the node has repaired all damage that it knows of, or repairTimeout has passed.
+// retry reports whether a read that failed with err should be repeated. If err indicates corrupt data, retry asks the
+// node to repair it. The first time in a request, it then waits up to repairTimeout for all pending repairs, and
+// returns true.
 func (c *Caller) retry(err error) bool {
 	damage := storage.DamageIn(err)
 	if damage == nil {
@@ -55,15 +57,17 @@ func (c *Caller) retry(err error) bool {
 	return true // any remaining damage may be elsewhere
 }
 
-// scrubRegularly reads the whole log every ScrubInterval until the server stops, to find damage while other nodes still have
-// copies.
+// scrubRegularly reads the whole log every ScrubInterval until the server stops, to find damage while other nodes still
+// have copies.
 func (b *Broker) scrubRegularly() {
-	for pause := min(firstScrub, b.ScrubInterval); limit.Sleep(b.Limits.Stopping, pause) == nil; pause = b.ScrubInterval {
+	pause := min(firstScrub, b.ScrubInterval)
+	for limit.Sleep(b.Limits.Stopping, pause) == nil {
 		b.Scrub()
+		pause = b.ScrubInterval
 	}
 }
 
-// Scrub reads the log once, at ScrubRate. The node repairs the damage that it finds.
+// Scrub reads the whole log once, at ScrubRate, and asks the node to repair any corruption that it finds.
 func (b *Broker) Scrub() {
 	began, damaged := time.Now(), int64(0)
 	report, err := b.Log.VerifyPaced(b.Limits.Stopping, scrubStart, func(n int64) error {
@@ -79,7 +83,9 @@ func (b *Broker) Scrub() {
 	case err != nil:
 		b.Logger.Warn("scrub failed", "err", err)
 	default:
-		b.badPositions.Store(damaged)
-		b.Logger.Info("scrub finished", "bytes", report.Bytes, "records", report.Records, "damaged", len(report.Damage), "took", time.Since(began).Round(time.Millisecond))
+		b.damageCount.Store(damaged)
+		b.Logger.Info("scrub finished",
+			"bytes", report.Bytes, "records", report.Records, "damaged", len(report.Damage), "took",
+			time.Since(began).Round(time.Millisecond))
 	}
 }

@@ -15,7 +15,7 @@ import (
 // LargestBatch is the length of the longest batch that a client can append, as max.message.bytes counts it.
 const LargestBatch = wire.MaxBatchBody + batch.FrameSize
 
-// BuiltinPolicy returns the policy of a topic without settings, on a server without options.
+// BuiltinPolicy returns the topic settings that apply if neither the topic nor a server option overrides them.
 func BuiltinPolicy() catalog.Policy {
 	p := catalog.DefaultPolicy
 	p.MaxMessageBytes = LargestBatch
@@ -35,7 +35,7 @@ const (
 	ListSetting    = catalog.List
 )
 
-// Setting is a setting of a topic.
+// Setting describes one setting (Kafka: config) of a topic, with its current and its default value.
 type Setting struct {
 	api.Setting
 	Type    SettingType
@@ -69,12 +69,13 @@ func IsSetting(name string) bool {
 	return err == nil
 }
 
-// settingDefaults is what a request needs to know about the cluster for the settings of all its topics.
+// settingDefaults holds the default topic settings, and the cluster's sizes for validating min.insync.replicas.
 type settingDefaults struct {
 	all            []Setting
 	quorum, voters int
 }
 
+// settingDefaults returns the default topic settings. It computes them only once per request.
 func (c *Caller) settingDefaults() *settingDefaults {
 	if c.defaults != nil {
 		return c.defaults
@@ -87,17 +88,23 @@ func (c *Caller) settingDefaults() *settingDefaults {
 		if s == catalog.MinInSyncReplicas {
 			value = strconv.Itoa(quorum)
 		}
-		all[i] = Setting{Setting: api.Setting{Name: s.String(), Value: value}, Type: s.Type(), Default: value, Effective: s.InPolicy()}
+		all[i] = Setting{
+			Setting:   api.Setting{Name: s.String(), Value: value},
+			Type:      s.Type(),
+			Default:   value,
+			Effective: s.InPolicy(),
+		}
 		all[i].Configured = defaults.Default(s) != BuiltinPolicy().Default(s)
 	}
 	c.defaults = &settingDefaults{all, quorum, len(nodes.Voters)}
 	return c.defaults
 }
 
-// DefaultSettings returns all settings of a topic that has none itself.
+// DefaultSettings returns every topic setting with its default value.
 func (c *Caller) DefaultSettings() []Setting { return slices.Clone(c.settingDefaults().all) }
 
-// Settings returns all settings of a topic: its own ones, and the defaults for the others. It needs the right describe-configs.
+// Settings returns all settings of a topic: its own ones, and the defaults for the others. It requires the
+// describe-configs permission.
 func (c *Caller) Settings(name string) ([]Setting, error) {
 	if err := c.CheckTopic(api.PermissionDescribeConfigs, name); err != nil {
 		return nil, err
@@ -113,14 +120,16 @@ func (c *Caller) Settings(name string) ([]Setting, error) {
 	return all, nil
 }
 
-// missingTopic returns why the catalog lacks a topic.
+// missingTopic returns the error for a topic that was not found: the name is invalid, this node's metadata is
+// incomplete, or the topic does not exist.
 func (c *Caller) missingTopic(name string) error {
 	return cmp.Or(CheckName(name), c.CheckCatalog(), error(errUnknownTopic))
 }
 
-// parseSettings checks changes of settings, as far as that is possible without their topic. unkept refuses a value that Kafka
-// accepts, and Zue cannot keep.
-func (c *Caller) parseSettings(changes []SettingChange) (values []catalog.SettingValue, unkept, err error) {
+// parseSettings validates and normalizes changes of topic settings, as far as that is possible without the topic.
+// unsupported is a separate error for a value that Kafka accepts but Zue cannot honour: a min.insync.replicas above the
+// quorum.
+func (c *Caller) parseSettings(changes []SettingChange) (values []catalog.SettingValue, unsupported, err error) {
 	for _, ch := range changes {
 		setting, err := catalog.FindSetting(ch.Name)
 		if err != nil {
@@ -135,21 +144,23 @@ func (c *Caller) parseSettings(changes []SettingChange) (values []catalog.Settin
 		}
 		if ch.Op == SetSetting && setting == catalog.MinInSyncReplicas {
 			copies, _ := strconv.Atoi(v.Value) // it was checked
-			unkept = cmp.Or(unkept, c.checkMinInSync(copies))
+			unsupported = cmp.Or(unsupported, c.checkMinInSync(copies))
 		}
 		if v.Setting == catalog.RemoteStorage && v.Value == "true" && !c.broker.Node.HasBucket() {
-			return nil, nil, errcode.New(errcode.InvalidSetting, "%s=true: the server has no bucket: start each node with --bucket", setting)
+			return nil, nil, errcode.New(errcode.InvalidSetting,
+				"%s=true: the server has no bucket: start each node with --bucket", setting)
 		}
 		values = append(values, v)
 	}
-	return values, unkept, nil
+	return values, unsupported, nil
 }
 
-// checkMinInSync refuses a value of min.insync.replicas that promises more copies than the cluster waits for. As in Kafka, a
-// value above the number of replicas means all of them.
+// checkMinInSync refuses a value of min.insync.replicas that promises more copies than the cluster waits for. As in
+// Kafka, a value above the number of replicas means all of them.
 func (c *Caller) checkMinInSync(copies int) error {
 	if d := c.settingDefaults(); min(copies, d.voters) > d.quorum {
-		return errcode.New(errcode.InvalidSetting, "min.insync.replicas=%d: must be at most %d, the quorum in cluster.conf", copies, d.quorum)
+		return errcode.New(errcode.InvalidSetting,
+			"min.insync.replicas=%d: must be at most %d, the quorum in cluster.conf", copies, d.quorum)
 	}
 	return nil
 }

@@ -15,23 +15,35 @@ import (
 )
 
 const (
-	// busiestTopics is the number of topics in the status.
+	// busiestTopics is how many of the busiest topics the server's status lists.
 	busiestTopics = 10
 	// healthTimeout limits a health check. It is shorter than the default timeouts of Kubernetes and of load balancers.
 	healthTimeout = 900 * time.Millisecond
 )
 
-// Status returns the state of the server. All users may see it. It is a scan: see [limit.Meter.EnterScan].
+// Status returns the status of the server, which all users may see. It visits all topics, so a client's request should
+// hold a slot from [limit.Meter.EnterScan].
 func (c *Caller) Status() (api.Status, error) {
 	if err := c.checkObserver(); err != nil {
 		return api.Status{}, err
 	}
 	b, m := c.broker, c.broker.Log.Metrics()
 	st := api.Status{
-		Storage: storage.Version, Protocol: wire.ProtocolVersion, Uptime: time.Since(b.Limits.Started).Seconds(), Sync: b.Sync.String(),
-		FirstOffset: m.FirstOffset, FirstHashOffset: b.Log.FirstPosition().Offset, CommittedOffset: m.EndOffset, EndOffset: m.EndOffset,
-		LastIndex: m.LastIndex, DurableIndex: m.DurableIndex, Segments: m.Segments, FileBytes: m.FileBytes,
-		MaxConnections: b.Limits.Plan.Connections, Topics: api.TopicsStatus{MaxPartitions: b.Limits.Plan.Partitions}, Limits: b.limitsStatus(),
+		Storage:         storage.Version,
+		Protocol:        wire.ProtocolVersion,
+		Uptime:          time.Since(b.Limits.Started).Seconds(),
+		Sync:            b.Sync.String(),
+		FirstOffset:     m.FirstOffset,
+		FirstHashOffset: b.Log.CleanedEnd().Offset,
+		CommittedOffset: m.EndOffset,
+		EndOffset:       m.EndOffset,
+		LastIndex:       m.LastIndex,
+		DurableIndex:    m.DurableIndex,
+		Segments:        m.Segments,
+		FileBytes:       m.FileBytes,
+		MaxConnections:  b.Limits.Plan.Connections,
+		Topics:          api.TopicsStatus{MaxPartitions: b.Limits.Plan.Partitions},
+		Limits:          b.limitsStatus(),
 	}
 	st.FormatLevel, st.MaxFormatLevel = uint8(b.catalog.Level()), uint8(catalog.MaxLevel)
 	st.Topics.Count, st.Topics.Partitions = b.catalog.Counts()
@@ -49,29 +61,35 @@ func (c *Caller) Status() (api.Status, error) {
 	b.Cluster.Describe(&st, b.Sync)
 	st.Refusals = b.refusalStatus()
 	for r, refusal := range st.Refusals {
-		if refusal.Problem != "" && reason(r) != logFailed { // st.Failed says that
+		if refusal.Problem != "" && outageReason(r) != logFailed { // st.Failed says that
 			st.Warnings = append(st.Warnings, refusal.Problem)
 		}
 	}
-	if n := b.badPositions.Load(); n > 0 && st.Role == api.RoleAlone { // the node forgets damage that it cannot repair
+	if n := b.damageCount.Load(); n > 0 && st.Role == api.RoleAlone { // the node forgets damage that it cannot repair
 		st.Cluster.Damaged = int(n)
-		st.Warnings = append(st.Warnings, "the log is damaged, and a single server cannot repair it: restore a backup, or stop the server and run zue-server salvage")
+		st.Warnings = append(st.Warnings,
+			"the log is damaged, and a single server cannot repair it: restore a backup, or stop the server and run zue-server salvage")
 	}
 	st.Erasure = b.erasureStatus()
 	st.Security.AuthRequired = b.Users.AuthRequired()
 	b.Keys.Describe(&st)
 	b.Describe(&st)
-	st.Transactions.AbortedRanges, st.Transactions.MaxAbortedRanges = b.catalog.Transactions().AbortedRanges(), catalog.MaxAborted
+	st.Transactions.AbortedRanges = b.catalog.Transactions().AbortedRanges()
+	st.Transactions.MaxAbortedRanges = catalog.MaxAborted
 	if oldest := st.Transactions.Oldest; oldest != nil && !c.MayUseTransactionalID(api.PermissionDescribe, oldest.ID) {
 		oldest.ID = ""
 	}
 	return st, nil
 }
 
-// erasureStatus says what keeps removed records on the node's disk.
+// erasureStatus reports what is delaying the physical removal of deleted records from this node's disk.
 func (b *Broker) erasureStatus() api.ErasureStatus {
 	delay := b.Node.Delay()
-	st := api.ErasureStatus{OverdueSeconds: delay.Overdue.Seconds(), Waiting: delay.Waiting, TombstoneSeconds: delay.Tombstones.Seconds()}
+	st := api.ErasureStatus{
+		OverdueSeconds:   delay.Overdue.Seconds(),
+		Waiting:          delay.Waiting,
+		TombstoneSeconds: delay.Tombstones.Seconds(),
+	}
 	st.RetentionDisputed = b.Node.RetentionDisputed()
 	for _, t := range delay.Topics {
 		st.SlowTopics = append(st.SlowTopics, api.SlowTopic{Name: t.Name, Reason: t.Reason.String()})
@@ -86,7 +104,7 @@ func (b *Broker) erasureStatus() api.ErasureStatus {
 	return st
 }
 
-// Nodes returns the part of the status about the cluster. It is no scan.
+// Nodes returns only the cluster's part of the status. Unlike Status, it does not visit all topics.
 func (c *Caller) Nodes() *api.ClusterStatus {
 	var st api.Status
 	c.broker.Cluster.Describe(&st, c.broker.Sync)
@@ -104,19 +122,63 @@ func (b *Broker) limitsStatus() (all []api.LimitStatus) {
 	}{
 		{"request_memory", &l.Requests.Delayed, "requests have waited for memory" + raise},
 		{"slow_request", &l.Requests.Evicted, "slow requests were ended, because others needed their memory" + raise},
-		{"unread_answers", &reached.Unread, "connections were closed, because their unread answers found no memory" + raise},
+		{
+			"unread_responses",
+			&reached.Unread,
+			"connections were closed, because there was no memory for their unread responses" + raise,
+		},
 		{"request_size", &l.Requests.TooLarge, "requests were refused, because they need too much memory" + raise},
-		{"append_memory", &l.Appends.Delayed, "appends have waited for earlier ones: the disks or the network between the nodes are at their limit"},
-		{"connections", &reached.Connections, "connections were refused: look for a client that does not close them, or raise --max-connections and ulimit -n"},
-		{"busy_user", &reached.Busy, "requests have waited for other slow requests of their user, or were refused: look for a client that floods the server"},
+		{
+			"append_memory",
+			&l.Appends.Delayed,
+			"appends have waited for earlier ones: the disks or the network between the nodes are at their limit",
+		},
+		{
+			"connections",
+			&reached.Connections,
+			"connections were refused: look for a client that does not close them, or raise --max-connections and ulimit -n",
+		},
+		{
+			"busy_user",
+			&reached.Busy,
+			"requests have waited for other slow requests of their user, or were refused: look for a client that floods the server",
+		},
 		{"group_memory", &reached.Members, "members of consumer groups were refused" + raise},
-		{"offset_memory", &reached.Offsets, "commits of offsets were refused: delete unused consumer groups, or raise --max-memory"},
-		{"transaction_memory", &reached.Transactions, "idle transactional ids have expired early, or transactions were refused" + raise},
-		{"aborted_transactions", &reached.Aborted, "transactions were refused until all nodes have removed aborted ones: start or remove a node that is down"},
-		{"fetch_sessions", &reached.Sessions, "fetch sessions were refused, so consumers send all their partitions in each request" + raise},
-		{"partitions", &reached.Partitions, "new partitions were refused: delete unused topics, or raise --max-partitions"},
-		{"producers", &reached.Producers, "active idempotent producers were forgotten, so their retries can be stored twice: use fewer producers for each partition"},
-		{"panic", &reached.Panics, "requests have ended with a panic: please report this bug, with the stack in the server's log"},
+		{
+			"offset_memory",
+			&reached.Offsets,
+			"commits of offsets were refused: delete unused consumer groups, or raise --max-memory",
+		},
+		{
+			"transaction_memory",
+			&reached.Transactions,
+			"idle transactional ids have expired early, or transactions were refused" + raise,
+		},
+		{
+			"aborted_transactions",
+			&reached.Aborted,
+			"transactions were refused until all nodes have removed aborted ones: start or remove a node that is down",
+		},
+		{
+			"fetch_sessions",
+			&reached.Sessions,
+			"fetch sessions were refused, so consumers send all their partitions in each request" + raise,
+		},
+		{
+			"partitions",
+			&reached.Partitions,
+			"new partitions were refused: delete unused topics, or raise --max-partitions",
+		},
+		{
+			"producers",
+			&reached.Producers,
+			"active idempotent producers were forgotten, so their retries can be stored twice: use fewer producers for each partition",
+		},
+		{
+			"panic",
+			&reached.Panics,
+			"requests have ended with a panic: please report this bug, with the stack in the server's log",
+		},
 	} {
 		count, ago := row.counter.Load()
 		st := api.LimitStatus{Name: row.name, Count: count, SecondsAgo: ago.Seconds()}
@@ -128,7 +190,7 @@ func (b *Broker) limitsStatus() (all []api.LimitStatus) {
 	return all
 }
 
-// Usage has the figures for the metrics.
+// Usage is a snapshot of the broker's statistics, from which the metrics are exported.
 type Usage struct {
 	api.Status
 	Log            storage.Metrics
@@ -139,14 +201,18 @@ type Usage struct {
 	Sizes          map[string]uint64 // of the busiest topics, in bytes
 }
 
-// Usage returns the present figures, with those of this number of topics.
+// Usage returns the broker's current statistics, with details for at most busiestTopics topics.
 func (b *Broker) Usage(busiestTopics int) Usage {
 	system := b.System()
 	u := Usage{
-		Log: b.Log.Metrics(), SentRecords: b.sentRecords.Load(), RefusedBatches: b.refusals.count.Load(), Backups: b.backups.Load(),
-		Busiest: system.Busiest(busiestTopics), Sizes: map[string]uint64{},
+		Log:            b.Log.Metrics(),
+		SentRecords:    b.sentRecords.Load(),
+		RefusedBatches: b.refusals.count.Load(),
+		Backups:        b.backups.Load(),
+		Busiest:        system.Busiest(busiestTopics),
+		Sizes:          map[string]uint64{},
 	}
-	u.Status, _ = system.Status() // only a missing right makes it fail
+	u.Status, _ = system.Status() // only a missing permission makes it fail
 	for _, l := range u.Busiest {
 		_, u.Sizes[l.Name] = system.Stored(l.Name)
 	}
@@ -156,13 +222,14 @@ func (b *Broker) Usage(busiestTopics int) Usage {
 // Check is the result of a health check.
 type Check struct {
 	Name string
-	Err  error // nil: passed; it is no fault
+	Err  error // nil if the check has passed; not an errcode.Error
 }
 
-// Health checks whether only a restart can help the node. If ready is set, it also checks whether clients should use the node.
-// It needs no rights, and returns within a second.
+// Health runs the liveness check, which fails if only a restart can help the node. If ready is set, it also runs the
+// readiness checks, which say whether clients should use the node. It requires no permissions, and returns within a
+// second.
 func (b *Broker) Health(ready bool) []Check {
-	// A single server whose disk has failed still answers reads. After a restart, it might not open the log any more.
+	// A single server whose disk has failed still serves reads. After a restart, it might not open the log any more.
 	if b.Cluster.Alone() && b.failure() != nil {
 		return []Check{{"log", nil}}
 	}
@@ -170,7 +237,7 @@ func (b *Broker) Health(ready bool) []Check {
 	defer cancel()
 	st, err := b.Node.Status(ctx)
 	if errors.Is(err, context.DeadlineExceeded) {
-		err = fmt.Errorf("the node has not answered for %v: its disk may be stuck", healthTimeout)
+		err = fmt.Errorf("the node has not responded for %v: its disk may be stuck", healthTimeout)
 	}
 	if waited := time.Duration(st.Writing) * b.Cluster.Tick(); err == nil && waited > b.Limits.Timeouts.StuckWrite {
 		err = fmt.Errorf("a write has waited for the disk for %v", waited.Round(time.Second))
@@ -189,7 +256,7 @@ func (b *Broker) Health(ready bool) []Check {
 	if err == nil {
 		_, err = b.Node.ReadIndex(ctx)
 		if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, core.ErrNoLeader) {
-			err = errors.New("this node lacks records that others have, or cannot reach the leader")
+			err = errors.New("this node is missing records that others have, or cannot reach the leader")
 		}
 	}
 	if err == nil && b.SettingUp() {

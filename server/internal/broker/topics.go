@@ -21,14 +21,14 @@ import (
 const (
 	// MaxPartitions is the maximum number of a topic's partitions.
 	MaxPartitions = catalog.MaxPartitions
-	// listPage is the number of topics that are listed with one lock of the catalog.
+	// listPage is the number of topics that a listing reads each time it locks the topic metadata.
 	listPage = 1000
 	// Approximate memory, in bytes, for a refused change, and for one of its settings.
 	changeMemory  = limit.TextFactor * errcode.MaxMessage
 	settingMemory = 200
 )
 
-// Topic is a topic with the numbers of its partitions, which the caller must not modify.
+// Topic is a topic's name and the cluster-wide numbers of its partitions. The caller must not modify the slice.
 type Topic catalog.Topic
 
 // Partition refers to one of the topic's partitions.
@@ -36,7 +36,7 @@ func (t Topic) Partition(index int) PartitionRef {
 	return PartitionRef{topic: t.Name, index: int32(index), number: t.Partitions[index], named: true, numbered: true}
 }
 
-// Topic returns a topic as this node knows it. It needs the right describe.
+// Topic returns a topic as this node knows it. It requires the describe permission.
 func (c *Caller) Topic(name string) (Topic, error) {
 	if err := c.CheckTopic(api.PermissionDescribe, name); err != nil {
 		return Topic{}, err
@@ -50,7 +50,7 @@ func (c *Caller) Topic(name string) (Topic, error) {
 	return Topic{}, errUnknownTopic
 }
 
-// FindTopic is like Topic, but says that a topic does not exist only after a barrier.
+// FindTopic is like [Caller.Topic], but catches up with the leader before it reports that a topic does not exist.
 func (c *Caller) FindTopic(name string) (Topic, error) {
 	t, err := c.Topic(name)
 	if errors.Is(err, errcode.UnknownTopic) && c.CatchUp() {
@@ -60,7 +60,8 @@ func (c *Caller) FindTopic(name string) (Topic, error) {
 	case !errors.Is(err, errcode.UnknownTopic):
 		return t, err
 	case !c.caughtUp:
-		return t, errcode.New(errcode.Overloaded, "this node has no topic %q, but has not caught up with a leader: retry, or try another node", name)
+		return t, errcode.New(errcode.Overloaded,
+			"this node has no topic %q, but has not caught up with a leader: retry, or try another node", name)
 	}
 	return t, errcode.New(errcode.UnknownTopic, "there is no topic %q", name)
 }
@@ -70,8 +71,8 @@ var errUnknownTopic = errcode.New(errcode.UnknownTopic, "the topic does not exis
 // TopicID identifies a topic for ever. A topic that is created again, also in another cluster, has another id.
 type TopicID = catalog.TopicID
 
-// TopicID returns the id of a topic. It returns the zero id, which no topic has, for the zero Topic and while the node has no
-// committed entry. Such a node has the topic "default", but does not know yet which cluster has created it.
+// TopicID returns the id of a topic. It returns the zero id, which no topic has, for the zero Topic and while the node
+// has no committed entry. Such a node has the topic "default", but does not know yet which cluster has created it.
 func (c *Caller) TopicID(t Topic) TopicID {
 	if len(t.Partitions) == 0 || c.broker.catalog.Term() == 0 {
 		return TopicID{}
@@ -79,7 +80,7 @@ func (c *Caller) TopicID(t Topic) TopicID {
 	return c.broker.catalog.TopicID(catalog.Topic(t))
 }
 
-// TopicByID is like [Caller.Topic] for the topic with an id. An unknown id gives a fault of kind UnknownTopicID.
+// TopicByID is like [Caller.Topic] for the topic with an id. An unknown id gives an error of kind UnknownTopicID.
 func (c *Caller) TopicByID(id TopicID) (Topic, error) {
 	t, exists := c.broker.catalog.LookupID(id)
 	switch {
@@ -93,10 +94,11 @@ func (c *Caller) TopicByID(id TopicID) (Topic, error) {
 
 var (
 	errUnknownTopicID = errcode.New(errcode.UnknownTopicID, "no topic has this id")
-	errHiddenTopic    = errcode.New(errcode.TopicForbidden, "the user lacks the right describe on the topic with this id") // keeps its name secret
+	// errHiddenTopic does not reveal the topic's name.
+	errHiddenTopic = errcode.New(errcode.TopicForbidden, "the user is not allowed to describe the topic with this id")
 )
 
-// CheckName returns a fault unless a topic can have this name.
+// CheckName returns an error unless a topic can have this name.
 func CheckName(name string) error {
 	if err := catalog.CheckName(name); err != nil {
 		return errcode.New(errcode.InvalidTopic, "%w", err)
@@ -104,7 +106,8 @@ func CheckName(name string) error {
 	return nil
 }
 
-// CheckCatalog returns a fault while the node may not know all topics, because it copies the log.
+// CheckCatalog returns an error while this node's topic metadata may be incomplete, because it is still copying the log
+// from another node. It also returns the caller's authentication error, if any.
 func (c *Caller) CheckCatalog() error {
 	if c.Err != nil || c.broker.catalog.Complete() {
 		return c.Err
@@ -112,8 +115,8 @@ func (c *Caller) CheckCatalog() error {
 	return c.broker.Error(catalog.ErrIncomplete)
 }
 
-// Topics returns the topics that the caller may describe, and whose names are greater than after, in order. To visit many, the
-// request must have entered [limit.Meter.EnterScan].
+// Topics returns the topics whose names sort after the given one and that the caller may describe, sorted by name. To
+// visit many topics, the request must hold a slot from [limit.Meter.EnterScan].
 func (c *Caller) Topics(after string) iter.Seq[Topic] {
 	return func(yield func(Topic) bool) {
 		for t := range allTopics(c.broker.catalog, after) {
@@ -124,6 +127,7 @@ func (c *Caller) Topics(after string) iter.Seq[Topic] {
 	}
 }
 
+// allTopics returns the topics whose names sort after the given one, in order, without checking permissions.
 func allTopics(topics *catalog.Reader, after string) iter.Seq[catalog.Topic] {
 	return func(yield func(catalog.Topic) bool) {
 		for page := topics.List(after, listPage); len(page) > 0; page = topics.List(page[len(page)-1].Name, listPage) {
@@ -136,7 +140,7 @@ func allTopics(topics *catalog.Reader, after string) iter.Seq[catalog.Topic] {
 	}
 }
 
-// TopicCount returns the number of all topics, whatever the caller's rights.
+// TopicCount returns the number of all topics, whatever the caller's permissions.
 func (c *Caller) TopicCount() int {
 	count, _ := c.broker.catalog.Counts()
 	return count
@@ -145,12 +149,14 @@ func (c *Caller) TopicCount() int {
 // Load says how much is appended to a topic.
 type Load = catalog.Load
 
-// Busiest returns the n topics with the highest rates, whatever the caller's rights: they are a part of the server's state.
+// Busiest returns the n topics with the highest append rates. It checks no permissions, because these topics are part
+// of the server's status, which all users may see.
 func (c *Caller) Busiest(n int) []Load {
-	return slices.DeleteFunc(c.broker.catalog.Busiest(n, time.Now()), func(l Load) bool { return l.Name == wire.UsersTopic })
+	loads := c.broker.catalog.Busiest(n, time.Now())
+	return slices.DeleteFunc(loads, func(l Load) bool { return l.Name == wire.UsersTopic })
 }
 
-// Change is a change of one topic, and its outcome.
+// Change is a request to create, delete, grow or reconfigure one topic, together with its result.
 type Change struct {
 	Op         api.TopicOp
 	Name       string
@@ -159,38 +165,46 @@ type Change struct {
 	Settings   []SettingChange
 	// Replace makes [api.AlterTopic] remove all other settings.
 	Replace bool
-	// Import makes the change begin an import from Source, finish that of the topic with partition First, or abort one: see [api.TopicChange].
+	// Import makes the change a step of an import: a creation begins importing from Source, an alteration finishes, and
+	// a deletion aborts. First identifies the topic by the number of its first partition: see [api.TopicChange].
 	Import bool
 	Source string
 	First  uint32
-	// Objection is a reason of the protocol to refuse the change. As in Kafka, reasons in the name and the settings come first.
+	// Objection is an error that the protocol has found in the request. As in Kafka, errors in the name and the
+	// settings take precedence.
 	Objection error
 
-	// Err is why the change was refused, or why its outcome is unknown. If the caller sets it, the broker skips the change.
+	// Err is why the change was refused, or why its outcome is unknown. If the caller sets it, the broker skips the
+	// change.
 	Err error
 }
 
 var (
 	errManyChanges   = errcode.New(errcode.InvalidRequest, "a request can change at most %d topics", api.MaxTopics)
 	errPartitionRate = errcode.New(errcode.InvalidTopic,
-		"this user has created too many partitions, and may create only %d per second: retry later", limit.PartitionsPerSecond)
+		"this user has created too many partitions, and may create only %d per second: retry later",
+		limit.PartitionsPerSecond)
 )
 
 var catalogOps = map[api.TopicOp]catalog.Op{
-	api.CreateTopic: catalog.Create, api.DeleteTopic: catalog.Delete, api.GrowTopic: catalog.Grow, api.AlterTopic: catalog.Alter,
+	api.CreateTopic: catalog.Create,
+	api.DeleteTopic: catalog.Delete,
+	api.GrowTopic:   catalog.Grow,
+	api.AlterTopic:  catalog.Alter,
 }
 
-// changePermissions has the right that each kind of change needs.
+// changePermissions has the permission that each kind of change needs.
 var changePermissions = map[catalog.Op]api.Permission{
 	catalog.Create: api.PermissionCreate, catalog.Delete: api.PermissionDelete, catalog.Grow: api.PermissionAlter,
 	catalog.Alter: api.PermissionAlterConfigs, catalog.Replace: api.PermissionAlterConfigs,
 }
 
-// CheckTopicChange checks that the caller has the right for a change.
+// CheckTopicChange checks that the caller has the permission for a change.
 func (c *Caller) CheckTopicChange(ch *Change) error {
 	return c.authorizeChange(&catalog.Change{Op: catalogOps[ch.Op], Name: ch.Name, Import: ch.Import})
 }
 
+// authorizeChange checks that the caller has the permission for a topic change. Imports require an administrator.
 func (c *Caller) authorizeChange(ch *catalog.Change) error {
 	if ch.Import && !c.Administrator() {
 		return c.CheckAdministrator()
@@ -198,8 +212,9 @@ func (c *Caller) authorizeChange(ch *catalog.Change) error {
 	return c.CheckTopic(cmp.Or(changePermissions[ch.Op], api.PermissionAdmin), ch.Name)
 }
 
-// ChangeTopics creates, deletes and changes topics, as far as the caller has the rights. The changes are independent of each
-// other, but share one entry. Any node may be asked, and has the changes afterwards. A dry run only checks them.
+// ChangeTopics creates, deletes and alters topics. The changes are committed together, but each is authorized and can
+// fail on its own, which sets its Err. A follower forwards them to the leader, and waits until it has replicated them.
+// With dryRun, the changes are only validated.
 //
 // If the request as a whole has failed, ChangeTopics also returns the error.
 func (c *Caller) ChangeTopics(changes []Change, dryRun bool) error {
@@ -234,25 +249,33 @@ func (c *Caller) ChangeTopics(changes []Change, dryRun bool) error {
 	return err
 }
 
-// checkChange checks what this node can, so that only short and valid changes go to the leader.
+// checkChange validates a topic change as far as any node can, and converts it to the form in which it is committed.
+// This keeps invalid and oversized changes from being forwarded to the leader.
 func (c *Caller) checkChange(ch *Change) (checked catalog.Change, err error) {
 	if err := cmp.Or(c.CheckTopicChange(ch), CheckName(ch.Name)); err != nil {
 		return checked, err
 	}
-	checked = catalog.Change{Op: catalogOps[ch.Op], Name: ch.Name, ID: ch.ID, Partitions: ch.Partitions, Import: ch.Import, Source: ch.Source}
+	checked = catalog.Change{
+		Op:         catalogOps[ch.Op],
+		Name:       ch.Name,
+		ID:         ch.ID,
+		Partitions: ch.Partitions,
+		Import:     ch.Import,
+		Source:     ch.Source,
+	}
 	if ch.Replace {
 		checked.Op = catalog.Replace
 	}
 	if ch.Import && (ch.Op == api.AlterTopic || ch.First != 0) {
 		checked.ID = c.broker.catalog.TopicID(catalog.Topic{Partitions: []uint32{ch.First}})
 	}
-	settings, unkept, err := c.parseSettings(ch.Settings)
+	settings, unsupported, err := c.parseSettings(ch.Settings)
 	checked.Settings = settings
 	_, exists := c.broker.catalog.Lookup(ch.Name)
-	if unkept != nil && ch.Op == api.AlterTopic && !exists {
-		unkept = c.missingTopic(ch.Name) // as Kafka answers
+	if unsupported != nil && ch.Op == api.AlterTopic && !exists {
+		unsupported = c.missingTopic(ch.Name) // as Kafka responds
 	}
-	err = cmp.Or(err, unkept, ch.Objection)
+	err = cmp.Or(err, unsupported, ch.Objection)
 	switch {
 	case ch.Op != api.CreateTopic:
 		return checked, err
@@ -261,27 +284,30 @@ func (c *Caller) checkChange(ch *Change) (checked catalog.Change, err error) {
 	case exists:
 		return checked, nil // the leader decides
 	}
-	if c.broker.catalog.Namesake(ch.Name) != "" {
-		return checked, errcode.New(errcode.InvalidTopic, "name %q: a topic has the same name, except for '.' and '_', which Kafka forbids", ch.Name)
+	if c.broker.catalog.CollidingTopic(ch.Name) != "" {
+		return checked, errcode.New(errcode.InvalidTopic,
+			"name %q: a topic has the same name, except for '.' and '_', which Kafka forbids", ch.Name)
 	}
 	return checked, err
 }
 
-// CreateOffsetsTopic creates [wire.OffsetsTopic] unless it exists, which otherwise the first request of a group does. It needs
-// the right describe on that topic.
+// CreateOffsetsTopic creates __consumer_offsets unless it exists. Otherwise the first request of a consumer group would
+// create it. It requires the describe permission on that topic.
 func (c *Caller) CreateOffsetsTopic() error {
 	if _, err := c.Topic(wire.OffsetsTopic); !errors.Is(err, errcode.UnknownTopic) {
 		return err
 	}
-	refused, err := c.changeWithinLimits(topicChanges{Administrator: true, Changes: []catalog.Change{statelog.Creation(wire.OffsetsTopic)}})
+	creation := []catalog.Change{statelog.Creation(wire.OffsetsTopic)}
+	refused, err := c.changeWithinLimits(topicChanges{Administrator: true, Changes: creation})
 	if err == nil && refused[0] != nil && refused[0].Kind != errcode.TopicExists {
 		return refused[0]
 	}
 	return err
 }
 
-// changeWithinLimits applies the limits of the caller's user, on the node that the client has asked. They spare administrators,
-// which can delete all topics anyway.
+// changeWithinLimits enforces the user's limits on this node, and then has the leader commit the topic changes. It
+// returns nil or an error for each change. Administrators are exempt from the rate limit on new partitions, since they
+// could delete all topics anyway.
 func (c *Caller) changeWithinLimits(request topicChanges) (refused []*errcode.Error, err error) {
 	limits, owner, size := c.broker.Limits, c.Meter.Owner(), 0
 	for i := range request.Changes {
@@ -302,14 +328,16 @@ func (c *Caller) changeWithinLimits(request topicChanges) (refused []*errcode.Er
 	}
 	refused, forwarded, err := attempt(c, commitTopics, request)
 	if err == nil && len(refused) != len(request.Changes) {
-		err = errcode.New(errcode.IO, "the leader has answered %d of %s", len(refused), units.Count(len(request.Changes), "change"))
+		err = errcode.New(errcode.IO, "the leader returned results for %d of %s",
+			len(refused), units.Count(len(request.Changes), "change"))
 	}
 	if err != nil || request.DryRun {
 		return refused, err
 	}
 	for i := range refused {
 		if refused[i] == nil && !request.Administrator {
-			limits.Created.Add(owner, int(request.Changes[i].Partitions)) // includes existing ones: a follower cannot tell them apart
+			// The count includes a growing topic's existing partitions, which a follower cannot tell from the new ones.
+			limits.Created.Add(owner, int(request.Changes[i].Partitions))
 		}
 	}
 	if forwarded {
@@ -318,7 +346,7 @@ func (c *Caller) changeWithinLimits(request topicChanges) (refused []*errcode.Er
 	return refused, nil
 }
 
-// topicChanges is the argument of commitTopics.
+// topicChanges is a request to the leader to commit, or with DryRun only to validate, changes of topics.
 type topicChanges struct {
 	Changes               []catalog.Change
 	DryRun, Administrator bool
@@ -337,9 +365,10 @@ func authorizeChanges(c *Caller, request topicChanges) error {
 	return nil
 }
 
+// commitTopics is the internal operation that asks the leader to change topics.
 var commitTopics = api.Op[topicChanges, []*errcode.Error]{Name: "topic.commit", OnLeader: true}
 
-// commitTopics returns nil or a fault for each change.
+// commitTopics authorizes and commits topic changes on the leader. It returns nil or an error for each change.
 func (c *Caller) commitTopics(request topicChanges) (refused []*errcode.Error, err error) {
 	if err := authorizeChanges(c, request); err != nil {
 		return nil, err
@@ -369,7 +398,8 @@ func (c *Caller) commitTopics(request topicChanges) (refused []*errcode.Error, e
 	return refused, err
 }
 
-// appendChanges is like [replication.Node.ChangeTopics], and logs the changes.
+// appendChanges appends topic changes to the log as one entry, waits for the commit, and writes their audit lines. It
+// returns nil or an error for each change.
 func (b *Broker) appendChanges(origin Origin, changes []catalog.Change) (refused []error, err error) {
 	if slices.ContainsFunc(changes, func(ch catalog.Change) bool { return ch.Op == catalog.Delete }) {
 		b.deleting.Lock()
@@ -389,17 +419,20 @@ func (b *Broker) appendChanges(origin Origin, changes []catalog.Change) (refused
 	return refused, err
 }
 
-// checkFreeSpace returns a fault if the disks have room only for removing records. The node accepts trims and settings even then,
-// and enough of them would fill the disks and stop all nodes. So only administrators may make them.
+// checkFreeSpace returns an error if the disks are so full that the remaining space is reserved for deleting records.
+// The node still accepts trims and changes of settings then, but enough of them would fill the disks and stop all
+// nodes, so callers use this check to restrict them to administrators.
 func (b *Broker) checkFreeSpace() error {
 	st, err := b.Cluster.Status()
 	if err == nil && st.Full {
-		return b.Error(fmt.Errorf("only an administrator may change topics now, and none may add partitions: %w", core.ErrDiskFull))
+		return b.Error(fmt.Errorf("only an administrator may change topics now, and none may add partitions: %w",
+			core.ErrDiskFull))
 	}
 	return err
 }
 
-// OnlyCompacted reports whether a partition's cleanup.policy lacks "delete", and the caller may trim it.
+// OnlyCompacted reports whether a partition's cleanup.policy does not include "delete". It returns false if the caller
+// does not have the delete permission.
 func (c *Caller) OnlyCompacted(p PartitionRef) bool {
 	number, err := c.Resolve(api.PermissionDelete, &p)
 	policy, _, exists := c.broker.catalog.Policy(number)

@@ -12,20 +12,21 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// Trim is the removal of a partition's records before an offset.
+// Trim is a request to delete a partition's records before an offset, like Kafka's DeleteRecords, and its result.
 type Trim struct {
-	Partition PartitionRef // by name, for the log of changes
+	Partition PartitionRef // by name, for the audit line
 	Before    uint64
 
-	// Start is the new log start offset, unless Err is a fault. [Caller.Trim] sets both.
+	// Start is the new log start offset, unless Err is set. [Caller.Trim] sets both.
 	Start uint64
 	Err   error
 
 	number uint32 // of the partition
 }
 
-// Trim removes records, and sets the result of each trim whose Err is nil. It needs the permission delete, and this node must lead.
-// The trims share an entry, because a commit for each of 100 partitions would outlast a client's timeout on a slow disk.
+// Trim advances the log start offsets of partitions, and stores the results in trims. It skips those whose Err is
+// already set. It requires the delete permission, and this node must be the leader. The trims are committed together,
+// because 100 separate commits would outlast a client's timeout on a slow disk.
 func (c *Caller) Trim(trims ...*Trim) {
 	var allowed []*Trim
 	for _, t := range trims {
@@ -41,7 +42,7 @@ func (c *Caller) Trim(trims ...*Trim) {
 	}
 }
 
-// checkTrim resolves the partition of a trim, and returns a fault if the caller may not trim it now.
+// checkTrim resolves the partition of a trim, and returns an error if the caller may not trim it now.
 func (c *Caller) checkTrim(t *Trim) (err error) {
 	b, p := c.broker, &t.Partition
 	t.number, err = c.ResolveOnLeader(api.PermissionDelete, p)
@@ -54,7 +55,8 @@ func (c *Caller) checkTrim(t *Trim) (err error) {
 	return b.checkFreeSpace()
 }
 
-// commitTrims appends trims, and sets their results.
+// commitTrims commits new log start offsets as one log entry, and sets the result of each trim. One invalid trim fails
+// the whole entry, in which case commitTrims retries each half separately.
 func (c *Caller) commitTrims(trims []*Trim) {
 	if err := c.Meter.Account.Err(); err != nil { // a request with many invalid trims may have taken too long
 		for _, t := range trims {
@@ -77,7 +79,8 @@ func (c *Caller) commitTrims(trims []*Trim) {
 	}
 	offset := b.offsetOf(a, err)
 	for _, t := range trims {
-		b.logChangeAt(offset, c.Origin(), err, "partition trimmed", "topic", t.Partition.topic, "partition", t.Partition.index, "before", t.Before)
+		b.logChangeAt(offset, c.Origin(), err, "partition trimmed",
+			"topic", t.Partition.topic, "partition", t.Partition.index, "before", t.Before)
 		bounds, unknown := b.catalog.Usage(t.number)
 		t.Start = bounds.Start
 		t.Err = b.Error(cmp.Or(err, unknown))

@@ -11,12 +11,14 @@ import (
 
 // Other nodes first connect to a node's listed address, which is replicated, and changes only at an operator's command.
 // Clients get its announced addresses, which are not stored: the node sends them whenever it connects to another node.
-// So a restart changes them, and a wrong announcement cannot split the cluster. docs/guides/addresses.md describes them for users.
+// So a restart changes them, and a wrong announcement cannot split the cluster. docs/guides/addresses.md describes them
+// for users.
 
-// Overridden returns the addresses and the rack of this node. Address is empty if a single server has none.
-func (c *Cluster) Overridden() transport.Announcement { return c.announcement(c.o.Self) }
+// OwnAnnouncement returns the addresses and the rack that this node advertises to clients. Address can be empty on a
+// single server.
+func (c *Cluster) OwnAnnouncement() transport.Announcement { return c.announcement(c.o.Self) }
 
-// announcement returns what clients should know about a node.
+// announcement returns the addresses and the rack that a node advertises to clients.
 func (c *Cluster) announcement(id core.NodeID) transport.Announcement {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -26,7 +28,8 @@ func (c *Cluster) announcement(id core.NodeID) transport.Announcement {
 // address returns the host:port at which clients reach a node, or "" if it is unknown.
 func (c *Cluster) address(id core.NodeID) string { return c.announcement(id).Address }
 
-// lookup is like announcement, for callers that hold c.mu. The listed address replaces a missing announced address.
+// lookup returns the addresses and the rack that a node advertises. If it advertises no address, lookup uses the one in
+// the member list. The caller holds c.mu.
 func (c *Cluster) lookup(id core.NodeID) transport.Announcement {
 	a := c.o.Announcement
 	if id != c.o.Self {
@@ -47,17 +50,22 @@ func validAddress(address string) string {
 	return address
 }
 
-// addressWarnings returns the mistakes in what the connected nodes have announced.
+// addressWarnings returns a warning for each connected node that advertises the same address as this node, or that has
+// no external listener although this node has one.
 func (c *Cluster) addressWarnings(links map[core.NodeID]peerLink) (w []string) {
-	self, own := c.o.Self, c.Overridden()
+	self, own := c.o.Self, c.OwnAnnouncement()
 	for _, n := range c.list() {
 		a := c.peers.Announcement(uint16(n.ID))
 		switch {
 		case !links[n.ID].up || a.Address == "":
 		case a.Address == own.Address || a.External != "" && a.External == own.External:
-			w = append(w, fmt.Sprintf("nodes %d and %d announce the same address: give each its own --advertise and --external-advertise", min(n.ID, self), max(n.ID, self)))
+			w = append(w, fmt.Sprintf(
+				"nodes %d and %d announce the same address: give each its own --advertise and --external-advertise",
+				min(n.ID, self), max(n.ID, self)))
 		case a.External == "" && own.External != "":
-			w = append(w, fmt.Sprintf("node %d has no external listener, so external clients cannot reach it: set --external-listen and --external-advertise on all nodes", n.ID))
+			w = append(w, fmt.Sprintf(
+				"node %d has no external listener, so external clients cannot reach it: set --external-listen and --external-advertise on all nodes",
+				n.ID))
 		}
 	}
 	return w
@@ -73,11 +81,12 @@ func (c *Cluster) Reach(id uint16) string {
 	return ""
 }
 
-// ReadReplica returns the follower from which a consumer in a rack should read (KIP-392), or 0 if it should stay with this node.
-// It does not call the node.
+// ReadReplica returns the follower from which a consumer in a rack should read (KIP-392), or 0 if it should stay with
+// this node. It does not wait for the Raft node.
 func (c *Cluster) ReadReplica(rack string) core.NodeID { return (*c.racks.Load())[rack] }
 
-// followersByRack returns a connected voter in sync for each rack, except for this node's rack. It returns nil unless this node leads.
+// followersByRack picks a connected, in-sync voter in each rack other than this node's, to serve that rack's consumers.
+// It returns nil unless this node is the leader.
 func (c *Cluster) followersByRack(st *core.Status) map[string]core.NodeID {
 	if st.Role != core.RoleLeader {
 		return nil

@@ -1,5 +1,6 @@
-// Package cluster is a server's view of the other nodes: their addresses, the connections to them, their state for operators,
-// and changes of membership. It also forwards requests to the leader. A single server is a cluster with one node.
+// Package cluster is a server's view of the other nodes: their addresses, the connections to them, their state for
+// operators, and changes of membership. It also forwards requests to the leader. A single server is a cluster with one
+// node.
 package cluster
 
 import (
@@ -22,9 +23,9 @@ import (
 )
 
 const (
-	// ElectionTicks is the number of ticks in an election timeout.
+	// ElectionTicks is the number of Raft ticks in an election timeout.
 	ElectionTicks = 10
-	// nodeTimeout limits how long a request waits for the node's goroutine.
+	// nodeTimeout limits how long a request waits for the local Raft node to handle it.
 	nodeTimeout = 5 * time.Second
 )
 
@@ -37,24 +38,26 @@ type Options struct {
 	Conf *conf.Conf
 	// Dir is the data directory, whose lock the caller holds.
 	Dir string
-	// Announcement has the addresses and the rack of this node. The default of its Address is the one in the cluster's list.
+	// Announcement has the addresses and the rack of this node. The default of its Address is the one in the cluster's
+	// list.
 	Announcement transport.Announcement
 	// Identity is what the node's log says about its cluster. Join says that a new node waits until a cluster adds it.
 	Identity core.Identity
 	Join     bool
 	Keys     *auth.Keyring
-	// Trust returns an error if other nodes cannot be trusted with the log. Admitted is called with the connection of each
-	// node that has proved the secret.
+	// Trust returns an error if other nodes cannot be trusted with the log. Admitted is called with the connection of
+	// each node that has authenticated with the cluster secret.
 	Trust    func() error
 	Admitted func(net.Conn)
-	// Answer answers the requests of [Cluster.Forward] on the leader. It is called concurrently.
-	Answer func(request []byte) (answer []byte)
+	// ServeForwarded handles a request that another node has sent with [Cluster.Forward]. It is called concurrently.
+	ServeForwarded func(request []byte) (response []byte)
 	// InSyncChanges counts how often a replica got in sync or fell out of sync.
 	InSyncChanges *atomic.Uint64
 	Logger        *slog.Logger
 }
 
-// Cluster connects a node with the others. It implements [replication.Transport]. Its methods may be called concurrently.
+// Cluster connects a node with the others. It implements [replication.Transport]. Its methods may be called
+// concurrently.
 type Cluster struct {
 	o        Options
 	peers    *transport.Transport
@@ -62,36 +65,37 @@ type Cluster struct {
 	started  chan struct{}   // closed when node is set
 	ctx      context.Context // ends with Close
 	cancel   context.CancelFunc
-	tasks    sync.WaitGroup // the monitor, and the answers to forwarded requests
+	tasks    sync.WaitGroup // the monitor, and the responses to forwarded requests
 	forwards forwards
 	witness  witness
 	// bootstrapHold is why the node must not take part in the first start of a cluster; nil: it may.
 	bootstrapHold atomic.Pointer[string]
 
-	role atomic.Pointer[core.BasicStatus] // as the node has last reported it; it reports nothing while it is alone
-	only atomic.Bool                      // this was the only node at the last look
-	// racks has the follower that the consumers of a rack should read from, as of the last look. It is empty unless this node leads.
+	role  atomic.Pointer[core.BasicStatus] // as the node has last reported it; it reports nothing while it is alone
+	alone atomic.Bool                      // this was the only node when the status was last read
+	// racks maps a rack to the follower that its consumers should read from, as of the latest status. It is empty
+	// unless this node leads.
 	racks atomic.Pointer[map[string]core.NodeID]
 
-	mu    sync.Mutex
-	id    uint64               // 0: the node is in no cluster yet
-	nodes []core.Node          // with an address, sorted by ID; never changed in place
-	since map[uint16]time.Time // when links first found a link down
-	last  Observation
+	mu        sync.Mutex
+	id        uint64               // 0: the node is in no cluster yet
+	nodes     []core.Node          // with an address, sorted by ID; never changed in place
+	downSince map[uint16]time.Time // when links first found a link down
+	last      Observation
 }
 
 // New returns a cluster that connects to no node until SetNodes is called. The caller must close it.
 func New(o Options) (_ *Cluster, err error) {
-	c := &Cluster{o: o, started: make(chan struct{}), since: map[uint16]time.Time{}}
+	c := &Cluster{o: o, started: make(chan struct{}), downSince: map[uint16]time.Time{}}
 	c.racks.Store(new(map[string]core.NodeID))
-	c.only.Store(o.Identity.Alone || !o.Identity.Member && !o.Join && len(o.Conf.Nodes) == 1)
+	c.alone.Store(o.Identity.Alone || !o.Identity.Member && !o.Join && len(o.Conf.Nodes) == 1)
 	if o.Identity.Member {
 		c.id = o.Identity.Cluster
 	}
 	c.witness = witness{seen: ReadSeen(o.Dir), listIndex: o.Identity.ListIndex(), superseded: make(chan error, 1)}
 	c.peers, err = transport.New(transport.Options{
 		Self: uint16(o.Self), Logger: o.Logger, Dial: o.Keys.DialNode, Secrets: o.Keys.Secrets,
-		Admit: c.admit, Testify: c.testify, Judge: c.judge, Receive: c.receive, Unreachable: c.unreachable,
+		Admit: c.admit, FillHello: c.testify, CheckHello: c.judge, Receive: c.receive, Unreachable: c.unreachable,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("connect to other nodes: %w", err)
@@ -100,7 +104,8 @@ func New(o Options) (_ *Cluster, err error) {
 	return c, nil
 }
 
-// Start tells the cluster its node. Before that, only the methods that the node calls, and Close, may be called.
+// Start attaches the local Raft node, and starts monitoring it. Before Start, only Close and the methods that the node
+// itself calls may be used.
 func (c *Cluster) Start(node *replication.Node) {
 	c.node = node
 	c.last.At, c.last.Led = time.Now(), time.Now() // nothing reads them yet
@@ -118,21 +123,22 @@ func (c *Cluster) Close() {
 // HangUp closes the connections to other nodes for good, while the node still runs. Close must follow.
 func (c *Cluster) HangUp() { c.peers.Close() }
 
-// HoldBootstrap keeps the node from starting a new cluster. Its status shows the reason, after the word "because".
+// HoldBootstrap prevents this node from forming a new cluster. The node's status shows reason after the word "because".
 func (c *Cluster) HoldBootstrap(reason string) { c.bootstrapHold.Store(&reason) }
 
-// AllowBootstrap undoes HoldBootstrap.
+// AllowBootstrap lets this node form a new cluster again, after HoldBootstrap.
 func (c *Cluster) AllowBootstrap() { c.bootstrapHold.Store(nil) }
 
-// MayBootstrap implements core.Config.MayBootstrap.
+// MayBootstrap reports whether this node may take part in forming a new cluster. It implements
+// core.Config.MayBootstrap.
 func (c *Cluster) MayBootstrap() bool { return c.bootstrapHold.Load() == nil }
 
-// Tick returns the time between two ticks of the node.
+// Tick returns the interval of the node's Raft clock.
 func (c *Cluster) Tick() time.Duration {
 	return max(c.o.Conf.ElectionTimeout/ElectionTicks, time.Millisecond)
 }
 
-// SetRole must be called with each status that the node reports.
+// SetRole caches the node's role and leader. It must be called with each status that the node reports.
 func (c *Cluster) SetRole(st core.BasicStatus) { c.role.Store(&st) }
 
 // Status returns the status of the node, or ErrUnavailable.
@@ -155,7 +161,7 @@ func (c *Cluster) ID() uint64 {
 	return st.Cluster
 }
 
-// CheckLeader returns nil if this node leads, and otherwise a fault of kind NotLeader.
+// CheckLeader returns nil if this node leads, and otherwise an error of kind NotLeader.
 func (c *Cluster) CheckLeader() error {
 	st, err := c.Status()
 	switch {
@@ -169,7 +175,7 @@ func (c *Cluster) CheckLeader() error {
 	return nil
 }
 
-// Leader returns the leader that the node has last reported, or 0. It does not call the node.
+// Leader returns the leader that the node has last reported, or 0. It does not wait for the Raft node.
 func (c *Cluster) Leader() core.NodeID {
 	if st := c.role.Load(); st != nil {
 		return st.Leader.Node()
@@ -177,21 +183,23 @@ func (c *Cluster) Leader() core.NodeID {
 	return 0
 }
 
-// SetNodes is called by the node with all nodes with which it exchanges messages. Nodes that are not in the list of the
-// cluster have no address.
+// SetNodes updates the member list and the connections. The Raft node calls it with every node that it exchanges
+// messages with. Those that are not in the member list have no address.
 func (c *Cluster) SetNodes(nodes []core.Node) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.nodes = slices.DeleteFunc(slices.Clone(nodes), func(n core.Node) bool { return n.Address == "" && n.ID != c.o.Self })
+	unlisted := func(n core.Node) bool { return n.Address == "" && n.ID != c.o.Self }
+	c.nodes = slices.DeleteFunc(slices.Clone(nodes), unlisted)
 	if len(c.nodes) > 1 {
-		c.only.Store(false)
+		c.alone.Store(false)
 	}
 	c.connect()
 }
 
-// observe updates the cluster with the node's status.
+// observe updates what c caches from the node's status: whether the node is alone, the follower for each rack, and the
+// cluster id.
 func (c *Cluster) observe(st *core.Status) {
-	c.only.Store(st.Alone)
+	c.alone.Store(st.Alone)
 	c.racks.Store(new(c.followersByRack(st)))
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -219,13 +227,13 @@ func (c *Cluster) connect() {
 	}
 }
 
-// Alone reports whether this was the only node of its cluster at the last look.
-func (c *Cluster) Alone() bool { return c.only.Load() }
+// Alone reports whether this was the only node of its cluster when its status was last read.
+func (c *Cluster) Alone() bool { return c.alone.Load() }
 
 var errRemoved = errcode.New(errcode.NotLeader, "this node was removed from the cluster: use another node")
 
-// CheckMember returns a fault if this node knows that it was removed from the cluster. Its records, topics and users no longer
-// change then.
+// CheckMember returns an error if this node knows that it was removed from the cluster. Its records, topics and users
+// no longer change then.
 func (c *Cluster) CheckMember() error {
 	if st := c.role.Load(); st != nil && st.Role == core.RoleRemoved {
 		return errRemoved
@@ -245,7 +253,7 @@ func (c *Cluster) knows(id core.NodeID) bool {
 	return slices.ContainsFunc(c.list(), func(n core.Node) bool { return n.ID == id })
 }
 
-// NotLeader returns the refusal of a request that only the leader can answer. leader is 0 if no leader is known.
+// NotLeader returns the error that redirects a client to the leader. leader is 0 if no leader is known.
 func (c *Cluster) NotLeader(leader core.NodeID) *errcode.Error {
 	e := &errcode.Error{Kind: errcode.NotLeader}
 	switch n := c.announcement(leader); {
@@ -254,7 +262,8 @@ func (c *Cluster) NotLeader(leader core.NodeID) *errcode.Error {
 	case leader == c.o.Self:
 		e.Message = "this node is transferring leadership: retry"
 	case n.Address == "":
-		e.Message = fmt.Sprintf("this node is not the leader: send the request to node %d, whose address this node does not know", leader)
+		e.Message = fmt.Sprintf(
+			"this node is not the leader: send the request to node %d, whose address this node does not know", leader)
 	default:
 		e.Leader, e.ExternalLeader = n.Address, n.External
 		e.Message = fmt.Sprintf("this node is not the leader: send the request to node %d", leader)

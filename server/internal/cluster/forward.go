@@ -17,46 +17,49 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// A node forwards requests on the connections that the nodes keep for replication. So a forwarded request needs no login, and
-// no place among the leader's clients. net/PEERS.md has the frames.
+// A node forwards requests on the connections that the nodes keep for replication, so a forwarded request needs no
+// authentication of its own, and does not count towards the leader's connection limit. net/PEERS.md has the frames.
 
 const (
-	// forwardTimeout limits how long a node waits for the leader's answer.
+	// forwardTimeout limits how long a node waits for the leader's response.
 	forwardTimeout = 10 * time.Second
-	// maxAnswering is the number of forwarded requests that a node works on at a time. It drops further ones.
-	maxAnswering = 4096
-	// idSize is the length of the number that begins a request and its answer.
+	// maxServing is the number of forwarded requests that a node works on at a time. It drops further ones.
+	maxServing = 4096
+	// idSize is the length, in bytes, of the correlation id at the start of a forwarded request and of its response.
 	idSize = 8
 )
 
-var errNoResponse = errcode.New(errcode.QuorumFailed, "the leader has not answered this node, and may have made the change: retry")
+var errNoResponse = errcode.New(errcode.QuorumFailed,
+	"the leader has not responded to this node, and may have made the change: retry")
 
-// forwards has the requests that wait for the leader's answer.
+// forwards tracks the forwarded requests in progress, both incoming and outgoing.
 type forwards struct {
-	answering atomic.Int32 // requests of other nodes
-	waiting   sync.Map     // has a channel for each forwardID, which gets the answer, or nil if there will be none
+	serving atomic.Int32 // number of requests from other nodes that are being served
+	// waiting maps the forwardID of each outgoing request to a channel that receives the response, or nil on failure.
+	waiting sync.Map
 }
 
+// forwardID matches a forwarded request with its response.
 type forwardID struct {
 	node   uint16 // the other one
 	number uint64 // random, so that it differs from those before a restart
 }
 
-// Forward sends a request to the leader, and returns its answer: see [Options.Answer]. The error is a fault. After one of kind
-// QuorumFailed, the leader may have got the request.
+// Forward sends a request to the leader, and returns the response from its [Options.ServeForwarded]. The error is an
+// [errcode.Error]. If its kind is QuorumFailed, the leader may have received the request.
 func (c *Cluster) Forward(ctx context.Context, leader core.NodeID, request []byte) ([]byte, error) {
 	if !c.links()[leader].up {
 		return nil, c.NotLeader(leader)
 	}
 	id := forwardID{uint16(leader), rand.Uint64()}
-	answer := make(chan []byte, 1)
-	c.forwards.waiting.Store(id, answer)
+	response := make(chan []byte, 1)
+	c.forwards.waiting.Store(id, response)
 	defer c.forwards.waiting.Delete(id)
 	if err := c.sendForward(wire.TypeForward, id, request); err != nil {
 		return nil, err
 	}
 	select {
-	case b := <-answer:
+	case b := <-response:
 		if b != nil {
 			return b, nil
 		}
@@ -66,7 +69,7 @@ func (c *Cluster) Forward(ctx context.Context, leader core.NodeID, request []byt
 	return nil, errNoResponse
 }
 
-// sendForward sends a request or an answer to another node.
+// sendForward sends a request or a response to another node.
 func (c *Cluster) sendForward(t wire.Type, id forwardID, payload []byte) error {
 	frame := [][]byte{binary.LittleEndian.AppendUint64(make([]byte, wire.PeerHeaderSize), id.number), payload}
 	if err := wire.SealPeerFrame(t, frame); err != nil {
@@ -78,7 +81,7 @@ func (c *Cluster) sendForward(t wire.Type, id forwardID, payload []byte) error {
 	return nil
 }
 
-// receiveForward handles a request or an answer of another node.
+// receiveForward handles a request or a response of another node.
 func (c *Cluster) receiveForward(from uint16, f wire.Frame) error {
 	if len(f.Payload) <= idSize {
 		return fmt.Errorf("%s of %d bytes: %w", f.Type, len(f.Payload), core.ErrMessage)
@@ -91,25 +94,26 @@ func (c *Cluster) receiveForward(from uint16, f wire.Frame) error {
 		c.forwards.finish(id, payload)
 		return nil
 	}
-	if c.forwards.answering.Add(1) > maxAnswering {
-		c.forwards.answering.Add(-1)
+	if c.forwards.serving.Add(1) > maxServing {
+		c.forwards.serving.Add(-1)
 		return nil
 	}
 	c.tasks.Go(func() {
-		defer c.forwards.answering.Add(-1)
-		_ = c.sendForward(wire.TypeForwardResponse, id, c.o.Answer(payload)) // without an answer, the request times out
+		defer c.forwards.serving.Add(-1)
+		// Without a response, the request times out.
+		_ = c.sendForward(wire.TypeForwardResponse, id, c.o.ServeForwarded(payload))
 	})
 	return nil
 }
 
-// finish ends the wait of a request, unless it has ended.
-func (f *forwards) finish(id forwardID, answer []byte) {
+// finish delivers the response to a forwarded request, if that request is still waiting. nil means failure.
+func (f *forwards) finish(id forwardID, response []byte) {
 	if waiting, ok := f.waiting.LoadAndDelete(id); ok {
-		waiting.(chan []byte) <- answer
+		waiting.(chan []byte) <- response
 	}
 }
 
-// fail ends the waits for a node to which messages were lost.
+// fail fails all requests that were forwarded to a node. It is called when messages to that node were lost.
 func (f *forwards) fail(leader uint16) {
 	for key := range f.waiting.Range {
 		if id := key.(forwardID); id.node == leader {

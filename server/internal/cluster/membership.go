@@ -18,7 +18,8 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// Change runs a change of the leader, the membership or the format level, if this node leads. The error is a fault.
+// Change calls do with a timeout, if this node is the leader, and converts its error to an [errcode.Error]. It is for
+// changes to the cluster itself, such as a leadership transfer, a membership change or a format upgrade.
 func (c *Cluster) Change(ctx context.Context, do func(context.Context) error) error {
 	if err := c.CheckLeader(); err != nil {
 		return err
@@ -30,10 +31,12 @@ func (c *Cluster) Change(ctx context.Context, do func(context.Context) error) er
 		return nil
 	case errors.Is(err, core.ErrNotLeader):
 		return cmp.Or(c.CheckLeader(), error(c.NotLeader(c.o.Self)))
-	case errors.Is(err, core.ErrChanging), errors.Is(err, replication.ErrClaimRefused): // the reason counts, even if it comes late
+		// Report the reason for these refusals even if the timeout has passed in the meantime.
+	case errors.Is(err, core.ErrChanging), errors.Is(err, replication.ErrClaimRefused):
 		return errcode.New(errcode.ChangeRefused, "%v", err)
 	case errors.Is(err, replication.ErrStopped), ctx.Err() != nil:
-		return errcode.New(errcode.QuorumFailed, "this node is stopping or too busy, and may have made the change: retry")
+		return errcode.New(errcode.QuorumFailed,
+			"this node is stopping or too busy, and may have made the change: retry")
 	default:
 		return errcode.New(errcode.ChangeRefused, "%v", err)
 	}
@@ -44,8 +47,8 @@ func (c *Cluster) Transfer(ctx context.Context, to core.NodeID) (core.NodeID, er
 	if to != 0 && to != c.o.Self && !c.knows(to) {
 		return 0, fmt.Errorf("node %d is not in the cluster", to)
 	}
-	if l := c.links()[to]; l.trouble != "" {
-		return 0, fmt.Errorf("node %d cannot become the leader: there is no connection to it: %s", to, l.trouble)
+	if l := c.links()[to]; l.lastError != "" {
+		return 0, fmt.Errorf("node %d cannot become the leader: there is no connection to it: %s", to, l.lastError)
 	}
 	return c.node.Transfer(ctx, to)
 }
@@ -55,7 +58,8 @@ func (c *Cluster) Remove(ctx context.Context, ids []core.NodeID) error {
 	return whenStable(ctx, func() error { return c.node.Remove(ctx, ids...) })
 }
 
-// Add lets a new node join, or changes the address of a node. reached is the address at which the client reached this server.
+// Add lets a new node join, or changes the address of a node. reached is the address at which the client reached this
+// server.
 func (c *Cluster) Add(ctx context.Context, n core.Node, reached string) error {
 	own, err := c.checkNew(n, reached)
 	if err = cmp.Or(err, c.o.Trust()); err != nil {
@@ -67,7 +71,7 @@ func (c *Cluster) Add(ctx context.Context, n core.Node, reached string) error {
 // changePoll is the time between two attempts to change the nodes while another change is in progress.
 const changePoll = 20 * time.Millisecond
 
-// whenStable repeats a change as long as another one is in progress, until ctx ends.
+// whenStable calls change, and retries while another membership change is in progress, until ctx ends.
 func whenStable(ctx context.Context, change func() error) error {
 	for {
 		err := change()
@@ -82,8 +86,11 @@ func whenStable(ctx context.Context, change func() error) error {
 	}
 }
 
-// checkNew checks the address of a new node. It returns the address at which that node reaches this one, or "" for the listed
-// address: only the core knows whether that is changing. reached is the address at which the client reached this server.
+// checkNew validates the address of a node that is being added. reached is the address that the client used for this
+// server.
+//
+// It returns the address at which the new node should reach this one, or "" for this node's address in the member list.
+// That address is left to the replication core, which alone knows whether it is being changed.
 func (c *Cluster) checkNew(n core.Node, reached string) (own string, err error) {
 	loopback, err := CheckAddress(n.Address)
 	if err != nil {
@@ -99,14 +106,21 @@ func (c *Cluster) checkNew(n core.Node, reached string) (own string, err error) 
 	ownLoopback, err := CheckAddress(address)
 	switch {
 	case err != nil:
-		return "", fmt.Errorf("the address of this server, %q: %w; restart it with --advertise <host:port>, or pass leader_address", address, err)
+		return "", fmt.Errorf(
+			"the address of this server, %q: %w; restart it with --advertise <host:port>, or pass leader_address",
+			address, err)
 	case own == n.Address:
-		return "", fmt.Errorf("%s is the address of node %d, which is this server: each node needs a different address and a different number", own, c.o.Self)
+		return "", fmt.Errorf(
+			"%s is the address of node %d, which is this server: each node needs a different address and a different number",
+			own, c.o.Self)
 	case ownLoopback && !loopback:
 		return "", fmt.Errorf("node %d at %s cannot reach this server at %s: name this server by an address that other machines can reach. "+
-			"If it accepts only local connections, restart it with --listen 0.0.0.0. If its address is another one for other machines, set --advertise", n.ID, n.Address, address)
+			"If it accepts only local connections, restart it with --listen 0.0.0.0. If its address is another one for other machines, set --advertise",
+			n.ID, n.Address, address)
 	case !ownLoopback && loopback:
-		return "", fmt.Errorf("other machines cannot reach node %d at %s: use an address that all nodes and clients can reach", n.ID, n.Address)
+		return "", fmt.Errorf(
+			"other machines cannot reach node %d at %s: use an address that all nodes and clients can reach",
+			n.ID, n.Address)
 	}
 	return own, nil
 }

@@ -11,15 +11,17 @@ import (
 // maxMonitorInterval is the longest time between two readings of the node's status, unless the node is stuck.
 const maxMonitorInterval = 250 * time.Millisecond
 
-// Observation is the latest status that the node has given.
+// Observation is a cached status of the local Raft node, with the time at which it was read.
 type Observation struct {
 	core.Status
 	At time.Time
-	// Led is the last time at which the node took appends as the leader, was connected to the leader, or was no member of a cluster.
+	// Led is the last time at which the node took appends as the leader, was connected to the leader, or was no member
+	// of a cluster.
 	Led time.Time
 }
 
-// Observation returns the latest status. It does not call the node, so it also works while the node waits for its disk.
+// Observation returns the latest status. It does not wait for the Raft node, so it also works while the node waits for
+// its disk.
 func (c *Cluster) Observation() Observation {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -28,7 +30,7 @@ func (c *Cluster) Observation() Observation {
 
 // setObservation stores the node's latest status.
 func (c *Cluster) setObservation(st *core.Status, links map[core.NodeID]peerLink) {
-	// With static elections, followers go on naming a leader that is down.
+	// With static elections, followers keep naming a leader that is down.
 	follows := links[st.Leader.Node()].up
 	leads := st.Role == core.RoleLeader && !errors.Is(st.Refusal, core.ErrNotLeader)
 	outside := st.Role == core.RoleRemoved || st.Role == core.RoleWaiting && len(st.Missing) == 0 && c.MayBootstrap()
@@ -40,8 +42,8 @@ func (c *Cluster) setObservation(st *core.Status, links map[core.NodeID]peerLink
 	}
 }
 
-// monitor reads the status of the node at least four times per election timeout, and logs what operators should know, until the
-// node or the cluster stops.
+// monitor reads the status of the node at least four times per election timeout, and logs what operators should know,
+// until the node or the cluster stops.
 func (c *Cluster) monitor() {
 	var inSync map[core.PeerID]bool
 	var missing []core.NodeID
@@ -60,14 +62,15 @@ func (c *Cluster) monitor() {
 		c.rememberPeers(&st)
 		inSync = c.logInSync(&st, inSync)
 		if len(st.Missing) > 0 && !slices.Equal(st.Missing, missing) {
-			c.o.Logger.Info("the first start of the cluster is waiting for other nodes", "node", c.o.Self, "missing", c.nodeList(st.Missing))
+			c.o.Logger.Info("the first start of the cluster is waiting for other nodes",
+				"node", c.o.Self, "missing", c.nodeList(st.Missing))
 		}
 		missing = st.Missing
 	}
 }
 
-// Refresh takes over the id of the node's cluster without waiting for the monitor. A new single server calls it before it accepts
-// connections, so that nodes of other clusters never take it for a node that may join them.
+// Refresh reads the cluster id from the node now, without waiting for the periodic monitor. A new single server calls
+// it before it accepts connections, so that other clusters never mistake it for an empty node that may join them.
 func (c *Cluster) Refresh() {
 	if st, err := c.Status(); err == nil { // the server reports a failed node
 		c.observe(&st)
@@ -75,8 +78,8 @@ func (c *Cluster) Refresh() {
 	}
 }
 
-// logInSync logs and counts the replicas that got in sync or fell out of sync, and returns those in sync now. It returns
-// nil unless the node leads.
+// logInSync logs and counts the replicas that got in sync or fell out of sync, and returns those in sync now. It
+// returns nil unless the node leads.
 func (c *Cluster) logInSync(st *core.Status, before map[core.PeerID]bool) map[core.PeerID]bool {
 	if st.Role != core.RoleLeader {
 		return nil
@@ -94,15 +97,16 @@ func (c *Cluster) logInSync(st *core.Status, before map[core.PeerID]bool) map[co
 	}
 	for peer := range before {
 		if !now[peer] {
-			c.o.Logger.Warn("replica is no longer in sync", "node", c.o.Self, "replica", peer.String(), "reason", c.reason(st, peer))
+			c.o.Logger.Warn("replica is no longer in sync",
+				"node", c.o.Self, "replica", peer.String(), "reason", c.outOfSyncReason(st, peer))
 			c.o.InSyncChanges.Add(1)
 		}
 	}
 	return now
 }
 
-// reason returns why a replica is not in sync.
-func (c *Cluster) reason(st *core.Status, peer core.PeerID) string {
+// outOfSyncReason explains, for a log line, why a replica is not in sync.
+func (c *Cluster) outOfSyncReason(st *core.Status, peer core.PeerID) string {
 	for i := range st.Replicas {
 		r := &st.Replicas[i]
 		switch {

@@ -12,10 +12,10 @@ import (
 
 // peerLink is the state of the link to another node.
 type peerLink struct {
-	up bool // connected for both priorities
-	// since is when the link was first found down, and trouble the last error of its connections, if any.
-	since   time.Time
-	trouble string
+	up bool // both the urgent and the bulk connection are established
+	// since is when the link was first found down, and lastError the last error of its connections, if any.
+	since     time.Time
+	lastError string
 }
 
 // Serve receives the messages of another node on a connection that has begun with hello, until the connection ends.
@@ -23,10 +23,11 @@ func (c *Cluster) Serve(conn net.Conn, dec *wire.Decoder, hello wire.Frame) erro
 	return c.peers.Serve(conn, dec, hello)
 }
 
-// Disconnect closes all connections to other nodes, so that they prove their secrets and certificates again.
+// Disconnect closes all connections to other nodes, so that they must reconnect and authenticate again.
 func (c *Cluster) Disconnect() { c.peers.Disconnect() }
 
-// admit implements transport.Options.Admit.
+// admit accepts the connection of a node that has completed the handshake, unless other nodes cannot be trusted. It
+// implements transport.Options.Admit.
 func (c *Cluster) admit(conn net.Conn) error {
 	if err := c.o.Trust(); err != nil {
 		return err
@@ -35,7 +36,8 @@ func (c *Cluster) admit(conn net.Conn) error {
 	return nil
 }
 
-// receive implements transport.Options.Receive.
+// receive dispatches a frame from another node: a forwarded request, its response, or a replication message. It
+// implements transport.Options.Receive.
 func (c *Cluster) receive(from uint16, f wire.Frame) error {
 	if err := c.o.Trust(); err != nil { // the connection may be older than the first user
 		return err
@@ -53,7 +55,8 @@ func (c *Cluster) receive(from uint16, f wire.Frame) error {
 	return c.node.Step(c.ctx, m)
 }
 
-// unreachable implements transport.Options.Unreachable.
+// unreachable is called by the transport when messages to a node were lost. It fails the requests that were forwarded
+// to that node, and informs Raft.
 func (c *Cluster) unreachable(to uint16) {
 	c.forwards.fail(to)
 	select {
@@ -71,8 +74,8 @@ var frameTypes = [...]wire.Type{
 	core.ClassHeartbeatResponse: wire.TypeHeartbeatResponse,
 }
 
-// Send implements replication.Transport. It drops messages for which the transport has no room; the transport then
-// reports the node as unreachable.
+// Send implements replication.Transport. It drops messages if the transport's queue is full; the transport then reports
+// the node as unreachable.
 func (c *Cluster) Send(messages []*core.Message, done func()) {
 	for _, m := range messages {
 		if !c.send(m, done) && done != nil {
@@ -96,7 +99,8 @@ func (c *Cluster) send(m *core.Message, done func()) bool {
 	return c.peers.Send(uint16(m.To), priority, net.Buffers(frame), done)
 }
 
-// links returns the state of the link to each other node. A link is up if it is connected for both priorities.
+// links returns the state of the link to each other node, and records since when each has been down. A link is up if
+// both of its connections, for urgent and for bulk messages, are established.
 func (c *Cluster) links() map[core.NodeID]peerLink {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -104,15 +108,15 @@ func (c *Cluster) links() map[core.NodeID]peerLink {
 	for _, l := range c.peers.Links() {
 		to := peerLink{up: l.Urgent.Connected && l.Bulk.Connected}
 		if to.up {
-			delete(c.since, l.Node)
+			delete(c.downSince, l.Node)
 		} else {
-			if c.since[l.Node].IsZero() {
-				c.since[l.Node] = time.Now()
+			if c.downSince[l.Node].IsZero() {
+				c.downSince[l.Node] = time.Now()
 			}
-			to.since = c.since[l.Node]
+			to.since = c.downSince[l.Node]
 			for _, conn := range [2]transport.ConnStatus{l.Urgent, l.Bulk} {
 				if !conn.Connected && conn.LastError != "" {
-					to.trouble = conn.LastError
+					to.lastError = conn.LastError
 				}
 			}
 		}

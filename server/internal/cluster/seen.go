@@ -16,15 +16,17 @@ import (
 
 // Files in the data directory, which docs/internals/bootstrap.md describes.
 const (
-	// PeersFile has a [Seen].
+	// PeersFile records which cluster and which peers the node has known, as the JSON of a [Seen].
 	PeersFile = "peers-seen"
-	// SupersededFile has a [Refusal], unless it is empty.
+	// SupersededFile, unless it is empty, records why the node must not serve its log, as the JSON of a [Refusal].
 	SupersededFile = "superseded"
-	// PartSuffix ends the name of either file while it is being written.
+	// PartSuffix is appended to the name of PeersFile or SupersededFile while the file is being written.
 	PartSuffix = ".part"
 )
 
-// Seen is what a node remembers outside its log in order to tell an earlier cluster from a later one. Times are Unix milliseconds.
+// Seen records, outside the log, since when a node has been in its cluster and known each peer. If two clusters claim
+// the same address, for example after a node has restarted with an empty disk, these times show which was first. Times
+// are Unix milliseconds.
 type Seen struct {
 	// Cluster is the id of the node's cluster, or 0 while it is in none. All other fields are reset when it changes.
 	Cluster uint64 `json:"cluster"`
@@ -44,7 +46,8 @@ type SeenPeer struct {
 	Since   uint64 `json:"since"`
 }
 
-// ReadSeen returns the contents of PeersFile. A missing or damaged file counts as empty, because the next connections rebuild it.
+// ReadSeen returns the contents of PeersFile. A missing or damaged file counts as empty, because the next connections
+// rebuild it.
 func ReadSeen(dir string) (s Seen) {
 	text, err := os.ReadFile(filepath.Join(dir, PeersFile))
 	if err != nil || json.Unmarshal(text, &s) != nil {
@@ -72,7 +75,8 @@ func saveJSON(dir, name string, value any) error {
 	return vfs.OS{}.SyncDir(dir)
 }
 
-// witness is the state with which a running node testifies, and judges the testimonies of other nodes.
+// witness holds the history that nodes compare in their handshakes, to detect a node whose data directory was emptied
+// or rolled back to an old copy.
 type witness struct {
 	saving  sync.Mutex // orders the changes of seen. Unlike mu, it is held while the disk works
 	unsaved bool       // the last attempt to save seen has failed; guarded by saving
@@ -82,17 +86,18 @@ type witness struct {
 	listIndex uint64
 
 	refuseOnce sync.Once
-	superseded chan error // has room for the only error
+	superseded chan error // buffered; receives at most one error
 }
 
-// load returns what the node has seen, and the index of its list of nodes.
+// load returns the node's record of its cluster and peers, and the log index of its member list.
 func (w *witness) load() (Seen, uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.seen, w.listIndex
 }
 
-// changeSeen applies a change, and saves the result if change returns true or the last attempt has failed.
+// changeSeen updates the node's record of its cluster and peers. It writes the result to PeersFile if change returns
+// true, or if the previous write failed.
 func (c *Cluster) changeSeen(change func(*Seen) bool) {
 	w := &c.witness
 	w.saving.Lock()
@@ -141,7 +146,8 @@ func (c *Cluster) rememberPeers(st *core.Status) {
 	})
 }
 
-// RememberUsedBucket saves that a bucket belongs to an earlier cluster. It is forgotten when the node gets into another cluster.
+// RememberUsedBucket records on disk that the backup bucket at location holds the data of an earlier cluster. The
+// record is cleared when the node's cluster id changes.
 func (c *Cluster) RememberUsedBucket(location string) {
 	c.changeSeen(func(seen *Seen) bool {
 		seen.UsedBucket = location

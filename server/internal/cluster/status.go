@@ -13,14 +13,14 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// statusTimeout limits how long a status request waits for the node's goroutine.
+// statusTimeout limits how long a status request waits for the local Raft node.
 const statusTimeout = 2 * time.Second
 
 // Describe adds the state of the cluster to a status.
 func (c *Cluster) Describe(st *api.Status, sync storage.SyncPolicy) {
 	out := &api.ClusterStatus{Node: uint16(c.o.Self), Address: c.address(c.o.Self), Voters: []uint16{}}
 	st.Cluster, out.InSyncChanges = out, c.o.InSyncChanges.Load()
-	st.Role, st.SyncMeaning = api.RoleAlone, meaning(sync)
+	st.Role, st.SyncMeaning = api.RoleAlone, describeDurability(sync)
 	ctx, cancel := context.WithTimeout(context.Background(), statusTimeout)
 	defer cancel()
 	s, err := c.node.Status(ctx)
@@ -31,14 +31,17 @@ func (c *Cluster) Describe(st *api.Status, sync storage.SyncPolicy) {
 		st.EndOffset = s.End
 	case c.Alone():
 		if ctx.Err() != nil { // any other reason is in st.Failed
-			st.Warnings = append(st.Warnings, fmt.Sprintf("the server has been stuck for %v or longer: check its disk", statusTimeout))
+			st.Warnings = append(st.Warnings, fmt.Sprintf("the server has been stuck for %v or longer: check its disk",
+				statusTimeout))
 		}
 		s = c.Observation().Status // it still serves reads, for which Kafka's clients need a leader
 		s.Alone, s.Writing = true, 0
 	default:
-		st.Role, st.SyncMeaning = "stopped", c.meaning(sync)
+		st.Role, st.SyncMeaning = "stopped", c.describeDurability(sync)
 		if ctx.Err() != nil {
-			st.Warnings = append(st.Warnings, fmt.Sprintf("this node is busy: the cluster part of this status is missing, because it took longer than %v", statusTimeout))
+			st.Warnings = append(st.Warnings, fmt.Sprintf(
+				"this node is busy: the cluster part of this status is missing, because it took longer than %v",
+				statusTimeout))
 		}
 		return
 	}
@@ -56,16 +59,23 @@ func (c *Cluster) Describe(st *api.Status, sync storage.SyncPolicy) {
 	for _, n := range c.list() {
 		l, a := links[n.ID], c.announcement(n.ID)
 		out.Nodes = append(out.Nodes, api.NodeStatus{
-			Node: uint16(n.ID), Address: a.Address, Listed: n.Address, External: a.External, Rack: a.Rack, Connected: l.up || n.ID == c.o.Self, LastError: l.trouble,
+			Node:      uint16(n.ID),
+			Address:   a.Address,
+			Listed:    n.Address,
+			External:  a.External,
+			Rack:      a.Rack,
+			Connected: l.up || n.ID == c.o.Self,
+			LastError: l.lastError,
 		})
 	}
 	if waited := time.Duration(s.Writing) * c.Tick(); waited > statusTimeout {
-		st.Warnings = append(st.Warnings, fmt.Sprintf("the server has waited %v for a write: check its disk", waited.Round(time.Second)))
+		st.Warnings = append(st.Warnings, fmt.Sprintf("the server has waited %v for a write: check its disk",
+			waited.Round(time.Second)))
 	}
 	if s.Alone {
 		return
 	}
-	st.Role, st.SyncMeaning = string(s.Role), c.meaning(sync)
+	st.Role, st.SyncMeaning = string(s.Role), c.describeDurability(sync)
 	st.Warnings = append(st.Warnings, c.warnings(&s, links, sync)...)
 }
 
@@ -79,8 +89,10 @@ func numbers(peers []core.PeerID) []uint16 {
 	return slices.Compact(n)
 }
 
+// incarnation formats the part of a peer's Raft id that changes when the node may have lost data.
 func incarnation(p core.PeerID) string { return fmt.Sprintf("%012x", p.Incarnation()) }
 
+// fillReplicas adds the progress of each follower to a status, if this node is the leader.
 func (c *Cluster) fillReplicas(out *api.ClusterStatus, s *core.Status) {
 	if s.Role != core.RoleLeader {
 		return
@@ -89,8 +101,15 @@ func (c *Cluster) fillReplicas(out *api.ClusterStatus, s *core.Status) {
 	for i := range s.Replicas {
 		r := &s.Replicas[i]
 		to := api.ReplicaStatus{
-			Node: uint16(r.Peer.Node()), Incarnation: incarnation(r.Peer), Address: c.address(r.Peer.Node()), Kind: "learner", InSync: r.InSync,
-			LastContactMillis: (time.Duration(r.Silent) * c.Tick()).Milliseconds(), First: r.First, Committed: r.Commit, End: r.End,
+			Node:              uint16(r.Peer.Node()),
+			Incarnation:       incarnation(r.Peer),
+			Address:           c.address(r.Peer.Node()),
+			Kind:              "learner",
+			InSync:            r.InSync,
+			LastContactMillis: (time.Duration(r.Silent) * c.Tick()).Milliseconds(),
+			First:             r.First,
+			Committed:         r.Commit,
+			End:               r.End,
 		}
 		if slices.Contains(s.Voters, r.Peer) {
 			to.Kind = "voter"
@@ -116,38 +135,47 @@ func (c *Cluster) warnings(s *core.Status, links map[core.NodeID]peerLink, sync 
 		w = append(w, "this node does not start a new cluster, because "+*reason)
 	}
 	warn(s.Role == core.RoleWaiting && len(s.Missing) > 0,
-		"the cluster has not started yet: its first start needs all nodes of cluster.conf; start %s", c.nodeList(s.Missing))
+		"the cluster has not started yet: its first start needs all nodes of cluster.conf; start %s",
+		c.nodeList(s.Missing))
 	warn(s.Role == core.RoleWaiting && len(s.Missing) == 0 && c.MayBootstrap(),
-		"this node waits until it is added to a cluster: zue-client cluster add %d <address of this node> --nodes <address of a member>", c.o.Self)
+		"this node waits until it is added to a cluster: zue-client cluster add %d <address of this node> --nodes <address of a member>",
+		c.o.Self)
 	warn(s.Role == core.RoleJoining && !slices.Contains(s.Learners, s.Self),
 		"this node is joining, and has not heard from a leader that accepts it: if this lasts, add it again (zue-client cluster add). "+
 			"If a majority of the nodes has started with empty directories, mount their volumes, or run \"zue-server recover\" on a node that has the log")
-	warn(s.Role == core.RoleJoining, "this node does not vote yet, and does not count for the quorum: it becomes a voter when it has caught up, "+
-		"and together with another new node if the number of voters would be even")
+	warn(s.Role == core.RoleJoining,
+		"this node does not vote yet, and does not count for the quorum: it becomes a voter when it has caught up, "+
+			"and together with another new node if the number of voters would be even")
 	warn(s.Role == core.RoleRemoved, "this node was removed from the cluster and gets no new records: stop it")
 	members := append(numbers(s.Voters), numbers(s.Learners)...)
 	for _, n := range c.list() {
 		warn(s.Role == core.RoleLeader && !slices.Contains(members, uint16(n.ID)),
-			"%s was added, but has not joined: start it there with zue-server --join %d <port> <data_dir>", c.nodeList([]core.NodeID{n.ID}), n.ID)
+			"%s was added, but has not joined: start it there with zue-server --join %d <port> <data_dir>",
+			c.nodeList([]core.NodeID{n.ID}), n.ID)
 	}
 	for _, n := range c.list() {
 		l, linked := links[n.ID]
 		trouble := ""
-		if l.trouble != "" {
-			trouble = ": " + l.trouble
+		if l.lastError != "" {
+			trouble = ": " + l.lastError
 		}
-		warn(linked && !l.up, "no connection to %s since %s%s", c.nodeList([]core.NodeID{n.ID}), l.since.UTC().Format(time.RFC3339), trouble)
+		warn(linked && !l.up, "no connection to %s since %s%s",
+			c.nodeList([]core.NodeID{n.ID}), l.since.UTC().Format(time.RFC3339), trouble)
 	}
 	w = append(w, c.addressWarnings(links)...)
-	warn(s.Damage > 0, "the log is damaged in %s: the node is repairing it with copies from other nodes", units.Count(s.Damage, "place"))
-	warn(s.FailedRepairs > 0, "this node could not repair damage in its log (failed attempts since its start: %d): start all nodes, "+
-		"and check the disks. The next read or scrub tries again", s.FailedRepairs)
-	warn(sync != storage.SyncAlways(), "--sync is %s: acknowledged records can be lost if several machines lose power at once; --sync always prevents this", sync)
+	warn(s.Damage > 0, "the log is damaged in %s: the node is repairing it with copies from other nodes",
+		units.Count(s.Damage, "place"))
+	warn(s.FailedRepairs > 0,
+		"this node could not repair damage in its log (failed attempts since its start: %d): start all nodes, "+
+			"and check the disks. The next read or scrub tries again", s.FailedRepairs)
+	warn(sync != storage.SyncAlways(),
+		"--sync is %s: acknowledged records can be lost if several machines lose power at once; --sync always prevents this",
+		sync)
 	return w
 }
 
-// meaning explains what an acknowledgement guarantees in the cluster with a sync policy.
-func (c *Cluster) meaning(p storage.SyncPolicy) string {
+// describeDurability explains what an acknowledgement guarantees in the cluster with a sync policy.
+func (c *Cluster) describeDurability(p storage.SyncPolicy) string {
 	copies := "a majority of the nodes"
 	if c.o.Conf.Quorum != 0 {
 		copies = units.Count(c.o.Conf.Quorum, "node")
@@ -155,16 +183,19 @@ func (c *Cluster) meaning(p storage.SyncPolicy) string {
 	if p == storage.SyncAlways() {
 		return "an acknowledged record is on the disks of " + copies
 	}
-	return fmt.Sprintf("an acknowledged record is in the memory of %s, and reaches their disks later: it is lost if all these machines lose power at once", copies)
+	return fmt.Sprintf(
+		"an acknowledged record is in the memory of %s, and reaches their disks later: it is lost if all these machines lose power at once",
+		copies)
 }
 
-// meaning explains what an acknowledgement guarantees on a single server with a sync policy.
-func meaning(p storage.SyncPolicy) string {
+// describeDurability explains what an acknowledgement guarantees on a single server with a sync policy.
+func describeDurability(p storage.SyncPolicy) string {
 	switch {
 	case p == storage.SyncAlways():
 		return "an acknowledged record is on disk"
 	case p == storage.SyncNever():
 		return "an acknowledged record survives a crash of the server, but not always a power failure"
 	}
-	return "an acknowledged record survives a crash of the server; a power failure can lose the records of the last " + strings.TrimPrefix(p.String(), "interval=")
+	return "an acknowledged record survives a crash of the server; a power failure can lose the records of the last " +
+		strings.TrimPrefix(p.String(), "interval=")
 }

@@ -12,12 +12,14 @@ import (
 	"github.com/zue-log/zue/replication/core"
 )
 
-// ErrSuperseded is wrapped by the error of a node that has learned that its log is not that of the cluster which uses its address.
+// ErrSuperseded is wrapped by the error of a node that must stop because its log conflicts with the history of its
+// cluster, for example after its disk was replaced or rolled back.
 var ErrSuperseded = errors.New("this server must not serve its log")
 
-// Refusal says why a node does not serve its log.
+// Refusal records why a node must not serve its log: another member has shown that the log is not the cluster's current
+// one. It is saved in the data directory, so that it survives a restart.
 type Refusal struct {
-	// Cluster is the cluster in which the node's address is that of Node.
+	// Cluster is the id of the cluster that knows this server's address, and Node the server's node number in it.
 	Cluster uint64      `json:"cluster"`
 	Node    core.NodeID `json:"node"`
 	// Witness is the member that has said so, and WitnessAddress the address that it has announced.
@@ -25,12 +27,12 @@ type Refusal struct {
 	WitnessAddress string      `json:"witness_address"`
 	// RolledBack says that the log is an old copy from that cluster. Otherwise it belongs to a new cluster.
 	RolledBack bool `json:"rolled_back"`
-	// DivergedAt is set if the cause is neither: Witness leads without committed entries of this log. It is the global offset
-	// at which the node has noticed that.
+	// DivergedAt is set for a third cause: Witness has become the leader without entries that this log has committed.
+	// It is the global offset at which this node noticed the difference.
 	DivergedAt *uint64 `json:"diverged_at,omitempty"`
 }
 
-// explain returns the error for an operator.
+// explain returns an error that tells the operator why the node has stopped, and how to recover the data directory dir.
 func (r *Refusal) explain(dir string) error {
 	if r.DivergedAt != nil {
 		return fmt.Errorf("%w: the log may have the only copy of acknowledged records, from global offset %d or earlier, so do not delete it. "+
@@ -43,14 +45,15 @@ func (r *Refusal) explain(dir string) error {
 	alternative := fmt.Sprintf("If the new cluster is intended, run \"zue-server stay-separate %s\"", dir)
 	if r.RolledBack {
 		cause = "its data directory is a copy from before that cluster grew"
-		alternative = fmt.Sprintf("To make a separate cluster from the copy, run \"zue-server restore %s <new_data_dir>\"", dir)
+		alternative = fmt.Sprintf(
+			"To make a separate cluster from the copy, run \"zue-server restore %s <new_data_dir>\"", dir)
 	}
 	return fmt.Errorf("%w: node %d at %q knows this address as node %d of cluster %016x, but %s. If the right volume is not mounted, mount it. "+
 		"Otherwise run \"zue-server rejoin %s\", which keeps the present log in a subdirectory, and start the server again. %s",
 		ErrSuperseded, r.Witness, r.WitnessAddress, r.Node, r.Cluster, cause, dir, alternative)
 }
 
-// ReadRefusal returns the refusal that is saved in a data directory, or nil if there is none.
+// ReadRefusal returns the saved reason why the log in a data directory must not be served, or nil if there is none.
 func ReadRefusal(dir string) (*Refusal, error) {
 	path := filepath.Join(dir, SupersededFile)
 	text, err := os.ReadFile(path)
@@ -62,12 +65,15 @@ func ReadRefusal(dir string) (*Refusal, error) {
 	}
 	var r Refusal
 	if json.Unmarshal(text, &r) != nil || r.Cluster == 0 || r.Node == 0 {
-		return nil, fmt.Errorf("%w, and the reason in %s is damaged: move the files in %s away, and start the server with --join", ErrSuperseded, path, dir)
+		return nil, fmt.Errorf(
+			"%w, and the reason in %s is damaged: move the files in %s away, and start the server with --join",
+			ErrSuperseded, path, dir)
 	}
 	return &r, nil
 }
 
-// CheckSuperseded returns an error that wraps [ErrSuperseded] if a data directory has a refusal.
+// CheckSuperseded returns an error that wraps [ErrSuperseded] if an earlier run has found that the log in dir conflicts
+// with its cluster's history.
 func CheckSuperseded(dir string) error {
 	r, err := ReadRefusal(dir)
 	if r == nil {
@@ -79,7 +85,9 @@ func CheckSuperseded(dir string) error {
 // Superseded returns a channel that gets an error when the node must stop serving at once.
 func (c *Cluster) Superseded() <-chan error { return c.witness.superseded }
 
-// testify implements transport.Options.Testify.
+// testify adds to an outgoing handshake the log index of this node's member list, and since when this node has known
+// the peer at address. The peer uses both to detect that it has lost its log. It implements
+// transport.Options.FillHello.
 func (c *Cluster) testify(hello *wire.PeerHello, address string) {
 	seen, listIndex := c.witness.load()
 	hello.ListIndex = listIndex
@@ -88,7 +96,9 @@ func (c *Cluster) testify(hello *wire.PeerHello, address string) {
 	}
 }
 
-// judge implements transport.Options.Judge.
+// judge checks whether another node's handshake shows that this node's data directory was emptied or rolled back. If
+// so, it rejects the connection, and stops this server if the other node has known it as a member. It implements
+// transport.Options.CheckHello.
 func (c *Cluster) judge(hello wire.PeerHello) error {
 	seen, listIndex := c.witness.load()
 	// The usual handshake must not wait for the core, which may be busy.
@@ -107,24 +117,31 @@ func (c *Cluster) judge(hello wire.PeerHello) error {
 	keepsAddress := seen.Cluster == own && (seen.Separate || seen.Since < hello.KnownSince)
 	switch {
 	case verdict == core.VerdictRolledBack && !wasMember:
-		return fmt.Errorf("node %d runs alone with a copy of this cluster's log: check the addresses of the nodes", c.o.Self)
+		return fmt.Errorf("node %d runs alone with a copy of this cluster's log: check the addresses of the nodes",
+			c.o.Self)
 	case verdict == core.VerdictRolledBack, verdict == core.VerdictBootstrapped && wasMember && !keepsAddress:
 		c.refuse(&Refusal{
-			Cluster: hello.Cluster, Node: core.NodeID(hello.To), Witness: core.NodeID(hello.From), WitnessAddress: hello.Address,
-			RolledBack: verdict == core.VerdictRolledBack,
+			Cluster:        hello.Cluster,
+			Node:           core.NodeID(hello.To),
+			Witness:        core.NodeID(hello.From),
+			WitnessAddress: hello.Address,
+			RolledBack:     verdict == core.VerdictRolledBack,
 		})
-		return fmt.Errorf("node %d has lost this cluster's log, and stops: run \"zue-server rejoin\" on its machine", hello.To)
+		return fmt.Errorf("node %d has lost this cluster's log, and stops: run \"zue-server rejoin\" on its machine",
+			hello.To)
 	}
 	return nil
 }
 
-// RefuseDiverged saves the refusal of a node that has failed with cause, and returns the error for an operator.
+// RefuseDiverged records on disk that this node's log has diverged from the leader's, so that it is not served after a
+// restart either. It returns an error with instructions for the operator.
 func (c *Cluster) RefuseDiverged(cause *core.DivergedError) error {
 	c.refuse(&Refusal{Cluster: cause.Cluster, Node: c.o.Self, Witness: cause.Leader.Node(), DivergedAt: &cause.Offset})
 	return <-c.witness.superseded
 }
 
-// refuse saves a refusal, and tells the server to stop even if that fails.
+// refuse saves the reason why this node must not serve its log, and tells the server to stop even if saving fails. Only
+// the first call has an effect.
 func (c *Cluster) refuse(r *Refusal) {
 	c.witness.refuseOnce.Do(func() {
 		err := saveJSON(c.o.Dir, SupersededFile, r)

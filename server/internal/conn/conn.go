@@ -26,9 +26,9 @@ const (
 	// A stopping server closes a connection that has sent nothing for drainPause, and every connection after drainTime.
 	drainPause = 20 * time.Millisecond
 	drainTime  = 2 * time.Second
-	// After the last answer, a connection reads and discards input for at most lingerTime and lingerBytes. If it were closed
-	// with unread input, it would be reset, and the client might lose the answer. A stopping server uses lingerStopping,
-	// because idle clients do not close their connections.
+	// After the last response, a connection reads and discards input for at most lingerTime and lingerBytes. If it were
+	// closed with unread input, it would be reset, and the client might lose the response. A stopping server uses
+	// lingerStopping, because idle clients do not close their connections.
 	lingerTime     = time.Second
 	lingerStopping = 100 * time.Millisecond
 	lingerBytes    = 1 << 20
@@ -36,38 +36,49 @@ const (
 
 var errPlain = errcode.New(errcode.TLSRequired, "this server accepts only connections with TLS")
 
-// Conn is the connection of a client. One goroutine at a time reads its requests, and only that goroutine may use the fields
-// and call the methods, unless their comments say otherwise.
+// Conn is the connection of a client. One goroutine at a time reads its requests, and only that goroutine may use the
+// fields and call the methods, unless their comments say otherwise.
 type Conn struct {
-	// Meter pays for the requests.
+	// Meter accounts for the memory and processor time of the connection's requests.
 	Meter *limit.Meter
-	// Out has the answers that are not written yet. A protocol appends to it, after [Conn.TakeBuffer] and [Conn.AwaitResponses].
+	// Out buffers the responses that are not written yet. A protocol appends to it, after [Conn.TakeBuffer] and
+	// [Conn.AwaitResponses].
 	Out []byte
-	// Identity is the user or key that the client has logged in as. Only the handshake and the methods for logins change it.
+	// Identity is the user or admin key that the client has authenticated as. Only the TLS handshake and the
+	// authentication methods change it.
 	Identity auth.Identity
 
 	server    *Server
-	socket    net.Conn // as it was accepted
-	stream    net.Conn // the socket, or TLS over it
-	try       func([]byte) (int, error)
-	hangUp    func()       // HangUp, allocated once
-	start     []byte       // the first bytes, until the protocol has read them
-	pooled    *[]byte      // owns Out; nil while the connection is idle
-	long      []uncopied   // the slices between the bytes of Out
-	stopBy    atomic.Int64 // set by stop: the Unix time, in ns, at which the connection must end
+	socket    net.Conn                  // as it was accepted
+	stream    net.Conn                  // the socket, or TLS over it
+	try       func([]byte) (int, error) // writes without blocking; may be nil
+	hangUp    func()                    // HangUp, allocated once
+	start     []byte                    // the first bytes, until the protocol has read them
+	pooled    *[]byte                   // owns Out; nil while the connection is idle
+	long      []uncopied                // large slices to send between the bytes of Out
+	stopBy    atomic.Int64              // set by stop: the Unix time, in ns, at which the connection must end
 	responses responseQueue
 
 	external bool
 	extra    bool // see Extra
 
-	guest                   context.Context // nil unless the connection is a guest; ends when its time is up
-	unauthenticatedRequests int             // since it became a guest
+	// authCtx is nil unless the connection still has to authenticate. It ends when the time for that is up.
+	authCtx                 context.Context
+	unauthenticatedRequests int // since authCtx was set
 	scram                   *scramAuth
 }
 
 func newConn(s *Server, socket net.Conn) *Conn {
-	c := &Conn{server: s, socket: socket, stream: socket, try: transport.TryWriter(socket), Meter: s.Limits.NewMeter(originOf(socket).String())}
-	c.hangUp, c.Meter.BeforeWait, c.responses.owner = c.HangUp, c.Pause, c.Meter.Owner()
+	c := &Conn{
+		server: s,
+		socket: socket,
+		stream: socket,
+		try:    transport.TryWriter(socket),
+		Meter:  s.Limits.NewMeter(originOf(socket).String()),
+	}
+	c.hangUp = c.HangUp
+	c.Meter.BeforeWait = c.Pause
+	c.responses.owner = c.Meter.Owner()
 	c.Meter.Client = socket.RemoteAddr()
 	c.Meter.Gone = func() bool { return transport.PeerClosed(socket) }
 	return c
@@ -75,7 +86,7 @@ func newConn(s *Server, socket net.Conn) *Conn {
 
 // run finds the protocol of a new connection, and passes the connection to it.
 func (c *Conn) run() {
-	p, err := c.choose()
+	p, err := c.detectProtocol()
 	switch {
 	case c.extra && (err != nil || !p.Unlimited):
 		c.refuseConnection(p)
@@ -93,9 +104,9 @@ func (c *Conn) run() {
 	}
 }
 
-// choose reads the first bytes, runs a TLS handshake if the client starts one, and returns the protocol. With an error, it
-// returns the most likely one.
-func (c *Conn) choose() (*Protocol, error) {
+// detectProtocol reads the client's first bytes, runs a TLS handshake if the client starts one, and returns the
+// protocol that the client speaks. Even on error it returns the most likely protocol, in which to report the error.
+func (c *Conn) detectProtocol() (*Protocol, error) {
 	protocols := c.server.Protocols
 	last := &protocols[len(protocols)-1]
 	config, required := c.server.Keys.Accepting()
@@ -110,7 +121,7 @@ func (c *Conn) choose() (*Protocol, error) {
 	}
 	if required && !c.Encrypted() {
 		err = errPlain
-	} else if c.guest != nil && !c.server.Users.AuthRequired() {
+	} else if c.authCtx != nil && !c.server.Users.AuthRequired() {
 		c.Admit()
 	}
 	if i := slices.IndexFunc(protocols[:len(protocols)-1], func(p Protocol) bool { return p.Starts(c.start) }); i >= 0 {
@@ -119,7 +130,8 @@ func (c *Conn) choose() (*Protocol, error) {
 	return last, err
 }
 
-// readStart reads the bytes for [Protocol.Starts]. An extra connection has a deadline already.
+// readStart reads the first four or five bytes, which identify the protocol, into c.start. It sets a read deadline,
+// except on a connection beyond the connection limit, which already has one.
 func (c *Conn) readStart() error {
 	if err := c.peek(1); err != nil {
 		return err
@@ -151,8 +163,9 @@ func (c *Conn) peek(n int) error {
 	return nil
 }
 
-// startsTLS reports whether the client begins a handshake. If the fourth byte is 0, the first five may also start a frame of
-// Zue with the length 0x..0316. Then the next four decide: the type of a client's hello, and its length.
+// startsTLS reports whether the client's first bytes begin a TLS handshake. If the fourth byte is 0, they could also
+// begin a frame of Zue's protocol with the length 0x..0316. In that case, bytes 5 to 8 must be the type and the length
+// of a ClientHello.
 func (c *Conn) startsTLS() bool {
 	if c.start[0] != 0x16 || c.start[1] != 0x03 || c.peek(9) != nil {
 		return false
@@ -160,8 +173,10 @@ func (c *Conn) startsTLS() bool {
 	return c.start[3] != 0 || binary.BigEndian.Uint32(c.start[5:]) == 1<<24+uint32(c.start[4])-4
 }
 
+// handshake runs the TLS handshake, and authenticates the client by its certificate if that belongs to a user.
 func (c *Conn) handshake(config *tls.Config) error {
-	secure, err := transport.AcceptTLS(c.socket, c.start, config, c.server.unauthenticatedConns.throttle(c.guest, c.socket))
+	throttle := c.server.unauthenticatedConns.throttle(c.authCtx, c.socket)
+	secure, err := transport.AcceptTLS(c.socket, c.start, config, throttle)
 	if err != nil {
 		c.Warn("TLS handshake failed", "err", err)
 		return io.EOF // the client has got an alert
@@ -170,7 +185,10 @@ func (c *Conn) handshake(config *tls.Config) error {
 	if !c.server.Users.AuthRequired() {
 		c.Identity.Unchecked = auth.UserCertificate(secure) != nil
 		c.Admit()
-	} else if err := c.AuthCertificate(); !errors.Is(err, errcode.Unauthenticated) { // otherwise the client may have a password
+		return nil
+	}
+	// A client without a user's certificate may still authenticate with a password.
+	if err := c.AuthCertificate(); !errors.Is(err, errcode.Unauthenticated) {
 		return err
 	}
 	return nil
@@ -179,19 +197,23 @@ func (c *Conn) handshake(config *tls.Config) error {
 // refuseConnection tells the client that there are too many connections, without waiting for it, and closes the socket.
 func (c *Conn) refuseConnection(p *Protocol) {
 	refusal := p.Refusal(c.RefuseExtra())
+	_, tlsRequired := c.server.Keys.Accepting()
+	mayRespond := c.Encrypted() || !tlsRequired
 	// The send buffer of a new connection is empty, so the write does not block.
-	if _, required := c.server.Keys.Accepting(); (c.Encrypted() || !required) && c.stream.SetWriteDeadline(time.Now().Add(time.Second)) == nil {
+	if mayRespond && c.stream.SetWriteDeadline(time.Now().Add(time.Second)) == nil {
 		_, _ = c.stream.Write(refusal)
 	}
 	_ = c.stream.Close()
 }
 
-// RefuseExtra counts and logs that the server has no room for the connection, and returns the fault for its client.
+// RefuseExtra counts and logs that the connection exceeds the server's connection limit, and returns the error to send
+// to the client.
 func (c *Conn) RefuseExtra() error {
 	limits := c.server.Limits
 	limits.Reached.Connections.Add()
 	c.Warn("connection refused: too many connections", "max_connections", limits.Plan.Connections)
-	return errcode.New(errcode.Overloaded, "this server has its maximum of %s: retry later", units.Count(limits.Plan.Connections, "connection"))
+	return errcode.New(errcode.Overloaded, "this server has its maximum of %s: retry later",
+		units.Count(limits.Plan.Connections, "connection"))
 }
 
 // Read implements io.Reader. While the server stops, it fails when the client pauses: see [Conn.Stopped].
@@ -204,9 +226,11 @@ func (c *Conn) Read(b []byte) (int, error) {
 	return n, nil
 }
 
+// receive reads from the network. During a graceful shutdown, it fails with a timeout once the client has nothing more
+// to send, or drainTime has passed.
 func (c *Conn) receive(b []byte) (int, error) {
 	for {
-		// The deadline of stop may have been replaced, or have passed while requests were being answered.
+		// The deadline of stop may have been replaced, or have passed while requests were being served.
 		if stopBy := c.stopBy.Load(); stopBy != 0 {
 			if time.Now().UnixNano() > stopBy {
 				return 0, os.ErrDeadlineExceeded
@@ -221,7 +245,7 @@ func (c *Conn) receive(b []byte) (int, error) {
 		if n > 0 || !c.Stopped(err) {
 			return n, err
 		}
-		// The client may send more requests once it has its answers. On a busy machine, the deadline can pass before
+		// The client may send more requests once it has its responses. On a busy machine, the deadline can pass before
 		// requests that arrived in time are read.
 		if !c.awaitWindow(0) && !c.HasInput() {
 			return 0, err
@@ -235,7 +259,8 @@ func (c *Conn) SetReadDeadline(t time.Time) error { return c.stream.SetReadDeadl
 // HasInput reports whether the client has sent bytes that Read has not returned.
 func (c *Conn) HasInput() bool { return transport.HasInput(c.stream) }
 
-// stop makes Read fail when the requests that have arrived are read. Any goroutine may call it.
+// stop begins a graceful shutdown: Read fails once the requests that have arrived are consumed. Any goroutine may call
+// it.
 func (c *Conn) stop() {
 	now := time.Now()
 	c.stopBy.Store(now.Add(drainTime).UnixNano())
@@ -253,12 +278,12 @@ func (c *Conn) Limits() *limit.Limits { return c.server.Limits }
 // Encrypted reports whether the connection uses TLS.
 func (c *Conn) Encrypted() bool { return c.stream != c.socket }
 
-// External reports whether the client has come through the external listener, and so needs the external addresses of the nodes. Any
-// goroutine may call it.
+// External reports whether the client has come through the external listener, and so needs the external addresses of
+// the nodes. Any goroutine may call it.
 func (c *Conn) External() bool { return c.external }
 
-// Extra reports whether the server had its maximum of connections when it accepted this one: see [Protocol.Unlimited]. Its read
-// deadline is set.
+// Extra reports whether this connection was accepted beyond the server's connection limit, in case it comes from
+// another node or asks for metrics ([Protocol.Unlimited]). Such a connection starts with a read deadline.
 func (c *Conn) Extra() bool { return c.extra }
 
 // LocalAddr returns the address at which the client has reached the server.
@@ -267,10 +292,11 @@ func (c *Conn) LocalAddr() net.Addr { return c.socket.LocalAddr() }
 // RemoteAddr returns the address of the client.
 func (c *Conn) RemoteAddr() net.Addr { return c.socket.RemoteAddr() }
 
-// Origin returns the addresses that probably belong to the client's machine. Any goroutine may call it.
+// Origin returns the address range that identifies the client's machine for limits: its IPv4 address, or its IPv6 /64.
+// Any goroutine may call it.
 func (c *Conn) Origin() netip.Prefix { return originOf(c.socket) }
 
-// Warn logs a line about the client. Beyond one line per second for all clients, the level is debug.
+// Warn logs a warning about the client. Beyond one warning per second for all clients together, it logs at debug level.
 func (c *Conn) Warn(message string, attrs ...any) {
 	c.server.unauthenticatedConns.warn(message, c.socket, attrs...)
 }
@@ -287,7 +313,7 @@ func (c *Conn) Lost(err error) {
 	}
 }
 
-// Linger writes the last answers, closes the sending half of the connection, and gives the client time to read them.
+// Linger writes the last responses, closes the sending half of the connection, and gives the client time to read them.
 func (c *Conn) Linger() {
 	half, ok := c.stream.(interface{ CloseWrite() error })
 	if c.Flush() != nil || !ok || half.CloseWrite() != nil {
@@ -305,7 +331,7 @@ func (c *Conn) Linger() {
 // HangUp closes the socket, so that reads and writes fail. Any goroutine may call it.
 func (c *Conn) HangUp() { _ = c.socket.Close() }
 
-// Close closes the connection, and gives back all that it holds.
+// Close closes the connection, and releases all that it holds.
 func (c *Conn) Close() {
 	c.responses.end()
 	c.server.unauthenticatedConns.leave(c.socket)
@@ -317,25 +343,26 @@ func (c *Conn) Close() {
 func (c *Conn) CloseAfterPanic() {
 	if value := recover(); value != nil {
 		c.server.Limits.Survive(value, c.server.Logger, c.socket.RemoteAddr().String())
-		_ = c.responses.fail(errors.New("panic in a request")) // appends in flight must not answer out of order
+		_ = c.responses.fail(errors.New("panic in a request")) // appends in flight must not respond out of order
 		c.Close()
 	}
 }
 
+// leave releases the connection's memory and its share of the user's quota, and unregisters it from the server.
 func (c *Conn) leave() {
 	c.Meter.Close()
-	c.LogOut()
+	c.ClearIdentity()
 	c.server.forget(c)
 }
 
-// Detach passes the connection to the protocol between nodes. The caller must read from in, and close stream. From then on,
-// the connection has no deadline, does not count as a client, and stays open at Shutdown. It is still a guest until
-// [Server.Admit].
+// Detach hands the connection over to the protocol between nodes. The caller must read from in, and close stream. From
+// then on, the connection has no deadline, does not count as a client, and stays open at Shutdown. The limits for
+// unauthenticated connections still apply until [Server.Admit].
 func (c *Conn) Detach() (stream net.Conn, in io.Reader) {
 	c.leave()
 	_ = c.stream.SetDeadline(time.Time{}) // if it fails, so does the next read
 	return c.stream, io.MultiReader(bytes.NewReader(c.start), c.stream)
 }
 
-// Forget ends the time of a detached connection as a guest. Any goroutine may call it.
+// Forget removes a connection from the set of unauthenticated ones, after [Conn.Detach]. Any goroutine may call it.
 func (c *Conn) Forget() { c.server.unauthenticatedConns.leave(c.socket) }

@@ -44,7 +44,7 @@ func TestFloodDelaysOnlyItsOrigin(t *testing.T) {
 		for i := range hosts {
 			hosts[i] = <-checked
 		}
-		require.Equal(t, 1, bytes.IndexByte(hosts, 2), "the number of logins before that of the second host")
+		require.Equal(t, 1, bytes.IndexByte(hosts, 2), "the number of authentications before that of the second host")
 	})
 }
 
@@ -56,19 +56,21 @@ func TestRepeatsCountAsOneGuess(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			g := newUnauthenticatedConns(limit.New(limit.Plan{Connections: 1000}), slog.New(slog.DiscardHandler))
-			logIn := func(password byte, ok bool) error {
+			acceptIdentity := func(password byte, ok bool) error {
 				conn := &connFrom{host: 1}
 				defer g.leave(conn)
-				return g.checkPassword(g.enter(t.Context(), conn), conn, "user", func() (auth.Fingerprint, bool) { return auth.Fingerprint{password}, ok })
+				return g.checkPassword(g.enter(t.Context(), conn), conn, "user", func() (auth.Fingerprint, bool) {
+					return auth.Fingerprint{password}, ok
+				})
 			}
 			var clients sync.WaitGroup
 			defer clients.Wait()
 			began := time.Now()
 			for _, password := range []byte(passwords) {
-				clients.Go(func() { _ = logIn(password, false) })
+				clients.Go(func() { _ = acceptIdentity(password, false) })
 			}
 			synctest.Wait()
-			require.NoError(t, logIn(0, true))
+			require.NoError(t, acceptIdentity(0, true))
 			require.Equal(t, wantGuesses*g.timeouts.AuthDelay, time.Since(began), "%q", passwords)
 		})
 	}

@@ -6,13 +6,16 @@ import (
 	"github.com/zue-log/zue/server/internal/auth"
 )
 
-// maxGuesses bounds the wrong passwords that a server remembers. One that it has forgotten counts as a guess once more.
+// maxGuesses limits how many wrong passwords a server remembers in order to recognize repeats. A forgotten password is
+// throttled like a new guess.
 const maxGuesses = 4096
 
-// passwordCheck reports whether a client knows its password. If not, it returns the fingerprint of the client's password, or zero.
+// passwordCheck reports whether a client knows its password. If not, it returns the fingerprint of the client's
+// password, or zero.
 type passwordCheck func() (wrong auth.Fingerprint, ok bool)
 
-// guess is a wrong password of a client, which is an origin and a name. Another origin must not learn what this one has tried.
+// guess is a wrong password that a client has tried. client consists of the source address and the user name, so that a
+// client at another address cannot learn what this one has tried.
 type guess struct {
 	client   string
 	password auth.Fingerprint

@@ -1,5 +1,6 @@
-// Package conn accepts the connections of a server, and passes each one to the protocol that its first bytes belong to. A
-// [Conn] has what all protocols need: TLS, the login, the memory of requests, and answers in the order of the requests.
+// Package conn accepts a server's connections. All protocols share one port, so it detects each connection's protocol
+// from its first bytes. A [Conn] provides what all protocols need: TLS, authentication, memory accounting, and
+// responses in request order.
 package conn
 
 import (
@@ -25,32 +26,34 @@ const (
 	acceptPause = 50 * time.Millisecond
 	// maxAcceptWaiting limits how long a stopping server accepts waiting connections.
 	maxAcceptWaiting = time.Second
-	// extraConnections is the number of connections that a server accepts beyond its limit, for [Protocol.Unlimited]. They
-	// have extraTime to show their protocol.
+	// extraConnections is the number of connections that a server accepts beyond its limit, in case they come from
+	// other nodes or ask for metrics ([Protocol.Unlimited]). They must identify their protocol within extraTime.
 	extraConnections = 64
 	extraTime        = 2 * time.Second
 )
 
 // Protocol is a protocol that clients can speak on the server's port.
 type Protocol struct {
-	// Starts reports whether a connection speaks the protocol. It gets the first five bytes, or the first four if these are
-	// the length of no valid frame.
+	// Starts reports whether a connection speaks the protocol. It gets the first five bytes, or the first four if these
+	// are the length of no valid frame.
 	Starts func(start []byte) bool
 	// Serve takes over a connection, and must close or detach it.
 	Serve func(*Conn)
 	// Refusal returns the bytes that tell a client why its connection is closed before any request.
 	Refusal func(error) []byte
-	// Unlimited protocols are served even at the limit of connections, so clients cannot lock out other nodes or the metrics.
+	// Unlimited protocols are served even at the limit of connections, so clients cannot lock out other nodes or the
+	// metrics.
 	Unlimited bool
 }
 
 // Options configure a [Server]. All fields are required.
 type Options struct {
-	// Protocols are asked in their order. The last one gets all other connections.
+	// Protocols are tried in order. The last one gets every connection that no other has recognized.
 	Protocols []Protocol
 	Limits    *limit.Limits
-	// Descriptors bounds the connections of all protocols together: the server refuses one whose file descriptor has this number
-	// or a higher one. The system always gives out the lowest free number, so the higher ones remain for the rest of the process.
+	// Descriptors bounds the connections of all protocols together: the server refuses one whose file descriptor has
+	// this number or a higher one. The system always gives out the lowest free number, so the higher ones remain for
+	// the rest of the process.
 	Descriptors int
 	Keys        *auth.Keyring
 	Users       *auth.Store
@@ -74,17 +77,23 @@ type Server struct {
 	sentBytes            atomic.Uint64
 	draining             atomic.Bool // Accept has to end
 	accepting            sync.WaitGroup
-	failed               chan error // has room for the error of each listener
+	failed               chan error // buffered for one error from each listener
 
 	mu      sync.Mutex
 	conns   map[*Conn]struct{}
 	running sync.WaitGroup // connections, and their goroutines for slow clients
 }
 
-// NewServer returns a server for a listener, and optionally an external one. It never closes them. The caller must call Start, and
-// then Shutdown.
+// NewServer returns a server for a listener, and optionally an external one. It never closes them. The caller must call
+// Start, and then Shutdown.
 func NewServer(listeners []Listener, o Options) *Server {
-	return &Server{Options: o, listeners: listeners, unauthenticatedConns: newUnauthenticatedConns(o.Limits, o.Logger), failed: make(chan error, len(listeners)), conns: map[*Conn]struct{}{}}
+	return &Server{
+		Options:              o,
+		listeners:            listeners,
+		unauthenticatedConns: newUnauthenticatedConns(o.Limits, o.Logger),
+		failed:               make(chan error, len(listeners)),
+		conns:                map[*Conn]struct{}{},
+	}
 }
 
 // Start begins to accept connections.
@@ -123,7 +132,8 @@ func (s *Server) accept(l Listener) error {
 	}
 }
 
-// StopAccepting ends the accepting of connections. Open connections continue, and new ones wait in the listeners' queues.
+// StopAccepting ends the accepting of connections. Open connections continue, and new ones wait in the listeners'
+// queues.
 func (s *Server) StopAccepting() {
 	s.draining.Store(true)
 	for _, l := range s.listeners {
@@ -134,8 +144,9 @@ func (s *Server) StopAccepting() {
 	s.accepting.Wait()
 }
 
-// AcceptWaiting accepts the connections in the listeners' queues, after StopAccepting and before the listeners are closed.
-// Closing one would reset them, and their clients could not know whether the server has received their requests.
+// AcceptWaiting accepts the connections in the listeners' queues, after StopAccepting and before the listeners are
+// closed. Closing one would reset them, and their clients could not know whether the server has received their
+// requests.
 //
 // It polls each listener, because Accept fails after its deadline even if connections are waiting. If the listener is
 // not a [syscall.Conn], it accepts none.
@@ -146,6 +157,7 @@ func (s *Server) AcceptWaiting() {
 	}
 }
 
+// acceptWaiting accepts connections until the listener's backlog is empty, or until end.
 func (s *Server) acceptWaiting(l Listener, end time.Time) {
 	file, ok := l.(syscall.Conn)
 	if !ok {
@@ -169,7 +181,8 @@ func (s *Server) acceptWaiting(l Listener, end time.Time) {
 		}
 		socket, err := l.Accept()
 		if err != nil {
-			s.Logger.Warn("cannot accept a connection that was waiting when the server stopped", "listener", l.Addr().String(), "err", err)
+			s.Logger.Warn("cannot accept a connection that was waiting when the server stopped",
+				"listener", l.Addr().String(), "err", err)
 			return
 		}
 		s.open(socket, l)
@@ -182,7 +195,8 @@ func (s *Server) open(socket net.Conn, from Listener) {
 	c.external = len(s.listeners) > 1 && from == s.listeners[1]
 	excess := s.count() - s.Limits.Plan.Connections
 	c.extra = excess >= 0
-	if excess >= extraConnections || s.takesReserve(socket) || c.extra && socket.SetReadDeadline(time.Now().Add(extraTime)) != nil {
+	overLimit := excess >= extraConnections || s.takesReserve(socket)
+	if overLimit || c.extra && socket.SetReadDeadline(time.Now().Add(extraTime)) != nil {
 		c.refuseConnection(&s.Protocols[len(s.Protocols)-1])
 		return
 	}
@@ -196,7 +210,7 @@ func (s *Server) open(socket net.Conn, from Listener) {
 	go c.run()
 }
 
-// takesReserve reports whether a socket has one of the descriptors that connections must leave free.
+// takesReserve reports whether a socket's file descriptor is in the range that is reserved for the rest of the process.
 func (s *Server) takesReserve(socket net.Conn) (takes bool) {
 	control(socket, func(fd int) { takes = fd >= s.Descriptors })
 	return takes
@@ -227,7 +241,7 @@ func (s *Server) count() int {
 	return len(s.conns)
 }
 
-// Admit lifts the limits of a guest from a connection that [Conn.Detach] has returned.
+// Admit marks a connection from another node as authenticated, which cancels its timeout. stream is from [Conn.Detach].
 func (s *Server) Admit(stream net.Conn) {
 	if secure, ok := stream.(*transport.TLSConn); ok {
 		stream = secure.Conn
@@ -241,13 +255,19 @@ type Stats struct {
 	FailedAuthentications, SentBytes  uint64 // since the start
 }
 
-// Stats returns the present figures.
+// Stats returns the server's current connection statistics.
 func (s *Server) Stats() Stats {
-	return Stats{s.count(), s.unauthenticatedConns.len(), s.unauthenticatedConns.failedAuthentications.Load(), s.sentBytes.Load()}
+	return Stats{
+		Connections:           s.count(),
+		UnauthenticatedConns:  s.unauthenticatedConns.len(),
+		FailedAuthentications: s.unauthenticatedConns.failedAuthentications.Load(),
+		SentBytes:             s.sentBytes.Load(),
+	}
 }
 
-// Shutdown must follow StopAccepting. It ends the waits of requests, answers the requests that have arrived, and closes each
-// connection when it has sent nothing for 20 ms, or after 2 s. Detached connections stay open.
+// Shutdown stops the server gracefully, and must follow StopAccepting. It interrupts long polls and other waits,
+// responds to the requests that have arrived, and closes each connection once it has sent nothing for 20 ms, or after 2
+// s. Connections from other nodes ([Conn.Detach]) stay open.
 //
 // When ctx ends first, Shutdown closes the remaining connections at once, and returns an error that wraps that of ctx.
 func (s *Server) Shutdown(ctx context.Context) error {
@@ -263,13 +283,13 @@ func (s *Server) Shutdown(ctx context.Context) error {
 		return nil
 	case <-ctx.Done():
 	}
-	s.HangUp() // before Abort, after which a connection may answer out of order
+	s.HangUp() // before Abort, after which a connection may respond out of order
 	s.Limits.Abort()
 	<-done
 	return fmt.Errorf("server stopped with requests unanswered: %w", ctx.Err())
 }
 
-// HangUp closes all connections at once, except for detached ones. It must follow StopAccepting.
+// HangUp closes all client connections at once, but not those from other nodes. It must follow StopAccepting.
 func (s *Server) HangUp() { s.each((*Conn).HangUp) }
 
 func (s *Server) each(do func(*Conn)) {

@@ -18,22 +18,22 @@ import (
 )
 
 const (
-	// smallResponse is the size, in bytes, of the answers that a connection may keep for a slow client without paying.
+	// smallResponse is how many bytes of responses a connection may buffer for a slow client without reserving memory.
 	smallResponse = 2 << 10
-	// maxPooled is the capacity of the largest buffer for answers that is used again.
+	// maxPooled is the capacity, in bytes, of the largest response buffer that is returned to the pool.
 	maxPooled = 2 * limit.FlushBytes
-	// Each chunk of an answer or a file has its own deadline, so that only clients that stop reading are disconnected, not
-	// slow ones.
+	// Each chunk of a response or a file has its own deadline, so that only clients that stop reading are disconnected,
+	// not slow ones.
 	writeChunk = 256 << 10
 	fileChunk  = 1 << 20
-	// maxUncopied is the number of long batches at which a connection writes them.
+	// maxUncopied is the number of large batches, queued by reference, at which a connection flushes its output.
 	maxUncopied = 64
 )
 
-// errUnread ends a connection whose client does not read its answers while the server has no memory for them.
-var errUnread = errors.New("the client does not read, and the server has no free memory for its answers")
+// errUnread ends a connection whose client does not read its responses while the server has no memory for them.
+var errUnread = errors.New("the client does not read, and the server has no free memory for its responses")
 
-// uncopied is a long slice that is sent after the first at bytes of Conn.Out.
+// uncopied is a large slice that is sent without being copied into the output buffer. It belongs after Conn.Out[:at].
 type uncopied struct {
 	at    int
 	bytes []byte
@@ -49,13 +49,14 @@ func (c *Conn) TakeBuffer() {
 	}
 }
 
-// parkBuffer returns the buffer to the pool before a wait, because it may be much larger than its contents. Out keeps a copy.
+// parkBuffer returns the output buffer to the pool before a wait, because the buffer may be much larger than its
+// contents. c.Out keeps a copy of any unsent bytes.
 func (c *Conn) parkBuffer() {
 	out := c.Out
 	switch {
 	case len(out) == 0:
 		c.Out = nil
-	case cap(out) <= maxPooled: // the request has paid for a larger one
+	case cap(out) <= maxPooled: // the request has reserved memory for a larger one
 		c.Out = bytes.Clone(out)
 	}
 	if c.pooled == nil {
@@ -69,15 +70,16 @@ func (c *Conn) parkBuffer() {
 	c.pooled = nil
 }
 
-// Pause prepares a wait: it writes the gathered answers, which must not wait too, and frees their buffer.
+// Pause must be called before the connection blocks. It flushes the buffered responses, so that they are not delayed,
+// and releases their buffer.
 func (c *Conn) Pause() error {
 	err := c.Flush()
 	c.parkBuffer()
 	return err
 }
 
-// Flush writes the gathered answers. After an error, it is unknown how much was written. So all later writes do nothing, and
-// return the same error.
+// Flush writes the buffered responses. After an error, it is unknown how much was written. So all later writes do
+// nothing, and return the same error.
 func (c *Conn) Flush() error {
 	if len(c.Out) == 0 && len(c.long) == 0 {
 		return nil
@@ -85,12 +87,12 @@ func (c *Conn) Flush() error {
 	err := c.write()
 	c.Out, c.long = c.Out[:0], nil
 	if cap(c.Out) > maxPooled {
-		c.Out = nil // do not keep the buffer of a large answer
+		c.Out = nil // do not keep the buffer of a large response
 	}
 	return err
 }
 
-// FlushIfFull is like Flush, if there are enough answers for an efficient write.
+// FlushIfFull is like Flush, if there are enough responses for an efficient write.
 func (c *Conn) FlushIfFull() error {
 	if len(c.Out) < limit.FlushBytes && len(c.long) < maxUncopied {
 		return nil
@@ -98,7 +100,8 @@ func (c *Conn) FlushIfFull() error {
 	return c.Flush()
 }
 
-// gather adds b to the answers. It copies b only if b is short, so that a slow client of a mapped file costs no memory.
+// gather queues b for sending. It copies only short slices and keeps a reference to long ones, so that sending a
+// memory-mapped file to a slow client takes no heap memory.
 func (c *Conn) gather(b []byte) {
 	if len(b) <= limit.MaxCopy {
 		c.Out = append(c.Out, b...)
@@ -110,7 +113,8 @@ func (c *Conn) gather(b []byte) {
 	c.long = append(c.long, uncopied{len(c.Out), b})
 }
 
-// Send sends b after Out. When it returns, the connection no longer uses b, or the bodies of earlier batches.
+// Send queues b behind the bytes in c.Out, and flushes if any queued data was too large to copy. After it returns, the
+// connection no longer refers to b, or to the bodies passed to SendBatch.
 func (c *Conn) Send(b []byte) error {
 	c.gather(b)
 	if len(c.long) == 0 {
@@ -119,9 +123,9 @@ func (c *Conn) Send(b []byte) error {
 	return c.Flush()
 }
 
-// SendBatch sends a batch of the log after Out, in the form that it has in Kafka's protocol. Many batches share a system call, so
-// body must stay valid until the next call of Send or Flush, or an error.
-// epoch is the batch's leader epoch, or -1. After each write, the connection's turn may end.
+// SendBatch queues a record batch, in Kafka's wire format, behind the bytes in c.Out. epoch is the batch's leader
+// epoch, or -1. Many batches share one system call, so body must stay valid until the next Send or Flush, or an error.
+// After a write, SendBatch may yield the processor to other connections.
 func (c *Conn) SendBatch(offset uint64, epoch int32, checksum uint32, body []byte) error {
 	c.TakeBuffer()
 	c.Out = batch.AppendFrameInEpoch(c.Out, offset, epoch, checksum, len(body))
@@ -135,7 +139,7 @@ func (c *Conn) SendBatch(offset uint64, epoch int32, checksum uint32, body []byt
 	return nil
 }
 
-// SendFile sends n bytes of a file after Out, from its present position. The kernel copies them from its cache to the
+// SendFile sends n bytes of a file after Out, from its current position. The kernel copies them from its cache to the
 // connection. If the disk cannot read them, the client gets zeros, and unreadable is true.
 func (c *Conn) SendFile(f *os.File, n int64) (unreadable bool, err error) {
 	err = c.Flush()
@@ -162,10 +166,12 @@ func (c *Conn) SendFile(f *os.File, n int64) (unreadable bool, err error) {
 	return unreadable, nil
 }
 
-// LimitUnsent makes writes wait while the kernel has about n bytes that it has not sent yet. Otherwise each client that does not read takes
-// megabytes of the kernel's memory for TCP, and thousands of them slow down all connections of the machine. Bytes in flight do not count.
+// LimitUnsent makes writes wait while the kernel has about n bytes that it has not sent yet. Otherwise each client that
+// does not read takes megabytes of the kernel's memory for TCP, and thousands of them slow down all connections of the
+// machine. Bytes in flight do not count.
 func (c *Conn) LimitUnsent(n int) {
-	control(c.socket, func(fd int) { _ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, n) }) // the connection also works without this option
+	// The connection also works without this option.
+	control(c.socket, func(fd int) { _ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, n) })
 }
 
 // tryWrite writes as many bytes as fit in the send buffer of the connection. It does not block.
@@ -178,13 +184,14 @@ func (c *Conn) tryWrite(b []byte) (int, error) {
 	return n, err
 }
 
-// write writes Out and the long slices in it, with as few system calls as possible.
+// write writes c.Out, interleaved with the large slices that were queued by reference, in as few system calls as
+// possible.
 func (c *Conn) write() error {
 	if err := c.WriteError(); err != nil {
 		return err
 	}
-	written, paid := 0, c.Meter.Taken()
-	if len(c.long) == 0 || len(c.Out) > max(paid, smallResponse) {
+	written, reserved := 0, c.Meter.Taken()
+	if len(c.long) == 0 || len(c.Out) > max(reserved, smallResponse) {
 		first := c.Out
 		if len(c.long) > 0 {
 			first = first[:c.long[0].at]
@@ -200,40 +207,41 @@ func (c *Conn) write() error {
 	if len(c.Out)+len(c.long) == 0 {
 		return nil
 	}
-	// The write may block. Answers to small requests are gathered without paying, so they pay now.
-	if unpaid := len(c.Out) - paid; unpaid > smallResponse {
-		if !c.Meter.Account.TryTake(int64(unpaid)) {
+	// The write may block. Responses to small requests were buffered without reserving memory, so reserve it now.
+	if unreserved := len(c.Out) - reserved; unreserved > smallResponse {
+		if !c.Meter.Account.TryTake(int64(unreserved)) {
 			c.server.Limits.Reached.Unread.Add()
 			return c.responses.fail(errUnread)
 		}
-		defer c.Meter.Account.GiveBack(int64(unpaid))
+		defer c.Meter.Account.GiveBack(int64(unreserved))
 	}
-	if cap(c.Out) > paid {
+	if cap(c.Out) > reserved {
 		c.parkBuffer()
 	}
-	pieces := make(net.Buffers, 0, 2*len(c.long)+1)
+	parts := make(net.Buffers, 0, 2*len(c.long)+1)
 	for _, l := range c.long {
 		at := min(l.at, len(c.Out)) // Out may be written
-		pieces, written = append(pieces, c.Out[written:at], l.bytes), at
+		parts, written = append(parts, c.Out[written:at], l.bytes), at
 	}
-	return c.writeBlocking(c.Meter.Account, append(pieces, c.Out[written:]))
+	return c.writeBlocking(c.Meter.Account, append(parts, c.Out[written:]))
 }
 
-// writeBlocking writes pieces, which it changes, and waits for the client to read them. memory has paid for them.
-func (c *Conn) writeBlocking(memory *limit.Account, pieces net.Buffers) error {
+// writeBlocking writes parts, which it modifies, and blocks while the client is not reading. memory is the account that
+// the bytes are charged to; if it is evicted because the client stalls, the connection is closed.
+func (c *Conn) writeBlocking(memory *limit.Account, parts net.Buffers) error {
 	var chunk net.Buffers
-	for len(pieces) > 0 {
+	for len(parts) > 0 {
 		if err := c.stream.SetWriteDeadline(time.Now().Add(c.server.Limits.Timeouts.Write)); err != nil {
 			return c.responses.fail(err)
 		}
-		last, room := 0, writeChunk
-		for ; last < len(pieces)-1 && len(pieces[last]) < room; last++ {
-			room -= len(pieces[last])
+		last, remaining := 0, writeChunk
+		for ; last < len(parts)-1 && len(parts[last]) < remaining; last++ {
+			remaining -= len(parts[last])
 		}
-		cut := min(room, len(pieces[last]))
-		rest := pieces[last][cut:]
-		pieces[last] = pieces[last][:cut]
-		chunk, pieces = pieces[:last+1], pieces[last:]
+		cut := min(remaining, len(parts[last]))
+		rest := parts[last][cut:]
+		parts[last] = parts[last][:cut]
+		chunk, parts = parts[:last+1], parts[last:]
 
 		memory.AwaitClient(c.hangUp)
 		n, err := transport.WriteBuffers(c.stream, &chunk)
@@ -242,9 +250,9 @@ func (c *Conn) writeBlocking(memory *limit.Account, pieces net.Buffers) error {
 		if err != nil {
 			return c.responses.fail(err)
 		}
-		pieces[0] = rest
+		parts[0] = rest
 		if len(rest) == 0 {
-			pieces = pieces[1:]
+			parts = parts[1:]
 		}
 	}
 	if err := c.stream.SetWriteDeadline(time.Time{}); err != nil {

@@ -12,12 +12,15 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// Copied and uncopied bytes arrive in their order, wherever a chunk ends, and however much a write without a wait takes.
+// Copied and uncopied bytes arrive in their order, wherever a chunk ends, and however much a write without a wait
+// takes.
 func TestSendKeepsOrder(t *testing.T) {
 	random, data := rand.NewChaCha8([32]byte{}), make([]byte, 3*writeChunk)
 	_, _ = random.Read(data) // never fails
 	r := rand.New(random)
-	sizes := []int{0, 1, limit.MaxCopy, limit.MaxCopy + 1, limit.MaxCopy + 1, writeChunk - batch.FrameSize, writeChunk, len(data)}
+	sizes := []int{
+		0, 1, limit.MaxCopy, limit.MaxCopy + 1, limit.MaxCopy + 1, writeChunk - batch.FrameSize, writeChunk, len(data),
+	}
 	for round := range 60 {
 		socket, client := net.Pipe()
 		received := make(chan []byte)
@@ -26,7 +29,12 @@ func TestSendKeepsOrder(t *testing.T) {
 			received <- b
 		}()
 		limits := limit.New(limit.Plan{Requests: 64 << 20, Request: 64 << 20})
-		c := &Conn{server: &Server{Options: Options{Limits: limits}}, socket: socket, stream: socket, Meter: limits.NewMeter("")}
+		c := &Conn{
+			server: &Server{Options: Options{Limits: limits}},
+			socket: socket,
+			stream: socket,
+			Meter:  limits.NewMeter(""),
+		}
 		c.try = func(b []byte) (int, error) { return socket.Write(b[:min(len(b), r.IntN(2*len(b)+1))]) }
 		require.NoError(t, c.Meter.Take(round%2*maxPooled))
 		var want []byte
@@ -48,7 +56,7 @@ func TestSendKeepsOrder(t *testing.T) {
 	}
 }
 
-func TestLongAnswerTakesTurns(t *testing.T) {
+func TestLongResponseYields(t *testing.T) {
 	limits, turns := limit.New(limit.Plan{Requests: 64 << 20, Request: 64 << 20}), 0
 	c := &Conn{server: &Server{Options: Options{Limits: limits}}, Meter: limits.NewMeter("")} // its turn is over
 	c.try = func(b []byte) (int, error) { return len(b), nil }
@@ -57,7 +65,7 @@ func TestLongAnswerTakesTurns(t *testing.T) {
 		return c.Pause()
 	}
 	for range limit.FlushBytes / limit.MaxCopy {
-		require.Zero(t, turns, "a short answer is not interrupted")
+		require.Zero(t, turns, "a short response is not interrupted")
 		require.NoError(t, c.SendBatch(0, -1, 7, make([]byte, limit.MaxCopy)))
 	}
 	require.Equal(t, 1, turns)

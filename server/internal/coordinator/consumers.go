@@ -16,27 +16,30 @@ import (
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
-// patternSteps bounds the work of matching a member's pattern with all topics. It is at most about 2 s.
+// patternSteps limits the work of matching a member's regex subscription against all topic names, to about 2 s.
 const patternSteps = 500_000_000
 
-// errGone refuses a heartbeat whose client has closed the connection. The client may have sent a newer one.
-var errGone = errcode.New(errcode.NotCoordinator, "the client has closed the connection")
+// errClientGone rejects a heartbeat or a join whose client has closed the connection. The client may have sent a newer
+// request on another connection, so the old one must not be applied.
+var errClientGone = errcode.New(errcode.NotCoordinator, "the client has closed the connection")
 
-// ConsumerHeartbeat serves a heartbeat of the consumer protocol. It needs the right read on the group, and describe on the topics that
-// it names. To upgrade a classic group, it needs describe on the topics of all members. It sets Owner, User, TopicsVersion and
-// CheckTopic in r. It waits for the log only if the heartbeat or its answer has news.
-func (c *Coordinator) ConsumerHeartbeat(caller *broker.Caller, group string, r *groups.ConsumerRequest) (a groups.ConsumerResponse, err error) {
+// ConsumerHeartbeat serves ConsumerGroupHeartbeat (KIP-848). It requires read permission on the group and describe
+// permission on the subscribed topics; to upgrade a classic group, on the topics of all members. It fills in Owner,
+// User, TopicsVersion and CheckTopic of r. It waits for a commit only if the request or the response carries a change.
+func (c *Coordinator) ConsumerHeartbeat(
+	caller *broker.Caller, group string, r *groups.ConsumerRequest,
+) (a groups.ConsumerResponse, err error) {
 	if err := checkHeartbeat(caller, group, r); err != nil {
 		return a, err
 	}
 	r.Owner, r.User, r.TopicsVersion = caller.Meter.Owner(), caller.User().Name, c.node.Catalog().TopicsVersion()
 	r.CheckTopic = func(name string) error { return caller.CheckTopic(api.PermissionDescribe, name) }
 	leaves := r.Epoch < groups.JoinEpoch
-	// Each step asks this under the machine's lock, so no newer heartbeat can come between the check and the step.
+	// Each step calls outdated under the state machine's lock, so no newer heartbeat can come between check and step.
 	outdated := func() bool { return !leaves && caller.Meter.Gone() }
 	listen := func(m *txn.Machine, now time.Time) (step groups.Step) {
 		if !outdated() {
-			a, step = m.Listen(now, group, r)
+			a, step = m.BeginHeartbeat(now, group, r)
 		}
 		return step
 	}
@@ -56,47 +59,53 @@ func (c *Coordinator) ConsumerHeartbeat(caller *broker.Caller, group string, r *
 	if step == groups.StepNone {
 		return a, nil
 	}
-	err = c.write(caller, api.PermissionRead, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
+	reconcile := func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
 		if outdated() {
-			return change, errGone
+			return change, errClientGone
 		}
 		change, a, err = m.Reconcile(now, group, r)
 		return change, err
-	})
+	}
+	err = c.write(caller, api.PermissionRead, group, reconcile)
 	return a, err
 }
 
-// register is [groups.Machine.Register]. An upgrade parses all members while other groups wait, so it counts as a scan.
-func (c *Coordinator) register(caller *broker.Caller, group string, r *groups.ConsumerRequest, outdated func() bool) error {
+// register adds, updates or removes the member that sent a heartbeat, unless outdated returns true, and waits for the
+// commit. Upgrading a classic group parses all its members while other groups wait, so an upgrade counts against the
+// caller's limit on concurrent expensive requests.
+func (c *Coordinator) register(
+	caller *broker.Caller, group string, r *groups.ConsumerRequest, outdated func() bool,
+) error {
 	memory := c.measure(func(m *txn.Machine) int { return m.UpgradeMemory(group) })
 	if memory > 0 && r.Epoch == groups.JoinEpoch {
 		leave, err := caller.Meter.EnterScan()
 		if err != nil {
-			return c.fault(err)
+			return c.groupError(err)
 		}
 		defer leave()
 		defer caller.Meter.Keep(caller.Meter.Taken())
 		if err := caller.Meter.Take(memory); err != nil {
-			return c.joinFault(err)
+			return c.joinError(err)
 		}
 	}
 	return c.write(caller, api.PermissionRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
 		if outdated() {
-			return statelog.Change{}, errGone
+			return statelog.Change{}, errClientGone
 		}
 		return m.Register(now, group, r)
 	})
 }
 
-// joinFault is like [Coordinator.fault] for a request that joins a group, and commits no offsets.
-func (c *Coordinator) joinFault(err error) error {
+// joinError converts an internal error to the error code for a request that joins a group. It differs from groupError
+// in that a request that needs too much memory gets GroupFull instead of CommitTooLarge.
+func (c *Coordinator) joinError(err error) error {
 	if errors.Is(err, errcode.TooLarge) {
 		return errcode.New(errcode.GroupFull, "parse the subscriptions of the group: %v", err)
 	}
-	return c.fault(err)
+	return c.groupError(err)
 }
 
-// checkSubscriber checks the rights that a member needs to subscribe to topics.
+// checkSubscriber returns an error unless the caller may read the group and describe each of the topics.
 func checkSubscriber(caller *broker.Caller, group string, topics []string) error {
 	if err := caller.CheckGroup(api.PermissionRead, group); err != nil {
 		return err
@@ -109,6 +118,7 @@ func checkSubscriber(caller *broker.Caller, group string, topics []string) error
 	return nil
 }
 
+// checkHeartbeat checks the permissions, the fields and the regex syntax of a ConsumerGroupHeartbeat request.
 func checkHeartbeat(caller *broker.Caller, group string, r *groups.ConsumerRequest) error {
 	if err := checkSubscriber(caller, group, r.Topics); err != nil {
 		return err
@@ -120,8 +130,9 @@ func checkHeartbeat(caller *broker.Caller, group string, r *groups.ConsumerReque
 	return err
 }
 
-// assign computes new targets for a group, if it needs them. The machine is not locked in the meantime, so other groups go on.
-// A client that is too busy for that gets no error: its group keeps the old targets, and a later heartbeat tries again.
+// assign computes a new target assignment for a group, if the current one is out of date. The assignor runs without
+// the state machine's lock, so other groups are not blocked. A caller that is at its resource limits gets no error:
+// the group keeps its old target assignment, and a later heartbeat tries again.
 func (c *Coordinator) assign(caller *broker.Caller, group string, r *groups.ConsumerRequest) error {
 	leave, entered := caller.Meter.TryEnterScan() // a wait could outlast the member's session
 	if !entered {
@@ -153,13 +164,15 @@ func (c *Coordinator) assign(caller *broker.Caller, group string, r *groups.Cons
 	return nil
 }
 
-// plannedTopics implements [groups.Topics]. Only a pattern depends on the client's rights: other members may name any topic.
+// plannedTopics implements [groups.Topics], the view of the topics from which an assignment is computed. A regex
+// matches only topics that client may describe. Lookups by name or id ignore client's permissions, because they also
+// serve the subscriptions of other members.
 type plannedTopics struct {
 	*topicCatalog
 	client *broker.Caller
 }
 
-// topicCatalog implements [groups.Catalog].
+// topicCatalog implements [groups.Catalog]: it translates between topic names and ids without checking permissions.
 type topicCatalog struct{ system broker.Caller }
 
 func (c *Coordinator) catalog() *topicCatalog { return &topicCatalog{c.broker.System()} }
@@ -174,6 +187,7 @@ func (c *topicCatalog) Name(id [16]byte) (string, bool) {
 	return t.Name, err == nil
 }
 
+// Match returns the names of the topics that match a regular expression and that the client may describe.
 func (p *plannedTopics) Match(expression string) (names []string, err error) {
 	pattern, err := limit.NewPattern(expression, patternSteps)
 	if err != nil {
@@ -192,15 +206,15 @@ func (p *plannedTopics) Match(expression string) (names []string, err error) {
 	return names, cmp.Or(p.client.Err, pattern.Err())
 }
 
-// NamedPartitions are partitions of a topic.
+// NamedPartitions lists partitions of one topic, with both the id and the name of the topic.
 type NamedPartitions struct {
 	ID         broker.TopicID
 	Topic      string
 	Partitions []int32
 }
 
-// NamePartitions groups sorted partitions by their topics. It leaves out the topics that are deleted. If the caller may not describe
-// a topic, it leaves that out too, and returns a fault of kind TopicForbidden with the others.
+// NamePartitions groups sorted partitions by topic and looks up the topic names. It omits deleted topics. It also omits
+// topics that the caller may not describe, and then returns a TopicForbidden error along with the remaining topics.
 func NamePartitions(caller *broker.Caller, partitions []assignor.Partition) (named []NamedPartitions, hidden error) {
 	for id, indexes := range assignor.ByTopic(partitions) {
 		t, err := caller.TopicByID(id)

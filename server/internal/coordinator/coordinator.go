@@ -1,7 +1,15 @@
-// Package coordinator runs the machine of consumer groups and transactions on the leader. Each of its requests takes a [broker.Caller], and
-// checks the caller's rights. Its errors are faults, or errors of the connection's writes.
+// Package coordinator combines Kafka's group, share and transaction coordinators. It is active only on the cluster's
+// leader.
 //
-// The simulator runs this package, so it uses a scheduler for time, goroutines and all waits but long polls:
+// The rules and the state live in one state machine, [txn.Machine], which includes the packages groups and share. The
+// leader loads the state machine from __consumer_offsets, and a [statelog.Runner] locks it and appends its changes. The
+// runner discards the state machine when the node stops leading or an append fails, so there may be none at any moment.
+//
+// This package adds permissions, resource limits, reads of records and background tasks. Each request takes a
+// [broker.Caller], checks its permissions, and charges the memory for the request to its Meter. Errors come from
+// package errcode, or from writes to the client's connection.
+//
+// The simulator runs this package, so the clock, goroutines and all waits except long polls go through a scheduler:
 // see docs/internals/simulated-server.md.
 package coordinator
 
@@ -28,30 +36,33 @@ import (
 )
 
 const (
-	// loadInterval is the time between two checks whether the node has become the leader, and two readings of the clocks.
+	// loadInterval is how often the coordinator checks whether its node has become the leader, and reads the
+	// cluster's clocks.
 	loadInterval = time.Second
-	// maxExpiryInterval is the time between two searches for offsets that have expired, unless the retention is short.
+	// maxExpiryInterval is how often the coordinator looks for expired offsets and transactional ids. With a short
+	// retention, it looks more often.
 	maxExpiryInterval = time.Minute
 )
 
 // Options configure a [Coordinator]. All fields but Observer are required.
 type Options struct {
-	// OffsetsRetention is how long the offsets of an unused group stay, and TransactionalIDRetention how long an unused id does.
+	// OffsetsRetention is how long the committed offsets of an unused group are kept. TransactionalIDRetention is how
+	// long an unused transactional id is kept.
 	OffsetsRetention, TransactionalIDRetention time.Duration
-	// MaxTransactionTimeout is the longest timeout that a producer can have.
+	// MaxTransactionTimeout is the largest transaction.timeout.ms that a producer may request.
 	MaxTransactionTimeout time.Duration
 	// Observer is set only by the simulator.
 	Observer Observer
 }
 
-// Node is a replication.Node, which documents the methods, or a simulated node.
+// Node is the part of replication.Node that the coordinator uses. The simulator provides its own implementation.
 type Node interface {
 	statelog.Replica
 	RefusalOfRecords() error
 	Clocks(context.Context) (low, high int64)
 }
 
-// Coordinator coordinates all groups and transactions while its node leads. Its methods may be called concurrently.
+// Coordinator coordinates all groups and transactions while its node is the leader. It is safe for concurrent use.
 type Coordinator struct {
 	broker    *broker.Broker
 	node      Node
@@ -67,18 +78,27 @@ type Coordinator struct {
 	failingDeadLetters atomic.Int64 // number of groups
 	drops              *dropReport
 
-	// The term of the last machine, and the time of that term's first one. The runner makes one machine at a time.
-	term    uint64
-	elected time.Time
-	locks   *share.Locks // of that term
+	// The following fields outlive a state machine that is reloaded within one Raft term. They need no lock, because
+	// the runner creates one state machine at a time.
+	term    uint64       // the term in which the newest state machine was created
+	elected time.Time    // when the first state machine of that term was created
+	locks   *share.Locks // the share groups' record locks, which each state machine passes to the next
 }
 
-// New starts a coordinator. The caller must call Wait.
+// New starts a coordinator and registers its admin operations with the broker. The caller must call Wait at shutdown.
 func New(b *broker.Broker, node Node, o Options) *Coordinator {
 	if o.Observer == nil {
 		o.Observer = noObserver{}
 	}
-	c := &Coordinator{broker: b, node: node, scheduler: b.Scheduler, limits: b.Limits, logger: b.Logger, options: o, drops: newDropReport()}
+	c := &Coordinator{
+		broker:    b,
+		node:      node,
+		scheduler: b.Scheduler,
+		limits:    b.Limits,
+		logger:    b.Logger,
+		options:   o,
+		drops:     newDropReport(),
+	}
 	c.runner = statelog.StartRunner(b.Limits.Stopping, node, b.Scheduler, wire.OffsetsTopic, c.newMachine, b.Logger)
 	c.handleOverview()
 	c.handleSettings()
@@ -98,6 +118,7 @@ func (c *Coordinator) Options() Options { return c.options }
 
 func (c *Coordinator) now() time.Time { return c.scheduler.Now() }
 
+// newMachine returns an empty state machine, into which the runner then loads the records of __consumer_offsets.
 func (c *Coordinator) newMachine() *txn.Machine {
 	limits, node := c.limits, c.node
 	if term := node.Term(); term != c.term {
@@ -107,22 +128,28 @@ func (c *Coordinator) newMachine() *txn.Machine {
 		c.locks = new(share.Locks)
 	}
 	m := groups.New(groups.Config{
-		Catalog: c.catalog(),
-		Members: limit.NewQuota(limits.Plan.Members, &limits.Reached.Members),
-		Offsets: limit.NewQuota(limits.Plan.Offsets, &limits.Reached.Offsets), Retention: c.options.OffsetsRetention, Locks: c.locks,
-		Dropped: c.drops.add,
+		Catalog:   c.catalog(),
+		Members:   limit.NewQuota(limits.Plan.Members, &limits.Reached.Members),
+		Offsets:   limit.NewQuota(limits.Plan.Offsets, &limits.Reached.Offsets),
+		Retention: c.options.OffsetsRetention,
+		Locks:     c.locks,
+		Dropped:   c.drops.add,
 	})
 	low, high := node.Clocks(limits.Stopping)
 	m.SetClock(c.now(), low, high)
 	machine := txn.New(m, txn.Config{
-		Memory: limit.NewQuota(limits.Plan.Transactions, &limits.Reached.Transactions), Retention: c.options.TransactionalIDRetention,
-		Elected: c.elected, BootstrapID: node.Catalog().Producers().BootstrapID, MayBegin: c.mayBegin,
+		Memory:      limit.NewQuota(limits.Plan.Transactions, &limits.Reached.Transactions),
+		Retention:   c.options.TransactionalIDRetention,
+		Elected:     c.elected,
+		BootstrapID: node.Catalog().Producers().BootstrapID,
+		MayBegin:    c.mayBegin,
 	})
 	c.options.Observer.NewMachine(machine)
 	return machine
 }
 
-// mayBegin is [catalog.TransactionReader.MayBegin], and counts the refusals.
+// mayBegin reports whether a producer may begin or extend a transaction. It may not while too many aborted transactions
+// are waiting to be purged from the log. Each refusal is counted for the metrics.
 func (c *Coordinator) mayBegin(producer int64) bool {
 	may := c.node.Catalog().Transactions().MayBegin(producer)
 	if !may {
@@ -131,27 +158,33 @@ func (c *Coordinator) mayBegin(producer int64) bool {
 	return may
 }
 
-// Wait waits for the coordinator's goroutines. They end with Limits.Stopping. All requests must have ended.
+// Wait waits for the coordinator's goroutines, which exit when the server's Limits.Stopping context is canceled. All
+// requests must have returned before the call.
 func (c *Coordinator) Wait() {
 	c.tasks.Wait()
 	c.runner.Wait()
 	c.logDrops()
 }
 
-// read looks at a group, if the caller has a right on it. It returns when the state that look has seen is committed.
-func (c *Coordinator) read(caller *broker.Caller, right api.Permission, group string, look func(*txn.Machine, time.Time) error) error {
-	if err := caller.CheckGroup(right, group); err != nil {
+// read checks the caller's permission on a group and calls look with the state machine. It returns once the state that
+// look has seen is known to be committed and up to date.
+func (c *Coordinator) read(
+	caller *broker.Caller, permission api.Permission, group string, look func(*txn.Machine, time.Time) error,
+) error {
+	if err := caller.CheckGroup(permission, group); err != nil {
 		return err
 	}
-	return c.fault(c.runner.Read(c.limits.Stopping, look))
+	return c.groupError(c.runner.Read(c.limits.Stopping, look))
 }
 
-// write changes a group, if the caller has a right on it. It returns when the change is committed. The faults of decide keep
-// their kinds and messages, except for an overload.
+// write checks the caller's permission on a group, calls decide with the state machine, and waits until the change
+// that decide returns is committed. An error from decide is returned as it is, except that Overloaded becomes
+// CoordinatorUnavailable.
 func (c *Coordinator) write(
-	caller *broker.Caller, right api.Permission, group string, decide func(*txn.Machine, time.Time) (statelog.Change, error),
+	caller *broker.Caller, permission api.Permission, group string,
+	decide func(*txn.Machine, time.Time) (statelog.Change, error),
 ) error {
-	if err := caller.CheckGroup(right, group); err != nil {
+	if err := caller.CheckGroup(permission, group); err != nil {
 		return err
 	}
 	var refused error
@@ -160,13 +193,14 @@ func (c *Coordinator) write(
 		return change, nil
 	})
 	if err != nil || errors.Is(refused, errcode.Overloaded) {
-		return c.fault(cmp.Or(err, refused))
+		return c.groupError(cmp.Or(err, refused))
 	}
 	return refused
 }
 
-// consult returns what look says about the machine, whose state may be out of date. Without a machine, it returns the runner's error.
-func consult[T any](c *Coordinator, look func(*txn.Machine, time.Time) T) (value T, err error) {
+// tryPeek calls look with the state machine and returns its result, which may be stale or uncommitted. It fails if no
+// state machine is loaded, for example because this node is not the leader.
+func tryPeek[T any](c *Coordinator, look func(*txn.Machine, time.Time) T) (value T, err error) {
 	err = c.runner.Peek(func(m *txn.Machine, now time.Time) error {
 		value = look(m, now)
 		return nil
@@ -174,23 +208,25 @@ func consult[T any](c *Coordinator, look func(*txn.Machine, time.Time) T) (value
 	return value, err
 }
 
-// peek is like consult, but returns the zero value without a machine. The caller must not rely on its next read or write to fail
-// then, because that may load a new machine.
+// peek calls look with the state machine and returns its result, which may be stale or uncommitted. If no state
+// machine is loaded, peek returns the zero value. The caller must not assume that its next read or write fails in that
+// case, because either may load a new state machine.
 func peek[T any](c *Coordinator, look func(*txn.Machine, time.Time) T) T {
-	value, _ := consult(c, look)
+	value, _ := tryPeek(c, look)
 	return value
 }
 
-// measure is like peek, but loads the machine first. A request uses it to pay for its answer.
+// measure loads the state machine and returns the result of size, or 0 if the load fails. Requests use it to estimate
+// the size of a response, so that they can reserve the memory before they build it.
 func (c *Coordinator) measure(size func(*txn.Machine) int) int {
 	_ = c.runner.Load(c.limits.Stopping) // the request's read tries again
 	return peek(c, func(m *txn.Machine, _ time.Time) int { return size(m) })
 }
 
-// fault turns an error of the runner or the meter into a fault of groups. After most of them, clients look for the coordinator,
-// and try again.
-func (c *Coordinator) fault(err error) error {
-	if _, refused := err.(errcode.Kind); refused || err == nil { // by the machine
+// groupError converts a replication or resource-limit error to an error code that Kafka's clients expect from a
+// coordinator. Most of these codes make the client find the coordinator again and retry.
+func (c *Coordinator) groupError(err error) error {
+	if _, refused := err.(errcode.Kind); refused || err == nil { // a bare code comes from the state machine
 		return err
 	}
 	switch errcode.Of(c.broker.Error(err)).Kind {
@@ -202,7 +238,7 @@ func (c *Coordinator) fault(err error) error {
 	return errcode.New(errcode.NotCoordinator, "%v", err)
 }
 
-// Memory returns the bytes that all members and all offsets need on this node.
+// Memory returns the bytes that group members and committed offsets use on this node.
 func (c *Coordinator) Memory() (members, offsets int64) {
 	_ = c.runner.Peek(func(m *txn.Machine, _ time.Time) error {
 		members, offsets = m.Memory()
@@ -211,24 +247,27 @@ func (c *Coordinator) Memory() (members, offsets int64) {
 	return members, offsets
 }
 
-// maintain loads the machine when the node has become the leader, and expires offsets. Lag and expiry must not wait for the
-// request of a client: all members may be dead.
+// maintain runs until the server stops. It loads the state machine when the node becomes the leader, and regularly
+// deletes expired offsets and transactional ids. Loading cannot be left to the first request, because lag metrics and
+// expiry must work even if all consumers are dead.
 func (c *Coordinator) maintain() {
 	var last *txn.Machine // only its address is used
-	var searched time.Time
+	var lastExpiry time.Time
 	for c.scheduler.Sleep(c.limits.Stopping, loadInterval) == nil {
-		// A new machine waits one interval, in which members that its predecessor could not save come back.
+		// After a load, expiry waits for one interval, so that members that could not be saved have time to rejoin.
 		if m := c.readClock(); m != last {
-			last, searched = m, c.now()
+			last, lastExpiry = m, c.now()
 		}
-		if c.now().Sub(searched) > min(c.options.OffsetsRetention/10, c.options.TransactionalIDRetention/10, maxExpiryInterval) {
+		interval := min(c.options.OffsetsRetention/10, c.options.TransactionalIDRetention/10, maxExpiryInterval)
+		if c.now().Sub(lastExpiry) > interval {
 			c.Expire()
-			searched = c.now()
+			lastExpiry = c.now()
 		}
 	}
 }
 
-// readClock gives the machine the time of a majority, and returns the machine, or nil.
+// readClock loads the state machine and tells it the time according to the clocks of a majority of the nodes. It
+// returns the state machine, or nil if __consumer_offsets does not exist yet or the load fails.
 func (c *Coordinator) readClock() *txn.Machine {
 	ctx := c.limits.Stopping
 	if _, exists := c.node.Catalog().Lookup(wire.OffsetsTopic); !exists || c.runner.Load(ctx) != nil {

@@ -16,7 +16,8 @@ import (
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
-// A machine can be dropped and loaded again between two steps of a request. A step in between must not take the state for empty.
+// A machine can be dropped and loaded again between two steps of a request. A step in between must not take the state
+// for empty.
 func TestMissingMachineIsNotAnEmptyState(t *testing.T) {
 	c := &Coordinator{runner: statelog.StartRunner[*txn.Machine](t.Context(), nil, scheduler.Goroutines{}, "state", nil, slog.New(slog.DiscardHandler))}
 	t.Cleanup(c.runner.Wait)
@@ -36,7 +37,9 @@ func TestTruncatedMembersAreReported(t *testing.T) {
 
 		topic := kmsg.ConsumerMemberAssignmentTopic{Topic: "t", Partitions: make([]int32, api.MaxGroupOffsets+extra)}
 		assignment := kmsg.ConsumerMemberAssignment{Topics: []kmsg.ConsumerMemberAssignmentTopic{topic}}
-		_, truncated = membersOf(nil, &groups.Description{Type: "consumer", Members: []groups.Member{{Assignment: assignment.AppendTo(nil)}}})
+		_, truncated = membersOf(nil, &groups.Description{
+			Type: "consumer", Members: []groups.Member{{Assignment: assignment.AppendTo(nil)}},
+		})
 		require.Equal(t, want, truncated, "partitions")
 	}
 	_, truncated := subscriptionOf(nil, &groups.Member{Share: &share.Member{Topics: []string{"t"}}}, 0)

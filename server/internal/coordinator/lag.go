@@ -15,25 +15,28 @@ import (
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
-// The metrics show maxLags pairs of a group and a topic, and maxPartitionLags partitions of each pair.
+// The lag metrics cover at most maxLags (group, topic) pairs, and at most maxPartitionLags partitions of each pair.
 const (
 	maxLags          = 200
 	maxPartitionLags = 16
 )
 
-// Lag says how far a group has come with a topic.
+// Lag is the consumer lag of one group in one topic.
 type Lag struct {
 	Group   string
 	Topic   string
-	Members int    // of the group
-	Lag     uint64 // number of records that the group has not committed, in partitions with commits; or the backlog of its queues
-	// Position is the sum of the committed offsets, or the number of offsets that are done in the queues.
+	Members int // of the group
+	// Lag is the number of records after the committed offsets; partitions without a committed offset do not count.
+	// For a share group, it is the number of unfinished records.
+	Lag uint64
+	// Position is the sum of the committed offsets. For a share group, it is the number of finished offsets.
 	Position uint64
 	// Partitions has the partitions with the largest lag, in descending order.
 	Partitions []PartitionLag
 }
 
-// OldestAge returns the greatest age, in seconds, among the queues in l.Partitions. It is 0 for a share group without a backlog.
+// OldestAge returns the age, in seconds, of a share group's oldest unfinished record in l.Partitions, or 0 if there is
+// no backlog. known is false for other kinds of groups, and if no age could be measured.
 func (l *Lag) OldestAge() (seconds float64, known bool) {
 	for _, p := range l.Partitions {
 		if p.Queue != nil && p.Queue.Age != nil {
@@ -58,7 +61,8 @@ type groupOffset struct {
 	queue *QueueState // contains GroupOffset.Queue; nil unless the group is a share group
 }
 
-// position returns a number that grows when the group finishes a record. The offset of a queue stays at a slow record.
+// position returns a number that grows whenever the group finishes a record. For a consumer group, it is the committed
+// offset. A share group's start offset would stick at one slow record, so there it is the end offset minus the lag.
 func (o *groupOffset) position() uint64 {
 	if o.Queue != nil {
 		return o.End - min(o.Lag, o.End)
@@ -66,7 +70,7 @@ func (o *groupOffset) position() uint64 {
 	return o.Offset
 }
 
-// progress is what a caller may see of a group's progress.
+// progress holds a group's member count, and its offsets and lags in the topics that a caller may describe.
 type progress struct {
 	members int
 	offsets []groupOffset // in no order
@@ -75,7 +79,8 @@ type progress struct {
 
 var errProgressUnknown = errcode.New(errcode.NotCoordinator, "the leader has changed while it measured the lag: retry")
 
-// confirmedProgress is like progressOf, but fails if the node has lost its machine, in which case the group would seem to have no lag.
+// confirmedProgress returns a group's offsets and lags. Unlike progressOf, it fails if the state machine was missing or
+// replaced during the call, because the group would then wrongly appear to have no lag.
 func (c *Coordinator) confirmedProgress(caller *broker.Caller, d *groups.Description) (progress, error) {
 	identify := func(m *txn.Machine, _ time.Time) *txn.Machine { return m }
 	machine := peek(c, identify)
@@ -86,6 +91,8 @@ func (c *Coordinator) confirmedProgress(caller *broker.Caller, d *groups.Descrip
 	return g, nil
 }
 
+// progressOf returns a group's offsets and lags in the topics that the caller may describe. The result is empty if no
+// state machine is loaded.
 func (c *Coordinator) progressOf(caller *broker.Caller, d *groups.Description) (g progress) {
 	if d.Kind == groups.Share {
 		return c.queueProgress(caller, d.Name)
@@ -117,8 +124,8 @@ func totalLag(offsets []groupOffset) (lag uint64) {
 	return lag
 }
 
-// Lags returns the largest lags, in descending order, if this node leads. They are a part of the server's state, so it checks
-// no rights.
+// Lags returns the largest consumer lags in descending order, or nothing if this node is not the leader. It serves the
+// server's own status and metrics, so it checks no permissions.
 func (c *Coordinator) Lags() []Lag {
 	lags := c.withoutGaps(c.topicLags())
 	var queues []*QueueState
@@ -133,8 +140,9 @@ func (c *Coordinator) Lags() []Lag {
 	return lags
 }
 
-// withoutGaps removes the lag of partitions in which only removed or aborted records follow the group's offset. Many clients commit the
-// offset after their last record, so a group that has read everything would otherwise seem stalled. Like measureAges, it has a budget.
+// withoutGaps sets the lag to 0 for partitions in which only removed or aborted records follow the committed offset.
+// Many clients commit the offset after the last record that they received, so a group that has read everything would
+// otherwise seem stalled. The function stops checking after it has read about ageBytes from the log.
 func (c *Coordinator) withoutGaps(lags []Lag) []Lag {
 	r := ageReader{caller: c.broker.System(), budget: ageBytes}
 	defer r.caller.Meter.Close()
@@ -142,7 +150,12 @@ func (c *Coordinator) withoutGaps(lags []Lag) []Lag {
 		l := &lags[i]
 		for k := range l.Partitions {
 			p := &l.Partitions[k]
-			unread := broker.Span{Partition: broker.Named(l.Topic, int32(p.Partition)), From: p.end - p.Lag, End: p.end, Committed: true}
+			unread := broker.Span{
+				Partition: broker.Named(l.Topic, int32(p.Partition)),
+				From:      p.end - p.Lag,
+				End:       p.end,
+				Committed: true,
+			}
 			if p.Queue == nil && r.isGap(unread) {
 				l.Lag -= p.Lag
 				p.Lag = 0
@@ -153,7 +166,7 @@ func (c *Coordinator) withoutGaps(lags []Lag) []Lag {
 	return largest(lags)
 }
 
-// topicLags returns the largest lags, without ages.
+// topicLags returns the maxLags (group, topic) pairs with the largest lag. It does not measure the ages of records.
 func (c *Coordinator) topicLags() (lags []Lag) {
 	c.measuring.Lock()
 	defer c.measuring.Unlock()
@@ -166,7 +179,9 @@ func (c *Coordinator) topicLags() (lags []Lag) {
 			positions[o.Topic] += o.position()
 		}
 		for topic, each := range byTopic {
-			slices.SortFunc(each, func(a, b PartitionLag) int { return cmp.Or(cmp.Compare(b.Lag, a.Lag), a.Partition-b.Partition) })
+			slices.SortFunc(each, func(a, b PartitionLag) int {
+				return cmp.Or(cmp.Compare(b.Lag, a.Lag), a.Partition-b.Partition)
+			})
 			sum := Lag{Group: d.Name, Topic: topic, Members: g.members, Position: positions[topic]}
 			sum.Partitions = slices.Clone(each[:min(len(each), maxPartitionLags)])
 			for _, p := range each {
@@ -181,7 +196,7 @@ func (c *Coordinator) topicLags() (lags []Lag) {
 	return largest(lags)
 }
 
-// largest sorts lags, and returns the first maxLags.
+// largest sorts lags in descending order and returns at most maxLags of them.
 func largest(lags []Lag) []Lag {
 	slices.SortFunc(lags, func(a, b Lag) int {
 		return cmp.Or(cmp.Compare(b.Lag, a.Lag), cmp.Compare(a.Group, b.Group), cmp.Compare(a.Topic, b.Topic))
@@ -189,7 +204,7 @@ func largest(lags []Lag) []Lag {
 	return lags[:min(len(lags), maxLags)]
 }
 
-// GroupClass is a type of groups, and a state.
+// GroupClass is a group type and a group state, such as "consumer" and "Stable". The metrics count groups by class.
 type GroupClass struct{ Type, State string }
 
 // statesOf has the states that an existing group of each kind can have.
@@ -199,7 +214,8 @@ var statesOf = map[groups.Kind][]groups.State{
 	groups.Share:    {groups.Empty, groups.Stable},
 }
 
-// CountGroups returns the number of groups in each class, even if it is 0. Only the leader has groups. It checks no rights.
+// CountGroups returns the number of groups for each combination of type and state, including counts of 0. On a
+// follower, all counts are 0. It checks no permissions.
 func (c *Coordinator) CountGroups() map[GroupClass]int {
 	counts := map[GroupClass]int{}
 	for kind, states := range statesOf {
@@ -215,26 +231,31 @@ func (c *Coordinator) CountGroups() map[GroupClass]int {
 	return counts
 }
 
-// The history has the lags of the maxSampled groups with the largest lag, for each sampleInterval of the last hour.
+// The lag history takes a sample every sampleInterval and keeps it for an hour. A sample covers the maxSampled groups
+// with the largest lag.
 const (
 	sampleInterval = 10 * time.Second
 	maxSamples     = int(time.Hour / sampleInterval)
 	maxSampled     = 500
 )
 
-// lagHistory has the lags that this node has seen as the leader. It needs 3 MB at most, because it has hashes instead of names.
+// lagHistory holds the last hour of group lags that this node has measured as the leader. It stores hashes instead of
+// group names, so that it never needs more than 3 MB.
 type lagHistory struct {
 	mu      sync.Mutex
 	samples []lagsAt // the oldest first
 }
 
+// lagsAt is one sample of the lag history: the total lags of groups at one time.
 type lagsAt struct {
 	time time.Time
 	lags []hashedLag
 }
 
+// hashedLag is the total lag of a group, which is identified by the hash of its name.
 type hashedLag struct{ group, lag uint64 }
 
+// groupSeed seeds the hashes of group names in the lag history.
 var groupSeed = maphash.MakeSeed()
 
 // recordLags adds a sample to the history at each interval, until the server stops.
@@ -248,6 +269,8 @@ func (c *Coordinator) recordLags() {
 	}
 }
 
+// largestLags returns the total lags of the maxSampled groups that are furthest behind. It returns nil if this node is
+// not the leader, or if its state machine is replaced during the call.
 func (c *Coordinator) largestLags() (lags []hashedLag) {
 	c.measuring.Lock()
 	defer c.measuring.Unlock()

@@ -15,18 +15,24 @@ import (
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
-// answeredMemory is the memory, in bytes, for a group or an offset in an answer, without its strings.
-const answeredMemory = 384
+// responseItemMemory is the memory, in bytes, that a request reserves for each group, offset or transactional id in
+// its response, not counting strings.
+const responseItemMemory = 384
 
-// Pending is a request that may wait for other members. It does not refer to its arguments, so their memory can be freed.
+// Pending is a JoinGroup or SyncGroup request whose response may have to wait for other members. It keeps no reference
+// to the request's arguments, so their memory can be freed during the wait.
 type Pending[T any] struct {
 	coordinator *Coordinator
 	value       T
-	done        chan error // has room for the outcome
+	done        chan error // buffered, so that the state machine never blocks on it
 }
 
-// begin begins a request, if the caller has the right read on the group.
-func begin[T any](c *Coordinator, caller *broker.Caller, group string, decide func(*txn.Machine, time.Time, func(T, error)) statelog.Change) *Pending[T] {
+// begin starts a JoinGroup or SyncGroup request without waiting for its response. It requires read permission on the
+// group. decide runs under the state machine's lock, and receives the callback that completes the request.
+func begin[T any](
+	c *Coordinator, caller *broker.Caller, group string,
+	decide func(*txn.Machine, time.Time, func(T, error)) statelog.Change,
+) *Pending[T] {
 	p := &Pending[T]{coordinator: c, done: make(chan error, 1)}
 	if err := caller.CheckGroup(api.PermissionRead, group); err != nil {
 		p.done <- err
@@ -38,17 +44,17 @@ func begin[T any](c *Coordinator, caller *broker.Caller, group string, decide fu
 		err = c.runner.Begin(c.limits.Stopping, func(m *txn.Machine, now time.Time) statelog.Change {
 			return decide(m, now, func(value T, err error) {
 				p.value = value
-				p.done <- c.fault(err)
+				p.done <- c.groupError(err)
 			})
 		})
 	}
 	if err != nil {
-		p.done <- c.fault(err)
+		p.done <- c.groupError(err)
 	}
 	return p
 }
 
-// Wait returns the answer. It waits only while the client is connected.
+// Wait waits for the response. It returns NotCoordinator if the client disconnects or the server stops first.
 func (p *Pending[T]) Wait(caller *broker.Caller) (none T, err error) {
 	ctx, cancel := caller.Meter.Watch(p.coordinator.broker.Limits.Stopping)
 	defer cancel()
@@ -59,7 +65,8 @@ func (p *Pending[T]) Wait(caller *broker.Caller) (none T, err error) {
 	return p.value, err
 }
 
-// Join is [groups.Machine.Join], or a [groups.MixedJoin] for a consumer group. The caller pays for the member.
+// Join serves JoinGroup, both for a classic group and for a classic member of a KIP-848 consumer group. It requires
+// read permission on the group, and charges the member's memory to the caller.
 func (c *Coordinator) Join(caller *broker.Caller, group string, r groups.JoinRequest) *Pending[groups.JoinResponse] {
 	r.Owner = caller.Meter.Owner()
 	if caller.MayUseGroup(api.PermissionRead, group) && c.hasConsumers(group) {
@@ -68,24 +75,28 @@ func (c *Coordinator) Join(caller *broker.Caller, group string, r groups.JoinReq
 		p.done <- err
 		return p
 	}
-	return begin(c, caller, group, func(m *txn.Machine, now time.Time, answer func(groups.JoinResponse, error)) statelog.Change {
-		return m.Join(now, group, r, answer)
-	})
+	join := func(m *txn.Machine, now time.Time, respond func(groups.JoinResponse, error)) statelog.Change {
+		return m.Join(now, group, r, respond)
+	}
+	return begin(c, caller, group, join)
 }
 
-// hasConsumers is [groups.Machine.HasConsumers]. If the result is out of date, the machine lets the client try again.
+// hasConsumers reports whether a group is a KIP-848 consumer group with members. A stale result is harmless, because
+// the state machine then rejects the join with a retriable error.
 func (c *Coordinator) hasConsumers(group string) bool {
 	_ = c.runner.Load(c.limits.Stopping) // the request's write tries again
 	return peek(c, func(m *txn.Machine, _ time.Time) bool { return m.HasConsumers(group) })
 }
 
-// joinConsumers serves the join of a classic member to a consumer group. Like a heartbeat of the consumer protocol, it needs the
-// permission to describe its topics.
-func (c *Coordinator) joinConsumers(caller *broker.Caller, group string, r *groups.JoinRequest) (groups.JoinResponse, error) {
+// joinConsumers serves a classic member's JoinGroup in a KIP-848 consumer group. Like ConsumerGroupHeartbeat, it
+// requires describe permission on the subscribed topics.
+func (c *Coordinator) joinConsumers(
+	caller *broker.Caller, group string, r *groups.JoinRequest,
+) (groups.JoinResponse, error) {
 	refusal := groups.JoinResponse{Member: r.Member}
 	j, err := r.Translate(group, c.catalog(), caller.Meter.Take)
 	if err != nil {
-		return refusal, c.joinFault(err)
+		return refusal, c.joinError(err)
 	}
 	if err := checkSubscriber(caller, group, j.Heartbeat.Topics); err != nil {
 		return refusal, err
@@ -93,7 +104,7 @@ func (c *Coordinator) joinConsumers(caller *broker.Caller, group string, r *grou
 	j.Heartbeat.TopicsVersion = c.node.Catalog().TopicsVersion()
 	err = c.write(caller, api.PermissionRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
 		if caller.Meter.Gone() {
-			return statelog.Change{}, errGone
+			return statelog.Change{}, errClientGone
 		}
 		return m.RegisterClassic(now, group, j)
 	})
@@ -107,29 +118,32 @@ func (c *Coordinator) joinConsumers(caller *broker.Caller, group string, r *grou
 		return refusal, err
 	}
 	var a groups.JoinResponse
-	err = c.write(caller, api.PermissionRead, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
+	reconcile := func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
 		change, a, err = m.ReconcileClassic(now, group, j)
 		return change, err
-	})
-	if err != nil {
+	}
+	if err := c.write(caller, api.PermissionRead, group, reconcile); err != nil {
 		return refusal, err
 	}
 	return a, nil
 }
 
-// Sync is [groups.Machine.Sync].
+// Sync serves SyncGroup, with which a classic member gets its assignment. It requires read permission on the group.
 func (c *Coordinator) Sync(caller *broker.Caller, group string, r groups.SyncRequest) *Pending[groups.SyncResponse] {
-	return begin(c, caller, group, func(m *txn.Machine, now time.Time, answer func(groups.SyncResponse, error)) statelog.Change {
-		return m.Sync(now, group, r, answer)
-	})
+	syncGroup := func(m *txn.Machine, now time.Time, respond func(groups.SyncResponse, error)) statelog.Change {
+		return m.Sync(now, group, r, respond)
+	}
+	return begin(c, caller, group, syncGroup)
 }
 
-// Heartbeat is [groups.Machine.Heartbeat]. It needs the right read, and waits only if it has news for the member.
+// Heartbeat serves the Heartbeat request of the classic protocol. It requires read permission on the group. Success is
+// reported at once, but an error such as Rebalancing is reported only when the state that causes it is committed.
 func (c *Coordinator) Heartbeat(caller *broker.Caller, group string, s groups.Sender) error {
 	if err := caller.CheckGroup(api.PermissionRead, group); err != nil {
 		return err
 	}
-	// In a mixed group, the classic members may be the only ones that are running, so they too must notice new partitions.
+	// In a mixed group, the classic members may be the only ones that are running, so they too must notice new
+	// partitions.
 	r := groups.ConsumerRequest{Member: s.ID, TopicsVersion: c.node.Catalog().TopicsVersion()}
 	needsAssignment := false
 	heartbeat := func(m *txn.Machine, now time.Time) error {
@@ -148,12 +162,14 @@ func (c *Coordinator) Heartbeat(caller *broker.Caller, group string, s groups.Se
 	return c.read(caller, api.PermissionRead, group, heartbeat)
 }
 
-// Leave is [groups.Machine.Leave]. refused is valid if err is nil.
+// Leave serves LeaveGroup. It requires read permission on the group. If err is nil, refused holds an error or nil for
+// each member.
 func (c *Coordinator) Leave(caller *broker.Caller, group string, members []groups.Sender) (refused []error, err error) {
-	err = c.write(caller, api.PermissionRead, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
+	leave := func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
 		change, refused, err = m.Leave(now, group, members)
 		return change, err
-	})
+	}
+	err = c.write(caller, api.PermissionRead, group, leave)
 	return refused, err
 }
 
@@ -163,7 +179,8 @@ type Description struct {
 	Err error
 }
 
-// Describe describes groups with their members. It needs the right describe on each. The error is that of the meter.
+// Describe describes groups and their members. It requires describe permission on each group, and reports failures per
+// group. It returns an error only if it cannot reserve the memory for the response.
 func (c *Coordinator) Describe(caller *broker.Caller, names ...string) ([]Description, error) {
 	all := make([]Description, len(names))
 	var allowed []*Description
@@ -190,16 +207,16 @@ func (c *Coordinator) Describe(caller *broker.Caller, names ...string) ([]Descri
 	})
 	if err != nil {
 		for _, d := range allowed {
-			*d = Description{groups.Description{Name: d.Name}, c.fault(err)}
+			*d = Description{groups.Description{Name: d.Name}, c.groupError(err)}
 		}
 	}
 	return all, nil
 }
 
-// List returns the groups that the caller may describe, or all if it may describe the cluster. They have no members, and are sorted
-// by name. The error is that of the meter, or else a fault of the kind NotCoordinator.
+// List returns the groups that the caller may describe, or all groups if the caller may describe the cluster. They are
+// sorted by name, and their members are omitted. It fails with a resource-limit error or with NotCoordinator.
 func (c *Coordinator) List(caller *broker.Caller) (all []groups.Description, err error) {
-	if err := caller.Meter.Take(c.measure((*txn.Machine).Count) * answeredMemory); err != nil {
+	if err := caller.Meter.Take(c.measure((*txn.Machine).Count) * responseItemMemory); err != nil {
 		return nil, err
 	}
 	err = c.runner.Read(c.limits.Stopping, func(m *txn.Machine, _ time.Time) error {
@@ -210,7 +227,9 @@ func (c *Coordinator) List(caller *broker.Caller) (all []groups.Description, err
 		return nil, errcode.New(errcode.NotCoordinator, "%v", err)
 	}
 	if !caller.MayUseCluster(api.PermissionDescribe) {
-		all = slices.DeleteFunc(all, func(d groups.Description) bool { return !caller.MayUseGroup(api.PermissionDescribe, d.Name) })
+		all = slices.DeleteFunc(all, func(d groups.Description) bool {
+			return !caller.MayUseGroup(api.PermissionDescribe, d.Name)
+		})
 	}
 	slices.SortFunc(all, func(a, b groups.Description) int { return cmp.Compare(a.Name, b.Name) })
 	return all, nil

@@ -5,13 +5,13 @@ import (
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
-// Observer is told of decisions that neither the log nor a response may ever show, such as the locks of a request whose response
-// gets lost. The simulator checks them against its model. The methods must not change their arguments, and must not call the
-// coordinator. All but NewMachine are called under the machine's lock, before the records of the decision are appended.
+// Observer lets the simulator check decisions that may never appear in the log or in a response, such as the record
+// locks taken by a request whose response is lost. The methods must not modify their arguments or call the coordinator.
+// All except NewMachine are called under the state machine's lock, before the decision is appended to the log.
 type Observer interface {
 	// NewMachine is called with each machine before it is loaded.
 	NewMachine(m *txn.Machine)
-	// Acknowledging is called before [share.Machine.Acknowledge], and its result afterwards.
+	// Acknowledging is called before [share.Machine.Acknowledge], and the function that it returns is called after.
 	Acknowledging(r *share.AckRequest) (applied func())
 	// Acquired, Settled, SessionEnded and Redriven accompany the corresponding methods of [share.Machine].
 	Acquired(h share.Holder, deliveries []share.Delivery)
@@ -20,7 +20,7 @@ type Observer interface {
 	Redriven(partition uint32, jobs []share.Failure)
 }
 
-// noObserver is the observer of a real server.
+// noObserver is the [Observer] that is used outside the simulator. It does nothing.
 type noObserver struct{}
 
 func (noObserver) NewMachine(*txn.Machine)                 {}

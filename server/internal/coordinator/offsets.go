@@ -17,63 +17,70 @@ import (
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
-// Offset is the offset of a group in a partition.
+// Offset is one partition of a request that commits, fetches or deletes a group's offsets, together with its result.
 type Offset struct {
 	Partition broker.PartitionRef
 	groups.Offset
-	// Unstable is set by a fetch if an open transaction has another offset.
+	// Unstable is set by a fetch if an open transaction has a pending offset commit for the partition.
 	Unstable bool
 	// Err is why the request was refused for this partition alone.
 	Err error
 }
 
-// partition returns a partition that has been resolved.
+// partition returns o's partition in the form that package groups uses. o.Partition must have been resolved.
 func (o *Offset) partition() groups.Partition {
 	return groups.Partition{Topic: o.Partition.Topic(), Index: o.Partition.Index(), Number: o.Partition.Number()}
 }
 
-// name returns the topic and the index of a partition that has been resolved.
+// name returns o's partition as "topic/index". o.Partition must have been resolved.
 func (o *Offset) name() string { return fmt.Sprint(o.Partition.Topic(), "/", o.Partition.Index()) }
 
-// resolve sets Err for each partition that is unknown, or on whose topic the caller lacks a right.
-func (c *Coordinator) resolve(caller *broker.Caller, right api.Permission, offsets []Offset) error {
+// resolve looks up the partition of each offset. It sets Err if the partition does not exist, or if the caller does not
+// have the permission on its topic. It returns an error if this node cannot serve the request at all.
+func (c *Coordinator) resolve(caller *broker.Caller, permission api.Permission, offsets []Offset) error {
 	if err := c.runner.Load(c.limits.Stopping); err != nil { // otherwise a name could still mean a deleted topic
-		return c.fault(err)
+		return c.groupError(err)
 	}
 	for i := range offsets {
-		_, err := caller.ResolveOnLeader(right, &offsets[i].Partition)
-		if concernsNode(err) {
-			return c.fault(err)
+		_, err := caller.ResolveOnLeader(permission, &offsets[i].Partition)
+		if isNodeError(err) {
+			return c.groupError(err)
 		}
 		offsets[i].Err = err
 	}
 	return nil
 }
 
-// concernsNode reports whether an error of [broker.Caller.ResolveOnLeader] says nothing about the partition.
-func concernsNode(err error) bool {
+// isNodeError reports whether the lookup of a partition failed because this node is not the leader or is overloaded.
+// Such an error fails the whole request instead of one partition.
+func isNodeError(err error) bool {
 	return errors.Is(err, errcode.NotLeader) || errors.Is(err, errcode.Overloaded)
 }
 
-// Commit stores offsets in one entry. It needs the right read on the group, and on each topic. The caller pays for them. r has
-// the sender and the retention. Commit sets Err for each offset, unless it returns an error.
+// Commit serves OffsetCommit, and stores the offsets atomically. It requires read permission on the group and on each
+// topic, and charges the offsets' memory to the caller. Only Sender and Retention need to be set in r. Unless Commit
+// returns an error, it reports the result for each offset in its Err field.
 //
-// Commit logs commits from outside the group, because tools reset a group that way. But consumers that choose their own partitions send
-// such commits all the time. repeated says that the connection's last commit was for this group; then Commit logs only a step back.
-func (c *Coordinator) Commit(caller *broker.Caller, group string, r groups.CommitRequest, offsets []Offset, repeated bool) error {
+// A commit by a non-member is written to the server's log, because that is how tools reset a group. However, consumers
+// with manually assigned partitions send such commits all the time. So if repeated is true, which means that the
+// connection's previous commit was for the same group, only a commit that rewinds an offset is logged.
+func (c *Coordinator) Commit(
+	caller *broker.Caller, group string, r groups.CommitRequest, offsets []Offset, repeated bool,
+) error {
 	reset := false
 	err := c.commit(caller, group, &r, offsets, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
-		reset = r.Generation < 0 && (!repeated || stepsBack(m, group, &r))
+		reset = r.Generation < 0 && (!repeated || rewinds(m, group, &r))
 		return m.Commit(now, group, &r)
 	})
 	if reset {
-		c.logOffsets(caller, "offsets set", group, offsets, func(o *Offset) string { return fmt.Sprint(o.name(), ":", o.Next) })
+		describe := func(o *Offset) string { return fmt.Sprint(o.name(), ":", o.Next) }
+		c.logOffsets(caller, "offsets set", group, offsets, describe)
 	}
 	return err
 }
 
-// stepsBack reports whether a commit lowers an offset of a group.
-func stepsBack(m *txn.Machine, group string, r *groups.CommitRequest) bool {
+// rewinds reports whether a commit lowers at least one of the group's committed offsets.
+func rewinds(m *txn.Machine, group string, r *groups.CommitRequest) bool {
 	for p, o := range r.Offsets {
 		if old, ok := m.Offset(group, p); ok && o.Next < old.Next {
 			return true
@@ -82,11 +89,13 @@ func stepsBack(m *txn.Machine, group string, r *groups.CommitRequest) bool {
 	return false
 }
 
-// maxLoggedOffsets is the number of offsets that a line of the log names.
+// maxLoggedOffsets is the maximum number of offsets that are listed in one log message.
 const maxLoggedOffsets = 20
 
 // logOffsets logs the offsets whose change has succeeded. If all have failed, it logs nothing.
-func (c *Coordinator) logOffsets(caller *broker.Caller, event, group string, offsets []Offset, describe func(*Offset) string) {
+func (c *Coordinator) logOffsets(
+	caller *broker.Caller, event, group string, offsets []Offset, describe func(*Offset) string,
+) {
 	var named []string
 	count := 0
 	for i := range offsets {
@@ -99,11 +108,13 @@ func (c *Coordinator) logOffsets(caller *broker.Caller, event, group string, off
 		}
 	}
 	if count > 0 {
-		c.broker.LogChange(caller.Origin(), nil, event, "group", group, "count", count, "offsets", strings.Join(named, " "))
+		c.broker.LogChange(caller.Origin(), nil, event,
+			"group", group, "count", count, "offsets", strings.Join(named, " "))
 	}
 }
 
-// commit completes r with the valid offsets, and makes the change that decide returns for it.
+// commit is the common part of plain and transactional offset commits. It checks permissions, copies the valid offsets
+// into r, commits the change that decide returns, and sets Err for each offset that failed.
 func (c *Coordinator) commit(caller *broker.Caller, group string, r *groups.CommitRequest, offsets []Offset,
 	decide func(*txn.Machine, time.Time) (statelog.Change, error)) error {
 	if err := caller.CheckGroup(api.PermissionRead, group); err != nil {
@@ -112,7 +123,9 @@ func (c *Coordinator) commit(caller *broker.Caller, group string, r *groups.Comm
 	if err := c.resolve(caller, api.PermissionRead, offsets); err != nil {
 		return err
 	}
-	r.Owner, r.Offsets, r.TopicIDs = caller.Meter.Owner(), make(map[groups.Partition]groups.Offset, len(offsets)), map[string][16]byte{}
+	r.Owner = caller.Meter.Owner()
+	r.Offsets = make(map[groups.Partition]groups.Offset, len(offsets))
+	r.TopicIDs = map[string][16]byte{}
 	for i := range offsets {
 		o := &offsets[i]
 		if o.Err != nil || o.Check() != nil {
@@ -125,7 +138,7 @@ func (c *Coordinator) commit(caller *broker.Caller, group string, r *groups.Comm
 			r.TopicIDs[p.Topic] = caller.TopicID(broker.Topic(t))
 		}
 	}
-	refused := c.payForCommit(caller, group, r)
+	refused := c.reserveCommitMemory(caller, group, r)
 	if refused == nil {
 		refused = c.write(caller, api.PermissionRead, group, decide)
 	}
@@ -135,16 +148,18 @@ func (c *Coordinator) commit(caller *broker.Caller, group string, r *groups.Comm
 	return nil
 }
 
-func (c *Coordinator) payForCommit(caller *broker.Caller, group string, r *groups.CommitRequest) error {
+// reserveCommitMemory checks the size of an offset commit, and charges the memory for its records to the caller.
+func (c *Coordinator) reserveCommitMemory(caller *broker.Caller, group string, r *groups.CommitRequest) error {
 	size, err := r.Size(group)
 	if err != nil {
 		return err
 	}
-	return c.fault(caller.Meter.Take(2 * size))
+	return c.groupError(caller.Meter.Take(2 * size))
 }
 
-// Fetch sets the offsets that a group has in these partitions, and leaves the others unchanged. It needs the right describe on
-// the group, and on each topic. Unless sender is nil, [groups.Machine.CheckFetch] must accept it.
+// Fetch serves OffsetFetch: it fills in the group's committed offset for each element of offsets that has one. It
+// requires describe permission on the group and on each topic. In a KIP-848 group, a non-nil sender must be a member
+// with a current epoch.
 func (c *Coordinator) Fetch(caller *broker.Caller, group string, sender *groups.Sender, offsets []Offset) error {
 	if err := c.resolve(caller, api.PermissionDescribe, offsets); err != nil {
 		return err
@@ -163,15 +178,18 @@ func (c *Coordinator) Fetch(caller *broker.Caller, group string, sender *groups.
 	})
 }
 
-// FetchAll is like Fetch, for all offsets of a group in topics that the caller may describe. They are sorted by topic. failed
-// is an error of the meter.
-func (c *Coordinator) FetchAll(caller *broker.Caller, group string, sender *groups.Sender) (offsets []Offset, refused, failed error) {
+// FetchAll returns all committed offsets of a group in the topics that the caller may describe, sorted by topic and
+// partition. refused is an error for this group, as from [Coordinator.Fetch]. failed is a resource-limit error.
+func (c *Coordinator) FetchAll(
+	caller *broker.Caller, group string, sender *groups.Sender,
+) (offsets []Offset, refused, failed error) {
 	leave, err := caller.Meter.EnterScan()
 	if err != nil {
 		return nil, nil, err
 	}
 	defer leave()
-	if err := caller.Meter.Take(c.measure(func(m *txn.Machine) int { return m.Size(group).Offsets }) * answeredMemory); err != nil {
+	count := c.measure(func(m *txn.Machine) int { return m.Size(group).Offsets })
+	if err := caller.Meter.Take(count * responseItemMemory); err != nil {
 		return nil, nil, err
 	}
 	var all map[groups.Partition]groups.Offset
@@ -201,14 +219,16 @@ func comparePartitions(a, b groups.Partition) int {
 	return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Index, b.Index))
 }
 
-var errForbiddenOffsets = errcode.New(errcode.GroupForbidden, "the group has offsets in a topic that the user may not read")
+var errForbiddenOffsets = errcode.New(errcode.GroupForbidden,
+	"the group has offsets in a topic that the user may not read")
 
-// Delete deletes an empty group with its offsets. It needs the right delete on the group. Unless an ACL allows that, it also needs
-// read on the offsets' topics, because grants on any topic count for groups that are not reserved.
+// Delete deletes an empty group and its offsets. It requires delete permission on the group. For a group that is not
+// reserved, a grant on any topic can imply that permission. So unless an explicit ACL allows the deletion, the caller
+// also needs read permission on each topic in which the group has offsets.
 func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 	leave, err := caller.Meter.EnterScan()
 	if err != nil {
-		return c.fault(err)
+		return c.groupError(err)
 	}
 	defer leave()
 	var partitions []groups.Partition
@@ -239,9 +259,10 @@ func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 		return errForbiddenOffsets
 	}
 	for more := true; more; {
-		err := c.write(caller, api.PermissionDelete, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
+		deleteSome := func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
 			if shares {
-				if slices.ContainsFunc(m.Shares.Partitions(group), forbidden) { // a worker has begun a queue since the check
+				// A worker may have started to read another topic since the check above.
+				if slices.ContainsFunc(m.Shares.Partitions(group), forbidden) {
 					return change, errForbiddenOffsets
 				}
 				change, more, err = m.Shares.Delete(group)
@@ -253,8 +274,8 @@ func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 			change, partitions = m.Delete(now, group, partitions, false)
 			more = len(partitions) > 0
 			return change, nil
-		})
-		if err != nil {
+		}
+		if err := c.write(caller, api.PermissionDelete, group, deleteSome); err != nil {
 			return err
 		}
 	}
@@ -262,8 +283,8 @@ func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 	return nil
 }
 
-// DeleteOffsets deletes a group's offsets in these partitions. It needs the right delete on the group, and read on each topic.
-// It sets Err for the offsets that stay because a member subscribes to their topic: see [groups.Machine.Subscribed].
+// DeleteOffsets serves OffsetDelete. It requires delete permission on the group and read permission on each topic. An
+// offset in a topic to which a member subscribes is kept, and its Err is set to errcode.Subscribed.
 func (c *Coordinator) DeleteOffsets(caller *broker.Caller, group string, offsets []Offset) error {
 	if group == "" {
 		return errcode.InvalidGroup
@@ -273,7 +294,7 @@ func (c *Coordinator) DeleteOffsets(caller *broker.Caller, group string, offsets
 	}
 	leave, err := caller.Meter.EnterScan()
 	if err != nil {
-		return c.fault(err)
+		return c.groupError(err)
 	}
 	defer leave()
 	var partitions []groups.Partition
@@ -286,7 +307,7 @@ func (c *Coordinator) DeleteOffsets(caller *broker.Caller, group string, offsets
 	partitions = slices.Compact(partitions)
 	for {
 		var subscribed map[string]bool
-		err := c.write(caller, api.PermissionDelete, group, func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
+		deleteSome := func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
 			if m.Summary(group).State == groups.Dead || m.Shares.Has(group) {
 				return change, errcode.UnknownGroup
 			}
@@ -296,7 +317,8 @@ func (c *Coordinator) DeleteOffsets(caller *broker.Caller, group string, offsets
 			partitions = slices.DeleteFunc(partitions, func(p groups.Partition) bool { return subscribed[p.Topic] })
 			change, partitions = m.Delete(now, group, partitions, true)
 			return change, nil
-		})
+		}
+		err := c.write(caller, api.PermissionDelete, group, deleteSome)
 		for i := range offsets {
 			if o := &offsets[i]; o.Err == nil && subscribed[o.Partition.Topic()] {
 				o.Err = errcode.Subscribed
@@ -333,7 +355,7 @@ func (c *Coordinator) Expire() {
 	}
 }
 
-// list returns all groups in the order of their names, if this node leads.
+// list returns all groups sorted by name, or nothing if this node is not the leader. It checks no permissions.
 func (c *Coordinator) list() []groups.Description {
 	all := peek(c, func(m *txn.Machine, _ time.Time) []groups.Description { return m.List() })
 	slices.SortFunc(all, func(a, b groups.Description) int { return cmp.Compare(a.Name, b.Name) })

@@ -16,14 +16,15 @@ import (
 )
 
 const (
-	// maxShownTopics is the number of topics that a [api.GroupSummary] names.
+	// maxShownTopics is the maximum number of topics that an [api.GroupSummary] lists.
 	maxShownTopics = 10
-	// shownMemory is about the memory, in bytes, for a group, an offset or an assigned partition in an answer.
-	shownMemory = 600
-	// escapeFactor is the greatest number of bytes that JSON needs for one byte of a text.
+	// jsonItemMemory estimates the memory, in bytes, for one group, offset or assigned partition in a JSON response.
+	jsonItemMemory = 600
+	// escapeFactor is the most bytes that JSON needs to encode one byte of a string, as in \u0000.
 	escapeFactor = 6
 )
 
+// handleOverview registers the admin operations that list, describe, reset and delete groups.
 func (c *Coordinator) handleOverview() {
 	broker.Handle(c.broker, api.ListGroups, c.listGroups)
 	broker.Handle(c.broker, api.DescribeGroup, c.describeGroup)
@@ -32,8 +33,9 @@ func (c *Coordinator) handleOverview() {
 	broker.Handle(c.broker, api.DeleteGroupOffsets, c.deleteGroupOffsets)
 }
 
+// listGroups returns one page of the groups that match a query and that the caller may describe, with their lags.
 func (c *Coordinator) listGroups(caller *broker.Caller, q api.GroupQuery) (list api.GroupList, err error) {
-	if err := caller.Meter.Take(q.Limit * shownMemory); err != nil {
+	if err := caller.Meter.Take(q.Limit * jsonItemMemory); err != nil {
 		return list, err
 	}
 	leave, err := caller.Meter.EnterScan()
@@ -59,9 +61,16 @@ func (c *Coordinator) listGroups(caller *broker.Caller, q api.GroupQuery) (list 
 		offsets := inTopic(g.offsets, q.Topic)
 		if q.Topic == "" || len(offsets) > 0 {
 			topics := topicsOf(offsets)
-			topics = append([]string{}, topics[:min(len(topics), maxShownTopics)]...) // a copy, so that the others are garbage
+			// Copy the names, so that the rest of the array can be garbage collected.
+			topics = append([]string{}, topics[:min(len(topics), maxShownTopics)]...)
 			found = append(found, api.GroupSummary{
-				Name: d.Name, Type: d.Kind.String(), State: string(d.State), Members: g.members, Lag: totalLag(offsets), Topics: topics, Hidden: g.hidden,
+				Name:    d.Name,
+				Type:    d.Kind.String(),
+				State:   string(d.State),
+				Members: g.members,
+				Lag:     totalLag(offsets),
+				Topics:  topics,
+				Hidden:  g.hidden,
 			})
 		}
 	}
@@ -83,7 +92,7 @@ func compareGroups(q *api.GroupQuery, a, b api.GroupSummary) int {
 	return cmp.Compare(a.Name, b.Name)
 }
 
-// inTopic removes the offsets of other topics, unless topic is "".
+// inTopic filters offsets in place, and returns those in the given topic. If topic is "", it returns all of them.
 func inTopic(offsets []groupOffset, topic string) []groupOffset {
 	return slices.DeleteFunc(offsets, func(o groupOffset) bool { return topic != "" && o.Topic != topic })
 }
@@ -97,6 +106,8 @@ func topicsOf(offsets []groupOffset) (topics []string) {
 	return slices.Compact(topics)
 }
 
+// describeGroup returns a group's members, offsets and lag history. If there are too many offsets for one response, it
+// keeps those with the largest lag.
 func (c *Coordinator) describeGroup(caller *broker.Caller, s api.GroupSelection) (g api.Group, err error) {
 	leave, err := caller.Meter.EnterScan()
 	if err != nil {
@@ -110,15 +121,23 @@ func (c *Coordinator) describeGroup(caller *broker.Caller, s api.GroupSelection)
 	offsets := inTopic(seen.offsets, s.Topic)
 	members, truncated := membersOf(caller, &d)
 	g = api.Group{
-		Name: s.Group, Type: d.Kind.String(), State: string(d.State), Protocol: d.Protocol, Lag: totalLag(offsets), Members: members,
-		Hidden: seen.hidden, History: []api.LagSample{}, Offsets: []api.GroupOffset{}, Truncated: truncated || len(offsets) > api.MaxGroupOffsets,
+		Name:      s.Group,
+		Type:      d.Kind.String(),
+		State:     string(d.State),
+		Protocol:  d.Protocol,
+		Lag:       totalLag(offsets),
+		Members:   members,
+		Hidden:    seen.hidden,
+		History:   []api.LagSample{},
+		Offsets:   []api.GroupOffset{},
+		Truncated: truncated || len(offsets) > api.MaxGroupOffsets,
 	}
 	if g.Hidden == 0 {
 		g.History = c.history.of(s.Group)
 	}
 	slices.SortFunc(offsets, func(a, b groupOffset) int { return cmp.Compare(b.Lag, a.Lag) })
 	var queues []*QueueState
-	memory := len(g.Members) * shownMemory
+	memory := len(g.Members) * jsonItemMemory
 	for _, o := range offsets[:min(len(offsets), api.MaxGroupOffsets)] {
 		if s.Topic == "" {
 			o.Metadata = ""
@@ -127,9 +146,9 @@ func (c *Coordinator) describeGroup(caller *broker.Caller, s api.GroupSelection)
 			queues = append(queues, o.queue)
 		}
 		g.Offsets = append(g.Offsets, o.GroupOffset)
-		memory += shownMemory + escapeFactor*len(o.Metadata)
+		memory += jsonItemMemory + escapeFactor*len(o.Metadata)
 	}
-	if !caller.Meter.TryTake(memory) { // a wait would keep the group without paying
+	if !caller.Meter.TryTake(memory) { // waiting would hold g in memory that is not accounted for
 		return api.Group{}, limit.ErrExhausted
 	}
 	c.measureAges(queues)
@@ -139,7 +158,8 @@ func (c *Coordinator) describeGroup(caller *broker.Caller, s api.GroupSelection)
 	return g, nil
 }
 
-// inspect returns a group that exists, and its offsets. It needs the right describe.
+// inspect returns a group's description, offsets and lags, or UnknownGroup if the group does not exist. It requires
+// describe permission on the group.
 func (c *Coordinator) inspect(caller *broker.Caller, name string) (d groups.Description, g progress, err error) {
 	all, err := c.Describe(caller, name)
 	if err != nil {
@@ -154,7 +174,7 @@ func (c *Coordinator) inspect(caller *broker.Caller, name string) (d groups.Desc
 	count := c.measure(func(m *txn.Machine) int { return m.Size(name).Offsets })
 	each := limit.GrowthFactor * offsetMemory
 	if d.Kind == groups.Share {
-		each = shownMemory
+		each = jsonItemMemory
 	}
 	if err := caller.Meter.Take(count * each); err != nil {
 		return d, g, err
@@ -163,24 +183,27 @@ func (c *Coordinator) inspect(caller *broker.Caller, name string) (d groups.Desc
 	return d, g, err
 }
 
-// offsetMemory is about the size of an offset, in bytes.
+// offsetMemory estimates the memory, in bytes, for a copy of one committed offset.
 const offsetMemory = 64
 
-// membersOf describes the members of a group, and reports whether a limit has made it leave something out.
+// membersOf converts a group's members to the form of the admin API. truncated reports whether members, partitions or
+// topics were omitted to limit the size of the response.
 func membersOf(caller *broker.Caller, d *groups.Description) (_ []api.GroupMember, truncated bool) {
 	members, assigned := []api.GroupMember{}, 0
 	shown := d.Members[:min(len(d.Members), api.MaxGroupMembers)]
 	for _, m := range shown {
 		all := []api.Assignment{}
 		if c := m.Consumer; c != nil {
-			named, _ := NamePartitions(caller, c.Assigned[:min(len(c.Assigned), max(api.MaxGroupOffsets-assigned, 0))]) // it leaves out hidden topics
+			remaining := max(api.MaxGroupOffsets-assigned, 0)
+			// The error only says that topics were omitted because the caller may not describe them.
+			named, _ := NamePartitions(caller, c.Assigned[:min(len(c.Assigned), remaining)])
 			assigned += len(c.Assigned)
 			for _, t := range named {
 				all = append(all, api.Assignment{Topic: t.Topic, Partitions: t.Partitions})
 			}
 		}
 		if s := m.Share; s != nil {
-			all = sharedTopics(caller, s, &assigned)
+			all = shareAssignment(caller, s, &assigned)
 		}
 		d.Assigned(&m, func(topic []byte, partition int32) {
 			assigned++
@@ -200,16 +223,21 @@ func membersOf(caller *broker.Caller, d *groups.Description) (_ []api.GroupMembe
 		subscription, cut := subscriptionOf(caller, &m, api.MaxGroupOffsets/len(shown))
 		truncated = truncated || cut
 		members = append(members, api.GroupMember{
-			ID: m.ID, Instance: m.Instance, ClientID: m.ClientID, Host: strings.TrimPrefix(m.ClientHost, "/"), Type: kind.String(),
-			Assignment: all, Subscription: subscription,
+			ID:           m.ID,
+			Instance:     m.Instance,
+			ClientID:     m.ClientID,
+			Host:         strings.TrimPrefix(m.ClientHost, "/"),
+			Type:         kind.String(),
+			Assignment:   all,
+			Subscription: subscription,
 		})
 	}
 	return members, truncated || len(shown) < len(d.Members) || assigned > api.MaxGroupOffsets
 }
 
-// sharedTopics returns the topics of a share group's member that the caller may describe. It adds their partitions to assigned, and
-// leaves out the topics beyond api.MaxGroupOffsets.
-func sharedTopics(caller *broker.Caller, m *share.Member, assigned *int) []api.Assignment {
+// shareAssignment returns the assignment of a share group member: all partitions of each subscribed topic that the
+// caller may describe. It adds the number of partitions to *assigned, and stops when that exceeds api.MaxGroupOffsets.
+func shareAssignment(caller *broker.Caller, m *share.Member, assigned *int) []api.Assignment {
 	all := []api.Assignment{}
 	for _, name := range m.Topics {
 		t, err := caller.Topic(name)
@@ -259,7 +287,7 @@ func subscriptionOf(caller *broker.Caller, m *groups.Member, maxTopics int) (_ *
 	return s, len(names) > maxTopics
 }
 
-// countWithout returns the number of partitions that are not among others, which are sorted.
+// countWithout returns how many elements of partitions are not in others. others must be sorted.
 func countWithout(partitions, others []assignor.Partition) (n int) {
 	for _, p := range partitions {
 		if _, found := slices.BinarySearchFunc(others, p, assignor.Compare); !found {
@@ -273,8 +301,10 @@ func (c *Coordinator) deleteGroup(caller *broker.Caller, g api.GroupName) (api.N
 	return api.None{}, explainRefusal(g.Group, c.Delete(caller, g.Group))
 }
 
+// deleteGroupOffsets deletes a group's committed offsets in one topic or, for a share group, its delivery state there.
 func (c *Coordinator) deleteGroupOffsets(caller *broker.Caller, s api.GroupTopic) (none api.None, err error) {
-	if err := cmp.Or(caller.CheckGroup(api.PermissionDelete, s.Group), caller.CheckTopic(api.PermissionRead, s.Topic)); err != nil {
+	err = cmp.Or(caller.CheckGroup(api.PermissionDelete, s.Group), caller.CheckTopic(api.PermissionRead, s.Topic))
+	if err != nil {
 		return none, err
 	}
 	g, err := c.describeGroup(caller, api.GroupSelection(s))
@@ -297,6 +327,7 @@ func (c *Coordinator) deleteGroupOffsets(caller *broker.Caller, s api.GroupTopic
 	return none, explainRefusal(s.Group, cmp.Or(err, firstRefusal(offsets)))
 }
 
+// firstRefusal returns the first per-partition error in offsets, or nil.
 func firstRefusal(offsets []Offset) (err error) {
 	for i := range offsets {
 		err = cmp.Or(err, offsets[i].Err)
@@ -304,13 +335,15 @@ func firstRefusal(offsets []Offset) (err error) {
 	return err
 }
 
-// explainRefusal adds a message to the bare kinds with which the machine refuses a change. Kafka's protocol has only codes for them.
+// explainRefusal turns a bare error code about a group into a message for users of the admin API. The state machine
+// returns bare codes because Kafka's protocol has no field for a message.
 func explainRefusal(group string, err error) error {
 	switch err {
 	case errcode.UnknownGroup:
 		return errcode.New(errcode.UnknownGroup, "group %.250q does not exist", group)
 	case errcode.GroupNotEmpty, errcode.Subscribed, errcode.UnknownMember, errcode.Rebalancing:
-		return errcode.New(errcode.GroupNotEmpty, "group %.250q has members: stop them first (static and crashed ones stay until their sessions end)", group)
+		return errcode.New(errcode.GroupNotEmpty,
+			"group %.250q has members: stop them first (static and crashed ones stay until their sessions end)", group)
 	}
 	return err
 }

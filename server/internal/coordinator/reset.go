@@ -15,7 +15,8 @@ import (
 	"github.com/zue-log/zue/server/internal/groups"
 )
 
-// resetGroup changes all offsets in one entry, except that a share group needs one for each [share.MaxMoves] partitions.
+// resetGroup resets a group's offsets, like kafka-consumer-groups --reset-offsets. The reset is atomic, except that a
+// share group is reset in steps of [share.MaxMoves] partitions.
 func (c *Coordinator) resetGroup(caller *broker.Caller, r api.Reset) (result api.ResetResult, err error) {
 	if err := caller.CheckGroup(api.PermissionRead, r.Group); err != nil {
 		return result, err
@@ -33,7 +34,8 @@ func (c *Coordinator) resetGroup(caller *broker.Caller, r api.Reset) (result api
 	case err != nil:
 		return result, err
 	case r.Share && !shares:
-		return result, errcode.New(errcode.Contradiction, "group %.250q exists, and is not a share group: delete it, or use another name", r.Group)
+		return result, errcode.New(errcode.Contradiction,
+			"group %.250q exists, and is not a share group: delete it, or use another name", r.Group)
 	}
 	offsets, err := c.planReset(caller, &r, old)
 	if err != nil {
@@ -50,18 +52,19 @@ func (c *Coordinator) resetGroup(caller *broker.Caller, r api.Reset) (result api
 	}
 	refused := firstRefusal(offsets)
 	if err == nil && refused != nil && slices.ContainsFunc(offsets, func(o Offset) bool { return o.Err == nil }) {
-		// A topic or a permission has gone since the plan. The kind tells the client that something was applied.
+		// A topic or a permission was removed after planReset. The code IO tells the client that a part was applied.
 		return result, errcode.New(errcode.IO, "only some offsets were changed: %v", refused)
 	}
 	return result, explainRefusal(r.Group, cmp.Or(err, refused))
 }
 
-// partitionName identifies a partition as a client does.
+// partitionName identifies a partition by its topic's name and its index in the topic.
 type partitionName struct {
 	topic string
 	index int32
 }
 
+// changesOf pairs each new offset of a reset with the group's previous offset in that partition, if it had one.
 func changesOf(old progress, offsets []Offset) (changes []api.ResetOffset) {
 	before := map[partitionName]*uint64{}
 	for _, o := range old.offsets {
@@ -69,12 +72,18 @@ func changesOf(old progress, offsets []Offset) (changes []api.ResetOffset) {
 	}
 	for _, o := range offsets {
 		topic, index := o.Partition.Topic(), o.Partition.Index()
-		changes = append(changes, api.ResetOffset{Topic: topic, Partition: index, From: before[partitionName{topic, index}], To: uint64(o.Next)})
+		changes = append(changes, api.ResetOffset{
+			Topic:     topic,
+			Partition: index,
+			From:      before[partitionName{topic, index}],
+			To:        uint64(o.Next),
+		})
 	}
 	return changes
 }
 
-// planReset returns the offsets to commit. base has the group's own offsets.
+// planReset computes the offsets that a reset would commit, without changing anything. base holds the group's current
+// offsets.
 func (c *Coordinator) planReset(caller *broker.Caller, r *api.Reset, base progress) (offsets []Offset, err error) {
 	if r.ToGroup != "" {
 		if _, base, err = c.inspect(caller, r.ToGroup); err != nil {
@@ -103,25 +112,27 @@ func (c *Coordinator) planReset(caller *broker.Caller, r *api.Reset, base progre
 			return nil, err
 		}
 		if len(offsets)+len(selected) > api.MaxGroupOffsets {
-			return nil, errcode.New(errcode.InvalidPartitions, "a reset can have at most %d partitions: name fewer topics", api.MaxGroupOffsets)
+			return nil, errcode.New(errcode.InvalidPartitions,
+				"a reset can have at most %d partitions: name fewer topics", api.MaxGroupOffsets)
 		}
 		offsets = append(offsets, selected...)
 	}
 	if len(offsets) == 0 {
 		return nil, errcode.New(errcode.Contradiction, "there is no offset for these partitions to start from")
 	}
-	if err := caller.Meter.Take(len(offsets) * shownMemory); err != nil {
+	if err := caller.Meter.Take(len(offsets) * jsonItemMemory); err != nil {
 		return nil, err
 	}
 	failures := make([]error, len(offsets)) // the message should name the first partition, and not the quickest
 	err = caller.EachPartition(len(offsets), func(i int) error {
-		failures[i] = target.fit(caller, &offsets[i])
+		failures[i] = target.clamp(caller, &offsets[i])
 		return failures[i]
 	})
 	return offsets, cmp.Or(cmp.Or(failures...), err)
 }
 
-// topicsToReset returns the sorted topics of a reset. base has the offsets of the other group, or else the group's own.
+// topicsToReset returns the sorted topics to which a reset applies: those that the request names, or else those in
+// base. base holds the offsets of r.ToGroup if the reset copies that group, and otherwise the group's own offsets.
 func topicsToReset(r *api.Reset, base progress) ([]string, error) {
 	topics := r.Topics
 	switch {
@@ -133,9 +144,11 @@ func topicsToReset(r *api.Reset, base progress) ([]string, error) {
 			topics = append(topics, o.Topic)
 		}
 	case base.hidden > 0:
-		return nil, errcode.New(errcode.TopicForbidden, "the group also has offsets in topics that the user may not read: name a topic")
+		return nil, errcode.New(errcode.TopicForbidden,
+			"the group also has offsets in topics that the user may not read: name a topic")
 	case len(base.offsets) == 0:
-		return nil, errcode.New(errcode.Contradiction, "the group has no offsets that say which topics to reset: name a topic")
+		return nil, errcode.New(errcode.Contradiction,
+			"the group has no offsets that say which topics to reset: name a topic")
 	default:
 		topics = topicsOf(base.offsets)
 	}
@@ -143,16 +156,18 @@ func topicsToReset(r *api.Reset, base progress) ([]string, error) {
 	return slices.Compact(topics), nil
 }
 
-// resetTarget says where a reset moves a group.
+// resetTarget describes the new offsets that an offset reset asks for.
 type resetTarget struct {
-	// byTopic has an offset for each partition that moves. If it is nil, all partitions move to time or, without that, to offset.
+	// byTopic holds the new offset of each partition to reset. If it is nil, all partitions are reset to time or, if
+	// time is nil too, to offset.
 	byTopic map[string]map[int32]groups.Offset
 	time    *time.Time
 	offset  int64
-	// exact says that the client has spelled out the offsets, so that the partitions must have them.
+	// exact means that the client gave explicit offsets. An offset out of range is then an error, and is not clamped.
 	exact bool
 }
 
+// targetOf returns the new offsets that a reset request asks for. base holds the offsets to shift or to copy.
 func targetOf(r *api.Reset, base progress) (t resetTarget, err error) {
 	ways := []bool{r.To != "", r.Shift != nil, r.ToGroup != "", len(r.Offsets) > 0}
 	if len(slices.DeleteFunc(ways, func(given bool) bool { return !given })) != 1 {
@@ -178,6 +193,7 @@ func targetOf(r *api.Reset, base progress) (t resetTarget, err error) {
 	return t, nil
 }
 
+// parseTarget parses the destination of an offset reset: earliest, latest, an offset, or an RFC 3339 time.
 func parseTarget(to string) (resetTarget, error) {
 	switch to {
 	case api.Earliest, "start":
@@ -191,16 +207,19 @@ func parseTarget(to string) (resetTarget, error) {
 	if at, err := time.Parse(time.RFC3339, to); err == nil {
 		return resetTarget{time: &at}, nil
 	}
-	return resetTarget{}, errcode.New(errcode.Contradiction, "to %q: must be earliest, latest, an offset, or a time such as 2026-01-05T10:00:00Z", to)
+	return resetTarget{}, errcode.New(errcode.Contradiction,
+		"to %q: must be earliest, latest, an offset, or a time such as 2026-01-05T10:00:00Z", to)
 }
 
+// add records the new offset of one partition. It rejects a duplicate partition, and metadata that is too long.
 func (t *resetTarget) add(o api.NewOffset) error {
 	if _, twice := t.byTopic[o.Topic][o.Partition]; twice {
 		return errcode.New(errcode.Contradiction, "%s/%d is given twice", o.Topic, o.Partition)
 	}
 	offset := groups.Offset{Next: int64(o.Offset), Metadata: o.Metadata}
 	if offset.Check() != nil {
-		return errcode.New(errcode.Contradiction, "the metadata of %s/%d: must have at most %d characters", o.Topic, o.Partition, groups.MaxMetadata)
+		return errcode.New(errcode.Contradiction,
+			"the metadata of %s/%d: must have at most %d characters", o.Topic, o.Partition, groups.MaxMetadata)
 	}
 	if t.byTopic[o.Topic] == nil {
 		t.byTopic[o.Topic] = map[int32]groups.Offset{}
@@ -209,8 +228,8 @@ func (t *resetTarget) add(o api.NewOffset) error {
 	return nil
 }
 
-// offsetsIn returns the wanted offsets in a topic, which may be outside of their partitions. only is empty, or has the sorted
-// partitions that may move.
+// offsetsIn returns the requested offsets for the partitions of a topic. They may still be out of range. If only is not
+// empty, it must be sorted, and restricts the result to these partitions.
 func (t *resetTarget) offsetsIn(topic broker.Topic, only []int32) (offsets []Offset, err error) {
 	for _, index := range append(slices.Sorted(maps.Keys(t.byTopic[topic.Name])), only...) {
 		if index < 0 || int(index) >= len(topic.Partitions) {
@@ -233,8 +252,10 @@ func (t *resetTarget) offsetsIn(topic broker.Topic, only []int32) (offsets []Off
 	return offsets, nil
 }
 
-// fit turns a wanted offset into one that its partition has. This is the one rule for all resets: see [api.ResetGroup].
-func (t *resetTarget) fit(caller *broker.Caller, o *Offset) error {
+// clamp sets o.Next to the final offset of a reset. It looks up the offset for t.time, if that is set, and limits the
+// result to the range from the log start offset to the last stable offset. An explicit offset outside that range is an
+// error. [api.ResetGroup] documents this rule for users.
+func (t *resetTarget) clamp(caller *broker.Caller, o *Offset) error {
 	wanted := uint64(o.Next)
 	bounds, err := caller.Bounds(o.Partition)
 	if err == nil && t.time != nil {
@@ -245,7 +266,8 @@ func (t *resetTarget) fit(caller *broker.Caller, o *Offset) error {
 	}
 	within := min(max(wanted, bounds.Start), bounds.Stable)
 	if t.exact && within != wanted {
-		return errcode.New(errcode.OutOfRange, "offset %d of %s: must be between its first offset, %d, and its end, %d", wanted, o.name(), bounds.Start, bounds.Stable)
+		return errcode.New(errcode.OutOfRange, "offset %d of %s: must be between its first offset, %d, and its end, %d",
+			wanted, o.name(), bounds.Start, bounds.Stable)
 	}
 	o.Next = int64(within)
 	return nil

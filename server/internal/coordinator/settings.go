@@ -15,14 +15,17 @@ import (
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
+// configuredGroups is the internal operation that asks the leader for the groups that override a setting.
 var configuredGroups = api.Op[api.None, []string]{Name: "group.configured", OnLeader: true}
 
+// handleSettings registers the admin operations for group settings, which Kafka calls group configs.
 func (c *Coordinator) handleSettings() {
 	broker.Handle(c.broker, api.DescribeGroupSettings, c.settings)
 	broker.Handle(c.broker, api.AlterGroup, c.configure)
 	broker.Handle(c.broker, configuredGroups, c.configured)
 }
 
+// settings returns all settings of a group, including defaults. It requires describe-configs permission on the group.
 func (c *Coordinator) settings(caller *broker.Caller, g api.GroupName) (all api.GroupSettings, err error) {
 	err = c.read(caller, api.PermissionDescribeConfigs, g.Group, func(m *txn.Machine, _ time.Time) error {
 		for _, s := range m.Settings(g.Group) {
@@ -33,6 +36,8 @@ func (c *Coordinator) settings(caller *broker.Caller, g api.GroupName) (all api.
 	return all, err
 }
 
+// configure changes the settings of a group atomically. It requires alter-configs permission on the group, and write
+// permission on the dead-letter topic if the request sets a dead-letter setting.
 func (c *Coordinator) configure(caller *broker.Caller, s api.GroupChange) (struct{}, error) {
 	var changes []groups.SettingChange
 	for _, name := range slices.Sorted(maps.Keys(s.Settings)) {
@@ -41,13 +46,14 @@ func (c *Coordinator) configure(caller *broker.Caller, s api.GroupChange) (struc
 	by := groups.Author{Owner: caller.Meter.Owner(), User: caller.User().Name, MayWrite: func(topic string) error {
 		return caller.CheckTopic(api.PermissionWrite, topic)
 	}}
-	err := c.write(caller, api.PermissionAlterConfigs, s.Group, func(m *txn.Machine, _ time.Time) (statelog.Change, error) {
+	alter := func(m *txn.Machine, _ time.Time) (statelog.Change, error) {
 		change, err := m.Configure(s.Group, by, changes, s.Replace)
 		if s.DryRun {
 			change = statelog.Change{}
 		}
 		return change, err
-	})
+	}
+	err := c.write(caller, api.PermissionAlterConfigs, s.Group, alter)
 	if err != nil || s.DryRun {
 		return struct{}{}, err
 	}
@@ -55,15 +61,18 @@ func (c *Coordinator) configure(caller *broker.Caller, s api.GroupChange) (struc
 	for _, setting := range changes {
 		described = append(described, setting.Name+"="+*cmp.Or(setting.Value, new("default")))
 	}
-	c.broker.LogChange(caller.Origin(), nil, "group altered", "group", s.Group, "settings", errcode.Shorten(strings.Join(described, " ")), "replace", s.Replace)
+	c.broker.LogChange(caller.Origin(), nil, "group altered",
+		"group", s.Group, "settings", errcode.Shorten(strings.Join(described, " ")), "replace", s.Replace)
 	return struct{}{}, nil
 }
 
-// Configured returns the sorted names of the groups that have set a setting. It needs the right describe-configs on the cluster, and a leader.
+// Configured returns the sorted names of the groups that override at least one setting. It requires describe-configs
+// permission on the cluster. A follower forwards the call to the leader.
 func (c *Coordinator) Configured(caller *broker.Caller) ([]string, error) {
 	return broker.Call(caller, configuredGroups, struct{}{})
 }
 
+// configured runs on the leader, and returns the sorted names of the groups that override at least one setting.
 func (c *Coordinator) configured(caller *broker.Caller, _ struct{}) (names []string, err error) {
 	if err := caller.CheckCluster(api.PermissionDescribeConfigs); err != nil {
 		return nil, err
@@ -73,5 +82,5 @@ func (c *Coordinator) configured(caller *broker.Caller, _ struct{}) (names []str
 		return nil
 	})
 	slices.Sort(names)
-	return names, c.fault(err)
+	return names, c.groupError(err)
 }

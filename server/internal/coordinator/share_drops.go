@@ -13,13 +13,15 @@ import (
 )
 
 const (
-	// dropInterval is the time between two searches for expired jobs, and between two reports of dropped jobs in the log.
+	// dropInterval is how often the leader looks for records that were removed before a share group finished them,
+	// and logs the jobs that share groups have dropped.
 	dropInterval = time.Second
-	// maxDropLines is the number of lines in one report. A further line counts the remaining jobs.
+	// maxDropLines limits the log messages about dropped jobs per dropInterval. One more message counts the rest.
 	maxDropLines = 100
 )
 
-// dropReport collects the jobs that share groups have dropped while this node has led.
+// dropReport collects dropped jobs for the metrics and the server's log. A job is dropped when a share group gives up
+// on its record without writing a dead letter. Only drops during this node's leadership are included.
 type dropReport struct {
 	mu       sync.Mutex
 	totals   map[share.State]uint64 // by reason, since the start of the server
@@ -32,7 +34,8 @@ func newDropReport() *dropReport {
 	return &dropReport{totals: map[share.State]uint64{share.Rejected: 0, share.Exhausted: 0, share.Expired: 0}}
 }
 
-// add runs on the node's goroutine, so it leaves the logging to logDrops.
+// add counts dropped jobs. It runs on the replication node's goroutine, which must not block, so it leaves the logging
+// to logDrops.
 func (r *dropReport) add(drops []share.Drop) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -46,6 +49,7 @@ func (r *dropReport) add(drops []share.Drop) {
 	}
 }
 
+// takeUnlogged returns and clears the drops that are not logged yet, and the number of jobs omitted from that list.
 func (r *dropReport) takeUnlogged() (drops []share.Drop, omitted uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -54,25 +58,29 @@ func (r *dropReport) takeUnlogged() (drops []share.Drop, omitted uint64) {
 	return drops, omitted
 }
 
-// DropTotals returns the number of jobs that were dropped for each reason while this node has led.
+// DropTotals returns, by reason, how many jobs share groups have given up on without a dead letter while this node was
+// the leader.
 func (c *Coordinator) DropTotals() map[share.State]uint64 {
 	c.drops.mu.Lock()
 	defer c.drops.mu.Unlock()
 	return maps.Clone(c.drops.totals)
 }
 
-// DroppedJobs is [share.Machine.Dropped], if this node leads. It checks no permissions.
+// DroppedJobs returns, by share group, the number of jobs that were given up on without a dead letter, and that no
+// operator has redriven or dismissed yet. It returns nil on a follower, and checks no permissions.
 func (c *Coordinator) DroppedJobs() map[string]int {
 	return peek(c, func(m *txn.Machine, _ time.Time) map[string]int { return m.Shares.Dropped() })
 }
 
-// watchDrops finds the jobs that expire while no worker runs, and logs all dropped jobs, until the server stops.
+// watchDrops runs until the server stops, and logs the jobs that share groups drop. It also looks for unfinished jobs
+// whose records were removed, so that their loss is reported even while no worker is running.
 func (c *Coordinator) watchDrops() {
 	for c.scheduler.Sleep(c.limits.Stopping, dropInterval) == nil {
 		names := peek(c, func(m *txn.Machine, _ time.Time) []string { return m.Shares.Names() })
 		slices.Sort(names)
 		for _, group := range names {
-			// The next round tries again. A queue that begins late still begins at offset 0, so it reports all expired jobs.
+			// The next round tries again. A queue that begins late still begins at offset 0, so it reports all expired
+			// jobs.
 			_ = c.startAddedQueues(group)
 			c.expireJobs(group)
 		}
@@ -80,8 +88,8 @@ func (c *Coordinator) watchDrops() {
 	}
 }
 
-// startAddedQueues begins a group's queues in the partitions that were added to its topics. Without a queue, the jobs of such a partition
-// would show in no lag, and could expire without a report.
+// startAddedQueues initializes a share group's delivery state for partitions that were added to its topics. Until then,
+// the records of such a partition do not count as lag, and retention could remove them without a report.
 func (c *Coordinator) startAddedQueues(group string) error {
 	system := c.broker.System()
 	topics := map[string]bool{}
@@ -91,14 +99,17 @@ func (c *Coordinator) startAddedQueues(group string) error {
 	}
 	for _, name := range slices.Sorted(maps.Keys(topics)) {
 		topic, _ := c.node.Catalog().Lookup(name) // it is empty if the topic was just deleted
-		for peek(c, func(m *txn.Machine, _ time.Time) bool { return len(m.Shares.Added(group, topic.Partitions)) > 0 }) {
+		hasAdded := func(m *txn.Machine, _ time.Time) bool { return len(m.Shares.Added(group, topic.Partitions)) > 0 }
+		for peek(c, hasAdded) {
 			var refused error
-			err := c.runner.Write(c.limits.Stopping, func(m *txn.Machine, now time.Time) (change statelog.Change, _ error) {
-				if added := m.Shares.Added(group, topic.Partitions); len(added) > 0 { // so the group exists, and keeps its owner
+			start := func(m *txn.Machine, now time.Time) (change statelog.Change, _ error) {
+				if added := m.Shares.Added(group, topic.Partitions); len(added) > 0 {
+					// The group exists and keeps its owner, so none is passed.
 					change, refused = m.Shares.Start(now, group, "", added)
 				}
 				return change, nil
-			})
+			}
+			err := c.runner.Write(c.limits.Stopping, start)
 			if err := cmp.Or(err, refused); err != nil {
 				return err
 			}
@@ -107,7 +118,7 @@ func (c *Coordinator) startAddedQueues(group string) error {
 	return nil
 }
 
-// expireJobs drops the jobs of a group that are before the log start offsets.
+// expireJobs marks a share group's unfinished records below the log start offsets as expired.
 func (c *Coordinator) expireJobs(group string) {
 	_ = c.runner.Peek(func(m *txn.Machine, _ time.Time) error { // without a machine, there are no jobs
 		m.Shares.Expire(group, c.logStart)
@@ -121,6 +132,7 @@ func (c *Coordinator) logStart(partition uint32) uint64 {
 	return u.Start
 }
 
+// logDrops logs warnings about the jobs that share groups have dropped since the last call.
 func (c *Coordinator) logDrops() {
 	const message = "share group dropped jobs; zue-client group failed lists them"
 	drops, omitted := c.drops.takeUnlogged()

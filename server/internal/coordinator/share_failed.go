@@ -17,27 +17,31 @@ import (
 )
 
 const (
-	// maxShownRanges bounds a jobList, so that two of them fit into a frame between nodes. A partition counts as partitionRanges ranges.
+	// maxShownRanges limits the offset ranges in a list of failed jobs, so that a response with two lists fits into
+	// one frame between nodes. Each listed partition counts as partitionRanges additional ranges.
 	maxShownRanges, partitionRanges = 55_000, 4
-	// rangeMemory is about the memory, in bytes, for a range in a response.
+	// rangeMemory estimates the memory, in bytes, for one range of failed offsets in a response.
 	rangeMemory = 200
-	// searchBytes is how much a redrive reads to find the records that compaction has removed. Each range that it reads or finds counts
-	// as at least minSearchBytes.
+	// searchBytes limits how much of the log a redrive reads to learn which failed records compaction has removed.
+	// Each offset range that the redrive reads or finds counts as at least minSearchBytes.
 	searchBytes, minSearchBytes = 256 << 20, 16 << 10
 )
 
+// handleFailedJobs registers the admin operations that list, redrive and forget the failed jobs of share groups.
 func (c *Coordinator) handleFailedJobs() {
 	broker.Handle(c.broker, api.ListFailedJobs, c.listFailedJobs)
 	broker.Handle(c.broker, api.RedriveJobs, c.redrive)
 	broker.Handle(c.broker, api.ForgetJobs, c.forgetJobs)
 }
 
-// jobList builds a list of at most about maxShownRanges ranges.
+// jobList builds the list of a share group's failed jobs for a response. It counts all jobs, but lists only about
+// maxShownRanges offset ranges.
 type jobList struct {
 	api.JobList
 	ranges int
 }
 
+// add counts the failed jobs of one partition, and lists their offset ranges until the list is full.
 func (l *jobList) add(p broker.PartitionRef, failures []share.Failure) {
 	var ranges []api.JobRange
 	for _, f := range failures {
@@ -53,21 +57,24 @@ func (l *jobList) add(p broker.PartitionRef, failures []share.Failure) {
 	}
 }
 
-// failedQueue is a queue with failed jobs.
+// failedQueue holds the offsets in one partition on which a share group has given up.
 type failedQueue struct {
 	partition broker.PartitionRef
 	failures  []share.Failure
 }
 
-// failedQueues returns the selected queues that have failed jobs, and a result with the counts of the other failed jobs.
-// The caller needs a permission on the group and on the topics of these queues.
-func (c *Coordinator) failedQueues(caller *broker.Caller, right api.Permission, query api.JobQuery) (found []failedQueue, result api.FailedJobs, err error) {
-	if err := caller.CheckGroup(right, query.Group); err != nil {
+// failedQueues returns the failed jobs of a share group by partition, limited to query.Topic if that is set. result
+// counts the jobs that are not listed: those whose offsets are no longer known, and those whose dead letters are not
+// written yet. The caller must have the given permission on the group and on each topic with failed jobs.
+func (c *Coordinator) failedQueues(
+	caller *broker.Caller, permission api.Permission, query api.JobQuery,
+) (found []failedQueue, result api.FailedJobs, err error) {
+	if err := caller.CheckGroup(permission, query.Group); err != nil {
 		return nil, result, err
 	}
 	if query.Topic != "" {
 		_, missing := caller.FindTopic(query.Topic)
-		if err := cmp.Or(caller.CheckTopic(right, query.Topic), missing); err != nil {
+		if err := cmp.Or(caller.CheckTopic(permission, query.Topic), missing); err != nil {
 			return nil, result, err
 		}
 	}
@@ -76,7 +83,9 @@ func (c *Coordinator) failedQueues(caller *broker.Caller, right api.Permission, 
 		return nil, result, err
 	}
 	defer leave()
-	ranges := c.measure(func(m *txn.Machine) int { return m.Size(query.Group).Offsets + m.Shares.Listed(query.Group) })
+	ranges := c.measure(func(m *txn.Machine) int {
+		return m.Size(query.Group).Offsets + m.Shares.ListedSpans(query.Group)
+	})
 	if err := caller.Meter.Take(ranges * rangeMemory); err != nil {
 		return nil, result, err
 	}
@@ -84,8 +93,9 @@ func (c *Coordinator) failedQueues(caller *broker.Caller, right api.Permission, 
 	if err != nil {
 		return nil, result, err
 	}
-	if hidden > 0 && query.Topic == "" && right != api.PermissionDescribe {
-		return nil, result, errcode.New(errcode.TopicForbidden, "the group also reads topics that the user may not read: name a topic")
+	if hidden > 0 && query.Topic == "" && permission != api.PermissionDescribe {
+		return nil, result, errcode.New(errcode.TopicForbidden,
+			"the group also reads topics that the user may not read: name a topic")
 	}
 	if query.Topic != "" {
 		queues = slices.DeleteFunc(queues, func(q Queue) bool { return q.Partition.Topic() != query.Topic })
@@ -107,11 +117,12 @@ func (c *Coordinator) failedQueues(caller *broker.Caller, right api.Permission, 
 		return nil
 	})
 	for _, q := range found {
-		err = cmp.Or(err, caller.CheckTopic(right, q.partition.Topic()))
+		err = cmp.Or(err, caller.CheckTopic(permission, q.partition.Topic()))
 	}
 	return found, result, err
 }
 
+// listFailedJobs returns the offsets on which a share group has given up, whether dead-lettered or dropped.
 func (c *Coordinator) listFailedJobs(caller *broker.Caller, query api.JobQuery) (api.FailedJobs, error) {
 	queues, result, err := c.failedQueues(caller, api.PermissionDescribe, query)
 	if err != nil {
@@ -125,6 +136,8 @@ func (c *Coordinator) listFailedJobs(caller *broker.Caller, query api.JobQuery) 
 	return result, nil
 }
 
+// redrive makes a share group deliver its failed jobs again. Jobs whose records are no longer in the topic stay failed,
+// and the result lists them as Removed.
 func (c *Coordinator) redrive(caller *broker.Caller, query api.JobQuery) (api.FailedJobs, error) {
 	queues, result, err := c.failedQueues(caller, api.PermissionRead, query)
 	if err != nil {
@@ -143,15 +156,17 @@ func (c *Coordinator) redrive(caller *broker.Caller, query api.JobQuery) (api.Fa
 		gone.add(q.partition, removed)
 	}
 	result.Removed = gone.JobList
-	result.Jobs, err = c.changeFailures(queues, func(m *share.Machine, partition uint32) (statelog.Change, []share.Failure) {
+	redriveQueue := func(m *share.Machine, partition uint32) (statelog.Change, []share.Failure) {
 		change, moved := m.Redrive(query.Group, partition, present[partition])
 		c.options.Observer.Redriven(partition, moved)
 		return change, moved
-	})
+	}
+	result.Jobs, err = c.changeFailures(queues, redriveQueue)
 	c.broker.LogChange(caller.Origin(), err, "jobs redriven", "group", query.Group, "count", result.Jobs.Count)
 	return result, err
 }
 
+// forgetJobs removes dropped jobs, and optionally dead-lettered ones, from a share group's list of failed jobs.
 func (c *Coordinator) forgetJobs(caller *broker.Caller, query api.JobsToForget) (api.FailedJobs, error) {
 	queues, _, err := c.failedQueues(caller, api.PermissionRead, query.JobQuery)
 	if err != nil {
@@ -164,7 +179,8 @@ func (c *Coordinator) forgetJobs(caller *broker.Caller, query api.JobsToForget) 
 	return api.FailedJobs{Jobs: jobs}, err
 }
 
-// changeFailures makes a change for each queue, and then waits for all of them. It returns the jobs that the changes concern.
+// changeFailures calls decide for each partition with failed jobs, appends the resulting changes, and waits until all
+// of them are committed. It returns the jobs that decide reported as affected.
 func (c *Coordinator) changeFailures(
 	queues []failedQueue, decide func(m *share.Machine, partition uint32) (statelog.Change, []share.Failure),
 ) (_ api.JobList, err error) {
@@ -182,18 +198,21 @@ func (c *Coordinator) changeFailures(
 		}
 	}
 	for range queues {
-		err = cmp.Or(err, c.scheduler.Await(context.Background(), committed)) // each append and barrier ends, at the latest with the node's timeout
+		// No deadline is needed: each append and each read index completes within the node's own timeout.
+		err = cmp.Or(err, c.scheduler.Await(context.Background(), committed))
 	}
 	return jobs.JobList, err
 }
 
-// recordSearch finds out which failed jobs still have their records.
+// recordSearch determines which failed jobs of a share group can be delivered again, because neither retention nor
+// compaction has removed their records.
 type recordSearch struct {
 	caller *broker.Caller
 	budget int // bytes; when it is used up, the search assumes that compaction has removed nothing more
 }
 
-// divide returns the failed offsets of a queue that have records, and the others. start is the log start offset.
+// divide splits a partition's failed offsets into those whose records still exist and those whose records were removed.
+// start is the log start offset.
 func (s *recordSearch) divide(q failedQueue, start uint64) (present []share.Range, removed []share.Failure, err error) {
 	for _, f := range q.failures {
 		var found []share.Range
@@ -217,13 +236,15 @@ func (s *recordSearch) divide(q failedQueue, start uint64) (present []share.Rang
 	return present, removed, nil
 }
 
-// find returns the offsets from first to end that have records. It reads only compacted topics.
+// find returns the offsets in [first, end) that compaction has not removed. It reads the log only if the topic is
+// compacted.
 func (s *recordSearch) find(p broker.PartitionRef, first, end uint64) (found []share.Range, err error) {
 	reader := shareReader{caller: s.caller}
 	for first < end && s.budget > 0 && s.caller.Compacted(p) {
 		s.budget -= minSearchBytes
 		var unreadable error
-		next, err := s.caller.Batches(broker.Span{Partition: p, From: first, End: end, Bytes: gapBytes}, func(batches []batch.Framed) {
+		span := broker.Span{Partition: p, From: first, End: end, Bytes: gapBytes}
+		next, err := s.caller.Batches(span, func(batches []batch.Framed) {
 			for i := 0; i < len(batches) && unreadable == nil; i++ {
 				var ranges []share.Range
 				_, ranges, unreadable = reader.cutCompacted(&batches[i], []share.Range{{First: first, End: end}})

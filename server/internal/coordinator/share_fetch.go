@@ -18,33 +18,35 @@ import (
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
-// This file and its neighbours with "share" in their names serve share groups. docs/internals/share-groups.md has the steps of a delivery.
+// The files share_*.go serve share groups (KIP-932). A queue is a group's delivery state in one partition, which Kafka
+// calls a share-partition. docs/internals/share-groups.md describes the steps of a delivery.
 
 // ShareFetch is a request that acknowledges records of a share group, and locks and reads further ones.
 type ShareFetch struct {
 	Group  string
 	Holder share.Holder
-	// Acks and Partitions get their results. Each has distinct partitions. The first partitions have precedence.
+	// Acks and Partitions also receive the results. Neither may list a partition twice. Earlier partitions are served
+	// first.
 	Acks       []ShareAcks
 	Partitions []SharePartition
-	// MaxRecords and MaxBytes limit the answer. If both are positive and there are records, it has at least one.
+	// MaxRecords and MaxBytes limit the response. If both are positive and records are available, it has at least one.
 	MaxRecords, MaxBytes int
 	// Wait is how long the request waits for a record.
 	Wait time.Duration
-	// Reset replaces the group's setting, unless it is nil.
+	// Reset, if not nil, overrides the group's share.auto.offset.reset.
 	Reset *share.Reset
 	// Decompressed makes batches count for MaxBytes with their length after decompression.
 	Decompressed bool
-	// Existing makes the request fail instead of creating the group, or its first queue in the topic. Like Holder.Receipts,
-	// it is for requests that have all partitions of one topic.
+	// Existing makes the request fail unless the group exists and already has delivery state for the topic. Like
+	// Holder.Receipts, it may be set only if Partitions lists all partitions of a single topic.
 	Existing bool
 
-	// The request sets Settings and Unfinished, as in [share.Acquisition].
+	// Settings and Unfinished are results: the group's settings, and the counts of its locked and delayed records.
 	Settings   share.Settings
 	Unfinished share.Unfinished
 }
 
-// ShareAcks are acknowledgements in one partition. The offsets of the list ascend.
+// ShareAcks holds a share consumer's acknowledgements for one partition, in ascending order of offset.
 type ShareAcks struct {
 	Partition broker.PartitionRef
 	List      []share.Ack
@@ -56,7 +58,8 @@ type ShareAcks struct {
 type SharePartition struct {
 	Ref broker.PartitionRef
 	Err error
-	// Locked has the offsets of the records that the holder has got. Batches has them in Kafka's format, perhaps with other records.
+	// Locked holds the offsets that the consumer has acquired. Batches holds their records in Kafka's format, and may
+	// contain other records too.
 	Locked  []share.Range
 	Batches []byte
 }
@@ -67,15 +70,16 @@ type shareFetch struct {
 	coordinator *Coordinator
 	caller      *broker.Caller
 	acks        *share.AckRequest // nil without acknowledgements, and once they are committed
-	continues   bool              // the request must not begin the first queue of its topic
+	continues   bool              // the group must already have delivery state for the topic
 
-	// The partitions without an error, and their bounds before the last step.
+	// The partitions without an error, and their start and end offsets as of the last call of resolve.
 	readable []*SharePartition
 	bounds   []share.Partition
 }
 
-// ShareFetch needs the right read on the group and on each topic, and this node must lead. After an error, the holder has got no records,
-// and each acknowledgement has an error unless it is committed.
+// ShareFetch applies the request's acknowledgements, and then acquires and reads records. It works only on the leader,
+// and requires read permission on the group and on each topic. If it returns an error, no records were delivered, and
+// Err is set for each acknowledgement that is not known to be committed.
 func (c *Coordinator) ShareFetch(caller *broker.Caller, request *ShareFetch) error {
 	f := shareFetch{ShareFetch: request, coordinator: c, caller: caller, continues: request.Existing}
 	if len(f.Acks) > 0 {
@@ -90,6 +94,7 @@ func (c *Coordinator) ShareFetch(caller *broker.Caller, request *ShareFetch) err
 	return err
 }
 
+// run executes the request. It repeats acquiring, reading and waiting until it has records or the wait time is over.
 func (f *shareFetch) run() error {
 	c := f.coordinator
 	deadline := c.now().Add(f.Wait)
@@ -112,11 +117,13 @@ func (f *shareFetch) run() error {
 		}
 		f.Settings = a.Settings
 		f.Unfinished = a.Unfinished
-		// A request that waits must not create its group or its position again, because it might then deliver all jobs a second time.
+		// If the group or its delivery state is deleted while the request waits, the request must not recreate it,
+		// because it might then deliver all jobs a second time.
 		f.Existing = f.Holder.Receipts && a.Exists
 		f.continues = f.continues || f.Existing && len(a.Missing) < len(f.bounds)
 		delivered := f.deliver(&a)
-		for missing := range slices.Chunk(a.Missing, share.MaxQueues) { // a later request would skip the records that arrive until then
+		// Start all missing queues now. If a later request did that, it would skip the records that arrive in between.
+		for missing := range slices.Chunk(a.Missing, share.MaxQueues) {
 			if err = f.startQueues(missing, &a.Settings); err != nil {
 				break
 			}
@@ -129,7 +136,8 @@ func (f *shareFetch) run() error {
 		case len(a.Missing) > 0 || a.Incomplete:
 			continue
 		}
-		// Locked offsets without a record were a gap, and records may follow it. A very long gap takes several requests.
+		// Locked offsets without a record were a gap, and records may follow it. A very long gap takes several
+		// requests.
 		skipped := len(a.Deliveries) > 0 && c.now().Sub(deadline) < c.limits.Timeouts.Fetch
 		if !skipped && !f.await(&a, deadline.Sub(c.now())) {
 			return nil
@@ -137,7 +145,8 @@ func (f *shareFetch) run() error {
 	}
 }
 
-// enterShare checks that the caller may read a group, and loads the machine. Before that, a name could still mean a deleted topic.
+// enterShare begins a share group request: it checks for read permission on the group and loads the state machine.
+// Topics must be looked up after the load, because until then a name could still refer to a deleted topic.
 func (c *Coordinator) enterShare(caller *broker.Caller, group string) error {
 	if err := caller.CheckGroup(api.PermissionRead, group); err != nil {
 		return err
@@ -145,10 +154,14 @@ func (c *Coordinator) enterShare(caller *broker.Caller, group string) error {
 	return c.broker.Error(c.runner.Load(c.limits.Stopping))
 }
 
-var errGroupDeleted = errcode.New(errcode.UnknownGroup, "the share group was deleted, or has never existed, or has lost its position in the topic")
+var errGroupDeleted = errcode.New(errcode.UnknownGroup,
+	"the share group was deleted, or has never existed, or has lost its position in the topic")
 
-var errManyAcks = errcode.New(errcode.InvalidRequest, "a request can acknowledge records of at most %d partitions", share.MaxQueues)
+var errManyAcks = errcode.New(errcode.InvalidRequest,
+	"a request can acknowledge records of at most %d partitions", share.MaxQueues)
 
+// prepareAcks checks the partitions of the request's acknowledgements, converts the acknowledgements for the state
+// machine, and builds the dead letters that they will cause.
 func (f *shareFetch) prepareAcks() {
 	for i := range f.Acks {
 		a := &f.Acks[i]
@@ -157,12 +170,14 @@ func (f *shareFetch) prepareAcks() {
 			err = errManyAcks
 		}
 		a.Err = cmp.Or(err, a.Err)
-		f.acks.Acks = append(f.acks.Acks, share.Acks{Partition: number, Holder: f.Holder.Name, List: a.List, Err: a.Err})
+		acks := share.Acks{Partition: number, Holder: f.Holder.Name, List: a.List, Err: a.Err}
+		f.acks.Acks = append(f.acks.Acks, acks)
 	}
 	f.coordinator.prepareDeadLetters(f.acks, share.MaxBatchBytes)
 }
 
-// resolve finds the partitions that the caller may read, and their bounds.
+// resolve sets f.readable to the requested partitions that the caller may read, and f.bounds to their current start and
+// end offsets. It sets Err for the other partitions.
 func (f *shareFetch) resolve() error {
 	f.readable, f.bounds = f.readable[:0], f.bounds[:0]
 	if f.MaxRecords <= 0 || f.MaxBytes <= 0 {
@@ -174,10 +189,11 @@ func (f *shareFetch) resolve() error {
 			continue
 		}
 		number, err := f.caller.Resolve(api.PermissionRead, &p.Ref)
-		if concernsNode(err) {
+		if isNodeError(err) {
 			return err
 		}
-		if err == nil && wire.ReservedTopic(p.Ref.Topic()) { // the group would find its own records there, and never come to rest
+		// In a reserved topic, the group would read its own state records, and each acknowledgement would add another.
+		if err == nil && wire.ReservedTopic(p.Ref.Topic()) {
 			err = errcode.New(errcode.TopicForbidden, "the internal topic %s cannot be a queue", p.Ref.Topic())
 		}
 		b, deleted := f.caller.Bounds(p.Ref)
@@ -189,7 +205,8 @@ func (f *shareFetch) resolve() error {
 	return nil
 }
 
-// step applies the acknowledgements and locks offsets. If it has done either, it waits until its state is committed and the newest.
+// step applies the acknowledgements and acquires offsets in one change. If it has done either, it waits until the
+// change is committed and this node is confirmed to be the leader still.
 func (f *shareFetch) step() (a share.Acquisition, err error) {
 	c := f.coordinator
 	var committed chan error
@@ -215,7 +232,8 @@ func (f *shareFetch) step() (a share.Acquisition, err error) {
 		return change
 	})
 	if committed != nil {
-		err = c.scheduler.Await(context.Background(), committed) // each append and barrier ends, at the latest with the node's timeout
+		// No deadline is needed: each append and each read index completes within the node's own timeout.
+		err = c.scheduler.Await(context.Background(), committed)
 	}
 	if err != nil {
 		f.settle(a.Deliveries)
@@ -228,11 +246,14 @@ func (f *shareFetch) step() (a share.Acquisition, err error) {
 	return a, nil
 }
 
-// deliver reads the locked offsets, and reports whether the answer has records.
+// deliver reads the records at the acquired offsets into the response, and reports whether it has found any.
 func (f *shareFetch) deliver(a *share.Acquisition) bool {
 	r := shareReader{
-		caller: f.caller, now: f.coordinator.now,
-		committed: a.Settings.Committed, decompressed: f.Decompressed, room: min(f.MaxBytes, maxShareBytes),
+		caller:       f.caller,
+		now:          f.coordinator.now,
+		committed:    a.Settings.Committed,
+		decompressed: f.Decompressed,
+		bytesLeft:    min(f.MaxBytes, maxShareBytes),
 	}
 	records := 0
 	for i := range a.Deliveries {
@@ -244,7 +265,9 @@ func (f *shareFetch) deliver(a *share.Acquisition) bool {
 		}
 		d.Start = f.coordinator.logStart(d.Partition)
 		if len(d.Found) > 0 {
-			p.Locked, records, p.Err = d.Found, records+share.Count(d.Found), nil // the next request finds the error again
+			p.Locked = d.Found
+			records += share.Count(d.Found)
+			p.Err = nil // deliver what was read; the next request runs into the error again
 		}
 	}
 	f.settle(a.Deliveries)
@@ -252,37 +275,46 @@ func (f *shareFetch) deliver(a *share.Acquisition) bool {
 	return records > 0
 }
 
-// settle tells the machine about the locked offsets that the holder does not get.
+// settle gives back the acquired offsets that will not be delivered, because they have no record or were not read.
 func (f *shareFetch) settle(deliveries []share.Delivery) {
 	if !slices.ContainsFunc(deliveries, func(d share.Delivery) bool { return !d.Complete() }) {
 		return
 	}
 	c := f.coordinator
-	_ = c.runner.Begin(c.limits.Stopping, func(m *txn.Machine, _ time.Time) statelog.Change { // otherwise the locks run out
+	// If this fails, the locks time out instead.
+	_ = c.runner.Begin(c.limits.Stopping, func(m *txn.Machine, _ time.Time) statelog.Change {
 		c.options.Observer.Settled(deliveries)
 		return m.Shares.Settle(f.Group, f.Holder, deliveries)
 	})
 }
 
-// await waits for records, and reports whether to look for them. It does not wait if a partition has an error.
+// await waits up to wait for records to be appended or released, and reports whether the fetch should try again. It
+// returns false at once if a partition has an error.
 func (f *shareFetch) await(a *share.Acquisition, wait time.Duration) bool {
-	if a.Freed == nil || len(f.bounds) == 0 || slices.ContainsFunc(f.Partitions, func(p SharePartition) bool { return p.Err != nil }) {
+	hasError := func(p SharePartition) bool { return p.Err != nil }
+	if a.Freed == nil || len(f.bounds) == 0 || slices.ContainsFunc(f.Partitions, hasError) {
 		return false
 	}
 	positions := make([]catalog.Position, len(f.bounds))
 	for i := range f.bounds {
-		positions[i] = catalog.Position{Partition: f.bounds[i].Number, Offset: f.bounds[i].Until(&a.Settings), Stable: a.Settings.Committed}
+		positions[i] = catalog.Position{
+			Partition: f.bounds[i].Number,
+			Offset:    f.bounds[i].Until(&a.Settings),
+			Stable:    a.Settings.Committed,
+		}
 	}
 	return f.caller.Await(a.Freed, wait, positions)
 }
 
-// queueSearch is a new queue whose first offset needs a search by time.
+// queueSearch is a partition in which a share group's start offset must be looked up by timestamp, because
+// share.auto.offset.reset is by_duration.
 type queueSearch struct {
 	partition *SharePartition
 	start     share.Position
 }
 
-// searchStarts returns the position of each queue's first record that is at most this old. A failed search sets its partition's error.
+// searchStarts returns, for each partition, the offset of the first record that is no older than age. If a lookup
+// fails, it omits the partition and sets its Err.
 func (f *shareFetch) searchStarts(searches []queueSearch, age time.Duration) (found []share.Position) {
 	since := max(f.coordinator.now().Add(-age).UnixMilli(), 0)
 	_ = f.caller.EachPartition(len(searches), func(i int) error { // no call returns an error
@@ -298,19 +330,22 @@ func (f *shareFetch) searchStarts(searches []queueSearch, age time.Duration) (fo
 	return found
 }
 
-// startQueues begins the queues in these positions of f.readable.
+// startQueues initializes the group's delivery state for partitions that the group has never read, at the offsets that
+// share.auto.offset.reset selects. missing holds indexes into f.readable.
 func (f *shareFetch) startQueues(missing []int, settings *share.Settings) error {
 	c, reset := f.coordinator, cmp.Or(f.Reset, &settings.Reset)
 	var positions []share.Position
 	var searches []queueSearch
 	var topic broker.Topic
-	var width int32 // of the topic when the group began to read it
+	var width int32 // the topic's partition count when the group began to read it
 	for _, i := range missing {
 		p, bounds := f.readable[i], &f.bounds[i]
 		if topic.Name != p.Ref.Topic() {
 			topic, p.Err = f.caller.Topic(p.Ref.Topic())
 			var err error
-			width, err = consult(c, func(m *txn.Machine, _ time.Time) int32 { return m.Shares.Width(f.Group, topic.Partitions) })
+			width, err = tryPeek(c, func(m *txn.Machine, _ time.Time) int32 {
+				return m.Shares.Width(f.Group, topic.Partitions)
+			})
 			if err != nil {
 				return c.broker.Error(err)
 			}
@@ -322,11 +357,13 @@ func (f *shareFetch) startQueues(missing []int, settings *share.Settings) error 
 		case reset.Earliest:
 			offset = bounds.Start
 		case reset.Age != nil && p.Err == nil:
-			searches = append(searches, queueSearch{p, share.Position{Partition: bounds.Number, Width: f.widthOf(topic)}})
+			start := share.Position{Partition: bounds.Number, Width: f.partitionCount(topic)}
+			searches = append(searches, queueSearch{p, start})
 			continue
 		}
 		if p.Err == nil {
-			positions = append(positions, share.Position{Partition: bounds.Number, Offset: offset, Width: f.widthOf(topic)})
+			start := share.Position{Partition: bounds.Number, Offset: offset, Width: f.partitionCount(topic)}
+			positions = append(positions, start)
 		}
 	}
 	if len(searches) > 0 {
@@ -345,17 +382,19 @@ func (f *shareFetch) startQueues(missing []int, settings *share.Settings) error 
 	return cmp.Or(c.broker.Error(err), refused)
 }
 
-// widthOf returns the number of a topic's partitions at the time when the group begins to read it. A request for receipts has listed
-// them earlier. If the topic has grown since, the new partitions get no queue now, so they must count as added.
-func (f *shareFetch) widthOf(topic broker.Topic) int32 {
+// partitionCount returns the partition count to record for a topic that the group begins to read. Partitions beyond
+// that count are treated as added later, and are read from offset 0. For an HTTP worker, it is the count at the start
+// of the request, because the request does not initialize partitions that were added since.
+func (f *shareFetch) partitionCount(topic broker.Topic) int32 {
 	if f.Holder.Receipts {
 		return int32(len(f.Partitions))
 	}
 	return int32(len(topic.Partitions))
 }
 
-// acknowledgeIn is [share.Machine.Acknowledge]. It leaves out the dead letters for a topic that was deleted since they were prepared,
-// because a refused entry would make the runner load the machine again. The caller keeps the topics if there are letters or appends.
+// acknowledgeIn applies acknowledgements to the locked state machine m. It discards dead letters whose topic was
+// deleted after they were built, because a rejected append would force a reload of the state machine. If r has dead
+// letters or appends, the caller must block topic deletions with [broker.Broker.KeepTopics].
 func (c *Coordinator) acknowledgeIn(m *txn.Machine, now time.Time, r *share.AckRequest) statelog.Change {
 	r.DeadLetters = c.deliverable(m, r.Group, r.DeadLetters)
 	applied := c.options.Observer.Acknowledging(r)
@@ -363,7 +402,8 @@ func (c *Coordinator) acknowledgeIn(m *txn.Machine, now time.Time, r *share.AckR
 	return m.Shares.Acknowledge(now, r)
 }
 
-// EndShareSession is [share.Machine.EndSession]. A server that stops leaves the locks alone, so that their deliveries do not count.
+// EndShareSession releases the record locks of a share session that has ended, which counts as a failed delivery. It
+// does nothing while the server is stopping, so that a shutdown does not use up delivery attempts.
 func (c *Coordinator) EndShareSession(group string, h share.Holder) {
 	if c.limits.Stopping.Err() != nil {
 		return

@@ -12,16 +12,19 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// One request or scrape reads about ageBytes of batches to find the ages of records. Each read counts as at least minAgeBytes.
+// ageBytes limits how much of the log one request or metrics scrape reads to find the timestamps of unconsumed records.
+// Each read counts as at least minAgeBytes.
 const ageBytes, minAgeBytes = 64 << 20, 16 << 10
 
-// QueueState is the state of a share group in a partition, with the offsets from which its age is measured.
+// QueueState is the state of a share group in one partition. backlog is the range from the first unfinished offset to
+// the end; the timestamp of its first record gives the age of the backlog.
 type QueueState struct {
 	api.QueueState
 	backlog broker.Span
 }
 
-// queueProgress returns the progress of a share group, without ages.
+// queueProgress returns a share group's start offset and lag in each partition that the caller may describe. It does
+// not measure the ages of records.
 func (c *Coordinator) queueProgress(caller *broker.Caller, group string) (g progress) {
 	queues, hidden, _ := c.namedQueues(caller, group) // confirmedProgress notices a missing machine
 	committed := peek(c, func(m *txn.Machine, _ time.Time) bool {
@@ -32,18 +35,31 @@ func (c *Coordinator) queueProgress(caller *broker.Caller, group string) (g prog
 	g.hidden = hidden
 	for _, q := range queues {
 		if q.Exists {
-			backlog := broker.Span{Partition: broker.Numbered(q.Partition.Number()), From: q.Start, End: q.End, Committed: committed}
-			state := &QueueState{api.QueueState{Locked: q.Locked, Delayed: q.Delayed, Dropped: q.Dropped, Dead: q.Dead}, backlog}
+			state := &QueueState{
+				QueueState: api.QueueState{Locked: q.Locked, Delayed: q.Delayed, Dropped: q.Dropped, Dead: q.Dead},
+				backlog: broker.Span{
+					Partition: broker.Numbered(q.Partition.Number()),
+					From:      q.Start,
+					End:       q.End,
+					Committed: committed,
+				},
+			}
 			g.offsets = append(g.offsets, groupOffset{queue: state, GroupOffset: api.GroupOffset{
-				Topic: q.Partition.Topic(), Partition: q.Partition.Index(), Offset: q.Start, End: q.End, Lag: q.Backlog, Queue: &state.QueueState,
+				Topic:     q.Partition.Topic(),
+				Partition: q.Partition.Index(),
+				Offset:    q.Start,
+				End:       q.End,
+				Lag:       q.Backlog,
+				Queue:     &state.QueueState,
 			}})
 		}
 	}
 	return g
 }
 
-// measureAges sets the ages of queues in their order, until it has read ageBytes. It checks no rights: as for a search by time, the right
-// to describe a topic includes its timestamps. The caller must not hold the machine's lock.
+// measureAges sets Age in each element of queues to the age of its oldest unfinished record. It works in order, and
+// stops after reading ageBytes. It checks no permissions: as with ListOffsets, whoever may describe a topic may see its
+// timestamps. The caller must not hold the state machine's lock.
 func (c *Coordinator) measureAges(queues []*QueueState) {
 	r := ageReader{caller: c.broker.System(), budget: ageBytes}
 	defer r.caller.Meter.Close()
@@ -54,23 +70,25 @@ func (c *Coordinator) measureAges(queues []*QueueState) {
 	}
 }
 
-// ageReader reads timestamps until its budget is used up.
+// ageReader reads record timestamps from the log for lag reports, until its budget of bytes is used up.
 type ageReader struct {
 	caller broker.Caller
 	budget int // bytes
 }
 
-// isGap reports whether a span surely has no records. It does not look into the bucket, because that would delay each scrape.
+// isGap reports whether a range of offsets is known to contain no records. It returns false for a range that begins in
+// tiered storage, because reading from there would slow down every metrics scrape.
 func (r *ageReader) isGap(s broker.Span) bool {
-	localStart, err := r.caller.LocalLogStartOffset(s.Partition)
-	if err != nil || s.From < localStart {
+	localLogStart, err := r.caller.LocalLogStartOffset(s.Partition)
+	if err != nil || s.From < localLogStart {
 		return false
 	}
 	_, empty := r.firstTimestamp(s)
 	return empty
 }
 
-// firstTimestamp returns the timestamp of the first record of a span, or NoTime. empty means that the span surely has no records.
+// firstTimestamp returns the timestamp of the first record in a range of offsets, or broker.NoTime if it finds none.
+// empty is true only if the whole range was searched.
 func (r *ageReader) firstTimestamp(s broker.Span) (ms int64, empty bool) {
 	ms, found := int64(broker.NoTime), false
 	for err := error(nil); !found && err == nil && s.From < s.End && r.budget > 0; {
@@ -85,8 +103,8 @@ func (r *ageReader) firstTimestamp(s broker.Span) (ms int64, empty bool) {
 	return ms, !found && s.From >= s.End
 }
 
-// search returns the timestamp of a batch's first record from an offset on. If it cannot read the batch, that record has NoTime.
-// It does not wait for memory, because a scrape matters most while the server is overloaded.
+// search returns the timestamp of the first record in b whose offset is at least from. If it cannot read the batch, it
+// returns broker.NoTime and true. It does not wait for memory, because metrics matter most during an overload.
 func (r *ageReader) search(b *batch.Framed, from uint64) (ms int64, found bool) {
 	memory := broker.DecompressedSize(b.Body)
 	r.budget -= max(len(b.Body)+memory-minAgeBytes, 0)
@@ -104,13 +122,14 @@ func (r *ageReader) search(b *batch.Framed, from uint64) (ms int64, found bool) 
 	return broker.NoTime, err != nil
 }
 
-// GroupCount is a number of records of a share group.
+// GroupCount is a share group's name with a count of its records, such as the dropped ones, for the metrics.
 type GroupCount struct {
 	Group   string
 	Records int
 }
 
-// LargestCounts returns as many of the largest counts of groups as the metrics show.
+// LargestCounts returns the groups with the highest counts in descending order. It returns at most maxLags groups, to
+// limit the number of metric series.
 func LargestCounts(counts map[string]int) (all []GroupCount) {
 	for _, group := range slices.Sorted(maps.Keys(counts)) {
 		all = append(all, GroupCount{group, counts[group]})
@@ -122,7 +141,8 @@ func LargestCounts(counts map[string]int) (all []GroupCount) {
 // FailingDeadLetters returns the number of groups whose last attempt to write dead letters has failed.
 func (c *Coordinator) FailingDeadLetters() int { return int(c.failingDeadLetters.Load()) }
 
-// FullOfDelays returns the number of queues that deliver no new records because too many are delayed.
+// FullOfDelays returns the number of share-partitions that have stopped delivering new records because too many records
+// are waiting for a delayed retry.
 func (c *Coordinator) FullOfDelays() int {
 	return peek(c, func(m *txn.Machine, _ time.Time) int { return m.Shares.FullOfDelays() })
 }

@@ -16,13 +16,15 @@ import (
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
-// ShareHeartbeat serves a heartbeat of a member of a share group. It needs the right read on the group, and describe on the topics that
-// it names. It completes h, and does not wait for the log.
-func (c *Coordinator) ShareHeartbeat(caller *broker.Caller, group string, h *share.Heartbeat) (a share.Assignment, err error) {
+// ShareHeartbeat serves ShareGroupHeartbeat. It requires read permission on the group and describe permission on the
+// subscribed topics. It fills in Owner, Lookup and TopicsVersion of h. Members are not durable, so it writes nothing.
+func (c *Coordinator) ShareHeartbeat(
+	caller *broker.Caller, group string, h *share.Heartbeat,
+) (a share.Assignment, err error) {
 	if err := checkSubscriber(caller, group, h.Topics); err != nil {
 		return a, err
 	}
-	if err := cmp.Or(h.Check(group), c.fault(c.runner.Load(c.limits.Stopping))); err != nil {
+	if err := cmp.Or(h.Check(group), c.groupError(c.runner.Load(c.limits.Stopping))); err != nil {
 		return a, err
 	}
 	topics := plannedTopics{c.catalog(), caller}
@@ -32,7 +34,7 @@ func (c *Coordinator) ShareHeartbeat(caller *broker.Caller, group string, h *sha
 		a, refused = m.Shares.Heartbeat(now, group, h)
 		return nil
 	})
-	return a, cmp.Or(c.fault(err), refused)
+	return a, cmp.Or(c.groupError(err), refused)
 }
 
 // Queue is the progress of a share group in a partition.
@@ -47,10 +49,11 @@ type Queue struct {
 	Err error
 }
 
-// Queues sets the progress of a group in these partitions. It needs the right describe on the group, and on each topic.
+// Queues fills in a share group's progress for the partition of each element of queues. It requires describe permission
+// on the group and on each topic.
 func (c *Coordinator) Queues(caller *broker.Caller, group string, queues []Queue) error {
 	if err := c.runner.Load(c.limits.Stopping); err != nil {
-		return cmp.Or(caller.CheckGroup(api.PermissionDescribe, group), c.fault(err))
+		return cmp.Or(caller.CheckGroup(api.PermissionDescribe, group), c.groupError(err))
 	}
 	for i := range queues {
 		_, queues[i].Err = caller.Resolve(api.PermissionDescribe, &queues[i].Partition)
@@ -61,7 +64,8 @@ func (c *Coordinator) Queues(caller *broker.Caller, group string, queues []Queue
 	})
 }
 
-// measureQueues sets the progress in the resolved partitions without an error.
+// measureQueues fills in a share group's progress and backlog for each element of queues that has no error. The
+// partitions must have been resolved.
 func (c *Coordinator) measureQueues(m *txn.Machine, group string, queues []Queue) {
 	settings := m.Shares.Settings(group)
 	for i := range queues {
@@ -76,29 +80,31 @@ func (c *Coordinator) measureQueues(m *txn.Machine, group string, queues []Queue
 	}
 }
 
-// AllQueues is like Queues, for all queues of a group in topics that the caller may describe. They are sorted by topic and partition.
-// failed is an error of the meter.
+// AllQueues returns a share group's progress in all partitions that the caller may describe, sorted by topic and
+// partition. refused is an error for this group, as from [Coordinator.Queues]. failed is a resource-limit error.
 func (c *Coordinator) AllQueues(caller *broker.Caller, group string) (queues []Queue, refused, failed error) {
 	leave, err := caller.Meter.EnterScan()
 	if err != nil {
 		return nil, nil, err
 	}
 	defer leave()
-	if err := caller.Meter.Take(c.measure(func(m *txn.Machine) int { return m.Size(group).Offsets }) * answeredMemory); err != nil {
+	count := c.measure(func(m *txn.Machine) int { return m.Size(group).Offsets })
+	if err := caller.Meter.Take(count * responseItemMemory); err != nil {
 		return nil, nil, err
 	}
 	queues, _, err = c.namedQueues(caller, group)
 	if err != nil {
-		return nil, cmp.Or(caller.CheckGroup(api.PermissionDescribe, group), c.fault(err)), nil
+		return nil, cmp.Or(caller.CheckGroup(api.PermissionDescribe, group), c.groupError(err)), nil
 	}
 	refused = c.Queues(caller, group, queues)
 	return slices.DeleteFunc(queues, func(q Queue) bool { return !q.Exists }), refused, nil
 }
 
-// namedQueues returns the resolved partitions of a group's queues, sorted by topic and partition. It counts the queues that the caller may not
-// describe as hidden. It fails without a machine.
+// namedQueues returns the partitions in which a share group has delivery state, sorted by topic and partition. Only
+// the Partition field of each is set. Partitions that the caller may not describe are omitted, and counted in hidden.
+// It fails if no state machine is loaded.
 func (c *Coordinator) namedQueues(caller *broker.Caller, group string) (queues []Queue, hidden int, err error) {
-	numbers, err := consult(c, func(m *txn.Machine, _ time.Time) []uint32 { return m.Shares.Partitions(group) })
+	numbers, err := tryPeek(c, func(m *txn.Machine, _ time.Time) []uint32 { return m.Shares.Partitions(group) })
 	if err != nil {
 		return nil, 0, err
 	}
@@ -116,10 +122,12 @@ func (c *Coordinator) namedQueues(caller *broker.Caller, group string) (queues [
 	return queues, hidden, nil
 }
 
-// MoveQueues makes a share group without members and locks continue at other offsets, and creates it if necessary. It needs the right
-// read on the group and on each topic, and sets Err for a partition that it refuses. Each entry moves up to [share.MaxMoves] queues.
+// MoveQueues sets the start offsets of a share group, like AlterShareGroupOffsets, and creates the group if necessary.
+// The group must have no members and no locked records. The call requires read permission on the group and on each
+// topic, and sets Err for each partition that it rejects. It changes up to [share.MaxMoves] partitions atomically.
 func (c *Coordinator) MoveQueues(caller *broker.Caller, group string, offsets []Offset) error {
-	if err := cmp.Or(caller.CheckGroup(api.PermissionRead, group), c.resolve(caller, api.PermissionRead, offsets)); err != nil {
+	err := cmp.Or(caller.CheckGroup(api.PermissionRead, group), c.resolve(caller, api.PermissionRead, offsets))
+	if err != nil {
 		return err
 	}
 	var positions []share.Position
@@ -131,7 +139,11 @@ func (c *Coordinator) MoveQueues(caller *broker.Caller, group string, offsets []
 		if o.Err == nil {
 			t, _ := caller.Topic(o.Partition.Topic())                     // it is empty if the topic was just deleted
 			next := max(uint64(o.Next), c.logStart(o.Partition.Number())) // earlier offsets would count as expired jobs
-			positions = append(positions, share.Position{Partition: o.Partition.Number(), Offset: next, Width: int32(len(t.Partitions))})
+			positions = append(positions, share.Position{
+				Partition: o.Partition.Number(),
+				Offset:    next,
+				Width:     int32(len(t.Partitions)),
+			})
 		}
 	}
 	for more := true; more; more = len(positions) > 0 {
@@ -145,20 +157,21 @@ func (c *Coordinator) MoveQueues(caller *broker.Caller, group string, offsets []
 		}
 		positions = positions[len(part):]
 	}
-	c.logOffsets(caller, "offsets set", group, offsets, func(o *Offset) string { return fmt.Sprint(o.name(), ":", o.Next) })
+	describe := func(o *Offset) string { return fmt.Sprint(o.name(), ":", o.Next) }
+	c.logOffsets(caller, "offsets set", group, offsets, describe)
 	return nil
 }
 
-// RemovedTopic is a topic whose queues a group deletes.
+// RemovedTopic names a topic in which a share group's delivery state is to be deleted, and receives the result.
 type RemovedTopic struct {
 	Name string
-	// The request sets ID, or Err.
+	// [Coordinator.RemoveQueues] sets either ID or Err.
 	ID  broker.TopicID
 	Err error
 }
 
-// RemoveQueues deletes the queues of a share group without members and locks in some topics. It needs the right delete on the group, and
-// read on each topic.
+// RemoveQueues deletes a share group's delivery state in the given topics, like DeleteShareGroupOffsets. The group must
+// have no members and no locked records. The call requires delete permission on the group and read on each topic.
 func (c *Coordinator) RemoveQueues(caller *broker.Caller, group string, topics []RemovedTopic) error {
 	if err := caller.CheckGroup(api.PermissionDelete, group); err != nil {
 		return err
@@ -167,11 +180,11 @@ func (c *Coordinator) RemoveQueues(caller *broker.Caller, group string, topics [
 		return errcode.InvalidGroup
 	}
 	if err := c.runner.Load(c.limits.Stopping); err != nil {
-		return c.fault(err)
+		return c.groupError(err)
 	}
-	queues, err := consult(c, func(m *txn.Machine, _ time.Time) []uint32 { return m.Shares.Partitions(group) })
+	queues, err := tryPeek(c, func(m *txn.Machine, _ time.Time) []uint32 { return m.Shares.Partitions(group) })
 	if err != nil {
-		return c.fault(err)
+		return c.groupError(err)
 	}
 	count := 0
 	for i := range topics {
@@ -189,15 +202,15 @@ func (c *Coordinator) RemoveQueues(caller *broker.Caller, group string, topics [
 		}
 	}
 	for more := true; more; {
-		err := c.write(caller, api.PermissionDelete, group, func(m *txn.Machine, _ time.Time) (change statelog.Change, err error) {
+		removeSome := func(m *txn.Machine, _ time.Time) (change statelog.Change, err error) {
 			if d := m.Summary(group); d.Kind != groups.Share {
 				return change, d.NotFound(groups.Share)
 			}
 			removed := c.partitionsOf(topics)
 			change, more, err = m.Shares.Remove(group, func(number uint32) bool { return removed[number] })
 			return change, err
-		})
-		if err != nil {
+		}
+		if err := c.write(caller, api.PermissionDelete, group, removeSome); err != nil {
 			return err
 		}
 	}
@@ -207,8 +220,8 @@ func (c *Coordinator) RemoveQueues(caller *broker.Caller, group string, topics [
 	return nil
 }
 
-// partitionsOf returns the present partitions of the topics without an error. Since the request has checked a topic, the topic may
-// have grown, and a worker may have begun further queues.
+// partitionsOf returns the numbers of all partitions of the topics whose Err is nil. It looks the topics up again,
+// because partitions may have been added, and read by a worker, since the request was checked.
 func (c *Coordinator) partitionsOf(topics []RemovedTopic) map[uint32]bool {
 	partitions := map[uint32]bool{}
 	for _, r := range topics {
@@ -223,9 +236,11 @@ func (c *Coordinator) partitionsOf(topics []RemovedTopic) map[uint32]bool {
 	return partitions
 }
 
-// forgetQueues deletes the queues of a group in deleted partitions. After an error, the next call tries again.
+// forgetQueues deletes a share group's delivery state for partitions that no longer exist. It ignores errors, because
+// the next periodic call tries again.
 func (c *Coordinator) forgetQueues(group string) {
-	more := slices.ContainsFunc(peek(c, func(m *txn.Machine, _ time.Time) []uint32 { return m.Shares.Partitions(group) }), c.deleted)
+	partitions := peek(c, func(m *txn.Machine, _ time.Time) []uint32 { return m.Shares.Partitions(group) })
+	more := slices.ContainsFunc(partitions, c.deleted)
 	for err := error(nil); more && err == nil; {
 		err = c.runner.Write(c.limits.Stopping, func(m *txn.Machine, _ time.Time) (change statelog.Change, _ error) {
 			change, more = m.Shares.Forget(group, c.deleted)

@@ -16,31 +16,39 @@ import (
 )
 
 const (
-	// maxShareBytes bounds the batches of an answer, except for the first one.
+	// maxShareBytes limits the size of the batches in a share fetch response. The first batch may exceed it.
 	maxShareBytes = 4 << 20
-	// maxForwardedBytes bounds the first batch if the answer goes to another node, as base64 in a frame.
+	// maxForwardedBytes limits the first batch of a response that is forwarded through another node, so that the
+	// batch fits into one frame after base64 encoding.
 	maxForwardedBytes = wire.MaxFrame / 10 * 7
-	// A search for the end of a gap reads gapBytes at a time, and gives up after gapTime.
+	// A gap is a range of offsets without records, as compaction and aborted transactions leave it. The search for the
+	// next record after a gap reads gapBytes at a time, and gives up after gapTime.
 	gapBytes, gapTime = 256 << 10, 100 * time.Millisecond
 )
 
-// shareReader reads the records for one answer.
+// shareReader reads the acquired records for one share fetch response, and enforces the response's size limit.
 type shareReader struct {
 	caller       *broker.Caller
 	now          func() time.Time // only skipGap needs it
-	committed    bool
-	decompressed bool // see ShareFetch
-	room         int  // bytes that the answer still takes
-	began        bool // it has a batch
-	full         bool
+	committed    bool             // skip aborted records (read_committed)
+	decompressed bool             // count batches with their decompressed size
+	bytesLeft    int              // how much more fits into the response
+	hasBatch     bool             // the response has at least one batch
+	full         bool             // no further batch may be added
 }
 
-// read returns the batches with the locked offsets of a delivery, as far as the answer takes them. It sets Found and Examined. If it finds
-// no record, it looks for the next one before until.
+// read returns the batches that contain the offsets in d.Locked, as many as fit into the response, and sets d.Found and
+// d.Examined. If none of these offsets has a record, read advances d.Examined to the next record below until.
 func (r *shareReader) read(p broker.PartitionRef, d *share.Delivery, until uint64) (framed []byte, err error) {
 	for _, locked := range d.Locked {
 		for d.Examined < locked.End && !r.full && err == nil {
-			span := broker.Span{Partition: p, From: max(d.Examined, locked.First), End: locked.End, Committed: r.committed, Bytes: r.room}
+			span := broker.Span{
+				Partition: p,
+				From:      max(d.Examined, locked.First),
+				End:       locked.End,
+				Committed: r.committed,
+				Bytes:     r.bytesLeft,
+			}
 			if planted.Bug("aborted jobs read") {
 				span.Committed = false
 			}
@@ -62,7 +70,8 @@ func (r *shareReader) read(p broker.PartitionRef, d *share.Delivery, until uint6
 	return framed, err
 }
 
-// add appends the locked records of a batch to the answer, unless that is full.
+// add appends the acquired records of batch b to framed, and notes their offsets in d. If they do not fit into the
+// response, it sets r.full instead.
 func (r *shareReader) add(framed []byte, b *batch.Framed, d *share.Delivery) ([]byte, error) {
 	body, found, err := r.cut(b, d.Locked)
 	size := len(body)
@@ -74,11 +83,12 @@ func (r *shareReader) add(framed []byte, b *batch.Framed, d *share.Delivery) ([]
 		return framed, err
 	case len(found) == 0:
 		return framed, nil
-	case r.began && size > r.room:
+	case r.hasBatch && size > r.bytesLeft:
 		r.full = true
 		return framed, nil
 	case len(body) > maxForwardedBytes && r.caller.Forwarded():
-		return framed, errcode.New(errcode.Overloaded, "the batch at offset %d has %d bytes, which cannot pass between nodes: ask the leader", b.Offset, len(body))
+		return framed, errcode.New(errcode.Overloaded,
+			"the batch at offset %d has %d bytes, which cannot pass between nodes: ask the leader", b.Offset, len(body))
 	}
 	if err := r.caller.Meter.Take((1 + limit.GrowthFactor) * len(body)); err != nil {
 		return framed, err
@@ -91,15 +101,19 @@ func (r *shareReader) add(framed []byte, b *batch.Framed, d *share.Delivery) ([]
 		d.Found = share.AppendRange(d.Found, f)
 	}
 	d.Examined = min(partition.Next(b), d.Locked[len(d.Locked)-1].End)
-	r.room, r.began = r.room-batch.FrameSize-size, true
-	r.full = r.room <= 0
+	r.bytesLeft -= batch.FrameSize + size
+	r.hasBatch = true
+	r.full = r.bytesLeft <= 0
 	return append(batch.AppendFrameInEpoch(framed, b.Offset, broker.BatchEpoch(b), checksum, len(body)), body...), nil
 }
 
-// cut returns the locked offsets that have a record in a batch, and a body with these records. A compressed or compacted body stays whole.
+// cut returns the offsets in locked for which batch b has a record, and a batch body with only these records. The body
+// of a compressed or compacted batch is returned whole.
 func (r *shareReader) cut(b *batch.Framed, locked []share.Range) (body []byte, found []share.Range, err error) {
 	h, _ := batch.ParseHeader(b.Body) // the log has verified the batch
-	first, _ := slices.BinarySearchFunc(locked, b.Offset+1, func(l share.Range, end uint64) int { return cmp.Compare(l.End, end) })
+	first, _ := slices.BinarySearchFunc(locked, b.Offset+1, func(l share.Range, end uint64) int {
+		return cmp.Compare(l.End, end)
+	})
 	locked = locked[first:]
 	if h.Count != h.LastOffsetDelta+1 {
 		return r.cutCompacted(b, locked)
@@ -107,7 +121,9 @@ func (r *shareReader) cut(b *batch.Framed, locked []share.Range) (body []byte, f
 	end := b.Offset + uint64(h.Count)
 	for ; len(locked) > 0 && locked[0].First < end; locked = locked[1:] {
 		l := locked[0]
-		found = append(found, share.Range{First: max(l.First, b.Offset), End: min(l.End, end), Deliveries: l.Deliveries})
+		l.First = max(l.First, b.Offset)
+		l.End = min(l.End, end)
+		found = append(found, l)
 	}
 	if share.Count(found) == int(h.Count) || h.Codec() != batch.CodecNone {
 		return b.Body, found, nil
@@ -122,8 +138,11 @@ func (r *shareReader) cut(b *batch.Framed, locked []share.Range) (body []byte, f
 	return body, found, err
 }
 
-// cutCompacted is cut for a batch that has lost records. It must read them to learn their offsets.
-func (r *shareReader) cutCompacted(b *batch.Framed, locked []share.Range) (body []byte, found []share.Range, err error) {
+// cutCompacted returns the whole body of batch b, and the offsets in locked for which b has a record. It decodes the
+// batch, because the header does not say which records compaction has removed.
+func (r *shareReader) cutCompacted(
+	b *batch.Framed, locked []share.Range,
+) (body []byte, found []share.Range, err error) {
 	defer r.caller.Meter.FreeBatch()
 	records, err := r.caller.OpenBatch(b)
 	if err != nil {
@@ -138,22 +157,24 @@ func (r *shareReader) cutCompacted(b *batch.Framed, locked []share.Range) (body 
 			locked = locked[1:]
 		}
 		if len(locked) > 0 && locked[0].First <= offset {
-			found = share.AppendRange(found, share.Range{First: offset, End: offset + 1, Deliveries: locked[0].Deliveries})
+			record := share.Range{First: offset, End: offset + 1, Deliveries: locked[0].Deliveries}
+			found = share.AppendRange(found, record)
 		}
 	}
 	return b.Body, found, nil
 }
 
-// skipGap returns the offset of the first record in [from, until), or else until. After gapTime or an error, it returns how far it has come.
+// skipGap returns the offset of the first record in [from, until), or until if there is none. If it fails or runs for
+// longer than gapTime, it returns the offset that it has reached.
 func (r *shareReader) skipGap(p broker.PartitionRef, from, until uint64) uint64 {
 	for began := r.now(); from < until && r.now().Sub(began) < gapTime; {
 		record := until
-		next, err := r.caller.Batches(broker.Span{Partition: p, From: from, End: until, Committed: r.committed, Bytes: gapBytes},
-			func(batches []batch.Framed) {
-				for i := 0; i < len(batches) && record == until; i++ {
-					record = r.firstRecord(&batches[i], from, until)
-				}
-			})
+		span := broker.Span{Partition: p, From: from, End: until, Committed: r.committed, Bytes: gapBytes}
+		next, err := r.caller.Batches(span, func(batches []batch.Framed) {
+			for i := 0; i < len(batches) && record == until; i++ {
+				record = r.firstRecord(&batches[i], from, until)
+			}
+		})
 		if record < until || err != nil || next == from {
 			return min(record, next)
 		}
@@ -162,7 +183,8 @@ func (r *shareReader) skipGap(p broker.PartitionRef, from, until uint64) uint64 
 	return from
 }
 
-// firstRecord returns the offset of a batch's first record in [from, until), or else until. If it cannot read the batch, it returns from.
+// firstRecord returns the offset of a batch's first record in [from, until), or else until. If it cannot read the
+// batch, it returns from.
 func (r *shareReader) firstRecord(b *batch.Framed, from, until uint64) uint64 {
 	_, found, err := r.cutCompacted(b, []share.Range{{First: from, End: until}})
 	switch {

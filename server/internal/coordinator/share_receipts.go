@@ -20,59 +20,66 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// These requests serve workers that are no members and have no share session. Any node accepts them, and passes them to the leader.
+// This file serves HTTP workers, which consume from a share group without being members and without a share session.
+// They acknowledge each record with a token, its receipt. Any node accepts the requests and forwards them to the
+// leader.
 
 const (
-	// receivePoll is how long a follower waits for an append before it asks the leader again, because a record may have been released.
+	// receivePoll is how often a follower asks the leader for records again during a worker's long poll. The follower
+	// notices appends by itself, but not that a locked record was released.
 	receivePoll = 250 * time.Millisecond
 	// sharePartitionMemory is the memory, in bytes, for a partition of a request that waits for records.
 	sharePartitionMemory = 256
 )
 
+// The internal operations with which a node forwards an HTTP worker's requests to the leader.
 var (
 	receiveJobs     = api.Op[Receive, Received]{Name: "queue.receive", OnLeader: true}
 	acknowledgeJobs = api.Op[Acknowledgement, Acknowledged]{Name: "queue.acknowledge", OnLeader: true}
 )
 
+// handleQueues registers the operations with which HTTP workers receive and acknowledge records of a share group.
 func (c *Coordinator) handleQueues() {
 	broker.Handle(c.broker, receiveJobs, c.receive)
 	broker.Handle(c.broker, acknowledgeJobs, c.acknowledge)
 }
 
-// Receive is a request for records of all partitions of a topic.
+// Receive is an HTTP worker's request to acquire records through a share group, from any partition of a topic.
 type Receive struct {
 	Group, Topic string
 	MaxRecords   int
-	// Reset and Existing are as in [ShareFetch].
+	// Reset, if not nil, overrides the group's share.auto.offset.reset. Existing makes the request fail unless the
+	// group already has delivery state for the topic.
 	Reset    *share.Reset
 	Existing bool
 	// Wait is how long the request waits for a record. A follower does not send it to the leader, but waits itself.
 	Wait time.Duration `json:"-"`
 }
 
-// Received has the records that a worker has got.
+// Received is the response to a [Receive] request: the records that are now locked for the worker.
 type Received struct {
-	// Holder is random, and a part of each receipt. Lock is the duration of the locks.
+	// Holder is a random name for the owner of the locks, which the worker needs to acknowledge the records. Lock is
+	// how long the locks last.
 	Holder     string
 	Lock       time.Duration
 	Partitions []ReceivedPartition
 	// DeliveryLimit and Backoff are the group's settings. Backoff is the delay after a first failure.
 	DeliveryLimit int
 	Backoff       time.Duration
-	// Unfinished is set if Partitions is empty.
+	// Unfinished counts the group's locked and delayed records. It is set only if Partitions is empty.
 	Unfinished share.Unfinished
 }
 
-// ReceivedPartition is like [SharePartition].
+// ReceivedPartition holds the records that an HTTP worker has acquired in one partition.
 type ReceivedPartition struct {
-	Number  uint32
-	Index   int32
-	Locked  []share.Range
-	Batches []byte
+	Number  uint32        // identifies the partition in the whole cluster
+	Index   int32         // within the topic
+	Locked  []share.Range // the acquired offsets
+	Batches []byte        // in Kafka's format; may contain other records too
 }
 
-// Records passes the locked records to visit, each with the number of its deliveries. A record is valid during the call. The caller pays
-// for decompressing them.
+// Records calls visit with each acquired record and its delivery count. The record is valid only during that call. The
+// memory for decompression is charged to caller.
 func (p *ReceivedPartition) Records(caller *broker.Caller, visit func(rec *batch.Record, deliveries int)) error {
 	defer caller.Meter.FreeBatch()
 	var rec batch.Record
@@ -99,7 +106,8 @@ func (p *ReceivedPartition) Records(caller *broker.Caller, visit func(rec *batch
 	return nil
 }
 
-// Receive locks and returns records of a share group, which it creates if necessary. It needs the right read on the group and on the topic.
+// Receive locks and returns records for an HTTP worker, and creates the share group if necessary. It works on any node,
+// and requires read permission on the group and on the topic.
 func (c *Coordinator) Receive(caller *broker.Caller, r Receive) (Received, error) {
 	for deadline := c.now().Add(r.Wait); ; r.Wait = deadline.Sub(c.now()) {
 		led, ends := caller.Leads(), c.endsOf(r.Topic)
@@ -117,7 +125,8 @@ func (c *Coordinator) Receive(caller *broker.Caller, r Receive) (Received, error
 	}
 }
 
-// endsOf returns the ends of a topic's partitions on a follower, or nothing on the leader.
+// endsOf returns the end offsets of a topic's partitions, so that a follower can wait for new records. On the leader,
+// it returns nil.
 func (c *Coordinator) endsOf(topic string) (ends []catalog.Position) {
 	if c.node.Term() != 0 {
 		return nil
@@ -130,6 +139,8 @@ func (c *Coordinator) endsOf(topic string) (ends []catalog.Position) {
 	return ends
 }
 
+// receive runs on the leader, and serves an HTTP worker's request as a share fetch of all partitions of the topic,
+// starting with a random one.
 func (c *Coordinator) receive(caller *broker.Caller, r Receive) (got Received, err error) {
 	if err := cmp.Or(caller.CheckTopic(api.PermissionRead, r.Topic), c.enterShare(caller, r.Group)); err != nil {
 		return got, err
@@ -138,16 +149,25 @@ func (c *Coordinator) receive(caller *broker.Caller, r Receive) (got Received, e
 	if err = cmp.Or(err, caller.Meter.Take(len(t.Partitions)*sharePartitionMemory)); err != nil {
 		return got, err
 	}
-	gone, err := consult(c, func(m *txn.Machine, _ time.Time) bool { return r.Existing && !m.Shares.Reads(r.Group, t.Partitions) })
+	gone, err := tryPeek(c, func(m *txn.Machine, _ time.Time) bool {
+		return r.Existing && !m.Shares.Reads(r.Group, t.Partitions)
+	})
 	if err != nil {
 		return got, c.broker.Error(err)
 	}
 	if gone {
-		return got, errcode.New(errcode.UnknownGroup, "the share group was deleted, or has no position in topic %q, which may have been created again", r.Topic)
+		return got, errcode.New(errcode.UnknownGroup,
+			"the share group was deleted, or has no position in topic %q, which may have been created again", r.Topic)
 	}
 	f := ShareFetch{
-		Group: r.Group, Holder: share.Holder{Name: rand.Text(), Receipts: true}, MaxRecords: r.MaxRecords, MaxBytes: maxShareBytes,
-		Wait: r.Wait, Reset: r.Reset, Existing: r.Existing, Decompressed: true,
+		Group:        r.Group,
+		Holder:       share.Holder{Name: rand.Text(), Receipts: true},
+		MaxRecords:   r.MaxRecords,
+		MaxBytes:     maxShareBytes,
+		Wait:         r.Wait,
+		Reset:        r.Reset,
+		Existing:     r.Existing,
+		Decompressed: true,
 	}
 	if planted.Bug("receipts not durable") {
 		f.Holder.Receipts = false
@@ -157,13 +177,20 @@ func (c *Coordinator) receive(caller *broker.Caller, r Receive) (got Received, e
 	}
 	err = c.ShareFetch(caller, &f)
 	if errors.Is(err, errcode.UnknownGroup) && !f.Existing {
-		return got, errcode.New(errcode.InvalidGroup, "group %.250q is not a share group: delete it, or use another name", r.Group)
+		return got, errcode.New(errcode.InvalidGroup,
+			"group %.250q is not a share group: delete it, or use another name", r.Group)
 	}
-	got = Received{Holder: f.Holder.Name, Lock: f.Settings.Lock, DeliveryLimit: f.Settings.DeliveryLimit, Backoff: f.Settings.Backoff.First}
+	got = Received{
+		Holder:        f.Holder.Name,
+		Lock:          f.Settings.Lock,
+		DeliveryLimit: f.Settings.DeliveryLimit,
+		Backoff:       f.Settings.Backoff.First,
+	}
 	for _, p := range f.Partitions {
 		err = cmp.Or(err, p.Err)
 		if len(p.Locked) > 0 {
-			got.Partitions = append(got.Partitions, ReceivedPartition{p.Ref.Number(), p.Ref.Index(), p.Locked, p.Batches})
+			received := ReceivedPartition{p.Ref.Number(), p.Ref.Index(), p.Locked, p.Batches}
+			got.Partitions = append(got.Partitions, received)
 		}
 	}
 	if len(got.Partitions) > 0 {
@@ -173,27 +200,28 @@ func (c *Coordinator) receive(caller *broker.Caller, r Receive) (got Received, e
 	return got, err
 }
 
-// Receipt names one delivery of a record.
+// Receipt identifies one delivery of a record to an HTTP worker. The worker presents it to acknowledge the record.
 type Receipt struct {
-	Holder    string
-	Partition uint32 // its number
+	Holder    string // the random name under which the record is locked
+	Partition uint32 // the cluster-wide partition number
 	Offset    uint64
 }
 
-// Acknowledgement has the outcomes of up to [share.MaxQueues] deliveries, and batches that are appended with them.
+// Acknowledgement is an HTTP worker's request to acknowledge up to [share.MaxQueues] records of a share group, and
+// optionally to append new records in the same atomic step.
 type Acknowledgement struct {
 	Group    string
 	Outcomes []ReceiptOutcome
-	// Delay is [share.Acks.Delay] for all outcomes.
+	// Delay, if not nil, overrides the group's retry backoff for all released and postponed records.
 	Delay *time.Duration
-	// Appends are for distinct partitions, and have no producer.
+	// Appends must be for distinct partitions, and must not have a producer id.
 	Appends []Batch
 }
 
-// Batch is a record batch for the partition with a number.
+// Batch is a record batch together with the number of the partition to which it is to be appended.
 type Batch = statelog.Batch
 
-// ReceiptOutcome is the outcome of a delivery.
+// ReceiptOutcome is an HTTP worker's decision about one delivered record, such as to accept or to release it.
 type ReceiptOutcome struct {
 	Receipt
 	Outcome share.Outcome
@@ -201,15 +229,15 @@ type ReceiptOutcome struct {
 
 // Acknowledged is the result of an [Acknowledgement].
 type Acknowledged struct {
-	// Invalid has the positions of the receipts whose locks have ended. Unless it is empty, nothing has happened.
+	// Invalid holds the indexes of the outcomes whose locks have ended. If it is not empty, nothing was applied.
 	Invalid []int
 	// Offsets has the first offset of each batch. Lock is the duration of the renewed locks.
 	Offsets []uint64
 	Lock    time.Duration
 }
 
-// Acknowledge applies all outcomes and appends in one entry, or nothing. It needs the right read on the group and on the topics of the
-// receipts, and write on the topics of the appends.
+// Acknowledge applies an HTTP worker's acknowledgements and appends atomically. It requires read permission on the
+// group and on the topics of the acknowledged records, and write permission on the topics of the appends.
 func (c *Coordinator) Acknowledge(caller *broker.Caller, a Acknowledgement) (Acknowledged, error) {
 	if err := a.check(); err != nil {
 		return Acknowledged{}, err
@@ -217,22 +245,27 @@ func (c *Coordinator) Acknowledge(caller *broker.Caller, a Acknowledgement) (Ack
 	return broker.Call(caller, acknowledgeJobs, a)
 }
 
+// check rejects a request that is empty, too large or contradictory, without looking at the state of the group.
 func (a *Acknowledgement) check() error {
 	seen := map[Receipt]bool{}
 	for _, o := range a.Outcomes {
 		seen[o.Receipt] = true
 	}
+	endsLock := func(o ReceiptOutcome) bool { return o.Outcome != share.Renew }
 	switch {
 	case len(a.Outcomes) == 0:
-		return errcode.New(errcode.InvalidAcknowledgement, "the request needs a receipt to accept, release, postpone, reject or renew")
+		return errcode.New(errcode.InvalidAcknowledgement,
+			"the request needs a receipt to accept, release, postpone, reject or renew")
 	case len(a.Outcomes) > share.MaxQueues:
 		return errcode.New(errcode.TooLarge, "a request can have at most %d receipts", share.MaxQueues)
 	case len(seen) < len(a.Outcomes):
 		return errcode.New(errcode.InvalidAcknowledgement, "the request has a receipt twice")
 	case a.appendBytes() > share.MaxBatchBytes:
-		return errcode.New(errcode.TooLarge, "the appends of an acknowledgement can have at most %d bytes in the log", share.MaxBatchBytes)
-	case len(a.Appends) > 0 && !slices.ContainsFunc(a.Outcomes, func(o ReceiptOutcome) bool { return o.Outcome != share.Renew }):
-		return errcode.New(errcode.InvalidAcknowledgement, "appends need a receipt to accept, release, postpone or reject, so that they happen only once")
+		return errcode.New(errcode.TooLarge,
+			"the appends of an acknowledgement can have at most %d bytes in the log", share.MaxBatchBytes)
+	case len(a.Appends) > 0 && !slices.ContainsFunc(a.Outcomes, endsLock):
+		return errcode.New(errcode.InvalidAcknowledgement,
+			"appends need a receipt to accept, release, postpone or reject, so that they happen only once")
 	}
 	return nil
 }
@@ -244,6 +277,7 @@ func (a *Acknowledgement) appendBytes() (n int) {
 	return n
 }
 
+// acknowledge runs on the leader, and commits an HTTP worker's acknowledgements, appends and dead letters in one entry.
 func (c *Coordinator) acknowledge(caller *broker.Caller, a Acknowledgement) (result Acknowledged, err error) {
 	if err := c.enterShare(caller, a.Group); err != nil {
 		return result, err
@@ -279,12 +313,17 @@ func (c *Coordinator) acknowledge(caller *broker.Caller, a Acknowledgement) (res
 	return result, nil
 }
 
-// checkAcknowledgement checks the rights and the batches, and returns the request for the machine.
+// checkAcknowledgement checks the caller's topic permissions and the batches to append, and converts an HTTP worker's
+// request for the state machine.
 func (c *Coordinator) checkAcknowledgement(caller *broker.Caller, a *Acknowledgement) (*share.AckRequest, error) {
 	r := &share.AckRequest{Group: a.Group, Atomic: true}
 	for _, o := range a.Outcomes {
-		acks := share.Acks{Partition: o.Partition, Holder: o.Holder, List: []share.Ack{{First: o.Offset, End: o.Offset + 1, Outcome: o.Outcome}}}
-		acks.Delay = a.Delay
+		acks := share.Acks{
+			Partition: o.Partition,
+			Holder:    o.Holder,
+			List:      []share.Ack{{First: o.Offset, End: o.Offset + 1, Outcome: o.Outcome}},
+			Delay:     a.Delay,
+		}
 		if c.deleted(o.Partition) {
 			acks.Err = errcode.NotLocked
 		} else if _, err := caller.Resolve(api.PermissionRead, new(broker.Numbered(o.Partition))); err != nil {
@@ -293,7 +332,8 @@ func (c *Coordinator) checkAcknowledgement(caller *broker.Caller, a *Acknowledge
 		r.Acks = append(r.Acks, acks)
 	}
 	for _, in := range a.Appends {
-		b := broker.Batch{To: broker.Numbered(in.Partition), Body: slices.Clone(in.Body), Checksum: in.Checksum} // a check may change the body
+		// The body is copied because CheckBatch may modify it.
+		b := broker.Batch{To: broker.Numbered(in.Partition), Body: slices.Clone(in.Body), Checksum: in.Checksum}
 		if err := caller.CheckBatch(&b); err != nil {
 			return nil, err
 		}

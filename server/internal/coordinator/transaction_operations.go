@@ -13,14 +13,17 @@ import (
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
-// maxListedBytes bounds the JSON of a list of transactions, so that it fits into a frame.
+// maxListedBytes limits the JSON size of a list of transactions, so that it fits into one frame of Zue's protocol.
 const maxListedBytes = 4 << 20
 
+// handleTransactions registers the admin operations that list and abort transactions.
 func (c *Coordinator) handleTransactions() {
 	broker.Handle(c.broker, api.ListTransactions, c.listOpenTransactions)
 	broker.Handle(c.broker, api.AbortTransaction, c.abortTransaction)
 }
 
+// listOpenTransactions returns the open transactions that the caller may describe, oldest first. It counts all of
+// them, but stops listing them at maxListedBytes.
 func (c *Coordinator) listOpenTransactions(caller *broker.Caller, _ api.None) (api.TransactionList, error) {
 	open, err := c.ListTransactions(caller, func(d *txn.Description) bool { return d.State == txn.Ongoing })
 	if err != nil {
@@ -30,7 +33,7 @@ func (c *Coordinator) listOpenTransactions(caller *broker.Caller, _ api.None) (a
 	list := api.TransactionList{Count: len(open), Transactions: []api.Transaction{}}
 	for i, size := 0, 0; i < len(open) && size < maxListedBytes; i++ {
 		t := describeTransaction(caller, &open[i])
-		memory := escapeFactor*(len(t.ID)+len(open[i].Partitions)) + (1+len(t.Partitions))*shownMemory
+		memory := escapeFactor*(len(t.ID)+len(open[i].Partitions)) + (1+len(t.Partitions))*jsonItemMemory
 		if err := caller.Meter.Take(memory); err != nil {
 			return api.TransactionList{}, err
 		}
@@ -40,8 +43,15 @@ func (c *Coordinator) listOpenTransactions(caller *broker.Caller, _ api.None) (a
 	return list, nil
 }
 
+// describeTransaction converts a transaction to the form of the admin API, without the topics that are hidden from the
+// caller.
 func describeTransaction(caller *broker.Caller, d *txn.Description) api.Transaction {
-	t := api.Transaction{ID: d.ID, AgeMillis: d.Age.Milliseconds(), TimeoutMillis: d.Timeout.Milliseconds(), Partitions: map[string][]int32{}}
+	t := api.Transaction{
+		ID:            d.ID,
+		AgeMillis:     d.Age.Milliseconds(),
+		TimeoutMillis: d.Timeout.Milliseconds(),
+		Partitions:    map[string][]int32{},
+	}
 	for _, number := range d.Partitions {
 		if topic, index, visible := caller.PartitionName(number); visible {
 			t.Partitions[topic] = append(t.Partitions[topic], index)
@@ -53,7 +63,8 @@ func describeTransaction(caller *broker.Caller, d *txn.Description) api.Transact
 	return t
 }
 
-// abortTransaction starts a new producer with the id, like Kafka's forceTerminateTransaction.
+// abortTransaction aborts an open transaction and fences its producer. Like Kafka's forceTerminateTransaction, it does
+// so by initializing a new producer with the same transactional id.
 func (c *Coordinator) abortTransaction(caller *broker.Caller, t api.TransactionalID) (none api.None, err error) {
 	if err := caller.CheckTransactionalID(api.PermissionWrite, t.ID); err != nil {
 		return none, err
@@ -64,7 +75,8 @@ func (c *Coordinator) abortTransaction(caller *broker.Caller, t api.Transactiona
 	case d.Err != nil:
 		return none, d.Err
 	case d.State != txn.Ongoing:
-		return none, errcode.New(errcode.UnknownTransactionalID, "transactional id %.250q has no open transaction", t.ID)
+		return none, errcode.New(errcode.UnknownTransactionalID,
+			"transactional id %.250q has no open transaction", t.ID)
 	}
 	const timeout = time.Millisecond // the new producer begins no transaction, and each server allows this timeout
 	_, err = c.InitTransactions(caller, txn.Request{ID: t.ID, Producer: txn.NoProducer}, timeout)

@@ -17,13 +17,17 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// All requests that change a transaction need the right write on its transactional id.
+// All requests that change a transaction require write permission on its transactional id.
 
-// loggedAge is the age from which the abort of a transaction by another client is logged. A loop then cannot flood the log.
+// loggedAge is how old a transaction must be for its abort by a new producer to be logged. The threshold keeps
+// producers that fence each other in a loop from flooding the server's log.
 const loggedAge = time.Second
 
-// InitTransactions is [txn.Machine.Init]. The caller pays for the id.
-func (c *Coordinator) InitTransactions(caller *broker.Caller, r txn.Request, timeout time.Duration) (txn.Producer, error) {
+// InitTransactions serves InitProducerId for a transactional id. It aborts any open transaction, and returns the next
+// producer id and epoch. The memory for the transactional id is charged to the caller.
+func (c *Coordinator) InitTransactions(
+	caller *broker.Caller, r txn.Request, timeout time.Duration,
+) (txn.Producer, error) {
 	switch err := caller.CheckTransactionalID(api.PermissionWrite, r.ID); {
 	case err != nil:
 		return txn.NoProducer, err
@@ -33,17 +37,20 @@ func (c *Coordinator) InitTransactions(caller *broker.Caller, r txn.Request, tim
 		return txn.NoProducer, errcode.InvalidTransactionTimeout
 	}
 	var before txn.Description
-	next, err := c.end(caller, &r, txn.Aborted, func(m *txn.Machine, now time.Time) (statelog.Change, txn.Producer, error) {
+	initProducer := func(m *txn.Machine, now time.Time) (statelog.Change, txn.Producer, error) {
 		before, _ = m.Transaction(now, r.ID)
 		return m.Init(now, r, timeout, caller.Meter.Owner())
-	})
+	}
+	next, err := c.end(caller, &r, txn.Aborted, initProducer)
 	if err == nil && before.State == txn.Ongoing && before.Age >= loggedAge {
-		c.broker.LogChange(caller.Origin(), nil, "a new producer or an operator has aborted a transaction", "transactional_id", r.ID, "age", before.Age)
+		c.broker.LogChange(caller.Origin(), nil, "a new producer or an operator has aborted a transaction",
+			"transactional_id", r.ID, "age", before.Age)
 	}
 	return next, err
 }
 
-// EndTransaction is [txn.Machine.End].
+// EndTransaction serves EndTxn. outcome is txn.Committed or txn.Aborted. It returns the producer id and epoch for the
+// next transaction.
 func (c *Coordinator) EndTransaction(caller *broker.Caller, r txn.Request, outcome txn.State) (txn.Producer, error) {
 	if err := caller.CheckTransactionalID(api.PermissionWrite, r.ID); err != nil {
 		return txn.NoProducer, err
@@ -53,7 +60,9 @@ func (c *Coordinator) EndTransaction(caller *broker.Caller, r txn.Request, outco
 	})
 }
 
-// end makes a change that gives the id's open transaction an outcome, if possible also on a full disk. It sets r.NewID if necessary.
+// end commits the change returned by decide, which ends any open transaction of r.ID with the given outcome. Aborts,
+// and commits without offsets, succeed even on a full disk. If decide needs a new producer id, end stores one in
+// r.NewID and calls decide again.
 func (c *Coordinator) end(caller *broker.Caller, r *txn.Request, outcome txn.State,
 	decide func(*txn.Machine, time.Time) (statelog.Change, txn.Producer, error)) (txn.Producer, error) {
 	var next txn.Producer
@@ -66,7 +75,8 @@ func (c *Coordinator) end(caller *broker.Caller, r *txn.Request, outcome txn.Sta
 		if planted.Bug("commit without offsets") {
 			change.Records = nil
 		}
-		if full && (len(change.Control) > 0 || errors.Is(err, txn.ErrNeedsProducerID)) { // a retry and a refusal need no room
+		// A retried or rejected request writes nothing, so it gets its usual response even on a full disk.
+		if full && (len(change.Control) > 0 || errors.Is(err, txn.ErrNeedsProducerID)) {
 			return statelog.Change{}, core.ErrDiskFull
 		}
 		return change, err
@@ -75,7 +85,7 @@ func (c *Coordinator) end(caller *broker.Caller, r *txn.Request, outcome txn.Sta
 	if errors.Is(err, txn.ErrNeedsProducerID) {
 		id, failed := c.broker.NewProducerID(caller)
 		if failed != nil {
-			return txn.NoProducer, c.fault(failed)
+			return txn.NoProducer, c.groupError(failed)
 		}
 		r.NewID = &id
 		err = c.runner.Force(c.limits.Aborted, change)
@@ -84,36 +94,41 @@ func (c *Coordinator) end(caller *broker.Caller, r *txn.Request, outcome txn.Sta
 		err = nil
 	}
 	if err != nil {
-		return txn.NoProducer, c.fault(err)
+		return txn.NoProducer, c.groupError(err)
 	}
 	return next, nil
 }
 
-// AddPartitions adds all partitions to a transaction, or none. It needs the right write on their topics. If some of them are the reason
-// for a refusal, refused has an error or nil for each, and err is nil.
-func (c *Coordinator) AddPartitions(caller *broker.Caller, r txn.Request, partitions []broker.PartitionRef) (refused []error, err error) {
+// AddPartitions serves AddPartitionsToTxn, and adds either all partitions or none. It requires write permission on
+// their topics. If it fails because of particular partitions, err is nil, and refused holds an error or nil for each
+// one.
+func (c *Coordinator) AddPartitions(
+	caller *broker.Caller, r txn.Request, partitions []broker.PartitionRef,
+) (refused []error, err error) {
 	if err := caller.CheckTransactionalID(api.PermissionWrite, r.ID); err != nil {
 		return nil, err
 	}
 	if err := c.runner.Load(c.limits.Stopping); err != nil { // otherwise a name could still mean a deleted topic
-		return nil, c.fault(err)
+		return nil, c.groupError(err)
 	}
 	numbers, refused := make([]uint32, len(partitions)), make([]error, len(partitions))
 	for i := range partitions {
 		numbers[i], refused[i] = caller.ResolveOnLeader(api.PermissionWrite, &partitions[i])
-		if concernsNode(refused[i]) {
-			return nil, c.fault(refused[i])
+		if isNodeError(refused[i]) {
+			return nil, c.groupError(refused[i])
 		}
 	}
 	if cmp.Or(refused...) != nil {
 		return refused, nil
 	}
-	return nil, c.fault(c.runner.Write(c.limits.Aborted, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
+	err = c.runner.Write(c.limits.Aborted, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
 		return m.Add(now, r, numbers, false)
-	}))
+	})
+	return nil, c.groupError(err)
 }
 
-// AddGroup lets a transaction have offsets. It needs the right read on the group.
+// AddGroup serves AddOffsetsToTxn, which allows a transaction to commit offsets. It requires read permission on the
+// group.
 func (c *Coordinator) AddGroup(caller *broker.Caller, r txn.Request, group string) error {
 	if err := caller.CheckTransactionalID(api.PermissionWrite, r.ID); err != nil {
 		return err
@@ -123,8 +138,11 @@ func (c *Coordinator) AddGroup(caller *broker.Caller, r txn.Request, group strin
 	})
 }
 
-// AddOffsets is like [Coordinator.Commit], but the offsets count only when the transaction commits.
-func (c *Coordinator) AddOffsets(caller *broker.Caller, r txn.Request, group string, sender groups.Sender, offsets []Offset) error {
+// AddOffsets serves TxnOffsetCommit. It is like [Coordinator.Commit], but the offsets take effect only when the
+// transaction commits.
+func (c *Coordinator) AddOffsets(
+	caller *broker.Caller, r txn.Request, group string, sender groups.Sender, offsets []Offset,
+) error {
 	if err := caller.CheckTransactionalID(api.PermissionWrite, r.ID); err != nil {
 		return err
 	}
@@ -137,7 +155,9 @@ func (c *Coordinator) AddOffsets(caller *broker.Caller, r txn.Request, group str
 	})
 }
 
-// Append is like [broker.Caller.Append] for independent batches, some of which belong to a transaction. It takes r.Producer from them.
+// Append serves a Produce request with a transactional id. It checks that the transactional batches belong to the open
+// transaction, and passes all batches to the broker, where each succeeds or fails independently. The producer id and
+// epoch are taken from the batches, not from r.Producer.
 func (c *Coordinator) Append(caller *broker.Caller, r txn.Request, a *broker.Append) {
 	forbidden := caller.CheckTransactionalID(api.PermissionWrite, r.ID)
 	var batches []*broker.Batch
@@ -157,7 +177,9 @@ func (c *Coordinator) Append(caller *broker.Caller, r txn.Request, a *broker.App
 		if len(batches) > 0 && sender != r.Producer {
 			mixed = errcode.WrongProducerID
 		}
-		r.Producer, batches, partitions = sender, append(batches, b), append(partitions, b.To.Number())
+		r.Producer = sender
+		batches = append(batches, b)
+		partitions = append(partitions, b.To.Number())
 	}
 	var missing []uint32
 	refused := mixed
@@ -165,7 +187,7 @@ func (c *Coordinator) Append(caller *broker.Caller, r txn.Request, a *broker.App
 		missing, refused = c.admit(r, partitions)
 	}
 	for _, b := range batches {
-		b.Err = c.appendFault(refused)
+		b.Err = c.appendError(refused)
 		if refused == nil && len(missing) > 0 && missing[0] == b.To.Number() {
 			b.Err, missing = errcode.NotInTransaction, missing[1:]
 		}
@@ -173,8 +195,9 @@ func (c *Coordinator) Append(caller *broker.Caller, r txn.Request, a *broker.App
 	c.broker.AppendTransactional(caller, a)
 }
 
-// admit checks the producer of a request with batches, and returns the partitions that its transaction lacks. In the second version
-// of the protocol, it adds them instead. Only a refusal waits for the log, because the core checks each batch again.
+// admit checks the producer of a transactional Produce request, and returns the partitions that were not added to its
+// transaction. With transaction version 2 (KIP-890), it adds them instead. It waits for a commit only before it rejects
+// a request. Accepting on stale state is safe, because the replication core checks each batch again.
 func (c *Coordinator) admit(r txn.Request, partitions []uint32) (missing []uint32, err error) {
 	check := func(m *txn.Machine, _ time.Time) (err error) {
 		missing, err = m.Missing(r, partitions)
@@ -201,8 +224,9 @@ func (c *Coordinator) admit(r txn.Request, partitions []uint32) (missing []uint3
 	})
 }
 
-// appendFault turns an error of the machine or the runner into a fault of appends.
-func (c *Coordinator) appendFault(err error) error {
+// appendError converts an error from the check of a transaction to an error for a Produce response. Bare error codes,
+// which come from the state machine, are returned unchanged.
+func (c *Coordinator) appendError(err error) error {
 	if _, refused := err.(errcode.Kind); refused {
 		return err
 	}
@@ -215,10 +239,10 @@ type Transaction struct {
 	Err error
 }
 
-// DescribeTransactions describes transactional ids. It needs the right describe on each.
+// DescribeTransactions describes transactional ids. It requires describe permission on each of them.
 func (c *Coordinator) DescribeTransactions(caller *broker.Caller, ids []string) []Transaction {
 	all := make([]Transaction, len(ids))
-	failed := c.fault(c.runner.Read(c.limits.Stopping, func(m *txn.Machine, now time.Time) error {
+	failed := c.groupError(c.runner.Read(c.limits.Stopping, func(m *txn.Machine, now time.Time) error {
 		for i, id := range ids {
 			var exists bool
 			if all[i].Description, exists = m.Transaction(now, id); !exists {
@@ -238,15 +262,18 @@ func (c *Coordinator) DescribeTransactions(caller *broker.Caller, ids []string) 
 	return all
 }
 
-// ListTransactions returns the transactional ids that match, and that the caller may describe. They are sorted by name. The error is
-// that of the meter, or else a fault of the kind NotCoordinator.
-func (c *Coordinator) ListTransactions(caller *broker.Caller, matches func(*txn.Description) bool) (all []txn.Description, err error) {
+// ListTransactions returns the transactional ids that the caller may describe and for which matches returns true,
+// sorted by name. It fails with a resource-limit error or with NotCoordinator.
+func (c *Coordinator) ListTransactions(
+	caller *broker.Caller, matches func(*txn.Description) bool,
+) (all []txn.Description, err error) {
 	leave, err := caller.Meter.EnterScan()
 	if err != nil {
 		return nil, err
 	}
 	defer leave()
-	if err := caller.Meter.Take(c.measure(func(m *txn.Machine) int { return m.Stats(c.now()).IDs }) * answeredMemory); err != nil {
+	count := c.measure(func(m *txn.Machine) int { return m.Stats(c.now()).IDs })
+	if err := caller.Meter.Take(count * responseItemMemory); err != nil {
 		return nil, err
 	}
 	err = c.runner.Read(c.limits.Stopping, func(m *txn.Machine, now time.Time) error {
@@ -263,13 +290,13 @@ func (c *Coordinator) ListTransactions(caller *broker.Caller, matches func(*txn.
 	return all, nil
 }
 
-// TransactionStats returns the figures of the transactions, if this node leads. It checks no rights.
+// TransactionStats returns statistics about transactions, or the zero value on a follower. It checks no permissions.
 func (c *Coordinator) TransactionStats() txn.Stats { return peek(c, (*txn.Machine).Stats) }
 
-// timeoutInterval is the time between two searches for overdue transactions.
+// timeoutInterval is how often the leader looks for transactions that have exceeded their timeout.
 const timeoutInterval = 250 * time.Millisecond
 
-// abortOverdue aborts transactions at their timeouts, until the server stops.
+// abortOverdue runs until the server stops, and aborts transactions that have exceeded their timeout.
 func (c *Coordinator) abortOverdue() {
 	for c.scheduler.Sleep(c.limits.Stopping, timeoutInterval) == nil {
 		for ids := peek(c, (*txn.Machine).Overdue); len(ids) > 0; ids = peek(c, (*txn.Machine).Overdue) {

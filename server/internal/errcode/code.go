@@ -2,7 +2,7 @@ package errcode
 
 import "github.com/zue-log/zue/net/wire"
 
-// codes has the code for each kind of fault that a client of Zue's protocol can react to.
+// codes maps error kinds to the error codes of Zue's protocol. Kinds that are not listed become wire.CodeIOError.
 var codes = map[Kind]wire.Code{
 	QuorumFailed:       wire.CodeQuorumFailed,
 	Timeout:            wire.CodeReplicationTimeout,

@@ -1,5 +1,5 @@
-// Package errcode has the one type of error that passes from the server's lower layers to its protocols. A fault has a
-// [Kind], which each protocol translates with one table, and a message for people.
+// Package errcode defines the error type that the server's lower layers return to its protocols. An [Error] has a
+// message for people, and a [Kind], which each protocol translates to its own error codes.
 package errcode
 
 import (
@@ -8,12 +8,12 @@ import (
 	"strings"
 )
 
-// Kind says why a request has failed, as far as a client's program can react to it. It is also an error, so
-// errors.Is(err, errcode.NotLeader) finds the faults of this kind. Nodes send kinds to each other, so their values never change.
+// Kind classifies why a request has failed, independently of the protocol. A Kind is itself an error, so that
+// errors.Is(err, errcode.NotLeader) works. Nodes send kinds to each other, so their values must never change.
 type Kind string
 
-// Kinds of faults of the node. After IO, QuorumFailed and Timeout, a change may have been applied. After the others, it has
-// not.
+// Errors about the state of the node or the cluster. After IO, QuorumFailed and Timeout, the requested change may have
+// been applied. After the others, it has not.
 const (
 	IO                Kind = "failure of the server"
 	QuorumFailed      Kind = "the leader has lost its quorum"
@@ -25,7 +25,7 @@ const (
 	ChangeRefused     Kind = "the cluster refuses the change"
 )
 
-// Kinds of faults of topics and records.
+// Errors about topics and records.
 const (
 	InvalidRequest     Kind = "invalid request"
 	Contradiction      Kind = "contradicting parameters"
@@ -55,19 +55,20 @@ const (
 	DuplicateForgotten Kind = "duplicate of a forgotten batch"
 )
 
-// Kinds of faults of logins, users and rights.
+// Errors about authentication, users and permissions.
 const (
 	TLSRequired              Kind = "TLS is required"
-	Unauthenticated          Kind = "not logged in"
-	TopicForbidden           Kind = "no right on the topic"
-	GroupForbidden           Kind = "no right on the group"
-	TransactionalIDForbidden Kind = "no right on the transactional id"
-	ClusterForbidden         Kind = "no right on the cluster"
+	Unauthenticated          Kind = "not authenticated"
+	TopicForbidden           Kind = "no permission on the topic"
+	GroupForbidden           Kind = "no permission on the group"
+	TransactionalIDForbidden Kind = "no permission on the transactional id"
+	ClusterForbidden         Kind = "no permission on the cluster"
 	InvalidUser              Kind = "invalid user or grant"
 	UnknownUser              Kind = "unknown user or grant"
 )
 
-// Kinds of faults of consumer groups. After the first two, a change may have been applied.
+// Errors about consumer groups. After NotCoordinator and CoordinatorUnavailable, the requested change may have been
+// applied.
 const (
 	NotCoordinator         Kind = "this node does not coordinate the groups"
 	CoordinatorUnavailable Kind = "the coordinator of the groups is not available"
@@ -75,7 +76,7 @@ const (
 	UnknownGroup           Kind = "unknown group"
 	GroupNotEmpty          Kind = "the group has members"
 	Subscribed             Kind = "a member of the group subscribes to the topic"
-	GroupFull              Kind = "no room for further members"
+	GroupFull              Kind = "no memory for further members"
 	InvalidSession         Kind = "invalid session timeout"
 	InconsistentProtocol   Kind = "no protocol in common with the group"
 	MemberIDRequired       Kind = "the member must join again with its new id"
@@ -88,12 +89,12 @@ const (
 	InstanceInUse          Kind = "another member still has this instance id"
 	UnknownAssignor        Kind = "unknown assignor"
 	MetadataTooLarge       Kind = "the metadata of the offset is too large"
-	CommitTooLarge         Kind = "no room for the offsets"
+	CommitTooLarge         Kind = "no memory for the offsets"
 	InvalidAcknowledgement Kind = "invalid acknowledgement"
 	NotLocked              Kind = "the consumer has no lock on the record"
 )
 
-// Kinds of faults of transactions.
+// Errors about transactions.
 const (
 	UnknownTransactionalID    Kind = "unknown transactional id"
 	InvalidTransactionTimeout Kind = "invalid timeout of transactions"
@@ -105,26 +106,27 @@ const (
 // Error implements error.
 func (k Kind) Error() string { return string(k) }
 
-// Error is a fault. It never changes once it is in use.
+// Error is an error to report to a client: a kind for programs, and a message for people. It must not be modified once
+// it is in use.
 type Error struct {
 	Kind    Kind   `json:"kind"`
 	Message string `json:"message"`
-	// Leader is the host:port of the leader, if Kind is NotLeader and this node knows it. ExternalLeader is that of its external
-	// listener. Message has neither, because only the protocol knows which one its client can reach.
+	// Leader is the host:port of the leader, if Kind is NotLeader and this node knows it. ExternalLeader is that of its
+	// external listener. Message has neither, because only the protocol knows which one its client can reach.
 	Leader         string `json:"leader,omitempty"`
 	ExternalLeader string `json:"external_leader,omitempty"`
 
 	cause error
 }
 
-// New returns a fault whose message is formatted as by [fmt.Errorf], and wraps the same errors.
+// New returns an error whose message is formatted as by [fmt.Errorf], and wraps the same errors.
 func New(kind Kind, format string, args ...any) *Error {
 	cause := fmt.Errorf(format, args...)
 	return &Error{Kind: kind, Message: Shorten(cause.Error()), cause: cause}
 }
 
-// Of returns the first fault that err wraps. Any other error becomes a fault of the [Kind] that it wraps, or else of kind IO.
-// err must not be nil.
+// Of returns the first [Error] in err's chain. If there is none, it wraps err in a new Error with the [Kind] in err's
+// chain, or else with kind IO. err must not be nil.
 func Of(err error) *Error {
 	if f, ok := errors.AsType[*Error](err); ok {
 		return f
@@ -143,11 +145,12 @@ func (e *Error) Is(target error) bool { return target == error(e.Kind) }
 // Unwrap returns the error that e was made from, or nil.
 func (e *Error) Unwrap() error { return e.cause }
 
-// MaxMessage is the maximum length of a message, in bytes. Messages repeat values of the client, which can be longer than a
-// protocol allows.
+// MaxMessage is the maximum length of an error message, in bytes. Messages quote values from the client, and could
+// otherwise be longer than a protocol allows.
 const MaxMessage = 400
 
-// Shorten removes the middle of a text that is longer than MaxMessage. The beginning names the failure, and the end the remedy.
+// Shorten removes the middle of a text that is longer than MaxMessage. The beginning names the failure, and the end the
+// remedy.
 func Shorten(text string) string {
 	const gap, half = " ... ", (MaxMessage - len(" ... ")) / 2
 	if len(text) <= MaxMessage {

@@ -10,62 +10,71 @@ import (
 )
 
 const (
-	// partitionMemory is the memory, in bytes, for a partition that a member holds, or has in its target.
+	// partitionMemory is the memory, in bytes, charged for each partition in a member's current or target assignment.
 	partitionMemory = 128
-	// maxHeld bounds these partitions of a member, so that its record takes less than 8 MiB.
-	maxHeld = 250_000
+	// maxMemberPartitions limits the partitions in a member's current and target assignment together, so that the
+	// record that stores them stays below 8 MiB.
+	maxMemberPartitions = 250_000
 )
 
-var errNoMemory = errcode.New(errcode.GroupFull, "the memory for the members of groups is used up: remove members, or raise --max-memory")
+var errNoMemory = errcode.New(errcode.GroupFull,
+	"the memory for the members of groups is used up: remove members, or raise --max-memory")
 
-// consumer is a member of a consumer group. In a mixed group, its client may use the classic protocol.
+// consumer is a member of a KIP-848 consumer group. During an online migration, its client may use the classic
+// protocol.
 type consumer struct {
 	id string
 	consumerProfile
 	subscription *subscription
 	ownership
-	target []assignor.Partition // sorted; its elements never change
+	target []assignor.Partition // the target assignment; sorted, and never modified in place
 
-	group     *group
-	paid      payment
-	expires   time.Time // end of its session
-	revokeBy  time.Time // when it must have given up the partitions in revoking
-	takeBy    time.Time // until then, it keeps the partitions that it has not reported
-	claimable int32     // the highest epoch that the last machine may have given it; 0 after its first heartbeat to this machine
-	reported  bool      // it has reported the partitions in assigned since they last changed
-	unpaid    bool      // its owner lacks the memory for its share of the partitions
+	group         *group
+	charge        memoryCharge
+	expires       time.Time // end of its session
+	revokeBy      time.Time // when it must have given up the partitions in revoking
+	offerDeadline time.Time // until then, newly assigned partitions that it has not acknowledged are not revoked
+	// maxClaimableEpoch is the highest epoch that the previous coordinator may have given the member without saving
+	// it. It is reset to 0 by the member's first heartbeat.
+	maxClaimableEpoch int32
+	reported          bool // it has acknowledged the partitions in assigned since they last changed
+	overQuota         bool // its last target assignment exceeded its memory quota or maxMemberPartitions
 }
 
-// consumerProfile is what a member says about itself. An empty string is a value that it has not set.
+// consumerProfile holds the identity and the timeouts of a KIP-848 group member. An empty string means "not set".
 type consumerProfile struct {
 	instance, rack, assignor    string
 	clientID, clientHost, owner string
 	rebalance                   time.Duration
-	// The group's settings at the member's last heartbeat. A new session timeout applies only when the member learns the new interval.
-	// A classic member has its own session timeout, and no interval.
+	// The group's settings at the member's last heartbeat. A new session timeout applies only when the member learns
+	// the new interval. A classic member has its own session timeout, and no interval.
 	session, interval time.Duration
 	classic           *classicState // nil if the member uses the consumer protocol
 }
 
-// ownership has the epochs of a member, and the partitions that it holds.
+// ownership is the current assignment of a KIP-848 group member: its epochs, and the partitions that it holds.
 type ownership struct {
-	// previous is the epoch that the member had sent when it got epoch. It may have missed answers, so each epoch between them is valid.
+	// epoch is the member epoch, and previous is the epoch in the request that advanced it. The member may have missed
+	// responses, so every epoch from previous to epoch is accepted.
 	epoch, previous int32
 	// The member may read the partitions in assigned, and must give up those in revoking. Both are sorted.
 	assigned, revoking []holding
 }
 
-// holding is a partition that a member has held since an epoch.
+// holding is a partition that a member holds, with the member epoch in which it was assigned.
 type holding struct {
 	assignor.Partition
 	since int32
-	// offered says that the member has not reported the partition yet. Its client may be about to take it, so no report proves
-	// that it has given the partition up.
+	// offered means that no heartbeat has listed the partition as owned yet. The client may be about to start reading
+	// it, so a heartbeat that omits the partition does not prove that the client has given it up.
 	offered bool
 }
 
+// findHolding does a binary search for partition p in a sorted list of a member's partitions.
 func findHolding(sorted []holding, p assignor.Partition) (at int, found bool) {
-	return slices.BinarySearchFunc(sorted, p, func(h holding, p assignor.Partition) int { return assignor.Compare(h.Partition, p) })
+	return slices.BinarySearchFunc(sorted, p, func(h holding, p assignor.Partition) int {
+		return assignor.Compare(h.Partition, p)
+	})
 }
 
 func contains(sorted []assignor.Partition, p assignor.Partition) bool {
@@ -73,7 +82,8 @@ func contains(sorted []assignor.Partition, p assignor.Partition) bool {
 	return found
 }
 
-// partitionsOf never returns nil.
+// partitionsOf returns the partitions in held, without their epochs. The result is never nil, because in a heartbeat
+// response a nil assignment means "unchanged".
 func partitionsOf(held []holding) []assignor.Partition {
 	partitions := make([]assignor.Partition, len(held))
 	for i, h := range held {
@@ -86,7 +96,7 @@ func samePartitions(held []holding, partitions []assignor.Partition) bool {
 	return slices.EqualFunc(held, partitions, func(h holding, p assignor.Partition) bool { return h.Partition == p })
 }
 
-// holding returns a partition if the member holds it.
+// holding looks up p among the member's assigned partitions and those that are pending revocation.
 func (o *ownership) holding(p assignor.Partition) (holding, bool) {
 	for _, held := range [][]holding{o.assigned, o.revoking} {
 		if at, found := findHolding(held, p); found {
@@ -96,8 +106,8 @@ func (o *ownership) holding(p assignor.Partition) (holding, bool) {
 	return holding{}, false
 }
 
-// lacks returns the number of partitions that the member does not hold.
-func (o *ownership) lacks(partitions []assignor.Partition) (n int) {
+// countNotHeld returns how many of the given partitions the member does not hold.
+func (o *ownership) countNotHeld(partitions []assignor.Partition) (n int) {
 	for _, p := range partitions {
 		if _, holds := o.holding(p); !holds {
 			n++
@@ -106,18 +116,19 @@ func (o *ownership) lacks(partitions []assignor.Partition) (n int) {
 	return n
 }
 
-// hasEpoch reports whether the member has an epoch. A restored member may have got a later one than its record says.
+// hasEpoch reports whether epoch is the member's current epoch. Not every epoch bump is saved, so a member that was
+// just loaded from the log may also use a later epoch, up to maxClaimableEpoch.
 func (c *consumer) hasEpoch(epoch int32) bool {
-	return epoch == c.epoch || c.epoch > JoinEpoch && epoch > c.epoch && epoch <= c.claimable
+	return epoch == c.epoch || c.epoch > JoinEpoch && epoch > c.epoch && epoch <= c.maxClaimableEpoch
 }
 
-// hear restarts the member's session, and notes what it reports.
-func (c *consumer) hear(r *ConsumerRequest) {
+// noteHeartbeat restarts the member's session timeout, and notes the epoch and the owned partitions in its heartbeat.
+func (c *consumer) noteHeartbeat(r *ConsumerRequest) {
 	c.restartSession()
 	if c.hasEpoch(r.Epoch) {
 		c.epoch = r.Epoch
 	}
-	c.claimable = 0
+	c.maxClaimableEpoch = 0
 	if r.Owned == nil {
 		return
 	}
@@ -129,16 +140,23 @@ func (c *consumer) hear(r *ConsumerRequest) {
 
 func (c *consumer) restartSession() { c.expires = c.group.after(c.session) }
 
-// updatedProfile returns the member's profile after a request. A member that joins starts afresh.
+// updatedProfile returns the member's identity and timeouts as they will be after heartbeat r. Fields that r omits keep
+// their values, unless r joins the group.
 func (c *consumer) updatedProfile(r *ConsumerRequest) (p consumerProfile) {
 	if r.Epoch != JoinEpoch {
 		p = c.consumerProfile
 	}
 	settings := c.group.machine.settings[c.group.name]
 	p = consumerProfile{
-		instance: valueOr(r.Instance, p.instance), rack: valueOr(r.Rack, p.rack), assignor: valueOr(r.Assignor, p.assignor),
-		clientID: r.ClientID, clientHost: r.ClientHost, owner: r.Owner, rebalance: valueOr(r.Rebalance, p.rebalance),
-		session: settings.duration(sessionTimeout), interval: settings.duration(heartbeatInterval),
+		instance:   valueOr(r.Instance, p.instance),
+		rack:       valueOr(r.Rack, p.rack),
+		assignor:   valueOr(r.Assignor, p.assignor),
+		clientID:   r.ClientID,
+		clientHost: r.ClientHost,
+		owner:      r.Owner,
+		rebalance:  valueOr(r.Rebalance, p.rebalance),
+		session:    settings.duration(sessionTimeout),
+		interval:   settings.duration(heartbeatInterval),
 	}
 	if r.classic != nil {
 		p.classic, p.session, p.interval = r.classic, r.classicSession, 0
@@ -153,7 +171,8 @@ func valueOr[T any](p *T, otherwise T) T {
 	return *p
 }
 
-// memory returns the bytes that a member needs with a profile and a target. Its strings count twice, because an answer copies them.
+// memory returns the bytes to charge for the member if it had the given profile and target assignment. Strings count
+// twice, because responses copy them.
 func (c *consumer) memory(p *consumerProfile, target []assignor.Partition) int64 {
 	text := len(c.group.name) + len(c.id) + len(p.instance) + len(p.rack) + len(p.clientID) + len(p.clientHost)
 	if p.classic != nil {
@@ -162,20 +181,21 @@ func (c *consumer) memory(p *consumerProfile, target []assignor.Partition) int64
 	return int64(memberMemory + 2*text + partitionMemory*c.partitionCount(target))
 }
 
-// partitionCount returns the number of partitions that the member holds, or that are in a target.
+// partitionCount returns the size of the union of target and the partitions that the member holds.
 func (c *consumer) partitionCount(target []assignor.Partition) int {
-	return len(c.assigned) + len(c.revoking) + c.lacks(target)
+	return len(c.assigned) + len(c.revoking) + c.countNotHeld(target)
 }
 
-// setProfile sets the profile and the subscription of a member of all. It reports whether the owner has the memory for that.
+// setProfile replaces the member's profile and subscription, and charges their memory to p.owner. If that would exceed
+// the quota, it changes nothing and returns false. all is the member's group.
 func (c *consumer) setProfile(all *consumers, p consumerProfile, s *subscription) bool {
 	g, former, unknown := c.group, c.subscription, all.subscriptions[s.key] == nil
-	if unknown && !g.pay(&s.paid, p.owner, s.bytes) {
+	if unknown && !g.tryCharge(&s.charge, p.owner, s.bytes) {
 		return false
 	}
-	if !g.pay(&c.paid, p.owner, c.memory(&p, c.target)) {
+	if !g.tryCharge(&c.charge, p.owner, c.memory(&p, c.target)) {
 		if unknown {
-			g.refund(&s.paid)
+			g.refund(&s.charge)
 		}
 		return false
 	}
@@ -191,7 +211,8 @@ func (c *consumer) setProfile(all *consumers, p consumerProfile, s *subscription
 	return true
 }
 
-// update stores the profile and the subscription in a request, and saves them if they are new.
+// update applies the profile and the subscription in a heartbeat to the member, and saves them if they have changed. A
+// new subscription or assignor bumps the group epoch.
 func (c *consumer) update(r *ConsumerRequest) error {
 	g, profile, subscription := c.group, c.consumerProfile, c.subscription
 	if !c.setProfile(g.consumers, c.updatedProfile(r), c.updatedSubscription(r)) {
@@ -201,7 +222,7 @@ func (c *consumer) update(r *ConsumerRequest) error {
 		c.target = partitionsOf(c.assigned) // it must get no further partitions of its former topics
 	}
 	if c.subscription != subscription || c.assignor != profile.assignor {
-		g.raiseEpoch()
+		g.bumpEpoch()
 	}
 	if c.subscription != subscription || c.consumerProfile != profile || r.Epoch == JoinEpoch {
 		c.saveProfile()
@@ -209,7 +230,7 @@ func (c *consumer) update(r *ConsumerRequest) error {
 	return nil
 }
 
-// rejoin lets a member start again, perhaps with a new id.
+// rejoin handles a join by an existing member, which keeps its partitions. A static member may return with a new id.
 func (c *consumer) rejoin(r *ConsumerRequest) error {
 	all, old := c.group.consumers, c.id
 	c.id = r.Member
@@ -228,13 +249,14 @@ func (c *consumer) rejoin(r *ConsumerRequest) error {
 	for i := range c.assigned {
 		c.assigned[i].offered = true
 	}
-	c.takeBy = c.group.machine.now.Add(c.rebalance)
+	c.offerDeadline = c.group.machine.now.Add(c.rebalance)
 	c.savePartitions()
-	c.hear(r)
+	c.noteHeartbeat(r)
 	return nil
 }
 
-// pause keeps the partitions of a static member that restarts, until its session ends.
+// pause handles the temporary leave of a static member (epoch -2). Its assigned partitions stay reserved for it until
+// its session times out.
 func (c *consumer) pause() {
 	c.group.consumers.release(c.revoking)
 	c.epoch, c.previous, c.revoking = StaticLeaveEpoch, JoinEpoch, nil
@@ -242,38 +264,43 @@ func (c *consumer) pause() {
 	c.savePartitions()
 }
 
-// stillReads reports whether a member that reports owned may read one of these partitions. A nil report says nothing.
+// stillReads reports whether a member whose heartbeat lists owned may still be reading a partition in held. If owned is
+// nil, the heartbeat omitted the list, so the member is assumed to read all of them.
 func stillReads(owned []assignor.Partition, held []holding) bool {
 	return slices.ContainsFunc(held, func(h holding) bool { return owned == nil || contains(owned, h.Partition) })
 }
 
-// waits reports whether the member has other partitions than its target.
-func (c *consumer) waits() bool { return len(c.revoking) > 0 || !samePartitions(c.assigned, c.target) }
+// offTarget reports whether the partitions that the member holds differ from its target assignment.
+func (c *consumer) offTarget() bool {
+	return len(c.revoking) > 0 || !samePartitions(c.assigned, c.target)
+}
 
-// canStep reports whether step would change the member.
+// canStep reports whether heartbeat r lets the member make progress towards its target assignment.
 func (c *consumer) canStep(r *ConsumerRequest) bool {
 	switch {
-	case slices.ContainsFunc(c.assigned, r.takes):
+	case slices.ContainsFunc(c.assigned, r.acknowledges):
 		return true
 	case len(c.revoking) > 0:
 		return !stillReads(r.Owned, c.revoking)
 	case c.epoch != c.group.consumers.assignedEpoch:
 		return true
-	case !c.waits():
+	case !c.offTarget():
 		return false
 	}
 	_, surplus := c.split(r)
 	return len(surplus) > 0 || slices.ContainsFunc(c.target, c.group.consumers.free)
 }
 
+// free reports whether no member of the group holds partition p.
 func (all *consumers) free(p assignor.Partition) bool {
-	_, held := all.held[p]
+	_, held := all.heldPartitions[p]
 	return !held
 }
 
-// split returns the assigned partitions that the member keeps for now, and the others, which it must give up.
+// split divides the member's assigned partitions into those to keep and those to revoke. A partition outside the target
+// assignment is kept while the member has not acknowledged it yet, but only until offerDeadline.
 func (c *consumer) split(r *ConsumerRequest) (kept, surplus []holding) {
-	mayTake := r.Epoch != JoinEpoch && c.group.machine.now.Before(c.takeBy)
+	mayTake := r.Epoch != JoinEpoch && c.group.machine.now.Before(c.offerDeadline)
 	if planted.Bug("offered partition released") {
 		mayTake = false
 	}
@@ -287,8 +314,8 @@ func (c *consumer) split(r *ConsumerRequest) (kept, surplus []holding) {
 	return kept, surplus
 }
 
-// step moves the member towards its target, as Kafka's CurrentAssignmentBuilder does. It gets new partitions and a new epoch only
-// when it has given up all others.
+// step moves the member towards its target assignment, as Kafka's CurrentAssignmentBuilder does. The member gets new
+// partitions and a new epoch only after it has given up all revoked partitions.
 func (c *consumer) step(r *ConsumerRequest) {
 	if planted.Bug("revocation not awaited") {
 		r.Owned = []assignor.Partition{}
@@ -296,9 +323,10 @@ func (c *consumer) step(r *ConsumerRequest) {
 	if !c.canStep(r) {
 		return
 	}
-	unsaved := c.epoch == JoinEpoch || c.classic != nil // the next leader cannot learn the epoch of a classic member from its join
+	// A classic member is always saved, because JoinGroup has no field from which a new leader could learn its epoch.
+	unsaved := c.epoch == JoinEpoch || c.classic != nil
 	for i, h := range c.assigned {
-		if r.takes(h) {
+		if r.acknowledges(h) {
 			c.assigned[i].offered, unsaved = false, true
 		}
 	}
@@ -306,15 +334,18 @@ func (c *consumer) step(r *ConsumerRequest) {
 		unsaved = c.move(r) || unsaved
 	}
 	if unsaved {
-		c.group.pay(&c.paid, c.owner, c.memory(&c.consumerProfile, c.target)) // it does not grow
+		c.group.tryCharge(&c.charge, c.owner, c.memory(&c.consumerProfile, c.target)) // it does not grow
 		c.savePartitions()
 	}
 }
 
-// takes reports whether a request is the first one that reports a partition.
-func (r *ConsumerRequest) takes(h holding) bool { return h.offered && contains(r.Owned, h.Partition) }
+// acknowledges reports whether r is the first heartbeat that lists the newly assigned partition h as owned.
+func (r *ConsumerRequest) acknowledges(h holding) bool {
+	return h.offered && contains(r.Owned, h.Partition)
+}
 
-// move frees the partitions that the member has given up, and revokes or gives it further ones. It reports whether any has changed.
+// move frees the partitions that the member has given up. It then revokes the partitions outside the target assignment
+// or, if there are none to wait for, advances the epoch and assigns new ones. It reports whether any partition changed.
 func (c *consumer) move(r *ConsumerRequest) bool {
 	g, all, freed := c.group, c.group.consumers, len(c.revoking) > 0
 	all.release(c.revoking)
@@ -328,30 +359,34 @@ func (c *consumer) move(r *ConsumerRequest) bool {
 		if c.epoch != all.assignedEpoch {
 			c.epoch, c.previous = all.assignedEpoch, r.Epoch
 		}
-		changed = c.gain() || changed
+		changed = c.assignFree() || changed
 	}
 	c.reported = c.reported && !changed
 	return changed || freed
 }
 
-// gain gives the member the free partitions of its target, and reports whether there were any.
-func (c *consumer) gain() bool {
+// assignFree assigns to the member those partitions of its target assignment that no member holds, and reports whether
+// there were any.
+func (c *consumer) assignFree() bool {
 	all, before := c.group.consumers, len(c.assigned)
 	for _, p := range c.target {
 		if all.free(p) {
-			all.held[p], c.assigned = struct{}{}, append(c.assigned, holding{p, c.epoch, true})
-			c.takeBy = c.group.machine.now.Add(c.rebalance)
+			all.heldPartitions[p] = struct{}{}
+			c.assigned = append(c.assigned, holding{Partition: p, since: c.epoch, offered: true})
+			c.offerDeadline = c.group.machine.now.Add(c.rebalance)
 		}
 	}
 	slices.SortFunc(c.assigned, func(a, b holding) int { return assignor.Compare(a.Partition, b.Partition) })
 	return len(c.assigned) > before
 }
 
-// answer returns the answer to a request of the member.
-func (c *consumer) answer(r *ConsumerRequest) ConsumerResponse {
+// response builds the response to the member's heartbeat. It repeats the assignment until the member acknowledges it,
+// and shortens the heartbeat interval while the member waits for partitions.
+func (c *consumer) response(r *ConsumerRequest) ConsumerResponse {
 	g := c.group
 	a := ConsumerResponse{Epoch: c.epoch, Interval: c.interval}
-	awaitsPartitions, awaitsTarget := len(c.revoking) == 0 && c.waits(), g.generation > g.consumers.assignedEpoch
+	awaitsPartitions := len(c.revoking) == 0 && c.offTarget()
+	awaitsTarget := g.generation > g.consumers.assignedEpoch
 	if awaitsPartitions || awaitsTarget {
 		a.Interval = min(a.Interval, waitingInterval)
 	}

@@ -8,15 +8,15 @@ import (
 	"github.com/zue-log/zue/server/internal/assignor"
 )
 
-// The names of the assignors. A group uses the assignor that most of its members name.
+// The names of the server-side assignors (group.remote.assignor). A group uses the one that most members request.
 const uniformAssignor, rangeAssignor = "uniform", "range"
 
 var assignors = map[string]assignor.Assignor{uniformAssignor: assignor.Uniform, rangeAssignor: assignor.Range}
 
-// Memory, in bytes, that a plan needs for a member, for a topic of a subscription, and for a partition.
+// The memory, in bytes, that computing an assignment needs per member, per topic of a subscription, and per partition.
 const plannedMemberMemory, plannedTopicMemory, plannedPartitionMemory = 300, 100, 100
 
-// Catalog translates between the names and the ids of all topics. Its methods do not wait.
+// Catalog translates between topic names and topic ids. Its methods must not block.
 type Catalog interface {
 	// Lookup returns the topic with a name, if it exists.
 	Lookup(name string) (assignor.Topic, bool)
@@ -24,52 +24,57 @@ type Catalog interface {
 	Name(id [16]byte) (string, bool)
 }
 
-// Topics is what a [Plan] needs to know about the topics. It may change during a run.
+// Topics provides the topic metadata for computing an assignment. Its results may change during [Plan.Run].
 type Topics interface {
 	Catalog
 	// Match returns the names of the topics that match a pattern, and that the user of the request may describe.
 	Match(pattern string) ([]string, error)
 }
 
-// Plan is an assignment in progress. It has copies of what it needs, so it can run while the machine serves other requests.
+// Plan is the computation of a KIP-848 group's target assignment. It holds a snapshot of the group, so that the
+// assignor can run without the state machine's lock. [Machine.Install] applies the result.
 type Plan struct {
 	group         string
-	of            *consumers // only its address is used outside of the machine
+	of            *consumers // identifies the group; not dereferenced without the lock
 	epoch         int32
-	installs      uint64
+	installs      uint64 // of.installs at the time of the snapshot, to detect a concurrent plan
 	topicsVersion uint64
 	assignor      assignor.Assignor
 	members       []plannedMember
 
-	// The subscription of the request's member, if its pattern must be matched. Run completes matches.
+	// unmatched is the requesting member's subscription if its regex must be evaluated. Run puts the result in matches.
 	unmatched *subscription
 	matches   matches
 }
 
-// plannedMember is a member as it was when its plan was made.
+// plannedMember is the snapshot of a member from which a [Plan] computes the member's new target assignment.
 type plannedMember struct {
-	member       *consumer // only its address is used outside of the machine
+	member       *consumer // not dereferenced without the state machine's lock
 	id, instance string
 	subscription *subscription
-	matched      []string // of subscription
+	matched      []string // the topics that match the subscription's regex
 	target       []assignor.Partition
 	changed      bool // Run has replaced target
 }
 
-// needsAssignment reports whether the targets may be out of date.
+// needsAssignment reports whether the group's target assignment may be out of date: the group epoch was bumped, topics
+// have changed, or the member's regex is due to be evaluated again.
 func (c *consumer) needsAssignment(r *ConsumerRequest) bool {
 	g, all := c.group, c.group.consumers
-	return g.generation > all.assignedEpoch || r.TopicsVersion > all.topicsVersion || c.subscription.needsMatch(g.machine.now, r.TopicsVersion)
+	return g.generation > all.assignedEpoch ||
+		r.TopicsVersion > all.topicsVersion ||
+		c.subscription.needsMatch(g.machine.now, r.TopicsVersion)
 }
 
-// NeedsAssignment reports whether [Machine.Plan] would return a plan. It does not visit the members.
+// NeedsAssignment reports whether the sender of r is a member of a KIP-848 group whose target assignment may be out of
+// date. It takes constant time.
 func (m *Machine) NeedsAssignment(now time.Time, name string, r *ConsumerRequest) bool {
 	m.now = now
 	c := m.groups[name].consumer(r.Member)
 	return c != nil && c.needsAssignment(r)
 }
 
-// assignor returns the name of the group's assignor.
+// assignor returns the name of the assignor that most members request. A tie goes to "uniform".
 func (all *consumers) assignor() string {
 	votes := map[string]int{}
 	for _, c := range all.members {
@@ -81,7 +86,8 @@ func (all *consumers) assignor() string {
 	return uniformAssignor
 }
 
-// Plan returns a new assignment for the group of a registered member, or nil if the group needs none. It changes no durable state.
+// Plan takes the snapshot from which [Plan.Run] computes a group's new target assignment. It returns nil if the
+// assignment is up to date, or if the sender of r is not a member. It changes no durable state.
 func (m *Machine) Plan(now time.Time, name string, r *ConsumerRequest) *Plan {
 	if !m.NeedsAssignment(now, name, r) {
 		return nil
@@ -92,16 +98,24 @@ func (m *Machine) Plan(now time.Time, name string, r *ConsumerRequest) *Plan {
 		group: name, of: all, epoch: c.group.generation, installs: all.installs, topicsVersion: r.TopicsVersion,
 		assignor: assignors[all.assignor()], members: make([]plannedMember, 0, len(all.members)),
 	}
-	if s := c.subscription; s.covers(r) && s.needsMatch(now, r.TopicsVersion) {
+	if s := c.subscription; s.unchangedBy(r) && s.needsMatch(now, r.TopicsVersion) {
 		p.unmatched, p.matches = s, matches{topicsVersion: r.TopicsVersion, at: now}
 	}
 	for _, c := range all.members {
-		p.members = append(p.members, plannedMember{c, c.id, c.instance, c.subscription, c.subscription.matches.names, c.target, false})
+		p.members = append(p.members, plannedMember{
+			member:       c,
+			id:           c.id,
+			instance:     c.instance,
+			subscription: c.subscription,
+			matched:      c.subscription.matches.names,
+			target:       c.target,
+		})
 	}
 	return p
 }
 
-// Run computes the new targets. It calls take before it needs more memory, in bytes. The error is that of take or topics.
+// Run computes the new target assignment. It calls take to reserve memory before it allocates, and fails only if take
+// or topics.Match fails.
 func (p *Plan) Run(topics Topics, take func(bytes int) error) error {
 	if err := take(plannedMemberMemory * len(p.members)); err != nil {
 		return err
@@ -125,7 +139,8 @@ func (p *Plan) Run(topics Topics, take func(bytes int) error) error {
 			t, seen := known[name]
 			if !seen {
 				t, _ = topics.Lookup(name)
-				known[name], size = t, size+int(t.Partitions)
+				known[name] = t
+				size += int(t.Partitions)
 			}
 			if t.Partitions > 0 {
 				existing = append(existing, t)
@@ -144,7 +159,8 @@ func (p *Plan) Run(topics Topics, take func(bytes int) error) error {
 	return nil
 }
 
-// comparePlanned puts static members first, by their instances. So their order does not change when they restart.
+// comparePlanned orders members for the assignor. Static members come first, sorted by instance id, so that their order
+// does not change when they restart with new member ids.
 func comparePlanned(a, b plannedMember) int {
 	if (a.instance == "") != (b.instance == "") {
 		return cmp.Compare(b.instance, a.instance)
@@ -152,7 +168,8 @@ func comparePlanned(a, b plannedMember) int {
 	return cmp.Or(cmp.Compare(a.instance, b.instance), cmp.Compare(a.id, b.id))
 }
 
-// subscriptions returns a group with the plan's members, and the names of the topics of each of its subscriptions. Names can repeat.
+// subscriptions returns the assignor's input with only Members filled in, and the topic names of each distinct
+// subscription. A list of names may contain duplicates.
 func (p *Plan) subscriptions(topics Topics) (g assignor.Group, names [][]string) {
 	positions := map[*subscription]int{}
 	for _, m := range p.members {
@@ -163,10 +180,12 @@ func (p *Plan) subscriptions(topics Topics) (g assignor.Group, names [][]string)
 		at, known := positions[s]
 		if !known {
 			at = len(names)
-			positions[s], names = at, append(names, slices.Clip(s.names))
+			positions[s] = at
+			names = append(names, slices.Clip(s.names))
 		}
 		switch {
-		case m.matched == nil && s.pattern != "": // only its own user can match it, so its members keep their topics until then
+		case m.matched == nil && s.pattern != "":
+			// Only a heartbeat of the pattern's own user can evaluate it. Until then, its members keep their topics.
 			names[at] = append(names[at], topicNames(topics, m.target)...)
 		case !known:
 			names[at] = append(names[at], m.matched...)
@@ -176,7 +195,7 @@ func (p *Plan) subscriptions(topics Topics) (g assignor.Group, names [][]string)
 	return g, names
 }
 
-// topicNames returns the names of the topics of sorted partitions, as far as they exist.
+// topicNames returns the names of the topics in a sorted list of partitions. It omits deleted topics.
 func topicNames(topics Topics, partitions []assignor.Partition) (names []string) {
 	for id := range assignor.ByTopic(partitions) {
 		if name, exists := topics.Name(id); exists {
@@ -186,8 +205,8 @@ func topicNames(topics Topics, partitions []assignor.Partition) (names []string)
 	return names
 }
 
-// Install gives the members the targets of a plan that has run, unless the plan is out of date. It changes no durable state: the
-// group's next change saves its epoch, before a member learns of it.
+// Install applies the target assignment that p.Run has computed, unless the plan is out of date. It writes nothing: if
+// it bumps the group epoch, the group's next change saves the epoch before any member learns of it.
 func (m *Machine) Install(p *Plan) {
 	g := m.groups[p.group]
 	if g == nil || g.consumers != p.of || g.consumers.installs != p.installs {
@@ -198,13 +217,15 @@ func (m *Machine) Install(p *Plan) {
 		if g.generation > epoch {
 			return // the next epoch has other members
 		}
-		g.raiseEpoch()
+		g.bumpEpoch()
 		epoch++
 	}
-	all.assignedEpoch, all.topicsVersion, all.installs = epoch, max(all.topicsVersion, p.topicsVersion), all.installs+1
+	all.assignedEpoch = epoch
+	all.topicsVersion = max(all.topicsVersion, p.topicsVersion)
+	all.installs++
 	for _, planned := range p.members {
 		c := planned.member
-		if (planned.changed || c.unpaid) && all.members[c.id] == c && c.subscription == planned.subscription {
+		if (planned.changed || c.overQuota) && all.members[c.id] == c && c.subscription == planned.subscription {
 			c.setTarget(planned.target)
 		}
 	}
@@ -216,23 +237,24 @@ func (m *Machine) Install(p *Plan) {
 	}
 }
 
-// setMatches stores the result of a match. It leaves out the names if the owner lacks the memory for them.
+// setMatches caches the topics that match a subscription's regex. It drops the names if they exceed the memory quota.
 func (g *group) setMatches(s *subscription, m matches) {
 	s.matches = m
-	if !g.pay(&s.paid, s.paid.owner, s.bytes+namesMemory(m.names)) {
+	if !g.tryCharge(&s.charge, s.charge.owner, s.bytes+namesMemory(m.names)) {
 		s.matches.names = nil
-		g.pay(&s.paid, s.paid.owner, s.bytes) // it does not grow
+		g.tryCharge(&s.charge, s.charge.owner, s.bytes) // it does not grow
 	}
 }
 
-// setTarget sets the member's target, if the group's credit or the member's owner has the memory for that.
+// setTarget sets the member's target assignment. The additional memory comes first from what removed members have left
+// behind, and then from the quota. If the target is too large, the member keeps its old one and is marked overQuota.
 func (c *consumer) setTarget(target []assignor.Partition) {
 	g, bytes := c.group, c.memory(&c.consumerProfile, target)
-	inherited := min(max(bytes-c.paid.bytes, 0), g.consumers.credit.bytes)
-	c.unpaid = c.partitionCount(target) > maxHeld || !g.pay(&c.paid, c.owner, bytes-inherited)
-	if !c.unpaid {
-		g.adjust(&g.consumers.credit, -inherited)
-		g.adjust(&c.paid, inherited)
+	inherited := min(max(bytes-c.charge.bytes, 0), g.consumers.credit.bytes)
+	c.overQuota = c.partitionCount(target) > maxMemberPartitions || !g.tryCharge(&c.charge, c.owner, bytes-inherited)
+	if !c.overQuota {
+		g.adjustCharge(&g.consumers.credit, -inherited)
+		g.adjustCharge(&c.charge, inherited)
 		c.target = target
 	}
 }

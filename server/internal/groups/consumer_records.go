@@ -12,29 +12,39 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// A member has two control records, and a subscription has one. So a change writes little. FORMAT.md describes them.
+// This file saves and loads KIP-848 groups. Each member has two control records and each subscription has one, so that
+// a change writes only what it affects. FORMAT.md describes the records.
 
 const (
-	// The first two bytes of a key.
-	profileKind, partitionsKind, subscriptionKind, settingsKind = 'g'<<8 | 'm', 'g'<<8 | 'p', 'g'<<8 | 't', 'g'<<8 | 's'
-	// controlVersion is the first byte of each value.
+	// The first two bytes of the key of a control record in __consumer_offsets, which say what the record stores.
+	profileKind      = 'g'<<8 | 'm' // a member's identity and timeouts
+	partitionsKind   = 'g'<<8 | 'p' // a member's epochs and current assignment
+	subscriptionKind = 'g'<<8 | 't' // a subscription, which members can share
+	settingsKind     = 'g'<<8 | 's' // a group's settings
+
+	// controlVersion is the format version, which is the first byte of each control record's value.
 	controlVersion = 1
 )
 
+// controlKey returns the key of a group's control record in __consumer_offsets. Depending on kind, id is a member id,
+// the hash of a subscription, or empty.
 func controlKey(kind int16, group, id string) []byte {
 	return append(kbin.AppendString(kbin.AppendInt16(nil, kind), group), id...)
 }
 
-// putControl adds a control record to the change. A nil value deletes the key.
+// putControl adds a control record, which clients cannot read, to the records that the current operation will append
+// to __consumer_offsets. A nil value is a tombstone.
 func (m *Machine) putControl(key, value []byte) {
 	m.change.Control = append(m.change.Control, batch.Record{Key: key, Value: value})
 }
 
+// deleteConsumerRecords writes tombstones for both records of the KIP-848 member with the given id.
 func (g *group) deleteConsumerRecords(id string) {
 	g.machine.putControl(controlKey(profileKind, g.name, id), nil)
 	g.machine.putControl(controlKey(partitionsKind, g.name, id), nil)
 }
 
+// saveProfile writes the record with the member's identity, its timeouts and the hash of its subscription.
 func (c *consumer) saveProfile() {
 	b := []byte{controlVersion}
 	for _, d := range []time.Duration{c.rebalance, c.session, c.interval} {
@@ -52,12 +62,23 @@ func (c *consumer) saveProfile() {
 	c.group.machine.putControl(controlKey(profileKind, c.group.name, c.id), b)
 }
 
-// decodeProfile undoes saveProfile. For a malformed value, it returns a member whose session ends at once.
+// decodeProfile decodes a record written by saveProfile. If the value is malformed, it returns the zero profile, whose
+// session times out at once.
 func decodeProfile(value []byte) (p consumerProfile, subscriptionKey []byte) {
 	b := kbin.Reader{Src: value}
 	duration := func() time.Duration { return time.Duration(b.Int32()) * time.Millisecond }
 	version, rebalance, session, interval := b.Int8(), duration(), duration(), duration()
-	p = consumerProfile{b.String(), b.String(), b.String(), b.String(), b.String(), b.String(), rebalance, session, interval, nil}
+	p = consumerProfile{
+		instance:   b.String(),
+		rack:       b.String(),
+		assignor:   b.String(),
+		clientID:   b.String(),
+		clientHost: b.String(),
+		owner:      b.String(),
+		rebalance:  rebalance,
+		session:    session,
+		interval:   interval,
+	}
 	subscriptionKey = b.Span(sha256.Size)
 	var protocols []Protocol
 	for len(b.Src) > 0 && len(protocols) < maxProtocols {
@@ -72,15 +93,17 @@ func decodeProfile(value []byte) (p consumerProfile, subscriptionKey []byte) {
 	return p, subscriptionKey
 }
 
+// recordKey returns the key under which the subscription is stored in __consumer_offsets.
 func (s *subscription) recordKey(group string) []byte {
 	return controlKey(subscriptionKind, group, string(s.key[:]))
 }
 
+// saveSubscription writes the record with a subscription's topics and regex.
 func (g *group) saveSubscription(s *subscription) {
-	g.machine.putControl(s.recordKey(g.name), s.appendTo(kbin.AppendString([]byte{controlVersion}, s.paid.owner)))
+	g.machine.putControl(s.recordKey(g.name), s.appendTo(kbin.AppendString([]byte{controlVersion}, s.charge.owner)))
 }
 
-// appendTo appends the fields whose hash is the subscription's key.
+// appendTo appends the encoded regex, user and topic names to b. The hash of these bytes identifies the subscription.
 func (s *subscription) appendTo(b []byte) []byte {
 	b = kbin.AppendArrayLen(kbin.AppendString(kbin.AppendString(b, s.pattern), s.user), len(s.names))
 	for _, name := range s.names {
@@ -89,7 +112,8 @@ func (s *subscription) appendTo(b []byte) []byte {
 	return b
 }
 
-// decodeSubscription undoes saveSubscription. For a malformed value, it returns a subscription without topics.
+// decodeSubscription decodes a record written by saveSubscription. A malformed value yields a subscription to no
+// topics.
 func decodeSubscription(value []byte) *subscription {
 	b := kbin.Reader{Src: value}
 	version, owner, pattern, user := b.Int8(), b.String(), b.String(), b.String()
@@ -101,16 +125,19 @@ func decodeSubscription(value []byte) *subscription {
 		names, pattern = nil, ""
 	}
 	s := newSubscription(names, pattern, user)
-	s.paid = payment{owner, s.bytes}
+	s.charge = memoryCharge{owner, s.bytes}
 	return s
 }
 
+// savePartitions writes the record with the member's epochs, its assigned partitions and those pending revocation.
 func (c *consumer) savePartitions() {
 	b := kbin.AppendInt32(kbin.AppendInt32([]byte{controlVersion}, c.epoch), c.previous)
-	c.group.machine.putControl(controlKey(partitionsKind, c.group.name, c.id), appendHoldings(appendHoldings(b, c.assigned), c.revoking))
+	b = appendHoldings(b, c.assigned)
+	b = appendHoldings(b, c.revoking)
+	c.group.machine.putControl(controlKey(partitionsKind, c.group.name, c.id), b)
 }
 
-// appendHoldings appends a list of partitions, as FORMAT.md describes it.
+// appendHoldings encodes a member's sorted partitions, grouped by topic, and appends them to b. See FORMAT.md.
 func appendHoldings(b []byte, held []holding) []byte {
 	for len(held) > 0 {
 		n := 1
@@ -126,16 +153,22 @@ func appendHoldings(b []byte, held []holding) []byte {
 	return append(b, 0)
 }
 
+// readHoldings decodes a list of a member's partitions that was encoded by appendHoldings.
 func readHoldings(b *kbin.Reader) (held []holding) {
 	for n := b.Uvarint(); n > 0; n = b.Uvarint() {
 		for topic := b.Uuid(); n > 0 && b.Ok(); n-- {
-			held = append(held, holding{assignor.Partition{Topic: topic, Index: int32(b.Uvarint())}, int32(b.Uvarint()), b.Bool()})
+			held = append(held, holding{
+				Partition: assignor.Partition{Topic: topic, Index: int32(b.Uvarint())},
+				since:     int32(b.Uvarint()),
+				offered:   b.Bool(),
+			})
 		}
 	}
 	return held
 }
 
-// decodePartitions undoes savePartitions. For a malformed value, it returns a member that must join again.
+// decodePartitions decodes a member's epochs and partitions. A malformed value yields epoch 0 and no partitions, so the
+// member must rejoin.
 func decodePartitions(value []byte) ownership {
 	b := kbin.Reader{Src: value}
 	version := b.Int8()
@@ -146,15 +179,17 @@ func decodePartitions(value []byte) ownership {
 	return o
 }
 
-// savedConsumers has the values of the records of a group's members and subscriptions.
+// savedConsumers holds the undecoded member and subscription records of one KIP-848 group while the log is loaded.
 type savedConsumers map[savedKey][]byte
 
+// savedKey identifies a member's or a subscription's record within its group.
 type savedKey struct {
 	kind int16
 	id   string // of a member, or the key of a subscription
 }
 
-// loadConsumers keeps a record until the first tick.
+// loadConsumers buffers a member or subscription record while the log is loaded, or applies its tombstone. The first
+// call of Tick rebuilds the groups from the buffered records.
 func (m *Machine) loadConsumers(group string, key savedKey, value []byte) {
 	saved := m.unrestoredConsumers[group]
 	if saved == nil {
@@ -170,7 +205,8 @@ func (m *Machine) loadConsumers(group string, key savedKey, value []byte) {
 	}
 }
 
-// restoreConsumers continues a group with the records of its members, and reports whether there are any. Their timeouts begin now.
+// restoreConsumers rebuilds a KIP-848 group from its loaded records, and restarts the timeouts of its members. It does
+// nothing and returns false if the records contain no member.
 func (m *Machine) restoreConsumers(name string, epoch int32, saved savedConsumers) bool {
 	var ids []string
 	for key := range saved {
@@ -183,22 +219,32 @@ func (m *Machine) restoreConsumers(name string, epoch int32, saved savedConsumer
 	}
 	slices.Sort(ids)
 	g, all := m.addGroup(name), newConsumers(epoch)
-	g.history, g.state, g.saved, g.consumers = history{Consumer, consumerType, epoch}, Stable, Stable, all
+	g.groupMeta = groupMeta{Consumer, consumerType, epoch}
+	g.state, g.saved = Stable, Stable
+	g.consumers = all
 	decoded := map[string]*subscription{}
 	for _, id := range slices.Compact(ids) {
 		profile, key := decodeProfile(saved[savedKey{profileKind, id}])
 		if decoded[string(key)] == nil {
 			decoded[string(key)] = decodeSubscription(saved[savedKey{subscriptionKind, string(key)}])
 		}
-		c := &consumer{id: id, consumerProfile: profile, subscription: all.subscribe(decoded[string(key)]), group: g, claimable: epoch}
+		c := &consumer{
+			id:                id,
+			consumerProfile:   profile,
+			subscription:      all.subscribe(decoded[string(key)]),
+			group:             g,
+			maxClaimableEpoch: epoch,
+		}
 		if c.subscription.members == 1 {
-			g.charge(c.subscription.paid)
+			g.forceCharge(c.subscription.charge)
 		}
 		c.ownership = decodePartitions(saved[savedKey{partitionsKind, id}])
 		c.assigned, c.revoking = all.claim(c.assigned), all.claim(c.revoking)
-		c.target, c.revokeBy, c.takeBy = partitionsOf(c.assigned), g.after(c.rebalance), m.now.Add(c.rebalance)
-		c.paid = payment{c.owner, c.memory(&c.consumerProfile, c.target)}
-		g.charge(c.paid)
+		c.target = partitionsOf(c.assigned)
+		c.revokeBy = g.after(c.rebalance)
+		c.offerDeadline = m.now.Add(c.rebalance)
+		c.charge = memoryCharge{c.owner, c.memory(&c.consumerProfile, c.target)}
+		g.forceCharge(c.charge)
 		all.insert(c)
 		c.countClassic(1)
 		c.restartSession()
@@ -206,11 +252,12 @@ func (m *Machine) restoreConsumers(name string, epoch int32, saved savedConsumer
 	return true
 }
 
-// claim marks partitions as held. It leaves out a partition that another member holds. That happens only if the log has lost entries.
+// claim marks the partitions of a loaded member as held, and returns them. It drops any partition that another member
+// holds already, which can happen only if the log has lost entries.
 func (all *consumers) claim(partitions []holding) []holding {
 	return slices.DeleteFunc(partitions, func(h holding) bool {
 		taken := !all.free(h.Partition)
-		all.held[h.Partition] = struct{}{}
+		all.heldPartitions[h.Partition] = struct{}{}
 		return taken
 	})
 }

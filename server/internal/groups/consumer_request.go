@@ -9,20 +9,23 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// maxTopicNames bounds the bytes of the names in a subscription, with 2 more for each.
+// maxTopicNames limits the total size of the topic names in a subscription, including a 2-byte length for each.
 const maxTopicNames = 1 << 20
 
-// ConsumerRequest is a heartbeat of the consumer protocol. The machine accepts it after [ConsumerRequest.Check], and may keep its slices.
+// ConsumerRequest is a ConsumerGroupHeartbeat request (KIP-848). It must pass [ConsumerRequest.Check] before it is
+// given to the state machine, which may keep its slices.
 type ConsumerRequest struct {
 	Member string
-	// Epoch is the last one that the member has got, or JoinEpoch, LeaveEpoch or StaticLeaveEpoch.
+	// Epoch is the last member epoch that the member has received, or JoinEpoch, LeaveEpoch or StaticLeaveEpoch.
 	Epoch                int32
 	ClientID, ClientHost string
-	// Owner pays for the member. The rights of User decide which topics match Pattern.
+	// The member counts against the memory quota of Owner. Pattern matches only topics that User may describe.
 	Owner, User string
-	// TopicsVersion grows when partitions are created or deleted. It is not 0, and was read before the request's assignment.
+	// TopicsVersion grows when partitions are created or deleted. It is never 0, and must be read before the request
+	// computes an assignment.
 	TopicsVersion uint64
-	// CheckTopic returns an error unless User may describe a topic. The machine calls it when the request upgrades a classic group.
+	// CheckTopic returns an error unless User may describe a topic. The machine calls it when the request upgrades a
+	// classic group.
 	CheckTopic func(name string) error
 
 	// These fields are nil if they have not changed since the last request.
@@ -39,12 +42,13 @@ type ConsumerRequest struct {
 	classicSession time.Duration
 }
 
-// Check sorts the lists of a request, and refuses a request that no group accepts. The caller checks the syntax of the pattern. The
-// messages are Kafka's, as far as it has the same rule.
+// Check validates the request, and sorts and deduplicates its lists. It does not check the syntax of Pattern. Where
+// Kafka has the same rule, the error message is Kafka's.
 func (r *ConsumerRequest) Check(group string) error {
 	slices.Sort(r.Topics)
 	slices.SortFunc(r.Owned, assignor.Compare)
-	r.Topics, r.Owned = slices.Clone(slices.Compact(r.Topics)), slices.Compact(r.Owned) // the machine must not keep a longer array
+	r.Topics = slices.Clone(slices.Compact(r.Topics)) // the state machine must not keep the longer array alive
+	r.Owned = slices.Compact(r.Owned)
 	for _, id := range []struct {
 		name  string
 		value *string
@@ -61,7 +65,8 @@ func (r *ConsumerRequest) Check(group string) error {
 		return errcode.New(errcode.InvalidRequest, "%s", problem)
 	}
 	if r.Assignor != nil && assignors[*r.Assignor] == nil {
-		return errcode.New(errcode.UnknownAssignor, "ServerAssignor %s is not supported. Supported assignors: uniform, range.", *r.Assignor)
+		return errcode.New(errcode.UnknownAssignor,
+			"ServerAssignor %s is not supported. Supported assignors: uniform, range.", *r.Assignor)
 	}
 	return nil
 }
@@ -85,6 +90,7 @@ func (r *ConsumerRequest) problem() string {
 	return ""
 }
 
+// namesBytes returns the encoded size of topic names, including a 2-byte length for each.
 func namesBytes(names []string) (n int) {
 	for _, name := range names {
 		n += 2 + len(name)
@@ -92,7 +98,8 @@ func namesBytes(names []string) (n int) {
 	return n
 }
 
-// full reports whether a request has all fields. Clients send such a request after an error, and expect their assignment.
+// full reports whether a heartbeat carries the member's full state instead of only changes. Clients send a full
+// heartbeat after an error, and expect their assignment in the response.
 func (r *ConsumerRequest) full() bool {
 	return r.Rebalance != nil && (r.Topics != nil || r.Pattern != nil) && r.Owned != nil
 }

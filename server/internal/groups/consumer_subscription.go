@@ -8,13 +8,16 @@ import (
 )
 
 const (
-	// subscriptionMemory is the memory, in bytes, for a subscription without its strings, including the maps of its group.
+	// subscriptionMemory is the memory, in bytes, for a subscription without its strings, including the maps of its
+	// group.
 	subscriptionMemory = 1200
-	// matchInterval is the time after which a pattern is matched again, because the rights of its user may have changed.
+	// matchInterval is how often a regex subscription is evaluated again even if no topic has changed, because the
+	// permissions of its user may have.
 	matchInterval = time.Minute
 )
 
-// subscription has the topics that members of a group want. Equal subscriptions share one copy, for which the first owner pays.
+// subscription holds the topic names and the regex to which members of a KIP-848 group subscribe. Members with equal
+// subscriptions share one copy, whose memory is charged to the quota of the first of them.
 type subscription struct {
 	// These fields never change.
 	names         []string // sorted
@@ -22,23 +25,30 @@ type subscription struct {
 	key           subscriptionKey
 	bytes         int64 // its memory without matches
 
-	members int
-	paid    payment
+	members int // reference count
+	charge  memoryCharge
 	matches matches
 }
 
+// subscriptionKey identifies a subscription. It is the hash of the topic names, the regex and the regex's user.
 type subscriptionKey [sha256.Size]byte
 
-// matches is the result of matching a pattern with all topics.
+// matches caches the topics that match a regex subscription, and when the regex was evaluated.
 type matches struct {
-	// names never changes. It is nil before the first match, and if the owner lacks the memory for it.
+	// names is never modified in place. It is nil before the first evaluation, and if it would exceed the memory quota.
 	names         []string
 	topicsVersion uint64
 	at            time.Time
 }
 
+// newSubscription returns a subscription to sorted topic names and to a regex, which may be empty. The regex matches
+// only topics that user may describe.
 func newSubscription(names []string, pattern, user string) *subscription {
-	s := &subscription{names: names, pattern: pattern, bytes: int64(subscriptionMemory+len(pattern)+len(user)) + namesMemory(names)}
+	s := &subscription{
+		names:   names,
+		pattern: pattern,
+		bytes:   int64(subscriptionMemory+len(pattern)+len(user)) + namesMemory(names),
+	}
 	if pattern != "" {
 		s.user = user
 	}
@@ -46,19 +56,19 @@ func newSubscription(names []string, pattern, user string) *subscription {
 	return s
 }
 
-// namesMemory returns the bytes for a list of names.
+// namesMemory estimates the memory, in bytes, that a list of topic names occupies.
 func namesMemory(names []string) int64 {
 	const header = 24 // of a string, and for the rounding of its allocation
 	return int64(namesBytes(names)*9/8 + header*len(names))
 }
 
-// covers reports whether a request leaves the subscription as it is.
-func (s *subscription) covers(r *ConsumerRequest) bool {
+// unchangedBy reports whether heartbeat r leaves the subscription as it is.
+func (s *subscription) unchangedBy(r *ConsumerRequest) bool {
 	sameNames := r.Topics == nil || slices.Equal(r.Topics, s.names)
 	return sameNames && valueOr(r.Pattern, s.pattern) == s.pattern && (s.pattern == "" || r.User == s.user)
 }
 
-// unmatched reports whether the subscription has a pattern whose topics are not known.
+// unmatched reports whether the subscription has a regex for which the matching topics are not known.
 func (s *subscription) unmatched() bool { return s.pattern != "" && s.matches.names == nil }
 
 // needsMatch reports whether the subscription has a pattern whose matches may be out of date.
@@ -66,12 +76,13 @@ func (s *subscription) needsMatch(now time.Time, topicsVersion uint64) bool {
 	return s.pattern != "" && (s.matches.topicsVersion < topicsVersion || now.Sub(s.matches.at) >= matchInterval)
 }
 
-// updatedSubscription returns the member's subscription after a request. A member that joins starts afresh.
+// updatedSubscription returns the member's subscription as it will be after heartbeat r. Topics or a regex that r omits
+// keep their values, unless r joins the group.
 func (c *consumer) updatedSubscription(r *ConsumerRequest) *subscription {
 	switch old := c.subscription; {
 	case r.Epoch == JoinEpoch:
 		return newSubscription(r.Topics, valueOr(r.Pattern, ""), r.User)
-	case old.covers(r):
+	case old.unchangedBy(r):
 		return old
 	case r.Topics == nil:
 		return newSubscription(old.names, valueOr(r.Pattern, old.pattern), r.User)
@@ -80,7 +91,8 @@ func (c *consumer) updatedSubscription(r *ConsumerRequest) *subscription {
 	}
 }
 
-// subscribe returns the group's copy of a subscription, and counts a further member for it. A new one must have been paid for.
+// subscribe returns the group's shared copy of s, and increments its reference count. If the group has no such
+// subscription yet, s becomes the shared copy, and the caller must charge for its memory.
 func (all *consumers) subscribe(s *subscription) *subscription {
 	s = cmp.Or(all.subscriptions[s.key], s)
 	all.subscriptions[s.key] = s
@@ -89,18 +101,19 @@ func (all *consumers) subscribe(s *subscription) *subscription {
 	return s
 }
 
-// unsubscribe undoes subscribe. A subscription ends with its last member.
+// unsubscribe decrements the reference count of a subscription, and deletes the subscription when no member uses it.
 func (g *group) unsubscribe(s *subscription) {
 	s.members--
 	g.consumers.subscribedBytes -= s.bytes
 	if s.members == 0 {
 		delete(g.consumers.subscriptions, s.key)
-		g.refund(&s.paid)
+		g.refund(&s.charge)
 		g.machine.putControl(s.recordKey(g.name), nil)
 	}
 }
 
-// visitTopics calls visit with the topics of all subscriptions. It reports whether it knows all of them.
+// visitTopics calls visit with each subscribed topic. It stops and returns false at a regex whose matches are not
+// known.
 func (all *consumers) visitTopics(visit func(topic string)) bool {
 	for _, s := range all.subscriptions {
 		if s.unmatched() {

@@ -11,9 +11,10 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// This file and its neighbours with "consumer" in their names have the consumer protocol (KIP-848). docs/internals/consumer-protocol.md has the design.
+// The files consumer*.go implement the consumer protocol (KIP-848). See docs/internals/consumer-protocol.md.
 
-// The epochs with which a member joins, leaves, and leaves until it has restarted.
+// The special member epochs in a ConsumerGroupHeartbeat request. A static member sends StaticLeaveEpoch to leave
+// temporarily and keep its partitions.
 const (
 	JoinEpoch        = 0
 	LeaveEpoch       = -1
@@ -21,15 +22,17 @@ const (
 )
 
 const (
-	// waitingInterval is the longest time between two heartbeats of a member that waits for partitions, which no client reads then.
+	// waitingInterval caps the heartbeat interval of a member that waits for partitions. It is short because nobody
+	// consumes a freed partition until the next heartbeat of its new owner.
 	waitingInterval = 500 * time.Millisecond
-	// maxRemovals is the number of members that a group removes in one tick. Their tombstones take about 1 MiB at most.
+	// maxRemovals limits the timed-out members that a group removes per tick, to keep their tombstones below about 1
+	// MiB.
 	maxRemovals = 200
 	// firstEpoch is the epoch of a new group, as in Kafka.
 	firstEpoch = 1
 )
 
-// ConsumerResponse is the answer to a [ConsumerRequest].
+// ConsumerResponse is a ConsumerGroupHeartbeat response (KIP-848).
 type ConsumerResponse struct {
 	Epoch int32
 	// Interval is the time until the member's next heartbeat.
@@ -38,67 +41,75 @@ type ConsumerResponse struct {
 	Assignment []assignor.Partition
 }
 
-// Step is the next step for a [ConsumerRequest]. A request takes the step that [Machine.Listen] names, and all later ones. After an
-// assignment, it may ask Listen again whether it can skip the last one.
+// Step is a stage in the processing of a KIP-848 heartbeat. The coordinator runs the step that [Machine.BeginHeartbeat]
+// returns and all later ones. After StepAssign, it may call BeginHeartbeat again to see if it can skip StepReconcile.
 type Step int
 
-// The steps, in their order.
+// The stages in the processing of a KIP-848 heartbeat, in order.
 const (
-	StepRegister  Step = iota // [Machine.Register]
-	StepAssign                // [Machine.Plan], [Plan.Run] and [Machine.Install]
-	StepReconcile             // [Machine.Reconcile]
-	StepNone                  // the answer has no news, so it need not wait for the log
+	StepRegister  Step = iota // add, update or remove the member: [Machine.Register]
+	StepAssign                // compute the target assignment: [Machine.Plan], [Plan.Run] and [Machine.Install]
+	StepReconcile             // move the member towards its target: [Machine.Reconcile]
+	StepNone                  // nothing has changed, so respond without waiting for a commit
 )
 
-// consumers has the members of a group with the consumer protocol, at least one. The group's generation is its epoch.
+// consumers holds the members of a KIP-848 group, and exists only while there is at least one. The group epoch is
+// stored in the generation field of the group.
 type consumers struct {
-	members         map[string]*consumer
-	static          map[string]*consumer // by instance
-	subscriptions   map[subscriptionKey]*subscription
-	held            map[assignor.Partition]struct{} // by any member
-	subscribedBytes int64                           // sum of the bytes of each member's subscription, which a description repeats
-	classicMembers  int                             // number of members that use the classic protocol
-	// credit keeps the memory for the partitions of removed members until the next assignment. So their heirs need no free memory.
-	credit payment
-	peak   int // the most members, held partitions and classic protocols since the maps were made
+	members        map[string]*consumer
+	static         map[string]*consumer // by instance
+	subscriptions  map[subscriptionKey]*subscription
+	heldPartitions map[assignor.Partition]struct{} // the partitions that any member holds
+	classicMembers int                             // number of members that use the classic protocol
+	// subscribedBytes is the total size of the subscriptions, counted once per member as in a describe response.
+	subscribedBytes int64
+	// credit keeps the memory for the partitions of removed members reserved until the next assignment, so that the
+	// remaining members can take over these partitions even if the quota is full.
+	credit memoryCharge
+	peak   int // the highest count of members, held partitions and classic protocols since the maps were allocated
 
-	// Of the last assignment.
+	// The group epoch and the version of the topic metadata for which the target assignment was computed.
 	assignedEpoch int32
 	topicsVersion uint64
 	installs      uint64 // number of assignments on this machine
 }
 
+// newConsumers returns the empty member set of a KIP-848 group with the given assignment epoch.
 func newConsumers(epoch int32) *consumers {
 	return &consumers{
-		members: map[string]*consumer{}, static: map[string]*consumer{}, subscriptions: map[subscriptionKey]*subscription{},
-		held: map[assignor.Partition]struct{}{}, assignedEpoch: epoch,
+		members:        map[string]*consumer{},
+		static:         map[string]*consumer{},
+		subscriptions:  map[subscriptionKey]*subscription{},
+		heldPartitions: map[assignor.Partition]struct{}{},
+		assignedEpoch:  epoch,
 	}
 }
 
-// Listen restarts the session of the request's member, and returns the request's first step. The answer is valid with StepNone.
-// Listen changes no durable state.
-func (m *Machine) Listen(now time.Time, name string, r *ConsumerRequest) (ConsumerResponse, Step) {
+// BeginHeartbeat is the fast path of a KIP-848 heartbeat. It restarts the member's session timeout, and returns the
+// first step that the request still needs. The response is valid only with StepNone. It changes no durable state.
+func (m *Machine) BeginHeartbeat(now time.Time, name string, r *ConsumerRequest) (ConsumerResponse, Step) {
 	m.now = now
 	if r.Epoch <= JoinEpoch {
 		return ConsumerResponse{}, StepRegister
 	}
 	c, err := m.findConsumer(name, r)
-	if err != nil || c.unpaid {
+	if err != nil || c.overQuota {
 		return ConsumerResponse{}, StepRegister
 	}
-	c.hear(r)
+	c.noteHeartbeat(r)
 	switch {
-	case c.updatedProfile(r) != c.consumerProfile || !c.subscription.covers(r):
+	case c.updatedProfile(r) != c.consumerProfile || !c.subscription.unchangedBy(r):
 		return ConsumerResponse{}, StepRegister
 	case c.needsAssignment(r):
 		return ConsumerResponse{}, StepAssign
 	case !c.reported || r.Epoch != c.epoch || c.canStep(r):
 		return ConsumerResponse{}, StepReconcile
 	}
-	return c.answer(r), StepNone
+	return c.response(r), StepNone
 }
 
-// Register adds or removes a member, or stores its profile and its subscription. A member that leaves needs no further step.
+// Register applies the membership part of a KIP-848 heartbeat: it adds or removes the member, or updates its profile
+// and subscription. For a member that leaves, this completes the heartbeat.
 func (m *Machine) Register(now time.Time, name string, r *ConsumerRequest) (statelog.Change, error) {
 	m.now = now
 	var c *consumer
@@ -126,18 +137,21 @@ func (m *Machine) Register(now time.Time, name string, r *ConsumerRequest) (stat
 	return m.takeChange(), err
 }
 
-// Reconcile moves a registered member one step towards its target, and returns the answer.
-func (m *Machine) Reconcile(now time.Time, name string, r *ConsumerRequest) (_ statelog.Change, a ConsumerResponse, err error) {
+// Reconcile completes a KIP-848 heartbeat: it moves the member one step towards its target assignment, and returns the
+// response. It fails with GroupFull if the target assignment exceeded the member's memory quota.
+func (m *Machine) Reconcile(
+	now time.Time, name string, r *ConsumerRequest,
+) (_ statelog.Change, a ConsumerResponse, err error) {
 	m.now = now
 	c, err := m.findConsumer(name, r)
 	if err != nil {
 		return statelog.Change{}, a, err
 	}
 	m.update(name, func(g *group) {
-		if !c.unpaid {
-			c.hear(r)
+		if !c.overQuota {
+			c.noteHeartbeat(r)
 			c.step(r)
-			a = c.answer(r)
+			a = c.response(r)
 			return
 		}
 		err = errNoMemory
@@ -148,27 +162,31 @@ func (m *Machine) Reconcile(now time.Time, name string, r *ConsumerRequest) (_ s
 	return m.takeChange(), a, err
 }
 
-// findConsumer returns the sender of a request, if it is a member that may claim this epoch. Unlike Kafka, it calls the member of a
-// missing, empty or downgraded group unknown, because clients then join again instead of failing.
+// findConsumer returns the member that sent a heartbeat, or an error if the member is unknown or fenced. Unlike Kafka,
+// it returns UnknownMember if the group is missing, empty or downgraded, because clients then rejoin instead of
+// failing.
 func (m *Machine) findConsumer(name string, r *ConsumerRequest) (*consumer, error) {
 	g := m.groups[name]
 	c := g.consumer(r.Member)
 	if r.Instance != nil {
 		if c = g.staticConsumer(*r.Instance); c != nil && c.id != r.Member {
-			return nil, errcode.New(errcode.InstanceFenced, "member %s has replaced member %s as instance %s", c.id, r.Member, *r.Instance)
+			return nil, errcode.New(errcode.InstanceFenced,
+				"member %s has replaced member %s as instance %s", c.id, r.Member, *r.Instance)
 		}
 	}
 	if c == nil || c.classic != r.classic {
-		return nil, errcode.New(errcode.UnknownMember, "group %s has no member %s: it must give up its partitions, and join again", name, r.Member)
+		return nil, errcode.New(errcode.UnknownMember,
+			"group %s has no member %s: it must give up its partitions, and join again", name, r.Member)
 	}
-	missedResponse := r.Epoch >= c.previous && r.Epoch < c.epoch && c.lacks(r.Owned) == 0
+	missedResponse := r.Epoch >= c.previous && r.Epoch < c.epoch && c.countNotHeld(r.Owned) == 0
 	if r.Epoch > JoinEpoch && !c.hasEpoch(r.Epoch) && !missedResponse {
-		return nil, errcode.New(errcode.MemberFenced, "the member has epoch %d, not %d: it must give up its partitions, and join again", c.epoch, r.Epoch)
+		return nil, errcode.New(errcode.MemberFenced,
+			"the member has epoch %d, not %d: it must give up its partitions, and join again", c.epoch, r.Epoch)
 	}
 	return c, nil
 }
 
-// consumer returns the member with an id, or nil. g may be nil, or have another protocol.
+// consumer returns the KIP-848 group member with the given id, or nil. g may be nil or a classic group.
 func (g *group) consumer(id string) *consumer {
 	if g == nil || g.consumers == nil {
 		return nil
@@ -176,7 +194,7 @@ func (g *group) consumer(id string) *consumer {
 	return g.consumers.members[id]
 }
 
-// staticConsumer is like consumer, for the id of an instance.
+// staticConsumer returns the KIP-848 group member with the given group.instance.id, or nil. g may be nil.
 func (g *group) staticConsumer(instance string) *consumer {
 	if g == nil || g.consumers == nil {
 		return nil
@@ -184,7 +202,8 @@ func (g *group) staticConsumer(instance string) *consumer {
 	return g.consumers.static[instance]
 }
 
-// joinConsumer handles a request to join. A member that joins again keeps its partitions, and so does a static one that has restarted.
+// joinConsumer handles a KIP-848 join, and first upgrades the group if it is a classic group with members. A member
+// that rejoins keeps its partitions, and so does a static member that has restarted.
 func (g *group) joinConsumer(r *ConsumerRequest) error {
 	if g.consumers == nil && g.state != Empty {
 		if err := g.upgrade(r); err != nil {
@@ -193,8 +212,9 @@ func (g *group) joinConsumer(r *ConsumerRequest) error {
 	}
 	instance := valueOr(r.Instance, "")
 	c, static := g.consumer(r.Member), g.staticConsumer(instance)
-	if static != nil && static != c && !static.yieldsTo(r) {
-		return errcode.New(errcode.InstanceInUse, "member %s still is instance %s: it must leave first, or its session must end", static.id, instance)
+	if static != nil && static != c && !static.replaceableBy(r) {
+		return errcode.New(errcode.InstanceInUse,
+			"member %s still is instance %s: it must leave first, or its session must end", static.id, instance)
 	}
 	if c != nil && c.instance != instance {
 		g.removeConsumer(c)
@@ -209,13 +229,13 @@ func (g *group) joinConsumer(r *ConsumerRequest) error {
 	return g.addConsumer(r)
 }
 
-// yieldsTo reports whether the sender of a join may replace a static member. With the classic protocol, a member does not announce
-// its restart, and a successor does not wait.
-func (c *consumer) yieldsTo(r *ConsumerRequest) bool {
+// replaceableBy reports whether join r may take over the instance id of the static member c. With KIP-848, c must have
+// left first. If either side uses the classic protocol, which has no such hand-over, the newcomer always wins.
+func (c *consumer) replaceableBy(r *ConsumerRequest) bool {
 	return c.epoch == StaticLeaveEpoch || c.classic != nil || r.classic != nil
 }
 
-// addConsumer adds a new member. If it is the first one, the group changes its protocol.
+// addConsumer adds a new KIP-848 member. If the group was empty, it becomes a KIP-848 group.
 func (g *group) addConsumer(r *ConsumerRequest) error {
 	all := g.consumers
 	if all == nil {
@@ -230,17 +250,20 @@ func (g *group) addConsumer(r *ConsumerRequest) error {
 			g.stopExpecting(id)
 		}
 		if g.kind != Consumer {
-			g.history = history{kind: Consumer, protocolType: consumerType, generation: firstEpoch}
+			g.groupMeta = groupMeta{kind: Consumer, protocolType: consumerType, generation: firstEpoch}
 		}
-		g.consumers, g.state, all.assignedEpoch = all, Stable, g.generation
+		g.consumers = all
+		g.state = Stable
+		all.assignedEpoch = g.generation
 	}
 	all.insert(c)
-	c.hear(r)
+	c.noteHeartbeat(r)
 	c.saveProfile()
-	g.raiseEpoch()
+	g.bumpEpoch()
 	return nil
 }
 
+// insert indexes a member by its member id and, if it is static, by its instance id.
 func (all *consumers) insert(c *consumer) {
 	all.members[c.id] = c
 	if c.instance != "" {
@@ -257,34 +280,41 @@ func (g *group) removeConsumer(c *consumer) {
 	delete(all.members, c.id)
 	delete(all.static, c.instance)
 	c.countClassic(-1)
-	g.refund(&c.paid)
+	g.refund(&c.charge)
 	if all.credit.bytes == 0 {
 		all.credit.owner = c.owner
 	}
-	g.adjust(&all.credit, int64(partitionMemory*c.partitionCount(c.target)))
+	g.adjustCharge(&all.credit, int64(partitionMemory*c.partitionCount(c.target)))
 	g.deleteConsumerRecords(c.id)
-	g.raiseEpoch()
+	g.bumpEpoch()
 	if len(all.members) == 0 {
 		g.refund(&all.credit)
 		g.consumers, g.state, g.supporters = nil, Empty, map[string]int{}
 	}
 }
 
+// release marks partitions as held by no member, so that they can be assigned again.
 func (all *consumers) release(partitions []holding) {
 	for _, h := range partitions {
-		delete(all.held, h.Partition)
+		delete(all.heldPartitions, h.Partition)
 	}
 }
 
-// raiseEpoch asks for a new assignment.
-func (g *group) raiseEpoch() { g.generation, g.saved = g.generation+1, "" }
+// bumpEpoch increments the group epoch, which makes the target assignment out of date, and marks the group as unsaved.
+func (g *group) bumpEpoch() {
+	g.generation++
+	g.saved = ""
+}
 
-// shrinkConsumers frees the memory of maps that were much larger.
+// shrinkConsumers reallocates a KIP-848 group's maps when they fall below a quarter of their peak size, to free memory.
 func (g *group) shrinkConsumers() {
 	all := g.consumers
-	n := len(all.members) + len(all.held) + len(g.supporters)
+	n := len(all.members) + len(all.heldPartitions) + len(g.supporters)
 	if n < all.peak/4 {
-		all.members, all.static, all.subscriptions, all.held = remake(all.members), remake(all.static), remake(all.subscriptions), remake(all.held)
+		all.members = remake(all.members)
+		all.static = remake(all.static)
+		all.subscriptions = remake(all.subscriptions)
+		all.heldPartitions = remake(all.heldPartitions)
 		g.supporters = remake(g.supporters)
 		all.peak = n
 	}
@@ -303,32 +333,34 @@ func (g *group) tickConsumers() {
 	if len(late) > maxRemovals {
 		g.after(0)
 	}
-	slices.SortFunc(late, func(a, b *consumer) int { return cmp.Compare(a.id, b.id) }) // a simulation must be repeatable
+	// Map order is random, but a simulation must be repeatable.
+	slices.SortFunc(late, func(a, b *consumer) int { return cmp.Compare(a.id, b.id) })
 	for _, c := range late[:min(len(late), maxRemovals)] {
 		g.removeConsumer(c)
 	}
 }
 
-// consumerState returns the state of a group with the consumer protocol. It visits all members.
+// consumerState derives the state of a non-empty KIP-848 group. Its cost grows with the number of members.
 func (g *group) consumerState() State {
 	if g.generation > g.consumers.assignedEpoch {
 		return Assigning
 	}
 	for _, c := range g.consumers.members {
-		if c.epoch != g.consumers.assignedEpoch || c.waits() {
+		if c.epoch != g.consumers.assignedEpoch || c.offTarget() {
 			return Reconciling
 		}
 	}
 	return Stable
 }
 
-// ConsumerMember describes the parts of a [Member] that only a consumer group has. Do not modify its slices.
+// ConsumerMember holds the details of a [Member] that exist only in a KIP-848 group. Do not modify its slices.
 type ConsumerMember struct {
 	Rack    *string
 	Epoch   int32
 	Topics  []string
 	Pattern string
-	// Assigned has the partitions that the member holds, and Target the partitions that it should have. Both are sorted.
+	// Assigned has the partitions that the member holds, and Target the partitions that it should have. Both are
+	// sorted.
 	Assigned, Target []assignor.Partition
 	// Classic reports that the member uses the classic protocol.
 	Classic bool
@@ -339,19 +371,28 @@ func (all *consumers) sorted() []*consumer {
 	return slices.SortedFunc(maps.Values(all.members), func(a, b *consumer) int { return cmp.Compare(a.id, b.id) })
 }
 
+// describe returns descriptions of the members, sorted by id. Partitions pending revocation count as assigned.
 func (all *consumers) describe() (members []Member) {
 	for _, c := range all.sorted() {
 		held := partitionsOf(slices.Concat(c.assigned, c.revoking))
 		slices.SortFunc(held, assignor.Compare)
 		members = append(members, Member{
 			ID: c.id, ClientID: c.clientID, ClientHost: c.clientHost, Instance: nonEmpty(c.instance),
-			Consumer: &ConsumerMember{nonEmpty(c.rack), c.epoch, c.subscription.names, c.subscription.pattern, held, c.target, c.classic != nil},
+			Consumer: &ConsumerMember{
+				Rack:     nonEmpty(c.rack),
+				Epoch:    c.epoch,
+				Topics:   c.subscription.names,
+				Pattern:  c.subscription.pattern,
+				Assigned: held,
+				Target:   c.target,
+				Classic:  c.classic != nil,
+			},
 		})
 	}
 	return members
 }
 
-// nonEmpty returns nil for the empty string.
+// nonEmpty returns a pointer to s, or nil if s is empty.
 func nonEmpty(s string) *string {
 	if s == "" {
 		return nil
@@ -359,8 +400,8 @@ func nonEmpty(s string) *string {
 	return &s
 }
 
-// checkCommit returns an error unless a member may commit these offsets. With an earlier epoch, it may still commit for the partitions
-// that it has held since then (KIP-1251).
+// checkCommit returns an error unless the sender is a member of this KIP-848 group and may commit the offsets. A stale
+// member epoch is accepted for partitions that the member has held ever since that epoch (KIP-1251).
 func (g *group) checkCommit(r *CommitRequest) error {
 	c := g.consumer(r.ID)
 	if c == nil {
@@ -385,10 +426,10 @@ func (g *group) checkCommit(r *CommitRequest) error {
 	return nil
 }
 
-// CheckFetch returns an error if a group has the consumer protocol, and the sender of a request for its offsets is no member in this epoch.
-// s is nil if the sender claims no membership.
+// CheckFetch validates the member id and epoch in an OffsetFetch request. Only KIP-848 groups check them. s is nil if
+// the request does not come from a member, which is always allowed.
 func (m *Machine) CheckFetch(group string, s *Sender) error {
-	if h, _ := m.history(group); s == nil || h.kind != Consumer {
+	if h, _ := m.metaOf(group); s == nil || h.kind != Consumer {
 		return nil
 	}
 	c := m.groups[group].consumer(s.ID)

@@ -56,14 +56,14 @@ func TestConsumersPayForTheirHeap(t *testing.T) {
 				require.NoError(t, member.Check(member.group))
 				member.beat()
 			}
-			paid, with := s.config.Members.Taken(), liveHeap()
+			charge, with := s.config.Members.Taken(), liveHeap()
 			s.Machine = newMachine()
 			without := liveHeap()
-			require.Less(t, with-without, paid+slack)
+			require.Less(t, with-without, charge+slack)
 			for i := range s.log {
 				require.NoError(t, s.Apply(&s.log[i]))
 			}
-			require.Less(t, liveHeap()-without, paid+slack)
+			require.Less(t, liveHeap()-without, charge+slack)
 			runtime.KeepAlive(s)
 		})
 	}
@@ -124,9 +124,9 @@ func TestReportDuringAnOutageCounts(t *testing.T) {
 	settle(a)
 	require.Equal(t, []string{"", "t[0]"}, []string{b.beat(), a.beat()})
 	for range 5 {
-		s.Listen(s.now, "g", &a.ConsumerRequest) // it has given up t[1]
-		s.Listen(s.now, "g", &b.ConsumerRequest)
-		s.now = s.now.Add(ownSettings{}.duration(heartbeatInterval))
+		s.BeginHeartbeat(s.now, "g", &a.ConsumerRequest) // it has given up t[1]
+		s.BeginHeartbeat(s.now, "g", &b.ConsumerRequest)
+		s.now = s.now.Add(overrides{}.duration(heartbeatInterval))
 	}
 	s.wait(0)
 	require.Equal(t, "t[0]", a.beat())

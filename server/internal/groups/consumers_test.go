@@ -18,7 +18,7 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// tests/comparison has the answers that Kafka gives too, and server/sim the changes of leader at random moments.
+// tests/comparison has the responses that Kafka gives too, and server/sim the changes of leader at random moments.
 
 // scene has a machine with the group "g", its log, a clock, and topics whose ids are the ends of their names.
 type scene struct {
@@ -54,8 +54,8 @@ func (s *scene) commit(c statelog.Change, err error) error {
 		require.NoError(s.t, s.Apply(&r))
 		s.log = append(s.log, r)
 	}
-	for _, answer := range c.Responses {
-		answer(nil)
+	for _, respond := range c.Responses {
+		respond(nil)
 	}
 	return err
 }
@@ -74,7 +74,8 @@ func idOf(topic string) (id [16]byte) {
 	return id
 }
 
-// topicsFor implements Topics. A pattern is a prefix, and only the user "boss" sees topics with "secret" in their names.
+// topicsFor implements Topics. A pattern is a prefix, and only the user "boss" sees topics with "secret" in their
+// names.
 type topicsFor struct {
 	*scene
 	user string
@@ -107,7 +108,11 @@ type reader struct {
 }
 
 func (s *scene) reader(id string, changes ...func(*ConsumerRequest)) *reader {
-	c := &reader{scene: s, group: "g", ConsumerRequest: ConsumerRequest{Member: id, Rebalance: new(20 * time.Second), Topics: []string{"t"}, Owned: []assignor.Partition{}}}
+	c := &reader{
+		scene:           s,
+		group:           "g",
+		ConsumerRequest: ConsumerRequest{Member: id, Rebalance: new(20 * time.Second), Topics: []string{"t"}, Owned: []assignor.Partition{}},
+	}
 	c.CheckTopic = func(string) error { return nil }
 	for _, change := range changes {
 		change(&c.ConsumerRequest)
@@ -124,11 +129,11 @@ func (c *reader) plan() *Plan {
 	return p
 }
 
-// send serves a heartbeat as package coordinator does. The client does not get the answer.
+// send serves a heartbeat as package coordinator does. The client does not get the response.
 func (c *reader) send() (a ConsumerResponse, err error) {
 	r := &c.ConsumerRequest
 	r.TopicsVersion = c.version
-	if _, step := c.Listen(c.now, c.group, r); step == StepRegister {
+	if _, step := c.BeginHeartbeat(c.now, c.group, r); step == StepRegister {
 		if err := c.commit(c.Register(c.now, c.group, r)); err != nil || r.Epoch < 0 {
 			return a, err
 		}
@@ -136,7 +141,7 @@ func (c *reader) send() (a ConsumerResponse, err error) {
 	if p := c.plan(); p != nil {
 		c.Install(p)
 	}
-	if a, step := c.Listen(c.now, c.group, r); step == StepNone {
+	if a, step := c.BeginHeartbeat(c.now, c.group, r); step == StepNone {
 		return a, nil
 	}
 	change, a, err := c.Reconcile(c.now, c.group, r)
@@ -222,7 +227,7 @@ func TestTimeoutsOfConsumers(t *testing.T) {
 	require.Empty(t, s.List())
 }
 
-// A client that is about to take a partition reports that it lacks it, just like one that has given it up.
+// A client that is about to take a partition reports that it does not own it, just like one that has given it up.
 func TestOfferedPartitionStays(t *testing.T) {
 	for _, takes := range []bool{true, false} {
 		s := newScene(t, 1<<20, 2)
@@ -241,7 +246,7 @@ func TestOfferedPartitionStays(t *testing.T) {
 	}
 }
 
-func TestLostAnswers(t *testing.T) {
+func TestLostResponses(t *testing.T) {
 	s := newScene(t, 1<<20, 1)
 	a := s.reader("a")
 	settle(a)
@@ -286,7 +291,7 @@ func TestStaticConsumerRestartsDuringFailover(t *testing.T) {
 	require.Equal(t, epoch, next.Epoch)
 }
 
-func TestPatternsUseTheRightsOfEachUser(t *testing.T) {
+func TestPatternsUseThePermissionsOfEachUser(t *testing.T) {
 	s := newScene(t, 1<<20, 1)
 	s.setTopic("tsecret", 1)
 	as := func(user string) *reader {
@@ -356,7 +361,7 @@ func TestConsumersPayForPartitions(t *testing.T) {
 	_, err := a.send()
 	require.ErrorIs(t, err, errcode.GroupFull)
 	require.Len(t, s.Describe("g").Members[0].Consumer.Assigned, 100, "its client may still read them")
-	s.wait(ownSettings{}.duration(sessionTimeout))
+	s.wait(overrides{}.duration(sessionTimeout))
 	require.Zero(t, s.config.Members.Taken())
 }
 
@@ -366,7 +371,7 @@ func TestRemovalsAreSplit(t *testing.T) {
 		err := s.commit(s.Register(s.now, "g", &s.reader(fmt.Sprint(i)).ConsumerRequest))
 		require.Equal(t, i == maxMembers, err != nil)
 	}
-	s.wait(ownSettings{}.duration(sessionTimeout))
+	s.wait(overrides{}.duration(sessionTimeout))
 	require.Equal(t, maxMembers-maxRemovals, s.Size("g").Members)
 	for range maxMembers / maxRemovals {
 		s.wait(statelog.TickInterval)
@@ -379,11 +384,15 @@ func TestOffsetsOfConsumersExpire(t *testing.T) {
 	a, read, unread := s.reader("a"), Partition{Topic: "t"}, Partition{Topic: "unread"}
 	expired := func(at time.Duration) []Partition {
 		s.SetClock(s.now, at.Milliseconds(), at.Milliseconds())
-		return slices.SortedFunc(slices.Values(s.Expired(s.now, "g", func(uint32) bool { return false })), func(a, b Partition) int { return cmp.Compare(a.Topic, b.Topic) })
+		return slices.SortedFunc(slices.Values(s.Expired(s.now, "g", func(uint32) bool { return false })), func(a, b Partition) int {
+			return cmp.Compare(a.Topic, b.Topic)
+		})
 	}
 	settle(a)
 	expired(time.Second)
-	require.NoError(t, s.commit(s.Commit(s.now, "g", &CommitRequest{Sender: Sender{ID: "a", Generation: a.Epoch}, Offsets: map[Partition]Offset{read: {}, unread: {}}})))
+	require.NoError(t, s.commit(s.Commit(s.now, "g", &CommitRequest{
+		Sender: Sender{ID: "a", Generation: a.Epoch}, Offsets: map[Partition]Offset{read: {}, unread: {}},
+	})))
 	require.Equal(t, []Partition{unread}, expired(2*time.Hour))
 	a.leave(LeaveEpoch)
 	s.failOver()

@@ -15,7 +15,8 @@ Names and defaults are Kafka's. The guides to [consumer groups](../guides/groups
 func TestSettingsReferencePage(t *testing.T) {
 	page := settingsHead + reference.Header("setting", "default", "values", "meaning")
 	for _, r := range settingRules {
-		page += reference.Row(reference.Code(r.name), reference.Code(r.usual), reference.Text(r.want), reference.Text(r.doc))
+		page += reference.Row(reference.Code(r.name), reference.Code(r.defaultValue), reference.Text(r.want),
+			reference.Text(r.doc))
 	}
 	reference.Check(t, "settings-groups.md", page)
 }

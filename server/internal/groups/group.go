@@ -10,89 +10,102 @@ import (
 )
 
 const (
-	// firstDelay is how long an empty group waits for further members, again and again while they come. Otherwise each of them
-	// would cause a rebalance.
-	firstDelay = 300 * time.Millisecond
-	// smallGroup is the number of members up to which each leave is saved. A save writes all members.
+	// initialDelay is how long a formerly empty classic group waits for more members before its first generation, like
+	// Kafka's group.initial.rebalance.delay.ms. The delay repeats while members keep arriving.
+	initialDelay = 300 * time.Millisecond
+	// smallGroup is the size up to which a classic group is saved whenever a member leaves. Larger groups are not,
+	// because each save writes all members.
 	smallGroup = 100
 )
 
-// group has the members of a consumer group. All groups share one lock, so only the steps of a whole group visit all its
-// members. The request of a single member does not.
+// group is the membership state of a classic or a KIP-848 group. All groups share one lock, so a single member's
+// request avoids iterating over the members; only transitions of the whole group, such as a rebalance, do that.
 type group struct {
 	machine *Machine
 	name    string
 	generationState
 
-	consumers *consumers // nil, unless it is a consumer group with members
+	consumers *consumers // nil unless this is a KIP-848 group with members
 
-	// Of the classic protocol.
+	// The state of the classic protocol.
 	members    map[string]*member
-	static     map[string]*member // by instance
-	expected   map[string]*expectedMember
-	supporters map[string]int // number of classic members, by protocol; also in a consumer group
-	joined     int            // number of members whose join waits
-	peak       int            // the most members and expected ones since the maps were made
+	static     map[string]*member         // by instance id
+	expected   map[string]*expectedMember // new members that must repeat their join with the id that they were given
+	supporters map[string]int             // classic members per supported protocol; also in a KIP-848 group
+	joined     int                        // number of members with a waiting JoinGroup
+	peak       int                        // the highest len(members)+len(expected) since the maps were allocated
 
-	due         time.Time // nothing expires before
-	paid        int64     // bytes of all payments
-	paidAtSave  int64
-	assignments payment
-	saved       State // the phase in the group's record; "" makes the group save itself again
+	nextTickAt    time.Time    // when the group next needs a tick; no timeout ends earlier
+	chargedBytes  int64        // all memory that the group has charged to quotas
+	chargedAtSave int64        // chargedBytes when the group was last saved
+	assignments   memoryCharge // the memory for the classic members' assignments
+	saved         State        // the result of phase when the group was last saved; "" forces another save
 }
 
-// generationState is the current generation of a group, and the way to the next one.
+// generationState holds a group's current generation, and the progress of the rebalance that leads to the next one.
 type generationState struct {
-	history
+	groupMeta
 	state    State
-	skip     int32 // generations to leave out before the next one
+	skip     int32 // generation numbers to skip at the next rebalance, because clients may have seen them
 	protocol string
-	leader   string    // id
-	deadline time.Time // for the joins, for the syncs, or of an idle group
-	forming  *forming  // nil, unless the group was empty before it began to join
+	leader   string            // member id
+	deadline time.Time         // when the wait for joins or for syncs ends, or when an idle group is removed
+	forming  *initialRebalance // set only during the first rebalance of a formerly empty group
 }
 
-// history is what a group keeps without members.
-type history struct {
+// groupMeta is the metadata that a group keeps even while it has no members.
+type groupMeta struct {
 	kind         Kind
 	protocolType string
 	generation   int32
 }
 
-// forming is the wait of a group for its first members.
-type forming struct {
-	grown bool      // a member has come during this delay
-	end   time.Time // of the last delay
+// initialRebalance tracks the delay during which a formerly empty classic group waits for more members to join.
+type initialRebalance struct {
+	grown bool      // a member has joined during the current delay, so the delay will be extended
+	end   time.Time // the delay is not extended beyond this time
 }
 
-// addGroup adds an empty group. The caller must settle it.
+// addGroup adds an empty group to the state machine. The caller must call finishUpdate on it.
 func (m *Machine) addGroup(name string) *group {
 	g := &group{
-		machine: m, name: name, generationState: generationState{state: Empty}, saved: Empty, due: m.now.Add(maxSession),
-		members: map[string]*member{}, static: map[string]*member{}, expected: map[string]*expectedMember{}, supporters: map[string]int{},
+		machine:         m,
+		name:            name,
+		generationState: generationState{state: Empty},
+		saved:           Empty,
+		nextTickAt:      m.now.Add(maxSession),
+		members:         map[string]*member{},
+		static:          map[string]*member{},
+		expected:        map[string]*expectedMember{},
+		supporters:      map[string]int{},
 	}
 	if offsets := m.offsets[name]; offsets != nil {
-		g.history = offsets.history
+		g.groupMeta = offsets.groupMeta
 	}
 	m.groups[name] = g
 	return g
 }
 
-// unused reports whether the group neither has nor expects members.
+// unused reports whether the group is empty and no new member is in the middle of joining.
 func (g *group) unused() bool { return g.state == Empty && len(g.expected) == 0 }
 
-// settle ends an operation: it downgrades and saves the group if necessary, and frees what the group no longer needs.
-func (g *group) settle() {
+// finishUpdate runs after each operation on the group. It converts the group back to the classic protocol if it can,
+// saves the group if its record is out of date, and frees memory that is no longer needed.
+func (g *group) finishUpdate() {
 	g.tryDowngrade()
 	offsets := g.machine.offsets[g.name]
-	// The next machine loads the saved state, so that must not be much larger than what the members pay for.
-	shrunk := g.saved != Empty && g.paid < g.paidAtSave/3*2
-	if g.saved != g.phase() || shrunk || g.unused() && offsets != nil && offsets.history != g.history.kept() {
+	// The next leader loads the saved state, which therefore must not be much larger than what the quotas account for.
+	shrunk := g.saved != Empty && g.chargedBytes < g.chargedAtSave/3*2
+	metaChanged := g.unused() && offsets != nil && offsets.groupMeta != g.groupMeta.kept()
+	if g.saved != g.phase() || shrunk || metaChanged {
 		g.save()
 	}
 	n := len(g.members) + len(g.expected)
 	if n < g.peak/4 {
-		g.members, g.static, g.expected, g.supporters = remake(g.members), remake(g.static), remake(g.expected), remake(g.supporters)
+		g.members = remake(g.members)
+		g.static = remake(g.static)
+		g.expected = remake(g.expected)
+		g.supporters = remake(g.supporters)
 		g.peak = n
 	}
 	g.peak = max(g.peak, n)
@@ -107,21 +120,23 @@ func (g *group) settle() {
 	}
 }
 
-// idle keeps an unused group for a while. It has no record, and no owner pays for it.
+// idle schedules a group that has neither members nor offsets for removal after idleTime. Until then, the group exists
+// only in memory, and counts against no quota.
 func (g *group) idle() {
 	m := g.machine
-	g.deadline, g.due = m.now.Add(idleTime), m.now.Add(maxSession)
+	g.deadline, g.nextTickAt = m.now.Add(idleTime), m.now.Add(maxSession)
 	m.idle = append(m.idle, g)
 	if len(m.idle) > maxIdle {
 		m.idle[0].end()
 	}
 }
 
+// stopIdling cancels the scheduled removal of a group that had neither members nor offsets.
 func (g *group) stopIdling() {
 	g.machine.idle = slices.DeleteFunc(g.machine.idle, func(o *group) bool { return o == g })
 }
 
-// end removes an empty group.
+// end removes an empty group from the state machine.
 func (g *group) end() {
 	for id := range g.expected {
 		g.stopExpecting(id)
@@ -135,13 +150,13 @@ func (g *group) sorted() []*member {
 	return slices.SortedFunc(maps.Values(g.members), func(a, b *member) int { return cmp.Compare(a.id, b.id) })
 }
 
-// payment is memory that a group has taken from an owner's share.
-type payment struct {
+// memoryCharge records how much memory is charged to the quota of an owner, which is a user or a client address.
+type memoryCharge struct {
 	owner string
 	bytes int64
 }
 
-// memory returns the bytes that a member needs. Its strings count twice, because a save copies them.
+// memory returns the bytes to charge for a classic member. Strings count twice, because saving the group copies them.
 func (g *group) memory(id, protocolType string, p *Profile) int64 {
 	n := len(g.name) + len(id) + len(p.ClientID) + len(p.ClientHost) + len(protocolType)
 	if p.Instance != nil {
@@ -159,8 +174,9 @@ func protocolsBytes(protocols []Protocol) (n int) {
 	return n
 }
 
-// pay replaces a payment with another one, and reports whether the quota has allowed that.
-func (g *group) pay(p *payment, owner string, bytes int64) bool {
+// tryCharge replaces the memory charge p with a charge of bytes to owner. If that would exceed the owner's quota, it
+// changes nothing and returns false.
+func (g *group) tryCharge(p *memoryCharge, owner string, bytes int64) bool {
 	memory, more := g.machine.config.Members, bytes
 	if p.owner == owner {
 		more -= p.bytes
@@ -171,23 +187,24 @@ func (g *group) pay(p *payment, owner string, bytes int64) bool {
 	if p.owner != owner {
 		memory.Add(p.owner, -p.bytes)
 	}
-	g.paid += bytes - p.bytes
-	*p = payment{owner, bytes}
+	g.chargedBytes += bytes - p.bytes
+	*p = memoryCharge{owner, bytes}
 	return true
 }
 
-func (g *group) refund(p *payment) { g.pay(p, p.owner, 0) }
+// refund returns the memory of a charge to its owner's quota.
+func (g *group) refund(p *memoryCharge) { g.tryCharge(p, p.owner, 0) }
 
-// after returns the time when d has passed, and makes the group tick then.
+// after returns the deadline that is d from now, and schedules a tick of the group for that time.
 func (g *group) after(d time.Duration) time.Time {
 	at := g.machine.now.Add(d)
-	if at.Before(g.due) {
-		g.due = at
+	if at.Before(g.nextTickAt) {
+		g.nextTickAt = at
 	}
 	return at
 }
 
-// passed reports whether a time has come. If not, the group ticks again then.
+// passed reports whether a deadline has been reached. If not, it schedules a tick of the group for the deadline.
 func (g *group) passed(at time.Time) bool {
 	left := at.Sub(g.machine.now)
 	if left > 0 {
@@ -196,9 +213,10 @@ func (g *group) passed(at time.Time) bool {
 	return left <= 0
 }
 
-// tick removes the members whose time is up, and ends a wait whose deadline has passed.
+// tick handles the group's timeouts: it removes members whose sessions have expired, and ends the join or sync phase of
+// a rebalance when its deadline has passed.
 func (g *group) tick() {
-	g.due = g.machine.now.Add(maxSession)
+	g.nextTickAt = g.machine.now.Add(maxSession)
 	if g.consumers != nil {
 		g.forgetExpired()
 		g.tickConsumers()
@@ -208,7 +226,7 @@ func (g *group) tick() {
 		waits := m.joined != nil || m.synced != nil
 		if g.members[m.id] == m && (m.fresh || !waits) && g.passed(m.expires) {
 			g.drop(m)
-			g.regroup()
+			g.rebalance()
 		}
 	}
 	g.forgetExpired()
@@ -217,13 +235,13 @@ func (g *group) tick() {
 	case g.state != Joining:
 		g.dropUnsynced()
 	case f != nil && f.grown && now.Before(f.end):
-		f.grown, g.deadline = false, g.after(min(firstDelay, f.end.Sub(now)))
+		f.grown, g.deadline = false, g.after(min(initialDelay, f.end.Sub(now)))
 	default:
-		g.begin()
+		g.completeJoin()
 	}
 }
 
-// dropUnsynced removes the members that have not asked for their assignments. No client would read their partitions.
+// dropUnsynced removes the members that have not sent SyncGroup in time, because nobody would consume their partitions.
 func (g *group) dropUnsynced() {
 	before := len(g.members)
 	for _, m := range g.sorted() {
@@ -232,66 +250,71 @@ func (g *group) dropUnsynced() {
 		}
 	}
 	if len(g.members) < before {
-		g.regroup()
+		g.rebalance()
 	}
 }
 
-// await lets a member wait for the next generation.
-func (g *group) await(m *member, answer func(JoinResponse, error)) {
+// await holds a member's JoinGroup until the next generation begins, and starts a rebalance if none is in progress.
+func (g *group) await(m *member, respond func(JoinResponse, error)) {
 	m.endJoin(errcode.Rebalancing) // an earlier request of the same member
-	m.joined = answer
+	m.joined = respond
 	g.joined++
-	g.regroup()
+	g.rebalance()
 }
 
-// regroup follows each change of the members. It lets all of them join again, unless they are doing that.
-func (g *group) regroup() {
+// rebalance must be called after each membership change in a classic group. It starts a rebalance or, if the members
+// are already rejoining, checks whether all of them have.
+func (g *group) rebalance() {
 	switch {
 	case g.state == Joining:
-		g.joinedAll()
+		g.tryCompleteJoin()
 	case len(g.members) == 0 && g.state == Empty:
 	case len(g.members) == 0:
-		g.begin()
+		g.completeJoin()
 	case g.state == Empty:
-		g.state, g.deadline, g.forming = Joining, g.after(firstDelay), &forming{end: g.machine.now.Add(g.patience())}
+		g.state = Joining
+		g.deadline = g.after(initialDelay)
+		g.forming = &initialRebalance{end: g.machine.now.Add(g.rebalanceTimeout())}
 	default:
 		if g.state == Syncing {
 			g.assign("", nil) // drops the assignments of the generation before, as Kafka does
 		}
-		g.state, g.deadline = Joining, g.after(g.patience())
+		g.state, g.deadline = Joining, g.after(g.rebalanceTimeout())
 		for _, m := range g.sorted() {
 			m.endSync(errcode.Rebalancing)
 		}
-		g.joinedAll()
+		g.tryCompleteJoin()
 	}
 }
 
-// patience returns how long the group waits for the joins of its members, and then for their syncs.
-func (g *group) patience() time.Duration {
-	longest := firstDelay
+// rebalanceTimeout returns how long the group waits for its members to join, and then to sync: the longest rebalance
+// timeout of any member.
+func (g *group) rebalanceTimeout() time.Duration {
+	longest := initialDelay
 	for _, m := range g.members {
 		longest = max(longest, m.Rebalance)
 	}
 	return longest
 }
 
-// joinedAll begins the next generation if all members have joined.
-func (g *group) joinedAll() {
+// tryCompleteJoin begins the next generation if all members have joined.
+func (g *group) tryCompleteJoin() {
 	if g.state == Joining && g.forming == nil && g.joined == len(g.members) && len(g.expected) == 0 {
-		g.begin()
+		g.completeJoin()
 	}
 }
 
-// begin begins the next generation with the static members, and the members that have joined. It may be empty.
-func (g *group) begin() {
+// completeJoin ends the join phase of a rebalance. It removes the dynamic members that have not rejoined, begins the
+// next generation, which may be empty, and responds to the waiting JoinGroup requests.
+func (g *group) completeJoin() {
 	for _, m := range g.members {
 		if m.joined == nil && m.Instance == nil {
 			g.drop(m)
 		}
 	}
-	g.forming, g.deadline = nil, g.after(g.patience())
+	g.forming, g.deadline = nil, g.after(g.rebalanceTimeout())
 	if g.joined == 0 && len(g.members) > 0 {
-		return // all of them are static, and busy
+		return // only static members are left, and none has rejoined, so none can lead
 	}
 	g.generation, g.skip = g.generation+g.skip+1, 0
 	if len(g.members) == 0 {
@@ -303,11 +326,12 @@ func (g *group) begin() {
 	for _, m := range g.sorted() {
 		m.admitted, m.fresh, m.unsynced = true, false, true
 		m.endJoin(nil)
-		m.alive()
+		m.restartSession()
 	}
 }
 
-// elect returns a leader among the members that have joined: the last leader, or else an old member, or else a new one.
+// elect picks the group leader among the members that have joined. It prefers the previous leader, and then a member of
+// an earlier generation.
 func (g *group) elect() (leader *member) {
 	for _, m := range g.sorted() {
 		switch {
@@ -321,13 +345,20 @@ func (g *group) elect() (leader *member) {
 	return leader
 }
 
-// answer returns the answer to a member's join request.
-func (g *group) answer(m *member) JoinResponse {
-	return JoinResponse{Generation: g.generation, Type: g.protocolType, Protocol: g.protocol, Leader: g.leader, Member: m.id}
+// joinResponse returns the JoinGroup response for a member in the current generation.
+func (g *group) joinResponse(m *member) JoinResponse {
+	return JoinResponse{
+		Generation: g.generation,
+		Type:       g.protocolType,
+		Protocol:   g.protocol,
+		Leader:     g.leader,
+		Member:     m.id,
+	}
 }
 
-// sync handles a member's sync request. It arranges for the answer, unless it returns an error.
-func (g *group) sync(m *member, r *SyncRequest, answer func(SyncResponse, error)) error {
+// sync handles a member's SyncGroup request. Unless it returns an error, respond is called once the group leader has
+// sent the assignments, or the rebalance is interrupted.
+func (g *group) sync(m *member, r *SyncRequest, respond func(SyncResponse, error)) error {
 	differs := func(claimed *string, actual string) bool { return claimed != nil && actual != "" && *claimed != actual }
 	switch {
 	case differs(r.Type, g.protocolType) || differs(r.Protocol, g.protocol):
@@ -344,20 +375,20 @@ func (g *group) sync(m *member, r *SyncRequest, answer func(SyncResponse, error)
 		}
 	}
 	m.endSync(errcode.Rebalancing) // an earlier request of the same member
-	m.synced, m.unsynced = answer, false
+	m.synced, m.unsynced = respond, false
 	if g.state == Stable {
 		m.endSync(nil)
 	}
 	return nil
 }
 
-// assign gives each member its assignment. It reports whether the owner has the memory for that.
+// assign stores each member's assignment, and charges the memory to owner. It returns false if that exceeds the quota.
 func (g *group) assign(owner string, assignments map[string][]byte) bool {
 	size := 0
 	for id := range g.members {
 		size += len(assignments[id])
 	}
-	if !g.pay(&g.assignments, owner, 2*int64(size)) {
+	if !g.tryCharge(&g.assignments, owner, 2*int64(size)) {
 		return false
 	}
 	for id, m := range g.members {
@@ -366,7 +397,7 @@ func (g *group) assign(owner string, assignments map[string][]byte) bool {
 	return true
 }
 
-// countProtocols adds n to the supporters of a member's protocols.
+// countProtocols adds n, which is 1 or -1, to the number of members that support each of the protocols.
 func (g *group) countProtocols(protocols []Protocol, n int) {
 	for _, p := range protocols {
 		g.supporters[p.Name] += n
@@ -376,17 +407,19 @@ func (g *group) countProtocols(protocols []Protocol, n int) {
 	}
 }
 
-// supports reports whether a request has a protocol that all members support. As in Kafka, these include its sender.
+// supports reports whether a JoinGroup request has the group's protocol type, and a protocol that all members support.
+// As in Kafka, the previous protocols of a member that rejoins count too.
 func (g *group) supports(r *JoinRequest) bool {
 	common := func(p Protocol) bool { return g.supporters[p.Name] == len(g.members) }
 	return r.Type != "" && (g.state == Empty || r.Type == g.protocolType) && slices.ContainsFunc(r.Protocols, common)
 }
 
-// vote returns the protocol that most members prefer. All members support it.
+// vote selects the group's protocol: among the protocols that all members support, the one that most members prefer.
 func (g *group) vote() (best string) {
 	votes := map[string]int{}
+	common := func(p Protocol) bool { return g.supporters[p.Name] == len(g.members) }
 	for _, m := range g.members {
-		if i := slices.IndexFunc(m.Protocols, func(p Protocol) bool { return g.supporters[p.Name] == len(g.members) }); i >= 0 {
+		if i := slices.IndexFunc(m.Protocols, common); i >= 0 {
 			votes[m.Protocols[i].Name]++
 		}
 	}

@@ -1,14 +1,20 @@
-// Package groups is the machine of consumer groups: their members, and their committed offsets. It has no goroutines, timers,
-// clock or locks: see package statelog. Its errors are kinds of package fault.
+// Package groups is the state machine of the group coordinator: it holds the members, committed offsets and settings of
+// all groups. It has no goroutines, timers, clock or locks. Its methods take the current time, and return a
+// [statelog.Change] with the records to append to __consumer_offsets and the responses to send after their commit.
+// Timeouts are handled by [Machine.Tick]. Errors come from package errcode.
 //
-// Package share has the share groups. Each other group has one of two protocols. With the consumer protocol, the machine assigns
-// the partitions: see docs/internals/consumer-protocol.md. Such a group can also have classic members: see docs/internals/mixed-groups.md.
-// With the classic protocol, the members agree on that. The states and timers follow Kafka's GroupMetadataManager:
+// The memory for each member and offset is charged to the quota of an owner: the user that created it or, without
+// authentication, the client's address.
+//
+// There are three kinds of groups. Share groups are implemented by package share. With the consumer protocol (KIP-848),
+// the server assigns the partitions: see docs/internals/consumer-protocol.md. Such a group can also have classic
+// members: see docs/internals/mixed-groups.md. With the classic protocol, one of the members assigns the partitions,
+// and the states and timers follow Kafka's GroupMetadataManager:
 //
 //	Empty --join--> Joining --all have joined--> Syncing --the leader has assigned--> Stable
 //	  ^--no member--'  ^------- a member joins, leaves, or is silent for too long -------|
 //
-// The next machine continues the groups. FORMAT.md describes the records.
+// After a change of leader, a new state machine restores the groups from the records, which FORMAT.md describes.
 package groups
 
 import (
@@ -27,14 +33,15 @@ import (
 )
 
 const (
-	// Bounds for what members ask for.
+	// Limits on session timeouts, on the members of a group, on names, and on the protocols in a JoinGroup request.
 	minSession, maxSession = 100 * time.Millisecond, 30 * time.Minute
 	maxMembers             = 10_000
-	maxName                = 1024 // bytes of a group, an instance, a protocol, and the type of the protocols
+	maxName                = 1024 // bytes in a group id, an instance id, a protocol name or a protocol type
 	maxProtocols           = 64
-	// memberMemory is the memory, in bytes, for a member without its strings, including its group.
+	// memberMemory is the fixed memory, in bytes, charged for a member. It covers the group too, but no strings.
 	memberMemory = 1024
-	// A group without members and offsets is idle. It ends after idleTime, or when it is the oldest of more than maxIdle.
+	// A group with neither members nor offsets is removed after idleTime. If there are more than maxIdle such groups,
+	// the oldest is removed at once.
 	idleTime, maxIdle = 10 * time.Minute, 1000
 )
 
@@ -50,11 +57,11 @@ const (
 	Dead    State = "Dead" // the group does not exist
 
 	// The consumer protocol has these two instead of Joining and Syncing.
-	Assigning   State = "Assigning"   // the targets are out of date
-	Reconciling State = "Reconciling" // a member has not reached its target
+	Assigning   State = "Assigning"   // the target assignment is out of date
+	Reconciling State = "Reconciling" // a member has not reached its target assignment
 )
 
-// Kind is the protocol of a group. The records have its values.
+// Kind is the type of a group: classic, consumer or share. Its numeric values are stored in the log.
 type Kind uint8
 
 // The kinds of groups.
@@ -64,76 +71,77 @@ const (
 	Share         // KIP-932
 )
 
-// String returns the name that Kafka calls the type of a group.
+// String returns Kafka's name for the group type.
 func (k Kind) String() string { return [...]string{"classic", "consumer", "share"}[k] }
 
-// Protocol is a way to assign partitions that a member supports. Metadata is for the leader.
+// Protocol is an assignment strategy that a classic member offers in JoinGroup. Metadata is passed to the group leader.
 type Protocol struct {
 	Name     string
 	Metadata []byte
 }
 
-// Profile is what a member says about itself when it joins.
+// Profile holds the identity, the timeouts and the protocols that a classic member sends in JoinGroup.
 type Profile struct {
 	Instance             *string // nil for a dynamic member
 	ClientID, ClientHost string
 	Session              time.Duration // how long the member may be silent
 	Rebalance            time.Duration // how long it may take to join again, and then to sync
 	Protocols            []Protocol    // the preferred one comes first
-	Owner                string        // pays for the member
+	Owner                string        // whose memory quota the member counts against
 }
 
-// JoinRequest is a member's request to take part in the next generation.
+// JoinRequest is a JoinGroup request of the classic protocol.
 type JoinRequest struct {
 	Profile
-	Member string // "" for a new one
-	Type   string // of the protocols
-	// Confirm makes a new member ask twice, so that a lost answer leaves no member behind.
+	Member string // the member id; "" for a new member
+	Type   string // the protocol type, such as "consumer"
+	// Confirm makes a new member repeat its request with the id that it is given (KIP-394), so that a lost response
+	// leaves no orphaned member behind.
 	Confirm bool
 	// CanSkip reports that the member understands [JoinResponse.Skip].
 	CanSkip bool
 }
 
-// JoinResponse is the outcome for a member. After an error, only Member is valid.
+// JoinResponse is a JoinGroup response. After an error, only Member is valid.
 type JoinResponse struct {
 	Generation             int32
 	Type, Protocol, Leader string
-	// Member is the member's id. If it is Leader, the member needs all members: see [Machine.Describe].
+	// Member is the member's id. If it equals Leader, the caller must add the member list from [Machine.Describe].
 	Member string
 	// Skip tells a leader that the partitions are assigned already.
 	Skip bool
 }
 
-// SyncRequest is a member's request for its assignment.
+// SyncRequest is a SyncGroup request, with which a classic member asks for its assignment.
 type SyncRequest struct {
 	Sender
 	Type, Protocol *string           // unless they are nil, they must match the group
 	Assignments    map[string][]byte // by member, from the leader
 }
 
-// SyncResponse is the outcome of a rebalance for a member.
+// SyncResponse is a SyncGroup response, which carries a classic member's assignment.
 type SyncResponse struct {
 	Type, Protocol string
 	Assignment     []byte
 }
 
-// Sender is the member that a request claims to be from.
+// Sender holds the member id, the instance id and the generation or member epoch that a request carries.
 type Sender struct {
 	ID         string
 	Instance   *string // unless it is nil, it must be that of the member
 	Generation int32
 }
 
-// Member describes a member.
+// Member describes a member of a group of any kind.
 type Member struct {
 	ID, ClientID, ClientHost string
 	Instance                 *string
 	Metadata, Assignment     []byte
 	// New reports that the member waits for its first generation.
 	New bool
-	// Consumer is nil in a classic group. Otherwise Metadata, Assignment and New are unset.
+	// Consumer is set only in a KIP-848 group, where Metadata, Assignment and New are unset.
 	Consumer *ConsumerMember
-	// Share is the same for a share group.
+	// Share is set only in a share group, where Metadata, Assignment and New are unset too.
 	Share *share.Member
 }
 
@@ -144,12 +152,14 @@ type Description struct {
 	State State
 	// With the consumer protocol, Protocol is the name of the assignor.
 	Type, Protocol string
-	// Epoch is the group's epoch, or the generation of a classic group. AssignedEpoch is the epoch of the last assignment.
+	// Epoch is the group's epoch, or the generation of a classic group. AssignedEpoch is the epoch of the last
+	// assignment.
 	Epoch, AssignedEpoch int32
 	Members              []Member // sorted by ID
 }
 
-// NotFound returns the fault for a group that does not exist, or is not of the wanted kind. Kafka's tools print its text.
+// NotFound returns the error for a group that does not exist or is not of the wanted kind. Kafka's tools print its
+// text.
 func (d *Description) NotFound(wanted Kind) error {
 	if d.State == Dead {
 		return errcode.New(errcode.UnknownGroup, "Group %s not found.", d.Name)
@@ -159,37 +169,38 @@ func (d *Description) NotFound(wanted Kind) error {
 
 // Config configures a [Machine].
 type Config struct {
-	// Members and Offsets provide the memory for them, in bytes. Each machine needs new quotas. Loaded state counts for its
-	// owners even beyond a quota.
+	// Members and Offsets are the memory quotas for members and for committed offsets. Each state machine needs new
+	// ones. State that is loaded from the log is charged even if it exceeds a quota.
 	Members, Offsets *limit.Quota
-	// Catalog is for mixed groups, whose classic members know topics only by name.
+	// Catalog translates topic ids for classic members of KIP-848 groups, which know topics only by name.
 	Catalog Catalog
-	// Retention is how long an offset stays that no member needs.
+	// Retention is how long a committed offset is kept when no member needs it.
 	Retention time.Duration
-	// Locks is [share.Config.Locks].
+	// Locks carries the record locks of share groups over to the next state machine of the same Raft term.
 	Locks *share.Locks
-	// Dropped is [share.Config.Dropped].
+	// Dropped is called when share groups have given up on records without writing dead letters.
 	Dropped func([]share.Drop)
 }
 
-// Machine has all groups. It implements [statelog.Machine].
+// Machine holds the members, committed offsets and settings of all groups. It implements [statelog.Machine], and is not
+// safe for concurrent use.
 type Machine struct {
-	// Shares has the share groups. No group of another kind has their names.
+	// Shares holds the share groups. Groups of all kinds use one namespace.
 	Shares *share.Machine
 
 	config      Config
-	groups      map[string]*group            // lacks the groups that have only offsets
-	idle        []*group                     // the oldest first
+	groups      map[string]*group            // omits the groups that have only offsets
+	idle        []*group                     // groups with neither members nor offsets, oldest first
 	unconfirmed map[string][]*expectedMember // by owner, the oldest first
 	offsets     map[string]*groupOffsets     // by the name of the group
-	settings    map[string]ownSettings       // by the name of the group
+	settings    map[string]overrides         // by the name of the group
 	clock       majorityClock
 
 	// Loaded records, by the name of their group. Both are nil after the first tick.
 	unrestored          map[string]savedGroup
 	unrestoredConsumers map[string]savedConsumers
 
-	// Of the operation that is running.
+	// The time of the current operation, and the records and responses that it has produced so far.
 	now    time.Time
 	change statelog.Change
 }
@@ -197,8 +208,13 @@ type Machine struct {
 // New returns a machine without groups.
 func New(c Config) *Machine {
 	m := &Machine{
-		config: c, groups: map[string]*group{}, unconfirmed: map[string][]*expectedMember{}, offsets: map[string]*groupOffsets{},
-		settings: map[string]ownSettings{}, unrestored: map[string]savedGroup{}, unrestoredConsumers: map[string]savedConsumers{},
+		config:              c,
+		groups:              map[string]*group{},
+		unconfirmed:         map[string][]*expectedMember{},
+		offsets:             map[string]*groupOffsets{},
+		settings:            map[string]overrides{},
+		unrestored:          map[string]savedGroup{},
+		unrestoredConsumers: map[string]savedConsumers{},
 	}
 	m.Shares = share.New(share.Config{
 		Members: c.Members, Queues: c.Offsets, Settings: m.shareSettings, CheckName: m.checkShareName, Locks: c.Locks,
@@ -207,7 +223,8 @@ func New(c Config) *Machine {
 	return m
 }
 
-// update runs an operation on the members of a group, which it creates if necessary.
+// update calls do with the named group, which it creates if necessary, and afterwards saves the group if it has
+// changed.
 func (m *Machine) update(name string, do func(g *group)) {
 	g := m.groups[name]
 	if g == nil {
@@ -216,17 +233,18 @@ func (m *Machine) update(name string, do func(g *group)) {
 		g.stopIdling()
 	}
 	do(g)
-	g.settle()
+	g.finishUpdate()
 }
 
-// takeChange ends an operation.
+// takeChange returns and clears the records and responses that the current operation has produced.
 func (m *Machine) takeChange() statelog.Change {
 	c := m.change
 	m.change = statelog.Change{}
 	return c
 }
 
-// Tick removes silent members, and ends the waits of rebalances. It leaves groups to the next tick if its change gets large.
+// Tick handles the timeouts of all groups. If that produces too many records, it leaves the remaining groups to the
+// next call. The first call instead rebuilds the groups from the records that were loaded.
 func (m *Machine) Tick(now time.Time) statelog.Change {
 	m.now = now
 	if planted.Bug("locks never expire") {
@@ -242,7 +260,7 @@ func (m *Machine) Tick(now time.Time) statelog.Change {
 	}
 	var due []string
 	for name, g := range m.groups {
-		if !now.Before(g.due) {
+		if !now.Before(g.nextTickAt) {
 			due = append(due, name)
 		}
 	}
@@ -252,23 +270,23 @@ func (m *Machine) Tick(now time.Time) statelog.Change {
 		records, control := len(m.change.Records), len(m.change.Control)
 		m.update(name, (*group).tick)
 		size += batch.Size(m.change.Records[records:], 0) + batch.Size(m.change.Control[control:], 0)
-		if size > maxPart {
+		if size > maxChangeBytes {
 			break
 		}
 	}
 	return m.takeChange()
 }
 
-// Close fails the joins and syncs that wait.
+// Close fails all waiting JoinGroup and SyncGroup requests with NotCoordinator, and wakes waiting share fetches.
 func (m *Machine) Close() {
 	m.Shares.Close()
 	for _, name := range slices.Sorted(maps.Keys(m.groups)) {
 		for _, member := range m.groups[name].sorted() {
-			member.end(errcode.NotCoordinator)
+			member.failRequests(errcode.NotCoordinator)
 		}
 	}
-	for _, answer := range m.takeChange().Responses {
-		answer(nil)
+	for _, respond := range m.takeChange().Responses {
+		respond(nil)
 	}
 }
 
@@ -277,9 +295,10 @@ func (m *Machine) Memory() (members, offsets int64) {
 	return m.config.Members.Taken(), m.config.Offsets.Taken()
 }
 
-// Join adds a member to a group, or lets it take part in the next generation. This change or a later one calls answer once,
-// mostly when all members have joined. The group keeps r.Protocols. For a consumer group with members, use a [MixedJoin].
-func (m *Machine) Join(now time.Time, name string, r JoinRequest, answer func(JoinResponse, error)) statelog.Change {
+// Join handles JoinGroup for a classic group. respond is called exactly once, as a part of the returned change or a
+// later one, usually when all members have joined. The group keeps r.Protocols. To join a KIP-848 group that has
+// members, use a [MixedJoin] instead.
+func (m *Machine) Join(now time.Time, name string, r JoinRequest, respond func(JoinResponse, error)) statelog.Change {
 	m.now = now
 	err := r.check(name)
 	if err == nil && m.Shares.Has(name) {
@@ -290,20 +309,21 @@ func (m *Machine) Join(now time.Time, name string, r JoinRequest, answer func(Jo
 	}
 	if err == nil {
 		r.Protocols = distinct(r.Protocols)
-		m.update(name, func(g *group) { err = g.join(&r, answer) })
+		m.update(name, func(g *group) { err = g.join(&r, respond) })
 	}
 	if err != nil {
-		reply(m, answer, JoinResponse{Member: r.Member}, err)
+		reply(m, respond, JoinResponse{Member: r.Member}, err)
 	}
 	return m.takeChange()
 }
 
-// reply adds the answer to a join or a sync to the change.
-func reply[T any](m *Machine, answer func(T, error), a T, err error) {
-	m.change.Responses = append(m.change.Responses, func(failed error) { answer(a, cmp.Or(failed, err)) })
+// reply arranges for respond to be called with a and err once the current operation's records are committed. If the
+// commit fails, respond gets that error instead.
+func reply[T any](m *Machine, respond func(T, error), a T, err error) {
+	m.change.Responses = append(m.change.Responses, func(failed error) { respond(a, cmp.Or(failed, err)) })
 }
 
-// check refuses a request that no group accepts. The bounds ensure that each string fits into an answer.
+// check validates a JoinGroup request. The length limits ensure that each string fits into a response.
 func (r *JoinRequest) check(group string) error {
 	switch {
 	case group == "" || !validName(group):
@@ -320,11 +340,11 @@ func (r *JoinRequest) check(group string) error {
 	return nil
 }
 
-// validName reports whether a group can have this name, which metrics show: at most 1024 bytes of UTF-8. As in Kafka, the group
-// with the empty name can have offsets, but no members.
+// validName reports whether name is a valid group id: at most 1024 bytes, and UTF-8 because it appears in metrics. As
+// in Kafka, the group with the empty id can have offsets, but no members.
 func validName(name string) bool { return len(name) <= maxName && utf8.ValidString(name) }
 
-// distinct returns the first protocol with each name.
+// distinct returns protocols without duplicate names, keeping the first of each.
 func distinct(protocols []Protocol) (first []Protocol) {
 	for _, p := range protocols {
 		if !slices.ContainsFunc(first, func(o Protocol) bool { return o.Name == p.Name }) {
@@ -334,26 +354,26 @@ func distinct(protocols []Protocol) (first []Protocol) {
 	return first
 }
 
-// Sync asks for a member's assignment, and answers like Join. The leader passes the assignments of all members, which the group
-// keeps. The other members wait for it.
-func (m *Machine) Sync(now time.Time, name string, r SyncRequest, answer func(SyncResponse, error)) statelog.Change {
+// Sync handles SyncGroup. respond is called exactly once, as a part of the returned change or a later one. The group
+// leader's request carries the assignments of all members, which the group keeps; the other members wait for it.
+func (m *Machine) Sync(now time.Time, name string, r SyncRequest, respond func(SyncResponse, error)) statelog.Change {
 	m.now = now
 	if m.HasConsumers(name) {
 		a, err := m.groups[name].syncClassic(&r)
-		reply(m, answer, a, err)
+		reply(m, respond, a, err)
 		return m.takeChange()
 	}
 	member, err := m.find(name, r.Sender)
 	if err == nil {
-		m.update(name, func(g *group) { err = g.sync(member, &r, answer) })
+		m.update(name, func(g *group) { err = g.sync(member, &r, respond) })
 	}
 	if err != nil {
-		reply(m, answer, SyncResponse{}, err)
+		reply(m, respond, SyncResponse{}, err)
 	}
 	return m.takeChange()
 }
 
-// find is [group.find] for the group with a name.
+// find returns the member of the named classic group that sent a request, after validating its ids and generation.
 func (m *Machine) find(name string, s Sender) (*member, error) {
 	switch {
 	case name == "":
@@ -364,30 +384,32 @@ func (m *Machine) find(name string, s Sender) (*member, error) {
 	return m.groups[name].find(s)
 }
 
-// Heartbeat keeps a member in its group. errcode.Rebalancing tells it to join again.
+// Heartbeat handles a classic member's Heartbeat request. errcode.Rebalancing tells the member to rejoin.
 func (m *Machine) Heartbeat(now time.Time, name string, s Sender) error {
 	if m.HasConsumers(name) {
 		m.now = now
 		return m.groups[name].heartbeatClassic(s)
 	}
-	return m.hear(now, name, s, Joining)
+	return m.keepAlive(now, name, s, Joining)
 }
 
-// hear restarts the session of a member. The error is errcode.Rebalancing if the group is in the state busy.
-func (m *Machine) hear(now time.Time, name string, s Sender, busy State) error {
+// keepAlive validates the sender of a heartbeat or an offset commit in a classic group, and restarts its session
+// timeout. It returns errcode.Rebalancing if the group's state equals busy.
+func (m *Machine) keepAlive(now time.Time, name string, s Sender, busy State) error {
 	m.now = now
 	member, err := m.find(name, s)
 	if err != nil {
 		return err
 	}
-	member.alive()
+	member.restartSession()
 	if member.group.state == busy {
 		return errcode.Rebalancing
 	}
 	return nil
 }
 
-// Leave removes members, whatever their generation, and returns an error or nil for each. A static member needs no ID.
+// Leave handles LeaveGroup, and returns an error or nil for each member. It ignores generations. A static member may be
+// identified by its instance id alone.
 func (m *Machine) Leave(now time.Time, name string, members []Sender) (c statelog.Change, refused []error, err error) {
 	m.now = now
 	switch {
@@ -405,7 +427,7 @@ func (m *Machine) Leave(now time.Time, name string, members []Sender) (c statelo
 			refused = append(refused, g.leave(s))
 		}
 		if slices.Contains(refused, nil) {
-			g.regroup()
+			g.rebalance()
 		}
 	})
 	return m.takeChange(), refused, nil
@@ -422,7 +444,15 @@ func (m *Machine) Describe(name string) Description {
 		d.Members, d.Protocol = g.consumers.describe(), g.consumers.assignor()
 	default:
 		for _, o := range g.sorted() {
-			d.Members = append(d.Members, Member{o.id, o.ClientID, o.ClientHost, o.Instance, o.metadata(g.protocol), o.assignment, o.fresh, nil, nil})
+			d.Members = append(d.Members, Member{
+				ID:         o.id,
+				ClientID:   o.ClientID,
+				ClientHost: o.ClientHost,
+				Instance:   o.Instance,
+				Metadata:   o.metadata(g.protocol),
+				Assignment: o.assignment,
+				New:        o.fresh,
+			})
 		}
 	}
 	if d.Kind == Consumer {
@@ -431,10 +461,18 @@ func (m *Machine) Describe(name string) Description {
 	return d
 }
 
-// Summary returns a group without its members and its assignor. With the consumer protocol, it visits the members.
+// Summary describes a group without its members and its server-side assignor. For a KIP-848 group, it still iterates
+// over the members to derive the state.
 func (m *Machine) Summary(name string) Description {
-	h, state := m.history(name)
-	d := Description{Name: name, Kind: h.kind, State: state, Type: h.protocolType, Epoch: h.generation, AssignedEpoch: h.generation}
+	h, state := m.metaOf(name)
+	d := Description{
+		Name:          name,
+		Kind:          h.kind,
+		State:         state,
+		Type:          h.protocolType,
+		Epoch:         h.generation,
+		AssignedEpoch: h.generation,
+	}
 	switch g := m.groups[name]; {
 	case g == nil || h.kind == Share:
 	case g.consumers != nil:
@@ -445,19 +483,19 @@ func (m *Machine) Summary(name string) Description {
 	return d
 }
 
-// history returns the history and the state of a group. It does not visit members, so with the consumer protocol, Stable
-// means only that the group has some.
-func (m *Machine) history(name string) (history, State) {
+// metaOf returns a group's metadata and state in constant time. For a KIP-848 group, Stable means only that the group
+// has members.
+func (m *Machine) metaOf(name string) (groupMeta, State) {
 	if m.Shares.Has(name) {
-		return m.shareHistory(name)
+		return m.shareMeta(name)
 	}
 	if g := m.groups[name]; g != nil {
-		return g.history, g.state
+		return g.groupMeta, g.state
 	}
 	if o := m.offsets[name]; o != nil {
-		return o.history, Empty
+		return o.groupMeta, Empty
 	}
-	return history{}, Dead
+	return groupMeta{}, Dead
 }
 
 // List returns all groups, without their members, in no order.
@@ -467,7 +505,8 @@ func (m *Machine) List() []Description {
 		all = append(all, m.Summary(name))
 	}
 	for name := range m.offsets {
-		if m.groups[name] == nil && !m.Shares.Has(name) { // a transaction can commit offsets after a share group has taken their name
+		// A name can be in both places: a transaction can commit offsets after a share group has taken the name.
+		if m.groups[name] == nil && !m.Shares.Has(name) {
 			all = append(all, m.Summary(name))
 		}
 	}
@@ -477,13 +516,13 @@ func (m *Machine) List() []Description {
 	return all
 }
 
-// Count returns at least the number of groups.
+// Count returns an upper bound for the number of groups. A group with both members and offsets counts twice.
 func (m *Machine) Count() int { return len(m.groups) + len(m.offsets) + m.Shares.Count() }
 
-// Size is the size of a group.
+// Size holds the counts from which the memory for a response about a group is estimated.
 type Size struct {
 	Members, Offsets int
-	Bytes            int // about the bytes in its description
+	Bytes            int // approximate size of the group's description
 }
 
 // Size returns the size of a group.
@@ -493,7 +532,7 @@ func (m *Machine) Size(name string) (s Size) {
 		return Size{summary.Members, summary.Queues, m.Shares.MemberBytes(name)}
 	}
 	if g := m.groups[name]; g != nil {
-		s.Members, s.Bytes = len(g.members), int(g.paid/2)+len(g.protocolType)
+		s.Members, s.Bytes = len(g.members), int(g.chargedBytes/2)+len(g.protocolType)
 		if all := g.consumers; all != nil {
 			s.Members, s.Bytes = len(all.members), s.Bytes+int(all.subscribedBytes)
 		}
@@ -504,5 +543,5 @@ func (m *Machine) Size(name string) (s Size) {
 	return s
 }
 
-// remake returns a copy of a map that needs only the memory for its elements. Maps never shrink.
+// remake copies a map into a new one of the right size. Go maps do not release memory when elements are deleted.
 func remake[K comparable, V any](m map[K]V) map[K]V { return maps.Collect(maps.All(m)) }

@@ -31,7 +31,12 @@ type client struct {
 func newClient(c *coordinator, name string) *client {
 	return &client{c: c, heartbeat: 3 * time.Second, request: joinRequest{Group: "g", JoinRequest: JoinRequest{
 		Type: "consumer", Confirm: true,
-		Profile: Profile{ClientID: name, Session: 10 * time.Second, Rebalance: time.Minute, Protocols: []Protocol{{Name: "range", Metadata: []byte(name)}}},
+		Profile: Profile{
+			ClientID:  name,
+			Session:   10 * time.Second,
+			Rebalance: time.Minute,
+			Protocols: []Protocol{{Name: "range", Metadata: []byte(name)}},
+		},
 	}}}
 }
 
@@ -276,7 +281,7 @@ func TestDeadMemberInRebalance(t *testing.T) {
 	})
 }
 
-// A member repeats its join request on other connections. Each request gets an answer.
+// A member repeats its join request on other connections. Each request gets a response.
 func TestRepeatedJoin(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCoordinator(t)
@@ -303,7 +308,8 @@ func TestRestore(t *testing.T) {
 		restarted, err := c.Join(t.Context(), request("s", ""))
 		require.NoError(t, err)
 		require.NoError(t, c.next().Heartbeat(restarted.Member, "s", j.Generation))
-		require.Equal(t, errcode.UnknownMember, next.Heartbeat(restarted.Member, "s", j.Generation), "its new id was not stored in time")
+		require.Equal(t, errcode.UnknownMember, next.Heartbeat(restarted.Member, "s", j.Generation),
+			"its new id was not stored in time")
 		require.NoError(t, next.Commit(j.Member, "s", j.Generation))
 		require.Equal(t, errcode.InstanceFenced, next.Heartbeat(restarted.Member, "s", j.Generation))
 
@@ -378,11 +384,11 @@ func TestLeaveIsSaved(t *testing.T) {
 	})
 }
 
-// A machine that is closed answers the joins that wait, with the ids of their members.
+// A machine that is closed responds to the joins that wait, with the ids of their members.
 func TestClose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCoordinator(t)
-		time.AfterFunc(firstDelay/2, func() {
+		time.AfterFunc(initialDelay/2, func() {
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			c.machine.Close()

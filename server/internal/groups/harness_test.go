@@ -15,7 +15,8 @@ import (
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
-// coordinator runs a machine, whose changes are committed at once. Its methods are for the group "g", unless they name one.
+// coordinator runs a machine, whose changes are committed at once. Its methods are for the group "g", unless they name
+// one.
 type coordinator struct {
 	t       *testing.T
 	members *limit.Quota
@@ -27,10 +28,13 @@ type coordinator struct {
 
 func newCoordinator(t *testing.T) *coordinator { return load(t, 16<<20, statelog.Change{}) }
 
-// load returns a coordinator with the records of a log, and two quotas of the size memory. It ticks until the test ends.
+// load returns a coordinator with the records of a log, and two quotas of the size memory. It ticks until the test
+// ends.
 func load(t *testing.T, memory int64, log statelog.Change) *coordinator {
 	c := &coordinator{t: t, members: limit.NewQuota(memory, new(limit.Counter))}
-	c.machine = New(Config{Members: c.members, Offsets: limit.NewQuota(memory, new(limit.Counter)), Retention: time.Hour})
+	c.machine = New(Config{
+		Members: c.members, Offsets: limit.NewQuota(memory, new(limit.Counter)), Retention: time.Hour,
+	})
 	c.write(func(*Machine, time.Time) statelog.Change { return log })
 	c.write((*Machine).Tick)
 	go func() {
@@ -61,8 +65,8 @@ func (c *coordinator) write(decide func(*Machine, time.Time) statelog.Change) {
 		require.NoError(c.t, c.machine.Apply(&r))
 		c.log.Put(r.Key, r.Value, r.Headers...)
 	}
-	for _, answer := range change.Responses {
-		answer(nil)
+	for _, respond := range change.Responses {
+		respond(nil)
 	}
 }
 
@@ -96,20 +100,20 @@ func optional(instance string) *string {
 	return &instance
 }
 
-// await starts a request, and waits for its answer.
+// await starts a request, and waits for its response.
 func await[T any](ctx context.Context, c *coordinator, start func(*Machine, time.Time, func(T, error)) statelog.Change) (T, error) {
-	var answer, none T
+	var response, none T
 	done := make(chan error, 1)
 	c.write(func(m *Machine, now time.Time) statelog.Change {
 		return start(m, now, func(a T, err error) {
-			answer = a
+			response = a
 			done <- err
-			close(done) // a second answer would panic
+			close(done) // a second response would panic
 		})
 	})
 	select {
 	case err := <-done:
-		return answer, err
+		return response, err
 	case <-ctx.Done():
 		return none, errcode.NotCoordinator
 	}
@@ -122,16 +126,17 @@ type joinRequest struct {
 }
 
 func (c *coordinator) Join(ctx context.Context, r *joinRequest) (JoinResponse, error) {
-	a, err := await(ctx, c, func(m *Machine, now time.Time, answer func(JoinResponse, error)) statelog.Change {
-		return m.Join(now, r.Group, r.JoinRequest, answer)
+	a, err := await(ctx, c, func(m *Machine, now time.Time, respond func(JoinResponse, error)) statelog.Change {
+		return m.Join(now, r.Group, r.JoinRequest, respond)
 	})
 	a.Member = cmp.Or(a.Member, r.Member)
 	return a, err
 }
 
 func (c *coordinator) Sync(ctx context.Context, group, id, instance string, generation int32, assignments map[string][]byte) (SyncResponse, error) {
-	return await(ctx, c, func(m *Machine, now time.Time, answer func(SyncResponse, error)) statelog.Change {
-		return m.Sync(now, group, SyncRequest{Sender: Sender{id, optional(instance), generation}, Assignments: assignments}, answer)
+	return await(ctx, c, func(m *Machine, now time.Time, respond func(SyncResponse, error)) statelog.Change {
+		return m.Sync(now, group,
+			SyncRequest{Sender: Sender{id, optional(instance), generation}, Assignments: assignments}, respond)
 	})
 }
 

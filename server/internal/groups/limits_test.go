@@ -52,9 +52,11 @@ func TestMemberQuota(t *testing.T) {
 		}
 		j, err := join(c, "large", "a", 300_000)
 		require.NoError(t, err)
-		_, err = c.Sync(t.Context(), "large", j.Member, "i", j.Generation, map[string][]byte{j.Member: make([]byte, 100_000)})
+		_, err = c.Sync(t.Context(), "large", j.Member, "i", j.Generation,
+			map[string][]byte{j.Member: make([]byte, 100_000)})
 		require.Equal(t, errcode.GroupFull, err)
-		_, err = c.Sync(t.Context(), "large", j.Member, "i", j.Generation, map[string][]byte{j.Member: make([]byte, 80_000)})
+		_, err = c.Sync(t.Context(), "large", j.Member, "i", j.Generation,
+			map[string][]byte{j.Member: make([]byte, 80_000)})
 		require.NoError(t, err)
 		synctest.Wait()
 		next := load(t, 1<<20, c.log)
@@ -123,26 +125,27 @@ func TestSavedStatesArePaid(t *testing.T) {
 func TestLargeTick(t *testing.T) {
 	m, now := New(Config{Members: limit.NewQuota(1<<30, new(limit.Counter))}), time.Now()
 	m.Tick(now)
-	for i, size := range []int{maxPart, maxPart, maxSaved} {
+	for i, size := range []int{maxChangeBytes, maxChangeBytes, maxSaved} {
 		r := request("s", "")
 		r.Protocols[0].Metadata = make([]byte, size)
 		m.Join(now, fmt.Sprint(i), r.JoinRequest, func(JoinResponse, error) {})
 	}
 	for _, members := range []bool{true, true, false} {
-		c := m.Tick(now.Add(firstDelay))
+		c := m.Tick(now.Add(initialDelay))
 		require.Len(t, c.Records, 1)
-		require.Equal(t, members, len(c.Records[0].Value) > maxPart)
+		require.Equal(t, members, len(c.Records[0].Value) > maxChangeBytes)
 	}
 }
 
-// The first tick also runs while the disk is full. If it wrote a record, each load would fail, and no group could send heartbeats.
+// The first tick also runs while the disk is full. If it wrote a record, each load would fail, and no group could send
+// heartbeats.
 func TestLoadWritesNothing(t *testing.T) {
 	first, now, r := New(Config{Members: limit.NewQuota(1<<30, new(limit.Counter))}), time.Now(), request("s", "")
 	first.Tick(now)
 	r.Protocols[0].Metadata = make([]byte, maxSaved) // so the record has no members
 	first.Join(now, "g", r.JoinRequest, func(JoinResponse, error) {})
 	next := newMachine()
-	require.NoError(t, next.Apply(&first.Tick(now.Add(firstDelay)).Records[0]))
+	require.NoError(t, next.Apply(&first.Tick(now.Add(initialDelay)).Records[0]))
 	require.Empty(t, next.Tick(now).Records)
 	require.Equal(t, []batch.Record{{Key: groupKey("g")}}, next.Tick(now.Add(statelog.TickInterval)).Records)
 }

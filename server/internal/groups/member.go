@@ -14,31 +14,31 @@ import (
 )
 
 const (
-	// maxPrefix is the length, in bytes, at which the name of a client or an instance is cut in the id of a member.
+	// maxPrefix is the most bytes of a client id or an instance id that are used as the prefix of a new member id.
 	maxPrefix = 255
-	// maxUnconfirmed is the number of new members of an owner that can wait to confirm their ids. A further one replaces the
-	// oldest one, whose client then starts again.
+	// maxUnconfirmed limits, per user or client address, the new members that have received MEMBER_ID_REQUIRED and have
+	// not rejoined yet. Beyond the limit, the oldest is forgotten, and its client must start again.
 	maxUnconfirmed = 1000
 	// freshTimeout is how long a new member can wait for its first generation. Its client may have given up by then.
 	freshTimeout = 5 * time.Minute
 )
 
-// member is a member of a group.
+// member is a member of a classic group.
 type member struct {
 	Profile
 	id         string
 	assignment []byte
 
 	group     *group
-	paid      payment
-	expires   time.Time // end of its session, unless a request waits
-	fresh     bool      // it is new, and waits for its first generation; it expires although it waits
-	anonymous bool      // it has first joined without an id and without an instance id
-	admitted  bool      // its id has been in a generation, so its client keeps it
-	unsynced  bool      // it has not asked for its assignment in this generation
-	restored  bool      // it has sent no request to this machine yet
+	charge    memoryCharge
+	expires   time.Time // when its session times out; ignored while a request waits, unless fresh is set
+	fresh     bool      // it is new, and waits for its first generation
+	anonymous bool      // it first joined with neither a member id nor an instance id
+	admitted  bool      // it has been part of a generation, so its client knows its id
+	unsynced  bool      // it has not sent SyncGroup in this generation
+	restored  bool      // it was loaded from the log, and has sent no request since
 
-	// Answers to the requests that wait, or nil.
+	// The callbacks that respond to its waiting JoinGroup and SyncGroup requests, or nil.
 	joined func(JoinResponse, error)
 	synced func(SyncResponse, error)
 }
@@ -54,14 +54,14 @@ func newID(p *Profile) string {
 	return fmt.Sprintf("%s-%x-%x-%x-%x-%x", prefix, u[:4], u[4:6], u[6:8], u[8:10], u[10:])
 }
 
-// alive restarts the member's session.
-func (m *member) alive() { m.expires = m.group.after(m.Session) }
+// restartSession restarts the member's session timeout.
+func (m *member) restartSession() { m.expires = m.group.after(m.Session) }
 
-// endJoin answers the join request that waits, if there is one.
+// endJoin responds to the member's waiting JoinGroup request, if there is one. A nil err means success.
 func (m *member) endJoin(err error) {
 	g := m.group
 	if m.joined != nil {
-		a := g.answer(m)
+		a := g.joinResponse(m)
 		if errors.Is(err, errcode.UnknownMember) {
 			a.Member = "" // it must start again
 		}
@@ -71,22 +71,23 @@ func (m *member) endJoin(err error) {
 	}
 }
 
-// endSync answers the sync request that waits, if there is one.
+// endSync responds to the member's waiting SyncGroup request, if there is one. A nil err means success.
 func (m *member) endSync(err error) {
 	g := m.group
 	if m.synced != nil {
 		reply(g.machine, m.synced, SyncResponse{g.protocolType, g.protocol, m.assignment}, err)
 		m.synced = nil
-		m.alive() // it could send no heartbeats while it waited
+		m.restartSession() // it could send no heartbeats while it waited
 	}
 }
 
-// end answers all requests with an error.
-func (m *member) end(err error) {
+// failRequests fails the member's waiting JoinGroup and SyncGroup requests with err.
+func (m *member) failRequests(err error) {
 	m.endJoin(err)
 	m.endSync(err)
 }
 
+// metadata returns the metadata that the member sent for the named protocol, or nil.
 func (m *member) metadata(protocol string) []byte {
 	for _, p := range m.Protocols {
 		if p.Name == protocol {
@@ -104,7 +105,8 @@ func (g *group) instance(id *string) *member {
 	return g.static[*id]
 }
 
-// find returns the sender of a request, if it is a member in this generation.
+// find returns the classic member that sent a request, or an error if the sender is unknown, fenced or in another
+// generation.
 func (g *group) find(s Sender) (*member, error) {
 	switch m, static := g.members[s.ID], g.instance(s.Instance); {
 	// The id of a restored member may be out of date. A client that is fenced gives up, but an unknown one joins again.
@@ -112,7 +114,8 @@ func (g *group) find(s Sender) (*member, error) {
 		return nil, errcode.InstanceFenced
 	case m == nil || s.Instance != nil && static != m:
 		return nil, errcode.UnknownMember
-	case s.Generation > g.generation && m.restored && g.state == Joining: // the last machine has not saved that generation
+	// The previous coordinator began that generation, but did not save it.
+	case s.Generation > g.generation && m.restored && g.state == Joining:
 		return nil, errcode.Rebalancing
 	case s.Generation != g.generation:
 		return nil, errcode.IllegalGeneration
@@ -122,8 +125,9 @@ func (g *group) find(s Sender) (*member, error) {
 	}
 }
 
-// join handles a join request. It arranges for the answer, unless it returns an error. It sets the id of a new member in r.
-func (g *group) join(r *JoinRequest, answer func(JoinResponse, error)) error {
+// join handles a JoinGroup request. Unless it returns an error, respond will be called. When it returns
+// MemberIDRequired, it has stored the new member's id in r.Member.
+func (g *group) join(r *JoinRequest, respond func(JoinResponse, error)) error {
 	switch {
 	case g.consumers != nil:
 		return errInterrupted
@@ -133,46 +137,49 @@ func (g *group) join(r *JoinRequest, answer func(JoinResponse, error)) error {
 	confirms := g.expected[r.Member] != nil && r.Instance == nil
 	isNew := r.Member == "" || confirms
 	if isNew && g.kind != Classic {
-		g.history = history{}
+		g.groupMeta = groupMeta{}
 	}
 	switch {
 	case r.Member == "":
-		return g.joinNew(r, answer)
+		return g.joinNew(r, respond)
 	case confirms:
 		g.stopExpecting(r.Member)
-		return g.add(r, r.Member, answer)
+		return g.add(r, r.Member, respond)
 	}
 	m, err := g.find(Sender{r.Member, r.Instance, g.generation})
 	if err != nil {
 		return err
 	}
-	same := slices.EqualFunc(m.Protocols, r.Protocols, func(a, b Protocol) bool { return a.Name == b.Name && bytes.Equal(a.Metadata, b.Metadata) })
-	if same && (g.state == Syncing || g.state == Stable && m.id != g.leader) { // it has not received the last answer
-		m.alive()
-		reply(g.machine, answer, g.answer(m), nil)
+	same := slices.EqualFunc(m.Protocols, r.Protocols, func(a, b Protocol) bool {
+		return a.Name == b.Name && bytes.Equal(a.Metadata, b.Metadata)
+	})
+	missedResponse := same && (g.state == Syncing || g.state == Stable && m.id != g.leader)
+	if missedResponse {
+		m.restartSession()
+		reply(g.machine, respond, g.joinResponse(m), nil)
 		return nil
 	}
 	r.Instance, r.ClientID, r.ClientHost = m.Instance, m.ClientID, m.ClientHost // the member keeps them
-	if !g.pay(&m.paid, r.Owner, g.memory(m.id, r.Type, &r.Profile)) {
+	if !g.tryCharge(&m.charge, r.Owner, g.memory(m.id, r.Type, &r.Profile)) {
 		return errcode.GroupFull
 	}
 	g.countProtocols(m.Protocols, -1)
 	m.Profile = r.Profile
 	g.countProtocols(m.Protocols, 1)
-	g.await(m, answer)
+	g.await(m, respond)
 	return nil
 }
 
 // joinNew handles the join request of a member without an id.
-func (g *group) joinNew(r *JoinRequest, answer func(JoinResponse, error)) error {
+func (g *group) joinNew(r *JoinRequest, respond func(JoinResponse, error)) error {
 	id := newID(&r.Profile)
 	switch {
 	case g.instance(r.Instance) != nil:
-		return g.replace(r, id, answer)
+		return g.replace(r, id, respond)
 	case len(g.members)+len(g.expected) >= maxMembers:
 		return errcode.GroupFull
 	case !r.Confirm || r.Instance != nil:
-		return g.add(r, id, answer)
+		return g.add(r, id, respond)
 	case !g.expect(id, r.Owner, r.Session):
 		return errcode.GroupFull
 	}
@@ -180,11 +187,12 @@ func (g *group) joinNew(r *JoinRequest, answer func(JoinResponse, error)) error 
 	return errcode.MemberIDRequired
 }
 
-// add adds a new member, which waits for the next generation. The first member leads.
-func (g *group) add(r *JoinRequest, id string, answer func(JoinResponse, error)) error {
+// add adds a new classic member, whose JoinGroup then waits for the next generation. The first member becomes the
+// leader.
+func (g *group) add(r *JoinRequest, id string, respond func(JoinResponse, error)) error {
 	m := &member{id: id, Profile: r.Profile, fresh: true, anonymous: r.Member == "" && r.Instance == nil}
-	if !g.pay(&m.paid, r.Owner, g.memory(id, r.Type, &r.Profile)) {
-		g.joinedAll() // the others may have waited only for this member
+	if !g.tryCharge(&m.charge, r.Owner, g.memory(id, r.Type, &r.Profile)) {
+		g.tryCompleteJoin() // the others may have waited only for this member
 		return errcode.GroupFull
 	}
 	if len(g.members) == 0 {
@@ -195,53 +203,55 @@ func (g *group) add(r *JoinRequest, id string, answer func(JoinResponse, error))
 	}
 	g.insert(m)
 	m.expires = g.after(freshTimeout)
-	g.await(m, answer)
+	g.await(m, respond)
 	return nil
 }
 
-// replace gives a static member that has restarted a new id. The generation goes on, unless the group now prefers another
-// protocol, or the member other topics. The rest of its metadata does not count: that has the partitions that it owned.
-// The group also rebalances if it was waiting for the predecessor to give up partitions.
-func (g *group) replace(r *JoinRequest, id string, answer func(JoinResponse, error)) error {
+// replace handles the JoinGroup of a static member that has restarted: it fences the old member id, and continues under
+// the new one. A stable group rebalances only if it now prefers another protocol, if the member subscribes to other
+// topics, or if the old member still had to give up partitions. Other differences in the metadata are ignored, because
+// the metadata includes the owned partitions, which a restart changes.
+func (g *group) replace(r *JoinRequest, id string, respond func(JoinResponse, error)) error {
 	old, leader := g.instance(r.Instance), g.leader
-	if !g.pay(&old.paid, r.Owner, g.memory(id, r.Type, &r.Profile)) {
+	if !g.tryCharge(&old.charge, r.Owner, g.memory(id, r.Type, &r.Profile)) {
 		return errcode.GroupFull
 	}
 	g.delete(old, errcode.InstanceFenced)
-	m := &member{id: id, Profile: r.Profile, assignment: old.assignment, paid: old.paid, unsynced: old.unsynced}
+	m := &member{id: id, Profile: r.Profile, assignment: old.assignment, charge: old.charge, unsynced: old.unsynced}
 	g.insert(m)
 	if leader == old.id {
 		g.leader = id
 	}
 	needsAssignment := g.state != Stable || g.vote() != g.protocol || !g.sameTopics(old, m)
 	if needsAssignment || old.owesRebalance() {
-		g.await(m, answer)
+		g.await(m, respond)
 		return nil
 	}
 	g.saved, m.admitted = "", true
-	a := g.answer(m)
+	a := g.joinResponse(m)
 	if r.CanSkip {
 		a.Skip = g.leader == id
 	} else {
 		a.Leader = leader // the member must not assign partitions again
 	}
-	reply(g.machine, answer, a, nil)
+	reply(g.machine, respond, a, nil)
 	return nil
 }
 
-// insert makes a member, which is paid for, a part of the group.
+// insert adds a classic member to the group and starts its session timeout. Its memory must have been charged.
 func (g *group) insert(m *member) {
 	m.group, g.members[m.id] = g, m
 	if m.Instance != nil {
 		g.static[*m.Instance] = m
 	}
 	g.countProtocols(m.Protocols, 1)
-	m.alive()
+	m.restartSession()
 }
 
-// delete undoes insert, and fails the member's requests.
+// delete removes a classic member from the group and fails its waiting requests with err. It does not refund its
+// memory.
 func (g *group) delete(m *member, err error) {
-	m.end(err)
+	m.failRequests(err)
 	delete(g.members, m.id)
 	if m.Instance != nil {
 		delete(g.static, *m.Instance)
@@ -249,16 +259,16 @@ func (g *group) delete(m *member, err error) {
 	g.countProtocols(m.Protocols, -1)
 }
 
-// drop removes a member. The caller must regroup.
+// drop removes a classic member and refunds its memory. The caller must then call rebalance.
 func (g *group) drop(m *member) {
 	g.delete(m, errcode.UnknownMember)
-	g.refund(&m.paid)
+	g.refund(&m.charge)
 	if m.admitted && len(g.members) < smallGroup {
-		g.saved = "" // otherwise the next machine would wait for the member
+		g.saved = "" // otherwise the next coordinator would wait for the member
 	}
 }
 
-// leave handles a member's request to leave. The caller must regroup, unless it returns an error.
+// leave removes one classic member for LeaveGroup. If it succeeds, the caller must call rebalance.
 func (g *group) leave(s Sender) error {
 	if static := g.instance(s.Instance); static != nil && s.ID == "" {
 		s.ID = static.id
@@ -275,18 +285,19 @@ func (g *group) leave(s Sender) error {
 	return nil
 }
 
-// expectedMember is a new member that must confirm its id.
+// expectedMember is a new member that was given its id with MEMBER_ID_REQUIRED, and has not repeated its JoinGroup yet.
+// Kafka calls it a pending member.
 type expectedMember struct {
 	group, id string
-	paid      payment
+	charge    memoryCharge
 	expires   time.Time
 }
 
-// expect delays the next generation until a new member joins with this id, for d at most. It reports whether the owner has
-// the memory for that.
+// expect delays the next generation, for at most d, until a new member joins with the given id. It returns false if the
+// owner's memory quota is exhausted.
 func (g *group) expect(id, owner string, d time.Duration) bool {
 	e := &expectedMember{group: g.name, id: id, expires: g.after(d)}
-	if !g.pay(&e.paid, owner, g.memory(id, "", &Profile{})) {
+	if !g.tryCharge(&e.charge, owner, g.memory(id, "", &Profile{})) {
 		return false
 	}
 	g.expected[id] = e
@@ -299,19 +310,19 @@ func (g *group) expect(id, owner string, d time.Duration) bool {
 	return true
 }
 
-// stopExpecting removes an expected member.
+// stopExpecting removes the pending join that expect registered for a member id, and refunds its memory.
 func (g *group) stopExpecting(id string) {
 	e, unconfirmed := g.expected[id], g.machine.unconfirmed
 	delete(g.expected, id)
-	g.refund(&e.paid)
-	owner := e.paid.owner
+	g.refund(&e.charge)
+	owner := e.charge.owner
 	unconfirmed[owner] = slices.DeleteFunc(unconfirmed[owner], func(o *expectedMember) bool { return o == e })
 	if len(unconfirmed[owner]) == 0 {
 		delete(unconfirmed, owner)
 	}
 }
 
-// forgetExpired stops waiting for the expected members whose time is up.
+// forgetExpired stops waiting for new members that were given an id but have not repeated their JoinGroup in time.
 func (g *group) forgetExpired() {
 	for id, e := range g.expected {
 		if g.passed(e.expires) {
@@ -320,8 +331,8 @@ func (g *group) forgetExpired() {
 	}
 }
 
-// forget stops waiting for an expected member.
+// forget stops waiting for a new member to repeat its JoinGroup, and lets the rebalance continue without it.
 func (g *group) forget(id string) {
 	g.stopExpecting(id)
-	g.joinedAll()
+	g.tryCompleteJoin()
 }

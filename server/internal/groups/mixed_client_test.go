@@ -37,7 +37,9 @@ type classicClient struct {
 const eager, cooperative = false, true
 
 func (s *scene) classic(cooperative bool) *classicClient {
-	c := &classicClient{scene: s, cooperative: cooperative, losesResponse: func() bool { return false }, duringJoin: func() {}}
+	c := &classicClient{
+		scene: s, cooperative: cooperative, losesResponse: func() bool { return false }, duringJoin: func() {},
+	}
 	c.JoinRequest = JoinRequest{Type: consumerType, Confirm: true, Profile: Profile{
 		Session: classicTimeout, Rebalance: classicTimeout, Protocols: []Protocol{{Name: "p"}},
 	}}
@@ -123,7 +125,8 @@ func (c *classicClient) joined(a JoinResponse, err error) {
 	}
 }
 
-// assign deals out the partitions. Like a cooperative assignor, it leaves out those that another member must give up first.
+// assign deals out the partitions. Like a cooperative assignor, it leaves out those that another member must give up
+// first.
 func (c *classicClient) assign() {
 	members, owners := c.Describe("g").Members, map[int32]string{}
 	for _, m := range members {
@@ -141,7 +144,9 @@ func (c *classicClient) assign() {
 				topic.Partitions = append(topic.Partitions, index)
 			}
 		}
-		assignment := kmsg.ConsumerMemberAssignment{Topics: []kmsg.ConsumerMemberAssignmentTopic{topic}, UserData: c.userData}
+		assignment := kmsg.ConsumerMemberAssignment{
+			Topics: []kmsg.ConsumerMemberAssignmentTopic{topic}, UserData: c.userData,
+		}
 		c.assignments[m.ID] = assignment.AppendTo(nil)
 	}
 }
@@ -178,7 +183,11 @@ func (c *classicClient) leave() {
 }
 
 func (c *classicClient) commitOffset(index int32) error {
-	r := CommitRequest{Sender: c.sender(), Offsets: map[Partition]Offset{{Topic: "t", Index: index}: {}}, TopicIDs: map[string][16]byte{"t": idOf("t")}}
+	r := CommitRequest{
+		Sender:   c.sender(),
+		Offsets:  map[Partition]Offset{{Topic: "t", Index: index}: {}},
+		TopicIDs: map[string][16]byte{"t": idOf("t")},
+	}
 	return c.commit(c.Commit(c.now, "g", &r))
 }
 
@@ -188,7 +197,7 @@ func runClassic(clients ...*classicClient) *classicClient {
 		for _, c := range clients {
 			c.step()
 		}
-		clients[0].wait(firstDelay)
+		clients[0].wait(initialDelay)
 	}
 	return clients[0]
 }

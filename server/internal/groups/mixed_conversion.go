@@ -9,13 +9,15 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// This file converts a classic group with members to a consumer group, and back. docs/internals/mixed-groups.md has the design.
+// This file converts a classic group with members to a consumer group, and back. docs/internals/mixed-groups.md has the
+// design.
 
-// maxConverted bounds the memory, in bytes, of a group's members before and after a conversion. Their records are shorter than their
-// memory, so the conversion fits into one entry, together with the change that has caused it.
+// maxConverted is the most memory, in bytes, that a group's members may use before and after a conversion between the
+// classic protocol and KIP-848. A member's records are smaller than its memory, so the limit ensures that the
+// conversion and the change that triggers it fit into one log entry.
 const maxConverted = 7 << 20
 
-// The reasons why a group cannot be upgraded. The first three are Kafka's texts.
+// The reasons why a classic group cannot be upgraded to KIP-848. Those that Kafka has too use Kafka's wording.
 const (
 	reasonNoConsumers    = "the group does not use the consumer embedded protocol"
 	reasonMalformed      = "the embedded consumer protocol is malformed"
@@ -28,32 +30,35 @@ const (
 // streamsAssignor is the protocol of Kafka Streams, which cannot work without the user data of its assignments.
 const streamsAssignor = "stream"
 
-// stickyAssignors are the standard assignors with which some clients, such as librdkafka, put user data into assignments.
-// That data only helps to keep partitions in place, so an upgrade may drop it.
+// stickyAssignors are the standard assignors with which some clients, such as librdkafka, put user data into
+// assignments. That data only helps to keep partitions in place, so an upgrade may drop it.
 var stickyAssignors = []string{"sticky", "cooperative-sticky"}
 
+// cannotUpgrade returns Kafka's error for a classic group that cannot be converted to a KIP-848 group.
 func (g *group) cannotUpgrade(reason string) error {
-	return errcode.New(errcode.UnknownGroup, "Cannot upgrade classic group %s to consumer group because %s.", g.name, reason)
+	return errcode.New(errcode.UnknownGroup,
+		"Cannot upgrade classic group %s to consumer group because %s.", g.name, reason)
 }
 
-// UpgradeMemory returns the bytes that a request needs to parse the members of a classic group. It is 0 if a member with the
-// consumer protocol can join the group without that work.
+// UpgradeMemory returns the bytes that a KIP-848 join needs to parse the members of the classic group that it would
+// upgrade. It returns 0 if there is no such group with members, or if the group is too large to upgrade.
 func (m *Machine) UpgradeMemory(name string) int {
 	g := m.groups[name]
-	if g == nil || len(g.members) == 0 || g.paid > maxConverted {
+	if g == nil || len(g.members) == 0 || g.chargedBytes > maxConverted {
 		return 0
 	}
 	return translationFactor * int(g.classicBytes())
 }
 
-// upgrade converts a classic group with members to a consumer group, for the member that joins with r. After an error, the group is unchanged.
+// upgrade converts a classic group with members to a KIP-848 group, so that the sender of r can join. If it returns an
+// error, the group is unchanged.
 func (g *group) upgrade(r *ConsumerRequest) error {
 	switch {
 	case g.protocolType != consumerType:
 		return g.cannotUpgrade(reasonNoConsumers)
-	case g.supporters[streamsAssignor] > 0: // during a rebalance, no assignment may show that
+	case g.supporters[streamsAssignor] > 0: // during a rebalance, there may be no assignment that reveals this
 		return g.cannotUpgrade(reasonCustomAssignor)
-	case g.paid > maxConverted:
+	case g.chargedBytes > maxConverted:
 		return g.cannotUpgrade(reasonTooLarge)
 	}
 	all, err := g.translateMembers(r.CheckTopic)
@@ -61,12 +66,12 @@ func (g *group) upgrade(r *ConsumerRequest) error {
 		return err
 	}
 	newcomer := &consumer{id: r.Member, group: g}
-	needed := all.payments()
+	needed := all.charges()
 	needed[r.Owner] += newcomer.memory(new(newcomer.updatedProfile(r)), nil) + newcomer.updatedSubscription(r).bytes
 	if needed.total() > maxConverted {
 		return g.cannotUpgrade(reasonTooLarge)
 	}
-	if !g.canExchange(classicPayments(g.sorted(), g.assignments), needed) {
+	if !g.canExchange(classicCharges(g.sorted(), g.assignments), needed) {
 		return errNoMemory
 	}
 	g.dropClassicMembers()
@@ -76,14 +81,16 @@ func (g *group) upgrade(r *ConsumerRequest) error {
 	return nil
 }
 
-// ownedClaim has the partitions that a member has listed as owned in its last join, and the generation in which it got them.
+// ownedClaim holds the partitions that a classic member listed as owned in its last JoinGroup, and the generation in
+// which it received them. When a group is upgraded, the later generation wins if two members claim a partition.
 type ownedClaim struct {
 	member     *consumer
 	partitions []assignor.Partition
 	generation int32
 }
 
-// translateMembers returns the members of a classic group as those of a consumer group. Their payments are not made yet.
+// translateMembers builds the KIP-848 form of a classic group's members, without changing the group or charging their
+// memory. It fails if checkTopic rejects one of their topics.
 func (g *group) translateMembers(checkTopic func(name string) error) (*consumers, error) {
 	all := newConsumers(max(g.generation+g.skip, firstEpoch))
 	var claims []ownedClaim
@@ -95,7 +102,8 @@ func (g *group) translateMembers(checkTopic func(name string) error) (*consumers
 		if err != nil {
 			return nil, err
 		}
-		for _, topic := range slices.Concat(s.topics, slices.Collect(maps.Keys(s.owned)), slices.Collect(maps.Keys(assigned))) {
+		topics := slices.Concat(s.topics, slices.Collect(maps.Keys(s.owned)), slices.Collect(maps.Keys(assigned)))
+		for _, topic := range topics {
 			if err := checkTopic(topic); err != nil {
 				return nil, err
 			}
@@ -106,17 +114,19 @@ func (g *group) translateMembers(checkTopic func(name string) error) (*consumers
 		all.insert(c)
 		claims = append(claims, ownedClaim{c, s.owned.resolve(g.machine.config.Catalog), s.generation})
 	}
-	// A cooperative member may still read partitions that no assignment has. The claim of a member that has missed a rebalance is stale.
+	// A cooperative member may still read partitions that no assignment has. The claim of a member that has missed a
+	// rebalance is stale.
 	slices.SortStableFunc(claims, func(a, b ownedClaim) int { return cmp.Compare(b.generation, a.generation) })
 	for _, claim := range claims {
 		c := claim.member
 		c.revoking = all.claimSince(c.epoch, claim.partitions)
-		c.paid = payment{c.owner, c.memory(&c.consumerProfile, c.target)}
+		c.charge = memoryCharge{c.owner, c.memory(&c.consumerProfile, c.target)}
 	}
 	return all, nil
 }
 
-// parsePayloads returns the subscription and the assignment of a member, or the reason why its group cannot be upgraded.
+// parsePayloads returns the subscription and the assignment of a member, or the reason why its group cannot be
+// upgraded.
 func (m *member) parsePayloads() (s classicSubscription, assigned namedPartitions, err error) {
 	g := m.group
 	if protocolsBytes(m.Protocols) > maxClassicProtocols {
@@ -133,57 +143,64 @@ func (m *member) parsePayloads() (s classicSubscription, assigned namedPartition
 	return s, assigned, nil
 }
 
-// asConsumer returns a classic member in the form that a consumer group needs, without its partitions. It adds the subscription to all.
+// asConsumer converts a classic member to a member of a KIP-848 group, without its partitions. It registers the
+// member's subscription in all.
 func (m *member) asConsumer(all *consumers, s *classicSubscription) *consumer {
 	g := m.group
 	subscription := newSubscription(s.topics, "", "")
-	subscription.paid = payment{m.Owner, subscription.bytes}
-	c := &consumer{id: m.id, group: g, subscription: all.subscribe(subscription), ownership: ownership{epoch: g.generation}}
+	subscription.charge = memoryCharge{m.Owner, subscription.bytes}
+	c := &consumer{
+		id:           m.id,
+		group:        g,
+		subscription: all.subscribe(subscription),
+		ownership:    ownership{epoch: g.generation},
+	}
 	c.consumerProfile = consumerProfile{
 		instance: valueOr(m.Instance, ""), rack: s.rack, clientID: m.ClientID, clientHost: m.ClientHost, owner: m.Owner,
-		rebalance: max(m.Rebalance, firstDelay), session: m.Session,
+		rebalance: max(m.Rebalance, initialDelay), session: m.Session,
 		classic: &classicState{protocols: m.Protocols, knowsEpoch: g.state == Stable && !m.unsynced},
 	}
 	if m.restored {
-		c.claimable = all.assignedEpoch
+		c.maxClaimableEpoch = all.assignedEpoch
 	}
 	return c
 }
 
-// claimSince marks the free ones of some partitions as held since an epoch, and returns them.
+// claimSince marks those of the partitions that no member holds as held, and returns them as assigned in epoch.
 func (all *consumers) claimSince(epoch int32, partitions []assignor.Partition) (held []holding) {
 	for _, p := range partitions {
 		if all.free(p) {
-			all.held[p] = struct{}{}
+			all.heldPartitions[p] = struct{}{}
 			held = append(held, holding{Partition: p, since: epoch})
 		}
 	}
 	return held
 }
 
-// dropClassicMembers empties a classic group. The members whose requests wait will join again.
+// dropClassicMembers empties a classic group for an upgrade. Waiting requests get Rebalancing, so their clients rejoin.
 func (g *group) dropClassicMembers() {
 	for _, m := range g.sorted() {
 		g.delete(m, errcode.Rebalancing)
-		g.refund(&m.paid)
+		g.refund(&m.charge)
 	}
 	g.refund(&g.assignments)
-	g.generationState = generationState{history: g.history, state: Empty}
+	g.generationState = generationState{groupMeta: g.groupMeta, state: Empty}
 }
 
-// adoptConsumers makes an empty group a consumer group with the result of translateMembers.
+// adoptConsumers completes an upgrade: it makes the emptied group a KIP-848 group with the given members, charges their
+// memory and saves them.
 func (g *group) adoptConsumers(all *consumers) {
-	g.generationState = generationState{history: history{Consumer, consumerType, all.assignedEpoch}, state: Stable}
+	g.generationState = generationState{groupMeta: groupMeta{Consumer, consumerType, all.assignedEpoch}, state: Stable}
 	g.consumers = all
 	g.saved = ""
 	saved := map[*subscription]bool{}
 	for _, c := range all.sorted() {
 		if !saved[c.subscription] {
 			saved[c.subscription] = true
-			g.charge(c.subscription.paid)
+			g.forceCharge(c.subscription.charge)
 			g.saveSubscription(c.subscription)
 		}
-		g.charge(c.paid)
+		g.forceCharge(c.charge)
 		c.countClassic(1)
 		c.revokeBy = g.after(c.rebalance)
 		c.restartSession()
@@ -195,7 +212,8 @@ func (g *group) adoptConsumers(all *consumers) {
 // allClassic reports whether no member uses the consumer protocol.
 func (all *consumers) allClassic() bool { return all.classicMembers == len(all.members) }
 
-// commonEpoch returns the epoch that all members know, if there is one. They must all be classic.
+// commonEpoch returns the members' epoch, if they all have the same one and have all confirmed it in a SyncGroup or
+// Heartbeat request. All members must use the classic protocol.
 func (all *consumers) commonEpoch() (epoch int32, exists bool) {
 	for _, c := range all.members {
 		differs := exists && c.epoch != epoch
@@ -207,10 +225,11 @@ func (all *consumers) commonEpoch() (epoch int32, exists bool) {
 	return epoch, exists
 }
 
-// tryDowngrade converts a consumer group to a classic group, if it has only classic members, and they are ready for that.
+// tryDowngrade converts a KIP-848 group to a classic group if only classic members are left, they have all confirmed
+// the same epoch, and the result fits into the memory limits.
 func (g *group) tryDowngrade() {
 	all := g.consumers
-	if all == nil || !all.allClassic() || g.paid > maxConverted {
+	if all == nil || !all.allClassic() || g.chargedBytes > maxConverted {
 		return
 	}
 	generation, agreed := all.commonEpoch()
@@ -222,71 +241,78 @@ func (g *group) tryDowngrade() {
 		members = append(members, c.asMember())
 	}
 	leader := members[0]
-	assignments := payment{owner: leader.Owner}
+	assignments := memoryCharge{owner: leader.Owner}
 	for _, m := range members {
 		assignments.bytes += 2 * int64(len(m.assignment))
 	}
-	fitsEntry := g.paid+assignments.bytes <= maxConverted
-	if !fitsEntry || !g.canExchange(all.payments(), classicPayments(members, assignments)) {
+	fitsEntry := g.chargedBytes+assignments.bytes <= maxConverted
+	if !fitsEntry || !g.canExchange(all.charges(), classicCharges(members, assignments)) {
 		return
 	}
 
 	for _, c := range all.sorted() {
 		g.removeConsumer(c)
 	}
-	g.generationState = generationState{history: history{Classic, consumerType, generation}, state: Stable, leader: leader.id}
+	g.generationState = generationState{
+		groupMeta: groupMeta{Classic, consumerType, generation},
+		state:     Stable,
+		leader:    leader.id,
+	}
 	g.skip = max(all.assignedEpoch-generation, 0) // former members may know these epochs
 	for _, m := range members {
-		g.charge(m.paid)
+		g.forceCharge(m.charge)
 		g.insert(m)
 	}
 	g.assignments = assignments
-	g.charge(assignments)
+	g.forceCharge(assignments)
 	g.protocol = g.vote()
-	g.regroup()
+	g.rebalance()
 }
 
-// asMember returns a classic member of a consumer group in the form that a classic group needs. Its payment is not made yet.
+// asMember converts a classic member of a KIP-848 group to a member of a classic group. It does not charge the memory.
 func (c *consumer) asMember() *member {
 	m := &member{id: c.id, assignment: c.encodeAssignment(), admitted: true, Profile: Profile{
 		Instance: nonEmpty(c.instance), ClientID: c.clientID, ClientHost: c.clientHost, Owner: c.owner,
 		Session: c.session, Rebalance: c.rebalance, Protocols: c.classic.protocols,
 	}}
-	m.paid = payment{m.Owner, c.group.memory(m.id, consumerType, &m.Profile)}
+	m.charge = memoryCharge{m.Owner, c.group.memory(m.id, consumerType, &m.Profile)}
 	return m
 }
 
-// payments has bytes of memory, by their owner.
-type payments map[string]int64
+// charges maps each quota owner, which is a user or a client address, to the bytes of memory charged to it.
+type charges map[string]int64
 
-func (p payments) total() (sum int64) {
+func (p charges) total() (sum int64) {
 	for _, bytes := range p {
 		sum += bytes
 	}
 	return sum
 }
 
-func classicPayments(members []*member, assignments payment) payments {
-	p := payments{assignments.owner: assignments.bytes}
+// classicCharges sums the memory of classic members and of their assignments by quota owner.
+func classicCharges(members []*member, assignments memoryCharge) charges {
+	p := charges{assignments.owner: assignments.bytes}
 	for _, m := range members {
-		p[m.paid.owner] += m.paid.bytes
+		p[m.charge.owner] += m.charge.bytes
 	}
 	return p
 }
 
-func (all *consumers) payments() payments {
-	p := payments{all.credit.owner: all.credit.bytes}
+// charges sums the memory of a KIP-848 group's members and subscriptions by quota owner.
+func (all *consumers) charges() charges {
+	p := charges{all.credit.owner: all.credit.bytes}
 	for _, c := range all.members {
-		p[c.paid.owner] += c.paid.bytes
+		p[c.charge.owner] += c.charge.bytes
 	}
 	for _, s := range all.subscriptions {
-		p[s.paid.owner] += s.paid.bytes
+		p[s.charge.owner] += s.charge.bytes
 	}
 	return p
 }
 
-// canExchange reports whether the quota allows all owners to replace their current payments with the needed ones.
-func (g *group) canExchange(current, needed payments) bool {
+// canExchange reports whether each owner's memory quota allows replacing its current charge with the needed one. It
+// leaves the quotas unchanged.
+func (g *group) canExchange(current, needed charges) bool {
 	quota := g.machine.config.Members
 	for _, owner := range slices.Sorted(maps.Keys(needed)) {
 		growth := needed[owner] - current[owner]

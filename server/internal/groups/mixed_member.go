@@ -13,9 +13,10 @@ import (
 // This file serves the requests of classic members in a consumer group. docs/internals/mixed-groups.md has the design.
 
 const (
-	// maxClassicProtocols bounds the bytes of a classic member's protocols, which are in the record of its profile.
+	// maxClassicProtocols limits the size, in bytes, of the JoinGroup protocols of a classic member in a KIP-848 group,
+	// because they are stored in one record.
 	maxClassicProtocols = 1 << 20
-	// translationFactor is the most memory that a byte of a subscription needs while it is parsed.
+	// translationFactor is the most memory that parsing a classic subscription needs, as a multiple of its size.
 	translationFactor = 16
 )
 
@@ -23,7 +24,8 @@ const (
 // All clients retry after this error.
 const errInterrupted = errcode.CoordinatorUnavailable
 
-// classicState is the state of a classic member in a consumer group. Each join of the member begins a new one.
+// classicState is the additional state of a classic member in a KIP-848 group. Each JoinGroup replaces it with a new
+// one.
 type classicState struct {
 	protocols []Protocol // at least one; they never change
 	// knowsEpoch says that the member has sent its epoch in a sync or a heartbeat.
@@ -32,8 +34,8 @@ type classicState struct {
 	joinBy, syncBy time.Time
 }
 
-// MixedJoin is a classic member's request to join a consumer group. It takes the steps of a heartbeat of the consumer protocol:
-// [Machine.RegisterClassic], an assignment, and [Machine.ReconcileClassic].
+// MixedJoin is a classic member's JoinGroup for a KIP-848 group. It is processed in three steps like a KIP-848
+// heartbeat: [Machine.RegisterClassic], computing the target assignment, and [Machine.ReconcileClassic].
 type MixedJoin struct {
 	// Heartbeat is the translated request. The caller sets its TopicsVersion.
 	Heartbeat ConsumerRequest
@@ -42,7 +44,8 @@ type MixedJoin struct {
 	mustConfirm bool // it must repeat the request with its new id
 }
 
-// Translate prepares a request to join a consumer group. It calls take before it needs more memory, in bytes.
+// Translate converts a classic JoinGroup request to the heartbeat with which the member joins a KIP-848 group. It calls
+// take to reserve memory before it parses the subscription.
 func (r *JoinRequest) Translate(group string, catalog Catalog, take func(bytes int) error) (*MixedJoin, error) {
 	if err := r.check(group); err != nil {
 		return nil, err
@@ -64,7 +67,7 @@ func (r *JoinRequest) Translate(group string, catalog Catalog, take func(bytes i
 	j := &MixedJoin{isNew: r.Member == "", Heartbeat: ConsumerRequest{
 		Member: r.Member, Epoch: JoinEpoch, Instance: nonEmpty(valueOr(r.Instance, "")),
 		ClientID: r.ClientID, ClientHost: r.ClientHost, Owner: r.Owner, Rack: &s.rack,
-		Rebalance: new(max(r.Rebalance, firstDelay)), Topics: s.topics, Owned: s.owned.resolve(catalog),
+		Rebalance: new(max(r.Rebalance, initialDelay)), Topics: s.topics, Owned: s.owned.resolve(catalog),
 		classic: &classicState{protocols: protocols}, classicSession: r.Session,
 	}}
 	if j.isNew {
@@ -74,13 +77,13 @@ func (r *JoinRequest) Translate(group string, catalog Catalog, take func(bytes i
 	return j, nil
 }
 
-// HasConsumers reports whether a group is a consumer group with members. A classic member joins such a group with a [MixedJoin].
+// HasConsumers reports whether a group is a KIP-848 group with members. Classic members join it with a [MixedJoin].
 func (m *Machine) HasConsumers(name string) bool {
 	g := m.groups[name]
 	return g != nil && g.consumers != nil
 }
 
-// RegisterClassic adds a classic member to a consumer group, or stores its new profile and subscription. After
+// RegisterClassic adds a classic member to a KIP-848 group, or updates its profile and subscription. After
 // errcode.MemberIDRequired, the client must join again with the id j.Heartbeat.Member.
 func (m *Machine) RegisterClassic(now time.Time, name string, j *MixedJoin) (statelog.Change, error) {
 	m.now = now
@@ -92,7 +95,7 @@ func (m *Machine) RegisterClassic(now time.Time, name string, j *MixedJoin) (sta
 	return m.takeChange(), err
 }
 
-// joinClassic handles a classic member's request to join a consumer group.
+// joinClassic handles a classic member's JoinGroup in a KIP-848 group.
 func (g *group) joinClassic(j *MixedJoin) error {
 	r := &j.Heartbeat
 	isCommon := func(p Protocol) bool { return g.supporters[p.Name] == g.consumers.classicMembers }
@@ -116,8 +119,8 @@ func (g *group) joinClassic(j *MixedJoin) error {
 	return g.joinConsumer(r)
 }
 
-// ReconcileClassic moves a registered classic member one step towards its target, and returns the response to its join.
-// The response names no leader, so that no client assigns partitions.
+// ReconcileClassic moves a classic member of a KIP-848 group one step towards its target assignment, and returns the
+// JoinGroup response. The response names no group leader, so that no client tries to assign partitions.
 func (m *Machine) ReconcileClassic(now time.Time, name string, j *MixedJoin) (statelog.Change, JoinResponse, error) {
 	r := &j.Heartbeat
 	c := m.groups[name].consumer(r.Member)
@@ -128,10 +131,17 @@ func (m *Machine) ReconcileClassic(now time.Time, name string, j *MixedJoin) (st
 	c.classic.knowsEpoch = false
 	c.classic.syncBy = c.group.after(c.rebalance)
 	change, a, err := m.Reconcile(now, name, r)
-	return change, JoinResponse{Generation: a.Epoch, Type: consumerType, Protocol: r.classic.protocols[0].Name, Member: r.Member}, err
+	response := JoinResponse{
+		Generation: a.Epoch,
+		Type:       consumerType,
+		Protocol:   r.classic.protocols[0].Name,
+		Member:     r.Member,
+	}
+	return change, response, err
 }
 
-// countClassic adds n to the number of classic members, and to the supporters of their protocols, if c is a classic member.
+// countClassic adds n, which is 1 or -1, to the group's count of classic members and to its count for each of c's
+// protocols. It does nothing unless c uses the classic protocol.
 func (c *consumer) countClassic(n int) {
 	if c.classic != nil {
 		c.group.consumers.classicMembers += n
@@ -139,7 +149,8 @@ func (c *consumer) countClassic(n int) {
 	}
 }
 
-// identify returns the member of a consumer group that a classic request names, whatever its protocol and its epoch are.
+// identify returns the member of a KIP-848 group that has the member id and the instance id in s. It checks neither the
+// member's protocol nor its epoch.
 func (g *group) identify(s Sender) (*consumer, error) {
 	c := g.consumer(s.ID)
 	if instance := valueOr(s.Instance, ""); instance != "" {
@@ -154,8 +165,9 @@ func (g *group) identify(s Sender) (*consumer, error) {
 	return c, nil
 }
 
-// hearClassic returns the sender of a sync or a heartbeat, if it is a classic member in this epoch, and restarts its session.
-func (g *group) hearClassic(s Sender) (*consumer, error) {
+// keepClassicAlive validates the sender of a SyncGroup or Heartbeat request in a KIP-848 group, restarts its session
+// timeout, and returns it. The sender must be a classic member with a current epoch.
+func (g *group) keepClassicAlive(s Sender) (*consumer, error) {
 	c, err := g.identify(s)
 	switch {
 	case err != nil:
@@ -164,7 +176,8 @@ func (g *group) hearClassic(s Sender) (*consumer, error) {
 		return nil, errcode.UnknownMember
 	case !c.hasEpoch(s.Generation):
 		return nil, errcode.IllegalGeneration
-	case s.Generation != c.epoch: // a former leader has begun this generation of the classic group, and has not saved it
+	case s.Generation != c.epoch:
+		// A previous coordinator began this generation of the classic group, but did not save it.
 		return nil, errcode.Rebalancing
 	}
 	c.restartSession()
@@ -175,13 +188,14 @@ func (g *group) hearClassic(s Sender) (*consumer, error) {
 	return c, nil
 }
 
-// syncClassic returns the assignment of a classic member. It changes no durable state.
+// syncClassic handles SyncGroup in a KIP-848 group: it returns the member's assignment. It changes no durable state.
 func (g *group) syncClassic(r *SyncRequest) (SyncResponse, error) {
-	c, err := g.hearClassic(r.Sender)
+	c, err := g.keepClassicAlive(r.Sender)
 	if err != nil {
 		return SyncResponse{}, err
 	}
-	// A member that has joined before the upgrade names the protocol of the classic group, which need not be its preferred one.
+	// A member that has joined before the upgrade names the protocol of the classic group, which need not be its
+	// preferred one.
 	protocol := valueOr(r.Protocol, c.classic.protocols[0].Name)
 	supported := slices.ContainsFunc(c.classic.protocols, func(p Protocol) bool { return p.Name == protocol })
 	if !supported || valueOr(r.Type, consumerType) != consumerType {
@@ -191,9 +205,10 @@ func (g *group) syncClassic(r *SyncRequest) (SyncResponse, error) {
 	return SyncResponse{consumerType, protocol, c.encodeAssignment()}, nil
 }
 
-// heartbeatClassic keeps a classic member in a consumer group. It changes no durable state.
+// heartbeatClassic handles a classic Heartbeat in a KIP-848 group. It returns errcode.Rebalancing if the member must
+// rejoin, and changes no durable state.
 func (g *group) heartbeatClassic(s Sender) error {
-	c, err := g.hearClassic(s)
+	c, err := g.keepClassicAlive(s)
 	if err != nil {
 		return err
 	}
@@ -206,8 +221,8 @@ func (g *group) heartbeatClassic(s Sender) error {
 	return errcode.Rebalancing
 }
 
-// mustJoin reports whether a classic member should join again. Because each join stops an eager member, a member that waits for
-// partitions joins only when all of them are free.
+// mustJoin reports whether a classic member of a KIP-848 group must rejoin to update its assignment. A member with an
+// eager assignor stops consuming at each join, so one that only waits for partitions rejoins when all of them are free.
 func (c *consumer) mustJoin() bool {
 	if c.epoch < c.group.generation || len(c.revoking) > 0 {
 		return true
@@ -216,7 +231,7 @@ func (c *consumer) mustJoin() bool {
 		_, own := c.holding(p)
 		return !own && !c.group.consumers.free(p)
 	}
-	return c.waits() && !slices.ContainsFunc(c.target, heldByOther)
+	return c.offTarget() && !slices.ContainsFunc(c.target, heldByOther)
 }
 
 // missedRebalance reports whether c is a classic member that has not joined or synced in time.
@@ -230,7 +245,7 @@ func (c *consumer) missedRebalance() bool {
 func (g *group) leaveConsumers(members []Sender) []error {
 	refused := slices.Repeat([]error{errcode.CoordinatorUnavailable}, len(members))
 	change, size := &g.machine.change, 0
-	for i := 0; i < len(members) && size < maxPart; i++ {
+	for i := 0; i < len(members) && size < maxChangeBytes; i++ {
 		before := len(change.Control)
 		refused[i] = g.leaveConsumer(members[i])
 		if refused[i] == nil {
@@ -240,6 +255,7 @@ func (g *group) leaveConsumers(members []Sender) []error {
 	return refused
 }
 
+// leaveConsumer removes one member of a KIP-848 group for LeaveGroup. For a static member, the instance id is enough.
 func (g *group) leaveConsumer(s Sender) error {
 	if static := g.staticConsumer(valueOr(s.Instance, "")); static != nil && s.ID == "" {
 		s.ID = static.id

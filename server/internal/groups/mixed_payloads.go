@@ -9,16 +9,17 @@ import (
 	"github.com/zue-log/zue/server/internal/assignor"
 )
 
-// This file translates the subscriptions and assignments that classic consumers embed in their requests. It does not parse them
-// with kmsg, which allocates each array at the length that the client claims.
+// This file translates the subscriptions and assignments that classic consumers embed in their requests. It does not
+// parse them with kmsg, which allocates each array at the length that the client claims.
 
-// newestAssignment is the highest known version of an assignment. All versions have the same fields.
+// newestAssignment is the highest known version of Kafka's ConsumerProtocolAssignment. All versions have the same
+// fields.
 const newestAssignment = 3
 
-// namedPartitions has indexes of partitions, by the name of their topic.
+// namedPartitions maps topic names to partition indexes, as the classic consumer protocol lists them.
 type namedPartitions map[string][]int32
 
-// read adds an encoded array of topics with their partitions.
+// read decodes an array of topics with their partitions from b, and adds them to n.
 func (n namedPartitions) read(b *kbin.Reader) {
 	for topics := b.ArrayLen(); topics > 0 && b.Ok(); topics-- {
 		topic := b.String()
@@ -41,7 +42,8 @@ func (n namedPartitions) includes(other namedPartitions) bool {
 	return true
 }
 
-// resolve returns the partitions that exist, sorted and distinct. It never returns nil, which would mean that a member reports nothing.
+// resolve replaces topic names with topic ids, and returns the partitions that exist, sorted and without duplicates.
+// The result is never nil, because in a heartbeat a nil list means "unchanged".
 func (n namedPartitions) resolve(catalog Catalog) []assignor.Partition {
 	partitions := []assignor.Partition{}
 	for name, indexes := range n {
@@ -56,7 +58,7 @@ func (n namedPartitions) resolve(catalog Catalog) []assignor.Partition {
 	return slices.Compact(partitions)
 }
 
-// classicSubscription is what a classic consumer says in the metadata of its protocols.
+// classicSubscription is a decoded ConsumerProtocolSubscription, the metadata in a classic consumer's JoinGroup.
 type classicSubscription struct {
 	topics     []string        // sorted and distinct
 	owned      namedPartitions // the member continues to read them during the rebalance
@@ -102,7 +104,8 @@ func (s *classicSubscription) read(metadata []byte) bool {
 	return b.Ok()
 }
 
-// parseAssignment returns the content of an assignment, and reports whether it is well-formed. An empty assignment has no partitions.
+// parseAssignment returns the content of an assignment, and reports whether it is well-formed. An empty assignment has
+// no partitions.
 func parseAssignment(assignment []byte) (partitions namedPartitions, userData []byte, ok bool) {
 	if len(assignment) == 0 {
 		return nil, nil, true
@@ -115,7 +118,8 @@ func parseAssignment(assignment []byte) (partitions namedPartitions, userData []
 	return partitions, userData, b.Ok() && version >= 0
 }
 
-// encodeAssignment returns the partitions that a classic member may read, in the version of its subscription.
+// encodeAssignment encodes a classic member's assigned partitions as a ConsumerProtocolAssignment, in the same version
+// as the member's subscription.
 func (c *consumer) encodeAssignment() []byte {
 	subscription := kbin.Reader{Src: c.classic.protocols[0].Metadata}
 	a := kmsg.ConsumerMemberAssignment{Version: min(subscription.Int16(), newestAssignment)}

@@ -15,8 +15,9 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// TestRandomDeployments restarts the programs of a group with random protocols, while responses get lost, the topic grows, and the
-// leader changes, also between the steps of a join. No partition may ever have two readers, and the group must settle in the end.
+// TestRandomDeployments restarts the programs of a group with random protocols, while responses get lost, the topic
+// grows, and the leader changes, also between the steps of a join. No partition may ever have two readers, and the
+// group must settle in the end.
 func TestRandomDeployments(t *testing.T) {
 	conversions := 0
 	for seed := range uint64(100) {
@@ -147,7 +148,8 @@ func (d *deployment) readers() map[int32]int {
 	return readers
 }
 
-// requireSettles ends the faults. All partitions must get a reader, and the group must free its memory after its last member.
+// requireSettles ends the faults. All partitions must get a reader, and the group must free its memory after its last
+// member.
 func (d *deployment) requireSettles() {
 	const pause = 10 * time.Second
 	d.faulty = false

@@ -62,7 +62,9 @@ func TestExpiredConsumerReturnsAfterTheDowngrade(t *testing.T) {
 }
 
 func TestStalledClassicMemberIsFenced(t *testing.T) {
-	for name, beforeStall := range map[string]func(*classicClient){"join": (*classicClient).heartbeat, "sync": (*classicClient).join} {
+	for name, beforeStall := range map[string]func(*classicClient){
+		"join": (*classicClient).heartbeat, "sync": (*classicClient).join,
+	} {
 		t.Run("misses its "+name, func(t *testing.T) {
 			s := newScene(t, 1<<20, 1)
 			old, next := s.classic(cooperative), s.reader("next")
@@ -77,7 +79,8 @@ func TestStalledClassicMemberIsFenced(t *testing.T) {
 			require.Equal(t, "t[0]", next.beat())
 			require.ErrorIs(t, old.commitOffset(0), errcode.UnknownMember)
 			old.join()
-			require.ErrorIs(t, old.err, errcode.UnknownMember, "with a new epoch, it could commit for the partition that it has lost")
+			require.ErrorIs(t, old.err, errcode.UnknownMember,
+				"with a new epoch, it could commit for the partition that it has lost")
 		})
 	}
 }
@@ -86,7 +89,12 @@ func TestUpgradeAndUserData(t *testing.T) {
 	for _, test := range []struct {
 		assignor, userData string
 		want               error
-	}{{"custom", "", nil}, {"custom", "x", errcode.UnknownGroup}, {"cooperative-sticky", "x", nil}, {"stream", "", errcode.UnknownGroup}} {
+	}{
+		{"custom", "", nil},
+		{"custom", "x", errcode.UnknownGroup},
+		{"cooperative-sticky", "x", nil},
+		{"stream", "", errcode.UnknownGroup},
+	} {
 		s := newScene(t, 1<<20, 1)
 		old := s.classic(eager)
 		old.Protocols[0].Name, old.userData = test.assignor, []byte(test.userData)
@@ -144,7 +152,8 @@ func TestLargeLeaveFitsIntoAnEntry(t *testing.T) {
 // No subscription and no assignment makes a conversion panic, or keep memory.
 func FuzzConversion(f *testing.F) {
 	const partitions = "\x00\x00\x00\x01\x00\x01t\x00\x00\x00\x01\x00\x00\x00\x00"
-	f.Add([]byte("\x00\x01\x00\x00\x00\x01\x00\x01t\xff\xff\xff\xff"+partitions), []byte("\x00\x00"+partitions+"\xff\xff\xff\xff"))
+	f.Add([]byte("\x00\x01\x00\x00\x00\x01\x00\x01t\xff\xff\xff\xff"+partitions),
+		[]byte("\x00\x00"+partitions+"\xff\xff\xff\xff"))
 	f.Fuzz(func(t *testing.T, subscription, assignment []byte) {
 		s := newScene(t, 1<<20, 2)
 		old := runClassic(s.classic(eager))
@@ -187,7 +196,8 @@ func TestUpgradeDropsAMemberWithoutAnID(t *testing.T) {
 	require.Len(t, s.Describe("g").Members, 2)
 }
 
-// The predecessor would have joined again after it had given up the partition. Without that rebalance, no member reads it.
+// The predecessor would have joined again after it had given up the partition. Without that rebalance, no member reads
+// it.
 func TestStaticMemberRestartsDuringARevocation(t *testing.T) {
 	s := newScene(t, 1<<20, 2)
 	old, successor, other := s.classic(cooperative), s.classic(cooperative), s.classic(cooperative)

@@ -13,32 +13,34 @@ import (
 )
 
 const (
-	// MaxMetadata is the maximum length of the text that a client commits with an offset, in units of UTF-16, as in Kafka.
+	// MaxMetadata is the maximum length of the text that a client commits with an offset, in units of UTF-16, as in
+	// Kafka.
 	MaxMetadata = 4096
-	// maxCommit is the maximum length of the records of a commit, which are in one entry.
+	// maxCommit limits the size, in bytes, of the records of one offset commit, because they go into one log entry.
 	maxCommit = 8 << 20
-	// maxKeptType is the length, in bytes, up to which a group that has only offsets keeps the type of its protocols.
+	// maxKeptType is the length, in bytes, of the longest protocol type that a group keeps while it has no members.
 	maxKeptType = 64
-	// usualRetention is the retention of an offset for which Config.Retention applies.
-	usualRetention = -1
+	// defaultRetention marks an offset that was committed without its own retention time, so Config.Retention applies.
+	defaultRetention = -1
 )
 
 // Partition is a partition of a topic.
 type Partition struct {
 	Topic string
 	Index int32
-	// Number is its number in the log. A topic that is created again has higher numbers, so its groups start afresh.
+	// Number identifies the partition in the whole cluster. A recreated topic gets higher numbers, so the offsets that
+	// were committed for the deleted topic do not apply to it.
 	Number uint32
 }
 
 // Offset is an offset that a group has committed.
 type Offset struct {
-	Next     int64 // the group continues there; clients commit negative ones to start afresh
-	Epoch    int32
+	Next     int64 // the next offset to consume; clients commit a negative one to start afresh
+	Epoch    int32 // the leader epoch
 	Metadata string
 }
 
-// Check returns an error if no group accepts the offset.
+// Check returns MetadataTooLarge if the offset's metadata is longer than MaxMetadata.
 func (o Offset) Check() error {
 	length := 0
 	for _, r := range o.Metadata {
@@ -50,10 +52,11 @@ func (o Offset) Check() error {
 	return nil
 }
 
-// memory returns the bytes that the owner pays. The strings count twice, so that one answer can have all of them.
+// memory returns the bytes to charge for a committed offset. Strings count twice, so that a response can copy them all.
 func (o Offset) memory(topic string) int64 { return int64(160 + 2*(len(topic)+len(o.Metadata))) }
 
-// partitionName is what the key of a record says about a partition. As in the log, a group has one offset for each name.
+// partitionName identifies a partition by topic name and index, as the keys in __consumer_offsets do. Like the
+// compacted topic, a group keeps one offset per name, even if a topic is deleted and recreated.
 type partitionName struct {
 	topic unique.Handle[string]
 	index int32
@@ -61,33 +64,36 @@ type partitionName struct {
 
 func (p Partition) name() partitionName { return partitionName{unique.Make(p.Topic), p.Index} }
 
+// storedOffset is a committed offset with the data needed to account for it, expire it and order it.
 type storedOffset struct {
 	Offset
-	number    uint32                // of the partition
-	owner     unique.Handle[string] // pays for it
-	at        int64                 // time of the commit
-	retention int64                 // in milliseconds from the commit, or usualRetention
-	position  uint64                // end of the topic when the client sent it
+	number    uint32                // the cluster-wide partition number
+	owner     unique.Handle[string] // whose memory quota the offset counts against
+	at        int64                 // time of the commit, in Unix milliseconds
+	retention int64                 // in milliseconds from the commit, or defaultRetention
+	position  uint64                // the end offset of __consumer_offsets when the client sent the commit
 }
 
-// groupOffsets has the offsets of a group, at least one.
+// groupOffsets holds the committed offsets of a group. It exists only while there is at least one.
 type groupOffsets struct {
-	history            // out of date while the group is in Machine.groups
-	owner       string // pays for the group
+	groupMeta          // out of date while the group is in Machine.groups
+	owner       string // whose memory quota the group itself counts against
 	byPartition map[partitionName]storedOffset
-	peak        int   // the most offsets since the map was made
-	emptySince  int64 // when the last member has gone
+	peak        int   // the highest len(byPartition) since the map was allocated
+	emptySince  int64 // when the last member left, in Unix milliseconds
 }
 
-// kept returns the part of a history for which a group with offsets has paid.
-func (h history) kept() history {
+// kept returns the metadata to keep for a group that has only offsets. It drops a long protocol type, which the fixed
+// memory charge for such a group does not cover.
+func (h groupMeta) kept() groupMeta {
 	if len(h.protocolType) > maxKeptType {
 		h.protocolType = ""
 	}
 	return h
 }
 
-// groupMemory returns the bytes for a group with offsets. Its name counts so often that one answer can list all groups.
+// groupMemory returns the bytes to charge for a group that has offsets or settings. The name counts several times, so
+// that there is memory for a response that lists all groups.
 func groupMemory(name string) int64 { return int64(900 + limit.GrowthFactor*len(name)) }
 
 // stored returns the offsets of a group, or nil.
@@ -98,7 +104,7 @@ func (m *Machine) stored(group string) map[partitionName]storedOffset {
 	return nil
 }
 
-// putOffset stores an offset, whatever the quota says.
+// putOffset stores a committed offset, and charges its memory even if that exceeds the quota.
 func (m *Machine) putOffset(group string, p partitionName, o storedOffset) {
 	memory, g := m.config.Offsets, m.offsets[group]
 	if g == nil {
@@ -150,18 +156,19 @@ func (m *Machine) Offsets(group string) map[Partition]Offset {
 	return offsets
 }
 
-// CommitRequest is a request to store offsets.
+// CommitRequest is an OffsetCommit or TxnOffsetCommit request.
 type CommitRequest struct {
-	// Sender needs a negative generation if it is no member. Only an empty group accepts that.
+	// Sender has a negative generation if it is not a member. Commit accepts that only for an empty group.
 	Sender
-	Owner    string // pays for the offsets
+	Owner    string // whose memory quota the offsets count against
 	Offsets  map[Partition]Offset
 	TopicIDs map[string][16]byte // by name
 	// Retention replaces Config.Retention, unless it is nil. It is in milliseconds, and counts from the commit.
 	Retention *int64
 }
 
-// Size returns at least the length of the commit's records, or an error if no group accepts the commit.
+// Size returns an upper bound for the bytes in the commit's records. It fails if the group id is invalid or the commit
+// is too large.
 func (r *CommitRequest) Size(group string) (size int, err error) {
 	for p, o := range r.Offsets {
 		size += recordOverhead + len(group) + len(p.Topic) + len(r.Owner) + len(o.Metadata)
@@ -175,10 +182,10 @@ func (r *CommitRequest) Size(group string) (size int, err error) {
 	return size, nil
 }
 
-// Commit stores the offsets of a request that [CommitRequest.Size] has accepted. If the sender claims a generation of a group
-// that does not exist, the error is errcode.UnknownGroup.
+// Commit handles OffsetCommit: it validates the sender, and returns the records that store the offsets. r must have
+// passed [CommitRequest.Size]. If r has a generation but the group does not exist, the error is errcode.UnknownGroup.
 func (m *Machine) Commit(now time.Time, group string, r *CommitRequest) (c statelog.Change, err error) {
-	switch h, state := m.history(group); {
+	switch h, state := m.metaOf(group); {
 	case h.kind == Share:
 		err = errcode.UnknownGroup
 	case r.Generation < 0 && (state == Empty || state == Dead):
@@ -189,7 +196,7 @@ func (m *Machine) Commit(now time.Time, group string, r *CommitRequest) (c state
 	case state == Empty:
 		err = errcode.UnknownMember
 	default:
-		err = m.hear(now, group, r.Sender, Syncing)
+		err = m.keepAlive(now, group, r.Sender, Syncing)
 	}
 	if planted.Bug("fenced member commits") {
 		err = nil
@@ -200,7 +207,7 @@ func (m *Machine) Commit(now time.Time, group string, r *CommitRequest) (c state
 	if err := m.checkGrowth(group, r); err != nil {
 		return c, err
 	}
-	m.saveHistory(now, group)
+	m.scheduleSave(now, group)
 	stored := m.stored(group)
 	for p := range r.Offsets {
 		if stored[p.name()].number <= p.Number { // otherwise the topic was created again after the request has named it
@@ -210,23 +217,24 @@ func (m *Machine) Commit(now time.Time, group string, r *CommitRequest) (c state
 	return c, nil
 }
 
-// saveHistory is called when a group gets offsets. If it is unused, the next tick saves its history.
-func (m *Machine) saveHistory(now time.Time, group string) {
+// scheduleSave is called when offsets are committed for a group. An empty group has no record until it has offsets, so
+// if the group is empty, scheduleSave makes the next tick save its metadata.
+func (m *Machine) scheduleSave(now time.Time, group string) {
 	if g := m.groups[group]; g != nil && g.unused() {
-		g.due = now
+		g.nextTickAt = now
 	}
 }
 
-// checkGrowth returns an error unless the owner of a commit has the memory for it.
+// checkGrowth returns CommitTooLarge if storing the offsets would exceed the memory quota of r.Owner.
 func (m *Machine) checkGrowth(group string, r *CommitRequest) error {
-	if !m.config.Offsets.HasFreeSpace(r.Owner, m.growth(group, r)) {
+	if !m.config.Offsets.CanTake(r.Owner, m.growth(group, r)) {
 		return errcode.CommitTooLarge
 	}
 	return nil
 }
 
-// growth returns how many more bytes the owner of a commit needs. It is 0 for a commit that replaces offsets, so a full quota
-// does not stop running consumers.
+// growth returns by how many bytes a commit increases the memory charged to r.Owner. It is 0 for a commit that only
+// replaces offsets, so a full quota does not stop running consumers.
 func (m *Machine) growth(group string, r *CommitRequest) (n int64) {
 	stored := m.stored(group)
 	if stored == nil {
@@ -241,11 +249,13 @@ func (m *Machine) growth(group string, r *CommitRequest) (n int64) {
 	return n
 }
 
-// Delete deletes the offsets of a group in distinct partitions. It returns the partitions that need a further change. An empty
-// group ends with its last offset, unless keep is set.
-func (m *Machine) Delete(now time.Time, group string, partitions []Partition, keep bool) (c statelog.Change, rest []Partition) {
+// Delete deletes a group's offsets in the given partitions, which must be distinct. If there are too many for one
+// change, it returns the rest for another call. An empty group is deleted with its last offset, unless keep is set.
+func (m *Machine) Delete(
+	now time.Time, group string, partitions []Partition, keep bool,
+) (c statelog.Change, rest []Partition) {
 	m.now = now
-	for size := 0; len(partitions) > 0 && size < maxPart; partitions = partitions[1:] {
+	for size := 0; len(partitions) > 0 && size < maxChangeBytes; partitions = partitions[1:] {
 		if _, stored := m.Offset(group, partitions[0]); stored {
 			c.Put(OffsetKey(group, partitions[0]), nil)
 			size += recordOverhead + len(group) + len(partitions[0].Topic)
@@ -266,8 +276,9 @@ func (m *Machine) Delete(now time.Time, group string, partitions []Partition, ke
 	return c, nil
 }
 
-// Expired returns the partitions in which a group's offsets have expired: the deleted ones, and those whose retention has ended.
-// As in Kafka, the retention does not end during a rebalance, or while a member may need the offset.
+// Expired returns the partitions in which a group's offset can be removed, because the partition was deleted or the
+// offset's retention has ended. As in Kafka, retention does not end during a rebalance, or while a member may need the
+// offset.
 func (m *Machine) Expired(now time.Time, group string, deleted func(partition uint32) bool) (expired []Partition) {
 	g, state, present := m.offsets[group], m.Summary(group).State, m.clock.latest(now)
 	if g == nil {
@@ -281,7 +292,7 @@ func (m *Machine) Expired(now time.Time, group string, deleted func(partition ui
 			g.byPartition[name] = o
 		}
 		since, retention := o.at, o.retention
-		if retention == usualRetention {
+		if retention == defaultRetention {
 			retention = m.config.Retention.Milliseconds()
 			if state == Empty {
 				since = max(since, g.emptySince)
@@ -298,29 +309,33 @@ func (m *Machine) Expired(now time.Time, group string, deleted func(partition ui
 		return expired
 	}
 	subscribed, err := m.Subscribed(group, old)
-	return append(expired, slices.DeleteFunc(old, func(p Partition) bool { return err != nil || subscribed[p.Topic] })...)
+	needed := func(p Partition) bool { return err != nil || subscribed[p.Topic] }
+	return append(expired, slices.DeleteFunc(old, needed)...)
 }
 
-// majorityClock is a reading of the clocks of a majority of the nodes: the present was between low and high at a moment.
+// majorityClock is the time according to a majority of the nodes: at the local time read, it was between low and high.
+// Expiry uses it, so that one wrong clock cannot delete offsets early.
 type majorityClock struct {
 	low, high int64 // Unix milliseconds; 0: there was no reading
 	read      time.Time
 }
 
-// SetClock tells the machine that the clocks of a majority now show between low and high, in Unix milliseconds. If low is 0,
-// the last reading stays.
+// SetClock tells the machine that the clocks of a majority now show between low and high, in Unix milliseconds. If low
+// is 0, the last reading stays.
 func (m *Machine) SetClock(now time.Time, low, high int64) {
 	if low > 0 {
 		m.clock = majorityClock{low, high, now}
 	}
 }
 
-// Clocks returns two times, in Unix milliseconds, between which the present lies. Before [Machine.SetClock], they are 0 and math.MaxInt64.
+// Clocks returns a lower and an upper bound for the current time, in Unix milliseconds, from the clocks of a majority
+// of the nodes. Before the first [Machine.SetClock], they are 0 and math.MaxInt64.
 func (m *Machine) Clocks(now time.Time) (earliest, latest int64) {
 	return m.clock.low, m.clock.latest(now)
 }
 
-// latest returns a time that is not before the present, for a record.
+// latest returns an upper bound for the current time in Unix milliseconds, or unknownTime if the clocks were never
+// read.
 func (c *majorityClock) latest(now time.Time) int64 {
 	if c.low == 0 {
 		return unknownTime

@@ -36,7 +36,9 @@ func TestExpiry(t *testing.T) {
 func TestExpiryWithMembers(t *testing.T) {
 	workers, unreadable := subscriber("", "t1"), subscriber("")
 	workers.Type, unreadable.Protocols[0].Metadata = "connect", []byte{0}
-	for r, want := range map[*joinRequest][]Partition{subscriber("", "t1"): {partition(3)}, workers: nil, unreadable: nil} {
+	for r, want := range map[*joinRequest][]Partition{
+		subscriber("", "t1"): {partition(3)}, workers: nil, unreadable: nil,
+	} {
 		synctest.Test(t, func(t *testing.T) {
 			c := newCoordinator(t)
 			c.expired(time.Hour)
@@ -56,7 +58,11 @@ func TestExpiryOfEachOffset(t *testing.T) {
 		c := newCoordinator(t)
 		c.expired(time.Hour)
 		require.NoError(t, c.Commit("", "", -1, 1))
-		week := &CommitRequest{Sender: Sender{Generation: -1}, Offsets: map[Partition]Offset{partition(4): {}}, Retention: new(int64(168 * 3600_000))}
+		week := &CommitRequest{
+			Sender:    Sender{Generation: -1},
+			Offsets:   map[Partition]Offset{partition(4): {}},
+			Retention: new(int64(168 * 3600_000)),
+		}
 		require.NoError(t, c.commit(week))
 		c.expired(90 * time.Minute)
 		require.NoError(t, c.Commit("", "", -1, 3))
@@ -67,12 +73,15 @@ func TestExpiryOfEachOffset(t *testing.T) {
 	})
 }
 
-// The records of a deleted topic and of its successor have the same key. Nothing that concerns the first may harm the second.
+// The records of a deleted topic and of its successor have the same key. Nothing that concerns the first may harm the
+// second.
 func TestTopicCreatedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, old, successor := newCoordinator(t), Partition{"t", 0, 2}, Partition{"t", 0, 3}
 		commit := func(p Partition, next int64) {
-			require.NoError(t, c.commit(&CommitRequest{Sender: Sender{Generation: -1}, Offsets: map[Partition]Offset{p: {Next: next}}}))
+			require.NoError(t, c.commit(&CommitRequest{
+				Sender: Sender{Generation: -1}, Offsets: map[Partition]Offset{p: {Next: next}},
+			}))
 		}
 		commit(old, 7)
 		_, inherited := c.machine.Offset("g", successor)

@@ -15,10 +15,13 @@ import (
 // PendingOffset is the record of an offset that waits for the commit of its transaction.
 type PendingOffset struct{ Key, Value, Header []byte }
 
-// Prepare is like [Machine.Commit] for a transaction (KIP-447), and changes nothing. position is the offset of the topic's next record.
-// As in Kafka, a sender that claims no membership may commit for any group, and a member may commit during a rebalance.
-func (m *Machine) Prepare(now time.Time, group string, r *CommitRequest, position uint64) (pending []PendingOffset, err error) {
-	switch h, state := m.history(group); {
+// Prepare validates a transactional offset commit (KIP-447), and returns the records to append if the transaction
+// commits. It changes nothing. position is the end offset of __consumer_offsets, which orders this commit among others.
+// As in Kafka, a sender without a member id may commit for any group, and a member may commit during a rebalance.
+func (m *Machine) Prepare(
+	now time.Time, group string, r *CommitRequest, position uint64,
+) (pending []PendingOffset, err error) {
+	switch h, state := m.metaOf(group); {
 	case group == "":
 		err = errcode.InvalidGroup
 	case h.kind == Share:
@@ -39,14 +42,16 @@ func (m *Machine) Prepare(now time.Time, group string, r *CommitRequest, positio
 	}
 	for p := range r.Offsets {
 		record := r.record(group, p, now, m.clock.latest(now))
-		pending = append(pending, PendingOffset{record.Key, record.Value, kbin.AppendInt64(record.Headers[0].Value, int64(position))})
+		header := kbin.AppendInt64(record.Headers[0].Value, int64(position))
+		pending = append(pending, PendingOffset{record.Key, record.Value, header})
 	}
-	slices.SortFunc(pending, func(a, b PendingOffset) int { return bytes.Compare(a.Key, b.Key) }) // a simulation must be repeatable
+	// Map order is random, but a simulation must be repeatable.
+	slices.SortFunc(pending, func(a, b PendingOffset) int { return bytes.Compare(a.Key, b.Key) })
 	return pending, nil
 }
 
-// CommitPending returns the records that commit pending offsets. As in Kafka, it leaves out an offset if the group has one that
-// was sent later.
+// CommitPending returns the records that store a transaction's offsets when it commits. As in Kafka, an offset is
+// skipped if the group already has one for that partition that was sent later.
 func (m *Machine) CommitPending(now time.Time, pending []PendingOffset) (records []batch.Record) {
 	for _, p := range pending {
 		key := kbin.Reader{Src: p.Key}
@@ -56,8 +61,9 @@ func (m *Machine) CommitPending(now time.Time, pending []PendingOffset) (records
 		if o, _ := parseOffset(p.Value, p.Header, 0); o.position < stored.position || o.number < stored.number {
 			continue
 		}
-		m.saveHistory(now, group)
-		records = append(records, batch.Record{Key: p.Key, Value: p.Value, Headers: []batch.RecordHeader{{Key: headerKey, Value: p.Header}}})
+		m.scheduleSave(now, group)
+		headers := []batch.RecordHeader{{Key: headerKey, Value: p.Header}}
+		records = append(records, batch.Record{Key: p.Key, Value: p.Value, Headers: headers})
 	}
 	return records
 }

@@ -14,27 +14,35 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// This file writes and reads the records that FORMAT.md describes. Keys and values are Kafka's, and one header has the rest.
+// This file writes and reads the records that FORMAT.md describes. Keys and values are Kafka's, and one header has the
+// rest.
 
 const (
-	// The first two bytes of a key.
+	// The first two bytes of a key in __consumer_offsets: Kafka's OffsetCommitKey and GroupMetadataKey.
 	offsetKind, groupKind = 1, 2
-	// Versions of the values.
+	// The versions that Zue writes of Kafka's OffsetCommitValue, without and with an expiry time, and
+	// GroupMetadataValue.
 	offsetVersion, expiringOffsetVersion, groupVersion = 4, 1, 3
-	// unknownTime is in the future, so it expires nothing. The expiry replaces such times with the present.
+	// unknownTime is the timestamp that is stored when the cluster's time is not known. It lies in the future, so
+	// nothing expires early. The next check for expired offsets replaces it with the current time.
 	unknownTime = math.MaxInt64
-	// recordOverhead is more than the bytes that a batch needs for the record of an offset besides its strings.
+	// recordOverhead is an upper bound for the size of an offset commit record in a batch, not counting its strings.
 	recordOverhead = 100
-	// maxPart is the length of the records at which work that can be split continues in another change.
-	maxPart = 1 << 20
-	// maxSaved is the maximum length of a group's record. A larger group rebalances after a change of leader.
+	// maxChangeBytes is the size of records at which a large operation, such as deleting many offsets, stops and leaves
+	// the rest to another log entry.
+	maxChangeBytes = 1 << 20
+	// maxSaved limits the size, in bytes, of a classic group's record. A larger group is saved without its members, so
+	// it rebalances after a change of leader.
 	maxSaved = 4 << 20
-	// returnDelay is how long a restored rebalance waits for new members. The saved state does not list them.
+	// returnDelay is how long a rebalance that was interrupted by a change of leader waits for new members to return.
+	// The group's record does not list members that were joining for the first time.
 	returnDelay = 3 * time.Second
-	// lostGenerations is how many generations a restored group skips. The last machine may not have saved its latest ones.
+	// lostGenerations is how many generation numbers a classic group skips after it is loaded from the log, because the
+	// previous coordinator may not have saved its latest generations.
 	lostGenerations = 1000
 )
 
+// headerKey is the key of the header in which Zue adds its own fields to Kafka's records in __consumer_offsets.
 var headerKey = []byte("zue")
 
 // OffsetKey returns the key of the record with a group's offset in a partition.
@@ -43,16 +51,22 @@ func OffsetKey(group string, p Partition) []byte {
 	return k.AppendTo(make([]byte, 0, 10+len(group)+len(p.Topic)))
 }
 
+// groupKey returns the key of a group's metadata record in __consumer_offsets.
 func groupKey(group string) []byte {
 	return (&kmsg.GroupMetadataKey{Version: groupKind, Group: group}).AppendTo(nil)
 }
 
-// record returns the record of the offset in a partition. at is the time of a majority.
+// record returns the __consumer_offsets record for the request's offset in partition p. at is the commit time according
+// to a majority of the nodes, in Unix milliseconds, from which retention counts.
 func (r *CommitRequest) record(group string, p Partition, now time.Time, at int64) batch.Record {
 	o := r.Offsets[p]
 	v := kmsg.OffsetCommitValue{
-		Version: offsetVersion, Offset: o.Next, LeaderEpoch: o.Epoch, Metadata: o.Metadata, CommitTimestamp: now.UnixMilli(),
-		TopicID: r.TopicIDs[p.Topic],
+		Version:         offsetVersion,
+		Offset:          o.Next,
+		LeaderEpoch:     o.Epoch,
+		Metadata:        o.Metadata,
+		CommitTimestamp: now.UnixMilli(),
+		TopicID:         r.TopicIDs[p.Topic],
 	}
 	if r.Retention != nil {
 		v.Version, v.ExpireTimestamp = expiringOffsetVersion, v.CommitTimestamp+*r.Retention
@@ -65,26 +79,28 @@ func (r *CommitRequest) record(group string, p Partition, now time.Time, at int6
 	}
 }
 
-// parseOffset parses the value and the header of an offset's record, which has this position in the topic. It returns false for a tombstone.
+// parseOffset decodes an offset commit record. position is the record's own offset in __consumer_offsets. ok is false
+// for a tombstone or a malformed record.
 func parseOffset(value, header []byte, position uint64) (o storedOffset, ok bool) {
 	var v kmsg.OffsetCommitValue
 	h := kbin.Reader{Src: header}
 	o.number, o.at, o.owner = h.Uint32(), h.Int64(), unique.Make(h.UnsafeString())
 	o.position = position
-	if len(h.Src) > 0 { // it was pending
+	if len(h.Src) > 0 { // the offset was committed by a transaction
 		o.position = uint64(h.Int64())
 	}
 	if !h.Ok() || v.ReadFrom(value) != nil {
 		return o, false
 	}
-	o.Offset, o.retention = Offset{v.Offset, v.LeaderEpoch, v.Metadata}, usualRetention
+	o.Offset, o.retention = Offset{v.Offset, v.LeaderEpoch, v.Metadata}, defaultRetention
 	if v.Version == expiringOffsetVersion {
 		o.Epoch, o.retention = -1, v.ExpireTimestamp-v.CommitTimestamp
 	}
 	return o, true
 }
 
-// Apply implements statelog.Machine. The machine changes groups and members itself, so it needs their records only during a load.
+// Apply applies a record of __consumer_offsets, and implements [statelog.Machine]. Records of groups and members matter
+// only while the log is loaded, because afterwards the state machine changes that state before it writes the records.
 func (m *Machine) Apply(r *batch.Record) error {
 	if len(r.Key) > 0 && r.Key[0] == share.KeyPrefix {
 		return m.Shares.Apply(r)
@@ -118,10 +134,11 @@ func (m *Machine) Apply(r *batch.Record) error {
 	return nil
 }
 
-// savedGroup is the record of a group.
+// savedGroup is an encoded group metadata record: Kafka's GroupMetadataValue, and the header with Zue's own fields.
 type savedGroup struct{ value, header []byte }
 
-// phase returns Stable, Joining for all steps of a rebalance, or Empty if there are no members to save.
+// phase returns the group's state as it is saved: Stable, Joining for any stage of a classic rebalance, or Empty if
+// there are no members to save. The group is saved whenever the result changes.
 func (g *group) phase() State {
 	switch {
 	case g.consumers != nil:
@@ -134,17 +151,18 @@ func (g *group) phase() State {
 	return Joining
 }
 
-// save adds the group's record to the change. So it precedes each commit that depends on it, and a machine that has a commit
-// never restores an earlier generation, whose members could send the group back.
+// save writes the group's metadata record, or a tombstone if there are neither members nor offsets to save. The record
+// precedes all offset commits of its generation in the log. So a new leader that has such a commit never restores an
+// earlier generation, whose members could rewind the offsets.
 func (g *group) save() {
 	m := g.machine
-	g.saved, g.paidAtSave = g.phase(), g.paid
+	g.saved, g.chargedAtSave = g.phase(), g.chargedBytes
 	var s savedGroup
 	switch offsets := m.offsets[g.name]; {
 	case g.saved != Empty:
 		s = g.encodeMembers()
 	case offsets != nil:
-		offsets.history, offsets.emptySince = g.history.kept(), m.clock.latest(m.now)
+		offsets.groupMeta, offsets.emptySince = g.groupMeta.kept(), m.clock.latest(m.now)
 		s = g.encode(nil, offsets.emptySince)
 	default:
 		m.change.Put(groupKey(g.name), nil)
@@ -155,10 +173,11 @@ func (g *group) save() {
 
 // classicBytes returns the length of the strings, protocols and assignments in a classic group.
 func (g *group) classicBytes() int64 {
-	return (g.paid - int64(len(g.members)+len(g.expected))*memberMemory) / 2
+	return (g.chargedBytes - int64(len(g.members)+len(g.expected))*memberMemory) / 2
 }
 
-// encodeMembers returns the record of a group with members. It lists only classic ones, and leaves them out if they are too large.
+// encodeMembers encodes the metadata record of a non-empty group. Only a classic group lists its members there, and it
+// omits them if the record would exceed maxSaved.
 func (g *group) encodeMembers() savedGroup {
 	if g.classicBytes() <= maxSaved {
 		s := g.encode(slices.DeleteFunc(g.sorted(), func(m *member) bool { return !m.admitted }), unknownTime)
@@ -169,10 +188,14 @@ func (g *group) encodeMembers() savedGroup {
 	return g.encode(nil, unknownTime)
 }
 
-// encode returns the group's record with these members.
+// encode encodes the group's metadata record with the given members. emptySince is when the last member left, in Unix
+// milliseconds, or unknownTime.
 func (g *group) encode(members []*member, emptySince int64) savedGroup {
 	v := kmsg.GroupMetadataValue{
-		Version: groupVersion, ProtocolType: g.protocolType, Generation: g.generation, CurrentStateTimestamp: g.machine.now.UnixMilli(),
+		Version:               groupVersion,
+		ProtocolType:          g.protocolType,
+		Generation:            g.generation,
+		CurrentStateTimestamp: g.machine.now.UnixMilli(),
 	}
 	if len(members) > 0 {
 		v.Protocol, v.Leader = &g.protocol, &g.leader
@@ -180,9 +203,14 @@ func (g *group) encode(members []*member, emptySince int64) savedGroup {
 	header := kbin.AppendBool(append(kbin.AppendInt64(nil, emptySince), byte(g.kind)), g.saved == Joining)
 	for _, m := range members {
 		v.Members = append(v.Members, kmsg.GroupMetadataValueMember{
-			MemberID: m.id, InstanceID: m.Instance, ClientID: m.ClientID, ClientHost: m.ClientHost,
-			RebalanceTimeoutMillis: int32(m.Rebalance.Milliseconds()), SessionTimeoutMillis: int32(m.Session.Milliseconds()),
-			Subscription: m.metadata(g.protocol), Assignment: m.assignment,
+			MemberID:               m.id,
+			InstanceID:             m.Instance,
+			ClientID:               m.ClientID,
+			ClientHost:             m.ClientHost,
+			RebalanceTimeoutMillis: int32(m.Rebalance.Milliseconds()),
+			SessionTimeoutMillis:   int32(m.Session.Milliseconds()),
+			Subscription:           m.metadata(g.protocol),
+			Assignment:             m.assignment,
 		})
 		header = kbin.AppendArrayLen(kbin.AppendString(header, m.Owner), len(m.Protocols))
 		for _, p := range m.Protocols {
@@ -195,30 +223,35 @@ func (g *group) encode(members []*member, emptySince int64) savedGroup {
 	return savedGroup{v.AppendTo(nil), header}
 }
 
-// decodedGroup is the content of a group's record.
+// decodedGroup is a decoded group metadata record from __consumer_offsets.
 type decodedGroup struct {
-	history
+	groupMeta
 	protocol, leader string
-	members          []*member // they do not refer to the record
+	members          []*member // share no memory with the record
 	emptySince       int64
 	rebalancing      bool
 }
 
-// decode undoes encode. For a malformed record, it returns a group without members, so these join again.
+// decode decodes a group metadata record. A malformed record yields a group without members, so its clients rejoin.
 func (s savedGroup) decode() decodedGroup {
 	var v kmsg.GroupMetadataValue
 	malformed, h := decodedGroup{emptySince: unknownTime}, kbin.Reader{Src: s.header}
 	if v.ReadFrom(s.value) != nil {
 		return malformed
 	}
-	d := decodedGroup{emptySince: h.Int64(), history: history{Kind(h.Int8()), v.ProtocolType, v.Generation}, rebalancing: h.Bool()}
+	d := decodedGroup{
+		emptySince:  h.Int64(),
+		groupMeta:   groupMeta{Kind(h.Int8()), v.ProtocolType, v.Generation},
+		rebalancing: h.Bool(),
+	}
 	if v.Protocol != nil && v.Leader != nil {
 		d.protocol, d.leader = *v.Protocol, *v.Leader
 	}
 	for _, o := range v.Members {
 		m := &member{id: o.MemberID, assignment: bytes.Clone(o.Assignment), Profile: Profile{
 			Instance: o.InstanceID, ClientID: o.ClientID, ClientHost: o.ClientHost, Owner: h.String(),
-			Session: time.Duration(o.SessionTimeoutMillis) * time.Millisecond, Rebalance: time.Duration(o.RebalanceTimeoutMillis) * time.Millisecond,
+			Session:   time.Duration(o.SessionTimeoutMillis) * time.Millisecond,
+			Rebalance: time.Duration(o.RebalanceTimeoutMillis) * time.Millisecond,
 		}}
 		for range min(h.ArrayLen(), maxProtocols) {
 			name, metadata := h.String(), o.Subscription
@@ -235,7 +268,7 @@ func (s savedGroup) decode() decodedGroup {
 	return d
 }
 
-// restoreAll continues the groups with their loaded records.
+// restoreAll rebuilds all classic and KIP-848 groups from the records that were buffered while the log was loaded.
 func (m *Machine) restoreAll() {
 	for name, saved := range m.unrestoredConsumers {
 		if m.restoreConsumers(name, m.unrestored[name].decode().generation, saved) {
@@ -248,48 +281,50 @@ func (m *Machine) restoreAll() {
 	m.unrestored, m.unrestoredConsumers = nil, nil
 }
 
-// restore continues a group with its record. The sessions of its members begin now, and an unfinished rebalance begins again.
+// restore rebuilds a classic or an empty group from its metadata record. Session timeouts restart now, and an
+// unfinished rebalance begins again.
 func (m *Machine) restore(name string, saved savedGroup) {
 	s, offsets := saved.decode(), m.offsets[name]
 	if offsets != nil {
-		offsets.history, offsets.emptySince = s.history.kept(), s.emptySince
+		offsets.groupMeta, offsets.emptySince = s.groupMeta.kept(), s.emptySince
 		if len(s.members) == 0 {
 			return
 		}
 	}
 	g := m.addGroup(name)
-	g.history = s.history
+	g.groupMeta = s.groupMeta
 	if len(s.members) == 0 {
-		g.saved, g.due = "", m.now // the next tick deletes the record
+		g.saved, g.nextTickAt = "", m.now // the next tick deletes the record
 		return
 	}
 	g.state, g.skip, g.protocol, g.leader = Stable, lostGenerations, s.protocol, s.leader
 	for _, o := range s.members {
-		o.paid, o.admitted, o.restored = payment{o.Owner, g.memory(o.id, s.protocolType, &o.Profile)}, true, true
-		g.charge(o.paid)
+		o.charge = memoryCharge{o.Owner, g.memory(o.id, s.protocolType, &o.Profile)}
+		o.admitted, o.restored = true, true
+		g.forceCharge(o.charge)
 		g.insert(o)
 		g.assignments.bytes += 2 * int64(len(o.assignment))
 		if o.id == s.leader {
 			g.assignments.owner = o.Owner
 		}
 	}
-	g.charge(g.assignments)
+	g.forceCharge(g.assignments)
 	if s.rebalancing {
-		g.regroup()
+		g.rebalance()
 		// No member has this id, so the whole delay passes. Without memory for it, new members cause another rebalance.
 		g.expect(newID(&Profile{}), g.assignments.owner, returnDelay)
 	}
-	g.saved, g.paidAtSave = g.phase(), g.paid
+	g.saved, g.chargedAtSave = g.phase(), g.chargedBytes
 }
 
-// adjust adds bytes to a payment, whatever the quota says. They may be negative.
-func (g *group) adjust(p *payment, bytes int64) {
+// adjustCharge adds bytes, which may be negative, to a memory charge, even if that exceeds the owner's quota.
+func (g *group) adjustCharge(p *memoryCharge, bytes int64) {
 	p.bytes += bytes
-	g.charge(payment{p.owner, bytes})
+	g.forceCharge(memoryCharge{p.owner, bytes})
 }
 
-// charge makes a payment that the quota cannot refuse.
-func (g *group) charge(p payment) {
+// forceCharge charges p.bytes of memory to p.owner, even if that exceeds the owner's quota.
+func (g *group) forceCharge(p memoryCharge) {
 	g.machine.config.Members.Add(p.owner, p.bytes)
-	g.paid += p.bytes
+	g.chargedBytes += p.bytes
 }

@@ -57,16 +57,22 @@ func decodeHex(t testing.TB, texts [3]string) batch.Record {
 	if texts[2] == "" {
 		return batch.Record{Key: parts[0], Value: parts[1]}
 	}
-	return batch.Record{Key: parts[0], Value: parts[1], Headers: []batch.RecordHeader{{Key: []byte("zue"), Value: parts[2]}}}
+	return batch.Record{
+		Key: parts[0], Value: parts[1], Headers: []batch.RecordHeader{{Key: []byte("zue"), Value: parts[2]}},
+	}
 }
 
 func newMachine() *Machine {
-	return New(Config{Members: limit.NewQuota(1<<20, new(limit.Counter)), Offsets: limit.NewQuota(1<<20, new(limit.Counter))})
+	return New(Config{
+		Members: limit.NewQuota(1<<20, new(limit.Counter)), Offsets: limit.NewQuota(1<<20, new(limit.Counter)),
+	})
 }
 
 func TestGoldenRecords(t *testing.T) {
 	now, p := time.UnixMilli(1000), Partition{"t", 2, 3}
-	r := CommitRequest{Owner: "u", Offsets: map[Partition]Offset{p: {7, 5, "m"}}, TopicIDs: map[string][16]byte{"t": {9}}}
+	r := CommitRequest{
+		Owner: "u", Offsets: map[Partition]Offset{p: {7, 5, "m"}}, TopicIDs: map[string][16]byte{"t": {9}},
+	}
 	require.Equal(t, goldenRecord(t, 0), r.record("g", p, now, 2000))
 	r.Retention = new(int64(1))
 	require.Equal(t, goldenRecord(t, 1), r.record("g", p, now, 2000))
@@ -121,7 +127,9 @@ func FuzzApply(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, key, value, header []byte) {
 		m := newMachine()
-		err := m.Apply(&batch.Record{Key: key, Value: value, Headers: []batch.RecordHeader{{Key: headerKey, Value: header}}})
+		err := m.Apply(&batch.Record{
+			Key: key, Value: value, Headers: []batch.RecordHeader{{Key: headerKey, Value: header}},
+		})
 		if err != nil {
 			require.EqualValues(t, share.KeyPrefix, key[0], "only share groups refuse malformed records: %v", err)
 			return

@@ -17,16 +17,16 @@ const (
 	Text    = "text"
 )
 
-// settingRule describes a setting of groups.
+// settingRule defines a group setting (a group config in Kafka): its name, default, documentation and valid values.
 type settingRule struct {
-	name, usual, doc string
-	kind             string
-	// parse returns a value in its usual form, and whether it is valid. want describes the valid ones.
+	name, defaultValue, doc string
+	kind                    string // Number, Boolean or Text
+	// parse returns a value in canonical form, and whether it is valid. want describes the valid values to users.
 	parse func(string) (string, bool)
 	want  string
 }
 
-// The names and the defaults are Kafka's, except for the backoff, which Kafka does not have.
+// The group settings. Names and defaults are Kafka's, except for the retry backoff, which Kafka does not have.
 var (
 	heartbeatInterval = millisRule("consumer.heartbeat.interval.ms", 5*time.Second, minHeartbeat, maxSession,
 		"The time between two heartbeats of a member with the consumer protocol.")
@@ -35,70 +35,93 @@ var (
 	deadLetterCopy = booleanRule("errors.deadletterqueue.copy.record.enable", false,
 		"Whether a dead letter has the key, the value and the headers of its record.")
 	deadLetterTopic = &settingRule{
-		"errors.deadletterqueue.topic.name", "", "The topic for the records of a share group that are rejected, or reach the limit of deliveries.",
-		Text, parseDeadLetterTopic, "empty, or the name of a topic that does not begin with __",
+		name: "errors.deadletterqueue.topic.name",
+		doc: "The topic to which a share group writes a dead letter when a record is rejected " +
+			"or reaches the delivery limit.",
+		kind:  Text,
+		parse: parseDeadLetterTopic,
+		want:  "empty, or the name of a topic that does not begin with __",
 	}
 	shareReset = &settingRule{
-		"share.auto.offset.reset", "latest", "Where a share group begins in a partition: latest, earliest, or by_duration:PnDTnHnMn.nS.",
-		Text, func(s string) (string, bool) { _, ok := parseReset(s); return s, ok }, "latest, earliest, or like by_duration:PT1H",
+		name:         "share.auto.offset.reset",
+		defaultValue: "latest",
+		doc:          "Where a share group begins in a partition: latest, earliest, or by_duration:PnDTnHnMn.nS.",
+		kind:         Text,
+		parse:        func(s string) (string, bool) { _, ok := parseReset(s); return s, ok },
+		want:         "latest, earliest, or like by_duration:PT1H",
 	}
-	deliveryLimit  = numberRule("share.delivery.count.limit", 5, 1, 1000, "", "How often a share group delivers a record at most.")
+	deliveryLimit = numberRule("share.delivery.count.limit", 5, 1, 1000, "",
+		"The maximum number of times that a share group delivers a record.")
 	shareHeartbeat = millisRule("share.heartbeat.interval.ms", 5*time.Second, minHeartbeat, maxSession,
 		"The time between two heartbeats of a member of a share group.")
 	shareIsolation = &settingRule{
-		"share.isolation.level", "read_uncommitted", "With read_committed, a share group gets no records of open or aborted transactions.",
-		Text, func(s string) (string, bool) { return s, s == "read_committed" || s == "read_uncommitted" }, "read_committed or read_uncommitted",
+		name:         "share.isolation.level",
+		defaultValue: "read_uncommitted",
+		doc:          "With read_committed, a share group gets no records of open or aborted transactions.",
+		kind:         Text,
+		parse:        func(s string) (string, bool) { return s, s == "read_committed" || s == "read_uncommitted" },
+		want:         "read_committed or read_uncommitted",
 	}
 	maxLocks = numberRule("share.partition.max.record.locks", 2000, 1, share.MaxLocks, "",
-		"A share group delivers no new records of a partition while this many wait for their outcome.")
+		"A share group delivers no new records from a partition while this many of its records are in flight.")
 	lockDuration = millisRule("share.record.lock.duration.ms", 30*time.Second, minSession, 12*time.Hour,
 		"A share group delivers a record again if its consumer has not acknowledged it after this time.")
-	shareRenew      = booleanRule("share.renew.acknowledge.enable", true, "Whether the consumers of a share group can renew their locks.")
+	shareRenew = booleanRule("share.renew.acknowledge.enable", true,
+		"Whether the consumers of a share group can renew their locks.")
 	maxRetryBackoff = millisRule("share.retry.backoff.max.ms", 5*time.Minute, 0, share.MaxDelay,
 		"The delay between two deliveries of a record stops growing at this value.")
 	retryBackoff = millisRule("share.retry.backoff.ms", time.Second, 0, share.MaxDelay,
-		"The delay after a record's first failed delivery. It doubles with each failure. It applies to Kafka's clients only if the group sets it.")
+		"The delay after a record's first failed delivery. It doubles with each failure. "+
+			"It applies to Kafka's clients only if the group sets it.")
 	shareSession = millisRule("share.session.timeout.ms", 45*time.Second, minSession, maxSession,
 		"A member of a share group is removed after this time without a heartbeat.")
 
 	settingRules = []*settingRule{ // sorted by name
-		heartbeatInterval, sessionTimeout, deadLetterCopy, deadLetterTopic, shareReset, deliveryLimit, shareHeartbeat, shareIsolation,
-		maxLocks, lockDuration, shareRenew, maxRetryBackoff, retryBackoff, shareSession,
+		heartbeatInterval, sessionTimeout, deadLetterCopy, deadLetterTopic, shareReset, deliveryLimit, shareHeartbeat,
+		shareIsolation, maxLocks, lockDuration, shareRenew, maxRetryBackoff, retryBackoff, shareSession,
 	}
 )
 
+// minHeartbeat is the shortest heartbeat interval that a group can configure.
 const minHeartbeat = 10 * time.Millisecond
 
-func numberRule(name string, usual, least, most int64, unit, doc string) *settingRule {
+// numberRule defines an integer group setting with values from least to most. unit follows the range in messages.
+func numberRule(name string, defaultValue, least, most int64, unit, doc string) *settingRule {
 	parse := func(s string) (string, bool) {
 		n, err := strconv.ParseInt(s, 10, 32)
 		return strconv.FormatInt(n, 10), err == nil && n >= least && n <= most
 	}
-	return &settingRule{name, strconv.FormatInt(usual, 10), doc, Number, parse, fmt.Sprintf("from %d to %d%s", least, most, unit)}
+	want := fmt.Sprintf("from %d to %d%s", least, most, unit)
+	return &settingRule{name, strconv.FormatInt(defaultValue, 10), doc, Number, parse, want}
 }
 
-func millisRule(name string, usual, least, most time.Duration, doc string) *settingRule {
-	return numberRule(name, usual.Milliseconds(), least.Milliseconds(), most.Milliseconds(), " milliseconds", doc)
+// millisRule defines a group setting whose value is a duration in milliseconds, from least to most.
+func millisRule(name string, defaultValue, least, most time.Duration, doc string) *settingRule {
+	return numberRule(name, defaultValue.Milliseconds(), least.Milliseconds(), most.Milliseconds(),
+		" milliseconds", doc)
 }
 
-func booleanRule(name string, usual bool, doc string) *settingRule {
+// booleanRule defines a group setting whose value is true or false, in any letter case.
+func booleanRule(name string, defaultValue bool, doc string) *settingRule {
 	parse := func(s string) (string, bool) {
 		s = strings.ToLower(s)
 		return s, s == "true" || s == "false"
 	}
-	return &settingRule{name, strconv.FormatBool(usual), doc, Boolean, parse, "true or false"}
+	return &settingRule{name, strconv.FormatBool(defaultValue), doc, Boolean, parse, "true or false"}
 }
 
 var (
 	topicName = regexp.MustCompile(`^[a-zA-Z0-9._-]{0,249}$`)
 	// byDuration matches what Java's Duration.parse accepts, without signs.
-	byDuration = regexp.MustCompile(`^by_duration:(?i:P(?:(\d{1,4})D)?(?:T(?:(\d{1,5})H)?(?:(\d{1,7})M)?(?:(\d{1,9}(?:\.\d{0,9})?)S)?)?)$`)
+	byDuration = regexp.MustCompile(
+		`^by_duration:(?i:P(?:(\d{1,4})D)?(?:T(?:(\d{1,5})H)?(?:(\d{1,7})M)?(?:(\d{1,9}(?:\.\d{0,9})?)S)?)?)$`)
 )
 
 func parseDeadLetterTopic(s string) (string, bool) {
 	return s, topicName.MatchString(s) && !strings.HasPrefix(s, "__")
 }
 
+// parseReset parses a value of share.auto.offset.reset: "latest", "earliest", or for example "by_duration:PT1H".
 func parseReset(s string) (r share.Reset, valid bool) {
 	if s == "latest" || s == "earliest" {
 		return share.Reset{Earliest: s == "earliest"}, true

@@ -14,7 +14,7 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// Setting is a setting of a group.
+// Setting describes a group setting (a group config in Kafka) and its current value.
 type Setting struct {
 	Name, Value, Default, Doc string
 	Type                      string // Number, Boolean or Text
@@ -28,28 +28,31 @@ type SettingChange struct {
 	Value *string
 }
 
-// ownSettings has the settings that a group has set. As in Kafka, they belong to its name, and outlive it.
-type ownSettings struct {
-	owner  string // pays for them
+// overrides holds the settings that were set explicitly for a group. As in Kafka, they belong to the group's name, and
+// remain when the group is deleted.
+type overrides struct {
+	owner  string // whose memory quota the settings count against
 	values map[*settingRule]string
-	// writer is the user that last changed a setting for dead letters.
+	// writer is the user that last changed a dead-letter setting. Dead letters are written with its permissions.
 	writer string
 }
 
-func (s ownSettings) value(rule *settingRule) string {
+// value returns the group's value for a setting, or the default if the group has not set it.
+func (s overrides) value(rule *settingRule) string {
 	if value, own := s.values[rule]; own {
 		return value
 	}
-	return rule.usual
+	return rule.defaultValue
 }
 
 // number returns the value of a setting of the type Number.
-func (s ownSettings) number(rule *settingRule) int {
+func (s overrides) number(rule *settingRule) int {
 	n, _ := strconv.Atoi(s.value(rule)) // the rule has accepted it
 	return n
 }
 
-func (s ownSettings) duration(rule *settingRule) time.Duration {
+// duration returns the value of a setting that is given in milliseconds.
+func (s overrides) duration(rule *settingRule) time.Duration {
 	return time.Duration(s.number(rule)) * time.Millisecond
 }
 
@@ -58,31 +61,34 @@ func (m *Machine) Settings(group string) (all []Setting) {
 	s := m.settings[group]
 	for _, rule := range settingRules {
 		_, own := s.values[rule]
-		all = append(all, Setting{rule.name, s.value(rule), rule.usual, rule.doc, rule.kind, own})
+		all = append(all, Setting{rule.name, s.value(rule), rule.defaultValue, rule.doc, rule.kind, own})
 	}
 	return all
 }
 
-// Configured returns the names of the groups that have set a setting, in no order.
+// Configured returns the names of the groups that override at least one setting, in no particular order.
 func (m *Machine) Configured() []string { return slices.Collect(maps.Keys(m.settings)) }
 
-// Author is the client that changes settings.
+// Author identifies the client that changes a group's settings.
 type Author struct {
-	// Owner pays for the settings.
+	// Owner is the user or client address whose memory quota the settings count against.
 	Owner string
-	// User writes the group's dead letters, if the client sets or changes a setting for them. Then MayWrite must accept their topic.
+	// If the change sets a dead-letter setting, MayWrite must accept the dead-letter topic, and the group's dead
+	// letters are from then on written with the permissions of User.
 	User     string
 	MayWrite func(topic string) error
 }
 
-// Configure changes the settings of a group, all or none. replace resets the other settings. Members get the new values with their next
-// heartbeats.
-func (m *Machine) Configure(group string, by Author, changes []SettingChange, replace bool) (c statelog.Change, err error) {
+// Configure changes the settings of a group atomically. If replace is true, all other settings return to their
+// defaults. Members get the new values with their next heartbeats.
+func (m *Machine) Configure(
+	group string, by Author, changes []SettingChange, replace bool,
+) (c statelog.Change, err error) {
 	if !validName(group) {
 		return c, errcode.InvalidGroup
 	}
 	old, exists := m.settings[group]
-	next := ownSettings{by.Owner, map[*settingRule]string{}, old.writer}
+	next := overrides{by.Owner, map[*settingRule]string{}, old.writer}
 	if !replace {
 		maps.Copy(next.values, old.values)
 	}
@@ -91,7 +97,8 @@ func (m *Machine) Configure(group string, by Author, changes []SettingChange, re
 			return c, err
 		}
 	}
-	if err := cmp.Or(next.checkSession(sessionTimeout, heartbeatInterval), next.checkSession(shareSession, shareHeartbeat)); err != nil {
+	err = cmp.Or(next.checkSession(sessionTimeout, heartbeatInterval), next.checkSession(shareSession, shareHeartbeat))
+	if err != nil {
 		return c, err
 	}
 	if topic := next.value(deadLetterTopic); topic != "" && slices.ContainsFunc(changes, concernsDeadLetters) {
@@ -104,33 +111,38 @@ func (m *Machine) Configure(group string, by Author, changes []SettingChange, re
 	case len(next.values) == 0 && exists:
 		m.putControl(controlKey(settingsKind, group, ""), nil)
 	case len(next.values) == 0:
-	case (!exists || old.owner != by.Owner) && !m.config.Offsets.HasFreeSpace(by.Owner, groupMemory(group)):
-		return c, errcode.New(errcode.InvalidSetting, "the memory for offsets and settings of groups is used up: delete groups, or raise --max-memory")
+	case (!exists || old.owner != by.Owner) && !m.config.Offsets.CanTake(by.Owner, groupMemory(group)):
+		return c, errcode.New(errcode.InvalidSetting,
+			"the memory for offsets and settings of groups is used up: delete groups, or raise --max-memory")
 	default:
 		m.putControl(controlKey(settingsKind, group, ""), next.encode())
 	}
 	return m.takeChange(), nil
 }
 
+// concernsDeadLetters reports whether c sets one of the errors.deadletterqueue.* settings.
 func concernsDeadLetters(c SettingChange) bool {
 	return c.Value != nil && (c.Name == deadLetterTopic.name || c.Name == deadLetterCopy.name)
 }
 
-func (s ownSettings) checkSession(session, heartbeat *settingRule) error {
+// checkSession returns an error unless the session timeout is longer than the heartbeat interval.
+func (s overrides) checkSession(session, heartbeat *settingRule) error {
 	if s.number(session) <= s.number(heartbeat) {
-		return errcode.New(errcode.InvalidSetting, "%s=%s must be greater than %s=%s: change both", session.name, s.value(session), heartbeat.name, s.value(heartbeat))
+		return errcode.New(errcode.InvalidSetting, "%s=%s must be greater than %s=%s: change both",
+			session.name, s.value(session), heartbeat.name, s.value(heartbeat))
 	}
 	return nil
 }
 
-// change makes a change. As in Kafka, it may reset a setting that does not exist.
-func (s ownSettings) change(c SettingChange) error {
+// change validates and applies the change of one setting. As in Kafka, resetting an unknown setting is not an error.
+func (s overrides) change(c SettingChange) error {
 	i := slices.IndexFunc(settingRules, func(r *settingRule) bool { return r.name == c.Name })
 	switch {
 	case i < 0 && c.Value == nil:
 		return nil
 	case i < 0:
-		return errcode.New(errcode.InvalidSetting, "unknown setting %q: zue-client group alter --help lists the settings of groups", c.Name)
+		return errcode.New(errcode.InvalidSetting,
+			"unknown setting %q: zue-client group alter --help lists the settings of groups", c.Name)
 	case c.Value == nil:
 		delete(s.values, settingRules[i])
 		return nil
@@ -144,7 +156,8 @@ func (s ownSettings) change(c SettingChange) error {
 	return nil
 }
 
-func (s ownSettings) encode() []byte {
+// encode returns the value of the record that stores a group's settings.
+func (s overrides) encode() []byte {
 	b := kbin.AppendArrayLen(kbin.AppendString([]byte{controlVersion}, s.owner), len(s.values))
 	for _, rule := range settingRules {
 		if value, own := s.values[rule]; own {
@@ -164,7 +177,7 @@ func (m *Machine) applySettings(group string, value []byte) {
 	if b.Int8() != controlVersion { // a tombstone, or a malformed value
 		return
 	}
-	s := ownSettings{owner: b.String(), values: map[*settingRule]string{}}
+	s := overrides{owner: b.String(), values: map[*settingRule]string{}}
 	for range b.ArrayLen() {
 		_ = s.change(SettingChange{b.String(), new(b.String())})
 	}

@@ -5,11 +5,12 @@ import (
 	"github.com/zue-log/zue/server/internal/share"
 )
 
-// This file joins package share with the names, the settings and the descriptions of all groups.
+// This file connects package share to what all kinds of groups have in common: names, settings and descriptions.
 
 // The protocol type and the assignor of each share group, as Kafka calls them.
 const shareType, shareAssignor = "share", "simple"
 
+// shareSettings returns a group's settings, parsed into the form that package share uses.
 func (m *Machine) shareSettings(group string) share.Settings {
 	s := m.settings[group]
 	reset, _ := parseReset(s.value(shareReset)) // the rule has accepted it
@@ -17,20 +18,27 @@ func (m *Machine) shareSettings(group string) share.Settings {
 		Session: s.duration(shareSession), Heartbeat: s.duration(shareHeartbeat), Lock: s.duration(lockDuration),
 		Renew: s.value(shareRenew) == "true", DeliveryLimit: s.number(deliveryLimit), MaxLocks: s.number(maxLocks),
 		Committed: s.value(shareIsolation) == "read_committed", Reset: reset,
-		Backoff:     s.backoff(),
-		DeadLetters: share.DeadLetterSettings{Topic: s.value(deadLetterTopic), Copy: s.value(deadLetterCopy) == "true", User: s.writer},
+		Backoff: s.backoff(),
+		DeadLetters: share.DeadLetterSettings{
+			Topic: s.value(deadLetterTopic),
+			Copy:  s.value(deadLetterCopy) == "true",
+			User:  s.writer,
+		},
 	}
 }
 
-func (s ownSettings) backoff() share.Backoff {
+// backoff returns a share group's retry backoff. It applies to Kafka's clients only if the group sets it explicitly.
+func (s overrides) backoff() share.Backoff {
 	b := share.Backoff{First: s.duration(retryBackoff), Max: s.duration(maxRetryBackoff)}
 	_, b.Members = s.values[retryBackoff]
-	if _, own := s.values[maxRetryBackoff]; own { // the default maximum must not shorten a backoff that the group has chosen
+	// The default maximum must not shorten a backoff that the group has chosen.
+	if _, own := s.values[maxRetryBackoff]; own {
 		b.First = min(b.First, b.Max)
 	}
 	return b
 }
 
+// checkShareName returns an error if the name for a new share group is invalid, or belongs to a group of another kind.
 func (m *Machine) checkShareName(group string) error {
 	if group == "" || !validName(group) {
 		return errcode.New(errcode.InvalidGroup, "the name of a group must have 1 to %d bytes of UTF-8", maxName)
@@ -41,12 +49,13 @@ func (m *Machine) checkShareName(group string) error {
 	return nil
 }
 
-func (m *Machine) shareHistory(group string) (history, State) {
+// shareMeta returns a share group's metadata and its state, which is Stable if it has members and Empty otherwise.
+func (m *Machine) shareMeta(group string) (groupMeta, State) {
 	s := m.Shares.Summary(group)
 	if s.Members == 0 {
-		return history{Share, shareType, s.Epoch}, Empty
+		return groupMeta{Share, shareType, s.Epoch}, Empty
 	}
-	return history{Share, shareType, s.Epoch}, Stable
+	return groupMeta{Share, shareType, s.Epoch}, Stable
 }
 
 func (m *Machine) shareMembers(group string) (members []Member) {

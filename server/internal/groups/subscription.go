@@ -8,10 +8,11 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// consumerType is the type of the protocols in which a member's metadata begins with its topics. All other metadata is opaque.
+// consumerType is the protocol type of Kafka's consumers. It is the only type whose member metadata the server parses.
 const consumerType = "consumer"
 
-// visitTopics calls visit with each topic that a consumer subscribes to. It reports whether the metadata is well-formed.
+// visitTopics calls visit with each topic that a consumer subscribes to. It reports whether the metadata is
+// well-formed.
 func (m *member) visitTopics(protocol string, visit func(topic []byte)) bool {
 	b := kbin.Reader{Src: m.metadata(protocol)}
 	b.Int16() // the version; all begin like version 0
@@ -23,8 +24,8 @@ func (m *member) visitTopics(protocol string, visit func(topic []byte)) bool {
 	return b.Ok() && topics >= 0
 }
 
-// Assigned calls visit with the partitions that the leader of a group has assigned to a member. It visits none unless the members are
-// classic consumers, and stops at malformed bytes.
+// Assigned calls visit with the partitions that the leader of a group has assigned to a member. It visits none unless
+// the members are classic consumers, and stops at malformed bytes.
 func (d *Description) Assigned(m *Member, visit func(topic []byte, partition int32)) {
 	if d.Type != consumerType {
 		return
@@ -42,8 +43,9 @@ func (d *Description) Assigned(m *Member, visit func(topic []byte, partition int
 	}
 }
 
-// sameTopics reports whether two members subscribe to the same topics, in any order. It is true unless both are consumers with
-// well-formed metadata. It compares sums of hashes, because sets could need much more memory than the members have paid for.
+// sameTopics reports whether two classic members subscribe to the same topics, in any order. It also returns true if
+// their metadata cannot be parsed. It compares sums of hashes, because sets could need much more memory than was
+// charged for the members.
 func (g *group) sameTopics(a, b *member) bool {
 	seed, difference := maphash.MakeSeed(), uint64(0)
 	known := g.protocolType == consumerType &&
@@ -52,9 +54,9 @@ func (g *group) sameTopics(a, b *member) bool {
 	return !known || difference == 0
 }
 
-// Subscribed reports for the topics of some partitions whether a member subscribes to them. As in Kafka, that is true for all
-// topics if a subscription cannot be read, or the group has not chosen its protocol yet. If the members are no consumers, the
-// error is errcode.GroupNotEmpty.
+// Subscribed reports, for the topic of each partition, whether a member of the group subscribes to it. As in Kafka, all
+// topics count as subscribed if a subscription cannot be parsed or the group has not chosen its protocol yet. If the
+// group has members whose protocol type is not "consumer", the error is errcode.GroupNotEmpty.
 func (m *Machine) Subscribed(group string, partitions []Partition) (map[string]bool, error) {
 	g := m.groups[group]
 	switch {
@@ -75,7 +77,8 @@ func (m *Machine) Subscribed(group string, partitions []Partition) (map[string]b
 	return subscribed, nil
 }
 
-// markTopics sets the topics in a map to true if a member subscribes to them. It reports whether it knows all subscriptions.
+// markTopics sets each existing key of topics to true if a member subscribes to that topic. It returns false if the
+// topics of a member cannot be determined.
 func (g *group) markTopics(topics map[string]bool) bool {
 	if g.consumers != nil {
 		return g.consumers.visitTopics(func(topic string) {
@@ -97,8 +100,8 @@ func (g *group) markTopics(topics map[string]bool) bool {
 	return true
 }
 
-// owesRebalance reports whether a cooperative consumer has owned a partition at its last join that is not in its assignment. No other
-// member gets that partition until the next rebalance, which this member is expected to begin.
+// owesRebalance reports whether a cooperative consumer still has to trigger the second round of a rebalance, because it
+// owned a partition at its last join that is not in its new assignment. No other member gets that partition until then.
 func (m *member) owesRebalance() bool {
 	size := protocolsBytes(m.Protocols) + len(m.assignment)
 	if m.group.protocolType != consumerType || size > maxClassicProtocols { // the limit bounds the memory for parsing

@@ -20,19 +20,19 @@ func subscriber(instance string, topics ...string) *joinRequest {
 	return r
 }
 
-// startJoin sends a request that must succeed, and returns a function that waits for the answer.
+// startJoin sends a request that must succeed, and returns a function that waits for the response.
 func (c *coordinator) startJoin(r *joinRequest) (wait func() JoinResponse) {
-	answer := make(chan JoinResponse, 1)
+	response := make(chan JoinResponse, 1)
 	go func() {
 		j, err := c.Join(c.t.Context(), r)
 		assert.NoError(c.t, err)
-		answer <- j
+		response <- j
 	}()
 	synctest.Wait()
-	return func() JoinResponse { return <-answer }
+	return func() JoinResponse { return <-response }
 }
 
-// form lets new members join an empty group in this order, and returns their answers.
+// form lets new members join an empty group in this order, and returns their responses.
 func (c *coordinator) form(requests ...*joinRequest) (responses []JoinResponse) {
 	var waits []func() JoinResponse
 	for _, r := range requests {
@@ -102,12 +102,19 @@ func TestForeignInstance(t *testing.T) {
 	})
 }
 
-// A static member that restarts causes a rebalance if, and only if, it has other topics. That also holds after a failover.
+// A static member that restarts causes a rebalance if, and only if, it has other topics. That also holds after a
+// failover.
 func TestStaticMemberWithOtherTopics(t *testing.T) {
 	for _, c := range []struct {
 		topics     []string
 		rebalances bool
-	}{{[]string{"a", "b"}, false}, {[]string{"b", "a"}, false}, {[]string{"a", "b", "c"}, true}, {[]string{"a"}, true}, {[]string{"a", "c"}, true}} {
+	}{
+		{[]string{"a", "b"}, false},
+		{[]string{"b", "a"}, false},
+		{[]string{"a", "b", "c"}, true},
+		{[]string{"a"}, true},
+		{[]string{"a", "c"}, true},
+	} {
 		synctest.Test(t, func(t *testing.T) {
 			first := newCoordinator(t)
 			first.sync(first.form(subscriber("s", "a", "b"))...)
@@ -125,13 +132,15 @@ func TestStaticMemberWithOtherTopics(t *testing.T) {
 
 // An empty group waits again while further members come, but not beyond the rebalance timeout. The first member leads.
 func TestFirstDelay(t *testing.T) {
-	for members, want := range map[int]time.Duration{1: firstDelay, 2: 2 * firstDelay, 3: 3 * firstDelay, 4: time.Second} {
+	for members, want := range map[int]time.Duration{
+		1: initialDelay, 2: 2 * initialDelay, 3: 3 * initialDelay, 4: time.Second,
+	} {
 		synctest.Test(t, func(t *testing.T) {
 			c, start, r := newCoordinator(t), time.Now(), subscriber("z")
 			r.Rebalance = time.Second
 			first := c.startJoin(r)
 			for range members - 1 {
-				time.Sleep(firstDelay * 9 / 10)
+				time.Sleep(initialDelay * 9 / 10)
 				defer c.startJoin(subscriber(""))()
 			}
 			j := first()
@@ -175,7 +184,9 @@ func TestExpectedMember(t *testing.T) {
 // An empty group keeps its type and generation: while it has offsets, and otherwise for 10 minutes.
 func TestEmptyGroup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, empty := newCoordinator(t), []Description{{Name: "g", State: Empty, Type: "consumer", Epoch: 2, AssignedEpoch: 2}}
+		c, empty := newCoordinator(t), []Description{{
+			Name: "g", State: Empty, Type: "consumer", Epoch: 2, AssignedEpoch: 2,
+		}}
 		visit := func(c *coordinator) int32 {
 			j := c.form(subscriber(""))[0]
 			require.NoError(t, c.Leave(j.Member, ""))

@@ -15,38 +15,49 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// Produce appends one batch to each of several partitions. Right: write on each topic, and on the transactional id.
+// Produce appends one batch to each of several partitions. Required permission: write on each topic, and on the
+// transactional id.
 //
-//   - The answer follows when the batches are durable on a quorum, whatever acks the client has asked for.
-//   - A client that wants no answer learns of a refusal when the connection ends, as with Kafka.
+//   - The response is sent once the batches are durable on a quorum, whatever acks the client asked for.
+//   - With acks=0 there is no response, so an error closes the connection, as in Kafka.
 //   - From version 12 on, a transactional batch needs no AddPartitionsToTxn.
-//   - Versions 0 to 2 are refused. But if the server did not offer them, librdkafka before 2.11.1 would not compress.
+//   - Versions 0 to 2 are advertised but refused: librdkafka before 2.11.1 compresses only if they are advertised.
 func init() {
 	register(requestType{
-		key: kmsg.Produce, min: 0, max: 13, answer: produce, pipelined: true, streaming: true,
-		layout: []field{text.since(3), fixed(6), structs(text.until(12), fixed(16).since(13), structs(fixed(4), records))},
+		key: kmsg.Produce, min: 0, max: 13, handle: produce, pipelined: true, streaming: true,
+		layout: []field{
+			text.since(3),
+			fixed(6),
+			structs(text.until(12), fixed(16).since(13), structs(fixed(4), records)),
+		},
 	})
 }
 
-// produceRequest is a request whose batches are being appended.
+// produceRequest is a Produce request in flight. It holds what is needed to encode the response once the append has
+// completed, while the connection continues to read further requests.
 type produceRequest struct {
 	slot        conn.Slot
 	append      broker.Append
 	conn        *conn.Conn
 	correlation int32
 	version     int16
-	silent      bool     // the client wants no answer
-	brokers     *brokers // if this node did not lead when the request arrived, and the answer can name the leader
+	noResponse  bool // acks=0: the client expects no response
+	// brokers is set if this node was not the leader when the request arrived, and the response version can redirect
+	// the client to the leader (KIP-951).
+	brokers *brokers
 }
 
+// produce starts the append for a Produce request and returns without waiting for it. The response is written later, in
+// request order, by [produceRequest.AppendTo].
 func produce(s *session, request kmsg.Request) error {
 	r := request.(*kmsg.ProduceRequest)
-	p := &produceRequest{conn: s.Conn, correlation: s.correlation, version: r.Version, silent: r.Acks == 0}
+	p := &produceRequest{conn: s.Conn, correlation: s.correlation, version: r.Version, noResponse: r.Acks == 0}
 	if r.Version >= 10 && !s.caller.Leads() {
 		p.brokers = new(s.brokers())
 	}
 	a := &p.append
-	a.Independent, a.Lenient, a.Done = true, true, p.slot.Complete
+	a.Independent, a.Lenient = true, true
+	a.Done = p.slot.Complete
 	count := 0
 	for i := range r.Topics {
 		a.ResponseBytes += broker.AppendOverhead + len(r.Topics[i].Topic)
@@ -68,12 +79,14 @@ func produce(s *session, request kmsg.Request) error {
 		}
 	}
 	if transactional && r.TransactionID == nil {
-		refused = errcode.New(errcode.TransactionalIDForbidden, "a batch is transactional, but the request has no transactional id")
+		refused = errcode.New(errcode.TransactionalIDForbidden,
+			"a batch is transactional, but the request has no transactional id")
 	}
 	for i := range a.Batches {
 		a.Batches[i].Err = refused
 	}
-	a.Last, a.Alone = len(s.unread) == 0, s.Defer(&p.slot, p, len(s.frame)+count*broker.AppendOverhead+a.ResponseBytes)
+	a.Last = len(s.unread) == 0
+	a.Alone = s.Defer(&p.slot, p, len(s.frame)+count*broker.AppendOverhead+a.ResponseBytes)
 	s.expectProduce()
 	if transactional {
 		s.options.Coordinator.Append(&s.caller, txn.Request{ID: orEmpty(r.TransactionID), V2: r.Version >= 12}, a)
@@ -83,7 +96,8 @@ func produce(s *session, request kmsg.Request) error {
 	return s.WriteError()
 }
 
-// producedBatch returns the only batch in the records for a partition. Its checks have the order of Kafka's.
+// producedBatch parses one partition's records field of a Produce request, which must hold exactly one batch. The
+// checks run in the same order as Kafka's, so that a batch with several defects gets the same error code.
 func producedBatch(r *kmsg.ProduceRequest, records []byte) (body []byte, checksum uint32, err error) {
 	f, rest, err := batch.ParseFrame(records)
 	switch {
@@ -94,9 +108,11 @@ func producedBatch(r *kmsg.ProduceRequest, records []byte) (body []byte, checksu
 	case err != nil:
 		err = errcode.New(errcode.InvalidRecord, "%w", err)
 	case r.Version < 7 && batch.CodecOf(f.Body) == batch.CodecZstd:
-		err = errcode.New(errcode.InvalidRecord, "%w: zstd needs version 7 of this request", kerr.UnsupportedCompressionType)
+		err = errcode.New(errcode.InvalidRecord, "%w: zstd needs version 7 of this request",
+			kerr.UnsupportedCompressionType)
 	case len(rest) > 0:
-		err = errcode.New(errcode.InvalidRecord, "%d bytes after the first batch: a request can have one for each partition", len(rest))
+		err = errcode.New(errcode.InvalidRecord,
+			"%d bytes after the first batch: a request can have one for each partition", len(rest))
 	case r.Acks < -1 || r.Acks > 1:
 		err = errcode.New(errcode.InvalidRequest, "%w: acks is %d", kerr.InvalidRequiredAcks, r.Acks)
 	case f.Offset != 0:
@@ -107,7 +123,8 @@ func producedBatch(r *kmsg.ProduceRequest, records []byte) (body []byte, checksu
 
 var errFirstOffset = errcode.New(errcode.InvalidRecord, "the first offset of a produced batch must be 0")
 
-// corruptFrame reports whether a frame has an impossible length or magic. Kafka then answers CORRUPT_MESSAGE, not INVALID_RECORD.
+// corruptFrame reports whether the header of the record batch in b has an impossible length or magic byte. For such a
+// batch, Kafka returns CORRUPT_MESSAGE instead of INVALID_RECORD.
 func corruptFrame(b []byte) bool {
 	const lengthAt, lengthEnd, magicAt, shortest = 8, 12, 16, 14
 	if len(b) < lengthEnd {
@@ -116,9 +133,10 @@ func corruptFrame(b []byte) bool {
 	return int32(binary.BigEndian.Uint32(b[lengthAt:])) < shortest || len(b) > magicAt && b[magicAt] > 2
 }
 
-// AppendTo implements conn.Answer. As with Kafka, the answer has each topic once.
+// AppendTo appends the encoded Produce response to out. The connection calls it after the append has completed. As in
+// Kafka, the response lists each topic once, even if the request repeated it.
 func (p *produceRequest) AppendTo(out []byte) []byte {
-	if p.silent {
+	if p.noResponse {
 		p.hangUpIfRefused()
 		return out
 	}
@@ -126,37 +144,39 @@ func (p *produceRequest) AppendTo(out []byte) []byte {
 		name string
 		id   broker.TopicID
 	}
-	a, positions := &kmsg.ProduceResponse{Version: p.version}, map[topicKey]int{}
+	resp, positions := &kmsg.ProduceResponse{Version: p.version}, map[topicKey]int{}
 	for i := range p.append.Batches {
 		b := &p.append.Batches[i]
 		key := topicKey{b.To.Topic(), b.To.ID()}
 		at, seen := positions[key]
 		if !seen {
-			at, positions[key] = len(a.Topics), len(a.Topics)
-			a.Topics = append(a.Topics, kmsg.ProduceResponseTopic{Topic: key.name, TopicID: key.id})
+			at, positions[key] = len(resp.Topics), len(resp.Topics)
+			resp.Topics = append(resp.Topics, kmsg.ProduceResponseTopic{Topic: key.name, TopicID: key.id})
 		}
 		to := producedPartition(b, p.version)
 		if to.ErrorCode == kerr.NotLeaderForPartition.Code && p.brokers != nil && p.brokers.leader >= 0 {
 			to.CurrentLeader.LeaderID, to.CurrentLeader.LeaderEpoch = p.brokers.leader, p.brokers.epoch
 			n := p.brokers.find(p.brokers.leader)
-			a.Brokers = []kmsg.ProduceResponseBroker{{NodeID: n.NodeID, Host: n.Host, Port: n.Port, Rack: n.Rack}}
+			resp.Brokers = []kmsg.ProduceResponseBroker{{NodeID: n.NodeID, Host: n.Host, Port: n.Port, Rack: n.Rack}}
 		}
-		a.Topics[at].Partitions = append(a.Topics[at].Partitions, to)
+		resp.Topics[at].Partitions = append(resp.Topics[at].Partitions, to)
 	}
-	return appendResponse(out, p.correlation, a)
+	return appendResponse(out, p.correlation, resp)
 }
 
+// hangUpIfRefused closes the connection if any batch failed, which is how a producer with acks=0 learns of an error.
 func (p *produceRequest) hangUpIfRefused() {
 	for i := range p.append.Batches {
 		if err := p.append.Batches[i].Err; err != nil {
-			p.conn.Warn("closed the connection of a Kafka client", "err", fmt.Errorf("produce request without an answer: %w", err))
+			p.conn.Warn("closed the connection of a Kafka client", "err",
+				fmt.Errorf("produce request with acks=0: %w", err))
 			p.conn.HangUp()
 			return
 		}
 	}
 }
 
-// producedPartition returns the answer for a batch.
+// producedPartition converts the result of appending b to a partition of a Produce response.
 func producedPartition(b *broker.Batch, version int16) kmsg.ProduceResponseTopicPartition {
 	to := kmsg.NewProduceResponseTopicPartition()
 	to.Partition, to.BaseOffset = b.To.Index(), -1
@@ -170,8 +190,10 @@ func producedPartition(b *broker.Batch, version int16) kmsg.ProduceResponseTopic
 	_, to.ErrorMessage = codeAndReason(b.Err)
 	to.ErrorCode = abortableCode(b.Err, version >= 11)
 	switch errcode.Of(b.Err).Kind {
-	case errcode.InvalidRecord, errcode.NoKey, errcode.InvalidTimestamp, errcode.UnknownProducer, errcode.ProducerFenced, errcode.SequenceGap:
-		if b.Malformed == nil || b.Malformed == error(errFirstOffset) { // in Kafka, the log finds these faults
+	case errcode.InvalidRecord, errcode.NoKey, errcode.InvalidTimestamp, errcode.UnknownProducer,
+		errcode.ProducerFenced, errcode.SequenceGap:
+		// Kafka detects these errors in the partition's log, and so reports the log start offset with them.
+		if b.Malformed == nil || b.Malformed == error(errFirstOffset) {
 			to.LogStartOffset = int64(b.Start)
 		}
 	}

@@ -16,17 +16,19 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// Fetch returns batches of several partitions, and waits for them. Right: read on each topic.
+// Fetch returns batches of several partitions, waiting for them if necessary. Required permission: read on each topic.
 //
-//   - Any node answers, with committed records. Each client counts as a consumer, whatever its replica id.
-//   - The leader sends a consumer to a follower in sync in the consumer's rack, unless it is in that rack itself (KIP-392).
-//   - fetchsession.go has the sessions.
-//   - With read_committed, the answer has no aborted batches, and so lists no aborted transactions.
-//   - If a partition's last records are aborted or removed, a transaction marker moves the client past them: see gap.go.
+//   - Any node serves it, with committed records only. Every client is treated as a consumer, whatever its replica id.
+//   - The leader redirects a consumer to an in-sync follower in the consumer's rack, unless the leader is in that rack
+//     itself (KIP-392).
+//   - Incremental fetch sessions are implemented in fetchsession.go.
+//   - With read_committed, the response has no aborted batches, and so lists no aborted transactions.
+//   - If a partition's last records are aborted or removed, a transaction marker moves the client past them: see
+//     gap.go.
 func init() {
 	topic, topicID := text.until(12), fixed(16).since(13)
 	register(requestType{
-		key: kmsg.Fetch, min: 4, max: 18, answer: fetch, streaming: true,
+		key: kmsg.Fetch, min: 4, max: 18, handle: fetch, streaming: true,
 		layout: []field{
 			fixed(4).until(14), fixed(13), fixed(8).since(7),
 			structs(topic, topicID, structs(fixed(16), fixed(8).since(5), fixed(4).since(9), fixed(4).since(12))),
@@ -36,46 +38,55 @@ func init() {
 }
 
 const (
-	// maxFetchBytes bounds the records of an answer, as the default of Kafka's fetch.max.bytes does.
+	// maxFetchBytes limits the bytes of records in one response. It equals the default of Kafka's fetch.max.bytes.
 	maxFetchBytes = 55 << 20
-	// holdPrepared is how long a connection keeps the batches for its next fetch. A slower client gains little from them.
-	holdPrepared = 500 * time.Millisecond
+	// prefetchLifetime is how long a connection keeps batches that it has read ahead for the client's next Fetch. A
+	// client that takes longer gains little from prefetching.
+	prefetchLifetime = 500 * time.Millisecond
 )
 
-// longPoll is a fetch request that waits for records. It has only what the answer needs.
+// longPoll is a Fetch request that is waiting for records. It keeps only the parts of the request that are needed to
+// build the response.
 type longPoll struct {
 	*broker.Fetch
 	version       int16
 	readCommitted bool
 	inSession     bool  // it fetches the partitions of the connection's session
 	hidesMarkers  bool  // the client keeps transaction markers from its application
-	replica       int32 // the node from which the client should read instead; -1: none
+	replica       int32 // the preferred read replica (KIP-392), or -1
 }
 
+// fetch handles a Fetch request. If it has to wait for records, it leaves the request in s.longPoll for [session.run]
+// to finish.
 func fetch(s *session, request kmsg.Request) error {
 	r := request.(*kmsg.FetchRequest)
 	partitions, inSession, err := s.updateSession(r)
 	if err != nil {
-		s.dropPrepared()
+		s.dropPrefetched()
 		s.respond(&kmsg.FetchResponse{Version: r.Version, ErrorCode: code(err)})
 		return nil
 	}
 	replica := s.readReplica(r.Rack)
 	s.inRack = r.Rack != ""
-	if replica >= 0 { // the answer needs only the errors and the bounds
+	// The client will be redirected, so the response needs only errors and offsets, not records.
+	if replica >= 0 {
 		r.MaxBytes, r.MaxWaitMillis = 1, 0
 	}
 	f := s.caller.NewFetch(len(partitions), broker.FetchOptions{
-		MaxBytes: int(min(r.MaxBytes, maxFetchBytes)), MinBytes: int(r.MinBytes), Wait: time.Duration(r.MaxWaitMillis) * time.Millisecond,
+		MaxBytes:      int(min(r.MaxBytes, maxFetchBytes)),
+		MinBytes:      int(r.MinBytes),
+		Wait:          time.Duration(r.MaxWaitMillis) * time.Millisecond,
 		AllPartitions: true, CheckEpochs: true, Uncommitted: r.IsolationLevel == 0, TrimTail: true,
-		// A client that ignores where a batch ends advances by one offset for each marker before its position, and must not spin.
+		// Some older clients advance by only one offset for each marker that they get at a gap (see gap.go). Delaying
+		// the response keeps them from spinning.
 		WaitAtGap: !hidesMarkers(r),
 	})
 	for i := range partitions {
 		f.Partitions = append(f.Partitions, partitions[i].FetchPartition)
 	}
-	f.Use(s.prepared)
-	s.prepared, s.longPoll = nil, longPoll{f, r.Version, r.IsolationLevel != 0, inSession, hidesMarkers(r), replica}
+	f.Use(s.prefetched)
+	s.prefetched = nil
+	s.longPoll = longPoll{f, r.Version, r.IsolationLevel != 0, inSession, hidesMarkers(r), replica}
 	if err := f.Read(); err != nil {
 		return err
 	}
@@ -86,7 +97,8 @@ func fetch(s *session, request kmsg.Request) error {
 	return s.finishLongPoll()
 }
 
-// readReplica returns the node to which the leader sends a consumer in a rack, or -1.
+// readReplica returns the id of the preferred read replica (KIP-392) for a consumer in the given rack, or -1 if the
+// consumer should keep reading from this node.
 func (s *session) readReplica(rack string) int32 {
 	id := int32(s.caller.ReadReplica(rack))
 	if id == 0 {
@@ -98,7 +110,10 @@ func (s *session) readReplica(rack string) int32 {
 	return id
 }
 
-func fetchPartition(version int16, t *kmsg.FetchRequestTopic, p *kmsg.FetchRequestTopicPartition) broker.FetchPartition {
+// fetchPartition converts a partition of a Fetch request to the form that package broker uses.
+func fetchPartition(
+	version int16, t *kmsg.FetchRequestTopic, p *kmsg.FetchRequestTopicPartition,
+) broker.FetchPartition {
 	return broker.FetchPartition{
 		Ref:    partitionRef(version >= fetchByID, t.Topic, t.TopicID, p.Partition),
 		Offset: uint64(p.FetchOffset), MaxBytes: int(max(p.PartitionMaxBytes, 1)),
@@ -106,10 +121,11 @@ func fetchPartition(version int16, t *kmsg.FetchRequestTopic, p *kmsg.FetchReque
 	}
 }
 
-// fetchByID is the first version that has the ids of topics instead of their names.
+// fetchByID is the first version of Fetch that identifies topics by id instead of by name.
 const fetchByID = 13
 
-// finishLongPoll answers s.longPoll when there are enough records, or its time is up.
+// finishLongPoll blocks until the pending Fetch has enough records or its maximum wait has passed, and then sends the
+// response.
 func (s *session) finishLongPoll() error {
 	e := fetchEncoder{longPoll: s.longPoll, caller: &s.caller}
 	s.longPoll, s.streaming = longPoll{}, true
@@ -118,30 +134,31 @@ func (s *session) finishLongPoll() error {
 	if noLeader != nil && !errors.Is(noLeader, errcode.NotLeader) {
 		return noLeader
 	}
-	answer := e.Answer
+	fetched := e.Response
 	e.epoch = s.caller.Epoch()
-	for i := range answer {
-		p := &answer[i]
+	for i := range fetched {
+		p := &fetched[i]
 		p.Err = cmp.Or(noLeader, p.Err)
 		if e.replica >= 0 {
 			p.Batches, p.Bytes, p.Next = nil, 0, p.Offset
 		}
 	}
-	if e.version >= 16 && slices.ContainsFunc(answer, wrongLeader) {
+	if e.version >= 16 && slices.ContainsFunc(fetched, wrongLeader) {
 		e.cluster = new(s.brokers())
 	}
 	if e.inSession {
 		if e.replica < 0 {
-			s.prepared = e.Following()
+			s.prefetched = e.Following()
 		}
-		answer, e.session = s.fetchSession.news(&s.caller, answer, e.replica >= 0), s.fetchSession.id
+		fetched = s.fetchSession.incrementalResponse(&s.caller, fetched, e.replica >= 0)
+		e.session = s.fetchSession.id
 	}
-	ends := e.encode(s.correlation, answer)
+	ends := e.encode(s.correlation, fetched)
 	s.TakeBuffer()
 	from := 0
 	for i, end := range ends {
 		s.Out, from = append(s.Out, e.b[from:end]...), end
-		for _, b := range answer[i].Batches {
+		for _, b := range fetched[i].Batches {
 			if err := s.SendBatch(b.Offset, broker.BatchEpoch(&b), b.Checksum, b.Body); err != nil {
 				return err
 			}
@@ -151,89 +168,96 @@ func (s *session) finishLongPoll() error {
 	return s.Flush()
 }
 
-// prepareFetch reads s.prepared, and keeps it until the next request begins, or for holdPrepared. It reads nothing if the client
-// has missed that time before, so that the batches of a slow client are not read twice.
-func (s *session) prepareFetch() error {
+// prefetch reads the batches that the client's next Fetch is expected to ask for, and then waits for the next request.
+// It releases the batches if no request arrives within prefetchLifetime. If the client was that slow last time,
+// prefetch reads nothing, so that a slow client's batches are not read twice.
+func (s *session) prefetch() error {
 	if s.slowFetcher {
-		s.dropPrepared()
+		s.dropPrefetched()
 	} else {
-		s.prepared.Read()
+		s.prefetched.Read()
 	}
-	if err := s.SetReadDeadline(time.Now().Add(holdPrepared)); err != nil {
+	if err := s.SetReadDeadline(time.Now().Add(prefetchLifetime)); err != nil {
 		return err
 	}
 	err := s.awaitRequest()
 	s.slowFetcher = errors.Is(err, os.ErrDeadlineExceeded)
 	if s.slowFetcher {
-		s.dropPrepared() // if the server stops, the next read fails, too
+		s.dropPrefetched() // if the server stops, the next read fails, too
 	} else if err != nil {
 		return err
 	}
 	return s.SetReadDeadline(time.Time{})
 }
 
-func (s *session) dropPrepared() {
-	s.prepared.Release()
-	s.prepared = nil
+// dropPrefetched releases any batches that were read ahead for the next Fetch.
+func (s *session) dropPrefetched() {
+	s.prefetched.Release()
+	s.prefetched = nil
 }
 
-// wrongLeader reports whether the answer for a partition should name the leader (KIP-951).
+// wrongLeader reports whether the partition failed because the client's idea of the leader is outdated. The response
+// then names the current leader (KIP-951).
 func wrongLeader(p broker.Fetched) bool {
 	return p.Err != nil && (errors.Is(p.Err, errcode.NotLeader) || errors.Is(p.Err, errcode.FencedEpoch))
 }
 
-// fetchEncoder encodes a fetch response around its batches, which go from the mapped files to the connection.
+// fetchEncoder encodes a Fetch response except for its record batches. The batches are sent straight from the
+// memory-mapped segments, between the encoded parts.
 type fetchEncoder struct {
 	longPoll
 	caller  *broker.Caller
-	session int32
+	session int32    // the id of the fetch session, or 0
 	epoch   int32    // the current leader epoch
 	cluster *brokers // nil: the response does not name the leader
-	b       []byte
+	b       []byte   // the encoded response, without batches
 }
 
-// encode encodes the response, and returns the position of the batches of each partition.
-func (e *fetchEncoder) encode(correlation int32, answer []broker.Fetched) (ends []int) {
-	ends = make([]int, 0, len(answer))
+// encode encodes the response into e.b. For each partition, it returns the position in e.b at which the caller must
+// insert the partition's batches.
+func (e *fetchEncoder) encode(correlation int32, fetched []broker.Fetched) (ends []int) {
+	ends = make([]int, 0, len(fetched))
 	topics, length := 0, 0
-	for rest := answer; len(rest) > 0; rest = rest[sameTopic(rest):] {
+	for rest := fetched; len(rest) > 0; rest = rest[sameTopic(rest):] {
 		topics++
 	}
-	e.b = kbin.AppendInt32(make([]byte, 4, 256), correlation) // after room for the length
+	e.b = kbin.AppendInt32(make([]byte, 4, 256), correlation) // the first 4 bytes are for the length
 	e.tags()
 	e.b = kbin.AppendInt32(e.b, 0) // throttle time
 	if e.version >= 7 {
 		e.b = kbin.AppendInt32(kbin.AppendInt16(e.b, 0), e.session)
 	}
 	e.count(topics)
-	for len(answer) > 0 {
-		n := sameTopic(answer)
-		e.topic(&answer[0].Ref)
+	for len(fetched) > 0 {
+		n := sameTopic(fetched)
+		e.topic(&fetched[0].Ref)
 		e.count(n)
-		for i := range answer[:n] {
-			e.partition(&answer[i])
-			ends, length = append(ends, len(e.b)), length+answer[i].Bytes
-			e.tags(e.divergingEpoch(&answer[i]), e.currentLeader(&answer[i]))
+		for i := range fetched[:n] {
+			e.partition(&fetched[i])
+			ends, length = append(ends, len(e.b)), length+fetched[i].Bytes
+			e.tags(e.divergingEpoch(&fetched[i]), e.currentLeader(&fetched[i]))
 		}
 		e.tags()
-		answer = answer[n:]
+		fetched = fetched[n:]
 	}
 	e.tags(e.leaderEndpoint())
 	binary.BigEndian.PutUint32(e.b, uint32(len(e.b)-4+length))
 	return ends
 }
 
-// sameTopic returns the number of partitions at the beginning of answer that belong to one topic.
-func sameTopic(answer []broker.Fetched) (n int) {
-	for first := &answer[0].Ref; n < len(answer) && answer[n].Ref.Topic() == first.Topic() && answer[n].Ref.ID() == first.ID(); {
+// sameTopic returns how many leading elements of fetched belong to the same topic as the first one.
+func sameTopic(fetched []broker.Fetched) (n int) {
+	first := &fetched[0].Ref
+	for n < len(fetched) && fetched[n].Ref.Topic() == first.Topic() && fetched[n].Ref.ID() == first.ID() {
 		n++
 	}
 	return n
 }
 
+// flexible reports whether the response uses compact lengths and tagged fields (KIP-482).
 func (e *fetchEncoder) flexible() bool { return e.version >= 12 }
 
-// tags appends the tags 0, 1, ... with these values. It leaves out a tag whose value is nil.
+// tags appends a tagged-fields section in which values[i] is the value of tag i. Nil values are omitted.
 func (e *fetchEncoder) tags(values ...[]byte) {
 	if !e.flexible() {
 		return
@@ -257,6 +281,7 @@ func (e *fetchEncoder) count(n int) {
 	}
 }
 
+// topic appends the topic's id or name, depending on the version.
 func (e *fetchEncoder) topic(ref *broker.PartitionRef) {
 	switch {
 	case e.version >= fetchByID:
@@ -268,14 +293,14 @@ func (e *fetchEncoder) topic(ref *broker.PartitionRef) {
 	}
 }
 
-// partition appends a partition up to its batches.
+// partition appends the fields of a partition's response that precede its stored batches.
 func (e *fetchEncoder) partition(p *broker.Fetched) {
 	errorCode, start, end, aborted := code(p.Err), int64(p.Start), int64(p.End), -1
 	if errorCode == kerr.RequestTimedOut.Code {
 		errorCode = kerr.KafkaStorageError.Code // Java's consumer would throw an exception
 	}
 	if errorCode == kerr.KafkaStorageError.Code && e.version <= 5 {
-		errorCode = kerr.NotLeaderForPartition.Code // these clients would not retry the other one
+		errorCode = kerr.NotLeaderForPartition.Code // old clients do not retry KAFKA_STORAGE_ERROR
 	}
 	var gap []byte
 	replica := e.replica
@@ -283,7 +308,8 @@ func (e *fetchEncoder) partition(p *broker.Fetched) {
 		replica = -1
 	}
 	switch {
-	case errors.Is(p.Err, errcode.UnknownTopic), errors.Is(p.Err, errcode.UnknownTopicID), errors.Is(p.Err, errcode.TopicForbidden):
+	case errors.Is(p.Err, errcode.UnknownTopic), errors.Is(p.Err, errcode.UnknownTopicID),
+		errors.Is(p.Err, errcode.TopicForbidden):
 		start, end, aborted = -1, -1, 0
 	case p.Err != nil:
 		start, end = -1, -1
@@ -294,7 +320,8 @@ func (e *fetchEncoder) partition(p *broker.Fetched) {
 		aborted = 0
 	}
 	e.b = kbin.AppendInt16(kbin.AppendInt32(e.b, p.Ref.Index()), errorCode)
-	e.b = kbin.AppendInt64(kbin.AppendInt64(e.b, end), min(end, int64(p.Stable))) // high watermark and last stable offset
+	e.b = kbin.AppendInt64(e.b, end)                       // high watermark
+	e.b = kbin.AppendInt64(e.b, min(end, int64(p.Stable))) // last stable offset
 	if e.version >= 5 {
 		e.b = kbin.AppendInt64(e.b, start)
 	}
@@ -306,8 +333,8 @@ func (e *fetchEncoder) partition(p *broker.Fetched) {
 	e.b = append(e.b, gap...)
 }
 
-// The next three methods return the value of a tag, or nil to leave it out. The final 0 is the empty list of nested tags.
-
+// divergingEpoch encodes a partition's tagged field DivergingEpoch, or returns nil if the field should be omitted.
+// The final 0, here and in the other tagged fields, is an empty list of nested tags.
 func (e *fetchEncoder) divergingEpoch(p *broker.Fetched) []byte {
 	if !p.Diverged || p.Err != nil {
 		return nil
@@ -315,6 +342,7 @@ func (e *fetchEncoder) divergingEpoch(p *broker.Fetched) []byte {
 	return append(kbin.AppendInt64(kbin.AppendInt32(nil, p.LastEpoch), int64(p.EpochEnd)), 0)
 }
 
+// currentLeader encodes a partition's tagged field CurrentLeader (KIP-951), or returns nil if it should be omitted.
 func (e *fetchEncoder) currentLeader(p *broker.Fetched) []byte {
 	if e.cluster == nil || !wrongLeader(*p) {
 		return nil
@@ -322,6 +350,8 @@ func (e *fetchEncoder) currentLeader(p *broker.Fetched) []byte {
 	return append(kbin.AppendInt32(kbin.AppendInt32(nil, e.cluster.leader), e.epoch), 0)
 }
 
+// leaderEndpoint encodes the tagged field NodeEndpoints with the leader's address (KIP-951), or returns nil if it
+// should be omitted.
 func (e *fetchEncoder) leaderEndpoint() []byte {
 	if e.cluster == nil || e.cluster.leader < 0 {
 		return nil

@@ -9,22 +9,25 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 )
 
-// ListOffsets returns the start or the end of partitions, their first record since a time, or their record with the greatest
-// timestamp. Right: describe on each topic.
+// ListOffsets returns a partition's log start offset, its end offset, its first record at or after a timestamp, or its
+// record with the greatest timestamp. Required permission: describe on each topic.
 //
-//   - Any node answers, after a barrier.
-//   - For a time, version 0 returns the exact offset, and not the starts of segments.
+//   - Any node serves it, after catching up with the leader.
+//   - For a timestamp, version 0 returns the exact offset, whereas Kafka returns the base offsets of segments.
 //   - No record is both tiered and local, so the first local offset follows the last tiered one.
 func init() {
 	register(requestType{
-		key: kmsg.ListOffsets, min: 0, max: 11, answer: reply(listOffsets),
+		key: kmsg.ListOffsets, min: 0, max: 11, handle: reply(listOffsets),
 		layout: []field{
-			fixed(4), fixed(1).since(2), structs(text, structs(fixed(12), fixed(4).since(4), fixed(4).until(0))), fixed(4).since(10),
+			fixed(4),
+			fixed(1).since(2),
+			structs(text, structs(fixed(12), fixed(4).since(4), fixed(4).until(0))),
+			fixed(4).since(10),
 		},
 	})
 }
 
-// Timestamps with a special meaning.
+// Sentinel timestamps with which a ListOffsets request asks for a particular offset.
 const (
 	latestOffset          = -1
 	earliestOffset        = -2
@@ -34,9 +37,14 @@ const (
 	earliestPendingOffset = -6
 )
 
-// specialSince has the first version with each special timestamp.
-var specialSince = map[int64]int16{
-	latestOffset: 0, earliestOffset: 0, maxTimestampOffset: 7, earliestLocalOffset: 8, latestTieredOffset: 9, earliestPendingOffset: 11,
+// sentinelMinVersion maps each sentinel timestamp to the first version of ListOffsets that allows it.
+var sentinelMinVersion = map[int64]int16{
+	latestOffset:          0,
+	earliestOffset:        0,
+	maxTimestampOffset:    7,
+	earliestLocalOffset:   8,
+	latestTieredOffset:    9,
+	earliestPendingOffset: 11,
 }
 
 type (
@@ -44,11 +52,12 @@ type (
 	listedOffset = kmsg.ListOffsetsResponseTopicPartition
 )
 
-func listOffsets(s *session, r *kmsg.ListOffsetsRequest, a *kmsg.ListOffsetsResponse) error {
+func listOffsets(s *session, r *kmsg.ListOffsetsRequest, resp *kmsg.ListOffsetsResponse) error {
 	_, stale := s.caller.ReadIndex(0)
 	asked := newPartitionSet[offsetQuery]()
 	for _, t := range r.Topics {
-		if r.Version == 0 { // Kafka does not merge these
+		// In version 0, Kafka does not merge repeated topics or partitions.
+		if r.Version == 0 {
 			asked.topics = append(asked.topics, requestedTopic[offsetQuery]{t.Topic, t.Partitions})
 			continue
 		}
@@ -58,7 +67,10 @@ func listOffsets(s *session, r *kmsg.ListOffsetsRequest, a *kmsg.ListOffsetsResp
 	}
 	var all []requestPosition
 	for i, t := range asked.topics {
-		a.Topics = append(a.Topics, kmsg.ListOffsetsResponseTopic{Topic: t.name, Partitions: make([]listedOffset, len(t.partitions))})
+		resp.Topics = append(resp.Topics, kmsg.ListOffsetsResponseTopic{
+			Topic:      t.name,
+			Partitions: make([]listedOffset, len(t.partitions)),
+		})
 		all = appendPositions(all, i, len(t.partitions))
 	}
 	return s.caller.EachPartition(len(all), func(i int) error {
@@ -68,7 +80,7 @@ func listOffsets(s *session, r *kmsg.ListOffsetsRequest, a *kmsg.ListOffsetsResp
 		if refusal == nil && asked.repeated[topicPartition{t.name, p.Partition}] {
 			refusal = kerr.InvalidRequest
 		}
-		a.Topics[at.topic].Partitions[at.partition] = listOffset(&s.caller, r, t.name, p, refusal)
+		resp.Topics[at.topic].Partitions[at.partition] = listOffset(&s.caller, r, t.name, p, refusal)
 		return nil
 	})
 }
@@ -76,7 +88,8 @@ func listOffsets(s *session, r *kmsg.ListOffsetsRequest, a *kmsg.ListOffsetsResp
 // requestPosition locates a partition in the nested lists of a request and of its response.
 type requestPosition struct{ topic, partition int32 }
 
-// appendPositions appends the positions of the partitions of one topic.
+// appendPositions appends one requestPosition for each partition of the request's topic with the given index. It is
+// used to flatten the request's nested lists.
 func appendPositions(all []requestPosition, topic, partitions int) []requestPosition {
 	for partition := range int32(partitions) {
 		all = append(all, requestPosition{int32(topic), partition})
@@ -88,7 +101,7 @@ func appendPositions(all []requestPosition, topic, partitions int) []requestPosi
 func listOffset(c *broker.Caller, r *kmsg.ListOffsetsRequest, topic string, p offsetQuery, err error) listedOffset {
 	out := kmsg.NewListOffsetsResponseTopicPartition()
 	out.Partition = p.Partition
-	switch since, special := specialSince[p.Timestamp]; {
+	switch since, special := sentinelMinVersion[p.Timestamp]; {
 	case err != nil:
 	case r.IsolationLevel < 0, r.IsolationLevel > 1, p.MaxNumOffsets < 0:
 		err = kerr.InvalidRequest
@@ -103,8 +116,11 @@ func listOffset(c *broker.Caller, r *kmsg.ListOffsetsRequest, topic string, p of
 	return out
 }
 
-// findOffset finds the offset for a time, or for a special timestamp. If it finds none, out is unchanged.
-func findOffset(c *broker.Caller, ref broker.PartitionRef, p offsetQuery, r *kmsg.ListOffsetsRequest, out *listedOffset) error {
+// findOffset looks up the offset for p.Timestamp, which is a time or a sentinel such as latestOffset, and stores it in
+// out. If there is no such offset, out is unchanged.
+func findOffset(
+	c *broker.Caller, ref broker.PartitionRef, p offsetQuery, r *kmsg.ListOffsetsRequest, out *listedOffset,
+) error {
 	bounds, err := c.Bounds(ref)
 	if err = cmp.Or(err, c.CheckEpoch(p.CurrentLeaderEpoch)); err != nil {
 		return err
@@ -145,7 +161,8 @@ func findOffset(c *broker.Caller, ref broker.PartitionRef, p offsetQuery, r *kms
 	return nil
 }
 
-// findOldStyleOffsets answers version 0, which lists offsets from before a time, the newest first. Clients use the first one.
+// findOldStyleOffsets implements version 0 of ListOffsets, which returns a list of offsets before a timestamp, newest
+// first. Clients use only the first element.
 func findOldStyleOffsets(c *broker.Caller, ref broker.PartitionRef, p offsetQuery) ([]int64, error) {
 	bounds, err := c.Bounds(ref)
 	newest := bounds.End

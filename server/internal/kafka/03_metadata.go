@@ -15,73 +15,86 @@ import (
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
-// Metadata describes the nodes, and some or all topics. Right: describe on each topic.
+// Metadata describes the nodes, and some or all topics. Required permission: describe on each topic.
 //
-//   - The leader leads all partitions, and is the controller.
-//   - It creates missing topics if the client and the server allow that, and describes them at once. This needs the right create.
-//   - A librdkafka with version 13 also gets the nodes that are down, if it names topics. Its transactional producer hangs for ever
-//     when the coordinator of its group leaves the list (confluentinc/librdkafka#5511). Its calls that ask each node name no topics.
+//   - The cluster's leader is reported as the leader of every partition, and as the controller.
+//   - Missing topics are created if both client and server allow auto-creation and the user has the create permission.
+//     The same response already describes them.
+//   - If librdkafka sends version 13 and names topics, the response also lists the nodes that are down, because its
+//     transactional producer hangs forever when its group's coordinator disappears from the list
+//     (confluentinc/librdkafka#5511). Its calls that contact every node name no topics, so they are not affected.
 func init() {
 	register(requestType{
-		key: kmsg.Metadata, min: 0, max: 13, answer: reply(metadata),
-		layout: []field{structs(fixed(16).since(10), text), fixed(1).since(4), fixed(1).since(8).until(10), fixed(1).since(8)},
+		key: kmsg.Metadata, min: 0, max: 13, handle: reply(metadata),
+		layout: []field{
+			structs(fixed(16).since(10), text),
+			fixed(1).since(4),
+			fixed(1).since(8).until(10),
+			fixed(1).since(8),
+		},
 	})
 }
 
-// Approximate memory, in bytes, for a topic and for a partition in the answer.
+// Approximate memory, in bytes, for a topic and for a partition in the response.
 const (
 	topicMemory     = 200
 	partitionMemory = 250
 )
 
-// metadataByID is the first version in which a request may name topics by id. Versions 10 and 11 only have the field.
+// metadataByID is the first version of Metadata that can look up topics by id. Versions 10 and 11 have the field, but
+// must not use it.
 const metadataByID = 12
 
-func metadata(s *session, r *kmsg.MetadataRequest, a *kmsg.MetadataResponse) (err error) {
-	hasID := slices.ContainsFunc(r.Topics, func(t kmsg.MetadataRequestTopic) bool { return t.TopicID != broker.TopicID{} })
-	lacksName := slices.ContainsFunc(r.Topics, func(t kmsg.MetadataRequestTopic) bool { return t.Topic == nil })
-	if hasID && r.Version < metadataByID || lacksName && !hasID {
-		refuseMetadata(r, a)
+func metadata(s *session, r *kmsg.MetadataRequest, resp *kmsg.MetadataResponse) (err error) {
+	hasID := slices.ContainsFunc(r.Topics, func(t kmsg.MetadataRequestTopic) bool {
+		return t.TopicID != broker.TopicID{}
+	})
+	missingName := slices.ContainsFunc(r.Topics, func(t kmsg.MetadataRequestTopic) bool { return t.Topic == nil })
+	if hasID && r.Version < metadataByID || missingName && !hasID {
+		refuseMetadata(r, resp)
 		return nil
 	}
 	s.catchUp()
 	c, b := &s.caller, s.brokers()
-	// Without a leader, a consumer that reads in its rack must ask another node. librdkafka does that only after this connection has ended.
-	s.last = s.inRack && b.leader < 0
-	a.ClusterID, a.ControllerID, a.Brokers = &b.id, b.leader, b.nodes
+	// If this node knows no leader, a rack-aware consumer should move to another node. librdkafka does so only after
+	// the connection has been closed.
+	s.closing = s.inRack && b.leader < 0
+	resp.ClusterID, resp.ControllerID, resp.Brokers = &b.clusterID, b.leader, b.nodes
 	if s.librdkafka && r.Version >= 13 && len(r.Topics) > 0 {
-		a.Brokers = s.nodes(c.Nodes().Nodes)
+		resp.Brokers = s.nodes(c.Nodes().Nodes)
 	}
 	switch {
 	case r.Topics == nil || r.Version == 0 && len(r.Topics) == 0:
-		err = describeAll(c, &b, a)
+		err = describeAll(c, &b, resp)
 	case hasID: // Kafka ignores the names then
-		err = describeFound(c, &b, findByID(c, r.Topics), a)
+		err = describeFound(c, &b, findByID(c, r.Topics), resp)
 	default:
-		err = describeFound(c, &b, s.findByName(r), a)
+		err = describeFound(c, &b, s.findByName(r), resp)
 	}
 	if r.IncludeClusterAuthorizedOperations {
-		a.AuthorizedOperations = clusterOperations(c)
+		resp.AuthorizedOperations = clusterOperations(c)
 	}
-	for i := range a.Topics {
-		if t := &a.Topics[i]; r.IncludeTopicAuthorizedOperations && t.Topic != nil && t.ErrorCode != kerr.TopicAuthorizationFailed.Code {
+	for i := range resp.Topics {
+		t := &resp.Topics[i]
+		visible := t.Topic != nil && t.ErrorCode != kerr.TopicAuthorizationFailed.Code
+		if r.IncludeTopicAuthorizedOperations && visible {
 			t.AuthorizedOperations = topicOperations(c, *t.Topic)
 		}
 	}
 	return err
 }
 
-// refuseMetadata answers a request that does not say which topics it means.
-func refuseMetadata(r *kmsg.MetadataRequest, a *kmsg.MetadataResponse) {
-	a.ErrorCode = kerr.InvalidRequest.Code
+// refuseMetadata fills in INVALID_REQUEST for a Metadata request that does not identify its topics properly.
+func refuseMetadata(r *kmsg.MetadataRequest, resp *kmsg.MetadataResponse) {
+	resp.ErrorCode = kerr.InvalidRequest.Code
 	for _, in := range r.Topics {
 		out := kmsg.NewMetadataResponseTopic()
-		out.ErrorCode, out.Topic, out.TopicID = a.ErrorCode, new(orEmpty(in.Topic)), in.TopicID
-		a.Topics = append(a.Topics, out)
+		out.ErrorCode, out.Topic, out.TopicID = resp.ErrorCode, new(orEmpty(in.Topic)), in.TopicID
+		resp.Topics = append(resp.Topics, out)
 	}
 }
 
-// foundTopic is the result of a search for a topic.
+// foundTopic is the result of looking up one topic of a Metadata request.
 type foundTopic struct {
 	name       *string // nil if a search by id has failed
 	id         broker.TopicID
@@ -89,7 +102,7 @@ type foundTopic struct {
 	err        error
 }
 
-// findByID looks up each id of a request once.
+// findByID looks up the topic ids of a Metadata request, skipping duplicates and the zero id.
 func findByID(c *broker.Caller, topics []kmsg.MetadataRequestTopic) (found []foundTopic) {
 	seen := map[broker.TopicID]bool{{}: true}
 	for _, in := range topics {
@@ -107,7 +120,8 @@ func findByID(c *broker.Caller, topics []kmsg.MetadataRequestTopic) (found []fou
 	return found
 }
 
-// findByName looks up each name of a request once, after it has created the missing topics.
+// findByName looks up the topic names of a Metadata request, skipping duplicates. If auto-creation is allowed, it first
+// creates the missing topics.
 func (s *session) findByName(r *kmsg.MetadataRequest) (found []foundTopic) {
 	names := make([]string, len(r.Topics))
 	for i := range r.Topics {
@@ -129,7 +143,8 @@ func (s *session) findByName(r *kmsg.MetadataRequest) (found []foundTopic) {
 	return found
 }
 
-// lookUpTopic is like [broker.Caller.Topic], but tells an invalid name from an unknown one.
+// lookUpTopic returns the named topic, or the error that Kafka clients expect in metadata: an illegal name is
+// distinguished from an unknown topic, and overload becomes the retriable LEADER_NOT_AVAILABLE.
 func lookUpTopic(c *broker.Caller, name string) (broker.Topic, error) {
 	t, err := c.Topic(name)
 	switch {
@@ -141,23 +156,23 @@ func lookUpTopic(c *broker.Caller, name string) (broker.Topic, error) {
 	return t, err
 }
 
-// describeFound adds the topics that the request names.
-func describeFound(c *broker.Caller, b *brokers, found []foundTopic, a *kmsg.MetadataResponse) error {
+// describeFound adds the given topics to a Metadata response, after reserving memory for them.
+func describeFound(c *broker.Caller, b *brokers, found []foundTopic, resp *kmsg.MetadataResponse) error {
 	size := 0
 	for _, f := range found {
 		size += metadataMemory(orEmpty(f.name), f.partitions)
 	}
-	if err := c.Meter.Take(min(size, c.Meter.FreeSpace())); err != nil {
+	if err := c.Meter.Take(min(size, c.Meter.Remaining())); err != nil {
 		return err
 	}
 	for _, f := range found {
-		a.Topics = append(a.Topics, b.describe(f))
+		resp.Topics = append(resp.Topics, b.describe(f))
 	}
 	return nil
 }
 
-// describeAll adds all topics that the caller may describe.
-func describeAll(c *broker.Caller, b *brokers, a *kmsg.MetadataResponse) error {
+// describeAll adds every topic that the user may describe to a Metadata response.
+func describeAll(c *broker.Caller, b *brokers, resp *kmsg.MetadataResponse) error {
 	leave, err := c.Meter.EnterScan()
 	if err != nil {
 		return err
@@ -167,18 +182,23 @@ func describeAll(c *broker.Caller, b *brokers, a *kmsg.MetadataResponse) error {
 	for t := range c.Topics("") {
 		count, size = count+1, size+metadataMemory(t.Name, len(t.Partitions))
 	}
-	// --max-partitions bounds the answer, too. If it could be too large, a user with many topics could keep others from
-	// listing theirs.
-	if err := c.Meter.Take(min(size, c.Meter.FreeSpace())); err != nil {
+	// Cap the reservation instead of failing: --max-partitions already bounds the response. Otherwise, one user with
+	// many topics could keep other users from listing theirs.
+	if err := c.Meter.Take(min(size, c.Meter.Remaining())); err != nil {
 		return err
 	}
-	a.Topics = make([]kmsg.MetadataResponseTopic, 0, count)
+	resp.Topics = make([]kmsg.MetadataResponseTopic, 0, count)
 	for t := range c.Topics("") {
-		a.Topics = append(a.Topics, b.describe(foundTopic{name: &t.Name, id: c.TopicID(t), partitions: len(t.Partitions)}))
+		resp.Topics = append(resp.Topics, b.describe(foundTopic{
+			name:       &t.Name,
+			id:         c.TopicID(t),
+			partitions: len(t.Partitions),
+		}))
 	}
 	return nil
 }
 
+// metadataMemory estimates the bytes of memory needed to describe a topic in a response.
 func metadataMemory(name string, partitions int) int {
 	return topicMemory + limit.TextFactor*len(name) + partitions*partitionMemory
 }
@@ -191,29 +211,33 @@ func (b *brokers) describe(f foundTopic) kmsg.MetadataResponseTopic {
 	t.Partitions = make([]kmsg.MetadataResponseTopicPartition, f.partitions)
 	for i := range t.Partitions {
 		p := &t.Partitions[i]
-		p.ErrorCode, p.Partition, p.Leader, p.LeaderEpoch = code(b.unknown), int32(i), b.leader, b.epoch
+		p.ErrorCode, p.Partition, p.Leader, p.LeaderEpoch = code(b.leaderErr), int32(i), b.leader, b.epoch
 		p.Replicas, p.ISR, p.OfflineReplicas = b.voters, b.inSync, b.offline
 	}
 	return t
 }
 
-// autoCreate creates the topics that do not exist, as far as the caller may. It returns the reasons why it has not created some.
+// autoCreate creates those of the named topics that do not exist, if the user is allowed to. It returns, by topic name,
+// the error to report if a topic is still missing afterwards.
 func autoCreate(c *broker.Caller, names []string, partitions int) map[string]error {
 	var changes []broker.Change
 	for _, name := range names {
-		if _, err := c.Topic(name); errors.Is(err, errcode.UnknownTopic) && !wire.ReservedTopic(name) && len(changes) < api.MaxTopics {
+		_, err := c.Topic(name)
+		if errors.Is(err, errcode.UnknownTopic) && !wire.ReservedTopic(name) && len(changes) < api.MaxTopics {
 			changes = append(changes, broker.Change{Op: api.CreateTopic, Name: name, Partitions: uint32(partitions)})
 		}
 	}
 	failed := c.ChangeTopics(changes, false)
 	refused := map[string]error{}
-	if slices.Contains(names, wire.OffsetsTopic) && c.Allows(api.PermissionDescribe, wire.OffsetsTopic) && c.CreateOffsetsTopic() != nil {
-		refused[wire.OffsetsTopic] = kerr.LeaderNotAvailable // monitors of lag need it before the first group does
+	// Lag monitors need the offsets topic even before the first group does.
+	wantsOffsets := slices.Contains(names, wire.OffsetsTopic) && c.Allows(api.PermissionDescribe, wire.OffsetsTopic)
+	if wantsOffsets && c.CreateOffsetsTopic() != nil {
+		refused[wire.OffsetsTopic] = kerr.LeaderNotAvailable
 	}
 	for _, ch := range changes {
 		refused[ch.Name] = ch.Err
 		if errors.Is(ch.Err, failed) || ch.Err == nil || errors.Is(ch.Err, errcode.TopicExists) {
-			refused[ch.Name] = kerr.LeaderNotAvailable // if this node lacks the topic, clients try again
+			refused[ch.Name] = kerr.LeaderNotAvailable // clients retry if this node does not have the topic yet
 		}
 	}
 	return refused

@@ -13,23 +13,25 @@ import (
 	"github.com/zue-log/zue/server/internal/groups"
 )
 
-// OffsetCommit stores offsets of a group, in one entry. Right: read on the group, and on each topic.
+// OffsetCommit stores a group's offsets atomically, in one log entry. Required permission: read on the group, and on
+// each topic.
 //
-//   - While a group has members, only they may commit, in the current generation. With the consumer protocol, an earlier epoch
-//     is enough for the partitions that the member has held since then (KIP-1251).
-//   - Version 0 is a commit by no member. Kafka has stored these in ZooKeeper.
+//   - While a group has members, only they may commit, in the current generation. With the consumer protocol, an
+//     earlier epoch is enough for the partitions that the member has held since then (KIP-1251).
+//   - Version 0 is treated as a commit from outside the group. Kafka stored such commits in ZooKeeper.
 //   - The timestamps of version 1 are ignored.
 func init() {
 	register(requestType{
-		key: kmsg.OffsetCommit, min: 0, max: 10, answer: reply(offsetCommit), streaming: true,
+		key: kmsg.OffsetCommit, min: 0, max: 10, handle: reply(offsetCommit), streaming: true,
 		layout: []field{
 			text, fixed(4).since(1), text.since(1), text.since(7), fixed(8).since(2).until(4),
-			structs(text.until(9), fixed(16).since(10), structs(fixed(12), fixed(8).since(1).until(1), fixed(4).since(6), text)),
+			structs(text.until(9), fixed(16).since(10),
+				structs(fixed(12), fixed(8).since(1).until(1), fixed(4).since(6), text)),
 		},
 	})
 }
 
-func offsetCommit(s *session, r *kmsg.OffsetCommitRequest, a *kmsg.OffsetCommitResponse) error {
+func offsetCommit(s *session, r *kmsg.OffsetCommitRequest, resp *kmsg.OffsetCommitResponse) error {
 	var offsets []coordinator.Offset
 	for _, t := range r.Topics {
 		for _, p := range t.Partitions {
@@ -38,7 +40,9 @@ func offsetCommit(s *session, r *kmsg.OffsetCommitRequest, a *kmsg.OffsetCommitR
 			offsets = append(offsets, coordinator.Offset{Partition: ref, Offset: o})
 		}
 	}
-	commit := groups.CommitRequest{Sender: groups.Sender{ID: r.MemberID, Instance: r.InstanceID, Generation: r.Generation}}
+	commit := groups.CommitRequest{
+		Sender: groups.Sender{ID: r.MemberID, Instance: r.InstanceID, Generation: r.Generation},
+	}
 	if r.RetentionTimeMillis != -1 {
 		commit.Retention = &r.RetentionTimeMillis
 	}
@@ -47,7 +51,8 @@ func offsetCommit(s *session, r *kmsg.OffsetCommitRequest, a *kmsg.OffsetCommitR
 		s.committedTo = r.Group
 	}
 	for _, t := range r.Topics {
-		if len(t.Partitions) == 0 && refused == nil && s.mayRead(partitionRef(r.Version >= offsetsByID, t.Topic, t.TopicID, 0)) {
+		if len(t.Partitions) == 0 && refused == nil &&
+			s.mayRead(partitionRef(r.Version >= offsetsByID, t.Topic, t.TopicID, 0)) {
 			continue
 		}
 		topic := kmsg.OffsetCommitResponseTopic{Topic: t.Topic, TopicID: t.TopicID}
@@ -56,9 +61,12 @@ func offsetCommit(s *session, r *kmsg.OffsetCommitRequest, a *kmsg.OffsetCommitR
 			if r.Version < 9 && (errors.Is(err, errcode.UnknownGroup) || errors.Is(err, errcode.StaleEpoch)) {
 				err = errcode.IllegalGeneration
 			}
-			topic.Partitions = append(topic.Partitions, kmsg.OffsetCommitResponseTopicPartition{Partition: p.Partition, ErrorCode: code(err)})
+			topic.Partitions = append(topic.Partitions, kmsg.OffsetCommitResponseTopicPartition{
+				Partition: p.Partition,
+				ErrorCode: code(err),
+			})
 		}
-		a.Topics, offsets = append(a.Topics, topic), offsets[len(t.Partitions):]
+		resp.Topics, offsets = append(resp.Topics, topic), offsets[len(t.Partitions):]
 	}
 	return nil
 }
@@ -66,8 +74,8 @@ func offsetCommit(s *session, r *kmsg.OffsetCommitRequest, a *kmsg.OffsetCommitR
 // offsetsByID is the first version of OffsetCommit and OffsetFetch that has the ids of topics instead of their names.
 const offsetsByID = 10
 
-// mayRead reports whether a partition exists, and the client may read it. Kafka leaves the topic of such a partition out of an
-// answer about offsets if the request names none of its partitions.
+// mayRead reports whether the partition exists and the user may read it. The offset requests use it to match Kafka,
+// which omits a topic from the response if the topic is readable and the request lists no partitions for it.
 func (s *session) mayRead(p broker.PartitionRef) bool {
 	_, err := s.caller.Resolve(api.PermissionRead, &p)
 	return err == nil

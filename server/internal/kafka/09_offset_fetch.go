@@ -12,35 +12,40 @@ import (
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
-// OffsetFetch returns some or all offsets of groups. Right: describe on each group, and on each topic.
+// OffsetFetch returns some or all offsets of groups. Required permission: describe on each group, and on each topic.
 //
 //   - A partition without an offset, or an unknown one, has the offset -1.
 //   - A member of a group with the consumer protocol must name its current epoch, or none.
-//   - Version 0 is like version 1. Kafka has read its offsets from ZooKeeper.
+//   - Version 0 is treated like version 1. Kafka served version 0 from ZooKeeper.
 func init() {
 	topics := structs(text.until(9), fixed(16).since(10), values(fixed(4)))
 	register(requestType{
-		key: kmsg.OffsetFetch, min: 0, max: 10, answer: reply(offsetFetch),
-		layout: []field{text.until(7), topics.until(7), structs(text, text.since(9), fixed(4).since(9), topics).since(8), fixed(1).since(7)},
+		key: kmsg.OffsetFetch, min: 0, max: 10, handle: reply(offsetFetch),
+		layout: []field{
+			text.until(7),
+			topics.until(7),
+			structs(text, text.since(9), fixed(4).since(9), topics).since(8),
+			fixed(1).since(7),
+		},
 	})
 }
 
-func offsetFetch(s *session, r *kmsg.OffsetFetchRequest, a *kmsg.OffsetFetchResponse) error {
+func offsetFetch(s *session, r *kmsg.OffsetFetchRequest, resp *kmsg.OffsetFetchResponse) error {
 	if r.Version < 8 {
-		return s.fetchOneGroup(r, a)
+		return s.fetchOneGroup(r, resp)
 	}
 	for i := range r.Groups {
 		out, err := s.fetchGroup(r, &r.Groups[i])
 		if err != nil {
 			return err
 		}
-		a.Groups = append(a.Groups, out)
+		resp.Groups = append(resp.Groups, out)
 	}
 	return nil
 }
 
-// fetchOneGroup answers the versions that have one group.
-func (s *session) fetchOneGroup(r *kmsg.OffsetFetchRequest, a *kmsg.OffsetFetchResponse) error {
+// fetchOneGroup handles OffsetFetch before version 8, in which a request names a single group.
+func (s *session) fetchOneGroup(r *kmsg.OffsetFetchRequest, resp *kmsg.OffsetFetchResponse) error {
 	in := kmsg.OffsetFetchRequestGroup{Group: r.Group}
 	if r.Topics != nil {
 		in.Topics = make([]kmsg.OffsetFetchRequestGroupTopic, len(r.Topics))
@@ -49,26 +54,35 @@ func (s *session) fetchOneGroup(r *kmsg.OffsetFetchRequest, a *kmsg.OffsetFetchR
 		in.Topics[i].Topic, in.Topics[i].Partitions = t.Topic, t.Partitions
 	}
 	out, err := s.fetchGroup(r, &in)
-	a.ErrorCode = out.ErrorCode
+	resp.ErrorCode = out.ErrorCode
 	for _, t := range out.Topics {
-		topic := kmsg.OffsetFetchResponseTopic{Topic: t.Topic, Partitions: make([]kmsg.OffsetFetchResponseTopicPartition, len(t.Partitions))}
+		topic := kmsg.OffsetFetchResponseTopic{
+			Topic:      t.Topic,
+			Partitions: make([]kmsg.OffsetFetchResponseTopicPartition, len(t.Partitions)),
+		}
 		for i, p := range t.Partitions {
 			topic.Partitions[i] = kmsg.OffsetFetchResponseTopicPartition(p)
 		}
-		a.Topics = append(a.Topics, topic)
+		resp.Topics = append(resp.Topics, topic)
 	}
 	return err
 }
 
-// noOffset is the answer for a partition without an offset.
+// noOffset is what OffsetFetch returns for a partition without a committed offset.
 var noOffset = groups.Offset{Next: -1, Epoch: -1}
 
-// fetchGroup returns the answer for one group. The error is that of the meter.
-func (s *session) fetchGroup(r *kmsg.OffsetFetchRequest, in *kmsg.OffsetFetchRequestGroup) (out kmsg.OffsetFetchResponseGroup, err error) {
+// fetchGroup returns one group's part of an OffsetFetch response, including any error codes. It returns an error only
+// if memory for the response cannot be reserved.
+func (s *session) fetchGroup(
+	r *kmsg.OffsetFetchRequest, in *kmsg.OffsetFetchRequestGroup,
+) (out kmsg.OffsetFetchResponseGroup, err error) {
 	var offsets []coordinator.Offset
 	for _, t := range in.Topics {
 		for _, p := range t.Partitions {
-			offsets = append(offsets, coordinator.Offset{Partition: partitionRef(r.Version >= offsetsByID, t.Topic, t.TopicID, p), Offset: noOffset})
+			offsets = append(offsets, coordinator.Offset{
+				Partition: partitionRef(r.Version >= offsetsByID, t.Topic, t.TopicID, p),
+				Offset:    noOffset,
+			})
 		}
 	}
 	var sender *groups.Sender
@@ -83,13 +97,13 @@ func (s *session) fetchGroup(r *kmsg.OffsetFetchRequest, in *kmsg.OffsetFetchReq
 		refused = s.options.Coordinator.Fetch(&s.caller, in.Group, sender, offsets)
 	}
 	if errors.Is(refused, errcode.CoordinatorUnavailable) {
-		refused = errcode.NotCoordinator // clients do not expect the other error
+		refused = errcode.NotCoordinator // clients do not expect COORDINATOR_NOT_AVAILABLE here
 	}
 	out.Group, out.ErrorCode = in.Group, code(refused)
 	if err != nil || refused != nil && r.Version >= 2 {
 		return out, err
 	}
-	size := 0 // of the strings in the answer
+	size := 0 // of the strings in the response
 	for _, t := range in.Topics {
 		topic := kmsg.OffsetFetchResponseGroupTopic{Topic: t.Topic, TopicID: t.TopicID}
 		for i, p := range t.Partitions {
@@ -107,12 +121,15 @@ func (s *session) fetchGroup(r *kmsg.OffsetFetchRequest, in *kmsg.OffsetFetchReq
 			})
 			size += len(o.Metadata)
 		}
-		out.Topics, offsets, size = append(out.Topics, topic), offsets[len(t.Partitions):], size+len(t.Topic)
+		out.Topics = append(out.Topics, topic)
+		offsets = offsets[len(t.Partitions):]
+		size += len(t.Topic)
 	}
 	return out, s.Meter.Take(limit.GrowthFactor * size)
 }
 
-// topicsOf returns the topics of a request for these offsets, which are sorted by topic.
+// topicsOf builds the topic list of an OffsetFetch request that asks for exactly the given offsets, which must be
+// sorted by topic. It lets a request for all of a group's offsets be handled like one that lists them.
 func (s *session) topicsOf(offsets []coordinator.Offset) (topics []kmsg.OffsetFetchRequestGroupTopic) {
 	for i := range offsets {
 		p := &offsets[i].Partition

@@ -13,22 +13,33 @@ import (
 	"github.com/zue-log/zue/server/internal/groups"
 )
 
-// JoinGroup lets a member take part in the next generation of a group. Right: read on the group.
+// JoinGroup lets a member take part in the next generation of a group. Required permission: read on the group.
 //
-//   - The answer follows when all members have joined. The group's leader gets all members.
+//   - The response is sent once all members have joined. The group's leader gets the list of members.
 //   - A static member that restarts with other topics causes a rebalance. In Kafka, it keeps its old partitions.
-//   - A consumer group responds at once (docs/internals/mixed-groups.md). Unlike in Kafka, the member then needs describe on its topics.
+//   - If the group uses the consumer protocol (KIP-848), the response is immediate (docs/internals/mixed-groups.md).
+//     Unlike in Kafka, the member then needs the describe permission on its topics.
 func init() {
 	register(requestType{
-		key: kmsg.JoinGroup, min: 0, max: 9, answer: reply(joinGroup),
-		layout: []field{text, fixed(4), fixed(4).since(1), text, text.since(5), text, structs(text, blob), text.since(8)},
+		key: kmsg.JoinGroup, min: 0, max: 9, handle: reply(joinGroup),
+		layout: []field{
+			text,
+			fixed(4),
+			fixed(4).since(1),
+			text,
+			text.since(5),
+			text,
+			structs(text, blob),
+			text.since(8),
+		},
 	})
 }
 
-func joinGroup(s *session, r *kmsg.JoinGroupRequest, a *kmsg.JoinGroupResponse) error {
+func joinGroup(s *session, r *kmsg.JoinGroupRequest, resp *kmsg.JoinGroupResponse) error {
 	p := groups.Profile{
-		Instance: r.InstanceID, ClientID: s.client, ClientHost: s.clientHost(),
-		Session: time.Duration(r.SessionTimeoutMillis) * time.Millisecond, Rebalance: time.Duration(r.RebalanceTimeoutMillis) * time.Millisecond,
+		Instance: r.InstanceID, ClientID: s.clientID, ClientHost: s.clientHost(),
+		Session:   time.Duration(r.SessionTimeoutMillis) * time.Millisecond,
+		Rebalance: time.Duration(r.RebalanceTimeoutMillis) * time.Millisecond,
 	}
 	if r.Version == 0 {
 		p.Rebalance = p.Session
@@ -37,7 +48,13 @@ func joinGroup(s *session, r *kmsg.JoinGroupRequest, a *kmsg.JoinGroupResponse) 
 		p.Protocols = append(p.Protocols, groups.Protocol{Name: o.Name, Metadata: slices.Clone(o.Metadata)})
 	}
 	group, member := r.Group, r.MemberID
-	join := groups.JoinRequest{Profile: p, Member: member, Type: r.ProtocolType, Confirm: r.Version >= 4, CanSkip: r.Version >= 9}
+	join := groups.JoinRequest{
+		Profile: p,
+		Member:  member,
+		Type:    r.ProtocolType,
+		Confirm: r.Version >= 4,
+		CanSkip: r.Version >= 9,
+	}
 	out, refused := awaitGroup(s, r, s.options.Coordinator.Join(&s.caller, group, join))
 	if refused == nil && out.Member == out.Leader {
 		described, err := s.options.Coordinator.Describe(&s.caller, group)
@@ -50,28 +67,34 @@ func joinGroup(s *session, r *kmsg.JoinGroupRequest, a *kmsg.JoinGroupResponse) 
 			members, refused = nil, errcode.Rebalancing
 		}
 		for _, m := range members {
-			if !m.New { // otherwise it has come since the generation began
-				a.Members = append(a.Members, kmsg.JoinGroupResponseMember{MemberID: m.ID, InstanceID: m.Instance, ProtocolMetadata: m.Metadata})
+			if !m.New { // skip members that joined after the generation began
+				resp.Members = append(resp.Members, kmsg.JoinGroupResponseMember{
+					MemberID:         m.ID,
+					InstanceID:       m.Instance,
+					ProtocolMetadata: m.Metadata,
+				})
 			}
 		}
 	}
-	a.ErrorCode, a.Generation, a.MemberID = code(refused), -1, out.Member
+	resp.ErrorCode, resp.Generation, resp.MemberID = code(refused), -1, out.Member
 	if refused == nil {
-		a.Generation, a.LeaderID, a.SkipAssignment = out.Generation, out.Leader, out.Skip
-		a.ProtocolType, a.Protocol = &out.Type, orNull(out.Protocol)
-	} else if out.Member == "" && !errors.Is(refused, errcode.UnknownMember) && !errors.Is(refused, errcode.GroupForbidden) {
-		a.MemberID = member // some clients take their id from each answer
+		resp.Generation, resp.LeaderID, resp.SkipAssignment = out.Generation, out.Leader, out.Skip
+		resp.ProtocolType, resp.Protocol = &out.Type, orNull(out.Protocol)
+	} else if out.Member == "" && !errors.Is(refused, errcode.UnknownMember) &&
+		!errors.Is(refused, errcode.GroupForbidden) {
+		resp.MemberID = member // some clients take their id from each response
 	}
 	return nil
 }
 
-// clientHost returns the client's address as Kafka writes it in a member.
+// clientHost returns the client's IP address as Kafka shows it for a group member, such as "/10.0.0.1".
 func (s *session) clientHost() string {
 	host, _, _ := net.SplitHostPort(s.RemoteAddr().String())
 	return "/" + host
 }
 
-// awaitGroup frees the request, and waits for its answer.
+// awaitGroup waits for the coordinator's response to a JoinGroup or SyncGroup request. A rebalance can take long, so it
+// first zeroes the request and releases its memory.
 func awaitGroup[R, T any](s *session, request *R, pending *coordinator.Pending[T]) (T, error) {
 	*request = *new(R)
 	s.dropFrame()
@@ -79,7 +102,7 @@ func awaitGroup[R, T any](s *session, request *R, pending *coordinator.Pending[T
 	return pending.Wait(&s.caller)
 }
 
-// orNull returns a nullable string of a response.
+// orNull converts s to a nullable string of Kafka's protocol, in which "" becomes null.
 func orNull(s string) *string {
 	if s == "" {
 		return nil

@@ -6,12 +6,19 @@ import (
 	"github.com/zue-log/zue/server/internal/groups"
 )
 
-// Heartbeat keeps a member in its group, or tells it to join again. Right: read on the group.
+// Heartbeat keeps a member in its group, or tells it to join again. Required permission: read on the group.
 func init() {
-	register(requestType{key: kmsg.Heartbeat, min: 0, max: 4, answer: reply(heartbeat), layout: []field{text, fixed(4), text, text.since(3)}})
+	register(requestType{
+		key: kmsg.Heartbeat, min: 0, max: 4, handle: reply(heartbeat),
+		layout: []field{text, fixed(4), text, text.since(3)},
+	})
 }
 
-func heartbeat(s *session, r *kmsg.HeartbeatRequest, a *kmsg.HeartbeatResponse) error {
-	a.ErrorCode = code(s.options.Coordinator.Heartbeat(&s.caller, r.Group, groups.Sender{ID: r.MemberID, Instance: r.InstanceID, Generation: r.Generation}))
+func heartbeat(s *session, r *kmsg.HeartbeatRequest, resp *kmsg.HeartbeatResponse) error {
+	resp.ErrorCode = code(s.options.Coordinator.Heartbeat(&s.caller, r.Group, groups.Sender{
+		ID:         r.MemberID,
+		Instance:   r.InstanceID,
+		Generation: r.Generation,
+	}))
 	return nil
 }

@@ -6,15 +6,15 @@ import (
 	"github.com/zue-log/zue/server/internal/groups"
 )
 
-// LeaveGroup removes members from a group. Right: read on the group.
+// LeaveGroup removes members from a group. Required permission: read on the group.
 func init() {
 	register(requestType{
-		key: kmsg.LeaveGroup, min: 0, max: 5, answer: reply(leaveGroup),
+		key: kmsg.LeaveGroup, min: 0, max: 5, handle: reply(leaveGroup),
 		layout: []field{text, text.until(2), structs(text, text, text.since(5)).since(3)},
 	})
 }
 
-func leaveGroup(s *session, r *kmsg.LeaveGroupRequest, a *kmsg.LeaveGroupResponse) error {
+func leaveGroup(s *session, r *kmsg.LeaveGroupRequest, resp *kmsg.LeaveGroupResponse) error {
 	single := r.Version < 3
 	if single {
 		r.Members = []kmsg.LeaveGroupRequestMember{{MemberID: r.MemberID}}
@@ -27,12 +27,16 @@ func leaveGroup(s *session, r *kmsg.LeaveGroupRequest, a *kmsg.LeaveGroupRespons
 	if err == nil && single {
 		err = refused[0]
 	}
-	a.ErrorCode = code(err)
+	resp.ErrorCode = code(err)
 	if err != nil {
 		return nil
 	}
 	for i, m := range r.Members {
-		a.Members = append(a.Members, kmsg.LeaveGroupResponseMember{MemberID: m.MemberID, InstanceID: m.InstanceID, ErrorCode: code(refused[i])})
+		resp.Members = append(resp.Members, kmsg.LeaveGroupResponseMember{
+			MemberID:   m.MemberID,
+			InstanceID: m.InstanceID,
+			ErrorCode:  code(refused[i]),
+		})
 	}
 	return nil
 }

@@ -9,20 +9,20 @@ import (
 	"github.com/zue-log/zue/server/internal/groups"
 )
 
-// SyncGroup returns a member's assignment. Right: read on the group.
+// SyncGroup returns a member's assignment. Required permission: read on the group.
 //
 //   - The group's leader sends the assignments of all members. The other members wait for it.
 //   - A member that does not send this request within the rebalance timeout is removed.
 func init() {
 	register(requestType{
-		key: kmsg.SyncGroup, min: 0, max: 5, answer: reply(syncGroup),
+		key: kmsg.SyncGroup, min: 0, max: 5, handle: reply(syncGroup),
 		layout: []field{text, fixed(4), text, text.since(3), text.since(5), text.since(5), structs(text, blob)},
 	})
 }
 
-func syncGroup(s *session, r *kmsg.SyncGroupRequest, a *kmsg.SyncGroupResponse) error {
+func syncGroup(s *session, r *kmsg.SyncGroupRequest, resp *kmsg.SyncGroupResponse) error {
 	if r.Version >= 5 && (r.ProtocolType == nil || r.Protocol == nil) {
-		a.ErrorCode = code(errcode.InconsistentProtocol)
+		resp.ErrorCode = code(errcode.InconsistentProtocol)
 		return nil
 	}
 	sync := groups.SyncRequest{
@@ -33,9 +33,9 @@ func syncGroup(s *session, r *kmsg.SyncGroupRequest, a *kmsg.SyncGroupResponse) 
 		sync.Assignments[o.MemberID] = slices.Clone(o.MemberAssignment)
 	}
 	out, err := awaitGroup(s, r, s.options.Coordinator.Sync(&s.caller, r.Group, sync))
-	a.ErrorCode = code(err)
+	resp.ErrorCode = code(err)
 	if err == nil {
-		a.ProtocolType, a.Protocol, a.MemberAssignment = &out.Type, &out.Protocol, out.Assignment
+		resp.ProtocolType, resp.Protocol, resp.MemberAssignment = &out.Type, &out.Protocol, out.Assignment
 	}
-	return s.Meter.Take(2 * len(a.MemberAssignment))
+	return s.Meter.Take(2 * len(resp.MemberAssignment))
 }

@@ -6,15 +6,19 @@ import (
 	"github.com/zue-log/zue/server/internal/groups"
 )
 
-// DescribeGroups describes classic groups with their members. Right: describe on each group.
+// DescribeGroups describes classic groups with their members. Required permission: describe on each group.
 //
-//   - A group that does not exist, or has another protocol, is Dead. From version 6 on, that is an error.
+//   - A group that does not exist or is not a classic group is reported as Dead. From version 6 on, it also gets an
+//     error.
 //   - Only a stable group shows its protocol, and the metadata of its members.
 func init() {
-	register(requestType{key: kmsg.DescribeGroups, min: 0, max: 6, answer: reply(describeGroups), layout: []field{values(text), fixed(1).since(3)}})
+	register(requestType{
+		key: kmsg.DescribeGroups, min: 0, max: 6, handle: reply(describeGroups),
+		layout: []field{values(text), fixed(1).since(3)},
+	})
 }
 
-func describeGroups(s *session, r *kmsg.DescribeGroupsRequest, a *kmsg.DescribeGroupsResponse) error {
+func describeGroups(s *session, r *kmsg.DescribeGroupsRequest, resp *kmsg.DescribeGroupsResponse) error {
 	all, err := s.options.Coordinator.Describe(&s.caller, r.Groups...)
 	for _, d := range all {
 		out := kmsg.NewDescribeGroupsResponseGroup()
@@ -31,14 +35,18 @@ func describeGroups(s *session, r *kmsg.DescribeGroupsRequest, a *kmsg.DescribeG
 		}
 		for _, m := range d.Members {
 			member := kmsg.DescribeGroupsResponseGroupMember{
-				MemberID: m.ID, InstanceID: m.Instance, ClientID: m.ClientID, ClientHost: m.ClientHost, MemberAssignment: m.Assignment,
+				MemberID:         m.ID,
+				InstanceID:       m.Instance,
+				ClientID:         m.ClientID,
+				ClientHost:       m.ClientHost,
+				MemberAssignment: m.Assignment,
 			}
 			if d.State == groups.Stable {
 				out.Protocol, member.ProtocolMetadata = d.Protocol, m.Metadata
 			}
 			out.Members = append(out.Members, member)
 		}
-		a.Groups = append(a.Groups, out)
+		resp.Groups = append(resp.Groups, out)
 	}
 	return err
 }

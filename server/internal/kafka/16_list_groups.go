@@ -11,18 +11,21 @@ import (
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
-// ListGroups lists the groups that this node coordinates, and on which the client has the right describe.
-// The same right on the cluster shows all groups.
+// ListGroups lists the groups that this node coordinates and that the user may describe. A user with the describe
+// permission on the cluster sees all groups.
 //
-//   - Clients ask all nodes, so a follower answers with an empty list.
+//   - Clients ask all nodes, so a follower responds with an empty list.
 func init() {
-	register(requestType{key: kmsg.ListGroups, min: 0, max: 5, answer: reply(listGroups), layout: []field{values(text).since(4), values(text).since(5)}})
+	register(requestType{
+		key: kmsg.ListGroups, min: 0, max: 5, handle: reply(listGroups),
+		layout: []field{values(text).since(4), values(text).since(5)},
+	})
 }
 
-func listGroups(s *session, r *kmsg.ListGroupsRequest, a *kmsg.ListGroupsResponse) error {
+func listGroups(s *session, r *kmsg.ListGroupsRequest, resp *kmsg.ListGroupsResponse) error {
 	all, err := s.options.Coordinator.List(&s.caller)
 	if errors.Is(err, errcode.NotCoordinator) {
-		a.ErrorCode = s.codeWithoutList()
+		resp.ErrorCode = s.codeWithoutList()
 		return nil
 	}
 	if err != nil {
@@ -37,10 +40,11 @@ func listGroups(s *session, r *kmsg.ListGroupsRequest, a *kmsg.ListGroupsRespons
 	}
 	size := 0
 	for _, d := range all {
-		wantedType, wantedState := len(types) == 0 || types[d.Kind.String()], len(states) == 0 || states[strings.ToLower(string(d.State))]
+		wantedType := len(types) == 0 || types[d.Kind.String()]
+		wantedState := len(states) == 0 || states[strings.ToLower(string(d.State))]
 		if wantedType && wantedState {
 			size += len(d.Name) + len(d.Type)
-			a.Groups = append(a.Groups, kmsg.ListGroupsResponseGroup{
+			resp.Groups = append(resp.Groups, kmsg.ListGroupsResponseGroup{
 				Group: d.Name, ProtocolType: d.Type, GroupState: string(d.State), GroupType: d.Kind.String(),
 			})
 		}
@@ -48,9 +52,11 @@ func listGroups(s *session, r *kmsg.ListGroupsRequest, a *kmsg.ListGroupsRespons
 	return s.Meter.Take(limit.GrowthFactor * size)
 }
 
-// codeWithoutList returns the code for a list that the coordinator could not give. It is 0 on a follower, whose list is empty.
+// codeWithoutList returns the error code for ListGroups or ListTransactions on a node that is not acting as the
+// coordinator. A follower succeeds with an empty list. If there is no leader, or this node is the leader but its
+// coordinator is not ready, the client must retry.
 func (s *session) codeWithoutList() int16 {
-	if s.brokers().unknown != nil || s.caller.CheckLeader() == nil {
+	if s.brokers().leaderErr != nil || s.caller.CheckLeader() == nil {
 		return kerr.CoordinatorLoadInProgress.Code // clients try again
 	}
 	return 0

@@ -10,23 +10,26 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ApiVersions lists the supported requests and features. Right: none.
+// ApiVersions lists the supported requests and features. Required permission: none.
 //
-//   - An unknown version gets version 0 of the answer, with an error. The client then tries one of the versions in it.
-//   - A client that expects another cluster or node at this address is told to look for the cluster again.
+//   - An unsupported version gets a version 0 response with an error and the supported range, so that the client can
+//     retry.
+//   - A client that expects another cluster or node at this address gets REBOOTSTRAP_REQUIRED.
 func init() {
 	register(requestType{
-		key: kmsg.ApiVersions, min: 0, max: 5, answer: reply(apiVersions), beforeAuth: true,
+		key: kmsg.ApiVersions, min: 0, max: 5, handle: reply(apiVersions), beforeAuth: true,
 		layout: []field{text.since(3), text.since(3), text.since(5), fixed(4).since(5)},
 	})
 }
 
-// feature is one of Kafka's features (KIP-584), with the only level that Zue supports. Level 0 means that the feature is off.
+// feature is one of Kafka's features (KIP-584), with the only level that Zue supports. Level 0 means that the feature
+// is off.
 type feature struct {
 	name  string
 	level int16
 }
 
+// features lists the feature levels that ApiVersions advertises.
 var features = []feature{
 	{"eligible.leader.replicas.version", 0},
 	{"group.version", 1},
@@ -51,34 +54,42 @@ func Versions() (all []kmsg.ApiVersionsResponseApiKey) {
 	return all
 }
 
+// versions returns the supported versions of the request type, as ApiVersions lists them.
 func (a *requestType) versions() kmsg.ApiVersionsResponseApiKey {
 	return kmsg.ApiVersionsResponseApiKey{ApiKey: int16(a.key), MinVersion: a.min, MaxVersion: a.max}
 }
 
-func apiVersions(s *session, r *kmsg.ApiVersionsRequest, a *kmsg.ApiVersionsResponse) error {
-	a.FinalizedFeaturesEpoch = -1
-	if a.ErrorCode = code(s.checkClient(r)); a.ErrorCode != 0 {
+func apiVersions(s *session, r *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersionsResponse) error {
+	resp.FinalizedFeaturesEpoch = -1
+	if resp.ErrorCode = code(s.checkClient(r)); resp.ErrorCode != 0 {
 		return nil
 	}
-	a.ApiKeys, a.FinalizedFeaturesEpoch = Versions(), featuresEpoch
+	resp.ApiKeys, resp.FinalizedFeaturesEpoch = Versions(), featuresEpoch
 	for _, f := range features {
 		if f.level > 0 || r.Version >= 4 { // older clients fail on level 0
-			a.SupportedFeatures = append(a.SupportedFeatures,
+			resp.SupportedFeatures = append(resp.SupportedFeatures,
 				kmsg.ApiVersionsResponseSupportedFeature{Name: f.name, MinVersion: f.level, MaxVersion: f.level})
 		}
 		if f.level > 0 {
-			a.FinalizedFeatures = append(a.FinalizedFeatures,
-				kmsg.ApiVersionsResponseFinalizedFeature{Name: f.name, MinVersionLevel: f.level, MaxVersionLevel: f.level})
+			resp.FinalizedFeatures = append(resp.FinalizedFeatures,
+				kmsg.ApiVersionsResponseFinalizedFeature{
+					Name:            f.name,
+					MinVersionLevel: f.level,
+					MaxVersionLevel: f.level,
+				})
 		}
 	}
 	return nil
 }
 
-// checkClient checks what a client says about itself, and about the node that it expects.
+// checkClient validates the software name and version in an ApiVersions request, and checks that the client has reached
+// the cluster and node that it expects. It also records whether the client is librdkafka.
 func (s *session) checkClient(r *kmsg.ApiVersionsRequest) error {
-	s.librdkafka = strings.Contains(r.ClientSoftwareName, "rdkafka") || strings.HasPrefix(r.ClientSoftwareName, "confluent-kafka")
+	s.librdkafka = strings.Contains(r.ClientSoftwareName, "rdkafka") ||
+		strings.HasPrefix(r.ClientSoftwareName, "confluent-kafka")
 	switch {
-	case r.Version >= 3 && !(validSoftware.MatchString(r.ClientSoftwareName) && validSoftware.MatchString(r.ClientSoftwareVersion)):
+	case r.Version >= 3 &&
+		!(validSoftware.MatchString(r.ClientSoftwareName) && validSoftware.MatchString(r.ClientSoftwareVersion)):
 		return kerr.InvalidRequest
 	case r.Version >= 5 && (r.ClusterID == nil) != (r.NodeID == -1):
 		return kerr.InvalidRequest
@@ -92,12 +103,15 @@ func (s *session) checkClient(r *kmsg.ApiVersionsRequest) error {
 	return nil
 }
 
-// refuseVersions answers a request with an unknown version.
+// refuseVersions responds to an ApiVersions request of an unsupported version, listing the versions to retry with.
 func (s *session) refuseVersions() error {
 	if err := s.AwaitResponses(); err != nil {
 		return err
 	}
 	own := apis[kmsg.ApiVersions].versions()
-	s.respond(&kmsg.ApiVersionsResponse{ErrorCode: kerr.UnsupportedVersion.Code, ApiKeys: []kmsg.ApiVersionsResponseApiKey{own}})
+	s.respond(&kmsg.ApiVersionsResponse{
+		ErrorCode: kerr.UnsupportedVersion.Code,
+		ApiKeys:   []kmsg.ApiVersionsResponseApiKey{own},
+	})
 	return nil
 }

@@ -16,21 +16,27 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// CreateTopics creates topics. Right: create on each topic. The answer has their settings if the client may describe them.
+// CreateTopics creates topics. Required permission: create on each topic. The response has their settings if the client
+// may describe them.
 //
-//   - All topics of a request share one entry. validate_only makes the same checks.
-//   - Each voter has a copy of each partition, so any replication factor up to their number is accepted, and any assignment to them.
+//   - All topics of a request are changed in one log entry. validate_only makes the same checks.
+//   - Every voter replicates every partition, so any replication factor up to the number of voters is accepted, as is
+//     any assignment to voters.
 func init() {
 	register(requestType{
-		key: kmsg.CreateTopics, min: 0, max: 7, answer: reply(createTopics),
-		layout: []field{structs(text, fixed(6), structs(fixed(4), values(fixed(4))), structs(text, text)), fixed(4), fixed(1).since(1)},
+		key: kmsg.CreateTopics, min: 0, max: 7, handle: reply(createTopics),
+		layout: []field{
+			structs(text, fixed(6), structs(fixed(4), values(fixed(4))), structs(text, text)),
+			fixed(4),
+			fixed(1).since(1),
+		},
 	})
 }
 
-// createdMemory is the memory, in bytes, for the settings of a topic in the answer.
+// createdMemory is the memory, in bytes, reserved for each topic's settings in a CreateTopics response.
 const createdMemory = 5 << 10
 
-func createTopics(s *session, r *kmsg.CreateTopicsRequest, a *kmsg.CreateTopicsResponse) error {
+func createTopics(s *session, r *kmsg.CreateTopicsRequest, resp *kmsg.CreateTopicsResponse) error {
 	topics, repeated := withoutRepeats(r.Topics, func(t *kmsg.CreateTopicsRequestTopic) string { return t.Topic })
 	b, changes := s.brokers(), make([]broker.Change, len(topics))
 	if r.Version >= 5 {
@@ -44,9 +50,9 @@ func createTopics(s *session, r *kmsg.CreateTopicsRequest, a *kmsg.CreateTopicsR
 			changes[i].Err = errRepeated
 		}
 	}
-	_ = s.caller.ChangeTopics(changes, r.ValidateOnly) // each change has the error
+	_ = s.caller.ChangeTopics(changes, r.ValidateOnly) // errors are stored in each change
 	defaults := s.caller.DefaultSettings()
-	slices.SortFunc(defaults, func(a, b broker.Setting) int { return strings.Compare(a.Name, b.Name) })
+	slices.SortFunc(defaults, func(resp, b broker.Setting) int { return strings.Compare(resp.Name, b.Name) })
 	for i := range changes {
 		c, out := &changes[i], kmsg.NewCreateTopicsResponseTopic()
 		out.Topic, out.Configs = c.Name, []kmsg.CreateTopicsResponseTopicConfig{}
@@ -59,12 +65,13 @@ func createTopics(s *session, r *kmsg.CreateTopicsRequest, a *kmsg.CreateTopicsR
 			out.TopicID, out.Configs = s.createdID(c.Name, r.ValidateOnly), createdConfigs(defaults, c.Settings)
 			out.NumPartitions, out.ReplicationFactor = int32(c.Partitions), int16(len(b.voters))
 		}
-		a.Topics = append(a.Topics, out)
+		resp.Topics = append(resp.Topics, out)
 	}
 	return nil
 }
 
-// creation returns the change that creates a topic.
+// creation converts one topic of a CreateTopics request to a [broker.Change]. Validation errors are stored in the
+// returned change.
 func (b *brokers) creation(in *kmsg.CreateTopicsRequestTopic, defaultPartitions int) broker.Change {
 	partitions, factor := int(in.NumPartitions), int(in.ReplicationFactor)
 	c := broker.Change{Op: api.CreateTopic, Name: in.Topic}
@@ -72,21 +79,24 @@ func (b *brokers) creation(in *kmsg.CreateTopicsRequestTopic, defaultPartitions 
 	case len(in.ReplicaAssignment) > 0:
 		partitions, c.Objection = len(in.ReplicaAssignment), b.checkNewAssignment(in)
 	case factor == 0 || factor < -1 || factor > len(b.voters) && (partitions > 0 || partitions == -1):
-		c.Objection = fmt.Errorf("%w: %s of a partition are impossible: the cluster has %s, and each voter has one copy",
+		c.Objection = fmt.Errorf(
+			"%w: %s of a partition are impossible: the cluster has %s, and each voter has one copy",
 			kerr.InvalidReplicationFactor, units.Count(factor, "copy"), units.Count(len(b.voters), "voter"))
 	case partitions == -1:
 		partitions = defaultPartitions
 	}
 	c.Partitions, c.Err = uint32(max(partitions, 0)), checkPartitions(partitions)
 	if in.Topic == quorumTopic {
-		c.Err = errcode.New(errcode.InvalidRequest, "Kafka's tools take this name for the log of the controllers: choose another one")
+		c.Err = errcode.New(errcode.InvalidRequest,
+			"Kafka's tools take this name for the log of the controllers: choose another one")
 	}
 	positions := map[string]int{}
 	for _, setting := range in.Configs {
 		at, seen := positions[setting.Name]
 		switch {
 		case setting.Value == nil:
-			c.Objection = errcode.New(errcode.InvalidSetting, "%s is null: leave it out to get the default", setting.Name)
+			c.Objection = errcode.New(errcode.InvalidSetting, "%s is null: leave it out to get the default",
+				setting.Name)
 		case seen: // the last value counts
 			c.Settings[at].Value = *setting.Value
 		default:
@@ -100,15 +110,18 @@ func (b *brokers) creation(in *kmsg.CreateTopicsRequestTopic, defaultPartitions 
 // checkNewAssignment checks the nodes that a client has chosen for the partitions of a new topic.
 func (b *brokers) checkNewAssignment(in *kmsg.CreateTopicsRequestTopic) error {
 	if in.NumPartitions != -1 || in.ReplicationFactor != -1 {
-		return errcode.New(errcode.InvalidRequest, "with a replica assignment, the number of partitions and the replication factor must be -1")
+		return errcode.New(errcode.InvalidRequest,
+			"with a replica assignment, the number of partitions and the replication factor must be -1")
 	}
 	assigned := make([]bool, len(in.ReplicaAssignment))
 	for _, p := range in.ReplicaAssignment {
 		if p.Partition < 0 || int(p.Partition) >= len(assigned) || assigned[p.Partition] {
-			return fmt.Errorf("%w: partition %d: must have each of 0 to %d once", kerr.InvalidReplicaAssignment, p.Partition, len(assigned)-1)
+			return fmt.Errorf("%w: partition %d: must have each of 0 to %d once", kerr.InvalidReplicaAssignment,
+				p.Partition, len(assigned)-1)
 		}
 		assigned[p.Partition] = true
-		if err := cmp.Or(b.checkAssignment(p.Replicas), checkSameCount(p.Replicas, in.ReplicaAssignment[0].Replicas)); err != nil {
+		err := cmp.Or(b.checkAssignment(p.Replicas), checkSameCount(p.Replicas, in.ReplicaAssignment[0].Replicas))
+		if err != nil {
 			return err
 		}
 	}
@@ -118,12 +131,14 @@ func (b *brokers) checkNewAssignment(in *kmsg.CreateTopicsRequestTopic) error {
 // checkSameCount checks that a partition has as many replicas as the first one in the request.
 func checkSameCount(replicas, first []int32) error {
 	if len(replicas) != len(first) {
-		return fmt.Errorf("%w: a partition has %d replicas, and another one %d", kerr.InvalidReplicaAssignment, len(first), len(replicas))
+		return fmt.Errorf("%w: a partition has %d replicas, and another one %d", kerr.InvalidReplicaAssignment,
+			len(first), len(replicas))
 	}
 	return nil
 }
 
-// createdID returns the id of a new topic, or zero if this node does not have it. After a dry run the id is random, as with Kafka.
+// createdID returns the id of a new topic, or zero if this node does not have it. After a dry run the id is random, as
+// with Kafka.
 func (s *session) createdID(name string, dryRun bool) (id broker.TopicID) {
 	if dryRun {
 		_, _ = rand.Read(id[:]) // it never fails
@@ -133,14 +148,17 @@ func (s *session) createdID(name string, dryRun bool) (id broker.TopicID) {
 	return s.caller.TopicID(t)
 }
 
-// createdConfigs returns the settings of a new topic. As with Kafka, its own ones are as the client has written them.
-func createdConfigs(defaults []broker.Setting, own []broker.SettingChange) []kmsg.CreateTopicsResponseTopicConfig {
+// createdConfigs returns all settings of a new topic for a CreateTopics response: the defaults, with the client's
+// overrides applied. As in Kafka, overrides are echoed exactly as the client wrote them.
+func createdConfigs(
+	defaults []broker.Setting, overrides []broker.SettingChange,
+) []kmsg.CreateTopicsResponseTopicConfig {
 	configs := make([]kmsg.CreateTopicsResponseTopicConfig, len(defaults))
 	for i := range defaults {
 		d := &defaults[i]
 		configs[i] = kmsg.CreateTopicsResponseTopicConfig{Name: d.Name, Value: &d.Value, Source: int8(defaultSource(d))}
-		if at := slices.IndexFunc(own, func(c broker.SettingChange) bool { return c.Name == d.Name }); at >= 0 {
-			configs[i].Value, configs[i].Source = &own[at].Value, int8(kmsg.ConfigSourceDynamicTopicConfig)
+		if at := slices.IndexFunc(overrides, func(c broker.SettingChange) bool { return c.Name == d.Name }); at >= 0 {
+			configs[i].Value, configs[i].Source = &overrides[at].Value, int8(kmsg.ConfigSourceDynamicTopicConfig)
 		}
 	}
 	return configs

@@ -8,25 +8,25 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// DeleteTopics deletes topics with their records, by name or by id. Right: delete on each topic.
+// DeleteTopics deletes topics with their records, by name or by id. Required permission: delete on each topic.
 //
-//   - All topics of a request share one entry.
+//   - All topics of a request are changed in one log entry.
 //   - The topic "default" and the reserved topics cannot be deleted.
 func init() {
 	register(requestType{
-		key: kmsg.DeleteTopics, min: 0, max: 6, answer: reply(deleteTopics),
+		key: kmsg.DeleteTopics, min: 0, max: 6, handle: reply(deleteTopics),
 		layout: []field{values(text).until(5), structs(text, fixed(16)).since(6), fixed(4)},
 	})
 }
 
-// deletedTopic is a topic as a request names it.
+// deletedTopic identifies a topic in a DeleteTopics request: by name if named is true, and otherwise by id.
 type deletedTopic struct {
 	name  string
 	named bool
 	id    broker.TopicID
 }
 
-func deleteTopics(s *session, r *kmsg.DeleteTopicsRequest, a *kmsg.DeleteTopicsResponse) error {
+func deleteTopics(s *session, r *kmsg.DeleteTopicsRequest, resp *kmsg.DeleteTopicsResponse) error {
 	var all []deletedTopic
 	for _, name := range r.TopicNames {
 		all = append(all, deletedTopic{name: name, named: true})
@@ -38,25 +38,27 @@ func deleteTopics(s *session, r *kmsg.DeleteTopicsRequest, a *kmsg.DeleteTopicsR
 		}
 		out := kmsg.DeleteTopicsResponseTopic{Topic: in.Topic, TopicID: in.TopicID}
 		out.ErrorCode, out.ErrorMessage = codeAndText(errNameOrID)
-		a.Topics = append(a.Topics, out)
+		resp.Topics = append(resp.Topics, out)
 	}
 	s.catchUp()
 	changes, responses := s.deletions(all)
-	_ = s.caller.ChangeTopics(changes, false) // each change has the error
+	_ = s.caller.ChangeTopics(changes, false) // errors are stored in each change
 	for i := range changes {
 		responses[i].ErrorCode, responses[i].ErrorMessage = changeError(changes[i].Err)
 	}
-	a.Topics = append(a.Topics, responses...)
+	resp.Topics = append(resp.Topics, responses...)
 	return nil
 }
 
 var errNameOrID = errcode.New(errcode.InvalidRequest, "a topic to delete must have either a name or an id")
 
-// deletions returns a change, and an answer without its error, for each different topic.
+// deletions returns two parallel slices with an element for each distinct topic in all: the change that deletes the
+// topic, and its part of the response. The caller fills in the error codes after applying the changes.
 func (s *session) deletions(all []deletedTopic) (changes []broker.Change, responses []kmsg.DeleteTopicsResponseTopic) {
 	topics, repeated := withoutRepeats(all, func(t *deletedTopic) deletedTopic { return *t })
 	for _, in := range topics {
-		c, out := broker.Change{Op: api.DeleteTopic, Name: in.name, ID: in.id}, kmsg.DeleteTopicsResponseTopic{TopicID: in.id}
+		c := broker.Change{Op: api.DeleteTopic, Name: in.name, ID: in.id}
+		out := kmsg.DeleteTopicsResponseTopic{TopicID: in.id}
 		if in.named {
 			out.Topic = &in.name
 		}
@@ -65,7 +67,7 @@ func (s *session) deletions(all []deletedTopic) (changes []broker.Change, respon
 		case repeated[*in]:
 			c.Err = errRepeated
 		case in.named:
-			t, c.Err = s.changedTopic(in.name)
+			t, c.Err = s.topicToChange(in.name)
 			out.TopicID = s.caller.TopicID(t)
 			if _, alsoByID := repeated[deletedTopic{id: out.TopicID}]; alsoByID {
 				c.Err = errRepeated

@@ -7,19 +7,22 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 )
 
-// DeleteRecords removes the records of partitions before an offset. Right: delete on each topic.
+// DeleteRecords removes the records of partitions before an offset. Required permission: delete on each topic.
 //
 //   - The offset -1 means the partition's end.
-//   - A topic that is only compacted refuses it, as in Kafka.
-//   - Only the leader answers.
+//   - As in Kafka, it fails for a topic whose cleanup.policy is only compact.
+//   - Only the leader serves it.
 func init() {
-	register(requestType{key: kmsg.DeleteRecords, min: 0, max: 2, answer: reply(deleteRecords), layout: []field{structs(text, structs(fixed(12))), fixed(4)}})
+	register(requestType{
+		key: kmsg.DeleteRecords, min: 0, max: 2, handle: reply(deleteRecords),
+		layout: []field{structs(text, structs(fixed(12))), fixed(4)},
+	})
 }
 
-// trimMemory is about the number of bytes that a broker.Trim needs, with its error.
+// trimMemory is the approximate memory, in bytes, for one partition of a DeleteRecords request, including its error.
 const trimMemory = 256
 
-func deleteRecords(s *session, r *kmsg.DeleteRecordsRequest, a *kmsg.DeleteRecordsResponse) error {
+func deleteRecords(s *session, r *kmsg.DeleteRecordsRequest, resp *kmsg.DeleteRecordsResponse) error {
 	asked := newPartitionSet[kmsg.DeleteRecordsRequestTopicPartition]()
 	for _, t := range r.Topics {
 		for _, p := range t.Partitions {
@@ -41,13 +44,17 @@ func deleteRecords(s *session, r *kmsg.DeleteRecordsRequest, a *kmsg.DeleteRecor
 		for _, p := range t.partitions {
 			trim := trims[0]
 			trims = trims[1:]
-			out := kmsg.DeleteRecordsResponseTopicPartition{Partition: p.Partition, LowWatermark: int64(trim.Start), ErrorCode: code(trim.Err)}
+			out := kmsg.DeleteRecordsResponseTopicPartition{
+				Partition:    p.Partition,
+				LowWatermark: int64(trim.Start),
+				ErrorCode:    code(trim.Err),
+			}
 			if trim.Err != nil {
 				out.LowWatermark = -1
 			}
 			topic.Partitions = append(topic.Partitions, out)
 		}
-		a.Topics = append(a.Topics, topic)
+		resp.Topics = append(resp.Topics, topic)
 	}
 	return nil
 }

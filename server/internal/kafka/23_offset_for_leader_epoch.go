@@ -8,25 +8,30 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 )
 
-// OffsetForLeaderEpoch returns where leader epochs have ended in partitions. Consumers ask after each change of leader, and so
-// notice that a restore has lost records. Right: describe on each topic.
+// OffsetForLeaderEpoch returns the end offset of a leader epoch in each partition. Consumers send it after a leader
+// change, which is how they notice that a restore has lost records. Required permission: describe on each topic.
 //
-//   - Any node answers, after a barrier.
+//   - Any node serves it, after catching up with the leader.
 //   - Each epoch up to the current one exists in each partition, perhaps without records.
 func init() {
 	register(requestType{
-		key: kmsg.OffsetForLeaderEpoch, min: 0, max: 4, answer: reply(offsetForLeaderEpoch),
+		key: kmsg.OffsetForLeaderEpoch, min: 0, max: 4, handle: reply(offsetForLeaderEpoch),
 		layout: []field{fixed(4).since(3), structs(text, structs(fixed(8), fixed(4).since(2)))},
 	})
 }
 
-func offsetForLeaderEpoch(s *session, r *kmsg.OffsetForLeaderEpochRequest, a *kmsg.OffsetForLeaderEpochResponse) error {
+func offsetForLeaderEpoch(
+	s *session, r *kmsg.OffsetForLeaderEpochRequest, resp *kmsg.OffsetForLeaderEpochResponse,
+) error {
 	c := &s.caller
 	_, stale := c.ReadIndex(0)
 	var all []requestPosition
 	for i, t := range r.Topics {
 		partitions := make([]kmsg.OffsetForLeaderEpochResponseTopicPartition, len(t.Partitions))
-		a.Topics = append(a.Topics, kmsg.OffsetForLeaderEpochResponseTopic{Topic: t.Topic, Partitions: partitions})
+		resp.Topics = append(resp.Topics, kmsg.OffsetForLeaderEpochResponseTopic{
+			Topic:      t.Topic,
+			Partitions: partitions,
+		})
 		all = appendPositions(all, i, len(partitions))
 	}
 	return c.EachPartition(len(all), func(i int) error {
@@ -42,7 +47,7 @@ func offsetForLeaderEpoch(s *session, r *kmsg.OffsetForLeaderEpochRequest, a *km
 			out.LeaderEpoch = p.LeaderEpoch
 		}
 		out.Partition, out.ErrorCode = p.Partition, code(err)
-		a.Topics[at.topic].Partitions[at.partition] = out
+		resp.Topics[at.topic].Partitions[at.partition] = out
 		return nil
 	})
 }

@@ -9,24 +9,26 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 )
 
-// AddPartitionsToTxn adds all its partitions to a transaction, or none. Right: write on the transactional id, and on each topic.
+// AddPartitionsToTxn adds all its partitions to a transaction, or none. Required permission: write on the transactional
+// id, and on each topic.
 //
 //   - Later versions are only for Kafka's brokers.
 func init() {
 	register(requestType{
-		key: kmsg.AddPartitionsToTxn, min: 0, max: 3, answer: reply(addPartitionsToTxn), streaming: true,
+		key: kmsg.AddPartitionsToTxn, min: 0, max: 3, handle: reply(addPartitionsToTxn), streaming: true,
 		layout: []field{text, fixed(10), structs(text, values(fixed(4)))},
 	})
 }
 
-func addPartitionsToTxn(s *session, r *kmsg.AddPartitionsToTxnRequest, a *kmsg.AddPartitionsToTxnResponse) error {
+func addPartitionsToTxn(s *session, r *kmsg.AddPartitionsToTxnRequest, resp *kmsg.AddPartitionsToTxnResponse) error {
 	var partitions []broker.PartitionRef
 	for _, t := range r.Topics {
 		for _, index := range t.Partitions {
 			partitions = append(partitions, broker.Named(t.Topic, index))
 		}
 	}
-	refused, err := s.options.Coordinator.AddPartitions(&s.caller, transaction(r.TransactionalID, r.ProducerID, r.ProducerEpoch), partitions)
+	refused, err := s.options.Coordinator.AddPartitions(&s.caller,
+		transaction(r.TransactionalID, r.ProducerID, r.ProducerEpoch), partitions)
 	for _, t := range r.Topics {
 		topic := kmsg.AddPartitionsToTxnResponseTopic{Topic: t.Topic}
 		for _, index := range t.Partitions {
@@ -34,9 +36,12 @@ func addPartitionsToTxn(s *session, r *kmsg.AddPartitionsToTxnRequest, a *kmsg.A
 				err, refused = cmp.Or(refused[0], error(kerr.OperationNotAttempted)), refused[1:]
 			}
 			topic.Partitions = append(topic.Partitions,
-				kmsg.AddPartitionsToTxnResponseTopicPartition{Partition: index, ErrorCode: fencedCode(err, r.Version >= 2)})
+				kmsg.AddPartitionsToTxnResponseTopicPartition{
+					Partition: index,
+					ErrorCode: fencedCode(err, r.Version >= 2),
+				})
 		}
-		a.Topics = append(a.Topics, topic)
+		resp.Topics = append(resp.Topics, topic)
 	}
 	return nil
 }

@@ -6,21 +6,25 @@ import (
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
-// EndTxn commits or aborts a transaction, in one entry. Right: write on the transactional id.
+// EndTxn commits or aborts a transaction, in one log entry. Required permission: write on the transactional id.
 //
-//   - Readers on the leader see the outcome before the answer, and the next transaction can begin at once.
+//   - Readers on the leader see the outcome before the response, and the next transaction can begin at once.
 //   - From version 5 on, it raises the producer's epoch.
 func init() {
-	register(requestType{key: kmsg.EndTxn, min: 0, max: 5, answer: reply(endTxn), streaming: true, layout: []field{text, fixed(11)}})
+	register(requestType{
+		key: kmsg.EndTxn, min: 0, max: 5, handle: reply(endTxn),
+		streaming: true,
+		layout:    []field{text, fixed(11)},
+	})
 }
 
-func endTxn(s *session, r *kmsg.EndTxnRequest, a *kmsg.EndTxnResponse) error {
+func endTxn(s *session, r *kmsg.EndTxnRequest, resp *kmsg.EndTxnResponse) error {
 	t, outcome := transaction(r.TransactionalID, r.ProducerID, r.ProducerEpoch), txn.Aborted
 	t.V2 = r.Version >= 5
 	if r.Commit {
 		outcome = txn.Committed
 	}
 	next, err := s.options.Coordinator.EndTransaction(&s.caller, t, outcome)
-	a.ProducerID, a.ProducerEpoch, a.ErrorCode = next.ID, next.Epoch, fencedCode(err, r.Version >= 2)
+	resp.ProducerID, resp.ProducerEpoch, resp.ErrorCode = next.ID, next.Epoch, fencedCode(err, r.Version >= 2)
 	return nil
 }

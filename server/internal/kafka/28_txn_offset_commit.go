@@ -11,14 +11,15 @@ import (
 	"github.com/zue-log/zue/server/internal/groups"
 )
 
-// TxnOffsetCommit adds offsets of a group to a transaction. Right: write on the transactional id, and read on the group and each topic.
+// TxnOffsetCommit adds offsets of a group to a transaction. Required permission: write on the transactional id, and
+// read on the group and each topic.
 //
 //   - From version 5 on, it needs no AddOffsetsToTxn.
 //   - Version 6 has the ids of topics, and error codes of their own for an unknown group and a stale member epoch.
 //   - The offsets commit with the transaction, even if the group is deleted in the meantime.
 func init() {
 	register(requestType{
-		key: kmsg.TxnOffsetCommit, min: 0, max: 6, answer: reply(txnOffsetCommit), streaming: true,
+		key: kmsg.TxnOffsetCommit, min: 0, max: 6, handle: reply(txnOffsetCommit), streaming: true,
 		layout: []field{
 			text, text, fixed(10), fixed(4).since(3), text.since(3), text.since(3),
 			structs(text.until(5), fixed(16).since(6), structs(fixed(12), fixed(4).since(2), text)),
@@ -26,13 +27,16 @@ func init() {
 	})
 }
 
-func txnOffsetCommit(s *session, r *kmsg.TxnOffsetCommitRequest, a *kmsg.TxnOffsetCommitResponse) error {
+func txnOffsetCommit(s *session, r *kmsg.TxnOffsetCommitRequest, resp *kmsg.TxnOffsetCommitResponse) error {
 	byID := r.Version >= 6
 	var offsets []coordinator.Offset
 	for _, t := range r.Topics {
 		for _, p := range t.Partitions {
 			o := groups.Offset{Next: p.Offset, Epoch: p.LeaderEpoch, Metadata: orEmpty(p.Metadata)}
-			offsets = append(offsets, coordinator.Offset{Partition: partitionRef(byID, t.Topic, t.TopicID, p.Partition), Offset: o})
+			offsets = append(offsets, coordinator.Offset{
+				Partition: partitionRef(byID, t.Topic, t.TopicID, p.Partition),
+				Offset:    o,
+			})
 		}
 	}
 	in := transaction(r.TransactionalID, r.ProducerID, r.ProducerEpoch)
@@ -50,9 +54,12 @@ func txnOffsetCommit(s *session, r *kmsg.TxnOffsetCommitRequest, a *kmsg.TxnOffs
 				err = errcode.IllegalGeneration
 			}
 			topic.Partitions = append(topic.Partitions,
-				kmsg.TxnOffsetCommitResponseTopicPartition{Partition: p.Partition, ErrorCode: abortableCode(err, r.Version >= 4)})
+				kmsg.TxnOffsetCommitResponseTopicPartition{
+					Partition: p.Partition,
+					ErrorCode: abortableCode(err, r.Version >= 4),
+				})
 		}
-		a.Topics, offsets = append(a.Topics, topic), offsets[len(t.Partitions):]
+		resp.Topics, offsets = append(resp.Topics, topic), offsets[len(t.Partitions):]
 	}
 	return nil
 }

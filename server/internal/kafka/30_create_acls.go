@@ -13,14 +13,18 @@ import (
 	"github.com/zue-log/zue/server/internal/auth"
 )
 
-// CreateACLs grants rights: see acl.go. Right: alter on the cluster.
+// CreateACLs stores ACLs as grants of Zue's users: see acl.go. Required permission: alter on the cluster.
 //
-//   - If Zue cannot express an ACL that Kafka accepts, it creates none of the request: the others may rely on one that denies.
+//   - If the request contains an ACL that Kafka accepts but Zue cannot express, none of its ACLs are created, because
+//     the others may rely on a DENY rule to restrict them.
 func init() {
-	register(requestType{key: kmsg.CreateACLs, min: 0, max: 3, answer: reply(createACLs), layout: []field{structs(aclLayout...)}})
+	register(requestType{
+		key: kmsg.CreateACLs, min: 0, max: 3, handle: reply(createACLs),
+		layout: []field{structs(aclLayout...)},
+	})
 }
 
-func createACLs(s *session, r *kmsg.CreateACLsRequest, a *kmsg.CreateACLsResponse) error {
+func createACLs(s *session, r *kmsg.CreateACLsRequest, resp *kmsg.CreateACLsResponse) error {
 	denied := s.checkACLs(api.PermissionAlter)
 	errs := make([]error, len(r.Creations))
 	var changes []auth.UserChange
@@ -42,17 +46,19 @@ func createACLs(s *session, r *kmsg.CreateACLsRequest, a *kmsg.CreateACLsRespons
 	if failed == nil {
 		failed = s.changeUsers(changes)
 	}
-	a.Results = make([]kmsg.CreateACLsResponseResult, len(errs))
+	resp.Results = make([]kmsg.CreateACLsResponseResult, len(errs))
 	for i, err := range errs {
-		a.Results[i].ErrorCode, a.Results[i].ErrorMessage = codeAndTextOrEmpty(cmp.Or(err, failed))
+		resp.Results[i].ErrorCode, resp.Results[i].ErrorMessage = codeAndTextOrEmpty(cmp.Or(err, failed))
 	}
 	return nil
 }
 
-// checkCreation refuses the ACLs that Kafka refuses, too.
+// checkCreation returns INVALID_REQUEST for a new ACL that Kafka would also reject.
 func checkCreation(c *kmsg.CreateACLsRequestCreation) error {
-	concrete := c.ResourceType != kmsg.ACLResourceTypeAny && c.Operation != kmsg.ACLOperationAny && c.PermissionType != kmsg.ACLPermissionTypeAny &&
-		(c.ResourcePatternType == kmsg.ACLResourcePatternTypeLiteral || c.ResourcePatternType == kmsg.ACLResourcePatternTypePrefixed)
+	concretePattern := c.ResourcePatternType == kmsg.ACLResourcePatternTypeLiteral ||
+		c.ResourcePatternType == kmsg.ACLResourcePatternTypePrefixed
+	concrete := c.ResourceType != kmsg.ACLResourceTypeAny && c.Operation != kmsg.ACLOperationAny &&
+		c.PermissionType != kmsg.ACLPermissionTypeAny && concretePattern
 	switch {
 	case !concrete || beyondKafka(c.ResourceType, c.ResourcePatternType, c.Operation, c.PermissionType):
 		return fmt.Errorf("%w: the ACL has ANY, MATCH or an unknown value", kerr.InvalidRequest)
@@ -66,9 +72,13 @@ func checkCreation(c *kmsg.CreateACLsRequestCreation) error {
 	return nil
 }
 
-// grantFor returns the change that creates an ACL. The grant must mean exactly what the client has asked for.
+// grantFor converts a new Kafka ACL to a change that grants a user the same permission. It fails if Zue cannot express
+// the ACL exactly, as with a DENY rule or a specific host.
 func grantFor(c *kmsg.CreateACLsRequestCreation) (m auth.UserChange, err error) {
-	g := api.Grant{Permission: api.Permission(max(slices.Index(aclOperations, c.Operation), 0)), Pattern: resourcePrefixes[c.ResourceType] + c.ResourceName}
+	g := api.Grant{
+		Permission: api.Permission(max(slices.Index(aclOperations, c.Operation), 0)),
+		Pattern:    resourcePrefixes[c.ResourceType] + c.ResourceName,
+	}
 	if c.ResourcePatternType == kmsg.ACLResourcePatternTypePrefixed {
 		g.Pattern += "*"
 	}
@@ -88,6 +98,7 @@ func grantFor(c *kmsg.CreateACLsRequestCreation) (m auth.UserChange, err error) 
 	default:
 		return a.change(auth.UserGrant), auth.Validate(a.change(auth.UserGrant))
 	}
-	return m, fmt.Errorf("%w: Zue has no ACLs %s: allow User:<name> from the host * on topics, groups, transactional ids or the cluster",
+	return m, fmt.Errorf(
+		"%w: Zue has no ACLs %s: allow User:<name> from the host * on topics, groups, transactional ids or the cluster",
 		kerr.InvalidRequest, refused)
 }

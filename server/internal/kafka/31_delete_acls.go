@@ -10,17 +10,21 @@ import (
 	"github.com/zue-log/zue/server/internal/auth"
 )
 
-// DeleteACLs revokes the grants that match filters, all in one step: see acl.go. Right: alter on the cluster.
+// DeleteACLs revokes the grants that match filters, all in one step: see acl.go. Required permission: alter on the
+// cluster.
 func init() {
-	register(requestType{key: kmsg.DeleteACLs, min: 0, max: 3, answer: reply(deleteACLs), layout: []field{structs(aclLayout...)}})
+	register(requestType{
+		key: kmsg.DeleteACLs, min: 0, max: 3, handle: reply(deleteACLs),
+		layout: []field{structs(aclLayout...)},
+	})
 }
 
-func deleteACLs(s *session, r *kmsg.DeleteACLsRequest, a *kmsg.DeleteACLsResponse) error {
+func deleteACLs(s *session, r *kmsg.DeleteACLsRequest, resp *kmsg.DeleteACLsResponse) error {
 	all, err := s.allACLs(api.PermissionAlter)
-	a.Results = make([]kmsg.DeleteACLsResponseResult, len(r.Filters))
+	resp.Results = make([]kmsg.DeleteACLsResponseResult, len(r.Filters))
 	var changes []auth.UserChange
 	for i := range r.Filters {
-		f, out := &r.Filters[i], &a.Results[i]
+		f, out := &r.Filters[i], &resp.Results[i]
 		if hasUnknown(f.ResourceType, f.ResourcePatternType, f.Operation, f.PermissionType) {
 			return errUnknownInACL
 		}
@@ -28,7 +32,8 @@ func deleteACLs(s *session, r *kmsg.DeleteACLsRequest, a *kmsg.DeleteACLsRespons
 			return err
 		}
 		if beyondKafka(f.ResourceType, f.ResourcePatternType, f.Operation, f.PermissionType) {
-			out.ErrorCode, out.ErrorMessage = codeAndText(fmt.Errorf("%w: the filter has an unknown value", kerr.InvalidRequest))
+			out.ErrorCode, out.ErrorMessage = codeAndText(fmt.Errorf("%w: the filter has an unknown value",
+				kerr.InvalidRequest))
 		}
 		for j := range all {
 			if found := &all[j]; found.matches(f) {
@@ -43,8 +48,8 @@ func deleteACLs(s *session, r *kmsg.DeleteACLsRequest, a *kmsg.DeleteACLsRespons
 	if err == nil {
 		err = s.changeUsers(changes)
 	}
-	for i := range a.Results {
-		out := &a.Results[i]
+	for i := range resp.Results {
+		out := &resp.Results[i]
 		if err != nil {
 			out.ErrorCode, out.ErrorMessage = codeAndText(err)
 			out.MatchingACLs = nil

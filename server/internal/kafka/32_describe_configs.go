@@ -10,24 +10,25 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// DescribeConfigs returns the settings of topics, groups and this node. Right: describe-configs on the topic, group or cluster.
+// DescribeConfigs returns the settings of topics, groups and this node. Required permission: describe-configs on the
+// topic, group or cluster.
 //
 //   - A node describes only the settings that mean something in Zue. They are read-only.
-//   - Loggers and subscriptions to the metrics of clients have no settings.
+//   - Broker loggers and client metrics subscriptions have no settings.
 func init() {
 	register(requestType{
-		key: kmsg.DescribeConfigs, min: 0, max: 4, answer: reply(describeConfigs),
+		key: kmsg.DescribeConfigs, min: 0, max: 4, handle: reply(describeConfigs),
 		layout: []field{structs(fixed(1), text, values(text)), fixed(1).since(1), fixed(1).since(3)},
 	})
 }
 
-// Memory, in bytes, for a setting in the answer, and for its synonyms and documentation.
+// Memory, in bytes, for a setting in the response, and for its synonyms and documentation.
 const (
 	configMemory = 250
 	extrasMemory = 350
 )
 
-func describeConfigs(s *session, r *kmsg.DescribeConfigsRequest, a *kmsg.DescribeConfigsResponse) error {
+func describeConfigs(s *session, r *kmsg.DescribeConfigsRequest, resp *kmsg.DescribeConfigsResponse) error {
 	s.catchUp()
 	b := s.brokers()
 	defaults := s.caller.DefaultSettings()
@@ -51,7 +52,11 @@ func describeConfigs(s *session, r *kmsg.DescribeConfigsRequest, a *kmsg.Describ
 	}
 	for _, in := range r.Resources {
 		all, err := s.resourceConfigs(configResource{in.ResourceType, in.ResourceName}, &b, node)
-		out := kmsg.DescribeConfigsResponseResource{ResourceType: in.ResourceType, ResourceName: in.ResourceName, ErrorMessage: new("")}
+		out := kmsg.DescribeConfigsResponseResource{
+			ResourceType: in.ResourceType,
+			ResourceName: in.ResourceName,
+			ErrorMessage: new(""),
+		}
 		if err != nil {
 			out.ErrorCode, out.ErrorMessage = codeAndText(err)
 		}
@@ -63,12 +68,13 @@ func describeConfigs(s *session, r *kmsg.DescribeConfigsRequest, a *kmsg.Describ
 				out.Configs = append(out.Configs, all[i].describe(r))
 			}
 		}
-		a.Resources = append(a.Resources, out)
+		resp.Resources = append(resp.Resources, out)
 	}
 	return nil
 }
 
-// resourceConfigs returns all settings of a resource. node has the settings of this node.
+// resourceConfigs returns all settings of a resource in a DescribeConfigs request. node holds this node's settings,
+// which the caller computes once for the whole request.
 func (s *session) resourceConfigs(r configResource, b *brokers, node []config) ([]config, error) {
 	if r.kind == kmsg.ConfigResourceTypeTopic {
 		settings, err := s.caller.Settings(r.name)
@@ -86,11 +92,13 @@ func (s *session) resourceConfigs(r configResource, b *brokers, node []config) (
 	case r.kind != kmsg.ConfigResourceTypeBroker:
 		return nil, nil
 	case r.name == "": // the settings of the whole cluster
-		return slices.DeleteFunc(slices.Clone(node), func(c config) bool { return c.source != kmsg.ConfigSourceDynamicDefaultBrokerConfig }), nil
+		perNode := func(c config) bool { return c.source != kmsg.ConfigSourceDynamicDefaultBrokerConfig }
+		return slices.DeleteFunc(slices.Clone(node), perNode), nil
 	}
 	return node, nil
 }
 
+// groupConfigs gets a group's settings from the leader.
 func (s *session) groupConfigs(group string) (configs []config, err error) {
 	all, err := broker.Call(&s.caller, api.DescribeGroupSettings, api.GroupName{Group: group})
 	if err != nil {
@@ -102,24 +110,26 @@ func (s *session) groupConfigs(group string) (configs []config, err error) {
 	return configs, nil
 }
 
-// configResource is something that has settings.
+// configResource identifies the topic, group, broker or other resource to which a config request refers.
 type configResource struct {
 	kind kmsg.ConfigResourceType
 	name string
 }
 
-// checkResource checks the name of a resource other than a topic, and that the caller has a right on it.
-func (s *session) checkResource(r configResource, right api.Permission, b *brokers) error {
-	err := s.caller.CheckCluster(right)
+// checkResource validates the name of a config resource other than a topic, and checks that the user has the given
+// permission on it.
+func (s *session) checkResource(r configResource, permission api.Permission, b *brokers) error {
+	err := s.caller.CheckCluster(permission)
 	switch r.kind {
 	case kmsg.ConfigResourceTypeBroker, kmsg.ConfigResourceTypeBrokerLogger:
 		wholeCluster := r.name == "" && r.kind == kmsg.ConfigResourceTypeBroker
 		if err == nil && !wholeCluster && !b.isSelf(r.name) {
-			return errcode.New(errcode.InvalidRequest, "node %q: this is node %d, and each node answers only for itself", r.name, b.self)
+			return errcode.New(errcode.InvalidRequest,
+				"node %q: this is node %d, and each node handles only its own settings", r.name, b.self)
 		}
 		return err
 	case kmsg.ConfigResourceTypeGroupConfig:
-		err = s.caller.CheckGroup(right, r.name)
+		err = s.caller.CheckGroup(permission, r.name)
 	case kmsg.ConfigResourceTypeClientMetrics:
 	default:
 		return errcode.New(errcode.InvalidRequest, "unknown type of resource %d", r.kind)
@@ -130,11 +140,11 @@ func (s *session) checkResource(r configResource, right api.Permission, b *broke
 	return err
 }
 
-// describe returns the setting with the parts that a request asks for.
+// describe converts c for a DescribeConfigs response, with synonyms and documentation if r asks for them.
 func (c *config) describe(r *kmsg.DescribeConfigsRequest) kmsg.DescribeConfigsResponseResourceConfig {
 	out := kmsg.DescribeConfigsResponseResourceConfig{
 		Name: c.name, Value: new(c.value), ReadOnly: c.readOnly, Source: c.source, ConfigType: c.kind,
-		IsDefault: !c.own() && (c.source == kmsg.ConfigSourceDefaultConfig || !c.readOnly),
+		IsDefault: !c.overridden() && (c.source == kmsg.ConfigSourceDefaultConfig || !c.readOnly),
 	}
 	if r.IncludeSynonyms {
 		out.ConfigSynonyms = c.synonyms()

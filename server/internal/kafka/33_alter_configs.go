@@ -4,15 +4,16 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// AlterConfigs replaces all settings of topics and groups. Right: alter-configs on each resource. See alterConfigs for the rules.
+// AlterConfigs replaces all settings of topics and groups. Required permission: alter-configs on each resource. See
+// alterConfigs for the rules.
 func init() {
 	register(requestType{
-		key: kmsg.AlterConfigs, min: 0, max: 2, answer: reply(replaceConfigs),
+		key: kmsg.AlterConfigs, min: 0, max: 2, handle: reply(replaceConfigs),
 		layout: []field{structs(fixed(1), text, structs(text, text)), fixed(1)},
 	})
 }
 
-func replaceConfigs(s *session, r *kmsg.AlterConfigsRequest, a *kmsg.AlterConfigsResponse) error {
+func replaceConfigs(s *session, r *kmsg.AlterConfigsRequest, resp *kmsg.AlterConfigsResponse) error {
 	all := make([]alteration, len(r.Resources))
 	for i, in := range r.Resources {
 		all[i] = alteration{configResource: configResource{in.ResourceType, in.ResourceName}, replace: true}
@@ -23,7 +24,7 @@ func replaceConfigs(s *session, r *kmsg.AlterConfigsRequest, a *kmsg.AlterConfig
 	for i, err := range s.alterConfigs(all, r.ValidateOnly) {
 		out := kmsg.AlterConfigsResponseResource{ResourceType: all[i].kind, ResourceName: all[i].name}
 		out.ErrorCode, out.ErrorMessage = changeError(err)
-		a.Resources = append(a.Resources, out)
+		resp.Resources = append(resp.Resources, out)
 	}
 	return nil
 }

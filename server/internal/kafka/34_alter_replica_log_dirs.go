@@ -11,22 +11,24 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 )
 
-// AlterReplicaLogDirs changes nothing. Right: alter on the cluster.
+// AlterReplicaLogDirs is validated, but has no effect. Required permission: alter on the cluster.
 //
-//   - A node has one directory, so a move there is complete at once. kafka-reassign-partitions asks for it in a rollback.
+//   - A node has one log directory, so a move to that directory is already complete. kafka-reassign-partitions requests
+//     such a move during a rollback.
 func init() {
 	register(requestType{
-		key: kmsg.AlterReplicaLogDirs, min: 0, max: 2, answer: reply(alterLogDirs), layout: []field{structs(text, structs(text, values(fixed(4))))},
+		key: kmsg.AlterReplicaLogDirs, min: 0, max: 2, handle: reply(alterLogDirs),
+		layout: []field{structs(text, structs(text, values(fixed(4))))},
 	})
 }
 
-func alterLogDirs(s *session, r *kmsg.AlterReplicaLogDirsRequest, a *kmsg.AlterReplicaLogDirsResponse) error {
+func alterLogDirs(s *session, r *kmsg.AlterReplicaLogDirsRequest, resp *kmsg.AlterReplicaLogDirsResponse) error {
 	inventory, refused := s.inventory(api.PermissionAlter)
 	var own string
 	if refused == nil {
 		own, _, refused = inventory.Disk()
 	}
-	targets := map[string]map[int32]string{} // the last one of a partition counts
+	targets := map[string]map[int32]string{} // if a partition is repeated, its last directory wins
 	for _, dir := range r.Dirs {
 		for _, t := range dir.Topics {
 			for _, index := range t.Partitions {
@@ -44,13 +46,18 @@ func alterLogDirs(s *session, r *kmsg.AlterReplicaLogDirsRequest, a *kmsg.AlterR
 			if err == nil {
 				err = checkMove(inventory, topic, index, targets[topic][index] == own)
 			}
-			out.Partitions = append(out.Partitions, kmsg.AlterReplicaLogDirsResponseTopicPartition{Partition: index, ErrorCode: code(err)})
+			out.Partitions = append(out.Partitions, kmsg.AlterReplicaLogDirsResponseTopicPartition{
+				Partition: index,
+				ErrorCode: code(err),
+			})
 		}
-		a.Topics = append(a.Topics, out)
+		resp.Topics = append(resp.Topics, out)
 	}
 	return nil
 }
 
+// checkMove validates a request to move a partition to a log directory. The only valid target is the node's own
+// directory.
 func checkMove(v *broker.Inventory, topic string, index int32, toOwnDir bool) error {
 	if !toOwnDir {
 		return kerr.LogDirNotFound

@@ -12,23 +12,24 @@ import (
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
-// DescribeLogDirs returns the sizes of partitions on this node. Right: describe on the cluster.
+// DescribeLogDirs returns the sizes of partitions on this node. Required permission: describe on the cluster.
 //
 //   - A node has one directory, with all partitions.
-//   - A size counts the batches that consumers can read, because partitions share their files.
+//   - Partitions share segment files, so a partition's size is that of its readable batches, not a file size.
 func init() {
 	register(requestType{
-		key: kmsg.DescribeLogDirs, min: 0, max: 5, answer: reply(describeLogDirs), layout: []field{structs(text, values(fixed(4)))},
+		key: kmsg.DescribeLogDirs, min: 0, max: 5, handle: reply(describeLogDirs),
+		layout: []field{structs(text, values(fixed(4)))},
 	})
 }
 
-// sizeMemory is the approximate memory, in bytes, for a partition in the answer.
+// sizeMemory is the approximate memory, in bytes, for one partition in a DescribeLogDirs response.
 const sizeMemory = 120
 
-func describeLogDirs(s *session, r *kmsg.DescribeLogDirsRequest, a *kmsg.DescribeLogDirsResponse) error {
+func describeLogDirs(s *session, r *kmsg.DescribeLogDirsRequest, resp *kmsg.DescribeLogDirsResponse) error {
 	inventory, err := s.inventory(api.PermissionDescribe)
 	if err != nil {
-		a.ErrorCode = code(err)
+		resp.ErrorCode = code(err)
 		return nil
 	}
 	leave, err := s.Meter.EnterScan()
@@ -54,7 +55,8 @@ func describeLogDirs(s *session, r *kmsg.DescribeLogDirsRequest, a *kmsg.Describ
 		if r.Topics != nil && wanted[t.Name] == nil {
 			continue
 		}
-		if err := s.Meter.Take(min(topicMemory+limit.TextFactor*len(t.Name)+len(t.Partitions)*sizeMemory, s.Meter.FreeSpace())); err != nil {
+		memory := topicMemory + limit.TextFactor*len(t.Name) + len(t.Partitions)*sizeMemory
+		if err := s.Meter.Take(min(memory, s.Meter.Remaining())); err != nil {
 			return err
 		}
 		sizes, err := partitionSizes(inventory, t, wanted[t.Name])
@@ -64,12 +66,14 @@ func describeLogDirs(s *session, r *kmsg.DescribeLogDirsRequest, a *kmsg.Describ
 		}
 	}
 	dir.ErrorCode = code(failed)
-	a.Dirs = append(a.Dirs, dir)
+	resp.Dirs = append(resp.Dirs, dir)
 	return nil
 }
 
 // partitionSizes measures the wanted partitions of a topic, or all if wanted is nil.
-func partitionSizes(v *broker.Inventory, t broker.Topic, wanted map[int32]bool) (sizes []kmsg.DescribeLogDirsResponseDirTopicPartition, err error) {
+func partitionSizes(
+	v *broker.Inventory, t broker.Topic, wanted map[int32]bool,
+) (sizes []kmsg.DescribeLogDirsResponseDirTopicPartition, err error) {
 	for i := range t.Partitions {
 		if wanted != nil && !wanted[int32(i)] {
 			continue

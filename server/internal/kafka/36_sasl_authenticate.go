@@ -12,51 +12,56 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// SASLAuthenticate carries a message of a login. Right: none.
+// SASLAuthenticate carries one message of a SASL exchange. Required permission: none.
 //
-//   - After a failed login, the connection ends.
-//   - If the server is overloaded, it ends without an answer: clients retry after a lost connection, but not after a failed login.
+//   - If authentication fails, the connection is closed.
+//   - An overloaded server closes the connection without a response, because clients retry after a lost connection, but
+//     not after an authentication error.
 func init() {
-	register(requestType{key: kmsg.SASLAuthenticate, min: 0, max: 2, answer: saslAuthenticate, beforeAuth: true, layout: []field{blob}})
+	register(requestType{
+		key: kmsg.SASLAuthenticate, min: 0, max: 2, handle: saslAuthenticate,
+		beforeAuth: true,
+		layout:     []field{blob},
+	})
 }
 
 func saslAuthenticate(s *session, r kmsg.Request) error {
-	a := r.ResponseKind().(*kmsg.SASLAuthenticateResponse)
+	resp := r.ResponseKind().(*kmsg.SASLAuthenticateResponse)
 	if !s.sasl.begun && s.caller.Err != nil {
 		return &violation{s.caller.Err}
 	}
 	if !s.sasl.begun || s.sasl.done {
-		a.ErrorCode, a.ErrorMessage = codeAndText(kerr.IllegalSaslState)
-		s.respond(a)
+		resp.ErrorCode, resp.ErrorMessage = codeAndText(kerr.IllegalSaslState)
+		s.respond(resp)
 		return nil
 	}
-	answer, err := s.saslStep(string(r.(*kmsg.SASLAuthenticateRequest).SASLAuthBytes))
+	response, err := s.saslStep(string(r.(*kmsg.SASLAuthenticateRequest).SASLAuthBytes))
 	if errors.Is(err, errcode.Overloaded) {
 		return err
 	}
-	a.SASLAuthBytes = []byte(answer)
-	a.ErrorCode, a.ErrorMessage = codeAndTextOrEmpty(err)
-	s.respond(a)
+	resp.SASLAuthBytes = []byte(response)
+	resp.ErrorCode, resp.ErrorMessage = codeAndTextOrEmpty(err)
+	s.respond(resp)
 	return errors.Join(err, s.Flush())
 }
 
-// saslBare answers a message without a header.
+// saslBare handles a SASL message without a request header, as clients send them after version 0 of SASLHandshake.
 func (s *session) saslBare() error {
-	answer, err := s.saslStep(string(s.frame))
+	response, err := s.saslStep(string(s.frame))
 	if err == nil {
-		s.Out = append(binary.BigEndian.AppendUint32(s.Out, uint32(len(answer))), answer...)
+		s.Out = append(binary.BigEndian.AppendUint32(s.Out, uint32(len(response))), response...)
 	}
 	return err
 }
 
-// saslStep returns the answer to the next message of a login.
-func (s *session) saslStep(message string) (answer string, err error) {
+// saslStep processes the client's next SCRAM or PLAIN message, and returns the server's response.
+func (s *session) saslStep(message string) (response string, err error) {
 	more := false
 	switch fields := strings.SplitN(message, "\x00", 3); {
 	case len(message) > conn.MaxUnauthenticatedFrame:
 		err = conn.ErrAuth
 	case s.sasl.scram != 0:
-		answer, more, err = s.AuthSCRAM(s.sasl.scram, message)
+		response, more, err = s.AuthSCRAM(s.sasl.scram, message)
 	case len(fields) == 3 && (fields[0] == "" || fields[0] == fields[1]):
 		err = s.AuthPlain(fields[1], fields[2])
 	default:
@@ -65,5 +70,5 @@ func (s *session) saslStep(message string) (answer string, err error) {
 	if !more {
 		s.sasl.done, s.sasl.bare = true, false
 	}
-	return answer, err
+	return response, err
 }

@@ -14,23 +14,23 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// CreatePartitions adds partitions to topics. Right: alter on each topic.
+// CreatePartitions adds partitions to topics. Required permission: alter on each topic.
 //
-//   - All topics of a request share one entry. validate_only makes the same checks.
-//   - Each voter has a copy of each partition, so any assignment to them is accepted.
+//   - All topics of a request are changed in one log entry. validate_only makes the same checks.
+//   - Every voter replicates every partition, so any assignment to voters is accepted.
 func init() {
 	register(requestType{
-		key: kmsg.CreatePartitions, min: 0, max: 3, answer: reply(createPartitions),
+		key: kmsg.CreatePartitions, min: 0, max: 3, handle: reply(createPartitions),
 		layout: []field{structs(text, fixed(4), structs(values(fixed(4)))), fixed(5)},
 	})
 }
 
-func createPartitions(s *session, r *kmsg.CreatePartitionsRequest, a *kmsg.CreatePartitionsResponse) error {
+func createPartitions(s *session, r *kmsg.CreatePartitionsRequest, resp *kmsg.CreatePartitionsResponse) error {
 	s.catchUp()
 	topics, repeated := withoutRepeats(r.Topics, func(t *kmsg.CreatePartitionsRequestTopic) string { return t.Topic })
 	b, changes := s.brokers(), make([]broker.Change, len(topics))
 	for i, in := range topics {
-		t, err := s.changedTopic(in.Topic)
+		t, err := s.topicToChange(in.Topic)
 		if repeated[in.Topic] {
 			err = errRepeated
 		}
@@ -39,29 +39,32 @@ func createPartitions(s *session, r *kmsg.CreatePartitionsRequest, a *kmsg.Creat
 			changes[i].Objection = b.checkGrowth(in, len(t.Partitions))
 		}
 	}
-	_ = s.caller.ChangeTopics(changes, r.ValidateOnly) // each change has the error
+	_ = s.caller.ChangeTopics(changes, r.ValidateOnly) // errors are stored in each change
 	for i := range changes {
 		out := kmsg.CreatePartitionsResponseTopic{Topic: changes[i].Name}
 		out.ErrorCode, out.ErrorMessage = changeError(changes[i].Err)
 		if errors.Is(changes[i].Err, errcode.UnknownTopic) {
 			out.ErrorMessage = nil
 		}
-		a.Topics = append(a.Topics, out)
+		resp.Topics = append(resp.Topics, out)
 	}
 	return nil
 }
 
-// checkGrowth checks the request for a topic that has a number of partitions.
+// checkGrowth validates one topic of a CreatePartitions request. partitions is the topic's current partition count.
 func (b *brokers) checkGrowth(in *kmsg.CreatePartitionsRequestTopic, partitions int) error {
 	more := int(in.Count) - partitions
 	switch {
 	case more <= 0:
-		return errcode.New(errcode.InvalidPartitions, "%s: the topic has %d, and can only grow", units.Count(in.Count, "partition"), partitions)
+		return errcode.New(errcode.InvalidPartitions, "%s: the topic has %d, and can only grow",
+			units.Count(in.Count, "partition"), partitions)
 	case in.Assignment != nil && len(in.Assignment) != more:
-		return fmt.Errorf("%w: it is for %s, but the request adds %d", kerr.InvalidReplicaAssignment, units.Count(len(in.Assignment), "partition"), more)
+		return fmt.Errorf("%w: it is for %s, but the request adds %d", kerr.InvalidReplicaAssignment,
+			units.Count(len(in.Assignment), "partition"), more)
 	}
 	for _, p := range in.Assignment {
-		if err := cmp.Or(b.checkAssignment(p.Replicas), checkSameCount(p.Replicas, in.Assignment[0].Replicas)); err != nil {
+		err := cmp.Or(b.checkAssignment(p.Replicas), checkSameCount(p.Replicas, in.Assignment[0].Replicas))
+		if err != nil {
 			return err
 		}
 	}

@@ -11,38 +11,38 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 )
 
-// ElectLeaders changes nothing. Right: alter on the cluster.
+// ElectLeaders is validated, but has no effect. Required permission: alter on the cluster.
 //
 //   - The leader of the cluster is the preferred leader of each partition, so no election is needed.
 //   - Only a majority of the voters can elect a leader. There are no unclean elections.
 func init() {
 	register(requestType{
-		key: kmsg.ElectLeaders, min: 0, max: 2, answer: reply(electLeaders),
+		key: kmsg.ElectLeaders, min: 0, max: 2, handle: reply(electLeaders),
 		layout: []field{fixed(1).since(1), structs(text, values(fixed(4))), fixed(4)},
 	})
 }
 
-// The types of elections.
+// The values of ElectionType in an ElectLeaders request.
 const (
 	preferredElection = 0
 	uncleanElection   = 1
 )
 
-func electLeaders(s *session, r *kmsg.ElectLeadersRequest, a *kmsg.ElectLeadersResponse) error {
+func electLeaders(s *session, r *kmsg.ElectLeadersRequest, resp *kmsg.ElectLeadersResponse) error {
 	inventory, refused := s.inventory(api.PermissionAlter)
 	empty := r.Topics != nil && len(r.Topics) == 0
 	if refused == nil && !empty && r.ElectionType != preferredElection && r.ElectionType != uncleanElection {
 		refused = fmt.Errorf("%w: type of election %d: must be 0 or 1", kerr.InvalidRequest, r.ElectionType)
 	}
-	a.ErrorCode = code(refused)
+	resp.ErrorCode = code(refused)
 	outcome := kerr.ElectionNotNeeded
-	if b := s.brokers(); b.unknown != nil && r.ElectionType == preferredElection {
+	if b := s.brokers(); b.leaderErr != nil && r.ElectionType == preferredElection {
 		outcome = kerr.PreferredLeaderNotAvailable
-	} else if b.unknown != nil {
+	} else if b.leaderErr != nil {
 		outcome = kerr.EligibleLeadersNotAvailable
 	}
 	if r.Topics == nil && refused == nil {
-		return electAll(s, inventory, outcome, a)
+		return electAll(s, inventory, outcome, resp)
 	}
 	for _, t := range r.Topics {
 		out := kmsg.ElectLeadersResponseTopic{Topic: t.Topic}
@@ -55,13 +55,14 @@ func electLeaders(s *session, r *kmsg.ElectLeadersRequest, a *kmsg.ElectLeadersR
 			p.ErrorCode, p.ErrorMessage = codeAndText(err)
 			out.Partitions = append(out.Partitions, p)
 		}
-		a.Topics = append(a.Topics, out)
+		resp.Topics = append(resp.Topics, out)
 	}
 	return nil
 }
 
-// electAll lists all topics, with the partitions that need an election.
-func electAll(s *session, inventory *broker.Inventory, outcome *kerr.Error, a *kmsg.ElectLeadersResponse) error {
+// electAll fills in the response to an ElectLeaders request for all topics. Every partition gets the error code of
+// outcome, except that partitions are omitted if outcome is ELECTION_NOT_NEEDED.
+func electAll(s *session, inventory *broker.Inventory, outcome *kerr.Error, resp *kmsg.ElectLeadersResponse) error {
 	leave, err := s.Meter.EnterScan()
 	if err != nil {
 		return err
@@ -71,14 +72,17 @@ func electAll(s *session, inventory *broker.Inventory, outcome *kerr.Error, a *k
 		if outcome == kerr.ElectionNotNeeded {
 			t.Partitions = nil
 		}
-		if err := s.Meter.Take(min(metadataMemory(t.Name, len(t.Partitions)), s.Meter.FreeSpace())); err != nil {
+		if err := s.Meter.Take(min(metadataMemory(t.Name, len(t.Partitions)), s.Meter.Remaining())); err != nil {
 			return err
 		}
 		out := kmsg.ElectLeadersResponseTopic{Topic: t.Name}
 		for i := range t.Partitions {
-			out.Partitions = append(out.Partitions, kmsg.ElectLeadersResponseTopicPartition{Partition: int32(i), ErrorCode: outcome.Code})
+			out.Partitions = append(out.Partitions, kmsg.ElectLeadersResponseTopicPartition{
+				Partition: int32(i),
+				ErrorCode: outcome.Code,
+			})
 		}
-		a.Topics = append(a.Topics, out)
+		resp.Topics = append(resp.Topics, out)
 	}
 	return nil
 }

@@ -11,15 +11,18 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// IncrementalAlterConfigs changes some settings of topics and groups. Right: alter-configs on each resource. See alterConfigs for the rules.
+// IncrementalAlterConfigs changes some settings of topics and groups. Required permission: alter-configs on each
+// resource. See alterConfigs for the rules.
 func init() {
 	register(requestType{
-		key: kmsg.IncrementalAlterConfigs, min: 0, max: 1, answer: reply(incrementalAlterConfigs),
+		key: kmsg.IncrementalAlterConfigs, min: 0, max: 1, handle: reply(incrementalAlterConfigs),
 		layout: []field{structs(fixed(1), text, structs(text, fixed(1), text)), fixed(1)},
 	})
 }
 
-func incrementalAlterConfigs(s *session, r *kmsg.IncrementalAlterConfigsRequest, a *kmsg.IncrementalAlterConfigsResponse) error {
+func incrementalAlterConfigs(
+	s *session, r *kmsg.IncrementalAlterConfigsRequest, resp *kmsg.IncrementalAlterConfigsResponse,
+) error {
 	all := make([]alteration, len(r.Resources))
 	for i, in := range r.Resources {
 		all[i].configResource = configResource{in.ResourceType, in.ResourceName}
@@ -30,12 +33,12 @@ func incrementalAlterConfigs(s *session, r *kmsg.IncrementalAlterConfigsRequest,
 	for i, err := range s.alterConfigs(all, r.ValidateOnly) {
 		out := kmsg.IncrementalAlterConfigsResponseResource{ResourceType: all[i].kind, ResourceName: all[i].name}
 		out.ErrorCode, out.ErrorMessage = changeError(err)
-		a.Resources = append(a.Resources, out)
+		resp.Resources = append(resp.Resources, out)
 	}
 	return nil
 }
 
-// alteration changes the settings of one resource.
+// alteration holds the changes that an AlterConfigs or IncrementalAlterConfigs request makes to one resource.
 type alteration struct {
 	configResource
 	settings []broker.SettingChange
@@ -50,7 +53,7 @@ var settingOps = map[kmsg.IncrementalAlterConfigOp]broker.SettingOp{
 	kmsg.IncrementalAlterConfigOpSubtract: broker.RemoveFromList,
 }
 
-// add adds the change of a setting.
+// add records an operation on one setting. If the operation is malformed, add sets a.invalid instead.
 func (a *alteration) add(name string, kafkaOp kmsg.IncrementalAlterConfigOp, value *string) {
 	op, known := settingOps[kafkaOp]
 	switch {
@@ -64,8 +67,9 @@ func (a *alteration) add(name string, kafkaOp kmsg.IncrementalAlterConfigOp, val
 	}
 }
 
-// alterConfigs returns nil or an error for each alteration. All topics share one entry, and a dry run makes the same checks. Each group
-// has its own entry. Other resources have no settings that clients can change: see checkUnchanged.
+// alterConfigs applies the alterations, or only validates them if dryRun is set, and returns nil or an error for each.
+// All topic changes are committed in one log entry, and each group's changes in an entry of their own. Other resources
+// have no settings that clients can change: see checkUnchanged.
 func (s *session) alterConfigs(all []alteration, dryRun bool) []error {
 	var changes []broker.Change
 	var positions []int // of changes in all
@@ -90,11 +94,16 @@ func (s *session) alterConfigs(all []alteration, dryRun bool) []error {
 			errs[i] = errcode.New(errcode.InvalidRequest, "the name of the topic is empty")
 		default:
 			settings := slices.DeleteFunc(a.settings, removesUnknown)
-			changes = append(changes, broker.Change{Op: api.AlterTopic, Name: a.name, Settings: settings, Replace: a.replace})
+			changes = append(changes, broker.Change{
+				Op:       api.AlterTopic,
+				Name:     a.name,
+				Settings: settings,
+				Replace:  a.replace,
+			})
 			positions = append(positions, i)
 		}
 	}
-	_ = s.caller.ChangeTopics(changes, dryRun) // each change has the error
+	_ = s.caller.ChangeTopics(changes, dryRun) // errors are stored in each change
 	for i, at := range positions {
 		errs[at] = changes[i].Err
 	}
@@ -126,14 +135,17 @@ func removesUnknown(c broker.SettingChange) bool {
 	return c.Op == broker.UnsetSetting && !broker.IsSetting(c.Name)
 }
 
-// idleNodeSettings are prefixes of settings for features that Zue lacks. A node accepts any value for them, and forgets it.
-var idleNodeSettings = []string{
-	"leader.replication.throttled.rate", "follower.replication.throttled.rate", "replica.alter.log.dirs.io.max.bytes.per.second",
+// ignoredNodeSettings holds the name prefixes of broker settings for features that Zue does not have. A node accepts
+// any value for such a setting, and discards it.
+var ignoredNodeSettings = []string{
+	"leader.replication.throttled.rate", "follower.replication.throttled.rate",
+	"replica.alter.log.dirs.io.max.bytes.per.second",
 	"sasl.kerberos.",
 }
 
-// checkUnchanged accepts an alteration of a resource other than a topic or a group if nothing needs to happen. Kafka's tool for reassignments,
-// for example, sets and removes limits for the traffic between nodes.
+// checkUnchanged handles an alteration of a resource other than a topic or a group. Zue cannot change such settings, so
+// it accepts only changes that it can safely ignore, such as the replication throttles that kafka-reassign-partitions
+// sets and removes.
 func (s *session) checkUnchanged(a *alteration, b *brokers) error {
 	if err := s.checkResource(a.configResource, api.PermissionAlterConfigs, b); err != nil {
 		return err
@@ -142,13 +154,16 @@ func (s *session) checkUnchanged(a *alteration, b *brokers) error {
 		return errcode.New(errcode.InvalidRequest, "this request is not for loggers")
 	}
 	for _, c := range a.settings {
-		idle := slices.ContainsFunc(idleNodeSettings, func(start string) bool { return strings.HasPrefix(c.Name, start) })
+		matches := func(prefix string) bool { return strings.HasPrefix(c.Name, prefix) }
+		ignored := slices.ContainsFunc(ignoredNodeSettings, matches)
 		switch {
-		case c.Op == broker.UnsetSetting, a.kind == kmsg.ConfigResourceTypeBroker && idle:
+		case c.Op == broker.UnsetSetting, a.kind == kmsg.ConfigResourceTypeBroker && ignored:
 		case a.kind == kmsg.ConfigResourceTypeBroker, a.kind == kmsg.ConfigResourceTypeBrokerLogger:
-			return errcode.New(errcode.InvalidRequest, "%s cannot change while the node runs: set a flag of zue-server, or change a topic", c.Name)
+			return errcode.New(errcode.InvalidRequest,
+				"%s cannot change while the node runs: set a flag of zue-server, or change a topic", c.Name)
 		default:
-			return errcode.New(errcode.InvalidSetting, "unknown setting %q: only topics and groups have settings that clients can change", c.Name)
+			return errcode.New(errcode.InvalidSetting,
+				"unknown setting %q: only topics and groups have settings that clients can change", c.Name)
 		}
 	}
 	return nil

@@ -10,22 +10,25 @@ import (
 	"github.com/zue-log/zue/net/api"
 )
 
-// AlterPartitionReassignments changes nothing. Right: alter on the cluster.
+// AlterPartitionReassignments is validated, but has no effect. Required permission: alter on the cluster.
 //
-//   - Each voter has a copy of each partition, so an assignment to voters is complete at once. The other voters keep their copies.
+//   - Each voter has a copy of each partition, so an assignment to voters is complete at once. The other voters keep
+//     their copies.
 func init() {
 	register(requestType{
-		key: kmsg.AlterPartitionAssignments, min: 0, max: 1, answer: reply(alterReassignments),
+		key: kmsg.AlterPartitionAssignments, min: 0, max: 1, handle: reply(alterReassignments),
 		layout: []field{fixed(4), fixed(1).since(1), structs(text, structs(fixed(4), values(fixed(4))))},
 	})
 }
 
-func alterReassignments(s *session, r *kmsg.AlterPartitionAssignmentsRequest, a *kmsg.AlterPartitionAssignmentsResponse) error {
+func alterReassignments(
+	s *session, r *kmsg.AlterPartitionAssignmentsRequest, resp *kmsg.AlterPartitionAssignmentsResponse,
+) error {
 	inventory, refused := s.inventory(api.PermissionAlter)
-	a.ErrorCode, a.ErrorMessage = codeAndText(refused)
-	a.AllowReplicationFactorChange = r.AllowReplicationFactorChange || refused != nil || len(r.Topics) == 0
+	resp.ErrorCode, resp.ErrorMessage = codeAndText(refused)
+	resp.AllowReplicationFactorChange = r.AllowReplicationFactorChange || refused != nil || len(r.Topics) == 0
 	if refused == nil && len(r.Topics) == 0 {
-		a.ErrorMessage = new("")
+		resp.ErrorMessage = new("")
 	}
 	b := s.brokers()
 	for _, t := range r.Topics {
@@ -33,7 +36,8 @@ func alterReassignments(s *session, r *kmsg.AlterPartitionAssignmentsRequest, a 
 		for _, in := range t.Partitions {
 			err := refused
 			if err == nil {
-				err = cmp.Or(checkPartition(inventory, t.Topic, in.Partition), b.checkReassignment(in.Replicas, r.AllowReplicationFactorChange))
+				err = cmp.Or(checkPartition(inventory, t.Topic, in.Partition),
+					b.checkReassignment(in.Replicas, r.AllowReplicationFactorChange))
 			}
 			p := kmsg.AlterPartitionAssignmentsResponseTopicPartition{Partition: in.Partition}
 			p.ErrorCode = code(err)
@@ -42,21 +46,23 @@ func alterReassignments(s *session, r *kmsg.AlterPartitionAssignmentsRequest, a 
 			}
 			out.Partitions = append(out.Partitions, p)
 		}
-		a.Topics = append(a.Topics, out)
+		resp.Topics = append(resp.Topics, out)
 	}
 	return nil
 }
 
-// checkReassignment checks the new replicas of a partition. nil cancels a reassignment.
-func (b *brokers) checkReassignment(replicas []int32, anyNumber bool) error {
+// checkReassignment validates a partition's new replicas. A nil list asks to cancel a reassignment, and fails because
+// none is ever in progress.
+func (b *brokers) checkReassignment(replicas []int32, mayChangeFactor bool) error {
 	if replicas == nil {
 		return kerr.NoReassignmentInProgress
 	}
 	if err := b.checkAssignment(replicas); err != nil {
 		return err
 	}
-	if !anyNumber && len(replicas) != len(b.voters) {
-		return fmt.Errorf("%w: %d replicas: the partition has %d", kerr.InvalidReplicationFactor, len(replicas), len(b.voters))
+	if !mayChangeFactor && len(replicas) != len(b.voters) {
+		return fmt.Errorf("%w: %d replicas: the partition has %d", kerr.InvalidReplicationFactor, len(replicas),
+			len(b.voters))
 	}
 	return nil
 }

@@ -6,27 +6,30 @@ import (
 	"github.com/zue-log/zue/net/api"
 )
 
-// ListPartitionReassignments lists the partitions that are moving. Right: describe on the cluster.
+// ListPartitionReassignments lists the partitions that are moving. Required permission: describe on the cluster.
 //
 //   - The list is empty, because each reassignment is complete at once. DescribeQuorum shows a new node as an observer.
 func init() {
 	register(requestType{
-		key: kmsg.ListPartitionReassignments, min: 0, max: 0, answer: reply(listReassignments),
+		key: kmsg.ListPartitionReassignments, min: 0, max: 0, handle: reply(listReassignments),
 		layout: []field{fixed(4), structs(text, values(fixed(4)))},
 	})
 }
 
-func listReassignments(s *session, r *kmsg.ListPartitionReassignmentsRequest, a *kmsg.ListPartitionReassignmentsResponse) error {
-	a.ErrorCode, a.ErrorMessage = codeAndText(s.caller.CheckCluster(api.PermissionDescribe))
-	if a.ErrorCode == 0 {
+func listReassignments(
+	s *session, r *kmsg.ListPartitionReassignmentsRequest, resp *kmsg.ListPartitionReassignmentsResponse,
+) error {
+	resp.ErrorCode, resp.ErrorMessage = codeAndText(s.caller.CheckCluster(api.PermissionDescribe))
+	if resp.ErrorCode == 0 {
 		return nil
 	}
 	for _, t := range r.Topics { // Kafka's refusal repeats the request
 		out := kmsg.ListPartitionReassignmentsResponseTopic{Topic: t.Topic}
 		for _, index := range t.Partitions {
-			out.Partitions = append(out.Partitions, kmsg.ListPartitionReassignmentsResponseTopicPartition{Partition: index})
+			out.Partitions = append(out.Partitions,
+				kmsg.ListPartitionReassignmentsResponseTopicPartition{Partition: index})
 		}
-		a.Topics = append(a.Topics, out)
+		resp.Topics = append(resp.Topics, out)
 	}
 	return nil
 }

@@ -7,22 +7,26 @@ import (
 	"github.com/zue-log/zue/server/internal/coordinator"
 )
 
-// OffsetDelete deletes a group's offsets in some partitions. Right: delete on the group, and read on each topic.
+// OffsetDelete deletes a group's offsets in some partitions. Required permission: delete on the group, and read on each
+// topic.
 //
 //   - A group with members must be a group of consumers. It keeps its offsets in the topics that they subscribe to.
 func init() {
-	register(requestType{key: kmsg.OffsetDelete, min: 0, max: 0, answer: reply(offsetDelete), layout: []field{text, structs(text, structs(fixed(4)))}})
+	register(requestType{
+		key: kmsg.OffsetDelete, min: 0, max: 0, handle: reply(offsetDelete),
+		layout: []field{text, structs(text, structs(fixed(4)))},
+	})
 }
 
-func offsetDelete(s *session, r *kmsg.OffsetDeleteRequest, a *kmsg.OffsetDeleteResponse) error {
+func offsetDelete(s *session, r *kmsg.OffsetDeleteRequest, resp *kmsg.OffsetDeleteResponse) error {
 	var offsets []coordinator.Offset
 	for _, t := range r.Topics {
 		for _, p := range t.Partitions {
 			offsets = append(offsets, coordinator.Offset{Partition: broker.Named(t.Topic, p.Partition)})
 		}
 	}
-	a.ErrorCode = code(s.options.Coordinator.DeleteOffsets(&s.caller, r.Group, offsets))
-	if a.ErrorCode != 0 {
+	resp.ErrorCode = code(s.options.Coordinator.DeleteOffsets(&s.caller, r.Group, offsets))
+	if resp.ErrorCode != 0 {
 		return nil
 	}
 	for _, t := range r.Topics {
@@ -31,9 +35,12 @@ func offsetDelete(s *session, r *kmsg.OffsetDeleteRequest, a *kmsg.OffsetDeleteR
 		}
 		topic := kmsg.OffsetDeleteResponseTopic{Topic: t.Topic}
 		for i, p := range t.Partitions {
-			topic.Partitions = append(topic.Partitions, kmsg.OffsetDeleteResponseTopicPartition{Partition: p.Partition, ErrorCode: code(offsets[i].Err)})
+			topic.Partitions = append(topic.Partitions, kmsg.OffsetDeleteResponseTopicPartition{
+				Partition: p.Partition,
+				ErrorCode: code(offsets[i].Err),
+			})
 		}
-		a.Topics, offsets = append(a.Topics, topic), offsets[len(t.Partitions):]
+		resp.Topics, offsets = append(resp.Topics, topic), offsets[len(t.Partitions):]
 	}
 	return nil
 }

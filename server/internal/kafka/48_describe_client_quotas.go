@@ -10,19 +10,23 @@ import (
 	"github.com/zue-log/zue/net/api"
 )
 
-// DescribeClientQuotas lists the quotas that match a filter. Right: describe-configs on the cluster.
+// DescribeClientQuotas lists the quotas that match a filter. Required permission: describe-configs on the cluster.
 //
 //   - The list is empty, because Zue has no quotas. kafka-configs needs it to describe users.
 func init() {
 	register(requestType{
-		key: kmsg.DescribeClientQuotas, min: 0, max: 1, answer: reply(describeClientQuotas), layout: []field{structs(text, fixed(1), text), fixed(1)},
+		key: kmsg.DescribeClientQuotas, min: 0, max: 1, handle: reply(describeClientQuotas),
+		layout: []field{structs(text, fixed(1), text), fixed(1)},
 	})
 }
 
-func describeClientQuotas(s *session, r *kmsg.DescribeClientQuotasRequest, a *kmsg.DescribeClientQuotasResponse) error {
-	a.ErrorCode, a.ErrorMessage = codeAndTextOrEmpty(cmp.Or(s.caller.CheckCluster(api.PermissionDescribeConfigs), checkQuotaFilter(r.Components)))
-	if a.ErrorCode == 0 {
-		a.Entries = []kmsg.DescribeClientQuotasResponseEntry{}
+func describeClientQuotas(
+	s *session, r *kmsg.DescribeClientQuotasRequest, resp *kmsg.DescribeClientQuotasResponse,
+) error {
+	err := cmp.Or(s.caller.CheckCluster(api.PermissionDescribeConfigs), checkQuotaFilter(r.Components))
+	resp.ErrorCode, resp.ErrorMessage = codeAndTextOrEmpty(err)
+	if resp.ErrorCode == 0 {
+		resp.Entries = []kmsg.DescribeClientQuotasResponseEntry{}
 	}
 	return nil
 }
@@ -32,9 +36,11 @@ func checkQuotaFilter(components []kmsg.DescribeClientQuotasRequestComponent) er
 	for _, c := range components {
 		switch {
 		case c.EntityType == "" || seen[c.EntityType]:
-			return fmt.Errorf("%w: type of entity %q: must be neither empty nor repeated", kerr.InvalidRequest, c.EntityType)
+			return fmt.Errorf("%w: type of entity %q: must be neither empty nor repeated", kerr.InvalidRequest,
+				c.EntityType)
 		case c.EntityType != "user" && c.EntityType != "client-id" && c.EntityType != "ip":
-			return fmt.Errorf("%w: type of entity %q: must be user, client-id or ip", kerr.UnsupportedVersion, c.EntityType)
+			return fmt.Errorf("%w: type of entity %q: must be user, client-id or ip", kerr.UnsupportedVersion,
+				c.EntityType)
 		case c.MatchType < kmsg.QuotasMatchTypeExact || c.MatchType > kmsg.QuotasMatchTypeAny:
 			return fmt.Errorf("%w: type of match %d: must be 0 to 2", kerr.InvalidRequest, c.MatchType)
 		case (c.MatchType == kmsg.QuotasMatchTypeExact) != (c.Match != nil):

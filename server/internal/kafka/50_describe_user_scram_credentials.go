@@ -12,19 +12,28 @@ import (
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
-// DescribeUserSCRAMCredentials returns the mechanisms of some or all users. Right: describe on the cluster.
+// DescribeUserSCRAMCredentials returns the mechanisms of some or all users. Required permission: describe on the
+// cluster.
 func init() {
-	register(requestType{key: kmsg.DescribeUserSCRAMCredentials, min: 0, max: 0, answer: reply(describeCredentials), layout: []field{structs(text)}})
+	register(requestType{
+		key: kmsg.DescribeUserSCRAMCredentials, min: 0, max: 0, handle: reply(describeCredentials),
+		layout: []field{structs(text)},
+	})
 }
 
-func describeCredentials(s *session, r *kmsg.DescribeUserSCRAMCredentialsRequest, a *kmsg.DescribeUserSCRAMCredentialsResponse) error {
+func describeCredentials(
+	s *session, r *kmsg.DescribeUserSCRAMCredentialsRequest, resp *kmsg.DescribeUserSCRAMCredentialsResponse,
+) error {
 	users, failed := s.usersWithPasswords()
-	a.ErrorCode, a.ErrorMessage = codeAndTextOrEmpty(failed)
+	resp.ErrorCode, resp.ErrorMessage = codeAndTextOrEmpty(failed)
 	asked := map[string]int{}
 	for _, u := range r.Users {
 		asked[u.Name]++
 		if failed != nil { // Kafka's refusal has a result without a name for each user
-			a.Results = append(a.Results, kmsg.DescribeUserSCRAMCredentialsResponseResult{ErrorCode: a.ErrorCode, ErrorMessage: a.ErrorMessage})
+			resp.Results = append(resp.Results, kmsg.DescribeUserSCRAMCredentialsResponseResult{
+				ErrorCode:    resp.ErrorCode,
+				ErrorMessage: resp.ErrorMessage,
+			})
 		}
 	}
 	if failed != nil {
@@ -46,11 +55,14 @@ func describeCredentials(s *session, r *kmsg.DescribeUserSCRAMCredentialsRequest
 			out.ErrorCode, out.ErrorMessage = codeAndText(errNoCredential)
 		default:
 			for _, c := range users[name].Credentials {
-				info := kmsg.DescribeUserSCRAMCredentialsResponseResultCredentialInfo{Mechanism: int8(c.Mechanism), Iterations: int32(c.Iterations)}
+				info := kmsg.DescribeUserSCRAMCredentialsResponseResultCredentialInfo{
+					Mechanism:  int8(c.Mechanism),
+					Iterations: int32(c.Iterations),
+				}
 				out.CredentialInfos = append(out.CredentialInfos, info)
 			}
 		}
-		a.Results = append(a.Results, out)
+		resp.Results = append(resp.Results, out)
 	}
 	return nil
 }
@@ -60,7 +72,8 @@ var (
 	errNoCredential = fmt.Errorf("%w: the user has no such credential", kerr.ResourceNotFound)
 )
 
-// usersWithPasswords is like users, but leaves out those without credentials.
+// usersWithPasswords returns the users that have SCRAM credentials, by name. It requires the describe permission on the
+// cluster.
 func (s *session) usersWithPasswords() (map[string]*auth.User, error) {
 	all, err := s.users()
 	users := map[string]*auth.User{}

@@ -16,18 +16,22 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// AlterUserSCRAMCredentials sets and deletes the passwords of users, for one mechanism each. Right: alter on the cluster.
+// AlterUserSCRAMCredentials sets and deletes the passwords of users, for one mechanism each. Required permission: alter
+// on the cluster.
 //
-//   - Only a key can add the first user, which becomes an administrator.
-//   - A change ends the logins with the old credential.
+//   - Only a client that has authenticated with the cluster secret or admin.key can add the first user, who becomes an
+//     administrator.
+//   - Connections that authenticated with the old credential lose their authentication.
 func init() {
 	register(requestType{
-		key: kmsg.AlterUserSCRAMCredentials, min: 0, max: 0, answer: reply(alterCredentials),
+		key: kmsg.AlterUserSCRAMCredentials, min: 0, max: 0, handle: reply(alterCredentials),
 		layout: []field{structs(text, fixed(1)), structs(text, fixed(5), blob, blob)},
 	})
 }
 
-func alterCredentials(s *session, r *kmsg.AlterUserSCRAMCredentialsRequest, a *kmsg.AlterUserSCRAMCredentialsResponse) error {
+func alterCredentials(
+	s *session, r *kmsg.AlterUserSCRAMCredentialsRequest, resp *kmsg.AlterUserSCRAMCredentialsResponse,
+) error {
 	users, denied := s.usersWithPasswords()
 	denied = cmp.Or(s.caller.CheckCluster(api.PermissionAlter), denied)
 	var changes []auth.UserChange
@@ -47,16 +51,22 @@ func alterCredentials(s *session, r *kmsg.AlterUserSCRAMCredentialsRequest, a *k
 		if len(u.SaltedPassword) > 0 {
 			c.SetKeys(u.SaltedPassword)
 		}
-		add(auth.UserChange{Op: auth.UserSetCredentials, Name: u.Name, Mechanism: c.Mechanism, Credentials: []scram.Credential{c}})
+		add(auth.UserChange{
+			Op:          auth.UserSetCredentials,
+			Name:        u.Name,
+			Mechanism:   c.Mechanism,
+			Credentials: []scram.Credential{c},
+		})
 	}
 	failed := s.changeUsers(slices.DeleteFunc(changes, func(m auth.UserChange) bool { return errs[m.Name] != nil }))
-	if errors.Is(failed, errcode.Unauthenticated) { // clients would blame their login
+	// Clients would take the original error code to mean that their own authentication had failed.
+	if errors.Is(failed, errcode.Unauthenticated) {
 		failed = fmt.Errorf("%w: %v", kerr.ClusterAuthorizationFailed, failed)
 	}
 	for _, name := range slices.Sorted(maps.Keys(errs)) {
 		out := kmsg.AlterUserSCRAMCredentialsResponseResult{User: name}
 		out.ErrorCode, out.ErrorMessage = codeAndText(cmp.Or(errs[name], failed))
-		a.Results = append(a.Results, out)
+		resp.Results = append(resp.Results, out)
 	}
 	return nil
 }

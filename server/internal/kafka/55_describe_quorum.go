@@ -12,28 +12,34 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// DescribeQuorum describes the voters and learners, as the leader knows them. Right: describe on the cluster.
+// DescribeQuorum describes the voters and learners, as the leader knows them. Required permission: describe on the
+// cluster.
 //
-//   - The offsets are global ones: Zue's one log has the records of all topics, not only metadata.
+//   - The offsets count the records of all topics, because Zue replicates records and metadata in a single log.
 func init() {
-	register(requestType{key: kmsg.DescribeQuorum, min: 0, max: 2, answer: reply(describeQuorum), layout: []field{structs(text, structs(fixed(4)))}})
+	register(requestType{
+		key: kmsg.DescribeQuorum, min: 0, max: 2, handle: reply(describeQuorum),
+		layout: []field{structs(text, structs(fixed(4)))},
+	})
 }
 
-// quorumTopic is Kafka's name for the log of its quorum.
+// quorumTopic is the name of the KRaft metadata log in Kafka.
 const quorumTopic = "__cluster_metadata"
 
 type replicaState = kmsg.DescribeQuorumResponseTopicPartitionReplicaState
 
-func describeQuorum(s *session, r *kmsg.DescribeQuorumRequest, a *kmsg.DescribeQuorumResponse) error {
+func describeQuorum(s *session, r *kmsg.DescribeQuorumRequest, resp *kmsg.DescribeQuorumResponse) error {
 	q, err := s.caller.Quorum()
 	if errors.Is(err, errcode.ClusterForbidden) {
-		a.ErrorCode, a.ErrorMessage = codeAndText(err)
+		resp.ErrorCode, resp.ErrorMessage = codeAndText(err)
 		return nil
 	}
-	if len(r.Topics) != 1 || r.Topics[0].Topic != quorumTopic || len(r.Topics[0].Partitions) != 1 || r.Topics[0].Partitions[0].Partition != 0 {
+	namesQuorumLog := len(r.Topics) == 1 && r.Topics[0].Topic == quorumTopic &&
+		len(r.Topics[0].Partitions) == 1 && r.Topics[0].Partitions[0].Partition == 0
+	if !namesQuorumLog {
 		err = kerr.UnknownTopicOrPartition
 	}
-	a.ErrorMessage = new("")
+	resp.ErrorMessage = new("")
 	for _, t := range r.Topics {
 		out := kmsg.DescribeQuorumResponseTopic{Topic: t.Topic}
 		for _, in := range t.Partitions {
@@ -44,29 +50,40 @@ func describeQuorum(s *session, r *kmsg.DescribeQuorumRequest, a *kmsg.DescribeQ
 			}
 			out.Partitions = append(out.Partitions, p)
 		}
-		a.Topics = append(a.Topics, out)
+		resp.Topics = append(resp.Topics, out)
 	}
 	for _, n := range s.nodes(q.Nodes) {
 		if err == nil && slices.Contains(q.Voters, uint16(n.NodeID)) {
-			listeners := []kmsg.DescribeQuorumResponseNodeListener{{Name: "CONTROLLER", Host: n.Host, Port: uint16(n.Port)}}
-			a.Nodes = append(a.Nodes, kmsg.DescribeQuorumResponseNode{NodeID: n.NodeID, Listeners: listeners})
+			listeners := []kmsg.DescribeQuorumResponseNodeListener{
+				{Name: "CONTROLLER", Host: n.Host, Port: uint16(n.Port)},
+			}
+			resp.Nodes = append(resp.Nodes, kmsg.DescribeQuorumResponseNode{NodeID: n.NodeID, Listeners: listeners})
 		}
 	}
 	return nil
 }
 
+// quorumPartition presents the leader's view of replication as the metadata partition of a DescribeQuorum response.
 func quorumPartition(q *broker.Quorum) kmsg.DescribeQuorumResponseTopicPartition {
 	now := time.Now().UnixMilli()
 	p := kmsg.DescribeQuorumResponseTopicPartition{
 		ErrorMessage: new(""), LeaderID: int32(q.Node), LeaderEpoch: int32(q.Term), HighWatermark: int64(q.Committed),
-		CurrentVoters: []replicaState{{ReplicaID: int32(q.Node), LogEndOffset: int64(q.End), LastFetchTimestamp: now, LastCaughtUpTimestamp: now}},
+		CurrentVoters: []replicaState{
+			{ReplicaID: int32(q.Node), LogEndOffset: int64(q.End), LastFetchTimestamp: now, LastCaughtUpTimestamp: now},
+		},
 	}
 	for _, r := range q.Replicas {
-		state := replicaState{ReplicaID: int32(r.Node), LogEndOffset: -1, LastFetchTimestamp: -1, LastCaughtUpTimestamp: -1}
+		state := replicaState{
+			ReplicaID:             int32(r.Node),
+			LogEndOffset:          -1,
+			LastFetchTimestamp:    -1,
+			LastCaughtUpTimestamp: -1,
+		}
 		if r.Lag != nil {
 			state.LogEndOffset, state.LastFetchTimestamp = int64(r.End), now-r.LastContactMillis
 		}
-		if r.InSync { // the leader does not remember when the other members were
+		// The leader does not record when a lagging replica was last caught up.
+		if r.InSync {
 			state.LastCaughtUpTimestamp = state.LastFetchTimestamp
 		}
 		if r.Kind == "voter" {

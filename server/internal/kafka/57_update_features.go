@@ -10,24 +10,24 @@ import (
 	"github.com/zue-log/zue/net/api"
 )
 
-// UpdateFeatures changes nothing. Right: alter on the cluster.
+// UpdateFeatures is validated, but has no effect. Required permission: alter on the cluster.
 //
 //   - Zue supports one level of each feature. It accepts that level, and refuses all others.
 //   - As in Kafka, the updates succeed or fail together, and the last one for a feature counts.
 func init() {
 	register(requestType{
-		key: kmsg.UpdateFeatures, min: 0, max: 2, answer: reply(updateFeatures),
+		key: kmsg.UpdateFeatures, min: 0, max: 2, handle: reply(updateFeatures),
 		layout: []field{fixed(4), structs(text, fixed(3)), fixed(1).since(1)},
 	})
 }
 
-// The types of an update range from upgrade to unsafeDowngrade.
+// The lowest and highest valid values of UpgradeType in an UpdateFeatures request.
 const (
 	upgrade         = 1
 	unsafeDowngrade = 3
 )
 
-func updateFeatures(s *session, r *kmsg.UpdateFeaturesRequest, a *kmsg.UpdateFeaturesResponse) error {
+func updateFeatures(s *session, r *kmsg.UpdateFeaturesRequest, resp *kmsg.UpdateFeaturesResponse) error {
 	err := s.caller.CheckCluster(api.PermissionAlter)
 	seen := map[string]bool{}
 	for i := len(r.FeatureUpdates) - 1; i >= 0 && err == nil; i-- {
@@ -36,12 +36,16 @@ func updateFeatures(s *session, r *kmsg.UpdateFeaturesRequest, a *kmsg.UpdateFea
 			err = checkFeatureUpdate(u)
 		}
 	}
-	a.ErrorCode, a.ErrorMessage = codeAndText(err)
+	resp.ErrorCode, resp.ErrorMessage = codeAndText(err)
 	if err != nil {
 		return nil
 	}
 	for _, u := range r.FeatureUpdates {
-		a.Results = append(a.Results, kmsg.UpdateFeaturesResponseResult{Feature: u.Feature, ErrorMessage: new("NONE")}) // Kafka's text
+		// Kafka, too, sends the message "NONE" on success.
+		resp.Results = append(resp.Results, kmsg.UpdateFeaturesResponseResult{
+			Feature:      u.Feature,
+			ErrorMessage: new("NONE"),
+		})
 	}
 	return nil
 }
@@ -55,7 +59,8 @@ func checkFeatureUpdate(u *kmsg.UpdateFeaturesRequestFeatureUpdate) error {
 		return fmt.Errorf("%w: unknown feature %.250q", kerr.InvalidUpdateVersion, u.Feature)
 	}
 	if only := features[i].level; u.MaxVersionLevel != only {
-		return fmt.Errorf("%w: level %d of %s: Zue supports only level %d", kerr.InvalidUpdateVersion, u.MaxVersionLevel, u.Feature, only)
+		return fmt.Errorf("%w: level %d of %s: Zue supports only level %d", kerr.InvalidUpdateVersion,
+			u.MaxVersionLevel, u.Feature, only)
 	}
 	return nil
 }

@@ -10,15 +10,19 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// DescribeProducers lists the idempotent producers that partitions remember. Right: read on each topic.
+// DescribeProducers lists the idempotent producers that partitions remember. Required permission: read on each topic.
 //
-//   - Any node answers, after a barrier.
+//   - Any node serves it, after catching up with the leader.
 //   - The last timestamp of a producer is -1 if its last batch was removed.
 func init() {
-	register(requestType{key: kmsg.DescribeProducers, answer: reply(describeProducers), layout: []field{structs(text, values(fixed(4)))}})
+	register(requestType{
+		key:    kmsg.DescribeProducers,
+		handle: reply(describeProducers),
+		layout: []field{structs(text, values(fixed(4)))},
+	})
 }
 
-func describeProducers(s *session, r *kmsg.DescribeProducersRequest, a *kmsg.DescribeProducersResponse) error {
+func describeProducers(s *session, r *kmsg.DescribeProducersRequest, resp *kmsg.DescribeProducersResponse) error {
 	_, stale := s.caller.ReadIndex(0)
 	var asked []broker.PartitionRef
 	for _, t := range r.Topics {
@@ -45,7 +49,7 @@ func describeProducers(s *session, r *kmsg.DescribeProducersRequest, a *kmsg.Des
 			}
 			topic.Partitions = append(topic.Partitions, out)
 		}
-		a.Topics, found = append(a.Topics, topic), found[len(t.Partitions):]
+		resp.Topics, found = append(resp.Topics, topic), found[len(t.Partitions):]
 	}
 	return nil
 }
@@ -54,7 +58,10 @@ func activeProducers(producers []broker.Producer) []kmsg.DescribeProducersRespon
 	active := make([]kmsg.DescribeProducersResponseTopicPartitionActiveProducer, len(producers))
 	for i, p := range producers {
 		active[i] = kmsg.DescribeProducersResponseTopicPartitionActiveProducer{
-			ProducerID: p.ID, ProducerEpoch: int32(p.Epoch), LastSequence: p.LastSequence, LastTimestamp: p.LastTimestamp,
+			ProducerID:       p.ID,
+			ProducerEpoch:    int32(p.Epoch),
+			LastSequence:     p.LastSequence,
+			LastTimestamp:    p.LastTimestamp,
 			CoordinatorEpoch: -1, CurrentTxnStartOffset: p.TransactionStart,
 		}
 	}

@@ -8,27 +8,42 @@ import (
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
-// DescribeTransactions describes transactional ids. Right: describe on each. The answer has only topics that the client may describe.
+// DescribeTransactions describes transactional ids. Required permission: describe on each. The response has only topics
+// that the client may describe.
 func init() {
-	register(requestType{key: kmsg.DescribeTransactions, answer: reply(describeTransactions), layout: []field{values(text)}})
+	register(requestType{
+		key:    kmsg.DescribeTransactions,
+		handle: reply(describeTransactions),
+		layout: []field{values(text)},
+	})
 }
 
-func describeTransactions(s *session, r *kmsg.DescribeTransactionsRequest, a *kmsg.DescribeTransactionsResponse) error {
+func describeTransactions(
+	s *session, r *kmsg.DescribeTransactionsRequest, resp *kmsg.DescribeTransactionsResponse,
+) error {
 	for _, d := range s.options.Coordinator.DescribeTransactions(&s.caller, r.TransactionalIDs) {
 		if err := s.Meter.Take(len(d.Partitions) * elementMemory); err != nil {
 			return err
 		}
 		out := kmsg.DescribeTransactionsResponseTransactionState{TransactionalID: d.ID, ErrorCode: code(d.Err)}
 		if d.Err == nil {
-			out.State, out.TimeoutMillis, out.StartTimestamp = d.State.String(), int32(d.Timeout.Milliseconds()), d.Started
-			out.ProducerID, out.ProducerEpoch, out.Topics = d.Producer.ID, d.Producer.Epoch, s.transactionTopics(&d.Description)
+			out.State = d.State.String()
+			out.TimeoutMillis = int32(d.Timeout.Milliseconds())
+			out.StartTimestamp = d.Started
+			out.ProducerID = d.Producer.ID
+			out.ProducerEpoch = d.Producer.Epoch
+			out.Topics = s.transactionTopics(&d.Description)
 		}
-		a.TransactionStates = append(a.TransactionStates, out)
+		resp.TransactionStates = append(resp.TransactionStates, out)
 	}
 	return nil
 }
 
-func (s *session) transactionTopics(d *txn.Description) (topics []kmsg.DescribeTransactionsResponseTransactionStateTopic) {
+// transactionTopics returns the partitions in a transaction, grouped by topic, omitting topics that the user may not
+// describe.
+func (s *session) transactionTopics(
+	d *txn.Description,
+) (topics []kmsg.DescribeTransactionsResponseTransactionStateTopic) {
 	found := newPartitionSet[int32]()
 	for _, number := range d.Partitions {
 		if topic, index, ok := s.caller.PartitionName(number); ok {
@@ -39,7 +54,10 @@ func (s *session) transactionTopics(d *txn.Description) (topics []kmsg.DescribeT
 		found.add(wire.OffsetsTopic, 0, 0)
 	}
 	for _, t := range found.topics {
-		topics = append(topics, kmsg.DescribeTransactionsResponseTransactionStateTopic{Topic: t.name, Partitions: t.partitions})
+		topics = append(topics, kmsg.DescribeTransactionsResponseTransactionStateTopic{
+			Topic:      t.name,
+			Partitions: t.partitions,
+		})
 	}
 	return topics
 }

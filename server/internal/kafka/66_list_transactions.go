@@ -11,31 +11,34 @@ import (
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
-// ListTransactions lists the transactional ids that this node coordinates, and on which the client has the right describe.
+// ListTransactions lists the transactional ids that this node coordinates and that the user may describe.
 //
-//   - Clients ask all nodes, so a follower answers with an empty list.
-//   - A pattern that is too complex, or too slow for the present ids, is invalid.
+//   - Clients ask all nodes, so a follower responds with an empty list.
+//   - A regular expression is rejected if it is too complex, or takes too long to match against the existing ids.
 func init() {
 	register(requestType{
-		key: kmsg.ListTransactions, min: 0, max: 2, answer: reply(listTransactions),
+		key: kmsg.ListTransactions, min: 0, max: 2, handle: reply(listTransactions),
 		layout: []field{values(text), values(fixed(8)), fixed(8).since(1), text.since(2)},
 	})
 }
 
 // transactionStates are the states that Kafka knows.
-var transactionStates = []string{"Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort", "Dead", "PrepareEpochFence"}
+var transactionStates = []string{
+	"Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort", "Dead",
+	"PrepareEpochFence",
+}
 
-func listTransactions(s *session, r *kmsg.ListTransactionsRequest, a *kmsg.ListTransactionsResponse) error {
+func listTransactions(s *session, r *kmsg.ListTransactionsRequest, resp *kmsg.ListTransactionsResponse) error {
 	expression := orEmpty(r.TransactionalIDPattern)
 	pattern, err := limit.NewPattern(expression, patternSteps*s.Limits().Plan.Transactions)
 	if err != nil {
-		a.ErrorCode = code(err)
+		resp.ErrorCode = code(err)
 		return nil
 	}
 	states := map[string]bool{}
 	for _, state := range r.StateFilters {
 		if !states[state] && !slices.Contains(transactionStates, state) {
-			a.UnknownStateFilters = append(a.UnknownStateFilters, state)
+			resp.UnknownStateFilters = append(resp.UnknownStateFilters, state)
 		}
 		states[state] = true
 	}
@@ -51,24 +54,29 @@ func listTransactions(s *session, r *kmsg.ListTransactionsRequest, a *kmsg.ListT
 		return expression == "" || pattern.Matches(d.ID)
 	})
 	if errors.Is(err, errcode.NotCoordinator) {
-		a.ErrorCode = s.codeWithoutList()
+		resp.ErrorCode = s.codeWithoutList()
 		return nil
 	}
 	if err != nil {
 		return err
 	}
 	if err := pattern.Err(); err != nil {
-		a.ErrorCode = code(err)
+		resp.ErrorCode = code(err)
 		return nil
 	}
 	size := 0
 	for _, d := range all {
 		size += len(d.ID)
-		a.TransactionStates = append(a.TransactionStates,
-			kmsg.ListTransactionsResponseTransactionState{TransactionalID: d.ID, ProducerID: d.Producer.ID, TransactionState: d.State.String()})
+		resp.TransactionStates = append(resp.TransactionStates,
+			kmsg.ListTransactionsResponseTransactionState{
+				TransactionalID:  d.ID,
+				ProducerID:       d.Producer.ID,
+				TransactionState: d.State.String(),
+			})
 	}
 	return s.Meter.Take(limit.GrowthFactor * size)
 }
 
-// patternSteps bounds the work of a pattern, for each byte of the memory for ids. By default, that is at most about 2 s.
+// patternSteps limits the CPU time that ListTransactions spends on a client's regular expression. Matching may take
+// this many steps for each byte of the memory budget for transactional ids, which by default is at most about 2 s.
 const patternSteps = 8

@@ -12,21 +12,26 @@ import (
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
-// ConsumerGroupDescribe describes groups with the consumer protocol, and their members. Right: describe on each group, and on the
-// topics of its members' partitions.
+// ConsumerGroupDescribe describes groups with the consumer protocol, and their members. Required permission: describe
+// on each group, and on the topics of its members' partitions.
 //
 //   - It does not find a classic group. Clients then use DescribeGroups.
 func init() {
-	register(requestType{key: kmsg.ConsumerGroupDescribe, min: 0, max: 1, answer: reply(consumerGroupDescribe), layout: []field{values(text), fixed(1)}})
+	register(requestType{
+		key: kmsg.ConsumerGroupDescribe, min: 0, max: 1, handle: reply(consumerGroupDescribe),
+		layout: []field{values(text), fixed(1)},
+	})
 }
 
-// The types of members, which say what protocol they use.
+// The values of MemberType in a ConsumerGroupDescribe response, which say which group protocol a member uses.
 const classicMemberType, consumerMemberType int8 = 0, 1
 
 // hiddenTopics is Kafka's text for a group whose members read a topic that the client may not describe.
 const hiddenTopics = "The group has described topic(s) that the client is not authorized to describe."
 
-func consumerGroupDescribe(s *session, r *kmsg.ConsumerGroupDescribeRequest, a *kmsg.ConsumerGroupDescribeResponse) error {
+func consumerGroupDescribe(
+	s *session, r *kmsg.ConsumerGroupDescribeRequest, resp *kmsg.ConsumerGroupDescribeResponse,
+) error {
 	all, err := s.options.Coordinator.Describe(&s.caller, r.Groups...)
 	if err != nil {
 		return err
@@ -39,7 +44,8 @@ func consumerGroupDescribe(s *session, r *kmsg.ConsumerGroupDescribeRequest, a *
 			out.ErrorCode = code(d.Err)
 		case d.Name == "":
 			out.ErrorCode = code(errcode.InvalidGroup)
-		case d.State == groups.Dead || d.Kind != groups.Consumer: // Java shows the text if DescribeGroups finds no group either
+		case d.State == groups.Dead || d.Kind != groups.Consumer:
+			// The Java client shows this message if DescribeGroups does not find the group either.
 			out.ErrorCode, out.ErrorMessage = codeAndText(d.NotFound(groups.Consumer))
 		default:
 			if err := s.describeConsumers(&d.Description, &out); err != nil {
@@ -49,12 +55,13 @@ func consumerGroupDescribe(s *session, r *kmsg.ConsumerGroupDescribeRequest, a *
 		if r.IncludeAuthorizedOperations && out.ErrorCode == 0 {
 			out.AuthorizedOperations = groupOperations(&s.caller, d.Name)
 		}
-		a.Groups = append(a.Groups, out)
+		resp.Groups = append(resp.Groups, out)
 	}
 	return nil
 }
 
-// describeConsumers fills in the description of a group, or its error. The error that it returns is that of the meter.
+// describeConsumers fills in out with the consumer group d, or with an error code if the user may not describe one of
+// its topics. It returns an error only if memory for the response cannot be reserved.
 func (s *session) describeConsumers(d *groups.Description, out *kmsg.ConsumerGroupDescribeResponseGroup) error {
 	var members []kmsg.ConsumerGroupDescribeResponseGroupMember
 	var hidden error
@@ -63,7 +70,11 @@ func (s *session) describeConsumers(d *groups.Description, out *kmsg.ConsumerGro
 		named, err := coordinator.NamePartitions(&s.caller, partitions)
 		hidden = cmp.Or(hidden, err)
 		for _, t := range named {
-			a.TopicPartitions = append(a.TopicPartitions, kmsg.AssignmentTopicPartition{TopicID: t.ID, Topic: t.Topic, Partitions: t.Partitions})
+			a.TopicPartitions = append(a.TopicPartitions, kmsg.AssignmentTopicPartition{
+				TopicID:    t.ID,
+				Topic:      t.Topic,
+				Partitions: t.Partitions,
+			})
 			names += len(t.Topic)
 		}
 		return a
@@ -74,7 +85,12 @@ func (s *session) describeConsumers(d *groups.Description, out *kmsg.ConsumerGro
 			memberType = classicMemberType
 		}
 		members = append(members, kmsg.ConsumerGroupDescribeResponseGroupMember{
-			MemberID: m.ID, InstanceID: m.Instance, RackID: c.Rack, MemberEpoch: c.Epoch, ClientID: m.ClientID, ClientHost: m.ClientHost,
+			MemberID:         m.ID,
+			InstanceID:       m.Instance,
+			RackID:           c.Rack,
+			MemberEpoch:      c.Epoch,
+			ClientID:         m.ClientID,
+			ClientHost:       m.ClientHost,
 			SubscribedTopics: c.Topics, SubscribedTopicRegex: &c.Pattern, MemberType: memberType,
 			Assignment: assignment(c.Assigned), TargetAssignment: assignment(c.Target),
 		})
@@ -83,6 +99,10 @@ func (s *session) describeConsumers(d *groups.Description, out *kmsg.ConsumerGro
 		out.ErrorCode, out.ErrorMessage = code(hidden), new(hiddenTopics)
 		return nil
 	}
-	out.State, out.Epoch, out.AssignmentEpoch, out.AssignorName, out.Members = string(d.State), d.Epoch, d.AssignedEpoch, d.Protocol, members
+	out.State = string(d.State)
+	out.Epoch = d.Epoch
+	out.AssignmentEpoch = d.AssignedEpoch
+	out.AssignorName = d.Protocol
+	out.Members = members
 	return s.Meter.Take(limit.GrowthFactor * names)
 }

@@ -11,36 +11,44 @@ import (
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
-// ListConfigResources lists the topics, the nodes, and the groups that have set a setting. Right: describe-configs on the cluster.
+// ListConfigResources lists the topics, the nodes, and the groups that override a setting. Required permission:
+// describe-configs on the cluster.
 //
-//   - No subscription to the metrics of clients has settings. Version 0 lists only these.
+//   - Version 0 lists only client metrics subscriptions, of which Zue has none.
 func init() {
-	register(requestType{key: kmsg.ListConfigResources, min: 0, max: 1, answer: reply(listConfigResources), layout: []field{values(fixed(1)).since(1)}})
+	register(requestType{
+		key: kmsg.ListConfigResources, min: 0, max: 1, handle: reply(listConfigResources),
+		layout: []field{values(fixed(1)).since(1)},
+	})
 }
 
-// resourceMemory is the memory, in bytes, for a resource in the answer, without its name.
+// resourceMemory is the memory, in bytes, for a resource in the response, without its name.
 const resourceMemory = 100
 
 var resourceTypes = []kmsg.ConfigResourceType{
-	kmsg.ConfigResourceTypeTopic, kmsg.ConfigResourceTypeBroker, kmsg.ConfigResourceTypeBrokerLogger, kmsg.ConfigResourceTypeClientMetrics,
+	kmsg.ConfigResourceTypeTopic, kmsg.ConfigResourceTypeBroker, kmsg.ConfigResourceTypeBrokerLogger,
+	kmsg.ConfigResourceTypeClientMetrics,
 	kmsg.ConfigResourceTypeGroupConfig,
 }
 
-func listConfigResources(s *session, r *kmsg.ListConfigResourcesRequest, a *kmsg.ListConfigResourcesResponse) error {
+func listConfigResources(s *session, r *kmsg.ListConfigResourcesRequest, resp *kmsg.ListConfigResourcesResponse) error {
 	inventory, err := s.inventory(api.PermissionDescribeConfigs)
 	unknown := func(kind int8) bool { return !slices.Contains(resourceTypes, kmsg.ConfigResourceType(kind)) }
 	if err == nil && slices.ContainsFunc(r.ResourceTypes, unknown) {
 		err = kerr.UnsupportedVersion
 	}
 	if err != nil || r.Version == 0 {
-		a.ErrorCode = code(err)
+		resp.ErrorCode = code(err)
 		return nil
 	}
 	wanted := func(kind kmsg.ConfigResourceType) bool {
 		return len(r.ResourceTypes) == 0 || slices.Contains(r.ResourceTypes, int8(kind))
 	}
 	add := func(kind kmsg.ConfigResourceType, name string) {
-		a.ConfigResources = append(a.ConfigResources, kmsg.ListConfigResourcesResponseConfigResource{Name: name, Type: int8(kind)})
+		resp.ConfigResources = append(resp.ConfigResources, kmsg.ListConfigResourcesResponseConfigResource{
+			Name: name,
+			Type: int8(kind),
+		})
 	}
 	nodes := s.brokers().nodes
 	for _, kind := range []kmsg.ConfigResourceType{kmsg.ConfigResourceTypeBrokerLogger, kmsg.ConfigResourceTypeBroker} {
@@ -57,7 +65,7 @@ func listConfigResources(s *session, r *kmsg.ListConfigResourcesRequest, a *kmsg
 	if wanted(kmsg.ConfigResourceTypeGroupConfig) {
 		names, err := s.options.Coordinator.Configured(&s.caller)
 		if err != nil {
-			a.ErrorCode, a.ConfigResources = code(err), nil
+			resp.ErrorCode, resp.ConfigResources = code(err), nil
 			return nil
 		}
 		for _, name := range names {
@@ -71,7 +79,7 @@ func listConfigResources(s *session, r *kmsg.ListConfigResourcesRequest, a *kmsg
 	for t := range inventory.Topics() {
 		size += resourceMemory + limit.TextFactor*len(t.Name)
 	}
-	if err := s.Meter.Take(min(size, s.Meter.FreeSpace())); err != nil { // --max-partitions bounds the answer, too
+	if err := s.Meter.Take(min(size, s.Meter.Remaining())); err != nil { // --max-partitions bounds the response, too
 		return err
 	}
 	for t := range inventory.Topics() {

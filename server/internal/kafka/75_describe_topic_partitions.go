@@ -13,22 +13,25 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// DescribeTopicPartitions describes some or all topics, in pages that are sorted by name. Right: describe on each topic.
+// DescribeTopicPartitions describes some or all topics, in pages that are sorted by name. Required permission: describe
+// on each topic.
 //
 //   - Raft elects the leader, so the lists of eligible leaders are empty.
 func init() {
 	register(requestType{
-		key: kmsg.DescribeTopicPartitions, answer: reply(describeTopicPartitions),
+		key: kmsg.DescribeTopicPartitions, handle: reply(describeTopicPartitions),
 		layout: []field{structs(text), fixed(4), nullable(text, fixed(4))},
 	})
 }
 
-// maxPagePartitions limits the partitions in an answer, like Kafka's max.request.partition.size.limit.
+// maxPagePartitions limits the partitions in a response, like Kafka's max.request.partition.size.limit.
 const maxPagePartitions = 2000
 
 type describedTopic = kmsg.DescribeTopicPartitionsResponseTopic
 
-func describeTopicPartitions(s *session, r *kmsg.DescribeTopicPartitionsRequest, a *kmsg.DescribeTopicPartitionsResponse) error {
+func describeTopicPartitions(
+	s *session, r *kmsg.DescribeTopicPartitionsRequest, resp *kmsg.DescribeTopicPartitionsResponse,
+) error {
 	var from topicPartition
 	if r.Cursor != nil {
 		from = topicPartition{r.Cursor.Topic, r.Cursor.Partition}
@@ -39,7 +42,7 @@ func describeTopicPartitions(s *session, r *kmsg.DescribeTopicPartitionsRequest,
 	}
 	if from.index < 0 || r.Cursor != nil && len(names) > 0 && !slices.Contains(names, from.topic) {
 		for _, name := range names {
-			a.Topics = append(a.Topics, newDescribedTopic(name, kerr.InvalidRequest))
+			resp.Topics = append(resp.Topics, newDescribedTopic(name, kerr.InvalidRequest))
 		}
 		return nil
 	}
@@ -50,37 +53,41 @@ func describeTopicPartitions(s *session, r *kmsg.DescribeTopicPartitionsRequest,
 		return err
 	}
 	defer leave()
-	room := min(max(r.ResponsePartitionLimit, 1), maxPagePartitions)
+	remaining := min(max(r.ResponsePartitionLimit, 1), maxPagePartitions)
 	for name := range namesFrom(c, names, from.topic) {
 		t, err := lookUpTopic(c, name)
 		out, first := newDescribedTopic(name, err), int32(0)
 		if errors.Is(err, errcode.TopicForbidden) {
-			a.Topics = append(a.Topics, out)
+			resp.Topics = append(resp.Topics, out)
 			continue
 		}
-		if room == 0 {
-			a.NextCursor = &kmsg.DescribeTopicPartitionsResponseNextCursor{Topic: name}
+		if remaining == 0 {
+			resp.NextCursor = &kmsg.DescribeTopicPartitionsResponseNextCursor{Topic: name}
 			break
 		}
 		if name == from.topic {
 			first = min(from.index, int32(len(t.Partitions)))
 		}
-		end := min(first+room, int32(len(t.Partitions)))
+		end := min(first+remaining, int32(len(t.Partitions)))
 		if err := c.Meter.Take(metadataMemory(name, int(end-first))); err != nil {
 			return err
 		}
-		out.TopicID, out.IsInternal, out.AuthorizedOperations = c.TopicID(t), wire.ReservedTopic(name), topicOperations(c, name)
-		out.Partitions, room = b.describePartitions(first, end), room-(end-first)
-		a.Topics = append(a.Topics, out)
+		out.TopicID = c.TopicID(t)
+		out.IsInternal = wire.ReservedTopic(name)
+		out.AuthorizedOperations = topicOperations(c, name)
+		out.Partitions = b.describePartitions(first, end)
+		remaining -= end - first
+		resp.Topics = append(resp.Topics, out)
 		if int(end) < len(t.Partitions) {
-			a.NextCursor = &kmsg.DescribeTopicPartitionsResponseNextCursor{Topic: name, Partition: end}
+			resp.NextCursor = &kmsg.DescribeTopicPartitionsResponseNextCursor{Topic: name, Partition: end}
 			break
 		}
 	}
 	return nil
 }
 
-// namesFrom returns the names from first on, in order and each once. Without names, it lists the caller's topics.
+// namesFrom yields, sorted and without duplicates, the names that are greater than or equal to first. If names is
+// empty, it uses the names of all topics that the user may describe.
 func namesFrom(c *broker.Caller, names []string, first string) iter.Seq[string] {
 	if len(names) > 0 {
 		slices.Sort(names)
@@ -105,12 +112,18 @@ func newDescribedTopic(name string, err error) describedTopic {
 	return t
 }
 
-// describePartitions describes the partitions of any topic from first to before end.
+// describePartitions describes the partitions with indexes in [first, end). The topic does not matter, because all
+// partitions have the same leader and replicas.
 func (b *brokers) describePartitions(first, end int32) []kmsg.DescribeTopicPartitionsResponseTopicPartition {
 	partitions := make([]kmsg.DescribeTopicPartitionsResponseTopicPartition, end-first)
 	for i := range partitions {
 		partitions[i] = kmsg.DescribeTopicPartitionsResponseTopicPartition{
-			Partition: first + int32(i), LeaderID: b.leader, LeaderEpoch: b.epoch, Replicas: b.voters, ISR: b.inSync, OfflineReplicas: b.offline,
+			Partition:              first + int32(i),
+			LeaderID:               b.leader,
+			LeaderEpoch:            b.epoch,
+			Replicas:               b.voters,
+			ISR:                    b.inSync,
+			OfflineReplicas:        b.offline,
 			EligibleLeaderReplicas: []int32{}, LastKnownELR: []int32{},
 		}
 	}

@@ -9,12 +9,16 @@ import (
 	"github.com/zue-log/zue/server/internal/groups"
 )
 
-// ShareGroupDescribe describes share groups and their members. Right: describe on each group, and on the topics of its members' partitions.
+// ShareGroupDescribe describes share groups and their members. Required permission: describe on each group, and on the
+// topics of its members' partitions.
 func init() {
-	register(requestType{key: kmsg.ShareGroupDescribe, min: 1, max: 1, answer: reply(shareGroupDescribe), layout: []field{values(text), fixed(1)}})
+	register(requestType{
+		key: kmsg.ShareGroupDescribe, min: 1, max: 1, handle: reply(shareGroupDescribe),
+		layout: []field{values(text), fixed(1)},
+	})
 }
 
-func shareGroupDescribe(s *session, r *kmsg.ShareGroupDescribeRequest, a *kmsg.ShareGroupDescribeResponse) error {
+func shareGroupDescribe(s *session, r *kmsg.ShareGroupDescribeRequest, resp *kmsg.ShareGroupDescribeResponse) error {
 	all, err := s.options.Coordinator.Describe(&s.caller, r.GroupIDs...)
 	if err != nil {
 		return err
@@ -37,17 +41,22 @@ func shareGroupDescribe(s *session, r *kmsg.ShareGroupDescribeRequest, a *kmsg.S
 		if r.IncludeAuthorizedOperations && out.ErrorCode == 0 {
 			out.AuthorizedOperations = groupOperations(&s.caller, d.Name)
 		}
-		a.Groups = append(a.Groups, out)
+		resp.Groups = append(resp.Groups, out)
 	}
 	return nil
 }
 
-// describeShares fills in the description of a group, or its error. The error that it returns is that of the meter.
+// describeShares fills in out with the share group d, or with an error code if the user may not describe one of its
+// topics. It returns an error only if memory for the response cannot be reserved.
 func (s *session) describeShares(d *groups.Description, out *kmsg.ShareGroupDescribeResponseGroup) error {
 	var members []kmsg.ShareGroupDescribeResponseGroupMember
 	for _, m := range d.Members {
 		member := kmsg.ShareGroupDescribeResponseGroupMember{
-			MemberID: m.ID, RackID: m.Share.Rack, MemberEpoch: m.Share.Epoch, ClientID: m.ClientID, ClientHost: m.ClientHost,
+			MemberID:             m.ID,
+			RackID:               m.Share.Rack,
+			MemberEpoch:          m.Share.Epoch,
+			ClientID:             m.ClientID,
+			ClientHost:           m.ClientHost,
 			SubscribedTopicNames: m.Share.Topics,
 		}
 		for _, assigned := range m.Share.Assigned {
@@ -62,11 +71,19 @@ func (s *session) describeShares(d *groups.Description, out *kmsg.ShareGroupDesc
 			}
 			if unknown == nil {
 				member.Assignment.TopicPartitions = append(member.Assignment.TopicPartitions,
-					kmsg.ShareGroupDescribeResponseGroupMemberAssignmentTopicPartition{TopicID: assigned.ID, Topic: t.Name, Partitions: indexes})
+					kmsg.ShareGroupDescribeResponseGroupMemberAssignmentTopicPartition{
+						TopicID:    assigned.ID,
+						Topic:      t.Name,
+						Partitions: indexes,
+					})
 			}
 		}
 		members = append(members, member)
 	}
-	out.GroupState, out.GroupEpoch, out.AssignmentEpoch, out.Assignor, out.Members = string(d.State), d.Epoch, d.AssignedEpoch, d.Protocol, members
+	out.GroupState = string(d.State)
+	out.GroupEpoch = d.Epoch
+	out.AssignmentEpoch = d.AssignedEpoch
+	out.Assignor = d.Protocol
+	out.Members = members
 	return nil
 }

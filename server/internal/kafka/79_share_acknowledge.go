@@ -6,21 +6,28 @@ import (
 	"github.com/zue-log/zue/server/internal/coordinator"
 )
 
-// ShareAcknowledge acknowledges records of a share group, and may close the share session. Right: read on the group, and on each topic.
+// ShareAcknowledge acknowledges records of a share group, and may close the share session. Required permission: read on
+// the group, and on each topic.
 func init() {
 	register(requestType{
-		key: kmsg.ShareAcknowledge, min: 1, max: 2, answer: reply(shareAcknowledge), streaming: true,
-		layout: []field{text, text, fixed(4), fixed(1).since(2), structs(fixed(16), structs(fixed(4), structs(fixed(16), values(fixed(1)))))},
+		key: kmsg.ShareAcknowledge, min: 1, max: 2, handle: reply(shareAcknowledge), streaming: true,
+		layout: []field{
+			text,
+			text,
+			fixed(4),
+			fixed(1).since(2),
+			structs(fixed(16), structs(fixed(4), structs(fixed(16), values(fixed(1))))),
+		},
 	})
 }
 
-func shareAcknowledge(s *session, r *kmsg.ShareAcknowledgeRequest, a *kmsg.ShareAcknowledgeResponse) error {
+func shareAcknowledge(s *session, r *kmsg.ShareAcknowledgeRequest, resp *kmsg.ShareAcknowledgeResponse) error {
 	err := s.checkShareSender(r.GroupID, r.MemberID)
 	if err == nil {
 		err = s.continueShareSession(*r.GroupID, *r.MemberID, r.ShareSessionEpoch)
 	}
 	if err != nil {
-		a.ErrorCode, a.ErrorMessage = codeAndText(err)
+		resp.ErrorCode, resp.ErrorMessage = codeAndText(err)
 		return nil
 	}
 	acks := shareAcks{mayRenew: r.IsRenewAck}
@@ -40,8 +47,8 @@ func shareAcknowledge(s *session, r *kmsg.ShareAcknowledgeRequest, a *kmsg.Share
 	if r.ShareSessionEpoch == closeEpoch {
 		s.endShareSession()
 	}
-	a.AcquisitionLockTimeoutMillis = int32(f.Settings.Lock.Milliseconds())
-	for _, t := range sharedTopics(&f, nil, nil) {
+	resp.AcquisitionLockTimeoutMillis = int32(f.Settings.Lock.Milliseconds())
+	for _, t := range shareFetchTopics(&f, nil, nil) {
 		out := kmsg.ShareAcknowledgeResponseTopic{TopicID: t.TopicID}
 		for _, p := range t.Partitions {
 			out.Partitions = append(out.Partitions, kmsg.ShareAcknowledgeResponseTopicPartition{
@@ -49,7 +56,7 @@ func shareAcknowledge(s *session, r *kmsg.ShareAcknowledgeRequest, a *kmsg.Share
 				CurrentLeader: kmsg.ShareAcknowledgeResponseTopicPartitionCurrentLeader(p.CurrentLeader),
 			})
 		}
-		a.Topics = append(a.Topics, out)
+		resp.Topics = append(resp.Topics, out)
 	}
 	return nil
 }

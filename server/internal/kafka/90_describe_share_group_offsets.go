@@ -11,18 +11,20 @@ import (
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
-// DescribeShareGroupOffsets returns the start offsets and the backlogs of share groups: in some partitions, or in all. Right: describe on
-// each group, and on each topic.
+// DescribeShareGroupOffsets returns the start offsets and the backlogs of share groups: in some partitions, or in all.
+// Required permission: describe on each group, and on each topic.
 //
 //   - A partition that is unknown, or that the group has not read, has the start offset -1.
 func init() {
 	register(requestType{
-		key: kmsg.DescribeShareGroupOffsets, min: 0, max: 1, answer: reply(describeShareGroupOffsets),
+		key: kmsg.DescribeShareGroupOffsets, min: 0, max: 1, handle: reply(describeShareGroupOffsets),
 		layout: []field{structs(text, structs(text, values(fixed(4))))},
 	})
 }
 
-func describeShareGroupOffsets(s *session, r *kmsg.DescribeShareGroupOffsetsRequest, a *kmsg.DescribeShareGroupOffsetsResponse) (err error) {
+func describeShareGroupOffsets(
+	s *session, r *kmsg.DescribeShareGroupOffsetsRequest, resp *kmsg.DescribeShareGroupOffsetsResponse,
+) (err error) {
 	for _, in := range r.Groups {
 		var queues []coordinator.Queue
 		for _, t := range in.Topics {
@@ -46,21 +48,31 @@ func describeShareGroupOffsets(s *session, r *kmsg.DescribeShareGroupOffsetsRequ
 				return err
 			}
 		}
-		a.Groups = append(a.Groups, out)
+		resp.Groups = append(resp.Groups, out)
 	}
 	return nil
 }
 
-// describeQueues returns an error of the meter.
-func (s *session) describeQueues(queues []coordinator.Queue) (topics []kmsg.DescribeShareGroupOffsetsResponseGroupTopic, err error) {
+// describeQueues converts a share group's state in each partition to the topics of a DescribeShareGroupOffsets
+// response. It returns an error only if memory for the response cannot be reserved.
+func (s *session) describeQueues(
+	queues []coordinator.Queue,
+) (topics []kmsg.DescribeShareGroupOffsetsResponseGroupTopic, err error) {
 	names := 0 // bytes
 	for _, q := range queues {
 		if name := q.Partition.Topic(); len(topics) == 0 || topics[len(topics)-1].Topic != name {
 			t, _ := s.caller.Topic(name) // an unknown or hidden topic has no id
-			topics = append(topics, kmsg.DescribeShareGroupOffsetsResponseGroupTopic{Topic: name, TopicID: s.caller.TopicID(t)})
+			topics = append(topics, kmsg.DescribeShareGroupOffsetsResponseGroupTopic{
+				Topic:   name,
+				TopicID: s.caller.TopicID(t),
+			})
 			names += len(name)
 		}
-		p := kmsg.DescribeShareGroupOffsetsResponseGroupTopicPartition{Partition: q.Partition.Index(), StartOffset: -1, Lag: -1}
+		p := kmsg.DescribeShareGroupOffsetsResponseGroupTopicPartition{
+			Partition:   q.Partition.Index(),
+			StartOffset: -1,
+			Lag:         -1,
+		}
 		if q.Exists {
 			p.StartOffset, p.LeaderEpoch, p.Lag = int64(q.Start), s.caller.Epoch(), int64(q.Backlog)
 		}

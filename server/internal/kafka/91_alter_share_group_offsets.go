@@ -8,26 +8,31 @@ import (
 	"github.com/zue-log/zue/server/internal/groups"
 )
 
-// AlterShareGroupOffsets makes a share group without members continue at other offsets. It creates a missing group. Right: read on the
-// group, and on each topic.
+// AlterShareGroupOffsets sets the start offsets of a share group that has no members, creating the group if necessary.
+// Required permission: read on the group, and on each topic.
 //
-//   - It is also refused while a worker without membership has a lock.
+//   - It also fails while a worker that is not a member, such as an HTTP client, has a record locked.
 func init() {
 	register(requestType{
-		key: kmsg.AlterShareGroupOffsets, min: 0, max: 0, answer: reply(alterShareGroupOffsets),
+		key: kmsg.AlterShareGroupOffsets, min: 0, max: 0, handle: reply(alterShareGroupOffsets),
 		layout: []field{text, structs(text, structs(fixed(12)))},
 	})
 }
 
-func alterShareGroupOffsets(s *session, r *kmsg.AlterShareGroupOffsetsRequest, a *kmsg.AlterShareGroupOffsetsResponse) error {
+func alterShareGroupOffsets(
+	s *session, r *kmsg.AlterShareGroupOffsetsRequest, resp *kmsg.AlterShareGroupOffsetsResponse,
+) error {
 	var offsets []coordinator.Offset
 	for _, t := range r.Topics {
 		for _, p := range t.Partitions {
-			offsets = append(offsets, coordinator.Offset{Partition: broker.Named(t.Topic, p.Partition), Offset: groups.Offset{Next: p.StartOffset}})
+			offsets = append(offsets, coordinator.Offset{
+				Partition: broker.Named(t.Topic, p.Partition),
+				Offset:    groups.Offset{Next: p.StartOffset},
+			})
 		}
 	}
 	if err := s.options.Coordinator.MoveQueues(&s.caller, r.GroupID, offsets); err != nil {
-		a.ErrorCode, a.ErrorMessage = codeAndText(err)
+		resp.ErrorCode, resp.ErrorMessage = codeAndText(err)
 		return nil
 	}
 	for _, in := range r.Topics {
@@ -38,7 +43,7 @@ func alterShareGroupOffsets(s *session, r *kmsg.AlterShareGroupOffsetsRequest, a
 			result.ErrorCode, result.ErrorMessage = codeAndText(offsets[0].Err)
 			out.Partitions, offsets = append(out.Partitions, result), offsets[1:]
 		}
-		a.Topics = append(a.Topics, out)
+		resp.Topics = append(resp.Topics, out)
 	}
 	return nil
 }

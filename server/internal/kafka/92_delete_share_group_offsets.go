@@ -6,26 +6,32 @@ import (
 	"github.com/zue-log/zue/server/internal/coordinator"
 )
 
-// DeleteShareGroupOffsets makes a share group without members forget topics. Right: delete on the group, and read on each topic.
+// DeleteShareGroupOffsets deletes the offsets that a share group without members has in some topics. Required
+// permission: delete on the group, and read on each topic.
 //
-//   - It is also refused while a worker without membership has a lock.
+//   - It also fails while a worker that is not a member, such as an HTTP client, has a record locked.
 func init() {
-	register(requestType{key: kmsg.DeleteShareGroupOffsets, min: 0, max: 0, answer: reply(deleteShareGroupOffsets), layout: []field{text, structs(text)}})
+	register(requestType{
+		key: kmsg.DeleteShareGroupOffsets, min: 0, max: 0, handle: reply(deleteShareGroupOffsets),
+		layout: []field{text, structs(text)},
+	})
 }
 
-func deleteShareGroupOffsets(s *session, r *kmsg.DeleteShareGroupOffsetsRequest, a *kmsg.DeleteShareGroupOffsetsResponse) error {
+func deleteShareGroupOffsets(
+	s *session, r *kmsg.DeleteShareGroupOffsetsRequest, resp *kmsg.DeleteShareGroupOffsetsResponse,
+) error {
 	topics := make([]coordinator.RemovedTopic, len(r.Topics))
 	for i, t := range r.Topics {
 		topics[i].Name = t.Topic
 	}
 	if err := s.options.Coordinator.RemoveQueues(&s.caller, r.GroupID, topics); err != nil {
-		a.ErrorCode, a.ErrorMessage = codeAndText(err)
+		resp.ErrorCode, resp.ErrorMessage = codeAndText(err)
 		return nil
 	}
 	for _, t := range topics {
 		out := kmsg.DeleteShareGroupOffsetsResponseTopic{Topic: t.Name, TopicID: t.ID}
 		out.ErrorCode, out.ErrorMessage = codeAndText(t.Err)
-		a.Topics = append(a.Topics, out)
+		resp.Topics = append(resp.Topics, out)
 	}
 	return nil
 }

@@ -15,30 +15,37 @@ import (
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
-// Kafka's tools see each grant as an ACL that allows one operation from all hosts. They do not see the grant that makes an
-// administrator, which is like Kafka's super.users.
+// Zue stores permissions as grants of its users. Kafka's tools see each grant as an ACL that allows one operation from
+// all hosts. They do not see the grant that makes a user an administrator, which corresponds to Kafka's super.users.
 
 const principalPrefix = "User:"
 
-// resourcePrefixes has the start of the patterns for each type of resource, except for topics.
+// resourcePrefixes maps an ACL resource type to the prefix that marks it in a grant's pattern, as in "group:billing".
+// Patterns for topics have no prefix.
 var resourcePrefixes = map[kmsg.ACLResourceType]string{
 	kmsg.ACLResourceTypeGroup:           api.GroupPrefix,
 	kmsg.ACLResourceTypeTransactionalId: api.TransactionPrefix,
 	kmsg.ACLResourceTypeCluster:         api.ClusterPrefix,
 }
 
-// acl is a grant of a user, and the same in Kafka's terms.
+// acl pairs a permission as Zue stores it (user and grant) with the equivalent Kafka ACL.
 type acl struct {
 	kmsg.DeleteACLsResponseResultMatchingACL
 	user  string
 	grant api.Grant
 }
 
+// newACL converts a user's grant to a Kafka ACL that allows the operation from all hosts.
 func newACL(user string, g api.Grant) acl {
 	g.ACL = true
 	a := acl{user: user, grant: g}
-	a.Principal, a.Host, a.Operation, a.PermissionType = principalPrefix+user, "*", aclOperations[g.Permission], kmsg.ACLPermissionTypeAllow
-	a.ResourceType, a.ResourceName, a.ResourcePatternType = kmsg.ACLResourceTypeTopic, g.Pattern, kmsg.ACLResourcePatternTypeLiteral
+	a.Principal = principalPrefix + user
+	a.Host = "*"
+	a.Operation = aclOperations[g.Permission]
+	a.PermissionType = kmsg.ACLPermissionTypeAllow
+	a.ResourceType = kmsg.ACLResourceTypeTopic
+	a.ResourceName = g.Pattern
+	a.ResourcePatternType = kmsg.ACLResourcePatternTypeLiteral
 	for resource, prefix := range resourcePrefixes {
 		if name, ok := strings.CutPrefix(g.Pattern, prefix); ok {
 			a.ResourceType, a.ResourceName = resource, name
@@ -50,6 +57,7 @@ func newACL(user string, g api.Grant) acl {
 	return a
 }
 
+// change returns the change to the user that grants or revokes this ACL, depending on op.
 func (a *acl) change(op auth.UserOp) auth.UserChange {
 	return auth.UserChange{Op: op, Name: a.user, Grant: a.grant}
 }
@@ -63,7 +71,8 @@ func (a *acl) matches(f *aclFilter) bool {
 	switch f.ResourcePatternType {
 	case kmsg.ACLResourcePatternTypeAny:
 	case kmsg.ACLResourcePatternTypeMatch:
-		name = name || auth.Matches(strings.TrimPrefix(a.grant.Pattern, resourcePrefixes[a.ResourceType]), *f.ResourceName)
+		name = name ||
+			auth.Matches(strings.TrimPrefix(a.grant.Pattern, resourcePrefixes[a.ResourceType]), *f.ResourceName)
 	default:
 		name = name && f.ResourcePatternType == a.ResourcePatternType
 	}
@@ -73,33 +82,39 @@ func (a *acl) matches(f *aclFilter) bool {
 		(f.PermissionType == kmsg.ACLPermissionTypeAny || f.PermissionType == a.PermissionType)
 }
 
-// aclLayout has the fields of an ACL, and of a filter for ACLs.
+// aclLayout describes the wire format of an ACL, which is also that of an ACL filter.
 var aclLayout = []field{fixed(1), text, fixed(1).since(1), text, text, fixed(2)}
 
-// errUnknownInACL ends the connection, as in Kafka.
+// errUnknownInACL is returned for an ACL or filter with the enum value UNKNOWN. As in Kafka, it closes the connection.
 var errUnknownInACL = errors.New("an ACL has the value UNKNOWN")
 
 // hasUnknown reports whether one of the enumerations of an ACL or a filter is UNKNOWN.
-func hasUnknown(r kmsg.ACLResourceType, p kmsg.ACLResourcePatternType, o kmsg.ACLOperation, t kmsg.ACLPermissionType) bool {
+func hasUnknown(
+	r kmsg.ACLResourceType, p kmsg.ACLResourcePatternType, o kmsg.ACLOperation, t kmsg.ACLPermissionType,
+) bool {
 	return r == 0 || p == 0 || o == 0 || t == 0
 }
 
 // beyondKafka reports whether one of the enumerations of an ACL or a filter has a value that Kafka 4.4 does not define.
-func beyondKafka(r kmsg.ACLResourceType, p kmsg.ACLResourcePatternType, o kmsg.ACLOperation, t kmsg.ACLPermissionType) bool {
+func beyondKafka(
+	r kmsg.ACLResourceType, p kmsg.ACLResourcePatternType, o kmsg.ACLOperation, t kmsg.ACLPermissionType,
+) bool {
 	const twoPhaseCommit = 15
 	return r < 0 || r > kmsg.ACLResourceTypeUser || p < 0 || p > kmsg.ACLResourcePatternTypePrefixed ||
 		o < 0 || o > twoPhaseCommit || t < 0 || t > kmsg.ACLPermissionTypeAllow
 }
 
-// checkACLs returns an error unless the cluster has ACLs, and the client has a right on the cluster.
-func (s *session) checkACLs(right api.Permission) error {
+// checkACLs checks that the user has the given permission on the cluster. It returns SECURITY_DISABLED if the cluster
+// has no users, and therefore no ACLs.
+func (s *session) checkACLs(permission api.Permission) error {
 	if s.Identity.Name == "" {
 		return fmt.Errorf("%w: the cluster has no users", kerr.SecurityDisabled)
 	}
-	return s.caller.CheckCluster(right)
+	return s.caller.CheckCluster(permission)
 }
 
-// users catches up, because clients ask any node, and returns all users. It needs the right describe on the cluster.
+// users returns all users, and requires the describe permission on the cluster. Clients may ask any node, so it first
+// waits until this node has caught up with the leader.
 func (s *session) users() ([]*auth.User, error) {
 	if err := s.caller.CheckCluster(api.PermissionDescribe); err != nil {
 		return nil, err
@@ -110,9 +125,9 @@ func (s *session) users() ([]*auth.User, error) {
 	return s.caller.AllUsers()
 }
 
-// allACLs returns all ACLs, sorted by their resources, if the client has a right on the cluster.
-func (s *session) allACLs(right api.Permission) (all []acl, err error) {
-	if err := s.checkACLs(right); err != nil {
+// allACLs returns all ACLs sorted by resource, provided that the user has the given permission on the cluster.
+func (s *session) allACLs(permission api.Permission) (all []acl, err error) {
+	if err := s.checkACLs(permission); err != nil {
 		return nil, err
 	}
 	users, err := s.users()
@@ -127,18 +142,21 @@ func (s *session) allACLs(right api.Permission) (all []acl, err error) {
 		}
 	}
 	order := func(a, b acl) int {
-		return cmp.Or(strings.Compare(a.grant.Pattern, b.grant.Pattern), strings.Compare(a.user, b.user), cmp.Compare(a.Operation, b.Operation))
+		return cmp.Or(strings.Compare(a.grant.Pattern, b.grant.Pattern), strings.Compare(a.user, b.user),
+			cmp.Compare(a.Operation, b.Operation))
 	}
 	slices.SortFunc(all, order)
-	return slices.CompactFunc(all, func(a, b acl) bool { return order(a, b) == 0 }), err // a grant and its ACL look the same
+	// A permission that was granted both with Zue's tools and as an ACL is listed only once.
+	return slices.CompactFunc(all, func(a, b acl) bool { return order(a, b) == 0 }), err
 }
 
-// aclMemory returns the approximate memory, in bytes, for an ACL in an answer.
+// aclMemory returns the approximate memory, in bytes, for an ACL in a response.
 func aclMemory(user string, g api.Grant) int {
 	return elementMemory + limit.GrowthFactor*(len(user)+len(g.Pattern))
 }
 
-// changeUsers makes all changes, or none. Without a leader, the error is NOT_CONTROLLER, as for changes of topics.
+// changeUsers applies the changes atomically. If there is no leader, it returns NOT_CONTROLLER, which admin clients
+// retry.
 func (s *session) changeUsers(changes []auth.UserChange) error {
 	err := s.caller.ChangeUsers(changes...)
 	if code(err) == kerr.NotLeaderForPartition.Code {

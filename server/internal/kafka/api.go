@@ -12,39 +12,43 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// requestType describes one type of request. Its file registers it.
+// requestType describes one Kafka API, such as Produce: its supported versions, wire format and handler.
 type requestType struct {
 	key      kmsg.Key
 	min, max int16 // versions
-	// layout has the fields of these versions. layout.go explains them.
+	// layout describes the request's fields, so that its memory use can be estimated before it is decoded.
 	layout []field
-	// answer answers a request. An error ends the connection.
-	answer func(*session, kmsg.Request) error
+	// handle handles a decoded request. If it returns an error, the connection is closed.
+	handle func(*session, kmsg.Request) error
 
-	beforeAuth bool // clients that need a login may send it without one
-	pipelined  bool // it does not wait for the answers to earlier appends
+	beforeAuth bool // allowed before the client has authenticated
+	pipelined  bool // handled without waiting for the responses to earlier Produce requests
 	streaming  bool // the client's next request usually follows at once
 }
 
-// apis has the supported requests. It does not change after the start of the program.
+// apis holds the supported Kafka APIs by key. It is read-only after package initialization.
 var apis = map[kmsg.Key]*requestType{}
 
+// register adds a Kafka API to the supported ones. It must be called from an init function.
 func register(a requestType) { apis[a.key] = &a }
 
-// reply adapts a function that fills in the response to a request. The memory for a response of the request's shape is paid. A
-// function with a larger response takes more from s.Meter, and returns the error, for which Kafka has no code.
+// reply turns fill, which fills in a typed response, into a request handler that sends the response.
+//
+// Memory is already reserved for a response with about as many elements as the request. If fill builds a larger one, it
+// must reserve more from s.Meter, and return the error if that fails. Kafka has no code for this error, so it closes
+// the connection.
 func reply[R kmsg.Request, A kmsg.Response](fill func(*session, R, A) error) func(*session, kmsg.Request) error {
 	return func(s *session, r kmsg.Request) error {
-		a := r.ResponseKind().(A)
-		if err := fill(s, r.(R), a); err != nil {
-			return &violation{fmt.Errorf("%s: %w", kmsg.NameForKey(a.Key()), err)}
+		resp := r.ResponseKind().(A)
+		if err := fill(s, r.(R), resp); err != nil {
+			return &violation{fmt.Errorf("%s: %w", kmsg.NameForKey(resp.Key()), err)}
 		}
-		s.respond(a)
+		s.respond(resp)
 		return nil
 	}
 }
 
-// codes has Kafka's error for each kind of fault. All other kinds are KAFKA_STORAGE_ERROR.
+// codes maps Zue's error kinds to Kafka's errors. Kinds that are not listed become KAFKA_STORAGE_ERROR.
 var codes = map[errcode.Kind]*kerr.Error{
 	errcode.QuorumFailed:       kerr.NotLeaderForPartition,
 	errcode.Timeout:            kerr.RequestTimedOut,
@@ -110,7 +114,7 @@ var codes = map[errcode.Kind]*kerr.Error{
 	errcode.TransactionalIDForbidden: kerr.TransactionalIDAuthorizationFailed,
 }
 
-// code returns Kafka's code for a fault, or for an error that wraps one of package kerr. For nil, it returns 0.
+// code returns the Kafka error code for err, which is one of Zue's errors or wraps a *kerr.Error. It returns 0 for nil.
 func code(err error) int16 {
 	if err == nil {
 		return 0
@@ -121,7 +125,7 @@ func code(err error) int16 {
 	return cmp.Or(codes[errcode.Of(err).Kind], kerr.KafkaStorageError).Code
 }
 
-// codeAndText is like code, and also returns the error's text, or nil.
+// codeAndText returns the Kafka error code and error message for err, or 0 and nil if err is nil.
 func codeAndText(err error) (int16, *string) {
 	if err == nil {
 		return 0, nil
@@ -133,7 +137,8 @@ func codeAndText(err error) (int16, *string) {
 	return code(err), new(errcode.Shorten(text))
 }
 
-// codeAndTextOrEmpty is like codeAndText, for the answers in which Kafka sends an empty text with success.
+// codeAndTextOrEmpty returns the Kafka error code and error message for err. It is for responses in which Kafka sends
+// an empty message on success instead of null.
 func codeAndTextOrEmpty(err error) (int16, *string) {
 	if err == nil {
 		return 0, new("")
@@ -141,7 +146,7 @@ func codeAndTextOrEmpty(err error) (int16, *string) {
 	return codeAndText(err)
 }
 
-// orEmpty returns a nullable string of a request.
+// orEmpty returns *s, or "" if s is nil.
 func orEmpty(s *string) string {
 	if s == nil {
 		return ""

@@ -13,23 +13,25 @@ import (
 	"github.com/zue-log/zue/net/api"
 )
 
-// brokers is what Kafka's clients learn about the nodes.
+// brokers is a snapshot of the cluster in the terms of Kafka's metadata. Leader, replicas and ISR are the same for all
+// partitions, because they share one replicated log.
 type brokers struct {
-	id      string
-	nodes   []node
-	self    int32
-	leader  int32 // -1: unknown
-	epoch   int32
-	voters  []int32 // have a copy of each partition
-	inSync  []int32
-	offline []int32 // voters that are not in nodes
-	unknown error   // why there is no leader
+	clusterID string  // the cluster id
+	nodes     []node  // the nodes to advertise to the client
+	self      int32   // the id of this node
+	leader    int32   // -1 if unknown
+	epoch     int32   // the leader epoch
+	voters    []int32 // the replicas of every partition, with the leader first
+	inSync    []int32
+	offline   []int32 // voters that are not in nodes
+	leaderErr error   // LEADER_NOT_AVAILABLE if leader is -1, and otherwise nil
 }
 
 type node = kmsg.MetadataResponseBroker
 
-// nodes returns the addresses of nodes. The client reaches a server without an address as it has reached it now. Like Kafka, it
-// leaves out the nodes that lack the client's listener.
+// nodes converts all to Kafka broker entries with the addresses that this client should use. A server without an
+// advertised address gets the local address of this connection. As in Kafka, nodes that do not have the listener to
+// which the client connected are omitted.
 func (s *session) nodes(all []api.NodeStatus) (nodes []node) {
 	for _, n := range all {
 		address := cmp.Or(n.Address, s.LocalAddr().String())
@@ -50,14 +52,22 @@ func (s *session) nodes(all []api.NodeStatus) (nodes []node) {
 	return nodes
 }
 
-// brokers describes the cluster.
+// brokers returns the current nodes, leader and in-sync replicas, as they should be advertised to this client.
 func (s *session) brokers() brokers {
 	c := s.caller.Nodes()
-	b := brokers{id: c.ID, self: int32(c.Node), leader: int32(c.Leader), epoch: s.caller.Epoch(), nodes: s.nodes(liveNodes(c))}
+	b := brokers{
+		clusterID: c.ID,
+		self:      int32(c.Node),
+		leader:    int32(c.Leader),
+		epoch:     s.caller.Epoch(),
+		nodes:     s.nodes(liveNodes(c)),
+	}
 	for _, v := range c.Voters {
 		b.voters = append(b.voters, int32(v))
 		// Only the leader knows which voters lag.
-		lags := slices.ContainsFunc(c.Replicas, func(r api.ReplicaStatus) bool { return r.Node == v && r.Kind == "voter" && !r.InSync })
+		lags := slices.ContainsFunc(c.Replicas, func(r api.ReplicaStatus) bool {
+			return r.Node == v && r.Kind == "voter" && !r.InSync
+		})
 		switch {
 		case b.find(int32(v)) == nil:
 			b.offline = append(b.offline, int32(v))
@@ -66,9 +76,10 @@ func (s *session) brokers() brokers {
 		}
 	}
 	if b.leader == 0 || b.find(b.leader) == nil {
-		b.leader, b.unknown = -1, kerr.LeaderNotAvailable
+		b.leader, b.leaderErr = -1, kerr.LeaderNotAvailable
 	}
-	if i := slices.Index(b.voters, b.leader); i > 0 { // otherwise Kafka's tools want to move the leader to the first one
+	// List the leader first. Kafka's tools take the first replica for the preferred leader, and would try to elect it.
+	if i := slices.Index(b.voters, b.leader); i > 0 {
 		b.voters[0], b.voters[i] = b.voters[i], b.voters[0]
 	}
 	return b
@@ -84,8 +95,9 @@ func (b *brokers) find(id int32) *node {
 	return nil
 }
 
-// liveNodes leaves out nodes that are down, as Kafka does, because some calls of clients need an answer from each node. A
-// node that reaches no majority may itself be cut off, so it names all nodes.
+// liveNodes returns the nodes to advertise. Like Kafka, it omits nodes that are down, because some client calls need a
+// response from every listed node. If this node cannot reach a majority, it may be the one that is cut off, so all
+// nodes are returned.
 func liveNodes(c *api.ClusterStatus) (live []api.NodeStatus) {
 	voters := 0
 	for _, n := range c.Nodes {
@@ -105,13 +117,14 @@ func liveNodes(c *api.ClusterStatus) (live []api.NodeStatus) {
 // metadataWait limits how long a node tries to catch up before it describes topics. kcat gives up after 5 s.
 const metadataWait = 4 * time.Second
 
-// catchUp waits until this node has a leader and all changes of topics. Clients ask any node about a topic that they have
-// just changed, and kafka-go does not retry if the topic or its leader is missing.
+// catchUp waits, for at most metadataWait, until this node knows a leader and has all committed topic changes. Clients
+// may ask any node about a topic that they have just changed, and kafka-go does not retry if the topic or its leader is
+// missing.
 func (s *session) catchUp() {
-	_, _ = s.caller.ReadIndex(metadataWait) // after an error, the node answers with what it knows
+	_, _ = s.caller.ReadIndex(metadataWait) // after an error, the node responds with what it knows
 }
 
-// isSelf reports whether a text is the number of this node.
+// isSelf reports whether text is this node's id in decimal.
 func (b *brokers) isSelf(text string) bool {
 	n, err := strconv.ParseInt(text, 10, 32)
 	return err == nil && int32(n) == b.self

@@ -11,7 +11,8 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// changeError is like codeAndText for a change of a topic. Clients send most of them to the controller, which is the leader.
+// changeError returns the Kafka error code and message for an admin request that changes a topic. Clients send most
+// such requests to the controller, so a "not leader" error becomes NOT_CONTROLLER.
 func changeError(err error) (int16, *string) {
 	if code(err) == kerr.NotLeaderForPartition.Code {
 		return codeAndText(kerr.NotController) // clients try again
@@ -19,7 +20,8 @@ func changeError(err error) (int16, *string) {
 	return codeAndText(err)
 }
 
-// codeAndReason is like codeAndText, but as with Kafka there is no text for a missing topic.
+// codeAndReason returns the Kafka error code and message for err. Like Kafka, it omits the message for an unknown
+// topic.
 func codeAndReason(err error) (int16, *string) {
 	if errors.Is(err, errcode.UnknownTopic) || errors.Is(err, errcode.UnknownTopicID) {
 		return code(err), nil
@@ -30,7 +32,8 @@ func codeAndReason(err error) (int16, *string) {
 // errRepeated refuses all changes of a topic that a request names more than once.
 var errRepeated = errcode.New(errcode.InvalidRequest, "the request names this topic more than once")
 
-// withoutRepeats returns the first element for each key, and the keys that several elements have.
+// withoutRepeats deduplicates all by key, keeping the first element for each. The returned map contains every key, with
+// the value true if the key occurred more than once.
 func withoutRepeats[T any, K comparable](all []T, key func(*T) K) (first []*T, repeated map[K]bool) {
 	repeated = make(map[K]bool, len(all))
 	for i := range all {
@@ -44,20 +47,23 @@ func withoutRepeats[T any, K comparable](all []T, key func(*T) K) (first []*T, r
 	return first, repeated
 }
 
-// checkPartitions refuses too many partitions for one topic, with Kafka's error for too many in one request.
+// checkPartitions returns POLICY_VIOLATION if count exceeds the partition limit of a topic. Kafka returns the same code
+// when a request creates too many partitions.
 func checkPartitions(count int) error {
 	if count > broker.MaxPartitions {
-		return fmt.Errorf("%w: %s: a topic can have at most %d", kerr.PolicyViolation, units.Count(count, "partition"), broker.MaxPartitions)
+		return fmt.Errorf("%w: %s: a topic can have at most %d", kerr.PolicyViolation,
+			units.Count(count, "partition"), broker.MaxPartitions)
 	}
 	return nil
 }
 
-// changedTopic returns the topic for a change, after catchUp. If this node could not catch up, only the leader can tell that a topic
-// is missing: then changedTopic returns the zero Topic without an error.
-func (s *session) changedTopic(name string) (broker.Topic, error) {
+// topicToChange looks up a topic that an admin request wants to change. Call catchUp first. It reports an unknown topic
+// only if this node has caught up. In all other failures it returns the zero Topic and no error, and leaves the
+// decision to the leader.
+func (s *session) topicToChange(name string) (broker.Topic, error) {
 	t, err := s.caller.Topic(name)
 	if errors.Is(err, errcode.UnknownTopic) && s.caller.CaughtUp() {
 		return t, err
 	}
-	return t, nil // the change checks the rights
+	return t, nil // the change checks the permissions
 }

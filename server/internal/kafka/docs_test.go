@@ -13,7 +13,7 @@ import (
 	"github.com/zue-log/zue/tests/harness/reference"
 )
 
-const requestsHead = `# Which requests does a server answer?
+const requestsHead = `# Supported requests
 
 One port serves Kafka's requests, Zue's own, and the [HTTP API](http.md).
 
@@ -21,7 +21,7 @@ One port serves Kafka's requests, Zue's own, and the [HTTP API](http.md).
 
 Zue serves all requests and versions that a broker of Kafka 3.9 or 4.4 offers by default, except for [the missing ones](#missing-requests).
 The server refuses the records of Produce 0 to 2,
-which have the old format. [Zue with Kafka's clients](kafka.md#what-differs-from-kafka) says where the answers differ.
+which have the old format. [Zue with Kafka's clients](kafka.md#what-differs-from-kafka) says where the responses differ.
 `
 
 // TestMissingVersions in tests/comparison checks this table against Kafka's responses to ApiVersions.
@@ -62,14 +62,15 @@ func TestRequestsReferencePage(t *testing.T) {
 			if name == "import" || strings.HasPrefix(name, "snapshot") {
 				file = "BULK.md"
 			}
-			link := fmt.Sprintf("[%s](../../net/%s#0x%02x-%s-request)", reference.Code(name), file, i, strings.ReplaceAll(name, "_", "-"))
+			link := fmt.Sprintf("[%s](../../net/%s#0x%02x-%s-request)", reference.Code(name), file, i,
+				strings.ReplaceAll(name, "_", "-"))
 			page += reference.Row(fmt.Sprintf("0x%02X", i), link)
 		}
 	}
 	reference.Check(t, "requests.md", page)
 }
 
-const settingsHead = `# Which settings does a topic have?
+const settingsHead = `# Topic settings
 
 Names and values are Kafka's. [What the settings of topics do](topics.md) explains them, and names the flags that change defaults.
 `

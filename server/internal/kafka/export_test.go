@@ -4,7 +4,7 @@ import "github.com/twmb/franz-go/pkg/kmsg"
 
 // PlantPanic makes a request panic, until the call of undo.
 func PlantPanic(key kmsg.Key) (undo func()) {
-	answer := apis[key].answer
-	apis[key].answer = func(*session, kmsg.Request) error { panic("planted") }
-	return func() { apis[key].answer = answer }
+	handle := apis[key].handle
+	apis[key].handle = func(*session, kmsg.Request) error { panic("planted") }
+	return func() { apis[key].handle = handle }
 }

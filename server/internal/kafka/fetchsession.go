@@ -14,39 +14,50 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// fetchSession remembers the partitions that a client fetches, so that its requests and their answers have only changes
-// (KIP-227). It belongs to the connection, and ends with it. The zero value is no session.
+// fetchSession remembers the partitions that a client fetches, so that its requests and their responses have only
+// changes (KIP-227). It belongs to the connection, and ends with it. The zero value is no session.
 type fetchSession struct {
 	id         int32
 	epoch      int32 // of the next request
-	topicIDs   bool
+	topicIDs   bool  // the session identifies topics by id
 	partitions []sessionPartition
 }
 
-// sessionPartition is a partition of a session.
+// sessionPartition is the state that a fetch session keeps for one partition.
 type sessionPartition struct {
-	broker.FetchPartition        // its Ref is not resolved, so that a name can refer to a topic that is created again
-	start, stable, end    uint64 // in the last answer
-	topic                 string // the name for the id in Ref, once it is known
+	// The Ref in FetchPartition is resolved anew for each fetch, so that a name can refer to a recreated topic.
+	broker.FetchPartition
+	// The log start offset, last stable offset and high watermark that the client was last sent.
+	start, stable, end uint64
+	topic              string // the name for the id in Ref, once it is known
 }
 
 const (
-	// A request with one of these epochs lists all its partitions. initialEpoch asks for a new session, and finalEpoch for none.
+	// A Fetch request with one of these session epochs is a full fetch. initialEpoch asks for a new session, and
+	// finalEpoch for none.
 	initialEpoch = 0
 	finalEpoch   = -1
-	// sessionMemory is the memory, in bytes, for a sessionPartition without its topic's name. A session also pays for spare capacity.
+	// sessionMemory is the memory, in bytes, for a sessionPartition without its topic name. Unused slice capacity is
+	// counted too.
 	sessionMemory = 128
-	// notSent is the end of a partition about which the client knows nothing.
+	// notSent is the value of sessionPartition.end until the client has been sent the partition's offsets. It differs
+	// from every real offset, so the next response includes the partition.
 	notSent = math.MaxUint64
 )
 
-// updateSession applies a request to the connection's session. It returns the partitions to fetch, and whether they belong to
-// the session. If the memory for sessions is used up, a client that wants one gets none, as with Kafka.
+// updateSession applies a Fetch request to the connection's fetch session (KIP-227). It returns the partitions to
+// fetch, and whether they belong to the session. If the memory for sessions is used up, the client fetches without one,
+// as in Kafka.
 func (s *session) updateSession(r *kmsg.FetchRequest) (partitions []sessionPartition, inSession bool, err error) {
 	current, byID := &s.fetchSession, r.Version >= fetchByID
 	switch {
 	case r.SessionEpoch == initialEpoch:
-		next := fetchSession{id: 1 + rand.Int32N(math.MaxInt32), epoch: 1, topicIDs: byID, partitions: mergePartitions(nil, r)}
+		next := fetchSession{
+			id:         1 + rand.Int32N(math.MaxInt32),
+			epoch:      1,
+			topicIDs:   byID,
+			partitions: mergePartitions(nil, r),
+		}
 		return next.partitions, s.keepSession(next), nil
 	case r.SessionEpoch == finalEpoch:
 		if r.SessionID != 0 && r.SessionID == current.id {
@@ -71,19 +82,21 @@ func (s *session) updateSession(r *kmsg.FetchRequest) (partitions []sessionParti
 	return partitions, true, nil
 }
 
-// keepSession replaces the connection's session. If the new one finds no memory, it returns false, and leaves none.
+// keepSession makes next the connection's fetch session. If there is not enough memory for it, keepSession returns
+// false and leaves the connection without a fetch session.
 func (s *session) keepSession(next fetchSession) bool {
 	s.fetchSession = next
-	if !s.holdSessions() {
+	if !s.reserveSessionMemory() {
 		s.fetchSession = fetchSession{}
-		s.holdSessions()
+		s.reserveSessionMemory()
 		return false
 	}
 	return true
 }
 
-// holdSessions pays for the connection's fetch session and share session. If it returns false, the connection holds no memory for them.
-func (s *session) holdSessions() bool {
+// reserveSessionMemory sets the connection's memory reservation to the current size of its fetch session and share
+// session. If that much is not available, it returns false and nothing remains reserved.
+func (s *session) reserveSessionMemory() bool {
 	partitions := s.fetchSession.partitions
 	size := s.share.memory() + cap(partitions)*sessionMemory
 	for i := range partitions {
@@ -92,10 +105,11 @@ func (s *session) holdSessions() bool {
 	return s.Meter.HoldSession(size)
 }
 
+// endSession discards the connection's fetch session and releases its memory.
 func (s *session) endSession() { s.keepSession(fetchSession{}) }
 
-// mergePartitions applies the offsets and limits of a request to partitions, and appends new partitions. If the request names
-// a partition more than once, the last entry counts.
+// mergePartitions applies the offsets and limits of a request to partitions, and appends new partitions. If the request
+// names a partition more than once, the last entry counts.
 func mergePartitions(partitions []sessionPartition, r *kmsg.FetchRequest) []sessionPartition {
 	if len(r.Topics) == 0 {
 		return partitions
@@ -134,7 +148,7 @@ func mergePartitions(partitions []sessionPartition, r *kmsg.FetchRequest) []sess
 	return partitions
 }
 
-// forgetPartitions removes the partitions that a request wants to forget.
+// forgetPartitions returns partitions without those that r lists in ForgottenTopics.
 func forgetPartitions(partitions []sessionPartition, r *kmsg.FetchRequest) []sessionPartition {
 	if len(r.ForgottenTopics) == 0 {
 		return partitions
@@ -145,17 +159,22 @@ func forgetPartitions(partitions []sessionPartition, r *kmsg.FetchRequest) []ses
 			forgotten[partitionRef(r.Version >= fetchByID, t.Topic, t.TopicID, index)] = true
 		}
 	}
-	return slices.Clone(slices.DeleteFunc(partitions, func(p sessionPartition) bool { return forgotten[p.Ref] })) // frees the spare room
+	// Cloning frees the unused capacity.
+	return slices.Clone(slices.DeleteFunc(partitions, func(p sessionPartition) bool { return forgotten[p.Ref] }))
 }
 
-// news takes the answer for all partitions of the session, and returns only the partitions that have changed for the client.
-// It moves partitions with records to the end of the session, so that the other partitions come first in the next answer.
-// If the answer sends the client to another node, that is a change of all partitions.
-func (f *fetchSession) news(c *broker.Caller, answer []broker.Fetched, redirected bool) []broker.Fetched {
+// incrementalResponse filters fetched, which has a result for each partition of the session, down to the partitions
+// that have changed since the last response. If the client is being redirected to another node, all count as changed.
+//
+// For fairness, it also moves the partitions that returned records to the end of the session, so that the others are
+// read first next time.
+func (f *fetchSession) incrementalResponse(
+	c *broker.Caller, fetched []broker.Fetched, redirected bool,
+) []broker.Fetched {
 	var served []sessionPartition
-	news, waiting := answer[:0], f.partitions[:0]
+	changed, waiting := fetched[:0], f.partitions[:0]
 	for i, p := range f.partitions {
-		a := answer[i]
+		a := fetched[i]
 		p.topic = cmp.Or(a.Ref.Topic(), p.topic)
 		if p.topic != "" && errors.Is(a.Err, errcode.UnknownTopicID) { // the topic was deleted during the session
 			_, a.Err = c.Topic(p.topic)
@@ -163,7 +182,7 @@ func (f *fetchSession) news(c *broker.Caller, answer []broker.Fetched, redirecte
 		}
 		moved := a.Start != p.start || a.Stable != p.stable || a.End != p.end
 		if a.Next > a.Offset || a.Err != nil || a.Diverged || moved || redirected {
-			news = append(news, a)
+			changed = append(changed, a)
 		}
 		p.start, p.stable, p.end = a.Start, a.Stable, a.End
 		if a.Err != nil {
@@ -176,5 +195,5 @@ func (f *fetchSession) news(c *broker.Caller, answer []broker.Fetched, redirecte
 		}
 	}
 	f.partitions = append(waiting, served...)
-	return news
+	return changed
 }

@@ -13,20 +13,21 @@ import (
 )
 
 const (
-	// minRequest is the length of a request's key, version, correlation id and client id without a name.
+	// minRequest is the length, in bytes, of the shortest request: API key, version, correlation id and an empty client
+	// id.
 	minRequest = 10
 	// maxRequest is the default of Kafka's socket.request.max.bytes. Clients combine batches up to this length.
 	maxRequest = 100 << 20
-	// maxClientID is the length, in bytes, at which the name of a client is cut.
+	// maxClientID is the length, in bytes, to which a client id is truncated.
 	maxClientID = 255
-	// readAhead is enough bytes to read a heartbeat or a small commit, with its length, in one system call. produceAhead is
-	// the same for a few small produce requests.
+	// readAhead is enough bytes to read a heartbeat or a small commit, with its length, in one system call.
+	// produceAhead is the same for a few small produce requests.
 	readAhead    = 128
 	produceAhead = 2 << 10
 	// minRate is the rate, in bytes per second, at which a request must arrive. Clients give up after 30 s or so.
 	minRate = 1 << 20
-	// The buffer for a request has at first freeFrame bytes, which cost nothing. When these have arrived, it gets
-	// up to limit.MaxPooled, and then frameGrowth times as many in each step.
+	// A request's buffer starts with at most freeFrame bytes, which do not count against the memory limit. When it is
+	// full, it grows to at most limit.MaxPooled, and after that by a factor of frameGrowth at a time.
 	freeFrame   = 4 << 10
 	frameGrowth = 4
 )
@@ -42,7 +43,8 @@ func (s *session) awaitRequest() error {
 	return err
 }
 
-// expectProduce lets the session read further ahead, because its client is a producer.
+// expectProduce enlarges the read-ahead buffer once the client has turned out to be a producer, so that one system call
+// can read several small Produce requests.
 func (s *session) expectProduce() {
 	if len(s.ahead) < produceAhead {
 		s.ahead = make([]byte, produceAhead) // s.unread stays in the old buffer
@@ -69,7 +71,8 @@ func (s *session) readFrame() error {
 	}
 	s.unread = s.unread[4:]
 	if n > len(s.unread) {
-		if err := s.SetReadDeadline(time.Now().Add(s.Limits().Timeouts.Frame + time.Duration(n)*time.Second/minRate)); err != nil {
+		timeout := s.Limits().Timeouts.Frame + time.Duration(n)*time.Second/minRate
+		if err := s.SetReadDeadline(time.Now().Add(timeout)); err != nil {
 			return err
 		}
 	}
@@ -79,12 +82,12 @@ func (s *session) readFrame() error {
 				return err
 			}
 		}
-		room := s.frame[len(s.frame):min(cap(s.frame), n)]
-		read := copy(room, s.unread)
+		free := s.frame[len(s.frame):min(cap(s.frame), n)]
+		read := copy(free, s.unread)
 		s.unread = s.unread[read:]
 		var err error
 		if read == 0 {
-			read, err = s.Read(room)
+			read, err = s.Read(free)
 		}
 		s.frame = s.frame[:len(s.frame)+read]
 		if err != nil && len(s.frame) < n {
@@ -94,7 +97,8 @@ func (s *session) readFrame() error {
 	return nil
 }
 
-// growFrame moves a request of n bytes, whose buffer is full, to a larger one. So a length alone costs no memory.
+// growFrame enlarges s.frame, the full buffer of a request whose total length is n. The buffer grows in steps as data
+// arrives, so that a client cannot tie up memory just by announcing a large length.
 func (s *session) growFrame(n int) error {
 	size := n
 	if len(s.frame) == 0 {
@@ -120,20 +124,21 @@ func (s *session) growFrame(n int) error {
 	return nil
 }
 
-// dropFrame ends the use of s.frame, and of the bytes in the decoded request.
+// dropFrame returns the current request's buffer to the pool. Byte slices in the decoded request point into that
+// buffer, and must not be used afterwards.
 func (s *session) dropFrame() {
 	limit.PutBuffer(s.frame)
 	s.frame = nil
 }
 
 // appendResponse appends a response with its header.
-func appendResponse(out []byte, correlation int32, a kmsg.Response) []byte {
+func appendResponse(out []byte, correlation int32, resp kmsg.Response) []byte {
 	at := len(out)
 	out = binary.BigEndian.AppendUint32(append(out, 0, 0, 0, 0), uint32(correlation))
-	if a.IsFlexible() && a.Key() != int16(kmsg.ApiVersions) {
+	if resp.IsFlexible() && resp.Key() != int16(kmsg.ApiVersions) {
 		out = append(out, 0)
 	}
-	out = a.AppendTo(out)
+	out = resp.AppendTo(out)
 	binary.BigEndian.PutUint32(out[at:], uint32(len(out)-at-4))
 	return out
 }

@@ -9,11 +9,13 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// A fetch that finds only removed or aborted records gets a transaction marker, which moves the consumer past this gap. An empty
-// batch alone would not do: it crashes some clients, and others ignore it. docs/internals/gaps.md has the design.
+// A fetch that finds only removed or aborted records gets a transaction marker, which moves the consumer past this gap.
+// An empty batch alone would not do: it crashes some clients, and others ignore it. docs/internals/gaps.md has the
+// design.
 
-// hidesMarkers reports whether the sender of a fetch is sure to keep a transaction marker from its application. The clients that take
-// a marker for a record use at most version 10. Below that version, only clients that know transactions ask for read_committed.
+// hidesMarkers reports whether the client that sent r is certain to filter out transaction markers instead of
+// delivering them as records. The clients that deliver markers use Fetch version 10 at most. Below version 10, a
+// request for read_committed shows that the client understands transactions.
 func hidesMarkers(r *kmsg.FetchRequest) bool {
 	if r.Version >= 10 {
 		return r.Version > 10
@@ -21,15 +23,16 @@ func hidesMarkers(r *kmsg.FetchRequest) bool {
 	return r.IsolationLevel != 0
 }
 
-// gapBatches returns the batches that move a consumer from p.Offset to p.Next, between which there are no records.
+// gapBatches returns synthetic batches with an abort marker that advance a consumer from p.Offset to p.Next. It is used
+// when all records in that range were removed or aborted, so that the consumer still reaches the partition's end.
 func (e *fetchEncoder) gapBatches(p *broker.Fetched) []byte {
 	last := int64(p.Next) - 1
 	epoch := e.caller.EpochAt(p.Ref, uint64(last))
 	if e.hidesMarkers {
 		return appendBatch(nil, last, epoch, abortMarker(0))
 	}
-	// A fetch can begin in the middle of a batch, so consumers skip the records before their offset. The marker hides there, and
-	// its batch extends over the gap like a batch whose last records were compacted.
+	// A fetch can begin in the middle of a batch, so consumers skip the records before their offset. The marker hides
+	// there, and its batch extends over the gap like a batch whose last records were compacted.
 	first := int64(p.Offset) - 1
 	delta := min(last-first, math.MaxInt32-1)
 	batches := appendBatch(nil, first, epoch, abortMarker(int32(delta)))
@@ -39,17 +42,27 @@ func (e *fetchEncoder) gapBatches(p *broker.Fetched) []byte {
 	return batches
 }
 
+// appendBatch appends a complete record batch to dst: base offset, length, leader epoch, magic and CRC, followed by
+// body.
 func appendBatch(dst []byte, offset int64, epoch int32, body []byte) []byte {
 	dst = batch.AppendFrameInEpoch(dst, uint64(offset), epoch, batch.Checksum(body), len(body))
 	return append(dst, body...)
 }
 
-// abortMarker returns the body of a control batch that aborts the transaction of no producer. Its record has its first offset.
+// abortMarker returns a control batch, without the header fields up to the CRC, that holds an abort marker for producer
+// id -1. It aborts nothing, and only advances a consumer's position. The marker is at the batch's base offset, and the
+// batch spans lastOffsetDelta further offsets.
 func abortMarker(lastOffsetDelta int32) []byte {
 	const transactionalControl = 0x30
-	record := kmsg.Record{Length: 16, Key: make([]byte, 4), Value: make([]byte, 6)} // versions, type and coordinator epoch are 0
+	// The marker's versions, type (abort) and coordinator epoch are all 0.
+	record := kmsg.Record{Length: 16, Key: make([]byte, 4), Value: make([]byte, 6)}
 	marker := kmsg.RecordBatch{
-		Attributes: transactionalControl, FirstTimestamp: -1, MaxTimestamp: -1, ProducerID: -1, ProducerEpoch: -1, FirstSequence: -1,
+		Attributes:      transactionalControl,
+		FirstTimestamp:  -1,
+		MaxTimestamp:    -1,
+		ProducerID:      -1,
+		ProducerEpoch:   -1,
+		FirstSequence:   -1,
 		LastOffsetDelta: lastOffsetDelta, NumRecords: 1, Records: record.AppendTo(nil),
 	}
 	return marker.AppendTo(nil)[batch.FrameSize:]

@@ -9,10 +9,11 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 )
 
-// inventory catches up, and returns all partitions if the client has a right on the cluster.
-func (s *session) inventory(right api.Permission) (*broker.Inventory, error) {
+// inventory returns a view of all topics and partitions, provided that the user has the given permission on the
+// cluster. It first waits for this node to catch up with the leader.
+func (s *session) inventory(permission api.Permission) (*broker.Inventory, error) {
 	s.catchUp()
-	return s.caller.Inventory(right)
+	return s.caller.Inventory(permission)
 }
 
 var errNoPartition = fmt.Errorf("%w: list the topics", kerr.UnknownTopicOrPartition)

@@ -10,13 +10,14 @@ import (
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
-// An element of a list can have one byte in a request, but becomes a struct when it is decoded, and another one in the
-// answer. So the server scans each request, and takes the memory for it before it is decoded.
+// An array element can take a single byte on the wire, but becomes one struct when it is decoded and another in the
+// response. To bound memory use, the server therefore scans each request and reserves memory for it before decoding it.
 
-// elementMemory is the memory, in bytes, for an element of a request and its part of the answer.
+// elementMemory is the memory, in bytes, reserved for each array element of a request and its part of the response.
 const elementMemory = 512
 
-// field describes a field of a request, as far as a scan needs it. TestLayouts compares the fields of all requests with kmsg.
+// field describes the wire format of one field of a Kafka request, in just enough detail to skip over the field and
+// estimate its decoded size. TestLayouts checks the descriptions against package kmsg.
 type field struct {
 	kind        fieldKind
 	size        int     // of a fixed field, in bytes
@@ -24,6 +25,7 @@ type field struct {
 	first, last int16   // versions with the field
 }
 
+// fieldKind says how a request field is encoded on the wire.
 type fieldKind uint8
 
 const (
@@ -36,45 +38,51 @@ const (
 	valuesKind   // a list of numbers or strings
 )
 
-// The fields that are no numbers and no lists. text is a string.
+// Descriptions of request fields of Kafka's types STRING, BYTES and RECORDS.
 var (
 	text    = field{kind: textKind, last: math.MaxInt16}
 	blob    = field{kind: bytesKind, last: math.MaxInt16}
 	records = field{kind: recordsKind, last: math.MaxInt16}
 )
 
-// fixed is a run of numbers, booleans and UUIDs with size bytes together. structs is a list of structs, and values any other list.
+// fixed describes consecutive fixed-width request fields (numbers, booleans, UUIDs) that take size bytes in total.
 func fixed(size int) field { return field{kind: fixedKind, size: size, last: math.MaxInt16} }
+
+// structs describes a request field that is an array of structs with the given fields.
 func structs(fields ...field) field {
 	return field{kind: structsKind, fields: fields, last: math.MaxInt16}
 }
+
+// values describes a request field that is an array of numbers or strings.
 func values(of field) field { return field{kind: valuesKind, fields: []field{of}, last: math.MaxInt16} }
 
-// nullable is a struct that may be null.
+// nullable describes a request field that is a struct and may be null.
 func nullable(fields ...field) field {
 	return field{kind: nullableKind, fields: fields, last: math.MaxInt16}
 }
 
+// since returns a copy of f that is present only from the given request version on.
 func (f field) since(version int16) field {
 	f.first = version
 	return f
 }
 
+// until returns a copy of f that is present only up to and including the given request version.
 func (f field) until(version int16) field {
 	f.last = version
 	return f
 }
 
-// requestScan adds up the memory that a request needs.
+// requestScan walks over an encoded request without decoding it, and adds up the memory that handling it will need.
 type requestScan struct {
 	kbin.Reader
 	version  int16
 	flexible bool
 	memory   int // in bytes
-	longest  int // string
+	longest  int // the length of the longest string
 }
 
-// afterHeader returns the name of the client in the header of a request, and the request after the header.
+// afterHeader parses the header of the request in frame, and returns the client id and the request's body.
 func afterHeader(frame []byte, flexible bool) (client, body []byte, err error) {
 	s := requestScan{Reader: kbin.Reader{Src: frame[8:]}} // after key, version and correlation id
 	client = s.Span(s.length(textKind))
@@ -83,8 +91,8 @@ func afterHeader(frame []byte, flexible bool) (client, body []byte, err error) {
 	return client, s.Src, s.Complete()
 }
 
-// scanRequest returns the bytes that are needed to decode and answer a request, besides its frame. It refuses a request that
-// is malformed, or has a string that no answer could repeat.
+// scanRequest estimates the bytes of memory needed to decode body and build the response, not counting body itself. It
+// fails if the request is malformed, or contains a string that is too long to be echoed in a response.
 func scanRequest(r kmsg.Request, layout []field, body []byte) (memory int, err error) {
 	s := requestScan{Reader: kbin.Reader{Src: body}, version: r.GetVersion(), flexible: r.IsFlexible()}
 	s.scan(layout)
@@ -95,6 +103,7 @@ func scanRequest(r kmsg.Request, layout []field, body []byte) (memory int, err e
 	return s.memory, s.Complete()
 }
 
+// scan skips over the given fields, and adds their estimated decoded size to s.memory.
 func (s *requestScan) scan(fields []field) {
 	for i := range fields {
 		f := &fields[i]
@@ -139,7 +148,8 @@ func (s *requestScan) length(kind fieldKind) int {
 	return max(int(s.Int32()), 0)
 }
 
-// tags scans the tags at the end of a struct. The value of a tag can have further tags, each of which needs a place in a map.
+// tags skips the tagged fields at the end of a struct, and adds their estimated size to s.memory. The estimate is
+// generous because a value can contain nested tags, each of which becomes a map entry.
 func (s *requestScan) tags() {
 	const nestedFactor = 32
 	if !s.flexible {

@@ -7,7 +7,7 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 )
 
-// aclOperations has Kafka's operation for each right.
+// aclOperations maps each [api.Permission] to Kafka's ACL operation.
 var aclOperations = []kmsg.ACLOperation{
 	api.PermissionDescribe:        kmsg.ACLOperationDescribe,
 	api.PermissionRead:            kmsg.ACLOperationRead,
@@ -24,31 +24,35 @@ var aclOperations = []kmsg.ACLOperation{
 
 // topicOperations returns the authorized operations of the caller on a topic.
 func topicOperations(c *broker.Caller, topic string) int32 {
-	return operationBits(func(right api.Permission) bool { return c.Allows(right, topic) },
-		api.PermissionDescribe, api.PermissionRead, api.PermissionWrite, api.PermissionCreate, api.PermissionDelete, api.PermissionAlter,
+	return operationBits(func(permission api.Permission) bool { return c.Allows(permission, topic) },
+		api.PermissionDescribe, api.PermissionRead, api.PermissionWrite, api.PermissionCreate, api.PermissionDelete,
+		api.PermissionAlter,
 		api.PermissionDescribeConfigs, api.PermissionAlterConfigs)
 }
 
 // groupOperations returns the authorized operations of the caller on a group.
 func groupOperations(c *broker.Caller, group string) int32 {
-	return operationBits(func(right api.Permission) bool { return c.MayUseGroup(right, group) },
-		api.PermissionDescribe, api.PermissionRead, api.PermissionDelete, api.PermissionDescribeConfigs, api.PermissionAlterConfigs)
+	return operationBits(func(permission api.Permission) bool { return c.MayUseGroup(permission, group) },
+		api.PermissionDescribe, api.PermissionRead, api.PermissionDelete, api.PermissionDescribeConfigs,
+		api.PermissionAlterConfigs)
 }
 
-// clusterOperations returns the authorized operations of the caller on the cluster. Without the right describe, it sees none.
+// clusterOperations returns the user's authorized operations on the cluster as a bit field. It returns 0 unless the
+// user has the describe permission.
 func clusterOperations(c *broker.Caller) int32 {
 	if !c.MayUseCluster(api.PermissionDescribe) {
 		return 0
 	}
 	return operationBits(c.MayUseCluster, api.PermissionDescribe, api.PermissionCreate, api.PermissionAlter,
-		api.PermissionDescribeConfigs, api.PermissionAlterConfigs, api.PermissionIdempotentWrite, api.PermissionClusterAction)
+		api.PermissionDescribeConfigs, api.PermissionAlterConfigs, api.PermissionIdempotentWrite,
+		api.PermissionClusterAction)
 }
 
-// operationBits returns Kafka's bit field of the rights for which may returns true.
+// operationBits returns Kafka's "authorized operations" bit field for those permissions for which may returns true.
 func operationBits(may func(api.Permission) bool, permissions ...api.Permission) (bits int32) {
-	for _, right := range permissions {
-		if may(right) {
-			bits |= 1 << aclOperations[right]
+	for _, permission := range permissions {
+		if may(permission) {
+			bits |= 1 << aclOperations[permission]
 		}
 	}
 	return bits

@@ -15,7 +15,7 @@ import (
 	"github.com/zue-log/zue/tests/harness"
 )
 
-// A panic in a request ends its connection, and the server goes on.
+// A panic in a request ends its connection, and the server continues.
 func TestPanicEndsOneConnection(t *testing.T) {
 	defer kafka.PlantPanic(kmsg.DescribeCluster)()
 	m, err := server.StartMember(server.MemberOptions{Dir: t.TempDir(), Listener: harness.Listen(t).(server.Listener)})
@@ -26,9 +26,9 @@ func TestPanicEndsOneConnection(t *testing.T) {
 	defer c.Close()
 	_, err = c.Write(kmsg.NewRequestFormatter().AppendRequest(nil, &kmsg.DescribeClusterRequest{}, 1))
 	require.NoError(t, err)
-	answer, err := io.ReadAll(c)
+	response, err := io.ReadAll(c)
 	require.NoError(t, err)
-	require.Empty(t, answer)
+	require.Empty(t, response)
 	panics := slices.IndexFunc(m.Status().Limits, func(l api.LimitStatus) bool { return l.Name == "panic" })
 	require.EqualValues(t, 1, m.Status().Limits[panics].Count)
 }

@@ -16,27 +16,31 @@ type topicPartition struct {
 	index int32
 }
 
-// requestedTopic has what a request says about the partitions of a topic.
+// requestedTopic is one topic of a request. P is the request's per-partition data.
 type requestedTopic[P any] struct {
 	name       string
 	partitions []P
 }
 
-// partitionSet merges the partitions of a request, as Kafka does for some requests: the answer has each topic and each partition
-// once, and no topic without partitions.
+// partitionSet groups the partitions of a request by topic and removes duplicates, as Kafka does for some requests. The
+// response then lists each topic and partition once, and no topic without partitions.
 type partitionSet[P any] struct {
 	topics   []requestedTopic[P]
-	repeated map[topicPartition]bool
+	repeated map[topicPartition]bool // partitions that were added more than once
 
-	topicAt     map[string]int
-	partitionAt map[topicPartition]int
+	topicAt     map[string]int         // index in topics
+	partitionAt map[topicPartition]int // index in the topic's partitions
 }
 
 func newPartitionSet[P any]() *partitionSet[P] {
-	return &partitionSet[P]{repeated: map[topicPartition]bool{}, topicAt: map[string]int{}, partitionAt: map[topicPartition]int{}}
+	return &partitionSet[P]{
+		repeated:    map[topicPartition]bool{},
+		topicAt:     map[string]int{},
+		partitionAt: map[topicPartition]int{},
+	}
 }
 
-// add adds a partition, or replaces it.
+// add stores p for a partition. If the partition is already in the set, add replaces it and marks it as repeated.
 func (s *partitionSet[P]) add(topic string, index int32, p P) {
 	i, known := s.topicAt[topic]
 	if !known {

@@ -1,7 +1,15 @@
-// Package kafka speaks Kafka's protocol. docs/reference/kafka.md says what its clients can do. The log stores Kafka's record batches, so
-// they are neither encoded nor decoded here.
+// Package kafka implements the server side of Kafka's wire protocol. It decodes requests, passes them to packages
+// broker and coordinator, and translates results and errors into Kafka's terms. The log stores Kafka's record batches
+// as they are, so records are neither encoded nor decoded here. docs/reference/kafka.md describes what clients can do.
 //
-// Each request has a file whose name begins with the request's key. The file registers the request: see api.go.
+// Zue keeps all partitions in one replicated log. Clients therefore see one node as the leader of every partition, the
+// controller and the coordinator, and every voting node as a replica of every partition.
+//
+// A session serves one connection. Before it decodes a request or builds a large response, it reserves memory from the
+// connection's Meter, which enforces the server's memory limits.
+//
+// Each API is implemented and registered in a file whose name begins with the API key. docs/internals/kafka-requests.md
+// explains how to add one.
 package kafka
 
 import (
@@ -19,20 +27,22 @@ import (
 	"github.com/zue-log/zue/server/internal/coordinator"
 )
 
-// Options configure the protocol. All fields are required.
+// Options configure the Kafka protocol handler. All fields are required.
 type Options struct {
 	Access      broker.Access
 	Coordinator *coordinator.Coordinator
-	// AutoCreate creates the topics that clients ask for.
+	// AutoCreate allows Metadata requests to create missing topics.
 	AutoCreate bool
 	// DefaultPartitions is the number of partitions of a new topic, unless the client names one.
 	DefaultPartitions int
-	// These settings of the node are only described.
+	// CleanInterval and SegmentBytes are only reported by DescribeConfigs.
 	CleanInterval time.Duration
 	SegmentBytes  int64
 }
 
-// Protocol returns the protocol. Its requests begin with a length below 16 MiB, and a key below 256. No message of Zue has type 0.
+// Protocol returns the handler for Kafka connections on the server's port, which several protocols share. A Kafka
+// client is recognized by its first bytes: a length below 16 MiB and an API key below 256. Zue's native protocol would
+// read the key's zero byte as message type 0, which does not exist.
 func Protocol(o Options) conn.Protocol {
 	return conn.Protocol{
 		Starts:  func(start []byte) bool { return start[0] == 0 && start[4] == 0 },
@@ -41,44 +51,46 @@ func Protocol(o Options) conn.Protocol {
 	}
 }
 
-// session answers the requests of one connection, in order. While appends are in flight, it reads on.
+// session serves one Kafka connection, and responds to its requests in order. It continues to read requests while
+// Produce requests are in flight.
 type session struct {
 	*conn.Conn
 	options *Options
 
-	ahead  []byte // the buffer of unread
-	unread []byte // the next bytes from the client
-	frame  []byte // of the current request; see growFrame
+	ahead  []byte // the read-ahead buffer, which backs unread
+	unread []byte // bytes that were received but not consumed yet
+	frame  []byte // the encoded current request; see growFrame
 
 	// The current request.
 	caller      broker.Caller
 	correlation int32
-	client      string // the name that the client gives itself
+	clientID    string // the client id
 	librdkafka  bool   // the client has named librdkafka, or a binding of it, as its software
 
 	sasl      saslAuth
 	streaming bool     // the session does not expect a long wait: see run
-	longPoll  longPoll // waits for records; without a fetch, the session waits for a request
+	longPoll  longPoll // the Fetch that is waiting for records, if any
 
 	committedTo string // the group of the last commit of offsets
 
 	inRack       bool // the client has fetched with a rack
-	last         bool // the connection ends after the current answer
+	closing      bool // the connection ends after the current response
 	fetchSession fetchSession
-	prepared     *broker.Prepared // for the next fetch; may be nil
-	slowFetcher  bool             // the last prepared answer has expired
+	prefetched   *broker.Prepared // batches read ahead for the next Fetch; may be nil
+	slowFetcher  bool             // the last prefetched batches expired before the client asked for them
 	share        *shareSession    // may be nil
 }
 
-// violation is why a request cannot be answered. As with Kafka, the connection ends.
+// violation wraps an error that cannot be reported in a response, such as a malformed request. As in Kafka, the server
+// logs it and closes the connection.
 type violation struct{ error }
 
 func (e *violation) Unwrap() error { return e.error }
 
-// run answers requests until the client disconnects, sends an invalid one, or the server stops.
+// run handles requests until the client disconnects, sends an invalid one, or the server stops.
 //
-// Each consumer has several connections, which mostly wait. Answering grows a stack to 8 KiB or more, and a stack
-// rarely shrinks. So before a long wait, the session moves to a new goroutine.
+// Each consumer has several connections, which are mostly idle. Handling a request grows the goroutine's stack to 8 KiB
+// or more, and stacks rarely shrink. To save memory, the session therefore moves to a new goroutine before a long wait.
 func (s *session) run() {
 	defer s.CloseAfterPanic()
 	for {
@@ -91,7 +103,7 @@ func (s *session) run() {
 		if err == nil {
 			err = s.prepareWait()
 		}
-		if err != nil || s.last {
+		if err != nil || s.closing {
 			s.end(err)
 			return
 		}
@@ -102,7 +114,8 @@ func (s *session) run() {
 	}
 }
 
-// prepareWait sends the answers, and returns the buffers.
+// prepareWait runs between requests. It flushes the responses, releases the last request's buffers, and blocks while
+// too many appended bytes are in flight. For a consumer, it also prefetches the next batches.
 func (s *session) prepareWait() error {
 	if err := s.Pause(); err != nil {
 		return err
@@ -114,20 +127,20 @@ func (s *session) prepareWait() error {
 	if err := s.AwaitWindow(); err != nil {
 		return err
 	}
-	if s.prepared != nil {
-		return s.prepareFetch()
+	if s.prefetched != nil {
+		return s.prefetch()
 	}
 	return s.SetReadDeadline(time.Time{})
 }
 
-// handle reads and answers the request whose length has arrived.
+// handle reads, decodes and dispatches one request, whose length prefix must already be in s.unread.
 func (s *session) handle() error {
 	s.Meter.TakeTimeSlice()
 	if err := s.readFrame(); err != nil {
 		return err
 	}
 	s.caller = s.options.Access(&s.Identity, s.Meter)
-	// Clients keep asking a removed node while they are connected to it.
+	// A node that was removed from the cluster must disconnect its clients, which would otherwise keep using it.
 	if err := cmp.Or(s.CountRequest(), s.caller.CheckMember()); err != nil {
 		return &violation{err}
 	}
@@ -145,18 +158,20 @@ func (s *session) handle() error {
 		return &violation{fmt.Errorf("%s, version %d: %w", key.Name(), version, err)}
 	}
 	if !a.pipelined {
-		if err := s.AwaitResponses(); err != nil { // so that the answers are in order, and reads see earlier appends
+		// Wait for earlier Produce requests, so that responses stay in order and reads see earlier appends.
+		if err := s.AwaitResponses(); err != nil {
 			return err
 		}
 	}
 	if key != kmsg.Fetch {
-		s.dropPrepared()
+		s.dropPrefetched()
 	}
 	s.streaming = a.streaming
-	return a.answer(s, r)
+	return a.handle(s, r)
 }
 
-// decode decodes s.frame, if the client may send this request, and when it has the memory for that. a is nil for an unknown key.
+// decode decodes the request in s.frame, after checking its version and the client's authentication, and reserving
+// memory for it. a is nil if the API key is unknown.
 func (s *session) decode(a *requestType, version int16) (kmsg.Request, error) {
 	if a == nil || version < a.min || version > a.max {
 		return nil, kerr.UnsupportedVersion
@@ -170,8 +185,8 @@ func (s *session) decode(a *requestType, version int16) (kmsg.Request, error) {
 	if err != nil {
 		return nil, err
 	}
-	if name := client[:min(len(client), maxClientID)]; string(name) != s.client {
-		s.client = string(name)
+	if name := client[:min(len(client), maxClientID)]; string(name) != s.clientID {
+		s.clientID = string(name)
 	}
 	memory, err := scanRequest(r, a.layout, body)
 	if err != nil {
@@ -183,16 +198,16 @@ func (s *session) decode(a *requestType, version int16) (kmsg.Request, error) {
 	return r, r.ReadFrom(body)
 }
 
-// respond appends the response to the current request.
-func (s *session) respond(a kmsg.Response) {
+// respond encodes the response to the current request into the connection's output buffer.
+func (s *session) respond(resp kmsg.Response) {
 	s.TakeBuffer()
-	s.Out = appendResponse(s.Out, s.correlation, a)
+	s.Out = appendResponse(s.Out, s.correlation, resp)
 }
 
-// end closes the connection after the last answer.
+// end releases the session's resources, waits for outstanding responses and closes the connection. err is the reason.
 func (s *session) end(err error) {
 	defer s.Close()
-	s.dropPrepared()
+	s.dropPrefetched()
 	s.endShareSession()
 	if s.longPoll.Fetch != nil {
 		s.longPoll.Release()

@@ -28,47 +28,86 @@ type config struct {
 }
 
 var configTypes = map[broker.SettingType]kmsg.ConfigType{
-	broker.BooleanSetting: kmsg.ConfigTypeBoolean, broker.WordSetting: kmsg.ConfigTypeString, broker.Int32Setting: kmsg.ConfigTypeInt,
-	broker.Int64Setting: kmsg.ConfigTypeLong, broker.RatioSetting: kmsg.ConfigTypeDouble, broker.ListSetting: kmsg.ConfigTypeList,
+	broker.BooleanSetting: kmsg.ConfigTypeBoolean,
+	broker.WordSetting:    kmsg.ConfigTypeString,
+	broker.Int32Setting:   kmsg.ConfigTypeInt,
+	broker.Int64Setting:   kmsg.ConfigTypeLong,
+	broker.RatioSetting:   kmsg.ConfigTypeDouble,
+	broker.ListSetting:    kmsg.ConfigTypeList,
 }
 
 const minInSync = "min.insync.replicas"
 
-// topicSettings has, for a setting of topics, the name of the node's setting with its default. It also has a description if the value
-// says something about Zue. Nodes show only settings with a description.
-var topicSettings = map[string]struct{ ofNode, doc string }{
-	"retention.ms":                    {"log.retention.ms", "Records are removed this long after their append. -1: never."},
-	"retention.bytes":                 {"log.retention.bytes", "Old records are removed as long as this much of a partition remains. -1: never."},
-	"cleanup.policy":                  {"log.cleanup.policy", "delete: retention applies. compact: the last record of each key stays."},
-	"delete.retention.ms":             {"log.cleaner.delete.retention.ms", "Compaction keeps tombstones this long."},
-	"min.compaction.lag.ms":           {"log.cleaner.min.compaction.lag.ms", "Compaction keeps records that are younger than this."},
-	"max.compaction.lag.ms":           {"log.cleaner.max.compaction.lag.ms", "Overwritten records leave the files within this time."},
-	"segment.ms":                      {"log.roll.ms", "Removed records leave the files within this time."},
-	"max.message.bytes":               {"message.max.bytes", "The longest batch. A value above the default has the effect of the default."},
-	"max.decompressed.message.bytes":  {"max.decompressed.message.bytes", "The longest record in a compressed batch."},
-	"message.timestamp.type":          {"log.message.timestamp.type", "Whether the producer or the leader sets the timestamps."},
-	"message.timestamp.before.max.ms": {"log.message.timestamp.before.max.ms", "How far a timestamp may be before the leader's clock."},
-	"message.timestamp.after.max.ms":  {"log.message.timestamp.after.max.ms", "How far a timestamp may be after the leader's clock."},
-	minInSync:                         {minInSync, "Each record is on the quorum of the cluster before it is acknowledged."},
-	"compression.type":                {"compression.type", "No effect: each batch keeps the codec of its producer."},
-	"unclean.leader.election.enable":  {"unclean.leader.election.enable", "No effect: a node that lacks committed records never leads."},
-	"remote.storage.enable":           {doc: "Records move to the bucket when they have outlived the local retention."},
-	"compression.gzip.level":          {ofNode: "compression.gzip.level"},
-	"compression.lz4.level":           {ofNode: "compression.lz4.level"},
-	"compression.zstd.level":          {ofNode: "compression.zstd.level"},
-	"segment.bytes":                   {"log.segment.bytes", "Limits the size of the objects of a tiered topic."},
-	"segment.index.bytes":             {ofNode: "log.index.size.max.bytes"},
-	"index.interval.bytes":            {ofNode: "log.index.interval.bytes"},
-	"preallocate":                     {ofNode: "log.preallocate"},
-	"file.delete.delay.ms":            {ofNode: "log.segment.delete.delay.ms"},
-	"flush.messages":                  {ofNode: "log.flush.interval.messages"},
-	"min.cleanable.dirty.ratio":       {ofNode: "log.cleaner.min.cleanable.ratio"},
-	"local.retention.ms":              {"log.local.retention.ms", "Records of a tiered topic move to the bucket this long after their append. -2: never."},
-	"local.retention.bytes":           {"log.local.retention.bytes", "Records of a tiered topic move to the bucket as long as this much remains local. -2: never."},
-	"remote.log.copy.disable":         {doc: "No further records move to the bucket."},
-	"remote.log.delete.on.disable":    {doc: "Permits remote.storage.enable=false, which deletes the records in the bucket."},
-	"remote.copy.lag.ms":              {ofNode: "log.remote.copy.lag.ms"},
-	"remote.copy.lag.bytes":           {ofNode: "log.remote.copy.lag.bytes"},
+// topicSettings holds, for each topic setting, the name of the broker setting that provides its default in Kafka
+// (brokerName), and a description (doc) if the value is meaningful in Zue. DescribeConfigs for a broker lists only the
+// settings that have a description.
+var topicSettings = map[string]struct{ brokerName, doc string }{
+	"retention.ms": {
+		"log.retention.ms", "Records are removed this long after their append. -1: never.",
+	},
+	"retention.bytes": {
+		"log.retention.bytes",
+		"A partition's oldest records are removed while at least this many bytes would remain. -1: no limit.",
+	},
+	"cleanup.policy": {
+		"log.cleanup.policy", "delete: retention applies. compact: the last record of each key stays.",
+	},
+	"delete.retention.ms": {"log.cleaner.delete.retention.ms", "Compaction keeps tombstones this long."},
+	"min.compaction.lag.ms": {
+		"log.cleaner.min.compaction.lag.ms", "Compaction keeps records that are younger than this.",
+	},
+	"max.compaction.lag.ms": {
+		"log.cleaner.max.compaction.lag.ms", "Overwritten records are erased from disk within this time.",
+	},
+	"segment.ms": {"log.roll.ms", "Removed records are erased from disk within this time."},
+	"max.message.bytes": {
+		"message.max.bytes", "The maximum size of a batch. Values above the default are treated as the default.",
+	},
+	"max.decompressed.message.bytes": {
+		"max.decompressed.message.bytes", "The maximum size of a record in a compressed batch.",
+	},
+	"message.timestamp.type": {
+		"log.message.timestamp.type", "Whether the producer or the leader sets the timestamps.",
+	},
+	"message.timestamp.before.max.ms": {
+		"log.message.timestamp.before.max.ms", "How far a timestamp may be before the leader's clock.",
+	},
+	"message.timestamp.after.max.ms": {
+		"log.message.timestamp.after.max.ms", "How far a timestamp may be after the leader's clock.",
+	},
+	minInSync: {
+		minInSync, "A record is acknowledged only once it is stored on a quorum of the nodes.",
+	},
+	"compression.type": {"compression.type", "No effect: each batch keeps the codec of its producer."},
+	"unclean.leader.election.enable": {
+		"unclean.leader.election.enable",
+		"No effect: a node that is missing committed records never becomes the leader.",
+	},
+	"remote.storage.enable":     {doc: "Records move to the bucket when they have outlived the local retention."},
+	"compression.gzip.level":    {brokerName: "compression.gzip.level"},
+	"compression.lz4.level":     {brokerName: "compression.lz4.level"},
+	"compression.zstd.level":    {brokerName: "compression.zstd.level"},
+	"segment.bytes":             {"log.segment.bytes", "Limits the size of the objects of a tiered topic."},
+	"segment.index.bytes":       {brokerName: "log.index.size.max.bytes"},
+	"index.interval.bytes":      {brokerName: "log.index.interval.bytes"},
+	"preallocate":               {brokerName: "log.preallocate"},
+	"file.delete.delay.ms":      {brokerName: "log.segment.delete.delay.ms"},
+	"flush.messages":            {brokerName: "log.flush.interval.messages"},
+	"min.cleanable.dirty.ratio": {brokerName: "log.cleaner.min.cleanable.ratio"},
+	"local.retention.ms": {
+		"log.local.retention.ms",
+		"Records of a tiered topic move to the bucket this long after their append. -2: never.",
+	},
+	"local.retention.bytes": {
+		"log.local.retention.bytes",
+		"A tiered partition's oldest records move to the bucket while at least this many bytes would remain on disk. -2: never.",
+	},
+	"remote.log.copy.disable": {doc: "No further records move to the bucket."},
+	"remote.log.delete.on.disable": {
+		doc: "Permits remote.storage.enable=false, which deletes the records in the bucket.",
+	},
+	"remote.copy.lag.ms":    {brokerName: "log.remote.copy.lag.ms"},
+	"remote.copy.lag.bytes": {brokerName: "log.remote.copy.lag.bytes"},
 }
 
 // defaultSource returns where the default of a setting comes from.
@@ -82,6 +121,7 @@ func defaultSource(s *broker.Setting) kmsg.ConfigSource {
 	return kmsg.ConfigSourceDefaultConfig
 }
 
+// topicConfig converts a topic's setting to the form that DescribeConfigs reports.
 func topicConfig(s *broker.Setting) config {
 	c := config{
 		name: s.Name, value: s.Value, kind: configTypes[s.Type], source: defaultSource(s), topic: s,
@@ -97,8 +137,16 @@ var groupConfigTypes = map[string]kmsg.ConfigType{
 	groups.Number: kmsg.ConfigTypeInt, groups.Boolean: kmsg.ConfigTypeBoolean, groups.Text: kmsg.ConfigTypeString,
 }
 
+// groupConfig converts a group's setting to the form that DescribeConfigs reports.
 func groupConfig(s *api.GroupSetting) config {
-	c := config{name: s.Name, value: s.Value, kind: groupConfigTypes[s.Type], source: kmsg.ConfigSourceDefaultConfig, doc: s.Doc, group: s}
+	c := config{
+		name:   s.Name,
+		value:  s.Value,
+		kind:   groupConfigTypes[s.Type],
+		source: kmsg.ConfigSourceDefaultConfig,
+		doc:    s.Doc,
+		group:  s,
+	}
 	if s.Overridden {
 		c.source = kmsg.ConfigSourceGroupConfig
 	}
@@ -107,23 +155,28 @@ func groupConfig(s *api.GroupSetting) config {
 
 type synonym = kmsg.DescribeConfigsResponseResourceConfigConfigSynonym
 
-// own reports whether a topic or a group has set the value.
-func (c *config) own() bool {
+// overridden reports whether the value was set on the topic or group itself, rather than being a default.
+func (c *config) overridden() bool {
 	return c.source == kmsg.ConfigSourceDynamicTopicConfig || c.source == kmsg.ConfigSourceGroupConfig
 }
 
-// synonyms returns the settings from which the value could come. The first one applies.
+// synonyms returns the config synonyms for DescribeConfigs: the settings from which the value could come, in order of
+// precedence.
 func (c *config) synonyms() (all []synonym) {
-	if c.topic == nil && c.group == nil || c.own() {
+	if c.topic == nil && c.group == nil || c.overridden() {
 		all = append(all, synonym{Name: c.name, Value: new(c.value), Source: c.source})
 	}
 	if c.group != nil {
-		return append(all, synonym{Name: "group." + c.name, Value: new(c.group.Default), Source: kmsg.ConfigSourceDefaultConfig})
+		return append(all, synonym{
+			Name:   "group." + c.name,
+			Value:  new(c.group.Default),
+			Source: kmsg.ConfigSourceDefaultConfig,
+		})
 	}
 	if c.topic == nil {
 		return all
 	}
-	name, source := topicSettings[c.name].ofNode, defaultSource(c.topic)
+	name, source := topicSettings[c.name].brokerName, defaultSource(c.topic)
 	// Kafka has this default in log.retention.hours or log.roll.hours, and does not name it.
 	if name == "" || (c.name == "retention.ms" || c.name == "segment.ms") && source == kmsg.ConfigSourceDefaultConfig {
 		return all
@@ -139,16 +192,29 @@ func (c *config) synonyms() (all []synonym) {
 func (s *session) nodeConfigs(b *brokers, defaults []broker.Setting) (all []config) {
 	for i := range defaults {
 		d := &defaults[i]
-		if t := topicSettings[d.Name]; t.ofNode != "" && t.doc != "" && d.Name != "segment.bytes" { // the node has its own, from --segment-size
+		// log.segment.bytes is added below, because a node's value comes from --segment-size.
+		if t := topicSettings[d.Name]; t.brokerName != "" && t.doc != "" && d.Name != "segment.bytes" {
 			all = append(all, config{
-				name: t.ofNode, value: d.Value, kind: configTypes[d.Type], source: defaultSource(d), readOnly: true, doc: t.doc,
+				name:     t.brokerName,
+				value:    d.Value,
+				kind:     configTypes[d.Type],
+				source:   defaultSource(d),
+				readOnly: true,
+				doc:      t.doc,
 			})
 		}
 	}
-	// add adds a setting. Its source is the default if Kafka's default is the same.
-	add := func(name string, kind kmsg.ConfigType, value, kafkas any, doc string) {
-		c := config{name: name, value: fmt.Sprint(value), kind: kind, source: kmsg.ConfigSourceStaticBrokerConfig, readOnly: true, doc: doc}
-		if c.value == fmt.Sprint(kafkas) {
+	// add adds a setting. Its source is reported as DEFAULT_CONFIG if the value equals Kafka's default.
+	add := func(name string, kind kmsg.ConfigType, value, kafkaDefault any, doc string) {
+		c := config{
+			name:     name,
+			value:    fmt.Sprint(value),
+			kind:     kind,
+			source:   kmsg.ConfigSourceStaticBrokerConfig,
+			readOnly: true,
+			doc:      doc,
+		}
+		if c.value == fmt.Sprint(kafkaDefault) {
 			c.source = kmsg.ConfigSourceDefaultConfig
 		}
 		all = append(all, c)
@@ -168,22 +234,29 @@ func (s *session) nodeConfigs(b *brokers, defaults []broker.Setting) (all []conf
 	add("log.retention.check.interval.ms", long, o.CleanInterval.Milliseconds(), 300_000, "--clean-interval")
 	add("log.cleaner.enable", boolean, true, true, "Compaction is always on.")
 	add("remote.log.storage.system.enable", boolean, s.caller.HasBucket(), false, "Whether the node has --bucket.")
-	add("socket.request.max.bytes", integer, s.longestRequest(), maxRequest, "The longest request. It follows from --max-memory.")
+	add("socket.request.max.bytes", integer, s.longestRequest(), maxRequest,
+		"The maximum size of a request, derived from --max-memory.")
 	add("max.connections", integer, s.Limits().Plan.Connections, nil, "--max-connections")
 	times := o.Coordinator.Options()
 	add("offsets.retention.minutes", integer, int64(times.OffsetsRetention/time.Minute), 7*24*60, "--offsets-retention")
-	add("transaction.max.timeout.ms", integer, times.MaxTransactionTimeout.Milliseconds(), 3_600_000, "--max-transaction-timeout")
-	add("transactional.id.expiration.ms", integer, times.TransactionalIDRetention.Milliseconds(), 604_800_000, "--transactional-id-retention")
+	add("transaction.max.timeout.ms", integer, times.MaxTransactionTimeout.Milliseconds(), 3_600_000,
+		"--max-transaction-timeout")
+	add("transactional.id.expiration.ms", integer, times.TransactionalIDRetention.Milliseconds(), 604_800_000,
+		"--transactional-id-retention")
 	add("offsets.topic.num.partitions", integer, 1, nil, "The partitions of "+wire.OffsetsTopic+".")
 	add("offsets.topic.replication.factor", short, len(b.voters), 3, "Each voter has a copy of each partition.")
-	add("offset.metadata.max.bytes", integer, groups.MaxMetadata, 4096, "The longest text of a committed offset.")
+	add("offset.metadata.max.bytes", integer, groups.MaxMetadata, 4096,
+		"The maximum size of a committed offset's metadata.")
 	add("group.coordinator.rebalance.protocols", list, "classic,consumer", nil, "The protocols of groups.")
-	add("group.consumer.assignors", list, "uniform,range", "uniform,range", "The assignors of the consumer protocol. The first one is the default.")
-	add("group.consumer.migration.policy", kmsg.ConfigTypeString, "bidirectional", "bidirectional", "A running group can change its protocol, in both directions.")
+	add("group.consumer.assignors", list, "uniform,range", "uniform,range",
+		"The assignors of the consumer protocol. The first one is the default.")
+	add("group.consumer.migration.policy", kmsg.ConfigTypeString, "bidirectional", "bidirectional",
+		"A running group can change its protocol, in both directions.")
 	return all
 }
 
-// listener returns the address of this node as Kafka writes it, with the protocol of the client's connection.
+// listener returns this node's address in the format of advertised.listeners, such as "SASL_SSL://host:9092", with the
+// security protocol of this connection.
 func (s *session) listener(b *brokers) string {
 	protocol := "PLAINTEXT"
 	if s.Encrypted() {

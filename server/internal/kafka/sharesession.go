@@ -17,9 +17,6 @@ import (
 	"github.com/zue-log/zue/server/internal/share"
 )
 
-// A share session has the partitions that a member of a share group fetches (KIP-932). Unlike in Kafka, it belongs to its connection,
-// which has one at most. Its locks end with it.
-
 const (
 	// The epochs with which a request opens and closes a share session.
 	openEpoch, closeEpoch = 0, -1
@@ -27,6 +24,8 @@ const (
 	shareSessionMemory, sharePartitionMemory = 200, 40
 )
 
+// shareSession holds the partitions that a member of a share group is fetching (KIP-932). Unlike in Kafka, a session
+// belongs to its connection, which has at most one. When the session ends, its record locks are released.
 type shareSession struct {
 	group      string
 	holder     share.Holder
@@ -41,10 +40,10 @@ type sharePartition struct {
 
 func (p sharePartition) ref() broker.PartitionRef { return broker.Identified(p.topic, p.index) }
 
-// shareSessions counts the share sessions of the program.
+// shareSessions generates session numbers that are unique within the process.
 var shareSessions atomic.Uint64
 
-// memory returns the bytes for a session, which may be nil.
+// memory estimates the bytes of memory that the session uses. It returns 0 if o is nil.
 func (o *shareSession) memory() int {
 	if o == nil {
 		return 0
@@ -52,7 +51,8 @@ func (o *shareSession) memory() int {
 	return shareSessionMemory + len(o.group) + len(o.partitions)*sharePartitionMemory
 }
 
-// checkShareSender checks the group and the member that a request names.
+// checkShareSender validates the group id and member id of a ShareFetch or ShareAcknowledge request, and checks that
+// the user has the read permission on the group.
 func (s *session) checkShareSender(group, member *string) error {
 	if group == nil {
 		return errcode.New(errcode.InvalidRequest, "Invalid group id in the request.")
@@ -70,7 +70,8 @@ func (o *shareSession) belongsTo(group, member string) bool {
 	return o != nil && o.group == group && o.holder.Name == member
 }
 
-// openShareSession replaces the connection's session by an empty one. The same member keeps its locks.
+// openShareSession replaces the connection's share session with an empty one. If the old session belonged to the same
+// member, the member keeps its record locks.
 func (s *session) openShareSession(group, member string) {
 	if !s.share.belongsTo(group, member) {
 		s.endShareSession()
@@ -79,7 +80,8 @@ func (s *session) openShareSession(group, member string) {
 	s.share.epoch, s.share.partitions = 1, nil
 }
 
-// continueShareSession checks a later request of the connection's session, and counts it.
+// continueShareSession checks that a request matches the connection's share session and its epoch, and then advances
+// the epoch.
 func (s *session) continueShareSession(group, member string, epoch int32) error {
 	switch {
 	case epoch == openEpoch:
@@ -87,13 +89,15 @@ func (s *session) continueShareSession(group, member string, epoch int32) error 
 	case !s.share.belongsTo(group, member):
 		return fmt.Errorf("%w: the member has no share session on this connection: open one", kerr.ShareSessionNotFound)
 	case epoch != closeEpoch && epoch != s.share.epoch:
-		return fmt.Errorf("%w: the share session has epoch %d, not %d: open it again", kerr.InvalidShareSessionEpoch, s.share.epoch, epoch)
+		return fmt.Errorf("%w: the share session has epoch %d, not %d: open it again", kerr.InvalidShareSessionEpoch,
+			s.share.epoch, epoch)
 	}
 	s.share.epoch = s.share.epoch%math.MaxInt32 + 1
 	return nil
 }
 
-// changeShareSession adds and removes partitions, and returns the new ones. Without the memory for them, the session ends.
+// changeShareSession adds the named partitions to the share session, removes the forgotten ones, and returns those that
+// are new. If the result exceeds the partition limit or the memory limit, it ends the session and returns an error.
 func (s *session) changeShareSession(named, forgotten []sharePartition) (added []sharePartition, err error) {
 	o, skip := s.share, map[sharePartition]bool{}
 	for _, p := range forgotten {
@@ -110,7 +114,7 @@ func (s *session) changeShareSession(named, forgotten []sharePartition) (added [
 	if cap(o.partitions) > 2*len(o.partitions) {
 		o.partitions = slices.Clone(o.partitions)
 	}
-	if len(o.partitions) <= broker.MaxPartitions && s.holdSessions() {
+	if len(o.partitions) <= broker.MaxPartitions && s.reserveSessionMemory() {
 		return added, nil
 	}
 	s.fetchSession = fetchSession{}
@@ -119,30 +123,32 @@ func (s *session) changeShareSession(named, forgotten []sharePartition) (added [
 		kerr.ShareSessionLimitReached, broker.MaxPartitions)
 }
 
-// endShareSession ends the connection's session, if it has one, and its locks.
+// endShareSession ends the connection's share session, if any, and releases its record locks.
 func (s *session) endShareSession() {
 	if s.share == nil {
 		return
 	}
 	s.options.Coordinator.EndShareSession(s.share.group, s.share.holder)
 	s.share = nil
-	s.holdSessions()
+	s.reserveSessionMemory()
 }
 
-// ackBatch has the outcomes of the offsets from first to last: one for all, or one for each.
+// ackBatch is a share group's acknowledgement of the offsets from first to last, inclusive. types holds either one
+// acknowledge type for all offsets, or one for each.
 type ackBatch struct {
 	first, last int64
 	types       []int8
 }
 
-// shareAcks collects the acknowledgements of a request.
+// shareAcks collects the acknowledgements of a ShareFetch or ShareAcknowledge request, by partition.
 type shareAcks struct {
 	mayRenew bool
 	all      []coordinator.ShareAcks
 	at       map[sharePartition]int // position in all
 }
 
-// add adds the batches of a partition. A partition that the request names twice has one result.
+// add validates and records the acknowledgement batches of partition p. If a request names a partition twice, its
+// batches are merged, and share one result.
 func (a *shareAcks) add(p sharePartition, batches []ackBatch) {
 	at, known := a.at[p]
 	if !known {
@@ -161,7 +167,8 @@ func (a *shareAcks) add(p sharePartition, batches []ackBatch) {
 	}
 }
 
-// check returns an error unless the batch is valid, and follows the earlier acknowledgements.
+// check returns an error unless b is well-formed and its offsets come after those in earlier. mayRenew allows the
+// acknowledge type RENEW.
 func (b *ackBatch) check(earlier []share.Ack, mayRenew bool) error {
 	from, highest := int64(0), int8(share.Reject)
 	if len(earlier) > 0 {
@@ -176,15 +183,21 @@ func (b *ackBatch) check(earlier []share.Ack, mayRenew bool) error {
 	case len(b.types) != 1 && int64(len(b.types)) != b.last-b.first+1:
 		return errcode.New(errcode.InvalidRequest, "an acknowledgement must have one type, or one for each offset")
 	case slices.Min(b.types) < 0 || slices.Max(b.types) > highest:
-		return errcode.New(errcode.InvalidRequest, "the type of an acknowledgement must be from 0 to %d in this request", highest)
+		return errcode.New(errcode.InvalidRequest,
+			"the type of an acknowledgement must be from 0 to %d in this request", highest)
 	}
 	return nil
 }
 
-// appendTo appends a valid batch. The type 0 says that an offset has no record. It counts as an acceptance.
+// appendTo appends b, which must be valid, to list as offset ranges with one outcome each. Acknowledge type 0 (a gap:
+// the offset has no record) is treated as accept.
 func (b *ackBatch) appendTo(list []share.Ack) []share.Ack {
 	for i, kind := range b.types {
-		a := share.Ack{First: uint64(b.first) + uint64(i), End: uint64(b.last) + 1, Outcome: max(share.Outcome(kind), share.Accept)}
+		a := share.Ack{
+			First:   uint64(b.first) + uint64(i),
+			End:     uint64(b.last) + 1,
+			Outcome: max(share.Outcome(kind), share.Accept),
+		}
 		if n := len(list); i > 0 && list[n-1].Outcome == a.Outcome {
 			continue
 		}
@@ -196,11 +209,13 @@ func (b *ackBatch) appendTo(list []share.Ack) []share.Ack {
 	return list
 }
 
-// shareCode is like codeAndText for a partition of a share group. Java's client fails on a code that it does not expect there.
+// shareCode returns the Kafka error code and message for a partition in a ShareFetch or ShareAcknowledge response. The
+// Java client fails on codes that it does not expect there, so those become NOT_LEADER_OR_FOLLOWER.
 func shareCode(err error) (int16, *string) {
 	errorCode, text := codeAndText(err)
 	switch {
-	case err == nil, errors.Is(err, errcode.NotLocked), errors.Is(err, errcode.InvalidRequest), errors.Is(err, errcode.TopicForbidden):
+	case err == nil, errors.Is(err, errcode.NotLocked), errors.Is(err, errcode.InvalidRequest),
+		errors.Is(err, errcode.TopicForbidden):
 	case errors.Is(err, errcode.UnknownTopic), errors.Is(err, errcode.UnknownTopicID):
 	case errorCode != kerr.KafkaStorageError.Code:
 		errorCode = kerr.NotLeaderForPartition.Code
@@ -208,8 +223,9 @@ func shareCode(err error) (int16, *string) {
 	return errorCode, text
 }
 
-// concernsGroup reports whether an error of [coordinator.Coordinator.ShareFetch] is for the whole answer. Clients look for the leader only
-// after an error of a partition.
+// concernsGroup reports whether err belongs in the top-level error code of a ShareFetch response. All other errors are
+// reported per partition, because only those make clients look up the leader again.
 func concernsGroup(err error) bool {
-	return errors.Is(err, errcode.GroupForbidden) || errors.Is(err, errcode.UnknownGroup) || errors.Is(err, errcode.InvalidGroup) || errors.Is(err, errcode.GroupFull)
+	return errors.Is(err, errcode.GroupForbidden) || errors.Is(err, errcode.UnknownGroup) ||
+		errors.Is(err, errcode.InvalidGroup) || errors.Is(err, errcode.GroupFull)
 }

@@ -14,17 +14,19 @@ func transaction(id string, producer int64, epoch int16) txn.Request {
 	return txn.Request{ID: id, Producer: txn.Producer{ID: producer, Epoch: epoch}}
 }
 
-// fencedCode is like code, for a request whose version may know PRODUCER_FENCED (KIP-588).
-func fencedCode(err error, known bool) int16 {
-	if known && errors.Is(err, errcode.ProducerFenced) {
+// fencedCode returns the Kafka error code for err. A fenced producer gets PRODUCER_FENCED (KIP-588) if the request's
+// version supports that code, and INVALID_PRODUCER_EPOCH otherwise.
+func fencedCode(err error, supported bool) int16 {
+	if supported && errors.Is(err, errcode.ProducerFenced) {
 		return kerr.ProducerFenced.Code
 	}
 	return code(err)
 }
 
-// abortableCode is like code, for a request whose version may know TRANSACTION_ABORTABLE (KIP-890).
-func abortableCode(err error, known bool) int16 {
-	if known && errors.Is(err, errcode.NotInTransaction) {
+// abortableCode returns the Kafka error code for err. A write outside the open transaction gets TRANSACTION_ABORTABLE
+// (KIP-890) if the request's version supports that code, and INVALID_TXN_STATE otherwise.
+func abortableCode(err error, supported bool) int16 {
+	if supported && errors.Is(err, errcode.NotInTransaction) {
 		return kerr.TransactionAbortable.Code
 	}
 	return code(err)

@@ -10,62 +10,66 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// Allowance is the memory, in bytes, that each account may use without the budget. So small requests never wait.
+// Allowance is the memory, in bytes, that each connection may use without drawing on the shared [Budget], so that small
+// requests never wait.
 const Allowance = 8 << 10
 
-// An account that holds memory is overdue after these times. The budget evicts overdue accounts, but only while others wait.
+// A connection's account is overdue if it holds memory for longer than these times. While other requests are waiting
+// for memory, the budget evicts overdue accounts: it interrupts their requests, so that they release their memory.
 const (
-	// clientPatience is how long a client may send and read nothing. It regains this time as it moves bytes, at a rate at
-	// which all memory of its account would move in transferTime.
+	// clientPatience is how long a client whose request holds memory may send and read nothing. The client earns this
+	// time back by transferring bytes: transferring as many as its account holds earns transferTime.
 	clientPatience = time.Second
 	transferTime   = 10 * time.Second
-	// waitPatience is how long an account may wait for more memory.
+	// waitPatience is how long a request that holds memory may wait for more before it can be evicted.
 	waitPatience = 5 * time.Second
-	// workPatience is how long the server may work on a request.
+	// workPatience is how long the server may work on a request that holds memory before it can be evicted.
 	workPatience = 10 * time.Second
-	// evictInterval is the time between two searches for overdue accounts.
+	// evictInterval is the time between two searches for requests that have held their memory for too long.
 	evictInterval = 100 * time.Millisecond
 )
 
 // Errors of [Account.Take].
 var (
-	// ErrExhausted reports that the request got no memory in time, or has kept its memory from other requests for too long.
+	// ErrExhausted reports that the request got no memory in time, or has kept its memory from other requests for too
+	// long.
 	ErrExhausted = errcode.New(errcode.Overloaded, "the server has no free memory for this request")
 	// ErrTooLarge is wrapped by the error for a request that needs more memory than any request may have.
 	ErrTooLarge = errors.New("the request needs too much memory")
 )
 
-// Budget shares memory among the requests of all connections. Each connection has an [Account]. The methods of a budget may
-// be called concurrently.
+// Budget shares memory among the requests of all connections. Each connection has an [Account]. The methods of a budget
+// may be called concurrently.
 //
-// Requests take memory in steps, so they could all wait for each other. To prevent that, one account at a time has the
-// overdraft: it gets all memory that it asks for, in addition to the budget. This is also how requests run that are
-// larger than the budget.
+// Requests reserve memory in steps, so they could deadlock, each holding some and waiting for more. To prevent that,
+// one account at a time has the "overdraft": the permission to exceed the budget. The overdraft also lets requests run
+// that are larger than the whole budget.
 type Budget struct {
-	// Delayed counts the times that a request had to wait, Evicted the overdue accounts that lost their memory, and TooLarge
-	// the refusals with ErrTooLarge.
+	// Delayed counts the times that a request had to wait, Evicted the overdue accounts that lost their memory, and
+	// TooLarge the refusals with ErrTooLarge.
 	Delayed, Evicted, TooLarge Counter
 
-	most int64
+	maxPerAccount int64 // in bytes
 
 	mu        sync.Mutex
 	shares    shares
 	holders   map[*Account]struct{}
 	waiters   []*Account // the oldest first
-	overdraft *Account   // nil: it is free
-	lastOwner string     // of the overdraft
+	overdraft *Account   // the account that may exceed the budget, or nil
+	lastOwner string     // the owner that was last given the overdraft
 	revoked   bool       // the account with the overdraft was evicted
-	returned  time.Time  // when an account last returned the overdraft without that
+	returned  time.Time  // when an account last returned the overdraft without being evicted
 	evicting  bool       // a timer will call evictOverdue
 }
 
-// NewBudget returns a budget of size bytes. An account can have at most most bytes. So all accounts together have at
-// most size+most bytes, besides their allowances.
-func NewBudget(size, most int64) *Budget {
-	return &Budget{most: most, shares: shares{size: size}, holders: map[*Account]struct{}{}}
+// NewBudget returns a budget of size bytes, in which one account can hold at most maxPerAccount bytes. One account at a
+// time may exceed the budget, so the total is at most size+maxPerAccount, plus [Allowance] for each account.
+func NewBudget(size, maxPerAccount int64) *Budget {
+	return &Budget{maxPerAccount: maxPerAccount, shares: shares{size: size}, holders: map[*Account]struct{}{}}
 }
 
-// Usage returns the bytes that accounts have taken, and the size of the budget. With the overdraft, taken can be larger.
+// Usage returns the reserved bytes and the size of the budget. taken can be larger than size, because one account at a
+// time may exceed the budget.
 func (b *Budget) Usage() (taken, size int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -76,7 +80,9 @@ func (b *Budget) Usage() (taken, size int64) {
 	return taken, b.shares.size
 }
 
-// Account is the memory of one connection. Its methods must not be called concurrently.
+// Account tracks the memory that one connection has reserved from a [Budget]. If it holds memory for too long while
+// others wait, it is evicted: its request is interrupted, and must release the memory. Its methods must not be called
+// concurrently.
 type Account struct {
 	budget   *Budget
 	used     int64
@@ -84,16 +90,16 @@ type Account struct {
 
 	// The budget's mutex guards these. Other goroutines change charged and overdrawn only while the account waits.
 	owner     string
-	charged   int64 // bytes within the budget
-	overdrawn int64 // bytes beyond it
-	wanted    int64
+	charged   int64         // bytes within the budget
+	overdrawn int64         // bytes beyond it
+	wanted    int64         // additional bytes that the account is asking for
 	woken     chan struct{} // closed when the account is no longer a waiter
-	due       time.Time
-	interrupt func() // called at an eviction: see AwaitClient and OnEviction; may be nil
+	due       time.Time     // when the account becomes eligible for eviction
+	interrupt func()        // called at an eviction: see AwaitClient and OnEviction; may be nil
 	evicted   bool
 }
 
-// Open returns an account without memory. owner names the user whose share it uses.
+// Open returns an empty account. owner is the user or client address whose share of the budget it uses.
 func (b *Budget) Open(owner string) *Account { return &Account{budget: b, owner: owner} }
 
 // SetOwner changes the owner of the account and its memory.
@@ -106,20 +112,21 @@ func (a *Account) SetOwner(owner string) {
 	a.owner = owner
 }
 
-// held returns the bytes that the budget has granted.
-func (a *Account) held() int64 { return a.charged + a.overdrawn }
+// granted returns the bytes that the budget has granted to the account, including any beyond the budget's size.
+func (a *Account) granted() int64 { return a.charged + a.overdrawn }
 
-// Charged reports whether the account has more memory than its allowance.
-func (a *Account) Charged() bool { return a.held() > 0 }
+// Charged reports whether the account holds memory from the shared budget, because it has outgrown its free
+// [Allowance].
+func (a *Account) Charged() bool { return a.granted() > 0 }
 
-// TryTake takes n bytes if they are free now, without the overdraft.
+// TryTake reserves n bytes if that is possible without waiting, and reports whether it did.
 func (a *Account) TryTake(n int64) bool {
-	if a.used+n > a.held()+Allowance {
+	if a.used+n > a.granted()+Allowance {
 		b := a.budget
 		b.mu.Lock()
 		defer b.mu.Unlock()
-		a.wanted = a.used + n - a.held()
-		if a.evicted || a.used+n > b.most || !b.charge(a) {
+		a.wanted = a.used + n - a.granted()
+		if a.evicted || a.used+n > b.maxPerAccount || !b.charge(a) {
 			return false
 		}
 	}
@@ -127,36 +134,39 @@ func (a *Account) TryTake(n int64) bool {
 	return true
 }
 
-// TryTakeSpare is like [Account.TryTake], for memory that a request can do without. It leaves three quarters of the budget free.
+// TryTakeSpare is like [Account.TryTake], for optional memory. It succeeds only if three quarters of the budget stay
+// free.
 func (a *Account) TryTakeSpare(n int64) bool {
 	taken, size := a.budget.Usage()
 	return taken+n <= size/4 && a.TryTake(n)
 }
 
-// Take takes n bytes, and waits until they are free. The error is [ErrExhausted] if ctx ends first or the account is
-// evicted, or it wraps [ErrTooLarge].
+// Take reserves n bytes, and waits for them if necessary. It returns [ErrExhausted] if ctx ends first, or if the
+// account is evicted for holding memory too long. The error wraps [ErrTooLarge] if no request may have that much.
 func (a *Account) Take(ctx context.Context, n int64) error {
 	if a.TryTake(n) {
 		return nil
 	}
 	b := a.budget
-	if a.used+n > b.most {
+	if a.used+n > b.maxPerAccount {
 		b.TooLarge.Add()
-		return errcode.New(errcode.TooLarge, "%w: %d bytes, but the limit is %d; send smaller requests, or raise --max-memory", ErrTooLarge, a.used+n, b.most)
+		return errcode.New(errcode.TooLarge,
+			"%w: %d bytes, but the limit is %d; send smaller requests, or raise --max-memory",
+			ErrTooLarge, a.used+n, b.maxPerAccount)
 	}
 	if err := a.Err(); err != nil {
 		return err
 	}
-	before := a.held()
+	before := a.granted()
 	a.wait(ctx)
-	if a.held() == before {
+	if a.granted() == before {
 		return ErrExhausted
 	}
 	a.used += n
 	return nil
 }
 
-// wait waits until the account has got the bytes that it wants, or is evicted, or ctx ends.
+// wait blocks until the budget grants a.wanted more bytes, the account is evicted, or ctx ends.
 func (a *Account) wait(ctx context.Context) {
 	b, woken := a.budget, make(chan struct{})
 	b.mu.Lock()
@@ -194,12 +204,13 @@ func (a *Account) GiveBack(n int64) {
 	b := a.budget
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	keep := min(a.used, a.held())
+	keep := min(a.used, a.granted())
 	if a.used <= Allowance {
 		keep, a.evicted = 0, false
 		delete(b.holders, a)
 	}
-	// A busy connection may always keep the beginning of its next request. That must not keep the overdraft from others.
+	// A busy connection may always keep the beginning of its next request. That must not keep the overdraft from
+	// others.
 	charged := min(keep, a.charged)
 	if keep-charged <= min(b.shares.size-b.shares.taken, b.shares.size/64) {
 		charged = keep
@@ -218,7 +229,8 @@ func (a *Account) GiveBack(n int64) {
 // Close returns all memory of the account.
 func (a *Account) Close() { a.GiveBack(a.used) }
 
-// Err returns [ErrExhausted] if the account was evicted, until it has returned its memory. Long work must check it, and end.
+// Err returns [ErrExhausted] if the account was evicted for holding memory that other requests need, until it releases
+// that memory. Long-running work must check Err regularly, and stop on an error.
 func (a *Account) Err() error {
 	if !a.Charged() {
 		return nil
@@ -231,7 +243,8 @@ func (a *Account) Err() error {
 	return nil
 }
 
-// InTheWay reports whether the account has the overdraft while others wait. It must then not wait for anything that it can do without.
+// InTheWay reports whether other requests are waiting for memory while this account is the one that may exceed the
+// budget. If so, its request must skip optional waits, such as a long poll.
 func (a *Account) InTheWay() bool {
 	if !a.Charged() {
 		return false
@@ -242,8 +255,9 @@ func (a *Account) InTheWay() bool {
 	return b.overdraft == a && len(b.waiters) > 0
 }
 
-// OnEviction makes the budget call interrupt, which must not block, if the account is or gets evicted. OnEviction(nil) removes the
-// function. Unlike [Account.AwaitClient], it does not change when the account is overdue.
+// OnEviction registers interrupt to be called if the account is evicted for holding memory too long, or at once if it
+// already was. interrupt must not block, and nil unregisters it. Unlike [Account.AwaitClient], OnEviction does not
+// change the deadline for the eviction.
 func (a *Account) OnEviction(interrupt func()) {
 	if !a.Charged() {
 		return
@@ -256,9 +270,9 @@ func (a *Account) OnEviction(interrupt func()) {
 	}
 }
 
-// AwaitClient says that the connection waits for its client, or for something that the client has asked it to wait for, until
-// the call of [Account.Resume]. If the account is evicted in that time, the budget calls interrupt, which must end the
-// wait, and must not block.
+// AwaitClient marks the start of a wait that the client controls, such as a network read or a long poll.
+// [Account.Resume] marks its end. If the wait lasts too long while other requests need the account's memory, the budget
+// calls interrupt, which must end the wait and must not block.
 func (a *Account) AwaitClient(interrupt func()) {
 	if !a.Charged() {
 		return
@@ -268,26 +282,27 @@ func (a *Account) AwaitClient(interrupt func()) {
 	a.due, a.interrupt, a.evicted = time.Now().Add(a.patience), interrupt, false
 }
 
-// Resume ends a wait for the client, in which the client has sent or read this many bytes.
-func (a *Account) Resume(moved int) {
+// Resume ends the wait that [Account.AwaitClient] began. transferred is the number of bytes that the client has sent or
+// read meanwhile, which earns it time for its next wait.
+func (a *Account) Resume(transferred int) {
 	if !a.Charged() {
 		return
 	}
 	a.budget.mu.Lock()
 	defer a.budget.mu.Unlock()
 	now := time.Now()
-	earned := time.Duration(min(int64(moved), a.held())) * transferTime / time.Duration(a.held())
+	earned := time.Duration(min(int64(transferred), a.granted())) * transferTime / time.Duration(a.granted())
 	a.patience = min(clientPatience, max(a.due.Sub(now), 0)+earned)
 	a.due, a.interrupt, a.evicted = now.Add(workPatience), nil, false
 }
 
-// charge grants the bytes that an account wants if they fit into the budget, or if the account has the overdraft. They fit
-// if the owner's share then still has room for a second request of this size, so that large requests leave room for small ones.
-// The caller holds b.mu.
+// charge tries to grant a.wanted more bytes to an account, and reports whether it did. The owner's share must be left
+// with space for a second request of the same size, so that large requests do not crowd out small ones. The account
+// that may exceed the budget, b.overdraft, always succeeds. The caller holds b.mu.
 func (b *Budget) charge(a *Account) bool {
 	first := !a.Charged()
 	switch {
-	case b.shares.fits(a.owner, a.wanted, a.held()+a.wanted):
+	case b.shares.fits(a.owner, a.wanted, a.granted()+a.wanted):
 		b.shares.add(a.owner, a.wanted)
 		a.charged += a.wanted
 	case b.overdraft == a:
@@ -302,7 +317,8 @@ func (b *Budget) charge(a *Account) bool {
 	return true
 }
 
-// dispatch grants free memory to the newest waiters, so that a new request does not wait behind a flood. The caller holds b.mu.
+// dispatch grants free memory to the newest waiters, so that a new request does not wait behind a flood. The caller
+// holds b.mu.
 func (b *Budget) dispatch() {
 	for i := len(b.waiters) - 1; i >= 0; i-- {
 		if a := b.waiters[i]; b.charge(a) {
@@ -312,8 +328,8 @@ func (b *Budget) dispatch() {
 	b.lendOverdraft()
 }
 
-// lendOverdraft gives a free overdraft to the oldest waiter, so that none starves, but prefers another owner than the last one.
-// The caller holds b.mu.
+// lendOverdraft lets one waiting account exceed the budget, unless another already may. It picks the oldest waiter, so
+// that none starves, but prefers a different owner than last time. The caller holds b.mu.
 func (b *Budget) lendOverdraft() {
 	if b.overdraft != nil || len(b.waiters) == 0 {
 		return
@@ -335,8 +351,9 @@ func (b *Budget) wake(a *Account) {
 	b.waiters = slices.Delete(b.waiters, i, i+1)
 }
 
-// evictOverdue makes room for the waiters, now and again every evictInterval. It evicts the account with the overdraft, and
-// accounts of the owner that holds the most until half of the budget is free, if they are overdue. The caller holds b.mu.
+// evictOverdue frees memory for waiting requests by interrupting accounts that have held theirs past their deadline. It
+// evicts only the account that may exceed the budget and, until half of the budget is free, accounts of the owner that
+// holds the most. It repeats every evictInterval while there are waiters. The caller holds b.mu.
 func (b *Budget) evictOverdue() {
 	if b.evicting || len(b.waiters) == 0 {
 		return
@@ -354,18 +371,23 @@ func (b *Budget) evictOverdue() {
 			largest = owner
 		}
 	}
-	// If an owner's requests wait only for each other, and their queue moves, evicting them would only make clients send them again.
-	patient := now.Sub(b.returned) < waitPatience && !slices.ContainsFunc(b.waiters, func(w *Account) bool { return w.owner != largest })
+	// If an owner's requests wait only for each other, and their queue moves, evicting them would only make clients
+	// send them again.
+	otherOwner := func(w *Account) bool { return w.owner != largest }
+	spareWaiters := now.Sub(b.returned) < waitPatience && !slices.ContainsFunc(b.waiters, otherOwner)
 	excess := b.shares.taken - b.shares.size/2
 	for a := range b.holders {
-		if now.Before(a.due) || patient && a.woken != nil || a != b.overdraft && (a.owner != largest || excess <= 0) {
+		spared := spareWaiters && a.woken != nil
+		candidate := a == b.overdraft || a.owner == largest && excess > 0
+		if now.Before(a.due) || spared || !candidate {
 			continue
 		}
 		excess -= a.charged
 		if a.evicted {
 			continue
 		}
-		a.evicted, b.revoked = true, b.revoked || a == b.overdraft
+		a.evicted = true
+		b.revoked = b.revoked || a == b.overdraft
 		b.Evicted.Add()
 		b.wake(a)
 		if a.interrupt != nil {

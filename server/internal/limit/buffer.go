@@ -5,13 +5,16 @@ import (
 	"sync"
 )
 
-// A stream of large requests would otherwise spend a third of the server's time on allocating and collecting their buffers.
+// Buffers are pooled, because a stream of large requests would otherwise spend a third of the server's time on
+// allocating and collecting them.
 const (
-	// MaxPooled is the size, in bytes, of the largest buffer that [GetBuffer] uses again. Most clients send at most 1 MiB of records.
+	// MaxPooled is the size, in bytes, of the largest buffer that [GetBuffer] uses again. Most clients send at most 1
+	// MiB of records.
 	MaxPooled = 1<<20 + 1<<18
-	// maxLarge is the same for [FindBuffer].
+	// maxLarge is the size, in bytes, of the largest buffer that is kept for reuse by [FindBuffer].
 	maxLarge = 20 << 20
-	// Buffers of up to 1<<unpooledBits bytes are cheap to allocate. Above, each doubling of the size has 1<<stepBits pools.
+	// Buffers of up to 1<<unpooledBits bytes are cheap to allocate. Above, each doubling of the size has 1<<stepBits
+	// pools.
 	unpooledBits = 12
 	stepBits     = 2
 )
@@ -37,7 +40,7 @@ func BufferSize(n int) int {
 	return size
 }
 
-// GetBuffer returns an empty buffer with room for n bytes. Its capacity may hold the bytes of an earlier user.
+// GetBuffer returns an empty buffer with a capacity of at least n bytes. It may come from a pool, and is not zeroed.
 func GetBuffer(n int) []byte {
 	pool, size := poolFor(n)
 	if pool != nil {
@@ -48,7 +51,7 @@ func GetBuffer(n int) []byte {
 	return make([]byte, 0, size)
 }
 
-// PutBuffer lets GetBuffer return b again. Nothing may use its bytes afterwards.
+// PutBuffer returns b to its pool. Nothing may use its bytes afterwards.
 func PutBuffer(b []byte) {
 	if pool, size := poolFor(cap(b)); pool != nil && size == cap(b) {
 		pool.Put(new(b))
@@ -57,7 +60,8 @@ func PutBuffer(b []byte) {
 	}
 }
 
-// FindBuffer returns an empty buffer of any capacity from n on, where n exceeds MaxPooled. It returns nil if none is at hand.
+// FindBuffer returns an empty pooled buffer with a capacity of at least n bytes, for n above MaxPooled. Instead of
+// allocating, it returns nil if there is none.
 func FindBuffer(n int) []byte {
 	if b, ok := large.Get().(*[]byte); ok && cap(*b) >= n {
 		return (*b)[:0]

@@ -104,7 +104,8 @@ func TestStepsDoNotDeadlock(t *testing.T) {
 	})
 }
 
-// transfer lets an account wait for a client that moves this many bytes twice a second, until it is evicted or ctx ends.
+// transfer lets an account wait for a client that moves this many bytes twice a second, until it is evicted or ctx
+// ends.
 func transfer(ctx context.Context, a *Account, moved int, evicted *atomic.Int64) {
 	defer a.Close()
 	interrupted := make(chan struct{})
@@ -191,9 +192,9 @@ func TestMovingQueueIsNotEvicted(t *testing.T) {
 	})
 }
 
-func TestGate(t *testing.T) {
+func TestSemaphore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g, done := NewGate(2), make(chan struct{})
+		g, done := NewSemaphore(2), make(chan struct{})
 		var entered atomic.Int64
 		for _, owner := range "aaaaab" {
 			go func() {
@@ -217,10 +218,10 @@ func TestGate(t *testing.T) {
 	})
 }
 
-// An eviction ends a wait at a gate, which then does not keep the owner's lane.
-func TestEvictionAtGate(t *testing.T) {
+// An eviction ends a wait at a semaphore, which then does not keep the owner's lane.
+func TestEvictionAtSemaphore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b, g := NewBudget(64*mib, 128*mib), NewGate(1)
+		b, g := NewBudget(64*mib, 128*mib), NewSemaphore(1)
 		leave, err := g.Enter(t.Context(), "a")
 		require.NoError(t, err)
 		a := hold(t, b, "a", 100*mib)
@@ -255,13 +256,13 @@ func TestRate(t *testing.T) {
 
 func TestPausedTurnCountsOnlyWork(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m := &Meter{limits: &Limits{Started: time.Now()}, turnEnd: turnTime}
+		m := &Meter{limits: &Limits{Started: time.Now()}, timeSliceEnd: timeSlice}
 		for _, want := range []bool{true, false} {
-			time.Sleep(turnTime / 2)
+			time.Sleep(timeSlice / 2)
 			left := m.PauseTimeSlice()
 			time.Sleep(time.Second)
 			m.ResumeTimeSlice(left)
-			require.Equal(t, want, m.hasTurn())
+			require.Equal(t, want, m.inTimeSlice())
 		}
 	})
 }

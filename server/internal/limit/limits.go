@@ -13,20 +13,22 @@ import (
 )
 
 const (
-	// turnsPerProcessor is the number of places that an owner has in the queue of Go's scheduler, for each processor.
-	turnsPerProcessor = 16
-	// MaxScans is the number of an owner's requests at a time that visit all topics or members, or search a partition. Such a
-	// request is too small to wait for memory, and too long for a turn.
+	// runnablePerProcessor limits how many of a user's connections may wait in Go's run queue after yielding, for each
+	// processor.
+	runnablePerProcessor = 16
+	// MaxScans is the number of scans that a user may run at a time. A scan is a slow request that visits all topics or
+	// group members, or searches a partition. It needs its own limit, because it uses too little memory to be held back
+	// by the budget, and runs for longer than a time slice.
 	MaxScans = 4
-	// MaxChanges is the number of an owner's changes of topics and users at a time. The leader makes them one by one, in the
-	// order of their arrival.
+	// MaxChanges is the number of requests to change topics or users that one user may have in progress. The leader
+	// applies them one by one, in the order of their arrival.
 	MaxChanges = 2
-	// maxForwarded is the number of an owner's requests that a node passes to the leader at a time.
+	// maxForwarded is the number of one user's requests that a node forwards to the leader at a time.
 	maxForwarded = 64
-	// PartitionsPerSecond is the rate at which a user may create partitions, after the first [Plan.Partitions]. The log has
-	// 2^32 numbers for partitions, and never uses one again. Without a rate, a user could use them up in an hour.
+	// PartitionsPerSecond is the rate at which a user may create partitions, after the first [Plan.Partitions]. The log
+	// has 2^32 numbers for partitions, and never uses one again. Without a rate, a user could use them up in an hour.
 	PartitionsPerSecond = 10
-	// noticeableWait is the shortest wait at a gate that counts as a limit that was reached.
+	// noticeableWait is the shortest wait for a per-user semaphore that the metrics count as reaching a limit.
 	noticeableWait = time.Second
 )
 
@@ -43,14 +45,14 @@ type Plan struct {
 	Connections, Partitions int
 }
 
-// Timeouts bound how long a server waits. Only tests change them.
+// Timeouts limit how long a server waits. Only tests change them.
 type Timeouts struct {
-	Frame           time.Duration // for a client that pauses within a request; also for memory, and at a gate
+	Frame           time.Duration // for a client that pauses within a request; also for memory and semaphores
 	Write           time.Duration // for a client to receive 256 KiB
-	Unauthenticated time.Duration // for the handshake and the login of a connection
-	AuthDelay       time.Duration // after a wrong password, for its answer and for other logins with the same name and origin
+	Unauthenticated time.Duration // for a connection's TLS handshake and authentication
+	AuthDelay       time.Duration // delays the response to a wrong password, and the client's next attempt
 	Search          time.Duration // for a search by time in a partition
-	Fetch           time.Duration // for reading further records into the answer to a fetch that has some
+	Fetch           time.Duration // for reading further records into the response to a fetch that has some
 	Page            time.Duration // for reading records into a page of the HTTP API
 	BackupIdle      time.Duration // between two reads of a snapshot, which keeps the disk space of removed segments
 	StuckWrite      time.Duration // for the disk, before the server counts as not alive
@@ -61,7 +63,7 @@ type Reached struct {
 	Connections, Busy, Members, Offsets, Partitions, Producers, Sessions, Transactions, Aborted, Unread, Panics Counter
 }
 
-// Limits has what all clients of a server share. Its fields do not change while the server runs.
+// Limits holds the resource limits that all clients of a server share. Its fields do not change while the server runs.
 type Limits struct {
 	Plan     Plan
 	Timeouts Timeouts
@@ -69,7 +71,7 @@ type Limits struct {
 
 	Requests        *Budget
 	Appends         *Window
-	Authentications *Quota     // connections of users
+	UserConnections *Quota     // connections of users
 	Sessions        *Quota     // see [Meter.HoldSession]
 	TimeSlices      *Semaphore // see [Meter.TakeTimeSlice]
 	Scans           *Semaphore // see MaxScans
@@ -77,8 +79,8 @@ type Limits struct {
 	Forwarded       *Semaphore // requests that this node passes to the leader
 	Created         *Rate      // see PartitionsPerSecond
 
-	// Stopping ends when the server begins to stop, and with it all waits that a request can do without. Aborted ends when
-	// the server gives up the remaining requests. Stop and Abort end them.
+	// Stopping ends when the server begins to shut down, which interrupts optional waits such as long polls. Aborted
+	// ends when the server gives up on the remaining requests. Stop and Abort cancel these contexts.
 	Stopping, Aborted context.Context
 	Stop, Abort       context.CancelFunc
 
@@ -91,23 +93,35 @@ func New(p Plan) *Limits {
 	l := &Limits{
 		Plan: p, Started: time.Now(),
 		Timeouts: Timeouts{
-			Frame: 30 * time.Second, Write: 30 * time.Second, Unauthenticated: 10 * time.Second, AuthDelay: 500 * time.Millisecond,
-			Search: 5 * time.Second, Fetch: 2 * time.Second, Page: time.Second, BackupIdle: time.Minute, StuckWrite: 30 * time.Second,
+			Frame:           30 * time.Second,
+			Write:           30 * time.Second,
+			Unauthenticated: 10 * time.Second,
+			AuthDelay:       500 * time.Millisecond,
+			Search:          5 * time.Second,
+			Fetch:           2 * time.Second,
+			Page:            time.Second,
+			BackupIdle:      time.Minute,
+			StuckWrite:      30 * time.Second,
 		},
-		Requests: NewBudget(p.Requests, p.Request), Appends: &Window{size: p.Appends, free: semaphore.NewWeighted(p.Appends)},
-		TimeSlices: NewGate(turnsPerProcessor * runtime.GOMAXPROCS(0)), Scans: NewGate(MaxScans), Changes: NewGate(MaxChanges),
-		Forwarded: NewGate(maxForwarded), Created: NewRate(PartitionsPerSecond, min(p.Partitions, math.MaxInt32)),
+		Requests:   NewBudget(p.Requests, p.Request),
+		Appends:    &Window{size: p.Appends, free: semaphore.NewWeighted(p.Appends)},
+		TimeSlices: NewSemaphore(runnablePerProcessor * runtime.GOMAXPROCS(0)),
+		Scans:      NewSemaphore(MaxScans),
+		Changes:    NewSemaphore(MaxChanges),
+		Forwarded:  NewSemaphore(maxForwarded),
+		Created:    NewRate(PartitionsPerSecond, min(p.Partitions, math.MaxInt32)),
 	}
-	l.Authentications = NewQuota(int64(max(p.Connections, 2)), &l.Reached.Connections)
+	l.UserConnections = NewQuota(int64(max(p.Connections, 2)), &l.Reached.Connections)
 	l.Sessions = NewQuota(p.Sessions, &l.Reached.Sessions)
 	l.Stopping, l.Stop = context.WithCancel(context.Background())
 	l.Aborted, l.Abort = context.WithCancel(context.Background())
 	return l
 }
 
-var errBusy = errcode.New(errcode.Overloaded, "this client has too many slow requests in progress: retry, with fewer at a time")
+var errBusy = errcode.New(errcode.Overloaded,
+	"this client has too many slow requests in progress: retry, with fewer at a time")
 
-// Enter is like [Semaphore.Enter], and counts refusals and long waits. The error is a fault.
+// Enter is like [Semaphore.Enter], and counts refusals and long waits. The error is an [errcode.Error].
 func (l *Limits) Enter(ctx context.Context, g *Semaphore, owner string) (leave func(), err error) {
 	began := time.Now()
 	leave, err = g.Enter(ctx, owner)
@@ -120,8 +134,8 @@ func (l *Limits) Enter(ctx context.Context, g *Semaphore, owner string) (leave f
 	return leave, nil
 }
 
-// Window bounds the bytes of all appends in flight, so that the node never has to refuse one. Appends wait in the order of
-// their arrival. Its methods may be called concurrently.
+// Window bounds the bytes of all appends in flight, so that the node never has to refuse one. Appends wait in the order
+// of their arrival. Its methods may be called concurrently.
 type Window struct {
 	// Delayed counts the appends that had to wait.
 	Delayed Counter
@@ -131,25 +145,25 @@ type Window struct {
 	free  *semaphore.Weighted
 }
 
-// Take waits until an append of n bytes may begin, and returns the argument for GiveBack. If it must wait, it first calls
-// beforeWait. When ctx ends, the append may begin, too.
-func (w *Window) Take(ctx context.Context, n int, beforeWait func()) (held int64) {
-	held = min(int64(n), w.size)
-	if !w.free.TryAcquire(held) {
+// Take waits until n more bytes of appends may be in flight, and returns the amount to pass to GiveBack. If it has to
+// wait, it first calls beforeWait. If ctx ends, it reserves nothing and lets the append proceed.
+func (w *Window) Take(ctx context.Context, n int, beforeWait func()) (reserved int64) {
+	reserved = min(int64(n), w.size)
+	if !w.free.TryAcquire(reserved) {
 		w.Delayed.Add()
 		beforeWait()
-		if w.free.Acquire(ctx, held) != nil {
+		if w.free.Acquire(ctx, reserved) != nil {
 			return 0
 		}
 	}
-	w.taken.Add(held)
-	return held
+	w.taken.Add(reserved)
+	return reserved
 }
 
-// GiveBack ends an append.
-func (w *Window) GiveBack(held int64) {
-	w.taken.Add(-held)
-	w.free.Release(held)
+// GiveBack releases the bytes that Take has reserved for an append.
+func (w *Window) GiveBack(reserved int64) {
+	w.taken.Add(-reserved)
+	w.free.Release(reserved)
 }
 
 // Taken returns the bytes of the appends in flight.

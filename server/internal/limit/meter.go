@@ -8,27 +8,32 @@ import (
 )
 
 const (
-	// GrowthFactor is the memory for an answer as a multiple of its size. While its buffer grows, the old and the new one exist.
+	// GrowthFactor is the memory for a response as a multiple of its size. While its buffer grows, the old and the new
+	// one exist.
 	GrowthFactor = 3
-	// TextFactor is the memory for a string of a request as a multiple of its length: it is copied, and the answer often repeats it.
+	// TextFactor is the memory for a string of a request as a multiple of its length: it is copied, and the response
+	// often repeats it.
 	TextFactor = 1 + GrowthFactor
-	// FlushBytes is the size at which a connection writes its gathered answers, even if more requests have arrived. MaxCopy is
-	// the longest value or batch that it copies into them; it writes longer ones from the mapped file. Both are bytes.
+	// FlushBytes is the number of buffered response bytes at which a connection writes them, even if more requests have
+	// arrived.
 	FlushBytes = 64 << 10
-	MaxCopy    = 16 << 10
+	// MaxCopy is the size, in bytes, of the largest value or batch that is copied into the response buffer. Larger ones
+	// are written directly from the memory-mapped segment.
+	MaxCopy = 16 << 10
 
 	// watchInterval is the time between two checks whether the client of a waiting request is gone.
 	watchInterval = time.Second
-	// turnTime is how long a connection begins requests before it needs a new turn.
-	turnTime = time.Millisecond
+	// timeSlice is how long a connection may keep starting requests before it yields the processor to others.
+	timeSlice = time.Millisecond
 )
 
-// Meter pays for the requests of one connection, one request at a time: with memory, with turns on the processors, and with
-// places at gates. docs/internals/memory.md has the design. Its errors are faults, or those of BeforeWait. Its methods must not be called
-// concurrently.
+// Meter accounts for the resources that one connection uses, one request at a time: memory, processor time, and slots
+// in the per-user semaphores. docs/internals/memory.md has the design. Its errors are of type errcode.Error, or come
+// from BeforeWait. Its methods must not be called concurrently.
 type Meter struct {
-	// BeforeWait is called before each wait. It sends the answers to earlier requests, and frees their buffers. Gone reports
-	// whether the client has closed the connection; it is called from other goroutines. By default, both do nothing.
+	// BeforeWait is called before each wait. It sends the responses to earlier requests, and frees their buffers. Gone
+	// reports whether the client has closed the connection; it is called from other goroutines. By default, both do
+	// nothing.
 	BeforeWait func() error
 	Gone       func() bool
 	// Account has all memory of the connection, also that of the protocol's buffers.
@@ -36,10 +41,10 @@ type Meter struct {
 	// Client is the address of the connection's client, or nil.
 	Client net.Addr
 
-	limits  *Limits
-	request int           // bytes until the current request is answered
-	batch   int           // bytes for a decompressed batch
-	turnEnd time.Duration // since Limits.Started
+	limits       *Limits
+	request      int           // bytes reserved for the current request
+	batch        int           // bytes for a decompressed batch
+	timeSliceEnd time.Duration // since Limits.Started
 
 	session      int // bytes of Limits.Sessions
 	sessionOwner string
@@ -56,7 +61,7 @@ func (l *Limits) NewMeter(owner string) *Meter {
 // Owner returns the name under which the connection uses the limits: its user, or else its address.
 func (m *Meter) Owner() string { return m.Account.owner }
 
-// Take takes n bytes until the current request is answered. It waits until they are free.
+// Take reserves n bytes of memory until the end of the current request. It waits for them if necessary.
 func (m *Meter) Take(n int) error {
 	if err := m.Acquire(n); err != nil {
 		return err
@@ -74,7 +79,8 @@ func (m *Meter) TryTake(n int) bool {
 	return free
 }
 
-// Acquire is like Take, for memory that the caller gives back to the account itself.
+// Acquire reserves n bytes like Take, but they outlast the request: the caller must release them with
+// [Account.GiveBack].
 func (m *Meter) Acquire(n int) error {
 	if m.Account.TryTake(int64(n)) {
 		return nil
@@ -90,10 +96,10 @@ func (m *Meter) Acquire(n int) error {
 // Taken returns the bytes that the current request has taken.
 func (m *Meter) Taken() int { return m.request }
 
-// FreeSpace returns how many more bytes the current request may take.
-func (m *Meter) FreeSpace() int { return int(m.limits.Plan.Request) - m.request }
+// Remaining returns how many more bytes the current request may reserve before it reaches the limit for one request.
+func (m *Meter) Remaining() int { return int(m.limits.Plan.Request) - m.request }
 
-// Keep gives back the memory of the current request, except for n bytes.
+// Keep releases the memory of the current request, except for n bytes.
 func (m *Meter) Keep(n int) {
 	if n < m.request {
 		m.Account.GiveBack(int64(m.request - n))
@@ -101,8 +107,8 @@ func (m *Meter) Keep(n int) {
 	}
 }
 
-// ReserveBatch takes n bytes for the decompression of a batch, in place of those for the previous batch. It also ends long
-// work that keeps memory from other requests.
+// ReserveBatch reserves n bytes for decompressing a batch, and releases those of the previous batch. It fails if the
+// request has held memory for too long while others need it, which stops long loops over batches.
 func (m *Meter) ReserveBatch(n int) error {
 	m.FreeBatch()
 	if err := m.Account.Err(); err != nil {
@@ -115,20 +121,20 @@ func (m *Meter) ReserveBatch(n int) error {
 	return nil
 }
 
-// FreeBatch gives back the memory of ReserveBatch.
+// FreeBatch releases the memory of ReserveBatch.
 func (m *Meter) FreeBatch() {
 	m.Account.GiveBack(int64(m.batch))
 	m.batch = 0
 }
 
-// FreeRequest gives back all memory of a request that is answered.
+// FreeRequest releases all memory of the current request, once it is finished.
 func (m *Meter) FreeRequest() {
 	m.FreeBatch()
 	m.Keep(0)
 }
 
-// HoldSession sets the bytes that the connection's fetch session needs between requests. If they are not free, it returns false,
-// and the connection holds none. It does not wait.
+// HoldSession sets the memory reserved for the connection's fetch session to n bytes. If that much is not available, it
+// releases the old reservation too, and returns false. It does not wait.
 func (m *Meter) HoldSession(n int) bool {
 	if n == m.session {
 		return true
@@ -141,7 +147,7 @@ func (m *Meter) HoldSession(n int) bool {
 	return m.session == n
 }
 
-// Close gives back all memory.
+// Close releases all memory.
 func (m *Meter) Close() {
 	m.HoldSession(0)
 	m.Account.Close()
@@ -165,8 +171,9 @@ func (m *Meter) Watch(parent context.Context) (context.Context, context.CancelFu
 	}
 }
 
-// EnterScan waits until the owner may begin a request that visits all topics or members, or searches a partition. It gives up
-// like a wait for memory, and if the client has gone.
+// EnterScan acquires one of the user's [MaxScans] slots for slow requests, such as listing all topics or searching a
+// partition. The caller must call leave. The wait fails after a timeout, if the client disconnects, or if other
+// requests need this one's memory.
 func (m *Meter) EnterScan() (leave func(), err error) { return m.enter(m.limits.Scans) }
 
 // TryEnterScan is like EnterScan, but does not wait.
@@ -177,9 +184,11 @@ func (m *Meter) TryEnterScan() (leave func(), entered bool) {
 	return leave, err == nil
 }
 
-// EnterChange is like EnterScan, for a change of topics or users.
+// EnterChange acquires one of the user's [MaxChanges] slots for changing topics or users. It waits like EnterScan.
 func (m *Meter) EnterChange() (leave func(), err error) { return m.enter(m.limits.Changes) }
 
+// enter acquires one of the owner's slots in g. It gives up after a timeout, when the server stops, when the client
+// disconnects, or when the connection's account is evicted.
 func (m *Meter) enter(g *Semaphore) (leave func(), err error) {
 	if err := m.Account.Err(); err != nil { // the request has taken too long already
 		return nil, err
@@ -196,11 +205,11 @@ func (m *Meter) enter(g *Semaphore) (leave func(), err error) {
 	return m.limits.Enter(ctx, g, m.Account.owner)
 }
 
-// TakeTimeSlice lets other goroutines run first, if the connection's turn is over. Go's scheduler gives each goroutine 10 ms, so a
-// thousand busy connections would otherwise delay the node's heartbeats by seconds.
+// TakeTimeSlice lets other goroutines run first, if the connection's time slice is over. Go's scheduler gives each
+// goroutine 10 ms, so a thousand busy connections would otherwise delay the node's heartbeats by seconds.
 func (m *Meter) TakeTimeSlice() {
 	l := m.limits
-	if m.hasTurn() {
+	if m.inTimeSlice() {
 		return
 	}
 	_ = m.BeforeWait() // the connection's next write fails, too
@@ -208,13 +217,14 @@ func (m *Meter) TakeTimeSlice() {
 		runtime.Gosched()
 		leave()
 	}
-	m.turnEnd = time.Since(l.Started) + turnTime
+	m.timeSliceEnd = time.Since(l.Started) + timeSlice
 }
 
-// Yield takes a turn in the middle of a long request, unless memory is scarce. The request keeps its memory while it waits, so
-// hundreds of them would otherwise fill the budget.
+// Yield lets other connections run in the middle of a long request, if this one's time slice is over. It does nothing
+// while memory is scarce, because a request keeps its memory while it waits, and hundreds of them would fill the
+// budget.
 func (m *Meter) Yield() {
-	if m.hasTurn() {
+	if m.inTimeSlice() {
 		return
 	}
 	if taken, size := m.limits.Requests.Usage(); taken <= size/2 && !m.Account.InTheWay() {
@@ -222,13 +232,17 @@ func (m *Meter) Yield() {
 	}
 }
 
-func (m *Meter) hasTurn() bool { return time.Since(m.limits.Started) < m.turnEnd }
+// inTimeSlice reports whether the connection may keep running without yielding the processor.
+func (m *Meter) inTimeSlice() bool { return time.Since(m.limits.Started) < m.timeSliceEnd }
 
-// PauseTimeSlice stops the clock of the connection's turn, before a wait in which it needs hardly any processor time. Otherwise a client that
-// awaits each response would need a new turn for each request. Pass the result to [Meter.ResumeTimeSlice] after the wait.
+// PauseTimeSlice stops the clock of the connection's time slice, before a wait in which it needs hardly any processor
+// time. Otherwise a client that awaits each response would need a new time slice for each request. Pass the result to
+// [Meter.ResumeTimeSlice] after the wait.
 func (m *Meter) PauseTimeSlice() (left time.Duration) {
-	return m.turnEnd - time.Since(m.limits.Started)
+	return m.timeSliceEnd - time.Since(m.limits.Started)
 }
 
-// ResumeTimeSlice continues the turn that [Meter.PauseTimeSlice] has paused.
-func (m *Meter) ResumeTimeSlice(left time.Duration) { m.turnEnd = time.Since(m.limits.Started) + left }
+// ResumeTimeSlice continues the time slice that [Meter.PauseTimeSlice] has paused.
+func (m *Meter) ResumeTimeSlice(left time.Duration) {
+	m.timeSliceEnd = time.Since(m.limits.Started) + left
+}

@@ -9,22 +9,29 @@ import (
 	"strings"
 )
 
-// sharedCode has the prefixes of the functions that change state which all connections share.
+// sharedCode lists the name prefixes of functions that modify state shared by all connections. A panic inside one of
+// them ends the process.
 var sharedCode = []string{
-	module + "storage.", module + "replication", module + "server/internal/groups.", module + "server/internal/coordinator.",
+	module + "storage.",
+	module + "replication",
+	module + "server/internal/groups.",
+	module + "server/internal/coordinator.",
 	module + "server/internal/txn.",
-	module + "server/internal/limit.", module + "server/internal/cluster.", module + "server/internal/conn.(*guests).",
+	module + "server/internal/limit.",
+	module + "server/internal/cluster.",
+	module + "server/internal/conn.(*unauthenticatedConns).",
 }
 
 const (
 	module = "github.com/zue-log/zue/"
-	// forwardedRoot begins the handling of a forwarded request. Its callers have changed nothing.
-	forwardedRoot = module + "server/internal/broker.(*Broker).Answer"
+	// forwardedRoot is the function that handles a request forwarded by another node. Survive stops inspecting a
+	// panic's stack there, because the function's callers have not modified any shared state.
+	forwardedRoot = module + "server/internal/broker.(*Broker).ServeForwarded"
 )
 
-// Survive logs and counts a panic in the handling of a request. If shared state may be inconsistent, it panics again, which
-// ends the process. The deferred function that has recovered the value must call it, because it looks at the stack of
-// the panic.
+// Survive logs and counts a panic in the handling of a request. If shared state may be inconsistent, it panics again,
+// which ends the process. The deferred function that has recovered the value must call it, because it looks at the
+// stack of the panic.
 func (l *Limits) Survive(value any, logger *slog.Logger, client string) {
 	calls := make([]uintptr, 256)
 	frames := runtime.CallersFrames(calls[:runtime.Callers(2, calls)]) // without Survive itself

@@ -11,23 +11,26 @@ import (
 // maxPattern bounds the bytes of a regular expression, also after its counted repetitions are written out.
 const maxPattern = 2048
 
-var errPatternTooLong = errcode.New(errcode.InvalidPattern, "a pattern can have %d bytes, also after its counted repetitions are written out", maxPattern)
+var errPatternTooLong = errcode.New(errcode.InvalidPattern,
+	"a pattern can have %d bytes, also after its counted repetitions are written out", maxPattern)
 
-// Pattern is a client's regular expression, with a bound on the work of all its matches. Its methods must not be called concurrently.
+// Pattern is a client's regular expression, with a bound on the work of all its matches. Its methods must not be called
+// concurrently.
 type Pattern struct {
 	compiled *regexp.Regexp
 	cost     int64 // the most steps for a byte of a name
 	steps    int64 // that are left
 }
 
-// NewPattern compiles an expression in the syntax of RE2. steps bounds the work of all its matches: 250 million take at most
-// about 1 s. The error is a fault of kind InvalidPattern.
+// NewPattern compiles an expression in the syntax of RE2. steps bounds the work of all its matches: 250 million take at
+// most about 1 s. The error is of kind InvalidPattern.
 func NewPattern(expression string, steps int64) (*Pattern, error) {
 	if len(expression) > maxPattern {
 		return nil, errPatternTooLong
 	}
 	if slowToParse(expression) {
-		return nil, errcode.New(errcode.InvalidPattern, "a pattern can have %d Unicode classes, and only ASCII if it ignores case", maxUnicodeClasses)
+		return nil, errcode.New(errcode.InvalidPattern,
+			"a pattern can have %d Unicode classes, and only ASCII if it ignores case", maxUnicodeClasses)
 	}
 	parsed, err := syntax.Parse(expression, syntax.Perl)
 	if err != nil {
@@ -49,12 +52,14 @@ const maxUnicodeClasses = 8
 
 var ignoresCase, beyondASCII = regexp.MustCompile(`\(\?[a-zA-Z]*i`), regexp.MustCompile(`[^[:ascii:]]|\\x\{`)
 
-// slowToParse reports whether an expression may have long ranges. If it ignores case, the parser visits each of their characters.
+// slowToParse reports whether a regular expression may be expensive to parse: it has many Unicode classes, or it
+// ignores case and goes beyond ASCII, in which case the parser visits every character of each range.
 func slowToParse(expression string) bool {
 	classes := strings.Count(expression, `\p`) + strings.Count(expression, `\P`)
 	return classes > maxUnicodeClasses || ignoresCase.MatchString(expression) && beyondASCII.MatchString(expression)
 }
 
+// expandedSize estimates the size of a regular expression with its counted repetitions, such as a{100}, written out.
 func expandedSize(r *syntax.Regexp) int {
 	size := max(len(r.Rune)/2, 1)
 	for _, sub := range r.Sub {
@@ -63,13 +68,14 @@ func expandedSize(r *syntax.Regexp) int {
 	return size * max(r.Min, r.Max, 1)
 }
 
-// Matches reports whether the whole name matches. When the steps are used up, no name matches, and Err is set.
+// Matches reports whether the whole name matches. Once the pattern's work limit is exhausted, nothing matches, and Err
+// returns an error.
 func (p *Pattern) Matches(name string) bool {
 	p.steps -= p.cost * int64(len(name))
 	return p.steps >= 0 && p.compiled.MatchString(name)
 }
 
-// Err returns a fault of kind InvalidPattern if the steps are used up.
+// Err returns an InvalidPattern error if matching has exhausted the pattern's work limit.
 func (p *Pattern) Err() error {
 	if p.steps < 0 {
 		return errcode.New(errcode.InvalidPattern, "the pattern takes too long for this many names: make it shorter")

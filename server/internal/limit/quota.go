@@ -1,6 +1,11 @@
-// Package limit bounds what the clients of a server can use, so that no user can take everything. A [Quota] bounds state that
-// stays, and refuses at its limit. A [Budget] bounds the memory of requests, and lets them wait. A [Counter] records
-// how often a limit was reached. docs/reference/limits.md lists the limits, and docs/internals/memory.md has the design.
+// Package limit bounds the resources that clients can use, so that no user can take everything. Usage is attributed to
+// an owner: the client's user or, without authentication, its address.
+//
+// A [Quota] limits long-lived state, and refuses requests at its limit. A [Budget] limits the memory of requests in
+// progress, and makes them wait. A [Semaphore] limits concurrent slow requests. Each connection uses them through its
+// [Meter], and a [Counter] records how often a limit was reached.
+//
+// docs/reference/limits.md lists the limits, and docs/internals/memory.md has the design.
 package limit
 
 import (
@@ -22,8 +27,8 @@ func (c *Counter) Add() {
 	c.count.Add(1)
 }
 
-// RaiseTo sets the number of events to n, if that is more. It is for events that are counted elsewhere, and only one goroutine
-// may call it.
+// RaiseTo sets the number of events to n, if that is more. It is for events that are counted elsewhere, and only one
+// goroutine may call it.
 func (c *Counter) RaiseTo(n uint64) {
 	if n > c.count.Load() {
 		c.last.Store(new(time.Now()))
@@ -39,8 +44,9 @@ func (c *Counter) Load() (count uint64, ago time.Duration) {
 	return count, time.Since(*c.last.Load())
 }
 
-// shareFactor is how many times the free amount an owner may hold. So one owner gets three quarters, and the next one
-// three quarters of the rest. This is the dynamic threshold of Choudhury and Hahne, with which switches share their buffers.
+// shareFactor limits each user's share of a resource to this multiple of the amount that is still free. One user can
+// thus take three quarters, and the next one three quarters of the rest. This is the dynamic threshold of Choudhury and
+// Hahne, with which network switches share their buffers.
 const shareFactor = 3
 
 // shares records how much of a resource each owner holds.
@@ -49,7 +55,8 @@ type shares struct {
 	byOwner     map[string]int64
 }
 
-// fits reports whether the owner may take n more, and leave at least spare of its share unused.
+// fits reports whether the owner would stay within its fair share after taking n more, even if a further amount spare
+// were no longer free.
 func (s *shares) fits(owner string, n, spare int64) bool {
 	return s.byOwner[owner]+n <= shareFactor*(s.size-s.taken-n-spare)
 }
@@ -91,13 +98,14 @@ func (q *Quota) Take(owner string, n int64) bool {
 	return allowed
 }
 
-// HasFreeSpace is like Take, but adds nothing. It also counts a refusal.
-func (q *Quota) HasFreeSpace(owner string, n int64) bool {
+// CanTake reports whether Take would succeed, without taking anything. Like Take, it counts a refusal.
+func (q *Quota) CanTake(owner string, n int64) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return q.allows(owner, n)
 }
 
+// allows reports whether the owner may take n more, and counts a refusal if not. The caller holds q.mu.
 func (q *Quota) allows(owner string, n int64) bool {
 	if n > 0 && !q.shares.fits(owner, n, 0) {
 		q.refused.Add()

@@ -5,31 +5,31 @@ import (
 	"time"
 )
 
-// Rate bounds how fast each owner uses up something that never comes back. It keeps an entry for each owner, so their number
-// must be bounded. Its methods may be called concurrently.
+// Rate is a token-bucket rate limiter for each owner, such as a user. It never forgets an owner, so their number must
+// be bounded. Its methods may be called concurrently.
 type Rate struct {
 	each, burst time.Duration // the time that one unit takes, and that all units of a burst take
 
-	mu   sync.Mutex
-	paid map[string]time.Time // when each owner has its whole burst again
+	mu         sync.Mutex
+	refilledAt map[string]time.Time // when each owner has its whole burst again
 }
 
 // NewRate returns a rate at which an owner may use burst units at once, and then perSecond.
 func NewRate(perSecond, burst int) *Rate {
 	each := time.Second / time.Duration(perSecond)
-	return &Rate{each: each, burst: each * time.Duration(burst), paid: map[string]time.Time{}}
+	return &Rate{each: each, burst: each * time.Duration(burst), refilledAt: map[string]time.Time{}}
 }
 
 // Allows reports whether the owner has not exceeded the rate.
 func (r *Rate) Allows(owner string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return time.Until(r.paid[owner]) <= r.burst
+	return time.Until(r.refilledAt[owner]) <= r.burst
 }
 
 // Add counts n units that the owner has used, even beyond the rate.
 func (r *Rate) Add(owner string, n int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.paid[owner] = time.Now().Add(max(time.Until(r.paid[owner]), 0) + r.each*time.Duration(n))
+	r.refilledAt[owner] = time.Now().Add(max(time.Until(r.refilledAt[owner]), 0) + r.each*time.Duration(n))
 }

@@ -33,13 +33,14 @@ const (
 type Options struct {
 	// Dir gets cluster.conf, the secret, and a data directory for each node. It must exist.
 	Dir string
-	// Nodes, Port and Settings apply only if Dir has no cluster.conf yet. Port is that of the first node, and the others use the
-	// next ones. With 0, the system chooses each port. Settings are further lines of cluster.conf.
+	// Nodes, Port and Settings apply only if Dir has no cluster.conf yet. Port is that of the first node, and the
+	// others use the next ones. With 0, the system chooses each port. Settings are further lines of cluster.conf.
 	Nodes, Port int
 	Settings    string
 	// Listen is the address to listen on. Default: the host in cluster.conf, which is 127.0.0.1 in a new one.
 	Listen string
-	// Advertise is the host at which clients reach the nodes. Default: Listen, or the host in cluster.conf if Listen means all addresses.
+	// Advertise is the host at which clients reach the nodes. Default: Listen, or the host in cluster.conf if Listen
+	// means all addresses.
 	Advertise string
 }
 
@@ -48,8 +49,8 @@ type Cluster struct {
 	Nodes []*Node
 	// Secret is the cluster's secret, which is also the key of an administrator. SecretFile has it.
 	Secret, SecretFile string
-	// Routes maps the address of each node to the one at which this process reaches it. From inside a container, the host of
-	// Options.Advertise may be out of reach.
+	// Routes maps the address of each node to the one at which this process reaches it. From inside a container, the
+	// host of Options.Advertise may be out of reach.
 	Routes map[string]string
 
 	conf conf.Conf // with the hosts for clients
@@ -71,10 +72,14 @@ type Node struct {
 	listen  string // host:port
 }
 
-// New opens the ports of a cluster, and writes a new secret. It reads cluster.conf, or writes it if it does not exist. The caller
-// starts each node, and must call Stop.
+// New opens the ports of a cluster, and writes a new secret. It reads cluster.conf, or writes it if it does not exist.
+// The caller starts each node, and must call Stop.
 func New(o Options) (*Cluster, error) {
-	c := &Cluster{Secret: rand.Text() + rand.Text(), SecretFile: filepath.Join(o.Dir, "secret"), Routes: map[string]string{}}
+	c := &Cluster{
+		Secret:     rand.Text() + rand.Text(),
+		SecretFile: filepath.Join(o.Dir, "secret"),
+		Routes:     map[string]string{},
+	}
 	err := c.configure(o)
 	if err == nil {
 		err = os.WriteFile(c.SecretFile, []byte(c.Secret+"\n"), 0o600)
@@ -85,7 +90,7 @@ func New(o Options) (*Cluster, error) {
 	return c, nil
 }
 
-// configure sets the nodes and the configuration.
+// configure reads cluster.conf, or creates it for a new cluster, and opens the port of each node.
 func (c *Cluster) configure(o Options) error {
 	path := filepath.Join(o.Dir, "cluster.conf")
 	text, err := os.ReadFile(path)
@@ -167,7 +172,8 @@ func (n *Node) open() error {
 	return nil
 }
 
-// Start starts a node that is not running. It sets the fields of o that make the member this node of this cluster.
+// Start starts a node that is not running. It overrides the directory, cluster configuration, node id, routes, secret
+// and listener in o.
 func (n *Node) Start(o server.MemberOptions) error {
 	if err := n.open(); err != nil {
 		return err
@@ -208,8 +214,8 @@ func (c *Cluster) Running() []*Node {
 	return slices.DeleteFunc(slices.Clone(c.Nodes), func(n *Node) bool { return !n.Running() })
 }
 
-// AwaitReady waits until all running nodes follow the same leader, are in sync with it, and have all committed records. It returns
-// that leader.
+// AwaitReady waits until all running nodes follow the same leader, are in sync with it, and have all committed records.
+// It returns that leader.
 func (c *Cluster) AwaitReady(ctx context.Context) (core.NodeID, error) {
 	for {
 		leader, err := c.checkReady()
@@ -251,8 +257,8 @@ func (n *Node) leader() core.NodeID { return core.NodeID(n.Member.Status().Clust
 
 func (n *Node) leads() bool { return n.leader() == n.ID }
 
-// Stop stops the running nodes, and closes all ports. It stops the followers first, so that the leader does not hand over to a node
-// that is about to stop. ctx is that of [server.Member.Stop].
+// Stop stops the running nodes, and closes all ports. It stops the followers first, so that the leader does not hand
+// over to a node that is about to stop. ctx is that of [server.Member.Stop].
 func (c *Cluster) Stop(ctx context.Context) (err error) {
 	for _, n := range c.Nodes {
 		if n.Listener != nil {

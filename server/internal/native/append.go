@@ -8,10 +8,11 @@ import (
 	"github.com/zue-log/zue/server/internal/conn"
 )
 
-// maxIdleRun is the maximum number of records in the run of a session that has paid for no input buffer.
+// maxIdleRun limits how many single-record appends a session collects before submitting them, while it has reserved no
+// memory for an input buffer.
 const maxIdleRun = 64
 
-// pendingAppend is an append that has not been answered.
+// pendingAppend is an append in flight, with what is needed to encode its response.
 type pendingAppend struct {
 	slot      conn.Slot
 	append    broker.Append
@@ -27,14 +28,15 @@ var pendingAppends = sync.Pool{New: func() any {
 	return p
 }}
 
-// deferResponse gives an append of size bytes its place among the answers. alone is as for [conn.Conn.Defer].
+// deferResponse queues the response to an append of size bytes, to be sent in request order when the append completes.
+// alone reports that the connection has no other append in flight.
 func (s *session) deferResponse(size int) (p *pendingAppend, alone bool) {
 	p = pendingAppends.Get().(*pendingAppend)
 	p.saidHello, p.external = s.saidHello, s.External()
 	return p, s.Defer(&p.slot, p, size)
 }
 
-// AppendTo implements conn.Answer, and recycles p.
+// AppendTo appends the encoded response to out, and recycles p. It implements [conn.Response].
 func (p *pendingAppend) AppendTo(out []byte) []byte {
 	a := &p.append
 	switch {
@@ -48,7 +50,11 @@ func (p *pendingAppend) AppendTo(out []byte) []byte {
 			out = wire.AppendResponse{Offset: a.First + uint64(i)}.AppendTo(out)
 		}
 	default:
-		m := wire.BatchAppendResponse{Term: a.Term, Copies: uint32(a.Copies), Batches: make([]wire.AppendedBatch, len(a.Batches))}
+		m := wire.BatchAppendResponse{
+			Term:    a.Term,
+			Copies:  uint32(a.Copies),
+			Batches: make([]wire.AppendedBatch, len(a.Batches)),
+		}
 		for i := range a.Batches {
 			b := &a.Batches[i]
 			m.Batches[i] = wire.AppendedBatch{First: b.First, Count: b.Count, Duplicate: b.Duplicate}
@@ -60,8 +66,8 @@ func (p *pendingAppend) AppendTo(out []byte) []byte {
 	return out
 }
 
-// takeRecord takes the record of an original append request, which is for partition 0.
-func (s *session) takeRecord(payload []byte) error {
+// handleAppend handles the protocol's original single-record append request, which always goes to partition 0.
+func (s *session) handleAppend(payload []byte) error {
 	m, err := wire.ParseAppendRequest(payload)
 	if err != nil {
 		return err
@@ -69,14 +75,15 @@ func (s *session) takeRecord(payload []byte) error {
 	return s.addRecord(0, m.Key, m.Value, len(payload))
 }
 
-// takePartitionRecord takes the record of an append request for any partition.
-func (s *session) takePartitionRecord(m wire.PartitionAppendRequest) error {
+// handlePartitionAppend handles a request to append a single record to a given partition.
+func (s *session) handlePartitionAppend(m wire.PartitionAppendRequest) error {
 	return s.addRecord(m.Partition, m.Key, m.Value, len(m.Key)+len(m.Value))
 }
 
-// addRecord adds a record to the run. size is that of its request.
+// addRecord buffers a record, so that consecutive single-record requests can be appended together. It first submits the
+// buffered records if the new one does not fit with them. size is the size of the record's request in bytes.
 func (s *session) addRecord(partition uint32, key, value []byte, size int) error {
-	if !s.records.Takes(partition, size) || s.inputBytes == 0 && s.records.Len() == maxIdleRun {
+	if !s.records.Fits(partition, size) || s.inputBytes == 0 && s.records.Len() == maxIdleRun {
 		s.submitRecords(false)
 	}
 	if err := s.Flush(); err != nil { // a slow client must not make the session wait while it has the buffer of a run
@@ -85,7 +92,7 @@ func (s *session) addRecord(partition uint32, key, value []byte, size int) error
 	return s.caller.AddRecord(&s.records, partition, key, value, size)
 }
 
-// submitRecords appends the records of the run. last reports that no further request has arrived.
+// submitRecords starts appending the buffered single records, if any. last reports that no further request has arrived.
 func (s *session) submitRecords(last bool) {
 	if s.records.Len() == 0 {
 		return
@@ -95,8 +102,8 @@ func (s *session) submitRecords(last bool) {
 	s.caller.AppendRun(&s.records, &p.append)
 }
 
-// takeBatches appends all batches of a request, or none.
-func (s *session) takeBatches(m wire.BatchAppendRequest) error {
+// handleBatchAppend starts appending the batches of a request atomically.
+func (s *session) handleBatchAppend(m wire.BatchAppendRequest) error {
 	s.submitRecords(false)
 	size := 0
 	for i := range m.Batches {
@@ -108,20 +115,26 @@ func (s *session) takeBatches(m wire.BatchAppendRequest) error {
 	return nil
 }
 
-// takeImported appends all batches of an import request, or none.
-func (s *session) takeImported(m wire.ImportRequest) error {
+// handleImport starts appending the batches of an import request atomically. They keep the offsets of their source.
+func (s *session) handleImport(m wire.ImportRequest) error {
 	s.submitRecords(false)
 	p, _ := s.deferResponse(m.Size() + len(m.Batches)*broker.AppendOverhead)
 	p.append.Imported, p.append.Batches = true, make([]broker.Batch, len(m.Batches))
 	for i, b := range m.Batches {
 		p.append.Batches[i] = broker.Batch{
-			To: broker.Numbered(b.Partition), Body: b.Body, Checksum: b.Checksum, Conditional: true, EndOffset: b.EndOffset, Gap: b.Offset - b.EndOffset,
+			To:          broker.Numbered(b.Partition),
+			Body:        b.Body,
+			Checksum:    b.Checksum,
+			Conditional: true,
+			EndOffset:   b.EndOffset,
+			Gap:         b.Offset - b.EndOffset,
 		}
 	}
 	s.caller.Append(&p.append)
 	return nil
 }
 
+// newProducer allocates an id for an idempotent producer.
 func newProducer(c *broker.Caller, _ wire.ProducerRequest) (m wire.ProducerResponse, err error) {
 	m.ID, err = c.NewProducerID()
 	return m, err

@@ -10,15 +10,15 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// snapshotFileMemory is the approximate memory, in bytes, for each file in the answer to a snapshot request.
+// snapshotFileMemory is the approximate memory, in bytes, for each file in the response to a snapshot request.
 const snapshotFileMemory = 150
 
-// read answers an original read request, which is for partition 0.
+// read handles the protocol's original single-record read request, which always reads partition 0.
 func (s *session) read(r wire.ReadRequest) error {
 	return s.readPartition(wire.PartitionReadRequest{Offset: r.Offset})
 }
 
-// readPartition answers a request for a record. The read response cannot express a null value, so it returns an empty
+// readPartition serves a request for a record. The read response cannot express a null value, so it returns an empty
 // one instead.
 func (s *session) readPartition(r wire.PartitionReadRequest) error {
 	rec, lease, err := s.caller.Record(broker.Numbered(r.Partition), r.Offset)
@@ -38,11 +38,13 @@ func (s *session) readPartition(r wire.PartitionReadRequest) error {
 	return s.Send(m.Value)
 }
 
-// fetch answers a fetch request when there are enough records, or its time is up.
+// fetch serves a fetch request when there are enough records, or its time is up.
 func (s *session) fetch(m wire.FetchRequest) error {
 	f := s.caller.NewFetch(len(m.Partitions), broker.FetchOptions{
-		MaxBytes: int(min(m.MaxBytes, wire.MaxFetchData)), MinBytes: int(m.MinBytes), Wait: time.Duration(m.WaitMillis) * time.Millisecond,
-		InOrder: m.InOrder,
+		MaxBytes: int(min(m.MaxBytes, wire.MaxFetchData)),
+		MinBytes: int(m.MinBytes),
+		Wait:     time.Duration(m.WaitMillis) * time.Millisecond,
+		InOrder:  m.InOrder,
 	})
 	defer f.Release()
 	for _, p := range m.Partitions {
@@ -62,17 +64,17 @@ func (s *session) fetch(m wire.FetchRequest) error {
 	return s.sendFetched(f)
 }
 
-// sendFetched copies short records into the answer, and writes long ones from the mapped file.
+// sendFetched copies short records into the response, and writes long ones from the mapped file.
 func (s *session) sendFetched(f *broker.Fetch) error {
 	size := 0
-	for i := range f.Answer {
-		header := s.headerOf(&f.Answer[i])
-		size += header.Size() + f.Answer[i].Bytes
+	for i := range f.Response {
+		header := s.headerOf(&f.Response[i])
+		size += header.Size() + f.Response[i].Bytes
 	}
 	s.TakeBuffer()
-	s.Out = wire.AppendFetchHeader(s.Out, len(f.Answer), size)
-	for i := range f.Answer {
-		p := &f.Answer[i]
+	s.Out = wire.AppendFetchHeader(s.Out, len(f.Response), size)
+	for i := range f.Response {
+		p := &f.Response[i]
 		header := s.headerOf(p)
 		s.Out = append(header.AppendHeaderTo(s.Out, p.Bytes+len(header.Data)), header.Data...)
 		for _, b := range p.Batches {
@@ -91,9 +93,15 @@ func (s *session) sendFetched(f *broker.Fetch) error {
 	return s.Send(nil) // the batches must be written before the fetch is released
 }
 
-// headerOf returns a partition of the answer without its records.
+// headerOf returns the header of one partition in a fetch response. If the fetch has only skipped removed or hidden
+// records, the header may carry an empty batch that tells the client where to continue.
 func (s *session) headerOf(p *broker.Fetched) wire.FetchedPartition {
-	header := wire.FetchedPartition{Partition: p.Ref.Number(), First: p.Start, End: p.Until, Error: refusal(p.Err, s.External())}
+	header := wire.FetchedPartition{
+		Partition: p.Ref.Number(),
+		First:     p.Start,
+		End:       p.Until,
+		Error:     refusal(p.Err, s.External()),
+	}
 	if p.OnlyGap() && p.Next < p.Until { // without data, the client would continue at the end
 		if header.Partition == wire.WholeLog {
 			header.Data = wire.BatchPosition{Partition: wire.WholeLog, GlobalOffset: p.Next - 1}.AppendTo(nil)
@@ -109,6 +117,8 @@ func offsetForTime(c *broker.Caller, m wire.OffsetForTimeRequest) (wire.OffsetFo
 	return wire.OffsetForTimeResponse{Offset: offset}, err
 }
 
+// readIndex waits until this node has caught up with the leader, and returns the last stable offset of a partition or
+// of the whole log.
 func readIndex(c *broker.Caller, m wire.ReadIndexRequest) (wire.ReadIndexResponse, error) {
 	end, err := c.ReadIndex(0)
 	if err != nil || m.Partition == wire.WholeLog {

@@ -7,8 +7,8 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// refusal returns the answer to a request that has failed with a fault, or with an error of package wire. For nil, it returns nil.
-// external says that the client has come through the external listener.
+// refusal converts the error of a failed request to its form in Zue's protocol, or returns nil for nil. If external is
+// set, the client uses the external listener, so a redirect names the leader's external address.
 func refusal(err error, external bool) *wire.Error {
 	if err == nil {
 		return nil
@@ -38,7 +38,8 @@ func refusal(err error, external bool) *wire.Error {
 	return e
 }
 
-// appendRefusal appends e as a refusal, or as an error response if the client has not sent a hello.
+// appendRefusal appends the encoding of e to out. A client that has sent a hello request gets a [wire.Refusal]; other
+// clients understand only the original error response.
 func appendRefusal(out []byte, e *wire.Error, saidHello bool) []byte {
 	if saidHello {
 		return wire.Refusal(*e).AppendTo(out)

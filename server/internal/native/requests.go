@@ -6,23 +6,23 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// request describes how the server answers one type of request. The broker checks the rights.
+// request describes how the server handles one type of request. Permissions are checked by the broker.
 type request struct {
-	when   condition
-	answer handler
+	when  condition
+	serve handler
 }
 
-// condition says which node answers a request, and when.
+// condition says which nodes serve a type of request, and what must hold first.
 type condition uint8
 
 const (
-	// onAnyNode means that every node answers the request, after all appends before it. The next three differ from it.
+	// onAnyNode requests are served by every node, once the connection's earlier appends have completed.
 	onAnyNode condition = iota
-	// beforeAuth also allows clients that need a login, and have none.
+	// beforeAuth is like onAnyNode, but the client need not have authenticated.
 	beforeAuth
-	// onMember excludes nodes that were removed from the cluster.
+	// onMember is like onAnyNode, but a node that was removed from the cluster refuses the request.
 	onMember
-	// onLeader makes other nodes refuse the request, and name the leader.
+	// onLeader is like onAnyNode, but followers redirect the client to the leader.
 	onLeader
 	// atOnce is for appends, which do not wait for earlier appends. The node checks whether it leads.
 	atOnce
@@ -30,10 +30,10 @@ const (
 
 // requests has an entry for each type of request.
 var requests = [256]request{
-	wire.TypeAppendRequest:          {atOnce, (*session).takeRecord},
-	wire.TypePartitionAppendRequest: {atOnce, parsed((*session).takePartitionRecord)},
-	wire.TypeBatchAppendRequest:     {atOnce, parsed((*session).takeBatches)},
-	wire.TypeImportRequest:          {atOnce, parsed((*session).takeImported)},
+	wire.TypeAppendRequest:          {atOnce, (*session).handleAppend},
+	wire.TypePartitionAppendRequest: {atOnce, parsed((*session).handlePartitionAppend)},
+	wire.TypeBatchAppendRequest:     {atOnce, parsed((*session).handleBatchAppend)},
+	wire.TypeImportRequest:          {atOnce, parsed((*session).handleImport)},
 	wire.TypeProducerRequest:        {onLeader, parsed(reply(newProducer))},
 	wire.TypeReadRequest:            {onMember, parsed((*session).read)},
 	wire.TypePartitionReadRequest:   {onMember, parsed((*session).readPartition)},
@@ -41,32 +41,37 @@ var requests = [256]request{
 	wire.TypeOffsetForTimeRequest:   {onMember, parsed(reply(offsetForTime))},
 	wire.TypeReadIndexRequest:       {onAnyNode, parsed(reply(readIndex))},
 	wire.TypeHelloRequest:           {beforeAuth, parsed((*session).hello)},
-	wire.TypeAuthRequest:            {beforeAuth, parsed((*session).login)},
+	wire.TypeAuthRequest:            {beforeAuth, parsed((*session).authenticate)},
 	wire.TypeCallRequest:            {onAnyNode, parsed((*session).call)},
 	wire.TypeSnapshotRequest:        {onAnyNode, parsed((*session).snapshot)},
 	wire.TypeSnapshotReadRequest:    {onAnyNode, parsed((*session).readSnapshot)},
 	wire.TypePeerHello:              {beforeAuth, (*session).refusePeer},
 }
 
-// handler answers a request, and appends the answer to s.Out. If it fails with a finalRefusal or an error of a write, the
-// session ends. The client gets all other errors as a refusal.
+// handler serves a request, and appends the response to s.Out. A finalRefusal or a write error ends the session. Any
+// other error is sent to the client, and the session continues.
 type handler func(s *session, payload []byte) error
 
-// parsed returns a handler that parses the request and passes it to answer.
-func parsed[M any](answer func(*session, M) error) handler {
+// parsed returns a handler that parses the payload as a message of type M, and passes it to serve.
+func parsed[M any](serve func(*session, M) error) handler {
 	return func(s *session, payload []byte) error {
 		m, err := wire.Parse[M](payload)
 		if err != nil {
 			return err
 		}
-		return answer(s, m)
+		return serve(s, m)
 	}
 }
 
-// reply adapts a function that needs only the caller, and whose response always fits in a frame.
-func reply[M any, R interface{ AppendTo([]byte) []byte }](answer func(*broker.Caller, M) (R, error)) func(*session, M) error {
+// reply adapts a function that returns a response to one that writes it to the session's output. The response must
+// always fit in a frame.
+func reply[M any, R interface {
+	AppendTo(
+		[]byte,
+	) []byte
+}](serve func(*broker.Caller, M) (R, error)) func(*session, M) error {
 	return func(s *session, m M) error {
-		response, err := answer(&s.caller, m)
+		response, err := serve(&s.caller, m)
 		if err == nil {
 			s.Out = response.AppendTo(s.Out)
 		}
@@ -74,6 +79,7 @@ func reply[M any, R interface{ AppendTo([]byte) []byte }](answer func(*broker.Ca
 	}
 }
 
+// hello negotiates the protocol version with the client.
 func (s *session) hello(m wire.HelloRequest) error {
 	if m.Version == 0 {
 		return &wire.Error{Code: wire.CodeInvalidMessage, Message: "hello with version 0: versions start at 1"}
@@ -84,21 +90,24 @@ func (s *session) hello(m wire.HelloRequest) error {
 	return nil
 }
 
-func (s *session) login(m wire.AuthRequest) error {
-	answer, _, err := s.AuthSCRAM(0, m.Message)
+// authenticate handles one message of a SCRAM exchange. A failure closes the connection.
+func (s *session) authenticate(m wire.AuthRequest) error {
+	response, _, err := s.AuthSCRAM(0, m.Message)
 	if err != nil {
 		return &finalRefusal{err}
 	}
-	s.Out = wire.AuthResponse{Message: answer}.AppendTo(s.Out)
+	s.Out = wire.AuthResponse{Message: response}.AppendTo(s.Out)
 	return nil
 }
 
-// refusePeer refuses a peer hello. As the first frame, it would have made the connection that of another node.
+// refusePeer rejects a node-to-node handshake on a client connection. That handshake is valid only as a connection's
+// first frame.
 func (s *session) refusePeer([]byte) error {
 	return &wire.Error{Code: wire.CodeInvalidMessage, Message: "a peer hello must be the first frame of a connection"}
 }
 
-// call runs an administrative operation. A follower names the leader instead of forwarding, as it does for appends.
+// call runs an administrative operation. If the operation needs the leader, a follower redirects the client, as it does
+// for appends.
 func (s *session) call(m wire.CallRequest) error {
 	op, err := s.caller.Operation(m.Operation)
 	if err != nil {
@@ -115,7 +124,8 @@ func (s *session) call(m wire.CallRequest) error {
 		return err
 	}
 	if len(result) > wire.MaxCallJSON {
-		return errcode.New(errcode.IO, "the result of %s has %d bytes, which do not fit into a frame: use the HTTP API", op.Name, len(result))
+		return errcode.New(errcode.IO, "the result of %s has %d bytes, which do not fit into a frame: use the HTTP API",
+			op.Name, len(result))
 	}
 	s.TakeBuffer()
 	s.Out = wire.CallResponse{Result: result}.AppendTo(s.Out)

@@ -1,4 +1,5 @@
-// Package native speaks Zue's own protocol, which net/PROTOCOL.md describes.
+// Package native serves Zue's own binary protocol, which net/PROTOCOL.md describes. It decodes requests, passes them to
+// the broker, and encodes the responses.
 package native
 
 import (
@@ -17,7 +18,8 @@ import (
 // parsedFactor is the memory for a parsed request other than an append, as a multiple of its length.
 const parsedFactor = 4
 
-// Protocol returns the protocol, which gets all connections that no earlier protocol claims. software is the server's name and version.
+// Protocol returns the handler for Zue's own protocol. It must be last in the server's list, because it takes every
+// connection that no other protocol recognizes. software is the server's name and version.
 func Protocol(access broker.Access, software string) conn.Protocol {
 	return conn.Protocol{
 		Serve: func(c *conn.Conn) {
@@ -28,8 +30,9 @@ func Protocol(access broker.Access, software string) conn.Protocol {
 	}
 }
 
-// session answers the requests of one connection, in order. It passes the records of all requests that have arrived to the
-// broker in one call, and reads on. Other requests wait until all appends before them are answered.
+// session serves the requests of one connection, in order. Appends are pipelined: it passes the records of all requests
+// that have arrived to the broker in one call, and continues reading. Other requests wait until all earlier appends
+// have completed.
 type session struct {
 	*conn.Conn
 	access   broker.Access
@@ -45,19 +48,19 @@ type session struct {
 	backup    *broker.Backup // that the client reads, or nil
 }
 
-// finalRefusal ends a session after the client has got the error.
+// finalRefusal wraps an error after which the connection is closed, once the error has been sent to the client.
 type finalRefusal struct{ error }
 
 func (e *finalRefusal) Unwrap() error { return e.error }
 
-// run answers requests until the client disconnects, sends an invalid frame, or the server stops.
+// run serves requests until the client disconnects, sends an invalid frame, or the server stops.
 func (s *session) run() {
 	defer s.CloseAfterPanic()
 	s.end(s.serve())
 	s.Close()
 }
 
-// serve reads and answers requests, and returns the error that ends the session.
+// serve reads and serves requests, and returns the error that ends the session.
 func (s *session) serve() error {
 	defer s.endBackup()
 	for {
@@ -76,6 +79,7 @@ func (s *session) serve() error {
 	}
 }
 
+// limitFrames sets the maximum size of the next request, which is small until the client has authenticated.
 func (s *session) limitFrames() {
 	if s.Unauthenticated() {
 		s.dec.SetMaxFrame(conn.MaxUnauthenticatedFrame)
@@ -84,9 +88,11 @@ func (s *session) limitFrames() {
 	}
 }
 
-// fill ends the work on the requests that have arrived, and reads more. It fails if the client pauses for too long within a frame.
+// fill reads more input from the client, after submitting the buffered records and flushing the responses. It fails if
+// the client pauses for too long within a frame.
 func (s *session) fill() error {
-	if s.dec.Buffered() == 0 && !s.dec.Full() { // all requests are read, so the session now waits for the disk or the client
+	// All requests are read, so the session now waits for the disk or the client.
+	if s.dec.Buffered() == 0 && !s.dec.Full() {
 		left := s.Meter.PauseTimeSlice()
 		defer s.Meter.ResumeTimeSlice(left)
 	}
@@ -121,19 +127,21 @@ func (s *session) fill() error {
 	return nil
 }
 
-// continueBurst reads on into a larger buffer, if that needs no wait. Otherwise the first few records of each burst would be appended and
-// answered separately, which costs a pipelining client a quarter more processor time.
+// continueBurst reads more input into a larger buffer, if a burst of requests is arriving and reading would not block.
+// Otherwise the first few records of each burst would be appended and acknowledged separately, which costs a quarter
+// more processor time for a pipelining client.
 func (s *session) continueBurst() {
-	if !s.dec.AtBurst() || s.Unauthenticated() || s.Encrypted() || !s.HasInput() { // with TLS, the input may be only a part of a record
+	// With TLS, the read could block, because the pending input may be only part of a TLS record.
+	if !s.dec.AtBurst() || s.Unauthenticated() || s.Encrypted() || !s.HasInput() {
 		return
 	}
 	if _, next := s.dec.Memory(); s.Meter.Account.TryTakeSpare(int64(next)) {
 		s.inputBytes += next
-		_ = s.dec.Fill() // the session meets the error again when it has answered the requests that it has
+		_ = s.dec.Fill() // the session meets the error again when it has served the requests that it has
 	}
 }
 
-// releaseInput sends the answers, and frees the frames that the session has handled. It invalidates their payloads.
+// releaseInput sends the responses, and frees the frames that the session has handled. It invalidates their payloads.
 func (s *session) releaseInput() error {
 	err := s.Pause()
 	s.dec.Release()
@@ -141,7 +149,7 @@ func (s *session) releaseInput() error {
 	return err
 }
 
-// settleInput gives back the memory that the decoder no longer has.
+// settleInput shrinks the memory reservation for input to the current size of the decoder's buffer.
 func (s *session) settleInput() {
 	if now, _ := s.dec.Memory(); now < s.inputBytes {
 		s.Meter.Account.GiveBack(int64(s.inputBytes - now))
@@ -149,20 +157,21 @@ func (s *session) settleInput() {
 	}
 }
 
-// awaitResponses submits the records, and waits until all appends are answered.
+// awaitResponses submits the buffered records, and waits until the responses to all appends are written.
 func (s *session) awaitResponses() error {
 	s.submitRecords(true)
 	return s.AwaitResponses()
 }
 
-// handle answers one request. The answer is in s.Out, or follows when its append completes. An error ends the session.
+// handle serves one request. The response is in s.Out, or follows when its append completes. An error ends the session.
 func (s *session) handle(f wire.Frame) error {
 	r := &requests[f.Type]
-	if s.records.Len() > 0 && isRecord(f.Type) && !s.Unauthenticated() { // the checks below would cost more than a further record of a run
-		return s.conclude(r.answer(s, f.Payload))
+	// Fast path for consecutive single records, for which the checks below would cost more than the record itself.
+	if s.records.Len() > 0 && isRecord(f.Type) && !s.Unauthenticated() {
+		return s.conclude(r.serve(s, f.Payload))
 	}
 	if r.when != atOnce {
-		if err := s.awaitResponses(); err != nil { // so that the answers are in order, and reads see earlier appends
+		if err := s.awaitResponses(); err != nil { // so that the responses are in order, and reads see earlier appends
 			return err
 		}
 	}
@@ -174,14 +183,16 @@ func (s *session) handle(f wire.Frame) error {
 		return &finalRefusal{err}
 	}
 	defer s.Meter.FreeRequest()
-	return s.conclude(s.answer(r, f))
+	return s.conclude(s.dispatch(r, f))
 }
 
+// isRecord reports whether t is a request to append a single record.
 func isRecord(t wire.Type) bool {
 	return t == wire.TypeAppendRequest || t == wire.TypePartitionAppendRequest
 }
 
-// conclude ends a request, which has failed unless err is nil. It returns an error only if the session must end.
+// conclude finishes a request, and queues an error response if err is not nil. It returns an error only if the session
+// must end.
 func (s *session) conclude(err error) error {
 	if err == nil {
 		return s.FlushIfFull()
@@ -196,16 +207,20 @@ func (s *session) conclude(err error) error {
 	return s.FlushIfFull()
 }
 
-func (s *session) answer(r *request, f wire.Frame) error {
+// dispatch checks a request's preconditions, such as authentication and leadership, and calls its handler.
+func (s *session) dispatch(r *request, f wire.Frame) error {
 	switch {
-	case r.answer == nil:
-		return &wire.Error{Code: wire.CodeInvalidMessage, Message: fmt.Sprintf("%s is not a request that this server supports", f.Type)}
+	case r.serve == nil:
+		return &wire.Error{
+			Code:    wire.CodeInvalidMessage,
+			Message: fmt.Sprintf("%s is not a request that this server supports", f.Type),
+		}
 	case r.when != beforeAuth && errors.Is(s.caller.Err, auth.ErrReconnect):
 		return &finalRefusal{s.caller.Err}
 	case r.when != beforeAuth && errors.Is(s.caller.Err, errcode.Unauthenticated):
 		return s.caller.Err
 	case r.when == atOnce:
-		return r.answer(s, f.Payload)
+		return r.serve(s, f.Payload)
 	}
 	var err error
 	switch r.when {
@@ -221,10 +236,10 @@ func (s *session) answer(r *request, f wire.Frame) error {
 		return err
 	}
 	s.TakeBuffer()
-	return r.answer(s, f.Payload)
+	return r.serve(s, f.Payload)
 }
 
-// end sends a last error response if the client needs one, and waits until the client has read its answers.
+// end sends a last error response if the client needs one, and waits until the client has read its responses.
 func (s *session) end(err error) {
 	_ = s.awaitResponses() // after an error, nothing more is written
 	invalidFrame := errors.As(err, new(*wire.FrameError))
@@ -232,7 +247,7 @@ func (s *session) end(err error) {
 		s.Warn("closing a connection whose request is invalid or too large", "err", err)
 	}
 	if invalidFrame && s.Unauthenticated() {
-		err = auth.ErrNoAuth // the frame may be too large only for a guest
+		err = auth.ErrNoAuth // the frame may be too large only for an unauthenticated client
 	}
 	switch {
 	case invalidFrame, errors.As(err, new(*finalRefusal)), errors.Is(err, limit.ErrExhausted):
@@ -242,7 +257,11 @@ func (s *session) end(err error) {
 		if caller := s.access(nil, s.Meter); !caller.Alone() {
 			// If the client is just sending a request, this is the response to it. An idle client gets it, too, and
 			// connects to another node.
-			s.Out = appendRefusal(s.Out, &wire.Error{Code: wire.CodeOverloaded, Message: "this node is shutting down: retry on another node"}, s.saidHello)
+			stopping := &wire.Error{
+				Code:    wire.CodeOverloaded,
+				Message: "this node is shutting down: retry on another node",
+			}
+			s.Out = appendRefusal(s.Out, stopping, s.saidHello)
 		}
 		s.Linger()
 	default:

@@ -9,49 +9,53 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// Outcome is what a holder says about a record.
+// Outcome is how a consumer acknowledges a record that it has acquired. Kafka calls it the acknowledge type.
 type Outcome int8
 
-// The outcomes have the numbers of Kafka's protocol, which does not have Postpone.
+// The acknowledge types, with the values of Kafka's protocol. Postpone is an extension of Zue.
 const (
 	Accept   Outcome = 1 + iota // the record is done
-	Release                     // the record is delivered again, unless it has reached the limit
+	Release                     // the record is delivered again, unless it has reached the delivery limit
 	Reject                      // the record is not delivered again
-	Renew                       // the lock begins again
+	Renew                       // the lock's timeout restarts
 	Postpone                    // like Release, but the delivery does not count
 )
 
-// Ack is the outcome for the offsets from First to End, without End.
+// Ack acknowledges the offsets in [First, End) with one outcome.
 type Ack struct {
 	First, End uint64
 	Outcome    Outcome
 }
 
-// Acks are the acknowledgements of a holder in a partition. The machine applies all of them or none.
+// Acks holds one consumer's acknowledgements for one partition. Either all of them are applied or none.
 type Acks struct {
 	Partition uint32
-	Holder    string
+	Holder    string // the name under which the records are locked
 	List      []Ack
-	// Delay replaces the group's backoff, unless it is nil. At most MaxDelay counts.
+	// Delay, if not nil, overrides the group's retry backoff. It is capped at MaxDelay.
 	Delay *time.Duration
 	// Err is why they were refused. The machine skips acknowledgements that have an error already.
 	Err error
 }
 
-// AckRequest has at most MaxQueues acknowledgements for a group. No offset occurs twice in them.
+// AckRequest is a request to acknowledge records of a share group. Acks must have at most MaxQueues elements, and must
+// not contain a record twice.
 type AckRequest struct {
 	Group string
 	Acks  []Acks
-	// Atomic applies the whole request or nothing. Otherwise, as in Kafka, offsets before the start of their queue are ignored.
+	// Atomic applies either the whole request or nothing. Without it, as in Kafka, partitions succeed independently,
+	// and offsets below the group's start offset are ignored.
 	Atomic bool
-	// Appends are for distinct partitions, and need Atomic. The change has them unless the request is refused. At least one outcome
-	// must differ from Renew.
+	// Appends holds batches, for distinct partitions, that are appended if and only if the request succeeds. It
+	// requires Atomic, and at least one outcome other than Renew.
 	Appends []*statelog.Batch
-	// DeadLetters are the dead letters for the offsets that [Machine.Doomed] has returned. The rules of [Machine.Bury] apply.
+	// DeadLetters holds the dead letters for the offsets that [Machine.PredictDeadLetters] has returned. They are
+	// appended as by [Machine.WriteDeadLetters].
 	DeadLetters []DeadLetters
 }
 
-// Acknowledge applies acknowledgements, and sets Err in each refused element.
+// Acknowledge applies the acknowledgements in r, and returns the records to append. It sets Err in each element of
+// r.Acks that it rejects.
 func (m *Machine) Acknowledge(now time.Time, r *AckRequest) (c statelog.Change) {
 	m.now = now
 	settings, refused := m.config.Settings(r.Group), false
@@ -74,14 +78,15 @@ func (m *Machine) Acknowledge(now time.Time, r *AckRequest) (c statelog.Change) 
 		}
 	}
 	c.Batches = slices.Clip(r.Appends)
-	m.bury(&c, r.Group, r.DeadLetters)
+	m.addDeadLetters(&c, r.Group, r.DeadLetters)
 	for _, q := range changed {
 		q.save(&c)
 	}
 	return c
 }
 
-// check returns an error unless a queue, which may be nil, accepts acknowledgements.
+// check returns an error unless the consumer has a lock on every offset that it acknowledges, and the group allows any
+// renewals. Unless atomic is set, offsets below the start offset are ignored. q may be nil.
 func (q *queue) check(acks *Acks, atomic bool, s *Settings) error {
 	if q == nil {
 		return errcode.New(errcode.NotLocked, "the group has delivered no records of this partition")
@@ -96,12 +101,15 @@ func (q *queue) check(acks *Acks, atomic bool, s *Settings) error {
 		case a.Outcome == Renew && !s.Renew:
 			return errcode.New(errcode.NotLocked, "the group has share.renew.acknowledge.enable=false")
 		case !q.holds(acks.Holder, a.First, a.End):
-			return errcode.New(errcode.NotLocked, "the consumer has no lock on the offsets %d to %d: it has ended, or the leader has changed", a.First, a.End-1)
+			return errcode.New(errcode.NotLocked,
+				"the consumer has no lock on the offsets %d to %d: it has ended, or the leader has changed",
+				a.First, a.End-1)
 		}
 	}
 	return nil
 }
 
+// acknowledge applies acknowledgements that have passed check: it renews or ends the locks on their offsets.
 func (q *queue) acknowledge(now time.Time, acks *Acks, s *Settings) {
 	for _, a := range acks.List {
 		q.update(a.First, a.End, func(r *run) (pending bool) {
@@ -116,26 +124,27 @@ func (q *queue) acknowledge(now time.Time, acks *Acks, s *Settings) {
 			if acks.Delay != nil {
 				delay = *acks.Delay
 			}
-			return q.conclude(r, a.Outcome, delay, s)
+			return q.endDelivery(r, a.Outcome, delay, s)
 		})
 	}
 }
 
-// DeadLetter is a dead offset of a partition.
+// DeadLetter identifies a failed record for which a dead letter must be written.
 type DeadLetter struct {
 	Partition uint32
 	Dead
 }
 
-// DeadLetters are dead letters for one partition.
+// DeadLetters is a batch for one partition of a dead-letter topic, together with the failed records that it reports.
 type DeadLetters struct {
 	Of []DeadLetter
-	// Batch has a record for each of them. It is nil if the group has no topic for them any more.
+	// Batch has a record for each element of Of. It is nil if the group no longer has a dead-letter topic.
 	Batch *statelog.Batch
 }
 
-// Doomed returns the offsets that a request would make dead. It changes nothing.
-func (m *Machine) Doomed(r *AckRequest) (doomed []DeadLetter) {
+// PredictDeadLetters returns the records that will need a dead letter if r is applied, because r rejects them or
+// releases them at the delivery limit. It changes nothing.
+func (m *Machine) PredictDeadLetters(r *AckRequest) (doomed []DeadLetter) {
 	settings := m.config.Settings(r.Group)
 	if settings.DeadLetters.Topic == "" {
 		return nil
@@ -148,7 +157,7 @@ func (m *Machine) Doomed(r *AckRequest) (doomed []DeadLetter) {
 		}
 		for _, a := range acks.List {
 			for at := q.search(a.First); at < len(q.pending) && q.pending[at].first < a.End; at++ {
-				if pending := &q.pending[at]; pending.dies(a.Outcome, &settings) {
+				if pending := &q.pending[at]; pending.failsForGood(a.Outcome, &settings) {
 					doomed = appendDeadLetters(doomed, q.partition, pending.deadOffsets(a.First, a.End, a.Outcome))
 				}
 			}
@@ -157,6 +166,7 @@ func (m *Machine) Doomed(r *AckRequest) (doomed []DeadLetter) {
 	return doomed
 }
 
+// appendDeadLetters appends the failed records of one partition to a list of dead letters that must be written.
 func appendDeadLetters(deadLetters []DeadLetter, partition uint32, dead []Dead) []DeadLetter {
 	for _, d := range dead {
 		deadLetters = append(deadLetters, DeadLetter{partition, d})
@@ -164,8 +174,9 @@ func appendDeadLetters(deadLetters []DeadLetter, partition uint32, dead []Dead) 
 	return deadLetters
 }
 
-// Unburied returns the number of dead offsets of each group that has some.
-func (m *Machine) Unburied() map[string]int {
+// UnwrittenDeadLetters returns, by group, the number of failed records whose dead letters are not written yet. Groups
+// without any are omitted.
+func (m *Machine) UnwrittenDeadLetters() map[string]int {
 	counts := map[string]int{}
 	for name, g := range m.groups {
 		if g.offsets == 0 {
@@ -180,7 +191,7 @@ func (m *Machine) Unburied() map[string]int {
 	return counts
 }
 
-// DeadLetters returns the dead offsets of a group, sorted.
+// DeadLetters returns a group's failed records whose dead letters are not written yet, sorted by partition and offset.
 func (m *Machine) DeadLetters(name string) (deadLetters []DeadLetter) {
 	if g := m.groups[name]; g != nil {
 		for _, q := range g.sortedQueues() {
@@ -190,15 +201,17 @@ func (m *Machine) DeadLetters(name string) (deadLetters []DeadLetter) {
 	return deadLetters
 }
 
-// Bury appends dead letters of at most MaxQueues queues, and ends their offsets in the same entry. It skips a batch unless all its offsets
-// are dead.
-func (m *Machine) Bury(name string, all []DeadLetters) (c statelog.Change) {
-	m.bury(&c, name, all)
+// WriteDeadLetters returns a change that atomically appends dead letters and marks their original records as
+// dead-lettered. The records may come from at most MaxQueues partitions. A batch is skipped unless all its records are
+// still waiting for their dead letters.
+func (m *Machine) WriteDeadLetters(name string, all []DeadLetters) (c statelog.Change) {
+	m.addDeadLetters(&c, name, all)
 	return c
 }
 
-// bury also skips a batch if the change has another one for its partition.
-func (m *Machine) bury(c *statelog.Change, name string, all []DeadLetters) {
+// addDeadLetters adds batches of dead letters to c, and marks their original records as dead-lettered. It skips a batch
+// if one of its records no longer waits for a dead letter, or if c already has a batch for the same partition.
+func (m *Machine) addDeadLetters(c *statelog.Change, name string, all []DeadLetters) {
 	alive := func(l DeadLetter) bool {
 		q := m.queue(name, l.Partition)
 		if q == nil {

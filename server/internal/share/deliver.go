@@ -8,13 +8,13 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// Partition is a partition with its bounds, which may be out of date.
+// Partition holds a partition's number, log start offset, last stable offset and end offset. The offsets may be stale.
 type Partition struct {
 	Number             uint32
 	Start, Stable, End uint64
 }
 
-// Until returns the offset up to which a group with these settings reads the partition.
+// Until returns the offset up to which a group may read: the last stable offset with read_committed, or else the end.
 func (p *Partition) Until(s *Settings) uint64 {
 	if s.Committed {
 		return p.Stable
@@ -22,13 +22,13 @@ func (p *Partition) Until(s *Settings) uint64 {
 	return p.End
 }
 
-// Range has the offsets from First to End, without End. Deliveries counts the present delivery.
+// Range is the offsets in [First, End) with their delivery count, which includes the current delivery.
 type Range struct {
 	First, End uint64
 	Deliveries int
 }
 
-// AppendRange appends a range to sorted ones, or makes the last one longer.
+// AppendRange appends r to a sorted list, and merges it into the last range if that is adjacent and has the same count.
 func AppendRange(sorted []Range, r Range) []Range {
 	if n := len(sorted); n > 0 && sorted[n-1].End == r.First && sorted[n-1].Deliveries == r.Deliveries {
 		sorted[n-1].End = r.End
@@ -37,22 +37,24 @@ func AppendRange(sorted []Range, r Range) []Range {
 	return append(sorted, r)
 }
 
-// Delivery has the offsets of a partition that a holder has locked.
+// Delivery holds the offsets that a fetch has locked in one partition, and the result of reading their records.
 type Delivery struct {
-	// Position is that of the partition in the argument of [Machine.Acquire].
+	// Position is the index of the partition in the slice that was passed to [Machine.Acquire].
 	Position  int
 	Partition uint32
 	Locked    []Range // sorted
 
-	// The holder sets these fields when it reads the partition. Found has the locked offsets before Examined that have a record, sorted.
-	// If Examined is after the last locked offset, the offsets between them have no record.
+	// The caller sets the remaining fields when it reads the partition. Examined is the offset up to which it has read,
+	// and Found holds the sorted locked offsets below Examined that have a record. If Examined is beyond the last
+	// locked offset, there are no records in between.
 	Found    []Range
 	Examined uint64
 	// Start is the log start offset after the read.
 	Start uint64
 }
 
-// Complete reports whether the holder has found exactly the locked offsets. Otherwise it must call [Machine.Settle].
+// Complete reports whether the read has found a record at each locked offset, and has not skipped beyond them. If not,
+// the caller must call [Machine.Settle].
 func (d *Delivery) Complete() bool {
 	return Count(d.Found) == Count(d.Locked) && d.Examined <= d.Locked[len(d.Locked)-1].End
 }
@@ -65,25 +67,27 @@ func Count(ranges []Range) (n int) {
 	return n
 }
 
-// Acquisition is the result of [Machine.Acquire].
+// Acquisition is the result of [Machine.Acquire]: the offsets that were locked for a fetch, or what it should do next.
 type Acquisition struct {
 	// Exists reports whether the group exists.
 	Exists     bool
 	Settings   Settings
 	Deliveries []Delivery
-	// Missing has the positions of the partitions in which the group has no queue: see [Machine.Start].
+	// Missing holds the indexes of the partitions that the group has never read. [Machine.Start] initializes them.
 	Missing []int
-	// Freed is set if the group exists, and there are no deliveries. It ends when offsets may have got available without an append.
+	// Freed is set if the group exists and nothing was locked. It is canceled when records may have become available
+	// without an append, for example because they were released.
 	Freed context.Context
 	// Incomplete says that partitions were skipped because the change is full. The caller must not wait, but try again.
 	Incomplete bool
-	// Unfinished is set if a holder of receipts gets no deliveries.
+	// Unfinished is set only if the fetch is from an HTTP worker and nothing was locked.
 	Unfinished Unfinished
 }
 
 // Unfinished counts the offsets that a group cannot deliver now, but may deliver later.
 type Unfinished struct{ Locked, Delayed int }
 
+// unfinished counts the group's records in the given partitions that are locked or wait for a delayed retry.
 func (g *group) unfinished(partitions []Partition) (u Unfinished) {
 	for _, p := range partitions {
 		if q := g.queues[p.Number]; q != nil {
@@ -95,27 +99,30 @@ func (g *group) unfinished(partitions []Partition) (u Unfinished) {
 	return u
 }
 
-// Acquire locks at most n offsets for a holder, in at most MaxQueues partitions and in their order. It adds its records to c. The
-// holder must not deliver a record before c and all earlier changes are committed, and its node's leadership is confirmed.
-func (m *Machine) Acquire(now time.Time, name string, h Holder, partitions []Partition, n int, c *statelog.Change) Acquisition {
+// Acquire locks up to n offsets for consumer h, from at most MaxQueues of the partitions, in the given order. It adds
+// the state records that must be saved to c. The caller must not deliver anything until c and all earlier changes are
+// committed and the node's leadership is confirmed.
+func (m *Machine) Acquire(
+	now time.Time, name string, h Holder, partitions []Partition, n int, c *statelog.Change,
+) Acquisition {
 	m.now = now
 	size := changeSize(c)
 	a, g := Acquisition{Settings: m.config.Settings(name)}, m.groups[name]
 	a.Exists = g != nil
-	taker := taker{settings: &a.Settings, lock: newLock(h, now.Add(a.Settings.Lock)), left: n}
+	acquirer := acquirer{settings: &a.Settings, lock: newLock(h, now.Add(a.Settings.Lock)), left: n}
 	for i := range partitions {
 		q := m.queue(name, partitions[i].Number)
 		if q == nil {
 			a.Missing = append(a.Missing, i)
 		}
-		if q == nil || taker.left <= 0 || len(a.Deliveries) == MaxQueues {
+		if q == nil || acquirer.left <= 0 || len(a.Deliveries) == MaxQueues {
 			continue
 		}
 		if size >= maxSaveBytes {
 			a.Incomplete = true
 			continue
 		}
-		if locked := taker.take(q, &partitions[i]); len(locked) > 0 {
+		if locked := acquirer.take(q, &partitions[i]); len(locked) > 0 {
 			a.Deliveries = append(a.Deliveries, Delivery{Position: i, Partition: q.partition, Locked: locked})
 			q.unsaved = q.unsaved || h.Receipts
 		}
@@ -124,7 +131,7 @@ func (m *Machine) Acquire(now time.Time, name string, h Holder, partitions []Par
 	switch {
 	case g == nil:
 	case len(a.Deliveries) > 0:
-		g.tickAt(taker.lock.until)
+		g.tickAt(acquirer.lock.until)
 	default:
 		if g.freed == nil {
 			g.freed, g.cancelFreed = context.WithCancel(context.Background())
@@ -137,6 +144,7 @@ func (m *Machine) Acquire(now time.Time, name string, h Holder, partitions []Par
 	return a
 }
 
+// changeSize returns the bytes in the control records and the batches that a change will append.
 func changeSize(c *statelog.Change) int {
 	size := batch.Size(c.Control, 0)
 	for _, b := range c.Batches {
@@ -145,16 +153,16 @@ func changeSize(c *statelog.Change) int {
 	return size
 }
 
-// taker locks offsets for one request.
-type taker struct {
-	settings *Settings
-	lock     *lock
-	left     int  // number of offsets that the request still wants
-	began    bool // it has locked some
+// acquirer locks offsets for one share fetch, and tracks how many more the fetch wants.
+type acquirer struct {
+	settings  *Settings
+	lock      *lock
+	left      int  // number of offsets that the request still wants
+	lockedAny bool // it has locked at least one offset
 }
 
-// take locks the available offsets of a queue, and then new ones.
-func (t *taker) take(q *queue, p *Partition) (locked []Range) {
+// take locks offsets in one partition and returns them: first those that are ready for redelivery, and then new ones.
+func (t *acquirer) take(q *queue, p *Partition) (locked []Range) {
 	q.expire(p.Start)
 	until := p.Until(t.settings)
 	undelivered := until - min(q.next, until)
@@ -164,8 +172,11 @@ func (t *taker) take(q *queue, p *Partition) (locked []Range) {
 		if r.lock != nil || r.first >= until {
 			continue
 		}
-		n, alone := min(uint64(t.left), min(r.end, until)-r.first), t.settings.DeliveryLimit > 2 && r.dies(Release, t.settings)
-		if alone && t.began {
+		n := min(uint64(t.left), min(r.end, until)-r.first)
+		// On its last attempt, a record is delivered by itself, so that no other record loses an attempt if it crashes
+		// the worker.
+		alone := t.settings.DeliveryLimit > 2 && r.failsForGood(Release, t.settings)
+		if alone && t.lockedAny {
 			continue
 		}
 		if alone {
@@ -175,7 +186,7 @@ func (t *taker) take(q *queue, p *Partition) (locked []Range) {
 		q.pending[i].lock = t.lock
 		locked = t.add(locked, &q.pending[i])
 	}
-	if n := t.room(q, undelivered); n > 0 {
+	if n := t.capacity(q, undelivered); n > 0 {
 		r := run{first: q.next, end: q.next + uint64(n), lock: t.lock}
 		q.extend(r)
 		locked = t.add(locked, &r)
@@ -183,38 +194,42 @@ func (t *taker) take(q *queue, p *Partition) (locked []Range) {
 	return locked
 }
 
-func (t *taker) add(locked []Range, r *run) []Range {
-	t.left, t.began = t.left-r.length(), true
+// add appends the newly locked offsets of r to locked, and counts them against the fetch's limit.
+func (t *acquirer) add(locked []Range, r *run) []Range {
+	t.left -= r.length()
+	t.lockedAny = true
 	return AppendRange(locked, Range{r.first, r.end, r.failures + 1})
 }
 
-// unpark makes as many delayed and redriven offsets available as the request wants. Delayed offsets take turns with the others,
-// because a few slow jobs that are postponed again and again could otherwise keep a worker from ever getting another job.
-func (t *taker) unpark(q *queue, undelivered uint64) {
+// unpark makes offsets whose retry delay has ended, and offsets that an operator has redriven, available for locking,
+// as many as the fetch wants. Retries alternate with other offsets, because a few slow jobs that are postponed again
+// and again could otherwise keep a worker from ever getting another job.
+func (t *acquirer) unpark(q *queue, undelivered uint64) {
 	retries := 0
 	if q.hasDue() {
 		// Delayed offsets have their memory already, and must get through when the limits for new offsets are reached.
-		retries = min(t.left, t.settings.MaxLocks-q.count)
+		retries = min(t.left, t.settings.MaxLocks-q.pendingCount)
 		q.group.full = q.group.full || retries <= 0
 		if q.newFirst {
-			retries -= max(t.room(q, undelivered+q.parked.offsets[redriven]), 0)
+			retries -= max(t.capacity(q, undelivered+q.parked.offsets[redriven]), 0)
 		}
 	}
-	before := q.count
+	before := q.pendingCount
 	q.unpark(delayed, retries)
-	q.newFirst = q.count > before
-	stillWanted := t.left - (q.count - before)
-	q.unpark(redriven, min(stillWanted, t.room(q, q.parked.offsets[redriven])))
+	q.newFirst = q.pendingCount > before
+	stillWanted := t.left - (q.pendingCount - before)
+	q.unpark(redriven, min(stillWanted, t.capacity(q, q.parked.offsets[redriven])))
 }
 
-// room returns how many of the offered new or redriven offsets the request gets.
-func (t *taker) room(q *queue, offered uint64) int {
+// capacity returns how many of the offered offsets, which are new or redriven, the fetch may lock within its own limit,
+// the limits on in-flight records and the memory quota. The result may be negative.
+func (t *acquirer) capacity(q *queue, offered uint64) int {
 	if t.left == 0 || offered == 0 {
 		return 0
 	}
 	g := q.group
 	n := int(min(uint64(t.left), offered))
-	n = min(n, t.settings.MaxLocks-q.count, maxPending-g.offsets)
+	n = min(n, t.settings.MaxLocks-q.pendingCount, maxPending-g.offsets)
 	n = min(n, MaxLocks-q.parked.deadCount(), maxDelayed-int(q.parked.offsets[delayed]))
 	for n > 0 && !g.hasMemoryFor(n) {
 		n /= 2
@@ -223,17 +238,19 @@ func (t *taker) room(q *queue, offered uint64) int {
 	return n
 }
 
-// hasMemoryFor reports whether the group can have n more pending offsets.
+// hasMemoryFor reports whether the memory quota allows the group n more in-flight offsets.
 func (g *group) hasMemoryFor(n int) bool {
 	if g.offsets+n <= minPending {
 		return true
 	}
-	// The owner must have room to pay for the offsets of all queues a second time. That room stays for commits and new groups.
-	return g.machine.config.Queues.HasFreeSpace(g.owner, int64(g.machine.offsets+2*n)*offsetMemory)
+	// Require enough free quota to hold the offsets of all queues a second time. That memory then stays available for
+	// offset commits and new groups.
+	return g.machine.config.Queues.CanTake(g.owner, int64(g.machine.offsets+2*n)*offsetMemory)
 }
 
-// Settle marks the locked offsets without a record as done or expired. It frees the locked offsets that the holder has not examined, and does not
-// count their delivery. It leaves the locks of other holders alone.
+// Settle handles the offsets that a fetch has locked but cannot deliver. Offsets that turned out to have no record
+// become done or expired. Offsets that were not read are unlocked, without counting as a delivery. The locks of
+// consumers other than h are not affected.
 func (m *Machine) Settle(name string, h Holder, deliveries []Delivery) (c statelog.Change) {
 	for i := range deliveries {
 		d := &deliveries[i]
@@ -245,6 +262,8 @@ func (m *Machine) Settle(name string, h Holder, deliveries []Delivery) (c statel
 	return c
 }
 
+// settle handles the offsets of one partition that h has locked but cannot deliver: it removes those without a record,
+// and unlocks those that were not read.
 func (q *queue) settle(h Holder, d *Delivery) {
 	held := func(r *run) bool { return r.lock != nil && r.lock.holder == h }
 	q.expire(d.Start) // also splits the runs there

@@ -7,18 +7,19 @@ import (
 	"github.com/zue-log/zue/replication/statelog"
 )
 
-// This file keeps the list of the jobs that a queue has given up, and delivers them again.
+// This file keeps the list of the jobs on which a share group has given up, and redrives them.
 
-// Drop describes jobs of one queue that were dropped for the same reason.
+// Drop describes records of one partition on which a share group has given up, for one reason and without a dead
+// letter.
 type Drop struct {
 	Group     string
 	Partition uint32
 	Reason    State
-	// Count of the offsets from First to Last were dropped.
+	// Count is the number of dropped records, and First and Last are their lowest and highest offset.
 	Count, First, Last uint64
 }
 
-// merge adds the jobs of other to d if both have the same queue and reason, and reports whether they have.
+// merge adds the records of other to d if both have the same group, partition and reason. It reports whether it did.
 func (d *Drop) merge(other Drop) bool {
 	if d.Partition != other.Partition || d.Reason != other.Reason || d.Group != other.Group {
 		return false
@@ -29,7 +30,7 @@ func (d *Drop) merge(other Drop) bool {
 	return true
 }
 
-// AddDrop merges a drop into one of a list, or else appends it.
+// AddDrop merges d into the element of drops with the same group, partition and reason, or appends it if there is none.
 func AddDrop(drops []Drop, d Drop) []Drop {
 	for i := range drops {
 		if drops[i].merge(d) {
@@ -39,10 +40,11 @@ func AddDrop(drops []Drop, d Drop) []Drop {
 	return append(drops, d)
 }
 
-// unlistedCounts has the numbers of the failed offsets that a queue has forgotten because its list was full.
+// unlistedCounts counts the failed records whose offsets were evicted from a partition's full list of failures.
 type unlistedCounts struct{ deadLettered, dropped uint64 }
 
-// fail parks the offsets from first to end in a failed state. If the list of failed offsets may not grow, it loses an old span.
+// fail records that the group has given up on the offsets in [first, end), with state as the reason. If the group's
+// list of failures is full, an old range is evicted from the partition that has the most.
 func (q *queue) fail(first, end uint64, state State) {
 	before := q.parked.listed
 	q.park(span{first: first, end: end, state: state})
@@ -63,8 +65,9 @@ func (q *queue) fail(first, end uint64, state State) {
 	}
 }
 
-// unlistOne removes the failed span that is needed least, and reports whether the queue had one. That is the first one if its records
-// are gone. Otherwise, dead-lettered jobs go before dropped ones, of which the list is the only trace.
+// unlistOne evicts the least useful range from the partition's list of failures, and reports whether there was one. It
+// picks the first range if its records are gone. Otherwise it evicts dead-lettered records before dropped ones, of
+// which the list is the only trace.
 func (q *queue) unlistOne() bool {
 	spans := q.parked.spans
 	at := slices.IndexFunc(spans, func(s span) bool { return s.state.failed() })
@@ -82,19 +85,20 @@ func (q *queue) unlistOne() bool {
 	case !removed: // otherwise, no redrive misses these jobs
 		q.unlisted.deadLettered += victim.length()
 	}
-	q.park(victim.as(unparked))
+	q.park(victim.withState(unparked))
 	q.saveLater()
 	return true
 }
 
-// mayList reports whether the group can keep its listed spans, and n more. The lists of an owner get at most a quarter of
-// the memory that the owner could use, so that old failures never stop deliveries.
+// mayList reports whether the group's list of failures may hold n more offset ranges than it does. The lists of one
+// quota owner get at most a quarter of the memory available to that owner, so that old failures never stop deliveries.
 func (g *group) mayList(n int) bool {
 	m := g.machine
-	return g.listed+n <= maxListed && m.config.Queues.HasFreeSpace(g.owner, 3*int64(m.listed[g.owner]+n)*spanMemory)
+	return g.listed+n <= maxListed && m.config.Queues.CanTake(g.owner, 3*int64(m.listed[g.owner]+n)*spanMemory)
 }
 
-// expire drops the jobs before the log start offset. A locked job stays, because its worker has the record and may still finish it.
+// expire marks the unfinished offsets below start, the log start offset, as Expired. It spares locked offsets, because
+// their workers have the records and may still finish them.
 func (q *queue) expire(start uint64) {
 	q.update(0, start, func(r *run) (pending bool) {
 		if r.lock == nil {
@@ -114,7 +118,8 @@ func (q *queue) expire(start uint64) {
 	}
 }
 
-// Expire drops the jobs of a group whose records were removed. start returns the log start offset of a partition. The next tick saves that.
+// Expire marks a group's unfinished offsets below the log start offsets as Expired. start returns the log start offset
+// of a partition. The next tick saves the result.
 func (m *Machine) Expire(name string, start func(partition uint32) uint64) {
 	g := m.groups[name]
 	if g == nil {
@@ -127,13 +132,14 @@ func (m *Machine) Expire(name string, start func(partition uint32) uint64) {
 	}
 }
 
-// Failure has the failed offsets from First to End, without End.
+// Failure is a range of offsets, [First, End), on which a share group has given up. State says why.
 type Failure struct {
 	First, End uint64
 	State      State
 }
 
-// Failures returns the failed offsets of a queue, sorted, and the number of those that it had no memory to list.
+// Failures returns the sorted offsets in a partition on which a group has given up. unlisted counts further failed
+// records whose offsets were forgotten to save memory.
 func (m *Machine) Failures(name string, partition uint32) (listed []Failure, unlisted uint64) {
 	q := m.queue(name, partition)
 	if q == nil {
@@ -142,6 +148,7 @@ func (m *Machine) Failures(name string, partition uint32) (listed []Failure, unl
 	return failures(q.parked.find(0, math.MaxUint64, State.failed)), q.unlisted.deadLettered + q.unlisted.dropped
 }
 
+// failures converts ranges of failed offsets to their exported form.
 func failures(spans []span) (all []Failure) {
 	for _, s := range spans {
 		all = append(all, Failure{s.first, s.end, s.state})
@@ -149,23 +156,23 @@ func failures(spans []span) (all []Failure) {
 	return all
 }
 
-// Listed returns an upper bound for the number of a group's failures.
-func (m *Machine) Listed(name string) int {
+// ListedSpans returns an upper bound for the number of offset ranges in a group's lists of failed records.
+func (m *Machine) ListedSpans(name string) int {
 	if g := m.groups[name]; g != nil {
 		return g.listed
 	}
 	return 0
 }
 
-// Redrive returns the failed offsets in sorted ranges to the backlog of their queue, with no failed deliveries. It returns these
-// offsets with their former states.
+// Redrive makes the failed offsets within ranges, which must be sorted, deliverable again with a delivery count of 0.
+// It returns the affected offsets with their former states.
 func (m *Machine) Redrive(name string, partition uint32, ranges []Range) (c statelog.Change, moved []Failure) {
 	q := m.queue(name, partition)
 	if q == nil {
 		return c, nil
 	}
-	// Each range can split a span twice. If the list has no space for that, the offsets between the ranges are redriven, too,
-	// and are listed as expired when a worker finds no records for them.
+	// Each range can split a span twice. If the list has no space for that, the offsets between the ranges are
+	// redriven, too, and are listed as expired when a worker finds no records for them.
 	if len(ranges) > 1 && !q.group.mayList(2*len(ranges)) {
 		ranges = []Range{{First: ranges[0].First, End: ranges[len(ranges)-1].End}}
 	}
@@ -179,8 +186,11 @@ func (m *Machine) Redrive(name string, partition uint32, ranges []Range) (c stat
 	return c, failures(spans)
 }
 
-// ForgetFailures removes the dropped offsets from the list of a queue, and the dead-lettered ones if deadLettered is set. It returns them.
-func (m *Machine) ForgetFailures(name string, partition uint32, deadLettered bool) (c statelog.Change, forgotten []Failure) {
+// ForgetFailures removes the records that were dropped without a dead letter from a partition's list of failures. If
+// deadLettered is set, it removes the dead-lettered ones too. It returns the removed offsets.
+func (m *Machine) ForgetFailures(
+	name string, partition uint32, deadLettered bool,
+) (c statelog.Change, forgotten []Failure) {
 	q := m.queue(name, partition)
 	if q == nil {
 		return c, nil
@@ -201,12 +211,14 @@ func (m *Machine) ForgetFailures(name string, partition uint32, deadLettered boo
 	return c, failures(spans)
 }
 
+// droppedCount returns the number of records in the partition that were given up on without a dead letter.
 func (q *queue) droppedCount() uint64 {
 	offsets := &q.parked.offsets
 	return offsets[Rejected] + offsets[Exhausted] + offsets[Expired] + q.unlisted.dropped
 }
 
-// Dropped returns the number of dropped offsets that were neither redriven nor forgotten, for each group that has some.
+// Dropped returns, by group, the number of records that were given up on without a dead letter, and that no operator
+// has redriven or dismissed yet. Groups without any are omitted.
 func (m *Machine) Dropped() map[string]int {
 	counts := map[string]int{}
 	for name, g := range m.groups {

@@ -21,43 +21,46 @@ const (
 	memberMemory, topicMemory = 600, 100
 )
 
-// Member describes a member. Do not modify its slices.
+// Member describes a member of a share group. Do not modify its slices.
 type Member struct {
 	ID, ClientID, ClientHost string
 	Rack                     *string
 	Epoch                    int32
 	Topics                   []string // sorted
-	// Assigned has the topics that exist. The member has all their partitions.
+	// Assigned holds the subscribed topics that exist. Each member is assigned all their partitions.
 	Assigned []assignor.Topic
 }
 
+// member is the state of a share group member. It is kept only in memory.
 type member struct {
 	Member
-	owner         string
-	paid          int64
-	previous      int32 // the epoch that it had sent when it got Epoch
-	topicsVersion uint64
-	expires       time.Time
+	owner         string // whose memory quota the member counts against
+	chargedBytes  int64
+	previous      int32     // the epoch in the heartbeat that advanced Epoch; accepted after a lost response
+	topicsVersion uint64    // the version of the topic metadata from which Assigned was computed
+	expires       time.Time // when the session times out
 }
 
-// Heartbeat is the request of a member. The machine accepts it after [Heartbeat.Check], and may keep its slice.
+// Heartbeat is a ShareGroupHeartbeat request. It must pass [Heartbeat.Check] before it is given to the state machine,
+// which may keep Topics.
 type Heartbeat struct {
 	Member string
-	// Epoch is the last one that the member has got, or JoinEpoch or LeaveEpoch.
+	// Epoch is the last member epoch that the member has received, or JoinEpoch or LeaveEpoch.
 	Epoch                int32
 	ClientID, ClientHost string
 	// Rack and Topics are nil if they have not changed since the last request.
 	Rack   *string
 	Topics []string
 
-	// Owner pays for the member.
+	// Owner is the user or client address whose memory quota the member counts against.
 	Owner string
 	// Lookup returns the topic with a name, if it exists. TopicsVersion grows when its results change.
 	Lookup        func(name string) (assignor.Topic, bool)
 	TopicsVersion uint64
 }
 
-// Check sorts the topics of a heartbeat, and refuses a heartbeat that no group accepts. The messages are Kafka's, as far as it has the same rule.
+// Check validates the heartbeat, and sorts and deduplicates its topics. Where Kafka has the same rule, the error
+// message is Kafka's.
 func (h *Heartbeat) Check(group string) error {
 	slices.Sort(h.Topics)
 	h.Topics = slices.Clone(slices.Compact(h.Topics)) // the machine must not keep a longer array
@@ -74,24 +77,25 @@ func (h *Heartbeat) Check(group string) error {
 	case h.Epoch < LeaveEpoch:
 		return errcode.New(errcode.InvalidRequest, "MemberEpoch is invalid.")
 	case len(h.Member) > MaxMemberID || h.Rack != nil && len(*h.Rack) > maxRack:
-		return errcode.New(errcode.InvalidRequest, "MemberId can have at most %d bytes, and RackId %d.", MaxMemberID, maxRack)
+		return errcode.New(errcode.InvalidRequest,
+			"MemberId can have at most %d bytes, and RackId %d.", MaxMemberID, maxRack)
 	case len(h.Topics) > maxTopics:
 		return errcode.New(errcode.InvalidRequest, "SubscribedTopicNames can have at most %d topics.", maxTopics)
 	}
 	return nil
 }
 
-// Assignment is the answer to a [Heartbeat].
+// Assignment is a ShareGroupHeartbeat response.
 type Assignment struct {
 	Epoch int32
 	// Interval is the time until the member's next heartbeat.
 	Interval time.Duration
-	// Topics is like [Member.Assigned]. It is nil if the member knows them.
+	// Topics holds the topics of which the member may read all partitions. It is nil if the assignment is unchanged.
 	Topics []assignor.Topic
 }
 
-// Heartbeat adds, keeps or removes a member. It changes no durable state. Unlike Kafka, it calls the member of a missing group unknown,
-// because clients then join again instead of failing.
+// Heartbeat handles ShareGroupHeartbeat: it adds, keeps alive or removes a member. It changes no durable state. Unlike
+// Kafka, it returns UnknownMember if the group does not exist, because clients then rejoin instead of failing.
 func (m *Machine) Heartbeat(now time.Time, name string, h *Heartbeat) (a Assignment, err error) {
 	g := m.groups[name]
 	if h.Epoch == JoinEpoch {
@@ -124,7 +128,8 @@ func (m *Machine) Heartbeat(now time.Time, name string, h *Heartbeat) (a Assignm
 	return a, nil
 }
 
-// sender returns the member that has sent a heartbeat. A new one is not in the group yet. g may be nil.
+// sender validates a heartbeat's member id and epoch, and returns the member. For a first join, it returns a new member
+// that is not added to the group yet. g may be nil, unless the heartbeat is a join.
 func (g *group) sender(name string, h *Heartbeat) (*member, error) {
 	var o *member
 	if g != nil {
@@ -138,12 +143,13 @@ func (g *group) sender(name string, h *Heartbeat) (*member, error) {
 	case o == nil:
 		return &member{Member: Member{ID: h.Member}, owner: h.Owner}, nil
 	case h.Epoch > JoinEpoch && (h.Epoch < o.previous || h.Epoch > o.Epoch):
-		return nil, errcode.New(errcode.MemberFenced, "the member has epoch %d, not %d: it must join again", o.Epoch, h.Epoch)
+		return nil, errcode.New(errcode.MemberFenced,
+			"the member has epoch %d, not %d: it must join again", o.Epoch, h.Epoch)
 	}
 	return o, nil
 }
 
-// update stores what a member says about itself, and reports whether its assignment has changed.
+// update applies a heartbeat to member o, adds o to the group if it is new, and reports whether its assignment changed.
 func (g *group) update(o *member, h *Heartbeat) (moved bool, err error) {
 	next := o.Member
 	next.ClientID, next.ClientHost = h.ClientID, h.ClientHost
@@ -154,7 +160,7 @@ func (g *group) update(o *member, h *Heartbeat) (moved bool, err error) {
 		next.Topics = h.Topics
 	}
 	bytes, subscribes := next.memory(), !slices.Equal(next.Topics, o.Topics)
-	if !g.machine.config.Members.Take(o.owner, bytes-o.paid) {
+	if !g.machine.config.Members.Take(o.owner, bytes-o.chargedBytes) {
 		return false, errNoMemory
 	}
 	if subscribes || h.TopicsVersion > o.topicsVersion {
@@ -169,11 +175,13 @@ func (g *group) update(o *member, h *Heartbeat) (moved bool, err error) {
 	if subscribes || moved {
 		g.epoch++
 	}
-	o.Member, o.paid, g.members[o.ID] = next, bytes, o
+	o.Member = next
+	o.chargedBytes = bytes
+	g.members[o.ID] = o
 	return moved, nil
 }
 
-// memory returns the bytes that a member needs. Its strings count twice, because an answer copies them.
+// memory returns the bytes to charge for a member. Strings count twice, because responses copy them.
 func (o *Member) memory() int64 {
 	text := len(o.ID) + len(o.ClientID) + len(o.ClientHost)
 	if o.Rack != nil {
@@ -185,12 +193,13 @@ func (o *Member) memory() int64 {
 	return int64(memberMemory + topicMemory*len(o.Topics) + 2*text)
 }
 
+// remove removes a member, refunds its memory and bumps the group epoch.
 func (g *group) remove(o *member) {
 	delete(g.members, o.ID)
 	if len(g.members) == 0 {
 		g.members = map[string]*member{} // maps never shrink
 	}
-	g.machine.config.Members.Add(o.owner, -o.paid)
+	g.machine.config.Members.Add(o.owner, -o.chargedBytes)
 	g.epoch++
 }
 
@@ -204,11 +213,11 @@ func (m *Machine) Members(name string) (all []Member) {
 	return all
 }
 
-// MemberBytes returns about the bytes in the description of a group's members, without their partitions.
+// MemberBytes estimates the size of the description of a group's members, not counting their partitions.
 func (m *Machine) MemberBytes(name string) (bytes int) {
 	if g := m.groups[name]; g != nil {
 		for _, o := range g.members {
-			bytes += int(o.paid / 2)
+			bytes += int(o.chargedBytes / 2)
 		}
 	}
 	return bytes

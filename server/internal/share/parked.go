@@ -7,16 +7,18 @@ import (
 	"time"
 )
 
-// State says why an offset is parked: it was not accepted, but no worker can lock it now. The numbers are a part of the format.
+// State says why a share group has parked an offset. A parked offset was not accepted, but no worker can lock it now:
+// it waits for a retry or a dead letter, or the group has given up on it. The numeric values are stored in the log.
 type State uint8
 
-// Offsets in the unexported states are in the backlog. The others are failed.
+// The reasons why an offset cannot be locked. Offsets in the unexported states still count as backlog. The exported
+// states are for failed offsets, on which the group has given up; "dropped" means that no dead letter was written.
 const (
-	unparked      State = iota // only in an edit, which removes the offsets
+	unparked      State = iota // no longer parked; used only in edits, to remove offsets from the list
 	delayed                    // waits for its next delivery
 	deadRejected               // waits for its dead letter, after a rejection
 	deadExhausted              // waits for its dead letter, after its last delivery
-	redriven                   // waits for a delivery, like a new offset
+	redriven                   // an operator has asked for it to be delivered again, like a new offset
 	DeadLettered               // its dead letter is written
 	Rejected                   // dropped after a rejection
 	Exhausted                  // dropped after its last delivery
@@ -26,38 +28,53 @@ const (
 
 // String returns the name of a state in the HTTP API, in metrics and in the log.
 func (s State) String() string {
-	return [stateCount]string{"unparked", "delayed", "dead", "dead", "redriven", "dead-lettered", "rejected", "exhausted", "expired"}[s]
+	return [stateCount]string{
+		"unparked", "delayed", "dead", "dead", "redriven", "dead-lettered", "rejected", "exhausted", "expired",
+	}[s]
 }
 
-func (s State) dead() bool          { return s == deadRejected || s == deadExhausted }
-func (s State) hasFailures() bool   { return s == delayed || s.dead() }
-func (s State) failed() bool        { return s >= DeadLettered }
-func (s State) dropped() bool       { return s > DeadLettered }
-func (s State) inBacklog() bool     { return !s.failed() }
-func (s State) awaitsWorker() bool  { return s == delayed || s == redriven }
+// dead reports whether a record in this state waits for its dead letter to be written.
+func (s State) dead() bool { return s == deadRejected || s == deadExhausted }
+
+// hasFailures reports whether the count of failed deliveries is stored for a record in this state.
+func (s State) hasFailures() bool { return s == delayed || s.dead() }
+
+// failed reports whether the group has given up on a record in this state, with or without a dead letter.
+func (s State) failed() bool { return s >= DeadLettered }
+
+// dropped reports whether the group has given up on a record in this state without writing a dead letter.
+func (s State) dropped() bool { return s > DeadLettered }
+
+// inBacklog reports whether a record in this state still counts towards the group's lag.
+func (s State) inBacklog() bool { return !s.failed() }
+
+// awaitsWorker reports whether a record in this state will be delivered again.
+func (s State) awaitsWorker() bool { return s == delayed || s == redriven }
+
+// canBeRedriven reports whether an operator can have a failed record in this state delivered again.
 func (s State) canBeRedriven() bool { return s.failed() && s != Expired }
 
-// span has consecutive parked offsets in the same state, at least one.
+// span is a non-empty range of offsets, [first, end), that are parked (withheld from delivery) for the same reason.
 type span struct {
 	first, end uint64
-	due        time.Duration // of delayed offsets: the machine's uptime at which they can be delivered
-	failures   int32         // of delayed and dead offsets: deliveries that have ended
+	due        time.Duration // for delayed offsets: the Machine.uptime at which they can be delivered
+	failures   int32         // the number of failed deliveries, if state.hasFailures()
 	state      State
 }
 
 func (s span) length() uint64 { return s.end - s.first }
 
-// within returns the part of s from first to end, which must not be empty.
+// within returns the intersection of s with [first, end). The intersection must not be empty.
 func (s span) within(first, end uint64) span {
 	s.first = max(s.first, first)
 	s.end = min(s.end, end)
 	return s
 }
 
-// as returns the same offsets in a state that has neither failures nor a due time.
-func (s span) as(state State) span { return span{first: s.first, end: s.end, state: state} }
+// withState returns a span of the same offsets in another state, without a failure count or a due time.
+func (s span) withState(state State) span { return span{first: s.first, end: s.end, state: state} }
 
-// appendSpan appends a span to sorted ones, or makes the last one longer.
+// appendSpan appends an offset range to a sorted list, and merges it into the last one if they are adjacent and alike.
 func appendSpan(sorted []span, s span) []span {
 	if len(sorted) == 0 {
 		return append(sorted, s)
@@ -71,28 +88,32 @@ func appendSpan(sorted []span, s span) []span {
 	return sorted
 }
 
-// parking has the parked offsets of a queue.
-type parking struct {
+// parkedOffsets holds the offsets of a partition that a share group withholds from delivery: those that wait for a
+// retry or a dead letter, and those on which the group has given up.
+type parkedOffsets struct {
 	spans   []span             // sorted
 	offsets [stateCount]uint64 // number of offsets in each state
 	listed  int                // number of failed and redriven spans
 	nextDue time.Duration      // no delayed offset is due earlier
 
-	// edits has the arguments of park since the snapshot of the spans was saved. They are discarded when the snapshot becomes stale,
-	// because the next change then saves a new one.
+	// The log stores a snapshot of spans, plus the edits that were made since. When there are too many edits, they are
+	// discarded and staleSnapshot is set, so that the next save writes a new snapshot.
 	edits         []span
 	staleSnapshot bool
 }
 
-func (p *parking) deadCount() int { return int(p.offsets[deadRejected] + p.offsets[deadExhausted]) }
+// deadCount returns the number of offsets whose dead letters are not written yet.
+func (p *parkedOffsets) deadCount() int {
+	return int(p.offsets[deadRejected] + p.offsets[deadExhausted])
+}
 
-// search returns the position of the first span that ends after an offset.
-func (p *parking) search(offset uint64) int {
+// search returns the index of the first span that contains offset or lies after it.
+func (p *parkedOffsets) search(offset uint64) int {
 	return sort.Search(len(p.spans), func(i int) bool { return p.spans[i].end > offset })
 }
 
-// find returns copies of the spans in the wanted states, cut to the offsets from first to end.
-func (p *parking) find(first, end uint64, wanted func(State) bool) (found []span) {
+// find returns copies of the spans whose state satisfies wanted, clipped to the offsets in [first, end).
+func (p *parkedOffsets) find(first, end uint64, wanted func(State) bool) (found []span) {
 	for _, s := range p.spans[p.search(first):] {
 		if max(s.first, first) >= end {
 			break
@@ -104,8 +125,8 @@ func (p *parking) find(first, end uint64, wanted func(State) bool) (found []span
 	return found
 }
 
-// firstInBacklog returns the first parked offset that is not failed, or else math.MaxUint64.
-func (p *parking) firstInBacklog() uint64 {
+// firstInBacklog returns the first offset that waits for a redelivery or a dead letter, or math.MaxUint64 if none does.
+func (p *parkedOffsets) firstInBacklog() uint64 {
 	if p.deadCount() == 0 && p.offsets[delayed]+p.offsets[redriven] == 0 {
 		return math.MaxUint64
 	}
@@ -113,27 +134,31 @@ func (p *parking) firstInBacklog() uint64 {
 	return p.spans[at].first
 }
 
-// park gives offsets a state, whether or not they were parked before, and marks the queue as unsaved.
+// park withholds the offsets of s from delivery, with s.state as the reason, and replaces any earlier reason. The state
+// unparked removes them from the list instead. The edit is recorded for the next save.
 func (q *queue) park(s span) {
 	p := &q.parked
 	q.setSpan(s)
 	q.unsaved = true
 	p.edits = append(p.edits, s)
-	// Each change writes all edits, and a snapshot writes all spans. The sum is smallest at about the square root of the spans.
+	// Each save writes all edits, and a snapshot writes all spans. The total is smallest if a snapshot is taken when
+	// the number of edits reaches about the square root of the number of spans.
 	if p.staleSnapshot || len(p.edits)*len(p.edits) >= len(p.spans) {
 		p.staleSnapshot = true
 		p.edits = nil
 	}
 }
 
-// parkAll gives sorted spans a state. It begins with the last one, so that a removal has few spans to move.
+// parkAll sets the state of the sorted offset ranges in spans. It works backwards, so that each removal from the list
+// has few elements to shift.
 func (q *queue) parkAll(spans []span, state State) {
 	for _, s := range slices.Backward(spans) {
-		q.park(s.as(state))
+		q.park(s.withState(state))
 	}
 }
 
-// setSpan is the part of park that a load repeats.
+// setSpan inserts s into the sorted list of offsets that are withheld from delivery, splitting and merging its
+// neighbors as needed. Unlike park, it records no edit, so it is also used to load saved state.
 func (q *queue) setSpan(s span) {
 	p := &q.parked
 	// The spans in [from, to) overlap or touch s.
@@ -180,7 +205,8 @@ func (q *queue) countSpan(s span, sign int) {
 	g.machine.config.Queues.Add(g.owner, int64(sign)*spanMemory)
 }
 
-// unpark makes up to n offsets pending: the first ones in a state that are due.
+// unpark makes the first n offsets that are in the given state, delayed or redriven, available for delivery. It skips
+// offsets whose retry delay has not ended.
 func (q *queue) unpark(state State, n int) {
 	var ready []span
 	now := q.group.machine.uptime()
@@ -200,7 +226,8 @@ func (q *queue) unpark(state State, n int) {
 	}
 }
 
-// hasDue reports whether a delayed offset is due. If not, it makes the group tick when the next one is.
+// hasDue reports whether the retry delay of an offset has ended. If not, it schedules a tick for when the next one
+// ends.
 func (q *queue) hasDue() bool {
 	p, m := &q.parked, q.group.machine
 	if p.offsets[delayed] == 0 {
@@ -221,7 +248,8 @@ func (q *queue) hasDue() bool {
 	return false
 }
 
-// FullOfDelays returns the number of queues that deliver no new offsets because too many are delayed.
+// FullOfDelays returns the number of share-partitions that have stopped delivering new records because too many records
+// are waiting for a delayed retry.
 func (m *Machine) FullOfDelays() (queues int) {
 	for _, g := range m.groups {
 		for _, q := range g.queues {

@@ -42,7 +42,9 @@ func TestBackoffDoublesUpToItsMaximum(t *testing.T) {
 }
 
 func TestDelaysSurviveTheLeader(t *testing.T) {
-	for uncertainty, remaining := range map[time.Duration]time.Duration{0: 35 * time.Second, time.Second: 37 * time.Second, time.Hour: time.Minute} {
+	for uncertainty, remaining := range map[time.Duration]time.Duration{
+		0: 35 * time.Second, time.Second: 37 * time.Second, time.Hour: time.Minute,
+	} {
 		s := newStory(t, 1)
 		s.uncertainty = uncertainty
 		s.take("a", 1)
@@ -151,7 +153,7 @@ func TestUnwrittenDeadLettersAreNotLostQuietly(t *testing.T) {
 	s.settings.DeadLetters.Topic = "dead"
 	s.take("a", 3)
 	require.NoError(t, s.ack("a", Ack{0, 3, Reject}))
-	s.commit(s.Bury("g", []DeadLetters{{Of: s.DeadLetters("g")[:1]}})) // the setting was removed
+	s.commit(s.WriteDeadLetters("g", []DeadLetters{{Of: s.DeadLetters("g")[:1]}})) // the setting was removed
 	c, err := s.Move(s.now, "g", "o", []Position{{Partition: 1, Offset: 2}})
 	require.NoError(t, err)
 	s.commit(c)
@@ -249,5 +251,5 @@ func TestOldDeadLettersMakeSpaceForThoseOfOtherPartitions(t *testing.T) {
 		s.queue("g", 1).fail(2*i, 2*i+1, DeadLettered)
 	}
 	require.Len(t, s.failures(), 100)
-	require.Equal(t, maxListed+minListed, s.Listed("g"))
+	require.Equal(t, maxListed+minListed, s.ListedSpans("g"))
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// Position is the offset at which a queue begins.
+// Position is the offset at which a share group starts to read a partition.
 type Position struct {
 	Partition uint32
 	Offset    uint64
@@ -17,28 +17,34 @@ type Position struct {
 	Width int32
 }
 
-// Start begins at most MaxQueues queues, unless the group has them. It creates the group if necessary, for which the owner pays.
+// Start initializes a group's delivery state in up to MaxQueues partitions, and skips those that have state already. It
+// creates the group if necessary, and then charges the group's memory to owner.
 func (m *Machine) Start(now time.Time, name, owner string, positions []Position) (statelog.Change, error) {
-	return m.place(now, name, owner, positions, false)
+	return m.setPositions(now, name, owner, positions, false)
 }
 
-// MaxMoves returns how many positions [Machine.Move] can take for a group, so that the change fits into an entry. That is more than
-// MaxQueues, because a moved queue has no pending offsets: at least 10,000, unless the group's name has more than 190 bytes.
+// MaxMoves returns how many partitions one call of [Machine.Move] can reset for the named group, so that the change
+// fits into one log entry. A reset partition has no in-flight offsets to save, so the result exceeds MaxQueues: it is
+// at least 10,000, unless the name is longer than 190 bytes.
 func MaxMoves(name string) int {
 	const recordsPerQueue, bytesBesidesName = 2, 64
 	return max(MaxQueues, MaxBatchBytes/(recordsPerQueue*(len(name)+bytesBesidesName)))
 }
 
-// Move is like Start, and also moves the queues that the group has. These forget their backlog. The error is of kind
-// GroupNotEmpty if the group has members or locks.
+// Move resets a group's start offsets, and discards its unfinished deliveries in these partitions. It creates the group
+// if necessary. It fails with GroupNotEmpty if the group has members or locked records.
 func (m *Machine) Move(now time.Time, name, owner string, positions []Position) (statelog.Change, error) {
 	if err := m.groups[name].checkUnused(); err != nil {
 		return statelog.Change{}, err
 	}
-	return m.place(now, name, owner, positions, true)
+	return m.setPositions(now, name, owner, positions, true)
 }
 
-func (m *Machine) place(now time.Time, name, owner string, positions []Position, move bool) (c statelog.Change, err error) {
+// setPositions sets a group's start offsets, and creates the group if necessary. Partitions that have delivery state
+// already are reset if move is true, and skipped otherwise.
+func (m *Machine) setPositions(
+	now time.Time, name, owner string, positions []Position, move bool,
+) (c statelog.Change, err error) {
 	g, err := m.open(now, name, owner)
 	if err != nil {
 		return c, err
@@ -49,7 +55,7 @@ func (m *Machine) place(now time.Time, name, owner string, positions []Position,
 			missing++
 		}
 	}
-	if !m.config.Queues.HasFreeSpace(g.owner, missing*queueMemory) {
+	if !m.config.Queues.CanTake(g.owner, missing*queueMemory) {
 		return c, errNoMemory
 	}
 	for _, p := range positions {
@@ -67,7 +73,8 @@ func (m *Machine) place(now time.Time, name, owner string, positions []Position,
 	return c, nil
 }
 
-// clearFor prepares a queue to continue at an offset. The failed jobs before that offset stay listed, because they will not come again.
+// clearFor discards the partition's delivery state before a reset to offset. Failed records below offset stay in the
+// list of failures, because the reset will not deliver them again.
 func (q *queue) clearFor(offset uint64) {
 	q.clearPending()
 	for _, s := range q.parked.find(0, offset, State.dead) {
@@ -87,14 +94,16 @@ func (g *group) checkUnused() error {
 	}
 	for _, q := range g.queues {
 		if q.progress(0).Locked > 0 {
-			return errcode.New(errcode.GroupNotEmpty, "workers of group %.250q have locked records: stop them, and wait for the end of the locks", g.name)
+			return errcode.New(errcode.GroupNotEmpty,
+				"workers of group %.250q have locked records: stop them, and wait for the end of the locks", g.name)
 		}
 	}
 	return nil
 }
 
-// Width returns the number of partitions that a topic had when the group began to read it, or else math.MaxInt32. partitions has the
-// numbers of the topic's partitions. A queue in a later partition begins at its start, so that the group misses no record.
+// Width returns how many partitions a topic had when the group began to read it, or math.MaxInt32 if the group does not
+// read it. partitions holds the numbers of the topic's partitions. Partitions that were added later are read from their
+// beginning, so that the group misses no record.
 func (m *Machine) Width(name string, partitions []uint32) int32 {
 	width := int32(math.MaxInt32)
 	for _, p := range partitions {
@@ -105,13 +114,13 @@ func (m *Machine) Width(name string, partitions []uint32) int32 {
 	return width
 }
 
-// Reads reports whether a group has a queue in one of these partitions.
+// Reads reports whether a share group has delivery state for at least one of the partitions.
 func (m *Machine) Reads(name string, partitions []uint32) bool {
 	return slices.ContainsFunc(partitions, func(p uint32) bool { return m.queue(name, p) != nil })
 }
 
-// Added returns positions at offset 0 for up to MaxQueues partitions that were added to a topic after the group began to read it, and
-// that have no queue yet. partitions is as for [Machine.Width].
+// Added returns start positions, at offset 0, for up to MaxQueues partitions that were added to a topic after the group
+// began to read it and have no delivery state yet. partitions holds the numbers of the topic's partitions, in order.
 func (m *Machine) Added(name string, partitions []uint32) (added []Position) {
 	for i := int(m.Width(name, partitions)); i < len(partitions) && len(added) < MaxQueues; i++ {
 		if m.queue(name, partitions[i]) == nil {
@@ -121,8 +130,8 @@ func (m *Machine) Added(name string, partitions []uint32) (added []Position) {
 	return added
 }
 
-// Remove deletes up to MaxQueues queues of a group, whose partitions match. It reports whether further queues match. The error is like that of
-// [Machine.Move], or of kind UnknownGroup.
+// Remove deletes a group's delivery state in up to MaxQueues partitions for which matches returns true, and reports
+// whether more are left. It fails with UnknownGroup, or with GroupNotEmpty if the group has members or locked records.
 func (m *Machine) Remove(name string, matches func(partition uint32) bool) (c statelog.Change, more bool, err error) {
 	g := m.groups[name]
 	if g == nil {
@@ -135,7 +144,8 @@ func (m *Machine) Remove(name string, matches func(partition uint32) bool) (c st
 	return c, more, nil
 }
 
-// Forget is like Remove, also for a group that is in use. It is for partitions that were deleted.
+// Forget deletes a group's delivery state in up to MaxQueues matching partitions, and reports whether more are left.
+// Unlike Remove, it works while the group is in use, because it is meant for partitions that no longer exist.
 func (m *Machine) Forget(name string, matches func(partition uint32) bool) (c statelog.Change, more bool) {
 	g := m.groups[name]
 	if g == nil {
@@ -156,7 +166,8 @@ func (m *Machine) Forget(name string, matches func(partition uint32) bool) (c st
 	return c, false
 }
 
-// Delete is like Remove for all queues. The group ends with the last one.
+// Delete deletes a share group that has no members and no locked records. Each call deletes the state of up to
+// MaxQueues partitions, so the caller must repeat it while more is true.
 func (m *Machine) Delete(name string) (c statelog.Change, more bool, err error) {
 	c, more, err = m.Remove(name, func(uint32) bool { return true })
 	if err == nil && !more {
@@ -165,15 +176,15 @@ func (m *Machine) Delete(name string) (c statelog.Change, more bool, err error) 
 	return c, more, err
 }
 
-// Progress describes a queue.
+// Progress describes how far a share group has consumed one partition.
 type Progress struct {
 	Partition uint32
 	// Start is the first offset that is not done, and Next the first one that was never delivered.
 	Start, Next uint64
-	// Pending is the number of offsets before Next that wait for a delivery or its outcome. Locked of them have a lock, and Delayed
-	// of them wait for a retry. Dead counts the offsets that wait for their dead letters.
+	// Pending counts the offsets below Next that wait for a delivery or an acknowledgement. It includes Locked, the
+	// acquired offsets, and Delayed, which wait for a retry. Dead counts the offsets that wait for their dead letters.
 	Pending, Locked, Delayed, Dead int
-	// Dropped counts the offsets that were dropped, and neither redriven nor forgotten since.
+	// Dropped counts the offsets that were given up on without a dead letter, and neither redriven nor forgotten since.
 	Dropped uint64
 }
 
@@ -182,7 +193,8 @@ func (p *Progress) Backlog(until uint64) uint64 {
 	return uint64(p.Pending+p.Dead) + until - min(p.Next, until)
 }
 
-// Progress describes a queue of a group, if it exists. start is the start of the partition: only locked and parked offsets count before it.
+// Progress returns a group's progress in a partition, if the group has delivery state there. start is the log start
+// offset; offsets below it that are merely available for delivery are not counted.
 func (m *Machine) Progress(name string, partition uint32, start uint64) (p Progress, exists bool) {
 	q := m.queue(name, partition)
 	if q == nil {
@@ -191,8 +203,15 @@ func (m *Machine) Progress(name string, partition uint32, start uint64) (p Progr
 	return q.progress(start), true
 }
 
+// progress counts the partition's unfinished offsets. It ignores available offsets below start, the log start offset.
 func (q *queue) progress(start uint64) Progress {
-	p := Progress{Partition: q.partition, Start: max(q.next, start), Next: max(q.next, start), Dead: q.parked.deadCount(), Dropped: q.droppedCount()}
+	p := Progress{
+		Partition: q.partition,
+		Start:     max(q.next, start),
+		Next:      max(q.next, start),
+		Dead:      q.parked.deadCount(),
+		Dropped:   q.droppedCount(),
+	}
 	for _, r := range q.pending {
 		if r.lock != nil {
 			p.Locked += r.length()
@@ -200,7 +219,8 @@ func (q *queue) progress(start uint64) Progress {
 			r.first = max(r.first, start)
 		}
 		if r.first < r.end {
-			p.Start, p.Pending = min(p.Start, r.first), p.Pending+r.length()
+			p.Start = min(p.Start, r.first)
+			p.Pending += r.length()
 		}
 	}
 	p.Delayed = int(q.parked.offsets[delayed])
@@ -209,7 +229,7 @@ func (q *queue) progress(start uint64) Progress {
 	return p
 }
 
-// Partitions returns the sorted numbers of the partitions in which a group has queues.
+// Partitions returns the sorted numbers of the partitions in which a share group has delivery state.
 func (m *Machine) Partitions(name string) (numbers []uint32) {
 	if g := m.groups[name]; g != nil {
 		for _, q := range g.sortedQueues() {

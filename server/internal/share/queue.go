@@ -8,38 +8,42 @@ import (
 	"time"
 )
 
-// queue is the progress of a group in a partition. An offset below next is done, unless it is pending or parked.
+// queue is the delivery state of one share group in one partition, which Kafka calls a share-partition. Each offset
+// below next is pending, parked or done.
 type queue struct {
-	group     *group
-	partition uint32
-	width     int32 // number of partitions that the topic had when the queue began
-	next      uint64
-	pending   []run // sorted
-	count     int   // of the offsets in pending
-	parked    parking
-	unlisted  unlistedCounts
+	group        *group
+	partition    uint32
+	width        int32         // number of partitions that the topic had when the queue began
+	next         uint64        // the first offset that was never delivered
+	pending      []run         // the in-flight offsets, which are locked or available for redelivery; sorted
+	pendingCount int           // number of offsets in pending
+	parked       parkedOffsets // the offsets that wait for a retry or a dead letter, or have failed
+	unlisted     unlistedCounts
 
 	expiredUpTo uint64 // the log start offset at the last search for expired parked offsets
 	drops       []Drop // since the last save
 	unsaved     bool   // its record is out of date
-	newFirst    bool   // the last request has got delayed offsets, so the next one prefers others
+	newFirst    bool   // the last fetch got retries, so the next one prefers new offsets
 	awaitsTick  bool   // it is in Machine.unsaved
 }
 
-// run has consecutive pending offsets, at least one.
+// run is a non-empty range of in-flight offsets, [first, end), that have the same lock and delivery count.
 type run struct {
 	first, end uint64
-	failures   int   // deliveries that have ended
-	retry      bool  // the offsets were delivered before, so they are jobs and no gap
+	failures   int   // number of failed deliveries
+	retry      bool  // the offsets were delivered before, so they are known to have had records
 	lock       *lock // nil: the offsets are available. A lock never changes, so runs can share it
 }
 
 func (r *run) length() int { return int(r.end - r.first) }
 
+// lock is an acquisition lock, which reserves records for one consumer until it acknowledges them or the lock times
+// out.
 type lock struct {
 	holder Holder
 	until  time.Time
-	// receipt is the digest of the holder's name if the holder has receipts, or else 0. It is all that the queue's record has of a lock.
+	// receipt is the digest of the holder's name if the holder is an HTTP worker, or else 0. It is the only part of a
+	// lock that is saved.
 	receipt uint64
 	// restored says that the lock comes from a former leader, and has not been renewed since.
 	restored bool
@@ -53,13 +57,14 @@ func newLock(h Holder, until time.Time) *lock {
 	return l
 }
 
-// digestOf returns a short form of a holder's name. It is never 0.
+// digestOf returns the 64-bit hash under which a lock holder's name is saved. It is never 0, which means "no saved
+// lock".
 func digestOf(name string) uint64 {
 	sum := sha256.Sum256([]byte(name))
 	return binary.BigEndian.Uint64(sum[:]) | 1
 }
 
-// digest returns l.receipt, or 0 if l is nil.
+// digest returns the hash of the holder's name under which the lock is saved. It is 0 if l is nil or is not saved.
 func (l *lock) digest() uint64 {
 	if l == nil {
 		return 0
@@ -67,6 +72,7 @@ func (l *lock) digest() uint64 {
 	return l.receipt
 }
 
+// durable reports whether the lock is saved in the log, as the locks of HTTP workers are. l may be nil.
 func (l *lock) durable() bool { return l.digest() != 0 }
 
 // heldBy reports whether a lock, which may be nil, belongs to the holder with a name.
@@ -77,24 +83,25 @@ func (l *lock) heldBy(name string) bool {
 	return l != nil && l.holder.Name == name
 }
 
-// Holder is the consumer that has a lock.
+// Holder identifies the consumer for which records are locked: a member of the share group, or an HTTP worker.
 type Holder struct {
-	// Name is a member's id, or a random text. It is all that an acknowledgement needs.
+	// Name is the member id, or a random string for an HTTP worker. Acknowledgements are matched by Name alone.
 	Name string
 	// Session tells the share sessions of a member apart.
 	Session uint64
-	// Receipts says that the holder is no member, so its locks survive a change of leader.
+	// Receipts is true for an HTTP worker, which acknowledges records with receipt tokens instead of in a share
+	// session. Its locks are saved, and survive a change of leader.
 	Receipts bool
 }
 
-// Dead is an offset that waits for its dead letter.
+// Dead is a record that was rejected or has reached the delivery limit, and whose dead letter is not written yet.
 type Dead struct {
 	Offset     uint64
 	Deliveries int
 	Rejected   bool // otherwise it has reached the limit of deliveries
 }
 
-// addQueue adds an empty queue, whatever the quota says.
+// addQueue adds empty delivery state for a partition, and charges its memory even if that exceeds the quota.
 func (g *group) addQueue(partition uint32) *queue {
 	q := &queue{group: g, partition: partition}
 	g.queues[partition] = q
@@ -102,7 +109,7 @@ func (g *group) addQueue(partition uint32) *queue {
 	return q
 }
 
-// remove undoes addQueue.
+// remove removes the partition's delivery state from its group, and refunds its memory.
 func (q *queue) remove() {
 	q.clearPending()
 	for _, s := range q.parked.spans {
@@ -112,13 +119,15 @@ func (q *queue) remove() {
 	q.group.machine.config.Queues.Add(q.group.owner, -queueMemory)
 }
 
+// clearPending discards all in-flight offsets with their locks, and wakes waiting fetches.
 func (q *queue) clearPending() {
-	q.group.addOffsets(-q.count)
-	q.pending, q.count = nil, 0
+	q.group.addOffsets(-q.pendingCount)
+	q.pending, q.pendingCount = nil, 0
 	q.group.wake()
 }
 
-// addOffsets counts further pending, delayed or dead offsets, whatever the quota says. n may be negative.
+// addOffsets adds n, which may be negative, to the group's count of offsets that are in flight or wait for a retry or a
+// dead letter. It charges their memory even if that exceeds the quota.
 func (g *group) addOffsets(n int) {
 	if n == 0 {
 		return
@@ -131,7 +140,7 @@ func (g *group) addOffsets(n int) {
 	}
 }
 
-// start returns the first offset of the backlog.
+// start returns the first unfinished offset, which Kafka calls the share-partition start offset.
 func (q *queue) start() uint64 {
 	start := q.next
 	if len(q.pending) > 0 {
@@ -140,29 +149,32 @@ func (q *queue) start() uint64 {
 	return min(start, q.parked.firstInBacklog())
 }
 
-// extend adds a run that begins at next or later.
+// extend adds a range of in-flight offsets that begins at or after q.next, and advances q.next past it.
 func (q *queue) extend(r run) {
 	q.insert(r)
 	q.next = r.end
 }
 
-// insert adds a run of offsets that are not pending.
+// insert adds a range to the in-flight offsets. It must not overlap any of them.
 func (q *queue) insert(r run) {
 	q.pending = slices.Insert(q.pending, q.search(r.first), r)
-	q.count += r.length()
+	q.pendingCount += r.length()
 	q.group.addOffsets(r.length())
 }
 
-// search returns the position of the first run that ends after an offset.
+// search returns the index of the first range in q.pending that contains offset or lies after it.
 func (q *queue) search(offset uint64) int {
-	at, found := slices.BinarySearchFunc(q.pending, offset, func(r run, offset uint64) int { return cmp.Compare(r.end, offset) })
+	at, found := slices.BinarySearchFunc(q.pending, offset, func(r run, offset uint64) int {
+		return cmp.Compare(r.end, offset)
+	})
 	if found {
 		at++
 	}
 	return at
 }
 
-// split is like search, and ensures that the run does not begin before the offset.
+// split returns the index of the first range in q.pending that begins at or after offset. If offset is in the middle of
+// a range, it first splits that range in two.
 func (q *queue) split(offset uint64) int {
 	at := q.search(offset)
 	if at == len(q.pending) || q.pending[at].first >= offset {
@@ -173,8 +185,8 @@ func (q *queue) split(offset uint64) int {
 	return at + 1
 }
 
-// update calls change for the pending offsets from first to end, in order. change may set a run's failures and lock, and reports whether
-// the run stays pending.
+// update calls change, in order, for each range of in-flight offsets within [first, end). change may modify anything
+// but the bounds of the range, and returns false to remove the range from q.pending.
 func (q *queue) update(first, end uint64, change func(*run) (pending bool)) {
 	if first >= end {
 		return
@@ -189,11 +201,12 @@ func (q *queue) update(first, end uint64, change func(*run) (pending bool)) {
 			ended += r.length()
 		}
 	}
-	q.pending, q.count = shrink(slices.Delete(q.pending, kept, to)), q.count-ended
+	q.pending = shrink(slices.Delete(q.pending, kept, to))
+	q.pendingCount -= ended
 	q.group.addOffsets(-ended)
 }
 
-// shrink frees the memory of a slice that was much longer.
+// shrink returns s, or a smaller copy if more than half of its capacity is unused.
 func shrink[T any](s []T) []T {
 	if cap(s) > 2*len(s)+2 {
 		return append([]T(nil), s...)
@@ -201,7 +214,7 @@ func shrink[T any](s []T) []T {
 	return s
 }
 
-// holds reports whether a holder has locked all offsets from first to end.
+// holds reports whether the named consumer has a lock on every offset in [first, end).
 func (q *queue) holds(holder string, first, end uint64) bool {
 	for _, r := range q.pending[q.search(first):] {
 		if first >= end || r.first > first || !r.lock.heldBy(holder) {
@@ -212,26 +225,27 @@ func (q *queue) holds(holder string, first, end uint64) bool {
 	return first >= end
 }
 
-// dies reports whether an outcome ends the last delivery of a run without success.
-func (r *run) dies(o Outcome, s *Settings) bool {
+// failsForGood reports whether outcome o makes the group give up on the records: o rejects them, or releases them on
+// their last allowed delivery.
+func (r *run) failsForGood(o Outcome, s *Settings) bool {
 	return o == Reject || o == Release && r.failures+1 >= s.DeliveryLimit
 }
 
-// unlock makes a locked run available, and does not count its delivery.
+// unlock makes locked offsets available again, without counting a delivery attempt.
 func (q *queue) unlock(r *run) {
 	q.unsaved = q.unsaved || r.lock.durable()
 	r.lock = nil
 	q.group.wake()
 }
 
-// conclude ends the delivery of a locked run with any outcome but Renew, and reports whether the run stays pending. If the run is to
-// be delivered again, that happens after the delay.
-func (q *queue) conclude(r *run, o Outcome, delay time.Duration, s *Settings) (pending bool) {
+// endDelivery applies any outcome except Renew to a range of locked offsets. Offsets that are to be retried become
+// available after delay. It reports whether the range stays in q.pending, which it does only for an immediate retry.
+func (q *queue) endDelivery(r *run, o Outcome, delay time.Duration, s *Settings) (pending bool) {
 	q.unsaved = true
 	if o == Accept {
 		return false
 	}
-	if r.dies(o, s) {
+	if r.failsForGood(o, s) {
 		q.giveUp(r, o, s)
 		return false
 	}
@@ -243,11 +257,18 @@ func (q *queue) conclude(r *run, o Outcome, delay time.Duration, s *Settings) (p
 		q.unlock(r)
 		return true
 	}
-	q.park(span{first: r.first, end: r.end, state: delayed, failures: int32(r.failures), due: q.group.machine.uptime() + min(delay, MaxDelay)})
+	q.park(span{
+		first:    r.first,
+		end:      r.end,
+		state:    delayed,
+		failures: int32(r.failures),
+		due:      q.group.machine.uptime() + min(delay, MaxDelay),
+	})
 	return false
 }
 
-// giveUp parks a run whose last delivery has failed.
+// giveUp handles records that were rejected or have reached the delivery limit. They wait for their dead letters or, if
+// the group has no dead-letter topic, are dropped.
 func (q *queue) giveUp(r *run, o Outcome, s *Settings) {
 	if s.DeadLetters.Topic == "" {
 		q.fail(r.first, r.end, dropReason(o == Reject))
@@ -260,6 +281,8 @@ func (q *queue) giveUp(r *run, o Outcome, s *Settings) {
 	q.park(span{first: r.first, end: r.end, state: state, failures: int32(r.failures + 1)})
 }
 
+// dropReason returns the state of a record that is given up on without a dead letter: Rejected, or else Exhausted,
+// which means that it has reached the delivery limit.
 func dropReason(rejected bool) State {
 	if rejected {
 		return Rejected
@@ -267,7 +290,8 @@ func dropReason(rejected bool) State {
 	return Exhausted
 }
 
-// deadOffsets returns the run's offsets from first to end, with the reason and the count for their dead letters.
+// deadOffsets lists the offsets of r within [first, end), with the delivery count and the reason that their dead
+// letters would report after outcome o.
 func (r *run) deadOffsets(first, end uint64, o Outcome) (dead []Dead) {
 	for offset := max(first, r.first); offset < min(end, r.end); offset++ {
 		dead = append(dead, Dead{offset, r.failures + 1, o == Reject})
@@ -275,7 +299,7 @@ func (r *run) deadOffsets(first, end uint64, o Outcome) (dead []Dead) {
 	return dead
 }
 
-// deadOffsets returns the dead offsets from first to end.
+// deadOffsets returns the offsets in [first, end) whose dead letters are not written yet.
 func (q *queue) deadOffsets(first, end uint64) (dead []Dead) {
 	for _, s := range q.parked.find(first, end, State.dead) {
 		for offset := s.first; offset < s.end; offset++ {

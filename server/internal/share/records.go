@@ -15,21 +15,25 @@ import (
 // This file writes and reads the records that FORMAT.md describes.
 
 const (
-	// KeyPrefix is the first byte of each key. The second one is queueKind or snapshotKind.
+	// KeyPrefix is the first byte of the key of each share group record in __consumer_offsets. The second byte is
+	// queueKind for a partition's delivery state, or snapshotKind for the snapshot of its delayed and failed offsets.
 	KeyPrefix               = 'q'
 	queueKind, snapshotKind = 'p', 's'
-	// version is the first byte of each value.
+	// version is the format version, which is the first byte of the value of each share group record.
 	version = 2
-	// The flags of a run are the lowest bits of its status.
+	// A range of in-flight offsets is saved with one status number. Its lowest runFlagBits bits hold these flags, and
+	// the other bits hold the count of failed deliveries.
 	lockedFlag, retryFlag, runFlagBits = 1, 2, 2
 )
 
+// key returns the __consumer_offsets key for the partition's delivery state (queueKind) or its snapshot (snapshotKind).
 func (q *queue) key(kind byte) []byte {
 	key := append(make([]byte, 0, 8+len(q.group.name)), KeyPrefix, kind)
 	return kbin.AppendUint32(kbin.AppendString(key, q.group.name), q.partition)
 }
 
-// save adds the records of the queue that are out of date to a change, and returns their length.
+// save adds the records with the partition's delivery state to c, and returns their size in bytes. It does nothing if
+// the state is unchanged or was deleted.
 func (q *queue) save(c *statelog.Change) (size int) {
 	if !q.unsaved || q.group.queues[q.partition] != q {
 		return 0
@@ -45,7 +49,7 @@ func (q *queue) save(c *statelog.Change) (size int) {
 	return batch.Size(c.Control[before:], 0)
 }
 
-// saveLater makes a tick save the queue, if its record is out of date.
+// saveLater schedules the partition's delivery state to be saved by a later [Machine.Tick], if it has changed.
 func (q *queue) saveLater() {
 	if q.unsaved && !q.awaitsTick {
 		q.awaitsTick = true
@@ -53,7 +57,8 @@ func (q *queue) saveLater() {
 	}
 }
 
-// reportDrops passes the queue's drops to [Config.Dropped] when a change is committed.
+// reportDrops arranges for the records that were dropped since the last save to be reported to [Config.Dropped] once c
+// is committed.
 func (q *queue) reportDrops(c *statelog.Change) {
 	drops, report := q.drops, q.group.machine.config.Dropped
 	q.drops = nil
@@ -67,6 +72,7 @@ func (q *queue) reportDrops(c *statelog.Change) {
 	})
 }
 
+// deleteRecords adds tombstones for the partition's saved delivery state to c.
 func (q *queue) deleteRecords(c *statelog.Change) {
 	c.Control = append(c.Control, batch.Record{Key: q.key(queueKind)}, batch.Record{Key: q.key(snapshotKind)})
 }
@@ -78,6 +84,7 @@ func appendNumbers(b []byte, numbers ...uint64) []byte {
 	return b
 }
 
+// encode returns the value of the record that stores the partition's delivery state. See FORMAT.md.
 func (q *queue) encode() []byte {
 	b := append(make([]byte, 0, 32+len(q.group.owner)+3*len(q.pending)), version)
 	b = kbin.AppendString(b, q.group.owner)
@@ -99,7 +106,7 @@ func (q *queue) encode() []byte {
 	return b
 }
 
-// status returns the failures and the flags of a run as one number.
+// status packs the count of failed deliveries and the locked and retry flags into one number, for saving.
 func (r *run) status() uint64 {
 	status := uint64(r.failures) << runFlagBits
 	if r.lock.durable() {
@@ -111,12 +118,14 @@ func (r *run) status() uint64 {
 	return status
 }
 
-// continuesWith reports whether two runs are one in the record.
+// continuesWith reports whether next directly follows r and has the same saved state, so both can be saved as one
+// range.
 func (r *run) continuesWith(next *run) bool {
 	return next.first == r.end && next.status() == r.status() && next.lock.digest() == r.lock.digest()
 }
 
-// encodeSnapshot returns nil without parked offsets.
+// encodeSnapshot encodes all offsets that are withheld from delivery, such as delayed and failed ones. If there are
+// none, it returns nil, which is saved as a tombstone.
 func (q *queue) encodeSnapshot() []byte {
 	if len(q.parked.spans) == 0 {
 		return nil
@@ -124,7 +133,8 @@ func (q *queue) encodeSnapshot() []byte {
 	return q.group.machine.appendSpans([]byte{version}, q.parked.spans)
 }
 
-// appendSpans encodes a list of spans, which need not be sorted.
+// appendSpans encodes offset ranges with their states and remaining delays, and appends them to b. They need not be
+// sorted.
 func (m *Machine) appendSpans(b []byte, spans []span) []byte {
 	b = appendNumbers(b, uint64(len(spans)))
 	if len(spans) == 0 {
@@ -148,21 +158,23 @@ func (m *Machine) appendSpans(b []byte, spans []span) []byte {
 	return b
 }
 
-// recordKey is the decoded key of a record.
+// recordKey is the decoded key of a share group's record in __consumer_offsets.
 type recordKey struct {
 	kind      byte
 	group     string
 	partition uint32
 }
 
-// savedSpans is a decoded list of spans. Their due times count from savedAt, which is in Unix milliseconds.
+// savedSpans is a decoded list of offset ranges that are withheld from delivery. Their due fields hold the retry delays
+// that remained at savedAt, which is in Unix milliseconds.
 type savedSpans struct {
 	savedAt int64
 	spans   []span
 }
 
-// Apply applies a record whose key begins with KeyPrefix. The machine changes its queues itself, so it needs their records only during a
-// load. A malformed record is an error, because any guess could lose records or undo an acceptance.
+// Apply loads a share group record, whose key begins with KeyPrefix. After the load it ignores records, because the
+// state machine then changes its state before it writes them. A malformed record is an error, because any guess could
+// lose jobs or deliver accepted ones again.
 func (m *Machine) Apply(r *batch.Record) error {
 	if m.loading == nil {
 		return nil
@@ -171,12 +183,14 @@ func (m *Machine) Apply(r *batch.Record) error {
 	key := recordKey{byte(b.Int16()), b.String(), b.Uint32()}
 	known := b.Ok() && (key.kind == queueKind || key.kind == snapshotKind)
 	if !known || !m.load(key, r.Value) {
-		return fmt.Errorf("the record of the share group %q for partition number %d is malformed", key.group, key.partition)
+		return fmt.Errorf("the record of the share group %q for partition number %d is malformed",
+			key.group, key.partition)
 	}
 	return nil
 }
 
-// load reports whether the value is well-formed. After compaction, either record of a queue can come first.
+// load applies one saved record, and reports whether it is well-formed. After compaction, a partition's state record
+// and its snapshot can come in either order, so they are combined later, by finishLoad.
 func (m *Machine) load(key recordKey, value []byte) bool {
 	if value == nil {
 		m.unload(key)
@@ -203,7 +217,7 @@ func (m *Machine) load(key recordKey, value []byte) bool {
 	return b.Ok()
 }
 
-// unload applies a tombstone.
+// unload applies the tombstone of a record during the load. A group is removed together with its last partition.
 func (m *Machine) unload(key recordKey) {
 	delete(m.loading, key)
 	q := m.queue(key.group, key.partition)
@@ -216,7 +230,8 @@ func (m *Machine) unload(key recordKey) {
 	}
 }
 
-// decode reads the queue's record after its owner, and returns the edits of the parked offsets.
+// decode loads the partition's delivery state from b, which must be positioned after the owner field. It returns the
+// edits that must be applied to the snapshot of the delayed and failed offsets.
 func (q *queue) decode(b *decoder) savedSpans {
 	q.clearPending()
 	q.next = 0
@@ -226,7 +241,7 @@ func (q *queue) decode(b *decoder) savedSpans {
 	edits := b.spans()
 	for b.more() {
 		r := run{first: q.next + b.number(next-q.next)}
-		r.end = r.first + b.number(min(next-r.first, uint64(maxPending-q.count)))
+		r.end = r.first + b.number(min(next-r.first, uint64(maxPending-q.pendingCount)))
 		status := b.number(math.MaxInt16 << runFlagBits)
 		r.failures = int(status >> runFlagBits)
 		r.retry = status&retryFlag != 0
@@ -243,6 +258,7 @@ func (q *queue) decode(b *decoder) savedSpans {
 	return edits
 }
 
+// spans decodes a list of offset ranges that was encoded by appendSpans.
 func (b *decoder) spans() (saved savedSpans) {
 	count := b.number(uint64(len(b.Src)))
 	if count == 0 {
@@ -271,7 +287,8 @@ func (b *decoder) spans() (saved savedSpans) {
 	return saved
 }
 
-// finishLoad parks the loaded spans, and starts the time of the delays and of the restored locks.
+// finishLoad runs after all records are loaded. It combines each partition's snapshot with the later edits, and starts
+// the timers of retry delays and of restored locks.
 func (m *Machine) finishLoad() {
 	m.loadedAt = m.now
 	for name, g := range m.groups {
@@ -290,8 +307,9 @@ func (m *Machine) finishLoad() {
 	m.loading = nil
 }
 
-// resolveOverlaps unparks the offsets that are pending or new. There are none, unless a salvage has removed one of the queue's records.
-// Delivering such a job again is better than losing it.
+// resolveOverlaps repairs loaded state in which an offset is both withheld from delivery and in flight or new. That can
+// happen only if salvaging a damaged log has removed a state record. The offset becomes deliverable, because delivering
+// a job again is better than losing it.
 func (q *queue) resolveOverlaps() {
 	anyState := func(State) bool { return true }
 	q.parkAll(q.parked.find(q.next, math.MaxUint64, anyState), unparked)
@@ -300,11 +318,13 @@ func (q *queue) resolveOverlaps() {
 	}
 }
 
-// maxClockLag is by how much the time in a record may be too early. A leader knows the other clocks from reports, and cannot tell
-// for how long a report has waited in the network, or while the leader's process was paused.
+// maxClockLag is the safety margin by which the time saved with a retry delay may be too early. A leader knows the
+// other nodes' clocks only from their reports, and cannot tell how long a report was held up in the network or by a
+// pause of the leader's process.
 const maxClockLag = 15 * time.Second
 
-// restoreSpans parks loaded spans, and returns them. It shortens their delays by the time that has surely passed since they were saved.
+// restoreSpans adds loaded offset ranges to q.parked, and returns them. It shortens their retry delays by the time that
+// has certainly passed since they were saved.
 func (q *queue) restoreSpans(saved savedSpans) []span {
 	m := q.group.machine
 	earliest, _ := m.config.Clocks(m.now)
@@ -318,11 +338,12 @@ func (q *queue) restoreSpans(saved savedSpans) []span {
 	return saved.spans
 }
 
-// decoder reads a value. After an error, it returns zeros.
+// decoder reads the fields of a share group record's value. After an error, all reads return zeros.
 type decoder struct{ kbin.Reader }
 
 func (b *decoder) more() bool { return b.Ok() && len(b.Src) > 0 }
 
+// fail puts the decoder into its error state, by reading past the end.
 func (b *decoder) fail() { b.Span(len(b.Src) + 1) }
 
 // number reads an unsigned varint. A value above bound is an error.

@@ -1,5 +1,20 @@
-// Package share has the share groups (KIP-932), which make topics work queues. It is a part of the machine of package groups. So it has no
-// goroutines, timers, clock or locks: see package statelog. Its errors are faults. docs/internals/share-groups.md has the design, and FORMAT.md the records.
+// Package share implements share groups (KIP-932), which use topics as work queues. Workers lock individual records,
+// also called jobs, and acknowledge them. A worker is either a Kafka client that is a member of the group, or an HTTP
+// worker, which acknowledges jobs with tokens called receipts.
+//
+// A queue is the delivery state of one group in one partition, which Kafka calls a share-partition. Each offset that a
+// queue has reached is one of the following:
+//
+//   - pending, or in flight: locked by a worker, or available to the next one. A range of such offsets is a run.
+//   - parked: withheld from delivery for a reason that [State] names. A range of such offsets is a span.
+//   - done: nothing is stored about it.
+//
+// A job has failed when the group has given up on it. It is then dead-lettered or, without a dead letter, dropped. An
+// operator can redrive failed jobs, which delivers them again.
+//
+// [Machine] is a part of the state machine of package groups, so it has no goroutines, timers, clock or mutexes: see
+// package statelog. Errors come from package errcode. docs/internals/share-groups.md describes the design, and
+// FORMAT.md the records.
 package share
 
 import (
@@ -15,29 +30,33 @@ import (
 )
 
 const (
-	// MaxLocks is the largest value of [Settings.MaxLocks]. A queue with this many dead offsets delivers no new ones.
+	// MaxLocks is the largest value of share.partition.max.record.locks. A partition also stops delivering new records
+	// while this many wait for their dead letters.
 	MaxLocks = 10_000
-	// MaxQueues is the number of queues that one request can change, and MaxBatchBytes the length of its batches for other topics.
-	// Together with maxPending, they ensure that a change fits into an entry.
+	// MaxQueues limits the partitions whose delivery state one request can change, and MaxBatchBytes limits the dead
+	// letters and other batches that it appends. Together with maxPending, they ensure that a change fits into one log
+	// entry.
 	MaxQueues     = 1000
 	MaxBatchBytes = 5 << 20
-	// MaxDelay is the longest time for which an offset can be delayed.
+	// MaxDelay is the longest delay before a record is delivered again.
 	MaxDelay = 7 * 24 * time.Hour
-	// maxDelayed is the number of delayed offsets at which a queue delivers no new ones.
+	// maxDelayed is how many records of a partition may wait for a retry before it stops delivering new ones.
 	maxDelayed = 10_000
-	// maxPending is the number of pending, delayed and dead offsets at which a group delivers no new ones. A group can have minPending of
-	// them even if other groups have used up the memory.
+	// maxPending limits a group's records that are in flight, or wait for a retry or a dead letter. At the limit, the
+	// group delivers no new records. It may have minPending such records even if the memory quota is exhausted.
 	minPending, maxPending = 8, 100_000
-	// maxListed is the number of failed and redriven spans that a group keeps. Each queue can keep minListed in any case.
+	// maxListed limits the ranges of failed and redriven offsets that a group remembers. Each partition may keep
+	// minListed ranges regardless of any limit.
 	minListed, maxListed = 4, 50_000
-	// maxSaveBytes is the length of a change at which a tick or an acquisition leaves further queues to the next one.
+	// maxSaveBytes is the size of state records at which a tick or a fetch leaves the remaining partitions to the next.
 	maxSaveBytes = 1 << 20
 
-	// Memory, in bytes, for a group and a queue without the group's name, and for a pending, delayed or dead offset.
+	// The memory, in bytes, charged for a group without its name, for its state in one partition, and for each offset
+	// that is in flight or waits for a retry or a dead letter.
 	groupMemory, queueMemory, offsetMemory = 1000, 450, 120
-	// spanMemory is the memory, in bytes, for a failed or redriven span.
+	// spanMemory is the memory, in bytes, charged for a range of failed or redriven offsets.
 	spanMemory = 80
-	// idleTime is how long a group stays that has neither members nor queues.
+	// idleTime is how long a share group is kept when it has neither members nor delivery state.
 	idleTime = 10 * time.Minute
 )
 
@@ -48,14 +67,14 @@ type Settings struct {
 	// Lock is how long a lock lasts, and Renew says whether its holder can renew it.
 	Lock  time.Duration
 	Renew bool
-	// DeliveryLimit is how often a record is delivered at most.
+	// DeliveryLimit is the maximum number of delivery attempts for a record.
 	DeliveryLimit int
 	Backoff       Backoff
-	// MaxLocks is the number of pending offsets at which a queue delivers no new ones.
+	// MaxLocks is the number of in-flight records at which a partition stops delivering new ones.
 	MaxLocks int
 	// Committed hides the records of open and aborted transactions.
 	Committed bool
-	// Reset says where a new queue begins.
+	// Reset says where the group starts in a partition that it has never read.
 	Reset       Reset
 	DeadLetters DeadLetterSettings
 }
@@ -64,11 +83,11 @@ type Settings struct {
 type Backoff struct {
 	// First is the delay after the first failure. Each further failure doubles the delay, up to Max.
 	First, Max time.Duration
-	// Members applies the backoff to members, too, and not only to receipts.
+	// Members applies the backoff to Kafka's clients too. Otherwise it applies only to HTTP workers.
 	Members bool
 }
 
-// after returns the delay after the present delivery of a locked run.
+// after returns how long the locked offsets in r must wait for a retry if their current delivery fails.
 func (b Backoff) after(r *run) time.Duration {
 	if !r.lock.durable() && !b.Members {
 		return 0
@@ -80,7 +99,8 @@ func (b Backoff) after(r *run) time.Duration {
 	return delay
 }
 
-// Reset says where a new queue begins: at the start of its partition, at the first record that is not older than Age, or else at the end.
+// Reset is a value of share.auto.offset.reset. A group starts at the log start offset if Earliest is set, at the first
+// record that is no older than Age if Age is set, and otherwise at the end of the partition.
 type Reset struct {
 	Earliest bool
 	Age      *time.Duration
@@ -88,32 +108,34 @@ type Reset struct {
 
 // DeadLetterSettings say where the dead letters of a group go.
 type DeadLetterSettings struct {
-	Topic string // "": the group has none
-	Copy  bool   // they have the key, the value and the headers of their records
-	User  string // writes them; "": the server
+	Topic string // "" if the group has no dead-letter topic
+	Copy  bool   // whether dead letters include the key, value and headers of the original records
+	User  string // whose permissions apply to writing them; "" means the server itself
 }
 
 // Config configures a [Machine]. All fields but Locks and Dropped are required.
 type Config struct {
-	// Members provides the memory for members, and Queues that for groups, queues and their offsets, in bytes.
+	// Members is the memory quota for members. Queues is the quota for groups and their delivery state.
 	Members, Queues *limit.Quota
 	// Settings returns the settings for the name of a group.
 	Settings func(group string) Settings
 	// CheckName returns an error unless a new share group can have a name.
 	CheckName func(group string) error
-	// Locks must be the same for all machines of one term, and for no others.
+	// Locks carries record locks over a reload. It must be shared by all state machines of one Raft term, and no
+	// others.
 	Locks *Locks
-	// Clocks returns two times, in Unix milliseconds, between which now lies. If they are unknown, they are 0 and math.MaxInt64.
+	// Clocks returns a lower and an upper bound for the current time in Unix milliseconds, or 0 and math.MaxInt64 if
+	// the time is unknown.
 	Clocks func(now time.Time) (earliest, latest int64)
 	// Dropped is called when a change that drops jobs is committed. The rules of [statelog.Change.Responses] apply.
 	Dropped func([]Drop)
 }
 
-// Machine has all share groups.
+// Machine holds the members and the delivery state of all share groups. It is not safe for concurrent use.
 type Machine struct {
 	config  Config
 	groups  map[string]*group
-	unsaved []*queue       // for the next ticks; may have queues that were saved or deleted since
+	unsaved []*queue       // to be saved by the next ticks; some may have been saved or deleted since
 	offsets int            // sum of group.offsets
 	listed  map[string]int // sum of group.listed for each owner
 
@@ -123,38 +145,44 @@ type Machine struct {
 	now      time.Time // of the last tick, acquisition or acknowledgement
 }
 
-// uptime is the monotonic clock for delays.
+// uptime returns the time since the state was loaded. Retry delays are measured on this monotonic clock.
 func (m *Machine) uptime() time.Duration { return m.now.Sub(m.loadedAt) }
 
 // New returns a machine without groups.
 func New(c Config) *Machine {
 	c.Locks = cmp.Or(c.Locks, new(Locks))
-	return &Machine{config: c, groups: map[string]*group{}, listed: map[string]int{}, loading: map[recordKey]savedSpans{}}
+	return &Machine{
+		config:  c,
+		groups:  map[string]*group{},
+		listed:  map[string]int{},
+		loading: map[recordKey]savedSpans{},
+	}
 }
 
 // group is a share group.
 type group struct {
 	machine *Machine
 	name    string
-	owner   string // pays for the group, its queues and their offsets
+	owner   string // whose memory quota the group and its delivery state count against
 	epoch   int32
 	members map[string]*member
-	queues  map[uint32]*queue // by the number of the partition
-	offsets int               // number of pending, delayed and dead ones
-	listed  int               // number of failed and redriven spans
+	queues  map[uint32]*queue // the delivery state, by partition number
+	offsets int               // number of offsets that are in flight, or wait for a retry or a dead letter
+	listed  int               // number of ranges of failed and redriven offsets
 
-	due    time.Time // nothing expires before
-	usedAt time.Time // when it last had members, or was made
+	nextTickAt time.Time // when the group next needs a tick; no timeout ends earlier
+	usedAt     time.Time // when it last had members, or was created
 
-	// freed ends when offsets get available without an append. It is nil until a request waits for that.
+	// freed is canceled when offsets become available without an append. It is nil until a fetch waits for that.
 	freed       context.Context
 	cancelFreed context.CancelFunc
-	full        bool // a limit has kept new offsets from a request since freed was made
+	full        bool // a fetch has hit a limit since the last wake, so finishing an offset must wake it
 }
 
-var errNoMemory = errcode.New(errcode.GroupFull, "the memory for groups is used up: delete groups, remove members, or raise --max-memory")
+var errNoMemory = errcode.New(errcode.GroupFull,
+	"the memory for groups is used up: delete groups, remove members, or raise --max-memory")
 
-// open returns the group with a name, and creates it if necessary.
+// open returns the named share group. If there is none, it creates one and charges its memory to owner.
 func (m *Machine) open(now time.Time, name, owner string) (*group, error) {
 	if g := m.groups[name]; g != nil {
 		return g, nil
@@ -162,7 +190,7 @@ func (m *Machine) open(now time.Time, name, owner string) (*group, error) {
 	if err := m.config.CheckName(name); err != nil {
 		return nil, err
 	}
-	if !m.config.Queues.HasFreeSpace(owner, groupBytes(name)) {
+	if !m.config.Queues.CanTake(owner, groupBytes(name)) {
 		return nil, errNoMemory
 	}
 	g := m.addGroup(name, owner)
@@ -170,17 +198,25 @@ func (m *Machine) open(now time.Time, name, owner string) (*group, error) {
 	return g, nil
 }
 
+// groupBytes returns the memory to charge for a share group itself, without its members and delivery state.
 func groupBytes(name string) int64 { return int64(groupMemory + limit.GrowthFactor*len(name)) }
 
-// addGroup adds a group, whatever the quota says.
+// addGroup adds an empty share group, and charges its memory to owner even if that exceeds the quota.
 func (m *Machine) addGroup(name, owner string) *group {
-	g := &group{machine: m, name: name, owner: owner, epoch: 1, members: map[string]*member{}, queues: map[uint32]*queue{}}
+	g := &group{
+		machine: m,
+		name:    name,
+		owner:   owner,
+		epoch:   1,
+		members: map[string]*member{},
+		queues:  map[uint32]*queue{},
+	}
 	m.groups[name] = g
 	m.config.Queues.Add(owner, groupBytes(name))
 	return g
 }
 
-// end removes a group without members and queues.
+// end removes the group and refunds its memory. The group must have neither members nor delivery state.
 func (g *group) end() {
 	g.wake()
 	delete(g.machine.groups, g.name)
@@ -189,15 +225,15 @@ func (g *group) end() {
 
 func (g *group) settings() Settings { return g.machine.config.Settings(g.name) }
 
-// tickAt makes the group tick at a time, and returns that time.
+// tickAt schedules a check of the group's timeouts for no later than at, and returns at.
 func (g *group) tickAt(at time.Time) time.Time {
-	if at.Before(g.due) {
-		g.due = at
+	if at.Before(g.nextTickAt) {
+		g.nextTickAt = at
 	}
 	return at
 }
 
-// wake ends the waits for offsets.
+// wake wakes the fetches that are waiting for records of the group to become available.
 func (g *group) wake() {
 	if g.freed != nil {
 		g.cancelFreed()
@@ -205,13 +241,15 @@ func (g *group) wake() {
 	g.freed, g.cancelFreed, g.full = nil, nil, false
 }
 
-// sortedQueues returns the queues in the order of their partitions, so that a simulation is repeatable.
+// sortedQueues returns the group's per-partition states sorted by partition number, so that simulations are repeatable.
 func (g *group) sortedQueues() []*queue {
-	return slices.SortedFunc(maps.Values(g.queues), func(a, b *queue) int { return cmp.Compare(a.partition, b.partition) })
+	return slices.SortedFunc(maps.Values(g.queues), func(a, b *queue) int {
+		return cmp.Compare(a.partition, b.partition)
+	})
 }
 
-// Tick ends locks, delays and sessions, and adds the records of queues that have changed without a request to c. The first call follows the
-// loaded records, and adds none.
+// Tick handles the timeouts of record locks, retry delays and member sessions, and adds to c the state that has changed
+// outside of a request. The first call instead completes the load, and adds nothing.
 func (m *Machine) Tick(now time.Time, c *statelog.Change) {
 	m.now = now
 	if m.loading != nil {
@@ -221,7 +259,7 @@ func (m *Machine) Tick(now time.Time, c *statelog.Change) {
 	}
 	var due []string
 	for name, g := range m.groups {
-		if !now.Before(g.due) {
+		if !now.Before(g.nextTickAt) {
 			due = append(due, name)
 		}
 	}
@@ -237,8 +275,10 @@ func (m *Machine) Tick(now time.Time, c *statelog.Change) {
 	m.unsaved = slices.Delete(m.unsaved, 0, saved)
 }
 
+// tick removes timed-out members and locks, wakes waiting fetches if a retry is due, and removes the group if it has
+// been unused for idleTime.
 func (g *group) tick(now time.Time) {
-	g.due = now.Add(idleTime)
+	g.nextTickAt = now.Add(idleTime)
 	if len(g.members) > 0 {
 		g.usedAt = now
 	}
@@ -265,7 +305,8 @@ func (g *group) tick(now time.Time) {
 	}
 }
 
-// failLocks counts a failed delivery for each lock that has ended. The next tick saves that.
+// failLocks releases each lock for which ended returns true. That counts as a failed delivery, unless the lock was
+// restored from a former leader. The next tick saves the result.
 func (g *group) failLocks(ended func(*lock) bool) {
 	if g.offsets == 0 {
 		return
@@ -280,45 +321,48 @@ func (g *group) failLocks(ended func(*lock) bool) {
 				q.unlock(r)
 				return true
 			}
-			return q.conclude(r, Release, settings.Backoff.after(r), &settings)
+			return q.endDelivery(r, Release, settings.Backoff.after(r), &settings)
 		})
 		q.saveLater()
 	}
 }
 
-// EndSession ends the locks that a holder has got in its session, as if their time were up.
+// EndSession releases the record locks that a consumer has acquired in its share session, as if they had timed out.
 func (m *Machine) EndSession(group string, h Holder) {
 	if g := m.groups[group]; g != nil {
 		g.failLocks(func(l *lock) bool { return l.holder == h })
 	}
 }
 
-// Locks passes the locks of a machine to the next one of the same term. The zero value has none.
-type Locks struct{ held []heldRun }
+// Locks carries record locks from a discarded state machine to its replacement in the same Raft term, so that a reload
+// does not give locked records to a second consumer. The zero value is empty.
+type Locks struct{ runs []lockedRun }
 
-type heldRun struct {
+// lockedRun is a range of locked offsets, with its group and partition, that is carried over a reload of the state.
+type lockedRun struct {
 	group     string
 	partition uint32
 	run
 }
 
-// Close ends the waits for offsets, and passes on the locks.
+// Close wakes all waiting fetches, and stores the record locks in Config.Locks for the next state machine.
 func (m *Machine) Close() {
 	for _, g := range m.groups {
 		g.wake()
 		for _, q := range g.queues {
 			for _, r := range q.pending {
 				if r.lock != nil {
-					m.config.Locks.held = append(m.config.Locks.held, heldRun{g.name, q.partition, r})
+					m.config.Locks.runs = append(m.config.Locks.runs, lockedRun{g.name, q.partition, r})
 				}
 			}
 		}
 	}
 }
 
-// inheritLocks takes the locks of the last machine on offsets that are not done.
+// inheritLocks restores the record locks that the previous state machine of this Raft term has left in Config.Locks,
+// for offsets that are still unfinished.
 func (m *Machine) inheritLocks() {
-	for _, h := range m.config.Locks.held {
+	for _, h := range m.config.Locks.runs {
 		q := m.queue(h.group, h.partition)
 		if q == nil {
 			continue
@@ -330,17 +374,18 @@ func (m *Machine) inheritLocks() {
 			q.extend(run{first: q.next, end: h.end})
 		}
 		q.update(h.first, h.end, func(r *run) bool {
-			// The records decide which receipts are valid. A lock that contradicts them follows a change that has failed.
+			// The records decide which receipts are valid. A lock that contradicts them follows a change that has
+			// failed.
 			if r.lock.digest() == h.lock.digest() {
 				r.lock = h.lock
 			}
 			return true
 		})
 	}
-	m.config.Locks.held = nil
+	m.config.Locks.runs = nil
 }
 
-// queue returns a queue, or nil.
+// queue returns a group's delivery state in a partition, or nil if there is none.
 func (m *Machine) queue(group string, partition uint32) *queue {
 	if g := m.groups[group]; g != nil {
 		return g.queues[partition]
@@ -348,7 +393,7 @@ func (m *Machine) queue(group string, partition uint32) *queue {
 	return nil
 }
 
-// Has reports whether a share group has a name.
+// Has reports whether a share group with the given name exists.
 func (m *Machine) Has(name string) bool { return m.groups[name] != nil }
 
 // Names returns the names of all share groups, in no order.
@@ -357,16 +402,16 @@ func (m *Machine) Names() []string { return slices.Collect(maps.Keys(m.groups)) 
 // Count returns the number of share groups.
 func (m *Machine) Count() int { return len(m.groups) }
 
-// Settings returns the settings for the name of a group, which need not exist.
+// Settings returns the settings of the named group, which need not exist.
 func (m *Machine) Settings(group string) Settings { return m.config.Settings(group) }
 
-// Summary has the figures of a group.
+// Summary holds a share group's epoch, its member count, and the number of partitions in which it has delivery state.
 type Summary struct {
 	Epoch           int32
 	Members, Queues int
 }
 
-// Summary returns the figures of a group. They are 0 if it does not exist.
+// Summary returns a share group's epoch and counts, or the zero value if the group does not exist.
 func (m *Machine) Summary(name string) Summary {
 	g := m.groups[name]
 	if g == nil {

@@ -67,8 +67,8 @@ func (s *story) load(locks *Locks) {
 
 func (s *story) commit(c statelog.Change) statelog.Change {
 	s.log = append(s.log, c.Control...)
-	for _, answer := range c.Responses {
-		answer(nil)
+	for _, respond := range c.Responses {
+		respond(nil)
 	}
 	return c
 }
@@ -158,7 +158,7 @@ func TestSlowJobBlocksNothing(t *testing.T) {
 		require.Equal(t, fmt.Sprintf("%d-%d#1", first, first+9), s.take("a", 100))
 		freed := s.acquire("b", 1).Freed
 		require.NoError(t, s.ack("a", Ack{first, first + 9, Accept}))
-		require.Equal(t, first+9 < 1000, freed.Err() != nil, "room for locks ends a wait")
+		require.Equal(t, first+9 < 1000, freed.Err() != nil, "capacity for locks ends a wait")
 	}
 	require.Equal(t, Progress{Partition: 1, Next: 1000, Pending: 1, Locked: 1}, s.progress())
 }
@@ -214,20 +214,23 @@ func TestDeadLetters(t *testing.T) {
 	s.settings.DeadLetters.Topic, s.settings.DeliveryLimit = "dead", 1
 	s.take("a", 4)
 	r := ackRequest("a", Ack{0, 1, Reject}, Ack{1, 2, Accept}, Ack{2, 3, Release})
-	doomed := s.Doomed(r)
+	doomed := s.PredictDeadLetters(r)
 	require.Equal(t, []DeadLetter{{1, Dead{0, 1, true}}, {1, Dead{2, 1, false}}}, doomed)
 	result, deadLetter := &statelog.Batch{Partition: 7}, &statelog.Batch{Partition: 8}
-	r.Appends, r.DeadLetters = []*statelog.Batch{result}, []DeadLetters{{doomed[:1], deadLetter}, {doomed[1:], &statelog.Batch{Partition: 7}}}
-	require.Equal(t, []*statelog.Batch{result, deadLetter}, s.commit(s.Acknowledge(s.now, r)).Batches, "a partition gets one batch")
+	r.Appends, r.DeadLetters = []*statelog.Batch{result}, []DeadLetters{
+		{doomed[:1], deadLetter}, {doomed[1:], &statelog.Batch{Partition: 7}},
+	}
+	require.Equal(t, []*statelog.Batch{result, deadLetter}, s.commit(s.Acknowledge(s.now, r)).Batches,
+		"a partition gets one batch")
 	require.Empty(t, s.Acknowledge(s.now, r))
 
 	s.wait(time.Minute)
 	s.load(nil)
 	waiting := s.DeadLetters("g")
 	require.Equal(t, []DeadLetter{doomed[1], {1, Dead{3, 1, false}}}, waiting)
-	require.Equal(t, map[string]int{"g": 2}, s.Unburied())
-	require.Empty(t, s.Bury("g", []DeadLetters{{doomed, deadLetter}}), "one letter is written already")
-	require.Len(t, s.commit(s.Bury("g", []DeadLetters{{waiting, deadLetter}})).Batches, 1)
+	require.Equal(t, map[string]int{"g": 2}, s.UnwrittenDeadLetters())
+	require.Empty(t, s.WriteDeadLetters("g", []DeadLetters{{doomed, deadLetter}}), "one dead letter is written already")
+	require.Len(t, s.commit(s.WriteDeadLetters("g", []DeadLetters{{waiting, deadLetter}})).Batches, 1)
 	s.load(nil)
 	require.Equal(t, Progress{Partition: 1, Start: 4, Next: 4}, s.progress())
 }
@@ -276,7 +279,7 @@ func TestHeartbeats(t *testing.T) {
 	want(2, false, "a", 2)
 	topic.Partitions++
 	want(3, true, "a", 2)
-	want(3, true, "a", 2) // the answer was lost
+	want(3, true, "a", 2) // the response was lost
 	_, err := beat("a", 4)
 	require.ErrorIs(t, err, errcode.MemberFenced)
 	s.wait(s.settings.Session)
@@ -292,7 +295,7 @@ func TestMemoryBoundsLocks(t *testing.T) {
 	for s.take("a", 1000) != "" {
 	}
 	require.Equal(t, 68, s.progress().Locked)
-	require.True(t, s.config.Queues.Take("o", 68*offsetMemory), "the owner has room for other groups")
+	require.True(t, s.config.Queues.Take("o", 68*offsetMemory), "the owner has memory for other groups")
 	require.Zero(t, s.config.Members.Taken())
 }
 
@@ -361,8 +364,10 @@ func TestAgainstModel(t *testing.T) {
 				}
 			}
 			p := s.progress()
-			require.Len(t, slices.DeleteFunc(slices.Clone(model), func(m modelled) bool { return m.done }), int(p.Backlog(60)), "seed %d", seed)
-			require.EqualValues(t, p.Pending*offsetMemory+s.listed["o"]*spanMemory+queueMemory, s.config.Queues.Taken()-groupBytes("g"), "seed %d", seed)
+			require.Len(t, slices.DeleteFunc(slices.Clone(model), func(m modelled) bool { return m.done }),
+				int(p.Backlog(60)), "seed %d", seed)
+			require.EqualValues(t, p.Pending*offsetMemory+s.listed["o"]*spanMemory+queueMemory,
+				s.config.Queues.Taken()-groupBytes("g"), "seed %d", seed)
 		}
 	}
 }

@@ -13,43 +13,47 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// Each pending offset has a separate record, so that a request writes only its own offsets.
+// A pending offset is an offset that an open transaction will commit for a group. Each has its own record, so that a
+// request writes only the offsets that it adds.
 
-// pendingPrefix begins the key of such a record.
+// pendingPrefix is the key prefix of the records that store the offset commits of open transactions.
 const pendingPrefix = "to"
 
-// pendingOffset is an offset of an open transaction.
+// pendingOffset is a consumer offset that takes effect when its transaction commits.
 type pendingOffset struct {
 	groups.PendingOffset
-	restored bool // a new cluster has aborted the transaction; only the record is left
+	restored bool // a restore or recovery of the cluster has aborted the transaction; only the record is left
 }
 
-// pendingBytes returns at least the length of the record for an offset of an id.
+// pendingBytes returns an upper bound for the size of the record that stores a pending offset of a transactional id.
 func pendingBytes(id string, o groups.PendingOffset) int {
 	const overhead = 100
 	return overhead + len(id) + len(o.Key) + len(o.Value) + len(o.Header)
 }
 
+// pendingKey returns the key of the record that stores a pending offset of a transactional id.
 func pendingKey(id string, o groups.PendingOffset) []byte {
 	return append(kbin.AppendString([]byte(pendingPrefix), id), o.Key...)
 }
 
-// pendingRecord returns the record of an offset that the cluster with this founding writes.
+// pendingRecord returns the record that stores a pending offset of a transactional id. bootstrap is the cluster's
+// current bootstrap id, by which a cluster that is restored from a backup recognizes the record as stale.
 func pendingRecord(id string, o groups.PendingOffset, bootstrap uint64) batch.Record {
 	value := kbin.AppendInt64([]byte{recordVersion}, int64(bootstrap))
 	return batch.Record{Key: pendingKey(id, o), Value: kbin.AppendBytes(kbin.AppendBytes(value, o.Value), o.Header)}
 }
 
-// dropPending adds tombstones for the pending offsets of an id to a change, and returns the offsets.
+// dropPending adds tombstones for all pending offsets of a transactional id to c, and returns these offsets.
 func (m *Machine) dropPending(c *statelog.Change, id string) (offsets []groups.PendingOffset) {
 	for _, key := range slices.Sorted(maps.Keys(m.pending[id])) {
 		o := m.pending[id][key].PendingOffset
-		c.Control, offsets = append(c.Control, batch.Record{Key: pendingKey(id, o)}), append(offsets, o)
+		c.Control = append(c.Control, batch.Record{Key: pendingKey(id, o)})
+		offsets = append(offsets, o)
 	}
 	return offsets
 }
 
-// applyPending applies the record of a pending offset. The key lacks its prefix.
+// applyPending applies the record or the tombstone of a transaction's pending offset. key is without pendingPrefix.
 func (m *Machine) applyPending(key, value []byte) error {
 	k, v := kbin.Reader{Src: key}, kbin.Reader{Src: value}
 	id := k.String()
@@ -73,6 +77,8 @@ func (m *Machine) applyPending(key, value []byte) error {
 	return nil
 }
 
+// removePending forgets a pending offset of a transactional id, if it exists. key identifies the group and the
+// partition.
 func (m *Machine) removePending(id, key string) {
 	if old, exists := m.pending[id][key]; exists && !old.restored {
 		m.unstable[key]--
@@ -86,7 +92,7 @@ func (m *Machine) removePending(id, key string) {
 	}
 }
 
-// Unstable reports whether an open transaction has an offset for a group in a partition.
+// Unstable reports whether an open transaction has a pending offset commit for the group and the partition (KIP-447).
 func (m *Machine) Unstable(group string, p groups.Partition) bool {
 	return len(m.unstable) > 0 && m.unstable[string(groups.OffsetKey(group, p))] > 0
 }

@@ -16,27 +16,30 @@ import (
 )
 
 const (
-	// keyPrefix precedes the id in the key of a record. No key of package groups begins with it.
+	// keyPrefix precedes the transactional id in the key of its state record. No key of package groups begins with it.
 	keyPrefix     = "tx"
 	recordVersion = 1
-	// exhausted is the epoch that no producer gets. It lets a timeout fence the last epoch without a new producer id.
-	exhausted = math.MaxInt16
-	// Memory, in bytes, besides strings. A partition also needs memory in the catalog.
+	// exhaustedEpoch is never given to a producer. It is reserved so that a timeout can fence a producer at the last
+	// usable epoch without allocating a new producer id.
+	exhaustedEpoch = math.MaxInt16
+	// The memory, in bytes, charged for a transactional id without its strings, and for each partition of its open
+	// transaction. The latter includes the partition's state in the node's catalog.
 	idMemory, partitionMemory = 400, 300
 )
 
 // record is the durable state of a transactional id. Its slices never change.
 type record struct {
 	producer Producer
-	// previous is the producer before the last rise of the epoch, which may retry its request. After a fence, it is NoProducer.
-	previous Producer
-	state    State
-	timeout  time.Duration
-	started  int64  // see Description.Started
-	changed  int64  // time of a majority, in Unix milliseconds
-	owner    string // pays for the id
+	// previous is the producer before the last epoch bump, which may still retry its request. It is NoProducer if that
+	// producer was fenced by a new one.
+	previous  Producer
+	state     State
+	timeout   time.Duration
+	started   int64  // when the last transaction began, in Unix milliseconds; -1 in the state Empty
+	changedAt int64  // when the record was written, in Unix milliseconds on the clocks of a majority
+	owner     string // whose memory quota the transactional id counts against
 
-	// Of the open transaction.
+	// The partitions of the open transaction, whether it may commit offsets, and the size of these offsets.
 	partitions  []uint32
 	withOffsets bool
 	offsetBytes int // sum of pendingBytes
@@ -47,17 +50,23 @@ func (r *record) age(now time.Time) time.Duration {
 	return time.Duration(max(now.UnixMilli()-r.started, 0)) * time.Millisecond
 }
 
-// end ends the open transaction, if there is one.
-func (r *record) end(s State) { r.state, r.partitions, r.withOffsets, r.offsetBytes = s, nil, false, 0 }
+// end sets the state to s, and clears the partitions and offsets of any open transaction.
+func (r *record) end(s State) {
+	r.state = s
+	r.partitions = nil
+	r.withOffsets = false
+	r.offsetBytes = 0
+}
 
-func (r *record) raiseEpoch() {
-	if r.producer.Epoch < exhausted {
+// bumpEpoch increments the producer epoch and remembers the previous one, unless the epochs are exhausted.
+func (r *record) bumpEpoch() {
+	if r.producer.Epoch < exhaustedEpoch {
 		r.previous = r.producer
 		r.producer.Epoch++
 	}
 }
 
-// memory returns the bytes that the owner pays.
+// memory returns the bytes to charge for a transactional id and its open transaction.
 func (r *record) memory(id string) int64 {
 	return int64(idMemory + 2*len(id) + len(r.owner) + len(r.partitions)*partitionMemory + 3*r.offsetBytes)
 }
@@ -65,45 +74,47 @@ func (r *record) memory(id string) int64 {
 // IDOf returns the transactional id in the key of its record.
 func IDOf(key string) string { return strings.TrimPrefix(key, keyPrefix) }
 
-// expire adds the tombstones of an idle id to a change.
+// expire adds to c the tombstones that delete a transactional id, which must have no open transaction.
 func (m *Machine) expire(c *statelog.Change, id string) {
 	m.dropPending(c, id)
 	c.Control = append(c.Control, batch.Record{Key: []byte(keyPrefix + id)})
 }
 
-// put adds the next record of an id to a change. The record has a marker if it begins or ends a transaction.
+// put adds the new state of a transactional id to c. If a transaction begins or ends, the record carries the
+// transaction marker as a header. A commit also adds the transaction's consumer offsets.
 func (m *Machine) put(c *statelog.Change, now time.Time, id string, next *record) {
-	_, next.changed = m.Clocks(now)
+	_, next.changedAt = m.Clocks(now)
 	var offsets []groups.PendingOffset
 	if next.state != Ongoing {
 		offsets = m.dropPending(c, id)
 	}
 	r := batch.Record{Key: []byte(keyPrefix + id), Value: next.encode(m.config.BootstrapID())}
-	mark := func(kind catalog.MarkerKind, p Producer) {
+	addMarker := func(kind catalog.MarkerKind, p Producer) {
 		r.Headers = append(r.Headers, catalog.Marker{Kind: kind, Producer: p.ID, Epoch: p.Epoch}.Header())
 	}
 	switch open := m.open[id]; {
 	case open == nil && next.state == Ongoing:
-		mark(catalog.Begin, next.producer)
+		addMarker(catalog.Begin, next.producer)
 	case open != nil && next.state == Committed:
-		mark(catalog.Commit, open.producer)
+		addMarker(catalog.Commit, open.producer)
 		c.Records = m.CommitPending(now, offsets)
 		m.ended.Commits++
 	case open != nil && next.state != Ongoing:
-		mark(catalog.Abort, open.producer)
+		addMarker(catalog.Abort, open.producer)
 		m.ended.Aborts++
 	}
 	c.Control = append(c.Control, r)
 }
 
-// encode returns the value of a record that the cluster with this founding writes.
+// encode returns the stored form of a transactional id's state. bootstrap is the cluster's current bootstrap id, by
+// which a cluster that is restored from a backup recognizes producers that it must fence.
 func (r *record) encode(bootstrap uint64) []byte {
 	b := append(make([]byte, 0, 96), recordVersion, byte(r.state))
 	b = kbin.AppendInt64(b, int64(bootstrap))
 	b = kbin.AppendInt16(kbin.AppendInt64(b, r.producer.ID), r.producer.Epoch)
 	b = kbin.AppendInt16(kbin.AppendInt64(b, r.previous.ID), r.previous.Epoch)
 	b = kbin.AppendInt32(b, int32(r.timeout.Milliseconds()))
-	b = kbin.AppendInt64(kbin.AppendInt64(b, r.started), r.changed)
+	b = kbin.AppendInt64(kbin.AppendInt64(b, r.started), r.changedAt)
 	b = kbin.AppendBool(kbin.AppendString(b, r.owner), r.withOffsets)
 	b = kbin.AppendArrayLen(b, len(r.partitions))
 	last := uint32(0)
@@ -113,13 +124,14 @@ func (r *record) encode(bootstrap uint64) []byte {
 	return kbin.AppendInt32(b, int32(r.offsetBytes))
 }
 
-// decode undoes encode. The result does not refer to value.
+// decode decodes a transactional id's state, and the bootstrap id of the cluster that wrote it. The result shares no
+// memory with value.
 func decode(value []byte) (r record, bootstrap uint64, ok bool) {
 	b := kbin.Reader{Src: value}
 	version := b.Int8()
 	r.state, bootstrap = State(b.Int8()), uint64(b.Int64())
 	r.producer, r.previous = Producer{b.Int64(), b.Int16()}, Producer{b.Int64(), b.Int16()}
-	r.timeout, r.started, r.changed = time.Duration(b.Int32())*time.Millisecond, b.Int64(), b.Int64()
+	r.timeout, r.started, r.changedAt = time.Duration(b.Int32())*time.Millisecond, b.Int64(), b.Int64()
 	r.owner, r.withOffsets = b.String(), b.Bool()
 	last := uint32(0)
 	for range b.ArrayLen() {
@@ -130,7 +142,8 @@ func decode(value []byte) (r record, bootstrap uint64, ok bool) {
 	return r, bootstrap, b.Ok() && version == recordVersion && r.state <= Aborted
 }
 
-// Apply implements statelog.Machine.
+// Apply applies a record of __consumer_offsets, and implements [statelog.Machine]. It passes records that are not about
+// transactions on to the groups.
 func (m *Machine) Apply(r *batch.Record) error {
 	m.next = r.Offset + 1
 	if key, own := bytes.CutPrefix(r.Key, []byte(pendingPrefix)); own {
@@ -151,7 +164,7 @@ func (m *Machine) Apply(r *batch.Record) error {
 	if !ok {
 		return fmt.Errorf("the record of the transactional id %q is malformed", id)
 	}
-	e := &entry{id: string(id), record: next, restored: bootstrap != m.config.BootstrapID()}
+	e := &idState{id: string(id), record: next, restored: bootstrap != m.config.BootstrapID()}
 	if e.restored && e.state == Ongoing { // the new cluster's first checkpoint has aborted it
 		e.end(Aborted)
 	}

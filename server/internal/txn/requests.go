@@ -17,26 +17,30 @@ import (
 const (
 	// maxID is the maximum length of a transactional id, in bytes.
 	maxID = 1024
-	// maxOffsetBytes is the maximum length of a transaction's pending offsets. So its commit fits into an entry.
+	// maxOffsetBytes limits the size of a transaction's pending offsets, so that its commit fits into one log entry.
 	maxOffsetBytes = 4 << 20
-	// maxExpiredBytes is the length of the tombstones at which a request stops making room.
+	// maxExpiredBytes limits the size of the tombstones that one request writes when it expires idle transactional ids
+	// to free memory.
 	maxExpiredBytes = 1 << 20
 )
 
-// ErrNeedsProducerID asks the caller to repeat the request with [Request.NewID].
+// ErrNeedsProducerID asks the caller to allocate a producer id, and to repeat the request with it in [Request.NewID].
 var ErrNeedsProducerID = errors.New("the transactional id needs a new producer id")
 
-// Faults for the limits.
+// The errors for a request that exceeds a resource limit.
 var (
-	errMemory  = errcode.New(errcode.Overloaded, "the open transactions of this user have reached their share of --max-memory")
-	errAborted = errcode.New(errcode.Overloaded, "too many aborted transactions wait for their removal from all nodes: see \"zue-client doctor\"")
+	errMemory = errcode.New(errcode.Overloaded,
+		"the open transactions of this user have reached their share of --max-memory")
+	errAborted = errcode.New(errcode.Overloaded,
+		"too many aborted transactions wait for their removal from all nodes: see \"zue-client doctor\"")
 )
 
-// Request has the fields that all requests about a transaction have.
+// Request holds the fields that are common to all requests about a transaction.
 type Request struct {
 	ID       string // the transactional id
 	Producer Producer
-	// V2 selects the second version of the protocol (KIP-890). It adds partitions without a request, and has an epoch for each transaction.
+	// V2 selects transaction version 2 (KIP-890), which adds partitions implicitly and bumps the epoch after each
+	// transaction.
 	V2 bool
 	// NewID is an unused producer id, or nil.
 	NewID *int64
@@ -45,10 +49,11 @@ type Request struct {
 // ValidID reports whether a transactional id can have this name: 1 to 1024 bytes of UTF-8.
 func ValidID(id string) bool { return id != "" && len(id) <= maxID && utf8.ValidString(id) }
 
-// renew gives a record a new producer id if its epochs are exhausted.
+// renew switches next to the producer id r.NewID if its epochs are exhausted. It returns ErrNeedsProducerID if r has
+// none.
 func (r *Request) renew(next *record) error {
 	switch {
-	case next.producer.Epoch < exhausted:
+	case next.producer.Epoch < exhaustedEpoch:
 	case r.NewID == nil:
 		return ErrNeedsProducerID
 	default:
@@ -57,18 +62,19 @@ func (r *Request) renew(next *record) error {
 	return nil
 }
 
-// isCurrent reports whether a producer may use the id.
-func (e *entry) isCurrent(p Producer) bool {
-	return p == e.producer && p.Epoch < exhausted && !e.restored
+// isCurrent reports whether p is the transactional id's current producer id and epoch, and is not fenced.
+func (e *idState) isCurrent(p Producer) bool {
+	return p == e.producer && p.Epoch < exhaustedEpoch && !e.restored
 }
 
-// isPrevious reports whether a producer may have missed the last rise of the epoch.
-func (e *entry) isPrevious(p Producer) bool {
+// isPrevious reports whether p is the producer from before the last epoch bump, and may retry because it has not
+// learned of the new epoch.
+func (e *idState) isPrevious(p Producer) bool {
 	return p == e.previous && p != NoProducer && e.state != Ongoing && !e.restored
 }
 
-// current returns the id of a request from its current producer.
-func (m *Machine) current(r *Request) (*entry, error) {
+// current returns the state of the request's transactional id, or an error if the producer id is wrong or fenced.
+func (m *Machine) current(r *Request) (*idState, error) {
 	switch e := m.ids[r.ID]; {
 	case r.ID == "":
 		return nil, errcode.InvalidRequest
@@ -81,22 +87,25 @@ func (m *Machine) current(r *Request) (*entry, error) {
 	}
 }
 
-// Init aborts the open transaction of a valid id, and returns its next producer. r.Producer is NoProducer for a new client, which
-// fences the former one. The owner pays for the id. The error may be [ErrNeedsProducerID], or a fault of the kind Overloaded.
-func (m *Machine) Init(now time.Time, r Request, timeout time.Duration, owner string) (c statelog.Change, p Producer, err error) {
-	next := record{producer: Producer{Epoch: exhausted}, previous: NoProducer}
+// Init handles InitProducerId: it aborts any open transaction, and returns the next producer id and epoch. r.ID must
+// satisfy [ValidID]. A new client passes NoProducer, which fences the former producer. The id's memory is charged to
+// owner. Possible errors include [ErrNeedsProducerID] and Overloaded.
+func (m *Machine) Init(
+	now time.Time, r Request, timeout time.Duration, owner string,
+) (c statelog.Change, p Producer, err error) {
+	next := record{producer: Producer{Epoch: exhaustedEpoch}, previous: NoProducer}
 	switch e := m.ids[r.ID]; {
 	case e == nil, e.restored && r.Producer == NoProducer:
 	case r.Producer == NoProducer:
 		next = e.record
 		if e.state == Ongoing {
-			next.raiseEpoch() // Kafka's abort takes an epoch, too
+			next.bumpEpoch() // Kafka's abort takes an epoch, too
 		}
-		next.raiseEpoch()
+		next.bumpEpoch()
 		next.previous = NoProducer
 	case e.isCurrent(r.Producer):
 		next = e.record
-		next.raiseEpoch()
+		next.bumpEpoch()
 	case e.isPrevious(r.Producer):
 		next = e.record
 	default:
@@ -111,7 +120,8 @@ func (m *Machine) Init(now time.Time, r Request, timeout time.Duration, owner st
 	return c, next.producer, err
 }
 
-// grow returns the change for a record that may need more memory than the last one. To make room, the owner's longest idle ids expire.
+// grow returns the change that saves a transactional id's new state, which may need more memory than the old one. If
+// the owner's quota is full, the change also expires the owner's least recently used idle ids.
 func (m *Machine) grow(now time.Time, id string, next *record) (c statelog.Change, err error) {
 	growth := next.memory(id)
 	if old := m.ids[id]; old != nil && old.owner == next.owner {
@@ -123,12 +133,13 @@ func (m *Machine) grow(now time.Time, id string, next *record) (c statelog.Chang
 			return statelog.Change{}, errMemory
 		}
 		if size > maxExpiredBytes {
-			return c, errMemory // the client's retry goes on
+			return c, errMemory // c still frees memory, and the client's retry continues from there
 		}
-		if e := oldest.Value.(*entry); e.id != id {
+		if e := oldest.Value.(*idState); e.id != id {
 			before := len(c.Control)
 			m.expire(&c, e.id)
-			growth, size = growth-e.memory(e.id), size+batch.Size(c.Control[before:], 0)
+			growth -= e.memory(e.id)
+			size += batch.Size(c.Control[before:], 0)
 		}
 	}
 	m.config.Memory.Add(next.owner, -growth) // Apply charges for the records
@@ -136,8 +147,9 @@ func (m *Machine) grow(now time.Time, id string, next *record) (c statelog.Chang
 	return c, nil
 }
 
-// begin returns the record of an id with an open transaction.
-func (m *Machine) begin(now time.Time, e *entry) (record, error) {
+// begin returns a copy of e's state in which a transaction is open, starting one if necessary. It saves nothing. It
+// fails if too many aborted transactions are waiting to be purged from the log.
+func (m *Machine) begin(now time.Time, e *idState) (record, error) {
 	next := e.record
 	if e.state == Ongoing {
 		return next, nil
@@ -149,7 +161,8 @@ func (m *Machine) begin(now time.Time, e *entry) (record, error) {
 	return next, nil
 }
 
-// Missing returns the partitions that the open transaction of a request lacks. Without an open transaction, these are all.
+// Missing validates the request's producer, and returns those of the partitions that were not added to its open
+// transaction. If no transaction is open, it returns all of them.
 func (m *Machine) Missing(r Request, partitions []uint32) (missing []uint32, err error) {
 	e, err := m.current(&r)
 	if err != nil {
@@ -163,8 +176,8 @@ func (m *Machine) Missing(r Request, partitions []uint32) (missing []uint32, err
 	return missing, nil
 }
 
-// Add adds partitions to the open transaction, and begins one if necessary. withOffsets permits offsets of groups. The error may be a
-// fault of the kind Overloaded.
+// Add adds partitions to the open transaction, and begins one if necessary. withOffsets allows the transaction to
+// commit consumer offsets. At a resource limit, Add fails with Overloaded.
 func (m *Machine) Add(now time.Time, r Request, partitions []uint32, withOffsets bool) (c statelog.Change, err error) {
 	missing, err := m.Missing(r, partitions)
 	if err != nil {
@@ -189,9 +202,12 @@ func (m *Machine) Add(now time.Time, r Request, partitions []uint32, withOffsets
 	return m.grow(now, r.ID, &next)
 }
 
-// AddOffsets adds the offsets of a request that [groups.CommitRequest.Size] has accepted to the open transaction. It returns the errors of
-// Add and of [groups.Machine.Prepare]. As in Kafka, a transaction of the second version begins even if the group refuses the offsets.
-func (m *Machine) AddOffsets(now time.Time, r Request, group string, commit *groups.CommitRequest) (c statelog.Change, err error) {
+// AddOffsets handles TxnOffsetCommit: it adds offsets to the open transaction. commit must have passed
+// [groups.CommitRequest.Size]. The errors are those of [Machine.Add] and [groups.Machine.Prepare]. As in Kafka, with
+// transaction version 2 a transaction begins even if the group rejects the offsets.
+func (m *Machine) AddOffsets(
+	now time.Time, r Request, group string, commit *groups.CommitRequest,
+) (c statelog.Change, err error) {
 	e, err := m.current(&r)
 	if err != nil {
 		return c, err
@@ -225,8 +241,8 @@ func (m *Machine) AddOffsets(now time.Time, r Request, group string, commit *gro
 	return c, refused
 }
 
-// End ends the open transaction in the state Committed or Aborted, and returns the producer for the next one. A retry succeeds, too. The
-// error may be [ErrNeedsProducerID].
+// End handles EndTxn. outcome is Committed or Aborted. It returns the producer id and epoch for the next transaction.
+// Retrying a successful request succeeds too. The error may be [ErrNeedsProducerID].
 func (m *Machine) End(now time.Time, r Request, outcome State) (c statelog.Change, p Producer, err error) {
 	e := m.ids[r.ID]
 	if planted.Bug("epoch ignored") {
@@ -245,16 +261,16 @@ func (m *Machine) End(now time.Time, r Request, outcome State) (c statelog.Chang
 	switch {
 	case retry && e.state != outcome, !retry && e.state != Ongoing && outcome == Committed:
 		return c, NoProducer, errcode.TransactionState
-	case retry && e.producer.Epoch < exhausted:
+	case retry && e.producer.Epoch < exhaustedEpoch:
 		return c, e.producer, nil
 	case !retry && e.state != Ongoing: // the client cannot know whether one of its requests is still on the way
 		next.started = now.UnixMilli()
 	}
 	next.end(outcome)
 	if r.V2 {
-		next.raiseEpoch()
+		next.bumpEpoch()
 	} else {
-		next.previous = NoProducer // its retry must not take this outcome for its own
+		next.previous = NoProducer // a retry by the previous producer must not mistake this outcome for its own
 	}
 	if err := r.renew(&next); err != nil {
 		return c, NoProducer, err
@@ -263,7 +279,8 @@ func (m *Machine) End(now time.Time, r Request, outcome State) (c statelog.Chang
 	return c, next.producer, nil
 }
 
-// EndsWithoutFreeSpace reports whether an id has an open transaction whose end with this outcome suits [statelog.Leader.Force].
+// EndsWithoutFreeSpace reports whether a transactional id has an open transaction that can end with the given outcome
+// even on a full disk. That is true of an abort, and of a commit without consumer offsets.
 func (m *Machine) EndsWithoutFreeSpace(id string, outcome State) bool {
 	e := m.open[id]
 	return e != nil && (outcome == Aborted || e.offsetBytes == 0)

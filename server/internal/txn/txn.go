@@ -1,8 +1,10 @@
-// Package txn is the machine of transactional ids. It includes the machine of consumer groups, because a commit changes both. It has no
-// goroutines, timers, clock or locks: see package statelog. Its errors are kinds of package fault, unless a comment names others.
+// Package txn is the state machine of the transaction coordinator. It embeds the state machine of package groups,
+// because a commit changes a transaction and consumer offsets atomically. It has no goroutines, timers, clock or locks:
+// its methods take the current time and return the records to append, as package statelog describes. Errors come from
+// package errcode, unless a comment says otherwise.
 //
-// The rules come from Kafka's TransactionCoordinator (KIP-98, KIP-360, KIP-447, KIP-890), without the states in which Kafka writes
-// markers into partitions. docs/internals/transactions.md has the design, and FORMAT.md the records.
+// The rules come from Kafka's TransactionCoordinator (KIP-98, KIP-360, KIP-447, KIP-890), without the states in which
+// Kafka writes markers into partitions. docs/internals/transactions.md has the design, and FORMAT.md the records.
 package txn
 
 import (
@@ -17,7 +19,7 @@ import (
 	"github.com/zue-log/zue/server/internal/limit"
 )
 
-// State is the state of a transactional id. The records have its values.
+// State is the state of a transactional id. Its numeric values are stored in the log.
 type State uint8
 
 // The states. Only an id that is Ongoing has an open transaction.
@@ -33,7 +35,7 @@ func (s State) String() string {
 	return [...]string{"Empty", "Ongoing", "CompleteCommit", "CompleteAbort"}[s]
 }
 
-// Producer is one incarnation of a transactional id.
+// Producer is a producer id with its epoch.
 type Producer struct {
 	ID    int64
 	Epoch int16
@@ -44,53 +46,55 @@ var NoProducer = Producer{-1, -1}
 
 // Config configures a [Machine]. All fields are required.
 type Config struct {
-	// Memory provides the bytes for ids and their open transactions. Each machine needs a new quota.
+	// Memory is the quota for transactional ids and their open transactions. Each state machine needs a new one.
 	Memory *limit.Quota
 	// Retention is how long an id stays after its last change, unless it has an open transaction.
 	Retention time.Duration
-	// Elected is when the node began to lead. No timeout counts from an earlier time.
+	// Elected is when the node became the leader. The timeouts of transactions that began earlier count from then.
 	Elected time.Time
-	// BootstrapID and MayBegin are the methods of the node's catalog.
+	// BootstrapID returns a number that changes only when a new cluster is formed from the log, as in a restore.
 	BootstrapID func() uint64
-	MayBegin    func(producer int64) bool
+	// MayBegin reports whether a producer may begin or extend a transaction, given the limit on aborted transactions.
+	MayBegin func(producer int64) bool
 }
 
-// Machine has all transactional ids, and all groups. It implements [statelog.Machine].
+// Machine holds the state of all transactional ids and groups. It implements [statelog.Machine], and is not safe for
+// concurrent use.
 type Machine struct {
 	*groups.Machine
 
 	config   Config
-	ids      map[string]*entry
-	open     map[string]*entry
-	idle     map[string]*list.List               // by owner: the other entries, in the order of their records
+	ids      map[string]*idState
+	open     map[string]*idState                 // the ids with an open transaction
+	idle     map[string]*list.List               // the other ids by quota owner, least recently changed first
 	pending  map[string]map[string]pendingOffset // by id, and by the key of the offset
 	unstable map[string]int                      // number of pending offsets, by that key
 	next     uint64                              // offset after the last applied record
 	ended    Ended
 }
 
-// entry is a transactional id.
-type entry struct {
+// idState is the in-memory state of a transactional id.
+type idState struct {
 	id string
 	record
-	restored bool          // the record is from a former cluster, so its producer is fenced
+	restored bool          // the record predates a restore or recovery of the cluster, so its producer is fenced
 	deadline time.Time     // of its open transaction; zero until Overdue has seen it
 	idle     *list.Element // nil while it has an open transaction
 }
 
-// New returns a machine without ids.
+// New returns a state machine without transactional ids, which commits consumer offsets to g.
 func New(g *groups.Machine, c Config) *Machine {
 	if planted.Bug("producer survives restore") {
 		c.BootstrapID = func() uint64 { return 0 }
 	}
 	return &Machine{
-		Machine: g, config: c, ids: map[string]*entry{}, open: map[string]*entry{}, idle: map[string]*list.List{},
+		Machine: g, config: c, ids: map[string]*idState{}, open: map[string]*idState{}, idle: map[string]*list.List{},
 		pending: map[string]map[string]pendingOffset{}, unstable: map[string]int{},
 	}
 }
 
-// insert adds an entry, whatever the quota says.
-func (m *Machine) insert(e *entry) {
+// insert adds a transactional id, and charges its memory even if that exceeds the quota.
+func (m *Machine) insert(e *idState) {
 	m.ids[e.id] = e
 	m.config.Memory.Add(e.owner, e.memory(e.id))
 	if e.state == Ongoing {
@@ -103,8 +107,8 @@ func (m *Machine) insert(e *entry) {
 	e.idle = m.idle[e.owner].PushBack(e)
 }
 
-// remove undoes insert.
-func (m *Machine) remove(e *entry) {
+// remove removes a transactional id from memory, and refunds its charge.
+func (m *Machine) remove(e *idState) {
 	delete(m.ids, e.id)
 	delete(m.open, e.id)
 	m.config.Memory.Add(e.owner, -e.memory(e.id))
@@ -117,7 +121,7 @@ func (m *Machine) remove(e *entry) {
 	}
 }
 
-// longestIdle returns the first element of an owner's idle ids, or nil.
+// longestIdle returns the least recently changed of an owner's transactional ids without an open transaction, or nil.
 func (m *Machine) longestIdle(owner string) *list.Element {
 	if m.idle[owner] == nil {
 		return nil
@@ -125,7 +129,8 @@ func (m *Machine) longestIdle(owner string) *list.Element {
 	return m.idle[owner].Front()
 }
 
-// maxAtOnce is the number of records at which a change aborts or expires no further id. They take less than 3 MiB.
+// maxAtOnce is the number of records at which aborting or expiring transactional ids stops, and leaves the rest to the
+// next log entry. That many records take less than 3 MiB.
 const maxAtOnce = 1000
 
 // Overdue returns the ids whose transactions have reached their timeouts, sorted by name.
@@ -134,7 +139,7 @@ func (m *Machine) Overdue(now time.Time) (ids []string) {
 		now = now.Add(-time.Second)
 	}
 	for id, e := range m.open {
-		if e.deadline.IsZero() { // only this one reading of the wall clock counts
+		if e.deadline.IsZero() { // computed only once, so that later jumps of the wall clock have no effect
 			e.deadline = now.Add(e.timeout - min(e.age(now), now.Sub(m.config.Elected)))
 		}
 		if planted.Bug("timeout ignores election") {
@@ -148,7 +153,8 @@ func (m *Machine) Overdue(now time.Time) (ids []string) {
 	return ids
 }
 
-// AbortOverdue aborts transactions that are overdue, and fences their producers. The change suits [statelog.Leader.Force].
+// AbortOverdue aborts transactions that have timed out, and fences their producers. The change has only control
+// records, so [statelog.Leader.Force] can append it even on a full disk.
 func (m *Machine) AbortOverdue(now time.Time) (c statelog.Change) {
 	for _, id := range m.Overdue(now) {
 		if len(c.Control) >= maxAtOnce {
@@ -156,21 +162,22 @@ func (m *Machine) AbortOverdue(now time.Time) (c statelog.Change) {
 		}
 		next := m.ids[id].record
 		next.end(Aborted)
-		next.raiseEpoch()
+		next.bumpEpoch()
 		m.put(&c, now, id, &next)
 		m.ended.Timeouts++
 	}
 	return c
 }
 
-// ExpireIDs deletes ids whose retention has ended. While it returns records, there may be more such ids.
+// ExpireIDs returns tombstones for transactional ids that have been unused for longer than the retention. It limits
+// their number, so the caller must repeat the call until the change is empty.
 func (m *Machine) ExpireIDs(now time.Time) (c statelog.Change) {
 	earliest, latest := m.Clocks(now)
 	for _, owner := range slices.Sorted(maps.Keys(m.idle)) {
 		for at := m.idle[owner].Front(); at != nil && len(c.Control) < maxAtOnce; at = at.Next() {
-			e := at.Value.(*entry)
-			e.changed = min(e.changed, latest) // it was unknown, or came from clocks that were ahead
-			if earliest-e.changed > m.config.Retention.Milliseconds() {
+			e := at.Value.(*idState)
+			e.changedAt = min(e.changedAt, latest) // it was unknown, or came from clocks that were ahead
+			if earliest-e.changedAt > m.config.Retention.Milliseconds() {
 				m.expire(&c, e.id)
 			}
 		}
@@ -183,7 +190,8 @@ type Description struct {
 	ID       string
 	Producer Producer
 	State    State
-	// Started is when its last transaction began, in Unix milliseconds; -1 if the state is Empty. Age is the time since then.
+	// Started is when its last transaction began, in Unix milliseconds; -1 if the state is Empty. Age is the time since
+	// then.
 	Started      int64
 	Age, Timeout time.Duration
 	// Partitions has the numbers of the partitions of its open transaction, in ascending order. Do not modify them.
@@ -192,11 +200,11 @@ type Description struct {
 	WithOffsets bool
 }
 
-func (e *entry) describe(now time.Time) Description {
+func (e *idState) describe(now time.Time) Description {
 	return Description{e.id, e.producer, e.state, e.started, e.age(now), e.timeout, e.partitions, e.withOffsets}
 }
 
-// Transaction describes an id, if it exists.
+// Transaction describes a transactional id, and reports whether it exists.
 func (m *Machine) Transaction(now time.Time, id string) (Description, bool) {
 	e := m.ids[id]
 	if e == nil {
@@ -205,7 +213,7 @@ func (m *Machine) Transaction(now time.Time, id string) (Description, bool) {
 	return e.describe(now), true
 }
 
-// Transactions describes all ids, in no order.
+// Transactions describes all transactional ids, in no particular order.
 func (m *Machine) Transactions(now time.Time) []Description {
 	all := make([]Description, 0, len(m.ids))
 	for _, e := range m.ids {
@@ -214,10 +222,10 @@ func (m *Machine) Transactions(now time.Time) []Description {
 	return all
 }
 
-// Ended counts the transactions that a machine has ended. Aborts includes Timeouts.
+// Ended counts the transactions that have ended since the state machine was loaded. Aborts includes Timeouts.
 type Ended struct{ Commits, Aborts, Timeouts uint64 }
 
-// Stats has the figures of a machine.
+// Stats holds statistics about transactional ids and their transactions.
 type Stats struct {
 	IDs, Open int
 	Memory    int64 // in bytes
@@ -226,7 +234,7 @@ type Stats struct {
 	Oldest Description
 }
 
-// Stats returns the present figures.
+// Stats returns the current statistics about transactions.
 func (m *Machine) Stats(now time.Time) Stats {
 	s := Stats{IDs: len(m.ids), Open: len(m.open), Memory: m.config.Memory.Taken(), Ended: m.ended}
 	for _, e := range m.open {

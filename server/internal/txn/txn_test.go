@@ -16,7 +16,7 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// tests/comparison has the answers to requests. These tests cover what it cannot ask: time, limits, and new leaders.
+// tests/comparison has the responses to requests. These tests cover what it cannot ask: time, limits, and new leaders.
 
 const (
 	memory    = 1 << 20
@@ -78,7 +78,9 @@ func (s *story) add(r Request, partitions ...uint32) error {
 }
 
 func (s *story) addOffset(r Request, next int64) error {
-	commit := &groups.CommitRequest{Sender: groups.Sender{Generation: -1}, Offsets: map[groups.Partition]groups.Offset{{}: {Next: next}}}
+	commit := &groups.CommitRequest{
+		Sender: groups.Sender{Generation: -1}, Offsets: map[groups.Partition]groups.Offset{{}: {Next: next}},
+	}
 	return s.apply(s.AddOffsets(s.now, r, "g", commit))
 }
 
@@ -106,12 +108,13 @@ func TestTimeouts(t *testing.T) {
 func TestTimeoutInTheLastEpoch(t *testing.T) {
 	s := newStory(t)
 	r := s.start("a", "")
-	for r.Producer.Epoch < exhausted-1 {
+	for r.Producer.Epoch < exhaustedEpoch-1 {
 		r.Producer, _ = s.finish(r, Aborted)
 	}
 	require.NoError(t, s.add(r, 1))
 	s.pass(2 * timeout)
-	require.ErrorIs(t, s.add(Request{ID: "a", Producer: Producer{r.Producer.ID, exhausted}}, 1), errcode.ProducerFenced)
+	require.ErrorIs(t, s.add(Request{ID: "a", Producer: Producer{r.Producer.ID, exhaustedEpoch}}, 1),
+		errcode.ProducerFenced)
 	_, err := s.finish(r, Aborted)
 	require.ErrorIs(t, err, ErrNeedsProducerID)
 	for _, r.NewID = range []*int64{new(int64(77)), nil} {
@@ -191,11 +194,12 @@ func TestNewClusterFences(t *testing.T) {
 }
 
 var goldenRecord = record{
-	producer: Producer{7, 2}, previous: Producer{7, 1}, state: Ongoing, timeout: time.Minute, started: 0x100, changed: 0x200, owner: "al",
+	producer: Producer{7, 2}, previous: Producer{7, 1}, state: Ongoing, timeout: time.Minute, started: 0x100, changedAt: 0x200, owner: "al",
 	partitions: []uint32{3, 203}, withOffsets: true, offsetBytes: 0x68,
 }
 
-var goldenOffset = pendingRecord("a", groups.PendingOffset{Key: []byte("k"), Value: []byte("v"), Header: []byte("h")}, 9)
+var goldenOffset = pendingRecord("a",
+	groups.PendingOffset{Key: []byte("k"), Value: []byte("v"), Header: []byte("h")}, 9)
 
 func TestGoldenRecord(t *testing.T) {
 	const want = "0101" + "0000000000000009" + "00000000000000070002" + "00000000000000070001" + "0000ea60" + "0000000000000100" + "0000000000000200" +
@@ -223,7 +227,9 @@ func FuzzApply(f *testing.F) {
 
 func TestRequestWritesOnlyItsOwnOffsets(t *testing.T) {
 	s := newStory(t)
-	r, many := s.start("a", ""), &groups.CommitRequest{Sender: groups.Sender{Generation: -1}, Offsets: map[groups.Partition]groups.Offset{}}
+	r, many := s.start("a", ""), &groups.CommitRequest{
+		Sender: groups.Sender{Generation: -1}, Offsets: map[groups.Partition]groups.Offset{},
+	}
 	for i := range int32(1000) {
 		many.Offsets[groups.Partition{Index: i}] = groups.Offset{}
 	}

@@ -22,11 +22,11 @@ import (
 
 const (
 	jsonType = "application/json"
-	// maxChangeBytes is the length of the longest body, except for appends.
+	// maxChangeBytes limits the size of a request body, except for requests that append records.
 	maxChangeBytes = 64 << 10
 )
 
-// buildAPI returns the routes under /v1: the operations, and their description.
+// buildAPI returns the router for all paths under /v1, including /v1/openapi.json.
 func (s *Server) buildAPI() *http.ServeMux {
 	mux := http.NewServeMux()
 	strictJSON := huma.Format{Marshal: huma.DefaultJSONFormat.Marshal, Unmarshal: recordtext.Decode}
@@ -58,21 +58,31 @@ func (s *Server) buildAPI() *http.ServeMux {
 	return mux
 }
 
-// describeAPI returns a description without operations.
+// describeAPI returns the skeleton of the OpenAPI document, to which the operations are added later.
 func describeAPI() *huma.OpenAPI {
 	return &huma.OpenAPI{
-		Info: &huma.Info{Title: "Zue", Version: "1", Description: "Each node answers all requests. A server without users needs no login."},
+		Info: &huma.Info{
+			Title:       "Zue",
+			Version:     "1",
+			Description: "Every node serves all requests. A server without users requires no authentication.",
+		},
 		Components: &huma.Components{
-			Schemas:         huma.NewMapRegistry("#/components/schemas/", huma.DefaultSchemaNamer),
-			SecuritySchemes: map[string]*huma.SecurityScheme{"password": {Type: "http", Scheme: "basic"}, "token": {Type: "http", Scheme: "bearer"}},
+			Schemas: huma.NewMapRegistry("#/components/schemas/", huma.DefaultSchemaNamer),
+			SecuritySchemes: map[string]*huma.SecurityScheme{
+				"password": {Type: "http", Scheme: "basic"}, "token": {Type: "http", Scheme: "bearer"},
+			},
 		},
 		Security: []map[string][]string{{"password": {}}, {"token": {}}, {}},
 	}
 }
 
-// completeDescription replaces huma's errors by problems. It adds a pattern to base64, because validators ignore contentEncoding.
+// completeDescription finishes the OpenAPI document. It replaces the huma framework's error schemas with Zue's RFC 9457
+// problem schema, and adds a pattern to base64 fields, because validators ignore contentEncoding.
 func completeDescription(d *huma.OpenAPI) {
-	failure := &huma.Response{Description: "A problem (RFC 9457)", Content: map[string]*huma.MediaType{"application/problem+json": {Schema: schemaOf[problem](d)}}}
+	failure := &huma.Response{
+		Description: "A problem (RFC 9457)",
+		Content:     map[string]*huma.MediaType{"application/problem+json": {Schema: schemaOf[problem](d)}},
+	}
 	for _, p := range d.Paths {
 		for _, op := range []*huma.Operation{p.Get, p.Post, p.Patch, p.Delete} {
 			if op != nil {
@@ -96,12 +106,13 @@ func schemaOf[T any](d *huma.OpenAPI) *huma.Schema {
 	return d.Components.Schemas.Schema(reflect.TypeFor[T](), true, "")
 }
 
-// keepViolations turns huma's answer to an invalid request into the failure of its session. Changing huma.NewError instead would affect
-// the other users of huma in a program with zuetest.
-func keepViolations(ctx huma.Context, _ string, answer any) (any, error) {
-	refusal, ok := answer.(*huma.ErrorModel)
+// keepViolations is a huma response transformer that intercepts validation errors and stores them in the session, so
+// that they are sent in Zue's error format. Overriding the global huma.NewError instead would affect other users of
+// huma in a program that embeds the server through zuetest.
+func keepViolations(ctx huma.Context, _ string, body any) (any, error) {
+	refusal, ok := body.(*huma.ErrorModel)
 	if !ok {
-		return answer, nil
+		return body, nil
 	}
 	kind, texts := errcode.InvalidRequest, []string{}
 	if refusal.Status == http.StatusRequestEntityTooLarge {
@@ -117,29 +128,40 @@ func keepViolations(ctx huma.Context, _ string, answer any) (any, error) {
 	return nil, nil
 }
 
-// withBody is the output of an operation that answers with JSON.
+// withBody wraps a handler's result in the form that the huma framework sends as a JSON response body.
 type withBody[T any] struct{ Body T }
 
-// handle adds an operation that answers with JSON. route is its method and path. The tags of In and Out describe it to huma.
-func handle[In, Out any](routes huma.API, route, id, summary string, answer func(*session, *In) (Out, error)) *huma.Operation {
+// handle registers an API endpoint whose result is sent as JSON. route is the method and path, such as "GET
+// /v1/cluster". The huma framework derives validation and OpenAPI schemas from the struct tags of In and Out.
+func handle[In, Out any](
+	routes huma.API, route, id, summary string, handler func(*session, *In) (Out, error),
+) *huma.Operation {
 	return register(routes, route, id, summary, 0, func(x *session, in *In) (*withBody[Out], error) {
-		out, err := answer(x, in)
+		out, err := handler(x, in)
 		return &withBody[Out]{out}, err
 	})
 }
 
-// register adds an operation, and returns its description.
-func register[In, Out any](routes huma.API, route, id, summary string, status int, answer func(*session, *In) (*Out, error)) *huma.Operation {
+// register registers an API endpoint with the huma framework, and returns its OpenAPI description for the caller to
+// amend. An error from handler is stored in the session, which sends the error response.
+func register[In, Out any](
+	routes huma.API, route, id, summary string, status int, handler func(*session, *In) (*Out, error),
+) *huma.Operation {
 	method, path, _ := strings.Cut(route, " ")
 	op := huma.Operation{
-		Method: method, Path: path, OperationID: id, Summary: summary, DefaultStatus: status, MaxBodyBytes: maxChangeBytes,
-		Middlewares: huma.Middlewares{prepare},
+		Method:        method,
+		Path:          path,
+		OperationID:   id,
+		Summary:       summary,
+		DefaultStatus: status,
+		MaxBodyBytes:  maxChangeBytes,
+		Middlewares:   huma.Middlewares{prepare},
 	}
 	var described *huma.Operation
 	routes.OpenAPI().OnAddOperation = []huma.AddOpFunc{func(_ *huma.OpenAPI, op *huma.Operation) { described = op }}
 	huma.Register(routes, op, func(ctx context.Context, in *In) (*Out, error) {
 		x := sessionOf(ctx)
-		out, err := answer(x, in)
+		out, err := handler(x, in)
 		if err != nil {
 			x.failure, out = err, nil
 		}
@@ -148,7 +170,8 @@ func register[In, Out any](routes huma.API, route, id, summary string, status in
 	return described
 }
 
-// prepare adds rules to huma's. A body is JSON whatever its type, because curl -d calls it a form.
+// prepare is a middleware that runs Zue's own request checks before huma's. It also makes huma parse the body as JSON
+// whatever its Content-Type, because curl -d labels every body as a form.
 func prepare(ctx huma.Context, next func(huma.Context)) {
 	x := sessionOf(ctx.Context())
 	x.failure = x.checkInput()
@@ -162,10 +185,11 @@ func prepare(ctx huma.Context, next func(huma.Context)) {
 	next(ctx)
 }
 
-// checkWritable returns a fault if the server refuses all changes.
+// checkWritable returns an error if the HTTP API is read-only.
 func (x *session) checkWritable() error {
 	if x.server.o.ReadOnly {
-		return errcode.New(errcode.ClusterForbidden, "this server allows no changes over HTTP, because it runs with --console read-only")
+		return errcode.New(errcode.ClusterForbidden,
+			"this server allows no changes over HTTP, because it runs with --console read-only")
 	}
 	return nil
 }
@@ -173,12 +197,14 @@ func (x *session) checkWritable() error {
 // staleHeader marks a response from a node that could not confirm that its data is current.
 const staleHeader = "Zue-Stale"
 
-// Consistency is the parameter of the operations that a node answers from its own copy of the log. It is exported for huma.
+// Consistency holds the query parameter "stale" of the endpoints that a node serves from its own copy of the log. It is
+// exported for huma.
 type Consistency struct {
 	Stale bool `query:"stale" doc:"A node that cannot catch up with a leader responds with the data that it has, and with the header Zue-Stale, instead of with status 503."`
 }
 
-// catchUp waits until the node has all acknowledged changes. Without a quorum, it fails unless the client accepts stale data.
+// catchUp waits until this node has every change that the cluster has acknowledged. If the node cannot catch up,
+// catchUp fails or, if the client accepts stale data, marks the response as stale.
 func (x *session) catchUp(wanted Consistency) error {
 	if err := x.caller.CheckMember(); err != nil {
 		return err
@@ -196,7 +222,7 @@ func (x *session) catchUp(wanted Consistency) error {
 	return nil
 }
 
-// optional is a parameter that may be missing.
+// optional is a request parameter whose absence can be told from its zero value.
 type optional[T any] struct {
 	value T
 	set   bool

@@ -21,27 +21,34 @@ import (
 )
 
 type (
+	// newRecord is the JSON form of a record to append.
 	newRecord recordtext.Object
 
+	// newRecords is the request body of POST /v1/topics/{topic}/records.
 	newRecords struct {
 		Records []newRecord `json:"records" minItems:"1" nullable:"false"`
 	}
 
+	// newAppends is the request body of POST /v1/append.
 	newAppends struct {
 		Appends []newAppend `json:"appends" minItems:"1" nullable:"false"`
 	}
 
+	// newAppend holds the records that a request appends to one topic, optionally only if a partition ends at an
+	// expected offset.
 	newAppend struct {
 		Topic          string              `json:"topic" pattern:"^[a-zA-Z0-9._-]{1,249}$" patternDescription:"up to 249 letters, digits, dots, _ and -"`
-		Partition      *recordtext.Integer `json:"partition,omitempty" nullable:"true" minimum:"0" maximum:"65535" doc:"Of all records. By default, each record has its own."`
-		ExpectedOffset *recordtext.Integer `json:"expected_offset,omitempty" nullable:"true" minimum:"0" doc:"The partition must end here. If the topic has several, partition is required."`
+		Partition      *recordtext.Integer `json:"partition,omitempty" nullable:"true" minimum:"0" maximum:"65535" doc:"The partition for all records. By default, it is chosen for each record."`
+		ExpectedOffset *recordtext.Integer `json:"expected_offset,omitempty" nullable:"true" minimum:"0" doc:"Append only if this is the partition's end offset. Requires partition if the topic has more than one."`
 		Records        []newRecord         `json:"records" minItems:"1" nullable:"false"`
 	}
 
+	// appended is the response body of a successful append.
 	appended struct {
 		Offsets []recordPosition `json:"offsets" doc:"For each record, in the order of the request."`
 	}
 
+	// recordPosition says where an appended record was stored.
 	recordPosition struct {
 		Topic     string `json:"topic,omitempty" doc:"Only from /v1/append."`
 		Partition int32  `json:"partition"`
@@ -49,25 +56,36 @@ type (
 	}
 )
 
-// TopicPath is the parameter of the paths of one topic. It is exported for huma.
+// TopicPath holds the {topic} parameter of a URL path. It is exported for huma.
 type TopicPath struct {
 	Topic string `path:"topic" pattern:"^[a-zA-Z0-9._-]{1,249}$" patternDescription:"up to 249 letters, digits, dots, _ and -" example:"default"`
 }
 
-// addAppends adds the operations that append. They decode their bodies themselves, because huma would do that twice.
+// addAppends registers the endpoints that append records. They decode their request bodies themselves, because the huma
+// framework would decode each body twice.
 func addAppends(routes huma.API) {
-	describeBody[newRecords](routes, handle(routes, "POST /v1/topics/{topic}/records", "appendRecords", "Append records to a topic, all or none", appendRecords))
-	describeBody[newAppends](routes, handle(routes, "POST /v1/append", "append", "Append to several topics, all or none, if partitions end where expected", appendAll))
+	op := handle(routes, "POST /v1/topics/{topic}/records", "appendRecords", "Append records to a topic atomically",
+		appendRecords)
+	describeBody[newRecords](routes, op)
+	op = handle(routes, "POST /v1/append", "append",
+		"Append to several topics atomically, optionally at expected offsets", appendAll)
+	describeBody[newAppends](routes, op)
 }
 
+// describeBody documents T as the JSON request body of op in the OpenAPI document.
 func describeBody[T any](routes huma.API, op *huma.Operation) {
-	op.RequestBody = &huma.RequestBody{Required: true, Content: map[string]*huma.MediaType{jsonType: {Schema: schemaOf[T](routes.OpenAPI())}}}
+	op.RequestBody = &huma.RequestBody{
+		Required: true,
+		Content:  map[string]*huma.MediaType{jsonType: {Schema: schemaOf[T](routes.OpenAPI())}},
+	}
 }
 
+// appendRecords handles POST /v1/topics/{topic}/records.
 func appendRecords(x *session, in *TopicPath) (appended, error) {
 	var body newRecords
 	if err := recordtext.Decode(x.body, &body); err != nil {
-		return appended{}, errcode.New(errcode.InvalidRequest, `body: %w; send {"records":[{"value":"..."}]}, or use /v1/append for conditions`, err)
+		return appended{}, errcode.New(errcode.InvalidRequest,
+			`body: %w; send {"records":[{"value":"..."}]}, or use /v1/append for conditions`, err)
 	}
 	offsets, err := x.append([]newAppend{{Topic: in.Topic, Records: body.Records}})
 	for i := range offsets {
@@ -76,10 +94,12 @@ func appendRecords(x *session, in *TopicPath) (appended, error) {
 	return appended{offsets}, err
 }
 
+// appendAll handles POST /v1/append, which appends to several topics atomically.
 func appendAll(x *session, _ *struct{}) (appended, error) {
 	var body newAppends
 	if err := recordtext.Decode(x.body, &body); err != nil {
-		return appended{}, errcode.New(errcode.InvalidRequest, `body: %w; send {"appends":[{"topic":"...","records":[{"value":"..."}]}]}`, err)
+		return appended{}, errcode.New(errcode.InvalidRequest,
+			`body: %w; send {"appends":[{"topic":"...","records":[{"value":"..."}]}]}`, err)
 	}
 	if len(body.Appends) == 0 {
 		return appended{}, errcode.New(errcode.InvalidRequest, `body: "appends" must have an element`)
@@ -88,18 +108,19 @@ func appendAll(x *session, _ *struct{}) (appended, error) {
 	return appended{offsets}, err
 }
 
-// entry collects the records of a request, in one batch for each partition.
+// entry collects the records of one HTTP request into one batch per partition. The batches are appended atomically, as
+// a single log entry.
 type entry struct {
 	batches []broker.Batch
-	records [][]batch.Record // of each batch
-	numbers []uint32         // of the partition of each batch
-	places  []slot           // for each record
+	records [][]batch.Record // records[i] holds the records of batches[i]
+	numbers []uint32         // numbers[i] is the cluster-wide number of the partition of batches[i]
+	slots   []slot           // one for each record, in request order
 }
 
-// slot is the place of a record in an [entry].
+// slot locates a record among the batches of an append request: which batch it is in, and its index in that batch.
 type slot struct{ batch, index int }
 
-// append appends all records or none, and returns their places.
+// append appends the records atomically, and returns the partition and offset of each.
 func (x *session) append(appends []newAppend) ([]recordPosition, error) {
 	e, err := x.newEntry(appends)
 	if err != nil {
@@ -111,7 +132,7 @@ func (x *session) append(appends []newAppend) ([]recordPosition, error) {
 	return e.recordPositions(), nil
 }
 
-// newEntry checks appends, and chooses the partitions of their records.
+// newEntry validates the appends and groups their records into one batch per partition. It does not append them yet.
 func (x *session) newEntry(appends []newAppend) (*entry, error) {
 	if err := x.checkWritable(); err != nil {
 		return nil, err
@@ -133,7 +154,7 @@ func (x *session) newEntry(appends []newAppend) (*entry, error) {
 	return x.collect(appends)
 }
 
-// collect builds the entry for appends from this node's present topics.
+// collect groups the records of appends by partition, using this node's current topic metadata, which may be stale.
 func (x *session) collect(appends []newAppend) (*entry, error) {
 	e, now := new(entry), time.Now().UnixMilli()
 	for i := range appends {
@@ -144,17 +165,19 @@ func (x *session) collect(appends []newAppend) (*entry, error) {
 	return e, nil
 }
 
-// recordPositions returns the places of the records, once the batches have their offsets.
+// recordPositions returns the topic, partition and offset of each record, in request order. The batches must have been
+// appended.
 func (e *entry) recordPositions() []recordPosition {
-	places := make([]recordPosition, len(e.places))
-	for i, p := range e.places {
+	positions := make([]recordPosition, len(e.slots))
+	for i, p := range e.slots {
 		b := &e.batches[p.batch]
-		places[i] = recordPosition{b.To.Topic(), b.To.Index(), b.First + uint64(p.index)}
+		positions[i] = recordPosition{b.To.Topic(), b.To.Index(), b.First + uint64(p.index)}
 	}
-	return places
+	return positions
 }
 
-// check checks the members of an append except for its records, and returns its partition or [recordtext.NoPartition].
+// check validates the fields of a, but not the individual records. It returns the requested partition, or
+// [recordtext.NoPartition].
 func (a *newAppend) check() (partition int, err error) {
 	switch {
 	case !topicName.MatchString(a.Topic):
@@ -169,7 +192,8 @@ func (a *newAppend) check() (partition int, err error) {
 
 var topicName = regexp.MustCompile(`^[a-zA-Z0-9._-]{1,249}$`)
 
-// add adds the records and the condition of an append.
+// add validates a, checks the write permission, and adds each record to the batch of its partition. now is the default
+// timestamp, in Unix milliseconds.
 func (e *entry) add(c *broker.Caller, a *newAppend, now int64) error {
 	partition, err := a.check()
 	if err != nil {
@@ -195,7 +219,9 @@ func (e *entry) add(c *broker.Caller, a *newAppend, now int64) error {
 			return errcode.New(errcode.InvalidRequest, "record %d for %s: %w", i+1, a.Topic, err)
 		case partition != recordtext.NoPartition:
 			if r.Partition != recordtext.NoPartition && r.Partition != partition {
-				return errcode.New(errcode.Contradiction, "record %d for %s names partition %d, but its append is for partition %d", i+1, a.Topic, r.Partition, partition)
+				return errcode.New(errcode.Contradiction,
+					"record %d for %s names partition %d, but its append is for partition %d", i+1, a.Topic,
+					r.Partition, partition)
 			}
 			r.Partition = partition
 		case r.Partition != recordtext.NoPartition:
@@ -208,16 +234,18 @@ func (e *entry) add(c *broker.Caller, a *newAppend, now int64) error {
 		if err != nil {
 			return err
 		}
-		e.places = append(e.places, slot{at, len(e.records[at])})
+		e.slots = append(e.slots, slot{at, len(e.records[at])})
 		e.records[at] = append(e.records[at], r.Record)
 	}
 	return nil
 }
 
-// expect adds the condition that a partition ends at an offset. It returns the partition, which a topic with only one need not name.
+// expect makes the append conditional on the partition's end offset being end. It returns the partition's index, which
+// the client may omit if the topic has only one partition.
 func (e *entry) expect(t broker.Topic, partition int, end uint64) (int, error) {
 	if partition == recordtext.NoPartition && len(t.Partitions) > 1 {
-		return 0, errcode.New(errcode.InvalidPartitions, `"expected_offset" needs "partition", because %s has %s`, t.Name, units.Count(len(t.Partitions), "partition"))
+		return 0, errcode.New(errcode.InvalidPartitions, `"expected_offset" needs "partition", because %s has %s`,
+			t.Name, units.Count(len(t.Partitions), "partition"))
 	}
 	partition = max(partition, 0)
 	at, err := e.batchFor(t, partition)
@@ -225,16 +253,18 @@ func (e *entry) expect(t broker.Topic, partition int, end uint64) (int, error) {
 		return 0, err
 	}
 	if len(e.records[at]) > 0 {
-		return 0, errcode.New(errcode.InvalidPartitions, `only the first append to partition %d of %s can have "expected_offset"`, partition, t.Name)
+		return 0, errcode.New(errcode.InvalidPartitions,
+			`only the first append to partition %d of %s can have "expected_offset"`, partition, t.Name)
 	}
 	e.batches[at].Conditional, e.batches[at].EndOffset = true, end
 	return partition, nil
 }
 
-// batchFor returns the position of a partition's batch, and adds one if necessary.
+// batchFor returns the index in e.batches of the partition's batch, adding an empty batch if there is none.
 func (e *entry) batchFor(t broker.Topic, partition int) (int, error) {
 	if partition >= len(t.Partitions) {
-		return 0, errcode.New(errcode.InvalidPartitions, "partition %d: %s has only the partitions 0 to %d", partition, t.Name, len(t.Partitions)-1)
+		return 0, errcode.New(errcode.InvalidPartitions, "partition %d: %s has only the partitions 0 to %d",
+			partition, t.Name, len(t.Partitions)-1)
 	}
 	if at := slices.Index(e.numbers, t.Partitions[partition]); at >= 0 {
 		return at, nil
@@ -247,7 +277,8 @@ func (e *entry) batchFor(t broker.Topic, partition int) (int, error) {
 	return len(e.batches) - 1, nil
 }
 
-// submit appends the entry, and sets First in its batches.
+// submit appends the batches to the log and waits for the acknowledgement. On success, the field First of each batch
+// holds its base offset.
 func (e *entry) submit(c *broker.Caller) (err error) {
 	if err := e.encode(); err != nil {
 		return err
@@ -265,7 +296,8 @@ func (e *entry) encode() error {
 		size := batch.Size(records, 0)
 		total += size
 		if total > wire.MaxBatchBody {
-			return errcode.New(errcode.TooLarge, "the records of a request can have at most %d bytes in the log", wire.MaxBatchBody)
+			return errcode.New(errcode.TooLarge, "the records of a request can have at most %d bytes in the log",
+				wire.MaxBatchBody)
 		}
 		b := &e.batches[i]
 		b.Body = batch.Append(make([]byte, 0, size), records, 0)
@@ -274,10 +306,11 @@ func (e *entry) encode() error {
 	return nil
 }
 
-// unexpectedEnds returns the error after a condition has failed.
+// unexpectedEnds builds the error for an append whose expected_offset did not match. It lists the expected and actual
+// end offset of each partition that had a condition.
 func (e *entry) unexpectedEnds() error {
 	var ends []partitionEnd
-	detail := "a partition had another end"
+	detail := "a partition did not end at the expected offset"
 	for i := range e.batches {
 		b := &e.batches[i]
 		if !b.Conditional {
@@ -285,7 +318,8 @@ func (e *entry) unexpectedEnds() error {
 		}
 		ends = append(ends, partitionEnd{b.To.Topic(), b.To.Index(), b.EndOffset, b.End})
 		if b.End != b.EndOffset {
-			detail = fmt.Sprintf("partition %d of %s ends at offset %d, not at %d", b.To.Index(), b.To.Topic(), b.End, b.EndOffset)
+			detail = fmt.Sprintf("partition %d of %s ends at offset %d, not at %d", b.To.Index(), b.To.Topic(), b.End,
+				b.EndOffset)
 		}
 	}
 	return &endsError{errcode.New(errcode.NotAtEnd, "%s; nothing was appended", detail), ends}

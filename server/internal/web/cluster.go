@@ -20,25 +20,27 @@ import (
 )
 
 const (
-	// nodeTimeout limits how long a request waits for another node. A new connection with TLS needs several round trips.
+	// nodeTimeout limits how long a request waits for another node. A new connection with TLS needs several round
+	// trips.
 	nodeTimeout = 3 * time.Second
-	// maxNodeBytes bounds the answer of another node.
+	// maxNodeBytes limits the size of another node's response to a status poll.
 	maxNodeBytes = 4 << 20
-	// Approximate memory, in bytes, for a status and for a sample in an answer.
+	// Approximate memory, in bytes, for one node's status and for one chart sample in the response of GET /v1/cluster.
 	statusMemory = 16 << 10
 	sampleMemory = 300
 )
 
-// node is the state of a node, as it tells the others.
+// node is one node's status and recent append statistics. Each node serves its own at /node.json, and GET /v1/cluster
+// collects them.
 type node struct {
 	Node    uint16      `json:"node"`
 	Address string      `json:"address,omitempty"`
-	Error   string      `json:"error,omitempty" doc:"Why the node does not answer. Then it has no status and no samples."`
+	Error   string      `json:"error,omitempty" doc:"Why the node could not be reached. If set, status and samples are missing."`
 	Status  *api.Status `json:"status,omitempty"`
-	Samples []sample    `json:"samples,omitempty" doc:"The appends that it has acknowledged in each 10 s of the last hour."`
+	Samples []sample    `json:"samples,omitempty" doc:"The node's append throughput and latency for each 10 s of the last hour."`
 }
 
-// cluster is the state of all nodes.
+// cluster is the response of GET /v1/cluster: the state of all nodes, as the console shows it.
 type cluster struct {
 	Now      int64    `json:"now" doc:"Unix time in milliseconds."`
 	User     string   `json:"user" doc:"The user of this request. Empty if the server has no users."`
@@ -48,7 +50,7 @@ type cluster struct {
 	Warnings []string `json:"warnings"`
 }
 
-// sinceOf returns the time after which another node wants samples.
+// sinceOf returns the query parameter "since", a Unix time in milliseconds, or 0 if it is missing.
 func sinceOf(r *http.Request) int64 {
 	ms, _ := strconv.ParseInt(r.URL.Query().Get("since"), 10, 64) // without it, all samples
 	return ms
@@ -63,7 +65,7 @@ func status(x *session) (api.Status, error) {
 	return st, err
 }
 
-// node returns the state of this node, with the samples after a time.
+// node returns this node's status, and its append statistics after since (Unix milliseconds).
 func (s *Server) node(x *session, since int64) (node, error) {
 	st, err := status(x)
 	if err != nil {
@@ -72,12 +74,14 @@ func (s *Server) node(x *session, since int64) (node, error) {
 	return node{Node: st.Cluster.Node, Address: st.Cluster.Address, Status: &st, Samples: s.history.after(since)}, nil
 }
 
+// clusterQuery holds the query parameters of GET /v1/cluster.
 type clusterQuery struct {
 	Since int64 `query:"since" doc:"Only samples after this Unix time in milliseconds."`
 }
 
+// describeCluster handles GET /v1/cluster.
 func (s *Server) describeCluster(x *session, q *clusterQuery) (c cluster, err error) {
-	err = s.inTurn(x, func() (err error) {
+	err = s.runThrottled(x, func() (err error) {
 		c.Nodes, err = s.nodes(x, q.Since)
 		return err
 	})
@@ -85,11 +89,11 @@ func (s *Server) describeCluster(x *session, q *clusterQuery) (c cluster, err er
 		return c, err
 	}
 	c.Now, c.User, c.ReadOnly = time.Now().UnixMilli(), x.Identity.Name, s.o.ReadOnly
-	c.judge()
+	c.assessHealth()
 	return c, nil
 }
 
-// nodes asks all nodes for their states, at the same time.
+// nodes polls all nodes concurrently, and returns their states sorted by node id.
 func (s *Server) nodes(x *session, since int64) ([]node, error) {
 	own, err := s.node(x, since)
 	if err != nil {
@@ -106,15 +110,16 @@ func (s *Server) nodes(x *session, since int64) ([]node, error) {
 	}
 	var tasks sync.WaitGroup
 	for i := 1; i < len(all); i++ {
-		tasks.Go(func() { s.ask(x.ctx, &all[i], since) })
+		tasks.Go(func() { s.pollNode(x.ctx, &all[i], since) })
 	}
 	tasks.Wait()
 	slices.SortFunc(all, func(a, b node) int { return int(a.Node) - int(b.Node) })
 	return all, nil
 }
 
-// judge says whether appends are refused. It also collects the urgent problems, the problems of the bucket and of transactions, and the nodes that lag.
-func (c *cluster) judge() {
+// assessHealth derives c.Refusing and c.Warnings from the nodes' statuses. The warnings cover urgent problems, backups,
+// tiered storage, transactions and lagging nodes.
+func (c *cluster) assessHealth() {
 	nodes := make([]health.Node, len(c.Nodes))
 	for i, n := range c.Nodes {
 		nodes[i] = health.Node{ID: n.Node, Status: n.Status}
@@ -130,7 +135,8 @@ func (c *cluster) judge() {
 	}
 }
 
-// refusal returns why a cluster refuses appends, or "". It returns "" if the leader does not answer HTTP, but has followers.
+// refusal returns the reason why the cluster refuses appends, or "" if it accepts them. A leader that did not respond
+// to the status poll is assumed to be working if a follower is connected to it.
 func refusal(c *health.Cluster) string {
 	if c.Leader == nil {
 		follows := func(n health.Node) bool {
@@ -141,8 +147,8 @@ func refusal(c *health.Cluster) string {
 		if slices.ContainsFunc(c.Nodes, follows) {
 			return ""
 		}
-		answering := len(slices.DeleteFunc(slices.Clone(c.Nodes), func(n health.Node) bool { return n.Status == nil }))
-		return fmt.Sprintf("%s; %d of %s can be reached", c.Unready(), answering, units.Count(len(c.Nodes), "node"))
+		reachable := len(slices.DeleteFunc(slices.Clone(c.Nodes), func(n health.Node) bool { return n.Status == nil }))
+		return fmt.Sprintf("%s; %d of %s can be reached", c.Unready(), reachable, units.Count(len(c.Nodes), "node"))
 	}
 	for _, r := range c.Leader.Refusals {
 		if cause, refused := strings.CutPrefix(r.Problem, "appends are refused ("); refused {
@@ -153,8 +159,8 @@ func refusal(c *health.Cluster) string {
 	return c.Unready()
 }
 
-// ask gets the state of another node.
-func (s *Server) ask(ctx context.Context, n *node, since int64) {
+// pollNode fetches the state of node n.Node into n. If that fails, it sets n.Error.
+func (s *Server) pollNode(ctx context.Context, n *node, since int64) {
 	address := n.Address
 	err := s.get(ctx, fmt.Sprintf("http://%s%s?since=%d", s.o.Addresses.Reach(n.Node), nodePath, since), n)
 	if system, ok := errors.AsType[syscall.Errno](err); ok {
@@ -166,13 +172,13 @@ func (s *Server) ask(ctx context.Context, n *node, since int64) {
 	n.Address = address
 }
 
-// get sends a request to another node, and decodes its answer into n.
+// get sends a request to another node, and decodes its response into n.
 func (s *Server) get(ctx context.Context, url string, n *node) error {
 	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
 	select {
-	case s.asking <- struct{}{}:
-		defer func() { <-s.asking }()
+	case s.polls <- struct{}{}:
+		defer func() { <-s.polls }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
@@ -186,13 +192,13 @@ func (s *Server) get(ctx context.Context, url string, n *node) error {
 		r.Header.Set("Authorization", token)
 	}
 	dial := func(_ context.Context, _, address string) (net.Conn, error) { return keys.DialNode(ctx, address) }
-	answer, err := (&http.Transport{DialContext: dial, DisableKeepAlives: true}).RoundTrip(r)
+	resp, err := (&http.Transport{DialContext: dial, DisableKeepAlives: true}).RoundTrip(r)
 	if err != nil {
 		return err
 	}
-	defer answer.Body.Close()
-	if answer.StatusCode != http.StatusOK {
-		return fmt.Errorf("it answers %s", answer.Status)
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return fmt.Errorf("it responded with %s", resp.Status)
 	}
-	return json.NewDecoder(http.MaxBytesReader(nil, answer.Body, maxNodeBytes)).Decode(n)
+	return json.NewDecoder(http.MaxBytesReader(nil, resp.Body, maxNodeBytes)).Decode(n)
 }

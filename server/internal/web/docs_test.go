@@ -19,7 +19,7 @@ import (
 //go:embed metrics.go
 var metricsSource string
 
-const metricsHead = `# Which metrics does a server have?
+const metricsHead = `# Metrics
 
 Each server has these metrics at ` + "`/metrics`, besides the usual `go_*` and `process_*`" + ` of Go programs.
 [Monitoring](../guides/monitoring.md) has the alerts and the dashboard.
@@ -35,7 +35,9 @@ func TestMetricsReferencePage(t *testing.T) {
 	st.Limits, st.Refusals = []api.LimitStatus{{}}, []api.RefusalStatus{{}}
 	st.Bucket = &api.BucketStatus{Uploading: true, NewestBaseBackup: 1}
 	st.groups = map[coordinator.GroupClass]int{{}: 0}
-	st.Cluster = &api.ClusterStatus{Nodes: []api.NodeStatus{{Node: 2}}, Replicas: []api.ReplicaStatus{{Lag: new(uint64)}}}
+	st.Cluster = &api.ClusterStatus{
+		Nodes: []api.NodeStatus{{Node: 2}}, Replicas: []api.ReplicaStatus{{Lag: new(uint64)}},
+	}
 	m := NewMetrics("")
 	m.registry.MustRegister(stateCollector(func() *state { return &st }))
 	families, err := m.registry.Gather()
@@ -49,7 +51,8 @@ func TestMetricsReferencePage(t *testing.T) {
 		for _, l := range f.GetMetric()[0].GetLabel() {
 			labels = append(labels, l.GetName())
 		}
-		page += reference.Row(reference.Code(f.GetName()), strings.ToLower(f.GetType().String()), strings.Join(labels, ", "), f.GetHelp())
+		page += reference.Row(reference.Code(f.GetName()), strings.ToLower(f.GetType().String()),
+			strings.Join(labels, ", "), f.GetHelp())
 	}
 	for _, name := range regexp.MustCompile(`"(zue_\w+)"`).FindAllStringSubmatch(metricsSource, -1) {
 		require.Contains(t, page, "`"+name[1]+"`", "the state in this test must have a value for each metric")

@@ -6,7 +6,7 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// maxCutHeaders is the number of headers in a record that is cut.
+// maxCutHeaders is the number of headers that a record keeps when a read truncates it with the parameter "cut".
 const maxCutHeaders = 20
 
 // sizeOf returns the bytes in the key, the value and the headers of a record.
@@ -18,7 +18,8 @@ func sizeOf(r *batch.Record) int {
 	return size
 }
 
-// cut returns a record with at most n bytes of each key and value, and at most maxCutHeaders headers. Text stays text.
+// cut returns a preview of r, in which each key and value is truncated to n bytes and at most maxCutHeaders headers
+// remain. It never splits a UTF-8 character.
 func cut(r *batch.Record, n int) batch.Record {
 	shorten := func(b []byte) []byte {
 		end := min(n, len(b))

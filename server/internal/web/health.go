@@ -7,16 +7,18 @@ import (
 	"github.com/zue-log/zue/server/internal/broker"
 )
 
-// health answers 200, or 503 if a check has failed: see [broker.Broker.Health]. With ?verbose, and after a failure, it lists
-// the checks. A request for an unknown host gets only the result, because load balancers probe with host names of their own.
+// health returns the handler of /readyz if ready is true, and of /livez otherwise. It responds with 200, or with 503 if
+// a check fails, and lists the checks after a failure or with ?verbose. A request with an unknown Host header is not
+// refused, because load balancers probe with host names of their own, but it gets only the overall result.
 func (s *Server) health(ready bool) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		knownHost := s.checkHost(r) == nil
-		answerChecks(w, r, s.o.Monitor.Health(ready), knownHost)
+		writeChecks(w, r, s.o.Monitor.Health(ready), knownHost)
 	}
 }
 
-func answerChecks(w http.ResponseWriter, r *http.Request, checks []broker.Check, mayList bool) {
+// writeChecks writes the response of a health endpoint. It includes the individual checks only if mayList is true.
+func writeChecks(w http.ResponseWriter, r *http.Request, checks []broker.Check, mayList bool) {
 	text, code, last := "", http.StatusOK, "ok\n"
 	for _, c := range checks {
 		if c.Err != nil {

@@ -12,12 +12,14 @@ import (
 	"github.com/zue-log/zue/internal/program"
 )
 
+// The console's charts show one hour of append statistics, with one sample for each interval.
 const (
 	sampleInterval = 10 * time.Second
 	maxSamples     = int(time.Hour / sampleInterval)
 )
 
-// sample describes the appends during one interval. Latencies are in microseconds, 0 without any appends.
+// sample holds the append throughput and latency during one interval. Latencies are in microseconds, and 0 if there
+// were no appends.
 type sample struct {
 	Time    int64   `json:"time"`    // its end, as Unix time in milliseconds
 	Records float64 `json:"records"` // per second
@@ -26,7 +28,7 @@ type sample struct {
 	P99     float64 `json:"p99"`
 }
 
-// history has the samples of the last hour.
+// history keeps the last hour of append throughput and latency for the console's charts.
 type history struct {
 	mu      sync.Mutex
 	samples []sample // oldest first
@@ -51,7 +53,7 @@ func (h *history) add(s sample) {
 	h.samples = append(h.samples, s)
 }
 
-// after returns the samples after a time.
+// after returns a copy of the samples taken after the Unix time ms, in milliseconds.
 func (h *history) after(ms int64) []sample {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -62,30 +64,38 @@ func (h *history) after(ms int64) []sample {
 	return slices.Clone(h.samples[i:])
 }
 
-// counts are the values of counters at one time.
+// counts is a snapshot of the append metrics. Rates and latencies are computed from the difference of two snapshots.
 type counts struct {
 	records, bytes float64
 	buckets        []*dto.Bucket // of the durations of appends; cumulative
 }
 
+// read returns a snapshot of the append counters and the latency histogram.
 func (m *Metrics) read() counts {
 	value := func(p prometheus.Metric) *dto.Metric {
 		var d dto.Metric
 		_ = p.Write(&d) // never fails for these types
 		return &d
 	}
-	return counts{value(m.records).GetCounter().GetValue(), value(m.bytes).GetCounter().GetValue(), value(m.appends).GetHistogram().GetBucket()}
-}
-
-func newSample(now time.Time, took time.Duration, before, after *counts) sample {
-	return sample{
-		Time: now.UnixMilli(), Records: (after.records - before.records) / took.Seconds(), Bytes: (after.bytes - before.bytes) / took.Seconds(),
-		P50: quantile(0.5, before.buckets, after.buckets), P99: quantile(0.99, before.buckets, after.buckets),
+	return counts{
+		value(m.records).GetCounter().GetValue(),
+		value(m.bytes).GetCounter().GetValue(),
+		value(m.appends).GetHistogram().GetBucket(),
 	}
 }
 
-// quantile estimates a quantile of the durations between two readings, in microseconds. Within a bucket, it assumes that
-// all durations are equally likely.
+// newSample computes throughput and latency from two snapshots of the metrics. took is the time between them.
+func newSample(now time.Time, took time.Duration, before, after *counts) sample {
+	return sample{
+		Time:    now.UnixMilli(),
+		Records: (after.records - before.records) / took.Seconds(),
+		Bytes:   (after.bytes - before.bytes) / took.Seconds(),
+		P50:     quantile(0.5, before.buckets, after.buckets), P99: quantile(0.99, before.buckets, after.buckets),
+	}
+}
+
+// quantile estimates the q-quantile, in microseconds, of the latencies observed between two snapshots of a histogram.
+// It interpolates linearly within a bucket.
 func quantile(q float64, before, after []*dto.Bucket) float64 {
 	count := func(i int) float64 { return float64(after[i].GetCumulativeCount() - before[i].GetCumulativeCount()) }
 	n := len(after)

@@ -11,7 +11,8 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// checkInput refuses a request of which the server would otherwise ignore or misread a part.
+// checkInput rejects a request if the server would otherwise silently ignore or misread part of it, such as a repeated
+// parameter, invalid UTF-8, or a body on a GET request.
 func (x *session) checkInput() error {
 	r := x.request
 	if !utf8.ValidString(r.URL.Path) { // a name reaches the leader as JSON, which would replace these bytes
@@ -34,7 +35,8 @@ func (x *session) checkInput() error {
 	return checkEncoding(r.Header)
 }
 
-// checkQuery checks that each parameter has one value. An empty value is often a variable that a script has failed to set.
+// checkQuery checks that each parameter has one value. An empty value is often a variable that a script has failed to
+// set.
 func checkQuery(raw string) error {
 	if raw == "" {
 		return nil
@@ -58,7 +60,8 @@ func checkQuery(raw string) error {
 func checkEncoding(header http.Header) error {
 	for _, encoding := range header["Content-Encoding"] {
 		if !strings.EqualFold(encoding, "identity") {
-			return errcode.New(unsupportedEncoding, "header Content-Encoding %.50q: send the body uncompressed, without this header", encoding)
+			return errcode.New(unsupportedEncoding,
+				"header Content-Encoding %.50q: send the body uncompressed, without this header", encoding)
 		}
 	}
 	for _, contentType := range header["Content-Type"] {
@@ -78,8 +81,8 @@ func checkEncoding(header http.Header) error {
 	return nil
 }
 
-// structureMemory estimates the bytes that decoding needs for the arrays and objects of a body. The value of a record is only
-// validated, which needs memory for its depth and for the names of its members, but not for each element.
+// structureMemory estimates the bytes of memory needed to decode the arrays and objects in a JSON request body. JSON
+// inside a record's "value" is only validated, so there only the nesting depth and the field names count.
 func structureMemory(body []byte) int {
 	var elements, namesInValues, deepest int
 	depth := 0 // within a value; 0 outside of values
@@ -109,7 +112,7 @@ func structureMemory(body []byte) int {
 	return (elements+deepest)*elementMemory + namesInValues*nameMemory
 }
 
-// precedesValue reports whether JSON ends with the name of the member "value".
+// precedesValue reports whether text, a prefix of a JSON document, ends with the field name "value".
 func precedesValue(text []byte) bool {
 	return bytes.HasSuffix(bytes.TrimRight(text, ": \t\r\n"), []byte(`"value"`))
 }

@@ -16,27 +16,28 @@ import (
 	"github.com/zue-log/zue/server/internal/share"
 )
 
-// metricTopics is the number of topics with metrics of their own: the busiest ones.
+// metricTopics limits the per-topic metrics to this many of the busiest topics.
 const metricTopics = 100
 
 // Metrics count what a server does, for Prometheus and for the charts of the console. The methods may be called
 // concurrently. They take about 20 ns, and allocate nothing.
 type Metrics struct {
-	registry  *prometheus.Registry
-	appends   prometheus.Histogram
-	syncs     prometheus.Histogram
-	records   prometheus.Counter
-	bytes     prometheus.Counter
-	leaders   prometheus.Counter
-	votes     prometheus.Counter
-	responses *prometheus.CounterVec
-	streams   prometheus.Gauge
+	registry      *prometheus.Registry
+	appends       prometheus.Histogram
+	syncs         prometheus.Histogram
+	records       prometheus.Counter
+	bytes         prometheus.Counter
+	leaderChanges prometheus.Counter
+	elections     prometheus.Counter
+	responses     *prometheus.CounterVec
+	streams       prometheus.Gauge
 }
 
-// latencies are the upper bounds of the buckets of durations, in seconds: from 50 µs to 13 s.
+// latencies holds the bucket bounds of the latency histograms, in seconds: from 50 µs to 13 s.
 var latencies = prometheus.ExponentialBuckets(50e-6, 2, 19)
 
-// NewMetrics returns metrics without any state of a server: see [Options].
+// NewMetrics returns a server's counters and histograms, to be passed in [Options]. The gauges that describe the
+// server's current state are added at each scrape.
 func NewMetrics(version string) *Metrics {
 	histogram := func(name, help string) prometheus.Histogram {
 		return prometheus.NewHistogram(prometheus.HistogramOpts{Name: name, Help: help, Buckets: latencies})
@@ -45,26 +46,38 @@ func NewMetrics(version string) *Metrics {
 		return prometheus.NewCounter(prometheus.CounterOpts{Name: name, Help: help})
 	}
 	m := &Metrics{
-		registry:  prometheus.NewRegistry(),
-		appends:   histogram("zue_append_duration_seconds", "Time from the arrival of an append at the leader until it is acknowledged. Appends that share an entry count once."),
-		syncs:     histogram("zue_fsync_duration_seconds", "Time that the disk needs to make appended records durable."),
-		records:   counter("zue_appended_records_total", "Records that this server has acknowledged as the leader."),
-		bytes:     counter("zue_appended_bytes_total", "Size of the batches that this server has acknowledged as the leader."),
-		leaders:   counter("zue_leader_changes_total", "How often this node has seen another leader."),
-		votes:     counter("zue_elections_total", "Elections that this node has started."),
-		responses: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "zue_http_responses_total", Help: "Answers to HTTP requests, by their status."}, []string{"code"}),
-		streams:   prometheus.NewGauge(prometheus.GaugeOpts{Name: "zue_http_streams", Help: "HTTP clients that follow topics."}),
+		registry: prometheus.NewRegistry(),
+		appends: histogram("zue_append_duration_seconds",
+			"Time from the arrival of an append at the leader until it is acknowledged. Appends that share an entry count once."),
+		syncs: histogram("zue_fsync_duration_seconds",
+			"Time that the disk needs to make appended records durable."),
+		records: counter("zue_appended_records_total",
+			"Records that this server has acknowledged as the leader."),
+		bytes: counter("zue_appended_bytes_total",
+			"Size of the batches that this server has acknowledged as the leader."),
+		leaderChanges: counter("zue_leader_changes_total", "Leader changes that this node has observed."),
+		elections:     counter("zue_elections_total", "Elections that this node has started."),
+		responses: prometheus.NewCounterVec(
+			prometheus.CounterOpts{Name: "zue_http_responses_total", Help: "HTTP responses, by status code."},
+			[]string{"code"}),
+		streams: prometheus.NewGauge(prometheus.GaugeOpts{
+			Name: "zue_http_streams",
+			Help: "Open HTTP streams of server-sent events.",
+		}),
 	}
 	m.responses.WithLabelValues("200") // so that the metric exists from the start
-	m.registry.MustRegister(m.appends, m.syncs, m.records, m.bytes, m.leaders, m.votes, m.responses, m.streams,
+	m.registry.MustRegister(m.appends, m.syncs, m.records, m.bytes, m.leaderChanges, m.elections,
+		m.responses, m.streams,
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-			Name: "zue_build_info", Help: "Always 1. The labels have the version, and the commit if it is known.", ConstLabels: prometheus.Labels{"version": version, "commit": program.Commit()},
+			Name:        "zue_build_info",
+			Help:        "Always 1. The labels have the version, and the commit if it is known.",
+			ConstLabels: prometheus.Labels{"version": version, "commit": program.Commit()},
 		}, func() float64 { return 1 }))
 	return m
 }
 
-// Appended counts an acknowledged entry.
+// Appended records an acknowledged append to the log, with its record count, size and latency.
 func (m *Metrics) Appended(records, bytes int, took time.Duration) {
 	m.appends.Observe(took.Seconds())
 	m.records.Add(float64(records))
@@ -75,35 +88,36 @@ func (m *Metrics) Appended(records, bytes int, took time.Duration) {
 func (m *Metrics) Synced(took time.Duration) { m.syncs.Observe(took.Seconds()) }
 
 // LeaderChanged counts a new leader.
-func (m *Metrics) LeaderChanged() { m.leaders.Inc() }
+func (m *Metrics) LeaderChanged() { m.leaderChanges.Inc() }
 
 // Campaigned counts an election that this node has started.
-func (m *Metrics) Campaigned() { m.votes.Inc() }
+func (m *Metrics) Campaigned() { m.elections.Inc() }
 
-func (m *Metrics) answered(status int) { m.responses.WithLabelValues(strconv.Itoa(status)).Inc() }
+// countResponse counts an HTTP response by its status code.
+func (m *Metrics) countResponse(status int) { m.responses.WithLabelValues(strconv.Itoa(status)).Inc() }
 
-// state is the state of a server at a scrape.
+// state is the snapshot of the server from which one Prometheus scrape is served.
 type state struct {
 	broker.Usage
-	limits    *limit.Limits
-	sentBytes uint64
-	showIDs   bool // the caller may see transactional ids
-	// Memory in bytes.
-	requests, members, offsets int64
+	limits                     *limit.Limits
+	sentBytes                  uint64
+	showIDs                    bool  // the caller may see transactional ids
+	requests, members, offsets int64 // bytes of memory used by requests, group members and committed offsets
 	lags                       []coordinator.Lag
 	deadLetters, dropped       []coordinator.GroupCount
 	dropTotals                 map[share.State]uint64
 	groups                     map[coordinator.GroupClass]int
 }
 
-func truth(b bool) float64 {
+// boolValue converts b to a gauge value: 1 or 0.
+func boolValue(b bool) float64 {
 	if b {
 		return 1
 	}
 	return 0
 }
 
-// collectPlain sends the metrics without labels.
+// collectPlain sends all metrics that have no labels to out.
 func (s *state) collectPlain(out chan<- prometheus.Metric) {
 	gauge := func(name, help string, value float64) {
 		out <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, nil), prometheus.GaugeValue, value)
@@ -111,133 +125,235 @@ func (s *state) collectPlain(out chan<- prometheus.Metric) {
 	total := func(name, help string, value float64) {
 		out <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, nil, nil), prometheus.CounterValue, value)
 	}
-	total("zue_failed_authentications_total", "Logins with a wrong name, password or token.", float64(s.Security.FailedAuthentications))
-	gauge("zue_unauthenticated_connections", "Connections before their TLS handshake or login.", float64(s.Security.UnauthenticatedConns))
-	gauge("zue_certificate_expiry_timestamp_seconds", "Unix time at which the first certificate expires, of the node or of a CA; 0 without TLS.", float64(s.Security.FirstExpiry))
-	gauge("zue_log_cut_files", "Files with bytes that were cut from the log after a crash, and not dismissed yet.", float64(len(s.CutFiles)))
+	total("zue_failed_authentications_total", "Authentication attempts with a wrong user name, password or token.",
+		float64(s.Security.FailedAuthentications))
+	gauge("zue_unauthenticated_connections",
+		"Connections that have not finished their TLS handshake or authentication.",
+		float64(s.Security.UnauthenticatedConns))
+	gauge("zue_certificate_expiry_timestamp_seconds",
+		"Earliest expiry of the node's certificate and its CA certificates, as Unix time; 0 without TLS.",
+		float64(s.Security.FirstExpiry))
+	gauge("zue_log_cut_files",
+		"Files that preserve bytes truncated from the log after a crash, and that an operator has not deleted yet.",
+		float64(len(s.CutFiles)))
 	gauge("zue_log_first_offset", "Global offset of the oldest record.", float64(s.FirstOffset))
-	gauge("zue_log_committed_offset", "Global offset after the newest record that readers see.", float64(s.CommittedOffset))
+	gauge("zue_log_committed_offset", "Global offset after the newest record that readers see.",
+		float64(s.CommittedOffset))
 	gauge("zue_log_end_offset", "Global offset after the newest record.", float64(s.EndOffset))
-	gauge("zue_log_segments", "Segment files.", float64(s.Segments))
-	gauge("zue_log_mapped_segments", "Segments that are mapped into memory. At 14,336, reads of others are refused.", float64(s.Log.MappedSegments))
+	gauge("zue_log_segments", "Number of segment files.", float64(s.Segments))
+	gauge("zue_log_mapped_segments",
+		"Segments that are mapped into memory. At 14,336, reads of further segments are refused.",
+		float64(s.Log.MappedSegments))
 	gauge("zue_log_file_bytes", "Size of the segment files.", float64(s.FileBytes))
 	gauge("zue_log_live_bytes", "Size of the batches that readers can read.", float64(s.LiveBytes))
 	gauge("zue_log_dead_bytes", "Size of removed batches that still take disk space.", float64(s.DeadBytes))
-	gauge("zue_erasure_overdue_seconds", "Time since removed records should have left the files, or 0.", s.Erasure.OverdueSeconds)
-	gauge("zue_compaction_slow_topics", "Topics whose records make compaction expensive or impossible, up to 10.", float64(len(s.Erasure.SlowTopics)))
-	gauge("zue_retention_disputed", "1 if this node leads, and keeps data because no majority has confirmed its retention flags.",
-		truth(s.Erasure.RetentionDisputed))
+	gauge("zue_erasure_overdue_seconds", "Time by which the erasure of deleted records from disk is overdue, or 0.",
+		s.Erasure.OverdueSeconds)
+	gauge("zue_compaction_slow_topics", "Topics whose records make compaction expensive or impossible, up to 10.",
+		float64(len(s.Erasure.SlowTopics)))
+	gauge("zue_retention_disputed",
+		"1 if this node is the leader and is not deleting data because no majority has confirmed its retention flags.",
+		boolValue(s.Erasure.RetentionDisputed))
 	gauge("zue_log_queued_bytes", "Appended bytes that wait for the disk.", float64(s.Log.QueuedBytes))
-	gauge("zue_log_failed", "1 if the log takes no more appends until the server is restarted.", truth(s.Failed != ""))
+	gauge("zue_log_failed", "1 if the log takes no more appends until the server is restarted.",
+		boolValue(s.Failed != ""))
 	gauge("zue_disk_free_bytes", "Free space on the disk of the log.", float64(s.Host.FreeBytes))
 	gauge("zue_disk_size_bytes", "Size of the disk of the log.", float64(s.Host.DiskBytes))
-	gauge("zue_disk_reserve_bytes", "Free space below which the disk has no room for records.", float64(s.Host.ReserveBytes))
-	total("zue_cold_read_bytes_total", "Bytes that reads of records did not find in the page cache.", float64(s.Log.LoadedBytes))
-	total("zue_cold_read_seconds_total", "Time for which these reads waited for the disk.", s.Log.LoadTime.Seconds())
+	gauge("zue_disk_reserve_bytes", "Free disk space below which the server refuses new records.",
+		float64(s.Host.ReserveBytes))
+	total("zue_cold_read_bytes_total", "Bytes that reads of records did not find in the page cache.",
+		float64(s.Log.LoadedBytes))
+	total("zue_cold_read_seconds_total", "Time spent waiting for the disk by reads that missed the page cache.",
+		s.Log.LoadTime.Seconds())
 	total("zue_damaged_reads_total", "Reads that found damage.", float64(s.Log.Corruptions))
-	total("zue_repaired_entries_total", "Damaged entries that were replaced with the copies of other nodes.", float64(s.Log.Repaired))
-	total("zue_refused_batches_total", "Batches that were refused because of their contents. The log has the reasons.", float64(s.RefusedBatches))
-	total("zue_sent_bytes_total", "Bytes of all answers to clients.", float64(s.sentBytes))
-	total("zue_sent_records_total", "Records in all answers to clients.", float64(s.SentRecords))
-	gauge("zue_request_memory_bytes", "Memory for large requests and answers. When the limit is reached, they wait.", float64(s.requests))
-	gauge("zue_request_memory_limit_bytes", "Limit of the memory for large requests and answers.", float64(s.limits.Plan.Requests))
-	gauge("zue_append_memory_bytes", "Memory for appends in flight. When the limit is reached, clients wait.", float64(s.limits.Appends.Taken()))
-	gauge("zue_append_memory_limit_bytes", "Limit of the memory for appends in flight.", float64(s.limits.Plan.Appends))
-	gauge("zue_group_memory_bytes", "Memory for the members of consumer groups, on the leader.", float64(s.members))
-	gauge("zue_group_memory_limit_bytes", "Limit of the memory for members. One user gets three quarters of it.", float64(s.limits.Plan.Members))
-	gauge("zue_offset_memory_bytes", "Memory for committed offsets, on the leader.", float64(s.offsets))
-	gauge("zue_offset_memory_limit_bytes", "Limit of the memory for offsets. One user gets three quarters of it.", float64(s.limits.Plan.Offsets))
-	gauge("zue_fetch_session_memory_bytes", "Memory for the fetch sessions of Kafka's clients, and for waiting HTTP reads.", float64(s.limits.Sessions.Taken()))
-	gauge("zue_fetch_session_memory_limit_bytes", "Limit of the memory for fetch sessions.", float64(s.limits.Plan.Sessions))
+	total("zue_repaired_entries_total", "Damaged entries that were replaced with the copies of other nodes.",
+		float64(s.Log.Repaired))
+	total("zue_refused_batches_total",
+		"Batches that were refused because of their contents. The server's log messages give the reasons.",
+		float64(s.RefusedBatches))
+	total("zue_sent_bytes_total", "Bytes of all responses to clients.", float64(s.sentBytes))
+	total("zue_sent_records_total", "Records in all responses to clients.", float64(s.SentRecords))
+	gauge("zue_request_memory_bytes",
+		"Memory used by large requests and responses. When the limit is reached, they wait.", float64(s.requests))
+	gauge("zue_request_memory_limit_bytes", "Memory limit for large requests and responses.",
+		float64(s.limits.Plan.Requests))
+	gauge("zue_append_memory_bytes", "Memory used by appends in flight. When the limit is reached, clients wait.",
+		float64(s.limits.Appends.Taken()))
+	gauge("zue_append_memory_limit_bytes", "Memory limit for appends in flight.", float64(s.limits.Plan.Appends))
+	gauge("zue_group_memory_bytes", "Memory used by the members of consumer groups, on the leader.", float64(s.members))
+	gauge("zue_group_memory_limit_bytes",
+		"Memory limit for members. A single user can take at most three quarters of it.",
+		float64(s.limits.Plan.Members))
+	gauge("zue_offset_memory_bytes", "Memory used by committed offsets, on the leader.", float64(s.offsets))
+	gauge("zue_offset_memory_limit_bytes",
+		"Memory limit for offsets. A single user can take at most three quarters of it.",
+		float64(s.limits.Plan.Offsets))
+	gauge("zue_fetch_session_memory_bytes",
+		"Memory used by the fetch sessions of Kafka's clients, and for waiting HTTP reads.",
+		float64(s.limits.Sessions.Taken()))
+	gauge("zue_fetch_session_memory_limit_bytes", "Memory limit for fetch sessions.", float64(s.limits.Plan.Sessions))
 	gauge("zue_transactional_ids", "Transactional ids, on the leader.", float64(s.Transactions.IDs))
 	gauge("zue_open_transactions", "Open transactions, on the leader.", float64(s.Transactions.Open))
-	gauge("zue_transaction_memory_bytes", "Memory for transactional ids and their transactions, on the leader.", float64(s.Transactions.MemoryBytes))
-	gauge("zue_transaction_memory_limit_bytes", "Limit of the memory for transactional ids.", float64(s.limits.Plan.Transactions))
-	total("zue_transaction_commits_total", "Transactions that this leader has committed.", float64(s.Transactions.Commits))
-	total("zue_transaction_aborts_total", "Transactions that this leader has aborted, also at their timeout.", float64(s.Transactions.Aborts))
-	total("zue_transaction_timeouts_total", "Transactions that this leader has aborted at their timeout.", float64(s.Transactions.Timeouts))
-	gauge("zue_aborted_ranges", "Aborted transactions whose records a member may still have.", float64(s.Transactions.AbortedRanges))
-	gauge("zue_aborted_ranges_limit", "Limit of the aborted ranges.", float64(s.Transactions.MaxAbortedRanges))
+	gauge("zue_transaction_memory_bytes", "Memory used by transactional ids and their transactions, on the leader.",
+		float64(s.Transactions.MemoryBytes))
+	gauge("zue_transaction_memory_limit_bytes", "Memory limit for transactional ids.",
+		float64(s.limits.Plan.Transactions))
+	total("zue_transaction_commits_total", "Transactions that this leader has committed.",
+		float64(s.Transactions.Commits))
+	total("zue_transaction_aborts_total",
+		"Transactions that this leader has aborted, including those that timed out.", float64(s.Transactions.Aborts))
+	total("zue_transaction_timeouts_total", "Transactions that this leader has aborted because they timed out.",
+		float64(s.Transactions.Timeouts))
+	gauge("zue_aborted_ranges", "Aborted transactions whose records may still be on some node's disk.",
+		float64(s.Transactions.AbortedRanges))
+	gauge("zue_aborted_ranges_limit", "Maximum value of zue_aborted_ranges.", float64(s.Transactions.MaxAbortedRanges))
 	gauge("zue_backups", "Backups in progress.", float64(s.Backups))
-	gauge("zue_backups_limit", "Limit of the backups in progress.", broker.MaxBackups)
+	gauge("zue_backups_limit", "Maximum number of backups in progress.", broker.MaxBackups)
 	gauge("zue_connections", "Client connections.", float64(s.Connections))
-	gauge("zue_connections_limit", "Limit of the client connections.", float64(s.MaxConnections))
-	gauge("zue_topics", "Topics.", float64(s.Topics.Count))
+	gauge("zue_connections_limit", "Maximum number of client connections.", float64(s.MaxConnections))
+	gauge("zue_topics", "Number of topics.", float64(s.Topics.Count))
 	gauge("zue_topics_importing", "Topics that are being imported, and refuse producers.", float64(s.Topics.Importing))
 	gauge("zue_partitions", "Partitions of all topics.", float64(s.Topics.Partitions))
-	gauge("zue_partitions_limit", "Limit of the partitions of all topics.", float64(s.Topics.MaxPartitions))
+	gauge("zue_partitions_limit", "Maximum number of partitions of all topics.", float64(s.Topics.MaxPartitions))
 	gauge("zue_format_level", "Format level of the cluster.", float64(s.FormatLevel))
-	gauge("zue_is_leader", "1 if this server leads.", truth(s.Role == api.RoleLeader || s.Role == api.RoleAlone))
-	gauge("zue_has_leader", "1 if this server knows which node leads.", truth(s.Cluster.Leader != 0))
-	total("zue_failed_repairs_total", "Repairs that this node has given up, until it finds the damage again.", float64(s.Cluster.FailedRepairs))
-	gauge("zue_damaged_ranges", "Damaged places in the log that are not repaired yet.", float64(s.Cluster.Damaged))
+	gauge("zue_is_leader", "1 if this server is the leader.",
+		boolValue(s.Role == api.RoleLeader || s.Role == api.RoleAlone))
+	gauge("zue_has_leader", "1 if this server knows which node is the leader.", boolValue(s.Cluster.Leader != 0))
+	total("zue_failed_repairs_total",
+		"Repairs that this node has abandoned. It tries again when it next finds the damage.",
+		float64(s.Cluster.FailedRepairs))
+	gauge("zue_damaged_ranges", "Damaged ranges in the log that are not repaired yet.", float64(s.Cluster.Damaged))
 	b := s.Bucket
 	if b == nil {
 		return
 	}
-	gauge("zue_bucket_interval_seconds", "The server's --bucket-interval. Only servers with --bucket have the metrics of the bucket.", b.IntervalSeconds)
+	gauge("zue_bucket_interval_seconds",
+		"The server's --bucket-interval. Only servers with --bucket have the metrics of the bucket.",
+		b.IntervalSeconds)
 	total("zue_bucket_sent_bytes_total", "Bytes that this server has uploaded to the bucket.", float64(b.SentBytes))
-	total("zue_bucket_failures_total", "Failed attempts to upload to the bucket, or to delete its old objects.", float64(b.Failures))
-	total("zue_bucket_scrubbed_bytes_total", "Bytes of the bucket that this server has read in order to find damage.", float64(b.ScrubbedBytes))
-	gauge("zue_bucket_differs", "1 if this node does not see the cluster's bucket, or leads nodes of which no majority does.", truth(b.Differs))
+	total("zue_bucket_failures_total", "Failed attempts to upload to the bucket, or to delete its old objects.",
+		float64(b.Failures))
+	total("zue_bucket_scrubbed_bytes_total", "Bytes of the bucket that this server has read in order to find damage.",
+		float64(b.ScrubbedBytes))
+	gauge("zue_bucket_differs",
+		"1 if this node does not see the cluster's bucket or, on the leader, if no majority of the nodes sees it.",
+		boolValue(b.Differs))
 	gauge("zue_tier_kept_objects", "Tiered objects that readers or restores need.", float64(b.Tier.KeptObjects))
 	gauge("zue_tier_max_objects", "The number of kept objects at which tiering stops.", float64(b.Tier.MaxObjects))
 	gauge("zue_tier_objects", "Objects in the bucket that have the records of tiered topics.", float64(b.Tier.Objects))
 	gauge("zue_tier_bytes", "Size of the tiered objects.", float64(b.Tier.Bytes))
-	total("zue_tier_read_bytes_total", "Bytes of tiered objects that this server has downloaded for readers.", float64(b.Tier.ReadBytes))
+	total("zue_tier_read_bytes_total", "Bytes of tiered objects that this server has downloaded for readers.",
+		float64(b.Tier.ReadBytes))
 	total("zue_tier_read_failures_total", "Failed downloads of tiered records.", float64(b.Tier.ReadFailures))
 	if !b.Uploading { // a lag of 0 would look healthy
 		return
 	}
-	gauge("zue_bucket_lag_seconds", "Age of the oldest acknowledged change that a restore would lack, or 0; only on the leader. It counts at most from the election.", b.LagSeconds)
-	gauge("zue_bucket_failing", "1 if the last attempt to upload or to delete has failed; only on the leader.", truth(b.Problem != ""))
-	gauge("zue_bucket_refused", "1 if the leader uploads nothing, because it is the wrong bucket or another server uses it; only on the leader.", truth(b.Refused))
-	gauge("zue_bucket_needs_base_backup", "1 if the lag ends only when a new base is complete; only on the leader.", truth(b.NeedsBaseBackup))
-	gauge("zue_bucket_damaged", "1 if the last listing of the bucket, or the scrub, has shown a missing or damaged object; only on the leader.", truth(b.Damage != ""))
-	gauge("zue_tier_backlog_bytes", "Bytes that have outlived their local retention, and are not in an object yet; only on the leader.", float64(b.Tier.BacklogBytes))
-	gauge("zue_tier_lag_seconds", "How long a partition has had an upload due, without a break; only on the leader.", b.Tier.LagSeconds)
-	gauge("zue_tier_failing", "1 if the last attempt to upload, copy or delete tiered objects has failed; only on the leader.", truth(b.Tier.Problem != ""))
-	gauge("zue_tier_copying_objects", "Objects that are left to copy from a former bucket; only on the leader.", float64(b.Tier.Copying))
-	gauge("zue_tier_missing_objects", "Tiered objects that are missing or damaged; only on the leader.", float64(b.Tier.Missing))
+	gauge("zue_bucket_lag_seconds",
+		"Age of the oldest acknowledged change that is not backed up yet, or 0; only on the leader. It never exceeds the time since the election.",
+		b.LagSeconds)
+	gauge("zue_bucket_failing", "1 if the last attempt to upload or to delete has failed; only on the leader.",
+		boolValue(b.Problem != ""))
+	gauge("zue_bucket_refused",
+		"1 if the leader uploads nothing, because it is the wrong bucket or another server uses it; only on the leader.",
+		boolValue(b.Refused))
+	gauge("zue_bucket_needs_base_backup",
+		"1 if the backup cannot catch up until a new base backup is complete; only on the leader.",
+		boolValue(b.NeedsBaseBackup))
+	gauge("zue_bucket_damaged",
+		"1 if the last listing of the bucket, or the scrub, has shown a missing or damaged object; only on the leader.",
+		boolValue(b.Damage != ""))
+	gauge("zue_tier_backlog_bytes",
+		"Bytes that are past their local retention but not uploaded yet; only on the leader.",
+		float64(b.Tier.BacklogBytes))
+	gauge("zue_tier_lag_seconds",
+		"How long a partition has continuously had records due for upload to tiered storage; only on the leader.",
+		b.Tier.LagSeconds)
+	gauge("zue_tier_failing",
+		"1 if the last attempt to upload, copy or delete tiered objects has failed; only on the leader.",
+		boolValue(b.Tier.Problem != ""))
+	gauge("zue_tier_copying_objects", "Objects that are left to copy from a former bucket; only on the leader.",
+		float64(b.Tier.Copying))
+	gauge("zue_tier_missing_objects", "Tiered objects that are missing or damaged; only on the leader.",
+		float64(b.Tier.Missing))
 	if b.NewestBaseBackup != 0 {
-		gauge("zue_bucket_newest_base_backup_timestamp_seconds", "Unix time of the newest base; only on a leader that knows a base.", float64(b.NewestBaseBackup)/1000)
-		gauge("zue_bucket_stored_bytes", "Size of the bucket's objects; only on a leader that knows a base.", float64(b.StoredBytes))
+		gauge("zue_bucket_newest_base_backup_timestamp_seconds",
+			"Unix time of the newest base backup; only on a leader that knows of a base backup.",
+			float64(b.NewestBaseBackup)/1000)
+		gauge("zue_bucket_stored_bytes",
+			"Size of the bucket's objects; only on a leader that knows of a base backup.", float64(b.StoredBytes))
 	}
 }
 
 // Metrics with labels.
 var (
-	replicaLag     = prometheus.NewDesc("zue_replica_lag_records", "Records that a replica lacks, as the leader knows it.", []string{"replica"}, nil)
-	replicaInSync  = prometheus.NewDesc("zue_replica_in_sync", "1 if a replica is in sync, as the leader knows it.", []string{"replica"}, nil)
-	replicaContact = prometheus.NewDesc("zue_replica_last_contact_seconds", "Time since the leader has heard from a replica.", []string{"replica"}, nil)
-	nodeConnected  = prometheus.NewDesc("zue_node_connected", "1 if this node is connected to another one.", []string{"peer"}, nil)
-	topicRecords   = prometheus.NewDesc("zue_topic_records_total", "Records that were appended to a topic; only for the busiest topics.", []string{"topic"}, nil)
-	topicSize      = prometheus.NewDesc("zue_topic_size_bytes", "Size of a topic's readable batches, also the tiered ones; only for the busiest topics.", []string{"topic"}, nil)
-	topicBytes     = prometheus.NewDesc("zue_topic_bytes_total", "Size of the batches that were appended to a topic; only for the busiest topics.", []string{"topic"}, nil)
-	groupLag       = prometheus.NewDesc("zue_group_lag_records", "Records of a topic that a group has not committed, or a share group's backlog, as the leader knows it; only for the groups with the largest lag.", []string{"group", "topic"}, nil)
-	partitionLag   = prometheus.NewDesc("zue_group_partition_lag_records", "Like zue_group_lag_records, for the partitions with the largest lag.", []string{"group", "topic", "partition"}, nil)
-	groupPosition  = prometheus.NewDesc("zue_group_position_records", "Sum of a group's offsets in a topic that has zue_group_lag_records; for a share group, the offsets that are done. It changes when the group makes progress.", []string{"group", "topic"}, nil)
-	queueAge       = prometheus.NewDesc("zue_queue_oldest_record_age_seconds", "Age of the oldest record that a share group has not finished, by its timestamp, or 0; only of the partitions in zue_group_partition_lag_records.", []string{"group", "topic"}, nil)
-	deadLetters    = prometheus.NewDesc("zue_queue_unwritten_dead_letters", "Records of a share group that wait for their dead letters; only for the 200 groups with the most, and not if it is 0.", []string{"group"}, nil)
-	droppedJobs    = prometheus.NewDesc("zue_queue_unresolved_dropped_records", "Records that a share group has dropped, and that were neither redriven nor forgotten since; only for the 200 groups with the most, and not if it is 0.", []string{"group"}, nil)
-	dropTotal      = prometheus.NewDesc("zue_queue_dropped_records_total", "Records that share groups have given up without a dead letter while this node has led. The reason is rejected, exhausted or expired.", []string{"reason"}, nil)
-	groupMembers   = prometheus.NewDesc("zue_group_members", "Members of a group that has zue_group_lag_records.", []string{"group"}, nil)
-	groupCount     = prometheus.NewDesc("zue_groups", "Groups of a type in a state, on the leader.", []string{"type", "state"}, nil)
-	transactionAge = prometheus.NewDesc("zue_oldest_transaction_age_seconds", "Age of the oldest open transaction on the leader, or 0. After 15 minutes, the label names it.", []string{"transactional_id"}, nil)
-	refusing       = prometheus.NewDesc("zue_refusing_appends", "1 while the next append would fail for a reason that is not the client's, or appends have just failed for it.", []string{"reason"}, nil)
-	failedAppends  = prometheus.NewDesc("zue_failed_appends_total", "Appends that were refused or have failed for a reason that is not the client's.", []string{"reason"}, nil)
-	limitReached   = prometheus.NewDesc("zue_limit_reached_total", "How often a limit has refused or delayed a client; the limit \"panic\" counts panics in requests.", []string{"limit"}, nil)
+	replicaLag = prometheus.NewDesc("zue_replica_lag_records",
+		"Records by which a replica is behind, as the leader knows it.", []string{"replica"}, nil)
+	replicaInSync = prometheus.NewDesc("zue_replica_in_sync", "1 if a replica is in sync, as the leader knows it.",
+		[]string{"replica"}, nil)
+	replicaContact = prometheus.NewDesc("zue_replica_last_contact_seconds",
+		"Time since the leader has heard from a replica.", []string{"replica"}, nil)
+	nodeConnected = prometheus.NewDesc("zue_node_connected", "1 if this node is connected to the peer.",
+		[]string{"peer"}, nil)
+	topicRecords = prometheus.NewDesc("zue_topic_records_total",
+		"Records that were appended to a topic; only for the busiest topics.", []string{"topic"}, nil)
+	topicSize = prometheus.NewDesc("zue_topic_size_bytes",
+		"Size of a topic's readable batches, also the tiered ones; only for the busiest topics.", []string{"topic"},
+		nil)
+	topicBytes = prometheus.NewDesc("zue_topic_bytes_total",
+		"Size of the batches that were appended to a topic; only for the busiest topics.", []string{"topic"}, nil)
+	groupLag = prometheus.NewDesc("zue_group_lag_records",
+		"Consumer lag of a group in a topic, or a share group's backlog, as the leader knows it; only for the groups with the largest lag.",
+		[]string{"group", "topic"}, nil)
+	partitionLag = prometheus.NewDesc("zue_group_partition_lag_records",
+		"Like zue_group_lag_records, for the partitions with the largest lag.",
+		[]string{"group", "topic", "partition"}, nil)
+	groupPosition = prometheus.NewDesc("zue_group_position_records",
+		"Sum of a group's committed offsets in a topic, or of a share group's finished offsets. It changes when the group makes progress; only for the groups in zue_group_lag_records.",
+		[]string{"group", "topic"}, nil)
+	queueAge = prometheus.NewDesc("zue_queue_oldest_record_age_seconds",
+		"Age of the oldest record that a share group has not finished, by its timestamp, or 0; only of the partitions in zue_group_partition_lag_records.",
+		[]string{"group", "topic"}, nil)
+	deadLetters = prometheus.NewDesc("zue_queue_unwritten_dead_letters",
+		"Failed records of a share group that are waiting to be written to its dead-letter topic; only for the 200 groups with the most, and not if it is 0.",
+		[]string{"group"}, nil)
+	droppedJobs = prometheus.NewDesc("zue_queue_unresolved_dropped_records",
+		"Records that a share group has dropped, and that were neither redriven nor forgotten since; only for the 200 groups with the most, and not if it is 0.",
+		[]string{"group"}, nil)
+	dropTotal = prometheus.NewDesc("zue_queue_dropped_records_total",
+		"Records that share groups have given up without a dead letter while this node was the leader. The reason is rejected, exhausted or expired.",
+		[]string{"reason"}, nil)
+	groupMembers = prometheus.NewDesc("zue_group_members",
+		"Members of a group; only for the groups in zue_group_lag_records.", []string{"group"}, nil)
+	groupCount = prometheus.NewDesc("zue_groups", "Number of groups by type and state, on the leader.",
+		[]string{"type", "state"}, nil)
+	transactionAge = prometheus.NewDesc("zue_oldest_transaction_age_seconds",
+		"Age of the oldest open transaction on the leader, or 0. After 15 minutes, the label contains its transactional id.",
+		[]string{"transactional_id"}, nil)
+	refusing = prometheus.NewDesc("zue_refusing_appends",
+		"1 if the next append would fail, or appends have just failed, for this server-side reason.",
+		[]string{"reason"}, nil)
+	failedAppends = prometheus.NewDesc("zue_failed_appends_total",
+		"Appends that were refused or have failed for a server-side reason.", []string{"reason"}, nil)
+	limitReached = prometheus.NewDesc("zue_limit_reached_total",
+		"How often a limit has refused or delayed a client; the limit \"panic\" counts panics in requests.",
+		[]string{"limit"}, nil)
 )
 
-// stateCollector implements prometheus.Collector.
+// stateCollector is a prometheus.Collector that calls the function at each scrape to get a snapshot of the server.
 type stateCollector func() *state
 
 // Describe implements prometheus.Collector. Without descriptions, the registry checks the metrics only at a scrape.
 func (stateCollector) Describe(chan<- *prometheus.Desc) {}
 
-// state returns the present state of the server.
+// state takes a snapshot of the server for a Prometheus scrape. showIDs allows transactional ids to appear in labels.
 func (s *Server) state(showIDs bool) *state {
-	st := &state{Usage: s.o.Monitor.Usage(metricTopics), limits: s.o.Limits, sentBytes: s.o.SentBytes(), lags: s.o.Groups.Lags(), showIDs: showIDs}
+	st := &state{
+		Usage:     s.o.Monitor.Usage(metricTopics),
+		limits:    s.o.Limits,
+		sentBytes: s.o.SentBytes(),
+		lags:      s.o.Groups.Lags(),
+		showIDs:   showIDs,
+	}
 	st.requests, _ = s.o.Limits.Requests.Usage()
 	st.groups = s.o.Groups.CountGroups()
 	st.deadLetters = coordinator.LargestCounts(s.o.Groups.UnwrittenDeadLetters())
@@ -247,8 +363,9 @@ func (s *Server) state(showIDs bool) *state {
 	return st
 }
 
-// oldestTransaction returns the age of the oldest open transaction, and its label. Only a long transaction has a label, because
-// each label starts a time series, and Flink takes a new id for each transaction.
+// oldestTransaction returns the age of the oldest open transaction, and the transactional id to use as its metric
+// label. The id is empty unless the transaction is long-running, because each label value starts a new time series, and
+// Flink uses a new id for each transaction.
 func (s *state) oldestTransaction() (seconds float64, id string) {
 	t := s.Transactions.Oldest
 	switch {
@@ -271,7 +388,7 @@ func (c stateCollector) Collect(out chan<- prometheus.Metric) {
 		send(limitReached, prometheus.CounterValue, float64(l.Count), l.Name)
 	}
 	for _, r := range s.Refusals {
-		send(refusing, prometheus.GaugeValue, truth(r.Problem != ""), r.Reason)
+		send(refusing, prometheus.GaugeValue, boolValue(r.Problem != ""), r.Reason)
 		send(failedAppends, prometheus.CounterValue, float64(r.Count), r.Reason)
 	}
 	age, id := s.oldestTransaction()
@@ -309,12 +426,12 @@ func (c stateCollector) Collect(out chan<- prometheus.Metric) {
 		if r.Lag != nil {
 			send(replicaLag, prometheus.GaugeValue, float64(*r.Lag), name)
 		}
-		send(replicaInSync, prometheus.GaugeValue, truth(r.InSync), name)
+		send(replicaInSync, prometheus.GaugeValue, boolValue(r.InSync), name)
 		send(replicaContact, prometheus.GaugeValue, float64(r.LastContactMillis)/1000, name)
 	}
 	for _, n := range s.Cluster.Nodes {
 		if n.Node != s.Cluster.Node {
-			send(nodeConnected, prometheus.GaugeValue, truth(n.Connected), strconv.Itoa(int(n.Node)))
+			send(nodeConnected, prometheus.GaugeValue, boolValue(n.Connected), strconv.Itoa(int(n.Node)))
 		}
 	}
 	for _, l := range s.Busiest {

@@ -20,10 +20,11 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// staleParameter is the name of [Consistency.Stale] in a query.
+// staleParameter is the query parameter with which a client accepts stale data from a node that cannot reach a leader.
 const staleParameter = "stale"
 
-// route serves an operation of the broker's table. It collects the argument from the path, and from the query or the body.
+// route is the HTTP handler of one administrative operation, such as creating a topic. It assembles the operation's
+// JSON argument from the URL path and from the query or the body.
 type route struct {
 	*broker.Operation
 	method, path string
@@ -36,6 +37,7 @@ func routeOf(op *broker.Operation) route {
 
 func (r route) hasBody() bool { return r.method == http.MethodPost || r.method == http.MethodPatch }
 
+// inPath reports whether the named field of the operation's argument is a wildcard in the URL path.
 func (r route) inPath(member string) bool { return strings.Contains(r.path, "{"+member+"}") }
 
 // readsOwnCopy reports whether the result comes from this node's copy of the log, which may lag.
@@ -43,11 +45,11 @@ func (r route) readsOwnCopy() bool { return !r.Changes() && !r.OnLeader && !r.Ab
 
 func (r route) hasResult() bool { return r.Result != reflect.TypeFor[api.None]() }
 
-// alias returns the query parameter that can stand for a member in the path, or "". Names such as ".." need one, because browsers
-// remove them from a path.
+// alias returns the name of the query parameter that can replace the given path parameter, or "" if there is none. It
+// is needed for values such as a group named "..", which browsers would remove from a path.
 func (r route) alias(member string) string { return r.Schema().Fields[member].Tag.Get("alias") }
 
-// status returns the status of a success.
+// status returns the HTTP status code of a successful response.
 func (r route) status() int {
 	switch {
 	case r.Creates != "":
@@ -64,6 +66,7 @@ func (r route) ServeHTTP(_ http.ResponseWriter, request *http.Request) {
 	x.failure = r.serve(x)
 }
 
+// serve builds the operation's argument from the request, invokes the operation, and writes its result.
 func (r route) serve(x *session) error {
 	if err := x.checkInput(); err != nil {
 		return err
@@ -98,7 +101,8 @@ func (r route) serve(x *session) error {
 	return nil
 }
 
-// prepare applies the rules that only HTTP has: a server may be read-only, and a client cannot send a barrier itself.
+// prepare runs the HTTP-specific steps before an operation. It rejects changes if the API is read-only. It also waits
+// for this node to catch up with the leader, which HTTP clients, unlike native ones, cannot request separately.
 func (r route) prepare(x *session, members map[string]json.RawMessage) error {
 	if r.readsOwnCopy() {
 		stale := cmp.Or(x.request.URL.Query().Get(staleParameter), "false")
@@ -116,7 +120,7 @@ func (r route) prepare(x *session, members map[string]json.RawMessage) error {
 	return x.caller.AwaitCurrent() // so a node that is cut off can say that nothing was applied
 }
 
-// bodyMembers returns the members of a body, which may be empty.
+// bodyMembers splits a JSON request body into its top-level fields. An empty body is treated as {}.
 func (r route) bodyMembers(body []byte) (map[string]json.RawMessage, error) {
 	members := map[string]json.RawMessage{}
 	if len(body) == 0 {
@@ -134,7 +138,8 @@ func (r route) bodyMembers(body []byte) (map[string]json.RawMessage, error) {
 	return members, nil
 }
 
-// addParameters adds the members that the path and the query have.
+// addParameters adds the request's path and query parameters to members, the fields of the operation's JSON argument.
+// It rejects unknown and conflicting parameters.
 func (r route) addParameters(members map[string]json.RawMessage, request *http.Request) error {
 	query, properties := request.URL.Query(), r.Schema().Properties
 	for name, schema := range properties {
@@ -147,7 +152,8 @@ func (r route) addParameters(members map[string]json.RawMessage, request *http.R
 		text := request.PathValue(name)
 		if alias := r.alias(name); alias != "" && query.Has(alias) {
 			if text != "-" {
-				return errcode.New(errcode.Contradiction, "both the path and the query name a %s: write - in the path", name)
+				return errcode.New(errcode.Contradiction,
+					"both the path and the query name a %s: write - in the path", name)
 			}
 			text = query.Get(alias)
 			query.Del(alias)
@@ -169,8 +175,8 @@ func (r route) addParameters(members map[string]json.RawMessage, request *http.R
 // literal matches the booleans and integers of JSON.
 var literal = regexp.MustCompile(`^(true|false|0|-?[1-9]\d*)$`)
 
-// parameterJSON returns the JSON for the text of a parameter. A text that does not fit the schema becomes a string, which the
-// validation then refuses.
+// parameterJSON converts the text of a URL parameter to JSON of the type that schema expects. Text that does not fit
+// becomes a JSON string, which validation rejects later.
 func parameterJSON(schema *huma.Schema, text string) json.RawMessage {
 	var value any = text
 	switch {
@@ -210,7 +216,14 @@ func (r route) describe(registry huma.Registry) *huma.Operation {
 		if name != "search" { // see checkQuery
 			forbidEmpty(schema)
 		}
-		op.Parameters = append(op.Parameters, &huma.Param{In: in, Name: name, Description: doc, Required: required, Schema: schema, Explode: new(false)})
+		op.Parameters = append(op.Parameters, &huma.Param{
+			In:          in,
+			Name:        name,
+			Description: doc,
+			Required:    required,
+			Schema:      schema,
+			Explode:     new(false),
+		})
 	}
 	whole := huma.SchemaFromType(registry, r.Argument)
 	body := &huma.Schema{Type: huma.TypeObject, AdditionalProperties: false, Properties: map[string]*huma.Schema{}}
@@ -220,7 +233,9 @@ func (r route) describe(registry huma.Registry) *huma.Operation {
 		case r.inPath(name):
 			addParameter("path", name, schema.Description, true, schema)
 			if alias := r.alias(name); alias != "" {
-				addParameter("query", alias, "The "+name+", if the path has - in its place. Browsers remove the names . and .. from a path.", false, schema)
+				addParameter("query", alias,
+					"The "+name+", if the path has - in its place. Browsers remove the names . and .. from a path.",
+					false, schema)
 			}
 		case !r.hasBody():
 			addParameter("query", name, schema.Description, required, schema)
@@ -236,7 +251,10 @@ func (r route) describe(registry huma.Registry) *huma.Operation {
 		addParameter("query", staleParameter, schema.Description, false, schema)
 	}
 	if r.hasBody() {
-		op.RequestBody = &huma.RequestBody{Required: len(body.Required) > 0, Content: map[string]*huma.MediaType{jsonType: {Schema: body}}}
+		op.RequestBody = &huma.RequestBody{
+			Required: len(body.Required) > 0,
+			Content:  map[string]*huma.MediaType{jsonType: {Schema: body}},
+		}
 	}
 	return op
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/zue-log/zue/server/internal/errcode"
 )
 
-// problem is the answer to a request that has failed (RFC 9457).
+// problem is the body of an error response, in the "problem details" format of RFC 9457.
 type problem struct {
 	Type         string         `json:"type" doc:"The kind of problem, such as urn:zue:problem:unexpected-offset."`
 	Title        string         `json:"title"`
@@ -21,6 +21,7 @@ type problem struct {
 	Receipts     []string       `json:"receipts,omitempty" doc:"For invalid-receipt: the receipts that are not valid."`
 }
 
+// partitionEnd reports a partition's expected and actual end offset after a conditional append has failed.
 type partitionEnd struct {
 	Topic          string `json:"topic"`
 	Partition      int32  `json:"partition"`
@@ -28,7 +29,8 @@ type partitionEnd struct {
 	End            uint64 `json:"end" doc:"The offset of the partition's next record."`
 }
 
-// endsError is a fault of kind NotAtEnd with the ends.
+// endsError is the error of an append whose expected_offset did not match. It carries the partitions' actual end
+// offsets for the response.
 type endsError struct {
 	error
 	ends []partitionEnd
@@ -36,14 +38,14 @@ type endsError struct {
 
 func (e *endsError) Unwrap() error { return e.error }
 
-// Kinds of faults that only HTTP has.
+// Error kinds that occur only in the HTTP API.
 const (
 	unknownPath         errcode.Kind = "unknown path"
 	unknownMethod       errcode.Kind = "unknown method"
 	unsupportedEncoding errcode.Kind = "unsupported encoding"
 )
 
-// problemType is a type of problem, and the kinds of faults that have it.
+// problemType defines one RFC 9457 problem type, and lists the error kinds that are reported as that type.
 type problemType struct {
 	name   string
 	status int
@@ -51,44 +53,67 @@ type problemType struct {
 	kinds  []errcode.Kind
 }
 
-// problemTypes has the types that docs/reference/http.md lists. The last one is for all other kinds.
+// problemTypes maps Zue's error kinds to HTTP error responses, as documented in docs/reference/http.md. The last
+// element is the fallback for unlisted kinds.
 var problemTypes = []problemType{
 	{"invalid-request", http.StatusBadRequest, "The request is malformed", []errcode.Kind{errcode.InvalidRequest}},
-	{"unauthenticated", http.StatusUnauthorized, "A valid login is required", []errcode.Kind{errcode.Unauthenticated}},
+	{"unauthenticated", http.StatusUnauthorized, "Valid credentials are required", []errcode.Kind{
+		errcode.Unauthenticated,
+	}},
 	{"forbidden", http.StatusForbidden, "The request is not allowed", []errcode.Kind{
-		errcode.TLSRequired, errcode.TopicForbidden, errcode.GroupForbidden, errcode.TransactionalIDForbidden, errcode.ClusterForbidden,
+		errcode.TLSRequired, errcode.TopicForbidden, errcode.GroupForbidden, errcode.TransactionalIDForbidden,
+		errcode.ClusterForbidden,
 	}},
 	{"not-found", http.StatusNotFound, "The path, topic, partition, group or user does not exist", []errcode.Kind{
 		unknownPath, errcode.UnknownTopic, errcode.UnknownGroup, errcode.UnknownTransactionalID, errcode.UnknownUser,
 	}},
-	{"method-not-allowed", http.StatusMethodNotAllowed, "The path does not have this method", []errcode.Kind{unknownMethod}},
-	{"unexpected-offset", http.StatusConflict, "A partition does not end at the expected offset", []errcode.Kind{errcode.NotAtEnd}},
+	{"method-not-allowed", http.StatusMethodNotAllowed, "The path does not have this method", []errcode.Kind{
+		unknownMethod,
+	}},
+	{"unexpected-offset", http.StatusConflict, "A partition does not end at the expected offset", []errcode.Kind{
+		errcode.NotAtEnd,
+	}},
 	{"out-of-range", http.StatusConflict, "The log does not have this position", []errcode.Kind{errcode.OutOfRange}},
 	{"topic-exists", http.StatusConflict, "The topic exists", []errcode.Kind{errcode.TopicExists}},
-	{"group-not-empty", http.StatusConflict, "The group has members", []errcode.Kind{errcode.GroupNotEmpty, errcode.Subscribed}},
+	{"group-not-empty", http.StatusConflict, "The group has members", []errcode.Kind{
+		errcode.GroupNotEmpty, errcode.Subscribed,
+	}},
 	{"invalid-receipt", http.StatusConflict, "A receipt is not valid", []errcode.Kind{errcode.NotLocked}},
-	{"too-large", http.StatusRequestEntityTooLarge, "The request is too large", []errcode.Kind{errcode.TooLarge, errcode.CommitTooLarge}},
-	{"unsupported-encoding", http.StatusUnsupportedMediaType, "The body is not uncompressed UTF-8", []errcode.Kind{unsupportedEncoding}},
+	{"too-large", http.StatusRequestEntityTooLarge, "The request is too large", []errcode.Kind{
+		errcode.TooLarge, errcode.CommitTooLarge,
+	}},
+	{"unsupported-encoding", http.StatusUnsupportedMediaType, "The body is not uncompressed UTF-8", []errcode.Kind{
+		unsupportedEncoding,
+	}},
 	{"refused", http.StatusUnprocessableEntity, "The request is well-formed, but breaks a rule", []errcode.Kind{
-		errcode.InvalidRecord, errcode.NoKey, errcode.InvalidTimestamp, errcode.InvalidTopic, errcode.InvalidPartitions, errcode.InvalidSetting, errcode.InvalidGroup,
-		errcode.InvalidAcknowledgement, errcode.Importing, errcode.InvalidUser, errcode.ChangeRefused, errcode.Contradiction,
+		errcode.InvalidRecord, errcode.NoKey, errcode.InvalidTimestamp, errcode.InvalidTopic,
+		errcode.InvalidPartitions, errcode.InvalidSetting, errcode.InvalidGroup,
+		errcode.InvalidAcknowledgement, errcode.Importing, errcode.InvalidUser, errcode.ChangeRefused,
+		errcode.Contradiction,
 	}},
 	{"unavailable", http.StatusServiceUnavailable, "The node cannot do this now", []errcode.Kind{
-		errcode.NotLeader, errcode.NotEnoughReplicas, errcode.Overloaded, errcode.SearchTooLong, errcode.NotCoordinator, errcode.CoordinatorUnavailable, errcode.GroupFull,
+		errcode.NotLeader, errcode.NotEnoughReplicas, errcode.Overloaded, errcode.SearchTooLong,
+		errcode.NotCoordinator, errcode.CoordinatorUnavailable, errcode.GroupFull,
 		errcode.BucketUnavailable,
 	}},
-	{"no-outcome", http.StatusGatewayTimeout, "The cluster has not confirmed this", []errcode.Kind{errcode.QuorumFailed, errcode.Timeout}},
+	{"no-outcome", http.StatusGatewayTimeout, "The cluster has not confirmed this", []errcode.Kind{
+		errcode.QuorumFailed, errcode.Timeout,
+	}},
 	{"disk-full", http.StatusInsufficientStorage, "The disk is full", []errcode.Kind{errcode.DiskFull}},
 	{"server-failure", http.StatusInternalServerError, "The server has failed", nil},
 }
 
-// uncertain has the kinds of faults after which a change may have been made.
-var uncertain = []errcode.Kind{errcode.IO, errcode.QuorumFailed, errcode.Timeout, errcode.NotCoordinator, errcode.CoordinatorUnavailable}
+// uncertain lists the error kinds after which it is unknown whether the requested change was applied.
+var uncertain = []errcode.Kind{
+	errcode.IO, errcode.QuorumFailed, errcode.Timeout, errcode.NotCoordinator, errcode.CoordinatorUnavailable,
+}
 
-// problemOf returns the problem for an error. changes says that the request may be a change.
+// problemOf converts err to the body of an error response. If changes is true, the request may have been a write, and
+// the body says whether it may have been applied.
 func problemOf(err error, changes bool) problem {
 	f, t := errcode.Of(err), &problemTypes[len(problemTypes)-1]
-	if i := slices.IndexFunc(problemTypes, func(t problemType) bool { return slices.Contains(t.kinds, f.Kind) }); i >= 0 {
+	hasKind := func(t problemType) bool { return slices.Contains(t.kinds, f.Kind) }
+	if i := slices.IndexFunc(problemTypes, hasKind); i >= 0 {
 		t = &problemTypes[i]
 	}
 	p := problem{Type: "urn:zue:problem:" + t.name, Title: t.title, Status: t.status, Detail: f.Message}
@@ -104,10 +129,10 @@ func problemOf(err error, changes bool) problem {
 	return p
 }
 
-// refuse replaces the answer by a problem. The answer must not have begun.
+// refuse replaces the buffered response with an error response for err. No part of the response may have been sent yet.
 func (x *session) refuse(err error) {
 	w := &x.out
-	p := problemOf(err, x.request == nil || x.changes())
+	p := problemOf(err, x.request == nil || x.isWrite())
 	w.status, w.body = p.Status, w.body[:0]
 	reconnects := x.wantsStream() && x.request.Header.Get("Last-Event-ID") != ""
 	if reconnects && p.Status == http.StatusServiceUnavailable { // after any other status than 200, browsers give up
@@ -126,7 +151,7 @@ func (x *session) refuse(err error) {
 	_ = huma.DefaultJSONFormat.Marshal(w, p) // neither the type nor the response can fail
 }
 
-// changes reports whether the method of the request is one for changes.
-func (x *session) changes() bool {
+// isWrite reports whether the request's method is anything other than GET or HEAD.
+func (x *session) isWrite() bool {
 	return x.request.Method != http.MethodGet && x.request.Method != http.MethodHead
 }

@@ -21,47 +21,50 @@ import (
 
 const (
 	streamType = "text/event-stream"
-	// maxPageBytes is the length of keys, values and headers at which a read ends.
+	// maxPageBytes ends a page of records once their keys, values and headers add up to this size.
 	maxPageBytes = 16 << 20
-	// pollTime is the longest time that a waiting read takes to notice new partitions, a lost right, or that its client has gone.
+	// pollTime is the longest time that a waiting read takes to notice new partitions, a revoked permission or a
+	// disconnected client.
 	pollTime = 5 * time.Second
 	// keepAliveTime is the time after which a stream without records sends its cursor, so that proxies keep it open.
 	keepAliveTime = 10 * time.Second
-	// freeWhileWaiting is the memory, in bytes, that a waiting read may keep without paying.
+	// freeWhileWaiting is the memory, in bytes, that a waiting read may keep without counting against the memory limit.
 	freeWhileWaiting = 4 << 10
 )
 
-// ValueFormat is the parameter of all operations that return records. It is exported for huma.
+// ValueFormat holds the query parameter "values" of the endpoints that return records. It is exported for huma.
 type ValueFormat struct {
 	Values recordtext.ValueFormat `query:"values" enum:"text,json" default:"text" doc:"json returns a value that is a JSON object, array, number or boolean as JSON, and not as a string."`
 }
 
-// Selection has the parameters of a read. It is exported for huma.
+// Selection holds the parameters that say which records a read returns. It is exported for huma.
 type Selection struct {
 	Consistency
 	ValueFormat
 	Partition   optional[uint16]    `query:"partition" doc:"Only this partition. By default, all are read in the order of the log."`
 	LastEventID string              `header:"Last-Event-ID" pattern:"^[A-Za-z0-9_-]{32}$" doc:"Like cursor. It overrides cursor, and both override offset, since and from, of which only one may be given."`
-	Cursor      string              `query:"cursor" pattern:"^[A-Za-z0-9_-]{32}$" patternDescription:"a cursor of an earlier answer" doc:"From an earlier read of the same topics and partition, on any node."`
-	Offset      optional[int64]     `query:"offset" minimum:"0" doc:"Unless it is 0, it needs partition if there are several."`
+	Cursor      string              `query:"cursor" pattern:"^[A-Za-z0-9_-]{32}$" patternDescription:"a cursor from an earlier response" doc:"Continue from the cursor of an earlier read of the same topics and partition, on any node."`
+	Offset      optional[int64]     `query:"offset" minimum:"0" doc:"The offset at which to start. Unless it is 0, partition is required if there is more than one."`
 	Since       optional[time.Time] `query:"since" doc:"The first record with at least this timestamp."`
 	From        string              `query:"from" enum:"start,end" doc:"The default is start, or end with order=newest."`
 	Order       string              `query:"order" enum:"oldest,newest" default:"oldest" doc:"newest reads backwards. A stream cannot do that."`
-	Limit       int                 `query:"limit" minimum:"1" maximum:"10000" default:"100" doc:"An answer also ends after 16 MiB, or a second of work. A stream cannot have a limit."`
-	Wait        string              `query:"wait" pattern:"^[0-9]{1,6}([.][0-9]{1,3})?(ms|s|m)?$" patternDescription:"seconds, or a duration such as 500ms" doc:"How long to wait for the first record, such as 30 or 500ms. At most a minute counts."`
+	Limit       int                 `query:"limit" minimum:"1" maximum:"10000" default:"100" doc:"The maximum number of records. A response also ends after 16 MiB, or a second of work. A stream cannot have a limit."`
+	Wait        string              `query:"wait" pattern:"^[0-9]{1,6}([.][0-9]{1,3})?(ms|s|m)?$" patternDescription:"seconds, or a duration such as 500ms" doc:"How long to wait for the first record, such as 30 or 500ms. Capped at one minute."`
 	Search      string              `query:"search" maxLength:"1024" doc:"Only records whose key, value or headers contain this text. The case of ASCII letters does not matter."`
 	Cut         optional[uint16]    `query:"cut" doc:"Shortens keys, values and headers to this many bytes, and to 20 headers."`
 }
 
-// recordPage is the answer to a read. Only the OpenAPI description uses this type: see read.page.
+// recordPage is the response body of a read. The type exists only for the OpenAPI document; read.page writes the JSON
+// directly.
 type recordPage struct {
 	Records     []record `json:"records" nullable:"false"`
-	Cursor      string   `json:"cursor" doc:"Where the read has ended."`
-	StartCursor string   `json:"start_cursor" doc:"The cursor at which it began."`
-	Scanned     int      `json:"scanned" doc:"The number of records that it has looked at."`
-	Remaining   uint64   `json:"remaining" doc:"The number of offsets that are left in its direction."`
+	Cursor      string   `json:"cursor" doc:"Pass this cursor to continue the read."`
+	StartCursor string   `json:"start_cursor" doc:"The cursor at which the read began."`
+	Scanned     int      `json:"scanned" doc:"The number of records that the read examined."`
+	Remaining   uint64   `json:"remaining" doc:"The number of offsets that are left in the direction of the read."`
 }
 
+// addReads registers the endpoints that read and stream records.
 func addReads(api huma.API) {
 	type oneTopic struct {
 		TopicPath
@@ -71,34 +74,40 @@ func addReads(api huma.API) {
 		Topics string `query:"topics" required:"true" pattern:"^[a-zA-Z0-9._-]{1,249}(,[a-zA-Z0-9._-]{1,249})*$" patternDescription:"names with commas" example:"default"`
 		Selection
 	}
+	readTopic := func(x *session, in *oneTopic) (*struct{}, error) {
+		return nil, x.read([]string{in.Topic}, &in.Selection)
+	}
+	readTopics := func(x *session, in *someTopics) (*struct{}, error) {
+		return nil, x.read(strings.Split(in.Topics, ","), &in.Selection)
+	}
 	for _, op := range []*huma.Operation{
-		register(api, "GET /v1/topics/{topic}/records", "readTopic", "Read or follow a topic", 200, func(x *session, in *oneTopic) (*struct{}, error) {
-			return nil, x.read([]string{in.Topic}, &in.Selection)
-		}),
-		register(api, "GET /v1/records", "readTopics", "Read or follow topics in the order of the log", 200, func(x *session, in *someTopics) (*struct{}, error) {
-			return nil, x.read(strings.Split(in.Topics, ","), &in.Selection)
-		}),
+		register(api, "GET /v1/topics/{topic}/records", "readTopic", "Read or follow a topic", 200, readTopic),
+		register(api, "GET /v1/records", "readTopics", "Read or follow topics in log order", 200, readTopics),
 	} {
 		op.Responses["200"].Content = map[string]*huma.MediaType{
 			jsonType: {Schema: schemaOf[recordPage](api.OpenAPI())},
-			streamType: {Schema: &huma.Schema{Description: "With this type in the header Accept: an event for each record, with a cursor as its id. " +
-				`After a failure, the last event has the type "problem".`}},
+			streamType: {Schema: &huma.Schema{
+				Description: "Sent if the Accept header has this type: one event per record, with a cursor as its id. " +
+					`After a failure, the last event has the type "problem".`,
+			}},
 		}
 	}
 }
 
-// read is a request for records.
+// read is the state of one HTTP request that reads records, either as a page or as a stream.
 type read struct {
 	*session
 	*Selection
 	reader     *broker.Reader
 	search     *recordtext.Search
-	headMemory int
+	headMemory int // bytes of memory reserved for the request line and headers
 
-	scanned, found, bytes int
+	scanned int // records examined
+	found   int // records written to the response
+	bytes   int // size of the written keys, values and headers
 }
 
-// read answers with a page of records, or follows the topics.
+// read responds with one page of records from the topics or, if the client asks for server-sent events, with a stream.
 func (x *session) read(topics []string, s *Selection) (err error) {
 	r := &read{session: x, Selection: s, search: recordtext.NewSearch(s.Search), headMemory: x.Meter.Taken()}
 	if err := r.checkParameters(); err != nil {
@@ -124,8 +133,8 @@ func (x *session) read(topics []string, s *Selection) (err error) {
 	return r.page(backward)
 }
 
-// checkParameters refuses parameters that the read would have to ignore. A cursor may accompany another position, because clients
-// add it to the URL of their first request.
+// checkParameters rejects contradictory query parameters. A cursor may be combined with offset, since or from, because
+// clients continue a read by adding the cursor to their original URL.
 func (r *read) checkParameters() error {
 	positions := 0
 	for _, given := range []bool{r.Offset.set, r.Since.set, r.From != ""} {
@@ -135,20 +144,25 @@ func (r *read) checkParameters() error {
 	}
 	switch {
 	case positions > 1:
-		return errcode.New(errcode.Contradiction, "offset, since and from each say where the read begins: give only one of them")
+		return errcode.New(errcode.Contradiction,
+			"offset, since and from each say where the read begins: give only one of them")
 	case r.wantsStream() && r.Order == "newest":
-		return errcode.New(errcode.Contradiction, "order=newest: a stream only reads forwards; use from=end to get only new records")
+		return errcode.New(errcode.Contradiction,
+			"order=newest: a stream only reads forwards; use from=end to get only new records")
 	case r.wantsStream() && r.request.URL.Query().Has("limit"):
-		return errcode.New(errcode.Contradiction, "limit=%d: a stream cannot have a limit; close it when you have enough records", r.Limit)
+		return errcode.New(errcode.Contradiction,
+			"limit=%d: a stream cannot have a limit; close it when you have enough records", r.Limit)
 	}
 	return nil
 }
 
 // wantsStream reports whether the request asks for server-sent events.
 func (x *session) wantsStream() bool {
-	return x.request != nil && x.request.Method == http.MethodGet && strings.Contains(x.request.Header.Get("Accept"), streamType)
+	return x.request != nil && x.request.Method == http.MethodGet &&
+		strings.Contains(x.request.Header.Get("Accept"), streamType)
 }
 
+// seek moves the reader to the starting point that the request's parameters select.
 func (r *read) seek(backward bool) error {
 	switch {
 	case r.LastEventID != "":
@@ -165,7 +179,8 @@ func (r *read) seek(backward bool) error {
 	return r.reader.SeekStart()
 }
 
-// appendCursor appends the text of a cursor: see docs/internals/http.md.
+// appendCursor appends c, the token with which a client continues a read, to dst as 32 characters of base64url.
+// docs/internals/http.md describes the fields.
 func appendCursor(dst []byte, c broker.Cursor) []byte {
 	var b [24]byte
 	binary.BigEndian.PutUint64(b[0:], c.Global)
@@ -175,7 +190,8 @@ func appendCursor(dst []byte, c broker.Cursor) []byte {
 	return base64.RawURLEncoding.AppendEncode(dst, b[:])
 }
 
-// parseCursor parses a text that matches the pattern of cursors.
+// parseCursor decodes the token with which a client continues a read. text must already have been validated as 32
+// characters of base64url.
 func parseCursor(text string) broker.Cursor {
 	var b [24]byte
 	_, _ = base64.RawURLEncoding.Decode(b[:], []byte(text))
@@ -185,7 +201,8 @@ func parseCursor(text string) broker.Cursor {
 	}
 }
 
-// page answers with the next records. After the first record, a failure only ends the page: the next request gets it.
+// page responds with one page of records as JSON. An error after the first record only ends the page early; the client
+// gets the error with its next request.
 func (r *read) page(backward bool) (err error) {
 	w, began := &r.out, r.reader.Cursor()
 	w.header.Set("Content-Type", jsonType)
@@ -219,29 +236,33 @@ func (r *read) page(backward bool) (err error) {
 	return nil
 }
 
+// full reports whether the page has reached its limit of records or bytes.
 func (r *read) full() bool { return r.found == r.Limit || r.bytes >= maxPageBytes }
 
-// fill reads forwards until the page is full or at the end, or the time is up. It waits only for the first record.
+// fill reads forwards until the page is full, no more records are available, or the time limit is reached. It waits
+// only for the first record, and returns the number of offsets left to read.
 func (r *read) fill(visit broker.Visit) (remaining uint64, err error) {
-	began, patience := time.Now(), parseWait(r.Wait)
-	for workBy := began.Add(r.Limits().Timeouts.Page); ; {
+	began, maxWait := time.Now(), parseWait(r.Wait)
+	for deadline := began.Add(r.Limits().Timeouts.Page); ; {
 		wait := time.Duration(0)
 		if r.found == 0 {
-			wait = max(patience-time.Since(began), 0)
+			wait = max(maxWait-time.Since(began), 0)
 		}
 		moved, err := r.forward(wait, visit)
-		waits := r.found == 0 && time.Since(began) < patience && !r.ended(moved)
+		waits := r.found == 0 && time.Since(began) < maxWait && !r.ended(moved)
 		switch {
-		case err != nil, r.full(), moved && !waits && time.Now().After(workBy):
+		case err != nil, r.full(), moved && !waits && time.Now().After(deadline):
 			_, remaining = r.reader.Remaining()
 			return remaining, err
-		case !moved && !waits: // an open transaction may hold back further records, but asking again at once would not help
+		case !moved && !waits:
+			// An open transaction may hold back further records, but asking again at once would not help.
 			return 0, nil
 		}
 	}
 }
 
-// parseWait parses a text that is empty, or matches the pattern of the parameter wait.
+// parseWait parses the already validated parameter "wait": a duration, a number of seconds, or "" for 0. The result is
+// capped at one minute.
 func parseWait(text string) time.Duration {
 	d, err := time.ParseDuration(text)
 	if err != nil {
@@ -250,9 +271,12 @@ func parseWait(text string) time.Duration {
 	return min(d, time.Minute)
 }
 
-var errManyWaiting = errcode.New(errcode.Overloaded, "this client has too many waiting reads, or they have too many partitions: close some, or raise --max-memory")
+var errManyWaiting = errcode.New(errcode.Overloaded,
+	"this client has too many waiting reads, or they have too many partitions: close some, or raise --max-memory")
 
-// forward visits the next records. A wait frees the request's memory, so a waiting read pays from the quota of fetch sessions.
+// forward passes the next records to visit, waiting for them for up to wait (at most pollTime), and reports whether the
+// reader advanced. Waiting releases the request's memory reservation, so the memory that the read keeps is counted
+// against the limit for fetch sessions instead.
 func (r *read) forward(wait time.Duration, visit broker.Visit) (moved bool, err error) {
 	if wait > 0 && !r.Meter.HoldSession(max(r.headMemory+r.reader.Memory()-freeWhileWaiting, 0)) {
 		return false, errManyWaiting
@@ -263,12 +287,14 @@ func (r *read) forward(wait time.Duration, visit broker.Visit) (moved bool, err 
 	return r.reader.Forward(min(wait, pollTime), visit)
 }
 
-// ended reports whether the client has gone, or the server stops. It asks the socket only if the read has not moved, which saves a system call.
+// ended reports whether the client has disconnected or the server is stopping. To save a system call, it checks the
+// socket only if moved is false, that is, if the last read made no progress.
 func (r *read) ended(moved bool) bool {
 	return r.WriteError() != nil || r.Limits().Stopping.Err() != nil || !moved && r.Meter.Gone()
 }
 
-// follow sends records as server-sent events, until the client has gone or a read fails. Only the first read can fail with a status.
+// follow streams records as server-sent events until the client disconnects or a read fails. Only an error in the first
+// read is returned, and becomes an HTTP status; later errors are sent as a final event.
 func (r *read) follow() error {
 	w := &r.out
 	w.beginStream()
@@ -288,7 +314,9 @@ func (r *read) follow() error {
 		}
 		var err error
 		moved, err = r.forward(pollTime, visit)
-		if err == nil && !moved { // a follower still names a static leader that it cannot reach, so the read itself does not fail
+		// With a statically configured leader, reads on a follower do not fail when the leader is unreachable, so check
+		// the connection explicitly.
+		if err == nil && !moved {
 			err = r.caller.CheckConnected()
 		}
 		if err != nil {
@@ -306,15 +334,17 @@ const retryField = "retry: 1000\n"
 func (w *response) beginStream() {
 	w.header.Set("Content-Type", streamType)
 	w.header.Set("X-Accel-Buffering", "no") // for nginx
-	w.last = true
+	w.closing = true
 }
 
+// writeProblemEvent writes an error to the stream as a server-sent event of type "problem".
 func (w *response) writeProblemEvent(p problem) {
 	text, _ := json.Marshal(p) // the type cannot fail
 	w.body = fmt.Appendf(w.buffer(), "%sevent: problem\ndata: %s\n\n", retryField, text)
 }
 
-// visitor returns a function that writes each record that the search finds, between what prefix appends and suffix.
+// visitor returns a callback that writes each record matching the search to the response as a JSON object. It calls
+// prefix to append what precedes the object, and appends suffix after it.
 func (r *read) visitor(prefix func([]byte) []byte, suffix string) broker.Visit {
 	w := &r.out
 	spill := w.spill

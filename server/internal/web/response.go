@@ -11,16 +11,21 @@ import (
 	"github.com/zue-log/zue/server/internal/conn"
 )
 
-// chunkBytes is the length at which a response sends its body so far.
+// chunkBytes is the number of buffered body bytes at which a response sends a chunk.
 const chunkBytes = 32 << 10
 
-// commonHeaders keep other web pages from using an answer, and the console from running anything but its own files.
-const commonHeaders = "Content-Security-Policy: default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; " +
-	"frame-ancestors 'none'; form-action 'none'; base-uri 'none'\r\n" +
-	"X-Content-Type-Options: nosniff\r\nCross-Origin-Resource-Policy: same-origin\r\nReferrer-Policy: same-origin\r\nCache-Control: no-store\r\n"
+// commonHeaders are the security headers of every response. They keep other sites from using a response, and the
+// console from running anything but its own files.
+const commonHeaders = "Content-Security-Policy: default-src 'none'; script-src 'self'; style-src 'self'; " +
+	"connect-src 'self'; img-src data:; frame-ancestors 'none'; form-action 'none'; base-uri 'none'\r\n" +
+	"X-Content-Type-Options: nosniff\r\n" +
+	"Cross-Origin-Resource-Policy: same-origin\r\n" +
+	"Referrer-Policy: same-origin\r\n" +
+	"Cache-Control: no-store\r\n"
 
-// response is the answer to a request. A short one is sent in one piece, with its length. A long one, and one that waits, is sent in
-// chunks. It implements [http.ResponseWriter]. Its writes never fail: the connection keeps the error.
+// response implements [http.ResponseWriter] on a client connection. A short response is sent at once, with a
+// Content-Length. A long one, or one that waits for records, uses chunked encoding. Writes never return an error; the
+// connection records it instead.
 type response struct {
 	conn   *conn.Conn
 	header http.Header
@@ -29,21 +34,25 @@ type response struct {
 	body   []byte
 	pooled *[]byte // owns body, unless it is nil
 
-	headOnly bool // the method is HEAD
-	old      bool // the client speaks HTTP/1.0, which has no chunks
-	unread   bool // the request's body was not read, so the next request cannot be found
-	last     bool // the connection ends after this answer
-	begun    bool // the head was sent
+	headOnly   bool // the method is HEAD
+	http10     bool // the client speaks HTTP/1.0, which has no chunks
+	bodyUnread bool // the request's body was not read, so the next request cannot be found
+	closing    bool // the connection ends after this response
+	begun      bool // the head was sent
 }
 
+// bodies pools the buffers of response bodies.
 var bodies = sync.Pool{New: func() any { return new([]byte) }}
 
-// begin starts the answer to a request, which is nil if it could not be read.
+// begin resets w for the response to r. r is nil if the request could not be parsed.
 func (w *response) begin(r *http.Request) {
 	clear(w.header)
-	*w = response{conn: w.conn, header: w.header, last: true}
+	*w = response{conn: w.conn, header: w.header, closing: true}
 	if r != nil {
-		w.headOnly, w.old, w.unread, w.last = r.Method == http.MethodHead, r.ProtoMinor == 0, r.ContentLength != 0, r.Close
+		w.headOnly = r.Method == http.MethodHead
+		w.http10 = r.ProtoMinor == 0
+		w.bodyUnread = r.ContentLength != 0
+		w.closing = r.Close
 	}
 }
 
@@ -55,8 +64,8 @@ func (w *response) WriteHeader(status int) { w.status = cmp.Or(w.status, status)
 
 // Write implements http.ResponseWriter.
 func (w *response) Write(b []byte) (int, error) {
-	for piece := range slices.Chunk(b, chunkBytes) {
-		w.body, _ = w.spill(append(w.buffer(), piece...))
+	for chunk := range slices.Chunk(b, chunkBytes) {
+		w.body, _ = w.spill(append(w.buffer(), chunk...))
 	}
 	return len(b), nil
 }
@@ -70,7 +79,8 @@ func (w *response) buffer() []byte {
 	return w.body
 }
 
-// spill takes the result of appending to buffer, sends it if it is long, and returns the buffer.
+// spill stores body, which the caller has built by appending to w.buffer(), and sends it if it has reached chunkBytes.
+// It returns the buffer to continue appending to, and whether sending failed.
 func (w *response) spill(body []byte) (rest []byte, failed bool) {
 	w.body = body
 	if len(body) < chunkBytes {
@@ -81,11 +91,12 @@ func (w *response) spill(body []byte) (rest []byte, failed bool) {
 	return w.buffer(), failed
 }
 
-// pause sends the body so far, and frees all buffers. The connection pays for the bytes that a slow client has not read.
+// pause sends the buffered part of the body and releases all buffers, for example before a wait. Bytes that a slow
+// client has not read yet count against the connection's memory limit.
 func (w *response) pause() error {
 	if len(w.body) > 0 {
 		if !w.begun {
-			w.last = w.last || w.old
+			w.closing = w.closing || w.http10
 			w.appendHead(-1)
 		}
 		w.appendChunk()
@@ -94,12 +105,12 @@ func (w *response) pause() error {
 	return cmp.Or(w.conn.Pause(), w.conn.WriteError())
 }
 
-// end sends the rest of the answer.
+// end sends the rest of the response.
 func (w *response) end() error {
 	w.conn.TakeBuffer()
 	if w.begun {
 		w.appendChunk()
-		if !w.old && !w.headOnly {
+		if !w.http10 && !w.headOnly {
 			w.conn.Out = append(w.conn.Out, "0\r\n\r\n"...)
 		}
 	} else {
@@ -112,6 +123,7 @@ func (w *response) end() error {
 	return w.pause()
 }
 
+// release returns the body's buffer to the pool.
 func (w *response) release() {
 	if w.pooled != nil {
 		*w.pooled = w.body
@@ -120,11 +132,12 @@ func (w *response) release() {
 	w.body, w.pooled = nil, nil
 }
 
-// appendHead appends the status and the headers to the connection's output. length is that of the body, or -1 if it is unknown.
+// appendHead appends the status and the headers to the connection's output. length is that of the body, or -1 if it is
+// unknown.
 func (w *response) appendHead(length int) {
 	w.conn.TakeBuffer()
 	w.WriteHeader(http.StatusOK)
-	w.begun, w.last = true, w.last || w.unread
+	w.begun, w.closing = true, w.closing || w.bodyUnread
 	out := strconv.AppendInt(append(w.conn.Out, "HTTP/1.1 "...), int64(w.status), 10)
 	out = append(append(append(out, ' '), http.StatusText(w.status)...), "\r\nDate: "...)
 	out = append(append(time.Now().UTC().AppendFormat(out, http.TimeFormat), "\r\n"...), commonHeaders...)
@@ -137,12 +150,12 @@ func (w *response) appendHead(length int) {
 	switch {
 	case length >= 0 && w.status != http.StatusNoContent:
 		out = append(strconv.AppendInt(append(out, "Content-Length: "...), int64(length), 10), "\r\n"...)
-	case length < 0 && !w.old:
+	case length < 0 && !w.http10:
 		out = append(out, "Transfer-Encoding: chunked\r\n"...)
 	}
-	if w.last {
+	if w.closing {
 		out = append(out, "Connection: close\r\n"...)
-	} else if w.old {
+	} else if w.http10 {
 		out = append(out, "Connection: keep-alive\r\n"...)
 	}
 	w.conn.Out = append(out, "\r\n"...)
@@ -153,7 +166,7 @@ func (w *response) appendChunk() {
 	w.conn.TakeBuffer()
 	switch out := w.conn.Out; {
 	case w.headOnly || len(w.body) == 0:
-	case w.old:
+	case w.http10:
 		w.conn.Out = append(out, w.body...)
 	default:
 		out = append(strconv.AppendInt(out, int64(len(w.body)), 16), "\r\n"...)

@@ -6,11 +6,13 @@ import (
 	"github.com/zue-log/zue/internal/recordtext"
 )
 
-// The JSON of records is written and read by package recordtext, so it has no Go types from which huma could derive its schemas.
+// The JSON of records is written and read by package recordtext, so it has no Go types from which huma could derive its
+// schemas.
 
 const base64Pattern = `^(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/][AQgw]==|[A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=)?$`
 
-// recordSchema returns the schema of a record without the members that say where it is. The key may be missing.
+// recordSchema returns the JSON schema of a record's optional key, value, headers and timestamp, without topic,
+// partition and offset.
 func recordSchema() *huma.Schema {
 	header := pairSchema()
 	header.AnyOf = []*huma.Schema{hasText("key"), hasText("key_base64")}
@@ -23,18 +25,25 @@ func recordSchema() *huma.Schema {
 	tooPrecise := &huma.Schema{Type: huma.TypeString, Pattern: recordtext.SubMillisecondPattern}
 	s.Properties["timestamp"] = &huma.Schema{
 		Description: "RFC 3339 with at most three decimals, or milliseconds since 1970. null: none. The default of a new record is now.",
-		AnyOf:       []*huma.Schema{{Type: huma.TypeString, Format: "date-time", Not: tooPrecise}, {Type: huma.TypeInteger, Format: "int64"}, {Type: "null"}},
+		AnyOf: []*huma.Schema{
+			{Type: huma.TypeString, Format: "date-time", Not: tooPrecise}, {Type: huma.TypeInteger, Format: "int64"},
+			{Type: "null"},
+		},
 	}
 	return s
 }
 
-// pairSchema returns the schema of a key and a value.
+// pairSchema returns the JSON schema of an object with a key and a value, each as text or base64. Records and headers
+// both build on it.
 func pairSchema() *huma.Schema {
 	s := &huma.Schema{Type: huma.TypeObject, AdditionalProperties: false, Properties: map[string]*huma.Schema{}}
 	for _, name := range []string{"key", "value"} {
 		s.Properties[name] = &huma.Schema{Type: huma.TypeString, Nullable: true}
 		s.Properties[name+"_base64"] = &huma.Schema{
-			Type: huma.TypeString, Nullable: true, Pattern: base64Pattern, Description: "Instead of " + name + ", for bytes that are not UTF-8.",
+			Type:        huma.TypeString,
+			Nullable:    true,
+			Pattern:     base64Pattern,
+			Description: "Instead of " + name + ", for bytes that are not UTF-8.",
 		}
 	}
 	s.Properties["value"] = &huma.Schema{
@@ -45,9 +54,12 @@ func pairSchema() *huma.Schema {
 	return s
 }
 
-// hasText returns the schema of objects in which a member is a string.
+// hasText returns a JSON schema that requires the named field to be present and a string.
 func hasText(member string) *huma.Schema {
-	return &huma.Schema{Required: []string{member}, Properties: map[string]*huma.Schema{member: {Type: huma.TypeString}}}
+	return &huma.Schema{
+		Required:   []string{member},
+		Properties: map[string]*huma.Schema{member: {Type: huma.TypeString}},
+	}
 }
 
 // Schema implements huma.SchemaProvider.
@@ -55,21 +67,26 @@ func (*newRecord) Schema(r huma.Registry) *huma.Schema {
 	s := recordSchema()
 	s.Properties["partition"] = &huma.Schema{
 		Type: huma.TypeInteger, Nullable: true, Minimum: new(0.0), Maximum: new(65535.0),
-		Description: "By default, the key chooses it as in Kafka's Java client. All records of a request that have no key share one.",
+		Description: "By default, the partition is derived from the key, as in Kafka's Java client. All records of a request that have no key go to the same partition.",
 	}
-	s.Properties["topic"], s.Properties["offset"] = &huma.Schema{Description: "Ignored."}, &huma.Schema{Description: "Ignored."}
+	s.Properties["topic"] = &huma.Schema{Description: "Ignored."}
+	s.Properties["offset"] = &huma.Schema{Description: "Ignored."}
 	return named(r, "NewRecord", s)
 }
 
-// record stands for a record in an answer.
+// record is a placeholder type that provides the OpenAPI schema of a record in a response.
 type record struct{}
 
 // Schema implements huma.SchemaProvider.
 func (*record) Schema(r huma.Registry) *huma.Schema {
 	s := recordSchema()
 	s.Properties["topic"] = &huma.Schema{Type: huma.TypeString}
-	s.Properties["partition"], s.Properties["offset"] = &huma.Schema{Type: huma.TypeInteger}, &huma.Schema{Type: huma.TypeInteger, Format: "int64"}
-	s.Properties["size"] = &huma.Schema{Type: huma.TypeInteger, Description: "Only if cut has shortened the record: the bytes of its key, value and headers."}
+	s.Properties["partition"] = &huma.Schema{Type: huma.TypeInteger}
+	s.Properties["offset"] = &huma.Schema{Type: huma.TypeInteger, Format: "int64"}
+	s.Properties["size"] = &huma.Schema{
+		Type:        huma.TypeInteger,
+		Description: "Only if cut has shortened the record: the bytes of its key, value and headers.",
+	}
 	s.Required = []string{"topic", "partition", "offset", "timestamp", "headers"}
 	return named(r, "Record", s)
 }

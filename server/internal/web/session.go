@@ -17,48 +17,52 @@ import (
 )
 
 const (
-	// idleTimeout limits the wait for the next request, and headTimeout that for the rest of its line and headers.
+	// idleTimeout limits the wait for the next request. headTimeout limits the time from a request's first byte to the
+	// end of its headers.
 	idleTimeout = time.Minute
 	headTimeout = 5 * time.Second
-	// Lengths in bytes: of a connection's input buffer, and the maximum of a request's line and headers, and of its body.
+	// Sizes in bytes: a connection's input buffer, the limit for the request line and headers, and the limit for the
+	// body.
 	inputBytes   = 2 << 10
 	maxHeadBytes = 16 << 10
 	maxBodyBytes = 16 << 20
-	// The memory for a head is headFactor times its length, and headerMemory bytes for each line.
+	// The memory reserved for the request line and headers is headFactor times their length, plus headerMemory bytes
+	// per line.
 	headFactor   = 3
 	headerMemory = 100
-	// The memory for a body, its decoded form and its answer is bodyFactor times its length, and elementMemory bytes for each
-	// element of an array or object. Within the value of a record, a member needs only nameMemory bytes.
+	// The memory for a body, its decoded form and its response is bodyFactor times its length, and elementMemory bytes
+	// for each element of an array or object. Within the value of a record, a member needs only nameMemory bytes.
 	bodyFactor    = 5
 	elementMemory = 400
 	nameMemory    = 64
 )
 
 var (
-	errLongHead = errcode.New(errcode.TooLarge, "the URL and the headers of a request can have at most %d bytes", maxHeadBytes)
+	errLongHead = errcode.New(errcode.TooLarge, "the URL and the headers of a request can have at most %d bytes",
+		maxHeadBytes)
 	errLongBody = errcode.New(errcode.TooLarge, "the body of a request can have at most %d bytes", maxBodyBytes)
 )
 
-// session answers the requests of one connection, one at a time.
+// session serves one HTTP connection, one request at a time.
 type session struct {
 	*conn.Conn
 	server        *Server
 	ctx           context.Context // of all requests; see sessionOf
 	in            *bufio.Reader   // reads from the session
-	authorization string          // the header with which the connection has logged in
+	authorization string          // the Authorization header with which the connection last authenticated
 
 	// The remaining fields are for the current request.
-	phase   phase
-	headBy  time.Time
-	head    []byte // as it has arrived; may include the beginning of the body
-	request *http.Request
-	body    []byte
-	caller  broker.Caller
-	out     response
-	failure error // replaces the answer by a problem, unless that has begun
+	phase        phase
+	headDeadline time.Time
+	head         []byte // the raw request line and headers; may include the beginning of the body
+	request      *http.Request
+	body         []byte
+	caller       broker.Caller
+	out          response
+	failure      error // if set, an error response is sent instead of out, unless sending has begun
 }
 
-// phase is the part of a request that a session reads.
+// phase says which part of an HTTP request is being read, and so which timeout applies.
 type phase int
 
 const (
@@ -72,7 +76,7 @@ type sessionKey struct{}
 // sessionOf returns the session of a request's context.
 func sessionOf(ctx context.Context) *session { return ctx.Value(sessionKey{}).(*session) }
 
-// serve answers requests until the client or an answer ends the connection.
+// serve handles the HTTP requests on c until either side closes the connection.
 func (s *Server) serve(c *conn.Conn) {
 	defer c.CloseAfterPanic()
 	x := &session{Conn: c, server: s, out: response{conn: c, header: http.Header{}}}
@@ -84,7 +88,7 @@ func (s *Server) serve(c *conn.Conn) {
 	c.Close()
 }
 
-// next answers a request, and reports whether the connection stays open.
+// next handles a request, and reports whether the connection stays open.
 func (x *session) next() bool {
 	x.phase = idle
 	if _, err := x.in.Peek(1); err != nil {
@@ -95,14 +99,14 @@ func (x *session) next() bool {
 	x.failure = x.readHead()
 	x.out.begin(x.request)
 	if x.failure == nil {
-		x.server.answer(x)
+		x.server.dispatch(x)
 	}
 	if x.failure != nil {
 		x.refuse(x.failure)
 	}
-	x.out.last = x.out.last || x.Unauthenticated() || x.Extra() || x.Limits().Stopping.Err() != nil
+	x.out.closing = x.out.closing || x.Unauthenticated() || x.Extra() || x.Limits().Stopping.Err() != nil
 	err := x.out.end()
-	x.server.o.Metrics.answered(x.out.status)
+	x.server.o.Metrics.countResponse(x.out.status)
 	x.head, x.request, x.body, x.caller = nil, nil, nil, broker.Caller{}
 	x.Meter.FreeRequest()
 	x.Meter.HoldSession(0)
@@ -110,15 +114,16 @@ func (x *session) next() bool {
 		x.Lost(err)
 		return false
 	}
-	if x.out.last {
+	if x.out.closing {
 		x.Linger()
 	}
-	return !x.out.last
+	return !x.out.closing
 }
 
-// Read implements io.Reader. It sets the deadline of the phase, and pays for a head.
+// Read implements io.Reader on the connection. It sets the read deadline for the part of the request that is being
+// read, and reserves memory for headers as they arrive.
 func (x *session) Read(b []byte) (int, error) {
-	deadline := x.headBy
+	deadline := x.headDeadline
 	switch x.phase {
 	case idle:
 		deadline = time.Now().Add(idleTimeout)
@@ -130,7 +135,7 @@ func (x *session) Read(b []byte) (int, error) {
 	}
 	n, err := x.Conn.Read(b)
 	if x.phase == inHead && err == nil {
-		err = x.payForHead(b[:n])
+		err = x.recordHead(b[:n])
 	}
 	if err != nil {
 		return 0, err
@@ -138,7 +143,9 @@ func (x *session) Read(b []byte) (int, error) {
 	return n, nil
 }
 
-func (x *session) payForHead(b []byte) error {
+// recordHead adds newly received bytes of the request line and headers to x.head, after checking the size limit and
+// reserving memory for parsing them.
+func (x *session) recordHead(b []byte) error {
 	b, _, _ = bytes.Cut(b, []byte("\r\n\r\n"))
 	if len(x.head)+len(b) > maxHeadBytes {
 		return errLongHead
@@ -152,9 +159,9 @@ func (x *session) payForHead(b []byte) error {
 
 // readHead reads the line and the headers of a request, and sets x.request unless it fails.
 func (x *session) readHead() error {
-	x.phase, x.headBy = inHead, time.Now().Add(headTimeout)
+	x.phase, x.headDeadline = inHead, time.Now().Add(headTimeout)
 	buffered, _ := x.in.Peek(x.in.Buffered())
-	if err := x.payForHead(buffered); err != nil {
+	if err := x.recordHead(buffered); err != nil {
 		return err
 	}
 	r, err := http.ReadRequest(x.in)
@@ -166,15 +173,16 @@ func (x *session) readHead() error {
 		return errcode.New(errcode.InvalidRequest, "%s: this server speaks HTTP/1.1", r.Proto)
 	}
 	if ambiguous(r, x.head) {
-		return errcode.New(errcode.InvalidRequest, "the headers leave it open where the body ends")
+		return errcode.New(errcode.InvalidRequest, "the headers are ambiguous about where the body ends")
 	}
 	*r = *r.WithContext(x.ctx) // in place, so that the copy is no garbage
 	x.request = r
 	return nil
 }
 
-// ambiguous reports whether a proxy could take other bytes for the body of a request than this server (RFC 9112, sections 5.1 and 6.1).
-// It needs the head, because net/http removes the headers that it ignores.
+// ambiguous reports whether a proxy could disagree with this server about where the request's body ends, which would
+// allow request smuggling (RFC 9112, sections 5.1 and 6.1). It needs the raw headers in head, because net/http removes
+// the ones that it ignores.
 func ambiguous(r *http.Request, head []byte) bool {
 	for name := range r.Header {
 		if strings.Contains(name, " ") {
@@ -187,7 +195,7 @@ func ambiguous(r *http.Request, head []byte) bool {
 	return r.ProtoMinor == 0 && has("transfer-encoding") || len(r.TransferEncoding) > 0 && has("content-length")
 }
 
-// unreadable returns the fault for an error while a request was read.
+// unreadable converts an error from reading a request to InvalidRequest, unless it already has an error code.
 func unreadable(err error) error {
 	if f, ok := errors.AsType[*errcode.Error](err); ok {
 		return f
@@ -195,11 +203,12 @@ func unreadable(err error) error {
 	return errcode.New(errcode.InvalidRequest, "read the request: %w", err)
 }
 
-// readBody reads the whole body. It pays for the bytes as they arrive, and then for decoding them.
+// readBody reads the whole request body into x.body. It reserves memory for the bytes as they arrive, and finally for
+// decoding them.
 func (x *session) readBody() error {
 	r := x.request
 	if r.ContentLength == 0 {
-		x.out.unread = false
+		x.out.bodyUnread = false
 		return nil
 	}
 	if r.ContentLength > maxBodyBytes {
@@ -234,6 +243,6 @@ func (x *session) readBody() error {
 			return unreadable(err)
 		}
 	}
-	x.out.unread = false
+	x.out.bodyUnread = false
 	return x.Meter.Take((bodyFactor-1)*len(x.body) + structureMemory(x.body))
 }

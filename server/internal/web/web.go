@@ -1,8 +1,13 @@
-// Package web speaks HTTP: the API under /v1, the console, health checks, and metrics for Prometheus. docs/internals/http.md has the design.
+// Package web serves HTTP: the API under /v1, the web console, health checks, and Prometheus metrics.
 //
-// A web page that a visitor has open elsewhere must not use the server through the visitor's browser. So the server responds
-// only to requests whose Host is an IP address, localhost, or a name in [Options.Hosts]: an attacker's page can make
-// its own name point to this server, but not these. Requests with the Origin of another page are refused, too.
+// It parses requests with net/http, but runs its own connection loop (see session), so that HTTP clients are subject to
+// the same memory and connection limits as all others. The huma framework validates parameters and generates the
+// OpenAPI document. Errors are sent as "problems" in the format of RFC 9457. docs/internals/http.md describes the
+// design.
+//
+// A hostile web page must not be able to reach the server through a visitor's browser. To prevent DNS rebinding, the
+// server responds only if the Host header is an IP address, localhost, one of the node's addresses, or a name in
+// [Options.Hosts]. It also rejects requests from other origins, except those in [Options.Origins].
 package web
 
 import (
@@ -36,32 +41,38 @@ const (
 	debugPrefix = "/debug/"
 	metricsPath = "/metrics"
 	statusPath  = "/status"
-	// nodePath is where a node gets the state of another one.
+	// nodePath is the URL path at which nodes poll each other's status.
 	nodePath = "/node.json"
 
-	// maxWorking is the number of requests for the state of the server at a time. maxRunning is the number of a client's requests
-	// for one path among them that do not wait. Each path has its own places, because /v1/cluster waits for nodePath of other nodes.
+	// maxWorking limits the status and metrics requests in progress, including queued ones. maxRunning limits how many
+	// of them run concurrently for one client and path. That limit is per path because /v1/cluster itself waits for
+	// requests to nodePath on other nodes.
 	maxWorking = 256
 	maxRunning = 2
-	// maxScrapes is the number of requests for the metrics at a time, with transactional ids or without them.
+	// maxScrapes limits concurrent requests for /metrics. It applies separately to users who may see transactional ids
+	// and to those who may not.
 	maxScrapes    = 4 * maxRunning
 	scrapeTimeout = 30 * time.Second
-	// maxAsking is the number of requests to other nodes at a time. Each takes a file descriptor that the log may need.
-	maxAsking = 16
+	// maxPolls limits concurrent status requests to other nodes, because each takes a file descriptor that the log may
+	// need.
+	maxPolls = 16
 )
 
+// page holds the static files of the web console.
+//
 //go:embed page
 var page embed.FS
 
-// Monitor reports on the node as a whole. Unlike a [broker.Caller], it checks no permissions, and it cannot reach records.
+// Monitor provides the node's health checks and statistics. Unlike a [broker.Caller], it checks no permissions and
+// gives no access to records.
 type Monitor interface {
 	Health(ready bool) []broker.Check
 	Usage(busiestTopics int) broker.Usage
 }
 
-// Addresses knows how this node and the other nodes are reached.
+// Addresses provides the addresses that this node advertises, and the address at which to dial another node.
 type Addresses interface {
-	Overridden() transport.Announcement
+	OwnAnnouncement() transport.Announcement
 	Reach(node uint16) string
 }
 
@@ -76,11 +87,13 @@ type Options struct {
 	// Operations become routes of the API.
 	Operations []*broker.Operation
 	Groups     *coordinator.Coordinator
-	// SentBytes returns the bytes of all answers to clients.
+	// SentBytes returns the bytes of all responses to clients.
 	SentBytes func() uint64
-	// Metrics are the server's metrics. The history of the console comes from them. /metrics adds the state of the server.
+	// Metrics are the server's metrics. The history of the console comes from them. /metrics adds the state of the
+	// server.
 	Metrics *Metrics
-	// Hosts are names under which HTTP clients reach this server, in addition to IP addresses, localhost and the node's addresses.
+	// Hosts are names under which HTTP clients reach this server, in addition to IP addresses, localhost and the node's
+	// addresses.
 	Hosts []string
 	// Origins are the web pages that may use the API, such as "https://app.example".
 	Origins []string
@@ -90,14 +103,14 @@ type Options struct {
 	Pprof bool
 }
 
-// Server answers HTTP requests. Its methods may be called concurrently.
+// Server handles HTTP requests. Its methods may be called concurrently.
 type Server struct {
 	o           Options
 	routes      *http.ServeMux        // outside of /v1
 	apiRoutes   func() *http.ServeMux // under /v1
 	working     *limit.Quota          // see maxWorking
 	running     *limit.Semaphore      // see maxRunning
-	asking      chan struct{}         // has a token for each request to another node
+	polls       chan struct{}         // has a token for each request to another node
 	history     history
 	stopHistory func()
 }
@@ -105,8 +118,11 @@ type Server struct {
 // New returns a server that waits for connections: see [Server.Protocol]. The caller must close it.
 func New(o Options) *Server {
 	s := &Server{
-		o: o, routes: http.NewServeMux(), working: limit.NewQuota(maxWorking, &o.Limits.Reached.Busy), running: limit.NewGate(maxRunning),
-		asking: make(chan struct{}, maxAsking),
+		o:       o,
+		routes:  http.NewServeMux(),
+		working: limit.NewQuota(maxWorking, &o.Limits.Reached.Busy),
+		running: limit.NewSemaphore(maxRunning),
+		polls:   make(chan struct{}, maxPolls),
 	}
 	s.addRoutes()
 	// Compiling the API's schemas takes a large part of an empty server's start, and many servers never need them.
@@ -115,7 +131,8 @@ func New(o Options) *Server {
 	return s
 }
 
-// Protocol returns HTTP as a protocol of the server's port. Its first bytes are the length of a frame that no client may send.
+// Protocol returns the handler for HTTP connections on the server's port, which several protocols share. HTTP is
+// recognized by the first four bytes of the method, which the binary protocols would read as an illegal frame length.
 func (s *Server) Protocol() conn.Protocol {
 	methods := []string{"GET ", "HEAD", "POST", "PUT ", "PATC", "DELE", "OPTI", "TRAC", "CONN", "QUER"}
 	return conn.Protocol{
@@ -152,11 +169,13 @@ func (s *Server) addRoutes() {
 	}
 }
 
-// answer writes the answer to a request, or sets x.failure.
-func (s *Server) answer(x *session) {
+// dispatch checks the current request's host, origin and credentials, and passes it to the handler of its path. On an
+// error, it sets x.failure.
+func (s *Server) dispatch(x *session) {
 	r := x.request
 	path := r.URL.Path
-	if path == "/livez" || path == "/readyz" { // they need no login, and check the host themselves
+	// Health probes need no authentication, and check the host themselves.
+	if path == "/livez" || path == "/readyz" {
 		s.routes.ServeHTTP(&x.out, r)
 		return
 	}
@@ -169,7 +188,7 @@ func (s *Server) answer(x *session) {
 	if inAPI || debug || showsState {
 		x.failure = x.checkOrigin()
 	}
-	if x.failure != nil || x.answerPreflight() {
+	if x.failure != nil || x.handlePreflight() {
 		return
 	}
 	if x.failure = x.admit(inAPI, debug); x.failure != nil {
@@ -185,16 +204,18 @@ func (s *Server) answer(x *session) {
 	case x.out.status == http.StatusNotFound:
 		x.failure = errcode.New(unknownPath, "there is no path %q: %sopenapi.json describes the API", path, apiPrefix)
 	case x.out.status == http.StatusMethodNotAllowed:
-		x.failure = errcode.New(unknownMethod, "%s %q: the method must be one of %s", r.Method, path, x.out.header.Get("Allow"))
+		x.failure = errcode.New(unknownMethod, "%s %q: the method must be one of %s", r.Method, path,
+			x.out.header.Get("Allow"))
 	}
 }
 
-// admit logs in, and reads the body.
+// admit authenticates the request and reads its body. It rejects API requests (inAPI) on connections beyond
+// --max-connections, and requests for /debug/ (debug) from anyone but administrators.
 func (x *session) admit(inAPI, debug bool) error {
 	if inAPI && x.Extra() {
 		return x.RefuseExtra()
 	}
-	if err := x.logIn(); err != nil {
+	if err := x.identifyCaller(); err != nil {
 		return err
 	}
 	if debug {
@@ -205,15 +226,19 @@ func (x *session) admit(inAPI, debug bool) error {
 	return x.readBody()
 }
 
-// metrics answers with the metrics. They name a transaction only for a caller that may describe all transactional ids.
+// metrics returns the handler of /metrics. Transactional ids appear in labels only if the user may describe all of
+// them.
 func (s *Server) metrics() http.HandlerFunc {
 	handler := func(showIDs bool) http.Handler {
 		states := prometheus.NewRegistry()
 		states.MustRegister(stateCollector(func() *state { return s.state(showIDs) }))
-		return promhttp.HandlerFor(prometheus.Gatherers{s.o.Metrics.registry, states}, promhttp.HandlerOpts{MaxRequestsInFlight: maxScrapes, Timeout: scrapeTimeout})
+		return promhttp.HandlerFor(prometheus.Gatherers{s.o.Metrics.registry, states}, promhttp.HandlerOpts{
+			MaxRequestsInFlight: maxScrapes,
+			Timeout:             scrapeTimeout,
+		})
 	}
 	withIDs, withoutIDs := handler(true), handler(false)
-	return s.shared(func(x *session) {
+	return s.throttled(func(x *session) {
 		if x.caller.MayUseTransactionalID(api.PermissionDescribe, "") { // only the pattern * matches the empty id
 			withIDs.ServeHTTP(&x.out, x.request)
 		} else {
@@ -222,9 +247,10 @@ func (s *Server) metrics() http.HandlerFunc {
 	})
 }
 
-// showState answers with a part of the server's state as JSON.
+// showState returns a handler that responds with the result of get as JSON, within the concurrency limits for status
+// requests.
 func (s *Server) showState(get func(*session) (any, error)) http.HandlerFunc {
-	return s.shared(func(x *session) {
+	return s.throttled(func(x *session) {
 		var v any
 		if v, x.failure = get(x); x.failure == nil {
 			x.out.header.Set("Content-Type", jsonType)
@@ -233,22 +259,24 @@ func (s *Server) showState(get func(*session) (any, error)) http.HandlerFunc {
 	})
 }
 
-// shared calls answer when the request's client has a turn.
-func (s *Server) shared(answer func(*session)) http.HandlerFunc {
+// throttled wraps handler in the concurrency limits for status and metrics requests.
+func (s *Server) throttled(handler func(*session)) http.HandlerFunc {
 	return func(_ http.ResponseWriter, r *http.Request) {
 		x := sessionOf(r.Context())
-		x.failure = s.inTurn(x, func() error {
-			answer(x)
+		x.failure = s.runThrottled(x, func() error {
+			handler(x)
 			return x.failure
 		})
 	}
 }
 
-// inTurn calls do when the client of a request for the server's state has a turn. A client is a user or, without a login, an origin.
-func (s *Server) inTurn(x *session, do func() error) error {
+// runThrottled calls do within the concurrency limits for status and metrics requests. It waits while the same client
+// has maxRunning requests running for the path, and fails if too many requests are in progress. A client is a user or,
+// without authentication, a network address.
+func (s *Server) runThrottled(x *session, do func() error) error {
 	client := x.Meter.Owner()
 	if !s.working.Take(client, 1) {
-		return errcode.New(errcode.Overloaded, "the server works on too many HTTP requests: retry")
+		return errcode.New(errcode.Overloaded, "the server is handling too many HTTP requests: retry")
 	}
 	defer s.working.Add(client, -1)
 	leave, _ := s.running.Enter(context.Background(), client+" "+x.request.Pattern)

@@ -23,15 +23,19 @@ import (
 func TestWarnings(t *testing.T) {
 	for want, st := range map[string]api.Status{
 		"node 1 refuses appends (input/output error)": {Failed: "input/output error", Cluster: &api.ClusterStatus{}},
-		"node 1: the disk has only 3 B of 100 B left": {Host: api.HostStatus{FreeBytes: 3, DiskBytes: 100}, Cluster: &api.ClusterStatus{}},
+		"node 1: the disk has only 3 B of 100 B left": {
+			Host: api.HostStatus{FreeBytes: 3, DiskBytes: 100}, Cluster: &api.ClusterStatus{},
+		},
 		`transaction "a" has been open`: {
 			Transactions: api.TransactionsStatus{Oldest: &api.OpenTransaction{ID: "a", AgeSeconds: 900}}, Cluster: &api.ClusterStatus{},
 		},
-		"node 2 lacks": {Cluster: &api.ClusterStatus{Replicas: []api.ReplicaStatus{{Node: 2}}}},
+		"node 2 is behind by": {Cluster: &api.ClusterStatus{Replicas: []api.ReplicaStatus{{Node: 2}}}},
 	} {
 		st.Role = api.RoleLeader
-		c := cluster{Nodes: []node{{Node: 1, Status: &st}, {Node: 2, Status: &api.Status{Cluster: &api.ClusterStatus{}}}}}
-		c.judge()
+		c := cluster{Nodes: []node{
+			{Node: 1, Status: &st}, {Node: 2, Status: &api.Status{Cluster: &api.ClusterStatus{}}},
+		}}
+		c.assessHealth()
 		require.Len(t, c.Warnings, 1, want)
 		require.Contains(t, c.Warnings[0], want)
 	}
@@ -44,7 +48,13 @@ func TestMetrics(t *testing.T) {
 		Node: 1, Leader: 1, Nodes: []api.NodeStatus{{Node: 1}, {Node: 2, Connected: true}},
 		Replicas: []api.ReplicaStatus{{Node: 2, Lag: &lag, InSync: true, LastContactMillis: 1500}, {Node: 3}},
 	}}
-	st.lags = []coordinator.Lag{{Group: "billing", Topic: "orders", Members: 2, Lag: 7, Partitions: []coordinator.PartitionLag{{Partition: 3, Lag: 7}}}}
+	st.lags = []coordinator.Lag{{
+		Group:      "billing",
+		Topic:      "orders",
+		Members:    2,
+		Lag:        7,
+		Partitions: []coordinator.PartitionLag{{Partition: 3, Lag: 7}},
+	}}
 	m := NewMetrics("1.2.3")
 	m.registry.MustRegister(stateCollector(func() *state { return &st }))
 	m.Appended(10, 1000, 3*time.Millisecond)
@@ -119,13 +129,14 @@ func TestHistory(t *testing.T) {
 func TestHealth(t *testing.T) {
 	get := func(path string, checks ...broker.Check) string {
 		w := httptest.NewRecorder()
-		answerChecks(w, httptest.NewRequest(http.MethodGet, path, nil), checks, true)
+		writeChecks(w, httptest.NewRequest(http.MethodGet, path, nil), checks, true)
 		return fmt.Sprint(w.Code, " ", w.Body)
 	}
 	disk := broker.Check{Name: "disk"}
 	require.Equal(t, "200 ok\n", get("/", disk))
 	require.Equal(t, "200 [+] disk: ok\nok\n", get("/?verbose", disk))
-	require.Equal(t, "503 [+] disk: ok\n[-] leader: unexpected EOF\nfailed\n", get("/", disk, broker.Check{Name: "leader", Err: io.ErrUnexpectedEOF}))
+	require.Equal(t, "503 [+] disk: ok\n[-] leader: unexpected EOF\nfailed\n",
+		get("/", disk, broker.Check{Name: "leader", Err: io.ErrUnexpectedEOF}))
 }
 
 // Clients store cursors, so their text must not change.

@@ -21,9 +21,9 @@ const (
 
 // Kinds of entries.
 const (
-	KindData    = 1
-	KindControl = 2
-	KindBatches = 3
+	KindData    = 1 // one record batch, without a partition
+	KindControl = 2 // no records; the log's user defines the body
+	KindBatches = 3 // a table that lists batches with their partitions, followed by the batches
 )
 
 // EntryHeader is the header of an entry. Put and DecodeEntryHeader encode and decode it field by field, because
@@ -34,8 +34,8 @@ type EntryHeader struct {
 	Index        uint64  `name:"index"`
 	Offset       uint64  `name:"offset"` // of the first record
 	Term         uint64  `name:"term"`
-	ChainHash    uint64  `name:"#chain"`
-	DurableIndex uint64  `name:"durable mark"` // all entries up to this index were durable when this entry was written
+	ChainHash    uint64  `name:"#chain hash"`
+	DurableIndex uint64  `name:"durable index"` // entries up to this index were durable when this one was written
 	BodyLen      uint32  `name:"body length"`
 	Span         uint32  `name:"span"`      // the number of offsets that the entry takes
 	BornCRC      uint32  `name:"#born CRC"` // the body CRC before compaction
@@ -72,8 +72,8 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // Checksum returns the CRC-32C of the seed (4 bytes) and b.
 func (s Seed) Checksum(b []byte) uint32 { return crc32.Update(uint32(s), castagnoli, b) }
 
-// Link computes the chain of h: the XXH64 of the previous entry's chain and of the fields of h that are equal on all
-// nodes and that compaction does not change.
+// Link computes the chain hash of h from before, the chain hash of the previous entry. It is an XXH64 that covers only
+// the fields of h that are equal on all nodes and that compaction does not change.
 func (h *EntryHeader) Link(before uint64) uint64 {
 	var b [48]byte
 	le.PutUint64(b[0:], before)
@@ -86,7 +86,7 @@ func (h *EntryHeader) Link(before uint64) uint64 {
 	return xxhash.Sum64(b[:])
 }
 
-// After returns the place after the entry.
+// After returns the log position after the entry.
 func (h *EntryHeader) After() Position {
 	return Position{Index: h.Index, Term: h.Term, Offset: h.Offset + uint64(h.Span), ChainHash: h.ChainHash}
 }
@@ -111,8 +111,9 @@ func (h *EntryHeader) Continues(p Position, gaps bool) error {
 	return nil
 }
 
-// CanEnd returns ErrBreak unless a segment can end at last if p is the place after its last entry. If gaps is true, as
-// in a cleaned segment, entries between them may be missing.
+// CanEnd returns ErrBreak unless last, the declared end of a segment, is consistent with p, the log position after its
+// last entry. The two must be equal unless gaps is true, as for a cleaned segment, whose final entries may have been
+// removed.
 func CanEnd(p, last Position, gaps bool) error {
 	if p == last || gaps && p.Index < last.Index && p.Offset <= last.Offset && p.Term <= last.Term {
 		return nil
@@ -145,21 +146,25 @@ func (h *EntryHeader) Put(b []byte, s Seed) {
 	le.PutUint32(b, s.Checksum(b[4:]))
 }
 
-// Stamp sets the durable mark in the entry header at the start of b.
-func Stamp(b []byte, s Seed, mark uint64) {
+// StampDurableIndex overwrites the DurableIndex field of the encoded entry header at the start of b, and updates its
+// checksum.
+func StampDurableIndex(b []byte, s Seed, durableIndex uint64) {
 	at := b[unsafe.Offsetof(EntryHeader{}.DurableIndex):]
-	if le.Uint64(at) == mark {
+	if le.Uint64(at) == durableIndex {
 		return // always so if appends do not overlap
 	}
-	le.PutUint64(at, mark)
+	le.PutUint64(at, durableIndex)
 	le.PutUint32(b, s.Checksum(b[4:EntryHeaderSize]))
 }
 
-// Hop decodes the fields that are needed to find the next entry from the header at the start of b. It does not verify
+// PeekEntryHeader decodes only the fields that are needed to skip over the entry at the start of b. It does not verify
 // the checksum.
-func Hop(b []byte) (bodyLen uint32, offset uint64, span uint32) {
+func PeekEntryHeader(b []byte) (bodyLen uint32, offset uint64, span uint32) {
 	var h EntryHeader
-	return le.Uint32(b[unsafe.Offsetof(h.BodyLen):]), le.Uint64(b[unsafe.Offsetof(h.Offset):]), le.Uint32(b[unsafe.Offsetof(h.Span):])
+	bodyLen = le.Uint32(b[unsafe.Offsetof(h.BodyLen):])
+	offset = le.Uint64(b[unsafe.Offsetof(h.Offset):])
+	span = le.Uint32(b[unsafe.Offsetof(h.Span):])
+	return bodyLen, offset, span
 }
 
 // DecodeEntryHeader decodes the header at the start of b without checking it.
@@ -180,8 +185,8 @@ func DecodeEntryHeader(b []byte) (h EntryHeader) {
 	return h
 }
 
-// possible reports whether b may start with an entry header. It is a fast test that excludes most other bytes.
-func possible(b []byte) bool {
+// mayBeEntryHeader reports whether b may start with an entry header. It is a fast test that excludes most other bytes.
+func mayBeEntryHeader(b []byte) bool {
 	var h EntryHeader
 	kind := b[unsafe.Offsetof(h.Kind)]
 	return kind >= KindData && kind <= KindBatches && [3]byte(b[unsafe.Offsetof(h.Zeros):]) == h.Zeros
@@ -206,7 +211,7 @@ func ParseEntryHeader(b []byte, s Seed) (EntryHeader, error) {
 	case (h.Span == 0) != (h.Kind == KindControl):
 		return EntryHeader{}, fmt.Errorf("%w: entry of kind %d that spans %d offsets", errHeaderField, h.Kind, h.Span)
 	case h.Index == 0 || h.DurableIndex >= h.Index:
-		return EntryHeader{}, fmt.Errorf("%w: index %d, durable mark %d", errHeaderField, h.Index, h.DurableIndex)
+		return EntryHeader{}, fmt.Errorf("%w: index %d, durable index %d", errHeaderField, h.Index, h.DurableIndex)
 	}
 	return h, nil
 }
@@ -223,7 +228,7 @@ func SplitEntry(b []byte, s Seed) (h EntryHeader, body []byte, err error) {
 	return h, b[EntryHeaderSize:end:end], nil
 }
 
-// ParseEntry is like SplitEntry, and checks the body, too.
+// ParseEntry decodes the entry at the start of b, and verifies both its header and its body, which points into b.
 func ParseEntry(b []byte, s Seed) (h EntryHeader, body []byte, err error) {
 	if h, body, err = SplitEntry(b, s); err != nil {
 		return h, nil, err
@@ -260,8 +265,8 @@ func CheckBody(kind uint8, body []byte, sum uint32) error {
 	return nil
 }
 
-// ParseTable returns the table of an entry's body after verifying it. The table may have gap rows. sum is the checksum
-// in the entry's header. Errors wrap ErrBodyCRC.
+// ParseTable returns the table that lists the batches in the body of a KindBatches entry, after verifying it against
+// sum, the checksum in the entry's header. The table may have gap rows for removed batches. Errors wrap ErrBodyCRC.
 func ParseTable(body []byte, sum uint32) (batch.Table, error) {
 	t, err := batch.ParseCleaned(body)
 	if err != nil {
@@ -273,6 +278,7 @@ func ParseTable(body []byte, sum uint32) (batch.Table, error) {
 	return t, nil
 }
 
+// checkBatches verifies the body of a KindBatches entry: its batch table against sum, and each batch against the table.
 func checkBatches(body []byte, sum uint32) error {
 	t, err := ParseTable(body, sum)
 	if err != nil {

@@ -7,28 +7,33 @@ import (
 )
 
 const (
-	// EmptyFingerprint is the fingerprint of a log without cleaned segments. Each segment adds its [SegmentHeader.Fingerprint].
+	// EmptyFingerprint is the initial value of a log's fingerprint, a sum to which each cleaned (rewritten) segment
+	// adds the hash of its header. See [Fingerprints].
 	EmptyFingerprint = 1
 	fingerprintsSize = 16
 )
 
-// ErrMixed says that the cleaned segments match none of the [Fingerprints] in the state file.
-var ErrMixed = errors.New("the state file and the segments are from different moments, as in a copy of a directory that was in use, " +
-	"or segments are missing or damaged; if the original still exists, stop its server, and copy it again")
+// ErrMixed says that the state file was written for other versions of the cleaned segments than those in the directory.
+var ErrMixed = errors.New("the state file and the segments are from different moments, " +
+	"as in a copy of a directory that was in use, or segments are missing or damaged; " +
+	"if the original still exists, stop its server, and copy it again")
 
-// Fingerprints ties a state to the cleaned segments that it describes: see docs/internals/fingerprint.md. The two values differ only while
-// a cleaned segment gets its name. The zero value accepts any segments.
+// Fingerprints lets Open detect a directory that was copied while the cleaner was rewriting segments. A fingerprint is
+// the sum of the header hashes of all cleaned segments, and the state file stores two acceptable values. They differ
+// only while a rewritten segment is being renamed into place. The zero value accepts any segments. See
+// docs/internals/fingerprint.md.
 type Fingerprints struct{ Present, Next uint64 }
 
-// OnlyFingerprint returns fingerprints that accept only this one.
+// OnlyFingerprint returns Fingerprints that accept only cleaned segments whose hashes add up to sum.
 func OnlyFingerprint(sum uint64) Fingerprints { return Fingerprints{sum, sum} }
 
-// Accept reports whether the state describes segments with this fingerprint.
+// Accept reports whether sum, the fingerprint of the cleaned segments on disk, is one that the state file expects.
 func (f Fingerprints) Accept(sum uint64) bool {
 	return f == Fingerprints{} || sum == f.Present || sum == f.Next
 }
 
-// Fingerprint returns what the segment adds to the fingerprint of its log. That is 0 unless the segment is cleaned.
+// Fingerprint returns the hash of the header of a cleaned segment, and 0 for any other segment. The state file stores
+// the sum of these hashes: see [Fingerprints].
 func (h SegmentHeader) Fingerprint() uint64 {
 	if h.Flags&FlagCleaned == 0 {
 		return 0

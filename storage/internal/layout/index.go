@@ -24,12 +24,12 @@ type IndexHeader struct {
 	Count    uint32   // number of points
 	Seed     uint32   // the seed in the segment's header
 	End      int64    // the index covers the segment's entries up to this position
-	Last     Position // the place after the last covered entry
+	Last     Position // the log position after the last covered entry
 	MaxTime  int64    // the largest timestamp in the covered entries; NoTime if there are no records
 	_        uint64
 }
 
-// Point maps a record to its position in the segment.
+// Point is an element of a segment's sparse index. It maps a record to its position in the segment file.
 type Point struct {
 	Offset uint32 // of the record, relative to the segment's first offset
 	Index  uint32 // of the entry, relative to the segment's first index
@@ -63,7 +63,8 @@ func ParseIndex(b []byte) (h IndexHeader, err error) {
 	if len(b) >= IndexHeaderSize && IsZero(b[:IndexHeaderSize]) {
 		return h, ErrIndexOpen
 	}
-	if _, err := binary.Decode(b, le, &h); err != nil || int64(h.Count) > int64(len(b)-IndexHeaderSize)/PointSize || h.End < SegmentHeaderSize {
+	_, err = binary.Decode(b, le, &h)
+	if err != nil || int64(h.Count) > int64(len(b)-IndexHeaderSize)/PointSize || h.End < SegmentHeaderSize {
 		return h, errIndexHeader
 	}
 	end := IndexHeaderSize + int(h.Count)*PointSize
@@ -76,7 +77,8 @@ func ParseIndex(b []byte) (h IndexHeader, err error) {
 			return h, errIndexPoint
 		}
 		p := ParsePoint(b[at:])
-		if p.Offset < last.Offset || p.Index < last.Index || p.Entry < last.Entry || int64(p.Entry) >= h.End || p.Before < last.Before {
+		descends := p.Offset < last.Offset || p.Index < last.Index || p.Entry < last.Entry || p.Before < last.Before
+		if descends || int64(p.Entry) >= h.End {
 			return h, errIndexOrder
 		}
 		last = p

@@ -20,10 +20,11 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// Version is the version of all structures.
+// Version is the format version that is written to, and expected in, all file headers and footers.
 const Version = 1
 
-// NoTime is the largest timestamp in a set without records.
+// NoTime stands in for the largest timestamp of a segment or entry that has no records. It is less than any real
+// timestamp.
 const NoTime = math.MinInt64
 
 // ErrVersion is wrapped by errors about a structure with an unknown version.
@@ -31,7 +32,8 @@ var ErrVersion = errors.New("unknown format version")
 
 var le = binary.LittleEndian
 
-// Position is storage.Position. It is an unnamed type, so that each can be assigned to the other.
+// Position is a point between two entries: the index, term and chain hash of the entry before it, and the next offset.
+// It is an alias of an unnamed struct, so that it is assignable to and from storage.Position.
 type Position = struct {
 	Index     uint64
 	Term      uint64
@@ -39,7 +41,7 @@ type Position = struct {
 	ChainHash uint64
 }
 
-// Preamble is the start of every structure, except entries.
+// Preamble is the common beginning of the headers and footers in a log's files. Entry headers do not have one.
 type Preamble struct {
 	CRC     uint32  `name:"#CRC"` // of the bytes after it
 	Magic   [8]byte `name:"#magic"`
@@ -59,7 +61,8 @@ func (p *Preamble) check(b []byte, magic [8]byte, name string, bad error) error 
 	case p.Magic != magic || p.CRC != batch.Checksum(b[4:]):
 		return bad
 	case p.Version != Version:
-		return fmt.Errorf("%w: %s has version %d, this library supports version %d", ErrVersion, name, p.Version, Version)
+		return fmt.Errorf("%w: %s has version %d, this library supports version %d",
+			ErrVersion, name, p.Version, Version)
 	}
 	return nil
 }
@@ -71,7 +74,7 @@ func encode(b []byte, structure any, p *Preamble, magic [8]byte) {
 	le.PutUint32(b, batch.Checksum(b[4:]))
 }
 
-// Field is a field of a structure.
+// Field describes one field of an on-disk header or footer, for tools that annotate a hex dump.
 type Field struct {
 	Name     string
 	At, Size int  // in bytes
@@ -79,7 +82,7 @@ type Field struct {
 }
 
 // Fields lists the fields of a structure in the order of the file. The names come from the struct tags; "#" before a
-// name means that the field is displayed in hexadecimal. The tag of a Place has four names.
+// name means that the field is displayed in hexadecimal. The tag of a Position has four names.
 func Fields(structure any) (fields []Field) {
 	at := 0
 	var add func(t reflect.Type, names []string)
@@ -109,10 +112,10 @@ const StateName = "state"
 // SegmentName returns the file name of the segment whose first entry has the index first.
 func SegmentName(first uint64) string { return fmt.Sprintf("%020d.log", first) }
 
-// IndexName returns the file name of that segment's index.
+// IndexName returns the file name of the sparse index of the segment whose first entry has the index first.
 func IndexName(first uint64) string { return fmt.Sprintf("%020d.index", first) }
 
-// PartitionsName returns the file name of that segment's partition index.
+// PartitionsName returns the file name of the partition index of the segment whose first entry has the index first.
 func PartitionsName(first uint64) string { return fmt.Sprintf("%020d.partitions", first) }
 
 // ParseName splits the name of a segment file (ext is ".log"), an index file (".index"), a partition index

@@ -43,7 +43,7 @@ func TestFields(t *testing.T) {
 	require.Equal(t, IndexHeaderSize, binary.Size(IndexHeader{}))
 	require.Equal(t, PointSize, pointCRCSize+binary.Size(Point{}))
 	require.Equal(t, stateHeaderSize, binary.Size(stateHeader{}))
-	require.Equal(t, DurableIndexSize, binary.Size(markRecord{}))
+	require.Equal(t, DurableIndexSize, binary.Size(durableIndexRecord{}))
 	require.Equal(t, PartitionsHeaderSize, binary.Size(PartitionsHeader{}))
 	require.Equal(t, TermStartSize, binary.Size(TermStart{}))
 	require.Equal(t, FenceSize, binary.Size(Fence{}))
@@ -52,7 +52,18 @@ func TestFields(t *testing.T) {
 
 // TestFieldwiseEncoding compares the encodings that do not use encoding/binary with encoding/binary.
 func TestFieldwiseEncoding(t *testing.T) {
-	h := EntryHeader{BodyCRC: 1, Index: 2, Offset: 3, Term: 4, ChainHash: 5, DurableIndex: 1, BodyLen: 7, Span: 8, BornCRC: 9, Kind: KindData}
+	h := EntryHeader{
+		BodyCRC:      1,
+		Index:        2,
+		Offset:       3,
+		Term:         4,
+		ChainHash:    5,
+		DurableIndex: 1,
+		BodyLen:      7,
+		Span:         8,
+		BornCRC:      9,
+		Kind:         KindData,
+	}
 	b, want := make([]byte, EntryHeaderSize), make([]byte, EntryHeaderSize)
 	h.Put(b, 7)
 	h = DecodeEntryHeader(b)
@@ -78,7 +89,16 @@ func TestFieldwiseEncoding(t *testing.T) {
 // entry returns an encoded entry that follows p.
 func entry(p Position, kind uint8, body string) []byte {
 	sum := batch.Checksum([]byte(body))
-	h := EntryHeader{BodyCRC: sum, Index: p.Index + 1, Offset: p.Offset, Term: p.Term + 1, DurableIndex: p.Index, BodyLen: uint32(len(body)), BornCRC: sum, Kind: kind}
+	h := EntryHeader{
+		BodyCRC:      sum,
+		Index:        p.Index + 1,
+		Offset:       p.Offset,
+		Term:         p.Term + 1,
+		DurableIndex: p.Index,
+		BodyLen:      uint32(len(body)),
+		BornCRC:      sum,
+		Kind:         kind,
+	}
 	if kind == KindData {
 		h.Span = 2
 	}
@@ -98,7 +118,7 @@ func TestEntry(t *testing.T) {
 	require.Equal(t, "the body", string(body))
 	require.Equal(t, Position{Index: 42, Term: 4, Offset: 102, ChainHash: h.ChainHash}, h.After())
 
-	// The chain covers every field that is equal on all nodes.
+	// The chain hash covers every field that is equal on all nodes.
 	for _, change := range []func(h *EntryHeader){
 		func(h *EntryHeader) { h.Index++ }, func(h *EntryHeader) { h.Offset++ }, func(h *EntryHeader) { h.Term++ },
 		func(h *EntryHeader) { h.Span++ }, func(h *EntryHeader) { h.BornCRC++ }, func(h *EntryHeader) { h.Kind++ },
@@ -108,7 +128,7 @@ func TestEntry(t *testing.T) {
 		require.NotEqual(t, h.ChainHash, other.Link(p.ChainHash))
 	}
 	require.NotEqual(t, h.ChainHash, h.Link(p.ChainHash+1))
-	// The durable mark differs between nodes, and compaction may change the body.
+	// The durable index differs between nodes, and compaction may change the body.
 	other := h
 	other.DurableIndex, other.BodyCRC, other.BodyLen = 1, 2, 3
 	require.Equal(t, h.ChainHash, other.Link(p.ChainHash))
@@ -160,7 +180,8 @@ func FuzzParseIndex(f *testing.F) {
 
 func FuzzParseSegment(f *testing.F) {
 	b := SegmentHeader{Before: Position{Index: 1, Term: 1, Offset: 1, ChainHash: 1}, Created: 5, Seed: 6}.Encode()
-	b = append(append(b, make([]byte, 512-len(b))...), Footer{End: 300, Last: Position{Index: 2, Term: 1, Offset: 5}, MaxTime: 99}.Encode()...)
+	b = append(append(b, make([]byte, 512-len(b))...),
+		Footer{End: 300, Last: Position{Index: 2, Term: 1, Offset: 5}, MaxTime: 99}.Encode()...)
 	f.Add(b)
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if len(b) >= SegmentHeaderSize {
@@ -194,8 +215,8 @@ func FuzzParseState(f *testing.F) {
 		if len(b) >= DurableIndexSize {
 			sum(b[:DurableIndexSize])
 		}
-		if mark, err := parseMark(b); err == nil && mark > 0 {
-			require.Equal(t, b[:DurableIndexSize], EncodeDurableIndex(mark))
+		if durableIndex, err := parseDurableIndex(b); err == nil && durableIndex > 0 {
+			require.Equal(t, b[:DurableIndexSize], EncodeDurableIndex(durableIndex))
 		}
 	})
 }

@@ -16,28 +16,30 @@ const (
 	PartitionRowSize     = 32
 )
 
-// BlockRows is the number of rows of a partition index that share a [Fence].
+// BlockRows is the number of rows in one checksummed block of a partition index. See [Fence].
 const BlockRows = 64
 
 var partitionsMagic = magic("ZUEPART\n")
 
-// PartitionsHeader is the header of a partition index. The starts of terms follow, then the fences, and then the rows, sorted by
-// partition and offset.
+// PartitionsHeader is the header of a partition index, the file that locates each partition's batches in a segment. It
+// is followed by a [TermStart] for each term, a [Fence] for each block of rows, and a [PartitionRow] for each batch,
+// sorted by partition and offset.
 type PartitionsHeader struct {
 	Preamble          // its checksum covers the starts of terms, too
 	Count    uint32   // number of rows
 	Seed     uint32   // the seed in the segment's header
-	Last     Position // the place after the segment's last entry
-	Terms    uint32   // number of starts of terms
+	Last     Position // the log position after the segment's last entry
+	Terms    uint32   // number of TermStart values
 }
 
-// TermStart says that the batches from a position on have a term.
+// TermStart records the file position at which the batches of a Raft term begin in a segment.
 type TermStart struct {
 	Position uint32 // in the segment
 	Term     uint64
 }
 
-// Fence describes a block of BlockRows rows, so that a search need not read the other blocks.
+// Fence holds the first key and the checksum of a block of BlockRows rows in a partition index, so that a search can
+// find and verify one block without reading the others.
 type Fence struct {
 	Partition uint32 // of the first row
 	Checksum  uint32 // CRC-32C of the rows
@@ -54,7 +56,7 @@ type PartitionRow struct {
 	MaxTime   int64  // no record of the batch has a greater timestamp
 }
 
-// Partitions has the parts of a partition index. Fences and Rows are encoded, and not verified.
+// Partitions holds the sections of a partition index file. Fences and Rows are still encoded, and not verified.
 type Partitions struct {
 	Terms        []TermStart
 	Fences, Rows []byte
@@ -63,7 +65,8 @@ type Partitions struct {
 // ErrPartitions says that a partition index cannot be used.
 var ErrPartitions = errors.New("partition index is not valid")
 
-// Encode returns all bytes of the file that come before these encoded rows. It sets Count and Terms.
+// Encode returns the part of a partition index file that precedes the encoded rows: the header, terms, and a [Fence]
+// for each block of rows. It computes Count and Terms itself.
 func (h PartitionsHeader) Encode(terms []TermStart, rows []byte) []byte {
 	h.Count, h.Terms = uint32(len(rows)/PartitionRowSize), uint32(len(terms))
 	b, _ := binary.Append(make([]byte, PartitionsHeaderSize), le, terms) // fails only for other types
@@ -77,7 +80,7 @@ func (h PartitionsHeader) Encode(terms []TermStart, rows []byte) []byte {
 	return b
 }
 
-// ParsePartitions decodes a partition index. It reads and verifies only the header and the starts of terms.
+// ParsePartitions splits a partition index file into its sections. It reads and verifies only the header and p.Terms.
 func ParsePartitions(b []byte) (h PartitionsHeader, p Partitions, err error) {
 	if _, err := binary.Decode(b, le, &h); err != nil {
 		return h, p, ErrPartitions

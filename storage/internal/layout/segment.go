@@ -19,9 +19,10 @@ var SegmentMagic, FooterMagic = magic("ZUESEGM\n"), magic("ZUEFOOT\n")
 // SegmentHeader is the header of a segment file.
 type SegmentHeader struct {
 	Preamble
-	Before  Position `name:"index before,term before,first offset,#chain before"` // the place before the first entry
-	Created int64    `name:"creation time"`                                       // Unix milliseconds
-	Seed    uint32   `name:"#seed"`                                               // see NewSeed
+	// Before is the log position before the first entry.
+	Before  Position `name:"index before,term before,first offset,#chain hash before"`
+	Created int64    `name:"creation time"` // Unix milliseconds
+	Seed    uint32   `name:"#seed"`         // see NewSeed
 	Flags   uint32   `name:"flags"`
 }
 
@@ -31,17 +32,19 @@ const FlagCleaned = 1
 // Footer is the footer of a sealed segment.
 type Footer struct {
 	Preamble
-	End     int64    `name:"end of the entries"`                           // position after the last entry
-	Last    Position `name:"last index,last term,next offset,#last chain"` // the place after the last entry
-	MaxTime int64    `name:"largest timestamp"`                            // of the segment's records; NoTime if there are none
-	Zeros   uint64   `name:"#zeros"`
+	// End is the file position, and Last the log position, after the last entry.
+	End  int64    `name:"end of the entries"`
+	Last Position `name:"last index,last term,next offset,#last chain hash"`
+	// MaxTime is the largest timestamp of the segment's records, or NoTime if there are none.
+	MaxTime int64  `name:"largest timestamp"`
+	Zeros   uint64 `name:"#zeros"`
 }
 
-// FreeSpace returns the position up to which entries can extend in a segment file of the given size. The rest is reserved
-// for the footer.
-func FreeSpace(size int64) int64 { return size - 2*FooterSize }
+// EntryLimit returns the position up to which entries can extend in a segment file of the given size. The rest is
+// reserved for the footer.
+func EntryLimit(size int64) int64 { return size - 2*FooterSize }
 
-// SizeFor returns the size of a segment file with room for need bytes of entries: a multiple of FooterSize, so that a
+// SizeFor returns the size of a segment file that can hold need bytes of entries: a multiple of FooterSize, so that a
 // footer can be its last sector.
 func SizeFor(need int64) int64 { return FooterAt(SegmentHeaderSize+need) + 2*FooterSize }
 
@@ -56,10 +59,12 @@ var (
 	errFooter        = errors.New("not a footer")
 )
 
-// Gap returns the error for a segment that follows the place found, although the log before it ends at want.
+// Gap returns the error for a segment that starts at the log position found, although the previous segment ends at
+// want.
 func Gap(want, found Position) error {
 	if found.Index <= want.Index {
-		return fmt.Errorf("the segment follows entry %d (offset %d) of a different log; this log continues after entry %d (offset %d)",
+		return fmt.Errorf("the segment follows entry %d (offset %d) of a different log; "+
+			"this log continues after entry %d (offset %d)",
 			found.Index, found.Offset, want.Index, want.Offset)
 	}
 	return fmt.Errorf("entries %d to %d are missing before this segment", want.Index+1, found.Index)

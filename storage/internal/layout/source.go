@@ -28,7 +28,8 @@ func (e *UnreadableError) Error() string {
 // Unwrap returns the error of the read.
 func (e *UnreadableError) Unwrap() error { return e.Err }
 
-// Source reads a segment file for a walk, with read-ahead.
+// Source is a buffered reader of a segment file, for a [Walk]. After an I/O error, it determines which block is
+// unreadable.
 type Source struct {
 	file      io.ReaderAt
 	readAhead int64 // the least number of bytes that one read of the file asks for
@@ -37,8 +38,8 @@ type Source struct {
 	bad       *UnreadableError // the bytes after buf, if they cannot be read
 }
 
-// Reset makes s read another file. It keeps the buffer. size is the number of bytes that the caller expects to need. It only
-// limits the read-ahead, so that a small file gets a small buffer: Read still returns bytes beyond size.
+// Reset makes s read another file. It keeps the buffer. size is the number of bytes that the caller expects to need. It
+// only limits the read-ahead, so that a small file gets a small buffer: Read still returns bytes beyond size.
 func (s *Source) Reset(file io.ReaderAt, size int64) {
 	s.Forget()
 	s.file = file

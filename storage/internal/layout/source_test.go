@@ -7,7 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The expected size limits the buffer, but never the result of a read, because another process may have appended to the file.
+// The expected size limits the buffer, but never the result of a read, because another process may have appended to the
+// file.
 func TestSourceReadsBeyondExpectedSize(t *testing.T) {
 	const readBytes = 1000
 	file := bytes.Repeat([]byte("0123456"), walkChunk/2)

@@ -19,16 +19,17 @@ const (
 	StateSlot        = 4096 // distance between the two copies of the state
 	DurableIndexAt   = 2 * StateSlot
 	DurableIndexSize = 24
-	HintAt           = DurableIndexAt + 64 // shares the page of the durable mark, because both may be lost
+	HintAt           = DurableIndexAt + 64 // shares the page of the durable index, because both may be lost
 	HintWords        = 5
 	hintSize         = 8 + 8*HintWords
 	StateFileSize    = DurableIndexAt + 512
 	MaxStateBytes    = StateSlot - stateHeaderSize - fingerprintsSize
 )
 
-var stateMagic, markMagic = magic("ZUESTAT\n"), magic("ZUEMARK\n")
+var stateMagic, durableIndexMagic = magic("ZUESTAT\n"), magic("ZUEMARK\n")
 
-// User is storage.State. It is an unnamed type for the same reason as Place.
+// User is the part of the state file that the log's caller sets; storage.State documents the fields. It is an alias of
+// an unnamed struct, so that it is assignable to and from storage.State.
 type User = struct {
 	Data   []byte
 	Shared bool
@@ -36,16 +37,17 @@ type User = struct {
 	Keep   uint64
 }
 
-// State is what a log stores outside its segments.
+// State is the metadata that a log stores in its state file.
 type State struct {
 	Sequence uint64   // incremented by each change; 0: never written
-	Origin   Position // the place before the first entry of the log
-	Reset    bool     // all segments are void
+	Origin   Position // the log position before the first entry of the log
+	Reset    bool     // a reset is in progress, so all segment files must be deleted
 	User     User     // what the log's user stores
 
 	Fingerprints Fingerprints
 }
 
+// stateHeader is the fixed-size beginning of each of the two copies of the [State] in the state file.
 type stateHeader struct {
 	Preamble
 	Sequence uint64
@@ -55,6 +57,8 @@ type stateHeader struct {
 	Keep     uint64
 }
 
+// Bits of stateHeader.Flags. The first three store State.Reset, User.Shared and User.Topics; flagFingerprints says that
+// State.Fingerprints follow the header.
 const (
 	flagReset        = 1
 	flagShared       = 2
@@ -62,7 +66,7 @@ const (
 	flagFingerprints = 8
 )
 
-// Encode returns a copy of the state as it is stored in the file.
+// Encode returns the on-disk form of s, of which the state file has two copies.
 func (s *State) Encode() []byte {
 	h := stateHeader{Sequence: s.Sequence, Origin: s.Origin, Keep: s.User.Keep}
 	if s.Reset {
@@ -86,19 +90,19 @@ func (s *State) Encode() []byte {
 	return b
 }
 
-// EncodeFile returns a whole state file with s and the durable mark.
-func (s *State) EncodeFile(mark uint64) []byte {
+// EncodeFile returns a whole state file: two copies of s, and the index up to which entries are durable.
+func (s *State) EncodeFile(durableIndex uint64) []byte {
 	b := make([]byte, StateFileSize)
 	state := s.Encode()
 	copy(b, state)
 	copy(b[StateSlot:], state)
-	copy(b[DurableIndexAt:], EncodeDurableIndex(mark))
+	copy(b[DurableIndexAt:], EncodeDurableIndex(durableIndex))
 	return b
 }
 
 var (
-	errStateSlot = errors.New("state slot is not valid")
-	errMark      = errors.New("durable mark is not valid")
+	errStateSlot    = errors.New("state slot is not valid")
+	errDurableIndex = errors.New("durable index is not valid")
 )
 
 // parseState decodes one copy of the state. If it was never written, its sequence is 0.
@@ -129,35 +133,45 @@ func parseState(b []byte) (State, error) {
 	if len(data) > MaxStateBytes {
 		return State{}, errStateSlot
 	}
-	s.User = User{Data: append([]byte(nil), data...), Shared: h.Flags&flagShared != 0, Topics: h.Flags&flagTopics != 0, Keep: h.Keep}
+	s.User = User{
+		Data:   append([]byte(nil), data...),
+		Shared: h.Flags&flagShared != 0,
+		Topics: h.Flags&flagTopics != 0,
+		Keep:   h.Keep,
+	}
 	return s, nil
 }
 
-type markRecord struct {
+// durableIndexRecord is the part of the state file that says up to which entry index the log is known to have been
+// synced.
+type durableIndexRecord struct {
 	Preamble
 	DurableIndex uint64
 }
 
-// EncodeDurableIndex returns the durable mark as it is stored in the file. All entries up to the index mark were durable.
-func EncodeDurableIndex(mark uint64) []byte {
-	b, m := make([]byte, DurableIndexSize), markRecord{DurableIndex: mark}
-	encode(b, &m, &m.Preamble, markMagic)
+// EncodeDurableIndex encodes, for the state file, that all entries up to durableIndex have been synced.
+func EncodeDurableIndex(durableIndex uint64) []byte {
+	b, m := make([]byte, DurableIndexSize), durableIndexRecord{DurableIndex: durableIndex}
+	encode(b, &m, &m.Preamble, durableIndexMagic)
 	return b
 }
 
-// parseMark decodes the durable mark, or returns 0 if it was never written.
-func parseMark(b []byte) (uint64, error) {
-	var m markRecord
+// parseDurableIndex decodes the index up to which entries are known to have been synced, or returns 0 if it was never
+// written.
+func parseDurableIndex(b []byte) (uint64, error) {
+	var m durableIndexRecord
 	if IsZero(b) {
 		return 0, nil
 	}
-	if _, err := binary.Decode(b, le, &m); err != nil || m.check(b[:DurableIndexSize], markMagic, "durable mark", errMark) != nil {
-		return 0, errMark
+	_, err := binary.Decode(b, le, &m)
+	if err != nil || m.check(b[:DurableIndexSize], durableIndexMagic, "durable index", errDurableIndex) != nil {
+		return 0, errDurableIndex
 	}
 	return m.DurableIndex, nil
 }
 
-// EncodeHint returns the user's hint as it is stored in the file.
+// EncodeHint encodes a hint, a few numbers that the log's caller saves in the state file without a sync, preceded by
+// their checksum.
 func EncodeHint(hint [HintWords]uint64) []byte {
 	b := make([]byte, 8, hintSize)
 	for _, word := range hint {
@@ -167,7 +181,7 @@ func EncodeHint(hint [HintWords]uint64) []byte {
 	return b
 }
 
-// parseHint decodes the user's hint, or returns zeros if it is not valid.
+// parseHint decodes the numbers that [EncodeHint] has encoded, or returns zeros if their checksum is wrong.
 func parseHint(b []byte) (hint [HintWords]uint64) {
 	if le.Uint64(b) != xxhash.Sum64(b[8:]) {
 		return hint
@@ -182,8 +196,8 @@ func parseHint(b []byte) (hint [HintWords]uint64) {
 type StateFile struct {
 	State                    // the newer valid copy
 	Copies          [2]error // why a copy is invalid; nil if it is valid
-	DurableIndex    uint64   // the durable mark; 0: unknown
-	DurableIndexErr error    // why Mark is invalid
+	DurableIndex    uint64   // entries up to this index have been synced; 0: unknown
+	DurableIndexErr error    // why DurableIndex is invalid
 
 	Hint [HintWords]uint64 // zero: unknown
 }
@@ -211,11 +225,12 @@ func ParseState(f io.ReaderAt) (s StateFile, err error) {
 	}
 	for i := range s.Copies {
 		var now State
-		if now, s.Copies[i] = parseState(read(int64(i)*StateSlot, StateSlot)); s.Copies[i] == nil && now.Sequence >= s.Sequence {
+		now, s.Copies[i] = parseState(read(int64(i)*StateSlot, StateSlot))
+		if s.Copies[i] == nil && now.Sequence >= s.Sequence {
 			s.State = now
 		}
 	}
-	s.DurableIndex, s.DurableIndexErr = parseMark(read(DurableIndexAt, DurableIndexSize))
+	s.DurableIndex, s.DurableIndexErr = parseDurableIndex(read(DurableIndexAt, DurableIndexSize))
 	s.Hint = parseHint(read(HintAt, hintSize))
 	return s, err
 }

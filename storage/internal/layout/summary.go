@@ -23,17 +23,19 @@ var ErrSummary = errors.New("summary is not valid")
 // SummaryName returns the file name of the summary whose first segment starts with the entry first.
 func SummaryName(first uint64) string { return fmt.Sprintf("%020d.summary", first) }
 
-// SummaryHeader is the header of a summary. The segments follow, then the words of the filter, and then the postings, sorted by
-// partition and segment.
+// SummaryHeader is the header of a summary file, which lists the partitions in each of many adjacent segments. It is
+// followed by a [Summarized] for each segment, a bitmap of the partitions (the filter), and the [Posting] values,
+// sorted by partition and segment.
 type SummaryHeader struct {
 	Preamble          // its checksum covers the segments and the filter, too
 	Segments uint32   // number of segments
 	Words    uint32   // number of words in the filter; a power of two
 	Postings uint32   // number of postings
-	Before   Position // the place before the first segment
+	Before   Position // the log position before the first segment
 }
 
-// Summarized has the header and the footer of a sealed segment, which starts where the one before it ends.
+// Summarized is a summary file's copy of the header and the footer of one sealed segment, so that the log can be opened
+// without opening that segment. The segment's start is not stored: it is the end of the previous one.
 type Summarized struct {
 	Last             Position
 	Created, MaxTime int64
@@ -43,7 +45,8 @@ type Summarized struct {
 	Seed, Flags      uint32
 }
 
-// Posting describes the batches of one partition in one segment. In the file, its checksum comes first.
+// Posting describes the batches of one partition in one segment. It is an element of a [Summary]. In the file, a
+// checksum precedes it.
 type Posting struct {
 	Partition uint32
 	Segment   uint32 // number of the segment in the summary, from 0
@@ -52,25 +55,33 @@ type Posting struct {
 	MaxLater  int64  // the greatest MaxTime of this posting and the later ones of the partition
 }
 
-// Summary has the parts of a summary.
+// Summary is a decoded summary file: an inverted index that says which of many adjacent segments have batches of each
+// partition.
 type Summary struct {
 	Before   Position
 	Segments []Summarized
-	// Filter has the bit p modulo its length for each partition p with a posting.
+	// Filter is a bitmap in which each partition p with a posting sets bit p, modulo the number of bits.
 	Filter   []uint64
 	Postings []byte // encoded, and not verified
 }
 
-// EncodeHead returns all bytes of the file that come before this number of postings. It ignores s.Postings.
+// EncodeHead encodes the header, the segments and the filter of a summary file. The caller writes the given number of
+// postings after them; s.Postings is ignored.
 func (s *Summary) EncodeHead(postings int) []byte {
-	h := SummaryHeader{Segments: uint32(len(s.Segments)), Words: uint32(len(s.Filter)), Postings: uint32(postings), Before: s.Before}
+	h := SummaryHeader{
+		Segments: uint32(len(s.Segments)),
+		Words:    uint32(len(s.Filter)),
+		Postings: uint32(postings),
+		Before:   s.Before,
+	}
 	b, _ := binary.Append(make([]byte, SummaryHeaderSize), le, s.Segments) // fails only for other types
 	b, _ = binary.Append(b, le, s.Filter)
 	encode(b, &h, &h.Preamble, summaryMagic)
 	return b
 }
 
-// ParseSummary decodes a summary. It reads and verifies all bytes before the postings, and first calls need with their number.
+// ParseSummary decodes and verifies the summary file b, except for its postings. Before it accesses the first n bytes,
+// it calls need(n), so that the caller can load them from disk.
 func ParseSummary(b []byte, need func(bytes int64)) (s Summary, err error) {
 	var h SummaryHeader
 	need(SummaryHeaderSize)
@@ -86,7 +97,12 @@ func ParseSummary(b []byte, need func(bytes int64)) (s Summary, err error) {
 	if err := h.check(b[:postings], summaryMagic, "summary", ErrSummary); err != nil {
 		return s, err
 	}
-	s = Summary{Before: h.Before, Segments: make([]Summarized, h.Segments), Filter: make([]uint64, h.Words), Postings: b[postings:]}
+	s = Summary{
+		Before:   h.Before,
+		Segments: make([]Summarized, h.Segments),
+		Filter:   make([]uint64, h.Words),
+		Postings: b[postings:],
+	}
 	_, _ = binary.Decode(b[SummaryHeaderSize:], le, s.Segments) // b is long enough
 	_, _ = binary.Decode(b[filter:], le, s.Filter)
 	last := s.Before.Index

@@ -2,14 +2,16 @@ package layout
 
 import "errors"
 
-// Walk visits the entries of one segment, including those after damage.
+// Walk scans and verifies the entries of one segment. After damage, it searches for the next valid header and continues
+// there.
 type Walk struct {
 	Source *Source
 	Seed   Seed
 	Limit  int64 // entries end at this position at the latest
 	Gaps   bool  // entries may be missing, because the segment is a cleaned one
-	// At is the place that the walk has reached. After damage Known is false, and the next entry has a higher index
-	// than At, but not necessarily the next one. Entry and Damage see the values from before the entry or the damage.
+	// At is the log position that the walk has reached. After damage Known is false, and the next entry has a higher
+	// index than At, but not necessarily the next one. Entry and Damage see the values from before the entry or the
+	// damage.
 	At    Position
 	Known bool
 
@@ -129,8 +131,8 @@ func (w *Walk) damage(pos int64, h EntryHeader, bad error) (next int64, err erro
 	strange := errors.Is(bad, ErrBreak) // a valid entry, but not the next one
 	switch {
 	case fits && (w.follows(&h) == nil || strange && h.Index > w.At.Index):
-		// The header is valid and continues the log, so the place after the entry is known. Or the entry itself belongs
-		// elsewhere, but the next ones may follow it.
+		// The header is valid and continues the log, so the log position after the entry is known. Or the entry itself
+		// belongs elsewhere, but the next ones may follow it.
 		at, known = h.After(), true
 		next = pos + size
 		d.To = next
@@ -144,9 +146,10 @@ func (w *Walk) damage(pos int64, h EntryHeader, bad error) (next int64, err erro
 	return next, err
 }
 
-// Resume searches from position from on for the header of an entry after At, and sets next to its position, or to Limit
-// if there is none. It returns the end of the damage, which is next. If there is no such header, and the segment may
-// end before Limit, it is the position after the last byte that is not zero.
+// Resume finds where the walk can continue after damage. Starting at file position from, it searches for the header of
+// an entry later than w.At, and sets *next to its position, or to Limit if there is none. It returns the end of the
+// damaged range: normally *next, but the position after the last non-zero byte if no header was found and MayEnd is
+// set.
 func (w *Walk) Resume(from int64, next *int64) (to int64) {
 	*next = w.Limit
 	used := w.scan(from, func(at int64, h *EntryHeader) bool {
@@ -162,9 +165,10 @@ func (w *Walk) Resume(from int64, next *int64) (to int64) {
 	return *next
 }
 
-// Beyond searches from pos on for headers of entries after At. It calls visit with the position and the durable mark of
-// each. It returns the position after the last byte that is not zero.
-func (w *Walk) Beyond(pos int64, visit func(at int64, mark uint64)) (used int64) {
+// Beyond searches the rest of the file, from pos on, for valid headers of entries later than w.At. It calls visit with
+// the file position and the DurableIndex of each, which can prove that invalid bytes before it were once synced. It
+// returns the position after the last non-zero byte.
+func (w *Walk) Beyond(pos int64, visit func(at int64, durableIndex uint64)) (used int64) {
 	return w.scan(pos, func(at int64, h *EntryHeader) bool {
 		visit(at, h.DurableIndex)
 		return true
@@ -203,10 +207,11 @@ func (w *Walk) scan(pos int64, visit func(at int64, h *EntryHeader) bool) (used 
 	return used
 }
 
-// scanBytes is like scan, for the bytes b at position pos.
+// scanBytes calls visit for each valid header of an entry later than w.At in b, which starts at file position pos. It
+// stops and returns false as soon as visit does.
 func (w *Walk) scanBytes(pos int64, b []byte, visit func(at int64, h *EntryHeader) bool) bool {
 	for ; len(b) >= EntryHeaderSize; b, pos = b[EntryAlign:], pos+EntryAlign {
-		if !possible(b) {
+		if !mayBeEntryHeader(b) {
 			continue
 		}
 		if h, err := ParseEntryHeader(b, w.Seed); err == nil && h.Index > w.At.Index && !visit(pos, &h) {

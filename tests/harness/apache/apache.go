@@ -1,4 +1,5 @@
-// Package apache gives tests and tools/compare the jars of Java programs, and a real Apache Kafka. It needs Java and Maven.
+// Package apache downloads jars from Maven and runs a real Apache Kafka, for tests and for tools/compare. It needs Java
+// and Maven.
 package apache
 
 import (
@@ -31,7 +32,8 @@ var ScriptOptions = []string{
 	"-XX:+ExplicitGCInvokesConcurrent", "-XX:MaxInlineLevel=15",
 }
 
-// Classpath is [Jars] for tests. It skips the test if Java or Maven is missing.
+// Classpath returns a Java class path with the Maven artifacts, like [Jars]. It skips the test if Java or Maven is
+// missing.
 func Classpath(t testing.TB, artifacts ...string) string {
 	t.Helper()
 	classpath, err := Jars(context.Background(), artifacts...)
@@ -42,22 +44,25 @@ func Classpath(t testing.TB, artifacts ...string) string {
 	return classpath
 }
 
-// Jars returns a class path with artifacts of Maven, each as "group:artifact:version", their dependencies, and a logger.
-// The first call fetches them into the user's cache directory. It may be called concurrently.
-// The error wraps [exec.ErrNotFound] if Java or Maven is missing.
+// Jars returns a class path with artifacts of Maven, each as "group:artifact:version", their dependencies, and a
+// logger. The first call fetches them into the user's cache directory. It may be called concurrently. The error wraps
+// [exec.ErrNotFound] if Java or Maven is missing.
 func Jars(ctx context.Context, artifacts ...string) (string, error) {
 	for _, program := range []string{"java", "mvn"} {
 		if _, err := exec.LookPath(program); err != nil {
 			return "", err
 		}
 	}
-	pom := "<project><modelVersion>4.0.0</modelVersion><groupId>zue</groupId><artifactId>test</artifactId><version>1</version><dependencies>"
+	pom := "<project><modelVersion>4.0.0</modelVersion>" +
+		"<groupId>zue</groupId><artifactId>test</artifactId><version>1</version><dependencies>"
 	for _, artifact := range slices.Concat(artifacts, []string{"org.slf4j:slf4j-simple:1.7.36"}) {
 		p := strings.Split(artifact, ":")
 		if len(p) != 3 {
 			return "", fmt.Errorf("artifact %q: must be group:artifact:version", artifact)
 		}
-		pom += fmt.Sprintf("<dependency><groupId>%s</groupId><artifactId>%s</artifactId><version>%s</version></dependency>", p[0], p[1], p[2])
+		pom += fmt.Sprintf(
+			"<dependency><groupId>%s</groupId><artifactId>%s</artifactId><version>%s</version></dependency>",
+			p[0], p[1], p[2])
 	}
 	pom += "</dependencies></project>"
 	cache, err := os.UserCacheDir()
@@ -71,7 +76,7 @@ func Jars(ctx context.Context, artifacts ...string) (string, error) {
 	return filepath.Join(dir, "*"), err
 }
 
-// fetch creates dir with the dependencies of a project. The directory is complete when it appears.
+// fetch downloads the dependencies of the Maven project pom into dir, which it creates atomically.
 func fetch(ctx context.Context, pom, dir string) error {
 	if err := os.MkdirAll(filepath.Dir(dir), 0o755); err != nil {
 		return err
@@ -85,7 +90,8 @@ func fetch(ctx context.Context, pom, dir string) error {
 	if err := os.WriteFile(file, []byte(pom), 0o644); err != nil {
 		return err
 	}
-	mvn := exec.CommandContext(ctx, "mvn", "-q", "-B", "-f", file, "dependency:copy-dependencies", "-DoutputDirectory="+partial)
+	mvn := exec.CommandContext(ctx, "mvn", "-q", "-B", "-f", file,
+		"dependency:copy-dependencies", "-DoutputDirectory="+partial)
 	if out, err := mvn.CombinedOutput(); err != nil {
 		return fmt.Errorf("mvn: %w\n%s", err, out)
 	}
@@ -94,7 +100,8 @@ func fetch(ctx context.Context, pom, dir string) error {
 	return err
 }
 
-// Java returns a command that runs Java with these arguments. Its options make short runs cheap, except with -measure.
+// Java returns a command that runs Java with args. The JVM is tuned for short runs, unless the flag -measure is set, in
+// which case it gets the options of Kafka's start script.
 func Java(classpath string, args ...string) *exec.Cmd {
 	options := []string{"-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"}
 	if *harness.Measure {
@@ -104,7 +111,7 @@ func Java(classpath string, args ...string) *exec.Cmd {
 	return exec.Command("java", append(options, args...)...)
 }
 
-// Kafka is a real Kafka with one node, whose number is 1.
+// Kafka is a running single-node Apache Kafka cluster, with node id 1.
 type Kafka struct {
 	Address string // host:port for clients
 
@@ -113,9 +120,9 @@ type Kafka struct {
 	dir     string
 }
 
-// Start starts a version of Kafka, and returns when it accepts connections. Settings are lines of server.properties; the
-// listeners are called CLIENT and CONTROLLER. Settings that begin with -- are flags of kafka-storage instead.
-// Kafka outlives the test, so that tests can share it: the caller must call Stop.
+// Start starts a version of Kafka, and returns when it accepts connections. Settings are lines of server.properties;
+// the listeners are called CLIENT and CONTROLLER. Settings that begin with -- are flags of kafka-storage instead. Kafka
+// outlives the test, so that tests can share it: the caller must call Stop.
 func Start(t testing.TB, version string, settings ...string) *Kafka {
 	t.Helper()
 	classpath, ports := Classpath(t, "org.apache.kafka:kafka_2.13:"+version), harness.FreePorts(t, 2)
@@ -154,6 +161,7 @@ share.coordinator.state.topic.min.isr=1
 	return k
 }
 
+// start starts the broker process, and waits until it accepts connections.
 func (k *Kafka) start(t testing.TB) {
 	t.Helper()
 	log := &harness.Output{}

@@ -20,8 +20,9 @@ import (
 // accountKey is "the key of the tests" in base 64.
 const accountKey = "dGhlIGtleSBvZiB0aGUgdGVzdHM="
 
-// Start starts a server that ends with the test, creates the container "tests", and sets the environment so that azblob://tests names it.
-// It returns the container's URL with a shared access signature that has only the permissions that Zue needs.
+// Start starts a server that ends with the test, creates the container "tests", and sets the environment so that
+// azblob://tests names it. It returns the container's URL with a shared access signature that has only the permissions
+// that Zue needs.
 func Start(t testing.TB) *url.URL {
 	t.Helper()
 	if _, err := exec.LookPath("azurite-blob"); err != nil {
@@ -29,7 +30,8 @@ func Start(t testing.TB) *url.URL {
 	}
 	port := strconv.Itoa(harness.FreePorts(t, 1)[0])
 	// The client that creates the container asks for a newer version of the API than Azurite knows.
-	cmd := exec.Command("azurite-blob", "--blobHost", "127.0.0.1", "--blobPort", port, "--silent", "--disableTelemetry", "--skipApiVersionCheck")
+	cmd := exec.Command("azurite-blob", "--blobHost", "127.0.0.1", "--blobPort", port,
+		"--silent", "--disableTelemetry", "--skipApiVersionCheck")
 	cmd.Dir = t.TempDir()
 	cmd.Env = append(os.Environ(), "AZURITE_ACCOUNTS=zue:"+accountKey)
 	harness.Start(t, cmd)
@@ -45,7 +47,8 @@ func Start(t testing.TB) *url.URL {
 		_, err := client.Create(t.Context(), nil)
 		return err
 	})
-	signed, err := client.GetSASURL(sas.ContainerPermissions{Read: true, Write: true, Delete: true, List: true}, time.Now().Add(24*time.Hour), nil)
+	permissions := sas.ContainerPermissions{Read: true, Write: true, Delete: true, List: true}
+	signed, err := client.GetSASURL(permissions, time.Now().Add(24*time.Hour), nil)
 	require.NoError(t, err)
 	parsed, err := url.Parse(signed)
 	require.NoError(t, err)

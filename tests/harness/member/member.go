@@ -1,5 +1,5 @@
-// Package member runs a server in the process of a test, with options that package zuetest does not have. Package harness
-// cannot, because the tests of package server import it.
+// Package member runs a server inside the test process, with options that package zuetest does not offer. It is
+// separate from package harness to avoid an import cycle, because the tests of package server import harness.
 package member
 
 import (

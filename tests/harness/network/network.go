@@ -1,4 +1,5 @@
-// Package network lets tests cut each direction between two real nodes.
+// Package network simulates network partitions between real server processes. It puts a TCP proxy in front of each
+// node, so that a test can cut each direction between two nodes separately.
 package network
 
 import (
@@ -13,16 +14,17 @@ import (
 	"github.com/zue-log/zue/tests/harness"
 )
 
-// Network has a proxy in front of each node. The zero Network has no proxies.
+// Network is a set of TCP proxies, one in front of each node, with which a test partitions a cluster. The zero Network
+// has no proxies.
 type Network struct {
-	doors map[int]*door
-	links map[[2]int]*link // by the numbers of sender and recipient
+	proxies map[int]*proxy
+	links   map[[2]int]*link // by the numbers of sender and recipient
 }
 
 // New starts the proxies of nodes that do not run yet, and makes the nodes advertise them.
 func New(t testing.TB, nodes []*harness.Node) Network {
 	t.Helper()
-	n := Network{map[int]*door{}, map[[2]int]*link{}}
+	n := Network{map[int]*proxy{}, map[[2]int]*link{}}
 	for _, to := range nodes {
 		links := map[int]*link{}
 		for _, from := range nodes {
@@ -31,31 +33,31 @@ func New(t testing.TB, nodes []*harness.Node) Network {
 				n.links[[2]int{from.ID, to.ID}] = links[from.ID]
 			}
 		}
-		n.doors[to.ID] = newDoor(t, to.Address(), links)
+		n.proxies[to.ID] = newProxy(t, to.Address(), links)
 		to.Flags = append(slices.Clone(to.Flags), "--advertise", n.Advertised(to))
 	}
 	return n
 }
 
-// Advertised returns the address of a node's proxy, or else of the node.
+// Advertised returns the address of a node's proxy, or the node's own address if it has no proxy.
 func (n Network) Advertised(node *harness.Node) string {
-	if d := n.doors[node.ID]; d != nil {
-		return d.listener.Addr().String()
+	if p := n.proxies[node.ID]; p != nil {
+		return p.listener.Addr().String()
 	}
 	return node.Address()
 }
 
-// Direct returns the address behind a proxy. It returns other addresses unchanged.
+// Direct translates a proxy's address to that of the node behind it. It returns other addresses unchanged.
 func (n Network) Direct(address string) string {
-	for _, d := range n.doors {
-		if d.listener.Addr().String() == address {
-			return d.target
+	for _, p := range n.proxies {
+		if p.listener.Addr().String() == address {
+			return p.target
 		}
 	}
 	return address
 }
 
-// Start writes cluster.conf for each node, with the ports of the proxies and further lines, and starts the nodes.
+// Start gives each node a cluster.conf with the proxies' addresses followed by lines, and starts the nodes.
 func (n Network) Start(nodes []*harness.Node, lines string) {
 	var addresses []string
 	for _, node := range nodes {
@@ -67,10 +69,10 @@ func (n Network) Start(nodes []*harness.Node, lines string) {
 	}
 }
 
-// Cut cuts or restores the direction from one node to another.
+// Cut blocks the connections that node from opens to node to, or unblocks them if cut is false.
 func (n Network) Cut(from, to int, cut bool) { n.links[[2]int{from, to}].setCut(cut) }
 
-// OneWay cuts everything that a node sends, or everything that it receives.
+// OneWay cuts all links from node id to other nodes if sends is true, and otherwise all links to it.
 func (n Network) OneWay(id int, sends bool) {
 	for ends, k := range n.links {
 		if sends && ends[0] == id || !sends && ends[1] == id {
@@ -92,9 +94,9 @@ func (n Network) Heal() {
 	}
 }
 
-// door is a TCP proxy in front of a node, at the address that the node advertises. It finds out which node a connection
-// comes from, and passes it to the link between the two.
-type door struct {
+// proxy is a TCP proxy in front of a node, at the address that the node advertises. It finds out which node a
+// connection comes from, and passes it to the link between the two.
+type proxy struct {
 	listener net.Listener
 	target   string
 	links    map[int]*link // by the number of the node that connects
@@ -102,60 +104,63 @@ type door struct {
 	tasks    sync.WaitGroup
 }
 
-// newDoor starts a proxy for the node at an address.
-func newDoor(t testing.TB, target string, links map[int]*link) *door {
+// newProxy starts a proxy for the node at an address.
+func newProxy(t testing.TB, target string, links map[int]*link) *proxy {
 	t.Helper()
-	d := &door{listener: harness.Listen(t), target: target, links: links, clients: newLink()}
-	d.tasks.Go(d.accept)
+	p := &proxy{listener: harness.Listen(t), target: target, links: links, clients: newLink()}
+	p.tasks.Go(p.accept)
 	t.Cleanup(func() {
-		_ = d.listener.Close()
-		d.clients.drop()
-		for _, k := range d.links {
+		_ = p.listener.Close()
+		p.clients.drop()
+		for _, k := range p.links {
 			k.drop()
 		}
-		d.tasks.Wait()
+		p.tasks.Wait()
 	})
-	return d
+	return p
 }
 
-func (d *door) accept() {
+// accept accepts and forwards connections until the listener is closed.
+func (p *proxy) accept() {
 	for {
-		c, err := d.listener.Accept()
+		c, err := p.listener.Accept()
 		if err != nil {
 			return
 		}
-		d.clients.keep(c) // until the link is known
-		d.tasks.Go(func() {
-			defer d.clients.forget(c)
-			k, first, err := d.from(c)
+		p.clients.keep(c) // until the link is known
+		p.tasks.Go(func() {
+			defer p.clients.forget(c)
+			k, first, err := p.identify(c)
 			if err == nil {
 				k.keep(c)
-				k.forward(c, first, d.target)
+				k.forward(c, first, p.target)
 			}
 		})
 	}
 }
 
-// from reads the first frame of a connection, and returns the link to which it belongs.
-func (d *door) from(c net.Conn) (k *link, first []byte, err error) {
+// identify reads the first frame of a connection to learn which node has opened it. It returns that node's link, or the
+// link for clients, and the bytes that it has read.
+func (p *proxy) identify(c net.Conn) (k *link, first []byte, err error) {
 	first = make([]byte, wire.HeaderSize)
 	if _, err := io.ReadFull(c, first); err != nil {
 		return nil, nil, err
 	}
 	size := binary.LittleEndian.Uint32(first)
 	if size > 1<<10 {
-		return d.clients, first, nil
+		return p.clients, first, nil
 	}
 	first = append(first, make([]byte, size)...)
 	if _, err := io.ReadFull(c, first[wire.HeaderSize:]); err != nil {
 		return nil, nil, err
 	}
 	if size > 0 && wire.Type(first[wire.HeaderSize]) == wire.TypePeerHello {
-		if hello, err := wire.Parse[wire.PeerHello](first[wire.HeaderSize+1:]); err == nil && d.links[int(hello.From)] != nil {
-			return d.links[int(hello.From)], first, nil
+		hello, err := wire.Parse[wire.PeerHello](first[wire.HeaderSize+1:])
+		if err == nil && p.links[int(hello.From)] != nil {
+			return p.links[int(hello.From)], first, nil
 		}
 	}
-	return d.clients, first, nil
+	return p.clients, first, nil
 }
 
 // link has the connections that one node dials to another. While it is cut, it drops all data without closing
@@ -184,7 +189,7 @@ func (k *link) setCut(cut bool) {
 	k.cut = cut
 	k.mu.Unlock()
 	if was && !cut {
-		k.drop() // data is missing in them
+		k.drop() // the connections may have lost data in mid-stream
 	}
 }
 
@@ -194,12 +199,14 @@ func (k *link) isCut() bool {
 	return k.cut
 }
 
+// keep adds c to the link's open connections.
 func (k *link) keep(c net.Conn) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.conns[c] = true
 }
 
+// forget closes c, and removes it from the link's open connections.
 func (k *link) forget(c net.Conn) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -207,7 +214,8 @@ func (k *link) forget(c net.Conn) {
 	_ = c.Close()
 }
 
-// forward copies data in both directions until the connection ends. first was read from it already.
+// forward connects c to target, and copies data in both directions until either side closes. first holds the bytes that
+// were already read from c.
 func (k *link) forward(c net.Conn, first []byte, target string) {
 	defer k.forget(c)
 	if k.isCut() { // drop all data

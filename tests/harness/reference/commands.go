@@ -8,8 +8,8 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// Commands returns a section for each of the commands and their subcommands, except for hidden ones. A flag that subcommands
-// inherit is only in the section of the command that declares it.
+// Commands returns a Markdown reference section for each of the commands and their subcommands, except hidden ones. An
+// inherited flag is listed only under the command that declares it.
 func Commands(commands ...*cobra.Command) (text string) {
 	for _, cmd := range commands {
 		if cmd.IsAvailableCommand() {
@@ -19,7 +19,7 @@ func Commands(commands ...*cobra.Command) (text string) {
 	return text
 }
 
-// Command returns the section for a command, without its subcommands.
+// Command returns the Markdown reference section for a command, without its subcommands.
 func Command(cmd *cobra.Command) string {
 	text := "\n## " + cmd.CommandPath() + "\n\n" + Text(cmd.Short) + "."
 	if len(cmd.Aliases) > 0 {
@@ -41,9 +41,10 @@ func Command(cmd *cobra.Command) string {
 	return text + Header("flag", "default", "meaning") + rows
 }
 
-// unset has the defaults that --help omits, too.
-var unset = []string{"0", "0s", "false", "[]"}
+// zeroDefaults lists the default values of flags that the reference pages omit, as --help does.
+var zeroDefaults = []string{"0", "0s", "false", "[]"}
 
+// flagRow returns the Markdown table row with a flag's name, default and meaning.
 func flagRow(f *pflag.Flag) string {
 	argument, usage := pflag.UnquoteUsage(f)
 	name := Code(strings.TrimSpace("--" + f.Name + " " + argument))
@@ -51,7 +52,7 @@ func flagRow(f *pflag.Flag) string {
 		name = Code("-"+f.Shorthand) + ", " + name
 	}
 	value := ""
-	if !slices.Contains(unset, f.DefValue) {
+	if !slices.Contains(zeroDefaults, f.DefValue) {
 		value = Code(strings.Trim(f.DefValue, "[]"))
 	}
 	// A default that the program computes is at the end of the usage.

@@ -1,5 +1,5 @@
-// Package reference keeps the generated pages in docs/reference current. Each page has a test named Test...ReferencePage in the
-// package that has its data. "go generate" runs these tests with -update.
+// Package reference keeps the generated pages in docs/reference current. Each page has a test named
+// Test...ReferencePage in the package that has its data. "go generate" runs these tests with -update.
 package reference
 
 //go:generate go test -C ../../.. ./client/zue-client ./server/zue-server ./tools/deploy ./server/internal/groups ./server/internal/kafka ./server/internal/web ./server -run ReferencePage -update
@@ -15,6 +15,7 @@ import (
 )
 
 const (
+	// regenerate is the command that rewrites the generated pages.
 	regenerate = "go generate ./tests/harness/reference"
 
 	// Banner is the first line of each generated page.
@@ -23,7 +24,7 @@ const (
 
 var update = flag.Bool("update", false, "write the generated pages in docs/reference")
 
-// Check fails unless the file with this name in docs/reference has the text. With -update, it writes the file instead.
+// Check fails the test unless the generated page docs/reference/<name> matches text. With -update, it writes the page.
 func Check(t *testing.T, name, text string) {
 	t.Helper()
 	path := filepath.Join(directory(t), name)
@@ -51,7 +52,7 @@ func directory(t *testing.T) string {
 	return ""
 }
 
-// Header returns an empty line, and the first two lines of a table.
+// Header returns the start of a Markdown table: an empty line, the column names and the separator row.
 func Header(columns ...string) string {
 	return "\n" + Row(columns...) + strings.Repeat("|---", len(columns)) + "|\n"
 }

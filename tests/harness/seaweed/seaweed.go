@@ -28,24 +28,26 @@ import (
 	"github.com/zue-log/zue/tests/harness"
 )
 
-// The credentials of the only user.
+// The credentials of the S3 test server's only user.
 const (
 	AccessKey = "AKIAZUETESTACCESSKEY"
 	SecretKey = "the-secret-key-of-the-tests"
 )
 
-// Fault is what the proxy does with a request. The zero Fault passes it on.
+// Fault describes the failure that the S3 proxy injects into one request. The zero Fault forwards the request
+// unchanged.
 type Fault struct {
-	// Delay is the time before anything else.
+	// Delay is how long the proxy waits before it handles the request.
 	Delay time.Duration
-	// Status, if set, is the answer. Its message repeats the credentials, as some servers do. The server gets the request only if Stored is set.
+	// Status, if set, is the HTTP status of an error response from the proxy. Its message repeats the credentials, as
+	// some servers do. The request then reaches the server only if Stored is set.
 	Status int
 	Stored bool
-	// Cut closes the connection in the middle of the answer's body.
+	// Cut closes the connection in the middle of the response's body.
 	Cut bool
-	// Rate, if set, limits the bytes per second of the answer's body.
+	// Rate, if set, limits the bytes per second of the response's body.
 	Rate int
-	// Before and After, if set, are called before the server gets the request, and after it has answered.
+	// Before and After, if set, are called before the server gets the request, and after it has responded.
 	Before, After func()
 }
 
@@ -60,8 +62,8 @@ type Server struct {
 	faults atomic.Pointer[func(*http.Request) Fault]
 }
 
-// Start starts a server that ends with the test, with its data in dir. It sets the environment, so that the AWS SDK uses the proxy. A wrapper
-// is a command that runs its last arguments.
+// Start runs SeaweedFS with its data in dir until the test ends. It sets the environment so that the AWS SDK connects
+// through the fault-injecting proxy. wrapper is an optional command prefix for the server.
 func Start(t testing.TB, dir string, wrapper ...string) *Server {
 	t.Helper()
 	if _, err := exec.LookPath("weed"); err != nil {
@@ -70,12 +72,15 @@ func Start(t testing.TB, dir string, wrapper ...string) *Server {
 	users := filepath.Join(dir, "users.json")
 	const format = `{"identities": [{"name": "zue", "credentials": [{"accessKey": %q, "secretKey": %q}], "actions": ["Admin"]}]}`
 	require.NoError(t, os.WriteFile(users, fmt.Appendf(nil, format, AccessKey, SecretKey), 0o600))
-	args := append(wrapper, "weed", "server", "-dir="+dir, "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-s3", "-s3.config="+users, "-s3.port.iceberg=0",
+	args := append(wrapper, "weed", "server", "-dir="+dir, "-ip=127.0.0.1", "-ip.bind=127.0.0.1",
+		"-s3", "-s3.config="+users, "-s3.port.iceberg=0",
 		"-volume.max=100", "-master.volumeSizeLimitMB=1024", "-master.raftHashicorp", "-master.electionTimeout=500ms",
 		"-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock")
 	ports := harness.FreePorts(t, 8)
 	for i, part := range []string{"s3", "filer", "volume", "master"} {
-		args = append(args, fmt.Sprintf("-%s.port=%d", part, ports[2*i]), fmt.Sprintf("-%s.port.grpc=%d", part, ports[2*i+1]))
+		args = append(args,
+			fmt.Sprintf("-%s.port=%d", part, ports[2*i]),
+			fmt.Sprintf("-%s.port.grpc=%d", part, ports[2*i+1]))
 	}
 	t.Cleanup(func() { removeSockets(ports) })
 	cmd := exec.Command(args[0], args[1:]...)
@@ -86,8 +91,14 @@ func Start(t testing.TB, dir string, wrapper ...string) *Server {
 	s.proxy = s.newProxy()
 	s.proxy.Start()
 	for name, value := range map[string]string{
-		"AWS_ACCESS_KEY_ID": AccessKey, "AWS_SECRET_ACCESS_KEY": SecretKey, "AWS_SESSION_TOKEN": "", "AWS_PROFILE": "", "AWS_CA_BUNDLE": "",
-		"AWS_CONFIG_FILE": os.DevNull, "AWS_SHARED_CREDENTIALS_FILE": os.DevNull, "AWS_ENDPOINT_URL": s.proxy.URL,
+		"AWS_ACCESS_KEY_ID":           AccessKey,
+		"AWS_SECRET_ACCESS_KEY":       SecretKey,
+		"AWS_SESSION_TOKEN":           "",
+		"AWS_PROFILE":                 "",
+		"AWS_CA_BUNDLE":               "",
+		"AWS_CONFIG_FILE":             os.DevNull,
+		"AWS_SHARED_CREDENTIALS_FILE": os.DevNull,
+		"AWS_ENDPOINT_URL":            s.proxy.URL,
 	} {
 		t.Setenv(name, value)
 	}
@@ -95,7 +106,7 @@ func Start(t testing.TB, dir string, wrapper ...string) *Server {
 	return s
 }
 
-// removeSockets removes the files that SeaweedFS creates for its ports. No flag moves them.
+// removeSockets removes the Unix sockets that SeaweedFS creates in /tmp for its ports. No flag puts them elsewhere.
 func removeSockets(ports []int) {
 	for _, port := range ports {
 		sockets, _ := filepath.Glob(fmt.Sprintf("/tmp/seaweedfs-*-%d.sock", port)) // the pattern is valid
@@ -115,17 +126,18 @@ func (s *Server) warmUp() error {
 	return cmp.Or(err, repository.Acquire(ctx, b, 1), repository.CheckAccess(ctx, b))
 }
 
-// Location returns the location of a prefix.
+// Location returns the s3:// URL of a key prefix in the test bucket.
 func (s *Server) Location(prefix string) string { return "s3://tests/" + prefix }
 
-// Open returns a prefix, behind the endpoint in the environment.
+// Open returns a client for the objects under prefix. It connects to AWS_ENDPOINT_URL, which is normally the proxy.
 func (s *Server) Open(prefix string) bucket.Bucket {
 	b, err := location.Open(context.Background(), s.Location(prefix), false)
 	require.NoError(s.t, err)
 	return b
 }
 
-// Direct returns a prefix without the proxy. It sets the environment for a moment.
+// Direct returns a client for the objects under prefix that bypasses the fault-injecting proxy. It changes the
+// environment temporarily.
 func (s *Server) Direct(prefix string) bucket.Bucket {
 	defer s.t.Setenv("AWS_ENDPOINT_URL", os.Getenv("AWS_ENDPOINT_URL"))
 	s.Bypass()
@@ -140,12 +152,14 @@ func (s *Server) UseTLS() {
 	proxy := s.newProxy()
 	proxy.StartTLS()
 	file := filepath.Join(s.t.TempDir(), "ca.pem")
-	require.NoError(s.t, os.WriteFile(file, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: proxy.Certificate().Raw}), 0o600))
+	certificate := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: proxy.Certificate().Raw})
+	require.NoError(s.t, os.WriteFile(file, certificate, 0o600))
 	s.t.Setenv("AWS_CA_BUNDLE", file)
 	s.t.Setenv("AWS_ENDPOINT_URL", proxy.URL)
 }
 
-// SetFaults makes the proxy ask choose about each request, concurrently. nil ends the faults.
+// SetFaults sets the function that chooses which fault to inject into each request. It may be called concurrently. If
+// choose is nil, no more faults are injected.
 func (s *Server) SetFaults(choose func(*http.Request) Fault) {
 	if choose == nil {
 		choose = func(*http.Request) Fault { return Fault{} }
@@ -153,9 +167,12 @@ func (s *Server) SetFaults(choose func(*http.Request) Fault) {
 	s.faults.Store(&choose)
 }
 
+// newProxy returns a fault-injecting proxy for the S3 server, which the caller must start.
 func (s *Server) newProxy() *httptest.Server {
 	transport := &http.Transport{MaxIdleConnsPerHost: 64}
-	proxy := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { s.serve(w, r, transport) }))
+	proxy := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		s.serve(w, r, transport)
+	}))
 	s.t.Cleanup(func() {
 		proxy.CloseClientConnections()
 		proxy.Close()
@@ -164,6 +181,7 @@ func (s *Server) newProxy() *httptest.Server {
 	return proxy
 }
 
+// serve proxies one request to the S3 server, and injects the fault that the test chooses for it.
 func (s *Server) serve(w http.ResponseWriter, r *http.Request, transport http.RoundTripper) {
 	s.Requests.Add(1)
 	f := (*s.faults.Load())(r)
@@ -181,15 +199,15 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request, transport http.Ro
 			p.SetURL(s.direct)
 			p.Out.Host = p.In.Host // it is signed
 		},
-		ModifyResponse: func(answer *http.Response) error {
+		ModifyResponse: func(response *http.Response) error {
 			if f.After != nil {
 				f.After()
 			}
 			if f.Rate > 0 {
-				answer.Body = &slowBody{answer.Body, f.Rate, time.Now()}
+				response.Body = &slowBody{response.Body, f.Rate, time.Now()}
 			}
-			if f.Cut && answer.ContentLength > 1 {
-				answer.Body = cutBody{io.LimitReader(answer.Body, answer.ContentLength/2), answer.Body}
+			if f.Cut && response.ContentLength > 1 {
+				response.Body = cutBody{io.LimitReader(response.Body, response.ContentLength/2), response.Body}
 			}
 			return nil
 		},
@@ -212,7 +230,7 @@ type cutBody struct {
 	io.Closer
 }
 
-// slowBody is a body that arrives at a rate.
+// slowBody is a response body that is throttled to rate bytes per second.
 type slowBody struct {
 	io.ReadCloser
 	rate int

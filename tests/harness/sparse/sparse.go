@@ -1,4 +1,4 @@
-// Package sparse makes batches with gaps, for tests of imports.
+// Package sparse builds record batches with gaps in their offsets, as in a compacted topic, to test imports from Kafka.
 package sparse
 
 import (
@@ -9,11 +9,11 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// Time returns the timestamp of a record of [Batch], in milliseconds since 1970. It grows with the offset.
+// Time returns the timestamp that [Batch] gives the record at offset, in Unix milliseconds.
 func Time(offset uint64) int64 { return 1000 + int64(offset/10_000+offset%10_000) }
 
-// Batch returns a batch for a partition that ends at end. It has a record at each of the offsets, which must ascend and be
-// close to each other. The value of a record is its offset.
+// Batch returns a batch to import into a partition whose end offset is end. It has a record at each of the offsets,
+// which must ascend and be close to each other. The value of each record is its offset.
 func Batch(partition uint32, end uint64, offsets ...uint64) wire.ImportBatch {
 	var records []batch.Record
 	var keep []bool
@@ -25,11 +25,17 @@ func Batch(partition uint32, end uint64, offsets ...uint64) wire.ImportBatch {
 	if err != nil {
 		panic(err) // the batch is valid
 	}
-	return wire.ImportBatch{Partition: partition, EndOffset: end, Offset: offsets[0], Checksum: batch.Checksum(body), Body: body}
+	return wire.ImportBatch{
+		Partition: partition,
+		EndOffset: end,
+		Offset:    offsets[0],
+		Checksum:  batch.Checksum(body),
+		Body:      body,
+	}
 }
 
-// Import returns batches for an empty partition, the offsets of their records, and the partition's new end. It has gaps of
-// about 10^12 offsets at the start, in the middle and at the end, and small ones in and between batches.
+// Import returns batches for an empty partition, the offsets of their records, and the partition's new end. It has gaps
+// of about 10^12 offsets at the start, in the middle and at the end, and small ones in and between batches.
 func Import(partition uint32) (batches []wire.ImportBatch, offsets []uint64, end uint64) {
 	const far = 1_000_000_000_000
 	for _, in := range [][]uint64{{far, far + 3, far + 4}, {far + 10}, {2 * far, 2*far + 2}} {
@@ -37,5 +43,12 @@ func Import(partition uint32) (batches []wire.ImportBatch, offsets []uint64, end
 		end = in[len(in)-1] + 1
 	}
 	empty := batch.Empty()
-	return append(batches, wire.ImportBatch{Partition: partition, EndOffset: end, Offset: 3*far - 1, Checksum: batch.Checksum(empty), Body: empty}), offsets, 3 * far
+	batches = append(batches, wire.ImportBatch{
+		Partition: partition,
+		EndOffset: end,
+		Offset:    3*far - 1,
+		Checksum:  batch.Checksum(empty),
+		Body:      empty,
+	})
+	return batches, offsets, 3 * far
 }

@@ -1,4 +1,5 @@
-// Package tiered starts a server with tiered records. Package member cannot, because the tests of package client import it.
+// Package tiered starts a test server that has records in tiered storage. It is separate from package member to avoid
+// an import cycle, because the tests of package client import member.
 package tiered
 
 import (
@@ -14,8 +15,8 @@ import (
 	"github.com/zue-log/zue/tests/harness/member"
 )
 
-// Start is like [member.Start], and appends records to the default topic. It returns when each one is in its own object in o.Backup.Bucket,
-// and the continuous backup knows the objects.
+// Start runs a server in the test process, and appends records to the default topic with tiered storage enabled. It
+// returns when each record is in its own object in o.Backup.Bucket, and the continuous backup has caught up.
 func Start(t testing.TB, o server.MemberOptions, records int) *server.Member {
 	t.Helper()
 	o.Deadlines.Min, o.Backup.Interval = 100*time.Millisecond, 100*time.Millisecond

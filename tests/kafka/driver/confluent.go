@@ -11,7 +11,7 @@ import (
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 )
 
-// confluent is confluent-kafka-go, which contains librdkafka.
+// confluent implements the driver's commands with confluent-kafka-go, which wraps librdkafka.
 type confluent target
 
 func (confluent) version() string {
@@ -23,7 +23,8 @@ func (confluent) version() string {
 func (c confluent) config(settings kafka.ConfigMap) *kafka.ConfigMap {
 	settings["bootstrap.servers"] = strings.Join(c.servers, ",")
 	if version, _ := kafka.LibraryVersion(); version < 0x01070000 {
-		settings["broker.address.ttl"] = 0 // otherwise it can stay with a former coordinator: see docs/reference/clients.md
+		// Otherwise, these versions can get stuck on a former coordinator: see docs/reference/clients.md.
+		settings["broker.address.ttl"] = 0
 	}
 	return &settings
 }
@@ -34,7 +35,8 @@ func (c confluent) create() error {
 		return err
 	}
 	defer admin.Close()
-	created, err := admin.CreateTopics(context.Background(), []kafka.TopicSpecification{{Topic: c.topic, NumPartitions: 1, ReplicationFactor: 3}})
+	created, err := admin.CreateTopics(context.Background(),
+		[]kafka.TopicSpecification{{Topic: c.topic, NumPartitions: 1, ReplicationFactor: 3}})
 	if err == nil && created[0].Error.Code() != kafka.ErrNoError {
 		err = created[0].Error
 	}
@@ -42,7 +44,11 @@ func (c confluent) create() error {
 }
 
 func (c confluent) produce(codec string, records iter.Seq[record]) error {
-	p, err := kafka.NewProducer(c.config(kafka.ConfigMap{"enable.idempotence": true, "compression.type": codec, "linger.ms": 5}))
+	p, err := kafka.NewProducer(c.config(kafka.ConfigMap{
+		"enable.idempotence": true,
+		"compression.type":   codec,
+		"linger.ms":          5,
+	}))
 	if err != nil {
 		return err
 	}
@@ -93,12 +99,17 @@ func (c confluent) consume(n int) error {
 	return nil
 }
 
-// member rebalances cooperatively, which librdkafka can since 1.6.
+// member consumes as a member of a consumer group and prints each value, until ctx ends. It uses cooperative
+// rebalancing with librdkafka 1.6 and later.
 func (c confluent) member(ctx context.Context, session time.Duration, isolation string) error {
 	settings := kafka.ConfigMap{
-		"group.id": c.topic, "auto.offset.reset": "earliest", "enable.auto.offset.store": false, "session.timeout.ms": int(session.Milliseconds()),
-		"heartbeat.interval.ms": int(heartbeat.Milliseconds()), "auto.commit.interval.ms": int(heartbeat.Milliseconds()),
-		"isolation.level": isolation,
+		"group.id":                 c.topic,
+		"auto.offset.reset":        "earliest",
+		"enable.auto.offset.store": false,
+		"session.timeout.ms":       int(session.Milliseconds()),
+		"heartbeat.interval.ms":    int(heartbeat.Milliseconds()),
+		"auto.commit.interval.ms":  int(heartbeat.Milliseconds()),
+		"isolation.level":          isolation,
 	}
 	if version, _ := kafka.LibraryVersion(); version >= 0x01060000 {
 		settings["partition.assignment.strategy"] = "cooperative-sticky"
@@ -111,21 +122,28 @@ func (c confluent) member(ctx context.Context, session time.Duration, isolation 
 		if r, err := consumer.ReadMessage(heartbeat); err == nil {
 			fmt.Printf("%s\n", r.Value)
 			r.TopicPartition.Offset++
-			_, _ = consumer.StoreOffsets([]kafka.TopicPartition{r.TopicPartition}) // fails if the member has lost the partition
+			// StoreOffsets fails if the member has lost the partition.
+			_, _ = consumer.StoreOffsets([]kafka.TopicPartition{r.TopicPartition})
 		}
 	}
 	return errors.Join(err, consumer.Close())
 }
 
-func (c confluent) login(mechanism, user, password, caFile string) error {
+// authenticate connects with SASL over TLS, and produces one record.
+func (c confluent) authenticate(mechanism, user, password, caFile string) error {
 	p, err := kafka.NewProducer(c.config(kafka.ConfigMap{
-		"security.protocol": "SASL_SSL", "ssl.ca.location": caFile, "sasl.mechanism": mechanism, "sasl.username": user, "sasl.password": password,
+		"security.protocol": "SASL_SSL",
+		"ssl.ca.location":   caFile,
+		"sasl.mechanism":    mechanism,
+		"sasl.username":     user,
+		"sasl.password":     password,
 	}))
 	if err != nil {
 		return err
 	}
 	defer p.Close()
-	if err := p.Produce(&kafka.Message{TopicPartition: kafka.TopicPartition{Topic: &c.topic}, Value: []byte("v")}, nil); err != nil {
+	message := &kafka.Message{TopicPartition: kafka.TopicPartition{Topic: &c.topic}, Value: []byte("v")}
+	if err := p.Produce(message, nil); err != nil {
 		return err
 	}
 	event := <-p.Events()

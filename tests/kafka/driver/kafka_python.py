@@ -86,13 +86,13 @@ def member(topic, session_ms, isolation):
 
 
 class ExitWhenRefused(logging.Handler):
-    """kafka-python logs a refused login as an error, and retries it for a minute."""
+    """kafka-python logs a failed authentication as an error, and retries it for a minute."""
 
     def emit(self, record):
         os._exit(1)
 
 
-def login(topic, mechanism, user, password, ca_file):
+def authenticate(topic, mechanism, user, password, ca_file):
     logging.getLogger().addHandler(ExitWhenRefused(logging.ERROR))
     producer = kafka.KafkaProducer(bootstrap_servers=servers, security_protocol='SASL_SSL', ssl_cafile=ca_file,
                                    sasl_mechanism=mechanism, sasl_plain_username=user, sasl_plain_password=password)
@@ -101,5 +101,5 @@ def login(topic, mechanism, user, password, ca_file):
 
 
 logging.basicConfig(level=logging.WARNING)
-commands = {command.__name__: command for command in (version, create, produce, consume, member, login)}
+commands = {command.__name__: command for command in (version, create, produce, consume, member, authenticate)}
 commands[sys.argv[3]](*sys.argv[4:])

@@ -76,7 +76,7 @@ async function member() {
   await consumer.run({ eachMessage: async ({ message }) => console.log(String(message.value)) })
 }
 
-async function login() {
+async function authenticate() {
   const [username, password, caFile] = process.argv.slice(6)
   const ssl = { ca: require('node:fs').readFileSync(caFile) }
   const producer = new Kafka({ brokers: [servers], connectionTimeout: 30000, ssl, sasl: { mechanism: option, username, password } }).producer()
@@ -87,7 +87,7 @@ async function login() {
 
 const version = async () => console.log(require('kafkajs/package.json').version)
 
-const commands = { version, create, produce, consume, member, login }
+const commands = { version, create, produce, consume, member, authenticate }
 commands[command]().catch((err) => {
   console.error(err)
   process.exit(1)

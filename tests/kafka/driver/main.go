@@ -1,5 +1,6 @@
-// Driver uses sarama or confluent-kafka-go for the tests: see ../driver_test.go. The tests build it twice, with new and with old
-// versions, so it uses only what both versions have.
+// Driver is a command-line wrapper around sarama and confluent-kafka-go, with which the compatibility tests run these
+// libraries against Zue. ../driver_test.go describes its commands. The tests build it twice, with new and with old
+// versions of the libraries, so it uses only the APIs that both have.
 //
 //	driver sarama|confluent SERVERS COMMAND ARGUMENTS...
 package main
@@ -18,25 +19,26 @@ import (
 	"time"
 )
 
-// heartbeat is the time between two heartbeats and commits of a member.
+// heartbeat is the interval at which a consumer group member sends heartbeats and commits its offsets.
 const heartbeat = 200 * time.Millisecond
 
-// client has a method for each command.
+// client adapts a Kafka client library to the driver. It has a method for each of the driver's commands.
 type client interface {
 	version() string
 	create() error
 	produce(codec string, records iter.Seq[record]) error
 	consume(n int) error
 	member(ctx context.Context, session time.Duration, isolation string) error
-	login(mechanism, user, password, caFile string) error
+	authenticate(mechanism, user, password, caFile string) error
 }
 
-// target is where a client works. A group has the name of its topic.
+// target holds the bootstrap servers and the topic of a command. The topic's name also serves as the group id.
 type target struct {
 	servers []string
 	topic   string
 }
 
+// record is a Kafka record as the driver exchanges it with the tests, in JSON. Millis is its Unix timestamp.
 type record struct {
 	Key, Value []byte
 	Headers    []header
@@ -56,7 +58,7 @@ func main() {
 	if len(args) > 0 {
 		to.topic, args = args[0], args[1:]
 	}
-	var c client = ibm(to)
+	var c client = saramaClient(to)
 	if os.Args[1] == "confluent" {
 		c = confluent(to)
 	}
@@ -80,12 +82,13 @@ func run(c client, command string, args []string) error {
 		ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 		defer stop()
 		return c.member(ctx, time.Duration(number(args[0]))*time.Millisecond, args[1])
-	case "login":
-		return c.login(args[0], args[1], args[2], args[3])
+	case "authenticate":
+		return c.authenticate(args[0], args[1], args[2], args[3])
 	}
 	return fmt.Errorf("unknown command %q", command)
 }
 
+// number parses an integer argument, and exits if it is invalid.
 func number(arg string) int {
 	n, err := strconv.Atoi(arg)
 	if err != nil {
@@ -94,6 +97,7 @@ func number(arg string) int {
 	return n
 }
 
+// readRecords yields the JSON records on standard input.
 func readRecords(yield func(record) bool) {
 	for in := json.NewDecoder(os.Stdin); in.More(); {
 		var r record

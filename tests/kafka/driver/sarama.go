@@ -17,10 +17,11 @@ import (
 	"github.com/xdg-go/scram"
 )
 
-// ibm is sarama. It keeps the default of Config.Version, which is Kafka 1.0 in the old version.
-type ibm target
+// saramaClient implements the driver's commands with sarama. It keeps the default of Config.Version, which is Kafka 1.0
+// in the old version of the library.
+type saramaClient target
 
-func (ibm) version() string {
+func (saramaClient) version() string {
 	info, _ := debug.ReadBuildInfo()
 	for _, module := range info.Deps {
 		if strings.HasSuffix(module.Path, "/sarama") {
@@ -30,15 +31,16 @@ func (ibm) version() string {
 	return ""
 }
 
-func (c ibm) create() error {
+func (c saramaClient) create() error {
 	admin, err := sarama.NewClusterAdmin(c.servers, sarama.NewConfig())
 	if err != nil {
 		return err
 	}
-	return errors.Join(admin.CreateTopic(c.topic, &sarama.TopicDetail{NumPartitions: 1, ReplicationFactor: 3}, false), admin.Close())
+	detail := &sarama.TopicDetail{NumPartitions: 1, ReplicationFactor: 3}
+	return errors.Join(admin.CreateTopic(c.topic, detail, false), admin.Close())
 }
 
-func (c ibm) produce(codec string, records iter.Seq[record]) error {
+func (c saramaClient) produce(codec string, records iter.Seq[record]) error {
 	config := sarama.NewConfig()
 	config.Producer.Idempotent = true
 	config.Producer.RequiredAcks = sarama.WaitForAll
@@ -83,7 +85,7 @@ func (c ibm) produce(codec string, records iter.Seq[record]) error {
 	return errors.Join(err, p.Close())
 }
 
-func (c ibm) consume(n int) error {
+func (c saramaClient) consume(n int) error {
 	consumer, err := sarama.NewConsumer(c.servers, sarama.NewConfig())
 	if err != nil {
 		return err
@@ -110,7 +112,8 @@ func (c ibm) consume(n int) error {
 	return nil
 }
 
-func (c ibm) member(ctx context.Context, session time.Duration, isolation string) error {
+// member consumes as a member of a consumer group and prints each value, until ctx ends.
+func (c saramaClient) member(ctx context.Context, session time.Duration, isolation string) error {
 	config := sarama.NewConfig()
 	if isolation == "read_committed" {
 		config.Consumer.IsolationLevel = sarama.ReadCommitted
@@ -131,6 +134,7 @@ func (c ibm) member(ctx context.Context, session time.Duration, isolation string
 	return g.Close()
 }
 
+// saramaPrinter is a consumer group handler that prints each record's value, and marks the record as consumed.
 type saramaPrinter struct{}
 
 func (saramaPrinter) Setup(sarama.ConsumerGroupSession) error   { return nil }
@@ -144,7 +148,8 @@ func (saramaPrinter) ConsumeClaim(s sarama.ConsumerGroupSession, c sarama.Consum
 	return nil
 }
 
-func (c ibm) login(mechanism, user, password, caFile string) error {
+// authenticate connects with SASL over TLS, and produces one record.
+func (c saramaClient) authenticate(mechanism, user, password, caFile string) error {
 	ca, err := os.ReadFile(caFile)
 	if err != nil {
 		return err
@@ -169,7 +174,7 @@ func (c ibm) login(mechanism, user, password, caFile string) error {
 	return err
 }
 
-// saramaSCRAM is the adapter of sarama's examples.
+// saramaSCRAM implements sarama.SCRAMClient with xdg-go/scram, as in sarama's examples.
 type saramaSCRAM struct {
 	*scram.ClientConversation
 	hash scram.HashGeneratorFcn

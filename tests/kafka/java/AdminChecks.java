@@ -164,7 +164,7 @@ public class AdminChecks {
     public void describeLogDirs() throws Exception {
         createTopicWithRecords();
         for (int node : NODES) {
-            eventually(() -> { // a follower may lack the records
+            eventually(() -> { // a follower may be missing the records
                 var dirs = admin.describeLogDirs(List.of(node)).allDescriptions().get().get(node);
                 var replica = new TopicPartitionReplica(name, 0, node);
                 String path = admin.describeReplicaLogDirs(List.of(replica)).all().get().get(replica).getCurrentReplicaLogDir();
@@ -277,7 +277,7 @@ public class AdminChecks {
     public void alterUserScramCredentials() throws Exception {
         var credential = createUser(ScramMechanism.SCRAM_SHA_512);
         assertEquals(List.of(credential), admin.describeUserScramCredentials().all().get().get(name).credentialInfos());
-        try (var user = Admin.create(loginWith(ScramMechanism.SCRAM_SHA_512))) {
+        try (var user = Admin.create(authenticateWith(ScramMechanism.SCRAM_SHA_512))) {
             eventually(() -> assertFails(ClusterAuthorizationException.class, user.describeUserScramCredentials().all()));
         }
         admin.alterUserScramCredentials(List.of(new UserScramCredentialDeletion(name, ScramMechanism.SCRAM_SHA_512))).all().get();
@@ -291,7 +291,7 @@ public class AdminChecks {
             new AccessControlEntry("User:" + name, "*", AclOperation.READ, AclPermissionType.ALLOW));
         admin.createAcls(List.of(acl)).all().get();
         assertEquals(List.of(acl), List.copyOf(admin.describeAcls(acl.toFilter()).values().get()));
-        try (var user = Admin.create(loginWith(ScramMechanism.SCRAM_SHA_256))) {
+        try (var user = Admin.create(authenticateWith(ScramMechanism.SCRAM_SHA_256))) {
             eventually(() -> assertEquals(Set.of(name), user.listTopics().names().get()));
             assertFails(TopicAuthorizationException.class, user.deleteTopics(List.of(name)).all());
             assertEquals(List.of(acl), List.copyOf(admin.deleteAcls(List.of(acl.toFilter())).all().get()));
@@ -299,7 +299,7 @@ public class AdminChecks {
         }
     }
 
-    /** Calls for features that Zue lacks must say so, and not run into a timeout. */
+    /** Calls for features that Zue does not have must say so, and not run into a timeout. */
     public void unsupported() {
         var quota = new ClientQuotaAlteration(new ClientQuotaEntity(Map.of("user", "root")),
             List.of(new ClientQuotaAlteration.Op("producer_byte_rate", 1e6)));
@@ -340,7 +340,7 @@ public class AdminChecks {
         return credential;
     }
 
-    Properties loginWith(ScramMechanism mechanism) {
+    Properties authenticateWith(ScramMechanism mechanism) {
         return settingsWith(Map.of("sasl.mechanism", mechanism.mechanismName(),
             "sasl.jaas.config", "org.apache.kafka.common.security.scram.ScramLoginModule required username='" + name + "' password='secret';"));
     }

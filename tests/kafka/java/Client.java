@@ -31,7 +31,7 @@ public class Client {
             case "consume" -> consume(topic, Integer.parseInt(args[3]));
             case "member" -> member(topic, args[3], args[4]);
             case "transform" -> transform(args[2], args[3]);
-            case "login" -> login(topic, args[3], args[4], args[5], args[6]);
+            case "authenticate" -> authenticate(topic, args[3], args[4], args[5], args[6]);
             case "warm-up" -> warmUp(topic);
             default -> throw new IllegalArgumentException("unknown command " + args[1]);
         }
@@ -140,8 +140,8 @@ public class Client {
         }
     }
 
-    /** See login_test.go. */
-    static void login(String topic, String mechanism, String user, String password, String caFile) throws Exception {
+    /** See auth_test.go. */
+    static void authenticate(String topic, String mechanism, String user, String password, String caFile) throws Exception {
         String module = mechanism.equals("PLAIN") ? "plain.PlainLoginModule" : "scram.ScramLoginModule";
         settings.putAll(Map.of("security.protocol", "SASL_SSL", "ssl.truststore.type", "PEM", "ssl.truststore.location", caFile,
             "sasl.mechanism", mechanism,

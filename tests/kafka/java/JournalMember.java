@@ -6,7 +6,7 @@ import org.apache.kafka.clients.consumer.*;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.errors.WakeupException;
 
-/** A member that writes its callbacks to a journal: see journal_test.go. It is not in Client, because Kafka 3.9 lacks SubscriptionPattern. */
+/** A member that writes its callbacks to a journal: see journal_test.go. It is not in Client, because Kafka 3.9 does not have SubscriptionPattern. */
 public record JournalMember(String name, PrintStream journal) implements ConsumerRebalanceListener {
     public static void main(String[] args) throws Exception {
         var settings = Client.settings;

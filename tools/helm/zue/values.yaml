@@ -13,7 +13,7 @@ replicas: 3
 # How long an update waits after a new pod is ready. Until their DNS caches expire, other nodes may still know its old address.
 minReadySeconds: 30
 
-# The volume of each node. Each node has all records.
+# The volume of each node. Every node stores all records.
 storage:
   size: 10Gi
   className: "" # the cluster's default
@@ -25,27 +25,29 @@ resources:
 # Topics to create if they do not exist, such as "orders partitions=3 retention.ms=604800000".
 topics: []
 
-# Further settings of the server, such as ZUE_RETENTION_AGE: 168h.
+# Additional server settings as environment variables, such as ZUE_RETENTION_AGE: 168h.
 env: {}
 
-# The name of the first user, an administrator. With it, all clients must log in.
+# The name of the first user, an administrator. If it is set, all clients must authenticate.
 admin: ""
 
-# A Secret with the keys cluster-secret (at least 32 characters) and, with admin, admin-password. Without it, the chart makes one.
-# Set it if you use "helm template" or Argo CD, which would make new values each time.
+# A Secret with the keys cluster-secret (at least 32 characters) and, if admin is set, admin-password.
+# By default, the chart generates this Secret.
+# Provide your own if you use "helm template" or Argo CD, which would generate new values on every run.
 existingSecret: ""
 
-# A Secret with the keys tls.crt, tls.key and ca.crt. With it, all connections need TLS.
+# A Secret with the keys tls.crt, tls.key and ca.crt. If it is set, all connections require TLS.
 tlsSecret: ""
 
-# For env.ZUE_BUCKET: a Secret with the keys credentials (a credentials file of AWS) and, for a private authority of HTTPS, ca.crt.
+# For env.ZUE_BUCKET: a Secret with the key credentials (an AWS credentials file). If the HTTPS endpoint uses
+# a private certificate authority (CA), add the key ca.crt.
 bucketSecret: ""
 
 # A second listener and a Service for each pod, for clients outside of Kubernetes.
 external:
   enabled: false
   type: NodePort # or LoadBalancer, or ClusterIP for kubectl port-forward
-  # The host at which these clients reach a pod. It may have $(POD_NAME), and $(HOST_IP) for the pod's machine.
+  # The host at which these clients reach a pod. It may contain $(POD_NAME), and $(HOST_IP) for the pod's machine.
   host: $(HOST_IP)
   # The port at which they reach the first pod, a multiple of 10. The other pods have the next ports.
   firstPort: 30090
@@ -56,10 +58,10 @@ external:
 serviceMonitor:
   enabled: false
   labels: {}
-  # With admin: a Secret with the keys username and password, of a user that needs no rights.
-  loginSecret: ""
+  # Required if admin is set: a Secret with the keys username and password. That user needs no permissions.
+  authSecret: ""
 
-# required: no two pods share a machine. preferred also works with fewer machines than replicas.
+# With "required", no two pods share a machine. "preferred" also works with fewer machines than replicas.
 antiAffinity: preferred
 nodeSelector: {}
 tolerations: []

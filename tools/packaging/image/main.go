@@ -1,5 +1,6 @@
-// Command image writes the container image of Zue, as an archive in the OCI format. For each architecture, it contains only
-// zue-server and zue-client, and runs the server as an unprivileged user. The same files give the same image, byte for byte.
+// Command image writes the container image of Zue, as an archive in the OCI format. For each architecture, it contains
+// only zue-server and zue-client, and runs the server as an unprivileged user. The same files give the same image, byte
+// for byte.
 //
 //	image <output.tar> [<copyright> <program>...]
 //
@@ -26,7 +27,7 @@ import (
 )
 
 const (
-	// user is the number of the user and the group as which the server runs, the usual one in images without users.
+	// user is the uid and gid as which the server runs: the conventional one for images without a user database.
 	user = 65532
 	// name is the name of the image after "docker load".
 	name = "localhost/zue-server:latest"
@@ -34,7 +35,7 @@ const (
 	indexType = "application/vnd.oci.image.index.v1+json"
 )
 
-// architectures has the names that images use.
+// architectures maps ELF machine types to the architecture names of OCI images.
 var architectures = map[elf.Machine]string{elf.EM_X86_64: "amd64", elf.EM_AARCH64: "arm64"}
 
 func main() {
@@ -64,7 +65,8 @@ func buildAndWrite(output string) error {
 	var programs []string
 	for _, architecture := range architectures {
 		to := filepath.Join(dir, architecture) + "/"
-		cmd := exec.Command("go", "build", "-trimpath", "-ldflags=-s", "-o", to, "./server/zue-server", "./client/zue-client")
+		cmd := exec.Command("go", "build", "-trimpath", "-ldflags=-s", "-o", to,
+			"./server/zue-server", "./client/zue-client")
 		cmd.Env, cmd.Stderr = append(os.Environ(), "CGO_ENABLED=0", "GOOS=linux", "GOARCH="+architecture), os.Stderr
 		if err := cmd.Run(); err != nil {
 			return fmt.Errorf("build the programs for %s: %w", architecture, err)
@@ -74,7 +76,7 @@ func buildAndWrite(output string) error {
 	return write(output, "tools/packaging/debian/copyright", programs)
 }
 
-// write writes the image with these programs. Their headers say for which architectures they are.
+// write writes an image archive with the given binaries to output. It reads their architectures from their ELF headers.
 func write(output, copyright string, programs []string) error {
 	license, err := os.ReadFile(copyright)
 	if err != nil {
@@ -91,12 +93,13 @@ func write(output, copyright string, programs []string) error {
 			return fmt.Errorf("%s: must be a static program for Linux on amd64 or arm64", program)
 		}
 		architecture := architectures[header.Machine]
-		byArchitecture[architecture] = append(byArchitecture[architecture], file{name: "usr/bin/" + filepath.Base(program), mode: 0o755, data: data})
+		binary := file{name: "usr/bin/" + filepath.Base(program), mode: 0o755, data: data}
+		byArchitecture[architecture] = append(byArchitecture[architecture], binary)
 	}
 	return os.WriteFile(output, build(byArchitecture, license), 0o644)
 }
 
-// blobs are the files of an image that their hashes name.
+// blobs collects the content-addressed files of an OCI image, which are named after their SHA-256 digests.
 type blobs []file
 
 // add adds a blob, and returns its descriptor and its path.
@@ -107,16 +110,22 @@ func (b *blobs) add(mediaType string, data []byte) (descriptor object, name stri
 	return object{"mediaType": mediaType, "digest": "sha256:" + digest, "size": len(data)}, name
 }
 
-// build returns the archive, given the programs of each architecture.
+// build returns the tar archive of a multi-platform image. programs maps each architecture to its binaries.
 func build(programs map[string][]file, license []byte) []byte {
 	var all blobs
 	var manifests, forDocker []object
 	for _, architecture := range slices.Sorted(maps.Keys(programs)) {
 		files := layer(programs[architecture], license)
 		layer, layerPath := all.add("application/vnd.oci.image.layer.v1.tar+gzip", compress(files))
-		config, configPath := all.add("application/vnd.oci.image.config.v1+json", encode(configuration(architecture, files)))
+		config, configPath := all.add("application/vnd.oci.image.config.v1+json",
+			encode(configuration(architecture, files)))
 		const manifestType = "application/vnd.oci.image.manifest.v1+json"
-		manifest, _ := all.add(manifestType, encode(object{"schemaVersion": 2, "mediaType": manifestType, "config": config, "layers": []object{layer}}))
+		manifest, _ := all.add(manifestType, encode(object{
+			"schemaVersion": 2,
+			"mediaType":     manifestType,
+			"config":        config,
+			"layers":        []object{layer},
+		}))
 		manifest["platform"] = object{"os": "linux", "architecture": architecture}
 		manifests = append(manifests, manifest)
 		if architecture == runtime.GOARCH {
@@ -134,10 +143,13 @@ func build(programs map[string][]file, license []byte) []byte {
 	}, all...))
 }
 
-// layer returns the only layer of an image: the programs, their license, and the directories to which the server may write.
+// layer returns the only layer of an image: the programs, their license, and the directories to which the server may
+// write.
 func layer(programs []file, license []byte) []byte {
 	var files []file
-	for _, dir := range []string{"usr/", "usr/bin/", "usr/share/", "usr/share/doc/", "usr/share/doc/zue-server/", "var/", "var/lib/"} {
+	for _, dir := range []string{
+		"usr/", "usr/bin/", "usr/share/", "usr/share/doc/", "usr/share/doc/zue-server/", "var/", "var/lib/",
+	} {
 		files = append(files, file{name: dir, mode: 0o755})
 	}
 	return archive(slices.Concat(files, programs, []file{
@@ -155,23 +167,30 @@ func compress(data []byte) []byte {
 	return b.Bytes()
 }
 
-// configuration returns the configuration of an image, whose layer is the archive files.
+// configuration returns the OCI image configuration for one architecture. files is the image's layer, uncompressed.
 func configuration(architecture string, files []byte) object {
 	return object{
 		"architecture": architecture, "os": "linux",
 		"config": object{
-			"User":         fmt.Sprintf("%d:%d", user, user),
-			"Entrypoint":   []string{"/usr/bin/zue-server"},
-			"Env":          []string{"PATH=/usr/bin", "ZUE_LISTEN=0.0.0.0", "ZUE_DATA_DIR=/var/lib/zue", "ZUE_NODES=localhost:9000"},
+			"User":       fmt.Sprintf("%d:%d", user, user),
+			"Entrypoint": []string{"/usr/bin/zue-server"},
+			"Env": []string{
+				"PATH=/usr/bin", "ZUE_LISTEN=0.0.0.0", "ZUE_DATA_DIR=/var/lib/zue", "ZUE_NODES=localhost:9000",
+			},
 			"ExposedPorts": object{"9000/tcp": object{}},
 			"Volumes":      object{"/var/lib/zue": object{}},
 			// Docker's extension of the format.
-			"Healthcheck": object{"Test": []string{"CMD", "zue-server", "health"}, "Interval": 5 * time.Second, "StartPeriod": 5 * time.Minute},
+			"Healthcheck": object{
+				"Test":        []string{"CMD", "zue-server", "health"},
+				"Interval":    5 * time.Second,
+				"StartPeriod": 5 * time.Minute,
+			},
 		},
 		"rootfs": object{"type": "layers", "diff_ids": []string{fmt.Sprintf("sha256:%x", sha256.Sum256(files))}},
 	}
 }
 
+// object is a JSON object.
 type object map[string]any
 
 // encode returns v as JSON, with sorted keys.
@@ -189,12 +208,13 @@ type file struct {
 	data  []byte
 }
 
-// archive returns a tar archive with the files. They have no time.
+// archive returns a tar archive of the files. It sets no modification times, so that the result is reproducible.
 func archive(files []file) []byte {
 	var b bytes.Buffer
 	w := tar.NewWriter(&b)
 	for _, f := range files {
-		must(w.WriteHeader(&tar.Header{Name: f.name, Mode: f.mode, Uid: f.owner, Gid: f.owner, Size: int64(len(f.data))}))
+		header := &tar.Header{Name: f.name, Mode: f.mode, Uid: f.owner, Gid: f.owner, Size: int64(len(f.data))}
+		must(w.WriteHeader(header))
 		_, err := w.Write(f.data)
 		must(err)
 	}

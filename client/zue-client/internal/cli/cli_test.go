@@ -31,7 +31,7 @@ func TestDiallerNoticesANodeThatHangs(t *testing.T) {
 	t.Parallel()
 	l := harness.Listen(t) // it accepts nothing
 	defer l.Close()
-	_, err := new(Login).kafkaDialer(50*time.Millisecond)(t.Context(), "tcp", l.Addr().String())
+	_, err := new(Auth).kafkaDialer(50*time.Millisecond)(t.Context(), "tcp", l.Addr().String())
 	dial, ok := errors.AsType[*net.OpError](err)
 	require.True(t, ok && dial.Op == "dial", err)
 	require.NotErrorIs(t, err, context.DeadlineExceeded)
@@ -77,7 +77,9 @@ func TestUnits(t *testing.T) {
 
 func TestConfirm(t *testing.T) {
 	t.Parallel()
-	for answer, want := range map[string]bool{"y\n": true, "YES": true, "n\n": false, "\n": false, "": false, "yellow\n": false} {
+	for answer, want := range map[string]bool{
+		"y\n": true, "YES": true, "n\n": false, "\n": false, "": false, "yellow\n": false,
+	} {
 		var stderr strings.Builder
 		a := &App{Stdin: strings.NewReader(answer), Stderr: &stderr}
 		err := a.askUser(t.Context(), "sure?")
@@ -90,5 +92,6 @@ func TestConfirm(t *testing.T) {
 	}
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
-	require.EqualError(t, (&App{Stdin: strings.NewReader("y"), Stderr: new(strings.Builder)}).askUser(ended, "sure?"), "interrupted: nothing was deleted")
+	require.EqualError(t, (&App{Stdin: strings.NewReader("y"), Stderr: new(strings.Builder)}).askUser(ended, "sure?"),
+		"interrupted: nothing was deleted")
 }

@@ -1,4 +1,8 @@
-// Package cli has what the commands of zue-client share: the common flags and profiles, connections, output, hints and exit codes.
+// Package cli contains the code that all commands of zue-client share: common flags, profiles (saved connection
+// settings), connecting and authenticating, shell completion, output, and exit codes.
+//
+// A command returns its error to [App.Run], which prints it together with a hint: a line that tells the user what to
+// do.
 package cli
 
 import (
@@ -21,29 +25,31 @@ import (
 	"github.com/zue-log/zue/net/wire"
 )
 
-// Package program has the other exit codes.
+// Exit codes that only zue-client uses. Package program defines 0, 1 and 2.
 const (
+	// ExitMaybeApplied means that the outcome of a change is unknown, for example because the response was lost.
 	ExitMaybeApplied = 3
-	ExitPipe         = 141 // shells report it for SIGPIPE
+	// ExitPipe means that the reader of standard output has closed it. Shells report the same code for SIGPIPE.
+	ExitPipe = 141
 )
 
 // DefaultTimeout is the default of --timeout.
 const DefaultTimeout = 10 * time.Second
 
-// App is one run of the program.
+// App holds the standard streams and the common flags of one invocation of zue-client.
 type App struct {
 	Stdin          io.Reader
 	Stdout, Stderr io.Writer
 
-	Timeout time.Duration
-	JSON    bool
-	profile string  // the value of --profile
-	given   Profile // the settings in flags
-	Login   Login
+	Timeout   time.Duration // the value of --timeout
+	JSON      bool          // the value of --json
+	profile   string        // the value of --profile
+	fromFlags Profile       // the connection settings that were given as flags
+	Auth      Auth          // loaded by OnServer before the command runs
 }
 
-// Run runs the root command with args, which exclude the program's name, and returns the exit code. When ctx ends, it stops and
-// reports how far it got.
+// Run runs the root command with args, which exclude the program's name, prints any error, and returns the exit code.
+// If ctx is canceled, the command stops and reports how far it got.
 func (a *App) Run(ctx context.Context, root *cobra.Command, args []string) int {
 	cmd, err := program.Execute(ctx, root, args, a.Stdout, a.Stderr)
 	if err == nil {
@@ -83,28 +89,40 @@ func usageOf(cmd *cobra.Command) string {
 	return program.ShortUsage(cmd)
 }
 
-// explain adds the reason to an error of the context, such as the length of the timeout.
+// explain prefixes a cancellation or timeout error with its meaning for the user, such as "no response for 10s".
+// It returns other errors unchanged.
 func (a *App) explain(ctx context.Context, err error) error {
 	switch {
 	case ctx.Err() != nil && errors.Is(err, context.Canceled):
 		return fmt.Errorf("interrupted: %w", err)
-	case errors.Is(err, context.DeadlineExceeded) && errors.As(err, new(*wire.Error)): // the server refused, and the client retried
+	case errors.Is(err, context.DeadlineExceeded) && errors.As(err, new(*wire.Error)):
+		// The server did respond, but with errors that the client retried until the deadline.
 		return fmt.Errorf("gave up after %s: %w", units.Duration(a.Timeout), err)
-	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, client.ErrStalled), errors.Is(err, os.ErrDeadlineExceeded):
-		return fmt.Errorf("no answer for %s: %w", units.Duration(a.Timeout), err)
+	case isTimeout(err):
+		return fmt.Errorf("no response for %s: %w", units.Duration(a.Timeout), err)
 	}
 	return err
+}
+
+// isTimeout reports whether err means that a deadline has passed or that a connection has stalled.
+func isTimeout(err error) bool {
+	return errors.Is(err, context.DeadlineExceeded) ||
+		errors.Is(err, client.ErrStalled) ||
+		errors.Is(err, os.ErrDeadlineExceeded)
 }
 
 // RootCommand returns the root command with the common flags, and with the commands that need no server.
 func (a *App) RootCommand() *cobra.Command {
 	root := Parent(&cobra.Command{
 		Use:   "zue-client",
-		Short: "Write and read the records of a Zue log, and manage it",
-		Long: `zue-client writes and reads the records of a Zue log, and manages topics, groups, users and a cluster. Any node of the
-cluster will do. The nodes are those of --nodes, $ZUE_NODES, the current profile, or else ` + defaultNode + `.
+		Short: "Produce and consume records, and administer a Zue cluster",
+		Long: `zue-client produces and consumes records, and manages the topics, groups, users and nodes of a cluster.
 
-The exit code is 0 for success, 1 for a failure, 2 for wrong usage, and 3 if a change may have been applied.`,
+You can connect to any node. The addresses come from the first of these that is set: --nodes, $ZUE_NODES, or the
+current profile. The default is ` + defaultNode + `.
+
+The exit code is 0 for success, 1 for a failure, 2 for a usage error, and 3 if it is unknown whether a change was
+applied, for example after a timeout.`,
 		Example: `  zue-client topic create orders --partitions 4
   echo "a book" | zue-client produce orders --key 17
   zue-client consume orders --nodes log1:9000,log2:9000`,
@@ -120,18 +138,19 @@ The exit code is 0 for success, 1 for a failure, 2 for wrong usage, and 3 if a c
 	root.SetFlagErrorFunc(flagError)
 	flags := root.PersistentFlags()
 	a.Timeout = DefaultTimeout
-	flags.Var(DurationFlag(&a.Timeout), "timeout", "longest wait for the server")
+	flags.Var(DurationFlag(&a.Timeout), "timeout", "how long to wait for the server")
 	flags.BoolVarP(&a.JSON, "json", "J", false, "print the result as JSON")
 	flags.StringVar(&a.profile, "profile", "", "use the profile with this `name`")
-	a.given.flags(flags)
+	a.fromFlags.flags(flags)
 	CompleteFlag(root, "profile", completeProfiles)
-	root.CompletionOptions.DisableDefaultCmd = true // it accepts any argument
+	root.CompletionOptions.DisableDefaultCmd = true // cobra's own completion command accepts any argument
 	root.SetHelpCommand(helpCommand())
 	root.AddCommand(a.profileCommand(), completionCommand(), program.VersionCommand(), program.DocsCommand())
 	return root
 }
 
-// Parent completes a command that has only subcommands.
+// Parent sets up cmd as a pure group of subcommands, so that a missing or unknown subcommand is a usage error.
+// It returns cmd.
 func Parent(cmd *cobra.Command) *cobra.Command {
 	cmd.Args = cobra.ArbitraryArgs // RunE reports unknown commands
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -143,6 +162,7 @@ func Parent(cmd *cobra.Command) *cobra.Command {
 	return cmd
 }
 
+// unknownCommand returns the usage error for an unknown subcommand of parent. The error lists the valid ones.
 func unknownCommand(parent *cobra.Command, name string) error {
 	if name == "tail" && !parent.HasParent() {
 		return program.Usagef(`unknown command "tail": use "consume --follow"`)
@@ -160,7 +180,7 @@ func unknownCommand(parent *cobra.Command, name string) error {
 func helpCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "help [command]",
-		Short: "Show the help of a command",
+		Short: "Show help for a command",
 		Args:  cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			about, rest, err := cmd.Root().Find(args)
@@ -174,7 +194,8 @@ func helpCommand() *cobra.Command {
 	}
 }
 
-// WantArgs returns a function that checks the number of arguments. Its errors name the missing ones.
+// WantArgs returns a validator that requires exactly one positional argument for each name. Its errors name the missing
+// arguments.
 func WantArgs(names ...string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		err := program.CheckArgs(args, names...)
@@ -190,7 +211,8 @@ func WantArgs(names ...string) cobra.PositionalArgs {
 	}
 }
 
-// explainAddress explains the usual mistakes in the n arguments of a command that begins with <host> <port>. err may be nil.
+// explainAddress recognizes common mistakes in a command that takes n arguments beginning with <host> <port>, such as
+// writing "host:port". err is the result of checking the number of arguments, and may be nil.
 func explainAddress(cmd *cobra.Command, args []string, n int, err error) error {
 	if len(args) > 0 {
 		// SplitHostPort fails for an IPv6 address without brackets.

@@ -20,7 +20,7 @@ const completionTimeout = 2 * time.Second
 func completionCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "completion {bash | zsh | fish}",
-		Short: "Print the script with which a shell completes commands, topics and groups",
+		Short: "Print a shell completion script for commands, topics and groups",
 		Example: `  source <(zue-client completion bash)
   source <(zue-client completion zsh)
   zue-client completion fish | source`,
@@ -40,17 +40,19 @@ func completionCommand() *cobra.Command {
 	}
 }
 
-// Completer returns the possible values of an argument or a flag. It returns nothing if it fails.
+// Completer returns the shell completions for an argument or a flag. It returns nil if it cannot determine them.
 type Completer func(cmd *cobra.Command) []string
 
-// Complete implements cobra.CompletionFunc. It omits the values that are among the arguments.
-func (c Completer) Complete(cmd *cobra.Command, args []string, prefix string) ([]cobra.Completion, cobra.ShellCompDirective) {
+// Complete implements cobra.CompletionFunc. It omits values that are already in args, or are not printable.
+func (c Completer) Complete(
+	cmd *cobra.Command, args []string, prefix string,
+) ([]cobra.Completion, cobra.ShellCompDirective) {
 	return slices.DeleteFunc(c(cmd), func(value string) bool {
 		return !strings.HasPrefix(value, prefix) || Printable(value) != value || slices.Contains(args, value)
 	}), cobra.ShellCompDirectiveNoFileComp
 }
 
-// Positions completes each argument with the completer at its position.
+// Positions returns a shell completion function that completes the i-th positional argument with all[i].
 func Positions(all ...Completer) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, args []string, prefix string) ([]cobra.Completion, cobra.ShellCompDirective) {
 		if len(args) >= len(all) {
@@ -65,7 +67,7 @@ func CompleteFlag(cmd *cobra.Command, flag string, c Completer) {
 	_ = cmd.RegisterFlagCompletionFunc(flag, c.Complete) // fails only if the flag does not exist
 }
 
-// Words completes a fixed list of words.
+// Words returns a shell completer that offers a fixed list of words.
 func Words(all ...string) Completer {
 	return func(*cobra.Command) []string { return slices.Clone(all) }
 }
@@ -78,20 +80,21 @@ func completeProfiles(*cobra.Command) []string {
 	return slices.Sorted(maps.Keys(all.Profiles))
 }
 
-// FromServer returns a completer that asks the server. It never asks for a password.
+// FromServer returns a shell completer that gets its values by calling list with the user's server. It offers nothing
+// if connecting would require a password prompt.
 func (a *App) FromServer(list func(ctx context.Context, s Server) []string) Completer {
 	return func(cmd *cobra.Command) []string {
 		ctx, cancel := context.WithTimeout(cmd.Context(), completionTimeout)
 		defer cancel()
 		s, p, err := a.ChooseServer()
-		if err != nil || p.User != "" && p.PasswordFile == "" || a.Login.Read(ctx, p) != nil {
+		if err != nil || p.User != "" && p.PasswordFile == "" || a.Auth.Read(ctx, p) != nil {
 			return nil
 		}
 		return list(ctx, s)
 	}
 }
 
-// TopicNames completes the names of topics, except for reserved ones.
+// TopicNames returns a shell completer for topic names. It omits reserved (internal) topics.
 func (a *App) TopicNames() Completer {
 	return a.FromServer(a.listTopicNames)
 }
@@ -110,7 +113,7 @@ func (a *App) listTopicNames(ctx context.Context, s Server) (names []string) {
 	return names
 }
 
-// GroupNames completes the names of groups.
+// GroupNames returns a shell completer for the names of consumer groups and share groups.
 func (a *App) GroupNames() Completer {
 	return a.FromServer(func(ctx context.Context, s Server) (names []string) {
 		_ = a.WithClient(ctx, s, client.Options{}, func(ctx context.Context, c *client.Client) error {

@@ -14,13 +14,14 @@ import (
 	"github.com/zue-log/zue/internal/progress"
 )
 
-// AddYes adds the flag --yes, for [App.Confirm].
+// AddYes adds the flag --yes, which skips the prompt of [App.Confirm].
 func AddYes(cmd *cobra.Command, yes *bool) {
-	cmd.Flags().BoolVarP(yes, "yes", "y", false, "do not ask")
+	cmd.Flags().BoolVarP(yes, "yes", "y", false, "do not ask for confirmation")
 }
 
-// Confirm asks before an action that destroys data, unless yes is set or standard input is not a terminal. The question names the
-// cluster, because the command line may not.
+// Confirm asks the user to confirm an action that destroys data, and returns an error if they decline. It does not ask
+// if yes is set or standard input is not a terminal. The prompt names the cluster, because the address may come from a
+// profile or the environment and not appear on the command line.
 func (a *App) Confirm(ctx context.Context, s Server, yes bool, action string) error {
 	if yes || !progress.IsTerminal(a.Stdin) {
 		return nil

@@ -40,7 +40,7 @@ func SizeFlag(bytes *int) pflag.Value {
 	return unitFlag[int]{bytes, "size", units.ParseSize, units.ExactSize}
 }
 
-// TimeFlag returns a flag without a default.
+// TimeFlag returns a flag for a point in time, such as 2026-01-05 or 2h (two hours ago). The help shows no default.
 func TimeFlag(t *time.Time) pflag.Value {
 	return unitFlag[time.Time]{t, "time", units.ParseTime, func(time.Time) string { return "" }}
 }
@@ -63,14 +63,14 @@ func Needs(cmd *cobra.Command, flag, other string) error {
 	return nil
 }
 
-// Given reports whether the command line sets a flag, and does not turn it off.
+// Given reports whether a flag appears on the command line. A boolean flag that is set to false does not count.
 func Given(cmd *cobra.Command, flag string) bool {
 	on, notBool := cmd.Flags().GetBool(flag)
 	return cmd.Flags().Changed(flag) && (on || notBool != nil)
 }
 
-// flagAdvice says what to use instead of flags that people know from other programs or versions. Each key is a command and the start of
-// an error of the parser.
+// flagAdvice tells users what to write instead of flags that they know from other programs or versions. Each key is a
+// command's name followed by a prefix of the flag parser's error message.
 var flagAdvice = map[string]string{
 	"append: unknown flag: --stdin":        `"zue-client produce" appends lines`,
 	"read: unknown flag: --from":           `"zue-client consume" prints several records`,
@@ -80,7 +80,7 @@ var flagAdvice = map[string]string{
 	"produce: unknown shorthand flag: 't'": "the topic is an argument",
 }
 
-// flagError converts an error of the command line's parser.
+// flagError turns an error of the flag parser into a usage error, with advice for common mistakes.
 func flagError(cmd *cobra.Command, err error) error {
 	message := flagMessage(err)
 	for start, advice := range flagAdvice {
@@ -97,17 +97,23 @@ func flagError(cmd *cobra.Command, err error) error {
 	return program.Usagef("%s", message)
 }
 
-// flagMessage returns the message for an error of the command line's parser. For an invalid value, the parser's own
-// message names functions of strconv.
+// flagMessage returns a readable message for an error of the flag parser. It replaces the parser's message for an
+// invalid value, which would mention functions of strconv.
 func flagMessage(err error) string {
 	var invalid *pflag.InvalidValueError
 	if !errors.As(err, &invalid) {
 		return err.Error()
 	}
+	flag := invalid.GetFlag()
 	must := map[string]string{
-		"bool": "must be true or false", "float64": "must be a number", "int": "must be a whole number", "int64": "must be a whole number",
-		"intSlice": "must be numbers with commas", "int32Slice": "must be numbers with commas", "stringSlice": "must be host:port",
-		"uint64": "must be a whole number, 0 or more",
-	}[invalid.GetFlag().Value.Type()]
-	return fmt.Sprintf("--%s %s: %s", invalid.GetFlag().Name, invalid.GetValue(), cmp.Or(must, invalid.Unwrap().Error()))
+		"bool":        "must be true or false",
+		"float64":     "must be a number",
+		"int":         "must be a whole number",
+		"int64":       "must be a whole number",
+		"intSlice":    "must be comma-separated numbers",
+		"int32Slice":  "must be comma-separated numbers",
+		"stringSlice": "must be host:port",
+		"uint64":      "must be a whole number, 0 or more",
+	}[flag.Value.Type()]
+	return fmt.Sprintf("--%s %s: %s", flag.Name, invalid.GetValue(), cmp.Or(must, invalid.Unwrap().Error()))
 }

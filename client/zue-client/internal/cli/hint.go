@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"os"
 	"syscall"
 	"time"
 
@@ -26,14 +25,15 @@ func hint(err error) string {
 		return "the node repairs the damage if another node has a copy; run the command again, or back up another node"
 	}
 	if h := leaderHint(err); h != "" {
-		return h + maybeHint(err)
+		return h + duplicateWarning(err)
 	}
 	op, known := errors.AsType[*client.OpError](err)
 	if refusal, ok := errors.AsType[*wire.Error](err); ok {
 		if known && op.Op == client.OpTrim && refusal.Code == wire.CodeInvalidOffset {
 			return "to remove all records, use --before end"
 		}
-		if codeHints[refusal.Code] == hintCheckLog && errors.Is(err, client.ErrNotApplied) { // only the request for a producer id has failed
+		if codeHints[refusal.Code] == hintCheckLog && errors.Is(err, client.ErrNotApplied) {
+			// Only the request for a producer id has failed, so the record cannot be in the log.
 			return codeHints[wire.CodeInsufficientISR]
 		}
 		return codeHints[refusal.Code]
@@ -44,7 +44,7 @@ func hint(err error) string {
 	case errors.As(err, new(tls.RecordHeaderError)):
 		return "the server does not speak TLS: leave out --tls and --tls-ca, and unset ZUE_TLS_CA"
 	case errors.As(err, new(*tls.CertificateVerificationError)):
-		return "set --tls-ca to the authority that has signed the server's certificate, and use a host that the certificate names"
+		return "set --tls-ca to the CA that signed the server's certificate, and use a host name from that certificate"
 	case errors.As(err, new(*net.DNSError)):
 		return "check the name of the host"
 	case errors.Is(err, syscall.ECONNREFUSED):
@@ -55,10 +55,11 @@ func hint(err error) string {
 		return "check the port: another program may be listening on it"
 	case op.Op == client.OpDial:
 		return "check that the host is up, and that no firewall blocks the port"
-	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, client.ErrStalled), errors.Is(err, os.ErrDeadlineExceeded):
-		return "check that zue-server is listening on this port; if it is slow, set a longer --timeout" + maybeHint(err)
+	case isTimeout(err):
+		return "check that zue-server is listening on this port; if it is slow, set a longer --timeout" +
+			duplicateWarning(err)
 	}
-	return "check that the server is still running; its log says why it closed the connection" + maybeHint(err)
+	return "check that the server is still running; its log says why it closed the connection" + duplicateWarning(err)
 }
 
 // leaderError is the failure to connect to the leader that another node has named.
@@ -69,11 +70,11 @@ type leaderError struct {
 
 func (e *leaderError) Unwrap() error { return e.error }
 
-// leaderProbe limits how long leaderHint tries to reach the leader.
-const leaderProbe = 2 * time.Second
+// leaderProbeTimeout limits how long leaderHint tries to connect to the leader.
+const leaderProbeTimeout = 2 * time.Second
 
-// leaderHint returns a hint if a node has named the leader, and this machine cannot reach it. It dials the leader itself,
-// because the client reports only the last refusal, and not its failure to connect.
+// leaderHint returns a hint if err carries the leader's address and this machine cannot reach it, and "" otherwise. It
+// dials the leader itself, because the client reports only the last error response, not its own failure to connect.
 func leaderHint(err error) string {
 	address := ""
 	if failed, ok := errors.AsType[*leaderError](err); ok {
@@ -84,20 +85,21 @@ func leaderHint(err error) string {
 	if address == "" {
 		return ""
 	}
-	conn, err := net.DialTimeout("tcp", address, leaderProbe)
+	conn, err := net.DialTimeout("tcp", address, leaderProbeTimeout)
 	if err == nil {
 		_ = conn.Close()
 		return ""
 	}
-	return fmt.Sprintf("this machine cannot reach the leader at %s (%v): %s", Printable(address), Printable(err.Error()), health.AddressAdvice)
+	return fmt.Sprintf("this machine cannot reach the leader at %s (%v): %s",
+		Printable(address), Printable(err.Error()), health.AddressAdvice)
 }
 
-// offsetError is an invalid_offset error of a server, with the offsets that its log has.
+// offsetError wraps a server's invalid_offset error with the partition's valid range, so that the hint can name it.
 type offsetError struct {
 	error
 	partition  *client.Partition
-	offset     uint64 // the invalid one
-	first, end uint64 // the partition has offsets from first to before end
+	offset     uint64 // the requested offset
+	first, end uint64 // the partition's log start offset and end offset
 }
 
 func (e *offsetError) Unwrap() error { return e.error }
@@ -107,7 +109,8 @@ func (e *offsetError) hint() string {
 	case e.offset < e.first:
 		return fmt.Sprintf("retention has removed this record; the log starts at offset %d", e.first)
 	case e.offset >= e.end:
-		return fmt.Sprintf("committed records end before offset %d; to wait for more, run \"zue-client consume %s --partition %d --from %[1]d --follow\"",
+		return fmt.Sprintf("committed records end before offset %d; "+
+			"to wait for more, run \"zue-client consume %s --partition %d --from %[1]d --follow\"",
 			e.end, e.partition.Topic(), e.partition.Index())
 	}
 	return "the record has arrived in the meantime; try again"
@@ -128,64 +131,72 @@ func AddRange(ctx context.Context, c *client.Client, p *client.Partition, err er
 	if failed != nil {
 		return err
 	}
-	return &offsetError{error: err, partition: p, offset: op.Offset, first: usage[p.Index()].First, end: usage[p.Index()].End}
+	bounds := usage[p.Index()]
+	return &offsetError{error: err, partition: p, offset: op.Offset, first: bounds.First, end: bounds.End}
 }
 
-func maybeHint(err error) string {
-	if op, ok := errors.AsType[*client.OpError](err); ok && op.Op == client.OpAppend && errors.Is(err, client.ErrMaybeApplied) {
+// duplicateWarning returns a suffix for a hint if err is from an append with an unknown outcome, because a retry could
+// then store the record twice. For other errors, it returns "".
+func duplicateWarning(err error) string {
+	op, ok := errors.AsType[*client.OpError](err)
+	if ok && op.Op == client.OpAppend && errors.Is(err, client.ErrMaybeApplied) {
 		return "; before you append again, check the end of the log for the record"
 	}
 	return ""
 }
 
-// NeedsPermission names the right that a command needs. The server's refusal names only the right describe, which would not suffice.
-func NeedsPermission(right api.Permission, err error) error {
+// NeedsPermission adds the permission that a command needs to an authorization error, and returns other errors
+// unchanged. The server's own message names only the describe permission, which would not be enough for the command.
+func NeedsPermission(permission api.Permission, err error) error {
 	if IsCode(err, wire.CodeForbidden) {
-		return fmt.Errorf("this command needs the right %s: %w", right, err)
+		return fmt.Errorf("this command needs the %s permission: %w", permission, err)
 	}
 	return err
 }
 
-// MaybeApplied marks the error of a change over HTTP or in Kafka's protocol that may have been applied.
+// MaybeApplied wraps err so that it matches [client.ErrMaybeApplied], which leads to exit code 3. Use it when a request
+// over HTTP or Kafka's protocol has failed, but may still have taken effect.
 func MaybeApplied(err error) error { return maybeApplied{err} }
 
+// maybeApplied wraps the error of a request whose outcome is unknown. It matches client.ErrMaybeApplied.
 type maybeApplied struct{ error }
 
 func (e maybeApplied) Error() string   { return "may have been applied: " + e.error.Error() }
 func (e maybeApplied) Unwrap() []error { return []error{e.error, client.ErrMaybeApplied} }
 
 const (
+	// hintCheckLog says what to do about an append that could not be replicated, but may still be committed.
 	hintCheckLog = "before you append again, check the end of the log for the record, and \"zue-client status\" for nodes that are down"
 	// HintPermissions says what to do about a missing permission.
-	HintPermissions = "\"zue-client user list\" shows the rights, and an administrator can add some with \"zue-client grant\""
+	HintPermissions = "\"zue-client user list\" shows the permissions, and an administrator can add more with \"zue-client grant\""
 )
 
-// codeHints has the hints for the errors of a server.
+// codeHints maps the server's error codes to the advice that is printed after the error.
 var codeHints = map[wire.Code]string{
 	wire.CodeInvalidOffset:      "start at an offset that the log has; a follower may get the next ones a little later",
 	wire.CodeRecordNotFound:     "\"zue-client consume --from\" prints the next records",
-	wire.CodeNotLeader:          "start more nodes: a leader needs most of them. \"zue-client status\" shows which are up",
+	wire.CodeNotLeader:          "start more nodes: electing a leader needs a majority. \"zue-client status\" shows which are up",
 	wire.CodeInsufficientISR:    "start more nodes, and try again; \"zue-client status\" shows which are up",
 	wire.CodeQuorumFailed:       hintCheckLog,
 	wire.CodeReplicationTimeout: hintCheckLog,
 	wire.CodeChangeRefused:      "\"zue-client status\" shows the nodes, and \"zue-client doctor\" their problems",
 	wire.CodeUnknownTopic:       "\"zue-client topic list\" shows all topics, \"zue-client topic describe\" their partitions, and \"zue-client topic create\" adds a topic",
 	wire.CodeTopicExists:        "\"zue-client topic describe\" shows the topic",
-	wire.CodeTLSRequired:        "set --tls-ca to the file with the certificate of the server's authority",
-	wire.CodeUnauthenticated:    "--user or --key-file logs in; \"zue-client user --help\" says more",
+	wire.CodeTLSRequired:        "set --tls-ca to the certificate file of the CA that signed the server's certificate",
+	wire.CodeUnauthenticated:    "authenticate with --user or --key-file; see \"zue-client user --help\"",
 	wire.CodeForbidden:          HintPermissions,
 	wire.CodeUnknownUser:        HintPermissions,
 	wire.CodeIOError:            "check the server's log and disk",
 	wire.CodeInvalidMessage:     "check the arguments. Otherwise, client and server may have incompatible versions; \"zue-client status\" shows the server's",
 }
 
-// IsCode reports whether the server has refused a request with a code.
+// IsCode reports whether err is, or wraps, an error response from the server with the given code.
 func IsCode(err error, code wire.Code) bool {
 	var refusal *wire.Error
 	return errors.As(err, &refusal) && refusal.Code == code
 }
 
-// PartialError is the error if not all lines of the input are stored.
+// PartialError is returned by produce if it has failed before storing all lines of its input.
 type PartialError struct {
 	Err    error
 	Report string // which lines are stored

@@ -19,13 +19,19 @@ import (
 
 var errNoKafka = errors.New("this command needs Kafka's protocol, which the server does not offer: add kafka to its --protocols")
 
-// DialKafka connects with Kafka's protocol, which only the member of a group and an import need.
+// DialKafka connects to Zue with Kafka's protocol. Only "consume --group" and the import commands need it.
 func (a *App) DialKafka(ctx context.Context, s Server, more ...kgo.Opt) (*kgo.Client, error) {
-	o := []kgo.Opt{kgo.SeedBrokers(s.Nodes...), kgo.ClientID("zue-client"), kgo.RequestRetries(3), kgo.RetryTimeout(a.Timeout)}
+	o := []kgo.Opt{
+		kgo.SeedBrokers(s.Nodes...),
+		kgo.ClientID("zue-client"),
+		kgo.RequestRetries(3),
+		kgo.RetryTimeout(a.Timeout),
+	}
 	attempt := a.AttemptTimeout()
-	o = append(o, kgo.Dialer(a.Login.kafkaDialer(attempt)), kgo.RequestTimeoutOverhead(attempt))
-	c, err := a.Login.dialKafka(ctx, append(o, more...)...)
-	// Without Kafka's protocol, the server refuses the first request in its own, whose length Kafka's client misreads. That error has no type.
+	o = append(o, kgo.Dialer(a.Auth.kafkaDialer(attempt)), kgo.RequestTimeoutOverhead(attempt))
+	c, err := a.Auth.dialKafka(ctx, append(o, more...)...)
+	// A server with Kafka's protocol turned off responds in Zue's protocol, and franz-go misreads the length of that
+	// response. The resulting error has no type to match.
 	if err != nil && strings.Contains(err.Error(), "response size") {
 		err = errNoKafka
 	}
@@ -35,13 +41,16 @@ func (a *App) DialKafka(ctx context.Context, s Server, more ...kgo.Opt) (*kgo.Cl
 	return c, nil
 }
 
-// kafkaDialer returns a dialler that first checks that the node answers. The kernel accepts connections for a process that hangs, and
-// the Kafka client looks for another coordinator only if dialling fails.
-func (l *Login) kafkaDialer(timeout time.Duration) func(ctx context.Context, network, address string) (net.Conn, error) {
+// kafkaDialer returns a dial function for franz-go that first checks that the node responds. The check is needed
+// because the kernel accepts connections for a hung process, and franz-go looks for another coordinator only if dialing
+// fails.
+func (l *Auth) kafkaDialer(timeout time.Duration) func(context.Context, string, string) (net.Conn, error) {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
-		probe, err := client.Dial(ctx, []string{address}, client.Options{TLS: l.TLS, DialTimeout: timeout, StallTimeout: timeout, NoRetry: true})
-		if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil { // the Kafka client would take it for its own deadline
-			err = fmt.Errorf("%s does not answer", address)
+		options := client.Options{TLS: l.TLS, DialTimeout: timeout, StallTimeout: timeout, NoRetry: true}
+		probe, err := client.Dial(ctx, []string{address}, options)
+		if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
+			// Replace the error, because franz-go would mistake it for its own deadline.
+			err = fmt.Errorf("%s does not respond", address)
 		}
 		if err != nil {
 			return nil, &net.OpError{Op: "dial", Net: network, Err: err}
@@ -55,8 +64,9 @@ func (l *Login) kafkaDialer(timeout time.Duration) func(ctx context.Context, net
 	}
 }
 
-// dialKafka returns a Kafka client that has logged in. A user of Kafka's tools may have only the second mechanism.
-func (l *Login) dialKafka(ctx context.Context, o ...kgo.Opt) (c *kgo.Client, err error) {
+// dialKafka returns a connected Kafka client, which is authenticated if a user is set. It tries SCRAM-SHA-256 and then
+// SCRAM-SHA-512, because a user that was created with Kafka's tools may have only the latter.
+func (l *Auth) dialKafka(ctx context.Context, o ...kgo.Opt) (c *kgo.Client, err error) {
 	user := scram.Auth{User: l.User, Pass: l.Password}
 	for _, mechanism := range []sasl.Mechanism{user.AsSha256Mechanism(), user.AsSha512Mechanism()} {
 		all := o

@@ -20,13 +20,13 @@ import (
 )
 
 const (
-	// NodesVariable is the environment variable that replaces --nodes.
+	// NodesVariable is the environment variable that supplies the addresses if --nodes is not given.
 	NodesVariable = "ZUE_NODES"
 	// defaultNode is the first node of "zue-server dev".
 	defaultNode = "127.0.0.1:9001"
 )
 
-// Server is the server or cluster of a command.
+// Server identifies the server or cluster to which a command connects.
 type Server struct {
 	Nodes   []string // at least one, in the order in which the client tries them
 	profile string   // the name of the profile in use, or ""
@@ -34,17 +34,17 @@ type Server struct {
 
 func (s Server) address() string { return s.Nodes[0] }
 
-// ServerCommand runs a command on a server.
+// ServerCommand is the body of a command that connects to the server or cluster s.
 type ServerCommand func(cmd *cobra.Command, s Server, args []string) error
 
-// OnServer returns the RunE of a command that gets its nodes from ChooseServer.
+// OnServer returns a cobra RunE function that determines the nodes' addresses, loads the credentials, and calls run.
 func (a *App) OnServer(run ServerCommand) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		s, p, err := a.ChooseServer()
 		if err != nil {
 			return err
 		}
-		if err := a.Login.Read(cmd.Context(), p); err != nil {
+		if err := a.Auth.Read(cmd.Context(), p); err != nil {
 			return err
 		}
 		err = run(cmd, s, args)
@@ -52,15 +52,15 @@ func (a *App) OnServer(run ServerCommand) func(*cobra.Command, []string) error {
 	}
 }
 
-// OnAddress returns the RunE of a command whose first arguments are host and port. run gets the other ones. ZUE_NODES and the
-// current profile do not count, because they may belong to another cluster.
+// OnAddress is like [App.OnServer] for a command whose first arguments are <host> <port>; run gets the remaining
+// arguments. $ZUE_NODES and the current profile are ignored, because they may belong to another cluster.
 func (a *App) OnAddress(run ServerCommand) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		address, err := parseAddress(args[0], args[1])
 		if err != nil {
 			return err
 		}
-		a.given.Nodes = append([]string{address}, a.given.Nodes...)
+		a.fromFlags.Nodes = append([]string{address}, a.fromFlags.Nodes...)
 		return a.OnServer(run)(cmd, args[2:])
 	}
 }
@@ -80,10 +80,11 @@ func parseAddress(host, port string) (string, error) {
 	return net.JoinHostPort(host, strconv.FormatUint(n, 10)), nil
 }
 
-// ChooseServer returns the nodes and the login. Flags come first. The rest is from the profile of --profile, or else from the
-// environment. The current profile comes last, and counts only if nothing else names nodes.
+// ChooseServer resolves the addresses and authentication settings for a command. Flags take precedence. Missing
+// settings come from the profile that --profile names or, without that flag, from environment variables. The current
+// profile is used only if none of these sources provides an address.
 func (a *App) ChooseServer() (s Server, p Profile, err error) {
-	p, s.profile = a.given, a.profile
+	p, s.profile = a.fromFlags, a.profile
 	source := "--nodes"
 	if len(p.Nodes) == 0 {
 		source = NodesVariable
@@ -120,7 +121,7 @@ func environment() Profile {
 	}
 }
 
-// ParseNodes checks addresses, and omits repeated ones. source names their flag or variable.
+// ParseNodes validates host:port addresses and removes duplicates. source is the flag or variable to name in errors.
 func ParseNodes(source string, given []string) (nodes []string, err error) {
 	for _, node := range given {
 		host, port, err := net.SplitHostPort(strings.TrimSpace(node))
@@ -135,19 +136,21 @@ func ParseNodes(source string, given []string) (nodes []string, err error) {
 	return nodes, nil
 }
 
-// Limit returns a context that ends after --timeout. It needs no cancel function, because a run makes few of them.
+// Limit returns a context that expires after --timeout. It returns no cancel function, because one invocation of the
+// program creates few such contexts.
 func (a *App) Limit(ctx context.Context) context.Context {
 	ctx, cancel := context.WithTimeout(ctx, a.Timeout)
 	_ = cancel // the timeout releases the context
 	return ctx
 }
 
-// AttemptTimeout is the longest wait for one node. A node that hangs must leave time to ask another one.
+// AttemptTimeout returns how long to wait for a single node: a quarter of --timeout, but between 1 and 10 seconds.
+// That leaves time to try another node if the first one hangs.
 func (a *App) AttemptTimeout() time.Duration {
 	return min(max(a.Timeout/4, time.Second), 10*time.Second)
 }
 
-// Pause waits for some time. It fails if ctx ends before.
+// Pause sleeps for d. If ctx is done first, it returns the context's error.
 func Pause(ctx context.Context, d time.Duration) error {
 	select {
 	case <-time.After(d):
@@ -157,7 +160,7 @@ func Pause(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// Dial connects within the timeout.
+// Dial connects to one of the nodes of s and authenticates, within --timeout.
 func (a *App) Dial(ctx context.Context, s Server, opts client.Options) (*client.Client, error) {
 	return a.DialAddresses(ctx, s.Nodes, opts)
 }
@@ -165,14 +168,14 @@ func (a *App) Dial(ctx context.Context, s Server, opts client.Options) (*client.
 // DialAddresses is like [App.Dial], for other nodes than those that the user has named.
 func (a *App) DialAddresses(ctx context.Context, addresses []string, opts client.Options) (*client.Client, error) {
 	opts.DialTimeout, opts.StallTimeout = a.Timeout, a.Timeout
-	return client.Dial(a.Limit(ctx), addresses, a.Login.Options(opts))
+	return client.Dial(a.Limit(ctx), addresses, a.Auth.Options(opts))
 }
 
 // ElectionPoll is the time between two attempts to reach the leader.
 const ElectionPoll = 100 * time.Millisecond
 
-// DialLeader connects to the leader. Without a leader, it waits for an election. bench needs it, because it does not retry an
-// append that a follower has refused.
+// DialLeader connects to the cluster's leader, waiting up to --timeout for one to be elected. The returned client does
+// not retry requests. bench uses it, because a follower would reject its appends.
 func (a *App) DialLeader(ctx context.Context, s Server, opts client.Options) (*client.Client, error) {
 	opts.NoRetry = true
 	c, err := a.Dial(ctx, s, opts)
@@ -220,13 +223,15 @@ func (a *App) findLeader(ctx context.Context, c *client.Client) (string, error) 
 	case st.Cluster == nil || st.Cluster.Leader == st.Cluster.Node:
 		return c.Address(), nil
 	case st.Cluster.LeaderAddress == "":
-		return "", fmt.Errorf("%s knows no leader: most nodes of the cluster must be up", c.Address())
+		return "", fmt.Errorf("%s knows no leader: a majority of the nodes must be up", c.Address())
 	}
 	return st.Cluster.LeaderAddress, nil
 }
 
-// WithClient connects and calls do, whose requests share one timeout.
-func (a *App) WithClient(ctx context.Context, s Server, opts client.Options, do func(ctx context.Context, c *client.Client) error) error {
+// WithClient connects to s, calls do, and closes the client. The context passed to do expires after --timeout.
+func (a *App) WithClient(
+	ctx context.Context, s Server, opts client.Options, do func(ctx context.Context, c *client.Client) error,
+) error {
 	c, err := a.Dial(ctx, s, opts)
 	if err != nil {
 		return err
@@ -235,5 +240,6 @@ func (a *App) WithClient(ctx context.Context, s Server, opts client.Options, do 
 	return do(a.Limit(ctx), c)
 }
 
-// Reading returns the options for requests that any node can answer. They retry on another node if there is one.
+// Reading returns the client options for read-only requests, which any node can serve. They allow retries only if s
+// has another node to try.
 func (s Server) Reading() client.Options { return client.Options{NoRetry: len(s.Nodes) == 1} }

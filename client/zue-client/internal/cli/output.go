@@ -23,11 +23,11 @@ func OutputError(err error) error {
 	return err
 }
 
-// Print prints a result as text or as JSON.
+// Print writes text to standard output or, with --json, result as one line of JSON.
 func (a *App) Print(text string, result any) error {
 	out := []byte(text)
 	if a.JSON {
-		out = JsonLine(result)
+		out = JSONLine(result)
 	}
 	if _, err := a.Stdout.Write(out); err != nil {
 		return fmt.Errorf("print the result: %w", OutputError(err))
@@ -35,21 +35,21 @@ func (a *App) Print(text string, result any) error {
 	return nil
 }
 
-// PrintList prints a list as text, or each item as a line of JSON.
+// PrintList writes text to standard output or, with --json, one line of JSON for each item.
 func (a *App) PrintList(text string, items []any) error {
 	out := []byte(text)
 	if a.JSON {
 		out = nil
 		for _, item := range items {
-			out = append(out, JsonLine(item)...)
+			out = append(out, JSONLine(item)...)
 		}
 	}
 	_, err := a.Stdout.Write(out)
 	return OutputError(err)
 }
 
-// JsonLine returns result as a line of JSON. Encoding must not fail.
-func JsonLine(result any) []byte {
+// JSONLine returns result as one line of JSON. It ignores errors, so result must be a value that can always be encoded.
+func JSONLine(result any) []byte {
 	var b bytes.Buffer
 	e := json.NewEncoder(&b)
 	e.SetEscapeHTML(false) // keep "<" readable
@@ -57,7 +57,8 @@ func JsonLine(result any) []byte {
 	return b.Bytes()
 }
 
-// Table collects lines whose columns are separated by tabs. Headings are in lower case, and "-" means none.
+// Table collects tab-separated lines and renders them in aligned columns. By convention, headings are in lower case and
+// an empty cell is "-".
 type Table struct{ lines []byte }
 
 // Add adds a line.
@@ -72,7 +73,7 @@ func (t Table) String() string {
 	return b.String()
 }
 
-// Warn prints a line to standard error. The arguments may be from a server.
+// Warn prints a line to standard error. It escapes unprintable characters, so args may contain text from a server.
 func (a *App) Warn(format string, args ...any) {
 	fmt.Fprintf(a.Stderr, "zue-client: %s\n", Printable(fmt.Sprintf(format, args...)))
 }

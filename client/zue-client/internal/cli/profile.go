@@ -20,7 +20,8 @@ import (
 	"github.com/zue-log/zue/internal/program"
 )
 
-// Profile says how to reach a cluster, and how to log in. It has the paths of secrets, and never a secret.
+// Profile holds the settings for connecting and authenticating to a cluster. Profiles are saved to disk, so they
+// contain only the paths of secrets, never the secrets themselves.
 type Profile struct {
 	Nodes        []string `json:"nodes"`
 	TLS          bool     `json:"tls,omitempty"`
@@ -32,7 +33,8 @@ type Profile struct {
 	KeyFile      string   `json:"key_file,omitempty"`
 }
 
-// or returns p with the settings of other that p lacks. It never gives the password of one user to another.
+// or returns p with its unset fields filled in from other. It does not take over a password file that belongs to a
+// different user.
 func (p Profile) or(other Profile) Profile {
 	if len(p.Nodes) == 0 {
 		p.Nodes = other.Nodes
@@ -51,7 +53,7 @@ func (p Profile) or(other Profile) Profile {
 	return p
 }
 
-// profiles is the content of the user's file of profiles.
+// profiles is the content of profiles.json, in which zue-client saves named connection settings.
 type profiles struct {
 	Version  int                `json:"version"`
 	Current  string             `json:"current,omitempty"`
@@ -70,7 +72,8 @@ func profilesDir() (string, error) {
 	return filepath.Join(config, "zue"), err
 }
 
-// lockProfiles creates the directory of the profiles, and keeps other processes from changing it until the result is closed.
+// lockProfiles creates the directory of the profiles, and keeps other processes from changing it until the result is
+// closed.
 func lockProfiles() (io.Closer, error) {
 	path, err := profilesDir()
 	if err != nil {
@@ -108,7 +111,8 @@ func readProfiles() (*profiles, error) {
 		return nil, fmt.Errorf("%s: %w; correct or remove this file", path, err)
 	}
 	if all.Version != profilesVersion || all.Profiles == nil {
-		return nil, fmt.Errorf("%s: is not a file of profiles of version %d; correct or remove this file", path, profilesVersion)
+		return nil, fmt.Errorf("%s: is not a file of profiles of version %d; correct or remove this file",
+			path, profilesVersion)
 	}
 	return all, nil
 }
@@ -156,39 +160,58 @@ func (all *profiles) write(name string, content []byte) error {
 func (a *App) profileCommand() *cobra.Command {
 	cmd := Parent(&cobra.Command{
 		Use:   "profile",
-		Short: "Keep the nodes, TLS and the user of a cluster under a name",
-		Long: `profile keeps the nodes, the TLS settings and the user of a cluster under a name, in zue/profiles.json in your
-configuration directory. Commands use the current profile, unless --profile, --nodes or $ZUE_NODES is set. append and
-read use only the profile that --profile names.`,
+		Short: "Save and switch between connection settings",
+		Long: `A profile saves the addresses, TLS settings and user for a cluster under a name, so that you do not have
+to repeat them. Profiles are stored in zue/profiles.json in your configuration directory.
+
+Commands use the current profile unless --profile, --nodes or $ZUE_NODES is set. The append and read commands use a
+profile only if you name it with --profile.`,
 		Example: `  zue-client profile set prod --nodes log1:9000,log2:9000 --tls-ca ca.pem --user ann --save-password
   zue-client profile use prod`,
 	})
 	use := a.changeProfiles(&cobra.Command{
-		Use: "use <name>", Short: "Make a profile the current one", Example: "  zue-client profile use prod", Args: WantArgs("name"),
+		Use:     "use <name>",
+		Short:   "Make a profile the current one",
+		Example: "  zue-client profile use prod",
+		Args:    WantArgs("name"),
 	}, func(all *profiles, args []string) (string, error) {
 		p, err := all.get(args[0])
 		all.Current = args[0]
 		return fmt.Sprintf("the current profile is %s, with %s", args[0], strings.Join(p.Nodes, ",")), err
 	})
 	unuse := a.changeProfiles(&cobra.Command{
-		Use: "clear", Short: "Have no current profile", Example: "  zue-client profile clear", Args: WantArgs(),
+		Use:     "clear",
+		Short:   "Stop using the current profile, without deleting it",
+		Example: "  zue-client profile clear",
+		Args:    WantArgs(),
 	}, func(all *profiles, _ []string) (string, error) {
 		all.Current = ""
 		return "there is no current profile", nil
 	})
 	remove := a.changeProfiles(&cobra.Command{
-		Use: "delete <name>", Aliases: []string{"rm"}, Short: "Delete a profile, and its saved password", Example: "  zue-client profile delete prod", Args: WantArgs("name"),
+		Use:     "delete <name>",
+		Aliases: []string{"rm"},
+		Short:   "Delete a profile and its saved password",
+		Example: "  zue-client profile delete prod",
+		Args:    WantArgs("name"),
 	}, deleteProfile)
 	use.ValidArgsFunction, remove.ValidArgsFunction = Positions(completeProfiles), Positions(completeProfiles)
 	cmd.AddCommand(a.setProfileCommand(), use, unuse, remove, &cobra.Command{
-		Use: "list", Aliases: []string{"ls"}, Short: "List the profiles", Example: "  zue-client profile list", Args: WantArgs(),
-		RunE: func(*cobra.Command, []string) error { return a.listProfiles() },
+		Use:     "list",
+		Aliases: []string{"ls"},
+		Short:   "List the profiles",
+		Example: "  zue-client profile list",
+		Args:    WantArgs(),
+		RunE:    func(*cobra.Command, []string) error { return a.listProfiles() },
 	})
 	return cmd
 }
 
-// changeProfiles completes a command that changes the file of profiles. change returns the text to print.
-func (a *App) changeProfiles(cmd *cobra.Command, change func(all *profiles, args []string) (string, error)) *cobra.Command {
+// changeProfiles sets cmd.RunE to lock and read profiles.json, apply change, and save the file. change returns the
+// message to print. changeProfiles returns cmd.
+func (a *App) changeProfiles(
+	cmd *cobra.Command, change func(all *profiles, args []string) (string, error),
+) *cobra.Command {
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		lock, err := lockProfiles()
 		if err != nil {
@@ -235,28 +258,31 @@ func (a *App) setProfileCommand() *cobra.Command {
 		Use:     "set <name> --nodes <host:port,...>",
 		Aliases: []string{"create"},
 		Short:   "Create or change a profile",
-		Long: `set stores --nodes, --tls, --tls-ca, --tls-cert, --tls-key, --user, --password-file and --key-file in a profile. Other
-settings of the profile stay; an empty value removes one. "profile use" makes a profile the current one.
+		Long: `set stores the values of --nodes, --tls, --tls-ca, --tls-cert, --tls-key, --user, --password-file and
+--key-file in a profile. Settings that you do not mention stay unchanged, and an empty value removes a setting. To
+make the profile the current one, run "profile use".
 
-A profile has the paths of passwords and keys, and set refuses such a file if other users can read it. --save-password
-reads the password from the terminal or from standard input, and writes a private file.
-Without a file, each command asks for the password.`,
+A profile stores only the paths of password and key files, and set refuses such a file if other users can read it.
+--save-password reads the password from the terminal or from standard input, and saves it in a private file. If the
+profile has a user but no password file, every command asks for the password.`,
 		Example: `  zue-client profile set prod --nodes log1:9000,log2:9000 --tls-ca ca.pem --user ann --save-password
   zue-client profile set prod --user ""`,
 		Args: WantArgs("name"), ValidArgsFunction: Positions(completeProfiles),
 	}
-	cmd.Flags().BoolVar(&savePassword, "save-password", false, "ask for the user's password, and keep it in a file that only you can read")
+	cmd.Flags().BoolVar(&savePassword, "save-password", false,
+		"ask for the user's password, and keep it in a file that only you can read")
 	return a.changeProfiles(cmd, func(all *profiles, args []string) (string, error) {
 		name := args[0]
 		if !profileName.MatchString(name) {
-			return "", program.Usagef(`name %q: must have 1 to 64 of the characters a-z, A-Z, 0-9, "_", "." and "-"`, name)
+			return "", program.Usagef(`name %q: must have 1 to 64 of the characters a-z, A-Z, 0-9, "_", "." and "-"`,
+				name)
 		}
-		p, err := changedProfile(cmd, a.given, all.Profiles[name])
+		p, err := changedProfile(cmd, a.fromFlags, all.Profiles[name])
 		if err != nil {
 			return "", err
 		}
 		if savePassword {
-			if p.User == "" || a.given.PasswordFile != "" {
+			if p.User == "" || a.fromFlags.PasswordFile != "" {
 				return "", program.Usagef("--save-password: needs --user, and replaces --password-file")
 			}
 			password, err := a.InputPassword(cmd.Context(), "Password of "+p.User)
@@ -279,7 +305,11 @@ Without a file, each command asks for the password.`,
 // changedProfile returns old with the settings of the flags, and with absolute paths.
 func changedProfile(cmd *cobra.Command, given, old Profile) (p Profile, err error) {
 	for flag, setting := range map[string]*string{
-		"tls-ca": &old.CAFile, "tls-cert": &old.CertFile, "tls-key": &old.CertKeyFile, "password-file": &old.PasswordFile, "key-file": &old.KeyFile,
+		"tls-ca":        &old.CAFile,
+		"tls-cert":      &old.CertFile,
+		"tls-key":       &old.CertKeyFile,
+		"password-file": &old.PasswordFile,
+		"key-file":      &old.KeyFile,
 	} {
 		if cmd.Flags().Changed(flag) {
 			*setting = ""
@@ -332,7 +362,8 @@ func (a *App) listProfiles() error {
 			Current bool   `json:"current"`
 			Profile
 		}{name, name == all.Current, p})
-		t.Add("%s\t%s\t%s\t%s\t%s", Printable(name), YesOrNo(name == all.Current), Printable(strings.Join(p.Nodes, ",")),
+		t.Add("%s\t%s\t%s\t%s\t%s",
+			Printable(name), YesOrNo(name == all.Current), Printable(strings.Join(p.Nodes, ",")),
 			YesOrNo(p.usesTLS()), cmp.Or(Printable(p.User), "-"))
 	}
 	return a.PrintList(t.String(), items)

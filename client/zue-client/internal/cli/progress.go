@@ -8,8 +8,8 @@ import (
 	"github.com/zue-log/zue/internal/progress"
 )
 
-// StartProgress draws a progress bar for standard input, unless that is a terminal. It shows the bytes that are done, or units if
-// the size of the input is unknown.
+// StartProgress draws a progress bar for the processing of standard input, unless the input is a terminal. If the size
+// of the input is known, the bar follows bytes. Otherwise it counts done, in the given unit, such as "records".
 func (a *App) StartProgress(what, unit string, done, bytes *atomic.Uint64) (stop func()) {
 	if progress.IsTerminal(a.Stdin) {
 		return func() {}

@@ -18,16 +18,17 @@ type Selection struct {
 	Command   *cobra.Command
 	Topic     string
 	Partition int
-	Argument  bool // topic is an argument, not the value of --topic
+	Argument  bool // Topic came from a positional argument, not from --topic
 }
 
 const defaultTopic = "default"
 
-// AddSelection adds the flags --topic and --partition. without says what happens without --partition.
-func AddSelection(cmd *cobra.Command, without string) *Selection {
+// AddSelection adds the flags --topic and --partition to cmd. defaultHelp describes the default partition in the help.
+func AddSelection(cmd *cobra.Command, defaultHelp string) *Selection {
 	s := &Selection{Command: cmd}
 	cmd.Flags().StringVarP(&s.Topic, "topic", "t", "", "`name` of the topic (default partition 0 of \"default\")")
-	cmd.Flags().IntVarP(&s.Partition, "partition", "p", 0, "`number` of the partition in the topic (default "+without+")")
+	cmd.Flags().IntVarP(&s.Partition, "partition", "p", 0,
+		"`number` of the partition in the topic (default "+defaultHelp+")")
 	return s
 }
 
@@ -36,8 +37,8 @@ func (s *Selection) Given() bool {
 	return s.Argument || s.Command.Flags().Changed("topic") || s.Command.Flags().Changed("partition")
 }
 
-// Partitions returns the topic and the selected partitions: one, or all of the topic. Without a selection, the topic is
-// nil.
+// Partitions looks up the selected topic, and returns it with the partition that --partition names, or else with all
+// its partitions. If the user has selected nothing, it returns a nil topic and partition 0 of the topic "default".
 func (s *Selection) Partitions(ctx context.Context, c *client.Client) (*client.Topic, []*client.Partition, error) {
 	if !s.Given() {
 		return nil, []*client.Partition{&c.Partition}, nil
@@ -64,12 +65,14 @@ func (s *Selection) One(ctx context.Context, c *client.Client) (*client.Partitio
 		return nil, err
 	}
 	if n := len(partitions); n > 1 {
-		return nil, program.Usagef("missing: --partition, from 0 to %d, because topic %q has %s", n-1, s.Topic, units.Count(n, "partition"))
+		return nil, program.Usagef("missing: --partition, from 0 to %d, because topic %q has %s",
+			n-1, s.Topic, units.Count(n, "partition"))
 	}
 	return partitions[0], nil
 }
 
-// BeginJSON returns an open JSON object with an offset, and with its partition if the user has selected one.
+// BeginJSON returns the beginning of a JSON object, such as `{"offset":7`, for the caller to extend and close. The
+// object also names the topic and the partition if the user has selected either.
 func (s *Selection) BeginJSON(p *client.Partition, offset uint64) []byte {
 	out := []byte("{")
 	if s.Given() {
@@ -78,13 +81,15 @@ func (s *Selection) BeginJSON(p *client.Partition, offset uint64) []byte {
 	return fmt.Appendf(out, `"offset":%d`, offset)
 }
 
-// CurrentUsage returns the usage of a topic. It first waits until the server has all acknowledged records.
+// CurrentUsage returns the offset range and size of each partition of a topic. It first waits until the node has all
+// acknowledged records, so that the result is up to date even on a follower.
 func CurrentUsage(ctx context.Context, c *client.Client, topic *client.Topic) ([]client.Usage, error) {
-	if _, err := c.Log().ReadIndex(ctx); err != nil {
+	if _, err := c.Log().EndOffset(ctx); err != nil {
 		return nil, err
 	}
 	return topic.Usage(ctx)
 }
 
-// TopicStep is the number of topics that are changed with one request, so that the progress bar moves.
-const TopicStep = 5000
+// TopicsPerRequest is the number of topics that a bulk command creates or deletes with one request. The limit keeps the
+// progress bar moving.
+const TopicsPerRequest = 5000

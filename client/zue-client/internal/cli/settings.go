@@ -14,7 +14,8 @@ import (
 	"github.com/zue-log/zue/internal/units"
 )
 
-// SplitSettings separates settings, such as "retention.ms=7d", from the other arguments, and converts their units. The server checks the rest.
+// SplitSettings separates settings, such as "retention.ms=7d", from the other arguments, and converts values with a
+// unit to milliseconds or bytes. All other validation is left to the server.
 func SplitSettings(args []string) (others []string, settings client.Settings, err error) {
 	settings = client.Settings{}
 	for _, arg := range args {
@@ -63,7 +64,7 @@ func withoutUnit(name, value string) (string, error) {
 	return value, nil
 }
 
-// WithUnit is the inverse of withoutUnit. It does not round.
+// WithUnit formats the value of a setting for people, without rounding: a retention.ms of 604800000 becomes "7d".
 func WithUnit(name, value string) string {
 	n, err := strconv.Atoi(value)
 	switch {

@@ -5,17 +5,19 @@ import (
 	"time"
 )
 
-// StallContext is a context that exceeds its deadline when an operation has made no progress for some time. Unlike a fixed deadline,
-// it lets many round trips, or a large transfer, finish on a slow link.
+// StallContext is a context that exceeds its deadline when an operation has made no progress for some time. Unlike a
+// fixed deadline, it lets many round trips, or a large transfer, finish on a slow link.
 type StallContext struct {
-	// Values come from the parent. Otherwise a derived context would attach itself to ended, and fail with context.Canceled.
+	// The embedded context is the parent, and supplies Value. If ended supplied it, derived contexts would attach
+	// themselves directly to ended, and fail with context.Canceled instead of context.DeadlineExceeded.
 	context.Context
 	ended   context.Context
 	timer   *time.Timer
 	timeout time.Duration
 }
 
-// WithStallTimeout returns a context that ends after timeout without a call of its method Progress. The caller must call stop.
+// WithStallTimeout returns a context that ends after timeout without a call of its method Progress. The caller must
+// call stop.
 func WithStallTimeout(parent context.Context, timeout time.Duration) (ctx *StallContext, stop func()) {
 	ended, end := context.WithCancelCause(parent)
 	timer := time.AfterFunc(timeout, func() { end(context.DeadlineExceeded) })

@@ -29,13 +29,15 @@ func (a *app) backupCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "backup <directory|s3://name/prefix|file.tar|->",
 		Short: "Back up all topics, or list backups",
-		Long: `backup copies the log of one server while it is in use. Any node of a cluster will do. Copied records are
-verified. "zue-server restore" makes a new server from a backup. For a continuous backup, start the servers with
---bucket instead. The records that a tiered topic has moved to that bucket are not in the backup.
+		Long: `backup copies the log from a running server, or from any node of a cluster, and verifies the records that
+it copies. To restore a backup, use "zue-server restore".
 
-A directory or a bucket can have many backups. Each one adds only what the backup before it lacks, so frequent
-backups take little time and space. If backup is interrupted, the next run goes on with the files that are
-complete. If the name ends with .tar, or is -, backup writes a whole tar archive to that file, or to standard output.`,
+A directory or a bucket can hold many backups. They are incremental, so frequent backups take little time and space.
+If backup is interrupted, the next run reuses the files that are complete. If the name ends with .tar, backup writes a
+full tar archive to that file instead. If the name is -, it writes the archive to standard output.
+
+For a continuous backup, start the servers with --bucket instead of using this command. Records that tiered storage
+has moved to that bucket are not included in the backups that this command writes.`,
 		Example: `  zue-client backup /backups --keep 7
   zue-client backup - | zstd > zue.tar.zst
   zue-client backup list s3://backups/zue`,
@@ -60,35 +62,38 @@ complete. If the name ends with .tar, or is -, backup writes a whole tar archive
 			return a.backup(cmd.Context(), s, args[0], to, keep)
 		}),
 	}
-	cmd.Flags().IntVar(&keep, "keep", 0, "then remove all but this `number` of backups (default all)")
+	cmd.Flags().IntVar(&keep, "keep", 0, "keep this `number` of backups, and delete the older ones (default all)")
 	cmd.AddCommand(a.backupListCommand(), backupVerifyCommand())
 	return cmd
 }
 
-// openBackups returns the bucket or the directory with this name. The log of a cluster with users has their credentials.
+// openBackups opens the bucket or directory with the given name. If the client authenticates as a user, new files are
+// private, because the log of such a cluster contains credentials.
 func (a *app) openBackups(ctx context.Context, name string) (bucket.Bucket, error) {
 	if !location.IsURL(name) {
 		name = filepath.Clean(name)
 	}
-	b, err := location.Open(ctx, name, a.Login.User != "")
+	b, err := location.Open(ctx, name, a.Auth.User != "")
 	if err != nil {
 		return nil, program.Usagef("location: %w", err)
 	}
 	return b, nil
 }
 
-// backup writes a backup to a bucket or, if that is nil, to the file with the name to, or to standard output.
+// backup backs up the log of s to the bucket into. If into is nil, it writes a tar archive to the path to, where "-"
+// means standard output. keep is the value of --keep.
 func (a *app) backup(ctx context.Context, s cli.Server, to string, into bucket.Bucket, keep int) error {
 	c, err := a.Dial(ctx, s, client.Options{})
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	if _, err := c.Log().ReadIndex(a.Limit(ctx)); err != nil { // so that the backup has all records that were acknowledged before
+	// Wait until the node has every record that has been acknowledged so far.
+	if _, err := c.Log().EndOffset(a.Limit(ctx)); err != nil {
 		if ctx.Err() != nil {
 			return err
 		}
-		a.Warn("the backup may lack the newest records: %v", err)
+		a.Warn("the backup may be missing the newest records: %v", err)
 	}
 	from, err := c.Backup(a.Limit(ctx))
 	if err != nil {
@@ -127,18 +132,21 @@ func (a *app) backup(ctx context.Context, s cli.Server, to string, into bucket.B
 	return a.reportBackup(r, to)
 }
 
-// warnOfTiered says which records a backup lacks because they are tiered.
+// warnOfTiered warns if the cluster has records in tiered storage, because a backup does not include them.
 func (a *app) warnOfTiered(ctx context.Context, c *client.Client) {
 	st, err := c.Status(a.Limit(ctx))
 	if err != nil {
-		a.Warn("cannot tell whether the backup lacks tiered records: %v", err)
+		a.Warn("cannot tell whether the backup is missing tiered records: %v", err)
 	} else if b := st.Bucket; b != nil && b.Tier.Objects > 0 {
-		a.Warn("the backup does not include %s of tiered records, which are only in %s", units.Size(b.Tier.Bytes), cli.Printable(b.Location))
+		a.Warn("the backup does not include %s of tiered records, which are only in %s",
+			units.Size(b.Tier.Bytes), cli.Printable(b.Location))
 	}
 }
 
-// archiveTo writes an archive to a file, which gets its name when it is complete and durable.
-func (a *app) archiveTo(ctx context.Context, from *client.Backup, path string, o backup.Options) (r backup.Result, err error) {
+// archiveTo writes a backup as a tar archive to a temporary file, syncs it, and renames it to path.
+func (a *app) archiveTo(
+	ctx context.Context, from *client.Backup, path string, o backup.Options,
+) (r backup.Result, err error) {
 	f, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*.partial")
 	if err != nil {
 		return r, err
@@ -151,7 +159,7 @@ func (a *app) archiveTo(ctx context.Context, from *client.Backup, path string, o
 	if err == nil {
 		err = failed
 	}
-	if err == nil && a.Login.User == "" {
+	if err == nil && a.Auth.User == "" {
 		err = os.Chmod(f.Name(), 0o644) // CreateTemp lets only the owner read it
 	}
 	if err == nil {
@@ -178,7 +186,8 @@ func (a *app) reportBackup(r backup.Result, to string) error {
 		a.Warn("wrote %s, with all records before global offset %d", units.Size(r.Bytes), r.EndOffset)
 		return nil
 	}
-	text := fmt.Sprintf("%s: %s, of which %s are new, with all records before global offset %d\n", r.Path, units.Size(r.Bytes), units.Size(r.Copied), r.EndOffset)
+	text := fmt.Sprintf("%s: %s, of which %s are new, with all records before global offset %d\n",
+		r.Path, units.Size(r.Bytes), units.Size(r.Copied), r.EndOffset)
 	for _, path := range r.Removed {
 		text += fmt.Sprintf("removed %s\n", path)
 	}

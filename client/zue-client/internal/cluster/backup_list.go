@@ -14,46 +14,52 @@ import (
 	"github.com/zue-log/zue/storage/repository"
 )
 
-// parallelReads is the number of manifests that are read at a time.
+// parallelReads is the number of backup manifests that "backup list" reads concurrently.
 const parallelReads = 8
 
 func (a *app) backupListCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "list <directory|s3://name/prefix>",
 		Short: "List what can be restored",
-		Long: `list shows the bases in a bucket or a directory, and the times to which a restore can go. It needs no server. It
-notices missing segments, and then exits with code 1. Only "zue-server verify" reads the objects, and checks tiered records.`,
+		Long: `list shows the base backups in a bucket or a directory, and the periods to which you can restore. It does
+not need a running server. The exit code is 1 if it finds a problem, such as a missing segment.
+
+list does not check the contents of the objects, or tiered records. To check those, use "zue-server verify".`,
 		Example: "  zue-client backup list s3://backups/zue",
 		Args:    cli.WantArgs("location"),
 		RunE:    func(cmd *cobra.Command, args []string) error { return a.listBackups(cmd.Context(), args[0]) },
 	}
 }
 
-// backupVerifyCommand only names the right command. Without it, "backup verify" would write a backup to the directory "verify".
+// backupVerifyCommand returns a hidden command that only points the user to "zue-server verify". Without it,
+// "backup verify" would write a backup to a directory named "verify".
 func backupVerifyCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:     "verify",
 		Hidden:  true,
 		Example: "  zue-server verify s3://backups/zue",
 		RunE: func(*cobra.Command, []string) error {
-			return program.Usagef(`nothing was verified: run "zue-server verify <location>", which reads all backups and their tiered records`)
+			return program.Usagef(`nothing was verified: run "zue-server verify <location>", ` +
+				`which reads all backups and their tiered records`)
 		},
 	}
 }
 
-// backupListing is what a bucket or a directory has.
+// backupListing is the output of "backup list": the backups in a bucket or a directory, and their problems.
 type backupListing struct {
 	Location    string             `json:"location"`
-	Cluster     string             `json:"cluster,omitempty"` // that uploads there
+	Cluster     string             `json:"cluster,omitempty"` // id of the cluster that uploads there
 	Bytes       int64              `json:"bytes"`
 	BaseBackups []listedBaseBackup `json:"base_backups"`
 	Ranges      []restoreWindow    `json:"restorable"`
-	// Tiered counts the objects with tiered records, even if only a restore to an earlier time needs them. Bytes includes them.
+	// Tiered counts the objects with tiered records, even if only a restore to an earlier time needs them. Bytes
+	// includes them.
 	Tiered      int      `json:"tiered_objects,omitempty"`
 	TieredBytes int64    `json:"tiered_bytes,omitempty"`
 	Problems    []string `json:"problems"`
 }
 
+// listedBaseBackup is one base backup (a copy of the whole log at one moment) in the output of "backup list".
 type listedBaseBackup struct {
 	Name      string    `json:"name"`
 	Time      time.Time `json:"time"`
@@ -62,7 +68,8 @@ type listedBaseBackup struct {
 	Damaged   bool      `json:"damaged,omitempty"`
 }
 
-// restoreWindow is a time in which a restore can end anywhere, and the global offsets at which it then ends.
+// restoreWindow is a period to any instant of which the backup can be restored. The offsets are the global end offsets
+// of a log that is restored to From and to Until.
 type restoreWindow struct {
 	From       time.Time `json:"from"`
 	Until      time.Time `json:"until"`
@@ -94,15 +101,23 @@ func (a *app) listBackups(ctx context.Context, name string) error {
 }
 
 func newBackupListing(c *repository.Contents, problems []error) *backupListing {
-	l := &backupListing{Bytes: c.Size(), Tiered: len(c.Tiered()), TieredBytes: c.Tiered().Bytes(), Ranges: []restoreWindow{}, Problems: []string{}}
+	l := &backupListing{
+		Bytes:       c.Size(),
+		Tiered:      len(c.Tiered()),
+		TieredBytes: c.Tiered().Bytes(),
+		Ranges:      []restoreWindow{},
+		Problems:    []string{},
+	}
 	if owner := c.Owner(); owner != 0 {
 		l.Cluster = owner.String()
 	}
 	for _, base := range c.BaseBackups {
-		l.BaseBackups = append(l.BaseBackups, listedBaseBackup{base.Name, base.Time, base.End.Offset, base.Size(), base.Err != nil})
+		listed := listedBaseBackup{base.Name, base.Time, base.End.Offset, base.Size(), base.Err != nil}
+		l.BaseBackups = append(l.BaseBackups, listed)
 	}
 	for _, r := range c.Ranges() {
-		l.Ranges = append(l.Ranges, restoreWindow{r.BaseBackups[0].Time, r.Until.UTC(), r.BaseBackups[0].End.Offset, r.End.Offset})
+		first := r.BaseBackups[0]
+		l.Ranges = append(l.Ranges, restoreWindow{first.Time, r.Until.UTC(), first.End.Offset, r.End.Offset})
 	}
 	for _, p := range problems {
 		l.Problems = append(l.Problems, p.Error())
@@ -110,7 +125,7 @@ func newBackupListing(c *repository.Contents, problems []error) *backupListing {
 	return l
 }
 
-// String returns the text of the commands.
+// String formats the listing as "backup list" prints it.
 func (l *backupListing) String() string {
 	var t cli.Table
 	if l.Cluster != "" {
@@ -118,7 +133,7 @@ func (l *backupListing) String() string {
 	} else {
 		t.Add("%s has %s, in %s\n", l.Location, units.Count(len(l.BaseBackups), "backup"), units.Size(l.Bytes))
 	}
-	t.Add("base\ttime\tend offset\tsize")
+	t.Add("base backup\ttime\tend offset\tsize")
 	for _, b := range l.BaseBackups {
 		size := units.Size(b.Bytes)
 		if b.Damaged {
@@ -131,12 +146,14 @@ func (l *backupListing) String() string {
 		text += "\n"
 		for _, r := range l.Ranges {
 			from := r.From.Add(time.Second - 1).Truncate(time.Second) // so that restore accepts it
-			text += fmt.Sprintf("restorable: from %s to %s, global offsets %d to %d\n", from.Format(time.RFC3339),
-				slices.MaxFunc([]time.Time{from, r.Until}, time.Time.Compare).Format(time.RFC3339), r.FromOffset, r.EndOffset)
+			until := slices.MaxFunc([]time.Time{from, r.Until}, time.Time.Compare)
+			text += fmt.Sprintf("restorable: from %s to %s, global offsets %d to %d\n",
+				from.Format(time.RFC3339), until.Format(time.RFC3339), r.FromOffset, r.EndOffset)
 		}
 	}
 	if l.Tiered > 0 {
-		text += fmt.Sprintf("tiered: %s in %s; only \"zue-server verify\" notices a missing one\n", units.Size(l.TieredBytes), units.Count(l.Tiered, "object"))
+		text += fmt.Sprintf("tiered: %s in %s; only \"zue-server verify\" notices a missing one\n",
+			units.Size(l.TieredBytes), units.Count(l.Tiered, "object"))
 	}
 	for _, p := range l.Problems {
 		text += "problem: " + cli.Printable(p) + "\n"

@@ -14,8 +14,8 @@ import (
 func (a *app) canStopCommand() *cobra.Command {
 	return a.nodeCommand(&cobra.Command{
 		Use:   "can-stop <id>",
-		Short: "Say whether a node can be stopped without stopping the cluster",
-		Long: `can-stop says whether the other nodes can go on if you stop node <id>. The exit code is 0 for yes and
+		Short: "Check whether a node can be stopped without an outage",
+		Long: `can-stop checks whether the cluster stays available if you stop node <id>. The exit code is 0 for yes and
 1 for no.`,
 		Example: `  zue-client cluster can-stop 2
   until zue-client cluster can-stop 2; do sleep 1; done`,
@@ -23,11 +23,12 @@ func (a *app) canStopCommand() *cobra.Command {
 }
 
 func (a *app) canStop(ctx context.Context, s cli.Server, node uint16) error {
-	sv, _, err := a.survey(ctx, s)
+	poll, _, err := a.pollCluster(ctx, s)
 	if err != nil {
 		return err
 	}
-	verdict, answer := sv.CanStop(node), "no" // unlike api.CanStop, this also has an answer while no node leads
+	verdict := poll.CanStop(node) // unlike the operation api.CanStop, this also works while there is no leader
+	answer := "no"
 	if verdict.CanStop {
 		answer = "yes"
 	}

@@ -16,21 +16,23 @@ import (
 func (a *app) clusterCommand() *cobra.Command {
 	cmd := cli.Parent(&cobra.Command{
 		Use:   "cluster",
-		Short: "Change or check a cluster",
-		Long:  `cluster changes or checks a cluster. <id> is the number of a node, as in "zue-client status".`,
+		Short: "Add and remove nodes, move the leadership, and check a cluster",
+		Long:  `cluster changes or checks a cluster. <id> is a node id, as shown by "zue-client status".`,
 		Example: `  zue-client cluster can-stop 2
   zue-client cluster transfer 1`,
 	})
-	cmd.AddCommand(a.addCommand(), a.replaceCommand(), a.removeCommand(), a.transferCommand(), a.raiseLevelCommand(), a.canStopCommand(), a.verifyCommand(),
-		a.claimBucketCommand())
+	cmd.AddCommand(a.addCommand(), a.replaceCommand(), a.removeCommand(), a.transferCommand(), a.raiseLevelCommand(),
+		a.canStopCommand(), a.verifyCommand(), a.claimBucketCommand())
 	return cmd
 }
 
-// nodeCommand completes a command whose last argument is the number of a node, from least on.
-func (a *app) nodeCommand(cmd *cobra.Command, least uint64, do func(ctx context.Context, s cli.Server, node uint16) error) *cobra.Command {
+// nodeCommand sets up cmd to take a node id of at least minID as its only argument, and to call do. It returns cmd.
+func (a *app) nodeCommand(
+	cmd *cobra.Command, minID uint64, do func(ctx context.Context, s cli.Server, node uint16) error,
+) *cobra.Command {
 	cmd.Args = cli.WantArgs("id")
 	cmd.RunE = a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
-		node, err := parseNode(args[0], least)
+		node, err := parseNode(args[0], minID)
 		if err != nil {
 			return err
 		}
@@ -39,16 +41,16 @@ func (a *app) nodeCommand(cmd *cobra.Command, least uint64, do func(ctx context.
 	return cmd
 }
 
-// parseNode parses the number of a node, from least on.
-func parseNode(text string, least uint64) (uint16, error) {
+// parseNode parses a node id, which must be between minID and maxNode.
+func parseNode(text string, minID uint64) (uint16, error) {
 	node, err := strconv.ParseUint(text, 10, 16)
-	if err != nil || node < least || node > maxNode {
-		return 0, program.Usagef("node id %q: must be a number from %d to %d", text, least, maxNode)
+	if err != nil || node < minID || node > maxNode {
+		return 0, program.Usagef("node id %q: must be a number from %d to %d", text, minID, maxNode)
 	}
 	return uint16(node), nil
 }
 
-// maxNode is the largest number of a node.
+// maxNode is the largest valid node id.
 const maxNode = 0xFFFE
 
 func (a *app) transferCommand() *cobra.Command {
@@ -77,7 +79,8 @@ func (a *app) transfer(ctx context.Context, s cli.Server, node uint16) error {
 				break
 			}
 			if cli.Pause(ctx, cli.ElectionPoll) != nil {
-				return fmt.Errorf("timed out after %s waiting for node %d to become leader; according to %s, the leader is %s", units.Duration(a.Timeout), to, c.Address(), nodeOrNone(leader))
+				return fmt.Errorf("timed out after %s waiting for node %d to become leader; according to %s, "+
+					"the leader is %s", units.Duration(a.Timeout), to, c.Address(), nodeOrNone(leader))
 			}
 		}
 		return a.Print(fmt.Sprintf("node %d leads\n", to), map[string]any{"leader": to})
@@ -88,8 +91,9 @@ func (a *app) raiseLevelCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "raise-level <level>",
 		Short: "Let the cluster use a newer format; this cannot be undone",
-		Long: `raise-level raises the format level of a cluster or a single server, which new features may need. All nodes must
-run and know the level: see "zue-client status". Afterwards, programs that do not know the level no longer start.`,
+		Long: `raise-level raises the format level of a cluster or a single server, which new features may require. The
+format level is comparable to Kafka's metadata.version. All nodes must be running and support the level; check this
+with "zue-client status". Afterwards, versions of Zue that do not support the level refuse to start.`,
 		Example: "  zue-client cluster raise-level 2",
 		Args:    cli.WantArgs("level"),
 		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
@@ -111,9 +115,11 @@ func (a *app) claimBucketCommand() *cobra.Command {
 	var acceptLoss bool
 	cmd := &cobra.Command{
 		Use:   "claim-bucket",
-		Short: "Use a bucket again that the leader has refused",
-		Long: `claim-bucket tells the leader that its --bucket belongs to this cluster. Use it after the old bucket was lost, or
-after you have stopped a copy of the cluster that used the same prefix. If a share is not mounted, mount it instead.`,
+		Short: "Resume uploads to a bucket that the leader has refused to use",
+		Long: `claim-bucket tells the leader that its --bucket belongs to this cluster, so that uploads resume. Use it
+after the old bucket was lost, or after you have stopped a clone of the cluster that wrote to the same prefix.
+
+If the bucket is a network share that is merely not mounted, mount it instead of using this command.`,
 		Example: `  zue-client cluster claim-bucket
   zue-client cluster claim-bucket --accept-loss`,
 		Args: cli.WantArgs(),
@@ -122,11 +128,14 @@ after you have stopped a copy of the cluster that used the same prefix. If a sha
 				if err := c.ClaimBucket(ctx, acceptLoss); err != nil {
 					return err
 				}
-				return a.Print("the bucket belongs to this cluster, and uploads continue\n", map[string]bool{"claimed": true})
+				return a.Print("the bucket belongs to this cluster, and uploads continue\n", map[string]bool{
+					"claimed": true,
+				})
 			})
 		}),
 	}
-	cmd.Flags().BoolVar(&acceptLoss, "accept-loss", false, "claim the bucket even if it does not have all tiered records")
+	cmd.Flags().BoolVar(&acceptLoss, "accept-loss", false,
+		"claim the bucket even if it does not have all tiered records")
 	return cmd
 }
 

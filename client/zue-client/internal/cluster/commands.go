@@ -1,4 +1,5 @@
-// Package cluster has the commands of zue-client that examine, change and back up a cluster.
+// Package cluster implements the zue-client commands that inspect, change and back up a cluster: status, doctor,
+// cluster and backup. Most of them begin with a status poll, which asks every node for its status.
 package cluster
 
 import (
@@ -7,7 +8,7 @@ import (
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
 )
 
-// app adds the commands of this package to a run of the program.
+// app wraps the shared state of zue-client, so that this package can define its commands as methods.
 type app struct{ *cli.App }
 
 // Commands returns the top-level commands of this package.

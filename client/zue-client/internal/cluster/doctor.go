@@ -16,11 +16,17 @@ import (
 func (a *app) doctorCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "doctor",
-		Short: "Look for problems of a cluster, and say what to do",
-		Long: `doctor asks all nodes of a cluster, or a single server, for their state, and looks for problems: nodes that
-do not answer, refuse appends or lag behind, damage, full disks, transactions that hold readers back, jobs that
-queues have dropped, limits that clients have reached in the last hour, and clocks, settings or versions that
-differ. It prints the most urgent ones first. The exit code is 1 if one is urgent.`,
+		Short: "Diagnose problems in a cluster, and suggest fixes",
+		Long: `doctor asks all nodes of a cluster, or a single server, for their status, and looks for these problems:
+
+  - nodes that do not respond, refuse appends or lag behind
+  - damaged data and full disks
+  - open transactions that block consumers
+  - jobs that work queues have dropped
+  - limits that clients have reached in the last hour
+  - clocks, settings or versions that differ between nodes
+
+It prints the most urgent problems first. The exit code is 1 if any problem is urgent.`,
 		Example: `  zue-client doctor`,
 		Args:    cli.WantArgs(),
 		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
@@ -30,11 +36,11 @@ differ. It prints the most urgent ones first. The exit code is 1 if one is urgen
 }
 
 func (a *app) doctor(ctx context.Context, s cli.Server) error {
-	sv, _, err := a.surveyAny(ctx, s)
+	poll, _, err := a.pollNodes(ctx, s)
 	if err != nil {
 		return err
 	}
-	found := sv.Problems()
+	found := poll.Problems()
 	var text strings.Builder
 	for i := range found {
 		f := &found[i]
@@ -45,7 +51,7 @@ func (a *app) doctor(ctx context.Context, s cli.Server) error {
 		fmt.Fprintf(&text, "%s\n", f.Text)
 	}
 	if len(found) == 0 {
-		fmt.Fprintf(&text, "no problems found on %s\n", units.Count(len(sv.Nodes), "node"))
+		fmt.Fprintf(&text, "no problems found on %s\n", units.Count(len(poll.Nodes), "node"))
 	}
 	err = a.Print(text.String(), map[string]any{"problems": append([]health.Problem{}, found...)})
 	if err == nil && len(found) > 0 && found[0].Urgent {

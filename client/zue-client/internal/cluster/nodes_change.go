@@ -20,9 +20,10 @@ import (
 )
 
 const (
-	// changePoll is the time between two looks at the nodes while they change.
+	// changePoll is the interval at which a command polls the nodes while it waits for a membership change.
 	changePoll = 200 * time.Millisecond
-	// promotionTime is how long a node with all records may need until the leader makes it a voter.
+	// promotionTime is how long to wait for the leader to promote a caught-up learner to a voter. After that, the node
+	// is reported as having joined without a vote.
 	promotionTime = time.Second
 )
 
@@ -30,12 +31,12 @@ func (a *app) addCommand() *cobra.Command {
 	return a.joinCommand(&cobra.Command{
 		Use:   "add <id> <address>",
 		Short: "Add a node to a server or a cluster",
-		Long: `add adds a new node to a single server, or to a cluster, and waits until the node has all records. <id> is
-an unused number, and <address> is the host:port at which clients and other nodes reach the new node. Start
-the node before, with zue-server --join <id>. If add fails, run it again.
+		Long: `add adds a node to a single server or a cluster, and waits until the node has caught up. <id> is an unused
+node id, and <address> is the host:port at which clients and other nodes reach the new node. Start the node first, with
+"zue-server --join <id>". If add fails, it is safe to run it again.
 
-add refuses while a member's command line would start a new cluster on an empty disk. So restart a single
-server with --join 1 before you add nodes to it.`,
+add refuses to proceed if an existing node was started in a way that would bootstrap a new cluster after the loss of
+its disk. For this reason, restart a single server with --join 1 before you add nodes to it.`,
 		Example: `  zue-client cluster add 2 127.0.0.1:9002
   zue-client cluster add 2 10.0.0.2:9000 --nodes 10.0.0.1:9000`,
 	}, false)
@@ -45,19 +46,20 @@ func (a *app) replaceCommand() *cobra.Command {
 	return a.joinCommand(&cobra.Command{
 		Use:   "replace <id> <address>",
 		Short: "Replace the machine of a node, or change its address",
-		Long: `replace gives node <id> another address, and waits until the machine there has all records. Use it if the old
-machine is gone for good. Start the new one before, with zue-server --join <id>. If replace fails, run it
-again.`,
+		Long: `replace gives node <id> a new address, and waits until the server at that address has caught up. Use it if
+the old machine is permanently lost. Start the new server first, with "zue-server --join <id>". If replace fails, it
+is safe to run it again.`,
 		Example: `  zue-client cluster replace 2 10.0.0.7:9000 --nodes 10.0.0.1:9000`,
 	}, true)
 }
 
-// joinCommand completes a command that lets a node join.
+// joinCommand sets the arguments, flags and RunE of "cluster add" or, if replace is set, of "cluster replace".
 func (a *app) joinCommand(cmd *cobra.Command, replace bool) *cobra.Command {
 	cmd.Args = cli.WantArgs("id", "address")
 	var force bool
 	if !replace {
-		cmd.Flags().BoolVar(&force, "force", false, "add the node even if a member would start a new cluster after losing its disk")
+		cmd.Flags().BoolVar(&force, "force", false,
+			"add the node even if a member would start a new cluster after losing its disk")
 	}
 	cmd.RunE = a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
 		node, err := parseNode(args[0], 1)
@@ -72,128 +74,140 @@ func (a *app) joinCommand(cmd *cobra.Command, replace bool) *cobra.Command {
 	return cmd
 }
 
-// newcomer is a node that joins.
+// newcomer identifies a node that is being added to the cluster.
 type newcomer struct {
 	node    uint16
 	address string
 }
 
-// look surveys the cluster of s. It adds the addresses of all nodes to s, so that the next look works while a node is
-// down.
-func (a *app) look(ctx context.Context, s *cli.Server) (*survey, error) {
-	sv, _, err := a.surveyAny(ctx, *s)
+// pollAndLearnNodes gets the status of every node in the cluster of s. It also adds the nodes' addresses to s, so that
+// later polls succeed even if the node that the user has named is down.
+func (a *app) pollAndLearnNodes(ctx context.Context, s *cli.Server) (*statusPoll, error) {
+	poll, _, err := a.pollNodes(ctx, *s)
 	if err != nil {
 		return nil, err
 	}
-	for _, n := range sv.Nodes {
+	for _, n := range poll.Nodes {
 		if n.Address != "" && !slices.Contains(s.Nodes, n.Address) {
 			s.Nodes = append(s.Nodes, n.Address)
 		}
 	}
-	return sv, nil
+	return poll, nil
 }
 
-// join adds a node, and waits until it has all records.
+// join adds a node to the cluster, and waits until it has caught up. It fails after --timeout without progress.
 func (a *app) join(ctx context.Context, s cli.Server, n newcomer, replace, force bool) error {
-	sv, err := a.look(ctx, &s)
+	poll, err := a.pollAndLearnNodes(ctx, &s)
 	if err != nil {
 		return err
 	}
 	request := api.NewNode{Node: n.node, Address: n.address, Replace: replace, Force: force}
-	if sv.Leader != nil { // the leader checks this, too, but checkNewcomer would first advise starting a node with the wrong number
-		if reason := sv.AgainstNumber(request); reason != "" {
+	// The leader checks the node id too, but checkNewcomer would first advise starting a node with the wrong id.
+	if poll.Leader != nil {
+		if reason := poll.AgainstNumber(request); reason != "" {
 			return errors.New(reason)
 		}
 	}
-	st, err := a.checkNewcomer(ctx, sv, n)
+	st, err := a.checkNewcomer(ctx, poll, n)
 	if err != nil {
 		return err
 	}
 	request.Incarnation = st.Cluster.Incarnation
-	w := &waiter{patience: a.Timeout}
+	w := &stallDetector{timeout: a.Timeout}
 	for {
 		reason := "no node leads"
 		if err != nil {
 			reason = err.Error()
-		} else if sv.Leader != nil {
-			if address, _ := sv.Listed(n.node); address != n.address {
-				if objection := sv.AgainstAdding(request); objection != "" { // the leader sees only the nodes that it can ask
+		} else if poll.Leader != nil {
+			if address, _ := poll.Listed(n.node); address != n.address {
+				// The leader checks this too, but it sees only the nodes that it can reach.
+				if objection := poll.AgainstAdding(request); objection != "" {
 					return errors.New(objection)
 				}
-				err := a.WithClient(ctx, s, client.Options{}, func(ctx context.Context, c *client.Client) error { return c.AddNode(ctx, request) })
+				err := a.WithClient(ctx, s, client.Options{}, func(ctx context.Context, c *client.Client) error {
+					return c.AddNode(ctx, request)
+				})
 				if err != nil {
 					return err
 				}
 			}
-			p := sv.progress(n)
-			if p.voter || p.ready && w.same(p.state) >= promotionTime {
-				return a.printJoined(sv, n, p.voter)
+			p := poll.progress(n)
+			if p.voter || p.ready && w.unchangedFor(p.state) >= promotionTime {
+				return a.printJoined(poll, n, p.voter)
 			}
 			reason = p.state
 		}
-		if w.same(reason) > w.patience {
+		if w.unchangedFor(reason) > w.timeout {
 			return fmt.Errorf("node %d has not joined: %s. Correct this, and run the command again", n.node, reason)
 		}
 		if err := cli.Pause(ctx, changePoll); err != nil {
-			return fmt.Errorf("node %d has not joined yet: %s; run the command again to wait for it: %w", n.node, reason, err)
+			return fmt.Errorf("node %d has not joined yet: %s; run the command again to wait for it: %w",
+				n.node, reason, err)
 		}
-		sv, err = a.look(ctx, &s)
+		poll, err = a.pollAndLearnNodes(ctx, &s)
 	}
 }
 
-// waiter measures for how long nothing has changed.
-type waiter struct {
-	patience time.Duration
-	last     string
-	since    time.Time
+// stallDetector measures how long a polled state has stayed the same, so that a command can give up without progress.
+type stallDetector struct {
+	timeout   time.Duration
+	state     string
+	changedAt time.Time
 }
 
-func (w *waiter) same(state string) time.Duration {
-	if state != w.last || w.since.IsZero() {
-		w.last, w.since = state, time.Now()
+// unchangedFor records the current state, and returns how long ago it last changed.
+func (w *stallDetector) unchangedFor(state string) time.Duration {
+	if state != w.state || w.changedAt.IsZero() {
+		w.state, w.changedAt = state, time.Now()
 	}
-	return time.Since(w.since)
+	return time.Since(w.changedAt)
 }
 
-// checkNewcomer returns the status of a new node. The error says why it cannot join.
-func (a *app) checkNewcomer(ctx context.Context, sv *survey, n newcomer) (*client.Status, error) {
+// checkNewcomer returns the status of a node that is about to be added, or an error that explains why it cannot join.
+func (a *app) checkNewcomer(ctx context.Context, poll *statusPoll, n newcomer) (*client.Status, error) {
 	_, port, _ := net.SplitHostPort(n.address)
 	start := fmt.Sprintf("zue-server --join %d %s <data_dir>", n.node, port)
 	st, err := a.statusAt(ctx, n.address, a.Timeout)
-	switch id := sv.anyStatus().Cluster.ID; {
+	switch id := poll.anyStatus().Cluster.ID; {
 	case cli.IsCode(err, wire.CodeUnauthenticated): // not wrapped, because the usual hint about passwords would mislead
-		return nil, fmt.Errorf("the server at %s refuses this client (%v): with users, all nodes need the same --cluster-secret-file", n.address, err)
+		return nil, fmt.Errorf("the server at %s refuses this client (%v): with users, "+
+			"all nodes need the same --cluster-secret-file", n.address, err)
 	case errors.As(err, new(*client.OpError)):
-		return nil, fmt.Errorf("no server answers at %s: start it there with %s; it accepts connections from other machines only with --listen: %w", n.address, start, err)
+		return nil, fmt.Errorf("no server responds at %s: start it there with %s; "+
+			"it accepts connections from other machines only with --listen: %w", n.address, start, err)
 	case err != nil:
 		return nil, err
 	case st.Role == api.RoleAlone && st.Cluster.ID != id:
-		return nil, fmt.Errorf("the server at %s is a single server with another log: stop it, move its data directory away, and start it with %s", n.address, start)
+		return nil, fmt.Errorf("the server at %s is a single server with another log: stop it, "+
+			"move its data directory away, and start it with %s", n.address, start)
 	case st.Role != api.RoleWaiting && st.Cluster.ID != id:
-		return nil, fmt.Errorf("the server at %s belongs to another cluster, %s: stop it, move its data directory away, and start it with %s", n.address, st.Cluster.ID, start)
+		return nil, fmt.Errorf("the server at %s belongs to another cluster, %s: stop it, "+
+			"move its data directory away, and start it with %s", n.address, st.Cluster.ID, start)
 	case st.Cluster.Node != n.node:
-		return nil, fmt.Errorf("the server at %s is node %d: check the address, or start it with %s", n.address, st.Cluster.Node, start)
+		return nil, fmt.Errorf("the server at %s is node %d: check the address, or start it with %s",
+			n.address, st.Cluster.Node, start)
 	}
 	return st, nil
 }
 
-// joinProgress says how far a node has joined.
+// joinProgress describes how far a new node has come in joining the cluster.
 type joinProgress struct {
-	voter bool   // it votes, and has replaced other machines with its number
-	ready bool   // it has all records, and can become a voter
-	state string // for people; changes while the node makes progress
+	voter bool   // the node is a voter, and has replaced any other machine with its id
+	ready bool   // the node has caught up, but is still a learner
+	state string // a description for the user, which changes whenever the node makes progress
 }
 
-// progress returns how far a node has joined. There must be a leader.
-func (sv *survey) progress(n newcomer) joinProgress {
-	view, c := sv.Node(n.node), sv.Leader.Cluster
-	switch listed, _ := sv.Listed(n.node); {
+// progress returns how far n has come in joining the cluster. The poll must have found a leader.
+func (poll *statusPoll) progress(n newcomer) joinProgress {
+	view, c := poll.Node(n.node), poll.Leader.Cluster
+	switch listed, _ := poll.Listed(n.node); {
 	case view == nil || listed != n.address:
 		return joinProgress{state: "the leader has not added it yet"}
 	case view.Err != nil:
 		for _, r := range c.Replicas { // the node may not have copied this client's user yet
 			if r.Node == n.node && r.Kind != "voter" && cli.IsCode(view.Err, wire.CodeUnauthenticated) {
-				return joinProgress{state: fmt.Sprintf("it has the records before offset %d, and refuses the login", r.End)}
+				state := fmt.Sprintf("it has the records before offset %d, and cannot authenticate this client", r.End)
+				return joinProgress{state: state}
 			}
 		}
 		return joinProgress{state: view.NoResponse()}
@@ -205,7 +219,8 @@ func (sv *survey) progress(n newcomer) joinProgress {
 			continue
 		}
 		if r.Kind == "voter" {
-			alone := len(slices.DeleteFunc(slices.Clone(c.Replicas), func(o api.ReplicaStatus) bool { return o.Node != n.node })) == 1
+			otherNode := func(o api.ReplicaStatus) bool { return o.Node != n.node }
+			alone := len(slices.DeleteFunc(slices.Clone(c.Replicas), otherNode)) == 1
 			return joinProgress{voter: alone && !c.Changing, state: "the membership is changing"}
 		}
 		if r.InSync && c.Changing { // the leader may be promoting it
@@ -214,7 +229,8 @@ func (sv *survey) progress(n newcomer) joinProgress {
 		if r.InSync {
 			return joinProgress{ready: true, state: "it has all records, and is not a voter yet"}
 		}
-		return joinProgress{state: fmt.Sprintf("it copies the log, and has the records before offset %d of %d", max(r.End, view.Status.EndOffset), sv.Leader.EndOffset)}
+		return joinProgress{state: fmt.Sprintf("it is catching up, and has the records before offset %d of %d",
+			max(r.End, view.Status.EndOffset), poll.Leader.EndOffset)}
 	}
 	if trouble := troubleBetween(c, n.node); trouble != "" {
 		return joinProgress{state: fmt.Sprintf("node %d, the leader, cannot connect to it (%s)", c.Node, trouble)}
@@ -236,13 +252,14 @@ func troubleBetween(from *api.ClusterStatus, to uint16) string {
 }
 
 // printJoined prints that a node has joined, and whether it votes.
-func (a *app) printJoined(sv *survey, n newcomer, voter bool) error {
-	voters := sv.Leader.Cluster.Voters
+func (a *app) printJoined(poll *statusPoll, n newcomer, voter bool) error {
+	voters := poll.Leader.Cluster.Voters
 	text := fmt.Sprintf("node %d has joined; voters: %s\n", n.node, numberList(voters))
 	if !voter {
 		when := "when more of the other voters are in sync"
 		if len(voters)%2 == 1 {
-			when = fmt.Sprintf("together with the next node that you add, because %s tolerate no more failures than %d", units.Count(len(voters)+1, "voter"), len(voters))
+			when = fmt.Sprintf("together with the next node that you add, because %s tolerate no more failures than %d",
+				units.Count(len(voters)+1, "voter"), len(voters))
 		}
 		text = fmt.Sprintf("node %d has joined, and has all records. It becomes a voter %s\n", n.node, when)
 	}
@@ -270,9 +287,10 @@ func (a *app) removeCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:     "remove <id>...",
 		Aliases: []string{"rm"},
-		Short:   "Remove nodes for good",
-		Long: `remove takes nodes out of the cluster for good, all in one step, and waits until that is done. Stop them
-afterwards. A node that is only down for a while can stay. If remove fails, run it again.`,
+		Short:   "Remove nodes from the cluster permanently",
+		Long: `remove permanently removes nodes from the cluster, all in one step, and waits until the change is complete.
+Stop the nodes afterwards. You do not need to remove a node that is only down temporarily. If remove fails, it is safe
+to run it again.`,
 		Example: `  zue-client cluster remove 3
   zue-client cluster remove 2 3`,
 		Args: cli.AtLeast("id"),
@@ -290,47 +308,52 @@ afterwards. A node that is only down for a while can stay. If remove fails, run 
 	}
 }
 
-// present returns which of these nodes are in the leader's cluster.
-func (sv *survey) present(nodes []uint16) (in []uint16) {
+// present returns those of the given nodes that, according to the leader, still belong to the cluster.
+func (poll *statusPoll) present(nodes []uint16) (in []uint16) {
 	for _, n := range nodes {
-		if _, known := sv.Listed(n); known || sv.IsMember(n) {
+		if _, known := poll.Listed(n); known || poll.IsMember(n) {
 			in = append(in, n)
 		}
 	}
 	return in
 }
 
+// remove removes nodes from the cluster, and waits until the membership change is complete.
 func (a *app) remove(ctx context.Context, s cli.Server, nodes []uint16) error {
-	w := &waiter{patience: a.Timeout}
+	w := &stallDetector{timeout: a.Timeout}
 	requested := false
 	var left []uint16
 	for {
-		sv, err := a.look(ctx, &s)
+		poll, err := a.pollAndLearnNodes(ctx, &s)
 		state := "no node leads"
 		switch {
 		case !requested && cli.IsCode(err, wire.CodeUnauthenticated):
 			return err
 		case err != nil:
 			state = err.Error()
-		case sv.Leader != nil:
-			left = sv.present(nodes)
-			if len(left) == 0 && !sv.Leader.Cluster.Changing {
+		case poll.Leader != nil:
+			left = poll.present(nodes)
+			if len(left) == 0 && !poll.Leader.Cluster.Changing {
 				return a.printRemoved(nodes, requested)
 			}
-			if len(left) > 0 && !sv.Leader.Cluster.Changing {
-				if objection := sv.AgainstRemoving(left); objection != "" && !requested { // the leader sees only the nodes that it can ask
+			if len(left) > 0 && !poll.Leader.Cluster.Changing {
+				// The leader checks this too, but it sees only the nodes that it can reach.
+				if objection := poll.AgainstRemoving(left); objection != "" && !requested {
 					return errors.New(objection)
 				}
-				err := a.WithClient(ctx, s, client.Options{}, func(ctx context.Context, c *client.Client) error { return c.Remove(ctx, left...) })
+				err := a.WithClient(ctx, s, client.Options{}, func(ctx context.Context, c *client.Client) error {
+					return c.Remove(ctx, left...)
+				})
 				if err != nil && !requested {
 					return err
 				}
 				requested = true
 			}
-			state = fmt.Sprintf("the leader, node %d, is still changing the membership", sv.Leader.Cluster.Node)
+			state = fmt.Sprintf("the leader, node %d, is still changing the membership", poll.Leader.Cluster.Node)
 		}
-		if w.same(state) > w.patience {
-			return fmt.Errorf("remove %s: not complete after %s: %s. Run the command again", nodeNames(nodes), units.Duration(w.patience), state)
+		if w.unchangedFor(state) > w.timeout {
+			return fmt.Errorf("remove %s: not complete after %s: %s. Run the command again",
+				nodeNames(nodes), units.Duration(w.timeout), state)
 		}
 		if err := cli.Pause(ctx, changePoll); err != nil {
 			return fmt.Errorf("remove %s: %s: %w", nodeNames(nodes), state, err)

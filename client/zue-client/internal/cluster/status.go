@@ -23,9 +23,9 @@ func (a *app) statusCommand() *cobra.Command {
 	var check bool
 	cmd := &cobra.Command{
 		Use:   "status",
-		Short: "Show the nodes of a cluster, or a single server, and warn of problems",
-		Long: `status shows the nodes of a cluster, or a single server, and warns of problems. It also shows the topics
-with the most bytes per second.`,
+		Short: "Show the status of a cluster or a single server",
+		Long: `status shows the status of each node of a cluster, or of a single server, and warns about problems. It also
+lists the topics with the highest throughput.`,
 		Example: `  zue-client status
   zue-client status --check || echo "look at the log server"`,
 		Args: cli.WantArgs(),
@@ -38,7 +38,7 @@ with the most bytes per second.`,
 }
 
 func (a *app) status(ctx context.Context, s cli.Server, check bool) error {
-	sv, asked, err := a.survey(ctx, s)
+	poll, asked, err := a.pollCluster(ctx, s)
 	var text []byte
 	var healthy bool
 	switch {
@@ -48,12 +48,12 @@ func (a *app) status(ctx context.Context, s cli.Server, check bool) error {
 	case err != nil:
 		return err
 	default:
-		warnings := sv.printableWarnings()
+		warnings := poll.printableWarnings()
 		healthy = len(warnings) == 0
 		if a.JSON {
-			text = sv.json(warnings)
+			text = poll.json(warnings)
 		} else {
-			text = sv.text(warnings)
+			text = poll.text(warnings)
 		}
 	}
 	if _, err := a.Stdout.Write(text); err != nil {
@@ -65,6 +65,7 @@ func (a *app) status(ctx context.Context, s cli.Server, check bool) error {
 	return nil
 }
 
+// statusText formats the status of a single server as a table, or as JSON with --json.
 func (a *app) statusText(st client.Status) []byte {
 	if a.JSON {
 		return append(st.JSON, '\n')
@@ -103,7 +104,7 @@ func addBucket(t *cli.Table, b *api.BucketStatus) {
 	case !b.Uploading:
 		t.Add("bucket %s: only a leader uploads", name)
 	case b.NeedsBaseBackup:
-		t.Add("bucket %s waits for a base; lag %s", name, lag)
+		t.Add("bucket %s is waiting for a base backup; lag %s", name, lag)
 	case b.EndOffset == 0: // the log is empty, or the leader has not read the bucket
 		t.Add("bucket %s: lag %s", name, lag)
 	default:
@@ -121,7 +122,8 @@ func addBucket(t *cli.Table, b *api.BucketStatus) {
 // addTier adds the state of the tiered topics, if there are any.
 func addTier(t *cli.Table, st *api.TierStatus) {
 	if st.Objects > 0 || st.BacklogBytes > 0 {
-		t.Add("tiered: %s in %s; %s wait for an upload; lag %s", units.Size(st.Bytes), units.Count(st.Objects, "object"),
+		t.Add("tiered: %s in %s; %s wait for an upload; lag %s",
+			units.Size(st.Bytes), units.Count(st.Objects, "object"),
 			units.Size(st.BacklogBytes), units.Duration(time.Duration(st.LagSeconds)*time.Second))
 	}
 	if st.Copying > 0 {
@@ -140,11 +142,12 @@ func addTransactions(t *cli.Table, st *api.TransactionsStatus) {
 	if st.Oldest == nil {
 		return
 	}
-	name := "" // the server omits the id if the user lacks the right to see it
+	name := "" // the server omits the id if the user is not allowed to see it
 	if st.Oldest.ID != "" {
 		name = fmt.Sprintf(", %q,", st.Oldest.ID)
 	}
-	t.Add("open transactions: %d; the oldest%s began %s ago", st.Open, name, units.Duration(time.Duration(st.Oldest.AgeSeconds)*time.Second))
+	t.Add("open transactions: %d; the oldest%s began %s ago",
+		st.Open, name, units.Duration(time.Duration(st.Oldest.AgeSeconds)*time.Second))
 }
 
 // addTopics adds the busiest topics, unless there is only the default one.
@@ -159,13 +162,15 @@ func addTopics(t *cli.Table, topics *api.TopicsStatus) {
 	t.Add("\n%s with %s%s:", units.Count(topics.Count, "topic"), units.Count(topics.Partitions, "partition"), which)
 	t.Add("topic\trecords\tbytes\trecords/s\tbytes/s")
 	for _, topic := range topics.Busiest {
-		t.Add("%s\t%d\t%s\t%.1f\t%s", cli.Printable(topic.Name), topic.Records, units.Size(topic.Bytes), topic.RecordsPerSecond, units.Size(int64(topic.BytesPerSecond)))
+		t.Add("%s\t%d\t%s\t%.1f\t%s",
+			cli.Printable(topic.Name), topic.Records, units.Size(topic.Bytes), topic.RecordsPerSecond,
+			units.Size(int64(topic.BytesPerSecond)))
 	}
 }
 
 // printableWarnings returns the warnings, each as one short line.
-func (sv *survey) printableWarnings() []string {
-	warnings := sv.Warnings()
+func (poll *statusPoll) printableWarnings() []string {
+	warnings := poll.Warnings()
 	for i, w := range warnings {
 		warnings[i] = cli.Printable(w)
 	}
@@ -173,28 +178,31 @@ func (sv *survey) printableWarnings() []string {
 }
 
 // text returns a table of the nodes, and the warnings.
-func (sv *survey) text(warnings []string) []byte {
+func (poll *statusPoll) text(warnings []string) []byte {
 	var t cli.Table
-	if sv.Leader != nil {
-		c := sv.Leader.Cluster
+	if poll.Leader != nil {
+		c := poll.Leader.Cluster
 		t.Add("cluster %s: node %d leads in term %d; %s, appends need %d; format level %d\n",
-			cli.Printable(c.ID), c.Node, c.Term, health.VotersInSync(sv.InSync(), len(c.Voters)), c.Quorum, sv.Leader.FormatLevel)
+			cli.Printable(c.ID), c.Node, c.Term, health.VotersInSync(poll.InSync(), len(c.Voters)),
+			c.Quorum, poll.Leader.FormatLevel)
 	}
 	t.Add("node\taddress\trole\tterm\tfirst\tcommitted\tend\tlag\tin sync\tlast contact\tversion\tmax level")
-	for i := range sv.Nodes {
-		n := &sv.Nodes[i]
+	for i := range poll.Nodes {
+		n := &poll.Nodes[i]
 		address := cmp.Or(cli.Printable(n.Address), "-")
-		lag, inSync, contact := sv.asReplica(n.ID)
+		lag, inSync, contact := poll.replicaColumns(n.ID)
 		if n.Status == nil {
-			t.Add("%d\t%s\tno answer\t-\t-\t-\t-\t%s\t%s\t%s\t-\t-", n.ID, address, lag, inSync, contact)
+			t.Add("%d\t%s\tno response\t-\t-\t-\t-\t%s\t%s\t%s\t-\t-", n.ID, address, lag, inSync, contact)
 			continue
 		}
 		st := n.Status
 		t.Add("%d\t%s\t%s\t%d\t%d\t%d\t%d\t%s\t%s\t%s\t%s\t%d", n.ID, address, cli.Printable(st.Role), st.Cluster.Term,
-			st.FirstOffset, st.CommittedOffset, st.EndOffset, lag, inSync, contact, cli.Printable(st.Version), st.MaxFormatLevel)
+			st.FirstOffset, st.CommittedOffset, st.EndOffset, lag, inSync, contact,
+			cli.Printable(st.Version), st.MaxFormatLevel)
 	}
-	if st := sv.anyStatus(); st != nil {
-		t.Add("\nnode %d has %s live, %s removed but still on disk", st.Cluster.Node, units.Size(st.LiveBytes), units.Size(st.DeadBytes))
+	if st := poll.anyStatus(); st != nil {
+		t.Add("\nnode %d has %s live, %s removed but still on disk",
+			st.Cluster.Node, units.Size(st.LiveBytes), units.Size(st.DeadBytes))
 		addBucket(&t, st.Bucket)
 		addTransactions(&t, &st.Transactions)
 		addTopics(&t, &st.Topics)
@@ -208,21 +216,22 @@ func (sv *survey) text(warnings []string) []byte {
 	return []byte(t.String())
 }
 
-// anyStatus returns the status of the leader or, without one, of the first node that has answered.
-func (sv *survey) anyStatus() *api.Status {
-	st := sv.Leader
-	for i := 0; st == nil && i < len(sv.Nodes); i++ {
-		st = sv.Nodes[i].Status
+// anyStatus returns the status of the leader or, if there is no leader, of the first node that has responded.
+func (poll *statusPoll) anyStatus() *api.Status {
+	st := poll.Leader
+	for i := 0; st == nil && i < len(poll.Nodes); i++ {
+		st = poll.Nodes[i].Status
 	}
 	return st
 }
 
-// asReplica returns the columns of the table that come from the leader's view of a node.
-func (sv *survey) asReplica(node uint16) (lag, inSync, contact string) {
-	if sv.Leader != nil && sv.Leader.Cluster.Node == node {
+// replicaColumns returns a node's "lag", "in sync" and "last contact" cells for the status table, as the leader sees
+// it.
+func (poll *statusPoll) replicaColumns(node uint16) (lag, inSync, contact string) {
+	if poll.Leader != nil && poll.Leader.Cluster.Node == node {
 		return "-", "yes", "-"
 	}
-	r := sv.Replica(node)
+	r := poll.Replica(node)
 	if r == nil {
 		return "-", "-", "-"
 	}
@@ -233,8 +242,8 @@ func (sv *survey) asReplica(node uint16) (lag, inSync, contact string) {
 	return lag, cli.YesOrNo(r.InSync), units.Duration(time.Duration(r.LastContactMillis)*time.Millisecond) + " ago"
 }
 
-// json returns the survey as a JSON object.
-func (sv *survey) json(warnings []string) []byte {
+// json returns the output of "status --json": the leader's id, the warnings, and each node's status or error.
+func (poll *statusPoll) json(warnings []string) []byte {
 	type node struct {
 		Node    uint16          `json:"node"`
 		Address string          `json:"address,omitempty"`
@@ -246,10 +255,10 @@ func (sv *survey) json(warnings []string) []byte {
 		Warnings []string `json:"warnings"`
 		Nodes    []node   `json:"nodes"`
 	}{Warnings: append([]string{}, warnings...)}
-	if sv.Leader != nil {
-		result.Leader = &sv.Leader.Cluster.Node
+	if poll.Leader != nil {
+		result.Leader = &poll.Leader.Cluster.Node
 	}
-	for _, n := range sv.Nodes {
+	for _, n := range poll.Nodes {
 		out := node{Node: n.ID, Address: n.Address}
 		if n.Err != nil {
 			out.Error = n.Err.Error()
@@ -258,5 +267,5 @@ func (sv *survey) json(warnings []string) []byte {
 		}
 		result.Nodes = append(result.Nodes, out)
 	}
-	return cli.JsonLine(result)
+	return cli.JSONLine(result)
 }

@@ -26,12 +26,12 @@ func (a *app) verifyCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "verify",
 		Short: "Compare the logs of all nodes",
-		Long: `verify compares the logs of all nodes. The exit code is 1 if they differ, or if a node does not
-answer. It uses global offsets, which count the records of all topics in the order of the log.
+		Long: `verify checks that all nodes have the same log. The exit code is 1 if the logs differ, or if a node does not
+respond. --from and --to take global offsets, which number the records of all topics in the order of their appends.
 
-For the newest part of the log, verify compares hashes. It reads all older records from all nodes: those in
-segments that were cleaned, restored or copied. To skip them, set --from. It always skips those before the last
-tiered record.`,
+For the newest part of the log, verify only needs to compare hashes. Older segments that were cleaned, restored or
+transferred from another node are compared by reading all their records from every node. To skip them, set --from.
+Such records are always skipped if they precede the last record in tiered storage.`,
 		Example: `  zue-client cluster verify
   zue-client cluster verify --from 5000 --to 6000`,
 		Args: cli.WantArgs(),
@@ -43,30 +43,31 @@ tiered record.`,
 		}),
 	}
 	cmd.Flags().Uint64Var(&from, "from", 0, "start at this global `offset` (default the first that a node has)")
-	cmd.Flags().Uint64Var(&to, "to", math.MaxUint64, "stop before this global `offset` (default the end of the shortest log)")
+	cmd.Flags().Uint64Var(&to, "to", math.MaxUint64,
+		"stop before this global `offset` (default the end of the shortest log)")
 	cmd.Flags().Lookup("to").DefValue = "0" // not shown in the help
 	return cmd
 }
 
-// verification is the result of comparing nodes.
+// verification is the result of "cluster verify", which compares the nodes' logs at the global offsets [From, To).
 type verification struct {
 	Same        bool     `json:"same"`
 	From        uint64   `json:"from"`
 	To          uint64   `json:"to"`
 	Nodes       []uint16 `json:"nodes"`
 	NotCompared []uint16 `json:"not_compared"`
-	// Removed is the number of records that were not compared, because they are dead, and some nodes have removed them.
+	// Removed counts the deleted or overwritten records that were not compared because some nodes have removed them.
 	Removed uint64  `json:"removed,omitempty"`
 	Offset  *uint64 `json:"offset,omitempty"` // an offset at which they differ
 	// If the nodes differ, one of these says how.
 	Positions []nodePosition `json:"positions,omitempty"`
 	Records   []nodeRecord   `json:"records,omitempty"`
 
-	chained uint64           // from this offset on, the chain of hashes covers the records of all nodes
-	clients []*client.Client // one for each of Nodes
+	hashedFrom uint64           // from this global offset on, comparing chain hashes is sufficient
+	clients    []*client.Client // one for each of Nodes
 }
 
-// nodePosition is the entry that a node has at an offset.
+// nodePosition describes the log entry that one node has at the global offset where the nodes' logs differ.
 type nodePosition struct {
 	Node      uint16 `json:"node"`
 	Index     uint64 `json:"index"`
@@ -77,15 +78,15 @@ type nodePosition struct {
 }
 
 func (a *app) verify(ctx context.Context, s cli.Server, from, to uint64) error {
-	sv, v, err := a.compare(ctx, s, from, to)
-	// Retention and compaction may have removed entries since the survey.
+	poll, v, err := a.compare(ctx, s, from, to)
+	// Retention and compaction may have removed entries since the nodes reported their offsets.
 	for retries := 0; retries < 3 && cli.IsCode(err, wire.CodeInvalidOffset); retries++ {
-		sv, v, err = a.compare(ctx, s, from, to)
+		poll, v, err = a.compare(ctx, s, from, to)
 	}
 	if err != nil {
 		return err
 	}
-	for _, n := range sv.Nodes {
+	for _, n := range poll.Nodes {
 		if n.Err != nil {
 			a.Warn("node %d not compared: %v", n.ID, n.Err)
 		} else if !hasLog(&n) {
@@ -95,28 +96,31 @@ func (a *app) verify(ctx context.Context, s cli.Server, from, to uint64) error {
 	if err := a.Print(v.text(), v); err != nil {
 		return err
 	}
-	if !v.Same || slices.ContainsFunc(sv.Nodes, func(n health.Node) bool { return n.Err != nil }) {
+	if !v.Same || slices.ContainsFunc(poll.Nodes, func(n health.Node) bool { return n.Err != nil }) {
 		return program.ErrReported
 	}
 	return nil
 }
 
-// hasLog reports whether a node has answered, and has the log of the cluster.
+// hasLog reports whether a node has responded to the status poll, and holds a replica of the cluster's log.
 func hasLog(n *health.Node) bool {
-	return n.Status != nil && n.Status.Role != api.RoleWaiting && n.Status.Role != api.RoleJoining && n.Status.Role != api.RoleRemoved
+	return n.Status != nil &&
+		n.Status.Role != api.RoleWaiting &&
+		n.Status.Role != api.RoleJoining &&
+		n.Status.Role != api.RoleRemoved
 }
 
-// compare surveys the cluster, and compares the nodes that have the log from offset from to before to, as far as all of them
-// have committed these records. It fails if there are fewer than two.
-func (a *app) compare(ctx context.Context, s cli.Server, from, to uint64) (*survey, *verification, error) {
-	sv, _, err := a.survey(ctx, s)
+// compare compares the logs of all reachable nodes at the global offsets [from, to), as far as all of them have
+// committed these records. It fails if fewer than two nodes have the log.
+func (a *app) compare(ctx context.Context, s cli.Server, from, to uint64) (*statusPoll, *verification, error) {
+	poll, _, err := a.pollCluster(ctx, s)
 	if err != nil {
 		return nil, nil, err
 	}
 	v := &verification{From: from, To: to, NotCompared: []uint16{}}
 	var ranges []string
 	first, tiered := uint64(math.MaxUint64), uint64(0)
-	for _, n := range sv.Nodes {
+	for _, n := range poll.Nodes {
 		if !hasLog(&n) {
 			v.NotCompared = append(v.NotCompared, n.ID)
 			continue
@@ -126,75 +130,83 @@ func (a *app) compare(ctx context.Context, s cli.Server, from, to uint64) (*surv
 			return nil, nil, fmt.Errorf("node %d: %w", n.ID, err)
 		}
 		defer cl.Close()
-		v.Nodes, v.clients = append(v.Nodes, n.ID), append(v.clients, cl)
-		first, v.To = min(first, n.Status.FirstOffset), min(v.To, n.Status.CommittedOffset)
-		v.chained = max(v.chained, n.Status.FirstOffset, n.Status.FirstHashOffset)
+		v.Nodes = append(v.Nodes, n.ID)
+		v.clients = append(v.clients, cl)
+		first = min(first, n.Status.FirstOffset)
+		v.To = min(v.To, n.Status.CommittedOffset)
+		v.hashedFrom = max(v.hashedFrom, n.Status.FirstOffset, n.Status.FirstHashOffset)
 		if b := n.Status.Bucket; b != nil {
 			tiered = max(tiered, b.Tier.EndOffset)
 		}
-		ranges = append(ranges, fmt.Sprintf("node %d has global offsets %d to before %d", n.ID, n.Status.FirstOffset, n.Status.CommittedOffset))
+		ranges = append(ranges, fmt.Sprintf("node %d has global offsets %d to before %d",
+			n.ID, n.Status.FirstOffset, n.Status.CommittedOffset))
 	}
-	v.From = max(v.From, first, min(tiered, v.chained)) // fetches of the whole log begin after the tiered records
-	v.chained = min(max(v.chained, v.From), v.To)
+	v.From = max(v.From, first, min(tiered, v.hashedFrom)) // fetches of the whole log begin after the tiered records
+	v.hashedFrom = min(max(v.hashedFrom, v.From), v.To)
 	switch {
 	case len(v.Nodes) < 2:
-		return nil, nil, fmt.Errorf("cannot compare: only %d of %s responded with a log", len(v.Nodes), units.Count(len(sv.Nodes), "node"))
+		return nil, nil, fmt.Errorf("cannot compare: only %d of %s responded with a log",
+			len(v.Nodes), units.Count(len(poll.Nodes), "node"))
 	case v.From >= v.To:
 		return nil, nil, fmt.Errorf("nothing to compare: %s", strings.Join(ranges, ", "))
 	}
-	// The chains come first, because cleaning may remove their entries while the old records are read.
-	if v.chained < v.To {
-		err = a.search(ctx, v)
+	// Compare the hashes first, because the cleaner may remove their entries while the old records are being read.
+	if v.hashedFrom < v.To {
+		err = a.compareHashes(ctx, v)
 	}
-	if err == nil && v.Offset == nil && v.From < v.chained {
+	if err == nil && v.Offset == nil && v.From < v.hashedFrom {
 		err = a.compareRecords(ctx, v)
 	}
 	v.Same = err == nil && v.Offset == nil
-	return sv, v, err
+	return poll, v, err
 }
 
-// search finds the first offset from v.chained on at which the nodes differ, by binary search: a chain depends on all entries before, so
-// logs that differ at an offset differ at all later ones.
-func (a *app) search(ctx context.Context, v *verification) error {
+// compareHashes finds the first global offset from v.hashedFrom on at which the nodes' logs differ, if there is one,
+// and stores it in v. It uses binary search: an entry's chain hash covers all earlier entries, so hashes that differ at
+// one offset differ at all later ones.
+func (a *app) compareHashes(ctx context.Context, v *verification) error {
 	var failed error
 	differ := func(offset uint64) []client.LogPosition {
-		places, err := v.positionsAt(a.Limit(ctx), offset)
+		positions, err := v.positionsAt(a.Limit(ctx), offset)
 		failed = errors.Join(failed, err)
-		if err != nil || !slices.ContainsFunc(places, func(p client.LogPosition) bool { return p != places[0] }) {
+		if err != nil || !slices.ContainsFunc(positions, func(p client.LogPosition) bool { return p != positions[0] }) {
 			return nil
 		}
-		return places
+		return positions
 	}
 	if differ(v.To-1) == nil {
 		return failed
 	}
 	// No log has 2^63 records.
-	span := int(min(v.To-v.chained, math.MaxInt))
-	first := v.chained + uint64(sort.Search(span-1, func(i int) bool { return failed == nil && differ(v.chained+uint64(i)) != nil }))
-	places := differ(first)
+	span := int(min(v.To-v.hashedFrom, math.MaxInt))
+	first := v.hashedFrom + uint64(sort.Search(span-1, func(i int) bool {
+		return failed == nil && differ(v.hashedFrom+uint64(i)) != nil
+	}))
+	positions := differ(first)
 	if failed != nil {
 		return failed
 	}
 	v.Offset = &first
-	for i, p := range places {
-		v.Positions = append(v.Positions, nodePosition{v.Nodes[i], p.Index, p.Term, p.First, p.Next, fmt.Sprintf("%016x", p.ChainHash)})
+	for i, p := range positions {
+		hash := fmt.Sprintf("%016x", p.ChainHash)
+		v.Positions = append(v.Positions, nodePosition{v.Nodes[i], p.Index, p.Term, p.First, p.Next, hash})
 	}
 	return nil
 }
 
-// positionsAt gets the place of an offset from all nodes concurrently.
+// positionsAt asks all nodes concurrently for the index, term and hash of the log entry that contains a global offset.
 func (v *verification) positionsAt(ctx context.Context, offset uint64) ([]client.LogPosition, error) {
-	places, errs := make([]client.LogPosition, len(v.Nodes)), make([]error, len(v.Nodes))
+	positions, errs := make([]client.LogPosition, len(v.Nodes)), make([]error, len(v.Nodes))
 	var wg sync.WaitGroup
 	for i := range v.Nodes {
 		wg.Go(func() {
-			if places[i], errs[i] = v.clients[i].HashAt(ctx, offset); errs[i] != nil {
+			if positions[i], errs[i] = v.clients[i].HashAt(ctx, offset); errs[i] != nil {
 				errs[i] = fmt.Errorf("node %d: %w", v.Nodes[i], errs[i])
 			}
 		})
 	}
 	wg.Wait()
-	return places, errors.Join(errs...)
+	return positions, errors.Join(errs...)
 }
 
 // text returns the result as text.
@@ -204,16 +216,18 @@ func (v *verification) text() string {
 	if v.Same {
 		fmt.Fprintf(&b, "the same: nodes %s, at global offsets %d to %d", nodes, v.From, v.To-1)
 		if v.Removed > 0 {
-			fmt.Fprintf(&b, ", except for %s that some nodes have already removed", units.Count(v.Removed, "deleted or overwritten record"))
+			fmt.Fprintf(&b, ", except for %s that some nodes have already removed",
+				units.Count(v.Removed, "deleted or overwritten record"))
 		}
 		return b.String() + "\n"
 	}
 	if v.Records != nil {
 		fmt.Fprintf(&b, "nodes %s DIFFER at global offset %d\n", nodes, *v.Offset)
 	} else {
-		fmt.Fprintf(&b, "nodes %s DIFFER from global offset %d on (compared %d to %d)\n", nodes, *v.Offset, v.chained, v.To-1)
+		fmt.Fprintf(&b, "nodes %s DIFFER from global offset %d on (compared %d to %d)\n",
+			nodes, *v.Offset, v.hashedFrom, v.To-1)
 	}
-	if *v.Offset == v.chained && v.chained > 0 {
+	if *v.Offset == v.hashedFrom && v.hashedFrom > 0 {
 		b.WriteString("  this is the first compared offset: they may also differ before it\n")
 	}
 	for _, r := range v.Records {
@@ -225,13 +239,14 @@ func (v *verification) text() string {
 		for _, g := range group {
 			nodes = append(nodes, g.Node)
 		}
-		fmt.Fprintf(&b, "  %s: entry %d of term %d, global offsets %d to %d, chain %s\n", nodeNames(nodes), p.Index, p.Term, p.First, p.Next-1, p.ChainHash)
+		fmt.Fprintf(&b, "  %s: entry %d of term %d, global offsets %d to %d, chain hash %s\n",
+			nodeNames(nodes), p.Index, p.Term, p.First, p.Next-1, p.ChainHash)
 	}
 	b.WriteString("  first copy the data directories of all nodes: some acknowledged records may be on one node only\n")
 	return b.String()
 }
 
-// groups returns the places grouped by equal content, the largest group first.
+// groups divides v.Positions into groups of nodes that have the same log entry, with the largest group first.
 func (v *verification) groups() (groups [][]nodePosition) {
 	for _, p := range v.Positions {
 		same := func(g []nodePosition) bool { q := g[0]; q.Node = p.Node; return q == p }

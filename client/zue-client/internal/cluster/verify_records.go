@@ -19,10 +19,12 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// The chain of hashes does not cover the records of cleaned segments. Restore, recover, salvage and copying a log also write such segments.
-// So verify reads these records from all nodes. The nodes clean at different times, so a node may lack dead records, but no others.
+// The hash chain does not cover the records of cleaned segments, which are written by the cleaner, and also by restore,
+// recover, salvage and state transfer. So verify reads these records from all nodes. Because nodes clean at different
+// times, a node may be missing deleted or overwritten records, but no others.
 
-// maxSuspects limits the memory for records that wait for a later record with their key, to about 400 MB with three nodes.
+// maxSuspects limits how many records verify remembers that some nodes are missing, while it looks for newer records
+// with their keys to prove that compaction removed them. With three nodes, this many take about 400 MB.
 const maxSuspects = 1 << 20
 
 // nodeRecord is the record that a node has at a global offset.
@@ -65,8 +67,8 @@ func (r *logReader) advance(ctx context.Context) error {
 	return nil
 }
 
-// merge reads the logs of all nodes from offset from to before to. For each global offset at which a node has a record, it
-// calls visit with the readers of these nodes, until visit returns false.
+// merge reads the global offsets [from, to) from all nodes in lockstep. For each offset at which any node has a record,
+// it calls visit with the readers of the nodes that have one, until visit returns false.
 func (v *verification) merge(ctx context.Context, from, to uint64, visit func(have []*logReader) (bool, error)) error {
 	var readers, have []*logReader
 	for i, c := range v.clients {
@@ -92,7 +94,7 @@ func (v *verification) merge(ctx context.Context, from, to uint64, visit func(ha
 	}
 }
 
-// recordKey is a key in a partition.
+// recordKey identifies a record key within a partition, by the key's hash.
 type recordKey struct {
 	partition uint32
 	hash      [sha256.Size]byte
@@ -102,15 +104,15 @@ func keyOf(t *client.Tail) recordKey {
 	return recordKey{t.Partition().Number(), sha256.Sum256(t.Record().Key)}
 }
 
-// difference is what the nodes have at a global offset.
+// difference lists the record that each node has at a global offset where the nodes disagree.
 type difference struct {
 	offset  uint64
 	records []nodeRecord
 }
 
-// topicState says which records of a topic are dead.
+// topicState holds what verify needs to decide whether a node may legitimately have removed a record of a topic.
 type topicState struct {
-	first     map[uint32]uint64 // the first offset of each partition, by its number
+	first     map[uint32]uint64 // the log start offset of each partition, by its cluster-wide number
 	compacted bool
 }
 
@@ -119,25 +121,29 @@ type comparison struct {
 	*verification
 	app    *app
 	topics map[string]topicState
-	// suspects are records that some nodes lack. They are dead if a later record has their key.
+	// suspects are records of compacted topics that some nodes are missing. A later record with the same key clears a
+	// suspect, because compaction then explains its absence.
 	suspects map[recordKey]difference
 	found    *difference
 }
 
-// compareRecords compares the records before v.chained.
+// compareRecords reads the part of the log that hashes do not cover from all nodes, compares it record by record, and
+// stores any difference in v.
 func (a *app) compareRecords(ctx context.Context, v *verification) error {
 	c := &comparison{verification: v, app: a, topics: map[string]topicState{}, suspects: map[recordKey]difference{}}
 	end, err := c.lastStableOffset(ctx)
 	if err != nil {
-		return fmt.Errorf("compare the records before global offset %d, which --from %[1]d skips: %w", v.chained, err)
+		return fmt.Errorf("compare the records before global offset %d, which --from %[1]d skips: %w",
+			v.hashedFrom, err)
 	}
-	if end < v.chained {
-		return fmt.Errorf("an open transaction hides global offsets %d to %d: wait until it ends, or compare the others with --to %[1]d and --from %[3]d",
-			end, v.chained-1, v.chained)
+	if end < v.hashedFrom {
+		return fmt.Errorf("an open transaction hides global offsets %d to %d: "+
+			"wait until it ends, or compare the others with --to %[1]d and --from %[3]d",
+			end, v.hashedFrom-1, v.hashedFrom)
 	}
 	var done atomic.Int64
 	defer progress.Start(a.Stderr, "comparing", "records", -1, done.Load)()
-	err = v.merge(ctx, v.From, v.chained, func(have []*logReader) (bool, error) {
+	err = v.merge(ctx, v.From, v.hashedFrom, func(have []*logReader) (bool, error) {
 		done.Add(1)
 		err := c.compare(ctx, have)
 		return c.found == nil, err
@@ -155,7 +161,7 @@ func (a *app) compareRecords(ctx context.Context, v *verification) error {
 func (c *comparison) lastStableOffset(ctx context.Context) (uint64, error) {
 	stable := uint64(math.MaxUint64)
 	for i, cl := range c.clients {
-		end, err := cl.Log().ReadIndex(c.app.Limit(ctx))
+		end, err := cl.Log().EndOffset(c.app.Limit(ctx))
 		if err != nil {
 			return 0, fmt.Errorf("node %d: %w", c.Nodes[i], err)
 		}
@@ -164,10 +170,11 @@ func (c *comparison) lastStableOffset(ctx context.Context) (uint64, error) {
 	return stable, nil
 }
 
-// compare compares what the nodes have at one global offset.
+// compare checks one global offset, given the readers of the nodes that have a record there. It sets c.found if the
+// records differ, or if a node is missing a record that neither retention nor compaction can have removed.
 func (c *comparison) compare(ctx context.Context, have []*logReader) error {
 	t := have[0].tail
-	c.overwrite(t)
+	c.clearSuspect(t)
 	if slices.ContainsFunc(have[1:], func(r *logReader) bool { return !sameRecord(t, r.tail) }) {
 		c.found = new(c.describe(have))
 		return nil
@@ -189,7 +196,8 @@ func (c *comparison) compare(ctx context.Context, have []*logReader) error {
 		c.found = new(c.describe(have))
 	case r.Value == nil: // a tombstone
 	case len(c.suspects) == maxSuspects:
-		return fmt.Errorf("some nodes have compacted more than %d keys that others have not: retry later, or compare a part with --to %d", maxSuspects, have[0].at)
+		return fmt.Errorf("some nodes have compacted more than %d keys that others have not: "+
+			"retry later, or compare a part with --to %d", maxSuspects, have[0].at)
 	default:
 		c.suspects[keyOf(t)] = c.describe(have)
 	}
@@ -202,7 +210,8 @@ func (s topicState) removed(partition uint32, offset uint64) bool {
 	return !exists || offset < first
 }
 
-// topic returns the state of a topic from c.topics, and fetches it if it is missing there. A deleted topic has no partitions.
+// topic returns the state of a topic from c.topics, and fetches it if it is missing there. A deleted topic has no
+// partitions.
 func (c *comparison) topic(ctx context.Context, name string) (topicState, error) {
 	if state, known := c.topics[name]; known || name == "" {
 		return state, nil
@@ -233,28 +242,32 @@ func fetchTopicState(ctx context.Context, c *client.Client, name string) (state 
 	for i, u := range usage {
 		state.first[topic.Partitions()[i].Number()] = u.First
 	}
-	state.compacted = slices.ContainsFunc(settings, func(s api.Setting) bool { return s.Name == "cleanup.policy" && strings.Contains(s.Value, "compact") })
+	state.compacted = slices.ContainsFunc(settings, func(s api.Setting) bool {
+		return s.Name == "cleanup.policy" && strings.Contains(s.Value, "compact")
+	})
 	return state, nil
 }
 
-// overwrite clears the suspect that the current record of t overwrites.
-func (c *comparison) overwrite(t *client.Tail) {
+// clearSuspect forgets a missing record that has the same key as the current record of t, because compaction then
+// explains why some nodes no longer have it.
+func (c *comparison) clearSuspect(t *client.Tail) {
 	if len(c.suspects) > 0 && t.Record().Key != nil {
 		delete(c.suspects, keyOf(t))
 	}
 }
 
-// findOverwrites reads the rest of the logs until no suspect is left. Otherwise the nodes differ at the first one.
+// findOverwrites searches the rest of the log for newer records with the keys in c.suspects, which some nodes are
+// missing. It sets c.found to the earliest suspect whose absence neither compaction nor retention explains.
 func (c *comparison) findOverwrites(ctx context.Context) error {
 	// A record that is appended during the first round may overwrite a suspect. The second round finds it.
-	from := c.chained
+	from := c.hashedFrom
 	for round := 0; round < 2 && len(c.suspects) > 0; round++ {
 		end, err := c.lastStableOffset(ctx)
 		if err != nil {
 			return err
 		}
 		err = c.merge(ctx, from, end, func(have []*logReader) (bool, error) {
-			c.overwrite(have[0].tail)
+			c.clearSuspect(have[0].tail)
 			return len(c.suspects) > 0, nil
 		})
 		if err != nil {
@@ -276,7 +289,7 @@ func (c *comparison) findOverwrites(ctx context.Context) error {
 	return nil
 }
 
-// sameRecord reports whether the current records of two tails are equal.
+// sameRecord reports whether the current records of two iterators are equal, including their partition and offset.
 func sameRecord(a, b *client.Tail) bool {
 	x, y := a.Record(), b.Record()
 	same := func(p, q []byte) bool { return bytes.Equal(p, q) && (p == nil) == (q == nil) }
@@ -293,7 +306,13 @@ func (c *comparison) describe(have []*logReader) difference {
 		if i := slices.IndexFunc(have, func(r *logReader) bool { return r.node == node }); i >= 0 {
 			p, record := have[i].tail.Partition(), have[i].tail.Record()
 			hash := sha256.Sum256(batch.Append(nil, []batch.Record{record}, 0))
-			r = nodeRecord{Node: node, Topic: p.Topic(), Partition: p.Index(), Offset: record.Offset, Hash: fmt.Sprintf("%x", hash[:8])}
+			r = nodeRecord{
+				Node:      node,
+				Topic:     p.Topic(),
+				Partition: p.Index(),
+				Offset:    record.Offset,
+				Hash:      fmt.Sprintf("%x", hash[:8]),
+			}
 		}
 		d.records = append(d.records, r)
 	}

@@ -1,4 +1,4 @@
-// Package groups has the commands of zue-client that manage groups and transactions.
+// Package groups implements the zue-client commands that manage consumer groups, share groups and transactions.
 package groups
 
 import (
@@ -7,7 +7,7 @@ import (
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
 )
 
-// app adds the commands of this package to a run of the program.
+// app wraps the shared state of zue-client, so that this package can define its commands as methods.
 type app struct{ *cli.App }
 
 // Commands returns the top-level commands of this package.

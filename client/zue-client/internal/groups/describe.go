@@ -35,7 +35,8 @@ func (a *app) describeGroup(ctx context.Context, c *client.Client, args []string
 		a.Warn("group %q uses a topic that the user may not describe: %s", g.Name, cli.HintPermissions)
 	}
 	if g.Truncated {
-		a.Warn("the description is incomplete: the server shows at most %d members, and %d each of offsets, assigned partitions and subscribed topics",
+		a.Warn("the description is incomplete: the server shows at most %d members, and %d each of offsets, "+
+			"assigned partitions and subscribed topics",
 			api.MaxGroupMembers, api.MaxGroupOffsets)
 	}
 	var d groupDescription
@@ -54,13 +55,14 @@ func (a *app) describeGroup(ctx context.Context, c *client.Client, args []string
 	return a.PrintList(d.text.String(), d.items)
 }
 
-// groupDescription is the output of describe, as text and as lines of JSON.
+// groupDescription collects the output of "group describe", both as text and as lines of JSON.
 type groupDescription struct {
 	text  cli.Table
 	items []any
 }
 
-// groupPartition is a partition in the output of describe. If the group has committed no offset, Committed and End are -1, and Lag is 0.
+// groupPartition is a partition in the output of describe. If the group has committed no offset, Committed and End are
+// -1, and Lag is 0.
 type groupPartition struct {
 	Topic     string `json:"topic"`
 	Partition int32  `json:"partition"`
@@ -81,13 +83,22 @@ func partitionsOf(g *api.Group) []groupPartition {
 	for _, m := range g.Members {
 		for _, assigned := range m.Assignment {
 			for _, index := range assigned.Partitions {
-				all[key{assigned.Topic, index}] = groupPartition{assigned.Topic, index, -1, -1, 0, m.ClientID, hostOf(&m)}
+				k := key{assigned.Topic, index}
+				all[k] = groupPartition{assigned.Topic, index, -1, -1, 0, m.ClientID, hostOf(&m)}
 			}
 		}
 	}
 	for _, o := range g.Offsets {
 		k := key{o.Topic, o.Partition}
-		all[k] = groupPartition{o.Topic, o.Partition, int64(o.Offset), int64(o.End), int64(o.Lag), all[k].Client, all[k].Host}
+		all[k] = groupPartition{
+			Topic:     o.Topic,
+			Partition: o.Partition,
+			Committed: int64(o.Offset),
+			End:       int64(o.End),
+			Lag:       int64(o.Lag),
+			Client:    all[k].Client,
+			Host:      all[k].Host,
+		}
 	}
 	return slices.SortedFunc(maps.Values(all), func(x, y groupPartition) int {
 		return cmp.Or(cmp.Compare(x.Topic, y.Topic), cmp.Compare(x.Partition, y.Partition))
@@ -98,7 +109,8 @@ func partitionsOf(g *api.Group) []groupPartition {
 func hostOf(m *api.GroupMember) string { return "/" + m.Host }
 
 func (d *groupDescription) addPartitions(g *api.Group) {
-	d.text.Add("%s has %s, and is in the state %s\n", cli.Printable(g.Name), units.Count(len(g.Members), "member"), g.State)
+	d.text.Add("%s has %s, and is in the state %s\n",
+		cli.Printable(g.Name), units.Count(len(g.Members), "member"), g.State)
 	d.text.Add("topic\tpartition\tcommitted\tend\tlag\tmember")
 	for _, p := range partitionsOf(g) {
 		d.items = append(d.items, p)
@@ -106,7 +118,8 @@ func (d *groupDescription) addPartitions(g *api.Group) {
 		if p.Committed >= 0 {
 			offsets = fmt.Sprintf("%d\t%d\t%d", p.Committed, p.End, p.Lag)
 		}
-		d.text.Add("%s\t%d\t%s\t%s", cli.Printable(p.Topic), p.Partition, offsets, cmp.Or(cli.Printable(p.Client+p.Host), "-"))
+		d.text.Add("%s\t%d\t%s\t%s",
+			cli.Printable(p.Topic), p.Partition, offsets, cmp.Or(cli.Printable(p.Client+p.Host), "-"))
 	}
 }
 
@@ -119,12 +132,19 @@ type describedMember struct {
 	Classic    bool `json:"classic,omitempty"` // it uses the classic protocol, as during a migration
 }
 
-// addConsumers shows for which members a rebalance waits.
+// addConsumers adds a table of the members of a KIP-848 group, with the number of partitions that each still has to
+// give up or receive. The table shows for which members a rebalance is waiting.
 func (d *groupDescription) addConsumers(g *api.Group) {
-	d.text.Add("\nconsumer protocol, assignor %s\nmember\tpartitions\tto give up\tto get\tsubscription", cli.Printable(g.Protocol))
+	d.text.Add("\nconsumer protocol, assignor %s\nmember\tpartitions\tto give up\tto get\tsubscription",
+		cli.Printable(g.Protocol))
 	var members []describedMember
 	for _, member := range g.Members {
-		m := describedMember{Client: member.ClientID, Host: hostOf(&member), Subscription: member.Subscription, Classic: member.Type == api.ClassicGroup}
+		m := describedMember{
+			Client:       member.ClientID,
+			Host:         hostOf(&member),
+			Subscription: member.Subscription,
+			Classic:      member.Type == api.ClassicGroup,
+		}
 		for _, assigned := range member.Assignment {
 			m.Partitions += len(assigned.Partitions)
 		}
@@ -149,9 +169,10 @@ func formatSubscription(s *api.Subscription) string {
 	return cmp.Or(cli.Printable(strings.Join(parts, ", ")), "-")
 }
 
-// addQueues describes a share group.
+// addQueues adds the tables for a share group: the state of its work queue in each partition, and its members.
 func (d *groupDescription) addQueues(g *api.Group) {
-	d.text.Add("%s is a share group, has %s, and is in the state %s\n", cli.Printable(g.Name), units.Count(len(g.Members), "member"), g.State)
+	d.text.Add("%s is a share group, has %s, and is in the state %s\n",
+		cli.Printable(g.Name), units.Count(len(g.Members), "member"), g.State)
 	d.text.Add("topic\tpartition\toffset\tlag\tlocked\tdelayed\tdropped\tunwritten dead letters\toldest record")
 	for _, o := range g.Offsets {
 		q, age := o.Queue, "-"
@@ -159,7 +180,8 @@ func (d *groupDescription) addQueues(g *api.Group) {
 			age = units.Duration(time.Duration(*q.Age) * time.Second)
 		}
 		d.items = append(d.items, o)
-		d.text.Add("%s\t%d\t%d\t%d\t%d\t%d\t%d\t%d\t%s", cli.Printable(o.Topic), o.Partition, o.Offset, o.Lag, q.Locked, q.Delayed, q.Dropped, q.Dead, age)
+		d.text.Add("%s\t%d\t%d\t%d\t%d\t%d\t%d\t%d\t%s",
+			cli.Printable(o.Topic), o.Partition, o.Offset, o.Lag, q.Locked, q.Delayed, q.Dropped, q.Dead, age)
 	}
 	if len(g.Members) == 0 {
 		return
@@ -167,7 +189,11 @@ func (d *groupDescription) addQueues(g *api.Group) {
 	d.text.Add("\nmember\tsubscription")
 	var members []any
 	for _, m := range g.Members {
-		members = append(members, map[string]any{"client": m.ClientID, "host": hostOf(&m), "topics": m.Subscription.Topics})
+		members = append(members, map[string]any{
+			"client": m.ClientID,
+			"host":   hostOf(&m),
+			"topics": m.Subscription.Topics,
+		})
 		d.text.Add("%s\t%s", cli.Printable(m.ClientID+hostOf(&m)), formatSubscription(m.Subscription))
 	}
 	d.items = append(d.items, map[string]any{"members": members})

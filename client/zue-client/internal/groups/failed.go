@@ -13,7 +13,7 @@ import (
 	"github.com/zue-log/zue/net/api"
 )
 
-// jobRange has consecutive failed jobs. It is a line of the output.
+// jobRange is one row of "group failed": consecutive records on which a share group has given up for the same reason.
 type jobRange struct {
 	Group     string `json:"group"`
 	Topic     string `json:"topic"`
@@ -23,7 +23,8 @@ type jobRange struct {
 	State     string `json:"state"`
 }
 
-// addJobTopicFlag adds --topic. An empty value is refused, because an unset variable in a script must not select all topics.
+// addJobTopicFlag adds --topic. An empty value is refused, because an unset variable in a script must not select all
+// topics.
 func (a *app) addJobTopicFlag(cmd *cobra.Command, topic *string) {
 	cmd.Flags().StringVar(topic, "topic", "", "only the jobs of this `topic`")
 	cli.CompleteFlag(cmd, "topic", a.TopicNames())
@@ -40,12 +41,12 @@ func (a *app) failedJobsCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "failed [<group>...]",
 		Short: "List the offsets of the dropped and dead-lettered jobs of share groups",
-		Long: `failed lists the jobs that the named share groups, or all of them, have given up. Each has one of these states:
+		Long: `failed lists the jobs on which the named share groups, or all share groups, have given up. The states are:
 
-  dead-lettered  it was rejected or has reached the limit of deliveries, and has a dead letter
-  rejected       it was dropped because a worker has rejected it
-  exhausted      it was dropped because it has reached the limit of deliveries
-  expired        it was dropped because its record was removed, for example by retention
+  dead-lettered  rejected or at the delivery limit, and reported in the dead-letter topic
+  rejected       dropped because a worker rejected it
+  exhausted      dropped because it reached the delivery limit
+  expired        dropped because its record was removed, for example by retention
 
 A job stays in the list until "group redrive" delivers it again, or "group forget" removes it.`,
 		Example: `  zue-client group failed
@@ -94,18 +95,21 @@ func (a *app) listFailedJobs(ctx context.Context, c *client.Client, groups []str
 	return a.PrintList(jobTable(ranges), items)
 }
 
-// warnOfUnlisted warns of the failed jobs that a response only counts.
+// warnOfUnlisted warns about failed jobs whose offsets are not in the response, either because their dead letters have
+// not been written yet or because the group had no memory for them.
 func (a *app) warnOfUnlisted(group string, response *api.FailedJobs) {
 	if response.Unwritten > 0 {
-		a.Warn("group %q has not written %s yet, and cannot list or redrive these jobs until then: check that its dead-letter topic exists",
+		a.Warn("group %q has not written %s yet, and cannot list or redrive these jobs until then: "+
+			"check that its dead-letter topic exists",
 			group, units.Count(response.Unwritten, "dead letter"))
 	}
 	if unlisted := response.Unlisted; unlisted > 0 {
-		a.Warn("group %q had no memory for the offsets of %s, so it can neither list nor redrive them", group, units.Count(unlisted, "older failed job"))
+		a.Warn("group %q had no memory for the offsets of %s, so it can neither list nor redrive them",
+			group, units.Count(unlisted, "older failed job"))
 	}
 }
 
-// jobRanges returns the ranges of a list, and warns if the server has left some out.
+// jobRanges converts a share group's list of failed jobs to output rows, and warns if the server has truncated it.
 func (a *app) jobRanges(group string, list api.JobList) []jobRange {
 	ranges := []jobRange{}
 	missing := list.Count
@@ -129,7 +133,8 @@ func jobTable(ranges []jobRange) string {
 		if r.Last > r.First {
 			offsets = fmt.Sprintf("%d-%d", r.First, r.Last)
 		}
-		t.Add("%s\t%s\t%d\t%s\t%s", cli.Printable(r.Group), cli.Printable(r.Topic), r.Partition, offsets, cli.Printable(r.State))
+		t.Add("%s\t%s\t%d\t%s\t%s",
+			cli.Printable(r.Group), cli.Printable(r.Topic), r.Partition, offsets, cli.Printable(r.State))
 	}
 	return t.String()
 }
@@ -139,12 +144,12 @@ func (a *app) redriveCommand() *cobra.Command {
 	cmd := a.admin(&cobra.Command{
 		Use:   "redrive <group>",
 		Short: "Deliver the dead-lettered and dropped jobs of a share group again",
-		Long: `redrive makes the original records of the jobs that "group failed" lists pending again, for this group only. Their
-delivery counts begin again. Workers can keep running. Each failure is redriven once, so it is safe to repeat a redrive
-that was interrupted.
+		Long: `redrive retries the jobs that "group failed" lists. It delivers their original records again, to this group
+only, and resets their delivery counts. Workers can keep running. Each failure is redriven only once, so it is safe to
+repeat a redrive that was interrupted.
 
-redrive lists the jobs whose records have expired or were compacted away, and leaves them failed. It neither reads nor
-changes the dead-letter topic, so all dead letters stay. The group has no jobs of topics that were deleted.`,
+Jobs whose records have expired or were compacted away cannot be retried: redrive lists them and leaves them failed.
+Jobs of deleted topics are not listed. redrive neither reads nor changes the dead-letter topic.`,
 		Example: `  zue-client group redrive resize
   zue-client group redrive resize --topic images`,
 		Args: cli.WantArgs("group"), ValidArgsFunction: cli.Positions(a.GroupNames()),
@@ -161,10 +166,12 @@ func (a *app) redrive(ctx context.Context, c *client.Client, group, topic string
 		return err
 	}
 	a.warnOfUnlisted(group, &response)
-	text := fmt.Sprintf("group %s will deliver %s again\n", cli.Printable(group), units.Count(response.Jobs.Count, "job"))
+	text := fmt.Sprintf("group %s will deliver %s again\n",
+		cli.Printable(group), units.Count(response.Jobs.Count, "job"))
 	removed := a.jobRanges(group, response.Removed)
 	if len(removed) > 0 {
-		text += "\nThe records of these jobs have expired or were removed. Their dead letters, if any, are kept:\n" + jobTable(removed)
+		text += "\nThe records of these jobs have expired or were removed. Their dead letters, if any, are kept:\n" +
+			jobTable(removed)
 	}
 	err = a.Print(text, map[string]any{"group": group, "redriven": response.Jobs.Count, "removed": removed})
 	if err == nil && response.Unlisted > 0 {
@@ -179,8 +186,8 @@ func (a *app) forgetJobsCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "forget <group>",
 		Short: "Accept the loss of the jobs that a share group has dropped",
-		Long: `forget removes the dropped jobs from the list of "group failed". They can then no longer be redriven, and doctor and
-the alert stop reporting them. It changes no topic.`,
+		Long: `forget removes the dropped jobs from the list that "group failed" shows. They can then no longer be
+redriven, and "zue-client doctor" and the alert for dropped jobs stop reporting them. No topic is changed.`,
 		Example: `  zue-client group forget resize
   zue-client group forget resize --dead-lettered`,
 		Args: cli.WantArgs("group"), ValidArgsFunction: cli.Positions(a.GroupNames()),
@@ -195,7 +202,8 @@ the alert stop reporting them. It changes no topic.`,
 				if err != nil {
 					return err
 				}
-				text := fmt.Sprintf("group %s has forgotten %s\n", cli.Printable(group), units.Count(response.Jobs.Count, "job"))
+				text := fmt.Sprintf("group %s has forgotten %s\n",
+					cli.Printable(group), units.Count(response.Jobs.Count, "job"))
 				return a.Print(text, map[string]any{"group": group, "forgotten": response.Jobs.Count})
 			})
 		}),

@@ -17,58 +17,76 @@ func (a *app) groupCommand() *cobra.Command {
 	cmd := cli.Parent(&cobra.Command{
 		Use:   "group",
 		Short: "Show and change consumer groups and share groups",
-		Long: `group shows how far groups have come, and changes that. The members of a group of the type classic or consumer are Kafka
-clients or "consume --group". They share the partitions of their topics. The lag is the number of records that a group
-has not committed yet.
+		Long: `group shows and changes the offsets and settings of consumer groups and share groups.
 
-A group of the type share is a work queue for Kafka clients, "work", or the HTTP API. Its lag is the number of records
-that are not done. Only the Kafka clients count as members.`,
+A group of type "classic" or "consumer" is a consumer group. Its members, which are Kafka clients or "consume --group",
+divide the partitions among themselves. Its lag is the number of records after its committed offsets.
+
+A group of type "share" is a work queue for Kafka clients, "zue-client work" or the HTTP API. Its lag is the number of
+unfinished records. Only Kafka clients are shown as its members.`,
 		Example: `  zue-client group list
   zue-client group describe billing`,
 	})
 	list := &cobra.Command{
-		Use: "list", Aliases: []string{"ls"}, Short: "List all groups with their lag", Example: "  zue-client group list", Args: cli.WantArgs(),
+		Use:     "list",
+		Aliases: []string{"ls"},
+		Short:   "List all groups with their lag",
+		Example: "  zue-client group list",
+		Args:    cli.WantArgs(),
 		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, _ []string) error {
-			return a.withLeader(cmd.Context(), s, func(_ context.Context, c *client.Client) error { return a.listGroups(cmd.Context(), c) })
+			return a.withLeader(cmd.Context(), s, func(_ context.Context, c *client.Client) error {
+				return a.listGroups(cmd.Context(), c)
+			})
 		}),
 	}
 	describe := a.admin(&cobra.Command{
-		Use: "describe <group>", Short: "Show the offsets, the lag, the members and the settings of a group", Example: "  zue-client group describe billing",
-		Args: cli.WantArgs("group"), ValidArgsFunction: cli.Positions(a.GroupNames()),
+		Use:     "describe <group>",
+		Short:   "Show the offsets, lag, members and settings of a group",
+		Example: "  zue-client group describe billing",
+		Args:    cli.WantArgs("group"), ValidArgsFunction: cli.Positions(a.GroupNames()),
 	}, a.describeGroup)
 	cmd.AddCommand(list, describe, a.alterGroupCommand(), a.resetGroupCommand(), a.deleteGroupCommand())
 	cmd.AddCommand(a.failedJobsCommand(), a.redriveCommand(), a.forgetJobsCommand())
 	return cmd
 }
 
-// admin completes a command that calls operations on the leader.
-func (a *app) admin(cmd *cobra.Command, do func(ctx context.Context, c *client.Client, args []string) error) *cobra.Command {
+// admin sets cmd.RunE to connect to the cluster and call do, which sends group requests to the leader. It returns cmd.
+func (a *app) admin(
+	cmd *cobra.Command, do func(ctx context.Context, c *client.Client, args []string) error,
+) *cobra.Command {
 	cmd.RunE = a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
-		return a.withLeader(cmd.Context(), s, func(ctx context.Context, c *client.Client) error { return do(ctx, c, args) })
+		return a.withLeader(cmd.Context(), s, func(ctx context.Context, c *client.Client) error {
+			return do(ctx, c, args)
+		})
 	})
 	return cmd
 }
 
-// withLeader is like WithClient, for operations whose refusals explain themselves.
-func (a *app) withLeader(ctx context.Context, s cli.Server, do func(ctx context.Context, c *client.Client) error) error {
+// withLeader connects to s and calls do, which sends group or transaction requests to the leader. Self-explanatory
+// error responses are reduced to the server's message.
+func (a *app) withLeader(
+	ctx context.Context, s cli.Server, do func(ctx context.Context, c *client.Client) error,
+) error {
 	return plainRefusal(a.WithClient(ctx, s, client.Options{}, do))
 }
 
-// plainRefusal reduces a final refusal to the server's message. The name of the operation would only repeat the command, and the hints
-// for these codes are about topics and nodes.
+// plainRefusal reduces a self-explanatory error response, such as "unknown group", to the server's message. The name of
+// the operation would only repeat the command, and the usual hints for these codes are about topics and nodes.
 func plainRefusal(err error) error {
 	refusal, refused := errors.AsType[*wire.Error](err)
 	if !refused || errors.Is(err, client.ErrMaybeApplied) {
 		return err
 	}
 	switch refusal.Code {
-	case wire.CodeUnknownGroup, wire.CodeGroupNotEmpty, wire.CodeChangeRefused, wire.CodeInvalidOffset, wire.CodeInvalidTopic, wire.CodeInvalidMessage:
+	case wire.CodeUnknownGroup, wire.CodeGroupNotEmpty, wire.CodeChangeRefused, wire.CodeInvalidOffset,
+		wire.CodeInvalidTopic, wire.CodeInvalidMessage:
 		return errors.New(refusal.Message)
 	}
 	return err
 }
 
-// groupSummary is a group in the output of list. Lag is nil if the group has offsets in topics that the user may not describe.
+// groupSummary is a group in the output of list. Lag is nil if the group has offsets in topics that the user may not
+// describe.
 type groupSummary struct {
 	Group   string  `json:"group"`
 	Type    string  `json:"type"`
@@ -115,7 +133,9 @@ func (a *app) deleteGroupCommand() *cobra.Command {
 	var topic string
 	var yes bool
 	cmd := &cobra.Command{
-		Use: "delete <group>", Aliases: []string{"rm"}, Short: "Delete a group without members, or its offsets in a topic",
+		Use:     "delete <group>",
+		Aliases: []string{"rm"},
+		Short:   "Delete a group that has no members, or its offsets for one topic",
 		Example: `  zue-client group delete billing
   zue-client group delete billing --topic orders`,
 		Args: cli.WantArgs("group"), ValidArgsFunction: cli.Positions(a.GroupNames()),

@@ -31,16 +31,17 @@ type resetOptions struct {
 func (a *app) resetGroupCommand() *cobra.Command {
 	var o resetOptions
 	cmd := a.admin(&cobra.Command{
-		Use:     "reset <group> [<topic>...] {--to <place> | --shift <number> | --to-group <group> | --to-file <file>}",
+		Use:     "reset <group> [<topic>...] {--to <position> | --shift <number> | --to-group <group> | --to-file <file>}",
 		Aliases: []string{"seek"},
-		Short:   "Let a group without members continue at another place",
-		Long: `reset changes the offsets that <group> has committed, and prints the old and the new ones. The group must have no members.
-Without <topic>, reset changes the topics in which the group has offsets, or those of the other group or the file.
+		Short:   "Reset the committed offsets of a group that has no members",
+		Long: `reset changes the committed offsets of <group>, and prints the old and the new values. The group must have
+no members. Without <topic>, reset applies to all topics for which the group has offsets or, with --to-group or
+--to-file, to all topics of that group or file.
 
-It refuses an offset that a partition does not have. --shift and --to-group stop at the first offset and at the end.
+An offset that is out of range is an error, except with --shift and --to-group, which use the nearest valid offset.
 
-The offset of a share group is its first one that is not done. After a reset, the group delivers all records from the new
-offset on, also those that were done. It must have no locked records.`,
+The offset of a share group is that of its first unfinished record. After a reset, the group delivers all records from
+the new offset, including those that were already finished. The group must have no locked records.`,
 		Example: `  zue-client group reset billing orders --to earliest
   zue-client group reset billing --to 2h --dry-run
   zue-client group reset billing orders --partition 2 --to 500
@@ -48,12 +49,12 @@ offset on, also those that were done. It must have no locked records.`,
   zue-client group reset billing-v2 --to-group billing --create`,
 		Args: cli.AtLeast("group"),
 		PreRunE: func(cmd *cobra.Command, _ []string) (err error) {
-			if err = o.complete(cmd); err == nil && o.toFile != "" {
+			if err = o.parseFlags(cmd); err == nil && o.toFile != "" {
 				o.Offsets, err = a.readOffsets(cmd.Context(), o.toFile) // before --timeout begins
 			}
 			return err
 		},
-		ValidArgsFunction: func(cmd *cobra.Command, args []string, prefix string) ([]cobra.Completion, cobra.ShellCompDirective) {
+		ValidArgsFunction: func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
 			if len(args) == 0 {
 				return a.GroupNames().Complete(cmd, nil, prefix)
 			}
@@ -64,13 +65,16 @@ offset on, also those that were done. It must have no locked records.`,
 		return a.resetGroup(ctx, c, o.Reset)
 	})
 	flags := cmd.Flags()
-	flags.StringVar(&o.To, "to", "", "`place`: earliest, latest, an offset, a time such as 2026-01-05T10:00:00Z, or 2h for two hours ago")
+	flags.StringVar(&o.To, "to", "",
+		"new `position`: earliest, latest, an offset, a time such as 2026-01-05T10:00:00Z, or 2h for two hours ago")
 	flags.Int64Var(&o.shift, "shift", 0, "move each committed offset by this `number`; a negative one goes back")
 	flags.StringVar(&o.ToGroup, "to-group", "", "take the offsets of this `group`")
-	flags.StringVar(&o.toFile, "to-file", "", "take the offsets from this `file`, whose lines are: topic partition offset; - is standard input")
-	flags.Int32SliceVarP(&o.Partitions, "partition", "p", nil, "change only the partitions with these `numbers`, such as 2 or 0,3")
+	flags.StringVar(&o.toFile, "to-file", "",
+		"take the offsets from this `file`, whose lines are: topic partition offset; - is standard input")
+	flags.Int32SliceVarP(&o.Partitions, "partition", "p", nil,
+		"change only the partitions with these `numbers`, such as 2 or 0,3")
 	flags.Lookup("partition").DefValue = "" // not shown in the help
-	flags.BoolVar(&o.DryRun, "dry-run", false, "only print the offsets")
+	flags.BoolVar(&o.DryRun, "dry-run", false, "print the new offsets without committing them")
 	flags.BoolVar(&o.Create, "create", false, "create the group if it does not exist")
 	flags.BoolVar(&o.Share, "share", false, "with --create, create a share group")
 	cli.CompleteFlag(cmd, "to", cli.Words("earliest", "latest"))
@@ -78,9 +82,11 @@ offset on, also those that were done. It must have no locked records.`,
 	return cmd
 }
 
-// complete checks the flags, and turns them into the argument of the operation.
-func (o *resetOptions) complete(cmd *cobra.Command) error {
-	ways := slices.DeleteFunc([]string{"to", "shift", "to-group", "to-file"}, func(flag string) bool { return !cmd.Flags().Changed(flag) })
+// parseFlags validates the flags of "group reset", and fills in the embedded request from them.
+func (o *resetOptions) parseFlags(cmd *cobra.Command) error {
+	ways := slices.DeleteFunc([]string{"to", "shift", "to-group", "to-file"}, func(flag string) bool {
+		return !cmd.Flags().Changed(flag)
+	})
 	if len(ways) != 1 || cmd.Flags().Lookup(ways[0]).Value.String() == "" {
 		return program.Usagef("needs exactly one of --to, --shift, --to-group and --to-file")
 	}
@@ -96,7 +102,8 @@ func (o *resetOptions) complete(cmd *cobra.Command) error {
 	}
 	at, err := units.ParseTime(o.To) // here, because the server does not know the user's time zone
 	if err != nil {
-		return program.Usagef("--to %q: must be earliest, latest, an offset, a time such as 2026-01-05T10:00:00Z, or a duration before now such as 2h", o.To)
+		return program.Usagef("--to %q: must be earliest, latest, an offset, a time such as 2026-01-05T10:00:00Z, "+
+			"or a duration before now such as 2h", o.To)
 	}
 	o.To = at.UTC().Format(time.RFC3339Nano)
 	return nil
@@ -145,7 +152,8 @@ func (a *app) resetGroup(ctx context.Context, c *client.Client, r api.Reset) err
 	return a.PrintList(t.String(), items)
 }
 
-// readOffsets reads the file of --to-file. Fields are separated by spaces, as for rpk, or by commas, as for kafka-consumer-groups.
+// readOffsets reads the file of --to-file. Fields are separated by spaces, as for rpk, or by commas, as for
+// kafka-consumer-groups.
 func (a *app) readOffsets(ctx context.Context, path string) (offsets []api.NewOffset, err error) {
 	var content []byte
 	if path == "-" {
@@ -161,7 +169,8 @@ func (a *app) readOffsets(ctx context.Context, path string) (offsets []api.NewOf
 		if len(fields) == 0 {
 			continue
 		}
-		invalid := fmt.Errorf("--to-file: line %d: must be a topic, a partition and an offset, such as: orders 0 500", i+1)
+		invalid := fmt.Errorf("--to-file: line %d: must be a topic, a partition and an offset, such as: orders 0 500",
+			i+1)
 		if len(fields) != 3 {
 			return nil, invalid
 		}

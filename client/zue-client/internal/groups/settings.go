@@ -19,8 +19,10 @@ func (a *app) alterGroupCommand() *cobra.Command {
 	return a.admin(&cobra.Command{
 		Use:   "alter <group> <setting>=<value>...",
 		Short: "Change the settings of a group",
-		Long: `alter changes settings of <group>. Other settings stay as they are. An empty value means the default. The group need
-not exist, and its settings stay when it is deleted. These settings apply to members with the consumer protocol:
+		Long: `alter changes the given settings of <group>, and leaves the others unchanged. An empty value restores the
+default. The group does not have to exist yet, and its settings are kept when it is deleted.
+
+These settings apply to members that use the consumer protocol (KIP-848):
 
   consumer.heartbeat.interval.ms  the time between two heartbeats of a member (default 5s)
   consumer.session.timeout.ms     a member is removed after this time without a heartbeat (default 45s)
@@ -30,11 +32,11 @@ These settings apply to share groups:
   share.auto.offset.reset                    where the group begins: latest (default), earliest, or by_duration:PT2H
   share.record.lock.duration.ms              a record is delivered again after this time (default 30s)
   share.renew.acknowledge.enable             whether workers can renew their locks (default true)
-  share.delivery.count.limit                 the most deliveries of a record (default 5)
+  share.delivery.count.limit                 the maximum number of delivery attempts for a record (default 5)
   share.retry.backoff.ms                     the delay after a first failure, doubled by each further one (default 1s;
                                              Kafka's clients have no delay unless the group sets one)
   share.retry.backoff.max.ms                 the delay stops growing at this value (default 5m)
-  share.partition.max.record.locks           the most records of a partition that wait for an outcome (default 2000)
+  share.partition.max.record.locks           the maximum number of in-flight records per partition (default 2000)
   share.isolation.level                      read_uncommitted (default) or read_committed
   share.heartbeat.interval.ms                the time between two heartbeats of a member (default 5s)
   share.session.timeout.ms                   a member is removed after this time without a heartbeat (default 45s)
@@ -73,5 +75,8 @@ func (a *app) alterGroup(ctx context.Context, c *client.Client, group string, se
 			a.Warn("topic %q does not exist: dead letters wait until you create it", topic)
 		}
 	}
-	return a.Print("changed group "+cli.Printable(group)+": "+cli.FormatSettings(settings)+"\n", map[string]any{"group": group, "settings": settings})
+	return a.Print("changed group "+cli.Printable(group)+": "+cli.FormatSettings(settings)+"\n", map[string]any{
+		"group":    group,
+		"settings": settings,
+	})
 }

@@ -19,14 +19,17 @@ func (a *app) transactionCommand() *cobra.Command {
 	cmd := cli.Parent(&cobra.Command{
 		Use:   "transaction",
 		Short: "Show and abort open transactions of Kafka clients",
-		Long: `transaction shows and aborts the open transactions of Kafka clients. In each of its partitions, an open
-transaction holds back the readers of committed records, until it ends or reaches its timeout.`,
+		Long: `transaction lists and aborts the open transactions of Kafka clients. Until an open transaction ends or
+times out, it blocks read_committed consumers in every partition to which it has written.`,
 		Example: `  zue-client transaction list
   zue-client transaction abort billing-1`,
 	})
 	list := &cobra.Command{
-		Use: "list", Aliases: []string{"ls"}, Short: "List the open transactions that the user may describe, the oldest first",
-		Example: "  zue-client transaction list", Args: cli.WantArgs(),
+		Use:     "list",
+		Aliases: []string{"ls"},
+		Short:   "List the open transactions that you are allowed to see, oldest first",
+		Example: "  zue-client transaction list",
+		Args:    cli.WantArgs(),
 		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, _ []string) error {
 			if err := a.withLeader(cmd.Context(), s, a.listTransactions); err != nil {
 				return err
@@ -51,7 +54,8 @@ An application that would commit the transaction after its restart, as Flink doe
 				if err := c.AbortTransaction(ctx, args[0]); err != nil {
 					return err
 				}
-				return a.Print(fmt.Sprintf("aborted the transaction of %s\n", cli.Printable(args[0])), map[string]any{"id": args[0]})
+				text := fmt.Sprintf("aborted the transaction of %s\n", cli.Printable(args[0]))
+				return a.Print(text, map[string]any{"id": args[0]})
 			})
 		}),
 	}
@@ -60,7 +64,8 @@ An application that would commit the transaction after its restart, as Flink doe
 	return cmd
 }
 
-// warnOfHiddenTransaction keeps a user without permissions from concluding that no transaction is open.
+// warnOfHiddenTransaction warns if the user is not allowed to see the oldest open transaction, so that they do not
+// conclude from an empty list that no transaction is open.
 func (a *app) warnOfHiddenTransaction(ctx context.Context, s cli.Server) {
 	leader, err := a.DialLeader(ctx, s, client.Options{})
 	if err != nil {
@@ -98,7 +103,9 @@ func (a *app) listTransactions(ctx context.Context, c *client.Client) error {
 		items = append(items, open)
 		age := time.Duration(open.AgeMillis) * time.Millisecond
 		timeout := time.Duration(open.TimeoutMillis) * time.Millisecond
-		t.Add("%s\t%s\t%s\t%s", cli.Printable(open.ID), units.Duration(age.Round(time.Second)), units.Duration(timeout), cli.Printable(strings.Join(names, " ")))
+		t.Add("%s\t%s\t%s\t%s",
+			cli.Printable(open.ID), units.Duration(age.Round(time.Second)), units.Duration(timeout),
+			cli.Printable(strings.Join(names, " ")))
 	}
 	return a.PrintList(t.String(), items)
 }

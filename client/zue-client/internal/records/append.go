@@ -18,10 +18,10 @@ func (a *app) appendCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "append <host> <port> <key> <value>",
 		Short: "Append one record to the server at an address",
-		Long: `append appends a record and prints its offset. If <key> is -, the record has no key. If the topic has several
-partitions, the key decides in which one the record is stored, and append prints which one it is.
+		Long: `append appends one record and prints its offset. If <key> is -, the record has no key. If the topic has
+several partitions, the key determines the partition, and append prints that too.
 
-"zue-client produce" appends many records, files, headers and tombstones.`,
+To append many records, files, headers or tombstones, use "zue-client produce".`,
 		Example: `  zue-client append 127.0.0.1 9001 user-17 "logged in"
   zue-client append 127.0.0.1 9001 --topic orders customer-5 "a book"`,
 		Args: cli.WantArgs("host", "port", "key", "value"),

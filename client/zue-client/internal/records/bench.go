@@ -21,14 +21,14 @@ import (
 
 // bench holds the settings of a benchmark.
 type bench struct {
-	Workload string  `json:"workload"`
-	Size     int     `json:"size_bytes"`
-	Clients  int     `json:"clients"`
-	Pipeline int     `json:"pipeline"`
-	Rate     float64 `json:"rate_per_second"`  // 0: closed loop
-	Topics   int     `json:"topics,omitempty"` // number of topics to create and use; 0: those of the selection
-	of       *cli.Selection
-	Duration time.Duration `json:"-"`
+	Workload  string  `json:"workload"`
+	Size      int     `json:"size_bytes"`
+	Clients   int     `json:"clients"`
+	Pipeline  int     `json:"pipeline"`
+	Rate      float64 `json:"rate_per_second"`  // 0: closed loop
+	Topics    int     `json:"topics,omitempty"` // number of topics to create and use; 0: those of the selection
+	selection *cli.Selection
+	Duration  time.Duration `json:"-"`
 }
 
 func (a *app) benchCommand() *cobra.Command {
@@ -36,10 +36,10 @@ func (a *app) benchCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "bench",
 		Short: "Measure throughput and latency",
-		Long: `bench measures throughput and latency. It appends to the log, so use a test server.
+		Long: `bench measures throughput and latency. It appends real records, so run it against a test server.
 
-With --topics, it first creates that many topics, bench-0, bench-1 and so on, and appends each record to a
-random one. With other types of work, each client uses one partition.`,
+With --topics, bench first creates that many topics, named bench-0, bench-1 and so on. The append workload sends each
+record to a random one of them. In the produce and read workloads, each client stays with one partition.`,
 		Example: `  zue-client bench
   zue-client bench --topics 1000
   zue-client bench --workload produce --clients 1 --size 1024`,
@@ -51,15 +51,16 @@ random one. With other types of work, each client uses one partition.`,
 			return a.bench(cmd.Context(), s, b)
 		}),
 	}
-	b.of = cli.AddSelection(cmd, "all")
+	b.selection = cli.AddSelection(cmd, "all")
 	flags := cmd.Flags()
 	flags.IntVar(&b.Topics, "topics", 0, "`number` of topics to create and use (default none: use --topic)")
-	flags.StringVar(&b.Workload, "workload", "append", "`type` of requests: append (single records), produce (batches), read")
-	flags.Var(cli.SizeFlag(&b.Size), "size", "size of the value of a record")
+	flags.StringVar(&b.Workload, "workload", "append",
+		"`type` of requests: append (single records), produce (batches) or read")
+	flags.Var(cli.SizeFlag(&b.Size), "size", "size of each record's value")
 	flags.IntVar(&b.Clients, "clients", 64, "`number` of connections")
 	flags.IntVar(&b.Pipeline, "pipeline", 1, "`number` of requests in flight on each connection")
 	flags.Float64Var(&b.Rate, "rate", 0, "`records` per second to append or read (default as many as possible)")
-	flags.Var(cli.DurationFlag(&b.Duration), "duration", "length of the benchmark")
+	flags.Var(cli.DurationFlag(&b.Duration), "duration", "how long to run the benchmark")
 	cli.CompleteFlag(cmd, "topic", a.TopicNames())
 	return cmd
 }
@@ -71,12 +72,13 @@ func (b *bench) validate() error {
 			errs = append(errs, fmt.Errorf("--%s %v: must be %s", flag, value, must))
 		}
 	}
-	check(b.Workload == "append" || b.Workload == "produce" || b.Workload == "read", "workload", b.Workload, "append, produce or read")
+	knownWorkload := b.Workload == "append" || b.Workload == "produce" || b.Workload == "read"
+	check(knownWorkload, "workload", b.Workload, "append, produce or read")
 	check(b.Size >= 0 && b.Size <= maxBatchBytes, "size", b.Size, fmt.Sprintf("between 0 and %d", maxBatchBytes))
 	check(b.Clients >= 1, "clients", b.Clients, "at least 1")
 	check(b.Pipeline >= 1, "pipeline", b.Pipeline, "at least 1")
 	check(b.Topics >= 0, "topics", b.Topics, "0 or more")
-	if b.Topics > 0 && b.of.Given() {
+	if b.Topics > 0 && b.selection.Given() {
 		errs = append(errs, errors.New("--topics replaces --topic and --partition: omit them"))
 	}
 	check(b.Rate >= 0, "rate", b.Rate, "0 or more")
@@ -84,7 +86,7 @@ func (b *bench) validate() error {
 	return errors.Join(errs...)
 }
 
-// meter collects the latencies of one worker.
+// meter collects the latencies and failures of one benchmark worker.
 type meter struct {
 	times  *hdrhistogram.Histogram // in ns
 	failed uint64
@@ -102,10 +104,11 @@ func (m *meter) add(began time.Time, err error) {
 		}
 		return
 	}
-	_ = m.times.RecordValue(int64(min(max(time.Since(began), 1000), 10*time.Minute))) // never fails: the value is in range
+	latency := min(max(time.Since(began), 1000), 10*time.Minute)
+	_ = m.times.RecordValue(int64(latency)) // never fails: the value is in range
 }
 
-// pacer tells a worker when to start each operation.
+// pacer tells a benchmark worker when to start each operation: at a fixed rate, or as fast as possible.
 type pacer struct {
 	next  time.Time
 	step  time.Duration // between two starts; 0: start when the operation before has ended
@@ -167,7 +170,14 @@ func (a *app) bench(ctx context.Context, s cli.Server, b bench) error {
 			p.step = time.Duration(float64(time.Second) * float64(workers) / b.Rate)
 			p.next = began.Add(p.step * time.Duration(i) / time.Duration(workers))
 		}
-		w := worker{client: clients[i%b.Clients], partitions: partitions, ends: ends, number: i, pacer: p, meter: meters[i]}
+		w := worker{
+			client:     clients[i%b.Clients],
+			partitions: partitions,
+			ends:       ends,
+			number:     i,
+			pacer:      p,
+			meter:      meters[i],
+		}
 		wg.Go(func() { w.work(ctx, a, b) })
 	}
 	wg.Wait()
@@ -189,10 +199,10 @@ func (a *app) bench(ctx context.Context, s cli.Server, b bench) error {
 	return ctx.Err()
 }
 
-// benchPartitions returns the partitions to use. It creates the topics of --topics.
+// benchPartitions returns the partitions that the benchmark uses. With --topics, it first creates the missing topics.
 func (a *app) benchPartitions(ctx context.Context, c *client.Client, b bench) ([]*client.Partition, error) {
 	if b.Topics == 0 {
-		_, partitions, err := b.of.Partitions(a.Limit(ctx), c)
+		_, partitions, err := b.selection.Partitions(a.Limit(ctx), c)
 		return partitions, err
 	}
 	names := make([]string, b.Topics)
@@ -201,7 +211,7 @@ func (a *app) benchPartitions(ctx context.Context, c *client.Client, b bench) ([
 		names[i] = fmt.Sprintf("bench-%d", i)
 		wanted[names[i]] = true
 	}
-	for step := range slices.Chunk(names, cli.TopicStep) {
+	for step := range slices.Chunk(names, cli.TopicsPerRequest) {
 		err := c.CreateTopics(a.Limit(ctx), 1, step...)
 		refused, _ := errors.AsType[client.TopicErrors](err)
 		for _, r := range refused {
@@ -230,7 +240,7 @@ func (a *app) benchEnds(ctx context.Context, partitions []*client.Partition) ([]
 	ctx = a.Limit(ctx)
 	ends := make([]uint64, len(partitions))
 	for i, p := range partitions {
-		end, err := p.ReadIndex(ctx)
+		end, err := p.EndOffset(ctx)
 		if err != nil {
 			return nil, err
 		}
@@ -242,17 +252,17 @@ func (a *app) benchEnds(ctx context.Context, partitions []*client.Partition) ([]
 	return ends, nil
 }
 
-// worker runs one part of a benchmark.
+// worker is one goroutine of a benchmark. It sends requests and measures their latencies.
 type worker struct {
 	client     *client.Client
-	partitions []*client.Partition // looked up by any client
-	ends       []uint64            // their end offsets, for reading
-	number     int                 // for work with one partition, it is the one at this index, modulo their number
+	partitions []*client.Partition // shared by all workers; Via binds one to this worker's client
+	ends       []uint64            // the partitions' end offsets, for the read workload
+	number     int                 // a workload with one partition per worker uses partitions[number%len(partitions)]
 	pacer      pacer
 	meter      *meter
 }
 
-// work stops at the first error.
+// work sends requests until the benchmark ends or a request fails.
 func (w *worker) work(ctx context.Context, a *app, b bench) {
 	value := make([]byte, b.Size)
 	n := len(w.partitions)
@@ -281,7 +291,8 @@ func (w *worker) work(ctx context.Context, a *app, b bench) {
 	}
 }
 
-// produce appends with a producer. Only the producer's callbacks use the meter, until the producer is closed.
+// produce runs the produce workload, which appends through a batching producer. The meter needs no lock, because only
+// the producer's callbacks use it until the producer is closed.
 func (w *worker) produce(ctx context.Context, a *app, b bench, p *client.Partition, value []byte) {
 	producer, err := p.Producer(client.ProducerOptions{MaxInFlight: b.Pipeline, StopOnError: true, Timeout: a.Timeout})
 	if err != nil {
@@ -289,7 +300,8 @@ func (w *worker) produce(ctx context.Context, a *app, b bench, p *client.Partiti
 		return
 	}
 	for began, more := w.pacer.wait(ctx); more; began, more = w.pacer.wait(ctx) {
-		if err = producer.Send(ctx, client.Record{Value: value}, func(_ uint64, err error) { w.meter.add(began, err) }); err != nil {
+		err = producer.Send(ctx, client.Record{Value: value}, func(_ uint64, err error) { w.meter.add(began, err) })
+		if err != nil {
 			break
 		}
 	}
@@ -326,7 +338,8 @@ func (a *app) printBench(b bench, m *meter, took time.Duration) error {
 	if b.Topics > 0 {
 		loop += ", " + units.Count(b.Topics, "topic")
 	}
-	t.Add("work\t%s, %s, %s, pipeline %d, %s", b.Workload, units.Size(b.Size), units.Count(b.Clients, "client"), b.Pipeline, loop)
+	t.Add("workload\t%s, %s, %s, pipeline %d, %s",
+		b.Workload, units.Size(b.Size), units.Count(b.Clients, "client"), b.Pipeline, loop)
 	t.Add("records\t%d in %s, %d failed", n, units.Duration(took), m.failed)
 	t.Add("throughput\t%.0f records/s, %s/s", rate, units.Size(int64(rate*float64(b.Size))))
 	for _, q := range benchQuantiles {

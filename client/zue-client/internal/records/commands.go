@@ -1,4 +1,5 @@
-// Package records has the commands of zue-client that write and read records.
+// Package records implements the zue-client commands that write and read records: produce, consume, get, append, read
+// and bench.
 package records
 
 import (
@@ -7,11 +8,18 @@ import (
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
 )
 
-// app adds the commands of this package to a run of the program.
+// app wraps the shared state of zue-client, so that this package can define its commands as methods.
 type app struct{ *cli.App }
 
 // Commands returns the top-level commands of this package.
 func Commands(shared *cli.App) []*cobra.Command {
 	a := &app{shared}
-	return []*cobra.Command{a.produceCommand(), a.consumeCommand(), a.getCommand(), a.appendCommand(), a.readCommand(), a.benchCommand()}
+	return []*cobra.Command{
+		a.produceCommand(),
+		a.consumeCommand(),
+		a.getCommand(),
+		a.appendCommand(),
+		a.readCommand(),
+		a.benchCommand(),
+	}
 }

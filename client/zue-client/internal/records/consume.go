@@ -23,8 +23,8 @@ import (
 
 // consumeOptions are the flags of consume and get.
 type consumeOptions struct {
-	all        bool  // the whole log
-	partitions []int // nil: all
+	all        bool  // read all topics; from and to are then global offsets
+	partitions []int // nil: all partitions
 
 	from, to     uint64
 	hasFrom      bool
@@ -38,29 +38,30 @@ type consumeOptions struct {
 	format func(dst []byte, r *recordtext.Record) []byte
 }
 
-// everything returns the options without limits.
-func everything() consumeOptions {
+// defaultConsumeOptions returns options that select every record.
+func defaultConsumeOptions() consumeOptions {
 	return consumeOptions{to: math.MaxUint64, last: math.MaxUint64, count: math.MaxUint64}
 }
 
-const formatHelp = `Standard output has only the values, each with a line feed. --json prints whole records, which "produce --json" reads.
-With --json-values, it prints values such as {"order":1} as JSON instead of as strings.
---format takes a template with escapes, such as \n, and these placeholders:
+// formatHelp describes the output formats in the help of consume and get.
+const formatHelp = `By default, only the values are printed, each followed by a newline. --json prints whole records, in
+the format that "produce --json" reads. Add --json-values to print values such as {"order":1} as JSON instead of as
+strings. --format takes a template with escapes, such as \n, and these placeholders:
 
 ` + recordtext.Placeholders
 
 func (a *app) consumeCommand() *cobra.Command {
-	o := everything()
+	o := defaultConsumeOptions()
 	cmd := &cobra.Command{
 		Use:   "consume {<topic>... | --all}",
-		Short: "Print the records of topics, in the order of the log",
-		Long: `consume prints the records of all partitions of the topics, in the order in which they were appended, and ends.
-With --follow, it then waits for new records. It prints only committed records, and says if retention has removed
-records before it could read them.
+		Short: "Print the records of topics, in the order in which they were appended",
+		Long: `consume prints the records of all partitions of the topics, in the order in which they were appended, and
+then exits. With --follow, it waits for new records instead of exiting. It prints only committed records, and warns if
+retention has removed records before it could read them.
 
-With --group, consume joins a consumer group, reads the partitions that it gets from the group's offsets on, and commits
-what it has printed. A new group starts with the first records. If other members use the consumer protocol, add --follow,
-because they hand over partitions only after consume has joined.
+With --group, consume joins a consumer group, reads its assigned partitions from the committed offsets, and commits
+what it has printed. A new group starts at the earliest records. If other members use the consumer protocol (KIP-848),
+add --follow, because they hand over partitions only after consume has joined.
 
 ` + formatHelp,
 		Example: `  zue-client consume orders
@@ -76,23 +77,27 @@ because they hand over partitions only after consume has joined.
 			return nil
 		},
 		ValidArgsFunction: a.TopicNames().Complete,
-		PreRunE:           func(cmd *cobra.Command, _ []string) error { return o.read(cmd, a.JSON) },
+		PreRunE:           func(cmd *cobra.Command, _ []string) error { return o.parseFlags(cmd, a.JSON) },
 		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
 			return a.consume(cmd.Context(), s, args, o)
 		}),
 	}
 	o.addFlags(cmd)
 	flags := cmd.Flags()
-	flags.BoolVar(&o.all, "all", false, "read all topics, as an administrator; --from and --to are global offsets then")
-	flags.Uint64VarP(&o.from, "from", "o", 0, "start at this `offset` of the partition (default the first)")
+	flags.BoolVar(&o.all, "all", false,
+		"read all topics (administrators only); --from and --to then take global offsets")
+	flags.Uint64VarP(&o.from, "from", "o", 0, "start at this `offset` of the partition (default the earliest)")
 	flags.Uint64Var(&o.to, "to", o.to, "stop before this `offset` of the partition")
-	flags.Var(cli.TimeFlag(&o.since), "since", "only records with this time or a later one: 2026-01-05T10:00:00Z, 2026-01-05, or 2h for two hours ago")
-	flags.Var(cli.TimeFlag(&o.until), "until", "only records with an earlier time")
+	flags.Var(cli.TimeFlag(&o.since), "since",
+		"only records with a timestamp at or after this time: 2026-01-05T10:00:00Z, 2026-01-05, or 2h (two hours ago)")
+	flags.Var(cli.TimeFlag(&o.until), "until", "only records with a timestamp before this time")
 	flags.StringP("key", "k", "", "only records with this `key`")
-	flags.String("search", "", "only records with this `text` in the key, the value or a header, ignoring the case of ASCII letters")
-	flags.Uint64Var(&o.last, "last", o.last, "only the last `number` of records, of all partitions together")
+	flags.String("search", "",
+		"only records with this `text` in the key, the value or a header, ignoring the case of ASCII letters")
+	flags.Uint64Var(&o.last, "last", o.last, "only this `number` of the newest records, counted across all partitions")
 	flags.Uint64VarP(&o.count, "count", "n", o.count, "stop after this `number` of records")
-	flags.BoolVarP(&o.follow, "follow", "F", false, "wait for new records until Ctrl-C; with --last 0, print only those")
+	flags.BoolVarP(&o.follow, "follow", "F", false,
+		"wait for new records until Ctrl-C; add --last 0 to skip the existing records")
 	flags.StringVarP(&o.group, "group", "g", "", "read as a member of the consumer group with this `name`")
 	for _, flag := range []string{"to", "last", "count"} {
 		flags.Lookup(flag).DefValue = "0" // not shown in the help
@@ -103,17 +108,20 @@ because they hand over partitions only after consume has joined.
 
 // addFlags adds the flags that consume and get share.
 func (o *consumeOptions) addFlags(cmd *cobra.Command) {
-	cmd.Flags().IntSliceVarP(&o.partitions, "partition", "p", nil, "read only the partitions with these `numbers`, such as 2 or 0,3")
-	cmd.Flags().Bool("json-values", false, "with --json: print values that are JSON as JSON, and not as strings")
+	cmd.Flags().IntSliceVarP(&o.partitions, "partition", "p", nil,
+		"read only the partitions with these `numbers`, such as 2 or 0,3")
+	cmd.Flags().Bool("json-values", false, "with --json: print JSON values as nested JSON instead of as strings")
 	cmd.Flags().StringP("format", "f", `%v\n`, "`template` for each record")
 	cmd.Flags().Lookup("format").DefValue = "" // the help would show it with other escapes
 }
 
-// read checks the flags, and sets the options that need parsing.
-func (o *consumeOptions) read(cmd *cobra.Command, json bool) error {
+// parseFlags validates the flags, and sets the options that need parsing. json is the value of --json.
+func (o *consumeOptions) parseFlags(cmd *cobra.Command, json bool) error {
 	flags := cmd.Flags()
 	if err := cmp.Or(
-		cli.Exclusive(cmd, "json", "format"), cli.Exclusive(cmd, "all", "partition"), cli.Exclusive(cmd, "follow", "to", "until"),
+		cli.Exclusive(cmd, "json", "format"),
+		cli.Exclusive(cmd, "all", "partition"),
+		cli.Exclusive(cmd, "follow", "to", "until"),
 		cli.Exclusive(cmd, "group", "all", "partition", "from", "to", "since", "until", "key", "search", "last"),
 		cli.Needs(cmd, "json-values", "json"),
 	); err != nil {
@@ -152,13 +160,14 @@ func (o *consumeOptions) read(cmd *cobra.Command, json bool) error {
 	return nil
 }
 
-// wants reports whether the current record of a tail passes the filters.
+// wants reports whether the current record of the iterator t passes the filters --key, --search, --since and --until.
+// With --all, it also rejects the records of deleted and reserved topics.
 func (o *consumeOptions) wants(t *client.Tail) bool {
 	r := t.Record()
 	switch {
 	case o.key != nil && (r.Key == nil || !bytes.Equal(r.Key, o.key)):
 		return false
-	case o.all && (t.Partition().Topic() == "" || wire.ReservedTopic(t.Partition().Topic())): // a deleted topic, or the server's own
+	case o.all && (t.Partition().Topic() == "" || wire.ReservedTopic(t.Partition().Topic())):
 		return false
 	case !o.search.Matches(&r):
 		return false
@@ -171,19 +180,19 @@ func (o *consumeOptions) wants(t *client.Tail) bool {
 const (
 	// outputBuffer is the number of bytes that consume gathers for one write.
 	outputBuffer = 64 << 10
-	// FetchBytes is the size of the records in one fetch.
+	// FetchBytes limits the size of the records that consume requests in one fetch.
 	FetchBytes = 2 << 20
 )
 
-// consumer is one run of consume or get.
+// consumer holds the state of a running consume or get command.
 type consumer struct {
 	app     *app
 	client  *client.Client
 	options consumeOptions
-	output  io.Writer // for the records
-	cluster string    // the cluster's id; after a restore, the offsets belong to other records
-	printed uint64
-	read    atomic.Uint64 // records, with the unprinted ones
+	output  io.Writer     // for the records
+	cluster string        // the cluster's id, to detect a restore, after which offsets may refer to other records
+	printed uint64        // number of records printed
+	read    atomic.Uint64 // number of records read, including those that were filtered out
 
 	warnedOfTransaction bool
 }
@@ -212,7 +221,7 @@ func (a *app) consume(ctx context.Context, s cli.Server, names []string, o consu
 		return err
 	}
 	defer c.client.Close()
-	open, release := whileRead(ctx, a.Stdout)
+	open, release := untilOutputClosed(ctx, a.Stdout)
 	defer release()
 	if o.group != "" {
 		err = c.printForGroup(open, s, names)
@@ -243,15 +252,17 @@ func (c *consumer) printTopics(ctx context.Context, names []string) error {
 	return c.print(ctx, src, nil)
 }
 
-// print prints the records of a source, and advances its ranges. It flushes the output before each wait for the server, and at the end.
-// After each successful flush, it calls flushed, which may be nil.
+// print prints the records in the offset ranges of src, and advances the ranges. It flushes the output before each
+// wait for the server, and at the end. After each successful flush, it calls flushed, which may be nil.
 func (c *consumer) print(ctx context.Context, src *source, flushed func() error) error {
 	if c.printed == c.options.count {
 		return nil
 	}
 	if !c.options.follow && !mayReachScreen(c.app.Stdout) { // otherwise the bar would mix with the records
 		before := c.read.Load()
-		defer progress.Start(c.app.Stderr, "consuming", "records", int64(src.offsets()), func() int64 { return int64(c.read.Load() - before) })()
+		done := func() int64 { return int64(c.read.Load() - before) }
+		stopProgress := progress.Start(c.app.Stderr, "consuming", "records", int64(src.offsets()), done)
+		defer stopProgress()
 	}
 	var out []byte
 	var failed error // of the output
@@ -286,20 +297,21 @@ func recordOf(t *client.Tail) recordtext.Record {
 }
 
 func (a *app) getCommand() *cobra.Command {
-	o := everything()
+	o := defaultConsumeOptions()
 	cmd := &cobra.Command{
 		Use:   "get <topic> <key>",
-		Short: "Print the last value of a key",
-		Long: `get prints the value of the last record with <key>. The exit code is 1 if there is none, or if it is a tombstone.
+		Short: "Print the latest value of a key",
+		Long: `get prints the value of the newest record with <key>. The exit code is 1 if there is no such record, or
+if it is a tombstone.
 
-Producers choose partitions in different ways, so get searches all partitions, from their ends. In a large topic,
---partition saves time.
+Because producers can use different partitioners, get searches all partitions, starting with their newest records. In
+a large topic, --partition makes the search faster.
 
 ` + formatHelp,
 		Example: `  zue-client get customers 17
   zue-client get invoices 17 --format %v > invoice.pdf`,
 		Args: cli.WantArgs("topic", "key"), ValidArgsFunction: cli.Positions(a.TopicNames()),
-		PreRunE: func(cmd *cobra.Command, _ []string) error { return o.read(cmd, a.JSON) },
+		PreRunE: func(cmd *cobra.Command, _ []string) error { return o.parseFlags(cmd, a.JSON) },
 		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
 			o.key = []byte(args[1])
 			return a.get(cmd.Context(), s, args[0], o)
@@ -320,7 +332,9 @@ func (a *app) get(ctx context.Context, s cli.Server, topic string, o consumeOpti
 		return err
 	}
 	stopProgress := a.StartCounter("searching", "records", &c.read)
-	found, err := findLast(ctx, c, src, 1, func(t *client.Tail, _ int, _ uint64) recordtext.Record { return recordOf(t) })
+	found, err := findLast(ctx, c, src, 1, func(t *client.Tail, _ int, _ uint64) recordtext.Record {
+		return recordOf(t)
+	})
 	stopProgress()
 	switch {
 	case err != nil:
@@ -328,7 +342,8 @@ func (a *app) get(ctx context.Context, s cli.Server, topic string, o consumeOpti
 	case len(found) == 0:
 		return fmt.Errorf("topic %q has no record with key %q", topic, o.key)
 	case found[0].Value == nil:
-		return fmt.Errorf("key %q was deleted: offset %d of %s/%d is a tombstone", o.key, found[0].Offset, topic, found[0].Partition)
+		return fmt.Errorf("key %q was deleted: offset %d of %s/%d is a tombstone",
+			o.key, found[0].Offset, topic, found[0].Partition)
 	}
 	_, err = c.output.Write(o.format(nil, &found[0]))
 	return cli.OutputError(err)

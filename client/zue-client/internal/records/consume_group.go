@@ -18,7 +18,8 @@ import (
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
 )
 
-// With --group, a Kafka client is the member of the group, and commits. It fetches nothing, because only Zue's protocol has the order of the log.
+// This file implements "consume --group". A Kafka client joins the group and commits offsets, but fetches nothing. The
+// records are read with Zue's own protocol, because only that protocol preserves their order across partitions.
 
 const (
 	// commitInterval is the time between two commits while records are printed.
@@ -27,7 +28,7 @@ const (
 	sessionTimeout = 10 * time.Second
 )
 
-// groupMember passes the events of a Kafka client to the goroutine that prints.
+// groupMember passes assignments and errors from the Kafka client's group callbacks to the goroutine that prints.
 type groupMember struct {
 	ctx      context.Context // ends when the member leaves
 	assigned chan *assignment
@@ -35,10 +36,10 @@ type groupMember struct {
 	current  *assignment // belongs to the client's callbacks, which are not concurrent
 }
 
-// assignment has all partitions of the member in one generation of the group.
+// assignment holds the partitions that a consumer group has assigned to this member for one generation.
 type assignment struct {
 	partitions map[string][]int32
-	ctx        context.Context // ends when the group takes them back
+	ctx        context.Context // canceled when the partitions are revoked
 	revoke     context.CancelFunc
 	released   chan struct{} // closed after the last commit
 }
@@ -49,10 +50,20 @@ func (m *groupMember) options(group string, topics []string) []kgo.Opt {
 		return nil, nil
 	}
 	return []kgo.Opt{
-		kgo.ConsumerGroup(group), kgo.ConsumeTopics(topics...), kgo.Balancers(kgo.RangeBalancer(), kgo.RoundRobinBalancer(), kgo.StickyBalancer()),
-		kgo.DisableAutoCommit(), kgo.AdjustFetchOffsetsFn(fetchNothing), kgo.RequestRetries(20), kgo.MetadataMaxAge(10 * time.Second),
-		kgo.SessionTimeout(sessionTimeout), kgo.RebalanceTimeout(sessionTimeout), kgo.HeartbeatInterval(time.Second), kgo.WithHooks(m),
-		kgo.OnPartitionsAssigned(m.onAssigned), kgo.OnPartitionsRevoked(m.onRevoked), kgo.OnPartitionsLost(m.onRevoked),
+		kgo.ConsumerGroup(group),
+		kgo.ConsumeTopics(topics...),
+		kgo.Balancers(kgo.RangeBalancer(), kgo.RoundRobinBalancer(), kgo.StickyBalancer()),
+		kgo.DisableAutoCommit(),
+		kgo.AdjustFetchOffsetsFn(fetchNothing),
+		kgo.RequestRetries(20),
+		kgo.MetadataMaxAge(10 * time.Second),
+		kgo.SessionTimeout(sessionTimeout),
+		kgo.RebalanceTimeout(sessionTimeout),
+		kgo.HeartbeatInterval(time.Second),
+		kgo.WithHooks(m),
+		kgo.OnPartitionsAssigned(m.onAssigned),
+		kgo.OnPartitionsRevoked(m.onRevoked),
+		kgo.OnPartitionsLost(m.onRevoked),
 	}
 }
 
@@ -66,6 +77,7 @@ func (m *groupMember) onAssigned(_ context.Context, _ *kgo.Client, partitions ma
 	}
 }
 
+// onRevoked stops the printing of the current assignment, and holds up the rebalance until its last commit is done.
 func (m *groupMember) onRevoked(context.Context, *kgo.Client, map[string][]int32) {
 	if a := m.current; a != nil {
 		a.revoke()
@@ -81,7 +93,8 @@ func (m *groupMember) OnGroupManageError(err error) {
 	}
 }
 
-// mayRejoin reports whether a member can go on after an error. It waits for a cluster that is down only if follow is set.
+// mayRejoin reports whether a group member should rejoin after err instead of failing. It always rejoins after a
+// rebalance, but waits for an unavailable cluster only if follow is set.
 func mayRejoin(err error, follow bool) bool {
 	refusal, refused := errors.AsType[*kerr.Error](err)
 	if !refused || refusal.Retriable {
@@ -90,12 +103,15 @@ func mayRejoin(err error, follow bool) bool {
 	return refusal == kerr.UnknownMemberID || refusal == kerr.IllegalGeneration || refusal == kerr.RebalanceInProgress
 }
 
-// isUnreachable reports whether a node has not answered.
+// isUnreachable reports whether err is a timeout or a network error.
 func isUnreachable(err error) bool {
-	return errors.Is(err, context.DeadlineExceeded) || errors.Is(err, client.ErrStalled) || errors.As(err, new(*net.OpError))
+	return errors.Is(err, context.DeadlineExceeded) ||
+		errors.Is(err, client.ErrStalled) ||
+		errors.As(err, new(*net.OpError))
 }
 
-// printForGroup joins the group, and prints the records of its assignments until one has reached its end.
+// printForGroup joins the consumer group and prints the records of the assigned partitions. It continues across
+// rebalances, and returns when it has finished an assignment that was not revoked.
 func (c *consumer) printForGroup(ctx context.Context, s cli.Server, topics []string) error {
 	o := &c.options
 	if _, err := c.find(ctx, topics); err != nil { // the group would wait for a topic that does not exist
@@ -131,7 +147,8 @@ func (c *consumer) printForGroup(ctx context.Context, s cli.Server, topics []str
 	}
 }
 
-// printAssigned prints the records of an assignment from the group's offsets on, and commits them.
+// printAssigned prints the assigned partitions from the group's committed offsets, and commits its progress
+// periodically and at the end.
 func (c *consumer) printAssigned(a *assignment, kafka *kgo.Client, topics []string) error {
 	src, err := c.findAssigned(a, kafka, topics)
 	for c.options.follow && isUnreachable(err) {
@@ -148,12 +165,13 @@ func (c *consumer) printAssigned(a *assignment, kafka *kgo.Client, topics []stri
 		return a.ctx.Err()
 	}
 	if len(src.ranges) == 0 {
-		c.app.Warn("the other members of group %q have all partitions", c.options.group)
+		c.app.Warn("all partitions are assigned to other members of group %q", c.options.group)
 		return nil
 	}
 	// printed follows the ranges only after a flush, so no commit covers an unwritten record.
 	var committed []offsetRange
-	first, printed, due := slices.Clone(src.ranges), slices.Clone(src.ranges), time.Now().Add(commitInterval)
+	first, printed := slices.Clone(src.ranges), slices.Clone(src.ranges)
+	due := time.Now().Add(commitInterval)
 	commit := func() error {
 		if slices.Equal(printed, committed) {
 			return nil
@@ -188,7 +206,7 @@ func (c *consumer) printAssigned(a *assignment, kafka *kgo.Client, topics []stri
 	return cmp.Or(failed, err)
 }
 
-// findAssigned returns the ranges of the assigned partitions, from the group's offsets on.
+// findAssigned returns the offset range to read in each assigned partition, starting at the group's committed offset.
 func (c *consumer) findAssigned(a *assignment, kafka *kgo.Client, topics []string) (*source, error) {
 	offsets, err := kadm.NewClient(kafka).FetchOffsets(kadm.RequireStable(c.app.Limit(a.ctx)), c.options.group)
 	if err := cmp.Or(err, offsets.Error()); err != nil {
@@ -208,14 +226,15 @@ func (c *consumer) findAssigned(a *assignment, kafka *kgo.Client, topics []strin
 			r.from = uint64(o.At)
 		}
 		if r.from > r.end {
-			return nil, fmt.Errorf("group %q has committed offset %d, but %s ends at offset %d: use \"zue-client group reset\"", c.options.group, r.from, &r, r.end)
+			return nil, fmt.Errorf("group %q has committed offset %d, but %s ends at offset %d: "+
+				"use \"zue-client group reset\"", c.options.group, r.from, &r, r.end)
 		}
 		src.ranges = append(src.ranges, r)
 	}
 	return src, nil
 }
 
-// commit commits the starts of ranges, even if ctx has ended.
+// commit commits the next unread offset of each range for the group. It does so even if ctx is already canceled.
 func (c *consumer) commit(ctx context.Context, kafka *kgo.Client, ranges []offsetRange) (err error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.app.Timeout)
 	defer cancel()
@@ -227,37 +246,41 @@ func (c *consumer) commit(ctx context.Context, kafka *kgo.Client, ranges []offse
 		}
 		offsets[topic][int32(r.partition.Index())] = kgo.EpochOffset{Epoch: -1, Offset: int64(r.from)}
 	}
-	kafka.CommitOffsetsSync(ctx, offsets, func(_ *kgo.Client, _ *kmsg.OffsetCommitRequest, answer *kmsg.OffsetCommitResponse, failed error) {
-		if err = failed; err != nil {
+	onDone := func(_ *kgo.Client, _ *kmsg.OffsetCommitRequest, response *kmsg.OffsetCommitResponse, failed error) {
+		if failed != nil {
+			err = failed
 			return
 		}
-		for _, topic := range answer.Topics {
+		for _, topic := range response.Topics {
 			for _, p := range topic.Partitions {
 				err = cmp.Or(err, kerr.ErrorForCode(p.ErrorCode))
 			}
 		}
-	})
+	}
+	kafka.CommitOffsetsSync(ctx, offsets, onDone)
 	if err != nil {
-		return fmt.Errorf("group %q may get the last records again: commit: %w", c.options.group, uncertain(err))
+		return fmt.Errorf("group %q may get the last records again: commit: %w",
+			c.options.group, wrapUnknownOutcome(err))
 	}
 	return nil
 }
 
-// explainGroup names the group, and says what to do.
+// explainGroup turns a Kafka error into a message that names the group and, for common errors, says what to do.
 func explainGroup(name string, err error) error {
 	switch {
 	case errors.Is(err, kerr.GroupAuthorizationFailed):
 		return fmt.Errorf("the user may not use group %q: %s", name, cli.HintPermissions)
 	case errors.Is(err, kerr.InconsistentGroupProtocol):
-		return fmt.Errorf("cannot join group %q: it is a share group, or its members use none of the assignors range, roundrobin and sticky: "+
-			"stop them first, or use another group", name)
+		return fmt.Errorf("cannot join group %q: it is a share group, or its members use none of the assignors range, "+
+			"roundrobin and sticky: stop them first, or use another group", name)
 	}
 	return fmt.Errorf("group %q: %w", name, err)
 }
 
-// uncertain marks the error of a change in Kafka's protocol, unless the server has refused it. A coordinator that loses its
-// leadership after the change returns a retriable error.
-func uncertain(err error) error {
+// wrapUnknownOutcome marks the error of a Kafka request as "may have been applied", unless it is a non-retriable error
+// code. A retriable code proves nothing, because a coordinator also returns one if it loses its leadership after
+// making the change.
+func wrapUnknownOutcome(err error) error {
 	if refusal, ok := errors.AsType[*kerr.Error](err); ok && !refusal.Retriable {
 		return err
 	}

@@ -24,9 +24,9 @@ func mayReachScreen(w io.Writer) bool {
 	return err != nil || info.Mode()&os.ModeNamedPipe != 0 || progress.IsTerminal(f)
 }
 
-// whileRead returns a context that ends with ctx, or with the cause cli.ErrOutputClosed when the reader of w has closed it.
-// So a command that waits does not outlive "head" after a pipe. The caller must call release.
-func whileRead(ctx context.Context, w io.Writer) (_ context.Context, release func()) {
+// untilOutputClosed returns a child of ctx that is canceled with the cause cli.ErrOutputClosed when the reader of w
+// closes it. This lets "consume --follow | head" exit without waiting for another record. The caller must call release.
+func untilOutputClosed(ctx context.Context, w io.Writer) (_ context.Context, release func()) {
 	f, ok := w.(*os.File)
 	if !ok {
 		return ctx, func() {}
@@ -45,8 +45,8 @@ const outputGrace = 3 * time.Second
 
 var errOutputBlocked = errors.New("interrupted while standard output was blocked: the last record may be incomplete")
 
-// interruptibleWriter gives up a blocked write once ctx has ended, so that one signal ends the program even if nobody reads its output.
-// The write cannot be canceled, so its goroutine lasts until the program exits.
+// interruptibleWriter gives up a blocked write once ctx has ended, so that one signal ends the program even if nobody
+// reads its output. The write cannot be canceled, so its goroutine lasts until the program exits.
 type interruptibleWriter struct {
 	ctx       context.Context
 	w         io.Writer

@@ -18,12 +18,12 @@ import (
 
 // This file finds and reads the records for consume and get.
 
-// source has the offsets to read in each partition.
+// source describes what consume or get still has to read: one range of offsets for each partition.
 type source struct {
 	ranges  []offsetRange
-	topics  []string        // the arguments of find
-	fixed   bool            // the ends of the ranges must not move
-	growing []*client.Topic // with --follow, also read the partitions that are added to them
+	topics  []string        // the topics that the user has named
+	fixed   bool            // scan must not extend the ranges
+	growing []*client.Topic // topics whose new partitions are also read, with --follow
 }
 
 // offsets returns the number of offsets in all ranges.
@@ -42,17 +42,18 @@ func (s *source) skipToEnd() {
 	}
 }
 
-// offsetRange is the offsets [from, to) of a partition. With --follow, consume also reads beyond to.
+// offsetRange holds the unread offsets [from, to) of a partition. With --follow, consume also reads past the range.
 type offsetRange struct {
 	partition *client.Partition // nil: the whole log, with global offsets
 	from, to  uint64
-	end       uint64 // of the partition, with the records of open transactions
+	end       uint64 // the partition's end offset, including the records of open transactions
 }
 
-// find returns the ranges that the options select in topics, except for --last.
+// find returns the offset ranges to read in the named topics. It applies --all, --partition, --from, --to and --since,
+// but not --last.
 func (c *consumer) find(ctx context.Context, names []string) (*source, error) {
 	o := &c.options
-	end, err := c.client.Log().ReadIndex(c.app.Limit(ctx)) // a follower may lag
+	end, err := c.client.Log().EndOffset(c.app.Limit(ctx)) // a follower may lag
 	if err != nil {
 		return nil, err
 	}
@@ -63,7 +64,8 @@ func (c *consumer) find(ctx context.Context, names []string) (*source, error) {
 			return nil, err
 		}
 		if st.Bucket != nil && st.Bucket.Tier.Objects > 0 {
-			c.app.Warn("--all omits tiered records, and all others before global offset %d: name the topics instead", st.Bucket.Tier.EndOffset)
+			c.app.Warn("--all omits tiered records, and all others before global offset %d: name the topics instead",
+				st.Bucket.Tier.EndOffset)
 			st.FirstOffset = max(st.FirstOffset, min(st.Bucket.Tier.EndOffset, end))
 		}
 		src.ranges = []offsetRange{{from: st.FirstOffset, to: end, end: max(end, st.EndOffset)}}
@@ -75,9 +77,11 @@ func (c *consumer) find(ctx context.Context, names []string) (*source, error) {
 	}
 	switch n := len(src.ranges); {
 	case n > wire.MaxFetchPartitions:
-		return nil, fmt.Errorf("the topics have %s: must be at most %d; --all has no such limit", units.Count(n, "partition"), wire.MaxFetchPartitions)
+		return nil, fmt.Errorf("the topics have %s: must be at most %d; --all has no such limit",
+			units.Count(n, "partition"), wire.MaxFetchPartitions)
 	case n > 1 && (o.from > 0 || o.to != math.MaxUint64):
-		return nil, program.Usagef("--from and --to: need one topic and one --partition, because each of the %s has its own offsets", units.Count(n, "partition"))
+		return nil, program.Usagef("--from and --to: need one topic and one --partition, "+
+			"because each of the %s has its own offsets", units.Count(n, "partition"))
 	case n > 1:
 		o.hasFrom = false // --from 0 is the first record of each
 	}
@@ -118,14 +122,16 @@ func (c *consumer) addTopic(ctx context.Context, src *source, name string) error
 	return nil
 }
 
-// warnOfTransaction explains why the output ends or pauses before the end of a partition. It names only the first such partition.
+// warnOfTransaction explains why the output ends or pauses before the end of a partition. It names only the first such
+// partition.
 func (c *consumer) warnOfTransaction(p *client.Partition, u client.Usage) {
 	holdsBack := u.Withheld > 0 && c.options.to > u.End
 	if !holdsBack || c.warnedOfTransaction {
 		return
 	}
 	c.warnedOfTransaction = true
-	c.app.Warn(`an open transaction holds back the records of %s from offset %d on: see "zue-client transaction list"`, p, u.End)
+	c.app.Warn(`an open transaction holds back the records of %s from offset %d on: see "zue-client transaction list"`,
+		p, u.End)
 }
 
 // narrow applies --from and --to to a range.
@@ -178,15 +184,17 @@ func (r *offsetRange) String() string {
 	return r.partition.String()
 }
 
-// tail opens a tail for a source.
+// tail returns an iterator over the records of src, in the order in which they were appended. With follow, it continues
+// past the ends of the ranges. It calls waiting before each wait for the server.
 func (c *consumer) tail(src *source, follow bool, waiting func() error) *client.Tail {
-	o := client.TailOptions{Cluster: c.cluster, MaxBytes: FetchBytes, Waiting: waiting, Skipped: func(p *client.Partition, first, next uint64) {
+	warnOfSkipped := func(p *client.Partition, first, next uint64) {
 		why := "retention has removed them"
 		if c.options.all {
 			why += ", or some are tiered"
 		}
 		c.app.Warn("skipped %s of %s: %s", cli.Span("offset", first, next-1), p, why)
-	}}
+	}
+	o := client.TailOptions{Cluster: c.cluster, MaxBytes: FetchBytes, Waiting: waiting, Skipped: warnOfSkipped}
 	if c.options.group != "" {
 		o.Wait = commitInterval
 	}
@@ -203,18 +211,23 @@ func (c *consumer) tail(src *source, follow bool, waiting func() error) *client.
 	return c.client.TailInOrder(from, o, src.growing...)
 }
 
-// visitor gets the current record of a tail, the position of its range in the source, and its offset in this range.
-type visitor[T any] func(t *client.Tail, position int, offset uint64) T
+// visitor is called for each record of a scan. t.Record is the record, rangeIndex is the index of its partition in
+// source.ranges, and offset is its offset (its global offset with --all).
+type visitor[T any] func(t *client.Tail, rangeIndex int, offset uint64) T
 
-// scan visits the records of a source that pass the filters, until visit returns false. It moves the ranges behind the records that
-// it has read. It calls waiting, which may be nil, before each wait for the server. Unless it follows, it waits only for --timeout.
+// scan calls visit for each record of src that passes the filters, until visit returns false. It advances the ranges
+// past the records that it has read. Before each wait for the server, it calls waiting, which may be nil. Unless follow
+// is set, a wait fails after --timeout.
 //
-// Compaction may replace an unread record by one after the end of its range. So after a gap in the offsets, scan reads on to the present ends.
-func (c *consumer) scan(ctx context.Context, src *source, follow bool, waiting func() error, visit visitor[bool]) error {
+// Compaction may remove an unread record in favor of a newer one beyond the end of its range. So if scan finds a gap in
+// the offsets, it extends the ranges to the current end offsets in order not to miss the key, unless src.fixed is set.
+func (c *consumer) scan(
+	ctx context.Context, src *source, follow bool, waiting func() error, visit visitor[bool],
+) error {
 	for more := true; ; {
 		expected := c.read.Load() + src.offsets()
-		err := c.scanOnce(ctx, src, follow, waiting, func(t *client.Tail, position int, offset uint64) bool {
-			more = visit(t, position, offset)
+		err := c.scanOnce(ctx, src, follow, waiting, func(t *client.Tail, rangeIndex int, offset uint64) bool {
+			more = visit(t, rangeIndex, offset)
 			return more
 		})
 		if err != nil || !more || src.fixed || c.read.Load() >= expected {
@@ -235,8 +248,11 @@ func (c *consumer) scan(ctx context.Context, src *source, follow bool, waiting f
 	}
 }
 
-// scanOnce is like scan, but does not move the ends.
-func (c *consumer) scanOnce(ctx context.Context, src *source, follow bool, waiting func() error, visit visitor[bool]) error {
+// scanOnce calls visit for each record of src that passes the filters, until visit returns false. Unlike scan, it never
+// extends the ranges.
+func (c *consumer) scanOnce(
+	ctx context.Context, src *source, follow bool, waiting func() error, visit visitor[bool],
+) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	stalled := time.AfterFunc(math.MaxInt64, func() { cancel(client.ErrStalled) })
@@ -254,9 +270,9 @@ func (c *consumer) scanOnce(ctx context.Context, src *source, follow bool, waiti
 		return err
 	})
 	defer t.Close()
-	positions := map[*client.Partition]int{}
+	rangeIndexes := map[*client.Partition]int{}
 	for i, r := range src.ranges {
-		positions[r.partition] = i
+		rangeIndexes[r.partition] = i
 	}
 	for t.Next(ctx) {
 		if timing {
@@ -265,14 +281,14 @@ func (c *consumer) scanOnce(ctx context.Context, src *source, follow bool, waiti
 		}
 		c.read.Add(1)
 		offset := t.Record().Offset
-		position, known := positions[t.Partition()]
+		rangeIndex, known := rangeIndexes[t.Partition()]
 		if c.options.all {
 			offset, known = t.GlobalOffset(), true
 		}
 		if known { // otherwise the partition is new
-			src.ranges[position].from = offset + 1
+			src.ranges[rangeIndex].from = offset + 1
 		}
-		if c.options.wants(t) && !visit(t, position, offset) {
+		if c.options.wants(t) && !visit(t, rangeIndex, offset) {
 			return nil
 		}
 	}
@@ -288,42 +304,45 @@ func (c *consumer) scanOnce(ctx context.Context, src *source, follow bool, waiti
 	return nil
 }
 
-// seekLast moves the ranges to the first of the records that --last selects.
+// seekLast implements --last: it advances the start of each range so that only the newest matching records remain.
 func (c *consumer) seekLast(ctx context.Context, src *source) error {
-	type place struct {
-		position int
-		offset   uint64
+	type location struct {
+		rangeIndex int
+		offset     uint64
 	}
 	src.fixed = true // otherwise consume could print more records
 	if src.offsets() <= c.options.last {
 		return nil
 	}
-	last, err := findLast(ctx, c, src, c.options.last, func(_ *client.Tail, position int, offset uint64) place { return place{position, offset} })
+	locate := func(_ *client.Tail, rangeIndex int, offset uint64) location { return location{rangeIndex, offset} }
+	last, err := findLast(ctx, c, src, c.options.last, locate)
 	src.skipToEnd()
 	for _, p := range slices.Backward(last) {
-		src.ranges[p.position].from = p.offset
+		src.ranges[p.rangeIndex].from = p.offset
 	}
 	return err
 }
 
-// findLast returns the results of keep for the last n records of a source that pass the filters. It reads a window at the end of each range.
-// The window starts with n offsets, and grows until it has n such records or covers the range.
+// findLast finds the newest n records of src that pass the filters, and returns what keep returns for each, oldest
+// first. To avoid reading everything, it scans a window at the end of each range. The window starts with n offsets, and
+// grows until it contains n matching records or covers the range.
 func findLast[T any](ctx context.Context, c *consumer, src *source, n uint64, keep visitor[T]) (last []T, err error) {
 	const growth = 16
 	windows := slices.Repeat([]uint64{n}, len(src.ranges))
 	for complete := n == 0; !complete; {
-		trial, found := &source{ranges: slices.Clone(src.ranges), topics: src.topics, fixed: src.fixed}, make([]uint64, len(windows))
+		trial := &source{ranges: slices.Clone(src.ranges), topics: src.topics, fixed: src.fixed}
+		found := make([]uint64, len(windows))
 		for i := range trial.ranges {
 			r := &trial.ranges[i]
 			r.from = max(r.from, r.to-min(windows[i], r.to))
 		}
 		last = last[:0]
-		err := c.scan(ctx, trial, false, nil, func(t *client.Tail, position int, offset uint64) bool {
+		err := c.scan(ctx, trial, false, nil, func(t *client.Tail, rangeIndex int, offset uint64) bool {
 			if uint64(len(last)) == 2*n {
 				last = slices.Delete(last, 0, int(n))
 			}
-			last = append(last, keep(t, position, offset))
-			found[position]++
+			last = append(last, keep(t, rangeIndex, offset))
+			found[rangeIndex]++
 			return true
 		})
 		if err != nil {
@@ -332,7 +351,8 @@ func findLast[T any](ctx context.Context, c *consumer, src *source, n uint64, ke
 		complete = true
 		for i, r := range src.ranges {
 			if found[i] < n && r.from+windows[i] < r.to {
-				windows[i], complete = min(windows[i], math.MaxInt64/growth)*growth, false
+				windows[i] = min(windows[i], math.MaxInt64/growth) * growth
+				complete = false
 			}
 		}
 	}

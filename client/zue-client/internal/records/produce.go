@@ -42,10 +42,10 @@ type produceOptions struct {
 	file      string
 	tombstone bool
 	json      bool
-	// repartition ignores the partitions in JSON.
+	// repartition ignores the "partition" member of JSON input lines.
 	repartition bool
 
-	conditional bool
+	conditional bool   // --expect-offset was given
 	end         uint64 // if conditional: the offset of the first record
 	codec       batch.Codec
 	batchBytes  int
@@ -56,14 +56,14 @@ func (a *app) produceCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "produce <topic>",
 		Short: "Append the lines of standard input, a file or a tombstone",
-		Long: `produce appends each line of standard input to <topic>. The key decides in which partition a record is stored, as in
-Kafka's Java client. Records without a key are spread over the partitions.
+		Long: `produce appends each line of standard input to <topic> as a record. The key determines the partition in
+the same way as in Kafka's Java client. Records without a key are spread over the partitions.
 
-With --json, each line is a record as "consume --json" prints it, of which only "value" is required. A record keeps
-its partition if <topic> has it. The value can be a string, or JSON such as {"value":{"order":1}}.
+With --json, each line is a record in the format that "consume --json" prints. Only "value" is required, and it can be
+a string or nested JSON, as in {"value":{"order":1}}. A record keeps its partition number if <topic> has that partition.
 
-produce retries for --timeout when a connection breaks or the leader changes, and stores each record once. If it
-fails, it says which lines are stored.`,
+When a connection breaks or the leader changes, produce retries for up to --timeout, without creating duplicates. If
+it fails, it reports which lines were stored.`,
 		Example: `  zue-client produce orders < lines.txt
   zue-client produce orders --key-separator '\t' --header source=import < orders.tsv
   zue-client produce orders --key 17 --tombstone
@@ -72,7 +72,7 @@ fails, it says which lines are stored.`,
 		Args: cli.WantArgs("topic"), ValidArgsFunction: cli.Positions(a.TopicNames()),
 		PreRunE: func(cmd *cobra.Command, _ []string) error {
 			o.json = a.JSON
-			return o.read(cmd)
+			return o.parseFlags(cmd)
 		},
 		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
 			return a.produce(cmd.Context(), s, args[0], o)
@@ -80,21 +80,25 @@ fails, it says which lines are stored.`,
 	}
 	flags := cmd.Flags()
 	flags.StringP("key", "k", "", "`key` of the records (default none)")
-	flags.StringP("key-separator", "K", "", "`text` between the key and the value of a line, such as '\\t'; a line without it is only a value")
+	flags.StringP("key-separator", "K", "",
+		"split each line into key and value at this `text`, such as '\\t'; a line without it is only a value")
 	flags.StringArrayP("header", "H", nil, "add the header `key=value` to each record; can be repeated")
-	flags.IntVarP(&o.partition, "partition", "p", 0, "`number` of the partition (default by the key)")
+	flags.IntVarP(&o.partition, "partition", "p", 0, "`number` of the partition (default depends on the key)")
 	flags.StringVar(&o.file, "file", "", "append this `file` as one record; - is standard input")
-	flags.BoolVar(&o.tombstone, "tombstone", false, "append one record without a value, which deletes --key from a compacted topic")
-	flags.BoolVar(&o.repartition, "repartition", false, "with --json: choose the partitions by the keys, and not as the lines say")
-	flags.Uint64Var(&o.end, "expect-offset", 0, "append only if the partition ends at this `offset`, which the first record gets")
-	flags.StringP("compression", "z", "none", "`codec`: none, gzip, snappy, lz4 or zstd")
-	flags.Var(cli.SizeFlag(&o.batchBytes), "batch-bytes", "most data in one request (default 1MB, or the topic's max.message.bytes if that is less)")
+	flags.BoolVar(&o.tombstone, "tombstone", false,
+		"append one record without a value, which deletes --key from a compacted topic")
+	flags.BoolVar(&o.repartition, "repartition", false,
+		"with --json: ignore the partition numbers in the input, and partition by key")
+	flags.Uint64Var(&o.end, "expect-offset", 0, "append only if the first record would get this `offset`")
+	flags.StringP("compression", "z", "none", "compression `codec`: none, gzip, snappy, lz4 or zstd")
+	flags.Var(cli.SizeFlag(&o.batchBytes), "batch-bytes",
+		"maximum size of the records in one request (default 1MB, or the topic's max.message.bytes if that is less)")
 	cli.CompleteFlag(cmd, "compression", cli.Words("none", "gzip", "snappy", "lz4", "zstd"))
 	return cmd
 }
 
-// read checks the flags, and sets the options that need parsing.
-func (o *produceOptions) read(cmd *cobra.Command) (err error) {
+// parseFlags validates the flags, and sets the options that need parsing.
+func (o *produceOptions) parseFlags(cmd *cobra.Command) (err error) {
 	flags := cmd.Flags()
 	text := func(flag string) string { return flags.Lookup(flag).Value.String() }
 	if err := cmp.Or(
@@ -110,7 +114,8 @@ func (o *produceOptions) read(cmd *cobra.Command) (err error) {
 	if flags.Changed("key-separator") {
 		separator, err := recordtext.Unescape(text("key-separator"))
 		if err != nil || separator == "" || strings.Contains(separator, "\n") {
-			return program.Usagef(`--key-separator %q: must be a part of a line, such as : or '\t'`, text("key-separator"))
+			return program.Usagef(`--key-separator %q: must be a part of a line, such as : or '\t'`,
+				text("key-separator"))
 		}
 		o.separator = []byte(separator)
 	}
@@ -129,7 +134,8 @@ func (o *produceOptions) read(cmd *cobra.Command) (err error) {
 	case flags.Changed("file") && o.file == "":
 		return program.Usagef(`--file "": must not be empty`)
 	case flags.Changed("batch-bytes") && (o.batchBytes < 1 || o.batchBytes > maxBatchBytes):
-		return program.Usagef("--batch-bytes %d: must be between 1 and %s", o.batchBytes, units.ExactSize(maxBatchBytes))
+		return program.Usagef("--batch-bytes %d: must be between 1 and %s",
+			o.batchBytes, units.ExactSize(maxBatchBytes))
 	case o.partition < 0:
 		return program.Usagef("--partition %d: must be 0 or more", o.partition)
 	case !flags.Changed("partition"):
@@ -163,7 +169,7 @@ func (a *app) produce(ctx context.Context, s cli.Server, name string, o produceO
 	return p.run(ctx)
 }
 
-// onlyPartition returns the partition of all records, or nil if they can have different ones.
+// onlyPartition returns the partition to which all records go, or nil if it must be chosen for each record.
 func (o *produceOptions) onlyPartition(topic *client.Topic) (*client.Partition, error) {
 	switch n := len(topic.Partitions()); {
 	case o.partition != recordtext.NoPartition:
@@ -173,7 +179,8 @@ func (o *produceOptions) onlyPartition(topic *client.Topic) (*client.Partition, 
 	case o.key != nil && o.separator == nil:
 		return topic.PartitionFor(o.key), nil
 	case o.conditional:
-		return nil, program.Usagef("--expect-offset: needs --partition or --key, because topic %q has %s, with offsets of their own", topic.Name(), units.Count(n, "partition"))
+		return nil, program.Usagef("--expect-offset: needs --partition or --key, because topic %q has %s, "+
+			"with offsets of their own", topic.Name(), units.Count(n, "partition"))
 	}
 	return nil, nil
 }
@@ -183,14 +190,16 @@ func batchBytesOf(ctx context.Context, topic *client.Topic) (int, error) {
 	settings, err := topic.Settings(ctx)
 	bytes := defaultBatchBytes
 	for _, s := range settings {
-		if n, err := strconv.Atoi(s.Value); err == nil && (s.Name == "max.message.bytes" || s.Name == "max.decompressed.message.bytes") {
+		isSizeLimit := s.Name == "max.message.bytes" || s.Name == "max.decompressed.message.bytes"
+		if n, err := strconv.Atoi(s.Value); err == nil && isSizeLimit {
 			bytes = min(bytes, n-batch.FrameSize-batch.HeaderSize)
 		}
 	}
 	return bytes, err
 }
 
-// fill adds the records of the input to the rounds, until the input ends or has an error.
+// fill parses the input into records and adds them to f, which groups them into requests. It returns at the end of the
+// input or at the first error.
 func (p *producer) fill(ctx context.Context, f *filler) error {
 	o := &p.options
 	if o.tombstone || o.file != "" {
@@ -199,7 +208,8 @@ func (p *producer) fill(ctx context.Context, f *filler) error {
 			return err
 		}
 		f.line = 1
-		if err := f.add(&client.Record{Timestamp: f.now, Key: o.key, Value: value, Headers: o.headers}, p.only, 0); err != nil {
+		record := client.Record{Timestamp: f.now, Key: o.key, Value: value, Headers: o.headers}
+		if err := f.add(&record, p.only, 0); err != nil {
 			return fmt.Errorf("%s: %w", o.file, err)
 		}
 		return nil
@@ -246,10 +256,13 @@ func (o *produceOptions) readValue(stdin io.Reader) ([]byte, error) {
 	return io.ReadAll(io.LimitReader(input, wire.MaxBatchBody)) // with this length, the record is too long
 }
 
-// addLine adds the record in a line, which has size bytes in the input.
+// addLine parses one input line into a record, and adds it to f. size is the line's length including its newline.
 func (p *producer) addLine(f *filler, line []byte, size int) (err error) {
 	o := &p.options
-	r := recordtext.Record{Partition: recordtext.NoPartition, Record: client.Record{Timestamp: f.now, Key: o.key, Value: line, Headers: o.headers}}
+	r := recordtext.Record{
+		Partition: recordtext.NoPartition,
+		Record:    client.Record{Timestamp: f.now, Key: o.key, Value: line, Headers: o.headers},
+	}
 	switch {
 	case o.json && len(bytes.TrimSpace(line)) == 0:
 		return nil
@@ -266,7 +279,7 @@ func (p *producer) addLine(f *filler, line []byte, size int) (err error) {
 	return f.add(&r.Record, p.partitionOf(&r, f.line), size)
 }
 
-// partitionOf returns the partition for a record in a line, or nil if any one will do.
+// partitionOf chooses the partition for r, or returns nil if any partition will do. The line number is for warnings.
 func (p *producer) partitionOf(r *recordtext.Record, line uint64) (byKey *client.Partition) {
 	p.warnOfMissingPartition(r.Partition, line)
 	if p.only != nil {
@@ -283,14 +296,16 @@ func (p *producer) partitionOf(r *recordtext.Record, line uint64) (byKey *client
 		return byKey
 	}
 	named := all[r.Partition]
-	if byKey != nil && byKey != named && !p.warned {
-		p.warned = true
-		p.app.Warn("line %d keeps partition %d, but new records with its key go to partition %d; --repartition lets the keys choose", line, named.Index(), byKey.Index())
+	if byKey != nil && byKey != named && !p.warnedOfMismatch {
+		p.warnedOfMismatch = true
+		p.app.Warn("line %d keeps partition %d, but new records with its key go to partition %d; "+
+			"--repartition lets the keys choose", line, named.Index(), byKey.Index())
 	}
 	return named
 }
 
-// warnOfMissingPartition warns once if a line names a partition that the topic does not have, unless a flag overrides the lines.
+// warnOfMissingPartition warns once if a line names a partition that the topic does not have, unless a flag overrides
+// the lines.
 func (p *producer) warnOfMissingPartition(partition int, line uint64) {
 	if partition == recordtext.NoPartition || p.warnedOfMissing {
 		return
@@ -300,5 +315,6 @@ func (p *producer) warnOfMissingPartition(partition int, line uint64) {
 		return
 	}
 	p.warnedOfMissing = true
-	p.app.Warn("line %d names partition %d, which topic %q does not have; such records go to another partition", line, partition, p.topic.Name())
+	p.app.Warn("line %d names partition %d, which topic %q does not have; such records go to another partition",
+		line, partition, p.topic.Name())
 }

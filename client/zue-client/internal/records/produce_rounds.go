@@ -21,17 +21,19 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// produce appends its input in rounds. A round is one atomic request, with a batch for each of its partitions. Some rounds are in
-// flight while the next is filled. The lines before a round that fails are stored, and the lines after it are not.
+// produce appends its input in rounds. A round is one atomic request, with a batch for each of its partitions. One
+// goroutine, the filler, reads lines into the next round, while another, the sender, keeps several rounds in flight.
+// If a round fails, the lines before it are stored, and the lines after it are not.
 
 const (
 	// recordOverhead is an upper limit for the bytes that a record or a header needs besides its key and value.
 	recordOverhead = 32
-	// maxSpread is the number of partitions over which a round spreads its records without keys. More would make the batches small.
+	// maxSpread limits the number of partitions over which the keyless records of one request are spread. More
+	// partitions would make the batches small.
 	maxSpread = 64
 )
 
-// round has the records of consecutive lines.
+// round holds the records of consecutive input lines, which produce appends in one atomic request.
 type round struct {
 	records    []client.Record     // their keys and values are parts of arena
 	partitions []*client.Partition // of each record; nil: any
@@ -41,7 +43,7 @@ type round struct {
 	inputBytes int
 }
 
-// keep returns a copy of b. nil stays nil.
+// keep copies b into the round's arena and returns the copy. A nil slice stays nil.
 func (r *round) keep(b []byte) []byte {
 	if len(b) == 0 {
 		return b[:0:0]
@@ -50,20 +52,23 @@ func (r *round) keep(b []byte) []byte {
 	return r.arena[len(r.arena)-len(b):]
 }
 
-// filler fills rounds, and passes them to the sender. It is the reader of the input, so that it knows when it waits for input.
+// filler groups the records of produce into rounds (one request each), and passes them to the sending goroutine. It
+// also wraps the input reader, so that it can hand over a partly filled round while it waits for input.
 type filler struct {
 	input io.Reader
-	// When the sender takes a round, it has encoded the one before. It takes a partial round only if none is in flight.
+	// The sender receives from partial only while no round is in flight. By the time it receives a round, it has
+	// encoded the previous one, so the filler can alternate between two buffers: filling and sent.
 	full, partial        chan *round
 	filling, sent        *round
 	maxBytes, maxRecords int
 	eager                bool // do not wait for a full round
 
 	line uint64 // the number of the current line
-	now  int64  // when the input has arrived, in ms
+	now  int64  // when the latest input arrived, in Unix milliseconds; the default timestamp
 }
 
-// Read reads the input. While it waits, an idle sender gets the records so far.
+// Read implements io.Reader. While the input blocks, it offers the records collected so far to the sending goroutine
+// (if f.eager is set), so that a slow input does not delay them.
 func (f *filler) Read(p []byte) (n int, err error) {
 	done := make(chan struct{})
 	go func() {
@@ -82,7 +87,7 @@ func (f *filler) Read(p []byte) (n int, err error) {
 	return n, err
 }
 
-// flush waits until the sender takes the round, unless that is empty.
+// flush hands the collected records, if there are any, to the sending goroutine. It blocks until they are taken.
 func (f *filler) flush() {
 	if len(f.filling.records) > 0 {
 		f.full <- f.filling
@@ -90,13 +95,15 @@ func (f *filler) flush() {
 	}
 }
 
+// swap switches buffers after the sender has taken f.filling: the buffer sent before it is emptied and filled next.
 func (f *filler) swap() {
 	r := f.sent
 	*r = round{records: r.records[:0], partitions: r.partitions[:0], arena: r.arena[:0]}
 	f.filling, f.sent = r, f.filling
 }
 
-// add adds the record of the current line, which has inputBytes. It copies the key and the value, but not the headers.
+// add adds a record to the next request, after flushing that request if it is full. A nil partition means any.
+// inputBytes is the length of the record's input line. add copies the key and the value, but not the headers.
 func (f *filler) add(rec *client.Record, to *client.Partition, inputBytes int) error {
 	size := recordOverhead + len(rec.Key) + len(rec.Value)
 	for _, h := range rec.Headers {
@@ -109,45 +116,54 @@ func (f *filler) add(rec *client.Record, to *client.Partition, inputBytes int) e
 		f.flush()
 	}
 	r := f.filling
-	r.records = append(r.records, client.Record{Timestamp: rec.Timestamp, Key: r.keep(rec.Key), Value: r.keep(rec.Value), Headers: rec.Headers})
+	r.records = append(r.records, client.Record{
+		Timestamp: rec.Timestamp,
+		Key:       r.keep(rec.Key),
+		Value:     r.keep(rec.Value),
+		Headers:   rec.Headers,
+	})
 	r.partitions = append(r.partitions, to)
-	r.size, r.inputBytes, r.lastLine = r.size+size, r.inputBytes+inputBytes, f.line
+	r.size += size
+	r.inputBytes += inputBytes
+	r.lastLine = f.line
 	return nil
 }
 
-// producer is one run of produce.
+// producer holds the state of a running produce command. One goroutine (the filler) parses the input into rounds of one
+// request each, and another (the sender) appends them.
 type producer struct {
 	app     *app
 	options produceOptions
 	topic   *client.Topic
 	only    *client.Partition // the partition of all records, or nil
-	warned  bool              // of a key that is not in its partition; belongs to the filler's goroutine
 
-	warnedOfMissing bool // of a partition that the topic does not have; belongs to the filler's goroutine
+	// Each warning is printed only once. These fields belong to the filler's goroutine.
+	warnedOfMismatch bool // a line names another partition than its key would get
+	warnedOfMissing  bool // a line names a partition that the topic does not have
 
-	records, inputBytes atomic.Uint64 // that are stored
+	records, inputBytes atomic.Uint64 // stored so far
 
 	// The rest belongs to the sender's goroutine.
 	appender    *client.AtomicProducer
-	turn        int // the index of the next partition for records without keys
-	sorted      []client.Record
-	flights     []flight               // the rounds that are not complete, the oldest first
-	spare       [][]byte               // the bodies of complete rounds
-	submitted   uint64                 // records
+	nextKeyless int                    // the index of the next partition for records without keys
+	sorted      []client.Record        // scratch space for the records of one batch
+	pending     []pendingAppend        // the rounds in flight, oldest first
+	spare       [][]byte               // encoding buffers of completed rounds, for reuse
+	submitted   uint64                 // number of records sent so far
 	stored      map[int]*storedRecords // by the index of the partition
 	storedLines uint64                 // lines 1 to storedLines are stored
 	unknownLine uint64                 // the lines after storedLines and up to this one may be stored
 }
 
-// flight is a round that was submitted.
-type flight struct {
+// pendingAppend is an append request that produce has sent, and whose response it has not processed yet.
+type pendingAppend struct {
 	batches             []client.PartitionBatch
 	bodies              []byte
 	records, inputBytes int
 	lastLine            uint64
 }
 
-// storedRecords describes the new records of a partition.
+// storedRecords summarizes the records that produce has appended to one partition, for its final report.
 type storedRecords struct {
 	Partition int    `json:"partition"`
 	Records   uint64 `json:"records"`
@@ -158,12 +174,20 @@ type storedRecords struct {
 // run appends the input, and prints the result. If ctx ends, it stops reading, but appends the lines that it has read.
 func (p *producer) run(ctx context.Context) error {
 	partitions := len(p.topic.Partitions())
-	p.stored, p.turn = map[int]*storedRecords{}, rand.IntN(partitions)
+	p.stored = map[int]*storedRecords{}
+	p.nextKeyless = rand.IntN(partitions)
 	reading, stop := context.WithCancel(ctx)
 	defer stop()
 	f := &filler{
-		input: program.Interruptible(reading, p.app.Stdin), full: make(chan *round), partial: make(chan *round), filling: &round{}, sent: &round{},
-		maxBytes: p.options.batchBytes, maxRecords: math.MaxInt, eager: !p.options.conditional, now: time.Now().UnixMilli(),
+		input:      program.Interruptible(reading, p.app.Stdin),
+		full:       make(chan *round),
+		partial:    make(chan *round),
+		filling:    &round{},
+		sent:       &round{},
+		maxBytes:   p.options.batchBytes,
+		maxRecords: math.MaxInt,
+		eager:      !p.options.conditional,
+		now:        time.Now().UnixMilli(),
 	}
 	if p.only == nil && partitions > wire.MaxAppendBatches {
 		f.maxRecords = wire.MaxAppendBatches
@@ -178,7 +202,8 @@ func (p *producer) run(ctx context.Context) error {
 	}()
 	stopProgress := p.app.StartProgress("producing", "records", &p.records, &p.inputBytes)
 	err := p.fill(reading, f)
-	if err == nil || !p.options.conditional { // a conditional input that fits into a round is stored completely or not at all
+	// With --expect-offset, an input that fits into one round is stored completely or not at all.
+	if err == nil || !p.options.conditional {
 		f.flush()
 	}
 	close(f.full)
@@ -190,14 +215,15 @@ func (p *producer) run(ctx context.Context) error {
 	return p.report(err)
 }
 
-// sendAll appends rounds until full is closed, or one has failed.
+// sendAll sends each round of records that it receives as one append request, until full is closed or a request fails.
+// It then waits for the outstanding responses. It receives from partial only while no request is in flight.
 func (p *producer) sendAll(ctx context.Context, full, partial <-chan *round) (err error) {
 	for full != nil && err == nil {
 		takeFull, takePartial := full, partial
-		if len(p.flights) > 0 {
+		if len(p.pending) > 0 {
 			takePartial = nil
 		}
-		if len(p.flights) == client.MaxAtomicAppends {
+		if len(p.pending) == client.MaxAtomicAppends {
 			takeFull = nil
 		}
 		select {
@@ -213,34 +239,38 @@ func (p *producer) sendAll(ctx context.Context, full, partial <-chan *round) (er
 			err = p.complete(ctx)
 		}
 	}
-	for len(p.flights) > 0 {
-		if failed := p.complete(ctx); err == nil || errors.Is(failed, client.ErrMaybeApplied) && !errors.Is(err, client.ErrMaybeApplied) {
+	for len(p.pending) > 0 {
+		failed := p.complete(ctx)
+		// An unknown outcome takes precedence over an earlier error, because it determines the exit code.
+		if err == nil || errors.Is(failed, client.ErrMaybeApplied) && !errors.Is(err, client.ErrMaybeApplied) {
 			err = failed
 		}
 	}
 	return err
 }
 
+// submit sends the records of r as one atomic append request, without waiting for the response.
 func (p *producer) submit(ctx context.Context, r *round) error {
 	ctx, cancel := context.WithTimeout(ctx, p.app.Timeout)
 	defer cancel()
-	f := flight{records: len(r.records), inputBytes: r.inputBytes, lastLine: r.lastLine}
+	f := pendingAppend{records: len(r.records), inputBytes: r.inputBytes, lastLine: r.lastLine}
 	if err := p.encode(r, &f); err != nil {
 		return err
 	}
 	if err := p.appender.Submit(ctx, f.batches...); err != nil {
 		return err
 	}
-	p.flights, p.submitted = append(p.flights, f), p.submitted+uint64(f.records)
+	p.pending = append(p.pending, f)
+	p.submitted += uint64(f.records)
 	return nil
 }
 
-// complete waits for the oldest round in flight, and counts its records.
+// complete waits for the response to the oldest request in flight, and records which lines and offsets were stored.
 func (p *producer) complete(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, p.app.Timeout)
 	defer cancel()
-	f := p.flights[0]
-	p.flights = slices.Delete(p.flights, 0, 1)
+	f := p.pending[0]
+	p.pending = slices.Delete(p.pending, 0, 1)
 	receipts, err := p.appender.Complete(ctx)
 	if errors.Is(err, client.ErrMaybeApplied) {
 		p.unknownLine = f.lastLine
@@ -256,21 +286,26 @@ func (p *producer) complete(ctx context.Context) error {
 		p.stored[index].Records += uint64(receipt.Count)
 		p.stored[index].Last = receipt.First + uint64(receipt.Count) - 1
 	}
-	p.storedLines, p.spare = f.lastLine, append(p.spare, f.bodies)
+	p.storedLines = f.lastLine
+	p.spare = append(p.spare, f.bodies)
 	p.records.Add(uint64(f.records))
 	p.inputBytes.Add(uint64(f.inputBytes))
 	return nil
 }
 
-// encode gives a flight a batch for each partition of a round, in the order of their first records.
-func (p *producer) encode(r *round, f *flight) (err error) {
+// encode encodes the records of r into f.batches: one batch for each partition, ordered by their first records.
+func (p *producer) encode(r *round, f *pendingAppend) (err error) {
 	p.spread(r)
 	members := map[*client.Partition][]int32{} // the positions of each partition's records in the round
 	for i := 0; i < len(r.partitions); {
 		to := r.partitions[i]
 		positions := members[to]
 		if positions == nil {
-			f.batches = append(f.batches, client.PartitionBatch{Partition: to, Conditional: p.options.conditional, End: p.options.end + p.submitted})
+			f.batches = append(f.batches, client.PartitionBatch{
+				Partition:   to,
+				Conditional: p.options.conditional,
+				End:         p.options.end + p.submitted,
+			})
 		}
 		for ; i < len(r.partitions) && r.partitions[i] == to; i++ {
 			positions = append(positions, int32(i))
@@ -286,7 +321,8 @@ func (p *producer) encode(r *round, f *flight) (err error) {
 			p.sorted = append(p.sorted, r.records[position])
 		}
 		start := len(f.bodies)
-		if f.bodies, err = batch.AppendCompressed(f.bodies, p.sorted, 0, p.options.codec); err != nil { // 0 keeps a timestamp of 0
+		// The default timestamp is 0, so that a record with the timestamp 0 keeps it.
+		if f.bodies, err = batch.AppendCompressed(f.bodies, p.sorted, 0, p.options.codec); err != nil {
 			return err
 		}
 		f.batches[i].Batch.Body = f.bodies[start:]
@@ -294,7 +330,8 @@ func (p *producer) encode(r *round, f *flight) (err error) {
 	return nil
 }
 
-// spread gives the records without a partition one, in equal and consecutive parts. So the log has them in the order of the input.
+// spread assigns partitions to the records of r that have none. Each partition gets an equally long run of consecutive
+// records, so that the log stores them in input order.
 func (p *producer) spread(r *round) {
 	free := 0
 	for _, to := range r.partitions {
@@ -306,17 +343,18 @@ func (p *producer) spread(r *round) {
 	parts := min(free, len(all), maxSpread)
 	for i, to := range r.partitions {
 		if to == nil {
-			r.partitions[i] = all[(p.turn+done*parts/free)%len(all)]
+			r.partitions[i] = all[(p.nextKeyless+done*parts/free)%len(all)]
 			done++
 		}
 	}
-	p.turn += parts
+	p.nextKeyless += parts
 	if parts == maxSpread {
-		p.turn-- // the next round can be in flight together with this one only if they share a partition
+		p.nextKeyless-- // the next round can be in flight together with this one only if they share a partition
 	}
 }
 
-// report prints which records are stored. failure is nil if the whole input is.
+// report prints the result of produce if failure is nil. Otherwise it returns failure, together with a report of which
+// input lines were stored.
 func (p *producer) report(failure error) error {
 	result := struct {
 		Topic      string           `json:"topic"`
@@ -324,7 +362,13 @@ func (p *producer) report(failure error) error {
 		Partitions []*storedRecords `json:"partitions"`
 		Lines      uint64           `json:"stored_lines"`
 		Unknown    uint64           `json:"unknown_lines"`
-	}{p.topic.Name(), p.records.Load(), []*storedRecords{}, p.storedLines, max(p.unknownLine, p.storedLines) - p.storedLines}
+	}{
+		Topic:      p.topic.Name(),
+		Records:    p.records.Load(),
+		Partitions: []*storedRecords{},
+		Lines:      p.storedLines,
+		Unknown:    max(p.unknownLine, p.storedLines) - p.storedLines,
+	}
 	for _, index := range slices.Sorted(maps.Keys(p.stored)) {
 		result.Partitions = append(result.Partitions, p.stored[index])
 	}
@@ -355,5 +399,6 @@ func (p *producer) report(failure error) error {
 	if result.Unknown > 0 {
 		report += "\nunknown: " + cli.Span("line", p.storedLines+1, p.unknownLine)
 	}
-	return &cli.PartialError{Err: failure, Report: fmt.Sprintf("%s\nnot stored: line %d and later", report, p.storedLines+result.Unknown+1)}
+	return &cli.PartialError{Err: failure, Report: fmt.Sprintf("%s\nnot stored: line %d and later",
+		report, p.storedLines+result.Unknown+1)}
 }

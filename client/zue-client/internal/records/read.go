@@ -19,10 +19,10 @@ func (a *app) readCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "read <host> <port> <offset>",
 		Short: "Print the value of one record from the server at an address",
-		Long: `read prints the value of the record at <offset>. Each partition of a topic has offsets of its own. If there are
-several, choose one with --partition.
+		Long: `read prints the value of the record at <offset>. Each partition has its own offsets, so if the topic has
+several partitions, choose one with --partition.
 
-"zue-client consume" prints many records, also with their timestamps and headers.`,
+To print many records, or their timestamps and headers, use "zue-client consume".`,
 		Example: `  zue-client read 127.0.0.1 9001 0
   zue-client read 127.0.0.1 9001 --topic orders --partition 2 0`,
 		Args:    cli.WantArgs("host", "port", "offset"),
@@ -36,7 +36,7 @@ several, choose one with --partition.
 		}),
 	}
 	of = cli.AddSelection(cmd, "the only one")
-	cmd.Flags().BoolVar(&raw, "raw", false, "print no line feed after the value")
+	cmd.Flags().BoolVar(&raw, "raw", false, "do not print a newline after the value")
 	return cmd
 }
 

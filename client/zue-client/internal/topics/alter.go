@@ -21,12 +21,12 @@ func (a *app) alterTopicCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "alter <name> [<setting>=<value>...] [--partitions <number>]",
 		Short: "Change the settings of a topic, or add partitions",
-		Long: `alter changes settings of the topic <name>. Other settings stay as they are. An empty value, as in "retention.ms=",
-means the server's default. "zue-client topic --help" lists the settings. If a shorter retention or the end of
-tiering can delete tiered records, alter asks first, unless you add --yes.
+		Long: `alter changes the given settings of the topic <name>, and leaves the others unchanged. An empty value, as
+in "retention.ms=", restores the server's default. "zue-client topic --help" lists the settings. If shortening the
+retention or turning off tiered storage could delete tiered records, alter asks for confirmation unless you add --yes.
 
-With --partitions, alter adds partitions until the topic has <number>. A topic cannot lose partitions. Most keys
-move to other partitions. So new records of a key are no longer in order with its old records.`,
+With --partitions, alter adds partitions until the topic has <number>. Partitions cannot be removed. Afterwards, most
+keys map to a different partition, so a key's new records are not ordered relative to its old ones.`,
 		Example: `  zue-client topic alter orders retention.ms=1d cleanup.policy=compact,delete
   zue-client topic alter orders retention.ms=
   zue-client topic alter orders --partitions 8`,
@@ -60,7 +60,9 @@ move to other partitions. So new records of a key are no longer in order with it
 }
 
 // alterTopic changes settings, and adds partitions unless partitions is 0.
-func (a *app) alterTopic(ctx context.Context, s cli.Server, name string, settings client.Settings, partitions int) error {
+func (a *app) alterTopic(
+	ctx context.Context, s cli.Server, name string, settings client.Settings, partitions int,
+) error {
 	return a.WithClient(ctx, s, client.Options{}, func(ctx context.Context, c *client.Client) error {
 		if len(settings) > 0 { // first, because they can be changed back
 			if err := c.AlterTopics(ctx, settings, name); err != nil {

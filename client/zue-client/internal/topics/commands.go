@@ -1,4 +1,5 @@
-// Package topics has the commands of zue-client that manage, copy and import topics.
+// Package topics implements the zue-client commands that manage topics, copy them between Zue clusters, and import them
+// from Kafka.
 package topics
 
 import (
@@ -7,7 +8,7 @@ import (
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
 )
 
-// app adds the commands of this package to a run of the program.
+// app wraps the shared state of zue-client, so that this package can define its commands as methods.
 type app struct{ *cli.App }
 
 // Commands returns the top-level commands of this package.

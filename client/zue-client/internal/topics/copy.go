@@ -35,12 +35,14 @@ func (a *app) copyTopicCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "copy <name> --from <host:port>",
 		Short: "Copy a topic from another server",
-		Long: `copy creates the topic <name>, with the partitions, settings and records that it has now on another server.
-Records keep their partition, offset, key, value, headers, timestamp and compression. As after an import, they
-expire by their timestamps. The copy ends before an open transaction, with a warning. It needs an administrator.
+		Long: `copy copies the topic <name> from another Zue server, with its current partitions, settings and records.
+You must be an administrator.
 
-With --groups, each consumer group continues in the copy at the record at which it would in the original. These
-groups must have no members in the cluster of the copy.`,
+Records keep their partition, offset, key, value, headers, timestamp and compression. Like imported records, they
+expire according to their timestamps. If a transaction is open, the copy ends before it, and a warning is printed.
+
+With --groups, the committed offsets are copied too, so that each consumer group continues at the same record. These
+groups must have no members in the target cluster.`,
 		Example: `  zue-client topic copy orders --from 127.0.0.1:9100 --groups
   zue-client topic copy orders --from 127.0.0.1:9100 --as old-orders`,
 		Args: cli.WantArgs("name"),
@@ -58,10 +60,12 @@ groups must have no members in the cluster of the copy.`,
 		}),
 	}
 	cmd.Flags().StringVar(&o.from, "from", "", "`host:port` of the server that has the topic")
-	cmd.Flags().StringVar(&o.as, "as", "", "`name` of the copy (default the same)")
+	cmd.Flags().StringVar(&o.as, "as", "", "`name` of the copy (default the name of the original)")
 	cmd.Flags().BoolVar(&o.groups, "groups", false, "also copy the offsets that consumer groups have committed")
-	cmd.Flags().StringArrayVar(&o.skipGroups, "skip-group", nil, "do not copy the offsets of this `group`; can be repeated")
-	cmd.Flags().BoolVar(&o.allowExpired, "allow-expired", false, "copy the topic even if its retention will remove records at once")
+	cmd.Flags().StringArrayVar(&o.skipGroups, "skip-group", nil,
+		"do not copy the offsets of this `group`; can be repeated")
+	cmd.Flags().BoolVar(&o.allowExpired, "allow-expired", false,
+		"copy the topic even if its retention will remove records at once")
 	return cmd
 }
 
@@ -92,7 +96,7 @@ func (a *app) copyTopic(ctx context.Context, sourceServer, targetServer cli.Serv
 		return c.abort(ctx, err)
 	}
 	for _, line := range withheldOffsets(c.bounds) {
-		a.Warn("%s: the copy lacks them", line)
+		a.Warn("%s: they were not copied", line)
 	}
 	text := fmt.Sprintf("created topic %s with %s\n", o.as, units.Count(records, "record"))
 	groups := slices.Sorted(maps.Keys(c.commits))
@@ -108,18 +112,19 @@ func (a *app) copyTopic(ctx context.Context, sourceServer, targetServer cli.Serv
 	}{o.as, records, groups})
 }
 
-// topicCopy is one run of "topic copy".
+// topicCopy holds the state of a running "topic copy" command.
 type topicCopy struct {
 	*app
 	copyOptions
 	source, target *client.Client
 
 	original, copied *client.Topic
-	bounds           []client.Usage               // of the original's partitions when the copy began
-	commits          map[string][]api.GroupOffset // by group
+	bounds           []client.Usage               // the offset range of each original partition when the copy began
+	commits          map[string][]api.GroupOffset // the committed offsets to copy, by group
 }
 
-// begin creates the copy as a topic that is being imported, so that no other client can append to it.
+// begin records the original's offset ranges, and creates the target topic. The new topic is marked as being imported,
+// so that no other client can append to it.
 func (c *topicCopy) begin(ctx context.Context, name string) (err error) {
 	if c.original, err = c.source.Topic(ctx, name); err != nil {
 		return err
@@ -158,7 +163,8 @@ func (c *topicCopy) begin(ctx context.Context, name string) (err error) {
 	return nil
 }
 
-// identity names the copy so that it cannot be confused with a later topic of the same name.
+// identity returns the target topic's name with the id of its first partition, for finishing or aborting the import.
+// Partition ids are never reused, so a later topic with the same name does not match.
 func (c *topicCopy) identity() map[string]uint32 {
 	return map[string]uint32{c.as: c.copied.Partitions()[0].Number()}
 }
@@ -183,7 +189,7 @@ func (c *topicCopy) complete(ctx context.Context) (records int64, err error) {
 	return im.Progress().Records, c.target.FinishImports(c.Limit(ctx), c.identity())
 }
 
-// retention has the limits of a topic, in milliseconds and in bytes for each partition. A negative number means no limit.
+// retention holds a topic's retention.ms and retention.bytes. A negative number means no limit.
 type retention struct{ age, bytes int64 }
 
 func retentionOf(ctx context.Context, t *client.Topic) (r retention, err error) {
@@ -200,7 +206,8 @@ func retentionOf(ctx context.Context, t *client.Topic) (r retention, err error) 
 	return r, err
 }
 
-// checkRetention returns an error if the copy would lose records at once. Its cluster can have other defaults than that of the original.
+// checkRetention returns an error if retention would immediately remove records from the copy. That can happen because
+// the target cluster may have different defaults than the source.
 func (c *topicCopy) checkRetention(ctx context.Context) error {
 	original, err := retentionOf(c.Limit(ctx), c.original)
 	if err != nil {
@@ -220,8 +227,8 @@ func (c *topicCopy) checkRetention(ctx context.Context) error {
 	return c.checkAge(ctx, copied.age)
 }
 
-// checkAge returns an error if records are older than the copy's retention. The original counts the age of a record from its append,
-// but an imported record also expires by its timestamp, which can be much older.
+// checkAge returns an error if records are older than the copy's retention. The original counts the age of a record
+// from its append, but an imported record also expires by its timestamp, which can be much older.
 func (c *topicCopy) checkAge(ctx context.Context, age int64) error {
 	if age < 0 {
 		return nil
@@ -237,7 +244,8 @@ func (c *topicCopy) checkAge(ctx context.Context, age int64) error {
 			return err
 		}
 		if first < retained {
-			return fmt.Errorf("the records of %s before offset %d have timestamps beyond the retention, so the copy would remove them: "+
+			return fmt.Errorf("the records of %s before offset %d have timestamps beyond the retention, "+
+				"so the copy would remove them: "+
 				"raise retention.ms of the original, or add --allow-expired", p, retained)
 		}
 	}
@@ -253,6 +261,7 @@ func (c *topicCopy) abort(ctx context.Context, cause error) error {
 	return fmt.Errorf("nothing was copied: %w", cause)
 }
 
+// incomplete wraps cause in an error that tells the user to delete the partial copy.
 func (c *topicCopy) incomplete(cause error) error {
 	return fmt.Errorf("the copy is incomplete: delete the new topic %s, and run the command again: %w", c.as, cause)
 }

@@ -12,8 +12,9 @@ import (
 	"github.com/zue-log/zue/net/wire"
 )
 
-// findGroups fetches the offsets that the source's groups have in a topic. It refuses groups that have members in the target, because
-// these would begin to read the copy at once, and only they could commit offsets.
+// findGroups stores the committed offsets that the source cluster's groups have for a topic in c.commits. It fails if
+// such a group has members in the target cluster, because they would start reading the copy at once, and only they
+// could commit offsets.
 func (c *topicCopy) findGroups(ctx context.Context, topic string) error {
 	var names []string
 	for g, err := range c.source.Groups(c.Limit(ctx), topic) {
@@ -40,16 +41,19 @@ func (c *topicCopy) findGroups(ctx context.Context, topic string) error {
 		case err != nil && !cli.IsCode(err, wire.CodeUnknownGroup):
 			return err
 		case there.Type == api.ShareGroup:
-			refusals = append(refusals, fmt.Errorf("group %q is a share group in the cluster of the copy: add --skip-group %[1]q", name))
+			refusals = append(refusals, fmt.Errorf("group %q is a share group in the cluster of the copy: "+
+				"add --skip-group %[1]q", name))
 		case len(there.Members) > 0:
-			refusals = append(refusals, fmt.Errorf("group %q has members: stop them first (static and crashed ones stay until their sessions end), "+
+			refusals = append(refusals, fmt.Errorf("group %q has members: "+
+				"stop them first (static and crashed ones stay until their sessions end), "+
 				"or add --skip-group %[1]q", name))
 		}
 	}
 	return errors.Join(refusals...)
 }
 
-// commitGroups commits the offsets of the groups in the copy. An offset outside of its partition moves to the nearest bound.
+// commitGroups commits the offsets of the groups in the copy. An offset outside of its partition moves to the nearest
+// bound.
 func (c *topicCopy) commitGroups(ctx context.Context) error {
 	for group, offsets := range c.commits {
 		r := api.Reset{Group: group, Create: true}
@@ -59,7 +63,12 @@ func (c *topicCopy) commitGroups(ctx context.Context) error {
 			}
 			bounds := c.bounds[o.Partition]
 			within := min(max(o.Offset, bounds.First), bounds.End)
-			r.Offsets = append(r.Offsets, api.NewOffset{Topic: c.as, Partition: o.Partition, Offset: within, Metadata: o.Metadata})
+			r.Offsets = append(r.Offsets, api.NewOffset{
+				Topic:     c.as,
+				Partition: o.Partition,
+				Offset:    within,
+				Metadata:  o.Metadata,
+			})
 		}
 		if _, err := c.target.ResetGroup(c.Limit(ctx), r); err != nil {
 			return fmt.Errorf("copy the offsets of group %q: %w", group, err)

@@ -35,10 +35,12 @@ type importFlags struct {
 func (a *app) importCommand() *cobra.Command {
 	cmd := cli.Parent(&cobra.Command{
 		Use:   "import",
-		Short: "Move in from Kafka, with the same offsets",
-		Long: `import copies topics from a Kafka cluster. Each record keeps its partition, offset, timestamp, key, value and
-headers, so consumers continue at their records. It only reads from Kafka, and needs an administrator in Zue.
-Each command can be interrupted, and run again. docs/guides/migrate-from-kafka.md has the steps.`,
+		Short: "Migrate topics from Kafka, keeping their offsets",
+		Long: `import copies topics from a Kafka cluster. Each record keeps its partition, offset, timestamp, key, value
+and headers, so consumers can continue where they left off. import only reads from Kafka. In Zue, you must be an
+administrator.
+
+You can interrupt each command and run it again. For a step-by-step guide, see docs/guides/migrate-from-kafka.md.`,
 		Example: `  zue-client import plan --from kafka1:9092
   zue-client import run --from kafka1:9092 --follow
   zue-client import finish --from kafka1:9092`,
@@ -49,11 +51,11 @@ Each command can be interrupted, and run again. docs/guides/migrate-from-kafka.m
 
 func (f *importFlags) addSelection(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.topics, "topics", "", "only the topics whose whole name matches this regular `expression`")
-	cmd.Flags().StringVar(&f.exclude, "exclude", "", "not the topics whose whole name matches this regular `expression`")
+	cmd.Flags().StringVar(&f.exclude, "exclude", "", "skip topics whose whole name matches this regular `expression`")
 }
 
 func (f *importFlags) addRate(cmd *cobra.Command) {
-	cmd.Flags().Var(cli.SizeFlag(&f.rate), "rate", "read at most this much per second from the source; 0: no limit")
+	cmd.Flags().Var(cli.SizeFlag(&f.rate), "rate", "maximum bytes per second to read from the source; 0 means no limit")
 }
 
 func (f *importFlags) selection() (s importer.Selection, err error) {
@@ -75,14 +77,21 @@ func wholeName(flag, expression string) (*regexp.Regexp, error) {
 	return regexp.Compile("^(?:" + expression + ")$")
 }
 
-// withImporter completes a command that connects to both sides, and calls do.
-func (a *app) withImporter(cmd *cobra.Command, f *importFlags, do func(context.Context, *importer.Importer) error) *cobra.Command {
+// withImporter adds the common import flags to cmd, and sets its RunE to connect to both Kafka and Zue and call do.
+// It returns cmd.
+func (a *app) withImporter(
+	cmd *cobra.Command, f *importFlags, do func(context.Context, *importer.Importer) error,
+) *cobra.Command {
 	f.source.flags(cmd.Flags())
 	f.addSelection(cmd)
 	cmd.Args = cli.WantArgs()
 	cmd.RunE = a.OnServer(func(cmd *cobra.Command, s cli.Server, _ []string) (err error) {
 		ctx := cmd.Context()
-		o := importer.Options{BytesPerSecond: f.rate, Timeout: a.Timeout, Warn: func(message string) { a.Warn("%s", message) }}
+		o := importer.Options{
+			BytesPerSecond: f.rate,
+			Timeout:        a.Timeout,
+			Warn:           func(message string) { a.Warn("%s", message) },
+		}
 		if o.Selection, err = f.selection(); err != nil {
 			return err
 		}
@@ -104,7 +113,8 @@ func (a *app) withImporter(cmd *cobra.Command, f *importFlags, do func(context.C
 		}
 		err = do(ctx, im)
 		if errors.As(err, new(*net.OpError)) && !errors.As(err, new(*client.OpError)) {
-			return errors.New(err.Error()) // it may be from the source, and the hints for its type are about Zue
+			// Drop the error's type: it may come from Kafka, but the hints for network errors are about Zue.
+			return errors.New(err.Error())
 		}
 		return err
 	})
@@ -115,8 +125,8 @@ func (a *app) importPlanCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "plan --from <host:port>",
 		Short: "Show what an import would copy, and what it would not",
-		Long: `plan shows the topics, groups and ACLs that an import would copy, how large the topics are, and everything that would stay
-behind. It changes nothing. The exit code is 1 if Zue would refuse a topic.`,
+		Long: `plan is a dry run. It shows the topics, groups and ACLs that an import would copy, the size of the topics,
+and everything that would not be copied. The exit code is 1 if a topic cannot be imported.`,
 		Example: `  zue-client import plan --from kafka1:9092 --topics 'orders.*'`,
 	}
 	return a.withImporter(cmd, new(importFlags), func(ctx context.Context, im *importer.Importer) error {
@@ -145,8 +155,9 @@ func planText(plan *importer.Plan) string {
 		t.Add("%s\t%d\t%d\t%d\t%s", cli.Printable(p.Name), p.Partitions, p.Offsets, p.Lag, size(p.Bytes))
 		total.Partitions, total.Bytes = total.Partitions+p.Partitions, total.Bytes+p.Bytes
 	}
-	text := t.String() + fmt.Sprintf("\nwould copy %s with %s (size: %s), the offsets of %s, and %s\n", units.Count(len(plan.Topics), "topic"),
-		units.Count(total.Partitions, "partition"), size(total.Bytes), units.Count(len(plan.Groups), "group"), units.Count(plan.ACLs, "ACL"))
+	text := t.String() + fmt.Sprintf("\nwould copy %s with %s (size: %s), the offsets of %s, and %s\n",
+		units.Count(len(plan.Topics), "topic"), units.Count(total.Partitions, "partition"), size(total.Bytes),
+		units.Count(len(plan.Groups), "group"), units.Count(plan.ACLs, "ACL"))
 	return text + section("groups", plan.Groups) + section("already imported", plan.Finished) +
 		section("would not be copied", plan.Left) + section("would be refused", plan.Refused)
 }
@@ -170,11 +181,12 @@ func (a *app) importRunCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "run --from <host:port>",
 		Short: "Copy the topics, while the source stays in use",
-		Long: `run creates the topics in Zue, and copies their committed records. It continues where an earlier run has ended. Until
-"import finish", clients can read these topics, but cannot append to them. Progress and lag go to standard error.`,
+		Long: `run creates the topics in Zue and copies their committed records, continuing where any earlier run stopped.
+Until you run "import finish", clients can read these topics but cannot append to them. Progress and lag are printed to
+standard error.`,
 		Example: `  zue-client import run --from kafka1:9092 --follow --rate 50MiB`,
 	}
-	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "go on copying new records and topics, until Ctrl-C")
+	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "keep copying new records and topics until Ctrl-C")
 	f.addRate(cmd)
 	return a.withImporter(cmd, &f, func(ctx context.Context, im *importer.Importer) error {
 		stop := a.showImportProgress(im)
@@ -217,20 +229,25 @@ func (a *app) importFinishCommand() *cobra.Command {
 	o := importer.FinishOptions{Quiet: 3 * time.Second}
 	cmd := &cobra.Command{
 		Use:   "finish --from <host:port>",
-		Short: "Copy the rest and the groups, compare both sides, and allow appends",
-		Long: `finish is for when the producers have stopped. It copies the remaining records, and compares both sides record by record.
-It then copies the offsets of groups and the ACLs, and lets clients append. It refuses while the source grows, has an open
-transaction, or has a group with members that has not reached the end. It also refuses if unread records would expire.
+		Short: "Copy the last records and the group offsets, verify the copy, and allow appends",
+		Long: `Run finish after you have stopped the producers. It copies the remaining records, and compares Kafka and
+Zue record by record. It then copies the committed offsets and the ACLs, and lets clients append to the topics.
 
-Without --topics and --exclude, it finishes the topics that are being imported. If "import run" had neither flag, it also
-copies the topics that are new.`,
+finish refuses to proceed if the source still receives records, has an open transaction, or has an active group that
+has not caught up. It also refuses if Zue's retention would remove records that a group has not read.
+
+Without --topics and --exclude, finish applies to all topics that are being imported. If "import run" was also used
+without these flags, finish includes the topics that have been created in the source since.`,
 		Example: `  zue-client import finish --from kafka1:9092`,
 	}
-	cmd.Flags().Var(cli.DurationFlag(&o.Quiet), "quiet-for", "how long the source must not have grown")
+	cmd.Flags().Var(cli.DurationFlag(&o.Quiet), "quiet-for", "require that the source gets no records for this long")
 	cmd.Flags().BoolVar(&o.SkipComparison, "skip-comparison", false, "compare only the last record of each partition")
-	cmd.Flags().BoolVar(&o.AllowMembers, "allow-members", false, "also copy groups that still consume from the source; they can get records twice")
-	cmd.Flags().BoolVar(&o.AllowExpired, "allow-expired", false, "finish even if groups have not read records beyond the retention, which Zue then removes")
-	cmd.Flags().StringArrayVar(&o.SkipGroups, "skip-group", nil, "do not copy the offsets of this `group`; can be repeated")
+	cmd.Flags().BoolVar(&o.AllowMembers, "allow-members", false,
+		"also copy groups that still consume from the source; they can get records twice")
+	cmd.Flags().BoolVar(&o.AllowExpired, "allow-expired", false,
+		"finish even if retention will then remove records that a group has not read")
+	cmd.Flags().StringArrayVar(&o.SkipGroups, "skip-group", nil,
+		"do not copy the offsets of this `group`; can be repeated")
 	f.addRate(cmd)
 	return a.withImporter(cmd, &f, func(ctx context.Context, im *importer.Importer) error {
 		stop := a.showImportProgress(im)
@@ -240,8 +257,9 @@ copies the topics that are new.`,
 			return err
 		}
 		p := im.Progress()
-		text := fmt.Sprintf("copied %s, the offsets of %s, and %s\ncompared %s\nfinished %s: clients can append now\n", units.Count(p.Records, "more record"),
-			units.Count(len(done.Groups), "group"), units.Count(done.ACLs, "ACL"), units.Count(p.Compared, "record"), units.Count(len(done.Topics), "topic"))
+		text := fmt.Sprintf("copied %s, the offsets of %s, and %s\ncompared %s\nfinished %s: clients can append now\n",
+			units.Count(p.Records, "more record"), units.Count(len(done.Groups), "group"),
+			units.Count(done.ACLs, "ACL"), units.Count(p.Compared, "record"), units.Count(len(done.Topics), "topic"))
 		if len(done.Topics) == 0 {
 			text = "the import is already finished\n"
 		}
@@ -258,8 +276,9 @@ func (a *app) importAbortCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "abort",
 		Short: "Delete the topics that are being imported",
-		Long: `abort deletes the topics that are being imported, with their records, and the offsets that groups have in them. It does not touch
-the source, or topics whose import is finished. Stop "import run" first, or it begins again.`,
+		Long: `abort deletes the topics that are being imported from Zue, with their records and committed offsets. It
+changes neither the source nor the topics whose import is finished. Stop "import run" first, because it would otherwise
+start the import again.`,
 		Example: `  zue-client import abort --topics orders`,
 		Args:    cli.WantArgs(),
 		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, _ []string) error {
@@ -288,9 +307,12 @@ func (a *app) abortImport(ctx context.Context, s cli.Server, selection importer.
 	if err != nil {
 		return err
 	}
-	names := slices.DeleteFunc(slices.Sorted(maps.Keys(topics)), func(name string) bool { return !topics[name].Importing || !selection.Has(name) })
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(topics)), func(name string) bool {
+		return !topics[name].Importing || !selection.Has(name)
+	})
 	count := units.Count(len(names), "topic")
-	if err := a.Confirm(ctx, s, yes || len(names) == 0, fmt.Sprintf("abort the import of %s, and delete the copies", count)); err != nil {
+	action := fmt.Sprintf("abort the import of %s, and delete the copies", count)
+	if err := a.Confirm(ctx, s, yes || len(names) == 0, action); err != nil {
 		return err
 	}
 	confirmed := map[string]uint32{}

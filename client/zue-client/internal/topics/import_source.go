@@ -18,7 +18,8 @@ import (
 	"github.com/zue-log/zue/internal/program"
 )
 
-// kafkaSource says how to reach the Kafka cluster of an import. It shares no setting with Zue's profile.
+// kafkaSource holds the --from flags, which say how to connect to the Kafka cluster of an import. They are independent
+// of the settings for connecting to Zue.
 type kafkaSource struct {
 	cli.Profile
 	mechanism string
@@ -26,16 +27,18 @@ type kafkaSource struct {
 
 func (s *kafkaSource) flags(f *pflag.FlagSet) {
 	f.StringSliceVar(&s.Nodes, "from", nil, "`host:port,...` of one or more brokers of the source")
-	f.BoolVar(&s.TLS, "from-tls", false, "use TLS for the source, and trust the authorities of this machine")
-	f.StringVar(&s.CAFile, "from-tls-ca", "", "use TLS for the source, and trust the authorities in this `file`")
-	f.StringVar(&s.CertFile, "from-tls-cert", "", "use TLS for the source, and show it the certificate in this `file`")
+	f.BoolVar(&s.TLS, "from-tls", false, "use TLS for the source, and trust the system's certificate authorities")
+	f.StringVar(&s.CAFile, "from-tls-ca", "", "use TLS for the source, and trust the CA certificates in this `file`")
+	f.StringVar(&s.CertFile, "from-tls-cert", "", "use TLS for the source, with the client certificate in this `file`")
 	f.StringVar(&s.CertKeyFile, "from-tls-key", "", "`file` with the private key of --from-tls-cert")
-	f.StringVar(&s.User, "from-user", "", "log in to the source with SASL, with this `name`")
-	f.StringVar(&s.PasswordFile, "from-password-file", "", "`file` with the password of --from-user (default: ask on the terminal)")
-	f.StringVar(&s.mechanism, "from-mechanism", "SCRAM-SHA-256", "`mechanism` of SASL for the source: SCRAM-SHA-256, SCRAM-SHA-512 or PLAIN")
+	f.StringVar(&s.User, "from-user", "", "user `name` for SASL authentication to the source")
+	f.StringVar(&s.PasswordFile, "from-password-file", "",
+		"`file` with the password of --from-user (default: ask on the terminal)")
+	f.StringVar(&s.mechanism, "from-mechanism", "SCRAM-SHA-256",
+		"SASL `mechanism` for the source: SCRAM-SHA-256, SCRAM-SHA-512 or PLAIN")
 }
 
-// dial returns a client of the source that has logged in.
+// dial connects to the source Kafka cluster, and authenticates if --from-user is set.
 func (s *kafkaSource) dial(ctx context.Context, timeout time.Duration) (*kgo.Client, error) {
 	if len(s.Nodes) == 0 {
 		return nil, program.Usagef("missing: --from")
@@ -44,19 +47,25 @@ func (s *kafkaSource) dial(ctx context.Context, timeout time.Duration) (*kgo.Cli
 	if err != nil {
 		return nil, err
 	}
-	var l cli.Login
+	var l cli.Auth
 	if err := l.Read(ctx, s.Profile); err != nil {
 		return nil, program.Usagef("%s", strings.ReplaceAll(err.Error(), "--", "--from-"))
 	}
 	user := scram.Auth{User: l.User, Pass: l.Password}
 	mechanism := map[string]sasl.Mechanism{
-		"SCRAM-SHA-256": user.AsSha256Mechanism(), "SCRAM-SHA-512": user.AsSha512Mechanism(), "PLAIN": plain.Auth{User: l.User, Pass: l.Password}.AsMechanism(),
+		"SCRAM-SHA-256": user.AsSha256Mechanism(),
+		"SCRAM-SHA-512": user.AsSha512Mechanism(),
+		"PLAIN":         plain.Auth{User: l.User, Pass: l.Password}.AsMechanism(),
 	}[strings.ToUpper(s.mechanism)]
 	if mechanism == nil {
 		return nil, program.Usagef("--from-mechanism %s: must be SCRAM-SHA-256, SCRAM-SHA-512 or PLAIN", s.mechanism)
 	}
 	o := []kgo.Opt{
-		kgo.SeedBrokers(brokers...), kgo.ClientID("zue-import"), kgo.DisableClientMetrics(), kgo.RequestTimeoutOverhead(timeout), kgo.RequestRetries(3),
+		kgo.SeedBrokers(brokers...),
+		kgo.ClientID("zue-import"),
+		kgo.DisableClientMetrics(),
+		kgo.RequestTimeoutOverhead(timeout),
+		kgo.RequestRetries(3),
 	}
 	if l.TLS != nil {
 		o = append(o, kgo.DialTLSConfig(l.TLS))
@@ -75,7 +84,8 @@ func (s *kafkaSource) dial(ctx context.Context, timeout time.Duration) (*kgo.Cli
 		if errors.Is(err, kerr.IllegalSaslState) {
 			err = errors.New("this listener has no SASL: leave out --from-user")
 		}
-		return nil, fmt.Errorf("connect to the source at %s: %v", strings.Join(brokers, ","), err) // %w would add hints about Zue's flags
+		// The error is not wrapped, because it would then get hints about the flags for Zue.
+		return nil, fmt.Errorf("connect to the source at %s: %v", strings.Join(brokers, ","), err)
 	}
 	return c, nil
 }

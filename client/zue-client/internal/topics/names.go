@@ -16,14 +16,15 @@ import (
 	"github.com/zue-log/zue/net/api"
 )
 
-// TopicNames says which topics a command changes.
+// topicNames holds the arguments of "topic create" and "topic delete".
 type topicNames struct {
-	name *string // nil: the lines of standard input
-	// settings are the settings in the arguments.
+	name *string // nil with --stdin, where each input line is a name
+	// settings holds the <setting>=<value> arguments.
 	settings client.Settings
 }
 
-// changeTopics changes topics in steps, and prints how many. doing and done name the change: "creating", "created".
+// changeTopics calls change for the topic in t, or for chunks of the names on standard input, and prints the result.
+// doing and done are the verbs for the messages, such as "creating" and "created".
 func (a *app) changeTopics(ctx context.Context, s cli.Server, t topicNames, doing, done string,
 	change func(ctx context.Context, c *client.Client, names []string) error) error {
 	c, err := a.Dial(ctx, s, client.Options{})
@@ -40,7 +41,8 @@ func (a *app) changeTopics(ctx context.Context, s cli.Server, t topicNames, doin
 	}
 	var lines, bytes atomic.Uint64
 	stopProgress := a.StartProgress(doing, "topics", &lines, &bytes)
-	changed, refused, err := changeLines(cli.NewLineReader(program.Interruptible(ctx, a.Stdin), api.MaxTopicName), step, func(l, b int) {
+	input := cli.NewLineReader(program.Interruptible(ctx, a.Stdin), api.MaxTopicName)
+	changed, refused, err := changeLines(input, step, func(l, b int) {
 		lines.Add(uint64(l))
 		bytes.Add(uint64(b))
 	})
@@ -73,9 +75,12 @@ func (a *app) printChanged(text, done string, changed int, refused client.TopicE
 	return a.Print(text, map[string]any{done: changed, "refused": list})
 }
 
-// changeLines calls step for the names in the lines of r, many at once. It returns the number of changed topics, and
-// the refused ones. report gets the number and the size of the lines of each step.
-func changeLines(r cli.LineReader, step func(names []string) error, report func(lines, bytes int)) (changed int, refused client.TopicErrors, err error) {
+// changeLines reads one topic name from each line of r, and passes the names to step in chunks. After each chunk, it
+// calls report with the number of names and of input bytes. It returns how many topics were changed, and the errors for
+// the topics that the server has refused.
+func changeLines(
+	r cli.LineReader, step func(names []string) error, report func(lines, bytes int),
+) (changed int, refused client.TopicErrors, err error) {
 	var names []string
 	size := 0
 	for line := 1; ; line++ {
@@ -84,12 +89,13 @@ func changeLines(r cli.LineReader, step func(names []string) error, report func(
 			names = append(names, name)
 		}
 		size += n
-		if len(names) == cli.TopicStep || err != nil && len(names) > 0 {
+		if len(names) == cli.TopicsPerRequest || err != nil && len(names) > 0 {
 			var part client.TopicErrors
 			if failed := step(names); failed != nil && !errors.As(failed, &part) {
 				return changed, refused, failed
 			}
-			changed, refused = changed+len(names)-len(part), append(refused, part...)
+			changed += len(names) - len(part)
+			refused = append(refused, part...)
 			report(len(names), size)
 			names, size = nil, 0
 		}

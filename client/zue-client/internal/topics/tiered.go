@@ -15,8 +15,8 @@ import (
 	"github.com/zue-log/zue/net/api"
 )
 
-// confirmLossOfTiered asks before a change of settings that can delete tiered records. A typical mistake is retention.ms in the place of
-// local.retention.ms.
+// confirmLossOfTiered asks for confirmation if new settings could delete records from a topic's tiered storage. It
+// guards against mistakes such as setting retention.ms instead of local.retention.ms.
 func (a *app) confirmLossOfTiered(ctx context.Context, s cli.Server, name string, settings client.Settings) error {
 	risky := maps.Clone(settings)
 	maps.DeleteFunc(risky, func(name, value string) bool {
@@ -56,7 +56,7 @@ func (a *app) confirmLossOfTiered(ctx context.Context, s cli.Server, name string
 	return a.Confirm(ctx, s, false, fmt.Sprintf("set %s, which %s", cli.FormatSettings(risky), effect))
 }
 
-// keepsLess reports whether a tiered topic may keep fewer records if a setting gets this value.
+// keepsLess reports whether changing the setting old to value could make a tiered topic keep fewer records.
 func keepsLess(old api.Setting, value string) bool {
 	switch old.Name {
 	case "remote.storage.enable":
@@ -72,7 +72,8 @@ func keepsLess(old api.Setting, value string) bool {
 	return false
 }
 
-// dropTieringWithoutBucket turns tiering off in the settings for a copy, if the target would refuse it.
+// dropTieringWithoutBucket removes remote.storage.enable from settings, with a warning, if the target cluster has no
+// bucket for tiered storage and would therefore refuse the topic.
 func (a *app) dropTieringWithoutBucket(ctx context.Context, target *client.Client, settings client.Settings) error {
 	if settings["remote.storage.enable"] != "true" {
 		return nil

@@ -23,42 +23,44 @@ func (a *app) topicCommand() *cobra.Command {
 	cmd := cli.Parent(&cobra.Command{
 		Use:   "topic",
 		Short: "Create, list, change and delete topics",
-		Long: `topic creates, lists, changes and deletes topics. The topic "default" always exists. A name has 1 to 249
-of the characters a-z, A-Z, 0-9, ".", "_" and "-".
+		Long: `topic creates, lists, changes and deletes topics. The topic "default" always exists. A name can have up
+to 249 characters, which must be a-z, A-Z, 0-9, ".", "_" or "-".
 
-Topics have settings with Kafka's names:
+Topic settings have the same names as Kafka's topic configs:
 
 ` + settingsHelp + `
-A topic without a setting uses the server's default.`,
+If a topic does not override a setting, the server's default applies.`,
 		Example: `  zue-client topic create orders --partitions 4
   zue-client topic list`,
 	})
-	cmd.AddCommand(a.createTopicCommand(), a.listTopicsCommand(), a.describeTopicCommand(), a.alterTopicCommand(), a.trimTopicCommand(),
-		a.copyTopicCommand(), a.deleteTopicCommand())
+	cmd.AddCommand(a.createTopicCommand(), a.listTopicsCommand(), a.describeTopicCommand(), a.alterTopicCommand(),
+		a.trimTopicCommand(), a.copyTopicCommand(), a.deleteTopicCommand())
 	return cmd
 }
 
-const settingsHelp = `  retention.ms           remove records that are older than this; forever or -1: never
-  retention.bytes        remove the oldest records of a partition as long as this much remains; forever or -1: never
-  cleanup.policy         delete: remove records as above; compact: keep the last record of each key; or compact,delete
-  delete.retention.ms    with compact: how long a record without a value, which deletes its key, can be read
-  min.compaction.lag.ms  with compact: keep all records that are younger than this
-  max.compaction.lag.ms  with compact: overwritten records leave the servers' files within this time
-  segment.ms             removed records leave the servers' files within this time
-  max.message.bytes      longest batch of records
-  remote.storage.enable  true: move older records to the servers' --bucket, as one of the next two settings says
-  local.retention.ms     move records that are older than this
-  local.retention.bytes  move the oldest records of a partition as long as this much remains on the disks
-  segment.bytes          moved records first wait until they fill an object of at most this size, or for segment.ms
+const settingsHelp = `  retention.ms           remove records that are older than this; forever or -1 means no limit
+  retention.bytes        remove a partition's oldest records down to this size; forever or -1 means no limit
+  cleanup.policy         delete (apply the limits above), compact (keep each key's newest record), or compact,delete
+  delete.retention.ms    with compact: how long a tombstone remains readable
+  min.compaction.lag.ms  with compact: do not compact records that are younger than this
+  max.compaction.lag.ms  with compact: erase overwritten records from the disks within this time
+  segment.ms             erase removed records from the disks within this time
+  max.message.bytes      maximum size of a record batch
+  remote.storage.enable  true turns on tiered storage, which moves older records to the servers' --bucket
+  local.retention.ms     with tiered storage: move records that are older than this
+  local.retention.bytes  with tiered storage: move a partition's oldest records until this much remains on disk
+  segment.bytes          with tiered storage: maximum object size; records wait up to segment.ms to fill an object
 
-Durations are milliseconds, or have a unit, as in 7d or 1h30m. Sizes are bytes, or have a unit, as in 10GiB.
+Durations are in milliseconds or have a unit, as in 7d or 1h30m. Sizes are in bytes or have a unit, as in 10GiB.
 If max.compaction.lag.ms or segment.ms is below the server's --min-deadline, the server uses that minimum instead.
-Topics also have the other settings of Kafka, such as message.timestamp.type: see docs/reference/settings-topics.md.
+For Kafka's other settings, such as message.timestamp.type, see docs/reference/settings-topics.md.
 `
 
-// namesCommand completes a command that changes the topic in its last argument, or with --stdin the topics in the lines
-// of standard input. The arguments can also have settings.
-func (a *app) namesCommand(cmd *cobra.Command, do func(ctx context.Context, s cli.Server, t topicNames) error) *cobra.Command {
+// namesCommand sets up cmd to take either a topic name or --stdin, plus any <setting>=<value> arguments, and to call do
+// with them. It returns cmd.
+func (a *app) namesCommand(
+	cmd *cobra.Command, do func(ctx context.Context, s cli.Server, t topicNames) error,
+) *cobra.Command {
 	var fromStdin bool
 	var t topicNames
 	cmd.Flags().BoolVar(&fromStdin, "stdin", false, "read the names from standard input, one on each line")
@@ -86,18 +88,19 @@ func (a *app) createTopicCommand() *cobra.Command {
 		Use:               "create {<name> | --stdin} [<setting>=<value>...]",
 		ValidArgsFunction: cobra.NoFileCompletions,
 		Short:             "Create topics",
-		Long: `create creates the topic <name>, or one topic for each line of standard input. A topic can have up to 10000
-partitions. Each partition has its own order of records and its own offsets. "zue-client topic --help" lists the
-settings.`,
+		Long: `create creates the topic <name> or, with --stdin, one topic for each line of standard input. A topic can
+have up to 10000 partitions, each of which is an ordered sequence of records with its own offsets.
+"zue-client topic --help" lists the settings.`,
 		Example: `  zue-client topic create orders --partitions 4 retention.ms=7d
   seq -f device-%g 100000 | zue-client topic create --stdin`,
 	}, func(ctx context.Context, s cli.Server, t topicNames) error {
 		if err := checkPartitions(partitions); err != nil {
 			return err
 		}
-		return a.changeTopics(ctx, s, t, "creating", "created", func(ctx context.Context, c *client.Client, names []string) error {
+		create := func(ctx context.Context, c *client.Client, names []string) error {
 			return c.CreateTopicsWith(ctx, partitions, t.settings, names...)
-		})
+		}
+		return a.changeTopics(ctx, s, t, "creating", "created", create)
 	})
 	cmd.Flags().IntVarP(&partitions, "partitions", "p", 1, "`number` of partitions of each topic")
 	return cmd
@@ -118,8 +121,8 @@ func (a *app) deleteTopicCommand() *cobra.Command {
 		Aliases:           []string{"rm"},
 		ValidArgsFunction: cli.Positions(a.TopicNames()),
 		Short:             "Delete topics with all their records",
-		Long: `delete deletes the topic <name>, or the topics in the lines of standard input, with all their records. It
-asks before it does so, unless you add --yes.`,
+		Long: `delete deletes the topic <name> with all its records. It asks for confirmation unless you add --yes.
+With --stdin, which requires --yes, it deletes one topic for each line of standard input.`,
 		Example: `  zue-client topic delete orders
   zue-client topic list --names | grep '^device-' | zue-client topic delete --stdin --yes`,
 	}, func(ctx context.Context, s cli.Server, t topicNames) error {
@@ -134,9 +137,10 @@ asks before it does so, unless you add --yes.`,
 				return err
 			}
 		}
-		return a.changeTopics(ctx, s, t, "deleting", "deleted", func(ctx context.Context, c *client.Client, names []string) error {
+		remove := func(ctx context.Context, c *client.Client, names []string) error {
 			return c.DeleteTopics(ctx, names...)
-		})
+		}
+		return a.changeTopics(ctx, s, t, "deleting", "deleted", remove)
 	})
 	cli.AddYes(cmd, &yes)
 	return cmd
@@ -148,22 +152,24 @@ func (a *app) listTopicsCommand() *cobra.Command {
 		Use:     "list",
 		Aliases: []string{"ls"},
 		Short:   "List the topics",
-		Long: `list shows the topics, with their partitions, records, bytes and retention. It counts the offsets from the first
-record to the end, so a topic has fewer records if compaction has removed some.`,
+		Long: `list shows each topic's number of partitions and records, its size and its retention. The number of records
+is calculated from the offsets, so it is too high if compaction has removed some.`,
 		Example: `  zue-client topic list
   zue-client topic list --names`,
 		Args:    cli.WantArgs(),
 		PreRunE: func(cmd *cobra.Command, _ []string) error { return cli.Exclusive(cmd, "names", "json") },
 		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, _ []string) error {
-			return a.WithClient(cmd.Context(), s, s.Reading(), func(ctx context.Context, c *client.Client) error { return a.listTopics(ctx, c, all, names) })
+			return a.WithClient(cmd.Context(), s, s.Reading(), func(ctx context.Context, c *client.Client) error {
+				return a.listTopics(ctx, c, all, names)
+			})
 		}),
 	}
-	cmd.Flags().BoolVarP(&all, "all", "a", false, "also list the server's own topics, such as "+wire.OffsetsTopic)
+	cmd.Flags().BoolVarP(&all, "all", "a", false, "also list reserved (internal) topics, such as "+wire.OffsetsTopic)
 	cmd.Flags().BoolVarP(&names, "names", "q", false, "print only the names")
 	return cmd
 }
 
-// topicSummary is a topic in the output of list. The settings are missing if the user may not see them.
+// topicSummary is one row of "topic list". The settings are omitted if the user is not allowed to see them.
 type topicSummary struct {
 	Topic          string      `json:"topic"`
 	Partitions     int         `json:"partitions"`
@@ -178,7 +184,7 @@ type topicSummary struct {
 func summarize(topic api.Topic) topicSummary {
 	s := topicSummary{Topic: topic.Name, Partitions: len(topic.Partitions), Importing: topic.Importing}
 	for _, p := range topic.Partitions {
-		s.Records, s.Bytes = s.Records+p.End-p.First, s.Bytes+p.Bytes
+		s.Records, s.Bytes = s.Records+p.LastStableOffset-p.LogStartOffset, s.Bytes+p.Bytes
 	}
 	for _, setting := range topic.Settings {
 		switch setting.Name {
@@ -232,7 +238,8 @@ func (a *app) listTopics(ctx context.Context, c *client.Client, all, names bool)
 		if names {
 			t.Add("%s", cli.Printable(s.Topic))
 		} else {
-			t.Add("%s\t%d\t%d\t%s\t%s", cli.Printable(s.Topic), s.Partitions, s.Records, units.Size(s.Bytes), s.retention())
+			t.Add("%s\t%d\t%d\t%s\t%s",
+				cli.Printable(s.Topic), s.Partitions, s.Records, units.Size(s.Bytes), s.retention())
 		}
 	}
 	return a.PrintList(t.String(), items)
@@ -242,8 +249,8 @@ func (a *app) describeTopicCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "describe <name>",
 		Short: "Show the partitions and the settings of a topic",
-		Long: `describe shows the partitions of the topic <name>, with their first offsets, their ends (the offsets of the next records),
-and their sizes. Then it shows the settings of the topic, and the server's defaults for those that the topic does not have.`,
+		Long: `describe shows the log start offset, the end offset and the size of each partition of the topic <name>.
+It then shows the topic's settings, and marks those that come from the server's defaults.`,
 		Example: `  zue-client topic describe orders`,
 		Args:    cli.WantArgs("name"), ValidArgsFunction: cli.Positions(a.TopicNames()),
 		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
@@ -252,27 +259,28 @@ and their sizes. Then it shows the settings of the topic, and the server's defau
 	}
 }
 
-// partitionUsage is a partition in the output of describe.
+// partitionUsage is one partition in the output of "topic describe".
 type partitionUsage struct {
 	Partition int    `json:"partition"`
 	First     uint64 `json:"log_start_offset"`
 	End       uint64 `json:"end_offset"`
-	Withheld  uint64 `json:"withheld,omitempty"`
+	Withheld  uint64 `json:"withheld,omitempty"` // number of offsets after End that an open transaction holds back
 	Bytes     uint64 `json:"bytes"`
 	Tiered    uint64 `json:"tiered_bytes,omitempty"`
 }
 
-// withheldOffsets returns a line for each partition in which readers cannot get the last records yet.
+// withheldOffsets returns a message for each partition in which an open transaction hides the newest records.
 func withheldOffsets(usage []client.Usage) (lines []string) {
 	for i, u := range usage {
 		if u.Withheld > 0 {
-			lines = append(lines, fmt.Sprintf("an open transaction holds back %s of partition %d", cli.Span("offset", u.End, u.End+u.Withheld-1), i))
+			lines = append(lines, fmt.Sprintf("an open transaction holds back %s of partition %d",
+				cli.Span("offset", u.End, u.End+u.Withheld-1), i))
 		}
 	}
 	return lines
 }
 
-// topicSetting is a setting in the output of describe.
+// topicSetting is one setting in the output of "topic describe".
 type topicSetting struct {
 	Name    string `json:"name"`
 	Value   string `json:"value"`
@@ -313,7 +321,8 @@ func (a *app) describeTopic(ctx context.Context, s cli.Server, name string) erro
 			t.Add("%s", line)
 		}
 		if importing {
-			t.Add(`being imported: it accepts records after "zue-client import finish" (ids of the source: %s)`, cli.Printable(source))
+			t.Add(`being imported: it accepts records after "zue-client import finish" (ids of the source: %s)`,
+				cli.Printable(source))
 		}
 		t.Add("\nsetting\tvalue")
 		shown := make([]topicSetting, len(settings))

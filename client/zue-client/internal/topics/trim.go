@@ -41,7 +41,9 @@ Offsets do not change: the next record gets the same offset as it would have wit
   zue-client topic trim orders --partition 2 --before end --yes`,
 		Args:              cli.WantArgs("name"),
 		ValidArgsFunction: cli.Positions(a.TopicNames()),
-		PreRunE:           func(cmd *cobra.Command, _ []string) error { return cli.Exclusive(cmd, "partition", "all-partitions") },
+		PreRunE: func(cmd *cobra.Command, _ []string) error {
+			return cli.Exclusive(cmd, "partition", "all-partitions")
+		},
 		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) (err error) {
 			o.selection.Topic = args[0]
 			o.toEnd = before == "end"
@@ -82,7 +84,8 @@ func (a *app) trimTopic(ctx context.Context, s cli.Server, o *trimOptions) error
 	if len(partitions) > 1 {
 		count := units.Count(len(partitions), "partition")
 		if !o.allPartitions {
-			return program.Usagef("missing: --partition or --all-partitions, because topic %q has %s", topic.Name(), count)
+			return program.Usagef("missing: --partition or --all-partitions, because topic %q has %s",
+				topic.Name(), count)
 		}
 		target = fmt.Sprintf("all %s of %s", count, topic.Name())
 	}

@@ -1,4 +1,4 @@
-// Package users has the commands of zue-client that manage users, their permissions and their tokens.
+// Package users implements the zue-client commands that manage users, their permissions and their HTTP tokens.
 package users
 
 import (
@@ -8,7 +8,7 @@ import (
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
 )
 
-// app adds the commands of this package to a run of the program.
+// app wraps the shared state of zue-client, so that this package can define its commands as methods.
 type app struct{ *cli.App }
 
 // Commands returns the top-level commands of this package.
@@ -16,7 +16,7 @@ func Commands(shared *cli.App) []*cobra.Command {
 	a := &app{shared}
 	return []*cobra.Command{
 		a.userCommand(), a.tokenCommand(),
-		a.grantCommand("grant", "Give a user a right on topics", "granted %s on %s to", (*client.Client).Grant),
-		a.grantCommand("revoke", "Take a right on topics from a user", "revoked %s on %s from", (*client.Client).Revoke),
+		a.grantCommand("grant", "Grant a permission to a user", "granted %s on %s to", (*client.Client).Grant),
+		a.grantCommand("revoke", "Revoke a permission from a user", "revoked %s on %s from", (*client.Client).Revoke),
 	}
 }

@@ -19,9 +19,10 @@ import (
 func (a *app) tokenCommand() *cobra.Command {
 	cmd := cli.Parent(&cobra.Command{
 		Use:   "token",
-		Short: "Create, list and revoke tokens for logins over HTTP",
-		Long: `token manages tokens. A token logs in over HTTP with the rights of its user, but cannot change users or tokens.
-Users manage their own tokens, and administrators manage all tokens. A new password does not revoke a token.`,
+		Short: "Create, list and revoke tokens for the HTTP API",
+		Long: `A token authenticates HTTP requests with the permissions of its user, except that it cannot be used to
+change users or tokens. Users manage their own tokens, and administrators manage all tokens. Changing a password does
+not revoke the user's tokens.`,
 		Example: `  TOKEN=$(zue-client token create --expires 720h --user shop)
   zue-client token list --user shop`,
 	})
@@ -29,9 +30,9 @@ Users manage their own tokens, and administrators manage all tokens. A new passw
 	return cmd
 }
 
-// withOptionalUser is like withUsers, for a command whose only argument is a user that may be left out.
-func (a *app) withOptionalUser(cmd *cobra.Command, prepare func(*cobra.Command, []string) (userAction, error)) *cobra.Command {
-	a.withUsers(cmd, prepare)
+// withOptionalUser sets up cmd to take one optional <user> argument, and to run the action that prepare returns.
+func (a *app) withOptionalUser(cmd *cobra.Command, prepare prepareFunc) *cobra.Command {
+	a.withAction(cmd, prepare)
 	cmd.Use += " [<user>]"
 	cmd.ValidArgsFunction = cli.Positions(a.fromUsers(func(u api.User) []string { return []string{u.Name} }))
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
@@ -43,7 +44,7 @@ func (a *app) withOptionalUser(cmd *cobra.Command, prepare func(*cobra.Command, 
 	return cmd
 }
 
-// fromUsers returns a completer with the values of all users that the login may see.
+// fromUsers returns a shell completer that offers values(u) for each user u that the caller is allowed to see.
 func (a *app) fromUsers(values func(api.User) []string) cli.Completer {
 	return a.FromServer(func(ctx context.Context, s cli.Server) (all []string) {
 		_ = a.WithClient(ctx, s, s.Reading(), func(ctx context.Context, c *client.Client) error {
@@ -63,13 +64,14 @@ func (a *app) tokenCreateCommand() *cobra.Command {
 	cmd := a.withOptionalUser(&cobra.Command{
 		Use:   "create",
 		Short: "Create a token, and print it",
-		Long: `create creates a token for <user>, or else for the user of --user. Standard output gets only the token. The server
-stores a hash, so it cannot show the token again.`,
+		Long: `create creates a token for <user>, who defaults to --user. Only the token is printed to standard output,
+so that a script can capture it. The server stores only a hash, so it cannot show the token again.`,
 		Example: `  TOKEN=$(zue-client token create --expires 720h --user shop)
   zue-client token create shop --label 'till 3' --user root`,
 	}, func(cmd *cobra.Command, args []string) (userAction, error) {
 		if cli.Given(cmd, "expires") && lifetime <= 0 {
-			return nil, program.Usagef("--expires %s: must be more than 0, such as 720h; leave it out for a token that never expires", lifetime)
+			return nil, program.Usagef("--expires %s: must be more than 0, such as 720h; "+
+				"leave it out for a token that never expires", lifetime)
 		}
 		user, err := a.tokenOwner(args)
 		return func(ctx context.Context, c *client.Client) error {
@@ -90,10 +92,10 @@ func (a *app) tokenOwner(args []string) (string, error) {
 	switch {
 	case len(args) > 0:
 		return args[0], nil
-	case a.Login.User == "" || a.Login.User == api.KeyUser(a.Login.Password):
-		return "", program.Usagef("missing: <user>, or a login with --user")
+	case a.Auth.User == "" || a.Auth.User == api.KeyUser(a.Auth.Password):
+		return "", program.Usagef("missing: <user> or --user")
 	}
-	return a.Login.User, nil
+	return a.Auth.User, nil
 }
 
 func (a *app) createToken(ctx context.Context, c *client.Client, user string, o client.TokenOptions) error {
@@ -106,7 +108,8 @@ func (a *app) createToken(ctx context.Context, c *client.Client, user string, o 
 		result["expires"] = tokenTime(&o.Expires)
 	}
 	if !a.JSON {
-		fmt.Fprintf(a.Stderr, "created token %s for %s\nhint: store the token now: it cannot be shown again\n", id, cli.Printable(user))
+		fmt.Fprintf(a.Stderr, "created token %s for %s\nhint: store the token now: it cannot be shown again\n",
+			id, cli.Printable(user))
 	}
 	return a.Print(token+"\n", result)
 }
@@ -121,7 +124,9 @@ func tokenTime(t *time.Time) string {
 
 func (a *app) tokenListCommand() *cobra.Command {
 	return a.withOptionalUser(&cobra.Command{
-		Use: "list", Aliases: []string{"ls"}, Short: "List the tokens of one user, or of all that you may see",
+		Use:     "list",
+		Aliases: []string{"ls"},
+		Short:   "List the tokens of one user, or all tokens that you are allowed to see",
 		Example: "  zue-client token list --user shop\n  zue-client token list shop --user root",
 	}, func(_ *cobra.Command, args []string) (userAction, error) {
 		return func(ctx context.Context, c *client.Client) error {
@@ -155,13 +160,21 @@ func (a *app) printTokens(users []api.User) error {
 	t.Add("id\tuser\tcreated\texpires\tlabel")
 	for _, u := range users {
 		for _, token := range u.Tokens {
-			r := row{token.ID, u.Name, token.Label, tokenTime(&token.Created), tokenTime(token.Expires), token.Expired(now)}
+			r := row{
+				ID:      token.ID,
+				User:    u.Name,
+				Label:   token.Label,
+				Created: tokenTime(&token.Created),
+				Expires: tokenTime(token.Expires),
+				Expired: token.Expired(now),
+			}
 			expires := cmp.Or(r.Expires, "never")
 			if r.Expired {
 				expires += " (expired)"
 			}
 			rows = append(rows, r)
-			t.Add("%s\t%s\t%s\t%s\t%s", cli.Printable(r.ID), cli.Printable(r.User), r.Created, expires, cli.Printable(cmp.Or(r.Label, "-")))
+			t.Add("%s\t%s\t%s\t%s\t%s",
+				cli.Printable(r.ID), cli.Printable(r.User), r.Created, expires, cli.Printable(cmp.Or(r.Label, "-")))
 		}
 	}
 	return a.Print(t.String(), rows)
@@ -175,10 +188,13 @@ func tokenIDs(u api.User) (ids []string) {
 }
 
 func (a *app) tokenRevokeCommand() *cobra.Command {
-	return a.withUsers(&cobra.Command{
-		Use: "revoke", Short: "Revoke a token, which ends its logins", ValidArgsFunction: cli.Positions(a.fromUsers(tokenIDs)),
-		Long:    "revoke revokes a token, which ends its logins. <id> is from \"token list\", or is the token itself.",
-		Example: "  zue-client token revoke 3f9a1c0b7e5d2a48 --user shop",
+	return a.withAction(&cobra.Command{
+		Use:   "revoke",
+		Short: "Revoke a token",
+		Long: `revoke invalidates a token, also for clients that have already authenticated with it. <id> is an id from
+"token list", or the token itself.`,
+		ValidArgsFunction: cli.Positions(a.fromUsers(tokenIDs)),
+		Example:           "  zue-client token revoke 3f9a1c0b7e5d2a48 --user shop",
 	}, func(_ *cobra.Command, args []string) (userAction, error) {
 		id := args[0]
 		if strings.HasPrefix(id, api.TokenPrefix) { // the holder of a leaked token may not know its id
@@ -195,11 +211,13 @@ func (a *app) revokeToken(ctx context.Context, c *client.Client, id string) erro
 	}
 	i := slices.IndexFunc(users, func(u api.User) bool { return slices.Contains(tokenIDs(u), id) })
 	if i < 0 {
-		return fmt.Errorf(`there is no token with the id %q that you may revoke: "zue-client token list" shows the ids`, id)
+		return fmt.Errorf(`there is no token with the id %q that you may revoke: "zue-client token list" shows the ids`,
+			id)
 	}
 	user := users[i].Name
 	if err := c.RevokeToken(ctx, user, id); err != nil {
 		return err
 	}
-	return a.Print(fmt.Sprintf("revoked token %s of %s\n", id, cli.Printable(user)), map[string]string{"id": id, "user": user})
+	text := fmt.Sprintf("revoked token %s of %s\n", id, cli.Printable(user))
+	return a.Print(text, map[string]string{"id": id, "user": user})
 }

@@ -16,42 +16,54 @@ import (
 	"github.com/zue-log/zue/net/api"
 )
 
-// userAction uses a client, and prints the result.
+// userAction is the part of a user, token, grant or revoke command that sends the requests and prints the result.
 type userAction func(context.Context, *client.Client) error
+
+// prepareFunc checks the arguments of a command, and returns the action to run once the client is connected. It is
+// called before --timeout starts, so it can prompt the user.
+type prepareFunc = func(cmd *cobra.Command, args []string) (userAction, error)
 
 func (a *app) userCommand() *cobra.Command {
 	cmd := cli.Parent(&cobra.Command{
 		Use:   "user",
 		Short: "Add, list and delete users, and change passwords",
-		Long: `user manages the users of a cluster. Once there is a user, all clients must log in. Add the first one on a
-server's machine, with --key-file. It becomes an administrator. Later users have no rights until you grant some.
+		Long: `user manages the users of a cluster. As soon as one user exists, all clients must authenticate.
 
-A new password comes from the terminal, or from the first line of standard input.`,
+Add the first user on a server's machine, with --key-file. The first user becomes an administrator. Later users have no
+permissions until you add some with "zue-client grant".
+
+A new password is read from the terminal, or from the first line of standard input.`,
 		Example: `  zue-client user add root --key-file /var/lib/zue/data/admin.key
   zue-client user add shop --user root`,
 	})
-	sub := func(name, short string, prepare func(*cobra.Command, []string) (userAction, error)) *cobra.Command {
-		return a.withUsers(&cobra.Command{Use: name, Short: short, Example: "  zue-client user " + name + " shop --user root"}, prepare, "name")
+	sub := func(name, short string, prepare prepareFunc) *cobra.Command {
+		example := "  zue-client user " + name + " shop --user root"
+		return a.withAction(&cobra.Command{Use: name, Short: short, Example: example}, prepare, "name")
 	}
 	add := sub("add", "Add a user", a.withNewPassword("added user", a.addUser))
 	add.Long, add.Example = cmd.Long, cmd.Example
-	remove := sub("delete", "Delete a user with its tokens, which ends its logins", func(_ *cobra.Command, args []string) (userAction, error) {
+	deleteUser := func(_ *cobra.Command, args []string) (userAction, error) {
 		return func(ctx context.Context, c *client.Client) error {
 			return a.userChanged(c.DeleteUser(ctx, args[0]), "deleted user", args[0])
 		}, nil
-	})
+	}
+	remove := sub("delete", "Delete a user and their tokens, and end their sessions", deleteUser)
 	remove.Aliases = []string{"rm"}
-	cmd.AddCommand(add, remove,
-		sub("password", "Change a user's password, which ends its logins but keeps its tokens", a.withNewPassword("changed the password of", (*client.Client).SetPassword)),
-		a.withUsers(&cobra.Command{Use: "list", Aliases: []string{"ls"}, Short: "List the users with their rights", Example: "  zue-client user list --user root"},
-			func(*cobra.Command, []string) (userAction, error) { return a.listUsers, nil }),
-	)
+	password := sub("password", "Change a user's password, which ends their sessions but keeps their tokens",
+		a.withNewPassword("changed the password of", (*client.Client).SetPassword))
+	list := a.withAction(&cobra.Command{
+		Use:     "list",
+		Aliases: []string{"ls"},
+		Short:   "List the users and their permissions",
+		Example: "  zue-client user list --user root",
+	}, func(*cobra.Command, []string) (userAction, error) { return a.listUsers, nil })
+	cmd.AddCommand(add, remove, password, list)
 	return cmd
 }
 
-// withUsers completes a command. names are its arguments. prepare gets their values before the timeout
-// starts, so it can ask questions.
-func (a *app) withUsers(cmd *cobra.Command, prepare func(*cobra.Command, []string) (userAction, error), names ...string) *cobra.Command {
+// withAction sets up cmd to call prepare, connect to the server, and run the action that prepare has returned. names
+// are the command's required arguments. It returns cmd.
+func (a *app) withAction(cmd *cobra.Command, prepare prepareFunc, names ...string) *cobra.Command {
 	for _, name := range names {
 		cmd.Use += " <" + name + ">"
 	}
@@ -66,7 +78,11 @@ func (a *app) withUsers(cmd *cobra.Command, prepare func(*cobra.Command, []strin
 	return cmd
 }
 
-func (a *app) withNewPassword(done string, set func(*client.Client, context.Context, string, string) error) func(*cobra.Command, []string) (userAction, error) {
+// withNewPassword returns the implementation of a command that reads a new password, and calls set with the user's name
+// and that password. done begins the success message, such as "added user".
+func (a *app) withNewPassword(
+	done string, set func(*client.Client, context.Context, string, string) error,
+) prepareFunc {
 	return func(cmd *cobra.Command, args []string) (userAction, error) {
 		password, err := a.newPassword(cmd.Context(), args[0])
 		if err == nil {
@@ -78,7 +94,8 @@ func (a *app) withNewPassword(done string, set func(*client.Client, context.Cont
 	}
 }
 
-// addUser adds a user, and warns if it has no permissions. The first user has some, and so has one that an earlier ACL names.
+// addUser adds a user, and warns if the user has no permissions. A new user has permissions only if it is the cluster's
+// first, or if an existing ACL names it.
 func (a *app) addUser(c *client.Client, ctx context.Context, name, password string) error {
 	if err := c.AddUser(ctx, name, password); err != nil {
 		return err
@@ -92,7 +109,8 @@ func (a *app) addUser(c *client.Client, ctx context.Context, name, password stri
 	return nil
 }
 
-// newPassword asks twice on a terminal. Otherwise it reads a line of standard input.
+// newPassword reads a new password for a user. On a terminal it asks twice; otherwise it reads a line of standard
+// input.
 func (a *app) newPassword(ctx context.Context, name string) (string, error) {
 	password, err := a.InputPassword(ctx, "New password of "+name)
 	if err != nil || !progress.IsTerminal(a.Stdin) {
@@ -105,7 +123,7 @@ func (a *app) newPassword(ctx context.Context, name string) (string, error) {
 	return password, err
 }
 
-// userChanged prints the result of a change, unless it has failed.
+// userChanged returns err if it is not nil. Otherwise it prints done and the user's name, such as "deleted user ann".
 func (a *app) userChanged(err error, done, name string) error {
 	if err != nil {
 		return err
@@ -129,7 +147,7 @@ func (a *app) listUsers(ctx context.Context, c *client.Client) error {
 	}
 	var t cli.Table
 	list := []user{}
-	t.Add("user\trights")
+	t.Add("user\tpermissions")
 	for _, u := range all {
 		grants, texts := []grant{}, []string{}
 		for _, g := range u.Grants {
@@ -137,7 +155,8 @@ func (a *app) listUsers(ctx context.Context, c *client.Client) error {
 			if g.ACL {
 				text += " (ACL)"
 			}
-			grants, texts = append(grants, grant{g.Permission.String(), g.Pattern, g.ACL}), append(texts, text)
+			grants = append(grants, grant{g.Permission.String(), g.Pattern, g.ACL})
+			texts = append(texts, text)
 		}
 		list = append(list, user{u.Name, grants})
 		t.Add("%s\t%s", cli.Printable(u.Name), cli.Printable(cmp.Or(strings.Join(texts, ", "), "none")))
@@ -145,29 +164,40 @@ func (a *app) listUsers(ctx context.Context, c *client.Client) error {
 	return a.Print(t.String(), list)
 }
 
-// grantCommand returns the command grant or revoke. done is the format of its result.
-func (a *app) grantCommand(name, short, done string, change func(*client.Client, context.Context, string, api.Grant) error) *cobra.Command {
-	return a.withUsers(&cobra.Command{
-		Use: name, Short: short, ValidArgsFunction: cli.Positions(cli.Words(), cli.Words("read", "write", "admin", "describe"), a.TopicNames()),
-		Long: short + `. <topic> is a name, or a prefix followed by *. The rights are:
+// grantCommand builds the grant or the revoke command. done is the format of its success message, and change is the
+// client method that it calls.
+func (a *app) grantCommand(
+	name, short, done string, change func(*client.Client, context.Context, string, api.Grant) error,
+) *cobra.Command {
+	return a.withAction(&cobra.Command{
+		Use:   name,
+		Short: short,
+		Long: short + `. <topic> is a name, or a prefix followed by *. The permissions are:
 
-  read      read records, also in a consumer group
+  read      read records, with or without a consumer group
   write     append records
-  admin     both, and create, change, trim and delete topics; on * also manage users, nodes and backups
-  describe  only see partitions, offsets and settings
+  admin     read and write, and create, alter, trim and delete topics; on *, also manage users, nodes and backups
+  describe  see partitions, offsets and settings, but no records
 
-read on group:<name> reserves a consumer group for the users with this grant.
-write on transaction:<id> allows using a transactional id, and describe allows seeing it.
-revoke also removes the ACLs that "user list" shows.`,
-		Example: fmt.Sprintf("  zue-client %s shop write orders --user root\n  zue-client %[1]s billing read 'orders*' --user root", name),
+Instead of a topic, you can name a consumer group or a transactional id:
+
+  group:<name>      read restricts the group to the users who have this grant
+  transaction:<id>  write allows using the transactional id, and describe allows seeing it
+
+revoke also removes the Kafka ACLs that "user list" shows.`,
+		Example: fmt.Sprintf(`  zue-client %s shop write orders --user root
+  zue-client %[1]s billing read 'orders*' --user root`, name),
+		ValidArgsFunction: cli.Positions(cli.Words(), cli.Words("read", "write", "admin", "describe"), a.TopicNames()),
 	}, func(cmd *cobra.Command, args []string) (userAction, error) {
-		for right := api.PermissionDescribe; right <= api.MaxPermission; right++ {
-			if right.String() == args[1] {
+		for permission := api.PermissionDescribe; permission <= api.MaxPermission; permission++ {
+			if permission.String() == args[1] {
 				return func(ctx context.Context, c *client.Client) error {
-					return a.userChanged(change(c, ctx, args[0], api.Grant{Permission: right, Pattern: args[2]}), fmt.Sprintf(done, right, args[2]), args[0])
+					user, pattern := args[0], args[2]
+					err := change(c, ctx, user, api.Grant{Permission: permission, Pattern: pattern})
+					return a.userChanged(err, fmt.Sprintf(done, permission, pattern), user)
 				}, nil
 			}
 		}
-		return nil, program.Usagef("right %q: must be read, write, admin or describe", args[1])
+		return nil, program.Usagef("permission %q: must be read, write, admin or describe", args[1])
 	}, "user", "permission", "topic")
 }

@@ -1,4 +1,7 @@
-// Package work has the command of zue-client that runs a program for each job of a work queue.
+// Package work implements "zue-client work", which runs a program for each record of a work queue.
+//
+// A work queue is a share group (KIP-932), and a job is one delivery of a record. The worker receives jobs through the
+// HTTP API, renews their locks while the program runs, and acknowledges each one according to the program's exit code.
 package work
 
 import (
@@ -7,7 +10,7 @@ import (
 	"github.com/zue-log/zue/client/zue-client/internal/cli"
 )
 
-// app adds the commands of this package to a run of the program.
+// app wraps the shared state of zue-client, so that this package can define its commands as methods.
 type app struct{ *cli.App }
 
 // Commands returns the top-level commands of this package.

@@ -6,36 +6,41 @@ import (
 )
 
 const (
-	// longStreak is the number of failures in a row from which work takes them for more than chance.
+	// longStreak is the number of consecutive failed jobs after which the worker suspects that its command is broken.
 	longStreak = 5
 	// throttlePause is the time between two requests for jobs while the command seems to be broken.
 	throttlePause = 100 * time.Millisecond
-	// minProbeDelay and maxProbeDelay bound the delay of a job for which a broken command has failed.
+	// minProbeDelay and maxProbeDelay bound how long a job is postponed while the command seems to be broken.
 	minProbeDelay, maxProbeDelay = time.Second, time.Minute
-	// maxSpared bounds failureGuard.spared.
+	// maxSpared limits the number of job names that failureGuard.spared remembers.
 	maxSpared = 10_000
 )
 
-// failureGuard tells a broken command from bad jobs. A bad job fails while others succeed, and should reach the group's limit of deliveries.
-// A broken command, such as one whose database is down, fails for all jobs, and must not make the group drop them.
+// failureGuard decides whether jobs fail because they are bad, or because the worker's command is broken. A bad job
+// fails while others succeed, and should reach the share group's delivery limit. A broken command, such as one whose
+// database is down, fails for all jobs, and must not use up their delivery attempts.
 // Its methods may be called concurrently.
 type failureGuard struct {
 	mu     sync.Mutex
 	worked bool // the command has accepted or rejected a job
 	streak failureStreak
-	// spared has the jobs whose first delivery did not count, so that they do not pass for new ones when they come again.
+	// spared holds the jobs whose first delivery was not counted, so that their redelivery is not mistaken for a new
+	// job.
 	spared map[string]bool
 }
 
-// failureStreak describes the failures since the command has last worked. The zero value blames the jobs.
+// failureStreak describes the consecutive failures since the worker's command last accepted or rejected a job. With the
+// zero value, the command is not considered broken.
 type failureStreak struct {
-	neverWorked bool
+	neverWorked bool // the command has not accepted or rejected any job yet
 	failures    int
-	// newJobs counts the failures of first deliveries. Retries prove nothing, because only bad jobs are left when a queue runs empty.
+	// newJobs counts only the failures of first deliveries. Failed retries say nothing about the command, because only
+	// bad jobs are left when a queue runs empty.
 	newJobs     int
-	first, last time.Time
+	first, last time.Time // the times of the first and the latest failure
 }
 
+// succeed records that the command has accepted or rejected a job, which ends any streak of failures.
 func (g *failureGuard) succeed() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -69,27 +74,32 @@ func (g *failureGuard) fail(now time.Time, j *job) failureStreak {
 	return g.streak
 }
 
-// throttles reports whether the worker should take jobs slowly.
+// throttles reports whether the worker should slow down because its command keeps failing and seems to be broken.
 func (g *failureGuard) throttles() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.streak.outlasts(0)
 }
 
+// blamesCommand reports whether the failures suggest a broken command instead of bad jobs: the command has either never
+// worked, or has failed for several new jobs in a row.
 func (s failureStreak) blamesCommand() bool { return s.neverWorked || s.newJobs >= longStreak }
 
-// outlasts reports whether the command has seemed broken for a long streak, and at least for a duration.
+// outlasts reports whether the command seems to be broken, and has failed at least longStreak times in a row over a
+// period of at least d.
 func (s failureStreak) outlasts(d time.Duration) bool {
 	return s.blamesCommand() && s.failures >= longStreak && s.last.Sub(s.first) >= d
 }
 
-// spares reports whether the failure of a job should not count as a delivery. The first few failures do count, unless they would end
-// the job, so that a command that fails now and then sees the usual delivery counts.
+// spares reports whether the failure of j should not count towards its delivery limit, because the command seems to be
+// broken. The first few failures of a streak do count, except on a job's last attempt, so that a command that fails
+// only occasionally sees the usual delivery counts.
 func (s failureStreak) spares(j *job) bool {
 	return s.blamesCommand() && (j.last || s.failures > longStreak)
 }
 
-// delay returns how long a spared job waits. It grows with the streak, so that the worker gets to try further jobs.
+// delay returns how long to postpone a job while the command seems to be broken. The delay grows with the duration of
+// the streak, so that the worker gets to try other jobs.
 func (s failureStreak) delay() time.Duration {
 	return min(max(s.last.Sub(s.first)/2, minProbeDelay), maxProbeDelay)
 }

@@ -19,22 +19,24 @@ import (
 	"github.com/zue-log/zue/internal/units"
 )
 
-// maxResponseBytes limits the body of an answer. JSON can make a record six times as long.
+// maxResponseBytes limits the size of a response body. JSON escapes can make a record six times as long.
 const maxResponseBytes = 256 << 20
 
-// minUploadRate is the slowest link, in bytes per second, for which a request gets enough time. The client cannot watch the progress of
-// an upload, because the buffers of the network take megabytes at once.
+// minUploadRate is the slowest upload speed, in bytes per second, that request timeouts allow for. The client cannot
+// measure the progress of an upload instead, because network buffers accept megabytes at once.
 const minUploadRate = 128 << 10
 
 var (
 	// errUnavailable is wrapped by the error of a call that no node has served within --timeout.
 	errUnavailable = errors.New("gave up")
 
-	errNoHTTP        = errors.New("the node does not answer in HTTP: start it with http in --protocols, or check the port")
-	errPlainPassword = errors.New("a login over HTTP needs TLS, because it sends the password: give the server a certificate, and set --tls or --tls-ca")
+	errNoHTTP        = errors.New("the node does not speak HTTP: start it with http in --protocols, or check the port")
+	errPlainPassword = errors.New("authentication over HTTP needs TLS, because it sends the password: " +
+		"give the server a certificate, and set --tls or --tls-ca")
 )
 
-// httpClient calls the HTTP API of a cluster. It stays with a node until that fails. Its methods may be called concurrently.
+// httpClient calls the HTTP API of a cluster. It uses one node until a request fails, and then switches to the next.
+// Its methods may be called concurrently.
 type httpClient struct {
 	app       *app
 	nodes     []string
@@ -45,7 +47,7 @@ type httpClient struct {
 // newHTTPClient returns a client that the caller must close.
 func (a *app) newHTTPClient(s cli.Server) *httpClient {
 	return &httpClient{app: a, nodes: s.Nodes, transport: &http.Transport{
-		DialContext: a.dialHTTP, TLSClientConfig: a.Login.TLS, TLSHandshakeTimeout: a.AttemptTimeout(),
+		DialContext: a.dialHTTP, TLSClientConfig: a.Auth.TLS, TLSHandshakeTimeout: a.AttemptTimeout(),
 		MaxIdleConnsPerHost: maxParallel, IdleConnTimeout: 30 * time.Second, // the server waits for a minute
 	}}
 }
@@ -58,8 +60,8 @@ func (a *app) dialHTTP(ctx context.Context, network, address string) (net.Conn, 
 	if err != nil {
 		return nil, err
 	}
-	exposed := a.Login.TLS == nil && !conn.RemoteAddr().(*net.TCPAddr).IP.IsLoopback()
-	if exposed && a.Login.User != "" {
+	exposed := a.Auth.TLS == nil && !conn.RemoteAddr().(*net.TCPAddr).IP.IsLoopback()
+	if exposed && a.Auth.User != "" {
 		_ = conn.Close()
 		return nil, errPlainPassword
 	}
@@ -68,32 +70,35 @@ func (a *app) dialHTTP(ctx context.Context, network, address string) (net.Conn, 
 
 // httpCall is a POST request that is safe to repeat.
 type httpCall struct {
-	path         string
-	body, answer any           // JSON; each may be nil
-	wait         time.Duration // how long the server may hold the request
-	onFailure    func()        // is called after each attempt that may have had an effect, but has no result; may be nil
+	path           string
+	body, response any           // JSON; each may be nil
+	wait           time.Duration // how long the server may hold the request
+	// onFailure, if not nil, is called after each failed attempt that may nevertheless have taken effect.
+	onFailure func()
 
 	encoded []byte // the body; httpClient.call sets it
 }
 
+// uploadTime returns how long sending the body takes on the slowest supported link.
 func (c *httpCall) uploadTime() time.Duration {
 	return time.Duration(len(c.encoded)) * time.Second / minUploadRate
 }
 
-// httpRefusal is an answer with another status than 200.
-type httpRefusal struct {
+// httpError is an HTTP response with a status other than 200. Type and Detail come from its JSON problem details.
+type httpError struct {
 	status int
 	Type   string
 	Detail string
 }
 
-func (r *httpRefusal) Error() string { return r.Detail }
+func (r *httpError) Error() string { return r.Detail }
 
-// call sends a request to one node after the other, until one serves or refuses it, --timeout has passed, or ctx ends. The end of ctx
-// does not interrupt an attempt, because its answer may have locked records.
+// call tries a request on one node after another, until it succeeds, fails permanently, --timeout has passed, or ctx is
+// canceled. Cancellation does not interrupt a running attempt, because its response may carry records that the server
+// has already locked for this worker.
 func (c *httpClient) call(ctx context.Context, call httpCall) error {
 	if call.body != nil {
-		call.encoded = cli.JsonLine(call.body)
+		call.encoded = cli.JSONLine(call.body)
 	}
 	retrying, cancel := context.WithTimeout(ctx, call.uploadTime()+c.app.Timeout)
 	defer cancel()
@@ -115,13 +120,14 @@ func (c *httpClient) call(ctx context.Context, call httpCall) error {
 
 // isFinal reports whether a retry would fail in the same way.
 func isFinal(err error) bool {
-	if refusal, ok := errors.AsType[*httpRefusal](err); ok {
+	if refusal, ok := errors.AsType[*httpError](err); ok {
 		return refusal.status < http.StatusInternalServerError
 	}
 	badTLS := errors.As(err, new(tls.RecordHeaderError)) || errors.As(err, new(*tls.CertificateVerificationError))
 	return badTLS || errors.Is(err, errNoHTTP) || errors.Is(err, errPlainPassword)
 }
 
+// attempt sends a request to one node, once, and decodes the response.
 func (c *httpClient) attempt(parent context.Context, node string, call *httpCall) error {
 	ctx, stop := cli.WithStallTimeout(parent, call.uploadTime()+call.wait+c.app.AttemptTimeout())
 	defer stop()
@@ -132,7 +138,7 @@ func (c *httpClient) attempt(parent context.Context, node string, call *httpCall
 	response, err := c.transport.RoundTrip(request)
 	switch {
 	case errors.Is(err, context.DeadlineExceeded):
-		return errors.New("the node does not answer")
+		return errors.New("the node does not respond")
 	case err != nil && strings.Contains(err.Error(), "malformed HTTP"): // net/http has no type for it
 		return fmt.Errorf("%s: %w", node, errNoHTTP)
 	case err != nil:
@@ -144,32 +150,36 @@ func (c *httpClient) attempt(parent context.Context, node string, call *httpCall
 	case err != nil:
 		return err
 	case response.StatusCode != http.StatusOK:
-		refusal := &httpRefusal{status: response.StatusCode, Detail: fmt.Sprintf("%s: %.200s", response.Status, bytes.TrimSpace(body))}
+		refusal := &httpError{
+			status: response.StatusCode,
+			Detail: fmt.Sprintf("%s: %.200s", response.Status, bytes.TrimSpace(body)),
+		}
 		_ = json.Unmarshal(body, refusal) // a body that is not JSON stays in Detail
 		return refusal
-	case call.answer == nil:
+	case call.response == nil:
 		return nil
 	}
-	return json.Unmarshal(body, call.answer)
+	return json.Unmarshal(body, call.response)
 }
 
 func (c *httpClient) newRequest(ctx context.Context, node string, call *httpCall) (*http.Request, error) {
-	login, scheme := &c.app.Login, "http://"
-	if login.TLS != nil {
+	auth, scheme := &c.app.Auth, "http://"
+	if auth.TLS != nil {
 		scheme = "https://"
 	}
-	request, err := http.NewRequestWithContext(ctx, http.MethodPost, scheme+node+call.path, bytes.NewReader(call.encoded))
+	url := scheme + node + call.path
+	request, err := http.NewRequestWithContext(ctx, http.MethodPost, url, bytes.NewReader(call.encoded))
 	if err != nil {
 		return nil, err
 	}
 	request.Header.Set("Content-Type", "application/json")
-	if login.User != "" {
-		request.SetBasicAuth(login.User, login.Password)
+	if auth.User != "" {
+		request.SetBasicAuth(auth.User, auth.Password)
 	}
 	return request, nil
 }
 
-// progressReader counts each read as progress.
+// progressReader restarts the stall timeout of ctx on each read, so that a slow download does not time out.
 type progressReader struct {
 	io.Reader
 	ctx *cli.StallContext

@@ -49,7 +49,7 @@ func TestHTTPCallOutlastsANarrowLink(t *testing.T) {
 			return near, nil
 		}
 		var got string
-		require.NoError(t, c.call(t.Context(), httpCall{path: "/", body: large, answer: &got}))
+		require.NoError(t, c.call(t.Context(), httpCall{path: "/", body: large, response: &got}))
 		require.Equal(t, len(large), len(got))
 	})
 }

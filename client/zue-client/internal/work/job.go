@@ -23,23 +23,24 @@ import (
 )
 
 const (
-	// exitReject is EX_DATAERR of sysexits.h.
+	// exitReject is the exit code with which a command rejects its job for good. It is EX_DATAERR of sysexits.h.
 	exitReject = 65
 	// A shell exits with these codes if it cannot run or find a program.
 	exitCannotRun, exitNotFound = 126, 127
-	// maxOutputBytes is the most that an acknowledgement can append.
+	// maxOutputBytes limits the output of a command with --output. An acknowledgement cannot append more.
 	maxOutputBytes = 5 << 20
-	// maxKeyBytes is the length of the longest key in ZUE_KEY. Linux starts no command with a variable of 128 KiB.
+	// maxKeyBytes limits the record keys that are passed in $ZUE_KEY, because Linux refuses to start a command with an
+	// environment variable of 128 KiB.
 	maxKeyBytes = 64 << 10
 )
 
-// job is one delivery of a record.
+// job is one delivery of a record from a share group to this worker.
 type job struct {
 	recordtext.Record
-	receipt    string
-	deliveries int
-	last       bool // the group gives the record up if this delivery fails
-	lock       time.Duration
+	receipt    string        // the token that identifies this delivery in an acknowledgement
+	deliveries int           // the delivery count, starting at 1
+	last       bool          // the group gives up on the record if this delivery fails
+	lock       time.Duration // how long the record stays locked without a renewal
 	backoff    time.Duration // the group's delay after a first failure
 }
 
@@ -47,12 +48,15 @@ func (j *job) String() string {
 	return fmt.Sprintf("offset %d of %s/%d", j.Offset, j.Topic, j.Partition)
 }
 
-// run runs the command for a job, and acknowledges it. An error ends the worker, because the next jobs would probably fail alike.
-// The end of ctx interrupts nothing, but limits the retries.
+// run runs the command for a job, and acknowledges the job according to the exit code. It returns an error, which stops
+// the worker, only if later jobs would probably fail in the same way. Canceling ctx does not interrupt the command, but
+// limits the retries of the acknowledgement.
 func (w *queueWorker) run(ctx context.Context, j *job) error {
 	var output limitedBuffer
 	cmd := exec.Command(w.command[0], w.command[1:]...)
-	cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.Env = bytes.NewReader(j.Value), w.app.Stdout, w.app.Stderr, w.environment(j)
+	cmd.Stdin = bytes.NewReader(j.Value)
+	cmd.Stdout, cmd.Stderr = w.app.Stdout, w.app.Stderr
+	cmd.Env = w.environment(j)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // a terminal sends Ctrl-C to the whole process group
 	if w.output != "" {
 		cmd.Stdout = &output
@@ -75,19 +79,20 @@ func (w *queueWorker) run(ctx context.Context, j *job) error {
 		w.app.Warn("%v: %v: rejecting the record", j, err)
 		return w.acknowledge(ctx, j, "reject", nil)
 	case code == exitCannotRun || code == exitNotFound:
-		return w.handleFailure(ctx, j, lastingError{err})
+		return w.handleFailure(ctx, j, permanentError{err})
 	case err != nil:
 		return w.handleFailure(ctx, j, err)
 	case output.exceeded:
-		return w.handleFailure(ctx, j, lastingError{fmt.Errorf("the command's output must be at most %s", units.ExactSize(maxOutputBytes))})
+		tooLong := fmt.Errorf("the command's output must be at most %s", units.ExactSize(maxOutputBytes))
+		return w.handleFailure(ctx, j, permanentError{tooLong})
 	}
 	return w.accept(ctx, j, output.bytes)
 }
 
-// lastingError is a failure of a job that will not go away by waiting.
-type lastingError struct{ error }
+// permanentError marks a job failure that waiting will not fix, such as a missing program or too much output.
+type permanentError struct{ error }
 
-// accept accepts a job, and appends its output unless that is empty.
+// accept acknowledges a job as done. If output is not empty, the same request appends it to the --output topic.
 func (w *queueWorker) accept(ctx context.Context, j *job, output []byte) error {
 	more := map[string]any{}
 	if len(output) > 0 {
@@ -98,18 +103,20 @@ func (w *queueWorker) accept(ctx context.Context, j *job, output []byte) error {
 		w.guard.succeed()
 		return nil
 	}
-	refusal, refused := errors.AsType[*httpRefusal](err)
+	refusal, refused := errors.AsType[*httpError](err)
 	if !refused || len(output) == 0 {
 		return err
 	}
 	err = fmt.Errorf("append to %s: %w", w.output, err)
-	if refusal.status == http.StatusRequestEntityTooLarge || refusal.status == http.StatusUnprocessableEntity { // other outputs may fit
-		return w.handleFailure(ctx, j, lastingError{err})
+	if refusal.status == http.StatusRequestEntityTooLarge || refusal.status == http.StatusUnprocessableEntity {
+		// Only this job's output was refused. That of other jobs may be accepted.
+		return w.handleFailure(ctx, j, permanentError{err})
 	}
 	return w.abandon(ctx, j, err)
 }
 
-// handleFailure releases a job that has failed, or postpones it if the job is probably not to blame.
+// handleFailure returns a failed job to the queue. The failure uses up one of the job's delivery attempts, unless the
+// command seems to be broken or the worker is stopping. An error means that the worker should stop.
 func (w *queueWorker) handleFailure(ctx context.Context, j *job, cause error) error {
 	if ctx.Err() != nil { // systemd, for example, sends its signal to the commands, too
 		w.app.Warn("%v: %v while work stops: this delivery does not count", j, cause)
@@ -120,7 +127,7 @@ func (w *queueWorker) handleFailure(ctx context.Context, j *job, cause error) er
 		streak = w.guard.fail(time.Now(), j)
 	}
 	switch {
-	case streak.neverWorked && errors.As(cause, new(lastingError)):
+	case streak.neverWorked && errors.As(cause, new(permanentError)):
 		return w.abandon(ctx, j, fmt.Errorf("%v: %v; the jobs remain in the queue: fix the command", j, cause))
 	case w.untilEmpty && streak.outlasts(w.giveUpAfter):
 		remain := "the jobs remain in the queue"
@@ -128,12 +135,14 @@ func (w *queueWorker) handleFailure(ctx context.Context, j *job, cause error) er
 			remain += `, except those that "zue-client group failed" lists`
 		}
 		return w.abandon(ctx, j, fmt.Errorf("the command has failed %s in a row, last with %v; %s: "+
-			"fix the command, or add --count-all-failures if the jobs are at fault", units.Count(streak.failures, "time"), cause, remain))
+			"fix the command, or add --count-all-failures if the jobs are at fault",
+			units.Count(streak.failures, "time"), cause, remain))
 	case streak.spares(j):
 		w.app.Warn("%v: %v: the command may be broken, so this delivery does not count", j, cause)
 		return w.postpone(ctx, j, max(j.backoff, streak.delay()))
 	case j.last:
-		w.app.Warn(`%v: %v in delivery %d, the last one: the record is dropped or becomes a dead letter; see "zue-client group failed"`,
+		w.app.Warn(`%v: %v in delivery %d, the last one: the record is dropped or becomes a dead letter; `+
+			`see "zue-client group failed"`,
 			j, cause, j.deliveries)
 	default:
 		w.app.Warn("%v: %v in delivery %d: releasing the record", j, cause, j.deliveries)
@@ -141,19 +150,20 @@ func (w *queueWorker) handleFailure(ctx context.Context, j *job, cause error) er
 	return w.acknowledge(ctx, j, "release", nil)
 }
 
-// postpone gives a record back without using up a delivery.
+// postpone returns a job to the queue for redelivery after delay, without using up one of its delivery attempts.
 func (w *queueWorker) postpone(ctx context.Context, j *job, delay time.Duration) error {
 	return w.acknowledge(ctx, j, "postpone", map[string]any{"delay": fmt.Sprint(delay.Milliseconds(), "ms")})
 }
 
-// abandon gives a record back before the worker stops, and returns the cause. The delivery does not count, because a supervisor may
-// start the worker again and again. Any delay lets other records go first.
+// abandon returns a job to the queue before the worker stops with an error, and returns cause. The attempt is not
+// counted, because a supervisor may restart the worker again and again. The job is delayed so that others go first.
 func (w *queueWorker) abandon(ctx context.Context, j *job, cause error) error {
 	return cmp.Or(cause, w.postpone(ctx, j, max(j.backoff, time.Millisecond)))
 }
 
-// checkOutput returns an error if the server would refuse the output of each job. The server checks the appends of an acknowledgement before
-// its receipts, so a receipt for no delivery tests them without an effect.
+// checkOutput returns an error if the worker cannot append to the --output topic. It sends an acknowledgement with a
+// dummy append and a receipt that matches no delivery. The server validates appends before receipts, so the request
+// tests the append without having any effect.
 func (w *queueWorker) checkOutput(ctx context.Context) error {
 	const noDelivery = "AAAAAAAAAAAAAAAAAAAAAAAAAA________________"
 	body := map[string]any{"accept": []string{noDelivery}, "appends": w.appends([]byte{}, []byte{})}
@@ -163,34 +173,41 @@ func (w *queueWorker) checkOutput(ctx context.Context) error {
 	return nil
 }
 
-// appends returns the appends of an acknowledgement with one result.
+// appends returns the "appends" member of an acknowledge request, which appends one record to the --output topic.
 func (w *queueWorker) appends(key, value []byte) []any {
-	return []any{map[string]any{"topic": w.output, "records": []any{map[string][]byte{"key_base64": key, "value_base64": value}}}}
+	record := map[string][]byte{"key_base64": key, "value_base64": value}
+	return []any{map[string]any{"topic": w.output, "records": []any{record}}}
 }
 
 // environment returns the variables of a job's command.
 func (w *queueWorker) environment(j *job) []string {
 	all := slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "ZUE_KEY=") })
-	all = append(all, "ZUE_TOPIC="+j.Topic, fmt.Sprint("ZUE_PARTITION=", j.Partition), fmt.Sprint("ZUE_OFFSET=", j.Offset),
+	all = append(all,
+		"ZUE_TOPIC="+j.Topic,
+		fmt.Sprint("ZUE_PARTITION=", j.Partition),
+		fmt.Sprint("ZUE_OFFSET=", j.Offset),
 		fmt.Sprint("ZUE_DELIVERY_COUNT=", j.deliveries))
 	switch {
 	case len(j.Key) > maxKeyBytes || bytes.IndexByte(j.Key, 0) >= 0:
-		w.app.Warn("%v: ZUE_KEY is not set, because the key has a zero byte or more than %s", j, units.ExactSize(maxKeyBytes))
+		w.app.Warn("%v: ZUE_KEY is not set, because the key has a zero byte or more than %s",
+			j, units.ExactSize(maxKeyBytes))
 	case j.Key != nil:
 		all = append(all, "ZUE_KEY="+string(j.Key))
 	}
 	return all
 }
 
-// renew renews the lock of a job until ctx ends, or the server refuses.
+// renew keeps renewing the lock on a job's record until ctx is canceled or the lock is lost. exited says whether the
+// command has finished, in which case a lost lock is expected.
 func (w *queueWorker) renew(ctx context.Context, j *job, exited *atomic.Bool) {
 	for lock := j.lock; cli.Pause(ctx, lock/3) == nil; {
-		var answer struct {
+		var response struct {
 			LockMillis int64 `json:"lock_ms"`
 		}
-		switch err := w.api.call(ctx, w.newCall("acknowledge", map[string]any{"renew": []string{j.receipt}}, &answer)); {
+		call := w.newCall("acknowledge", map[string]any{"renew": []string{j.receipt}}, &response)
+		switch err := w.api.call(ctx, call); {
 		case err == nil:
-			lock = time.Duration(answer.LockMillis) * time.Millisecond
+			lock = time.Duration(response.LockMillis) * time.Millisecond
 		case isInvalidReceipt(err) && exited.Load(): // the outcome may have ended the lock
 			return
 		case isInvalidReceipt(err):
@@ -202,20 +219,23 @@ func (w *queueWorker) renew(ctx context.Context, j *job, exited *atomic.Bool) {
 	}
 }
 
-// acknowledge sends the outcome of a job, with more members for the request. A lost lock is no error.
+// acknowledge sends the outcome of a job: "accept", "reject", "release" or "postpone". more holds additional members
+// for the JSON request. If the record's lock has been lost, acknowledge only prints a warning.
 func (w *queueWorker) acknowledge(ctx context.Context, j *job, outcome string, more map[string]any) error {
 	body := map[string]any{outcome: []string{j.receipt}}
 	maps.Copy(body, more)
-	call, finishing := w.newCall("acknowledge", body, nil), context.WithoutCancel(ctx)
+	call := w.newCall("acknowledge", body, nil)
+	finishing := context.WithoutCancel(ctx)
 	err := w.api.call(finishing, call)
-	for w.retries(ctx, err) {
+	for w.shouldRetry(ctx, err) {
 		err = w.api.call(finishing, call)
 	}
 	switch {
 	case err == nil:
 		return nil
 	case isInvalidReceipt(err):
-		w.app.Warn("%v: the lock is lost: the group delivers the record again, unless an unanswered attempt to %s it has succeeded", j, outcome)
+		w.app.Warn("%v: the lock is lost: the group delivers the record again, "+
+			"unless an earlier attempt to %s it succeeded without a response", j, outcome)
 		return nil
 	case errors.Is(err, errUnavailable):
 		err = cli.MaybeApplied(err)
@@ -224,11 +244,12 @@ func (w *queueWorker) acknowledge(ctx context.Context, j *job, outcome string, m
 }
 
 func isInvalidReceipt(err error) bool {
-	refusal, ok := errors.AsType[*httpRefusal](err)
+	refusal, ok := errors.AsType[*httpError](err)
 	return ok && refusal.Type == "urn:zue:problem:invalid-receipt"
 }
 
-// limitedBuffer keeps up to maxOutputBytes. Its writes never fail, so that the command's exit code is its own.
+// limitedBuffer collects a command's output up to maxOutputBytes, and discards the rest. Writes never fail, because a
+// write error could change the command's exit code.
 type limitedBuffer struct {
 	bytes    []byte
 	exceeded bool

@@ -20,9 +20,9 @@ import (
 )
 
 const (
-	// maxParallel is the most records that one answer of the server can have.
+	// maxParallel is the upper limit of --parallel. The server delivers at most this many records in one response.
 	maxParallel = 1000
-	// receiveWait is how long a request waits for records. It delays the end after a signal.
+	// receiveWait is how long a long poll waits for records. It can delay the shutdown after a signal by as much.
 	receiveWait = time.Second
 )
 
@@ -43,52 +43,62 @@ func (a *app) workCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "work <topic> --group <group> -- <command> [<argument>...]",
 		Short: "Run a command for each record of a work queue",
-		Long: `work takes records of <topic> from a share group, and runs <command> once for each. Any number of workers can use
-the same group. A new group begins at the END of the topic, and skips the records that are there: to get them, add
---from start to the group's first run.
+		Long: `work receives the records of <topic> through a share group, and runs <command> once for each. Any number of
+workers can use the same group. A new group begins at the END of the topic. To process the existing records too, add
+--from start the first time you use the group.
 
-The command gets the value on standard input, and the variables ZUE_TOPIC, ZUE_PARTITION, ZUE_OFFSET, ZUE_DELIVERY_COUNT
-and, if the record has a key, ZUE_KEY. Its exit code decides:
+The command gets the record's value on standard input. Its environment has ZUE_TOPIC, ZUE_PARTITION, ZUE_OFFSET,
+ZUE_DELIVERY_COUNT and, if the record has a key, ZUE_KEY. Its exit code decides what happens to the record:
 
   0          accept: the record is done
-  65         reject: the record is not delivered again, and becomes a dead letter if the group has a topic for them
-  any other  release: the record is delivered again after the group's backoff, up to its limit of deliveries
+  65         reject: the record is not delivered again, and goes to the group's dead-letter topic if there is one
+  any other  release: the record is delivered again after the group's backoff, up to the delivery limit
 
-Until the command has accepted or rejected a record, and whenever it fails for five new records in a row, work takes the
-command for broken: it uses up no record's last delivery, and keeps trying. With --until-empty, it stops with an error
-after --give-up-after. "zue-client group failed" lists the records that the group has given up.
+work assumes that a failing command is broken if it has never accepted or rejected a record, or has failed for five new
+records in a row. It then keeps trying without using up any record's last attempt. With --until-empty, it stops with an
+error after --give-up-after. "zue-client group failed" lists the records on which the group has given up.
 
-work renews the record's lock while the command runs, also through a change of leader. After a lost lock, the command
-can run again for the same record, but --output appends its result only once. A command without output appends nothing.
+work renews the record's lock while the command runs, even across a change of leader. If the lock is lost, the command
+can run again for the same record, but --output appends the result only once. Empty output is not appended.
 
-work waits for new records, and for a cluster that has gone down. After Ctrl-C or SIGTERM, it lets the running commands
-finish. A second signal ends work, but not them. It fails if it cannot start the command, or write to --output. It uses the
-HTTP API of the nodes in --nodes, so name several. "zue-client group alter --help" lists the settings of the group.`,
+work keeps waiting if the queue is empty or the cluster goes down. It fails if it cannot start the command or write to
+--output. After Ctrl-C or SIGTERM, it lets the running commands finish. A second signal makes it exit at once, and
+leaves them running.
+
+work uses the HTTP API and contacts only the nodes in --nodes, so list several for failover. For the settings of the
+group, see "zue-client group alter --help".`,
 		Example: `  zue-client work images --group resize --from start -- ./resize.sh
   zue-client work images --group resize --parallel 8 --output thumbnails -- convert - -resize 64x64 -
   zue-client work mails --group send --from start --until-empty -- sendmail -t`,
-		Args:              func(cmd *cobra.Command, args []string) error { return o.read(cmd, args) },
+		Args:              func(cmd *cobra.Command, args []string) error { return o.parseArgs(cmd, args) },
 		ValidArgsFunction: cli.Positions(a.TopicNames()),
-		RunE:              a.OnServer(func(cmd *cobra.Command, s cli.Server, _ []string) error { return a.work(cmd.Context(), s, o) }),
+		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, _ []string) error {
+			return a.work(cmd.Context(), s, o)
+		}),
 	}
 	flags := cmd.Flags()
 	flags.StringVarP(&o.group, "group", "g", "", "`name` of the share group; work creates it if necessary")
-	flags.StringVar(&o.from, "from", "", "`place` at which a group begins that has never read the topic: start or end (default end, or share.auto.offset.reset)")
+	flags.StringVar(&o.from, "from", "",
+		"`position` for a group that has never read the topic: start or end (default end, or share.auto.offset.reset)")
 	flags.IntVar(&o.parallel, "parallel", 1, "run this `number` of commands at a time")
-	flags.StringVar(&o.output, "output", "", "append the standard output of each successful command to this `topic`, with the record's key")
+	flags.StringVar(&o.output, "output", "",
+		"append the standard output of each successful command to this `topic`, with the record's key")
 	flags.Uint64VarP(&o.count, "count", "n", math.MaxUint64, "stop after this `number` of deliveries")
 	flags.Lookup("count").DefValue = "0" // not shown in the help
-	flags.BoolVar(&o.untilEmpty, "until-empty", false, "stop when no command runs, and the group has no record to deliver or retry")
-	flags.Var(cli.DurationFlag(&o.giveUpAfter), "give-up-after", "with --until-empty, fail if the command has failed for all records for this `duration`")
-	flags.BoolVar(&o.countAll, "count-all-failures", false, "let each failure use up a delivery, even if the command fails for all records")
+	flags.BoolVar(&o.untilEmpty, "until-empty", false,
+		"exit when all commands have finished and the group has no record left to deliver or retry")
+	flags.Var(cli.DurationFlag(&o.giveUpAfter), "give-up-after",
+		"with --until-empty: exit with an error if the command keeps failing on every record for this `duration`")
+	flags.BoolVar(&o.countAll, "count-all-failures", false,
+		"count every failure towards the delivery limit, even if the command fails for all records")
 	cli.CompleteFlag(cmd, "group", a.GroupNames())
 	cli.CompleteFlag(cmd, "from", cli.Words("start", "end"))
 	cli.CompleteFlag(cmd, "output", a.TopicNames())
 	return cmd
 }
 
-// read checks the flags, and sets the arguments.
-func (o *workOptions) read(cmd *cobra.Command, args []string) error {
+// parseArgs validates the flags, and takes the topic and the command from args.
+func (o *workOptions) parseArgs(cmd *cobra.Command, args []string) error {
 	switch {
 	case cmd.ArgsLenAtDash() != 1 || len(args) < 2:
 		return program.Usagef(`needs one topic, then "--" and a command`)
@@ -107,14 +117,15 @@ func (o *workOptions) read(cmd *cobra.Command, args []string) error {
 	return nil
 }
 
-// queueWorker is one run of work.
+// queueWorker holds the state of a running work command, which runs a program for each record of a share group.
 type queueWorker struct {
 	workOptions
 	app *app
 	api *httpClient
-	// patient is set if the worker waits for a cluster that is down. It does not change once a job has begun.
-	patient bool
-	guard   failureGuard
+	// waitsForCluster is set if the worker keeps retrying while the cluster is down. It does not change after the first
+	// job has started.
+	waitsForCluster bool
+	guard           failureGuard
 
 	// Only the goroutine that receives uses these fields.
 	groupExists    bool
@@ -123,7 +134,8 @@ type queueWorker struct {
 	locked         int       // records that had a lock at the last response
 }
 
-// work runs jobs until ctx ends, a job fails, or the options say so. It then waits for the running ones.
+// work receives and runs jobs until ctx is canceled, a fatal error occurs, or --count or --until-empty is satisfied. It
+// then waits for the jobs that are still running.
 func (a *app) work(ctx context.Context, s cli.Server, o workOptions) (err error) {
 	if _, err := exec.LookPath(o.command[0]); err != nil {
 		return fmt.Errorf("start the command: %w", err)
@@ -153,11 +165,13 @@ func (a *app) work(ctx context.Context, s cli.Server, o workOptions) (err error)
 		var jobs []job
 		began := time.Now()
 		jobs, err = w.receive(taking, min(left, uint64(o.parallel-running)))
-		if len(jobs) == 0 && err == nil && w.waits() { // a server that lacks memory ends a wait early
+		if len(jobs) == 0 && err == nil && w.waits() {
+			// Avoid a busy loop: a server that is short of memory ends long polls early.
 			_ = cli.Pause(taking, receiveWait/2-time.Since(began))
 		}
 		for _, j := range jobs {
-			left, running = left-1, running+1
+			left--
+			running++
 			go func() {
 				failed := w.run(ctx, &j)
 				if failed != nil {
@@ -180,17 +194,19 @@ func (a *app) work(ctx context.Context, s cli.Server, o workOptions) (err error)
 	return err
 }
 
-// warnOfLocks says that the queue only looks empty. The locks may belong to a worker that has crashed.
+// warnOfLocks warns, before the worker exits on an empty queue, if records are still locked. They may belong to a
+// worker that has crashed, and would then be delivered again.
 func (w *queueWorker) warnOfLocks() {
 	if w.locked > 0 {
-		w.app.Warn("other workers have locked %s: if they fail, the group delivers these jobs again", units.Count(w.locked, "record"))
+		w.app.Warn("other workers have locked %s: if they fail, the group delivers these jobs again",
+			units.Count(w.locked, "record"))
 	}
 }
 
 // waits reports whether the worker waits for further records.
 func (w *queueWorker) waits() bool { return !w.untilEmpty || w.expectsMore }
 
-// receiveResponse is the server's response to a receive.
+// receiveResponse is the JSON response to POST /v1/queues/{group}/receive.
 type receiveResponse struct {
 	Deliveries []struct {
 		Receipt string
@@ -203,11 +219,11 @@ type receiveResponse struct {
 	Locked, Delayed int
 }
 
-// receive locks up to limit records. It stops retrying when ctx ends.
+// receive acquires up to limit records from the share group as jobs. It stops retrying when ctx is canceled.
 func (w *queueWorker) receive(ctx context.Context, limit uint64) (jobs []job, err error) {
-	var answer receiveResponse
+	var response receiveResponse
 	body := map[string]any{"topic": w.topic, "limit": limit}
-	call := w.newCall("receive", body, &answer)
+	call := w.newCall("receive", body, &response)
 	if w.from != "" {
 		body["from"] = w.from
 	}
@@ -219,7 +235,7 @@ func (w *queueWorker) receive(ctx context.Context, limit uint64) (jobs []job, er
 		body["wait"], call.wait = receiveWait.String(), receiveWait
 	}
 	err = w.api.call(ctx, call)
-	for w.retries(ctx, err) {
+	for w.shouldRetry(ctx, err) {
 		err = w.api.call(ctx, call)
 	}
 	switch {
@@ -227,41 +243,41 @@ func (w *queueWorker) receive(ctx context.Context, limit uint64) (jobs []job, er
 		return nil, nil
 	case err != nil:
 		return nil, fmt.Errorf("receive records of %s for group %q: %w", w.topic, w.group, err)
-	case !w.patient && !w.untilEmpty: // the first answer shows that the addresses are right
-		w.patient = true
+	case !w.waitsForCluster && !w.untilEmpty: // the first response proves that the addresses are correct
+		w.waitsForCluster = true
 	}
 	w.groupExists = true
-	w.locked = answer.Locked
-	lock := time.Duration(answer.LockMillis) * time.Millisecond
+	w.locked = response.Locked
+	lock := time.Duration(response.LockMillis) * time.Millisecond
 	// The locks of a lost response begin again when a new leader is elected, which takes at most --timeout.
-	mayOwnLocks := answer.Locked > 0 && time.Since(w.lostResponseAt) < lock+w.app.Timeout
-	w.expectsMore = answer.Delayed > 0 || mayOwnLocks
-	for _, d := range answer.Deliveries {
+	mayOwnLocks := response.Locked > 0 && time.Since(w.lostResponseAt) < lock+w.app.Timeout
+	w.expectsMore = response.Delayed > 0 || mayOwnLocks
+	for _, d := range response.Deliveries {
 		j := job{receipt: d.Receipt, deliveries: d.Count, lock: lock}
-		j.last = d.Count >= answer.DeliveryLimit
-		j.backoff = time.Duration(answer.BackoffMillis) * time.Millisecond
-		var place struct{ Offset uint64 } // ParseJSON leaves it out
+		j.last = d.Count >= response.DeliveryLimit
+		j.backoff = time.Duration(response.BackoffMillis) * time.Millisecond
+		var position struct{ Offset uint64 } // ParseJSON leaves it out
 		j.Record, err = recordtext.ParseJSON(d.Record, 0)
-		if err = cmp.Or(err, json.Unmarshal(d.Record, &place)); err != nil {
-			return nil, fmt.Errorf("a record in the server's answer: %w", err)
+		if err = cmp.Or(err, json.Unmarshal(d.Record, &position)); err != nil {
+			return nil, fmt.Errorf("parse a record in the server's response: %w", err)
 		}
-		j.Topic, j.Offset = w.topic, place.Offset
+		j.Topic, j.Offset = w.topic, position.Offset
 		jobs = append(jobs, j)
 	}
 	return jobs, nil
 }
 
-func (w *queueWorker) newCall(operation string, body, answer any) httpCall {
-	return httpCall{path: queuePath(w.group, operation), body: body, answer: answer}
+func (w *queueWorker) newCall(operation string, body, response any) httpCall {
+	return httpCall{path: queuePath(w.group, operation), body: body, response: response}
 }
 
 func queuePath(group, operation string) string {
 	return "/v1/queues/" + url.PathEscape(group) + "/" + operation
 }
 
-// retries reports whether the worker repeats a call after its error, and warns if so.
-func (w *queueWorker) retries(ctx context.Context, err error) bool {
-	again := w.patient && ctx.Err() == nil && errors.Is(err, errUnavailable)
+// shouldRetry reports whether the worker should repeat a request that has failed with err, and prints a warning if so.
+func (w *queueWorker) shouldRetry(ctx context.Context, err error) bool {
+	again := w.waitsForCluster && ctx.Err() == nil && errors.Is(err, errUnavailable)
 	if again {
 		w.app.Warn("%v; trying again", err)
 	}

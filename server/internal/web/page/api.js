@@ -3,7 +3,7 @@
 const readTimeout = 15e3;
 const changeTimeout = 60e3;
 
-// Problem is a failure with a message for the user. Its status is 0 if the node has not answered.
+// Problem is a failure with a message for the user. Its status is 0 if the node did not respond.
 export class Problem extends Error {
   constructor({ detail, status = 0, maybe_applied = false }) {
     super(detail);
@@ -16,7 +16,7 @@ export class Problem extends Error {
   }
 }
 
-// explain returns the message of a Problem. Any other error is a bug, so it throws that again.
+// explain returns the message of a Problem. Any other error is a bug, and is rethrown.
 export function explain(error) {
   if (!(error instanceof Problem)) throw error;
   if (!error.maybeApplied) return error.message;
@@ -39,12 +39,12 @@ async function send(resource, options) {
   const body = await response.json().catch(() => ({}));
   const { status, statusText } = response;
   if (body.detail) throw new Problem({ ...body, status });
-  // The answer is from a proxy, which may have passed on a change.
-  throw new Problem({ detail: `the server answers ${status} ${statusText}`, status, maybe_applied: status >= 500 && "method" in options });
+  // The response is from a proxy, which may have passed on a change.
+  throw new Problem({ detail: `the server responded with ${status} ${statusText}`, status, maybe_applied: status >= 500 && "method" in options });
 }
 
 function asProblem(error, maybeApplied) {
-  return error instanceof Problem ? error : new Problem({ detail: "this node does not answer", maybe_applied: maybeApplied });
+  return error instanceof Problem ? error : new Problem({ detail: "this node does not respond", maybe_applied: maybeApplied });
 }
 
 export async function get(resource, parameters, signal) {

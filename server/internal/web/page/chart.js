@@ -9,7 +9,7 @@ const sampleInterval = 10e3;
 const maxGap = 3 * sampleInterval;
 
 // chart draws one or two lines over the last hour, or over fewer minutes if the points are younger. Each line is a label and the
-// field of the points with its values. The caption has the current values, or the text in instead.
+// field of the points with its values. The caption shows the current values, unless `instead` gives a text to show.
 export function chart({ title, points, now, format, lines, instead }) {
   const minutes = [2, 5, 15, 30].find((m) => !points.length || now - points[0].time <= m * 60e3) ?? 60;
   const highest = Math.max(0, ...points.flatMap((point) => lines.map(({ field }) => point[field])));

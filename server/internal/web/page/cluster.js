@@ -36,13 +36,13 @@ function nodes(cluster) {
     figure("Free disk", (s) => s.host.free_bytes > 0 && bytes(s.host.free_bytes)),
     figure("Clients", (s) => number(s.connections)),
     figure("Version", (s) => s.version),
-    figure("Up", (s) => duration(s.uptime_seconds)),
+    figure("Uptime", (s) => duration(s.uptime_seconds)),
   ];
   return section("nodes", "Nodes", table(columns, cluster.nodes));
 }
 
 function role({ status }) {
-  if (!status) return el("span", { class: "bad" }, "no answer");
+  if (!status) return el("span", { class: "bad" }, "unreachable");
   return status.role === "standalone" ? "single server" : status.role;
 }
 
@@ -72,29 +72,29 @@ function charts() {
     chart({ ...shared, title: "Latency", format: latency, lines: quantiles })));
 }
 
-// bucket shows the upload of the leader. The other nodes do not upload.
+// bucket shows the state of backups and tiered storage, as reported by the leader, the only node that uploads.
 function bucket(cluster) {
   const upload = cluster.nodes.map((n) => n.status?.bucket).find((b) => b?.uploading);
   const age = (time) => (time ? `${duration(Math.max(cluster.now - time, 0) / 1000)} ago` : "–");
   const columns = [
     { title: "Location", cell: (b) => b.location },
     { title: "Upload lag", numeric: true, cell: (b) => el("span", { class: b.lag_seconds > b.interval_seconds && "bad" }, duration(b.lag_seconds)) },
-    { title: "Oldest base", numeric: true, cell: (b) => age(b.oldest_base_backup) },
-    { title: "Newest base", numeric: true, cell: (b) => age(b.newest_base_backup) },
+    { title: "Oldest base backup", numeric: true, cell: (b) => age(b.oldest_base_backup) },
+    { title: "Newest base backup", numeric: true, cell: (b) => age(b.newest_base_backup) },
     { title: "Stored", numeric: true, cell: (b) => (b.newest_base_backup ? bytes(b.stored_bytes) : "–") },
   ];
   if (upload?.tier?.objects || upload?.tier?.backlog_bytes) {
     columns.push(
       { title: "Tiered", numeric: true, cell: (b) => bytes(b.tier.bytes) },
-      { title: "Waits for tiering", numeric: true, cell: (b) => bytes(b.tier.backlog_bytes) });
+      { title: "Tiering backlog", numeric: true, cell: (b) => bytes(b.tier.backlog_bytes) });
   }
   return upload && section("bucket", "Bucket", table(columns, [upload]));
 }
 
 const transactionColumns = [
-  { title: "Oldest open one", cell: ({ oldest }) => oldest?.id || quiet(oldest ? "see zue-client transaction list" : "none") },
-  { title: "Its age", numeric: true, cell: ({ oldest }) => (oldest ? duration(oldest.age_seconds) : "–") },
-  { title: "Its timeout", numeric: true, cell: ({ oldest }) => (oldest ? duration(oldest.timeout_seconds) : "–") },
+  { title: "Oldest open transaction", cell: ({ oldest }) => oldest?.id || quiet(oldest ? "see zue-client transaction list" : "none") },
+  { title: "Age", numeric: true, cell: ({ oldest }) => (oldest ? duration(oldest.age_seconds) : "–") },
+  { title: "Timeout", numeric: true, cell: ({ oldest }) => (oldest ? duration(oldest.timeout_seconds) : "–") },
   { title: "Open", numeric: true, cell: (t) => number(t.open) },
   { title: "Committed", numeric: true, cell: (t) => number(t.commits) },
   { title: "Aborted", numeric: true, cell: (t) => number(t.aborts) },

@@ -31,7 +31,7 @@ export function openForm(id, submit) {
       if (result !== "stay") dialog.close();
     } catch (error) {
       patch(problem, explain(error));
-      if (!dialog.open) $("#notice").replaceChildren(problem); // the user has not waited for the answer
+      if (!dialog.open) $("#notice").replaceChildren(problem); // the user has not waited for the response
     }
     form.ariaBusy = null;
   };

@@ -21,7 +21,7 @@ const offsetList = {
     { title: "Topic", field: "topic", cell: (o) => topicLink(o.topic) },
     numeric("Partition", "partition", String),
     { title: "Offset", field: "offset", numeric: true, cell: unreadRecords },
-    numeric("End", "end"),
+    numeric("End offset", "end"),
     numeric("Lag", "lag"),
   ],
 };
@@ -78,7 +78,7 @@ export function groupView(view, name, tab) {
         Type: group.type, State: group.state, Assignor: group.protocol || "none", Members: exact(group.members.length), Lag: exact(group.lag),
         ...(shares && queueFacts(offsets)),
       }),
-      group.hidden_offsets > 0 && el("p", {}, `The lag leaves out ${count(group.hidden_offsets, "offset")} in topics that you have no right to see.`),
+      group.hidden_offsets > 0 && el("p", {}, `The lag leaves out ${count(group.hidden_offsets, "offset")} in topics that you are not allowed to see.`),
       el("section", { id: "lag" }, chart({ title: "Lag over time", points, now, format: number, lines: [{ field: "lag" }] })));
     list.showAll(tab === "members" ? group.members : offsets);
   };

@@ -7,7 +7,7 @@ import { forgetRates, repeat } from "./view.js";
 
 const hour = 3600e3;
 
-// health has the last answer of v1/cluster. It sends the event "change" after each request.
+// health has the last response of v1/cluster. It sends the event "change" after each request.
 export const health = Object.assign(new EventTarget(), {
   cluster: null,
   failure: "", // why the last request has failed
@@ -41,8 +41,8 @@ async function update(signal) {
 }
 
 function oldestLastSample() {
-  const answering = health.cluster?.nodes.filter((n) => n.status) ?? [];
-  const times = answering.map((n) => health.samples.get(n.node).at(-1)?.time ?? 0);
+  const reachable = health.cluster?.nodes.filter((n) => n.status) ?? [];
+  const times = reachable.map((n) => health.samples.get(n.node).at(-1)?.time ?? 0);
   return times.length ? Math.min(...times) : 0;
 }
 
@@ -78,8 +78,8 @@ function headline() {
   if (refusing) return { level: "alarm", text: `Appends are refused: ${refusing}` };
 
   const up = nodes.filter((n) => n.status).length;
-  let text = `${up} of ${nodes.length} nodes ${up === 1 ? "answers" : "answer"}`;
-  if (up === nodes.length) text = up === 1 ? "One server" : `All ${up} nodes work`;
+  let text = `${up} of ${nodes.length} nodes reachable`;
+  if (up === nodes.length) text = up === 1 ? "One server" : `${up} of ${up} nodes healthy`;
   if (warnings?.length) return { level: "bad", text: `${text}, ${count(warnings.length, "warning")}` };
   return { level: up === nodes.length ? "good" : "bad", text };
 }

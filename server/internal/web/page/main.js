@@ -1,4 +1,4 @@
-// Opens the view that the address names.
+// The router: opens the view that the URL's fragment names.
 
 import { clusterView } from "./cluster.js";
 import { $, el, link } from "./dom.js";

@@ -3,11 +3,11 @@
 import { button, el, quiet } from "./dom.js";
 import { bytes } from "./format.js";
 
-// maxColouredLength limits the JSON that gets an element for each token.
+// maxColouredLength is the longest JSON that gets syntax highlighting, which needs one element per token.
 const maxColouredLength = 200e3;
 // maxFormattedBytes limits the JSON that is formatted before the user asks for it.
 const maxFormattedBytes = 2 << 20;
-// maxIndent keeps the size of deeply nested JSON linear.
+// maxIndent limits indentation, so that the formatted size of deeply nested JSON does not grow quadratically.
 const maxIndent = 20;
 
 const hexPairs = Array.from({ length: 256 }, (_, byte) => byte.toString(16).padStart(2, "0"));
@@ -18,7 +18,7 @@ function decode(base64) {
   return new Uint8Array(binary.length).map((_, i) => binary.charCodeAt(i));
 }
 
-// preview returns a member of a record or of a header for the cell of a table.
+// preview renders the key or value (as named by member) of a record or header for a table cell.
 export function preview(owner, member, whenNull = "null") {
   const tag = (text) => el("span", { class: "tag" }, text);
   const base64 = owner[member + "_base64"];

@@ -18,8 +18,8 @@ export function openProduce(view, topic, onStored) {
 
     const onRecordsTab = view.names.length === 2;
     const href = address(["topics", topic.name], { ...(onRecordsTab && view.parameters), record: recordId(stored) });
-    const place = `partition ${stored.partition}, offset ${stored.offset}`;
-    notify("Stored the record at ", topic.permissions.read ? link(href, place) : place, ".");
+    const position = `partition ${stored.partition}, offset ${stored.offset}`;
+    notify("Stored the record at ", topic.permissions.read ? link(href, position) : position, ".");
     view.refresh();
     onStored?.();
   });
@@ -28,7 +28,7 @@ export function openProduce(view, topic, onStored) {
   valueFormat.onchange = () => (value.disabled = valueFormat.value === "null");
 }
 
-// encode returns the member of a record for its key or its value.
+// encode converts form input to the JSON field for a record's key or value, such as {key_base64: "/wA="}.
 function encode(member, text, format) {
   if (format === "null") return { [member]: null };
   if (format === "text") return { [member]: text };

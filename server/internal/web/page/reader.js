@@ -12,7 +12,7 @@ const reconnectDelay = 2000;
 // Reader holds the records between two cursors. It calls onChange after each change of its fields.
 export class Reader {
   scanned = 0;
-  remaining = null; // offsets that are left in the direction of the read; null before the first answer
+  remaining = null; // offsets that are left in the direction of the read; null before the first response
   problem = "";
   // startCursor and cursor are the points where the read began and where it has ended. Following moves both towards the end.
   startCursor = null;
@@ -24,7 +24,7 @@ export class Reader {
   #followed = []; // events, oldest first. Most are dropped before they are shown, so they stay unparsed.
   #reading = null;
   #following = null;
-  #firstAnswer = Promise.withResolvers();
+  #firstResponse = Promise.withResolvers();
 
   // filter has the parameters partition and search of the API, and position has the order and the point of the first request.
   constructor(topic, filter, position, onChange) {
@@ -59,14 +59,14 @@ export class Reader {
     try {
       while (!this.complete) {
         const position = this.cursor ? { order: this.position.order, cursor: this.cursor } : this.position;
-        const answer = await get(this.resource, { ...this.filter, ...position, limit: pageSize - this.#page.length }, signal);
+        const response = await get(this.resource, { ...this.filter, ...position, limit: pageSize - this.#page.length }, signal);
         if (signal.aborted) return;
-        this.#page.push(...answer.records);
-        this.startCursor ??= answer.start_cursor;
-        this.cursor = answer.cursor;
-        this.scanned += answer.scanned;
-        this.remaining = answer.remaining;
-        this.#firstAnswer.resolve();
+        this.#page.push(...response.records);
+        this.startCursor ??= response.start_cursor;
+        this.cursor = response.cursor;
+        this.scanned += response.scanned;
+        this.remaining = response.remaining;
+        this.#firstResponse.resolve();
         this.onChange();
       }
     } catch (error) {
@@ -86,7 +86,7 @@ export class Reader {
     if (this.following) return;
     this.#following = new AbortController();
     const { signal } = this.#following;
-    await this.#firstAnswer.promise;
+    await this.#firstResponse.promise;
     while (!signal.aborted) {
       try {
         await this.#stream(signal);

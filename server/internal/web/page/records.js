@@ -23,7 +23,7 @@ export function recordsTab(view, name) {
   let browser;
   const show = (topic) => {
     if (!topic.permissions.read) {
-      if (!browser) patch(element, "You have no right to read the records of this topic.");
+      if (!browser) patch(element, "You are not allowed to read the records of this topic.");
       return;
     }
     browser ??= new RecordBrowser(view, name, element);
@@ -32,7 +32,7 @@ export function recordsTab(view, name) {
   return { element, show, reload: () => browser?.reloadUnlessLive() };
 }
 
-// position returns the order and the point of the first request for a view.
+// position converts a view's URL parameters to the read order and starting point of its first API request.
 function position({ from, offset, time, cursor, back }) {
   const order = Boolean(from) === Boolean(back) ? "newest" : "oldest";
   if (cursor) return { order, cursor };
@@ -41,7 +41,7 @@ function position({ from, offset, time, cursor, back }) {
   return { order };
 }
 
-// selection is equal for parameters that select the same records.
+// selection returns a key that is equal for any two sets of parameters that select the same records.
 const selection = (parameters) => JSON.stringify([parameters.partition, parameters.search, parameters.from, position(parameters)]);
 
 class RecordBrowser {
@@ -132,7 +132,7 @@ class RecordBrowser {
       go(address(this.view.names, { partition: this.fields.partition.value, search: this.fields.search.value, live: "on" }));
       return;
     }
-    // The address of a pause has the cursor, so a reload shows the same records. The reader stays, and goes on from there.
+    // The address of a pause has the cursor, so a reload shows the same records. The reader stays, and continues from there.
     const state = this.#reader.following ? { live: "paused", cursor: this.#reader.startCursor } : { live: "on" };
     const parameters = { partition, search, ...state };
     this.#selection = selection(parameters);

@@ -55,7 +55,7 @@ function partitionsTab(view, name) {
   const columns = [
     { title: "Partition", field: "partition", cell: ({ partition }) => link(address(["topics", name], { partition }), partition) },
     numeric("Log start offset", "log_start_offset"),
-    numeric("End", "end"),
+    numeric("End offset", "end"),
     numeric("Last stable offset", "last_stable_offset"),
     numeric("Size", "bytes", bytes),
   ];
@@ -75,7 +75,7 @@ function settingsTab(view, name) {
     { title: "", numeric: true, cell: (s) => s.changeable && changeButton(s) },
   ];
   const list = new List(view, { noun: "setting", columns, key: (s) => s.name });
-  const denied = el("p", {}, "You have no right to see the settings of this topic.");
+  const denied = el("p", {}, "You are not allowed to see the settings of this topic.");
   const show = ({ settings, permissions }) => {
     denied.hidden = settings.length > 0;
     list.element.hidden = settings.length === 0;
@@ -85,7 +85,7 @@ function settingsTab(view, name) {
   return { element: [denied, list.element], show };
 }
 
-// meaning explains the number of a setting with a duration or a size.
+// meaning formats the value of a duration or size setting for people, such as "(7 days)".
 function meaning({ name, value }) {
   const n = Number(value);
   if (!/\.(ms|bytes)$/.test(name) || (n >= 0 && n < 1000)) return "";

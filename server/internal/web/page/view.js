@@ -67,12 +67,12 @@ export class View {
     const body = el("div", { hidden: "" }, content);
     const load = async (signal) => {
       try {
-        const answer = await get(resource, parameters(), signal);
+        const response = await get(resource, parameters(), signal);
         if (signal.aborted) return;
         body.hidden = false;
         body.classList.remove("stale");
         patch(problem);
-        show(answer);
+        show(response);
       } catch (error) {
         if (signal.aborted) return;
         patch(problem, explain(error));

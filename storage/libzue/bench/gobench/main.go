@@ -46,13 +46,14 @@ func main() {
 	}
 }
 
+// measure runs one benchmark case on a log in dir, and prints the nanoseconds of CPU time per record.
 func measure(run func(*storage.Log, int) (time.Duration, error), records int, dir string) error {
 	log, err := storage.Open(dir, storage.Options{Sync: storage.SyncNever()})
 	if err != nil {
 		return err
 	}
 	begin, err := run(log, records)
-	took := used() - begin
+	took := cpuTime() - begin
 	if err != nil {
 		return err
 	}
@@ -60,8 +61,8 @@ func measure(run func(*storage.Log, int) (time.Duration, error), records int, di
 	return log.Close()
 }
 
-// used returns the CPU time of the process.
-func used() time.Duration {
+// cpuTime returns the CPU time of the process.
+func cpuTime() time.Duration {
 	var u syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
 		panic(err) // cannot happen
@@ -69,8 +70,9 @@ func used() time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
+// appendOne appends records one at a time, and returns the CPU time at which it began.
 func appendOne(log *storage.Log, records int) (time.Duration, error) {
-	begin := used()
+	begin := cpuTime()
 	for range records {
 		if _, err := log.Append(storage.Record{Value: value}); err != nil {
 			return begin, err
@@ -79,12 +81,13 @@ func appendOne(log *storage.Log, records int) (time.Duration, error) {
 	return begin, nil
 }
 
+// appendBatches appends records in batches of 100, and returns the CPU time at which it began.
 func appendBatches(log *storage.Log, records int) (time.Duration, error) {
 	list := make([]storage.Record, batch)
 	for i := range list {
 		list[i].Value = value
 	}
-	begin := used()
+	begin := cpuTime()
 	for range records / batch {
 		if _, err := log.Append(list...); err != nil {
 			return begin, err
@@ -93,12 +96,13 @@ func appendBatches(log *storage.Log, records int) (time.Duration, error) {
 	return begin, nil
 }
 
+// readEach fills the log and reads its records in scattered order. It returns the CPU time at which reading began.
 func readEach(log *storage.Log, records int) (time.Duration, error) {
 	if _, err := appendBatches(log, records); err != nil {
 		return 0, err
 	}
 	buffer := make([]byte, 2*valueBytes)
-	begin := used()
+	begin := cpuTime()
 	n := 0
 	for range records {
 		n = (n + 7919) % records
@@ -109,13 +113,14 @@ func readEach(log *storage.Log, records int) (time.Duration, error) {
 	return begin, nil
 }
 
-// iterate copies each record, as the C interface does.
+// iterate fills the log and iterates over it, copying each record as the C interface does. It returns the CPU time at
+// which the iteration began.
 func iterate(log *storage.Log, records int) (time.Duration, error) {
 	if _, err := appendBatches(log, records); err != nil {
 		return 0, err
 	}
 	buffer := make([]byte, batch*valueBytes)
-	begin := used()
+	begin := cpuTime()
 	it, err := log.Iterate(0)
 	if err != nil {
 		return begin, err

@@ -25,26 +25,27 @@ const (
 	clientPath   = "/usr/bin/zue-client"
 )
 
-// programs are the programs of a build. A machine with a link to zue-server has all of them.
+// programs lists the binaries to install. zue-server is linked last, so a machine that has its link has them all.
 var programs = []string{"zue-client", "zue-server"}
 
 // buildPattern matches the id of a build.
 var buildPattern = regexp.MustCompile(`^[0-9a-f]{12}$`)
 
-// build is a build of the programs.
+// build is one version of the zue-server and zue-client binaries, stored locally or on one of the cluster's machines.
 type build struct {
-	id   string
+	id   string // the first 12 hex digits of a hash of the binaries
 	open func(program string) (io.ReadCloser, error)
 }
 
-// localBuild returns the build in a directory of this computer.
+// localBuild hashes the zue-server and zue-client binaries in a local directory, and returns them as a build.
 func localBuild(dir string) (*build, error) {
 	b := &build{open: func(program string) (io.ReadCloser, error) { return os.Open(filepath.Join(dir, program)) }}
 	hash := sha256.New()
 	for _, program := range programs {
 		f, err := b.open(program)
 		if err != nil {
-			return nil, fmt.Errorf("find the programs to install: %w; \"programs\" in the inventory or --programs names their directory", err)
+			return nil, fmt.Errorf("find the programs to install: %w; "+
+				"set their directory with --programs, or with \"programs\" in the inventory", err)
 		}
 		one := sha256.New()
 		_, err = io.Copy(one, f)
@@ -57,7 +58,7 @@ func localBuild(dir string) (*build, error) {
 	return b, nil
 }
 
-// findBuild returns a build, from this computer or from any machine.
+// findBuild looks for the binaries with the given build id, first locally and then on each reachable machine.
 func (c *Cluster) findBuild(id string) (*build, error) {
 	if b, err := c.local(); err == nil && b.id == id {
 		return b, nil
@@ -65,13 +66,14 @@ func (c *Cluster) findBuild(id string) (*build, error) {
 	for _, n := range c.choose(reachable) {
 		dir := path.Join(buildsDir, id)
 		if ok, err := n.machine.Exists(dir); err == nil && ok && buildPattern.MatchString(id) {
-			return &build{id, func(program string) (io.ReadCloser, error) { return n.machine.Open(path.Join(dir, program)) }}, nil
+			open := func(program string) (io.ReadCloser, error) { return n.machine.Open(path.Join(dir, program)) }
+			return &build{id, open}, nil
 		}
 	}
 	return nil, fmt.Errorf("no machine has build %s", id)
 }
 
-// upload copies a build to the machine, without using it yet.
+// upload copies the binaries of b to the node's machine, unless they are already there. It does not activate them.
 func (c *Cluster) upload(ctx context.Context, n *node, b *build) error {
 	dir := path.Join(buildsDir, b.id)
 	if ok, err := n.machine.Exists(dir); err != nil || ok {
@@ -120,7 +122,8 @@ func (r *countingReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// stageBuild stages the links that make an uploaded build the current one, and returns their names.
+// stageBuild prepares the symbolic links that activate an uploaded build. It creates them under temporary names, and
+// returns their final paths, to which the caller must rename them.
 func (n *node) stageBuild(id string) ([]string, error) {
 	names := []string{currentBuild}
 	err := n.machine.StageLink(id, currentBuild)
@@ -134,7 +137,7 @@ func (n *node) stageBuild(id string) ([]string, error) {
 	return names, err
 }
 
-// removeBuilds removes all builds except these.
+// removeBuilds deletes all uploaded builds from the node's machine, except those whose ids are in keep.
 func (n *node) removeBuilds(keep ...string) error {
 	builds, err := n.machine.List(buildsDir)
 	if err != nil {
@@ -151,11 +154,13 @@ func (n *node) removeBuilds(keep ...string) error {
 	return nil
 }
 
-// versionPattern finds the versions in the output of "zue-server --version" that must be equal on all nodes: of the files,
-// of the protocol for clients, and of the protocol between nodes. It also finds the highest format level, which may differ.
+// versionPattern extracts version numbers from the output of "zue-server --version". Three must be equal on all nodes:
+// the file format ("format"), the client protocol ("protocol") and the protocol between nodes ("peers"). The highest
+// supported format level ("level") may differ.
 var versionPattern = regexp.MustCompile(`\b(format|protocol|peers|level) ([0-9]+)`)
 
-// versions returns the versions of the formats and protocols of a server on this machine.
+// versions runs the binary at the path server with --version on the node's machine, and returns the format and protocol
+// versions that it prints, by name.
 func (n *node) versions(ctx context.Context, server string) (map[string]string, error) {
 	out, err := n.machine.Run(ctx, server, "--version")
 	if err != nil {
@@ -171,8 +176,9 @@ func (n *node) versions(ctx context.Context, server string) (map[string]string, 
 	return versions, nil
 }
 
-// checkVersions returns an error if a build cannot work together with the nodes that are running, or does not know the
-// cluster's format level. All machines must have the build.
+// checkVersions returns an error if a rolling upgrade to the build id is impossible, because the build is incompatible
+// with the running servers or does not support the cluster's format level (like Kafka's metadata.version). The build
+// must already be uploaded to all machines.
 func (c *Cluster) checkVersions(ctx context.Context, id string) error {
 	var lowered uint8 // the build's highest level, if a running server knows a higher one
 	for _, n := range c.choose(running) {
@@ -190,13 +196,14 @@ func (c *Cluster) checkVersions(ctx context.Context, id string) error {
 		delete(old, "level")
 		for _, name := range sortedKeys(old) {
 			if version, ok := next[name]; ok && version != old[name] { // older programs may not print all versions
-				return fmt.Errorf("%v runs %s version %s, and build %s has version %s: they cannot work together, so the nodes cannot be upgraded one after the other",
+				return fmt.Errorf("%v runs %s version %s, and build %s has version %s: "+
+					"they cannot work together, so the nodes cannot be upgraded one after the other",
 					n, name, old[name], id, version)
 			}
 		}
 	}
 	if lowered == 0 {
-		return nil // without asking the cluster, so that an upgrade can replace servers that do not answer
+		return nil // without asking the cluster, so that an upgrade can replace servers that do not respond
 	}
 	return c.checkLevel(ctx, id, lowered)
 }

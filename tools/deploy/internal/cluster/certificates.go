@@ -16,14 +16,16 @@ import (
 )
 
 const (
-	// Files in Inventory.TLS: the authorities that the nodes trust, and the key of the authority that issues certificates.
+	// caName and caKeyName are files in the directory Inventory.TLS: the certificates of the CAs that the nodes trust,
+	// and the private key of the CA that issues node certificates.
 	caName, caKeyName = "ca.pem", "ca.key"
 
-	certificateLife = 365 * 24 * time.Hour
-	caLifetime      = 10 * certificateLife
+	certificateLifetime = 365 * 24 * time.Hour
+	caLifetime          = 10 * certificateLifetime
 )
 
-// NewCA creates a directory for Inventory.TLS with a new authority. If the directory exists, the error is fs.ErrExist.
+// NewCA creates the directory dir with the certificate and the key of a new certificate authority. If the directory
+// exists, the error is fs.ErrExist.
 func NewCA(dir string) error {
 	ca, err := pki.NewCA(time.Now().Add(caLifetime))
 	if err != nil {
@@ -32,11 +34,14 @@ func NewCA(dir string) error {
 	if err := os.Mkdir(dir, 0o755); err != nil {
 		return err
 	}
-	return errors.Join(os.WriteFile(filepath.Join(dir, caKeyName), ca.Key, 0o600), os.WriteFile(filepath.Join(dir, caName), ca.Cert, 0o644))
+	return errors.Join(
+		os.WriteFile(filepath.Join(dir, caKeyName), ca.Key, 0o600),
+		os.WriteFile(filepath.Join(dir, caName), ca.Cert, 0o644))
 }
 
-// certificate returns the certificate that the node must have, followed by its key: the operator's own files in dir, or else
-// a certificate of the authority in dir. ca has the trusted authorities.
+// certificate returns the TLS certificate that the node should have, followed by its key, as PEM. It uses the
+// operator's node-<id>.pem and node-<id>.key in dir if they exist, and otherwise a certificate issued by the CA in dir.
+// ca holds the trusted CA certificates.
 func (n *node) certificate(dir string, ca []byte) ([]byte, error) {
 	name := filepath.Join(dir, fmt.Sprintf("node-%d", n.ID))
 	cert, err := os.ReadFile(name + ".pem")
@@ -57,8 +62,8 @@ func (n *node) certificate(dir string, ca []byte) ([]byte, error) {
 	return cert, nil
 }
 
-// issue returns a certificate of the authority in ca that has the key in keyFile. It keeps the machine's certificate for
-// the first half of its life.
+// issue returns a certificate and key for the node, signed by the CA in the PEM bundle ca whose key is in keyFile. If
+// the node already has a certificate from that CA with at least half a year left, issue returns it unchanged.
 func (n *node) issue(keyFile string, ca []byte) ([]byte, error) {
 	key, err := os.ReadFile(keyFile)
 	if err != nil {
@@ -71,11 +76,11 @@ func (n *node) issue(keyFile string, ca []byte) ([]byte, error) {
 		if err != nil {
 			continue
 		}
-		if verify(n.has.cert, issuer.Cert, n.Host(), now.Add(certificateLife/2)) == nil {
-			return n.has.cert, nil
+		if verify(n.installed.cert, issuer.Cert, n.Host(), now.Add(certificateLifetime/2)) == nil {
+			return n.installed.cert, nil
 		}
-		// A server warns before its certificate expires, but not before the authority does.
-		life := min(certificateLife, parsed.Leaf.NotAfter.Sub(now))
+		// The certificate must not outlive the CA, because a server warns only about its own certificate's expiry.
+		life := min(certificateLifetime, parsed.Leaf.NotAfter.Sub(now))
 		pair, err := pki.Issue(issuer, pki.Request{Hosts: []string{n.Host()}, Node: true, Expires: now.Add(life)})
 		if err != nil {
 			return nil, err
@@ -83,28 +88,35 @@ func (n *node) issue(keyFile string, ca []byte) ([]byte, error) {
 		cert := slices.Concat(pair.Cert, pair.Key)
 		return cert, verify(cert, ca, n.Host(), now)
 	}
-	return nil, fmt.Errorf("%s is not the key of an authority in %s", keyFile, caName)
+	return nil, fmt.Errorf("%s is not the key of a CA in %s", keyFile, caName)
 }
 
-// verify checks a certificate with its key, as a node with the authorities in ca would at some time. host may be "".
+// verify checks that a node which trusts the CAs in ca would accept cert as a peer's certificate at the given time.
+// cert holds the certificate and its key as PEM. If host is empty, the host name is not checked.
 func verify(cert, ca []byte, host string, at time.Time) error {
 	pair, err := tls.X509KeyPair(cert, cert)
 	if err != nil {
 		return err
 	}
 	for _, usage := range []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth} {
-		o := x509.VerifyOptions{Roots: pool(ca), Intermediates: pool(cert), DNSName: host, CurrentTime: at, KeyUsages: []x509.ExtKeyUsage{usage}}
+		o := x509.VerifyOptions{
+			Roots:         pool(ca),
+			Intermediates: pool(cert),
+			DNSName:       host,
+			CurrentTime:   at,
+			KeyUsages:     []x509.ExtKeyUsage{usage},
+		}
 		if _, err := pair.Leaf.Verify(o); err != nil {
 			return err
 		}
 	}
 	if !pki.IsNode(pair.Leaf) {
-		return errors.New("the certificate lacks the alternative name URI:zue:node")
+		return errors.New("the certificate does not have the alternative name URI:zue:node")
 	}
 	return nil
 }
 
-// expiry returns the end of a certificate with its key, or the zero time if they are invalid.
+// expiry returns when a certificate expires, or the zero time if cert is not a valid PEM certificate with its key.
 func expiry(cert []byte) time.Time {
 	pair, err := tls.X509KeyPair(cert, cert)
 	if err != nil {

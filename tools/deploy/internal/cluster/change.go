@@ -17,33 +17,35 @@ import (
 
 func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
 
-// change is what must change on a machine.
+// change lists the files and binaries that must be installed to bring a machine to its desired state.
 type change struct {
 	files []file
-	build *build // nil: none
+	build *build // nil if the machine keeps its binaries
 }
 
 func (ch *change) empty() bool { return len(ch.files) == 0 && ch.build == nil }
 
-// secret returns the content of the secret file.
+// secret reads the local file with the cluster secret, which the nodes use to authenticate each other.
 func (c *Cluster) secret() ([]byte, error) {
 	secret, err := os.ReadFile(c.inv.Secret)
 	if err != nil {
 		return nil, fmt.Errorf("read the cluster's secret: %w; \"zue-deploy init\" creates it", err)
 	}
 	if len(bytes.TrimSpace(secret)) == 0 {
-		return nil, fmt.Errorf("the cluster's secret: %s is empty; remove it, and create it with \"zue-deploy init\"", c.inv.Secret)
+		return nil, fmt.Errorf("the cluster's secret: %s is empty; remove it, and create it with \"zue-deploy init\"",
+			c.inv.Secret)
 	}
 	return secret, nil
 }
 
-// compare returns what must change on the machine so that it has all files, and the build b. If b is nil, a machine with
-// programs keeps them, and a machine without programs gets the build of this computer.
-func (c *Cluster) compare(n *node, join bool, initialVoters []byte, b *build) (change, error) {
+// planChange returns the files and binaries that the node's machine needs to match the inventory and to run build b.
+// If b is nil, the machine keeps its binaries, or gets the local build if it has none. join says whether the node joins
+// an existing cluster. initialVoters is the cluster.conf of a new cluster, or nil to leave that file alone.
+func (c *Cluster) planChange(n *node, join bool, initialVoters []byte, b *build) (change, error) {
 	if err := n.checkDir(); err != nil {
 		return change{}, err
 	}
-	files, err := n.different(n.files(join, initialVoters))
+	files, err := n.changedFiles(n.files(join, initialVoters))
 	if err != nil {
 		return change{}, err
 	}
@@ -64,8 +66,8 @@ func (c *Cluster) compare(n *node, join bool, initialVoters []byte, b *build) (c
 // dataPattern finds the data directory in the settings of a machine.
 var dataPattern = regexp.MustCompile(`(?m)^ZUE_ARGS=\d+ (\S+)`)
 
-// checkDir returns an error if the inventory has another directory for the node, and the log was not moved there. If all
-// nodes started like that, they would found an empty cluster.
+// checkDir returns an error if the node's data directory was changed in the inventory, but the old directory still
+// exists. If all nodes started in new directories without their data, they would bootstrap an empty cluster.
 func (n *node) checkDir() error {
 	match := dataPattern.FindSubmatch(n.settings)
 	if match == nil {
@@ -75,11 +77,12 @@ func (n *node) checkDir() error {
 	if exists, err := n.machine.Exists(old); err != nil || !exists || old == next {
 		return err
 	}
-	return fmt.Errorf("%v has its log in %s, but the inventory says %s: correct dir, or stop the server and move the log", n, old, next)
+	return fmt.Errorf("%v has its log in %s, but the inventory says %s: "+
+		"correct dir, or stop the server and move the log", n, old, next)
 }
 
-// checkFlags returns an error if a program on the machine lacks a flag of the node. The server gets flags as environment
-// variables, so it would only log a warning.
+// checkFlags returns an error if the inventory gives the node a flag that the binary at the path server does not have.
+// The server itself would only log a warning, because it receives its flags as environment variables.
 func (n *node) checkFlags(ctx context.Context, server string) error {
 	if len(n.Flags) == 0 {
 		return nil
@@ -96,8 +99,9 @@ func (n *node) checkFlags(ctx context.Context, server string) error {
 	return nil
 }
 
-// restartScript gives staged files their names while the server is stopped. Its arguments are "stop" if the server may run, and
-// the names. It ignores the signals of a lost connection, so that it never leaves the server stopped.
+// restartScript stops the server, renames uploaded files from their temporary to their final paths, and starts the
+// server. Its first argument is "stop" if the server may be running, and the others are the final paths. It ignores the
+// signals of a lost ssh connection, so that it never leaves the server stopped.
 const restartScript = `trap '' HUP PIPE
 if [ "$1" = stop ]; then systemctl stop ` + service + ` || exit; fi
 shift
@@ -106,7 +110,8 @@ for name; do mv -fT "$name` + machine.StagedSuffix + `" "$name" || failed=1; don
 systemctl daemon-reload
 systemctl enable --now ` + service + ` && exit $failed`
 
-// apply makes a change while the server is stopped, and starts the server. Without a change, it only starts the server.
+// apply uploads the files and binaries of ch to the node's machine, and restarts the server with them. If ch is empty,
+// apply only makes sure that the server is running.
 func (c *Cluster) apply(ctx context.Context, n *node, ch change) error {
 	if n.active && ch.empty() {
 		return nil
@@ -138,7 +143,7 @@ func (c *Cluster) apply(ctx context.Context, n *node, ch change) error {
 	if err := c.restart(ctx, n, !ch.empty(), staged...); err != nil {
 		return err
 	}
-	n.has = n.wants
+	n.installed = n.desired
 	if len(names) > 0 {
 		c.event(n, "changed", "has new files: %s", strings.Join(names, ", "))
 	}
@@ -151,28 +156,30 @@ func (c *Cluster) apply(ctx context.Context, n *node, ch change) error {
 	return n.removeBuilds(before, n.build)
 }
 
-// update applies the change that [Cluster.compare] finds.
+// update brings the node's machine to its desired state, and starts or restarts the server if necessary. It takes the
+// same arguments as [Cluster.planChange].
 func (c *Cluster) update(ctx context.Context, n *node, join bool, initialVoters []byte, b *build) error {
-	ch, err := c.compare(n, join, initialVoters, b)
+	ch, err := c.planChange(n, join, initialVoters, b)
 	if err != nil {
 		return err
 	}
 	return c.apply(ctx, n, ch)
 }
 
-// createDir creates the directory of the service, but does not take over a directory with files of others. A new file
-// system has only the directory lost+found.
+// createDir is a shell script that creates the directory $1 for the user zue. It refuses to take over another user's
+// directory unless that is empty, apart from the lost+found of a new file system.
 const createDir = `if [ -d "$1" ] && [ "$(stat -L -c %U "$1")" != zue ] && [ -n "$(ls -A -I lost+found "$1/")" ]; then
 	echo "$1 has files, and does not belong to the user zue: choose another dir in the inventory" >&2
 	exit 1
 fi
 install -d -o zue -g zue -m 0750 "$1"`
 
-// createUser creates the user and the directory of the service, unless they exist. It returns the number of the user's
-// group.
+// createUser creates the system user zue and its data directory on the node's machine, unless they exist. It returns
+// the user's group id.
 func (n *node) createUser(ctx context.Context) (gid int64, err error) {
 	if _, err := n.machine.Run(ctx, "getent", "passwd", "zue"); err != nil {
-		_, err := n.machine.Run(ctx, "useradd", "--system", "--user-group", "--home-dir", DefaultDir, "--no-create-home", "--shell", "/usr/sbin/nologin", "zue")
+		_, err := n.machine.Run(ctx, "useradd", "--system", "--user-group",
+			"--home-dir", DefaultDir, "--no-create-home", "--shell", "/usr/sbin/nologin", "zue")
 		if err != nil {
 			return 0, err
 		}
@@ -180,11 +187,11 @@ func (n *node) createUser(ctx context.Context) (gid int64, err error) {
 	if _, err := n.machine.Run(ctx, "sh", "-c", createDir, "sh", n.Dir); err != nil {
 		return 0, err
 	}
-	return n.number(ctx, "id -g zue")
+	return n.runForNumber(ctx, "id -g zue")
 }
 
-// restart starts the service, now and whenever the machine starts. Before, it stops the service if stop is true, and gives
-// staged files their names. It returns when the server listens.
+// restart stops the node's systemd service if stop is true, and then enables and starts it. In between, it moves the
+// files that were uploaded under temporary names to the paths in staged. It returns when the server is listening.
 func (c *Cluster) restart(ctx context.Context, n *node, stop bool, staged ...string) error {
 	first := "start"
 	if stop && (n.active || n.settings != nil) { // otherwise there may be no service

@@ -15,15 +15,18 @@ import (
 )
 
 const (
+	// minFreeBytes is the free disk space below which "zue-deploy check" reports a problem.
 	minFreeBytes = 1 << 30
-	// minFiles is LimitNOFILE in the unit.
+	// minFiles is the number of open files that a machine must allow. It equals LimitNOFILE in the systemd unit.
 	minFiles = 1048576
 
-	// listen accepts connections on an address until its standard input ends. Perl and bash are part of every Debian.
-	listen = `use IO::Socket::IP; $SIG{PIPE} = "IGNORE"; $| = 1;
+	// listenScript is a Perl script that listens on a host and port until its standard input ends. Perl and bash are
+	// part of every Debian system.
+	listenScript = `use IO::Socket::IP; $SIG{PIPE} = "IGNORE"; $| = 1;
 my $s = IO::Socket::IP->new(LocalHost => $ARGV[0], LocalPort => $ARGV[1], Listen => 50, ReuseAddr => 1) or die "listen on $ARGV[0] port $ARGV[1]: $@\n";
 print "ready\n"; 1 while <STDIN>;`
-	dial = `timeout 5 bash -c 'exec 3<>"/dev/tcp/$1/$2"' bash "$1" "$2"`
+	// dialScript is a shell script that succeeds if it can connect to host $1 and port $2 within 5 seconds.
+	dialScript = `timeout 5 bash -c 'exec 3<>"/dev/tcp/$1/$2"' bash "$1" "$2"`
 )
 
 // Check looks for reasons why a cluster would not work on the machines: their connections in every direction, clocks,
@@ -50,19 +53,21 @@ func (c *Cluster) Check(ctx context.Context) error {
 	return nil
 }
 
-// checkMachine checks a machine by itself, and returns how far its clock is ahead.
+// checkMachine checks a machine's free disk space and its limit on open files. It also returns how far the machine's
+// clock is ahead of the local one.
 func (c *Cluster) checkMachine(ctx context.Context, n *node) (ahead time.Duration, err error) {
 	start := time.Now()
-	clock, err := n.number(ctx, "date +%s%N")
+	clock, err := n.runForNumber(ctx, "date +%s%N")
 	if err != nil {
 		return 0, err
 	}
 	ahead = time.Unix(0, clock).Sub(start.Add(time.Since(start) / 2))
-	free, err := n.number(ctx, `dir=$1; until [ -d "$dir" ]; do dir=$(dirname "$dir"); done; df -B1 --output=avail "$dir" | tail -n 1`)
+	free, err := n.runForNumber(ctx,
+		`dir=$1; until [ -d "$dir" ]; do dir=$(dirname "$dir"); done; df -B1 --output=avail "$dir" | tail -n 1`)
 	if err != nil {
 		return ahead, err
 	}
-	files, err := n.number(ctx, "cat /proc/sys/fs/nr_open")
+	files, err := n.runForNumber(ctx, "cat /proc/sys/fs/nr_open")
 	if err != nil {
 		return ahead, err
 	}
@@ -72,13 +77,15 @@ func (c *Cluster) checkMachine(ctx context.Context, n *node) (ahead time.Duratio
 		problems = append(problems, fmt.Errorf("%v: only %d MiB are free in %s: use a larger disk", n, free>>20, n.Dir))
 	}
 	if files < minFiles {
-		problems = append(problems, fmt.Errorf("%v: a program can open only %d files, and the service wants %d: raise fs.nr_open with sysctl", n, files, minFiles))
+		problems = append(problems, fmt.Errorf(
+			"%v: a program can open only %d files, but the service needs %d: raise fs.nr_open with sysctl",
+			n, files, minFiles))
 	}
 	return ahead, errors.Join(problems...)
 }
 
-// number runs a script that prints a number. Its $1 is the directory for the data.
-func (n *node) number(ctx context.Context, script string) (int64, error) {
+// runForNumber runs a shell script on the node's machine, with n.Dir as $1, and parses its output as an integer.
+func (n *node) runForNumber(ctx context.Context, script string) (int64, error) {
 	out, err := n.machine.Run(ctx, "sh", "-c", script, "sh", n.Dir)
 	if err != nil {
 		return 0, err
@@ -90,15 +97,15 @@ func (n *node) number(ctx context.Context, script string) (int64, error) {
 	return number, nil
 }
 
-// checkConnections connects from each machine to the port of each other node. Where no server runs, it listens on the
-// port in the meantime.
+// checkConnections tests that each machine can connect to the port of every node. On machines without a running server,
+// it starts a temporary listener on that port.
 func (c *Cluster) checkConnections(ctx context.Context) (err error) {
 	nodes := c.choose(reachable)
 	for _, n := range nodes {
 		if n.active {
 			continue
 		}
-		stop, listenErr := n.machine.Hold(ctx, "perl", "-e", listen, cmp.Or(n.Flags["listen"], n.Host()), n.Port())
+		stop, listenErr := n.machine.Hold(ctx, "perl", "-e", listenScript, cmp.Or(n.Flags["listen"], n.Host()), n.Port())
 		if listenErr != nil {
 			return listenErr
 		}
@@ -107,8 +114,9 @@ func (c *Cluster) checkConnections(ctx context.Context) (err error) {
 	return c.each(nodes, func(from *node) error {
 		var failed []error
 		for _, to := range nodes {
-			if _, err := from.machine.Run(ctx, "sh", "-c", dial, "sh", to.Host(), to.Port()); err != nil {
-				failed = append(failed, fmt.Errorf("%v cannot connect to %v at %s: check the address and the firewalls: %w", from, to, to.Address, err))
+			if _, err := from.machine.Run(ctx, "sh", "-c", dialScript, "sh", to.Host(), to.Port()); err != nil {
+				failed = append(failed, fmt.Errorf(
+					"%v cannot connect to %v at %s: check the address and the firewalls: %w", from, to, to.Address, err))
 			}
 		}
 		if len(failed) == 0 {

@@ -18,18 +18,18 @@ import (
 )
 
 const (
-	// collectedLines is the number of lines of each server's log in an archive.
+	// collectedLines is the number of log lines of each server that "zue-deploy collect" includes in its archive.
 	collectedLines = 20_000
 	// requestTimeout limits one request to a server.
 	requestTimeout = 10 * time.Second
 
-	// describe prints facts about the machine, and the names and sizes of the files with the log.
-	describe = `uname -a; cat /etc/os-release; nproc; cat /proc/meminfo | head -n 3; df -h; zue-server --version; ls -lR "$1"`
+	// describeScript prints facts about a machine for a bug report, and lists the files in the data directory $1.
+	describeScript = `uname -a; cat /etc/os-release; nproc; cat /proc/meminfo | head -n 3; df -h; zue-server --version; ls -lR "$1"`
 )
 
-// Collect writes an archive for a bug report to w, a compressed tar file: the status, the metrics, the log lines and the
-// settings of each server, and facts about its machine. It has no records and no secrets. What cannot be had is listed
-// in the archive.
+// Collect writes a tar.gz archive for a bug report to w. It contains the status, metrics, log lines and settings of
+// each server, and facts about its machine, but no records and no secrets. If an item cannot be collected, the archive
+// contains the error instead.
 func (c *Cluster) Collect(ctx context.Context, w io.Writer) error {
 	secret, err := c.secret()
 	if err != nil {
@@ -38,7 +38,7 @@ func (c *Cluster) Collect(ctx context.Context, w io.Writer) error {
 	compressed := gzip.NewWriter(w)
 	a := &archive{tar: tar.NewWriter(compressed), secrets: secrets(secret), now: time.Now()}
 	for _, n := range c.nodes {
-		a.secrets = append(a.secrets, secrets(n.has.secret)...)
+		a.secrets = append(a.secrets, secrets(n.installed.secret)...)
 		if n.err != nil {
 			a.add(fmt.Sprintf("node-%d/machine.txt", n.ID), "", n.err)
 		}
@@ -48,18 +48,19 @@ func (c *Cluster) Collect(ctx context.Context, w io.Writer) error {
 		c.event(n, "collected", "collected")
 		return nil
 	})
-	out, err := c.ask(ctx, nil, "status")
+	out, err := c.runOnAny(ctx, nil, "status")
 	a.add("status.txt", out, err)
-	out, err = c.ask(ctx, nil, "status", "--json")
+	out, err = c.runOnAny(ctx, nil, "status", "--json")
 	a.add("status.json", out, err)
-	out, err = c.ask(ctx, nil, "doctor")
+	out, err = c.runOnAny(ctx, nil, "doctor")
 	a.add("doctor.txt", out, err)
 	return errors.Join(a.err, a.tar.Close(), compressed.Close())
 }
 
+// collectNode adds one node's machine facts, configuration, log lines, status and metrics to the archive.
 func (c *Cluster) collectNode(ctx context.Context, n *node, a *archive) {
 	add := func(name, content string, err error) { a.add(fmt.Sprintf("node-%d/%s", n.ID, name), content, err) }
-	out, err := n.machine.Run(ctx, "sh", "-c", describe, "sh", n.Dir)
+	out, err := n.machine.Run(ctx, "sh", "-c", describeScript, "sh", n.Dir)
 	add("machine.txt", out, err)
 	out, err = n.machine.Run(ctx, "systemctl", "cat", service)
 	add("service.txt", out, err)
@@ -75,19 +76,22 @@ func (c *Cluster) collectNode(ctx context.Context, n *node, a *archive) {
 	add("metrics.txt", out, err)
 }
 
-// get requests a page from the server. It logs in only over TLS, because the login sends the secret.
+// get fetches an HTTP path, such as /metrics, from the node's server through the ssh connection. It authenticates only
+// over TLS, because basic authentication sends the cluster secret.
 func (n *node) get(ctx context.Context, page string) (string, error) {
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+n.Address+page, nil)
 	if err != nil {
 		return "", err
 	}
 	request.Host = "localhost" // the node may not know its own name
-	if all := secrets(n.has.secret); n.has.tls != tlsOff && len(all) > 0 {
+	if all := secrets(n.installed.secret); n.installed.tls != tlsOff && len(all) > 0 {
 		request.URL.Scheme = "https"
 		request.SetBasicAuth(api.KeyUser(all[0]), all[0])
 	}
 	client := &http.Client{Timeout: requestTimeout, Transport: &http.Transport{
-		DialContext: n.machine.DialContext, DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: pool(n.has.ca)},
+		DialContext:       n.machine.DialContext,
+		DisableKeepAlives: true,
+		TLSClientConfig:   &tls.Config{RootCAs: pool(n.installed.ca)},
 	}}
 	response, err := client.Do(request)
 	if err != nil {
@@ -101,7 +105,7 @@ func (n *node) get(ctx context.Context, page string) (string, error) {
 	return string(body), err
 }
 
-// archive writes files to a tar file. It is safe for concurrent use.
+// archive writes files to a tar file, with the cluster's secrets redacted. It is safe for concurrent use.
 type archive struct {
 	secrets []string
 	now     time.Time

@@ -18,22 +18,24 @@ import (
 	"github.com/zue-log/zue/net/api"
 )
 
-// Modes of TLS.
+// The TLS modes of a node. With tlsOptional, it accepts both TLS and plaintext connections.
 const (
 	tlsOff      = ""
 	tlsOptional = "optional"
 	tlsRequired = "required"
 )
 
-// minSecret is the length from which on a server lists a secret in its status.
+// minSecret is the minimum length of a cluster secret that can be rotated without a restart. A server does not list
+// shorter secrets in its status, so there is no way to tell whether it has loaded them.
 const minSecret = 32
 
-// credentials decide which nodes can connect to each other.
+// credentials holds a node's cluster secrets and TLS configuration, which determine the nodes it can connect to.
 type credentials struct {
-	tls              string // the mode
+	tls              string // tlsOff, tlsOptional or tlsRequired
 	secret, ca, cert []byte // the contents of secretPath, caPath and certPath
 }
 
+// files returns the files in which a machine stores the credentials.
 func (cr credentials) files() []file {
 	files := []file{{secretPath, cr.secret, 0o640}}
 	if cr.tls != tlsOff {
@@ -42,7 +44,8 @@ func (cr credentials) files() []file {
 	return files
 }
 
-// secrets returns the secrets in a file. A node proves the first, and accepts all.
+// secrets parses a cluster secret file, which has one secret per line. A node authenticates itself with the first
+// secret, and accepts any of them from its peers.
 func secrets(file []byte) (all []string) {
 	for line := range strings.Lines(string(file)) {
 		if line = strings.TrimSpace(line); line != "" {
@@ -52,35 +55,41 @@ func secrets(file []byte) (all []string) {
 	return all
 }
 
+// hasShortSecret reports whether any of the cluster secrets has fewer than minSecret bytes.
 func (cr credentials) hasShortSecret() bool {
 	return slices.ContainsFunc(secrets(cr.secret), func(s string) bool { return len(s) < minSecret })
 }
 
-// conflict says why nodes with these credentials cannot connect, and what to do; "" if they can. An expired certificate is
-// no conflict, so that it can be renewed.
+// conflict explains why two nodes with the credentials a and b cannot connect to each other, and how to fix that. It
+// returns "" if they can. An expired certificate does not count as a conflict, so that it can be renewed.
 func conflict(a, b credentials) string { return cmp.Or(a.refuses(b), b.refuses(a)) }
 
+// refuses explains why a node with the credentials cr would reject a peer with other, or returns "" if it would not.
 func (cr credentials) refuses(other credentials) string {
 	switch proved := secrets(other.secret); {
 	case len(proved) == 0 || !slices.Contains(secrets(cr.secret), proved[0]):
 		return "it has another secret: use the cluster's secret, and change it with \"zue-deploy change-secret\""
 	case cr.tls == tlsRequired && other.tls == tlsOff:
-		return "only one side would use TLS: first run \"zue-deploy up\" with the line \"tls\", and --tls=optional for all nodes"
-	case cr.tls != tlsOff && other.tls != tlsOff && errors.As(verify(other.cert, cr.ca, "", time.Now()), new(x509.UnknownAuthorityError)):
-		return "it has another authority: add the new one to ca.pem, replace the certificates or ca.key, and remove the old one, with \"zue-deploy up\" after each step"
+		return "only one side would use TLS: " +
+			"first run \"zue-deploy up\" with the line \"tls\", and --tls=optional for all nodes"
+	case cr.tls != tlsOff && other.tls != tlsOff &&
+		errors.As(verify(other.cert, cr.ca, "", time.Now()), new(x509.UnknownAuthorityError)):
+		return "it uses a different CA: add the new CA to ca.pem, replace the certificates or ca.key, " +
+			"and remove the old CA, with \"zue-deploy up\" after each step"
 	}
 	return ""
 }
 
-// readCredentials sets n.has.
+// readCredentials reads the TLS mode, the secrets and the certificates from the node's machine into n.installed.
 func (n *node) readCredentials() (err error) {
 	switch {
 	case bytes.Contains(n.settings, []byte("\nZUE_TLS=optional\n")):
-		n.has.tls = tlsOptional
+		n.installed.tls = tlsOptional
 	case bytes.Contains(n.settings, []byte("\nZUE_TLS_CERT=")):
-		n.has.tls = tlsRequired
+		n.installed.tls = tlsRequired
 	}
-	for name, content := range map[string]*[]byte{secretPath: &n.has.secret, caPath: &n.has.ca, certPath: &n.has.cert} {
+	contents := map[string]*[]byte{secretPath: &n.installed.secret, caPath: &n.installed.ca, certPath: &n.installed.cert}
+	for name, content := range contents {
 		if *content, err = n.machine.ReadFile(name); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
@@ -88,18 +97,19 @@ func (n *node) readCredentials() (err error) {
 	return nil
 }
 
-// deployed reports whether a server runs with the settings of zue-deploy.
+// deployed reports whether the node's server is running with a configuration that zue-deploy has written.
 func deployed(n *node) bool { return running(n) && n.settings != nil }
 
-// connected reports whether a node's credentials let it connect to most running nodes. They may not if its machine was
-// down during a change.
-func (c *Cluster) connected(n *node) bool {
-	peers := c.choose(func(other *node) bool { return deployed(other) && conflict(n.has, other.has) == "" })
+// canConnect reports whether a node's secret and certificate let it connect to a majority of the running nodes. They
+// may be outdated if its machine was down while they were rotated.
+func (c *Cluster) canConnect(n *node) bool {
+	peers := c.choose(func(other *node) bool { return deployed(other) && conflict(n.installed, other.installed) == "" })
 	return len(peers) > len(c.choose(deployed))/2
 }
 
-// planCredentials sets node.wants for all reachable nodes. It fails if nodes with these credentials could not connect to
-// the running cluster, because such a change is not possible one node after the other.
+// planCredentials determines the secret and certificates that each reachable node should have, and stores them in
+// node.desired. It fails if a node could not connect to the running cluster with them, because such a change cannot be
+// rolled out one node at a time.
 func (c *Cluster) planCredentials() (err error) {
 	var common credentials
 	if common.secret, err = c.secret(); err != nil {
@@ -107,23 +117,25 @@ func (c *Cluster) planCredentials() (err error) {
 	}
 	if c.inv.TLS != "" {
 		if common.ca, err = os.ReadFile(filepath.Join(c.inv.TLS, caName)); err != nil {
-			return fmt.Errorf("read the authority: %w; \"zue-deploy init --tls\" creates one", err)
+			return fmt.Errorf("read the CA certificate: %w; \"zue-deploy init --tls\" creates one", err)
 		} else if bytes.Contains(common.ca, []byte("PRIVATE KEY")) {
-			return fmt.Errorf("%s has a private key, which must not get to the machines: move it to %s", caName, caKeyName)
+			return fmt.Errorf("%s has a private key, which must not be copied to the machines: move it to %s",
+				caName, caKeyName)
 		}
 	}
-	members := c.choose(func(n *node) bool { return deployed(n) && c.connected(n) })
+	members := c.choose(func(n *node) bool { return deployed(n) && c.canConnect(n) })
 	for _, n := range c.choose(reachable) {
-		n.wants = common
+		n.desired = common
 		if c.inv.TLS != "" {
-			n.wants.tls = cmp.Or(n.Flags["tls"], tlsRequired)
-			if n.wants.cert, err = n.certificate(c.inv.TLS, common.ca); err != nil {
+			n.desired.tls = cmp.Or(n.Flags["tls"], tlsRequired)
+			if n.desired.cert, err = n.certificate(c.inv.TLS, common.ca); err != nil {
 				return fmt.Errorf("%v: %w", n, err)
 			}
 		}
 		for _, other := range members {
-			if reason := conflict(n.wants, other.has); reason != "" && other != n {
-				return fmt.Errorf("%v could not connect to the running %v, because %s. Or stop the cluster first, with \"zue-deploy down\"", n, other, reason)
+			if reason := conflict(n.desired, other.installed); reason != "" && other != n {
+				return fmt.Errorf("%v could not connect to the running %v, because %s. "+
+					"Or stop the cluster first, with \"zue-deploy down\"", n, other, reason)
 			}
 		}
 	}
@@ -135,15 +147,16 @@ func (c *Cluster) planCredentials() (err error) {
 func (c *Cluster) reloadCredentials(ctx context.Context) error {
 	var changed []*node
 	for _, n := range c.choose(deployed) {
-		next := n.wants
-		next.tls = n.has.tls
-		if n.wants.tls == tlsOff {
-			next.ca, next.cert = n.has.ca, n.has.cert
+		next := n.desired
+		next.tls = n.installed.tls
+		if n.desired.tls == tlsOff {
+			next.ca, next.cert = n.installed.ca, n.installed.cert
 		}
-		if conflict(n.has, next) != "" || next.hasShortSecret() && !bytes.Equal(next.secret, n.has.secret) {
+		// Incompatible credentials are left to a restart. So are short secrets, whose reload cannot be observed.
+		if conflict(n.installed, next) != "" || next.hasShortSecret() && !bytes.Equal(next.secret, n.installed.secret) {
 			continue
 		}
-		files, err := n.different(next.files())
+		files, err := n.changedFiles(next.files())
 		if err != nil {
 			return err
 		}
@@ -151,15 +164,15 @@ func (c *Cluster) reloadCredentials(ctx context.Context) error {
 			if err := c.replaceFiles(ctx, n, files); err != nil {
 				return err
 			}
-			n.has, changed = next, append(changed, n)
+			n.installed, changed = next, append(changed, n)
 		}
 	}
 	return c.waitLoaded(ctx, changed)
 }
 
-// replaceFiles replaces files while the server runs.
+// replaceFiles replaces each of the files atomically on the node's machine, without stopping the server.
 func (c *Cluster) replaceFiles(ctx context.Context, n *node, files []file) error {
-	gid, err := n.number(ctx, "id -g zue")
+	gid, err := n.runForNumber(ctx, "id -g zue")
 	if err != nil {
 		return err
 	}
@@ -175,15 +188,15 @@ func (c *Cluster) replaceFiles(ctx context.Context, n *node, files []file) error
 	return nil
 }
 
-// waitLoaded waits until these servers use the secrets and the certificates on their machines.
+// waitLoaded waits until the nodes' servers have reloaded the secrets and certificates that are on their machines.
 func (c *Cluster) waitLoaded(ctx context.Context, nodes []*node) error {
 	for _, n := range nodes {
 		err := c.wait(ctx, "the new files are not in use", func() (string, error) {
-			v, err := c.lookFrom(ctx, n)
+			v, err := c.fetchStatusFrom(ctx, n)
 			if err != nil {
 				return err.Error(), nil // the old certificate may have expired
 			}
-			return v.unloaded(n), nil
+			return v.pendingReload(n), nil
 		})
 		if err != nil {
 			return err
@@ -192,10 +205,11 @@ func (c *Cluster) waitLoaded(ctx context.Context, nodes []*node) error {
 	return nil
 }
 
-// unloaded says which of its credentials a server does not use yet; "" if it uses all.
-func (v *view) unloaded(n *node) string {
+// pendingReload compares the status of n's server with the secrets and the certificate on its machine. It describes
+// what the server has not loaded yet, or returns "" if the server is up to date.
+func (v *view) pendingReload(n *node) string {
 	var names []string
-	for _, secret := range secrets(n.has.secret) {
+	for _, secret := range secrets(n.installed.secret) {
 		names = append(names, api.KeyUser(secret))
 	}
 	for _, one := range v.Nodes {
@@ -203,19 +217,20 @@ func (v *view) unloaded(n *node) string {
 		case st == nil || len(v.Nodes) > 1 && one.ID != uint16(n.ID):
 		case st.Security.TLS == "":
 			return fmt.Sprintf("%v cannot reload files: upgrade it", n)
-		case !n.has.hasShortSecret() && !slices.Equal(st.Security.Secrets, names):
+		case !n.installed.hasShortSecret() && !slices.Equal(st.Security.Secrets, names):
 			return fmt.Sprintf("%v has not loaded its secrets", n)
-		case n.has.tls != tlsOff && st.Security.CertificateExpires != expiry(n.has.cert).Unix():
+		case n.installed.tls != tlsOff && st.Security.CertificateExpires != expiry(n.installed.cert).Unix():
 			return fmt.Sprintf("%v has not loaded its certificate", n)
 		default:
 			return ""
 		}
 	}
-	return fmt.Sprintf("%v does not answer", n)
+	return fmt.Sprintf("%v does not respond", n)
 }
 
-// ChangeSecret replaces the secret in Inventory.Secret and on all machines with a new one, without a restart. All servers
-// must run. The file is never more than one step ahead of the machines, so all operations work after an interruption.
+// ChangeSecret rotates the cluster secret, in the local file and on all machines, without a restart. All servers must
+// be running. In three steps, the nodes accept the new secret, then use it, and then refuse the old one. The local file
+// is never more than one step ahead of the machines, so all operations still work after an interruption.
 func (c *Cluster) ChangeSecret(ctx context.Context) error {
 	if err := c.lock(ctx); err != nil {
 		return err
@@ -227,10 +242,11 @@ func (c *Cluster) ChangeSecret(ctx context.Context) error {
 		return err
 	}
 	for _, n := range c.nodes {
-		if !deployed(n) || conflict(n.has, n.wants) != "" {
+		if !deployed(n) || conflict(n.installed, n.desired) != "" {
 			return fmt.Errorf("%v does not run as the inventory says: run \"zue-deploy up\" first", n)
-		} else if n.wants.hasShortSecret() {
-			return fmt.Errorf("%s has fewer than %d characters: change it between \"zue-deploy down\" and \"zue-deploy up\"", c.inv.Secret, minSecret)
+		} else if n.desired.hasShortSecret() {
+			return fmt.Errorf("%s has fewer than %d characters: "+
+				"change it between \"zue-deploy down\" and \"zue-deploy up\"", c.inv.Secret, minSecret)
 		}
 	}
 	// Complete the last step of an interrupted change.
@@ -240,7 +256,7 @@ func (c *Cluster) ChangeSecret(ctx context.Context) error {
 	if err := c.waitLoaded(ctx, c.nodes); err != nil {
 		return err
 	}
-	old, next := strings.Join(secrets(c.nodes[0].wants.secret), "\n")+"\n", NewSecret()
+	old, next := strings.Join(secrets(c.nodes[0].desired.secret), "\n")+"\n", NewSecret()
 	for _, step := range []struct{ secret, result string }{
 		{old + next, "accept the new secret"}, {next + old, "use the new secret"}, {next, "refuse the old secret"},
 	} {
@@ -248,7 +264,7 @@ func (c *Cluster) ChangeSecret(ctx context.Context) error {
 			return fmt.Errorf("write the cluster's secret: %w", err)
 		}
 		for _, n := range c.nodes {
-			n.wants.secret = []byte(step.secret)
+			n.desired.secret = []byte(step.secret)
 		}
 		if err := c.reloadCredentials(ctx); err != nil {
 			return err
@@ -258,7 +274,7 @@ func (c *Cluster) ChangeSecret(ctx context.Context) error {
 	return c.waitReady(ctx, c.nodes)
 }
 
-// replaceLocal replaces a private file of this computer atomically.
+// replaceLocal atomically replaces a local file with one that only its owner can read.
 func replaceLocal(name, content string) error {
 	name, err := filepath.EvalSymlinks(name)
 	if err != nil {

@@ -48,7 +48,7 @@ func (s *secured) up() {
 	s.t.Helper()
 	require.NoError(s.t, s.planCredentials())
 	for _, n := range s.nodes {
-		n.has, n.active, n.settings = n.wants, true, []byte(header)
+		n.installed, n.active, n.settings = n.desired, true, []byte(header)
 	}
 }
 
@@ -61,11 +61,13 @@ func (s *secured) issue(ca pki.Pair, host string, isNode bool, life time.Duratio
 func TestRenewal(t *testing.T) {
 	s := newSecured(t)
 	const day = 24 * time.Hour
-	for left, want := range map[time.Duration]time.Duration{-time.Minute: 365 * day, 180 * day: 365 * day, 185 * day: 185 * day} {
+	for left, want := range map[time.Duration]time.Duration{
+		-time.Minute: 365 * day, 180 * day: 365 * day, 185 * day: 185 * day,
+	} {
 		old := s.issue(s.ca, "10.0.0.1", true, left)
-		s.nodes[0].has.cert = slices.Concat(old.Cert, old.Key)
+		s.nodes[0].installed.cert = slices.Concat(old.Cert, old.Key)
 		s.up()
-		require.WithinDuration(t, time.Now().Add(want), expiry(s.nodes[0].has.cert), time.Hour)
+		require.WithinDuration(t, time.Now().Add(want), expiry(s.nodes[0].installed.cert), time.Hour)
 	}
 }
 
@@ -84,32 +86,32 @@ func TestOwnCertificateIsChecked(t *testing.T) {
 	}
 }
 
-// No step of a change of the authority can be skipped.
-func TestReplaceAuthority(t *testing.T) {
+// No step of a change of the CA can be skipped.
+func TestReplaceCA(t *testing.T) {
 	s, next := newSecured(t), newCA(t, time.Hour)
 	s.write(caName, s.ca.Cert, s.ca.Key)
 	require.ErrorContains(t, s.planCredentials(), "has a private key")
 	s.write(caName, s.ca.Cert, next.Cert)
 	s.write(caKeyName, next.Key)
-	require.ErrorContains(t, s.planCredentials(), "another authority")
+	require.ErrorContains(t, s.planCredentials(), "a different CA")
 	s.write(caKeyName, s.ca.Key)
 	s.up()
 
 	s.write(caName, next.Cert)
-	require.ErrorContains(t, s.planCredentials(), "is not the key of an authority")
+	require.ErrorContains(t, s.planCredentials(), "is not the key of a CA")
 	s.write(caKeyName, next.Key)
-	require.ErrorContains(t, s.planCredentials(), "another authority")
+	require.ErrorContains(t, s.planCredentials(), "a different CA")
 	s.write(caName, s.ca.Cert, next.Cert)
 	s.up()
 
 	s.write(caName, next.Cert)
 	s.up()
-	require.Equal(t, expiry(slices.Concat(next.Cert, next.Key)), expiry(s.nodes[0].has.cert))
+	require.Equal(t, expiry(slices.Concat(next.Cert, next.Key)), expiry(s.nodes[0].installed.cert))
 }
 
 func TestChangesThatSplitTheCluster(t *testing.T) {
 	s := newSecured(t)
-	s.nodes[0].has = credentials{secret: []byte("older")}
+	s.nodes[0].installed = credentials{secret: []byte("older")}
 	s.up() // node 1 is cut off already
 
 	s.write("secret", []byte("new\nold"))
@@ -117,8 +119,8 @@ func TestChangesThatSplitTheCluster(t *testing.T) {
 	s.write("secret", []byte("old\nnew"))
 	s.up()
 
-	s.nodes[0].has.tls, s.nodes[1].has.tls, s.nodes[2].has.tls = tlsOff, tlsOptional, tlsOptional
+	s.nodes[0].installed.tls, s.nodes[1].installed.tls, s.nodes[2].installed.tls = tlsOff, tlsOptional, tlsOptional
 	require.ErrorContains(t, s.planCredentials(), "--tls=optional")
-	s.nodes[0].has.tls, s.inv.TLS = tlsRequired, ""
+	s.nodes[0].installed.tls, s.inv.TLS = tlsRequired, ""
 	require.ErrorContains(t, s.planCredentials(), "--tls=optional")
 }

@@ -17,30 +17,30 @@ import (
 	"github.com/zue-log/zue/tools/deploy/internal/machine"
 )
 
-// Inventory says which machines there are, and how to reach them.
+// Inventory is the parsed configuration file of zue-deploy, which lists the cluster's machines and how to reach them.
 type Inventory struct {
 	Nodes []Node
 	// Secret is the file with the secret that the nodes share, and Programs the directory with the programs to install,
 	// or "". Relative names are relative to the directory of the inventory.
 	Secret, Programs string
-	// TLS is the directory with the authority and the operator's own certificates; "": no TLS.
+	// TLS is the directory with the CA and any certificates that the operator supplies. If it is empty, TLS is off.
 	TLS string
 }
 
-// Node is a node of the cluster, and its machine.
+// Node is the inventory's description of one node and its machine.
 type Node struct {
 	ID      core.NodeID
 	Address string        // host:port for clients and other nodes
-	Route   []machine.Hop // the last one is the machine's own ssh server
-	Dir     string        // directory that has the directory "data" with the log
-	// Flags has flags of zue-server without "--", with their values.
+	Route   []machine.Hop // any ssh jump hosts, followed by the machine's own ssh server
+	Dir     string        // the node stores its log in Dir/data
+	// Flags maps the names of zue-server flags, without "--", to their values.
 	Flags map[string]string
 }
 
-// DefaultDir is the directory for the data of a node without the option dir.
+// DefaultDir is where a node stores its data unless the inventory sets the option "dir".
 const DefaultDir = "/var/lib/zue"
 
-// ParseInventory parses an inventory. path is its name for errors, of which there is one for each invalid line.
+// ParseInventory parses text, the content of the inventory file at path. The error lists every invalid line.
 func ParseInventory(path string, text []byte) (*Inventory, error) {
 	p := parser{File: conf.File{Path: path}}
 	files := map[string]*string{"secret": &p.inv.Secret, "tls": &p.inv.TLS, "programs": &p.inv.Programs}
@@ -60,7 +60,7 @@ func ParseInventory(path string, text []byte) (*Inventory, error) {
 		case files[words[0]] != nil:
 			p.file(words, files[words[0]])
 		case words[0] != "all":
-			p.Fault("%q: must be node, all, secret, tls or programs", words[0])
+			p.Errorf("%q: must be node, all, secret, tls or programs", words[0])
 		}
 	}
 	common := Node{Dir: DefaultDir, Flags: map[string]string{}}
@@ -72,10 +72,10 @@ func ParseInventory(path string, text []byte) (*Inventory, error) {
 	}
 	p.Line = 0
 	if len(nodes) == 0 {
-		p.Fault("no nodes: add a line such as \"node 1 10.0.0.1:9000\"")
+		p.Errorf("no nodes: add a line such as \"node 1 10.0.0.1:9000\"")
 	}
 	if p.inv.Secret == "" {
-		p.Fault("no secret: add a line such as \"secret %s\"; \"zue-deploy init\" creates the file", SecretName)
+		p.Errorf("no secret: add a line such as \"secret %s\"; \"zue-deploy init\" creates the file", SecretName)
 	}
 	return &p.inv, p.Err()
 }
@@ -89,7 +89,7 @@ type parser struct {
 // file parses a line that names a file, and sets field to the name.
 func (p *parser) file(words []string, field *string) {
 	if len(words) != 2 {
-		p.Fault("%s: must have one value, not %d", words[0], len(words)-1)
+		p.Errorf("%s: must have one value, not %d", words[0], len(words)-1)
 		return
 	}
 	name := words[1]
@@ -101,10 +101,10 @@ func (p *parser) file(words []string, field *string) {
 	}
 }
 
-// node parses the words after "node". common has the options of all nodes.
+// node parses the rest of an inventory line that begins with "node". common holds the defaults from the "all" line.
 func (p *parser) node(words []string, common Node) {
 	if len(words) < 2 {
-		p.Fault("node: must have a number and an address, such as \"node 1 10.0.0.1:9000\"")
+		p.Errorf("node: must have a number and an address, such as \"node 1 10.0.0.1:9000\"")
 		return
 	}
 	n := common
@@ -115,8 +115,9 @@ func (p *parser) node(words []string, common Node) {
 	}
 	n.ID, n.Address = id, words[1]
 	host, port, err := net.SplitHostPort(n.Address)
-	if number, notANumber := strconv.ParseUint(port, 10, 16); err != nil || host == "" || notANumber != nil || number == 0 {
-		p.Fault("address %q: must be host:port, such as 10.0.0.1:9000", n.Address)
+	runForNumber, portErr := strconv.ParseUint(port, 10, 16)
+	if err != nil || host == "" || portErr != nil || runForNumber == 0 {
+		p.Errorf("address %q: must be host:port, such as 10.0.0.1:9000", n.Address)
 		return
 	}
 	if !p.Once("address " + n.Address) {
@@ -131,7 +132,7 @@ func (p *parser) node(words []string, common Node) {
 	}
 	p.Once("machine " + strings.Join(route, ",")) // a machine has only one service
 	if net.ParseIP(host) == nil && n.Flags["listen"] == "" {
-		p.Fault("address %s: must have an IP address, or the node needs --listen=<address>", n.Address)
+		p.Errorf("address %s: must have an IP address, or the node needs --listen=<address>", n.Address)
 	}
 	if p.inv.TLS != "" {
 		n.Flags["tls-cert"], n.Flags["tls-key"], n.Flags["tls-ca"] = certPath, certPath, caPath
@@ -139,34 +140,35 @@ func (p *parser) node(words []string, common Node) {
 	p.inv.Nodes = append(p.inv.Nodes, n)
 }
 
-// managed has the flags that zue-deploy sets itself.
-var managed = []string{"join", "cluster-secret-file", "tls-cert", "tls-key", "tls-ca"}
+// managedFlags lists the flags of zue-server that zue-deploy sets itself, and that an inventory must not set.
+var managedFlags = []string{"join", "cluster-secret-file", "tls-cert", "tls-key", "tls-ca"}
 
-// hidden matches the directories that the unit's ProtectHome hides.
-var hidden = regexp.MustCompile(`^/(home|root|run/user)(/|$)`)
+// hiddenDirs matches the directories that the server cannot access, because its systemd unit sets ProtectHome.
+var hiddenDirs = regexp.MustCompile(`^/(home|root|run/user)(/|$)`)
 
-// options parses the options of a node, or of all nodes if n has no number. Each one is "name=value".
+// options parses the name=value options of an inventory line into n. n.ID is 0 for the "all" line, which sets the
+// defaults for all nodes.
 func (p *parser) options(n *Node, words []string) {
 	for _, word := range words {
 		name, value, ok := strings.Cut(word, "=")
 		flag, isFlag := strings.CutPrefix(name, "--")
 		switch {
 		case !ok || value == "":
-			p.Fault("option %q: must be name=value", word)
+			p.Errorf("option %q: must be name=value", word)
 		case strings.ContainsAny(value, "\"'\\$`%"):
-			p.Fault("option %q: must not have quotes, backslashes, $ or %%", word)
-		case isFlag && slices.Contains(managed, flag):
-			p.Fault("%s: zue-deploy sets this flag itself", name)
+			p.Errorf("option %q: must not have quotes, backslashes, $ or %%", word)
+		case isFlag && slices.Contains(managedFlags, flag):
+			p.Errorf("%s: zue-deploy sets this flag itself", name)
 		case name == "--tls" && (p.inv.TLS == "" || value != tlsOptional && value != tlsRequired):
-			p.Fault("%s: must be optional or required, and needs a line such as \"tls %s\"", word, TLSName)
+			p.Errorf("%s: must be optional or required, and needs a line such as \"tls %s\"", word, TLSName)
 		case isFlag:
 			n.Flags[flag] = value
-		case name == "dir" && hidden.MatchString(path.Clean(value)):
-			p.Fault("dir %q: must not be in /home, /root or /run/user, which the service cannot access", value)
+		case name == "dir" && hiddenDirs.MatchString(path.Clean(value)):
+			p.Errorf("dir %q: must not be in /home, /root or /run/user, which the service cannot access", value)
 		case name == "dir" && path.IsAbs(value) && path.Clean(value) != "/":
 			n.Dir = path.Clean(value)
 		case name == "dir":
-			p.Fault("dir %q: must be an absolute path below /", value)
+			p.Errorf("dir %q: must be an absolute path below /", value)
 		case name == "ssh" && n.ID != 0:
 			n.Route[len(n.Route)-1] = p.hop(value)
 		case name == "jump":
@@ -179,12 +181,12 @@ func (p *parser) options(n *Node, words []string) {
 			}
 			n.Route = route
 		default:
-			p.Fault("option %q: must be ssh, jump, dir or a flag of zue-server such as --sync", name)
+			p.Errorf("option %q: must be ssh, jump, dir or a flag of zue-server such as --sync", name)
 		}
 	}
 }
 
-// hop parses [user@]host[:port].
+// hop parses the address of an ssh server, [user@]host[:port]. The defaults are root and port 22.
 func (p *parser) hop(text string) machine.Hop {
 	h := machine.Hop{User: "root", Address: text}
 	if user, address, ok := strings.Cut(text, "@"); ok {
@@ -194,12 +196,12 @@ func (p *parser) hop(text string) machine.Hop {
 		h.Address = net.JoinHostPort(strings.Trim(h.Address, "[]"), "22")
 	}
 	if host, _, err := net.SplitHostPort(h.Address); err != nil || host == "" || h.User == "" {
-		p.Fault("ssh server %q: must be user@host or user@host:port", text)
+		p.Errorf("ssh server %q: must be user@host or user@host:port", text)
 	}
 	return h
 }
 
-// Host returns the host of the node's address, and Port its port.
+// Host returns the host of the node's address.
 func (n *Node) Host() string {
 	host, _, _ := net.SplitHostPort(n.Address) // the parser has checked it
 	return host
@@ -211,8 +213,8 @@ func (n *Node) Port() string {
 	return port
 }
 
-// initialVoters returns the cluster.conf with which all nodes of the inventory start a new cluster.
-func (inv *Inventory) initialVoters() ([]byte, error) {
+// bootstrapConf returns the content of the cluster.conf file with which the inventory's nodes form a new cluster.
+func (inv *Inventory) bootstrapConf() ([]byte, error) {
 	text := []byte("# Written by zue-deploy. Only the first start of the cluster uses this list.\n")
 	for i, n := range inv.Nodes {
 		role := "follower"
@@ -255,6 +257,7 @@ func Template(machines []string, withTLS bool) string {
 	return fmt.Sprintf(template, nodes.String(), SecretName, tls)
 }
 
+// template is the format string for the inventory file that "zue-deploy init" writes.
 const template = `# The machines of a Zue cluster, for zue-deploy.
 
 # Each node has a number, and the address at which clients and the other nodes reach it. Options can follow:
@@ -269,7 +272,7 @@ const template = `# The machines of a Zue cluster, for zue-deploy.
 # File with the secret that the nodes share. Keep it private.
 secret %s
 
-# Directory with the authority for TLS, ca.pem and ca.key. "zue-deploy init --tls" creates it. To use your own
+# Directory with the CA for TLS: ca.pem and ca.key. "zue-deploy init --tls" creates it. To use your own
 # certificates instead of ca.key, add node-1.pem, node-1.key and so on.
 %s
 

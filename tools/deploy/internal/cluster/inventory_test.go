@@ -20,15 +20,18 @@ programs /opt/zue
 	require.NoError(t, err)
 	gate, inner := machine.Hop{User: "admin", Address: "gate:22"}, machine.Hop{User: "root", Address: "inner:2222"}
 	require.Equal(t, &Inventory{Secret: "dir/zue.secret", Programs: "/opt/zue", Nodes: []Node{
-		{1, "10.0.0.1:9000", []machine.Hop{gate, inner, {User: "root", Address: "10.0.0.1:22"}}, DefaultDir, map[string]string{"sync": "always", "max-connections": "10"}},
-		{2, "10.0.0.2:9000", []machine.Hop{gate, inner, {User: "me", Address: "two:2200"}}, "/srv/zue", map[string]string{"sync": "never", "max-connections": "10"}},
+		{1, "10.0.0.1:9000", []machine.Hop{gate, inner, {User: "root", Address: "10.0.0.1:22"}}, DefaultDir,
+			map[string]string{"sync": "always", "max-connections": "10"}},
+		{2, "10.0.0.2:9000", []machine.Hop{gate, inner, {User: "me", Address: "two:2200"}}, "/srv/zue",
+			map[string]string{"sync": "never", "max-connections": "10"}},
 		{3, "log3.example:9000", []machine.Hop{{User: "root", Address: "other:22"}, {User: "root", Address: "log3.example:22"}}, DefaultDir,
 			map[string]string{"sync": "always", "max-connections": "10", "listen": "0.0.0.0"}},
 	}}, inv)
 }
 
 func TestTemplate(t *testing.T) {
-	inv, err := ParseInventory("zue-deploy.conf", []byte(Template([]string{"admin@10.0.0.1", "10.0.0.2", "root@[fd00::3]", "10.0.0.4:2222"}, false)))
+	inv, err := ParseInventory("zue-deploy.conf",
+		[]byte(Template([]string{"admin@10.0.0.1", "10.0.0.2", "root@[fd00::3]", "10.0.0.4:2222"}, false)))
 	require.NoError(t, err)
 	require.Len(t, inv.Nodes, 4)
 	require.Equal(t, "10.0.0.4:9000", inv.Nodes[3].Address)
@@ -36,7 +39,7 @@ func TestTemplate(t *testing.T) {
 	require.Equal(t, []machine.Hop{{User: "admin", Address: "10.0.0.1:22"}}, inv.Nodes[0].Route)
 	require.Equal(t, []machine.Hop{{User: "root", Address: "10.0.0.2:22"}}, inv.Nodes[1].Route)
 	require.Equal(t, "[fd00::3]:9000", inv.Nodes[2].Address)
-	initialVoters, err := inv.initialVoters()
+	initialVoters, err := inv.bootstrapConf()
 	require.NoError(t, err)
 	require.Contains(t, string(initialVoters), "node 1 10.0.0.1 9000 leader\nnode 2 10.0.0.2 9000 follower\n")
 }

@@ -6,13 +6,14 @@ import (
 	"strconv"
 )
 
-// highestLevel returns the highest format level that a server with these versions knows.
+// highestLevel returns the highest format level (like Kafka's metadata.version) that a binary supports, given the
+// parsed output of its --version.
 func highestLevel(versions map[string]string) uint8 {
 	level, _ := strconv.ParseUint(versions["level"], 10, 8) // a program that names no level knows the first one
 	return uint8(max(level, 1))
 }
 
-// level returns the cluster's format level, or 0 if no node knows it.
+// level returns the cluster's format level (like Kafka's metadata.version), or 0 if no node reports one.
 func (v *view) level() (level uint8) {
 	for _, n := range v.Nodes {
 		if n.Status != nil {
@@ -22,20 +23,23 @@ func (v *view) level() (level uint8) {
 	return level
 }
 
-// checkLevel returns an error if the cluster's format level is above the highest one that a build knows.
+// checkLevel returns an error if the build id, which supports format levels up to highest, is too old for the formats
+// that the cluster already writes.
 func (c *Cluster) checkLevel(ctx context.Context, id string, highest uint8) error {
-	v, err := c.look(ctx)
+	v, err := c.fetchStatus(ctx)
 	if err != nil {
-		return fmt.Errorf("build %s knows format levels only up to %d, and the cluster's level is unknown: %w", id, highest, err)
+		return fmt.Errorf("build %s knows format levels only up to %d, and the cluster's level is unknown: %w",
+			id, highest, err)
 	}
 	if v.level() > highest {
-		return fmt.Errorf("the cluster has format level %d, and build %s knows only levels up to %d: choose newer programs", v.level(), id, highest)
+		return fmt.Errorf("the cluster has format level %d, and build %s knows only levels up to %d: choose newer programs",
+			v.level(), id, highest)
 	}
 	return nil
 }
 
-// suggestLevel says how to raise the format level, if the running programs know a higher one. An upgrade never raises it,
-// because that ends the way back.
+// suggestLevel tells the operator how to raise the format level (like Kafka's metadata.version) if the running binaries
+// support a higher one. An upgrade never raises the level itself, because that makes a rollback impossible.
 func (c *Cluster) suggestLevel(ctx context.Context) error {
 	n := c.nodes[0]
 	versions, err := n.versions(ctx, serverPath)
@@ -43,9 +47,10 @@ func (c *Cluster) suggestLevel(ctx context.Context) error {
 		return err
 	}
 	highest := highestLevel(versions)
-	v, err := c.look(ctx)
+	v, err := c.fetchStatus(ctx)
 	if err == nil && v.level() < highest {
-		c.event(nil, "level", "the format level stays %d, so you can go back; when you trust the new programs, run \"zue-client cluster raise-level %d --nodes %s\"",
+		c.event(nil, "level", "the format level stays %d, so you can go back; "+
+			"when you trust the new programs, run \"zue-client cluster raise-level %d --nodes %s\"",
 			v.level(), highest, n.Address)
 	}
 	return err

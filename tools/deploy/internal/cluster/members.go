@@ -16,12 +16,14 @@ func (c *Cluster) Add(ctx context.Context, id core.NodeID) error {
 	return c.join(ctx, id, "cluster add")
 }
 
-// Replace installs a server on a new machine, which replaces the dead machine of the node. The inventory has the new
-// machine under the number of the node. Replace returns when the node has all records.
+// Replace moves a node from a dead machine to a new one, which the inventory must already list under the node's id. It
+// installs a server there, and returns when the node has all records.
 func (c *Cluster) Replace(ctx context.Context, id core.NodeID) error {
 	return c.join(ctx, id, "cluster replace")
 }
 
+// join installs and starts the server of node id, and makes it a member by running the given zue-client command:
+// "cluster add" or "cluster replace".
 func (c *Cluster) join(ctx context.Context, id core.NodeID, command string) error {
 	if err := c.lock(ctx); err != nil {
 		return err
@@ -46,15 +48,15 @@ func (c *Cluster) join(ctx context.Context, id core.NodeID, command string) erro
 			return err
 		}
 	}
-	n.waiting = !n.member // so that look asks a member
+	n.waiting = !n.member // so that fetchStatus asks a member
 	stop := c.progress(nil, func() string {
-		v, err := c.look(ctx)
+		v, err := c.fetchStatus(ctx)
 		if err != nil {
 			return "" // the command reports it
 		}
 		return v.Unready(uint16(n.ID))
 	})
-	out, err := c.ask(ctx, n, command, fmt.Sprint(id), n.Address, "--timeout", c.opts.Timeout.String())
+	out, err := c.runOnAny(ctx, n, command, fmt.Sprint(id), n.Address, "--timeout", c.opts.Timeout.String())
 	stop()
 	if err != nil {
 		return err
@@ -63,11 +65,11 @@ func (c *Cluster) join(ctx context.Context, id core.NodeID, command string) erro
 	return nil
 }
 
-// prepareGrowth restarts a server that has started the cluster alone with --join. With its cluster.conf of one node, it would start
-// a new cluster after losing its disk.
+// prepareGrowth prepares a single-node cluster for more nodes, by restarting its server with --join. If the server kept
+// its one-node cluster.conf, it would bootstrap a new cluster after losing its disk, instead of rejoining the others.
 func (c *Cluster) prepareGrowth(ctx context.Context) error {
 	for _, n := range c.choose(func(n *node) bool { return running(n) && n.member && !n.joined() }) {
-		v, err := c.lookFrom(ctx, n)
+		v, err := c.fetchStatusFrom(ctx, n)
 		if err != nil {
 			return err
 		}
@@ -81,7 +83,7 @@ func (c *Cluster) prepareGrowth(ctx context.Context) error {
 	return nil
 }
 
-// installNew starts a server that waits to join the cluster.
+// installNew installs the cluster's current build on a new node, and starts a server that waits to be added.
 func (c *Cluster) installNew(ctx context.Context, n *node) (err error) {
 	var b *build // the build of the cluster, which may differ from the programs of this computer
 	for _, other := range c.choose(running) {
@@ -95,8 +97,9 @@ func (c *Cluster) installNew(ctx context.Context, n *node) (err error) {
 	return c.update(ctx, n, true, nil, b)
 }
 
-// retireScript moves the files of the data directory $1 to its subdirectory old/$2, and prints that path unless there were none. The data
-// directory may be a mount point, so it cannot be renamed. The script ignores the signals of a lost connection, so that it moves all files.
+// retireScript moves the files of the data directory $1 to its subdirectory old/$2, and prints that path unless there
+// were none. The data directory may be a mount point, so it cannot be renamed. The script ignores the signals of a lost
+// connection, so that it moves all files.
 const retireScript = `trap '' HUP PIPE
 set -e
 [ -d "$1" ] || exit 0
@@ -119,7 +122,7 @@ func (c *Cluster) Remove(ctx context.Context, id core.NodeID) error {
 	if n == nil {
 		return unreachable
 	}
-	if _, err := c.ask(ctx, n, "cluster remove", fmt.Sprint(id), "--timeout", c.opts.Timeout.String()); err != nil {
+	if _, err := c.runOnAny(ctx, n, "cluster remove", fmt.Sprint(id), "--timeout", c.opts.Timeout.String()); err != nil {
 		return err
 	}
 	c.event(n, "removed", "is no longer part of the cluster: delete its line in the inventory")
@@ -146,7 +149,7 @@ func (c *Cluster) Remove(ctx context.Context, id core.NodeID) error {
 	return nil
 }
 
-// disable stops the service, also for the next start of the machine.
+// disable stops the node's systemd service, and keeps it from starting at boot.
 func (c *Cluster) disable(ctx context.Context, n *node) error {
 	if n.settings == nil && !n.active {
 		return nil

@@ -10,9 +10,9 @@ import (
 	"github.com/zue-log/zue/replication/core"
 )
 
-// Upgrade installs a build on all machines, and restarts the servers one after the other, so that the cluster accepts
-// appends all the time. to is a build that a machine has, such as the one before; "" means the programs of this
-// computer. Upgrade stops at the first problem. If it is repeated, it continues with the remaining nodes.
+// Upgrade installs new binaries on all machines with a rolling restart, so that the cluster keeps accepting appends. to
+// is the id of a build that is already on a machine, for example to roll back, or "" for the local binaries. Upgrade
+// stops at the first problem. If it is repeated, it continues with the remaining nodes.
 func (c *Cluster) Upgrade(ctx context.Context, to string) error {
 	if err := c.lock(ctx); err != nil {
 		return err
@@ -42,7 +42,8 @@ func (c *Cluster) Upgrade(ctx context.Context, to string) error {
 	before := map[string]bool{}
 	for _, n := range c.nodes {
 		if n.packaged {
-			return fmt.Errorf("%v has the programs of a Debian package: upgrade the package on all machines, and then run \"zue-deploy restart\"", n)
+			return fmt.Errorf("%v has the programs of a Debian package: "+
+				"upgrade the package on all machines, and then run \"zue-deploy restart\"", n)
 		} else if n.build != b.id {
 			before[n.build] = true
 		}
@@ -54,7 +55,8 @@ func (c *Cluster) Upgrade(ctx context.Context, to string) error {
 		return err
 	}
 	for _, old := range sortedKeys(before) {
-		c.event(nil, "upgrading", "upgrading from build %s to %s; \"zue-deploy upgrade --to %s\" goes back", old, b.id, old)
+		c.event(nil, "upgrading", "upgrading from build %s to %s; \"zue-deploy upgrade --to %s\" goes back",
+			old, b.id, old)
 	}
 	if err := c.startStopped(ctx, c.nodes, b); err != nil {
 		return err
@@ -68,7 +70,8 @@ func (c *Cluster) Upgrade(ctx context.Context, to string) error {
 	return c.suggestLevel(ctx)
 }
 
-// Restart restarts these servers, one after the other, and starts stopped servers. Without ids, it restarts all servers.
+// Restart does a rolling restart of the given nodes, or of all nodes if ids is empty. Those that are stopped are
+// started.
 func (c *Cluster) Restart(ctx context.Context, ids []core.NodeID) error {
 	if err := c.lock(ctx); err != nil {
 		return err
@@ -98,7 +101,7 @@ func (c *Cluster) Restart(ctx context.Context, ids []core.NodeID) error {
 
 // checkMembers returns an error if one of these nodes is not set up, or waits to join the cluster.
 func (c *Cluster) checkMembers(ctx context.Context, nodes []*node) error {
-	_, _ = c.bootstrapped(ctx) // servers that do not answer may need the restart
+	_, _ = c.bootstrapped(ctx) // servers that do not respond may need the restart
 	for _, n := range nodes {
 		if n.settings == nil {
 			return fmt.Errorf("%v is not set up yet: run \"zue-deploy up\"", n)
@@ -109,20 +112,20 @@ func (c *Cluster) checkMembers(ctx context.Context, nodes []*node) error {
 	return nil
 }
 
-// roll makes all changes that these nodes need, to the build b if it is not nil, and restarts only the servers that
-// change.
+// roll brings the nodes' configuration up to date, and installs build b unless it is nil. It does a rolling restart of
+// only those servers for which something changes.
 func (c *Cluster) roll(ctx context.Context, nodes []*node, b *build) error {
 	changes := map[*node]change{}
 	var changed []*node
 	for _, n := range nodes {
-		ch, err := c.compare(n, n.joined(), nil, b)
+		ch, err := c.planChange(n, n.joined(), nil, b)
 		if err != nil {
 			return err
 		}
 		switch {
 		case ch.empty():
 			continue
-		case !c.connected(n):
+		case !c.canConnect(n):
 			changed = slices.Insert(changed, 0, n) // the others may need it before they can be stopped
 		default:
 			changed = append(changed, n)
@@ -132,8 +135,8 @@ func (c *Cluster) roll(ctx context.Context, nodes []*node, b *build) error {
 	return c.oneByOne(ctx, changed, func(n *node) error { return c.apply(ctx, n, changes[n]) })
 }
 
-// oneByOne calls restart for one node after the other. It begins with stopped servers, and ends with the leader. Before it
-// restarts a server, it waits until the other nodes can go on without it, and transfers leadership away.
+// oneByOne calls restart for one node at a time, stopped servers first and the leader last. Before it restarts a
+// running server, it waits until the cluster can continue without that server, and transfers the leadership away.
 func (c *Cluster) oneByOne(ctx context.Context, nodes []*node, restart func(n *node) error) error {
 	for left := slices.Clone(nodes); len(left) > 0; {
 		if err := c.each(left, func(n *node) error { return n.checkActive(ctx) }); err != nil {
@@ -142,7 +145,7 @@ func (c *Cluster) oneByOne(ctx context.Context, nodes []*node, restart func(n *n
 		next := slices.IndexFunc(left, func(n *node) bool { return !n.active })
 		if next < 0 && len(c.nodes) > 1 {
 			var err error
-			if next, err = c.release(ctx, left); err != nil {
+			if next, err = c.prepareNextStop(ctx, left); err != nil {
 				return err
 			}
 		}
@@ -155,14 +158,15 @@ func (c *Cluster) oneByOne(ctx context.Context, nodes []*node, restart func(n *n
 	return nil
 }
 
-// release selects one of these nodes, and prepares the cluster for its stop. It returns its index.
-func (c *Cluster) release(ctx context.Context, nodes []*node) (int, error) {
-	v, err := c.look(ctx)
+// prepareNextStop picks the next node of a rolling restart, and returns its index in nodes. It waits until the node can
+// be stopped safely, and transfers the leadership away if the node is the leader.
+func (c *Cluster) prepareNextStop(ctx context.Context, nodes []*node) (int, error) {
+	v, err := c.fetchStatus(ctx)
 	if err != nil {
 		return 0, err
 	}
 	leads := func(n *node) bool { return v.Leader != nil && v.Leader.Cluster.Node == uint16(n.ID) }
-	// A follower that is not in sync is the first: the restart may repair it, and until then the cluster needs all healthy nodes.
+	// An out-of-sync follower goes first: the restart may fix it, and until then the cluster needs all healthy nodes.
 	next := slices.IndexFunc(nodes, func(n *node) bool { return !leads(n) && v.Unready(uint16(n.ID)) != "" })
 	if next < 0 {
 		next = max(0, slices.IndexFunc(nodes, func(n *node) bool { return !leads(n) }))
@@ -172,7 +176,7 @@ func (c *Cluster) release(ctx context.Context, nodes []*node) (int, error) {
 		return 0, err
 	}
 	if leads(n) {
-		if _, err := c.ask(ctx, n, "cluster transfer", "0"); err != nil {
+		if _, err := c.runOnAny(ctx, n, "cluster transfer", "0"); err != nil {
 			return 0, err
 		}
 		c.event(n, "transferred", "leads no longer")
@@ -180,20 +184,20 @@ func (c *Cluster) release(ctx context.Context, nodes []*node) (int, error) {
 	return next, nil
 }
 
-// waitStoppable waits until the other nodes can go on without this one.
+// waitStoppable waits until the cluster can continue without n, according to "zue-client cluster can-stop".
 func (c *Cluster) waitStoppable(ctx context.Context, n *node) error {
 	return c.wait(ctx, fmt.Sprintf("%v cannot be stopped", n), func() (string, error) {
-		out, err := c.ask(ctx, n, "cluster can-stop", fmt.Sprint(n.ID), "--json")
-		var answer struct {
+		out, err := c.runOnAny(ctx, n, "cluster can-stop", fmt.Sprint(n.ID), "--json")
+		var response struct {
 			CanStop bool     `json:"can_stop"`
 			Reasons []string `json:"reasons"`
 		}
-		if json.Unmarshal([]byte(out), &answer) != nil { // it has not answered
+		if json.Unmarshal([]byte(out), &response) != nil { // the command has failed without a result
 			return "", err
 		}
-		if answer.CanStop {
+		if response.CanStop {
 			return "", nil
 		}
-		return strings.Join(answer.Reasons, "; "), nil
+		return strings.Join(response.Reasons, "; "), nil
 	})
 }

@@ -11,7 +11,7 @@ import (
 	"sync"
 )
 
-// Status returns the output of "zue-client status", as text or as JSON. Before, it reports the state of each machine.
+// Status reports the state of each machine as an event, and returns the output of "zue-client status", as text or JSON.
 func (c *Cluster) Status(ctx context.Context, json bool) (string, error) {
 	for _, n := range c.nodes {
 		switch {
@@ -29,18 +29,18 @@ func (c *Cluster) Status(ctx context.Context, json bool) (string, error) {
 	if json {
 		args = append(args, "--json")
 	}
-	return c.ask(ctx, nil, "status", args...)
+	return c.runOnAny(ctx, nil, "status", args...)
 }
 
-// logLine is a line of a server's log.
+// logLine is a line from a server's systemd journal.
 type logLine struct {
 	node *node
-	time string // in a form whose order is that of the times
+	time string // ISO 8601 in UTC, so that it sorts chronologically
 	text string
 }
 
-// Logs writes the last lines of all servers' logs to w, in the order of their times, each one after the number of its
-// node. since is a time for journalctl, such as "10 min ago", or "". If w is nil, Logs reports each line as an event.
+// Logs writes the latest journal lines of all servers to w, merged by time and prefixed with their node ids. since is a
+// time for journalctl, such as "10 min ago", or "". If w is nil, Logs reports each line as an event.
 func (c *Cluster) Logs(ctx context.Context, w io.Writer, lines int, since string) error {
 	var mu sync.Mutex
 	var all []logLine
@@ -53,7 +53,8 @@ func (c *Cluster) Logs(ctx context.Context, w io.Writer, lines int, since string
 			if text[0] >= '0' && text[0] <= '9' { // otherwise the line continues the message before
 				time, _, _ = strings.Cut(text, " ")
 			}
-			if _, message, ok := strings.Cut(text, "]: "); ok && (strings.HasPrefix(message, "time=") || strings.HasPrefix(message, "{")) {
+			_, message, ok := strings.Cut(text, "]: ")
+			if ok && (strings.HasPrefix(message, "time=") || strings.HasPrefix(message, "{")) {
 				text = message // the server's messages have the time themselves
 			}
 			all = append(all, logLine{n, time, text})
@@ -74,9 +75,11 @@ func (c *Cluster) Logs(ctx context.Context, w io.Writer, lines int, since string
 	return errors.Join(err, c.unreachable(), buffered.Flush())
 }
 
-// journal returns the last lines of the server's log.
+// journal returns the last lines of the server's systemd journal. Unless since is empty, it is passed to --since.
 func (n *node) journal(ctx context.Context, lines int, since string) (string, error) {
-	args := []string{"journalctl", "-u", service, "-q", "--no-pager", "--utc", "-o", "short-iso-precise", "-n", fmt.Sprint(lines)}
+	args := []string{
+		"journalctl", "-u", service, "-q", "--no-pager", "--utc", "-o", "short-iso-precise", "-n", fmt.Sprint(lines),
+	}
 	if since != "" {
 		args = append(args, "--since", since)
 	}

@@ -26,22 +26,22 @@ const (
 	service = "zue-server"
 )
 
-// state is what a machine has.
+// state describes what is installed and running on a node's machine.
 type state struct {
-	// build is the build in use; "" on a machine without programs. If packaged is true, a Debian package has installed
-	// the programs and the unit, and zue-deploy does not change them.
-	build    string
+	// build is the id of the binaries that zue-deploy has installed, or "" if there are none.
+	build string
+	// packaged means that a Debian package owns the binaries and the systemd unit, so zue-deploy leaves them alone.
 	packaged bool
 	active   bool // the server listens
-	// [Cluster.bootstrapped] finds out whether the server is a member of the cluster, or waits to join it. Both are false if it
-	// does not answer.
+	// member means that the server belongs to the cluster, and waiting that it waits to be added. Both are set by
+	// [Cluster.bootstrapped], and both are false if the server does not respond.
 	member, waiting bool
 	// settings is the content of /etc/zue/server.env if zue-deploy has written it, otherwise nil.
-	settings []byte
-	has      credentials
+	settings  []byte
+	installed credentials // the secrets and certificates that are on the machine
 }
 
-// inspect reads the state of the machine.
+// inspect finds out which binaries and settings the machine has and whether its server is running, and sets n.state.
 func (n *node) inspect(ctx context.Context) error {
 	n.state = state{}
 	link, err := n.machine.ReadLink(serverPath)
@@ -68,7 +68,8 @@ func (n *node) inspect(ctx context.Context) error {
 	return n.checkActive(ctx)
 }
 
-// checkActive sets n.active. A server can start or fail at any time, so its state is checked again before it matters.
+// checkActive asks systemd whether the server is running, and updates n.active. A server can start or fail at any time,
+// so callers check again just before they rely on n.active.
 func (n *node) checkActive(ctx context.Context) error {
 	out, err := n.machine.Run(ctx, "systemctl", "is-active", service)
 	if out = strings.TrimSpace(out); out == "" { // otherwise the exit status only repeats it
@@ -78,7 +79,7 @@ func (n *node) checkActive(ctx context.Context) error {
 	return nil
 }
 
-// joined reports whether the node has joined an existing cluster. The first nodes have founded it instead.
+// joined reports whether the node is configured to join an existing cluster, rather than to bootstrap a new one.
 func (n *node) joined() bool { return bytes.Contains(n.settings, []byte("\nZUE_JOIN=")) }
 
 // file is a file that a machine must have.
@@ -91,8 +92,8 @@ type file struct {
 // header is the first line of files that zue-deploy writes.
 const header = "# Written by zue-deploy. Change its inventory instead, and run \"zue-deploy up\".\n"
 
-// files returns the files that the machine must have. join says whether the node joins an existing cluster. founders is
-// the cluster.conf of a new cluster, or nil to keep the file of the machine.
+// files returns the configuration files that the node's machine should have. join says whether the node joins an
+// existing cluster. initialVoters is the cluster.conf of a new cluster, or nil to leave that file alone.
 func (n *node) files(join bool, initialVoters []byte) []file {
 	args := fmt.Sprintf("ZUE_ARGS=%s %s", n.Port(), path.Join(n.Dir, "data"))
 	if join {
@@ -105,9 +106,10 @@ func (n *node) files(join bool, initialVoters []byte) []file {
 		settings = fmt.Appendf(settings, "ZUE_LISTEN=%s\n", n.Host())
 	}
 	for _, flag := range sortedKeys(n.Flags) {
-		settings = fmt.Appendf(settings, "ZUE_%s=%s\n", strings.ToUpper(strings.ReplaceAll(flag, "-", "_")), n.Flags[flag])
+		variable := strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
+		settings = fmt.Appendf(settings, "ZUE_%s=%s\n", variable, n.Flags[flag])
 	}
-	files := n.wants.files()
+	files := n.desired.files()
 	if initialVoters != nil {
 		files = append(files, file{confPath, initialVoters, 0o644})
 	}
@@ -115,13 +117,15 @@ func (n *node) files(join bool, initialVoters []byte) []file {
 		files = append(files, file{unitPath, packaging.Unit, 0o644})
 	}
 	// Without RequiresMountsFor, a server whose volume fails to mount would start in the empty mount point.
+	dropIn := fmt.Appendf(nil, "%s[Unit]\nRequiresMountsFor=%s\n[Service]\nReadWritePaths=%s\n",
+		header, path.Join(n.Dir, "data"), n.Dir)
 	return append(files,
-		file{dropInPath, fmt.Appendf(nil, "%s[Unit]\nRequiresMountsFor=%s\n[Service]\nReadWritePaths=%s\n", header, path.Join(n.Dir, "data"), n.Dir), 0o644},
+		file{dropInPath, dropIn, 0o644},
 		file{settingsPath, settings, 0o640}) // the last one: from now on, the machine counts as set up
 }
 
-// different returns the files that the machine lacks, or has with another content.
-func (n *node) different(files []file) (changed []file, err error) {
+// changedFiles returns those of the files that are missing on the node's machine, or have different content there.
+func (n *node) changedFiles(files []file) (changed []file, err error) {
 	for _, f := range files {
 		old, err := n.machine.ReadFile(f.path)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -134,8 +138,8 @@ func (n *node) different(files []file) (changed []file, err error) {
 	return changed, nil
 }
 
-// difference describes how a file of the machine differs from f: a line for the file, and one for each line that
-// changes. It shows no secret.
+// difference returns a diff from the machine's version of a file to f: a heading, followed by the removed and the added
+// lines. For secrets and certificates, it returns only the heading.
 func (n *node) difference(f file) ([]string, error) {
 	old, err := n.machine.ReadFile(f.path)
 	if errors.Is(err, fs.ErrNotExist) {

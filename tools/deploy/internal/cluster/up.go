@@ -7,10 +7,11 @@ import (
 	"sync/atomic"
 )
 
-// Up installs what the machines lack, changes settings that differ from the inventory, starts all servers, and waits
+// Up installs whatever is missing, changes settings that differ from the inventory, starts all servers, and waits
 // until the cluster accepts appends. It does not upgrade programs; see [Cluster.Upgrade].
 //
-// A new cluster starts only if all machines can be reached. Otherwise, Up starts the others, and then fails.
+// A new cluster starts only if all machines can be reached. If some machines of an existing cluster are unreachable, Up
+// starts the others, and then returns an error.
 func (c *Cluster) Up(ctx context.Context) error {
 	if err := c.lock(ctx); err != nil {
 		return err
@@ -37,7 +38,7 @@ func (c *Cluster) Up(ctx context.Context) error {
 		return err
 	}
 	if !bootstrapped {
-		return c.found(ctx)
+		return c.bootstrap(ctx)
 	}
 	isMember := func(n *node) bool { return isSetUp(n) && !n.waiting }
 	members := c.choose(isMember)
@@ -51,12 +52,12 @@ func (c *Cluster) Up(ctx context.Context) error {
 	return errors.Join(append(problems, c.waitReady(ctx, members))...)
 }
 
-// bootstrapped reports whether the cluster exists, that is whether it has started once. If it does, founded also finds the
-// nodes that wait to join it. It asks each server, because a waiting one does not know the cluster.
+// bootstrapped reports whether the running servers have already formed a cluster. If so, it also records which nodes
+// are members and which are waiting to join. It asks every server, because a waiting one knows nothing of the cluster.
 func (c *Cluster) bootstrapped(ctx context.Context) (bool, error) {
 	var bootstrapped atomic.Bool
 	err := c.each(c.choose(running), func(n *node) error {
-		v, err := c.lookFrom(ctx, n)
+		v, err := c.fetchStatusFrom(ctx, n)
 		if err != nil {
 			return err
 		}
@@ -67,7 +68,7 @@ func (c *Cluster) bootstrapped(ctx context.Context) (bool, error) {
 		return nil
 	})
 	if bootstrapped.Load() {
-		return true, nil // a server that does not answer changes nothing
+		return true, nil // a server that does not respond changes nothing
 	}
 	for _, n := range c.nodes {
 		n.waiting = false
@@ -77,19 +78,22 @@ func (c *Cluster) bootstrapped(ctx context.Context) (bool, error) {
 
 // notMember returns an error that says how the node becomes a member of the cluster.
 func (n *node) notMember() error {
-	return fmt.Errorf("%v is not part of the cluster: run \"zue-deploy add %d\", or \"zue-deploy replace %d\" if the machine takes the place of another one", n, n.ID, n.ID)
+	return fmt.Errorf("%v is not part of the cluster: run \"zue-deploy add %d\", "+
+		"or \"zue-deploy replace %d\" if the machine takes the place of another one", n, n.ID, n.ID)
 }
 
-// found starts a new cluster.
-func (c *Cluster) found(ctx context.Context) error {
+// bootstrap forms a new cluster from all nodes of the inventory, and waits until it accepts appends.
+func (c *Cluster) bootstrap(ctx context.Context) error {
 	if err := c.unreachable(); err != nil {
 		return fmt.Errorf("the first start needs all machines: %w", err)
 	}
 	if joined := c.choose((*node).joined); len(joined) > 0 {
-		return fmt.Errorf("%v was a member of a cluster, but no machine has that cluster's log: mount the data volumes, or restore a backup. "+
-			"To start an empty cluster instead, run \"zue-deploy down\", and delete %s on all machines", joined[0], settingsPath)
+		return fmt.Errorf("%v was a member of a cluster, but no machine has that cluster's log: "+
+			"mount the data volumes, or restore a backup. "+
+			"To start an empty cluster instead, run \"zue-deploy down\", and delete %s on all machines",
+			joined[0], settingsPath)
 	}
-	initialVoters, err := c.inv.initialVoters()
+	initialVoters, err := c.inv.bootstrapConf()
 	if err != nil {
 		return err
 	}
@@ -102,7 +106,8 @@ func (c *Cluster) found(ctx context.Context) error {
 	return c.waitReady(ctx, c.nodes)
 }
 
-// startStopped changes what differs on the machines of stopped members, and starts their servers, all at the same time.
+// startStopped updates and starts those members whose servers are stopped, in parallel. Unless b is nil, they get the
+// binaries of b.
 func (c *Cluster) startStopped(ctx context.Context, members []*node, b *build) error {
 	return c.each(members, func(n *node) error {
 		if err := n.checkActive(ctx); err != nil || n.active {
@@ -121,7 +126,7 @@ func (c *Cluster) Plan(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	initialVoters, err := c.inv.initialVoters()
+	initialVoters, err := c.inv.bootstrapConf()
 	if err != nil {
 		return err
 	}
@@ -144,8 +149,9 @@ func (c *Cluster) Plan(ctx context.Context) error {
 	return c.unreachable()
 }
 
+// planNode reports, as events, how one machine differs from the inventory and from the local binaries.
 func (c *Cluster) planNode(n *node, initialVoters []byte, local *build) error {
-	ch, err := c.compare(n, n.joined(), initialVoters, local)
+	ch, err := c.planChange(n, n.joined(), initialVoters, local)
 	if err != nil {
 		return err
 	}

@@ -15,17 +15,19 @@ import (
 )
 
 const (
-	// pollInterval is the time between two looks at the cluster while it changes.
+	// pollInterval is how often zue-deploy checks the cluster's status while it waits for a change.
 	pollInterval = 250 * time.Millisecond
-	// patience is the time after which a wait is reported as an event.
-	patience = 3 * time.Second
+	// progressDelay is how long a step may take before zue-deploy starts to print progress messages for it.
+	progressDelay = 3 * time.Second
 )
 
-// ask runs a command of zue-client, such as "cluster remove", on a machine with a running server, and returns its output.
-// If it loses the connection to the machine, it tries the next machine. It tries the machine of the node last after the
-// other members, and at the end nodes that wait to join or have other credentials, because they know only themselves.
-func (c *Cluster) ask(ctx context.Context, last *node, command string, args ...string) (string, error) {
-	member := func(n *node) bool { return running(n) && !n.waiting && c.connected(n) }
+// runOnAny runs a zue-client command, such as "cluster remove", on any machine with a running server, and returns its
+// output. If the ssh connection is lost, it tries the next machine.
+//
+// It tries the cluster's members first, ending with the node given as last, which may be nil. Nodes that wait to join
+// or have outdated credentials are the final resort, because they know only themselves.
+func (c *Cluster) runOnAny(ctx context.Context, last *node, command string, args ...string) (string, error) {
+	member := func(n *node) bool { return running(n) && !n.waiting && c.canConnect(n) }
 	nodes := slices.Concat(
 		c.choose(func(n *node) bool { return member(n) && n != last }),
 		c.choose(func(n *node) bool { return member(n) && n == last }),
@@ -46,31 +48,32 @@ func (c *Cluster) ask(ctx context.Context, last *node, command string, args ...s
 	return "", err
 }
 
-// runClient runs a command of zue-client on a machine, for the server there. It logs in whenever the secret allows that,
-// also without users: a node can copy the first user at any moment, and other nodes may have it already.
+// runClient runs a zue-client command on the node's machine, against the server there. It authenticates with the
+// cluster secret whenever that is long enough, even if the node has no users yet: the first user may be replicated to
+// the node at any moment, and other nodes may require authentication already.
 func (c *Cluster) runClient(ctx context.Context, n *node, command string, args ...string) (string, error) {
 	line := slices.Concat([]string{clientPath}, strings.Fields(command), []string{"--nodes", n.Address}, args)
 	// The client connects to all nodes in the same way, also while the cluster changes over to TLS.
-	plain := func(other *node) bool { return deployed(other) && other.has.tls == tlsOff }
-	if n.has.tls == tlsRequired || n.has.tls == tlsOptional && !slices.ContainsFunc(c.nodes, plain) {
+	plain := func(other *node) bool { return deployed(other) && other.installed.tls == tlsOff }
+	if n.installed.tls == tlsRequired || n.installed.tls == tlsOptional && !slices.ContainsFunc(c.nodes, plain) {
 		line = append(line, "--tls-ca", caPath)
 	}
-	if len(n.has.secret) > 0 && !n.has.hasShortSecret() {
+	if len(n.installed.secret) > 0 && !n.installed.hasShortSecret() {
 		line = append(line, "--key-file", secretPath)
 	}
 	return n.machine.Run(ctx, line...)
 }
 
-// view is the state of all nodes.
+// view is a snapshot of the status of all nodes, as reported by "zue-client status".
 type view struct{ health.Cluster }
 
-// look returns the state of all nodes.
-func (c *Cluster) look(ctx context.Context) (*view, error) {
-	return parseView(c.ask(ctx, nil, "status", "--json"))
+// fetchStatus returns the status of all nodes, by running "zue-client status" on any machine with a running server.
+func (c *Cluster) fetchStatus(ctx context.Context) (*view, error) {
+	return parseView(c.runOnAny(ctx, nil, "status", "--json"))
 }
 
-// lookFrom returns the state of all nodes that one server knows.
-func (c *Cluster) lookFrom(ctx context.Context, n *node) (*view, error) {
+// fetchStatusFrom returns the status of all nodes that the server of n knows about.
+func (c *Cluster) fetchStatusFrom(ctx context.Context, n *node) (*view, error) {
 	return parseView(c.runClient(ctx, n, "status", "--json"))
 }
 
@@ -83,7 +86,7 @@ func parseView(out string, err error) (*view, error) {
 		api.Status // a single server prints only its own status
 		Nodes      []struct {
 			Node   uint16
-			Status *api.Status // nil if the node does not answer
+			Status *api.Status // nil if the node does not respond
 			Error  string
 		}
 	}
@@ -104,9 +107,11 @@ func parseView(out string, err error) (*view, error) {
 	return &view{health.NewCluster(nodes)}, nil
 }
 
-// bootstrapped reports whether a node is or was a member of a cluster.
+// bootstrapped reports whether any of the responding nodes is or was a member of a cluster.
 func (v *view) bootstrapped() bool {
-	return slices.ContainsFunc(v.Nodes, func(n health.Node) bool { return n.Status != nil && n.Status.Role != api.RoleWaiting })
+	return slices.ContainsFunc(v.Nodes, func(n health.Node) bool {
+		return n.Status != nil && n.Status.Role != api.RoleWaiting
+	})
 }
 
 // waitReady waits until the cluster accepts appends and these nodes are in sync.
@@ -117,7 +122,7 @@ func (c *Cluster) waitReady(ctx context.Context, nodes []*node) error {
 	}
 	var leader *api.Status
 	err := c.wait(ctx, "the cluster is not ready", func() (string, error) {
-		v, err := c.look(ctx)
+		v, err := c.fetchStatus(ctx)
 		if err != nil {
 			return err.Error(), nil // a server may still be starting
 		}
@@ -130,16 +135,18 @@ func (c *Cluster) waitReady(ctx context.Context, nodes []*node) error {
 	if leader.Role == api.RoleAlone {
 		c.event(nil, "ready", "the server accepts appends")
 	} else {
-		c.event(nil, "ready", "the cluster accepts appends: node %d leads, %s", leader.Cluster.Node, health.VotersInSync(leader.Cluster.InSync, len(leader.Cluster.Voters)))
+		c.event(nil, "ready", "the cluster accepts appends: node %d leads, %s",
+			leader.Cluster.Node, health.VotersInSync(leader.Cluster.InSync, len(leader.Cluster.Voters)))
 	}
 	return nil
 }
 
-// wait calls check until it returns "" instead of a reason to wait. It fails when check does, when a machine that runs a
-// server is lost, and after Options.Timeout.
+// wait polls check, which returns a reason to keep waiting, until that reason is "". It fails if check returns an
+// error, if the connection to a running server's machine is lost, or after Options.Timeout. what begins the message of
+// the last two errors, for example "the cluster is not ready".
 func (c *Cluster) wait(ctx context.Context, what string, check func() (reason string, err error)) error {
 	start := time.Now()
-	next := start.Add(patience)
+	next := start.Add(progressDelay)
 	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
 	for {

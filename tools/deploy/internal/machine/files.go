@@ -12,7 +12,8 @@ import (
 	"github.com/pkg/sftp"
 )
 
-// sftpServer starts OpenSSH's sftp server, which is not in PATH. The ssh server could start it, too, but not as root.
+// sftpServer is a script that starts OpenSSH's sftp-server, which is not in PATH. Unlike ssh's sftp subsystem, a script
+// can run as root through sudo.
 // The umask lets the user of the service enter new directories, and keeps other users from opening a new secret before
 // its mode is set.
 const sftpServer = `umask 026
@@ -22,7 +23,7 @@ done
 echo "sftp-server is missing: install openssh-sftp-server" >&2
 exit 1`
 
-// startSFTP starts the client for the machine's files. Machine.Close ends it.
+// startSFTP opens the SFTP session through which the machine's files are accessed as root. Machine.Close ends it.
 func (m *Machine) startSFTP() error {
 	var stderr bytes.Buffer
 	s, stdin, stdout, err := m.start([]string{"sh", "-c", sftpServer}, &stderr)
@@ -45,7 +46,7 @@ func (m *Machine) wrap(err error, format string, args ...any) error {
 	return fmt.Errorf("%s: %s: %w", m.name, fmt.Sprintf(format, args...), err)
 }
 
-// readAhead is the size of a read from a file. The client divides it into requests that are in flight together.
+// readAhead is the buffer size for reading a remote file. The SFTP client fills the buffer with concurrent requests.
 const readAhead = 1 << 20
 
 // Open opens a file for reading. If it does not exist, the error is fs.ErrNotExist.
@@ -86,8 +87,8 @@ func (m *Machine) Exists(name string) (bool, error) {
 	return err == nil, m.wrap(err, "look at %s", name)
 }
 
-// Stage writes a file next to name, durably. [Machine.Commit] renames it, so that the machine has either the old or the
-// new content at any time. The file belongs to root and to the group with the number gid.
+// Stage writes and syncs a temporary file next to name, owned by root and the group gid. [Machine.Commit] then renames
+// it to name, so that the file is replaced atomically.
 func (m *Machine) Stage(name string, content io.Reader, mode fs.FileMode, gid int) (err error) {
 	defer func() { err = m.wrap(err, "write %s", name) }()
 	if err := m.sftp.MkdirAll(path.Dir(name)); err != nil {
@@ -110,12 +111,12 @@ func (m *Machine) Stage(name string, content io.Reader, mode fs.FileMode, gid in
 	return errors.Join(err, f.Close())
 }
 
-// Commit gives a file of [Machine.Stage] its name.
+// Commit atomically replaces the file name with the temporary file that [Machine.Stage] has written for it.
 func (m *Machine) Commit(name string) error {
 	return m.Rename(staged(name), name)
 }
 
-// StageLink is like [Machine.Stage] for a symbolic link to target.
+// StageLink creates a symbolic link to target under a temporary name, which [Machine.Commit] renames to name.
 func (m *Machine) StageLink(target, name string) error {
 	_ = m.sftp.Remove(staged(name)) // may be left from a failure
 	return m.wrap(m.sftp.Symlink(target, staged(name)), "link %s to %s", name, target)
@@ -146,7 +147,8 @@ func (m *Machine) Remove(name string) error {
 	return nil
 }
 
-// StagedSuffix is the end of the names of staged files.
+// StagedSuffix is appended to a file's name to form the temporary name under which its new content is uploaded.
 const StagedSuffix = ".zue-deploy"
 
+// staged returns the temporary name under which the new content of a file is uploaded.
 func staged(name string) string { return name + StagedSuffix }

@@ -1,5 +1,5 @@
-// Package machine runs commands and replaces files on other machines, as root. It needs only an ssh server there, and for
-// a user other than root also sudo without a password.
+// Package machine runs commands and replaces files on other machines, as root. It needs only an ssh server there, and
+// for a user other than root also sudo without a password.
 package machine
 
 import (
@@ -22,27 +22,28 @@ import (
 )
 
 const (
-	// A connection is closed if nothing has arrived from the machine for aliveTimeout. An idle machine answers a request
-	// every aliveInterval.
+	// A keepalive request is sent every aliveInterval. The ssh connection is closed if nothing has arrived from the
+	// machine for aliveTimeout.
 	aliveInterval = 2 * time.Second
 	aliveTimeout  = 8 * time.Second
 )
 
-// Hop is an ssh server: that of the machine, or one on the way to it.
+// Hop is an ssh server on the route to a machine: a jump host, or the machine itself.
 type Hop struct {
 	User    string
 	Address string // host:port
 }
 
-// Machine is a connection to another machine. It is safe for concurrent use. [Machine.Close] must be called.
+// Machine is an ssh connection for running commands and changing files as root on a remote machine. It is safe for
+// concurrent use. The caller must call [Machine.Close].
 type Machine struct {
 	name    string
 	user    string
 	clients []*ssh.Client // one for each hop; the last one is the machine's
-	release func() bool   // Dial's context no longer ends the connection
-	heard   *listener     // the connection to the machine
+	release func() bool   // detaches the connection from the context given to Dial
+	conn    *watchedConn  // the connection to the machine
 	closed  chan struct{}
-	lost    chan struct{} // closed when the connection is
+	lost    chan struct{} // closed when the connection has ended
 	watcher sync.WaitGroup
 	unwatch func() // ends the calls of watch
 	sftp    *sftp.Client
@@ -53,12 +54,13 @@ type CommandError struct {
 	Machine string
 	Command string
 	Output  string // the end of what it printed to standard error, or else to standard output
-	// Exited reports that the command ended with an exit status. Otherwise the connection was lost, or the context ended.
+	// Exited reports that the command ended with an exit status. Otherwise the connection was lost, or the context
+	// ended.
 	Exited bool
 	Err    error
 }
 
-// Error returns all fields.
+// Error names the machine, the command and the cause, followed by the command's output.
 func (e *CommandError) Error() string {
 	text := fmt.Sprintf("%s: %s: %v", e.Machine, e.Command, e.Err)
 	if e.Output != "" {
@@ -70,18 +72,21 @@ func (e *CommandError) Error() string {
 // Unwrap returns Err.
 func (e *CommandError) Unwrap() error { return e.Err }
 
-// Dial connects to the last server of route through all others. name is the machine's name in errors. The end of ctx
-// also ends the connection.
-func Dial(ctx context.Context, l *Login, name string, route ...Hop) (*Machine, error) {
+// Dial connects to the last ssh server of route, using the others as jump hosts. name identifies the machine in errors.
+// The connection is closed when ctx ends.
+func Dial(ctx context.Context, auth *Auth, name string, route ...Hop) (*Machine, error) {
 	m := &Machine{name: name, closed: make(chan struct{}), lost: make(chan struct{})}
 	var last *ssh.Client
 	for _, hop := range route {
-		next, heard, err := l.connect(ctx, last, hop)
+		next, conn, err := auth.connect(ctx, last, hop)
 		if err != nil {
 			m.closeClients()
 			return nil, fmt.Errorf("%s: connect to %s@%s: %w", name, hop.User, hop.Address, err)
 		}
-		m.clients, m.heard, m.user, last = append(m.clients, next), heard, hop.User, next
+		m.clients = append(m.clients, next)
+		m.conn = conn
+		m.user = hop.User
+		last = next
 	}
 	m.release = context.AfterFunc(ctx, m.closeClients)
 	m.watcher.Go(m.ping)
@@ -93,6 +98,7 @@ func Dial(ctx context.Context, l *Login, name string, route ...Hop) (*Machine, e
 	return m, nil
 }
 
+// client returns the ssh client of the machine itself, as opposed to those of the jump hosts.
 func (m *Machine) client() *ssh.Client { return m.clients[len(m.clients)-1] }
 
 func (m *Machine) closeClients() {
@@ -101,7 +107,7 @@ func (m *Machine) closeClients() {
 	}
 }
 
-// ping sends requests, so that a machine that is alive is heard.
+// ping sends keepalive requests until the connection ends, so that an idle machine is not mistaken for a dead one.
 func (m *Machine) ping() {
 	defer close(m.lost)
 	for {
@@ -116,14 +122,15 @@ func (m *Machine) ping() {
 	}
 }
 
-// watch closes the connection when the machine is no longer heard, so that commands in progress fail.
+// watch closes the connection if nothing has arrived for aliveTimeout, so that running commands fail instead of
+// hanging.
 func (m *Machine) watch() {
-	if time.Since(m.heard.last()) > aliveTimeout {
+	if time.Since(m.conn.lastRead()) > aliveTimeout {
 		m.closeClients()
 	}
 }
 
-// Lost is closed when the connection is lost.
+// Lost returns a channel that is closed when the connection is lost.
 func (m *Machine) Lost() <-chan struct{} { return m.lost }
 
 // Close ends the connection, and with it all commands.
@@ -135,7 +142,7 @@ func (m *Machine) Close() {
 	m.watcher.Wait()
 }
 
-// DialContext connects to an address that the machine can reach.
+// DialContext opens a connection from the remote machine to address, tunnelled through ssh.
 func (m *Machine) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
 	return m.client().DialContext(ctx, network, address)
 }
@@ -183,11 +190,18 @@ func (m *Machine) failure(ctx context.Context, args []string, output string, err
 	default:
 		err = fmt.Errorf("the connection was lost: %w", err)
 	}
-	return &CommandError{Machine: m.name, Command: short(args), Output: lastLines(output), Exited: exit != nil, Err: err}
+	return &CommandError{
+		Machine: m.name,
+		Command: abbreviate(args),
+		Output:  lastLines(output),
+		Exited:  exit != nil,
+		Err:     err,
+	}
 }
 
-// Hold starts a command as root, and waits until it has printed a line. The command gets an empty line every aliveInterval,
-// so that it can notice a lost connection. stop closes its standard input, and waits for its end.
+// Hold starts a background command as root, such as one that holds a lock, and waits until it prints a line to say that
+// it is ready. The command receives an empty line every aliveInterval, so that it can notice a lost connection. stop
+// closes the command's standard input, and waits for it to exit.
 func (m *Machine) Hold(ctx context.Context, args ...string) (stop func() error, err error) {
 	var stderr bytes.Buffer
 	fail := func(err error) (func() error, error) { return nil, m.failure(ctx, args, stderr.String(), err) }
@@ -222,7 +236,7 @@ func (m *Machine) Hold(ctx context.Context, args ...string) (stop func() error, 
 	}, nil
 }
 
-// commandLine returns the line for the shell of the machine's user.
+// commandLine quotes args for the remote shell, and prefixes them with sudo unless the ssh user is root.
 func (m *Machine) commandLine(args []string) string {
 	var words []string
 	if m.user != "root" {
@@ -234,8 +248,8 @@ func (m *Machine) commandLine(args []string) string {
 	return strings.Join(words, " ")
 }
 
-// short returns the command on one line for errors. Scripts are cut.
-func short(args []string) string {
+// abbreviate formats a command as one line for error messages, truncated to 120 characters.
+func abbreviate(args []string) string {
 	const most = 120
 	line := []rune(strings.Join(strings.Fields(strings.Join(args, " ")), " "))
 	if len(line) > most {

@@ -1,11 +1,11 @@
-{{/* The name of the StatefulSet and of the Service for clients. The longer names that follow from it must fit into 63 bytes. */}}
+{{/* The name of the StatefulSet and of the Service for clients. The longer names derived from it must fit into 63 bytes. */}}
 {{- define "zue.name" -}}
 {{- $name := .Values.name | default .Release.Name }}
 {{- if gt (len $name) 50 }}{{ fail "name: set it to at most 50 characters" }}{{ end }}
 {{- $name }}
 {{- end }}
 
-{{/* The end of the DNS names of Services. */}}
+{{/* The suffix of the DNS names of Services. */}}
 {{- define "zue.domain" -}}
 {{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}

@@ -7,7 +7,7 @@ metadata:
   name: {{ $name }}
   labels: {{- include "zue.labels" . | nindent 4 }}
   annotations:
-    # The volumes outlast the release, and have the user with this password.
+    # The volumes outlive the release and still hold the user with this password, so the Secret is kept too.
     helm.sh/resource-policy: keep
 data:
   {{- range list "cluster-secret" "admin-password" }}

@@ -1,7 +1,7 @@
 {{- if .Values.serviceMonitor.enabled }}
 {{- $name := include "zue.name" . }}
-{{- if and .Values.admin (not (and .Values.tlsSecret .Values.serviceMonitor.loginSecret)) }}
-{{- fail "serviceMonitor: with admin, set tlsSecret and serviceMonitor.loginSecret, because Prometheus must log in over TLS" }}
+{{- if and .Values.admin (not (and .Values.tlsSecret .Values.serviceMonitor.authSecret)) }}
+{{- fail "serviceMonitor: with admin, set tlsSecret and serviceMonitor.authSecret, because Prometheus must authenticate over TLS" }}
 {{- end }}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
@@ -26,7 +26,7 @@ spec:
         serverName: {{ $name }}.{{ include "zue.domain" $ }}
         ca: {secret: {name: {{ quote . }}, key: ca.crt}}
       {{- end }}
-      {{- with .Values.serviceMonitor.loginSecret }}
+      {{- with .Values.serviceMonitor.authSecret }}
       basicAuth:
         username: {name: {{ quote . }}, key: username}
         password: {name: {{ quote . }}, key: password}

@@ -1,5 +1,5 @@
 {{- $name := include "zue.name" . }}
-# For the first connection of clients. They then connect to the pods by name.
+# The bootstrap address for clients, which then connect to the pods by name.
 apiVersion: v1
 kind: Service
 metadata:
@@ -10,7 +10,7 @@ spec:
   ports:
     - {name: zue, port: 9000, targetPort: zue}
 ---
-# Gives each pod its name, also before it is ready: the nodes must find each other to become ready.
+# Gives each pod its DNS name, even before it is ready: the nodes must find each other to become ready.
 apiVersion: v1
 kind: Service
 metadata:

@@ -13,7 +13,7 @@ metadata:
 spec:
   serviceName: {{ $name }}-nodes
   replicas: {{ .Values.replicas }}
-  # At the first start, no pod is ready before all run.
+  # At the first start, no pod becomes ready until all pods are running.
   podManagementPolicy: Parallel
   minReadySeconds: {{ .Values.minReadySeconds }}
   selector:
@@ -89,7 +89,7 @@ spec:
             - name: POD_INDEX
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}
             - {name: ZUE_EXTERNAL_LISTEN, value: "9092"}
-            # The index is the last digit of the port.
+            # The pod's index is the last digit of the port.
             - {name: ZUE_EXTERNAL_ADVERTISE, value: "{{ .Values.external.host }}:{{ div .Values.external.firstPort 10 }}$(POD_INDEX)"}
             {{- end }}
             {{- range $variable, $value := .Values.env }}
@@ -100,7 +100,7 @@ spec:
             {{- if .Values.external.enabled }}
             - {name: external, containerPort: 9092}
             {{- end }}
-          # After a crash, a node answers when it has checked the end of its log.
+          # After a crash, a node responds only after it has checked the end of its log.
           startupProbe:
             httpGet: {path: /livez, port: zue, scheme: {{ $scheme }}}
             periodSeconds: 2

@@ -1,0 +1,257 @@
+package importer
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/internal/units"
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/net/wire"
+)
+
+// allSuffix is appended to the origin that Zue stores for an imported topic if the user is importing all topics. It
+// tells Finish to include topics that have been created in the source since.
+const allSuffix = "/all"
+
+// topic pairs a topic of the source cluster with the topic of the same name in Zue.
+type topic struct {
+	*sourceTopic
+	zue api.Topic // has no partitions if the topic does not exist in Zue
+}
+
+// begun reports whether a topic with this name already exists in Zue.
+func (t *topic) begun() bool { return len(t.zue.Partitions) > 0 }
+
+// partition pairs a partition of the source cluster with its copy in Zue.
+type partition struct {
+	*sourcePartition
+	number           uint32 // the copy's cluster-wide partition number
+	zueStart, zueEnd int64  // the copy's log start offset and end offset
+	compacted        bool
+}
+
+// next returns the next offset to fetch from the source.
+func (p *partition) next() int64 { return max(p.start, p.zueEnd) }
+
+// snapshot holds the topics and offsets of the source cluster and of Zue, grouped by the state of their import.
+type snapshot struct {
+	topics    []*topic    // selected topics that are being imported, or can be; sorted by name
+	finished  []*topic    // selected topics whose import is finished; without the source's offsets
+	others    []string    // the topics of the source that are not selected
+	conflicts []*conflict // why selected topics cannot be imported
+}
+
+// conflict is an error that prevents the import of one topic, and that only the user can resolve.
+type conflict struct{ topic, reason string }
+
+func (c *conflict) Error() string { return fmt.Sprintf("topic %s: %s", c.topic, c.reason) }
+
+// unusableCopy returns an error that explains why Zue's copy of a topic cannot be continued, and how to remove it.
+func unusableCopy(topic, format string, args ...any) *conflict {
+	advice := fmt.Sprintf(`: remove its copy with "import abort --topics %s"`, topic)
+	return &conflict{topic, fmt.Sprintf(format, args...) + advice}
+}
+
+// zueTopics returns an up-to-date description of all topics in Zue, by name, within Options.Timeout.
+func (im *Importer) zueTopics(ctx context.Context) (map[string]api.Topic, error) {
+	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
+	defer cancel()
+	return ZueTopics(ctx, im.o.Zue)
+}
+
+// ZueTopics describes all topics of Zue, with all changes that were acknowledged before the call.
+func ZueTopics(ctx context.Context, zue *client.Client) (map[string]api.Topic, error) {
+	_, err := zue.EndOffset(ctx)
+	if refusedWith(err, wire.CodeForbidden) {
+		return nil, fmt.Errorf("an import needs an administrator: %w", err)
+	}
+	if err != nil {
+		return nil, err
+	}
+	topics := map[string]api.Topic{}
+	for t, err := range zue.DescribeTopics(ctx) {
+		if err != nil {
+			return nil, err
+		}
+		topics[t.Name] = t
+	}
+	return topics, nil
+}
+
+// takeSnapshot requests the topics and offsets of both clusters. It asks Zue first, so that no copy appears longer than
+// its source partition even if a second importer is running.
+func (im *Importer) takeSnapshot(ctx context.Context) (*snapshot, error) {
+	copies, err := im.zueTopics(ctx)
+	if err != nil {
+		return nil, err
+	}
+	cluster, originals, err := im.source.topics(ctx)
+	if err != nil {
+		return nil, err
+	}
+	s := &snapshot{}
+	var partitions []*sourcePartition
+	for _, original := range originals {
+		t := &topic{original, copies[original.name]}
+		delete(copies, t.name)
+		switch problem := cmp.Or(t.conflict(cluster), im.stopReason(t.name)); {
+		case !im.o.Selection.Has(t.name), im.begunOnly && !strings.HasPrefix(t.zue.Source, cluster):
+			s.others = append(s.others, t.name)
+		case strings.HasPrefix(t.zue.Source, cluster) && !t.zue.Importing:
+			s.finished = append(s.finished, t)
+		case problem != nil:
+			s.conflicts = append(s.conflicts, problem)
+		default:
+			s.topics = append(s.topics, t)
+			partitions = append(partitions, t.partitions...)
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(copies)) {
+		if t := copies[name]; t.Importing && strings.HasPrefix(t.Source, cluster) && im.o.Selection.Has(name) {
+			s.conflicts = append(s.conflicts, unusableCopy(name, "the source has deleted it, "+
+				"or hides it from this user"))
+		}
+	}
+	im.source.listOffsets(ctx, partitions)
+	return s, nil
+}
+
+// conflict returns the reason why the import cannot continue into Zue's existing topic of this name, or nil if it can.
+// cluster is the source's "<cluster id>/".
+func (t *topic) conflict(cluster string) *conflict {
+	switch {
+	case !t.begun():
+		return nil
+	case t.name == "default":
+		return &conflict{t.name, "Zue always has a topic with this name: leave it out with --exclude"}
+	case !t.zue.Importing:
+		return &conflict{
+			t.name,
+			"Zue has another topic with this name: leave it out with --exclude, or delete Zue's topic",
+		}
+	case !strings.HasPrefix(t.zue.Source, cluster):
+		return unusableCopy(t.name, "it is being imported from another cluster")
+	case strings.TrimSuffix(t.zue.Source, allSuffix) != t.identity:
+		return unusableCopy(t.name, "the source has deleted it, and created it again")
+	case len(t.zue.Partitions) > len(t.partitions):
+		return unusableCopy(t.name, "it has more partitions in Zue than in the source")
+	}
+	return nil
+}
+
+// compacted reports whether Zue compacts the copy.
+func (t *topic) compacted() bool {
+	return slices.ContainsFunc(t.zue.Settings, func(s api.Setting) bool {
+		return s.Name == "cleanup.policy" && strings.Contains(s.Value, "compact")
+	})
+}
+
+// pairs returns each partition of the topic that exists in Zue, paired with its source partition.
+func (t *topic) pairs() (pairs []*partition) {
+	compacted := t.compacted()
+	for i, p := range t.zue.Partitions {
+		pairs = append(pairs, &partition{t.partitions[i], p.Number, int64(p.LogStartOffset), int64(p.LastStableOffset), compacted})
+	}
+	return pairs
+}
+
+// pairs returns each partition of s.topics that exists in Zue, paired with its source partition.
+func (s *snapshot) pairs() (pairs []*partition) {
+	for _, t := range s.topics {
+		pairs = append(pairs, t.pairs()...)
+	}
+	return pairs
+}
+
+// unavailable returns an error if the offsets of any source partition could not be listed.
+func (s *snapshot) unavailable() error {
+	for _, t := range s.topics {
+		for _, p := range t.partitions {
+			if p.err != nil {
+				return fmt.Errorf("list the offsets of the source's %s: %w", p, p.err)
+			}
+		}
+	}
+	return nil
+}
+
+// skipTopic excludes a topic that cannot be imported, and records the reason, if err is a *conflict. It returns any
+// other error unchanged.
+func (s *snapshot) skipTopic(err error) error {
+	c, ok := errors.AsType[*conflict](err)
+	if !ok {
+		return err
+	}
+	if i := slices.IndexFunc(s.topics, func(t *topic) bool { return t.name == c.topic }); i >= 0 {
+		s.topics = slices.Delete(s.topics, i, i+1)
+		s.conflicts = append(s.conflicts, c)
+	}
+	return nil
+}
+
+// reportConflicts warns about each topic that cannot be imported, and returns an error if there are any.
+func (im *Importer) reportConflicts(s *snapshot) error {
+	im.refused.Store(int64(len(s.conflicts)))
+	for _, c := range s.conflicts {
+		im.warn(c.Error())
+	}
+	if len(s.conflicts) == 0 {
+		return nil
+	}
+	return fmt.Errorf("cannot import %s: see above", units.Count(len(s.conflicts), "topic"))
+}
+
+// stop suspends the import of c's topic until Run retries it, about once a minute. It returns c.
+func (im *Importer) stop(c *conflict) error {
+	im.mu.Lock()
+	defer im.mu.Unlock()
+	im.stopped[c.topic] = c
+	return c
+}
+
+// stopReason returns the reason why the import of a topic is suspended, or nil if it is not.
+func (im *Importer) stopReason(topic string) *conflict {
+	im.mu.Lock()
+	defer im.mu.Unlock()
+	return im.stopped[topic]
+}
+
+// checkSelection returns an error if a selection matches no topic, which is mostly a mistake.
+func (im *Importer) checkSelection(s *snapshot) error {
+	if im.o.Selection == (Selection{}) || len(s.topics)+len(s.finished)+len(s.conflicts) > 0 {
+		return nil
+	}
+	return errors.New("no topic of the source is selected: " +
+		"--topics is a regular expression for whole names, such as 'orders|pay.*'")
+}
+
+// CheckClusters returns an error if the source is Zue itself.
+func (im *Importer) CheckClusters(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
+	defer cancel()
+	source, err := kadm.NewClient(im.o.Source).BrokerMetadata(ctx)
+	if err != nil {
+		return fmt.Errorf("describe the source: %w", err)
+	}
+	zue, err := kadm.NewClient(im.o.ZueKafka).BrokerMetadata(ctx)
+	if err == nil && zue.Cluster == source.Cluster {
+		return errors.New("--from is the same cluster as --nodes: " +
+			"--from needs Kafka's address, and --nodes that of Zue")
+	}
+	return err
+}
+
+func namesOf(topics []*topic) (names []string) {
+	for _, t := range topics {
+		names = append(names, t.name)
+	}
+	return names
+}

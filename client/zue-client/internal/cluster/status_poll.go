@@ -1,0 +1,151 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/zue-log/zue/client"
+	"github.com/zue-log/zue/client/zue-client/internal/cli"
+	"github.com/zue-log/zue/internal/health"
+	"github.com/zue-log/zue/net/api"
+	"github.com/zue-log/zue/net/wire"
+)
+
+// pollTimeout limits the wait for the status of each node that the user did not name, unless --timeout is shorter.
+// It applies to each connection, which takes six round trips with TLS and authentication.
+const pollTimeout = 3 * time.Second
+
+// statusPoll is the result of asking every node of a cluster for its status.
+type statusPoll struct{ health.Cluster }
+
+// errNoCluster means that a server is not a node of a cluster.
+var errNoCluster = errors.New("this server is not part of a cluster")
+
+// pollCluster asks s for its status, and then every other node of its cluster. The second result is the status of s.
+// It fails only if s does not respond, or with errNoCluster if s is a single server; that status is then still valid.
+func (a *app) pollCluster(ctx context.Context, s cli.Server) (*statusPoll, client.Status, error) {
+	poll, asked, err := a.pollNodes(ctx, s)
+	if err == nil && asked.Role == api.RoleAlone {
+		return nil, asked, fmt.Errorf("%s: %w", asked.Address, errNoCluster)
+	}
+	return poll, asked, err
+}
+
+// pollNodes asks s and every other node of its cluster for their status. The second result is the status of s. Unlike
+// pollCluster, it also accepts a single server, as a cluster of one node.
+func (a *app) pollNodes(ctx context.Context, s cli.Server) (*statusPoll, client.Status, error) {
+	var asked client.Status
+	err := a.WithClient(ctx, s, s.Reading(), func(ctx context.Context, c *client.Client) (err error) {
+		asked, err = c.Status(ctx)
+		return err
+	})
+	if err != nil {
+		return nil, asked, err
+	}
+	if asked.Cluster == nil {
+		return nil, asked, fmt.Errorf("%s: %w", asked.Address, errNoCluster)
+	}
+	poll := &statusPoll{}
+	poll.Nodes = []health.Node{{ID: asked.Cluster.Node, Address: cmp.Or(asked.Cluster.Address, asked.Address)}}
+	setStatus(&poll.Nodes[0], &asked)
+	for a.discover(ctx, poll) { // each status may name more nodes
+	}
+	poll.addMembers()
+	return &statusPoll{health.NewCluster(poll.Nodes)}, asked, nil
+}
+
+// setStatus stores a node's status response in n.
+func setStatus(n *health.Node, st *client.Status) {
+	n.Status, n.JSON, n.Received, n.Dialed = &st.Status, st.JSON, st.Received, st.Address
+}
+
+// discover asks the nodes that the statuses in poll mention, but that have not been asked yet, and adds them to poll.
+// It reports whether there were any such nodes.
+func (a *app) discover(ctx context.Context, poll *statusPoll) bool {
+	var fresh []health.Node
+	for _, known := range poll.Nodes {
+		if known.Status == nil {
+			continue
+		}
+		for _, n := range known.Status.Cluster.Nodes {
+			sameID := func(f health.Node) bool { return f.ID == n.Node }
+			if poll.Node(n.Node) == nil && !slices.ContainsFunc(fresh, sameID) {
+				fresh = append(fresh, health.Node{ID: n.Node, Address: n.Address})
+			}
+		}
+	}
+	var wg sync.WaitGroup
+	for i := range fresh {
+		wg.Go(func() { fresh[i].Err = a.fetchStatus(ctx, &fresh[i], poll.Nodes[0].Status.Cluster.ID) })
+	}
+	wg.Wait()
+	poll.Nodes = append(poll.Nodes, fresh...)
+	return len(fresh) > 0
+}
+
+// fetchStatus gets the status of n and stores it in n. It fails if the server at n's address is another node, or a
+// single server with a cluster id other than cluster.
+func (a *app) fetchStatus(ctx context.Context, n *health.Node, cluster string) error {
+	if n.Address == "" {
+		return errors.New("it has announced no external address")
+	}
+	st, err := a.statusAt(ctx, n.Address, min(a.Timeout, pollTimeout))
+	switch {
+	case err != nil:
+		return err
+	case st.Cluster.Node != n.ID:
+		return fmt.Errorf("%s is node %d", n.Address, st.Cluster.Node)
+	case st.Role == api.RoleAlone && st.Cluster.ID != cluster:
+		return fmt.Errorf("%s: %w", n.Address, errNoCluster)
+	}
+	setStatus(n, st)
+	return nil
+}
+
+// statusAt gets the status of the server at an address.
+func (a *app) statusAt(parent context.Context, address string, timeout time.Duration) (*client.Status, error) {
+	ctx, stop := cli.WithStallTimeout(parent, timeout)
+	defer stop()
+	o := a.Auth.Options(client.Options{NoRetry: true, DialTimeout: timeout, StallTimeout: timeout})
+	c, err := client.Dial(ctx, []string{address}, o)
+	if cli.IsCode(err, wire.CodeOverloaded) && o.User != "" {
+		// A new node cannot authenticate users yet, and reports its status to anyone.
+		o.User, o.Password = "", ""
+		ctx.Progress()
+		c, err = client.Dial(ctx, []string{address}, o)
+	}
+	if err != nil {
+		return nil, err
+	}
+	defer c.Close()
+	st, err := c.Status(ctx)
+	switch {
+	case err != nil:
+		return nil, err
+	case st.Cluster == nil:
+		return nil, fmt.Errorf("%s: %w", address, errNoCluster)
+	}
+	return &st, nil
+}
+
+// addMembers adds an entry with an error for each voter or learner that was not asked because its address is unknown.
+func (poll *statusPoll) addMembers() {
+	for _, known := range slices.Clone(poll.Nodes) {
+		if known.Status == nil {
+			continue
+		}
+		for _, m := range slices.Concat(known.Status.Cluster.Voters, known.Status.Cluster.Learners) {
+			if poll.Node(m) == nil {
+				poll.Nodes = append(poll.Nodes, health.Node{
+					ID:  m,
+					Err: errors.New("no node knows the address of this member"),
+				})
+			}
+		}
+	}
+}

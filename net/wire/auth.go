@@ -1,0 +1,16 @@
+package wire
+
+// MaxAuthMessage is the maximum length of a SCRAM message, in bytes.
+const MaxAuthMessage = 1024
+
+// AuthRequest carries the client's first or final SCRAM message. The response is an [AuthResponse] or an [Error].
+type AuthRequest struct{ Message string }
+
+// AuthResponse carries the server's first or final SCRAM message.
+type AuthResponse struct{ Message string }
+
+// AppendTo appends the frame to dst and returns the longer slice.
+func (m AuthRequest) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }
+
+// AppendTo appends the frame to dst and returns the longer slice.
+func (m AuthResponse) AppendTo(dst []byte) []byte { return appendFrame(dst, &m) }

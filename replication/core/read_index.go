@@ -1,0 +1,205 @@
+package core
+
+import (
+	"encoding/binary"
+	"errors"
+	"slices"
+
+	"go.etcd.io/raft/v3"
+
+	"github.com/zue-log/zue/replication/planted"
+)
+
+// ErrNoLeader reports that no leader responded to a read index request in time.
+var ErrNoLeader = errors.New("no leader responded in time")
+
+// ReadIndex is a request for an up-to-date end offset of the log, as needed for a linearizable read. All records that
+// were acknowledged to any client before the request are below that offset, and readable on this node.
+type ReadIndex struct {
+	// Tag is for the caller. The core does not use it.
+	Tag any
+
+	// End is the end offset, unless Err is set. Both are valid when the request is in [Output.ReadIndexRequests].
+	End uint64
+	Err error
+
+	id          [24]byte
+	index       uint64 // the leader's commit index; 0: raft has not responded yet
+	after       uint64 // the request also waits until this entry is visible
+	startedAt   uint64 // tick at which the core received the request
+	requestedAt uint64 // tick of the last request to raft
+	term        uint64 // of that request; 0: none
+}
+
+// maxReadIndexRequests limits the number of pending read index requests. Further ones fail with ErrOverloaded.
+const maxReadIndexRequests = 10_000
+
+// readIndexRequests tracks each read index request from its arrival until its result is handed out.
+type readIndexRequests struct {
+	waiting  []*ReadIndex
+	refusals []*ReadIndex // completed requests that the core made before refusing an append: see Core.refuse
+	done     []*ReadIndex // other completed requests, for Ready
+	sequence uint64       // number of requests to raft
+}
+
+// complete queues a finished read index request for whoever made it: the core itself, or the core's caller.
+func (s *readIndexRequests) complete(b *ReadIndex) {
+	if _, own := b.Tag.(*refusal); own {
+		s.refusals = append(s.refusals, b)
+		return
+	}
+	s.done = append(s.done, b)
+}
+
+// completeIf completes the waiting requests for which selected returns true, with this end offset or this error.
+func (s *readIndexRequests) completeIf(selected func(*ReadIndex) bool, end uint64, err error) {
+	s.waiting = slices.DeleteFunc(s.waiting, func(b *ReadIndex) bool {
+		if !selected(b) {
+			return false
+		}
+		b.End, b.Err = end, err
+		s.complete(b)
+		return true
+	})
+}
+
+// completeAll fails all waiting read index requests with err.
+func (s *readIndexRequests) completeAll(err error) {
+	s.completeIf(func(*ReadIndex) bool { return true }, 0, err)
+}
+
+// setIndex records the commit index that raft has returned for one of the waiting requests.
+func (s *readIndexRequests) setIndex(r raft.ReadState) {
+	for _, b := range s.waiting {
+		if string(b.id[:]) == string(r.RequestCtx) {
+			b.index = r.Index
+		}
+	}
+}
+
+// completeVisible completes the requests that this node has caught up with. visible is the index of the last entry that
+// readers see, and end is the offset after its records.
+func (s *readIndexRequests) completeVisible(visible, end uint64) {
+	s.completeIf(func(b *ReadIndex) bool { return b.index > 0 && max(b.index, b.after) <= visible }, end, nil)
+}
+
+// ReadIndex starts a request for an up-to-date end offset. When it is complete, [Core.Ready] returns it in
+// [Output.ReadIndexRequests].
+func (c *Core) ReadIndex(b *ReadIndex) {
+	defer c.guard()
+	switch {
+	case c.err != nil || c.closing:
+		b.Err = ErrStopped
+	case len(c.readIndexRequests.waiting) >= maxReadIndexRequests:
+		b.Err = ErrOverloaded
+	case c.BasicStatus().Role == RoleRemoved:
+		b.Err = ErrNoLeader
+	}
+	if b.Err != nil || c.solo != nil { // without raft, readers see all acknowledged records
+		b.End = c.log.EndOffset()
+		c.readIndexRequests.complete(b)
+		return
+	}
+	b.startedAt = c.ticks
+	// The id must be unique in the cluster, because the leader finds requests by their ids. A repeated request keeps
+	// its id, so that a slow response to the first one still counts.
+	c.readIndexRequests.sequence++
+	binary.LittleEndian.PutUint64(b.id[:], uint64(c.st.self))
+	binary.LittleEndian.PutUint64(b.id[8:], c.nonce)
+	binary.LittleEndian.PutUint64(b.id[16:], c.readIndexRequests.sequence)
+	c.readIndexRequests.waiting = append(c.readIndexRequests.waiting, b)
+	c.requestReadIndex(b)
+}
+
+// Drain is like [Core.ReadIndex], but also waits until all entries that this leader has proposed are committed. If the
+// node then still leads in the same term, each append that failed before the call, for example with a timeout, either
+// is visible to readers or never will be.
+func (c *Core) Drain(b *ReadIndex) {
+	c.processReady() // so that the tail has all proposed entries
+	b.after = c.tail.last.Index
+	c.ReadIndex(b)
+}
+
+// requestReadIndex asks raft for the commit index of the current leader. The request or its response may get lost.
+func (c *Core) requestReadIndex(b *ReadIndex) {
+	if c.rn == nil || !c.mayServeReadIndex() || c.leader == 0 { // without a leader, raft would drop the request
+		return // the next tick asks again
+	}
+	b.requestedAt, b.term = c.ticks, c.term
+	c.rn.ReadIndex(b.id[:])
+}
+
+// mayServeReadIndex reports whether raft may process a ReadIndex request. A leader must have committed an entry of its
+// term first, because its commit index may be out of date before that. raft does not check this if there is only one
+// voter.
+func (c *Core) mayServeReadIndex() bool {
+	c.processReady()
+	if c.err != nil || c.rn == nil {
+		return false
+	}
+	if planted.Bug("barrier before commit") {
+		return true
+	}
+	if c.role != raft.StateLeader {
+		return true
+	}
+	p, err := c.tail.positionAfter(c.visible)
+	return err == nil && p.Term == c.term
+}
+
+// refusal is an append that has failed validation, but whose error is held back until a read index request has
+// confirmed that this node still leads. It is the Tag of that request: see Core.refuse.
+type refusal struct {
+	append    *Append
+	err       error  // nil if the append's batches or changes have their own errors
+	duplicate uint64 // if other batches of the append are duplicates: the index of the last entry with one
+}
+
+// refuse fails an append that is invalid according to the catalog, for example because its topic does not exist. The
+// catalog could be wrong: a deposed leader does not know what its successor has appended, and uncommitted entries may
+// still be lost. So the error is held back until this node has confirmed that it leads, and its entries are committed.
+func (c *Core) refuse(r refusal) {
+	if c.solo != nil {
+		c.confirmRefusal(&r)
+		return
+	}
+	c.Drain(&ReadIndex{Tag: &r})
+}
+
+// completeRefused completes the refused appends that were waiting for a read index request to confirm this node's
+// leadership. If the request has failed, they fail with ErrNotLeader instead of their own error.
+func (c *Core) completeRefused() {
+	for _, b := range c.readIndexRequests.refusals {
+		if r := b.Tag.(*refusal); b.Err != nil {
+			c.appends.reject(r.append, c.leader, ErrNotLeader)
+		} else {
+			c.confirmRefusal(r)
+		}
+	}
+	c.readIndexRequests.refusals = nil
+}
+
+// confirmRefusal delivers the result of a refused append. If some of its batches are duplicates, and thus count as
+// appended, the result waits until the entry with their originals is acknowledged.
+func (c *Core) confirmRefusal(r *refusal) {
+	switch {
+	case r.duplicate == 0:
+		c.appends.complete(r.append, r.err)
+	case c.err != nil || !c.leads():
+		c.appends.reject(r.append, c.leader, ErrNotLeader)
+	default:
+		c.awaitDuplicate(r.append, r.duplicate)
+		c.acknowledge()
+	}
+}
+
+// tickReadIndexRequests fails the read index requests that have timed out, and repeats those that have had no response.
+func (c *Core) tickReadIndexRequests() {
+	late := func(b *ReadIndex) bool { return c.ticks-b.startedAt >= uint64(c.cfg.TimeoutTicks) }
+	c.readIndexRequests.completeIf(late, 0, ErrNoLeader)
+	for _, b := range slices.Clone(c.readIndexRequests.waiting) { // raft may respond at once, and change the slice
+		if b.index == 0 && (b.term != c.term || c.ticks-b.requestedAt >= uint64(c.cfg.ElectionTicks)) {
+			c.requestReadIndex(b)
+		}
+	}
+}

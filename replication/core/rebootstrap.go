@@ -1,0 +1,160 @@
+package core
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	pb "go.etcd.io/raft/v3/raftpb"
+
+	"github.com/zue-log/zue/replication/catalog"
+	"github.com/zue-log/zue/replication/planted"
+	"github.com/zue-log/zue/replication/watermark"
+	"github.com/zue-log/zue/storage"
+)
+
+// Former describes the node that last used a log, according to the log's state file. Restore and recovery use it to
+// build a new cluster from that log.
+type Former struct {
+	// Cluster is the id of the cluster, and Peer the incarnation of the node. Both are 0 if no node has used the log.
+	Cluster uint64
+	Peer    PeerID
+	// Next is the number of the node in the new cluster. Default: that of Peer, or 1.
+	Next NodeID
+	// Voters are the nodes whose majority decided, as far as this node knew, and Nodes are all nodes with their
+	// addresses. A backup does not have them.
+	Voters []PeerID
+	Nodes  []Node
+	// Alone reports that the node can continue without any other node.
+	Alone bool
+	// Backup reports that the log is a backup.
+	Backup bool
+	// Incomplete reports that the node had only a part of the log, because it was still copying or joining.
+	Incomplete bool
+	// Committed is an index up to which the entries were surely committed.
+	Committed uint64
+	// Tiered is the index of the last entry that may have caused tiered records to be dropped from the disk. A log that
+	// is cut off before it may be missing records without knowing which objects in the bucket hold them.
+	Tiered uint64
+	// Level is the highest format level that the log may have.
+	Level catalog.Level
+
+	state state
+}
+
+// ReadFormer decodes the state file of a stopped node or a backup, as returned by inspect.Walk. Its errors wrap
+// [ErrState] or catalog.ErrNewerFormat.
+func ReadFormer(data []byte) (Former, error) {
+	st, err := decodeAnyState(data)
+	if err != nil {
+		return Former{}, err
+	}
+	f := Former{
+		Cluster:   st.cluster,
+		Peer:      st.self,
+		Nodes:     st.list.nodes,
+		Backup:    st.phase == phaseBackup,
+		Committed: st.commit,
+		Tiered:    st.watermarks.Tiered,
+		Level:     st.level,
+		state:     st,
+	}
+	f.Incomplete = st.target.Index > 0 || st.phase == phasePromised
+	f.Alone = st.phase == phaseActive && st.alone()
+	f.Voters = peerIDs(slices.Concat(st.latest().GetVoters(), st.latest().GetVotersOutgoing()))
+	slices.Sort(f.Voters)
+	f.Voters = slices.Compact(f.Voters)
+	return f, nil
+}
+
+// Outdated reports whether the log may still have batches of aborted transactions that the catalog c no longer lists as
+// aborted, so that consumers would take them for committed.
+func (f *Former) Outdated(c *catalog.Reader) bool {
+	return f.Peer != 0 && c.Watermarks().Outdated(f.state.watermarks.Purged)
+}
+
+// Rebootstrap turns an existing log, such as a restored backup, into the log of a new cluster. The only member is the
+// former node, or node 1, with a new raft id. The log must be open with ManualCommit, and must end with a cleaned
+// segment, because raft's log begins there. topics must be the complete catalog of all entries.
+//
+// Rebootstrap appends a checkpoint of the catalog, in which producer ids skip a range, and writes a new state file. So
+// raft, producers and consumers cannot confuse the new cluster's history with that of the old one.
+//
+// After an error, the log must not be used.
+func Rebootstrap(
+	log *storage.Log, f *Former, topics *catalog.Catalog, rng *rand.Rand, now time.Time,
+) (Identity, error) {
+	last := log.LastPosition()
+	if log.CleanedEnd() != last || topics.Next() != last.Index+1 || !topics.Reader().Complete() {
+		return Identity{}, fmt.Errorf("bootstrap a new cluster after entry %d: "+
+			"the log has uncleaned entries from %d on, and its catalog ends before entry %d (complete: %t)",
+			last.Index, log.CleanedEnd().Index+1, topics.Next(), topics.Reader().Complete())
+	}
+	topics.SetCluster(f.Cluster)
+	if f.Peer != 0 && !f.Alone && !f.Backup {
+		// The former cluster may never have committed the later entries, so do not rely on their tiered objects.
+		topics.Unrecord(max(f.Committed, f.Tiered))
+	}
+	if !planted.Bug("same producer ids") {
+		topics.Rebootstrap(rng.Uint32(), f.Level)
+	}
+	term, end := firstTerm(max(f.state.term, last.Term), now), last.Index
+	for first, done := true, false; !done; first = false {
+		var body []byte
+		if body, done = topics.CheckpointPart(first, maxPartBytes); body == nil {
+			return Identity{}, fmt.Errorf("bootstrap a new cluster after entry %d: the catalog has changes in flight",
+				last.Index)
+		}
+		end++
+		e := storage.NewEntry(end, term, storage.KindControl, body)
+		if err := topics.Add(&e, last.Offset); err != nil {
+			return Identity{}, fmt.Errorf("checkpoint the catalog: %w", err)
+		}
+		if err := log.WriteEntries(e); err != nil {
+			return Identity{}, fmt.Errorf("checkpoint the catalog: %w", err)
+		}
+		topics.Commit(end)
+	}
+	self := newPeerID(cmp.Or(f.Next, f.Peer.Node(), 1), rng.Uint64())
+	st := state{
+		phase:      phaseActive,
+		cluster:    rng.Uint64() | 1,
+		self:       self,
+		term:       term,
+		commit:     end,
+		applied:    end,
+		list:       nodeList{nodes: []Node{{ID: self.Node()}}},
+		level:      topics.Reader().Level(),
+		watermarks: watermark.BootstrapState(topics.Reader().Watermarks()),
+		confs:      []confAt{{last.Index, pb.EnsureConfState(&pb.ConfState{Voters: []uint64{uint64(self)}})}},
+	}
+	if err := log.SetState(storage.State{Data: st.encode(), Topics: true, Keep: last.Index + 1}); err != nil {
+		return Identity{}, fmt.Errorf("bootstrap a new cluster: %w", err)
+	}
+	return Identity{Peer: self, Cluster: st.cluster, Member: true, Alone: true}, nil
+}
+
+// Constants for the first raft term of a restored cluster, which is derived from the time: see firstTerm.
+const (
+	termOrigin = 1_735_689_600 // the start of 2025, in seconds since 1970
+	// maxFirstTerm leaves 2^24 elections within the 31 bits of Kafka's leader epochs. A correct clock reaches it in
+	// 2092.
+	maxFirstTerm = math.MaxInt32 - 1<<24
+	termGap      = 1000 // number of terms to skip if the clock is wrong
+)
+
+// firstTerm returns the first raft term of a cluster that is rebuilt from a log whose highest term is former.
+//
+// Kafka's clients ignore a leader whose epoch, which is the term, is lower than one they have seen. They may have seen
+// terms that the log has lost, or terms of another restore of the same backup. So the new term is the number of seconds
+// since termOrigin, because no cluster sustains one election per second. If the clock is plainly wrong, firstTerm skips
+// termGap terms instead.
+func firstTerm(former uint64, now time.Time) uint64 {
+	if seconds := now.Unix() - termOrigin; seconds > int64(former) && seconds <= maxFirstTerm {
+		return uint64(seconds)
+	}
+	return former + termGap
+}

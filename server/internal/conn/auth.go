@@ -1,0 +1,170 @@
+package conn
+
+import (
+	"errors"
+
+	"github.com/zue-log/zue/net/scram"
+	"github.com/zue-log/zue/server/internal/auth"
+	"github.com/zue-log/zue/server/internal/errcode"
+)
+
+var errUserConnections = errcode.New(errcode.Overloaded,
+	"this user has used up its share of the server's connections: close some, or raise --max-connections")
+
+// scramAuth is the state of a SCRAM exchange between the client's first and final messages.
+type scramAuth struct {
+	*scram.Server
+	claimed auth.Identity
+}
+
+// Unauthenticated reports whether the client still has to authenticate. Until then, its requests are limited to
+// MaxUnauthenticatedFrame bytes.
+func (c *Conn) Unauthenticated() bool { return c.authCtx != nil }
+
+// Restrict subjects the connection to the timeout and the limits for unauthenticated connections, unless they already
+// apply.
+func (c *Conn) Restrict() {
+	if c.authCtx == nil {
+		c.authCtx = c.server.unauthenticatedConns.enter(c.server.Limits.Stopping, c.socket)
+		c.unauthenticatedRequests = 0
+	}
+}
+
+// Admit lifts the timeout and the limits that apply to a connection until it has authenticated.
+func (c *Conn) Admit() {
+	c.server.unauthenticatedConns.leave(c.socket)
+	c.authCtx = nil
+}
+
+// CountRequest counts a request of an unauthenticated connection, and returns an error if there were too many. Without
+// this limit, hundreds of such connections with pipelined requests could starve the node's heartbeats.
+func (c *Conn) CountRequest() error {
+	if c.authCtx == nil {
+		return nil
+	}
+	c.unauthenticatedRequests++
+	if c.unauthenticatedRequests > maxUnauthenticatedRequests {
+		return auth.ErrNoAuth
+	}
+	return nil
+}
+
+// AuthPlain authenticates with a password that the client has sent. The error is an [errcode.Error].
+func (c *Conn) AuthPlain(name, password string) error {
+	id, err := c.beginAuth(name, 0)
+	if err != nil {
+		return err
+	}
+	// A cached password is throttled too, or an attacker could test it without the delay.
+	return c.finishAuth(id, func() (auth.Fingerprint, bool) { return c.server.Users.CheckPassword(&id, password) })
+}
+
+// AuthSCRAM handles the client's next SCRAM message. It returns the response, and whether the client must send another
+// message. With mechanism 0, the server chooses one that the user has. The error is an [errcode.Error].
+func (c *Conn) AuthSCRAM(mechanism scram.Mechanism, message string) (response string, more bool, err error) {
+	if l := c.scram; l != nil {
+		c.scram = nil
+		err = c.finishAuth(l.claimed, func() (auth.Fingerprint, bool) {
+			var wrong error
+			response, wrong = l.Verify(message)
+			// A wrong proof depends on the nonce, so the server cannot tell whether two of them are from the same
+			// password.
+			return auth.Fingerprint{}, wrong == nil
+		})
+		return response, false, err
+	}
+	l := &scramAuth{}
+	if l.Server, err = scram.NewServer(message); err != nil {
+		return "", false, errcode.New(errcode.Unauthenticated, "%w", err)
+	}
+	if l.claimed, err = c.beginAuth(l.User, mechanism); err != nil {
+		return "", false, err
+	}
+	c.scram = l
+	return l.Challenge(l.claimed.Credential, mechanism == 0), true, nil
+}
+
+// AuthCertificate authenticates with the certificate of the TLS handshake. The error is an [errcode.Error], of kind
+// Unauthenticated if there was none, or it belongs to no user.
+func (c *Conn) AuthCertificate() error {
+	certificate := auth.UserCertificate(c.stream)
+	if certificate == nil {
+		return auth.ErrNoAuth
+	}
+	id, err := c.server.Users.Certify(c.server.Limits.Stopping, certificate)
+	if err != nil {
+		c.Warn("certificate authentication failed", "err", err)
+		if errors.Is(err, errcode.Unauthenticated) {
+			c.Identity.CertificateErr = err
+		}
+		return err
+	}
+	return c.acceptIdentity(id)
+}
+
+// AuthToken authenticates with the text of a token. The error is an [errcode.Error], of kind Unauthenticated if the
+// token is unknown, revoked or expired. A failure is not delayed, because 256 random bits cannot be guessed.
+func (c *Conn) AuthToken(token string) error {
+	c.ClearIdentity()
+	c.Restrict()
+	id, err := c.server.Users.IdentifyToken(c.server.Limits.Stopping, token)
+	if errors.Is(err, errcode.Unauthenticated) {
+		c.server.unauthenticatedConns.failedAuthentications.Add(1)
+		c.Warn("token authentication failed", "err", err) // without the id: the text may be a misplaced password
+	}
+	if err != nil {
+		return err
+	}
+	return c.acceptIdentity(id)
+}
+
+// beginAuth discards any earlier authentication, and returns the identity and credential to verify the client against.
+func (c *Conn) beginAuth(name string, mechanism scram.Mechanism) (auth.Identity, error) {
+	c.ClearIdentity()
+	c.Restrict()
+	return c.server.Users.Claim(c.server.Limits.Stopping, name, mechanism)
+}
+
+// finishAuth runs a throttled password check, and authenticates the connection as id if the check succeeds.
+func (c *Conn) finishAuth(id auth.Identity, check passwordCheck) error {
+	err := c.server.unauthenticatedConns.checkPassword(c.authCtx, c.socket, id.Name, check)
+	switch {
+	case err != nil && id.Exists:
+		c.Warn("authentication failed", "user", id.Name)
+		return err
+	case err != nil:
+		c.Warn("authentication failed: no such user or key") // the name may be a misplaced password
+		return err
+	}
+	return c.acceptIdentity(id)
+}
+
+// acceptIdentity marks the connection as authenticated by a verified identity, unless the user has too many
+// connections.
+func (c *Conn) acceptIdentity(id auth.Identity) error {
+	if id.IsUser() && !c.server.Limits.UserConnections.Take(id.Name, 1) {
+		return errUserConnections
+	}
+	c.setIdentity(id, id.Name)
+	c.Admit()
+	return nil
+}
+
+// ClearIdentity undoes the connection's authentication, if any, and releases its share of the user's connection quota.
+func (c *Conn) ClearIdentity() {
+	if c.Identity.IsUser() {
+		c.server.Limits.UserConnections.Add(c.Identity.Name, -1)
+	}
+	if c.Identity.Name != "" {
+		c.setIdentity(auth.Identity{}, c.Origin().String())
+	}
+}
+
+// setIdentity sets the connection's identity, and the user or address that its memory is charged to.
+func (c *Conn) setIdentity(id auth.Identity, owner string) {
+	c.Identity = id
+	c.Meter.Account.SetOwner(owner)
+	c.responses.mu.Lock()
+	defer c.responses.mu.Unlock()
+	c.responses.owner = owner
+}

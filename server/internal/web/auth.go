@@ -1,0 +1,156 @@
+package web
+
+import (
+	"errors"
+	"net"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/zue-log/zue/server/internal/auth"
+	"github.com/zue-log/zue/server/internal/errcode"
+)
+
+// identifyCaller authenticates the current request and sets x.caller. A proxy may send the requests of several users on
+// one connection, so the previous request's identity is reused only if the Authorization header is unchanged.
+func (x *session) identifyCaller() error {
+	o, r := &x.server.o, x.request
+	header := r.Header.Get("Authorization")
+	if !o.Users.AuthRequired() { // a node that has not caught up shows its status, but no records
+		x.caller = o.Access(&x.Identity, x.Meter)
+		if !o.Users.AuthRequired() {
+			return nil
+		}
+	}
+	if x.Identity.Name != "" && header == x.authorization {
+		if x.caller = o.Access(&x.Identity, x.Meter); x.caller.Err == nil {
+			return nil
+		}
+	}
+	x.ClearIdentity()
+	x.Restrict()
+	if r.URL.Path == nodePath && o.Keys.IsNodeToken(header) {
+		x.Admit()
+		x.caller, x.out.closing = o.Access(nil, x.Meter), true
+		return nil
+	}
+	if err := x.authenticate(header); err != nil {
+		return err
+	}
+	x.authorization, x.caller = strings.Clone(header), o.Access(&x.Identity, x.Meter)
+	return x.caller.Err
+}
+
+var errUsersOutdated = errcode.New(errcode.Overloaded,
+	"this node does not know these credentials, but has not caught up with a leader, so they may be new: retry, or try another node")
+
+// authenticate verifies the request's credentials. Before it rejects them, it catches up with the leader and tries
+// again if the users have changed: the client may have created its token on another node a moment ago, and would not
+// retry after status 401.
+func (x *session) authenticate(header string) error {
+	o := &x.server.o
+	version := o.Users.Version()
+	err := x.verifyCredentials(header)
+	if !errors.Is(err, errcode.Unauthenticated) || errors.Is(err, auth.ErrNoAuth) {
+		return err
+	}
+	observer := o.Access(nil, x.Meter)
+	if !observer.CatchUp() {
+		return errUsersOutdated
+	}
+	if o.Users.Version() == version {
+		return err
+	}
+	return x.verifyCredentials(header)
+}
+
+// maxAuthorization limits the length of the Authorization header, in bytes. A connection keeps the header between
+// requests without counting it against the memory limit.
+const maxAuthorization = 2 << 10
+
+// verifyCredentials authenticates the connection with the given Authorization header or, if that is empty, with the
+// client certificate. It requires TLS unless the client is on the loopback interface.
+func (x *session) verifyCredentials(header string) error {
+	if address, ok := x.RemoteAddr().(*net.TCPAddr); !x.Encrypted() && (!ok || !address.IP.IsLoopback()) {
+		return errcode.New(errcode.TLSRequired,
+			"authentication over HTTP needs TLS, because it sends the password or token: give the server a certificate, and use https")
+	}
+	scheme, token, _ := strings.Cut(header, " ")
+	switch name, password, basic := x.request.BasicAuth(); {
+	case header == "":
+		return x.AuthCertificate()
+	case len(header) > maxAuthorization:
+	case basic:
+		return x.AuthPlain(name, password)
+	case strings.EqualFold(scheme, "Bearer"):
+		return x.AuthToken(strings.TrimSpace(token))
+	}
+	return errcode.New(errcode.Unauthenticated,
+		`the header Authorization must be "Basic" with a name and a password, or "Bearer" with a token`)
+}
+
+// checkHost protects against DNS rebinding: it rejects a request whose Host header is not a known name of this server.
+// An empty Host is allowed, because browsers always send one.
+func (s *Server) checkHost(r *http.Request) error {
+	host := hostName(r.Host)
+	if r.Host == "" || s.isKnownHost(host) {
+		return nil
+	}
+	return errcode.New(errcode.ClusterForbidden,
+		"this server does not know that it is called %q: use its IP address, or start it with --http-host %s", host,
+		host)
+}
+
+// checkOrigin protects against cross-site request forgery: it rejects a request that a browser sent on behalf of
+// another site. API requests from an origin listed in --http-origin are allowed, and get CORS headers.
+func (x *session) checkOrigin() error {
+	r, o := x.request, &x.server.o
+	origin, site := r.Header.Get("Origin"), r.Header.Get("Sec-Fetch-Site")
+	if slices.Contains(o.Origins, origin) && strings.HasPrefix(r.URL.Path, apiPrefix) {
+		x.out.header.Set("Access-Control-Allow-Origin", origin)
+		x.out.header.Set("Access-Control-Allow-Credentials", "true")
+		x.out.header.Set("Access-Control-Expose-Headers", staleHeader)
+		x.out.header.Set("Vary", "Origin")
+		return nil
+	}
+	own := origin == "" || origin == "http://"+r.Host || origin == "https://"+r.Host
+	follows := r.Header.Get("Sec-Fetch-Mode") == "navigate" && !x.isWrite() // a link
+	if !own || (site == "cross-site" || site == "same-site") && !follows {
+		return errcode.New(errcode.ClusterForbidden,
+			"another web page may not use this server, unless --http-origin lists it")
+	}
+	return nil
+}
+
+// handlePreflight responds to a CORS preflight request from an allowed origin, and reports whether the request was one.
+// It runs before authentication, because preflight requests carry no credentials.
+func (x *session) handlePreflight() bool {
+	h := x.out.header
+	if x.request.Method != http.MethodOptions || h.Get("Access-Control-Allow-Origin") == "" {
+		return false
+	}
+	h.Set("Access-Control-Allow-Methods", "GET, POST, PATCH, DELETE")
+	h.Set("Access-Control-Allow-Headers", "Authorization, Content-Type, Last-Event-ID")
+	h.Set("Access-Control-Max-Age", "600")
+	x.out.WriteHeader(http.StatusNoContent)
+	return true
+}
+
+// hostName returns a Host without its port and brackets.
+func hostName(host string) string {
+	if name, _, err := net.SplitHostPort(host); err == nil {
+		host = name
+	}
+	return strings.ToLower(strings.Trim(host, "[]"))
+}
+
+// isKnownHost reports whether host is an IP address, localhost, an advertised name of this node, or listed in
+// --http-host.
+func (s *Server) isKnownHost(host string) bool {
+	if net.ParseIP(host) != nil || host == "localhost" || strings.HasSuffix(host, ".localhost") {
+		return true
+	}
+	is := func(name string) bool { return host != "" && strings.EqualFold(name, host) }
+	own := s.o.Addresses.OwnAnnouncement()
+	return is(hostName(own.Address)) || is(hostName(own.External)) || slices.ContainsFunc(s.o.Hosts, is)
+}

@@ -1,0 +1,163 @@
+package storage
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/zue-log/zue/storage/internal/layout"
+	"github.com/zue-log/zue/storage/vfs"
+)
+
+// A replica that cannot open its log loses its vote and all its copies, and a cluster does not survive that on a
+// majority. So Open accepts some damage in a replica's log: see "Opening a replica's log" in FORMAT.md.
+
+// isReplica reports whether other nodes may have copies of the entries, and the caller can repair damage with them.
+func (r *recovering) isReplica() bool {
+	return r.opts.ManualCommit && !r.opts.ReadOnly && r.state.current.User.Shared
+}
+
+// correctBit returns the header that differs from damaged in one bit and is valid, or nil. There is at most one,
+// because two headers with a right CRC differ in at least six bits.
+func correctBit(damaged []byte, valid func(header []byte) bool) []byte {
+	b := slices.Clone(damaged)
+	for bit := range 8 * len(b) {
+		b[bit/8] ^= 1 << (bit % 8)
+		if valid(b) {
+			return b
+		}
+		b[bit/8] ^= 1 << (bit % 8)
+	}
+	return nil
+}
+
+// fixSegmentHeader corrects a flipped bit in the header of a segment's file, durably. It reports whether it did.
+func (r *recovering) fixSegmentHeader(path string) (fixed bool, err error) {
+	f, err := r.fs.Open(path, true)
+	if err != nil {
+		return false, err
+	}
+	defer func() { err = errors.Join(err, f.Close()) }()
+	b := make([]byte, layout.SegmentHeaderSize)
+	if _, err := f.ReadAt(b, 0); err != nil {
+		return false, nil // the file is too short
+	}
+	b = correctBit(b, func(header []byte) bool {
+		_, err := layout.ParseSegmentHeader(header)
+		return err == nil
+	})
+	if b == nil {
+		return false, nil
+	}
+	r.opts.Logger.Warn("correcting a flipped bit in a segment's header; check the disk", "file", path)
+	return true, f.WriteSync(b, 0)
+}
+
+// fixEntryHeader corrects a flipped bit in the header at pos, durably, if the entry then continues the walk w. It
+// reports whether it did.
+func (r *recovering) fixEntryHeader(s *segment, f vfs.File, w *layout.Walk, pos int64) (fixed bool, err error) {
+	b := make([]byte, layout.EntryHeaderSize)
+	if _, err := f.ReadAt(b, pos); err != nil {
+		return false, err
+	}
+	b = correctBit(b, func(header []byte) bool {
+		h, err := layout.ParseEntryHeader(header, s.seed)
+		return err == nil && h.Follows(w.At) == nil
+	})
+	if b == nil {
+		return false, nil
+	}
+	r.opts.Logger.Warn("correcting a flipped bit in an entry's header; check the disk", "file", s.path, "position", pos)
+	w.Source.Forget()
+	return true, f.WriteSync(b, pos)
+}
+
+// fixSealed corrects single flipped bits in the entry headers of a replica's sealed segments after a crash. It covers
+// the entries that replication reads at startup (from State.Keep on), because replication may need those headers before
+// it knows that the entries are committed, and only committed entries can be repaired from another node.
+func (r *recovering) fixSealed() error {
+	if !r.isReplica() || r.recovery.Scanned == 0 {
+		return nil
+	}
+	for _, s := range r.segments {
+		if !s.sealed || s.cleaned || s.last.Index < r.state.current.User.Keep {
+			continue
+		}
+		f, err := r.fs.Open(s.path, true)
+		if err != nil {
+			return err
+		}
+		if err := errors.Join(r.fixEntryHeaders(s, f), f.Close()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// fixEntryHeaders corrects single flipped bits in the entry headers of s, whose file is f. It stops at any other
+// damage, which is left to [Log.Repair].
+func (r *recovering) fixEntryHeaders(s *segment, f vfs.File) error {
+	r.source.Reset(f, s.end.Load())
+	w := &layout.Walk{Source: &r.source, At: s.before}
+	for pos := int64(layout.SegmentHeaderSize); pos+layout.EntryHeaderSize <= s.end.Load(); {
+		b, err := w.Source.Read(pos, layout.EntryHeaderSize)
+		if err != nil {
+			return nil
+		}
+		if h, err := layout.ParseEntryHeader(b, s.seed); err == nil {
+			w.At, pos = h.After(), pos+layout.EntrySize(h.BodyLen)
+		} else if fixed, err := r.fixEntryHeader(s, f, w, pos); !fixed || err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// keepDamaged reports whether the entry at pos, which has the valid header h and a damaged body, stays in the log until
+// it is repaired. It stays if it continues the walk w, and was durable. Otherwise it may be a torn write.
+func (r *recovering) keepDamaged(s *segment, w *layout.Walk, pos int64, h *layout.EntryHeader) (kept bool, err error) {
+	if h.Follows(w.At) != nil || layout.EntrySize(h.BodyLen) > w.Limit-pos {
+		return false, nil
+	}
+	if r.durableIndex < h.Index {
+		durable := false
+		w.Beyond(pos, func(_ int64, durableIndex uint64) { durable = durable || durableIndex >= h.Index })
+		if !durable {
+			return false, nil
+		}
+		// The header that proved durability may belong to a torn entry, which Open removes, so save the proof.
+		if err := r.state.saveDurableIndex(h.Index, true); err != nil {
+			return false, err
+		}
+		r.durableIndex = h.Index
+	}
+	r.opts.Logger.Warn("an entry is damaged, and needs another node's copy",
+		"file", s.path, "position", pos, "entry", h.Index)
+	// The partition index would be missing the entry's batches. Without an index, the next append starts a new segment.
+	s.partitions.live.Store(nil)
+	return true, nil
+}
+
+// nextEntry reads and verifies the entry at file position pos during recovery. bad says why the entry is invalid,
+// whereas err aborts recovery. In an unsealed segment of a replica it tolerates two kinds of damage: it corrects a
+// flipped bit in the header, and it returns a durable entry whose body is damaged with a nil body, to be repaired
+// later.
+func (r *recovering) nextEntry(
+	s *segment, w *layout.Walk, pos int64,
+) (h layout.EntryHeader, body []byte, bad, err error) {
+	h, body, bad = w.EntryAt(pos)
+	switch {
+	case bad == nil, s.sealed, !r.isReplica(),
+		errors.Is(bad, layout.ErrNoEntry), errors.As(bad, new(*layout.UnreadableError)):
+		return h, body, bad, nil
+	case h.Kind == 0: // the header is invalid
+		if fixed, err := r.fixEntryHeader(s, s.file, w, pos); !fixed || err != nil {
+			return h, nil, bad, err
+		}
+		h, body, bad = w.EntryAt(pos)
+		return h, body, bad, nil
+	}
+	if kept, err := r.keepDamaged(s, w, pos, &h); !kept {
+		return h, nil, bad, err
+	}
+	return h, nil, nil, nil
+}

@@ -1,0 +1,172 @@
+package repository
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/zue-log/zue/storage"
+	"github.com/zue-log/zue/storage/bucket"
+)
+
+// archivedSegmentFormat is the format of an archived segment's key. The last entry index comes first, so that a listing
+// can begin at an index.
+const archivedSegmentFormat = logDir + "/%016x/%020d-%d-%d-%016x-%d-%d-%d-%d-%t"
+
+// ArchivedSegment describes an object with consecutive log entries, like a file of PostgreSQL's archived WAL. Its key
+// encodes all fields except Modified and Err, so a listing is enough to plan a restore.
+type ArchivedSegment struct {
+	Cluster Cluster
+	// Before is the index of the entry before its first one, and Last the position after its last one.
+	Before uint64
+	Last   storage.Position
+	// Size is the length of its segment, in bytes.
+	Size int64
+	// Confirmed is an index up to which the repository could be restored before this segment was written, or 0.
+	Confirmed uint64
+	// Passed is a Unix time in milliseconds, or 0. All entries after this segment were appended later than that.
+	Passed int64
+	// Deletes says that an entry deletes a topic.
+	Deletes bool
+
+	// Modified is the time of the upload, by the bucket's clock.
+	Modified time.Time
+	// Err says why the object is damaged, as far as that is known. It wraps ErrChanged or ErrMissing.
+	Err error
+}
+
+// Key returns the key of the object.
+func (p *ArchivedSegment) Key() string {
+	return fmt.Sprintf(archivedSegmentFormat, uint64(p.Cluster),
+		p.Last.Index, p.Last.Term, p.Last.Offset, p.Last.ChainHash,
+		p.Before, p.Size, p.Confirmed, p.Passed, p.Deletes)
+}
+
+// parseArchivedSegment decodes the key of a listed object. It returns false if the object is not an archived segment.
+func parseArchivedSegment(o bucket.Object) (p ArchivedSegment, ok bool) {
+	_, err := fmt.Sscanf(o.Key, archivedSegmentFormat, (*uint64)(&p.Cluster),
+		&p.Last.Index, &p.Last.Term, &p.Last.Offset, &p.Last.ChainHash,
+		&p.Before, &p.Size, &p.Confirmed, &p.Passed, &p.Deletes)
+	p.Modified = o.Modified
+	p.Err = checkSize(o, p.Size)
+	return p, err == nil && p.Key() == o.Key && p.Before < p.Last.Index && validSize(p.Size)
+}
+
+// validSize reports whether a segment can have this many bytes.
+func validSize(size int64) bool { return size > 0 && size <= 4<<30 }
+
+func checkSize(o bucket.Object, size int64) error {
+	if o.Size != size+trailerBytes {
+		return changed(o.Key, fmt.Sprintf("it has %d bytes instead of %d", o.Size, size+trailerBytes))
+	}
+	return nil
+}
+
+// Upload is an archived segment that is ready to be uploaded, with its entries.
+type Upload struct {
+	// Before, Last and Size need not be set, because they follow from Entries.
+	ArchivedSegment
+	Entries *storage.Excerpt
+}
+
+// Key returns the key under which [WriteArchivedSegments] stores the segment.
+func (u Upload) Key() string {
+	u.Before, u.Last, u.Size = u.Entries.Before.Index, u.Entries.Last, u.Entries.Size()
+	return u.ArchivedSegment.Key()
+}
+
+// WriteArchivedSegments uploads consecutive archived segments. It tries all of them, and returns how many precede the
+// first failure, and that failure's error.
+func WriteArchivedSegments(ctx context.Context, b bucket.Bucket, uploads []Upload, t Transfer) (stored int, err error) {
+	errs, done := make([]error, len(uploads)), make([]bool, len(uploads))
+	err = t.each(ctx, len(uploads), func(ctx context.Context, i int) error {
+		entries := uploads[i].Entries
+		errs[i] = t.put(ctx, b, uploads[i].Key(), entries.Size(), entries.Write)
+		done[i] = errs[i] == nil
+		return nil
+	})
+	if failed := slices.Index(done, false); failed >= 0 {
+		return failed, cmp.Or(errs[failed], err)
+	}
+	return len(uploads), nil
+}
+
+// archivedSegments is a list of archived segments, sorted by their first entry. They may overlap.
+type archivedSegments []ArchivedSegment
+
+func (all archivedSegments) sort() {
+	slices.SortStableFunc(all, func(a, b ArchivedSegment) int { return cmp.Compare(a.Before, b.Before) })
+}
+
+// follow returns a gapless sequence of undamaged archived segments that continues the log as far as possible after
+// from, and the position at which it ends.
+func (all archivedSegments) follow(from storage.Position) (run []*ArchivedSegment, end storage.Position) {
+	for end = from; ; {
+		var longest *ArchivedSegment
+		for ; len(all) > 0 && all[0].Before <= end.Index; all = all[1:] {
+			p := &all[0]
+			extends := p.Err == nil && p.Last.Index > end.Index
+			if extends && (longest == nil || p.Last.Index > longest.Last.Index) {
+				longest = p
+			}
+		}
+		if longest == nil {
+			return run, end
+		}
+		run, end = append(run, longest), longest.Last
+	}
+}
+
+// Tail returns the log position up to which a cluster's backup can be restored. It starts at the position saved in the
+// head object and lists only the later archived segments, so it needs few requests but does not notice the loss of
+// other objects. The result is zero if the head is missing, is damaged or has no position.
+func Tail(ctx context.Context, b bucket.Bucket, c Cluster) (storage.Position, error) {
+	var h head
+	err := getJSON(ctx, b, headKey(c), &h)
+	if isDamage(err) || err == nil && h.Confirmed.Index == 0 {
+		return storage.Position{}, nil
+	}
+	if err != nil {
+		return storage.Position{}, err
+	}
+	first := ArchivedSegment{Cluster: c, Last: storage.Position{Index: h.Confirmed.Index}}
+	after, _, _ := strings.Cut(first.Key(), "-")
+	objects, err := b.List(ctx, logDir+"/"+c.String(), after)
+	var later archivedSegments
+	for _, o := range objects {
+		if p, ok := parseArchivedSegment(o); ok {
+			later = append(later, p)
+		}
+	}
+	later.sort()
+	_, end := later.follow(storage.Position(h.Confirmed))
+	return end, err
+}
+
+// excerpt downloads the archived segment, and returns its entries that follow the position after, or all entries if
+// after is zero.
+func (p *ArchivedSegment) excerpt(
+	ctx context.Context, b bucket.Bucket, after storage.Position, t Transfer,
+) (*storage.Excerpt, error) {
+	if p.Err != nil { // load would allocate the size in the key
+		return nil, p.Err
+	}
+	data, err := t.load(ctx, b, p.Key(), p.Size)
+	if err != nil {
+		return nil, err
+	}
+	file := bytes.NewReader(data)
+	segment, err := storage.DescribeSegment(file, p.Size)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", p.Key(), err)
+	}
+	entries, err := storage.ExcerptOf(file, p.Size, 0, cmp.Or(after, segment.Before))
+	if err != nil {
+		return nil, fmt.Errorf("%s does not continue the log: %w", p.Key(), err)
+	}
+	return entries, nil
+}
