@@ -36,7 +36,7 @@ func ToArchive(ctx context.Context, from *client.Backup, w io.Writer, o Options)
 			Typeflag: tar.TypeReg,
 			Name:     now.Format(nameFormat) + "/" + f.Name,
 			Size:     f.Size,
-			Mode:     0o644,
+			Mode:     0o600,
 			ModTime:  now,
 		})
 		if err == nil {

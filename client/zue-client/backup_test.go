@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"crypto/x509/pkix"
 	"encoding/json"
 	"math"
 	"os"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/internal/pki"
 	"github.com/zue-log/zue/replication/rebuild"
 	zueserver "github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/storage"
@@ -201,4 +203,40 @@ func TestAlterAsksBeforeItDeletesTieredRecords(t *testing.T) {
 	alter(exitOK, "retention.ms=8d local.retention.ms=1h remote.storage.enable=true")
 	alter(exitOK, "retention.ms=forever")
 	alter(exitUsage, "retention.ms=")
+}
+
+// A backup has all records and credentials, so other accounts on the machine must not be able to read it.
+func TestBackupWithCertificateIsPrivate(t *testing.T) {
+	t.Parallel()
+	dir, files := t.TempDir(), t.TempDir()
+	write := func(name string, content []byte) string {
+		require.NoError(t, os.WriteFile(filepath.Join(files, name), content, 0o600))
+		return filepath.Join(files, name)
+	}
+	expires := time.Now().AddDate(1, 0, 0)
+	ca, err := pki.NewCA(expires)
+	require.NoError(t, err)
+	request := pki.Request{Subject: pkix.Name{CommonName: "root"}, Hosts: []string{"127.0.0.1"}, Expires: expires}
+	pair, err := pki.Issue(ca, request)
+	require.NoError(t, err)
+	caFile, cert, key := write("ca", ca.Cert), write("cert", pair.Cert), write("key", pair.Key)
+	m := member.Start(t, zueserver.MemberOptions{
+		Dir: dir,
+		TLS: zueserver.TLSOptions{CertFile: cert, KeyFile: key, ClientCAFile: caFile},
+	})
+	run := func(args ...string) {
+		args = append(args, "--nodes", m.Addr().String(), "--tls-ca", caFile)
+		r := runCommand(t.Context(), strings.NewReader("battery-staple\n"), args...)
+		require.Equal(t, exitOK, r.code, r.stderr)
+	}
+	run("user", "add", "root", "--key-file", filepath.Join(dir, "admin.key"))
+	for _, name := range []string{"backup.tar", "backups"} {
+		run("backup", filepath.Join(files, name), "--tls-cert", cert, "--tls-key", key)
+	}
+	require.NoError(t, filepath.Walk(files, func(path string, info os.FileInfo, err error) error {
+		if err == nil && !info.IsDir() && info.Name() != ".lock" {
+			require.Zero(t, info.Mode().Perm()&0o077, path)
+		}
+		return err
+	}))
 }

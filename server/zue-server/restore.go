@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -25,7 +26,7 @@ func restoreCommand() *cobra.Command {
 	cmd, r := dirCommand("restore <backup> <data_dir>", "Make a new data directory from a backup",
 		`restore builds the log of a new one-node cluster. <backup> is the location of a bucket, a directory that
 "zue-client backup" has written, a tar archive, or a data directory that no server uses. It is not modified.
-<data_dir> must not exist, or be empty; it may be a mount point.
+<data_dir> must not exist, or be empty; it may be a mount point. Only their owner and group can read the new files.
 
 In a bucket or a directory with several backups, restore chooses the one that it needs. To choose one yourself,
 append base/ and its name, as "zue-client backup list" prints it.
@@ -46,6 +47,9 @@ an earlier point, so that nothing that was revoked becomes valid again. After an
 			if err != nil {
 				return valueError{err}
 			}
+			// The log may contain credentials, so other accounts must not be able to read the new files.
+			previousMask := syscall.Umask(0o077)
+			syscall.Umask(previousMask | 0o007)
 			return r.restore(ctx, dirs[0], dirs[1], point, core.NodeID(node))
 		})
 	cmd.Flags().StringVar(&until, "until", "",

@@ -82,6 +82,7 @@ func NewStore(node *replication.Node, dir string, keys *Keyring, logger *slog.Lo
 	if b, err := os.ReadFile(filepath.Join(dir, AuthRequiredFile)); !errors.Is(err, fs.ErrNotExist) {
 		version, _ := strconv.ParseUint(strings.TrimSpace(string(b)), 10, 64) // the file may be empty
 		s.savedVersion.Store(max(version, 1))
+		s.makeDirPrivate() // the files may have been copied into a new directory
 		s.authRequired.Store(true)
 	}
 	return s
@@ -214,12 +215,17 @@ func (s *Store) load() (*Table, error) {
 	return t, nil
 }
 
-// saveAuthRequired writes the user table's version to AuthRequiredFile, and removes world access from the data
-// directory.
-func (s *Store) saveAuthRequired(version uint64) error {
+// makeDirPrivate removes world access from the data directory, because reading its files would bypass all permissions.
+func (s *Store) makeDirPrivate() {
 	if info, err := os.Stat(s.dir); err == nil {
 		_ = os.Chmod(s.dir, info.Mode()&^0o007) // a mounted volume may have another owner
 	}
+}
+
+// saveAuthRequired writes the user table's version to AuthRequiredFile, and removes world access from the data
+// directory.
+func (s *Store) saveAuthRequired(version uint64) error {
+	s.makeDirPrivate()
 	f, err := os.Create(filepath.Join(s.dir, AuthRequiredFile))
 	if err != nil {
 		return err

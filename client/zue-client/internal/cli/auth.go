@@ -78,6 +78,11 @@ func (l *Auth) Read(ctx context.Context, p Profile) (err error) {
 	return err
 }
 
+// HasCredentials reports whether the client authenticates, with a password, a key or a client certificate.
+func (l *Auth) HasCredentials() bool {
+	return l.User != "" || l.TLS != nil && len(l.TLS.Certificates) > 0
+}
+
 // readTLS returns the configuration of TLS, or nil if the profile has none.
 func readTLS(p Profile) (*tls.Config, error) {
 	if !p.usesTLS() {

@@ -73,7 +73,7 @@ func (a *app) openBackups(ctx context.Context, name string) (bucket.Bucket, erro
 	if !location.IsURL(name) {
 		name = filepath.Clean(name)
 	}
-	b, err := location.Open(ctx, name, a.Auth.User != "")
+	b, err := location.Open(ctx, name, a.Auth.HasCredentials())
 	if err != nil {
 		return nil, program.Usagef("location: %w", err)
 	}
@@ -159,7 +159,7 @@ func (a *app) archiveTo(
 	if err == nil {
 		err = failed
 	}
-	if err == nil && a.Auth.User == "" {
+	if err == nil && !a.Auth.HasCredentials() {
 		err = os.Chmod(f.Name(), 0o644) // CreateTemp lets only the owner read it
 	}
 	if err == nil {
