@@ -40,6 +40,7 @@ func (l *Log) announceFingerprint(old []*segment, s *segment) (layout.Fingerprin
 			return layout.Fingerprints{}, err
 		}
 	}
+	l.cleanedAsOf.Store(max(l.cleanedAsOf.Load(), l.durable.Load()))
 	next := l.state.current
 	next.Fingerprints.Next = next.Fingerprints.Present - fingerprintOf(old...) + fingerprintOf(s)
 	return next.Fingerprints, l.state.save(next)
@@ -52,3 +53,8 @@ func (sf *stateFile) settleFingerprint(sum uint64) {
 	defer sf.mu.Unlock()
 	sf.current.Fingerprints = layout.OnlyFingerprint(sum)
 }
+
+// CleanedAsOf returns an upper bound for the indexes of the entries that may have been the reason to remove records
+// from this log's segments, for example by overwriting their keys. It is the durable index at the last rewrite of a
+// segment, or at Open. Call it after reading the segments. It is safe for concurrent use.
+func (l *Log) CleanedAsOf() uint64 { return l.cleanedAsOf.Load() }

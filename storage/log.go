@@ -74,6 +74,7 @@ type view struct {
 	end          atomic.Uint64              // see EndOffset
 	origin       atomic.Pointer[Position]   // see Origin
 	cleanedEnd   atomic.Pointer[Position]   // see CleanedEnd; changes before segments gets a cleaned segment
+	cleanedAsOf  atomic.Uint64              // see CleanedAsOf
 	epoch        atomic.Uint64              // changes when the end of the log is truncated: see beginTruncation
 	grown        notifier                   // signals changes of end, epoch and done
 	done         atomic.Bool                // Close was called

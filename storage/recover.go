@@ -79,6 +79,7 @@ func (l *Log) recover() (err error) {
 	}
 	l.written = r.at
 	l.durable.Store(r.at.Index)
+	l.cleanedAsOf.Store(r.at.Index)
 	l.tail = tail{logPos: r.at}
 	if l.tail.kind, err = kindOfLast(r.segments); err != nil {
 		return err

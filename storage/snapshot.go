@@ -222,6 +222,9 @@ func (s *segment) maxTimeBefore(end, upperBound int64) (newest int64, err error)
 // EndOffset returns the offset after the last record.
 func (snap *Snapshot) EndOffset() uint64 { return snap.end.Offset }
 
+// LastIndex returns the index of the last entry in the snapshot.
+func (snap *Snapshot) LastIndex() uint64 { return snap.end.Index }
+
 // Files returns the files: for each segment, oldest first, the segment and perhaps its index, and then the state.
 func (snap *Snapshot) Files() []SnapshotFile {
 	files := make([]SnapshotFile, len(snap.files))

@@ -213,6 +213,7 @@ func (l *Log) tailOf(s *segment) tail {
 // truncation must do that first, or recovery would report the removed entries as lost.
 func (l *Log) lowerDurableIndex(index uint64) error {
 	l.durable.Store(min(l.durable.Load(), index))
+	l.cleanedAsOf.Store(min(l.cleanedAsOf.Load(), index)) // uncommitted entries are no reason to remove records
 	l.state.mu.Lock()
 	defer l.state.mu.Unlock()
 	if l.state.maxDurableIndex <= index {

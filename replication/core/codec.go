@@ -506,7 +506,7 @@ func (m *Message) appendStored(b []byte) [][]byte {
 	}
 	s, from := m.Stored, &m.Source
 	b = from.Compacted.AppendTo(append(b, 1))
-	b = field.AppendUvarints(b, from.Raise, from.Decided, from.Forgotten, from.Tiered, s.Through)
+	b = field.AppendUvarints(b, from.Raise, from.Decided, from.Forgotten, from.Tiered, from.CleanedAsOf, s.Through)
 	b = appendPosition(appendPosition(b, &m.Origin), &s.Upto)
 	b = append(b, s.Format)
 	b = binary.LittleEndian.AppendUint32(b, s.Seed)
@@ -526,6 +526,7 @@ func (r *messageReader) stored(m *Message) {
 	s, from := &storage.Stored{}, &m.Source
 	from.Compacted, from.Raise = watermark.ReadPerTopic(&r.Reader), r.Uvarint()
 	from.Decided, from.Forgotten, from.Tiered = r.Uvarint(), r.Uvarint(), r.Uvarint()
+	from.CleanedAsOf = r.Uvarint()
 	m.Stored, s.Through = s, r.Uvarint()
 	m.Origin, s.Upto = r.position(), r.position()
 	s.Format, s.Seed = r.Byte(), r.Uint32()

@@ -72,7 +72,9 @@ func goldenMessages() map[string]*Message {
 	report := message(KindReport)
 	report.Report = Report{First: 10, Commit: 300, End: 301, Last: 210, Clock: 1_800_000_005_000,
 		Cleaned: Cleaned{
-			watermark.Progress{Compacted: watermark.NewPerTopic(150, watermark.Exception{Topic: 3, Index: 30}), Purged: 140},
+			watermark.Progress{
+				Compacted: watermark.NewPerTopic(150, watermark.Exception{Topic: 3, Index: 30}), Purged: 140,
+			},
 			Needs{FreeSpace: SpaceForReserved, Wanted: 205, Wake: 1_800_000_006_000},
 		},
 		Checkpoint: 120, MaxLevel: 1, SeenClaim: 9, Retention: RetentionLimits{
@@ -86,11 +88,12 @@ func goldenMessages() map[string]*Message {
 	stored.FirstIndex, stored.LastIndex = 101, 205
 	stored.Origin = storage.Position{Index: 1, Term: 1, ChainHash: 0x1122334455667788}
 	stored.Source = watermark.Source{
-		Compacted: watermark.NewPerTopic(150, watermark.Exception{Topic: 3, Index: 30}),
-		Raise:     180,
-		Decided:   190,
-		Forgotten: 90,
-		Tiered:    80,
+		Compacted:   watermark.NewPerTopic(150, watermark.Exception{Topic: 3, Index: 30}),
+		Raise:       180,
+		Decided:     190,
+		Forgotten:   90,
+		Tiered:      80,
+		CleanedAsOf: 210,
 	}
 	stored.Stored = &storage.Stored{
 		RawEntries: storage.RawEntries{Format: 3, Seed: 0x5eed, Bytes: []byte("entries!")}, Through: 160,
@@ -182,7 +185,7 @@ func TestMessageFields(t *testing.T) {
 		return n
 	}
 	require.Equal(t, 18, count(reflect.TypeFor[Message]()))
-	require.Equal(t, 5, count(reflect.TypeFor[watermark.Source]()))
+	require.Equal(t, 6, count(reflect.TypeFor[watermark.Source]()))
 	require.Equal(t, 10, count(reflect.TypeFor[Report]()))
 	require.Equal(t, 2, count(reflect.TypeFor[Cleaned]()))
 	require.Equal(t, 3, count(reflect.TypeFor[Needs]()))
@@ -306,11 +309,13 @@ func someMessage(rng *rand.Rand) *Message {
 			}
 			m.Origin = position()
 			m.Source = watermark.Source{Compacted: watermark.NewPerTopic(random(rng), watermark.Exception{Topic: 3, Index: random(rng)}),
-				Raise: random(rng), Decided: random(rng), Forgotten: random(rng), Tiered: random(rng)}
+				Raise: random(rng), Decided: random(rng), Forgotten: random(rng), Tiered: random(rng), CleanedAsOf: random(rng)}
 			m.Stored = &storage.Stored{
-				RawEntries: storage.RawEntries{Format: byte(random(rng)), Seed: uint32(random(rng)), Bytes: make([]byte, rng.IntN(9))},
-				Through:    random(rng),
-				Upto:       position(),
+				RawEntries: storage.RawEntries{
+					Format: byte(random(rng)), Seed: uint32(random(rng)), Bytes: make([]byte, rng.IntN(9)),
+				},
+				Through: random(rng),
+				Upto:    position(),
 			}
 		}
 	case KindCommitted:

@@ -126,6 +126,7 @@ func (m *Message) loadStored(log *storage.Log) (loaded *Message, release func(),
 	if err != nil {
 		return &whole, lease.Release, err // without entries: the other node asks another member
 	}
+	whole.Source.CleanedAsOf = log.CleanedAsOf()
 	// Send the entries only if the watermarks in the message are still true, now that the entries have been read.
 	if whole.Source.Confirm(m.topics.Watermarks(), m.topics.Durable(), view.Decided) {
 		whole.Stored, whole.Origin = &stored, log.Origin()

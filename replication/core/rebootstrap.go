@@ -70,6 +70,15 @@ func ReadFormer(data []byte) (Former, error) {
 	return f, nil
 }
 
+// CleanedBeyond reports whether the node has copied segments from which other nodes may have removed records because of
+// entries after index last. A log that ends there may have no value at all for some keys of compacted topics.
+func (f *Former) CleanedBeyond(last uint64) bool {
+	if !f.Alone {
+		last = min(last, f.Committed) // later entries may differ from the ones that the other nodes had
+	}
+	return f.state.watermarks.CleanedAsOf > last
+}
+
 // Outdated reports whether the log may still have batches of aborted transactions that the catalog c no longer lists as
 // aborted, so that consumers would take them for committed.
 func (f *Former) Outdated(c *catalog.Reader) bool {

@@ -121,7 +121,7 @@ func (s *state) encode() []byte {
 	b = appendIndexedList(b, &s.list)
 	w := &s.watermarks
 	b = w.Compacted.AppendTo(b)
-	b = field.AppendUvarints(b, w.UsedRaise, w.MetRaise, w.Purged, w.Tiered)
+	b = field.AppendUvarints(b, w.UsedRaise, w.MetRaise, w.Purged, w.Tiered, w.CleanedAsOf)
 	b = appendWithLength(b, []byte(s.boot))
 	return appendBool(b, s.clean)
 }
@@ -169,6 +169,7 @@ func decodeAnyState(b []byte) (s state, err error) {
 	w := &s.watermarks
 	w.Compacted = watermark.ReadPerTopic(&d)
 	w.UsedRaise, w.MetRaise, w.Purged, w.Tiered = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint()
+	w.CleanedAsOf = d.Uvarint()
 	s.boot = string(d.Bytes(d.UvarintUpTo(maxBootID)))
 	s.clean = d.Bool()
 	if s.phase == phaseBlank || s.phase > lastPhase || s.self == 0 || s.cluster == 0 {

@@ -29,6 +29,7 @@ func someState() state {
 		term:          7, vote: uint64(newPeerID(1, 1)), commit: 300, applied: 299, boot: "boot", clean: true,
 		watermarks: watermark.State{
 			Progress: watermark.Progress{Compacted: watermark.NewPerTopic(290, watermark.Exception{Topic: 3, Index: 180}), Purged: 260}, UsedRaise: 295, MetRaise: 270, Tiered: 250,
+			CleanedAsOf: 280,
 		},
 		list: nodeList{250, []Node{{1, "a.example:9001"}, {3, "b.example:9001"}, {4, ""}}, []NodeID{4}},
 		target: transferTarget{
@@ -89,7 +90,9 @@ func TestStateIsBounded(t *testing.T) {
 	for i := range uint64(300) {
 		s.confs = append(s.confs, confAt{
 			10 * i,
-			&pb.ConfState{Voters: []uint64{uint64(newPeerID(1, i)), uint64(newPeerID(2, i)), uint64(newPeerID(3, 1<<47))}},
+			&pb.ConfState{Voters: []uint64{
+				uint64(newPeerID(1, i)), uint64(newPeerID(2, i)), uint64(newPeerID(3, 1<<47)),
+			}},
 		})
 	}
 	first, newest := s.confs[0], s.confs[299]

@@ -269,6 +269,12 @@ func (c *Core) useStored() {
 		c.watermarks.InheritTiered(m.Source.Tiered)
 		p.next = m
 		c.saveBeforeCopy(c.useStored)
+	case m.Source.CleanedAsOf > c.watermarks.Durable().CleanedAsOf:
+		// Compaction may have removed values whose successors this node does not have yet. Save that first, so that no
+		// cluster is recovered from this log before they have arrived.
+		c.watermarks.InheritCleanedAsOf(m.Source.CleanedAsOf)
+		p.next = m
+		c.saveBeforeCopy(c.useStored)
 	case t.Index > 0 && (!c.watermarks.MayContinue(t.Transfer, m.Source) || m.Origin.Index > p.after):
 		// The sender's log does not fit what this node has so far: it was cleaned with other limits, or begins later.
 		c.restartStateTransfer(m)

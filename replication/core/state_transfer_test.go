@@ -11,6 +11,7 @@ import (
 
 	"github.com/zue-log/zue/replication/catalog"
 	"github.com/zue-log/zue/replication/core"
+	"github.com/zue-log/zue/replication/rebuild"
 	"github.com/zue-log/zue/replication/watermark"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
@@ -427,4 +428,40 @@ func TestDamageAfterLastCheckpoint(t *testing.T) {
 	require.Empty(t, h.away.damage())
 	require.Equal(t, h.led.records(), h.away.records())
 	require.Equal(t, h.led.end(1), h.away.end(1))
+}
+
+// A node copies segments from which compaction has removed a key's old value, and stops before it has received the new
+// value. A cluster that was recovered from its log would have no value for the key at all.
+func TestRecoveryRightAfterStateTransfer(t *testing.T) {
+	h := startHistory(t, compacted...)
+	old := h.put(1, "k", []byte("old"))
+	h.until(func() bool { return h.led.log.CleanedEnd().Index > old }, func() { h.cleanAll(h.nodes) })
+	h.away.crash()
+	h.away.disk = vfs.NewMem()
+	h.holdCopies()
+	h.away.boot()
+	h.tick(nil, 20)
+
+	// Node 2 compacts its log and sends the segments. The leader keeps the later entries, and sends them with raft.
+	h.fill(100)
+	overwrite := h.put(1, "k", []byte("newer"))
+	h.until(func() bool { return !slices.Contains(h.others[1].records(), "k:3") }, func() { h.cleanAll(h.others[1:]) })
+	h.intercept = func(m *core.Message) bool { return m.Kind == core.KindStored && m.From == 1 }
+	h.tick(nil, 100)
+	h.requireSame()
+	require.NotContains(t, h.away.records(), "k:3")
+	h.away.stop()
+	restore := func(dir string) error {
+		source, err := rebuild.Open(t.Context(), "log", rebuild.Options{FS: h.away.disk})
+		require.NoError(t, err)
+		defer source.Close()
+		_, err = source.Install(t.Context(), dir)
+		return err
+	}
+	require.NoError(t, restore("caught-up"))
+
+	log, err := storage.Open("log", storage.Options{FS: h.away.disk, ManualCommit: true})
+	require.NoError(t, err)
+	require.NoError(t, errors.Join(log.TruncateSuffix(overwrite-1), log.Close()))
+	require.ErrorIs(t, restore("lagging"), rebuild.ErrIncomplete)
 }

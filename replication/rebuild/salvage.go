@@ -33,6 +33,9 @@ type Losses struct {
 	// Mixed says that the files may have been copied at different moments, so that records may be missing, and removed
 	// ones may be back.
 	Mixed bool
+	// CatchingUp says that the node had copied compacted segments from other nodes, but not yet the later entries that
+	// overwrite the removed values. Keys may therefore be missing altogether.
+	CatchingUp bool
 }
 
 // Range is the half-open range of offsets [First, End).

@@ -158,7 +158,9 @@ func open(ctx context.Context, dir string, plan *repository.Plan, o Options) (*S
 	if err := checkFinished(s.o.FS, s.dir); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
-	if err = s.load(ctx); err == nil && s.o.Until != (Point{}) {
+	err = s.load(ctx)
+	s.CatchingUp = s.CleanedBeyond(s.End.Index)
+	if err == nil && s.o.Until != (Point{}) {
 		err = s.cut(ctx)
 	}
 	if err == nil && s.o.Salvage && len(s.Damage) > 0 {
@@ -409,6 +411,9 @@ func (s *Source) check() error {
 		return fmt.Errorf("%s: %w: no server has used it", s.dir, ErrIncomplete)
 	case s.Incomplete:
 		return fmt.Errorf("%s: %w: its node was still copying it from another node", s.dir, ErrIncomplete)
+	case s.CatchingUp && !s.o.Salvage:
+		return fmt.Errorf("%s: %w: its node was still catching up, so compacted topics may be missing keys; "+
+			"use a backup, or another node's log", s.dir, ErrIncomplete)
 	case s.outdated() && !s.Mixed: // the state of a mixed log says nothing about its segments
 		return fmt.Errorf("%s: %w: its node has missed the removal of aborted transactions; use another node's log",
 			s.dir, ErrIncomplete)

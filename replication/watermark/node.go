@@ -17,6 +17,9 @@ type State struct {
 	// Tiered is the index of the last entry that records tiered objects whose batches may have been removed from the
 	// files.
 	Tiered uint64
+	// CleanedAsOf is the highest [Source.CleanedAsOf] of the entries that the node has copied from others. Until the
+	// log reaches this index, it may have neither the old nor the new value of a compacted key.
+	CleanedAsOf uint64
 
 	setbacks uint64 // grows when Compacted falls or the log is emptied; the state file does not have it
 }

@@ -15,6 +15,9 @@ type Source struct {
 	Forgotten uint64
 	// Tiered is the sender's saved State.Tiered, from after it read the entries.
 	Tiered uint64
+	// CleanedAsOf is the last entry that may have been the reason to remove records from the sent entries, on the
+	// sender or on a node from which it has copied them.
+	CleanedAsOf uint64
 
 	setbacks uint64 // of the sender when it made the offer; it is not sent
 }
@@ -53,6 +56,7 @@ func (n *Node) knowsUsedRaise(v View) bool { return v.Complete && v.Applied >= n
 func (s *Source) Confirm(v View, durable State, decided uint64) bool {
 	s.Decided = max(s.Decided, decided)
 	s.Tiered = durable.Tiered
+	s.CleanedAsOf = max(s.CleanedAsOf, durable.CleanedAsOf)
 	if !v.Complete || v.LastRaise != s.Raise {
 		planted.Rare("sender: the raise has changed since the offer")
 		return false
@@ -74,6 +78,12 @@ func (n *Node) KeepsPurged(from Source, through uint64) bool {
 // storage. tiered is that node's State.Tiered. This node must save the value before it writes the entries: see
 // [State.MayDropTiered].
 func (n *Node) InheritTiered(tiered uint64) { n.current.Tiered = max(n.current.Tiered, tiered) }
+
+// InheritCleanedAsOf records that entries from another node may be missing records because of later entries, up to
+// index. This node must save its state before it writes the entries.
+func (n *Node) InheritCleanedAsOf(index uint64) {
+	n.current.CleanedAsOf = max(n.current.CleanedAsOf, index)
+}
 
 // Transfer records the tombstone limits of a state transfer, in which a lagging node copies all cleaned entries up to
 // the leader's Raft snapshot. The node saves it with its state, so that it can continue after a crash.

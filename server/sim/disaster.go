@@ -195,9 +195,6 @@ func (w *world) restart(n *node) {
 		// The node may have copied segments that others had compacted because of later entries, which are lost.
 		now.compacted, now.deleteRetention = now.compacted || p.compacted, min(now.deleteRetention, p.deleteRetention)
 		now.finishedAt = cmp.Or(p.finishedAt, now.finishedAt)
-		if n.lastDurable < old.lastCommitted || !w.hasTransactions() {
-			now.lost = p.latest
-		}
 		if p.deleted > n.lastDurable { // the same, for a deletion that the node has never received
 			now.expired = now.end()
 		}

@@ -290,7 +290,7 @@ func (b *bucketService) compareRecords(r restored, records []*record, found map[
 			continue
 		}
 		latest[want.key] = cmp.Or(later, want)
-		overwritten := later != nil || p.lost[want.key] > want.offset
+		overwritten := later != nil
 		compacted := p.compacted && want.key != "" && (overwritten || want.tombstone && b.isOld(want))
 		switch {
 		case has && got != want.name:

@@ -92,9 +92,7 @@ func (r remote) request(what string, effect func()) error {
 			effect = func() {}
 		}
 	}
-	r.after(delay, func() {
-		effect()
-	})
+	r.after(delay, effect)
 	t.sleep(responseDelay)
 	if fails {
 		return errBucket

@@ -53,7 +53,6 @@ type partition struct {
 	records         []*record         // the committed records and holes, without the gaps between imported batches
 	offsets         map[string]uint64 // offset of each record, by name
 	latest          map[string]uint64 // offset of the last record of each key, without open and aborted transactions
-	lost            map[string]uint64 // latest as it was before a disaster destroyed the end of the log
 	compacted       bool              // its topic is compacted, or was
 	deleteRetention time.Duration     // shortest delete.retention.ms that its topic has had
 	trimmed         uint64            // clients have asked to remove the records before this offset
@@ -438,7 +437,7 @@ func (w *world) mayBeRemoved(r *record) bool {
 // mayBeCompacted reports whether compaction may have removed a record.
 func (w *world) mayBeCompacted(r *record) bool {
 	p, old := r.partition, r.tombstone && w.isOld(r)
-	return p.compacted && r.key != "" && (old || max(p.latest[r.key], p.lost[r.key]) > r.offset)
+	return p.compacted && r.key != "" && (old || p.latest[r.key] > r.offset)
 }
 
 // isOld reports whether a tombstone may have reached delete.retention.ms. In a transaction, its age counts from the

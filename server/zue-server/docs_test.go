@@ -7,7 +7,7 @@ import (
 	"github.com/zue-log/zue/tests/harness/reference"
 )
 
-const flagsHead = `# Which commands and flags does zue-server have?
+const flagsHead = `# zue-server reference
 
 [Configuration](configuration.md) has the environment variables, the units, cluster.conf, and notes on some flags.
 `

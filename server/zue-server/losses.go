@@ -18,7 +18,7 @@ import (
 const (
 	lossOfTiered      = "tiered"      // the list of the tiered objects in the bucket
 	lossOfUsers       = "users"       // the latest changes to users
-	lossOfConsistency = "consistency" // the files may have been copied from a running server
+	lossOfConsistency = "consistency" // the files are from a running server, or from a node that was catching up
 )
 
 // addConsentFlags adds --yes and --accept-loss to a command that replaces a log.
@@ -26,7 +26,7 @@ func (r *rebuilder) addConsentFlags(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&r.yes, "yes", false, "do not ask for confirmation")
 	cmd.Flags().StringSliceVar(&r.acceptLoss, "accept-loss", nil,
 		"continue despite these `losses`: tiered (the list of tiered objects), users (the latest changes to users), "+
-			"consistency (the files may have been copied from a running server)")
+			"consistency (the files are from a running server, or from a node that was catching up)")
 	cmd.PreRunE = func(*cobra.Command, []string) error {
 		for _, loss := range r.acceptLoss {
 			if loss != lossOfTiered && loss != lossOfUsers && loss != lossOfConsistency {
@@ -61,8 +61,13 @@ It changes neither the bucket nor this log. If it ends at a lower global offset 
 		losses = append(losses, lossOfUsers)
 		effects = append(effects, "undo changes of users")
 	}
-	if src.Mixed {
+	if src.Mixed || src.CatchingUp {
 		losses = append(losses, lossOfConsistency)
+	}
+	if src.CatchingUp {
+		effects = append(effects, "be missing users and keys of compacted topics (this node was still catching up)")
+	}
+	if src.Mixed {
 		effects = append(effects, "bring back deleted keys, deleted users and aborted records")
 	}
 	if slices.ContainsFunc(losses, func(loss string) bool { return !slices.Contains(r.acceptLoss, loss) }) {

@@ -3,14 +3,18 @@ package main
 import (
 	"bytes"
 	"errors"
+	"io"
 	"os"
 	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/zue-log/zue/replication/rebuild"
+	"github.com/zue-log/zue/server"
 	"github.com/zue-log/zue/storage"
 	"github.com/zue-log/zue/storage/batch"
+	"github.com/zue-log/zue/tests/harness/member"
 )
 
 // mixedCopy returns a directory with a segment from before the cleaner rewrote it, and the state file from afterwards.
@@ -97,4 +101,54 @@ func TestMissingStateFile(t *testing.T) {
 	require.Contains(t, fails(t, "salvage", dir, "--yes"), "second cluster")
 	succeeds(t, "salvage", dir, "--yes", "--accept-loss=consistency")
 	startIn(t, dir, "")
+}
+
+// Neither recover, nor restore, nor the detour through a backup may silently use the log of a node that has copied
+// compacted segments, but not yet the entries that have overwritten the removed values.
+func TestLogOfNodeThatWasCatchingUp(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	s := startIn(t, dir, "")
+	require.NoError(t, s.CreateTopics(t.Context(), 1, "orders"))
+	s.stop()
+	log, err := storage.Open(dir, storage.Options{ManualCommit: true})
+	require.NoError(t, err)
+	state := log.State()
+	state.Data[len(state.Data)-3] = 100 // the field "cleaned as of" in replication/FORMAT.md
+	require.NoError(t, errors.Join(log.SetState(state), log.Close()))
+
+	require.Contains(t, fails(t, "restore", dir, t.TempDir()), "still catching up")
+	s = startIn(t, dir, "")
+	_, err = s.Backup(t.Context())
+	require.ErrorContains(t, err, "still catching up")
+	s.stop()
+
+	src, err := rebuild.Open(t.Context(), dir, rebuild.Options{Salvage: true})
+	require.NoError(t, err)
+	defer src.Close()
+	r := rebuilder{out: io.Discard}
+	require.ErrorContains(t, r.checkLosses(t.Context(), src), "--accept-loss consistency")
+	r.acceptLoss = []string{lossOfConsistency}
+	require.NoError(t, r.checkLosses(t.Context(), src))
+}
+
+// Other accounts on the machine must not be able to read the records and credentials of a restored or a copied log.
+func TestRestoredAndCopiedLogsArePrivate(t *testing.T) {
+	t.Parallel()
+	requirePrivate := func(path string) {
+		info, err := os.Stat(path)
+		require.NoError(t, err)
+		require.Zero(t, info.Mode().Perm()&0o007, path)
+	}
+	original, restored := t.TempDir(), t.TempDir()
+	s := startIn(t, original, "")
+	require.NoError(t, s.CreateTopics(t.Context(), 1, "orders"))
+	s.stop()
+	succeeds(t, "restore", original, restored)
+	requirePrivate(filepath.Join(restored, "00000000000000000001.log"))
+
+	require.NoError(t, os.WriteFile(filepath.Join(original, server.AuthRequiredFile), nil, 0o600))
+	require.NoError(t, os.Chmod(original, 0o755))
+	member.Start(t, server.MemberOptions{Dir: original})
+	requirePrivate(original)
 }

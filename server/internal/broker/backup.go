@@ -65,6 +65,11 @@ func (c *Caller) StartBackup() (*Backup, error) {
 	if errors.Is(err, core.ErrState) { // the node is still copying the log
 		err = errcode.New(errcode.Overloaded, "%w", err)
 	}
+	if err == nil && snap.LastIndex() < b.catalog.Durable().CleanedAsOf {
+		snap.Release()
+		err = errcode.New(errcode.ChangeRefused, "this node is still catching up, so its compacted topics "+
+			"may be missing keys: retry later, or back up another node")
+	}
 	if err != nil {
 		b.backups.Add(-1)
 		return nil, b.Error(err)
