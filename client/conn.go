@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -67,11 +68,21 @@ func dialConn(ctx context.Context, address string, opts Options) (*conn, error) 
 	}
 	c := newConn(nc, address, opts)
 	r := newRequest(subject{op: OpDial}, hello, wire.TypeHelloResponse)
-	if _, err := roundTrip(ctx, c, r, wire.Parse[wire.HelloResponse]); err != nil {
+	if _, err := roundTrip(ctx, c, r, parseHello); err != nil {
 		c.Close()
 		return nil, err
 	}
 	return c, nil
+}
+
+// parseHello decodes the server's hello, and refuses an older protocol, whose results the client would misread.
+func parseHello(payload []byte) (wire.HelloResponse, error) {
+	m, err := wire.Parse[wire.HelloResponse](payload)
+	if err == nil && m.Version < wire.ProtocolVersion {
+		err = fmt.Errorf("the server speaks version %d, but this client needs version %d: upgrade the server",
+			m.Version, wire.ProtocolVersion)
+	}
+	return m, err
 }
 
 // newConn starts the goroutines of a connection.

@@ -74,7 +74,7 @@ func TestUnauthenticatedConnsGetFewResponses(t *testing.T) {
 	t.Parallel()
 	c := startSecure(t, 1, false, func(s *broker.Options) { s.Limits.Timeouts.Unauthenticated = time.Hour })
 	for _, request := range [][]byte{
-		wire.HelloRequest{Version: 1}.AppendTo(nil),
+		wire.HelloRequest{Version: wire.ProtocolVersion}.AppendTo(nil),
 		kmsg.NewRequestFormatter().AppendRequest(nil, &kmsg.ApiVersionsRequest{}, 1),
 		[]byte("OPTIONS * HTTP/1.1\r\nHost: localhost\r\n\r\n"),
 	} {

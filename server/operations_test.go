@@ -207,7 +207,7 @@ func TestRefusalsOfOperationsWithoutUsers(t *testing.T) {
 	require.NoError(t, err)
 }
 
-const operationsHead = `# Which administrative operations are there?
+const operationsHead = `# Administrative operations
 
 Each operation is a route of the [HTTP API](http.md#administration), and a [call](../../net/PROTOCOL.md#0x60-call-request) of Zue's protocol.
 Go programs pass it to ` + "`client.Call`" + `. Over HTTP, the members that are not in the path belong in the query of a GET or DELETE request,

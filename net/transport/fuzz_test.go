@@ -36,8 +36,8 @@ func (*script) SetWriteDeadline(time.Time) error { return nil }
 // FuzzHandshake sends arbitrary bytes to both ends of the handshake. Neither panics, and no handshake succeeds without
 // a proof of the secret.
 func FuzzHandshake(f *testing.F) {
-	hello := wire.PeerHello{Version: 1, From: 1, To: 2, Nonce: make([]byte, 16)}.AppendTo(nil)
-	challenge := wire.PeerChallenge{Version: 1, Node: 2, Nonce: make([]byte, 16)}
+	hello := wire.PeerHello{Version: wire.PeerVersion, From: 1, To: 2, Nonce: make([]byte, 16)}.AppendTo(nil)
+	challenge := wire.PeerChallenge{Version: wire.PeerVersion, Node: 2, Nonce: make([]byte, 16)}
 	proof := wire.PeerProof{}.AppendTo(nil)
 	heartbeat := frame(wire.TypeHeartbeat, "payload")
 	f.Add(append(append(append(hello, proof...), heartbeat[0]...), heartbeat[1]...), false)

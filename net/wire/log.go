@@ -2,7 +2,7 @@ package wire
 
 // ProtocolVersion is the version of the client protocol that a [HelloRequest] negotiates. It does not apply to the five
 // original messages (append, read, their responses, and [Error]), which never change.
-const ProtocolVersion = 1
+const ProtocolVersion = 2
 
 // Limits of frames and names, in bytes.
 const (

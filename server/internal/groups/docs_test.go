@@ -6,7 +6,7 @@ import (
 	"github.com/zue-log/zue/tests/harness/reference"
 )
 
-const settingsHead = `# Which settings does a group have?
+const settingsHead = `# Group settings
 
 Names and defaults are Kafka's. The guides to [consumer groups](../guides/groups.md#settings) and
 [work queues](../guides/queues.md#settings) say how to change them.

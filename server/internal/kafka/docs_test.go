@@ -21,7 +21,7 @@ One port serves Kafka's requests, Zue's own, and the [HTTP API](http.md).
 
 Zue serves all requests and versions that a broker of Kafka 3.9 or 4.4 offers by default, except for [the missing ones](#missing-requests).
 The server refuses the records of Produce 0 to 2,
-which have the old format. [Zue with Kafka's clients](kafka.md#what-differs-from-kafka) says where the responses differ.
+which have the old format. [Zue with Kafka's clients](kafka.md#differences-from-kafka) says where the responses differ.
 `
 
 // TestMissingVersions in tests/comparison checks this table against Kafka's responses to ApiVersions.

@@ -1,6 +1,8 @@
 package native
 
 import (
+	"fmt"
+
 	"github.com/zue-log/zue/net/wire"
 	"github.com/zue-log/zue/server/internal/broker"
 	"github.com/zue-log/zue/server/internal/errcode"
@@ -81,8 +83,10 @@ func reply[M any, R interface {
 
 // hello negotiates the protocol version with the client.
 func (s *session) hello(m wire.HelloRequest) error {
-	if m.Version == 0 {
-		return &wire.Error{Code: wire.CodeInvalidMessage, Message: "hello with version 0: versions start at 1"}
+	if m.Version < wire.ProtocolVersion {
+		message := fmt.Sprintf("hello with version %d: this server needs version %d, so upgrade the client",
+			m.Version, wire.ProtocolVersion)
+		return &wire.Error{Code: wire.CodeInvalidMessage, Message: message}
 	}
 	s.Debug("hello", "name", m.Client, "version", m.Version)
 	s.saidHello = true
