@@ -82,6 +82,7 @@ suite_console() {
     step install_duckdb
     step install_promtool
     step install_schemathesis
+    step tools/site/build.sh
     step tagged_tests console
 }
 

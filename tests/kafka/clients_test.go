@@ -105,10 +105,10 @@ func init() {
 			codecs = strings.Join(d.codecs[1:], ", ")
 		}
 		if d.idempotent {
-			records = "each record once"
+			records = "each record exactly once"
 		}
 		if d.regroups {
-			records = "consumes each record once, but does not produce during the kills"
+			records = "consumes each record once, but does not produce while leaders are killed"
 		}
 		programs = append(programs, program{name: d.name, checks: "groups, authentication, " + codecs + "; " + records, version: func(t *testing.T) string {
 			d.skipIfMissing(t)

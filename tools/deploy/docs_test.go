@@ -6,7 +6,7 @@ import (
 	"github.com/zue-log/zue/tests/harness/reference"
 )
 
-const flagsHead = `# Which commands and flags does zue-deploy have?
+const flagsHead = `# zue-deploy reference
 
 [The guide](../guides/deploy.md) shows them at work. The flags in the first table apply to all commands.
 `

@@ -87,6 +87,11 @@ func (d *dumper) explainDamage(x *inspect.DamageItem) explanation {
 		return explanation{"Damaged: the index was durable when its segment was sealed. " +
 			"No record is lost, because an index only makes reads faster.",
 			"Delete the file. The log will write it again when it is opened next. " + disk}
+	case errors.Is(x.Err, inspect.ErrMixed):
+		return explanation{
+			meaning: "The state file does not match the segments. They may have been copied from a running server.",
+			advice:  "Copy the directory again while its server is stopped, or restore a backup.",
+		}
 	case x.Path != d.path: // the state file
 		return explanation{
 			meaning: "Damaged: each copy is durable before the other is written, so no crash damages both. " +

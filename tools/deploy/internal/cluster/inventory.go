@@ -115,8 +115,8 @@ func (p *parser) node(words []string, common Node) {
 	}
 	n.ID, n.Address = id, words[1]
 	host, port, err := net.SplitHostPort(n.Address)
-	runForNumber, portErr := strconv.ParseUint(port, 10, 16)
-	if err != nil || host == "" || portErr != nil || runForNumber == 0 {
+	number, portErr := strconv.ParseUint(port, 10, 16)
+	if err != nil || host == "" || portErr != nil || number == 0 {
 		p.Errorf("address %q: must be host:port, such as 10.0.0.1:9000", n.Address)
 		return
 	}
