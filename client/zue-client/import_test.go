@@ -46,7 +46,7 @@ func TestImportCommands(t *testing.T) {
 	require.Contains(t, command(program.ExitUsage, "import", "run", "--from", from, "--topics", "("),
 		"missing closing )")
 	require.Contains(t, command(program.ExitUsage, "import", "run", "--from", from, "--from-tls-key", "key"),
-		"--from-tls-cert and --from-tls-key need")
+		"--from-tls-cert and --from-tls-key must be used together")
 	require.Contains(t, command(exitFailed, "import", "plan", "--from", from),
 		"topic default: Zue always has a topic with this name")
 	require.Contains(t, command(exitFailed, "import", "finish", "--from", from), `begin with "import run"`)
