@@ -6,6 +6,8 @@ theme:
     - content.code.copy
     - navigation.footer
     - search.highlight
+extra_css:
+  - site.css
 markdown_extensions:
   - pymdownx.highlight
   - pymdownx.superfences

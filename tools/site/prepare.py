@@ -62,6 +62,7 @@ def main(project):
         else:
             shutil.copy(path, copy)
 
+    shutil.copy("tools/site/site.css", project / DOCS)
     config = Path("tools/site/mkdocs.yml").read_text(encoding="utf-8")
     nav = [{"Overview": "README.md"}, *navigation(DOCS / "README.md")]
     (project / "mkdocs.yml").write_text(f"{config}repo_url: {REPOSITORY}\nnav: {json.dumps(nav)}\n", encoding="utf-8")
