@@ -92,6 +92,7 @@ func (p *AtomicProducer) assignSequences(ctx context.Context, batches []Partitio
 		}
 	}
 	for i := range batches {
+		// The partitions share the producer id, but each has its own sequence numbers, so work on a copy of the id.
 		b, producer := &batches[i], p.identity
 		producer.next = p.next[b.Partition.number]
 		if err := producer.assignSequence(b.Batch.Body); err != nil {
@@ -127,6 +128,7 @@ func (p *AtomicProducer) send(ctx context.Context) {
 			a.receipts, a.err = r, err
 			close(attemptDone)
 		}}) != nil {
+			// The append was not queued. Complete retries it, and reports any error.
 			return
 		}
 		a.attemptDone = attemptDone
@@ -157,6 +159,8 @@ func (p *AtomicProducer) Complete(ctx context.Context) ([]Receipt, error) {
 	a := p.pending[0]
 	p.pending = slices.Delete(p.pending, 0, 1)
 	if p.failed != nil {
+		// An earlier append has failed. This one can be in the log only if the earlier one may be, and if this one was
+		// sent without waiting for it.
 		outcome := ErrNotApplied
 		if errors.Is(p.failed, ErrMaybeApplied) && a.pipelined && (a.attemptDone != nil || a.maybeApplied) {
 			outcome = ErrMaybeApplied
@@ -172,13 +176,14 @@ func (p *AtomicProducer) Complete(ctx context.Context) ([]Receipt, error) {
 	return receipts, err
 }
 
-// finish waits for the result of a, the oldest append. If its attempt in flight fails, finish discards the results of
-// the attempts that were sent after it, and retries a by itself so that the appends stay in order.
+// finish waits for the result of a, which is the oldest pending append. If the attempt in flight fails, finish retries
+// only this append, so that the appends stay in order. The later appends are sent again afterwards.
 func (p *AtomicProducer) finish(ctx context.Context, a *atomicAppend) (receipts []Receipt, err error) {
 	if a.attemptDone != nil {
 		if a.await(ctx) && a.err == nil {
 			return a.receipts, nil
 		}
+		// Abandon all attempts in flight, but remember which of them may have reached the log.
 		for _, q := range append([]*atomicAppend{a}, p.pending...) {
 			if q.attemptDone != nil {
 				refused := q.await(ctx) && errors.Is(q.err, ErrNotApplied)
@@ -187,11 +192,14 @@ func (p *AtomicProducer) finish(ctx context.Context, a *atomicAppend) (receipts 
 			}
 		}
 	}
+	// doRequest does not retry an append whose outcome is unknown. Here that is safe, because the server drops
+	// duplicates.
 	for pause := (backoff{}); ; {
 		if receipts, err = doRequest(ctx, p.client.lead, a.request, a.parse); err == nil {
 			return receipts, nil
 		}
 		a.maybeApplied = a.maybeApplied || errors.Is(err, ErrMaybeApplied)
+		// CodeDuplicateForgotten means that the batch is too old for the server to tell whether it is a duplicate.
 		hopeless := errors.Is(err, ErrProtocol) ||
 			refusedWith(err, wire.CodeDuplicateForgotten) ||
 			p.client.opts.NoRetry

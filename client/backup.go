@@ -58,7 +58,7 @@ func (c *Client) Backup(ctx context.Context) (*Backup, error) {
 	return b, nil
 }
 
-// start asks the server for a snapshot.
+// start sends the protocol handshake, asks the server for a snapshot of its log, and reads the snapshot's file list.
 func (b *Backup) start() error {
 	if err := b.send(wire.SnapshotRequest{}.AppendTo(hello.AppendTo(nil))); err != nil {
 		return err
@@ -203,7 +203,7 @@ func (b *Backup) receive(want wire.Type) ([]byte, error) {
 // Backup parses frames itself because wire.Decoder copies large ones, which more than halves the throughput in
 // BenchmarkToArchive.
 func (b *Backup) readHeader(want wire.Type) (size int, err error) {
-	head := make([]byte, wire.HeaderSize+1)
+	head := make([]byte, wire.HeaderSize+1) // the length, and a type byte that the length includes
 	if err := b.read(head); err != nil {
 		return 0, err
 	}

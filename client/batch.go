@@ -56,13 +56,13 @@ func (p *Partition) AppendBatch(ctx context.Context, b Batch) (Receipt, error) {
 	return p.appendBatch(ctx, PartitionBatch{Partition: p, Batch: b})
 }
 
-// AppendBatchAt appends a batch only if the partition's end offset equals end, like a compare-and-swap. Otherwise the
-// error wraps a *wire.Error with code [wire.CodeOffsetMismatch].
+// AppendBatchAt appends a batch only if the partition's end offset equals expectedEnd, like a compare-and-swap.
+// Otherwise the error wraps a *wire.Error with code [wire.CodeOffsetMismatch].
 //
 // If you retry after [ErrMaybeApplied], a mismatch can also mean that the first attempt succeeded. To find out, read
-// the partition from end.
-func (p *Partition) AppendBatchAt(ctx context.Context, end uint64, b Batch) (Receipt, error) {
-	return p.appendBatch(ctx, PartitionBatch{Partition: p, Batch: b, Conditional: true, End: end})
+// the partition from expectedEnd.
+func (p *Partition) AppendBatchAt(ctx context.Context, expectedEnd uint64, b Batch) (Receipt, error) {
+	return p.appendBatch(ctx, PartitionBatch{Partition: p, Batch: b, Conditional: true, End: expectedEnd})
 }
 
 func (p *Partition) appendBatch(ctx context.Context, b PartitionBatch) (Receipt, error) {
@@ -100,14 +100,16 @@ func (c *Client) appendBatches(ctx context.Context, s subject, batches []Partiti
 	return receipts, err
 }
 
-// observeEnds advances the known end offset of each batch's partition past that batch. receipts[i] is for batches[i].
+// observeEnds updates the client's cached end offsets of the partitions after an append. receipts[i] is the server's
+// acknowledgement of batches[i].
 func observeEnds(batches []PartitionBatch, receipts []Receipt) {
 	for i, r := range receipts {
 		batches[i].Partition.observeEnd(r.First + uint64(r.Count))
 	}
 }
 
-// atomicRequest returns the request that appends batches, and the parser of its response.
+// atomicRequest builds a request that appends all batches or none, and returns it with a parser for its response.
+// s describes the request in error messages.
 func atomicRequest(s subject, batches []PartitionBatch) (*request, func([]byte) ([]Receipt, error), error) {
 	m := wire.BatchAppendRequest{Batches: make([]wire.AppendBatch, len(batches))}
 	counts := make([]int, len(batches))

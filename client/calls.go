@@ -4,10 +4,10 @@ import "github.com/zue-log/zue/net/wire"
 
 // request describes a request to a server: how to encode it, and which response to expect. Retries reuse it.
 type request struct {
-	subject
-	want   wire.Type // the type of a successful response
-	size   int       // length of the encoded frame, which counts towards Options.MaxInFlightBytes
-	encode func(dst []byte) ([]byte, error)
+	subject           // describes the request in error messages
+	want    wire.Type // the type of a successful response
+	size    int       // length of the encoded frame, which counts towards Options.MaxInFlightBytes
+	encode  func(dst []byte) ([]byte, error)
 
 	atMostOnce     bool // the request must not be retried if it may have been processed
 	maybeProcessed bool // a failed attempt may have been processed; set by doRequest
@@ -53,9 +53,9 @@ func (w *parsingWaiter[T]) onError(err error) {
 
 // call is a request that has been queued on a connection and is waiting for its response.
 type call struct {
-	subject
-	want   wire.Type
-	size   int    // length of the encoded request
-	end    uint64 // position after the request's last byte in the connection's outgoing byte stream
-	waiter waiter
+	subject           // describes the request in error messages
+	want    wire.Type // the type of a successful response
+	size    int       // length of the encoded request
+	end     uint64    // position after the request's last byte in the connection's outgoing byte stream
+	waiter  waiter
 }

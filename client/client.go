@@ -39,7 +39,7 @@ type Client struct {
 	main      *link // for requests that any server can handle
 	lead      *link // for requests that only the leader can handle
 
-	spares sync.Map // has a chan *conn for each address for which dialSpare is running
+	spares sync.Map // from address to chan *conn: connections that are dialled in the background, for later use
 
 	closed context.Context // cancelled by Close
 	cancel context.CancelFunc
@@ -77,12 +77,12 @@ func Dial(ctx context.Context, addresses []string, opts Options) (*Client, error
 	c.addresses.Store(&addresses)
 	c.closed, c.cancel = context.WithCancel(context.Background())
 	c.main = c.newLink()
-	if _, err := c.main.connect(ctx, true); err != nil {
+	if _, err := c.main.connect(ctx, true); err != nil { // true: try each address only once
 		_ = c.Close() // there are no requests yet
 		return nil, err
 	}
-	c.lead = c.newLink() // starts with the address of main
-	c.main.peer, c.lead.peer = c.lead, c.main
+	c.lead = c.newLink()                      // starts with the address of main
+	c.main.peer, c.lead.peer = c.lead, c.main // they share one connection if they need the same server
 	return c, nil
 }
 
@@ -172,11 +172,11 @@ func (c *Client) borrow() *link {
 	return c.newLink()
 }
 
-// giveBack returns a borrowed link to the idle pool. It closes the link's connection instead if a response may still be
-// due on it, if the pool is full, or if the client is closed.
-func (c *Client) giveBack(l *link, due bool) {
+// giveBack returns a dedicated connection to the client's idle pool after use. It closes the connection instead if a
+// response may still arrive on it (responseDue), if the pool is full, or if the client is closed.
+func (c *Client) giveBack(l *link, responseDue bool) {
 	c.mu.Lock()
-	keep := !due && c.conns != nil && len(c.idle) < maxIdle
+	keep := !responseDue && c.conns != nil && len(c.idle) < maxIdle
 	if keep {
 		c.idle = append(c.idle, l)
 	}
@@ -214,6 +214,7 @@ func doRequest[T any](ctx context.Context, l *link, r *request, parse func([]byt
 			failed.Leader = namedLeader(lastErr)
 			return none, failed
 		}
+		// The server that the client reads from cannot handle this request, so continue on the link to the leader.
 		if l == l.client.main && refusedWith(err, wire.CodeNotLeader) {
 			if op := (*OpError)(nil); errors.As(err, &op) && op.Leader == "" && !l.client.opts.NoRetry {
 				l.switchServer(cn, err) // a node without a leader gets no new records
@@ -224,6 +225,7 @@ func doRequest[T any](ctx context.Context, l *link, r *request, parse func([]byt
 			if errors.Is(err, ErrElsewhere) {
 				l.switchServer(cn, err) // so that the next request goes to the leader
 			}
+			// If Client.Close has prevented the retry, report ErrClosed rather than only the connection's error.
 			responded := errors.As(err, new(*wire.Error))
 			clientClosed := l.client.closed.Err() != nil
 			if clientClosed && !responded && !errors.Is(err, ErrClosed) && !errors.Is(err, ErrMaybeApplied) {
@@ -231,13 +233,14 @@ func doRequest[T any](ctx context.Context, l *link, r *request, parse func([]byt
 			}
 			return none, err
 		}
-		soon := l.switchServer(cn, err)
+		retryNow := l.switchServer(cn, err)
 		if stop == nil {
-			stop = p.wait(ctx, l.client, soon)
+			stop = p.wait(ctx, l.client, retryNow)
 		}
 		if namedLeader(err) != "" {
 			redirects++
 			if redirects%maxRedirects == 0 {
+				// Followers may be redirecting to each other, so try the next known address instead.
 				l.forgetLeader()
 			}
 		}
@@ -310,6 +313,7 @@ func (c *Client) worthRetrying(err error) bool {
 		case wire.CodeNotLeader, wire.CodeInsufficientISR, wire.CodeOverloaded:
 			return true
 		case wire.CodeQuorumFailed, wire.CodeReplicationTimeout:
+			// The leader could not replicate the request, but it may still take effect.
 			var op *OpError
 			return errors.As(err, &op) && op.Op != OpAppend
 		}

@@ -21,8 +21,8 @@ func (c *Client) HashAt(ctx context.Context, offset uint64) (LogPosition, error)
 	return callAs(ctx, c, subject{op: OpHash, offset: offset}, api.GetHash, api.GlobalOffset{Offset: offset})
 }
 
-// Transfer asks the leader to transfer leadership to a node, by its number. 0 selects the node with the
-// longest log. It returns the number of the new leader as soon as the transfer has started. The transfer may still
+// Transfer asks the leader to transfer leadership to the node with the given id. The id 0 selects the node with the
+// longest log. Transfer returns the id of the chosen node as soon as the transfer has started. The transfer may still
 // fail; [Client.Status] returns the current leader. Appends wait in the meantime, and are sent to the new leader.
 //
 // The client retries Transfer like [Partition.Append]. All errors are [*OpError]s. If the node cannot lead, the cause

@@ -41,13 +41,13 @@ type conn struct {
 	sent     uint64 // bytes that Write has accepted
 
 	// These fields detect a leader that has stopped responding; see failover.go.
-	onSilence func()        // nil: the connection is not watched
-	checking  bool          // checkProgress is scheduled
-	oldest    uint64        // identifies the oldest call at the last check, by its call.end
+	onSilence func()        // called while the server does not respond; nil turns the detection off
+	checking  bool          // the timer for the next check is running
+	oldest    uint64        // identifies the oldest request at the last check, by its position in the outgoing bytes
 	silentFor time.Duration // time without a response, at the last check
 
 	deadline time.Time // for receiving; zero: none
-	reread   bool      // rereadOnce was called after the connection was lost
+	reread   bool      // the one extra read that is allowed after the loss of the connection has been used
 
 	// cluster is the server's view of its cluster shortly after connecting; nil if it is not known.
 	cluster atomic.Pointer[api.ClusterStatus]
@@ -117,8 +117,8 @@ func (c *conn) usable() bool {
 	return c.err == nil && !c.retired
 }
 
-// Close closes the connection. Requests in flight fail with ErrClosed. Close returns when they have completed and both
-// goroutines have ended, so it must not be called from a waiter.
+// Close closes the connection. Requests in flight fail with ErrClosed. Close waits for the sender and receiver
+// goroutines to end, so it must not be called from a response callback, which runs in the receiver.
 func (c *conn) Close() {
 	c.abort(ErrClosed)
 	<-c.finished
@@ -226,10 +226,10 @@ func (c *conn) submit(ctx context.Context, r *request, w waiter) error {
 	c.queue = append(c.queue, q)
 	c.inFlight += q.size
 	if len(c.queue) == 1 {
-		c.expectProgress()
+		c.expectProgress() // the connection was idle, so start the stall timeout
 	}
-	c.startChecks()
-	signal(c.wake)
+	c.startChecks() // watch for a leader that stops responding
+	signal(c.wake)  // the sender goroutine writes c.out to the socket
 	return nil
 }
 

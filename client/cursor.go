@@ -17,15 +17,15 @@ type cursor struct {
 	wholeLog bool
 
 	records      batch.Reader
-	inBatch      bool   // records was not read completely
-	started      bool   // a batch was read
+	inBatch      bool   // the current batch has not been read to its end
+	started      bool   // at least one batch has been opened
 	dense        bool   // the current batch has a record at each of its offsets
 	end          uint64 // offset after the current batch
 	offset       uint64 // the lowest valid offset of the next record
 	limit        uint64 // end before this offset
 	partitionEnd uint64 // end offset of the partition
 	partition    uint32 // partition of the current batch, if the whole log was fetched
-	shift        uint64 // difference between offsets in this partition and global offsets, modulo 2^64
+	shift        uint64 // added to a global offset (modulo 2^64), it gives the record's offset in its partition
 	err          error
 }
 
@@ -33,7 +33,9 @@ func newCursor(f *Fetched) *cursor {
 	return &cursor{rest: f.Batches, wholeLog: f.wholeLog, offset: f.Offset, limit: math.MaxUint64, partitionEnd: f.End}
 }
 
-// next decodes the next record into rec. It returns false after the last one. After an error, it keeps returning it.
+// next decodes the next record of a fetch response into rec, and returns false if there is none. It also checks that
+// no offset is missing from a dense batch, which is one whose header promises a record at each offset. After an
+// error, all later calls return the same error.
 func (c *cursor) next(rec *Record) (bool, error) {
 	for c.err == nil && c.offset < c.limit {
 		if !c.inBatch {
@@ -60,7 +62,7 @@ func (c *cursor) next(rec *Record) (bool, error) {
 				ErrCorrupt, c.offset, rec.Offset)
 		default:
 			c.offset = rec.Offset + 1
-			rec.Offset += c.shift
+			rec.Offset += c.shift // in a fetch of all partitions, converts to the offset within the partition
 			return true, nil
 		}
 	}
@@ -78,6 +80,7 @@ func (c *cursor) open() (bool, error) {
 	case batch.Checksum(b.Body) != b.Checksum:
 		err = fmt.Errorf("the batch at offset %d has a wrong checksum", b.first)
 	case b.end <= max(c.offset, b.first), c.started && b.first < c.offset, b.end > c.partitionEnd:
+		// The batch has no new offsets, overlaps the previous batch, or extends beyond the end of the partition.
 		err = fmt.Errorf("expected records from offset %d to before %d, but got %d to %d",
 			c.offset, c.partitionEnd, b.first, b.end-1)
 	}
@@ -89,6 +92,7 @@ func (c *cursor) open() (bool, error) {
 	}
 	c.rest, c.end = rest, b.end
 	c.offset = max(c.offset, b.first) // the records in between were removed
+	// In a fetch of all partitions, b.first counts the records of the whole log, and b.Offset those of one partition.
 	c.partition, c.shift = b.partition, b.Offset-b.first
 	c.dense = uint64(c.records.Header().Count) == b.end-b.first
 	c.inBatch, c.started = true, true
@@ -98,8 +102,10 @@ func (c *cursor) open() (bool, error) {
 // framed is one batch of a fetch response, with the range of offsets that it covers.
 type framed struct {
 	batch.Framed
-	first, end uint64 // its first offset, and the offset after it. In the whole log, these are global offsets
-	partition  uint32 // only in the whole log
+	// The batch covers the offsets [first, end). In a fetch of all partitions, these are global offsets, which count
+	// the records of all partitions.
+	first, end uint64
+	partition  uint32 // set only in a fetch of all partitions
 }
 
 // parseFramed splits the first batch off b, without verifying its records or checksum. wholeLog says that b comes from

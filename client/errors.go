@@ -125,9 +125,11 @@ type subject struct {
 	offset    uint64     // for OpRead, OpFetch, OpHash and OpTrim
 }
 
-// newOpError returns the error of a request. outcome is used for appends only.
+// newOpError wraps err with the request's operation, partition and offset from s, and with the server's address.
+// outcome is ErrNotApplied or ErrMaybeApplied, and is ignored unless the request is an append.
 func newOpError(s subject, address string, outcome, err error) *OpError {
 	e := &OpError{Op: s.op, Address: address, Offset: s.offset, Leader: namedLeader(err), Err: err}
+	// Partition number 0 belongs to the built-in topic "default", which messages do not mention.
 	if s.partition != nil && s.partition.number != 0 {
 		e.Partition = s.partition.String()
 	}
@@ -187,7 +189,8 @@ func partitionPreposition(op Op) string {
 	return " of "
 }
 
-// Unwrap returns the cause, and the outcome and ErrElsewhere if they apply.
+// Unwrap returns the cause and the outcome, and also [ErrElsewhere] or [ErrUnknownTopic] if the server's error code
+// calls for it.
 func (e *OpError) Unwrap() []error {
 	tree := []error{e.Err}
 	if e.Outcome != nil {

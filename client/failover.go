@@ -35,13 +35,13 @@ func nextCheck(silentFor time.Duration) time.Duration {
 	return min(max(checkInterval, silentFor/8), silenceTimeout)
 }
 
-// scheduleDiscovery arranges to fetch the cluster's status and node addresses over cn after discoveryDelay. If again is
-// true, this is repeated periodically until the connection is lost.
-func (c *Client) scheduleDiscovery(cn *conn, again bool) {
+// scheduleDiscovery arranges to fetch the cluster's status and node addresses over cn after discoveryDelay. If periodic
+// is true, the fetch is repeated at random intervals until the connection is lost.
+func (c *Client) scheduleDiscovery(cn *conn, periodic bool) {
 	learn := func() { c.discoverNodes(cn) }
 	var next func()
 	next = func() {
-		if cn.usable() && c.spawn(learn) && again {
+		if cn.usable() && c.spawn(learn) && periodic {
 			time.AfterFunc(discoveryInterval/2+rand.N(discoveryInterval), next)
 		}
 	}
@@ -57,12 +57,12 @@ func (c *Client) discoverNodes(cn *conn) {
 	}
 	cn.cluster.Store(st.Cluster)
 	if c.opts.NoRetry {
-		return
+		return // such a client does not use discovered addresses
 	}
 	all := slices.Clone(c.seeds)
 	for _, n := range st.Cluster.Nodes {
 		if n.Node == st.Cluster.Node {
-			n.Address = cn.address
+			n.Address = cn.address // for the node that responded, keep the address that is known to work
 		}
 		if n.Address != "" && !slices.Contains(all, n.Address) {
 			all = append(all, n.Address)
@@ -71,14 +71,14 @@ func (c *Client) discoverNodes(cn *conn) {
 	c.addresses.Store(&all)
 }
 
-// findNewLeader is called when the leader has stopped responding on the connection old. It asks a random other node who
-// the leader is and, if a new one has been elected, closes old and directs later appends to the new leader.
-func (c *Client) findNewLeader(old *conn) {
-	if c.lead.current() != old {
+// findNewLeader is called when the leader has stopped responding on oldConn. It asks a random other node who the leader
+// is. If a new one has been elected, it closes oldConn and directs later appends to the new leader.
+func (c *Client) findNewLeader(oldConn *conn) {
+	if c.lead.current() != oldConn {
 		return // the connection is used for reads only
 	}
-	before := old.cluster.Load()
-	others := slices.DeleteFunc(slices.Clone(*c.addresses.Load()), func(a string) bool { return a == old.address })
+	before := oldConn.cluster.Load() // the status that the silent leader last reported
+	others := slices.DeleteFunc(slices.Clone(*c.addresses.Load()), func(a string) bool { return a == oldConn.address })
 	if before == nil || len(others) == 0 {
 		return
 	}
@@ -98,8 +98,8 @@ func (c *Client) findNewLeader(old *conn) {
 		return
 	}
 	err = fmt.Errorf("no response for %v, and node %d is the new leader", silenceTimeout, now.Leader)
-	c.lead.switchServer(old, &OpError{Leader: now.LeaderAddress, Err: err})
-	old.abort(err)
+	c.lead.switchServer(oldConn, &OpError{Leader: now.LeaderAddress, Err: err})
+	oldConn.abort(err)
 }
 
 // watch makes the connection call onSilence when its requests have had no response for silenceTimeout, and then
@@ -129,6 +129,7 @@ func (c *conn) checkProgress() {
 		c.mu.Unlock()
 		return
 	}
+	// A request's end position in the outgoing bytes identifies it. If the oldest one is unchanged, no response came.
 	if oldest := c.queue[0].end; oldest == c.oldest {
 		c.silentFor += nextCheck(c.silentFor)
 	} else {

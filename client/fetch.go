@@ -103,6 +103,7 @@ func (p *Partition) fetchHere(ctx context.Context, offset uint64, o FetchOptions
 	}
 	l := p.client.borrow()
 	f, err := doWithCatchUp(ctx, l, r, parseFetched(offset))
+	// After an error, the response may still arrive, so the connection is closed instead of being reused.
 	p.client.giveBack(l, err != nil)
 	return f, err
 }

@@ -60,7 +60,7 @@ func (i *identity) assignSequence(body []byte) error {
 	if err != nil {
 		return err
 	}
-	if err := batch.SetProducer(body, i.id, 0, i.next); err != nil {
+	if err := batch.SetProducer(body, i.id, 0, i.next); err != nil { // the producer epoch is always 0
 		return fmt.Errorf("%w: %w", ErrProtocol, err)
 	}
 	// Sequence numbers have 31 bits, and wrap around to 0.
@@ -81,7 +81,8 @@ func (p *Producer) dropUnknownID(err error) {
 	}
 }
 
-// worthRetrying returns whether to send a batch again after an error. p.mu is held.
+// worthRetrying reports whether to send a batch again after an error. An idempotent producer also retries a batch that
+// may have been appended, because the server drops duplicates. p.mu must be held.
 func (p *Producer) worthRetrying(b *outBatch, err error) bool {
 	if !p.opts.Idempotent {
 		return p.client.worthRetrying(err)
@@ -91,16 +92,16 @@ func (p *Producer) worthRetrying(b *outBatch, err error) bool {
 	}
 	var refusal *wire.Error
 	if !errors.As(err, &refusal) {
-		return true
+		return true // there was no response
 	}
 	switch refusal.Code {
 	case wire.CodeSequenceGap: // retry only if an earlier batch will be retried
 		return slices.ContainsFunc(p.undelivered, func(q *outBatch) bool {
 			return q.sequence < b.sequence && !q.completed
 		})
-	case wire.CodeDuplicateForgotten:
+	case wire.CodeDuplicateForgotten: // the batch is too old for the server to tell whether it is a duplicate
 		return false
-	case wire.CodeUnknownProducer: // see dropUnknownID
+	case wire.CodeUnknownProducer: // the retry requests a new producer id
 		return true
 	}
 	return refusal.Code.MaybeApplied() || p.client.worthRetrying(err)

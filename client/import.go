@@ -44,8 +44,9 @@ func (c *Client) AbortImports(ctx context.Context, topics map[string]uint32) err
 	return c.sendChanges(ctx, OpDeleteTopics, importChanges(api.DeleteTopic, topics))
 }
 
-// importChanges returns one change of kind op for each topic being imported, sorted by name. topics maps names to the
-// expected number of the topic's first partition.
+// importChanges builds the changes that finish (AlterTopic) or abort (DeleteTopic) the import of topics, sorted by
+// name. topics maps each name to the cluster-wide id of the topic's first partition, by which the server detects a
+// topic that has been deleted and re-created.
 func importChanges(op api.TopicOp, topics map[string]uint32) (changes []api.TopicChange) {
 	for _, name := range slices.Sorted(maps.Keys(topics)) {
 		changes = append(changes, api.TopicChange{Op: op, Name: name, Import: true, First: topics[name]})

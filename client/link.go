@@ -26,7 +26,8 @@ type link struct {
 	failingSince time.Time // time of the first failure since the last connection; zero: no failure
 }
 
-// newLink returns a link that is not connected yet. It will first try the server that the client reads from.
+// newLink returns a new link, which is a connection that dials and reconnects on demand. It will first try the server
+// that the client reads from.
 func (c *Client) newLink() *link {
 	l := &link{client: c, connectLock: make(chan struct{}, 1)}
 	if c.main != nil {
@@ -63,12 +64,13 @@ type target struct {
 	index   int // index in Client.addresses, or -1 for a leader's address from a redirect
 }
 
-// targets returns the addresses to try, in order. l.mu is held.
+// targets returns the addresses to dial, in order: first the leader to which a server has redirected the client, if
+// any, and then all known addresses, starting at index l.next. l.mu must be held.
 func (l *link) targets() []target {
 	addresses := *l.client.addresses.Load()
 	targets := make([]target, 0, len(addresses)+1)
 	if l.leader != "" {
-		targets = append(targets, target{l.leader, -1})
+		targets = append(targets, target{l.leader, -1}) // -1: not taken from addresses
 	}
 	for i := range addresses {
 		n := (l.next + i) % len(addresses)
@@ -174,6 +176,7 @@ func (l *link) dialAll(ctx context.Context) (*conn, error) {
 	next := time.NewTimer(0)
 	defer next.Stop()
 	started, finished := 0, 0
+	// Continue while attempts are running or can still be started. The first one starts even if ctx is done.
 	for finished < started || started == 0 || started < len(targets) && ctx.Err() == nil {
 		select {
 		case <-next.C:
@@ -183,6 +186,7 @@ func (l *link) dialAll(ctx context.Context) (*conn, error) {
 			t := started
 			started++
 			next.Reset(l.client.opts.fallbackDelay)
+			// If the client's other link is already connected to this address, reuse its connection.
 			if c := l.shared(targets[t].address); c != nil {
 				results <- dialResult{target: t, conn: c, shared: true}
 			} else if !l.client.spawn(func() { results <- l.dial(dialling, t, targets[t].address) }) {
@@ -192,6 +196,8 @@ func (l *link) dialAll(ctx context.Context) (*conn, error) {
 			finished++
 			if d.err == nil {
 				l.closeLate(results, started-finished)
+				// A slow leader could lose every such race. Dial the preferred addresses that were merely slower again
+				// in the background, so that a connection is ready next time.
 				for i, t := range targets[:d.target] {
 					overtaken := errs[i] == nil && t.address != d.conn.address
 					if overtaken {
@@ -207,6 +213,7 @@ func (l *link) dialAll(ctx context.Context) (*conn, error) {
 	if l.client.closed.Err() != nil {
 		return nil, ErrClosed
 	}
+	// All attempts have failed. Forget the redirect, and note the time, on which the backoff depends.
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.leader = ""
@@ -216,7 +223,8 @@ func (l *link) dialAll(ctx context.Context) (*conn, error) {
 	return nil, join(slices.DeleteFunc(errs, func(err error) bool { return err == nil }))
 }
 
-// shared returns the peer link's connection for reuse if it is connected to address, and otherwise nil.
+// shared lets a client's two links, one for reads and one to the leader, use a single connection. It returns the other
+// link's connection if that is connected to address, and otherwise nil.
 func (l *link) shared(address string) *conn {
 	if l.peer == nil {
 		return nil
@@ -227,18 +235,19 @@ func (l *link) shared(address string) *conn {
 	return nil
 }
 
-// dial connects to address, or takes a connection that was dialled in the background. It copies target into the result
-// so that the caller can tell concurrent attempts apart.
-func (l *link) dial(ctx context.Context, target int, address string) dialResult {
+// dial connects to address, or takes a connection that was dialled in the background. It copies targetIndex into the
+// result so that the caller can tell concurrent attempts apart.
+func (l *link) dial(ctx context.Context, targetIndex int, address string) dialResult {
 	var err error
 	c := l.client.takeSpare(address)
 	if c == nil {
 		c, err = l.client.dial(ctx, address)
 	}
 	if err == nil {
+		// Ask the server for the cluster's other nodes soon. Only the main link repeats that periodically.
 		l.client.scheduleDiscovery(c, l == l.client.main)
 	}
-	return dialResult{target: target, conn: c, err: err}
+	return dialResult{target: targetIndex, conn: c, err: err}
 }
 
 // closeLate cleans up after one of several concurrent dials has won. It waits in the background for the attempts that
@@ -256,15 +265,17 @@ func (l *link) closeLate(results <-chan dialResult, running int) {
 	})
 }
 
-// use makes c the connection of the link.
+// use makes c, which is connected to the address t, the link's current connection, and returns c.
 func (l *link) use(c *conn, t target) *conn {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.conn, l.failingSince = c, time.Time{}
 	if l == l.client.lead {
+		// If the leader stops responding, ask another node whether a new one has been elected.
 		c.watch(func() { l.client.spawn(func() { l.client.findNewLeader(c) }) })
 	}
 	if t.index >= 0 {
+		// t is one of the known addresses rather than a redirect, so forget the redirect.
 		l.next, l.leader = t.index, ""
 	}
 	return c
@@ -273,6 +284,7 @@ func (l *link) use(c *conn, t target) *conn {
 // advance makes the next connection attempt skip the address that it would have tried first. l.mu must be held.
 func (l *link) advance() {
 	addresses := *l.client.addresses.Load()
+	// l.leader, an address from a redirect, comes first if it is set. Otherwise addresses[l.next] does.
 	if l.leader == "" || l.leader == addresses[l.next%len(addresses)] {
 		l.next = (l.next + 1) % len(addresses)
 	}
@@ -282,7 +294,7 @@ func (l *link) advance() {
 // switchServer gives up the connection c after a request failed with err, so that the retry goes to another server,
 // preferably the leader named in err. It keeps c if err shows that the server is the leader but could not replicate.
 // It returns true if the retry needs no backoff, because another server may accept it immediately.
-func (l *link) switchServer(c *conn, err error) (soon bool) {
+func (l *link) switchServer(c *conn, err error) (retryNow bool) {
 	if refusedWith(err, wire.CodeInsufficientISR, wire.CodeReplicationTimeout) {
 		return false // the server leads, so a retry elsewhere would fail too
 	}
@@ -294,11 +306,11 @@ func (l *link) switchServer(c *conn, err error) (soon bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.conn != c {
-		return true
+		return true // another request has already given up c
 	}
 	lost := !c.usable()
-	if !shared { // otherwise the peer still uses it
-		c.retire()
+	if !shared { // otherwise the client's other link still uses it
+		c.retire() // closes it after the outstanding responses
 	}
 	l.conn = nil
 	l.advance() // even if the server names a leader: it may be wrong, so every address must be tried eventually
@@ -335,11 +347,11 @@ func (l *link) drop() {
 // appends continue within about 100 ms of its end.
 const backoffDivisor = 20
 
-// pause waits before the next attempt. since is the time of the first failure. It returns an error if the context has
-// ended or the client is closed.
-func (c *Client) pause(ctx context.Context, since time.Time) error {
-	d := min(max(time.Since(since)/backoffDivisor, c.opts.Backoff), c.opts.MaxBackoff)
-	d -= rand.N(d/2 + 1)
+// pause sleeps before a retry. The sleep grows with the time since firstFailure, within Options.Backoff and
+// MaxBackoff. It returns an error if ctx is done or the client is closed.
+func (c *Client) pause(ctx context.Context, firstFailure time.Time) error {
+	d := min(max(time.Since(firstFailure)/backoffDivisor, c.opts.Backoff), c.opts.MaxBackoff)
+	d -= rand.N(d/2 + 1) // jitter
 	timer := time.NewTimer(d)
 	defer timer.Stop()
 	select {
@@ -358,13 +370,13 @@ type backoff struct {
 	skipped bool      // the last attempt did not wait
 }
 
-// wait waits before the next attempt, unless soon is true. It never skips two waits in a row, because two servers may
-// name each other as the leader. It returns the errors of Client.pause.
-func (p *backoff) wait(ctx context.Context, c *Client, soon bool) error {
+// wait sleeps before a retry, unless retryNow is true. It never skips two sleeps in a row, because two servers may
+// name each other as the leader. It returns an error if ctx is done or the client is closed during the sleep.
+func (p *backoff) wait(ctx context.Context, c *Client, retryNow bool) error {
 	if p.since.IsZero() {
 		p.since = time.Now()
 	}
-	p.skipped = soon && !p.skipped
+	p.skipped = retryNow && !p.skipped
 	if p.skipped {
 		return nil
 	}

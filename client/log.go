@@ -13,7 +13,8 @@ type Log struct{ all Partition }
 // too.
 func (c *Client) Log() *Log { return &c.log }
 
-// EndOffset returns the global offset after the last readable record, with the guarantees of [Partition.EndOffset].
+// EndOffset returns the global offset (which counts the records of all partitions) after the last readable record.
+// Like [Partition.EndOffset], it is up to date even if the client reads from a follower.
 func (l *Log) EndOffset(ctx context.Context) (uint64, error) { return l.all.EndOffset(ctx) }
 
 // OffsetForTime is like [Partition.OffsetForTime], but searches all topics and returns a global offset.
@@ -34,20 +35,24 @@ func (l *Log) Tail(offset uint64, o TailOptions) *Tail {
 // the numbers. The cluster assigns the numbers in increasing order.
 type partitionCache struct {
 	partitions map[uint32]*Partition
-	highest    uint32 // the highest number in partitions
-	complete   uint32 // partitions has all partitions below this number, except deleted ones
-	fresh      bool   // partitions has all partitions of the current response, except deleted ones
+	highest    uint32 // the highest key of the map
+	// A number that is missing from the map belongs to a deleted topic, so that no reload is needed, if it is less than
+	// completeBelow or if fresh is set.
+	completeBelow uint32
+	fresh         bool // the map was reloaded after the current fetch response arrived
 }
 
-// resolvePartition sets t.partition from the current record's partition number, and reloads the list of topics if the
-// number is new. On failure, it sets t.err or t.ctxErr and returns false.
+// resolvePartition finds the topic and partition of the current record, and stores it in t.partition. A tail of all
+// topics needs this because it receives only cluster-wide partition numbers. On failure, resolvePartition sets t.err
+// or t.ctxErr and returns false.
 func (t *Tail) resolvePartition(ctx context.Context) bool {
 	number := t.cur.partition
 	if t.partition.number == number {
 		return true
 	}
 	known := t.cache.partitions
-	if known[number] == nil && number >= t.cache.complete && !t.cache.fresh {
+	// An unknown number may belong to a new partition, unless an earlier listing of the topics would have included it.
+	if known[number] == nil && number >= t.cache.completeBelow && !t.cache.fresh {
 		if err := t.reloadPartitions(ctx, number); err != nil {
 			t.fail(ctx, err)
 			return false
@@ -67,6 +72,7 @@ func (t *Tail) reloadPartitions(ctx context.Context, number uint32) error {
 	// The listing may miss partitions that are created while it runs, so it is only known to be complete up to the
 	// highest number that was in use beforehand.
 	complete := max(n.highest, number) + 1
+	// A lagging follower may not know the newest topics yet.
 	if err := t.client.main.catchUp(ctx); err != nil {
 		return err
 	}
@@ -79,6 +85,6 @@ func (t *Tail) reloadPartitions(ctx context.Context, number uint32) error {
 			n.highest = max(n.highest, p.number)
 		}
 	}
-	n.complete, n.fresh = complete, true
+	n.completeBelow, n.fresh = complete, true
 	return nil
 }

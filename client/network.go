@@ -17,6 +17,7 @@ const deadPeerTimeout = 8 * time.Second
 // dialTCP opens a TCP connection that fails if the other machine is unreachable for deadPeerTimeout.
 func dialTCP(ctx context.Context, address string) (net.Conn, error) {
 	// Probes cover idle connections; the user timeout covers connections with unacknowledged data.
+	// Three probes, one second apart, take up the last 3 s of the timeout.
 	probes := net.KeepAliveConfig{Enable: true, Idle: deadPeerTimeout - 3*time.Second, Interval: time.Second, Count: 3}
 	d := net.Dialer{KeepAliveConfig: probes}
 	conn, err := d.DialContext(ctx, "tcp", address)

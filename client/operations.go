@@ -17,7 +17,7 @@ func Call[A, R any](ctx context.Context, c *Client, op api.Op[A, R], argument A)
 	return callAs(ctx, c, subject{op: Op(op.Name)}, op, argument)
 }
 
-// callAs runs an administrative operation like [Call], but describes it as s in error messages.
+// callAs runs an administrative operation like [Call]. s supplies the operation's name for error messages.
 func callAs[A, R any](ctx context.Context, c *Client, s subject, op api.Op[A, R], argument A) (result R, err error) {
 	l := c.main
 	if op.OnLeader {
@@ -28,6 +28,7 @@ func callAs[A, R any](ctx context.Context, c *Client, s subject, op api.Op[A, R]
 		return result, err
 	}
 	if api.Spec(op).Changes() {
+		// Some changes are not idempotent, and must not be retried after a lost response. Their argument says so.
 		if a, ok := any(argument).(api.Repeater); ok {
 			r.atMostOnce = !a.Repeatable()
 		}
@@ -45,8 +46,8 @@ func newCall[A, R any](l *link, s subject, op api.Op[A, R], argument A) (*reques
 	return newRequest(s, m, wire.TypeCallResponse), nil
 }
 
-// apply runs an administrative operation that has no result. Error messages refer to the operation as name.
-func apply[A any](ctx context.Context, c *Client, name Op, op api.Op[A, api.None], argument A) error {
-	_, err := callAs(ctx, c, subject{op: name}, op, argument)
+// apply runs an administrative operation that has no result. opName is what error messages call the operation.
+func apply[A any](ctx context.Context, c *Client, opName Op, op api.Op[A, api.None], argument A) error {
+	_, err := callAs(ctx, c, subject{op: opName}, op, argument)
 	return err
 }

@@ -42,8 +42,9 @@ type Options struct {
 	TLS *tls.Config
 
 	// User and Password authenticate each connection with SCRAM, which does not send the password. An empty User
-	// disables this. To authenticate with a key, set Password to the key and User to [api.KeyUser] of the key. Failed
-	// authentication is not retried, and its error wraps a *wire.Error with code [wire.CodeUnauthenticated].
+	// disables this. To authenticate with a server's admin key instead, set Password to the key and User to
+	// [api.KeyUser] of the key. Failed authentication is not retried, and its error wraps a *wire.Error with code
+	// [wire.CodeUnauthenticated].
 	User, Password string
 
 	// Dial connects to an address. It must return when its context ends, and must be safe for concurrent use. nil means

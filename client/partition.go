@@ -77,16 +77,18 @@ func (p *Partition) notAppended(err error) error {
 	return newOpError(subject{op: OpAppend, partition: p}, p.client.LeaderAddress(), ErrNotApplied, err)
 }
 
-// observeEnd raises p.knownEnd to an end offset that a server has reported.
+// observeEnd records an end offset that a server has reported, if it is the highest so far. The client uses it to tell
+// an offset that does not exist from one that a lagging follower does not have yet.
 func (p *Partition) observeEnd(end uint64) {
 	for known := p.knownEnd.Load(); end > known && !p.knownEnd.CompareAndSwap(known, end); known = p.knownEnd.Load() {
 	}
 }
 
-// mayLag reports whether err is an invalid-offset error that may only mean that the server is a lagging follower,
-// because the client has already seen the partition reach the offset end. It is always false with Options.NoRetry.
-func (p *Partition) mayLag(err error, end uint64) bool {
-	return refusedWith(err, wire.CodeInvalidOffset) && end <= p.knownEnd.Load() && !p.client.opts.NoRetry
+// mayLag reports whether a read may have failed only because the server is a lagging follower. That is the case if the
+// server rejected the offset, although the client has already seen an end offset of at least neededEnd. With
+// Options.NoRetry, the result is always false.
+func (p *Partition) mayLag(err error, neededEnd uint64) bool {
+	return refusedWith(err, wire.CodeInvalidOffset) && neededEnd <= p.knownEnd.Load() && !p.client.opts.NoRetry
 }
 
 // appendRequest builds the request to append a single record. It returns the request by value to allocate less.
@@ -95,7 +97,7 @@ func (p *Partition) appendRequest(key, value []byte) (request, error) {
 		return request{}, err
 	}
 	r := request{subject: subject{op: OpAppend, partition: p}, want: wire.TypeAppendResponse}
-	if p.number == 0 {
+	if p.number == 0 { // partition 0 of the topic "default" has a shorter request
 		m := wire.AppendRequest{Key: key, Value: value}
 		r.size, r.encode = m.Size(), m.AppendTo
 	} else {
@@ -122,7 +124,7 @@ func parseOffset(payload []byte) (uint64, error) {
 // aborted, the code is [wire.CodeRecordNotFound].
 func (p *Partition) Read(ctx context.Context, offset uint64) (Record, error) {
 	var m message = wire.ReadRequest{Offset: offset}
-	if p.number != 0 {
+	if p.number != 0 { // ReadRequest can only read partition 0 of the topic "default"
 		m = wire.PartitionReadRequest{Partition: p.number, Offset: offset}
 	}
 	r := newRequest(subject{op: OpRead, partition: p, offset: offset}, m, wire.TypeReadResponse)
@@ -157,6 +159,8 @@ func (p *Partition) OffsetForTime(ctx context.Context, t time.Time) (uint64, err
 	return p.offsetForTime(ctx, p.client.main, t)
 }
 
+// offsetForTime asks the server of l for the first offset with a timestamp of t or later. It rounds t up to a whole
+// millisecond.
 func (p *Partition) offsetForTime(ctx context.Context, l *link, t time.Time) (uint64, error) {
 	ms := t.UnixMilli()
 	if time.UnixMilli(ms).Before(t) {
@@ -168,15 +172,15 @@ func (p *Partition) offsetForTime(ctx context.Context, l *link, t time.Time) (ui
 	return m.Offset, err
 }
 
-// Trim deletes the records before an offset, like Kafka's DeleteRecords. The offset must not exceed the end offset.
-// Trim returns the new log start offset, which is greater than before if more records had already been removed. All
-// errors are [*OpError]s. After [ErrMaybeApplied], the records may still be deleted.
-func (p *Partition) Trim(ctx context.Context, before uint64) (first uint64, err error) {
-	s := subject{op: OpTrim, partition: p, offset: before}
+// Trim deletes the records below beforeOffset, like Kafka's DeleteRecords. beforeOffset must not exceed the end offset.
+// Trim returns the new log start offset: beforeOffset, or a higher one if more records had already been removed. All
+// errors are [*OpError]s. After [ErrMaybeApplied], the deletion may still take effect.
+func (p *Partition) Trim(ctx context.Context, beforeOffset uint64) (first uint64, err error) {
+	s := subject{op: OpTrim, partition: p, offset: beforeOffset}
 	trim := api.Trim{
 		TopicName: api.TopicName{Topic: p.topic},
 		Partition: int32(p.index),
-		Before:    before,
+		Before:    beforeOffset,
 		Number:    &p.number,
 	}
 	trimmed, err := callAs(ctx, p.client, s, api.TrimPartition, trim)

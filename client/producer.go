@@ -149,7 +149,7 @@ func (p *Partition) Producer(o ProducerOptions) (*Producer, error) {
 	out.accepting, out.stopAccepting = context.WithCancel(context.Background())
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.conns == nil {
+	if c.conns == nil { // the client is closed
 		out.cancel()
 		return nil, ErrClosed
 	}
@@ -184,8 +184,10 @@ func (p *Producer) Send(ctx context.Context, rec Record, done func(offset uint64
 	return nil
 }
 
-// measure validates a record, and returns an upper bound on its encoded size. If the record is too large for a batch
-// but can be sent in a single-record append request, single is true. With mustBatch, such a record is an error.
+// measure validates a record, and returns an upper bound on its encoded size.
+//
+// A record that is slightly too large for a batch may still fit into a single-record append request, which has less
+// overhead. measure then returns single = true or, if mustBatch is set, an error.
 func measure(rec *Record, mustBatch bool) (size int, single bool, err error) {
 	if err := wire.CheckRecord(rec.Key, rec.Value); err != nil {
 		return 0, false, err
@@ -202,6 +204,7 @@ func measure(rec *Record, mustBatch bool) (size int, single bool, err error) {
 		return size, false, nil
 	}
 	if exact := batch.Size([]Record{*rec}, time.Now().UnixMilli()); exact > wire.MaxBatchBody {
+		// A single-record request cannot carry headers, a timestamp or a null value.
 		if mustBatch || len(rec.Headers) > 0 || rec.Timestamp != 0 || rec.Value == nil {
 			return 0, false, &wire.BatchSizeError{Size: exact}
 		}
@@ -273,7 +276,8 @@ func (p *Producer) closeBatch() {
 	signal(p.wake)
 }
 
-// newBatch creates the next batch. p.mu is held.
+// newBatch returns an empty batch, reusing an old one if possible, and adds it to the batches whose callbacks are still
+// to be called. p.mu must be held.
 func (p *Producer) newBatch() *outBatch {
 	b := &outBatch{}
 	if n := len(p.spare); n > 0 {
@@ -344,7 +348,7 @@ func (p *Producer) sendAll() {
 		}
 		select {
 		case <-p.wake:
-			p.retry()
+			p.retry() // does nothing unless an attempt has failed
 		case <-linger.C:
 		case <-p.ctx.Done():
 		}
@@ -366,6 +370,7 @@ func (p *Producer) sendAll() {
 func (p *Producer) nextBatch() (*outBatch, time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	// To keep the order, send nothing while a retry is pending or while batches are in flight on a lost connection.
 	if p.failed != nil || p.inFlight >= p.opts.MaxInFlight || p.inFlight > 0 && !p.conn.usable() {
 		return nil, 0
 	}
@@ -375,7 +380,7 @@ func (p *Producer) nextBatch() (*outBatch, time.Duration) {
 			return nil, wait
 		}
 		if p.opts.Linger == 0 && p.inFlight >= eagerBatches {
-			return nil, 0
+			return nil, 0 // let the batch grow until a response arrives
 		}
 		p.closeBatch()
 	}
@@ -388,7 +393,8 @@ func (p *Producer) nextBatch() (*outBatch, time.Duration) {
 	return b, 0
 }
 
-// send sends a batch, and connects if necessary.
+// send makes one attempt to send a batch to the leader, and connects if necessary. It does not wait for the response:
+// attemptDone receives the result, or any error.
 func (p *Producer) send(b *outBatch) {
 	p.mu.Lock()
 	err := p.stopped
@@ -416,7 +422,7 @@ func (p *Producer) send(b *outBatch) {
 		p.attemptDone(b, nil, 0, p.partition.notAppended(err))
 		return
 	} else if !ok {
-		return
+		return // the batch is back in the queue, because it would have overtaken earlier ones
 	}
 	done := func(first uint64, err error) { p.attemptDone(b, c, first, err) }
 	err = c.start(p.ctx, r, &parsingWaiter[uint64]{b.parse(), done})
@@ -425,15 +431,16 @@ func (p *Producer) send(b *outBatch) {
 	}
 }
 
-// assign reports whether b may be sent on c now. If earlier batches are in flight on another connection or are waiting
-// for a retry, it puts b back in the queue so that b cannot overtake them. It fails if the producer has stopped.
+// assign reports whether batch b may be sent on connection c now, and if so, records c as the producer's connection.
+// If earlier batches are in flight on another connection or are waiting for a retry, it puts b back in the queue so
+// that b cannot overtake them. It fails if the producer has stopped.
 func (p *Producer) assign(b *outBatch, c *conn) (bool, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.stopped != nil {
 		return false, p.stopped
 	}
-	if p.failed != nil || p.conn != c && p.inFlight > 1 {
+	if p.failed != nil || p.conn != c && p.inFlight > 1 { // inFlight already counts b
 		p.inFlight--
 		p.requeue(b)
 		signal(p.wake)
@@ -451,10 +458,11 @@ func (p *Producer) requeue(b *outBatch) {
 	p.queue = slices.Insert(p.queue, at, b)
 }
 
-// attemptDone handles the result of one attempt to append a batch. c is nil if there was no connection.
-func (p *Producer) attemptDone(b *outBatch, c *conn, first uint64, err error) {
+// attemptDone handles the result of one attempt to append a batch: it either queues the batch for a retry, or makes the
+// result final. firstOffset is the offset that the server assigned. c is nil if there was no connection.
+func (p *Producer) attemptDone(b *outBatch, c *conn, firstOffset uint64, err error) {
 	if err == nil {
-		p.partition.observeEnd(first + uint64(len(b.records)))
+		p.partition.observeEnd(firstOffset + uint64(len(b.records)))
 	}
 	p.mu.Lock()
 	p.inFlight--
@@ -464,7 +472,7 @@ func (p *Producer) attemptDone(b *outBatch, c *conn, first uint64, err error) {
 	if again {
 		p.requeue(b)
 		if p.failed == nil {
-			p.failed = &failure{c, err}
+			p.failed = &failure{c, err} // pauses sending until the retry
 		}
 	} else if err == nil {
 		p.backoff = backoff{}
@@ -473,7 +481,7 @@ func (p *Producer) attemptDone(b *outBatch, c *conn, first uint64, err error) {
 	}
 	p.mu.Unlock()
 	if !again {
-		p.complete(b, first, err)
+		p.complete(b, firstOffset, err)
 	}
 	signal(p.wake)
 }
@@ -487,25 +495,25 @@ func (p *Producer) retry() {
 		p.mu.Unlock()
 		return
 	}
-	p.dropUnknownID(failed.err)
+	p.dropUnknownID(failed.err) // if the cluster has rejected the producer id, the retry gets a new one
 	backoff := p.backoff
 	p.mu.Unlock()
-	soon := p.client.lead.switchServer(failed.conn, failed.err)
-	_ = backoff.wait(p.ctx, p.client, soon) // sendAll checks whether the producer has ended
+	retryNow := p.client.lead.switchServer(failed.conn, failed.err)
+	_ = backoff.wait(p.ctx, p.client, retryNow) // sendAll checks whether the producer has ended
 	p.mu.Lock()
 	p.backoff = backoff // nothing was in flight that could have reset it
 	p.failed = nil
 	p.mu.Unlock()
 }
 
-// complete sets the final result of a batch.
-func (p *Producer) complete(b *outBatch, first uint64, err error) {
+// complete sets the final result of a batch, and wakes the goroutine that calls the Send callbacks.
+func (p *Producer) complete(b *outBatch, firstOffset uint64, err error) {
 	p.mu.Lock()
 	if err != nil && b.maybeApplied && !errors.Is(err, ErrMaybeApplied) { // an earlier attempt may have been applied
 		s := subject{op: OpAppend, partition: p.partition}
 		err = newOpError(s, p.client.LeaderAddress(), ErrMaybeApplied, cause(err))
 	}
-	b.completed, b.first, b.err = true, first, err
+	b.completed, b.first, b.err = true, firstOffset, err
 	p.mu.Unlock()
 	signal(p.ready)
 }

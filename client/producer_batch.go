@@ -120,16 +120,16 @@ func (b *outBatch) deliver() {
 	}
 }
 
-// reset empties the batch for reuse. It keeps buffers of up to twice full, which is the size of a full batch in bytes.
-func (b *outBatch) reset(full int) {
+// reset empties the batch for reuse. It keeps its byte buffers, unless they have grown beyond twice maxBatchBytes.
+func (b *outBatch) reset(maxBatchBytes int) {
 	records, done, arena, body := b.records, b.done, b.arena, b.body
 	clear(records)
 	clear(done)
 	*b = outBatch{records: records[:0], done: done[:0]}
-	if cap(arena) <= 2*full {
+	if cap(arena) <= 2*maxBatchBytes {
 		b.arena = arena[:0]
 	}
-	if cap(body) <= 2*full {
+	if cap(body) <= 2*maxBatchBytes {
 		b.body = body[:0]
 	}
 }

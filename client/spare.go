@@ -22,9 +22,11 @@ func (c *Client) dialSpare(address string) {
 		defer c.spares.Delete(address)
 		cn, err := c.dial(c.closed, address)
 		if err != nil {
-			return // the next race tries the address again
+			return // the next attempt to connect dials the address again
 		}
-		c.discoverNodes(cn) // findNewLeader needs the term, in case the server dies silently while the connection waits
+		// Record the server's Raft term now. If the server dies silently while the connection is unused, the client
+		// needs that term to recognize a newer leader.
+		c.discoverNodes(cn)
 		select {
 		case offer <- cn:
 		case <-cn.finished: // the server or Client.Close has closed it

@@ -34,6 +34,7 @@ func (c *conn) sendAll(done chan<- struct{}) {
 			return
 		}
 		for {
+			// Swap two buffers, so that new requests go into one while the other is being written.
 			c.mu.Lock()
 			frames := c.out
 			c.out = spare[:0]
@@ -132,14 +133,16 @@ func (c *conn) fill(d *wire.Decoder) error {
 	// Start the timeout only after the callbacks have returned, because the server is not responsible for their time.
 	c.mu.Lock()
 	if c.err == nil {
-		c.expectProgress()
+		c.expectProgress() // restarts the stall timeout
 	}
+	// A retired connection has been replaced by another, and ends after its last response.
 	retired := c.retired && len(c.queue) == 0
 	c.mu.Unlock()
 	if retired {
 		return errRetired
 	}
 	err := d.Fill()
+	// If this process was suspended, the read may have timed out although data has arrived.
 	if errors.Is(err, os.ErrDeadlineExceeded) && c.rereadOnce() {
 		err = d.Fill()
 	}
@@ -156,6 +159,7 @@ func (c *conn) rereadOnce() bool {
 		return true // the deadline was extended in the meantime
 	}
 	if c.err != nil {
+		// The connection is already lost, and only its last responses are being read. Allow just one extension.
 		if c.reread {
 			return false // drainTimeout must end even if the server keeps sending slowly
 		}
@@ -223,13 +227,14 @@ func (c *conn) failWithProtocolError(q call, err error) error {
 	return err
 }
 
-// fail completes a call with an error. outcome is used for appends only.
+// fail completes a request with an error. outcome (ErrNotApplied or ErrMaybeApplied) tells the caller of an append
+// whether the records may be in the log, and is ignored for other requests.
 func (c *conn) fail(q call, outcome, err error) {
 	q.waiter.onError(newOpError(q.subject, c.address, outcome, err))
 }
 
-// setLost sets why the connection is lost, unless it is lost already. New requests are rejected, and the sender ends.
-// The receiver continues for up to drainTimeout.
+// setLost marks the connection as lost because of err, unless it is lost already. New requests are rejected, and the
+// sender goroutine ends. The receiver goroutine still reads outstanding responses for up to drainTimeout.
 func (c *conn) setLost(err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -70,7 +70,7 @@ type Tail struct {
 	// emptySince is when the server began to send empty responses without waiting for records, or zero if it has not.
 	emptySince time.Time
 
-	checked  *conn         // the last connection that checkCluster has accepted
+	checked  *conn         // the last connection whose cluster id was checked
 	pending  *pendingFetch // the fetch in flight; nil: none
 	backoff  backoff       // paces the retries since the last response
 	lastErr  error         // the last error since that response, or nil
@@ -82,7 +82,7 @@ type Tail struct {
 	cancel context.CancelFunc
 }
 
-// position is where a tail is in a partition.
+// position is the read position of a Tail (a consumer) in one partition.
 type position struct {
 	partition *Partition
 	from      uint64 // the offset of the next fetch
@@ -118,19 +118,19 @@ type Position struct {
 }
 
 // TailInOrder returns an iterator that merges up to [wire.MaxFetchPartitions] distinct partitions, of any topics, in
-// the order in which their records were appended. [TailOptions.To], if set, has one offset for each element of from,
-// and MinBytes is ignored. An open transaction in any unfinished partition holds up the whole tail. See
-// [Partition.Tail] for how to use the iterator.
+// the order in which their records were appended. starts lists the partitions, each with the offset at which to begin.
+// [TailOptions.To], if set, has one offset for each of them. TailOptions.MinBytes is ignored. An open transaction in
+// any unfinished partition holds up the whole tail. See [Partition.Tail] for how to use the iterator.
 //
-// Unless TailOptions.To is set, the tail also reads partitions that are later added to the topics listed in growing.
+// Unless TailOptions.To is set, the tail also reads partitions that are later added to watchedTopics.
 // It takes up to 20 s to discover them, so their first records may arrive out of order.
-func (c *Client) TailInOrder(from []Position, o TailOptions, growing ...*Topic) *Tail {
-	positions := make([]position, len(from))
-	for i, p := range from {
+func (c *Client) TailInOrder(starts []Position, o TailOptions, watchedTopics ...*Topic) *Tail {
+	positions := make([]position, len(starts))
+	for i, p := range starts {
 		positions[i] = position{partition: p.Partition, from: p.Offset}
 	}
 	t := c.tail(o, positions...)
-	t.inOrder, t.topics = true, growing
+	t.inOrder, t.topics = true, watchedTopics
 	return t
 }
 
@@ -177,6 +177,7 @@ func (t *Tail) Next(ctx context.Context) bool {
 		}
 		switch {
 		case t.decoded:
+			// Only a tail of all topics has a cache, in which it looks up the topic of each record.
 			if t.cache != nil && !t.resolvePartition(ctx) {
 				return false
 			}
@@ -190,11 +191,11 @@ func (t *Tail) Next(ctx context.Context) bool {
 			clear(t.fetched[:1]) // so that its records are freed when they were read
 			t.fetched = t.fetched[1:]
 			if t.cache != nil {
-				t.cache.fresh = false
+				t.cache.fresh = false // this response may have partitions that the cache does not know yet
 			}
 		case t.ctx.Err() != nil:
 			t.fail(ctx, ErrClosed)
-		case t.ended(), !t.refill(ctx):
+		case t.ended(), !t.refill(ctx): // refill waits for the next fetch response
 			return false
 		}
 	}

@@ -66,7 +66,8 @@ func (t *Tail) refill(ctx context.Context) bool {
 	}
 }
 
-// position returns the tail's position in the i-th partition in fetch order, which rotates between requests.
+// position returns the read position of the i-th partition of a fetch request. The order of the partitions rotates
+// between requests, so that the first ones cannot starve the others.
 func (t *Tail) position(i int) *position { return &t.positions[(t.rotation+i)%len(t.positions)] }
 
 // subject describes the last request for error messages. If it concerns several partitions, it names the first one.
@@ -123,6 +124,7 @@ func (t *Tail) checkCluster(ctx context.Context, c *conn) error {
 // addNewPartitions starts reading any partitions that have been added to the tail's topics.
 func (t *Tail) addNewPartitions() {
 	for _, topic := range t.topics {
+		// New partitions are at the end of the list, so go backwards until a known one.
 		for _, p := range slices.Backward(topic.current(tailRefresh)) {
 			if _, known := t.indexes[p.number]; known {
 				break
@@ -159,6 +161,7 @@ func (t *Tail) handleFetch(ctx context.Context, fetch *pendingFetch, response []
 			if f.Error.Code != wire.CodeInvalidOffset || f.First <= p.from {
 				return t.prepareRetry(ctx, fetch.conn, p, newOpError(p.subject(), fetch.conn.address, nil, f.Error))
 			}
+			// The offset is below the log start offset, f.First, so continue there.
 			if !p.atStart && t.opts.Skipped != nil { // the tail should have read these records, but they were removed
 				t.opts.Skipped(p.partition, p.from, min(f.First, p.to))
 			}
@@ -174,6 +177,7 @@ func (t *Tail) handleFetch(ctx context.Context, fetch *pendingFetch, response []
 	t.backoff, t.lastErr, t.caughtUp = backoff{}, nil, false
 	t.rotation = next % len(t.positions) // so that the first partitions cannot starve the others
 	if empty && time.Since(fetch.since) < minWait {
+		// The server did not wait for records. Back off, to avoid a busy loop.
 		if t.emptySince.IsZero() {
 			t.emptySince = time.Now()
 		}

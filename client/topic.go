@@ -62,7 +62,7 @@ func (t *Topic) update(found api.Topic) {
 	}
 	for i := len(partitions); i < len(found.Partitions); i++ {
 		p := &Partition{client: t.client, topic: t.name, index: i, number: found.Partitions[i].Number}
-		if p.number == 0 {
+		if p.number == 0 { // partition 0 of the topic "default", for which the client already has a handle
 			p = &t.client.Partition
 		}
 		partitions = append(partitions, p)
@@ -71,9 +71,10 @@ func (t *Topic) update(found api.Topic) {
 	t.refreshedAt.Store(time.Now().UnixMilli())
 }
 
-// current returns the partitions. If the last look-up is older than age, it starts another one in the background.
-func (t *Topic) current(age time.Duration) []*Partition {
-	if time.Now().UnixMilli()-t.refreshedAt.Load() > age.Milliseconds() && t.refreshing.CompareAndSwap(false, true) {
+// current returns the cached list of partitions. If it is older than maxAge, current also starts a refresh in the
+// background.
+func (t *Topic) current(maxAge time.Duration) []*Partition {
+	if time.Now().UnixMilli()-t.refreshedAt.Load() > maxAge.Milliseconds() && t.refreshing.CompareAndSwap(false, true) {
 		t.client.spawn(t.refresh)
 	}
 	return *t.partitions.Load()
@@ -94,6 +95,7 @@ func (t *Topic) refresh() {
 // has been deleted and re-created under the same name is reported as unknown.
 func (t *Topic) find(ctx context.Context, usage bool) (api.Topic, error) {
 	found, err := t.client.findTopic(ctx, t.name, usage)
+	// Partition numbers are unique in the cluster and never reused, so a re-created topic has different ones.
 	if err == nil && found.Partitions[0].Number != (*t.partitions.Load())[0].number {
 		err = newOpError(subject{op: OpTopics}, t.client.Address(), nil, &UnknownTopicError{Topic: t.name})
 	}

@@ -119,7 +119,7 @@ func (c *Client) AlterTopics(ctx context.Context, s Settings, names ...string) e
 	return c.changeTopics(ctx, OpAlterTopics, api.TopicChange{Op: api.AlterTopic, Settings: s.changes()}, names)
 }
 
-// changes returns the settings in the order of their names.
+// changes converts the settings to the form that a request needs, sorted by name.
 func (s Settings) changes() (changes []api.SettingChange) {
 	for _, name := range slices.Sorted(maps.Keys(s)) {
 		changes = append(changes, api.SettingChange{Name: name, Value: s[name]})
@@ -200,14 +200,17 @@ func (c *Client) sendPart(ctx context.Context, op Op, changes []api.TopicChange)
 		return errs, err
 	})
 	if err == nil && r.maybeProcessed {
+		// The request was retried, so an error such as "topic exists" may only mean that an earlier attempt succeeded.
+		// Clear such errors. If that check itself fails, the outcome is unknown.
 		err = markMaybeApplied(c.acceptRepeated(ctx, changes, errs))
 	}
 	return errs, err
 }
 
-// acceptRepeated is called after a retried request, and clears the elements of errs that the success of an earlier
-// attempt would explain: "unknown topic" for a deletion, and "topic exists" for a creation if the topic has the
-// requested number of partitions, settings and import state.
+// acceptRepeated removes the spurious errors that a retried request gets if its first attempt has succeeded unnoticed.
+// errs[i] is the server's error for changes[i], and is set to nil in two cases:
+//   - A deletion failed with "unknown topic".
+//   - A creation failed with "topic exists", and the topic has the requested partitions, settings and import state.
 func (c *Client) acceptRepeated(ctx context.Context, changes []api.TopicChange, errs []*wire.Error) error {
 	var exist []int // indexes in changes
 	for i, e := range errs {
@@ -219,6 +222,7 @@ func (c *Client) acceptRepeated(ctx context.Context, changes []api.TopicChange, 
 			exist = append(exist, i)
 		}
 	}
+	// Look up the existing topics. A response may cover only the first few names, so repeat for the rest.
 	for len(exist) > 0 {
 		m := api.TopicLookup{Usage: true}
 		for _, i := range exist {

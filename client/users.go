@@ -11,7 +11,7 @@ import (
 
 // AddUser adds a user without any permissions. The server receives a salted hash, not the password. The first user
 // becomes an administrator, and from then on all clients must authenticate. To add that first user, the client must
-// authenticate with a key: see [Options.User].
+// authenticate with the server's admin key: see [Options.User].
 //
 // All methods that change users return [*OpError]s. These wrap a *wire.Error with code [wire.CodeForbidden] if the
 // client is not an administrator, [wire.CodeUnknownUser] if there is no such user, grant or token, and

@@ -20,6 +20,8 @@ func (n *Node) enterTerm(term uint64) {
 //
 // Records whose Timestamp is 0 get the current time. If the topic uses LogAppendTime, every Timestamp must be 0.
 //
+// next is a hint about when the caller will append again, which decides how long the entry waits for more records.
+//
 // Records that [storage.CheckRecords] refuses fail with storage.ErrTooLarge, and are definitely not appended.
 //
 // The node calls done exactly once, from any goroutine, possibly before AppendRecords returns.
@@ -30,20 +32,21 @@ func (n *Node) AppendRecords(partition uint32, records []storage.Record, next ga
 	}
 }
 
-// AppendRecordsAt is a conditional [Node.AppendRecords]. It is for the only writer of a partition, such as the group
-// coordinator, whose records depend on what it knew as the leader of the given term.
+// AppendRecordsAt appends records to a partition, but only if the partition still ends at the expected offset and this
+// node still leads in the given raft term. It is for the only writer of a partition, such as the group coordinator,
+// whose records depend on the state that it has loaded in that term.
 //
 // It fails with storage.ErrNotAtEnd unless the partition, including the appends in flight, ends at r.End. Once the term
 // is over, it fails with core.ErrNotLeader, unless this node is the only voter. It never blocks, so the caller may hold
 // a lock.
 func (n *Node) AppendRecordsAt(term uint64, r gather.Records, next gather.Next, done gather.Done) {
 	if n.addRecords(term, &r, next, done) {
-		n.wakeRun()
+		n.wakeMainLoop()
 	}
 }
 
 // addRecords adds records to the log entry that the append queue is filling, or calls done with an error. It reports
-// whether an entry is ready to be proposed, in which case the caller must run the core.
+// whether an entry is ready to be proposed to raft. The caller must then call runCore or wakeMainLoop to propose it.
 func (n *Node) addRecords(term uint64, r *gather.Records, next gather.Next, done gather.Done) (due bool) {
 	size, err := r.Check()
 	if err == nil {
@@ -55,8 +58,8 @@ func (n *Node) addRecords(term uint64, r *gather.Records, next gather.Next, done
 	return due
 }
 
-// add calls toQueue, which adds an append to n.queue, with n.mu held. It fails if the node has stopped. due reports
-// whether an entry is ready to be proposed, in which case the caller must run the core.
+// add queues an append by calling toQueue with n.mu held, unless the node has stopped. due reports whether a log entry
+// is ready to be proposed to raft. The caller must then call runCore or wakeMainLoop to propose it.
 func (n *Node) add(toQueue func(now time.Time) error) (due bool, err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -68,6 +71,7 @@ func (n *Node) add(toQueue func(now time.Time) error) (due bool, err error) {
 		return false, err
 	}
 	if n.queue.Waiting() == 1 {
+		// This append has begun a new entry, so start the timer that limits its wait for more records.
 		n.setQueueTimer(now)
 	}
 	return n.queue.Ready(now), nil
@@ -81,8 +85,9 @@ func (n *Node) setQueueTimer(now time.Time) {
 	}
 }
 
-// AppendShared is like [Node.AppendAsync], but a small append of independent batches may share its entry with the
-// records and batches of other callers. Each batch keeps its own outcome. Only a.Err is the same for all callers.
+// AppendShared starts to append record batches, and calls done with the result. If the batches are small and need not
+// be atomic, they may share one log entry with those of other callers, which is cheaper to replicate. Each batch still
+// succeeds or fails by itself, and only a.Err is common to all callers. The rules of [Node.AppendAsync] apply.
 func (n *Node) AppendShared(a *core.Append, next gather.Next, done func(*core.Append)) {
 	if !gather.Shareable(a) {
 		n.AppendAsync(a, done)
@@ -101,19 +106,19 @@ func (n *Node) AppendShared(a *core.Append, next gather.Next, done func(*core.Ap
 	}
 }
 
-// AppendAsync starts to append the log entry that a describes, and calls done with the result. Until then, the node
-// owns a, and overwrites its Tag. done must return quickly, and must not call the node.
+// AppendAsync starts to append one log entry, and calls done with the result. Until then, the node owns the request,
+// and overwrites its Tag. done must return quickly, and must not call the node.
 func (n *Node) AppendAsync(a *core.Append, done func(*core.Append)) {
 	if n.enqueue(gather.AnyTerm, a, done) {
 		n.runCore()
 	}
 }
 
-// AppendAt is like [Node.AppendAsync], but fails with core.ErrNotLeader if the given term is over, unless this node is
-// the only voter. It never blocks.
+// AppendAt starts to append one log entry, and calls done with the result. Unlike [Node.AppendAsync], it never blocks,
+// and it fails with core.ErrNotLeader if the given raft term is over. A cluster's only voter may ignore the term.
 func (n *Node) AppendAt(term uint64, a *core.Append, done func(*core.Append)) {
 	if n.enqueue(term, a, done) {
-		n.wakeRun()
+		n.wakeMainLoop()
 	}
 }
 
@@ -133,6 +138,7 @@ func (n *Node) enqueue(term uint64, a *core.Append, done func(*core.Append)) boo
 func (n *Node) propose(c *core.Core) (streams bool) {
 	n.mu.Lock()
 	if n.stopped {
+		// Do not wait for more records, so that the core rejects the waiting appends now.
 		n.queue.Seal()
 	}
 	now := time.Now()
@@ -181,6 +187,7 @@ func runCallbacks(appends []*core.Append, readIndexRequests []*core.ReadIndex) {
 		gather.Respond(a)
 	}
 	for _, b := range readIndexRequests {
+		// Node.readIndex has stored the callback in Tag.
 		b.Tag.(func(*core.ReadIndex))(b)
 	}
 }

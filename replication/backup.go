@@ -43,14 +43,15 @@ const (
 // ErrClaimRefused is wrapped by the errors of [Node.ClaimBucket], unless the request must be repeated at the leader.
 var ErrClaimRefused = errors.New("the bucket was not claimed")
 
-// startBackup starts the goroutines of the uploader, which end with ctx. It must be called before the core runs.
+// startBackup starts the background tasks that use the bucket: the continuous backup, its maintenance, the search for
+// damaged objects, and tiered storage. The tasks end with ctx. It must be called before the node processes any input.
 func (n *Node) startBackup(ctx context.Context) {
 	if n.opts.Backup.Bucket == nil {
 		return
 	}
 	start := time.Now()
-	// Archived segments follow the size of the log's segments, because a small disk cannot hold back more for the
-	// upload.
+	// Upload objects of about the size of a log segment. Entries stay on the disk until they are uploaded, and a small
+	// disk has no space to collect larger objects.
 	archivedBytes := min(max(n.opts.Core.SegmentBytes, minArchivedSegmentBytes), upload.MaxArchivedSegmentBytes)
 	n.uploader = upload.New(upload.Options{
 		Config:               n.opts.Backup,
@@ -98,6 +99,7 @@ func random() uint64 {
 func (n *Node) newUploadPace() func(ctx context.Context, bytes int) {
 	pace := limiter{rate: n.opts.CatchUpRate, interval: uploadPause}
 	return func(ctx context.Context, bytes int) {
+		// The limit depends on how much clients append, so copy the node's counter of appended bytes.
 		pace.appended.Store(n.limiter.appended.Load())
 		pace.spend(bytes)
 		_ = pace.wait(ctx) // the request ends with ctx, too
@@ -121,8 +123,8 @@ func (n *Node) repeat(ctx context.Context, period time.Duration, wake <-chan str
 	})
 }
 
-// ship uploads newly committed entries to the continuous backup, after any earlier call has returned. With flush, it
-// does not wait for the backup interval to pass.
+// ship uploads newly committed entries to the continuous backup. If flush is set, it does not wait for the backup
+// interval to pass. The channel n.shipping serves as a lock, so that only one call uploads at a time.
 func (n *Node) ship(ctx context.Context, flush bool) {
 	select {
 	case n.shipping <- struct{}{}:
@@ -151,6 +153,7 @@ func (n *Node) ClaimBucket(ctx context.Context, acceptLoss bool) error {
 	if n.uploader == nil {
 		return fmt.Errorf("%w: the leader was started without --bucket", ErrClaimRefused)
 	}
+	// Take the lock that keeps the backup from uploading at the same time.
 	select {
 	case n.shipping <- struct{}{}:
 		defer func() { <-n.shipping }()
@@ -176,6 +179,7 @@ func (n uploadNode) SawClaim(ctx context.Context, serial uint64) {
 // MajoritySawClaim implements upload.Node. It reports whether a majority of the voters have found this leader's claim
 // object with this serial number, which proves that they use the same bucket.
 func (n uploadNode) MajoritySawClaim(ctx context.Context, serial uint64) bool {
+	// An error means that ctx has ended or the node has stopped, and then seen is false.
 	seen, _ := call(ctx, n.Node, func(c *core.Core) (bool, error) { return c.MajoritySawClaim(serial), nil })
 	return seen
 }

@@ -45,6 +45,7 @@ func (n *Node) repeatCleaning(ctx context.Context, do func() error) {
 		select {
 		case <-ticks.C:
 		case <-whileFull.C:
+			// The faster ticker counts only while the free space is below the disk reserve.
 			if free, reserve := n.Reserve(); free >= reserve {
 				continue
 			}
@@ -99,6 +100,7 @@ func (n *Node) expire(ctx context.Context) error {
 		return err
 	}
 	if e.Now == 0 {
+		// This node does not lead, or does not know the cluster's time.
 		return nil
 	}
 	n.noteDisputes(e)
@@ -106,6 +108,7 @@ func (n *Node) expire(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	// Append the new log start offsets, except those that rely on a default retention which no majority has confirmed.
 	for part := range slices.Chunk(e.Permitted(n.catalog, starts), catalog.MaxStarts) {
 		// If it fails, the next call finds the same records again.
 		_ = n.Append(ctx, core.NewControl(catalog.MoveStarts(e.Settings, part...)))
@@ -113,8 +116,9 @@ func (n *Node) expire(ctx context.Context) error {
 	return nil
 }
 
-// noteDisputes tells the uploader, and warns the operator, if this leader must not apply its retention flags because a
-// majority of the voters have not confirmed them.
+// noteDisputes handles nodes that were started with different retention flags. The leader applies a retention limit
+// only if a majority of the voters would delete at least as much; otherwise the limit is "disputed". noteDisputes tells
+// the uploader whether the retention of backups is disputed, and logs a warning when a dispute begins.
 func (n *Node) noteDisputes(e core.Expiry) {
 	if n.uploader != nil {
 		n.uploader.DisputeKeep(e.KeepDisputed)
@@ -128,8 +132,9 @@ func (n *Node) noteDisputes(e core.Expiry) {
 	}
 }
 
-// RetentionDisputed reports whether this node leads, and keeps data because no majority has confirmed its retention
-// limits: see [core.RetentionLimits]. The result is that of the last search for expired records. It does not block.
+// RetentionDisputed reports whether this leader keeps expired data because a majority of the voters have not confirmed
+// its retention flags, for example because they were started with longer ones. The result is updated each time
+// retention runs. RetentionDisputed does not block.
 func (n *Node) RetentionDisputed() bool { return n.Term() != 0 && n.retentionDisputed.Load() }
 
 // checkDisk measures how full the disk is, passes the result to the core, and returns it. The caller holds coreLock.
@@ -138,16 +143,16 @@ func (n *Node) RetentionDisputed() bool { return n.Term() != 0 && n.retentionDis
 // the node must notice a full disk before appends have used up the reserve, however fast they are.
 func (n *Node) checkDisk() core.FreeSpace {
 	space, bytes := n.freeSpace()
+	// Check again when a fraction of a segment has been appended.
 	n.nextDiskCheck = n.limiter.appended.Load() + bytes/diskChecks
 	n.core.SetFreeSpace(space)
 	return space
 }
 
-// freeSpace returns which kinds of records still fit on the disk. It also returns the size of a segment, which
-// determines how soon to check again.
+// freeSpace returns which records still fit on the disk: those of all topics, only those of reserved (internal) topics,
+// or none. It also returns the size of a segment in bytes, from which the caller decides how soon to check again.
 //
-// The log preallocates whole segments, and other programs may fill the rest of the disk. So reserved (internal) topics
-// may also use the preallocated space, except for a quarter of a segment that is kept for entries that remove records.
+// Users' topics must leave the whole disk reserve free, and internal topics must leave half of it.
 func (n *Node) freeSpace() (space core.FreeSpace, bytes int64) {
 	segment := n.opts.Core.SegmentBytes
 	free, reserve := n.Reserve()
@@ -157,12 +162,15 @@ func (n *Node) freeSpace() (space core.FreeSpace, bytes int64) {
 	case free >= reserve/2:
 		return core.SpaceForReserved, segment
 	}
+	// The disk is full, perhaps because of other programs, but the log's preallocated files may still have space: the
+	// rest of the active segment (UnusedBytes), and the file for the next segment (PreparedBytes).
 	m := n.log.Metrics()
 	allocated := m.UnusedBytes
 	if free < m.PreparedBytes { // otherwise the segment after the prepared one would take the cleaner's space
 		allocated += m.PreparedBytes
 	}
 	segment = min(segment, m.FileBytes) // the first segments are smaller
+	// A quarter of a segment is kept for the entries that remove old records.
 	if allocated > segment/4 {
 		return core.SpaceForReserved, segment
 	}
@@ -191,12 +199,16 @@ func (n *Node) hasOrdinaryRecords(w *core.Write) bool {
 	return false
 }
 
-// wantedFree returns how many bytes should be free before a write starts a segment, or 0 if the write need not wait.
+// wantedFree returns how many bytes of the disk should be free before a write starts a new segment, or 0 if the write
+// need not wait for the cleaner. free is the current free space. reserve is the disk reserve, half of which the cleaner
+// needs in order to rewrite segments.
 //
-// The leader accepts records for users' topics only while a quorum has free space, so such writes wait rather than use
-// the cleaner's half of the disk reserve. Other entries keep arriving while all disks are full, and the cleaner depends
-// on the clock entries among them, so these writes wait only if they would otherwise fail.
+// A write with users' records waits rather than use the cleaner's half. That is safe, because the leader stops
+// accepting such records when the disks are full. Other entries keep arriving, and some of them tell the cleaner what
+// it may remove, so they wait only if their write would otherwise fail.
 func (n *Node) wantedFree(w *core.Write, free, reserve int64) int64 {
+	// prepared is the size of the file that is preallocated for the next segment. left is the free space after the
+	// write.
 	prepared, bytes, segment := n.log.Metrics().PreparedBytes, entryBytes(w), n.opts.Core.SegmentBytes
 	left := free + prepared - segment - bytes // without a prepared segment, the log allocates two
 	switch {
@@ -230,7 +242,7 @@ func (n *Node) awaitFreeSpace(ctx context.Context, w *core.Write) {
 	defer cancel()
 	ticks := time.NewTicker(n.opts.Tick)
 	defer ticks.Stop()
-	// The next run to end may have begun before the node applied the earlier entries.
+	// Wait for two runs, because the one in progress may have begun before the node applied the earlier entries.
 	for enough := n.cleanerRuns.Load() + 2; n.cleanerRuns.Load() < enough && free < wanted; free, _ = n.Reserve() {
 		select {
 		case <-ticks.C:
@@ -256,8 +268,8 @@ func (n *Node) Reserve() (free, reserve int64) {
 	return free, min(reserveSegments*n.opts.Core.SegmentBytes, size/reserveDivisor)
 }
 
-// Usage returns how many bytes of records readers can still read, and how many more the log has until it is cleaned.
-// Both are estimates: bytes count as live until the cleaner has found them dead.
+// Usage estimates the size of the log in bytes. live counts the records that consumers can still read. dead counts
+// the deleted records that still take disk space. Deleted records count as live until the cleaner has scanned them.
 func (n *Node) Usage() (live, dead int64) {
 	all := n.log.Metrics().EntryBytes
 	_, dead = n.cleaner.Usage()
@@ -270,8 +282,8 @@ func (n *Node) Usage() (live, dead int64) {
 // only when the cleaner has scanned the log again. Size is cheap, and does not block.
 func (n *Node) Size(partition uint32, u catalog.Usage) uint64 { return n.cleaner.Size(partition, u) }
 
-// freeForCleaner returns the free bytes of the disk, and whether they are less than a tenth of the disk or less than
-// the reserve.
+// freeForCleaner returns the free bytes of the disk. little tells the cleaner to work more eagerly. It is true if the
+// free space is below a tenth of the disk, or below the disk reserve, at which appends are refused.
 func (n *Node) freeForCleaner() (bytes int64, little bool) {
 	free, size := n.opts.Free()
 	if size == 0 { // unknown

@@ -57,6 +57,7 @@ func (f *feed) put(m *core.Message) bool {
 // run sends messages until the queue is closed. It drops them after ctx has ended.
 func (f *feed) run(ctx context.Context) {
 	for next := range f.queue {
+		// If a message was lost since this one was queued, drop this one too: raft will send its entries again.
 		if ctx.Err() == nil && next.lost == f.lost.Load() {
 			f.send(ctx, next.message)
 		}
@@ -71,12 +72,14 @@ func (f *feed) send(ctx context.Context, m *core.Message) {
 		n.opts.Transport.Send([]*core.Message{m}, nil)
 		return
 	}
-	// Wait before loading, so that entries are sent soon after they were verified.
+	// Wait for the rate limit of lagging followers, and for space in the transport. Do so before reading the entries,
+	// so that they are sent soon after their checksums were verified.
 	if m.CatchUp() && n.limiter.wait(ctx) != nil || !f.waitForTransport(ctx) {
 		return
 	}
 	loaded, release, err := m.Load(n.log)
 	if err != nil {
+		// Drop the messages that are queued behind this one. Entries that were read before the error are still sent.
 		f.lost.Add(1)
 		_ = n.submit(ctx, func(c *core.Core) { c.LoadFailed(m, err) }) // fails only if the node has stopped
 	}

@@ -75,9 +75,9 @@ type Options struct {
 	Logger *slog.Logger
 }
 
-// CleansPerBound is the number of times that the cleaner must run within the shortest deletion deadline,
-// [Options.MinBound]. Three runs must fit into the second half of that time: one to notice the deadline, one to get the
-// leader's permission in a clock entry, and one to begin the cleaning.
+// CleansPerBound is how many times the cleaner must run within [Options.MinBound], the shortest time in which a topic
+// can require deleted records to be erased. It is 6 because three runs must fit into the second half of that time: one
+// to notice the deadline, one to get the leader's permission to clean, and one to begin the cleaning.
 const CleansPerBound = 6
 
 // DefaultCatchUpRate is the default limit for the traffic to lagging followers, 64 MiB per second.
@@ -89,8 +89,9 @@ const (
 	MinMemoryBytes     = 32 << 20
 )
 
-// MaxInFlightBytes returns the limit of appends in flight, in bytes, for a node with this [Options.MemoryBytes]. Below
-// the limit, the node accepts an append of any size. At the limit, it refuses appends with core.ErrOverloaded.
+// MaxInFlightBytes returns how many bytes of unacknowledged appends a node allows: a quarter of its
+// [Options.MemoryBytes]. Below that limit, the node accepts an append of any size. At the limit, it refuses appends
+// with core.ErrOverloaded.
 func MaxInFlightBytes(memoryBytes int) int { return cmp.Or(memoryBytes, DefaultMemoryBytes) / 4 }
 
 // maxInputs is the capacity of the queue of messages and requests that wait for the core.
@@ -130,8 +131,8 @@ type Node struct {
 
 	retentionDisputed atomic.Bool // the last result of noteDisputes
 
-	damage   atomic.Int64  // see Damage
-	term     atomic.Uint64 // see Term
+	damage   atomic.Int64  // number of known corruptions that await a repair
+	term     atomic.Uint64 // the raft term while this node leads, otherwise 0
 	refusals atomic.Pointer[refusals]
 
 	mu         sync.Mutex
@@ -149,7 +150,7 @@ type Node struct {
 	closing     bool
 	writer      writer
 	delayed     delayed
-	knownDamage int64            // the core's part of damage
+	knownDamage int64            // how many of the corruptions in n.damage the core has counted
 	logged      core.BasicStatus // last status that was logged
 
 	nextDiskCheck int64 // value of limiter.appended at which checkDisk is due
@@ -182,9 +183,11 @@ func Start(o Options) (*Node, error) {
 		return nil, fmt.Errorf("replication: MemoryBytes %d: must be at least %d", o.MemoryBytes, MinMemoryBytes)
 	}
 	var n *Node
+	// A negative BucketKeep tells the core that there is no bucket.
 	o.Core.BucketKeep = -time.Second
 	if o.Backup.Bucket != nil {
 		o.Core.BucketKeep = cmp.Or(o.Backup.Keep, upload.DefaultKeep)
+		// Hold keeps the cleaner away from entries that the backup has not uploaded yet.
 		o.Core.Hold = func() uint64 { return n.uploader.Hold() }
 	}
 	c, err := core.New(o.Core)
@@ -219,6 +222,7 @@ func Start(o Options) (*Node, error) {
 	n.startBackup(ctx)
 	n.tasks.Go(func() { n.run(endTasks) })
 	n.tasks.Go(func() { n.repeatCleaning(ctx, func() error { return n.clean(ctx) }) })
+	// Retention has its own goroutine, so that it does not wait for the cleaner.
 	n.tasks.Go(func() { n.repeatCleaning(ctx, func() error { return n.expire(ctx) }) }) // cleaning can take hours
 	n.tasks.Go(func() { n.write(ctx) })
 	n.tasks.Go(n.runRepairs)
@@ -289,6 +293,7 @@ func (n *Node) run(endTasks func()) {
 				n.core.Close()
 			}
 		}
+		// Lock the core, and let it process the event together with all queued input.
 		n.coreLock <- struct{}{}
 		var out core.Output
 		if !n.stopped {
@@ -308,8 +313,8 @@ const (
 	// maxRounds limits how many times in a row a caller's goroutine runs the core before it leaves the rest to
 	// Node.run.
 	maxRounds = 4
-	// maxDirect is the number of entries in flight up to which callers run the core. With more in flight, the run
-	// goroutine takes the input of several callers in one round.
+	// maxDirect is the number of entries in flight up to which callers run the core on their own goroutines. With more
+	// in flight, they leave that to Node.run, which processes the input of several callers together.
 	maxDirect = 2
 )
 
@@ -318,7 +323,8 @@ const (
 // goroutine takes the input or wakes the main loop.
 func (n *Node) runCore() {
 	if n.queue.Incomplete() > maxDirect {
-		n.wakeRun()
+		// Under load, the main loop is more efficient, because it processes the input of several callers together.
+		n.wakeMainLoop()
 		return
 	}
 	for range maxRounds {
@@ -341,11 +347,11 @@ func (n *Node) runCore() {
 			return
 		}
 	}
-	n.wakeRun()
+	n.wakeMainLoop()
 }
 
-// wakeRun wakes the node's main loop, so that it checks for work. It does not block.
-func (n *Node) wakeRun() {
+// wakeMainLoop wakes the node's main loop, so that it checks for work. It does not block.
+func (n *Node) wakeMainLoop() {
 	select {
 	case n.wake <- struct{}{}:
 	default: // it was woken already
@@ -362,9 +368,9 @@ func (n *Node) hasWork() bool {
 	return n.queue.Ready(time.Now())
 }
 
-// round passes all available input to the core, and then handles its output, so that inputs that arrive together share
-// a write and a message. The caller holds coreLock. After releasing the lock, it must run the callbacks of the returned
-// appends and read index requests.
+// round runs the core (the replication state machine) once: it passes in all queued input, and then carries out the
+// output. Inputs that arrive together thus share a disk write and a message. The caller holds coreLock. After releasing
+// the lock, it must run the callbacks of the returned appends and read index requests.
 func (n *Node) round() core.Output {
 	c := n.core
 	if n.limiter.appended.Load() >= n.nextDiskCheck {
@@ -377,6 +383,7 @@ func (n *Node) round() core.Output {
 	if err != nil {
 		n.opts.Logger.Error("the node has failed", "node", n.opts.Core.Self, "err", err)
 	}
+	// Stop after a failure, or when a requested shutdown has finished its last write.
 	if err != nil || n.closing && n.writer.unfinished == 0 {
 		n.stopped = true
 		n.term.Store(0)
@@ -408,6 +415,7 @@ func (n *Node) takeInputs(c *core.Core) {
 func (n *Node) handleOutput(c *core.Core, streams bool) core.Output {
 	out := c.Ready()
 	n.logConflicts(&out)
+	// Write directly, unless a caller could use the time of the sync to append more, or an earlier write is unfinished.
 	for n.queue.Solo && (n.queue.Unsynced || !streams) && n.writer.unfinished == 0 && len(out.Writes) > 0 {
 		for _, w := range out.Writes {
 			if c.Err() == nil {
@@ -415,6 +423,7 @@ func (n *Node) handleOutput(c *core.Core, streams bool) core.Output {
 				c.Written(w, w.Do(n.log))
 			}
 		}
+		// The finished writes cause more output. Merge it with the output that has not been handled yet.
 		next := c.Ready()
 		next.Appends = append(out.Appends, next.Appends...)
 		next.ReadIndexRequests = append(out.ReadIndexRequests, next.ReadIndexRequests...)
@@ -507,6 +516,7 @@ func (n *Node) runRepairs() {
 // finishRepair reports a finished step of a repair to the core, and starts the next one.
 func (n *Node) finishRepair(c *core.Core, r *core.Repair) {
 	c.Repaired(r)
+	// Only errors in writing a new segment are logged here. Others are logged when the whole repair has ended.
 	if err := r.Err(); err != nil && r.Copies() {
 		n.opts.Logger.Warn("cannot write entries of another node", "err", err)
 	}
@@ -528,11 +538,14 @@ func (n *Node) logConflicts(out *core.Output) {
 	}
 }
 
-// startRepairs starts the steps of repairs, and logs the repairs that have ended.
+// startRepairs queues the disk work that the core has requested for repairing damaged segments, and logs the repairs
+// that have ended.
 func (n *Node) startRepairs(out *core.Output) {
+	// Copies from other nodes may bring back overwritten records, so tell the cleaner what it must compact again.
 	n.cleaner.Replaced(out.Replaced)
 	for _, r := range out.Repairs {
 		n.repairSteps = append(n.repairSteps, r)
+		// Steps run one at a time. If one is running already, finishRepair starts the next.
 		if len(n.repairSteps) == 1 {
 			n.repairs <- r
 		}
@@ -549,6 +562,7 @@ func (n *Node) startRepairs(out *core.Output) {
 // Damaged reports damage in the node's log, which the node repairs: see [core.Core.Damaged]. It does not block. If
 // the input queue is full, it ignores the damage, which will be found again.
 func (n *Node) Damaged(e *storage.CorruptionError) {
+	// Count the report while it is queued, so that Node.Damage shows it before the core has seen it.
 	n.damage.Add(1)
 	select {
 	case n.inputs <- func(c *core.Core) {
@@ -556,7 +570,7 @@ func (n *Node) Damaged(e *storage.CorruptionError) {
 		n.updateDamage(c)
 		n.damage.Add(-1)
 	}:
-		n.wakeRun()
+		n.wakeMainLoop()
 	default:
 		n.damage.Add(-1)
 	}
@@ -565,6 +579,7 @@ func (n *Node) Damaged(e *storage.CorruptionError) {
 // updateDamage brings the count that [Node.Damage] returns up to date with the number of repairs pending in the core.
 func (n *Node) updateDamage(c *core.Core) {
 	known := int64(c.Damage())
+	// Add the difference instead of storing the count, because n.damage also counts reports that are still queued.
 	n.damage.Add(known - n.knownDamage)
 	n.knownDamage = known
 }
@@ -579,6 +594,7 @@ func (n *Node) rejectRemaining(c *core.Core, reason error) {
 	n.err = reason
 	n.mu.Unlock()
 	c.Close()
+	// A closed core fails every request, so pass it the queued ones until none is left.
 	for {
 		n.propose(c)
 		out := c.Ready()
@@ -599,6 +615,7 @@ func (n *Node) stoppedError() error { return fmt.Errorf("%w: %w", core.ErrNotLea
 // updateStatus logs a change of the node's role, term, leader or number of voters, and calls Options.StatusChanged.
 func (n *Node) updateStatus(s core.BasicStatus) {
 	if s.Term != n.logged.Term {
+		// From now on, the append queue refuses appends that are tied to an earlier term.
 		n.enterTerm(s.Term)
 	}
 	if s != n.logged {
@@ -611,7 +628,8 @@ func (n *Node) updateStatus(s core.BasicStatus) {
 	n.logged = s
 }
 
-// submit queues do to be called with exclusive access to the core. do may run before or after submit returns.
+// submit queues a function to be called with exclusive access to the core. The function may run before or after submit
+// returns.
 func (n *Node) submit(ctx context.Context, do func(*core.Core)) error {
 	select {
 	case <-n.ended:
@@ -629,7 +647,7 @@ func (n *Node) submit(ctx context.Context, do func(*core.Core)) error {
 	}
 }
 
-// call runs do with exclusive access to the node's core, and waits for its result.
+// call runs a function with exclusive access to the node's core, and waits for its result.
 func call[T any](ctx context.Context, n *Node, do func(*core.Core) (T, error)) (T, error) {
 	response := make(chan result[T], 1)
 	return await(ctx, n, response, func(c *core.Core) {
@@ -644,8 +662,9 @@ type result[T any] struct {
 	err   error
 }
 
-// await runs do with exclusive access to the core, and waits for the result that do causes to be sent on response. It
-// also returns if ctx ends, or with ErrStopped if the node stops.
+// await makes a request to the node's core, and waits for the result. The function do runs with exclusive access to
+// the core, and must arrange for the result to be sent on the response channel. await returns early if ctx ends, or
+// with ErrStopped if the node stops.
 func await[T any](ctx context.Context, n *Node, response <-chan result[T], do func(*core.Core)) (none T, err error) {
 	if err := n.submit(ctx, do); err != nil {
 		return none, err
@@ -675,19 +694,20 @@ func (n *Node) Step(ctx context.Context, m *core.Message) error {
 	})
 }
 
-// Unreachable reports that messages to a node are being lost.
+// Unreachable tells this node that its messages to node id are being lost, so that raft sends their entries again.
 func (n *Node) Unreachable(ctx context.Context, id core.NodeID) error {
 	return n.submit(ctx, func(c *core.Core) {
 		if f := n.feeds[id]; f != nil {
+			// This drops the messages that are still queued for that node.
 			f.lost.Add(1)
 		}
 		c.Unreachable(id)
 	})
 }
 
-// Append appends a batch, and returns when the append is complete; a then has the result. The node sets a.Tag. If the
-// context ends first, Append returns the context's error. The batch may still be appended, and the caller must not use
-// a again.
+// Append appends one log entry, waits for the result, and stores it in the request. It overwrites a.Tag. If the context
+// ends first, Append returns the context's error. The entry may then still be appended, so the caller must not use the
+// request again.
 func (n *Node) Append(ctx context.Context, a *core.Append) error {
 	response := make(chan error, 1)
 	n.AppendAsync(a, func(a *core.Append) { response <- a.Err })
@@ -759,7 +779,8 @@ func (n *Node) Transfer(ctx context.Context, to core.NodeID) (core.NodeID, error
 	return call(ctx, n, func(c *core.Core) (core.NodeID, error) { return c.Transfer(to) })
 }
 
-// AddNode adds a node to the cluster, or changes its address: see [core.Core.AddNode].
+// AddNode adds a node to the cluster, or changes its address: see [core.Core.AddNode]. self is the address at which the
+// new node can reach this leader, or "" to keep the one that the cluster knows.
 func (n *Node) AddNode(ctx context.Context, node core.Node, self string) error {
 	_, err := call(ctx, n, func(c *core.Core) (struct{}, error) { return struct{}{}, c.AddNode(node, self) })
 	return err

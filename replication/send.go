@@ -28,12 +28,14 @@ func (n *Node) send(c *core.Core, messages []*core.Message) {
 		app := m.Kind == core.KindRaft && m.Raft.GetType() == raftpb.MsgApp
 		switch {
 		case app && len(m.Raft.GetEntries()) == 0:
+			// The message only carries the commit index. Hold it back, in case entries follow soon.
 			if len(n.delayed.messages) == 0 {
 				n.delayed.timer.Reset(commitDelay)
 			}
 			n.delayed.messages[m.To] = m
 			continue
 		case app:
+			// This message carries the commit index too, so a held-back one is no longer needed.
 			delete(n.delayed.messages, m.To)
 		}
 		if f := n.feeds[m.To]; !m.Urgent() && (m.NeedsLoad() || f != nil && f.queued.Load() > 0) {
@@ -57,6 +59,8 @@ func (n *Node) send(c *core.Core, messages []*core.Message) {
 func (n *Node) sendDelayed() {
 	var messages []*core.Message
 	for id, m := range n.delayed.messages {
+		// If earlier messages to the follower are still queued, queue this one behind them. Otherwise, or if the
+		// queue is full, send it directly.
 		if f := n.feeds[id]; f == nil || f.queued.Load() == 0 || !f.put(m) {
 			messages = append(messages, m)
 		}

@@ -45,7 +45,7 @@ func together(t *testing.T, n *Node, calls ...any) (offsets []uint64) {
 		})
 	}
 	<-n.coreLock
-	n.wakeRun()
+	n.wakeMainLoop()
 	done.Wait()
 	return offsets
 }

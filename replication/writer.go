@@ -14,7 +14,8 @@ const (
 	maxBegun  = 64
 )
 
-// writer queues the log writes that the core requests for the goroutine that executes them in order, Node.write.
+// writer is the queue of pending disk writes. The core requests them, and the goroutine Node.write executes them in
+// order.
 type writer struct {
 	log    *storage.Log
 	writes chan *core.Write
@@ -31,7 +32,8 @@ type writeResult struct {
 	err   error
 }
 
-// submit queues writes. It does not block. The core bounds their number.
+// submit queues writes for the goroutine that writes to the log. It never blocks: writes that do not fit into the
+// channel stay in w.queue until the next call. That queue needs no limit, because the core limits its writes.
 func (w *writer) submit(writes []*core.Write) {
 	w.unfinished += len(writes)
 	w.queue = append(w.queue, writes...)
@@ -47,7 +49,7 @@ func (w *writer) submit(writes []*core.Write) {
 	w.queue = nil
 }
 
-// close ends Node.write. submit must not be called again.
+// close stops the goroutine that writes to the log, and waits until it has ended. submit must not be called again.
 func (w *writer) close() {
 	close(w.writes)
 	for range w.done { // so that Node.write does not block
@@ -86,10 +88,12 @@ func (n *Node) write(ctx context.Context) {
 			n.runCore()
 			continue
 		}
+		// Begin the next write, unless it must wait until the earlier ones have finished.
 		if next != nil && (len(begun) == 0 || !next.Exclusive() && !n.needsFreeSpace(next)) {
 			_ = try(next, next.Begin) // Finish returns the error again
 			begun, next = append(begun, next), nil
 		}
+		// Wait until another write arrives, or the oldest one can be finished.
 		if next == nil && len(begun) > 0 && len(begun) < maxBegun {
 			select {
 			case write, ok := <-writes:
@@ -106,13 +110,14 @@ func (n *Node) write(ctx context.Context) {
 			}
 			continue
 		}
+		// Finish the oldest write, and report its result to the core.
 		first := begun[0]
 		begun = slices.Delete(begun, 0, 1)
 		w.done <- writeResult{first, try(first, first.Finish)}
 		if len(begun) == 0 && len(writes) == 0 {
 			n.runCore()
 		} else {
-			n.wakeRun()
+			n.wakeMainLoop()
 		}
 	}
 }

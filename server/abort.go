@@ -17,9 +17,9 @@ func (m *Member) Abort(disconnected func()) error {
 	return m.Err()
 }
 
-// abort drops all connections without responding to pending requests, calls disconnected, and then stops the instance
-// with no grace period. See [Member.Abort].
-func (in *instance) abort(disconnected func()) error {
+// abort simulates a crash of the server. It drops all connections without responding to pending requests, runs the
+// callback onDisconnected, and then stops all components with no grace period. See [Member.Abort].
+func (in *instance) abort(onDisconnected func()) error {
 	in.conns.StopAccepting()
 	_ = in.member.closeListeners() // run returns the error
 	in.conns.HangUp()
@@ -28,8 +28,9 @@ func (in *instance) abort(disconnected func()) error {
 		in.web.Close()
 		in.web = nil
 	}
-	disconnected()
-	now, cancel := context.WithCancel(context.Background())
+	onDisconnected()
+	// A context that has already ended keeps stop from waiting for clients.
+	expired, cancel := context.WithCancel(context.Background())
 	cancel()
-	return in.stop(now)
+	return in.stop(expired)
 }

@@ -46,15 +46,16 @@ var bootstrapFiles = []string{
 // node.
 func (o *MemberOptions) bootstrapsAlone() bool { return !o.Join && len(o.Conf.Nodes) <= 1 }
 
-// mayStartWithoutBucket reports whether the member may start although the check of its backup bucket has failed with
-// problem. A new node may start unless it would bootstrap a cluster by itself, because it will either join other nodes
-// or wait for the bucket before it bootstraps. An existing node may start if the same bucket has passed the check
-// before, or is merely empty.
-func (m *Member) mayStartWithoutBucket(contents dirContents, problem error) bool {
+// mayStartWithoutBucket reports whether the server may start although the startup check of its backup bucket has
+// failed with checkErr. contents describes the data directory.
+func (m *Member) mayStartWithoutBucket(contents dirContents, checkErr error) bool {
 	if !contents.member.Member && !contents.entries {
+		// This is a new node. Only the bucket can show that it is about to replace an existing cluster. It may start if
+		// it will join other nodes, or form a cluster with them, because it then waits for the bucket later.
 		return !m.opts.bootstrapsAlone()
 	}
-	return m.bucketHasPassed() || errors.Is(problem, errEmptyBucket)
+	// An existing node may start if the same bucket has worked before, or is reachable but empty.
+	return m.bucketHasPassed() || errors.Is(checkErr, errEmptyBucket)
 }
 
 // suggestJoin adds the advice to use --join to err, if the data directory is empty and err says that the bucket belongs
@@ -84,6 +85,7 @@ func (in *instance) awaitUnusedBucket() {
 	}
 	o, stopping := &in.member.opts, in.broker.Limits.Stopping
 	location := o.Backup.Bucket.String()
+	// The data directory records a bucket that was found to be in use, so that the finding survives a restart.
 	for cluster.ReadSeen(o.Dir).UsedBucket != location {
 		err := checkUnused(stopping, o.Backup.Bucket)
 		if err == nil {
@@ -113,6 +115,7 @@ func (in *instance) awaitUnusedBucket() {
 func checkUnused(ctx context.Context, b bucket.Bucket) error {
 	ctx, cancel := context.WithTimeout(ctx, bucketCheckTimeout)
 	defer cancel()
+	// Cluster id 0 owns no bucket, so any owner causes an error.
 	if err := repository.CheckOwner(ctx, b, 0); err != nil {
 		return err
 	}
@@ -123,9 +126,11 @@ func checkUnused(ctx context.Context, b bucket.Bucket) error {
 // by giving up that log. It moves the log to a subdirectory, whose path it returns. At its next start, the member joins
 // the earlier cluster with an empty log.
 func Rejoin(dir string) (old string, err error) {
+	// First finish any replacement of the log that a crash has interrupted.
 	if _, err := rebuild.Resume(vfs.OS{}, dir); err != nil {
 		return "", err
 	}
+	// The refusal is the saved record of the conflict. It names the earlier cluster, and this node's id there.
 	refusal, err := cluster.ReadRefusal(dir)
 	if err != nil {
 		return "", err
@@ -162,11 +167,13 @@ func StaySeparate(dir string) error {
 	if err != nil {
 		return err
 	}
+	// The refusal is the saved record of the conflict, or nil if there is none.
 	refusal, err := cluster.ReadRefusal(dir)
 	switch {
 	case err != nil:
 		return err
 	case refusal == nil && !contents.member.Member && cluster.ReadSeen(dir).UsedBucket != "":
+		// Saving an empty record clears the finding about the bucket.
 		return cluster.Seen{}.Save(dir)
 	case refusal == nil:
 		return fmt.Errorf("%s: %w", dir, ErrNoRefusal)

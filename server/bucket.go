@@ -74,6 +74,7 @@ func (m *Member) checkBucket() error {
 		return fmt.Errorf("cannot use the bucket %s: %w", b, err)
 	}
 	m.logger.Warn("cannot use the bucket; the server starts, and uploads when it can", "bucket", b.String(), "err", err)
+	// The status reports the problem until a background check of the bucket succeeds.
 	m.bucketProblem.Store(new(err.Error()))
 	return nil
 }
@@ -83,8 +84,10 @@ func (m *Member) checkBucket() error {
 // of a network share that is not mounted. Only the leader knows whether the cluster may use such a bucket.
 func (m *Member) checkAccess(ctx context.Context) error {
 	o := &m.opts.Backup
+	// A node that is moving from a former bucket (--former-bucket) expects its new bucket to be empty.
 	migrating := len(o.Former) > 0 && !m.bucketHasPassed()
 	if m.lastBucket() != "" && !migrating {
+		// A bucket is acquired once a cluster has reserved it for its backups.
 		acquired, err := repository.IsAcquired(ctx, o.Bucket)
 		if !acquired {
 			return cmp.Or(err, errEmptyBucket)
@@ -125,7 +128,7 @@ func (in *instance) recheckBucket() {
 	for m.bucketProblem.Load() != nil && limit.Sleep(stopping, m.opts.Backup.Interval) == nil {
 		if m.checkAccess(stopping) == nil {
 			m.bucketProblem.Store(nil)
-			m.noteBucket()
+			m.saveBucketLocation()
 		}
 	}
 }
@@ -139,9 +142,9 @@ func (m *Member) lastBucket() string {
 // bucketHasPassed reports whether the configured bucket is recorded as having passed the startup check before.
 func (m *Member) bucketHasPassed() bool { return m.lastBucket() == m.opts.Backup.Bucket.String() }
 
-// noteBucket records the location of the backup bucket in BucketFile, so that the server can later start during an
-// outage of that bucket. The log must be open, because its lock protects the directory.
-func (m *Member) noteBucket() {
+// saveBucketLocation records the location of the backup bucket in BucketFile, so that the server can later start during
+// an outage of that bucket. The log must be open, because its lock protects the directory.
+func (m *Member) saveBucketLocation() {
 	if m.opts.Backup.Bucket == nil || m.bucketHasPassed() {
 		return
 	}
@@ -176,45 +179,45 @@ func (in *instance) describeBucket(st *api.Status) {
 		}
 		return
 	}
-	up := in.node.BackupStatus()
-	if problem := in.member.bucketProblem.Load(); problem != nil && !up.Leading {
+	uploads := in.node.BackupStatus()
+	if problem := in.member.bucketProblem.Load(); problem != nil && !uploads.Leading {
 		st.Warnings = append(st.Warnings, "this node has not been able to use the bucket since its start, "+
 			"so it could not upload as the leader: "+*problem)
 	}
-	if up.FollowerErr != nil {
-		st.Warnings = append(st.Warnings, fmt.Sprintf("cannot use the bucket %s: %v", o.Bucket, up.FollowerErr))
+	if uploads.FollowerErr != nil {
+		st.Warnings = append(st.Warnings, fmt.Sprintf("cannot use the bucket %s: %v", o.Bucket, uploads.FollowerErr))
 	}
-	st.Erasure.BackupHolds = st.Erasure.BackupHolds || up.HoldsRemoved
+	st.Erasure.BackupHolds = st.Erasure.BackupHolds || uploads.HoldsRemoved
 	st.Bucket = &api.BucketStatus{
 		Location:        o.Bucket.String(),
 		IntervalSeconds: o.Interval.Seconds(),
 		KeepSeconds:     o.Keep.Seconds(),
-		SentBytes:       up.Sent,
-		Failures:        up.Failures,
-		Uploading:       up.Leading,
-		LagSeconds:      up.Lag.Seconds(),
-		EndOffset:       up.Confirmed.Offset,
-		NeedsBaseBackup: up.NeedsBaseBackup,
-		HoldsCleaning:   up.HoldsCleaning,
-		Refused:         up.Refused,
-		StoredBytes:     up.Stored,
-		Problem:         textOf(up.Err),
-		Damage:          textOf(up.Damage),
-		ScrubbedBytes:   up.Scrubbed,
-		Differs:         up.BucketsDiffer(),
-		LogDamaged:      storage.DamageIn(up.Err) != nil,
+		SentBytes:       uploads.Sent,
+		Failures:        uploads.Failures,
+		Uploading:       uploads.Leading,
+		LagSeconds:      uploads.Lag.Seconds(),
+		EndOffset:       uploads.Confirmed.Offset,
+		NeedsBaseBackup: uploads.NeedsBaseBackup,
+		HoldsCleaning:   uploads.HoldsCleaning,
+		Refused:         uploads.Refused,
+		StoredBytes:     uploads.Stored,
+		Problem:         textOf(uploads.Err),
+		Damage:          textOf(uploads.Damage),
+		ScrubbedBytes:   uploads.Scrubbed,
+		Differs:         uploads.BucketsDiffer(),
+		LogDamaged:      storage.DamageIn(uploads.Err) != nil,
 	}
-	down := in.node.Downloads()
+	downloads := in.node.Downloads()
 	st.Bucket.Tier = api.TierStatus{
-		ReadBytes:    down.Bytes,
-		ReadFailures: down.Failures,
-		ReadProblem:  textOf(down.Err),
-		BacklogBytes: up.Tier.Backlog,
-		LagSeconds:   up.Tier.Lag.Seconds(),
-		Problem:      textOf(up.Tier.Err),
-		Copying:      up.Tier.Copying,
-		Missing:      up.Tier.Missing,
-		Damage:       textOf(up.Tier.Damage),
+		ReadBytes:    downloads.Bytes,
+		ReadFailures: downloads.Failures,
+		ReadProblem:  textOf(downloads.Err),
+		BacklogBytes: uploads.Tier.Backlog,
+		LagSeconds:   uploads.Tier.Lag.Seconds(),
+		Problem:      textOf(uploads.Tier.Err),
+		Copying:      uploads.Tier.Copying,
+		Missing:      uploads.Tier.Missing,
+		Damage:       textOf(uploads.Tier.Damage),
 		KeptObjects:  topics.Objects().Count(),
 		MaxObjects:   catalog.MaxObjects,
 	}
@@ -225,12 +228,12 @@ func (in *instance) describeBucket(st *api.Status) {
 	}
 	// Until the leader has listed the bucket, count all objects as still to be copied, so that the operator does not
 	// conclude that the former bucket can be deleted.
-	if up.Leading && !up.Tier.Listed && len(o.Former) > 0 {
+	if uploads.Leading && !uploads.Tier.Listed && len(o.Former) > 0 {
 		st.Bucket.Tier.Copying = st.Bucket.Tier.Objects
 	}
-	if !up.OldestBaseBackup.IsZero() {
-		st.Bucket.OldestBaseBackup = up.OldestBaseBackup.UnixMilli()
-		st.Bucket.NewestBaseBackup = up.NewestBaseBackup.UnixMilli()
+	if !uploads.OldestBaseBackup.IsZero() {
+		st.Bucket.OldestBaseBackup = uploads.OldestBaseBackup.UnixMilli()
+		st.Bucket.NewestBaseBackup = uploads.NewestBaseBackup.UnixMilli()
 	}
 }
 

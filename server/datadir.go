@@ -55,30 +55,35 @@ func Address(dir string) string {
 // inspectDir reports what a data directory contains, without changing it. A directory that does not exist counts as
 // empty.
 func inspectDir(dir string) (dirContents, error) {
-	var h dirContents
+	var contents dirContents
 	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {
-		return h, nil
+		return contents, nil
 	}
 	state, err := inspect.ReadState(vfs.OS{}, dir)
-	h.entries = state.Origin.Index > 0
-	if err == nil && !h.entries && !state.Reset {
-		h.entries, err = hasSegment(dir)
+	// The log has had entries if it begins after index 0, or has a segment. After an interrupted reset of the log,
+	// the remaining segments are obsolete and do not count.
+	contents.entries = state.Origin.Index > 0
+	if err == nil && !contents.entries && !state.Reset {
+		contents.entries, err = hasSegment(dir)
 	}
 	if err != nil {
-		return h, fmt.Errorf("inspect the data directory: %w", err)
+		return contents, fmt.Errorf("inspect the data directory: %w", err)
 	}
-	h.stateLost = h.entries && state.Missing
+	contents.stateLost = contents.entries && state.Missing
+	// The state file stores its contents twice, and Copies has an error for each damaged copy. One intact copy is
+	// enough.
 	if state.Copies[0] != nil && state.Copies[1] != nil {
 		err = fmt.Errorf("%s: %w", state.Path, state.Copies[0])
 	} else {
-		h.member, err = core.ReadIdentity(state.Data)
+		contents.member, err = core.ReadIdentity(state.Data)
 	}
 	if err != nil {
-		return h, fmt.Errorf("inspect the data directory %s: %w", dir, err)
+		return contents, fmt.Errorf("inspect the data directory %s: %w", dir, err)
 	}
-	return h, nil
+	return contents, nil
 }
 
+// segmentName matches the file name of a log segment, such as 00000000000000000001.log.
 var segmentName = regexp.MustCompile(`^\d{20}\.log$`)
 
 // hasSegment reports whether dir contains a segment file. It stops at the first one, because there may be 200,000.
@@ -99,17 +104,17 @@ func hasSegment(dir string) (bool, error) {
 	}
 }
 
-// checkMember returns an error that wraps ErrDataDir unless node self can use a data directory with the contents h,
-// that is, unless the directory is empty or already belongs to that node.
-func checkMember(dir string, self core.NodeID, h dirContents) error {
-	switch node := h.member.Peer.Node(); {
-	case node == self:
+// checkMember returns an error that wraps ErrDataDir unless the data directory is empty, or already belongs to the
+// node with the id selfID.
+func checkMember(dir string, selfID core.NodeID, contents dirContents) error {
+	switch node := contents.member.Peer.Node(); {
+	case node == selfID:
 		return nil
 	case node != 0:
 		return fmt.Errorf(
 			"%w: %s has the log of node %d of cluster %016x, not of node %d: give each node its own directory",
-			ErrDataDir, dir, node, h.member.Cluster, self)
-	case h.entries:
+			ErrDataDir, dir, node, contents.member.Cluster, selfID)
+	case contents.entries:
 		return fmt.Errorf("%w: %s has a log that was never in a cluster. To bootstrap a cluster with this log, "+
 			"start a single server with it, and add the other nodes (zue-client cluster add). "+
 			"To join an existing cluster, start with an empty directory", ErrDataDir, dir)
@@ -128,14 +133,16 @@ func replaceDamaged(dir string, id core.Identity) (old string, err error) {
 	return old, nil
 }
 
-// createEmptyLog creates an empty log in stagingDir, as a replacement for the log in dir. If id is a member of a
-// cluster, the new log is set up to rejoin that cluster. If dir has AuthRequiredFile, the new log gets it too.
+// createEmptyLog creates an empty log in stagingDir, as a replacement for the log in dir. If id says that the node is a
+// member of a cluster, the new log is set up to rejoin that cluster.
 func createEmptyLog(dir, stagingDir string, id core.Identity) error {
 	log, err := storage.Open(stagingDir, storage.Options{ManualCommit: true})
 	if err != nil {
 		return err
 	}
 	if id.Member {
+		// The node takes a new random Raft identity, because it no longer has the entries that it has acknowledged.
+		// Shared marks the log as replicated.
 		err = log.SetState(storage.State{Data: id.Rejoin(newRand()), Shared: true})
 	}
 	if err = errors.Join(err, log.Close()); err != nil {
@@ -144,6 +151,6 @@ func createEmptyLog(dir, stagingDir string, id core.Identity) error {
 	if _, err := os.Stat(filepath.Join(dir, AuthRequiredFile)); err != nil {
 		return nil
 	}
-	// Both the old and the new log must have the file.
+	// The old log required clients to authenticate. The new one must do so too, although it contains no users yet.
 	return rebuild.CreateMarker(vfs.OS{}, filepath.Join(stagingDir, AuthRequiredFile))
 }

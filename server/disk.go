@@ -30,6 +30,7 @@ func (o *MemberOptions) fitSegments() {
 	if size == 0 || size/diskSegments >= cmp.Or(o.Storage.SegmentBytes, storage.DefaultSegmentBytes) {
 		return
 	}
+	// Round down to a power of two.
 	o.Storage.SegmentBytes = 1 << (bits.Len64(uint64(max(size/diskSegments, storage.MinSegmentBytes))) - 1)
 	o.Server.Logger.Info("the disk is small, so segments are smaller than --segment-size",
 		"disk_bytes", size, "segment_bytes", o.Storage.SegmentBytes)

@@ -74,7 +74,7 @@ func (m *Member) open() (*instance, error) {
 	if log, err = m.convertIfNeeded(log); err != nil {
 		return nil, err
 	}
-	m.noteBucket()
+	m.saveBucketLocation()
 	in := &instance{member: m, log: log}
 	if err := in.startNode(); err != nil {
 		return nil, errors.Join(err, log.Close())
@@ -90,6 +90,8 @@ func (m *Member) open() (*instance, error) {
 // openLog opens the log in the data directory, and logs what crash recovery has found.
 func (m *Member) openLog() (*storage.Log, error) {
 	o := m.opts.Storage
+	// Raft decides when an entry is committed. OtherFiles names the files in the directory that are not part of the
+	// log.
 	o.ManualCommit = true
 	o.OtherFiles = []string{AdminKeyFile, AuthRequiredFile, BucketFile, rebuild.OldDir, rebuild.LostAndFound}
 	o.OtherFiles = append(o.OtherFiles, bootstrapFiles...)
@@ -107,6 +109,7 @@ func (m *Member) openLog() (*storage.Log, error) {
 	m.logger.Info("log opened", "node", m.opts.Self, "data_dir", m.opts.Dir, "first_offset", log.FirstOffset(),
 		"end_offset", log.LastPosition().Offset,
 		"sync", o.Sync.String(), "bytes_scanned", recovery.Scanned, "torn_bytes_cut", recovery.Torn)
+	// Recovery saves the bytes that it truncates in separate files, in case they contain acknowledged records.
 	for _, path := range cutFiles(log) {
 		m.logger.Warn(health.CutProblem(path))
 	}
@@ -132,6 +135,7 @@ func (in *instance) startNode() error {
 	if err != nil {
 		return err
 	}
+	// A new node must not form a cluster before it has checked that no earlier cluster has used its backup bucket.
 	in.holdBootstrap(identity)
 	if in.node, err = replication.Start(in.nodeOptions()); err != nil {
 		in.cluster.Close()
@@ -144,12 +148,13 @@ func (in *instance) startNode() error {
 			"start with an empty directory", o.Dir)
 	}
 	in.cluster.Start(in.node)
-	// The log of a single server is visible to readers once the node leads. If the node has failed, it still answers
-	// reads.
+	// A single server's log becomes readable once the node has elected itself, so retry until there is a leader.
+	// Any other error ends the wait too, because a node that has failed still serves reads.
 	for err := error(core.ErrNoLeader); in.cluster.Alone() && errors.Is(err, core.ErrNoLeader); {
 		_, err = in.node.ReadIndex(context.Background())
 	}
 	if !identity.Member && in.cluster.Alone() {
+		// This server has just formed a new cluster. Load the cluster id before any connection is accepted.
 		in.cluster.Refresh()
 	}
 	return nil
@@ -201,7 +206,8 @@ func (in *instance) nodeOptions() replication.Options {
 		ReservedTopics: []string{wire.UsersTopic, wire.OffsetsTopic},
 		MayBootstrap:   in.cluster.MayBootstrap,
 	}
-	// Nothing after the newest checkpoint is cleaned, so smaller segments need more checkpoints.
+	// A checkpoint is a copy of the metadata in the log. Records after the newest checkpoint cannot be removed, so
+	// write at least one checkpoint per segment.
 	c.CheckpointBytes = int(min(cmp.Or(c.SegmentBytes, storage.DefaultSegmentBytes), core.DefaultCheckpointBytes))
 	c.Defaults.SegmentMillis = o.Deadlines.SegmentAge.Milliseconds()
 	c.Defaults.MaxCompactionLagMillis = o.Deadlines.MaxCompactionLag.Milliseconds()
@@ -213,11 +219,13 @@ func (in *instance) nodeOptions() replication.Options {
 		// Retention frees only what precedes a checkpoint, so a small size limit needs frequent checkpoints.
 		c.CheckpointBytes = int(min(o.RetentionBytes/4, int64(c.CheckpointBytes)))
 	}
-	// Point-in-time recovery can only stop at a clock entry, so a node with a backup needs one every second.
+	// Point-in-time recovery can only stop at an entry in which the leader has recorded the time. RetentionTicks is the
+	// interval of those entries, and a node with a backup needs one every second.
 	if o.Backup.Bucket != nil {
 		c.RetentionTicks = min(c.RetentionTicks, ticks(time.Second))
 	}
 	if o.Storage.Sync != storage.SyncAlways() {
+		// Unsynced entries can be lost in a reboot, which the node detects by a change of the machine's boot id.
 		c.Unsynced, c.BootID = true, o.test.bootID
 	}
 	return replication.Options{
@@ -240,15 +248,15 @@ func (in *instance) nodeOptions() replication.Options {
 
 // statusChanged is called when the node's Raft status changes. It passes the new status to the cluster layer, and
 // counts elections and leader changes for the metrics.
-func (in *instance) statusChanged(old, now core.BasicStatus) {
-	in.cluster.SetRole(now)
+func (in *instance) statusChanged(old, current core.BasicStatus) {
+	in.cluster.SetRole(current)
 	m := in.member
-	if now.Role == core.RoleCandidate && old.Term != now.Term {
+	if current.Role == core.RoleCandidate && old.Term != current.Term {
 		m.metrics.Campaigned()
 	}
-	if now.Leader != 0 && now.Leader != m.lastLeader {
+	if current.Leader != 0 && current.Leader != m.lastLeader {
 		m.metrics.LeaderChanged()
-		m.lastLeader = now.Leader
+		m.lastLeader = current.Leader
 	}
 }
 
@@ -392,11 +400,13 @@ func (in *instance) unprotected() bool {
 // disk is almost full or the server is open to anyone, and updates the count of evicted idempotent producers.
 func (in *instance) watch() {
 	m, limits := in.member, in.broker.Limits
+	// An Episode logs a problem when it begins, once a minute while it lasts, and when it ends.
 	space := broker.Episode{Began: "the disk is almost full", Ended: "the disk has free space again"}
 	for warned := false; ; {
 		space.Log(m.logger, in.spaceProblem())
 		_, _ = in.users.Table(limits.Stopping, 5*reloadInterval) // requests get the error
 		if m.keys.Reload(m.logger) {
+			// A CA or a secret is no longer trusted, so the other nodes must authenticate again.
 			in.cluster.Disconnect()
 		}
 		if !warned && in.unprotected() {

@@ -126,12 +126,14 @@ func newMember(o MemberOptions) (*Member, error) {
 // start checks the data directory and the bucket, opens the log, and starts serving. If the log is damaged and other
 // nodes have a copy, it moves the log aside and starts with an empty one.
 func (m *Member) start() (*instance, error) {
+	// First finish any replacement of the log that a crash has interrupted.
 	if _, err := rebuild.Resume(vfs.OS{}, m.opts.Dir); err != nil {
 		return nil, fmt.Errorf("prepare the data directory: %w", err)
 	}
 	if err := m.checkDir(); err != nil {
 		return nil, err
 	}
+	// Refuse to start if an earlier run has found that this log conflicts with the history of its cluster.
 	if err := cluster.CheckSuperseded(m.opts.Dir); err != nil {
 		return nil, err
 	}
@@ -160,6 +162,7 @@ func (m *Member) checkDir() error {
 			"join them with an empty directory. "+
 			"Otherwise run \"zue-server salvage %[1]s\"", o.Dir, core.ErrStateLost)
 	}
+	// With a cluster.conf or --join, the node's id is given, and the directory must match it.
 	if len(o.Conf.Nodes) > 0 || o.Join {
 		err = cmp.Or(err, checkMember(o.Dir, o.Self, contents))
 	} else {
@@ -170,6 +173,7 @@ func (m *Member) checkDir() error {
 			return err
 		}
 		err = nil // storage.Open describes other errors better
+		// A new directory has no node id yet, and becomes node 1.
 		o.Self = max(contents.member.Peer.Node(), 1)
 	}
 	if len(o.Conf.Nodes) == 0 {
@@ -240,13 +244,15 @@ func (m *Member) run(in *instance) {
 	m.err = err
 }
 
-// await waits until the member must stop or the instance fails, and ends the instance. It returns the next instance, or
-// nil and the error that ended the member.
+// await supervises the server's running components (in). It blocks until the server is told to stop or something
+// fails, and then shuts them down. If the server restarts with an empty log after damage, await returns the new
+// components. Otherwise it returns nil, and the error that ended the server.
 func (m *Member) await(in *instance) (*instance, error) {
 	failed := in.node.Done()
 	for {
 		select {
 		case grace := <-m.stopping:
+			// Graceful shutdown: serve the clients that have already connected, and hand over the leadership.
 			in.conns.StopAccepting()
 			in.conns.AcceptWaiting()
 			_ = m.closeListeners() // run returns the error
@@ -255,9 +261,11 @@ func (m *Member) await(in *instance) (*instance, error) {
 		case disconnected := <-m.aborting:
 			return nil, in.abort(disconnected)
 		case refusal := <-in.cluster.Superseded():
+			// Another node has shown that this log is not the cluster's current one, so stop serving it at once.
 			return nil, errors.Join(refusal, in.abort(func() {}))
 		case <-failed:
 			if diverged, ok := errors.AsType[*core.DivergedError](in.node.Err()); ok {
+				// The log conflicts with the leader's. Save that fact, so that a restart does not serve the log either.
 				refusal := in.cluster.RefuseDiverged(diverged)
 				return nil, errors.Join(refusal, in.abort(func() {}))
 			}

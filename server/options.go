@@ -292,6 +292,7 @@ func (o *MemberOptions) setDefaults() {
 	d.SegmentAge = cmp.Or(d.SegmentAge, DefaultDeadline)
 	d.MaxCompactionLag = cmp.Or(d.MaxCompactionLag, DefaultDeadline)
 	d.Min = min(cmp.Or(d.Min, DefaultMinDeadline), d.SegmentAge, d.MaxCompactionLag)
+	// The cleaner must run several times within the shortest deadline for erasing records.
 	cleanInterval := max(d.Min/replication.CleansPerBound, time.Millisecond)
 	o.CleanInterval = cmp.Or(o.CleanInterval, min(DefaultCleanInterval, cleanInterval))
 	s.Logger = cmp.Or(s.Logger, o.Storage.Logger)
@@ -301,6 +302,7 @@ func (o *MemberOptions) setDefaults() {
 	s.DefaultPartitions = cmp.Or(s.DefaultPartitions, 1)
 	s.TransactionalIDRetention = cmp.Or(s.TransactionalIDRetention, DefaultTransactionalIDRetention)
 	s.MaxTransactionTimeout = cmp.Or(s.MaxTransactionTimeout, DefaultMaxTransactionTimeout)
+	// The default connection limit is lower with less memory, with TLS, and with few file descriptors.
 	connections := int(DefaultMaxConnections * min(s.MaxMemory, DefaultMaxMemory) / DefaultMaxMemory)
 	if o.TLS.CertFile != "" {
 		connections /= tlsConnectionCost

@@ -25,6 +25,7 @@ var errExternal = errors.New(
 // hello.
 func (in *instance) peerProtocol() conn.Protocol {
 	return conn.Protocol{
+		// The fifth byte of a frame is its type, after a length of four bytes.
 		Starts: func(start []byte) bool { return len(start) > 4 && wire.Type(start[4]) == wire.TypePeerHello },
 		Serve:  in.servePeer,
 		Refusal: func(err error) []byte {
@@ -34,10 +35,12 @@ func (in *instance) peerProtocol() conn.Protocol {
 	}
 }
 
-// servePeer passes the connection of another node to the cluster, and returns when the connection is closed.
+// servePeer serves an incoming connection from another node. It reads the first frame (the peer hello), checks the
+// node's TLS certificate, and hands the connection to the cluster layer. It returns when the connection is closed.
 func (in *instance) servePeer(c *conn.Conn) {
 	in.peers.Add(1) // before Detach, after which Shutdown no longer waits
 	defer in.peers.Done()
+	// Detach stops counting the connection as a client. Forget removes it from the unauthenticated connections.
 	stream, input := c.Detach()
 	defer c.Forget()
 	defer stream.Close()
@@ -63,5 +66,6 @@ func (in *instance) servePeer(c *conn.Conn) {
 		return
 	}
 	_ = stream.SetDeadline(time.Time{})
+	// Lost only logs the error that has ended the connection.
 	c.Lost(in.cluster.Serve(stream, dec, hello))
 }

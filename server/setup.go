@@ -137,6 +137,7 @@ func (in *instance) createAdmin(system *broker.Caller) error {
 	if err == nil {
 		return nil
 	}
+	// All nodes run the setup at once. Catch up with the leader, to see whether another node has added the user.
 	if _, failed := system.ReadIndex(0); failed != nil {
 		return failed
 	}

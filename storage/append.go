@@ -26,8 +26,8 @@ const (
 	// largeGroup is the size, in bytes, above which a group takes its buffer from largeBuffers.
 	largeGroup = 256 << 10
 
-	// minEarlyRoll is the number of bytes that must still be free in an active segment that was not prefilled with
-	// zeros, for the log to roll early to a prefilled one, which makes appends faster.
+	// Appends are faster in a segment that was prefilled with zeros, so the log rolls to such a segment early. It does
+	// so only if at least minEarlyRoll bytes of the slower active segment are still to be written.
 	minEarlyRoll = 512 << 10
 
 	standaloneTerm = 1 // the term of all entries in a log that no replica has written to
@@ -39,12 +39,12 @@ const (
 // writeGroup is one group commit: consecutive entries, possibly of several appends, that share a write and a sync.
 type writeGroup struct {
 	buf            []byte
-	last           int   // position of the last entry in buf
+	lastEntryPos   int   // position of the last entry in buf
 	calls          int   // number of calls that appended to it
 	entries        int   // number of entries
 	hasBatchTables bool  // it has entries of KindBatches
 	maxTime        int64 // the largest timestamp in it
-	before         tail  // the log's tail before the group's first entry
+	tailBefore     tail  // the log's tail before the group's first entry
 	after          Position
 	newSize        int64         // size of the segment that the group starts; 0: none
 	newSeed        uint32        // the seed that this segment's header stores
@@ -55,15 +55,16 @@ type writeGroup struct {
 // rolls reports whether the group starts a new segment.
 func (g *writeGroup) rolls() bool { return g.newSize != 0 }
 
-// await returns the channel that is closed when the group has been committed or has failed. l.mu is held.
-func (g *writeGroup) await() chan struct{} {
+// ensureDoneChan returns the channel that is closed when the group has been written or has failed. The channel is
+// created on first use, because a caller that writes the group itself needs none. l.mu is held.
+func (g *writeGroup) ensureDoneChan() chan struct{} {
 	if g.done == nil {
 		g.done = make(chan struct{})
 	}
 	return g.done
 }
 
-// ended reports whether the group has been committed or has failed. await was called before.
+// ended reports whether the group has been written or has failed. ensureDoneChan must have been called.
 func (g *writeGroup) ended() bool {
 	select {
 	case <-g.done:
@@ -114,7 +115,8 @@ func (l *Log) appendNow(payloads []payload) (first uint64, err error) {
 		return 0, err
 	}
 	if l.queue.state != committerIdle {
-		g.await()
+		// Another goroutine will write the group.
+		g.ensureDoneChan()
 		l.mu.Unlock()
 		return Pending{log: l, group: g, first: first}.Wait()
 	}
@@ -122,6 +124,7 @@ func (l *Log) appendNow(payloads []payload) (first uint64, err error) {
 	// it wait 27 to 50 % longer.
 	l.queue.state = committerRunning
 	if l.queue.concurrent && l.opts.Sync.always() {
+		// The last write had several callers, so more appends are likely to arrive and share this sync.
 		l.awaitMoreAppends()
 	}
 	l.commitFirst()
@@ -129,7 +132,7 @@ func (l *Log) appendNow(payloads []payload) (first uint64, err error) {
 	if g.done == nil {
 		l.queue.spare = g // no other goroutine has a reference
 	}
-	l.handOver()
+	l.handOverQueue()
 	l.mu.Unlock()
 	return first, err
 }
@@ -174,13 +177,13 @@ func (l *Log) AppendBatch(body []byte, checksum uint32) Pending {
 		return Pending{err: fmt.Errorf("append batch: %w", err)}
 	}
 	return l.submit([]payload{{
-		kind:    KindData,
-		span:    uint32(h.LastOffsetDelta) + 1,
-		size:    len(body),
-		body:    body,
-		sum:     checksum,
-		born:    checksum,
-		maxTime: h.MaxTimestamp,
+		kind:        KindData,
+		span:        uint32(h.LastOffsetDelta) + 1,
+		size:        len(body),
+		body:        body,
+		sum:         checksum,
+		originalSum: checksum,
+		maxTime:     h.MaxTimestamp,
 	}})
 }
 
@@ -191,7 +194,7 @@ func (l *Log) AppendControl(body []byte) Pending {
 		return Pending{err: tooLarge(len(body), MaxEntryBytes)}
 	}
 	sum := batch.Checksum(body)
-	return l.submit([]payload{{kind: KindControl, size: len(body), body: body, sum: sum, born: sum}})
+	return l.submit([]payload{{kind: KindControl, size: len(body), body: body, sum: sum, originalSum: sum}})
 }
 
 // AppendEntries appends entries that already have an index and a term, as a replica does. Each index must be the next
@@ -253,14 +256,14 @@ func payloadsOf(dst []payload, entries []Entry) ([]payload, error) {
 // payloadOf verifies the size and the checksums of a replicated entry, and converts it to a payload for appending.
 func payloadOf(e *Entry) (payload, error) {
 	w := payload{
-		kind:    e.Kind,
-		index:   e.Index,
-		term:    e.Term,
-		size:    len(e.Body),
-		body:    e.Body,
-		sum:     e.Checksum,
-		born:    e.Born,
-		maxTime: layout.NoTime,
+		kind:        e.Kind,
+		index:       e.Index,
+		term:        e.Term,
+		size:        len(e.Body),
+		body:        e.Body,
+		sum:         e.Checksum,
+		originalSum: e.Born,
+		maxTime:     layout.NoTime,
 	}
 	switch {
 	case e.Index == 0 || e.Term == 0:
@@ -289,10 +292,10 @@ func verifyChecksum(b []byte, want uint32) error {
 	return nil
 }
 
-// addBatch verifies a batch against the checksum sum, and accounts for it in the payload's number of offsets and
-// largest timestamp. Unless gaps is true, the batch must have a record at each of its offsets.
-func (w *payload) addBatch(body []byte, sum uint32, gaps bool) error {
-	if err := verifyChecksum(body, sum); err != nil {
+// addBatch verifies the checksum of a batch, and updates the payload's number of offsets and largest timestamp. It does
+// not copy the batch. Unless allowGaps is true, the batch must have a record at each of its offsets.
+func (w *payload) addBatch(body []byte, checksum uint32, allowGaps bool) error {
+	if err := verifyChecksum(body, checksum); err != nil {
 		return err
 	}
 	h, err := batch.ParseHeader(body)
@@ -300,7 +303,7 @@ func (w *payload) addBatch(body []byte, sum uint32, gaps bool) error {
 		return err
 	}
 	span := uint32(h.LastOffsetDelta) + 1
-	if uint32(h.Count) != span && !gaps {
+	if uint32(h.Count) != span && !allowGaps {
 		return fmt.Errorf("%w: %d records for %d offsets", batch.ErrUnsupported, h.Count, span)
 	}
 	w.span += span
@@ -308,13 +311,13 @@ func (w *payload) addBatch(body []byte, sum uint32, gaps bool) error {
 	return nil
 }
 
-// addBatches calls addBatch for each batch in the body of a KindBatches entry. It also verifies the batch table at the
-// start of the body against the checksum sum, and against each batch's number of offsets. The batches may have offsets
+// addBatches verifies the body of a KindBatches entry, and updates the payload's number of offsets and largest
+// timestamp. The body is a table that lists the batches, followed by the batches themselves. A batch may have offsets
 // without a record, as those imported from Kafka do.
-func (w *payload) addBatches(body []byte, sum uint32) error {
+func (w *payload) addBatches(body []byte, tableChecksum uint32) error {
 	t, err := batch.ParseTable(body)
 	if err == nil {
-		err = verifyChecksum(t, sum)
+		err = verifyChecksum(t, tableChecksum)
 	}
 	if err != nil {
 		return fmt.Errorf("table: %w", err)
@@ -345,6 +348,7 @@ func (p Pending) Refused() error {
 	if p.group != nil {
 		return nil
 	}
+	// The zero Pending has neither a group nor an error.
 	return cmp.Or(p.err, errEmpty)
 }
 
@@ -389,7 +393,8 @@ func (l *Log) helpCommit(g *writeGroup) {
 	l.commitUntil(g.ended)
 }
 
-// submit queues payloads, and starts a task that commits them if none is running.
+// submit queues one entry for each payload, and returns without waiting for the write. It starts a background task to
+// write the queue, unless another goroutine is already responsible for that.
 func (l *Log) submit(payloads []payload) Pending {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -397,9 +402,9 @@ func (l *Log) submit(payloads []payload) Pending {
 	if err != nil {
 		return Pending{err: err}
 	}
-	g.await()
+	g.ensureDoneChan()
 	if l.queue.state == committerIdle {
-		l.handOver()
+		l.handOverQueue()
 	}
 	return Pending{log: l, group: g, first: first}
 }
@@ -422,10 +427,10 @@ func CheckRecords(records []Record, now int64) (size int, err error) {
 	return size, nil
 }
 
-// encode checks the size of records and turns them into a payload. If compression is on, it compresses them into
-// pooled, which the caller must return to compressionBuffers. Otherwise pooled is nil, and the records are encoded
-// later, directly into the write buffer.
-func (l *Log) encode(records []Record) (w payload, pooled *[]byte, err error) {
+// encode checks the size of the records, and turns them into the payload of one entry. If compression is on, the
+// payload uses the buffer pooledBuf, which the caller must return to compressionBuffers. Otherwise pooledBuf is nil,
+// and the records are encoded later, directly into the write buffer.
+func (l *Log) encode(records []Record) (w payload, pooledBuf *[]byte, err error) {
 	if len(records) == 0 {
 		return w, nil, errors.New("append: no records")
 	}
@@ -436,14 +441,14 @@ func (l *Log) encode(records []Record) (w payload, pooled *[]byte, err error) {
 	if l.opts.Compression == batch.CodecNone {
 		return w, nil, nil
 	}
-	pooled = compressionBuffers.Get().(*[]byte)
-	*pooled, err = batch.AppendCompressed((*pooled)[:0], records, w.now, l.opts.Compression)
+	pooledBuf = compressionBuffers.Get().(*[]byte)
+	*pooledBuf, err = batch.AppendCompressed((*pooledBuf)[:0], records, w.now, l.opts.Compression)
 	if err != nil {
 		return w, nil, fmt.Errorf("append: %w", err)
 	}
-	w.body, w.size, w.sum, w.records = *pooled, len(*pooled), batch.Checksum(*pooled), nil
-	w.born, w.maxTime = w.sum, layout.MaxTime(layout.KindData, *pooled)
-	return w, pooled, nil
+	w.body, w.size, w.sum, w.records = *pooledBuf, len(*pooledBuf), batch.Checksum(*pooledBuf), nil
+	w.originalSum, w.maxTime = w.sum, layout.MaxTime(layout.KindData, *pooledBuf)
+	return w, pooledBuf, nil
 }
 
 // enqueue assigns entry indexes and offsets to payloads, and encodes them into one queued write group. It returns the
@@ -456,10 +461,11 @@ func (l *Log) enqueue(payloads []payload) (*writeGroup, uint64, error) {
 		size += layout.EntrySize(uint32(payloads[i].size))
 		span += uint64(payloads[i].span)
 	}
-	if err := l.admit(size); err != nil {
+	if err := l.awaitQueueSpace(size); err != nil {
 		return nil, 0, err
 	}
 	w, p := &payloads[0], l.tail.logPos
+	// A replicated entry brings its own index and term. Index 0 means that the log chooses both.
 	if w.index != 0 && (w.index != p.Index+1 || w.term < p.Term) {
 		return nil, 0, fmt.Errorf("append entry %d of term %d after entry %d of term %d: %w",
 			w.index, w.term, p.Index, p.Term, ErrNotNext)
@@ -484,13 +490,15 @@ func (l *Log) enqueue(payloads []payload) (*writeGroup, uint64, error) {
 	return g, p.Offset, nil
 }
 
-// checkKinds protects a server's log from appends that belong to no partition. It returns ErrTopics if a KindData entry
-// would follow a KindBatches entry, or if the log has topics and an entry does not come from replication. l.mu is held.
+// checkKinds keeps a program that uses this package directly from appending to a server's log, in which every record
+// must belong to a partition. It returns ErrTopics for such an append. l.mu is held.
 func (l *Log) checkKinds(payloads []payload) error {
 	last := l.tail.kind
 	for i := range payloads {
 		w := &payloads[i]
-		if w.kind == KindData && last == KindBatches || w.index == 0 && l.topics.Load() {
+		// Refuse records without a partition (KindData) after records with partitions (KindBatches). In a log with
+		// topics, also refuse all entries that do not come from replication, which have index 0.
+		if w.kind == KindData && last == KindBatches || w.index == 0 && l.hasTopics.Load() {
 			return fmt.Errorf("append at offset %d: %w", l.tail.logPos.Offset, ErrTopics)
 		}
 		if w.kind != KindControl {
@@ -517,10 +525,12 @@ func (g *writeGroup) reserve(n int) {
 	g.buf = append((*b)[:0], g.buf...)
 }
 
-// recycle keeps the buffer of a written group for a later one. l.mu is held.
+// recycle saves the buffer of the written group g for reuse by a later group: as the log's one spare buffer or, if it
+// is large, in a pool. l.mu is held.
 func (l *Log) recycle(g *writeGroup) {
 	switch {
 	case cap(g.buf) <= maxSpare && g.done == nil:
+		// No other goroutine waits for g, so the goroutine that appended it can reuse all of g.
 		return // its caller makes g the spare group
 	case cap(g.buf) <= maxSpare && l.queue.spare == nil:
 		l.queue.spare = &writeGroup{buf: g.buf} // the waiters keep g itself
@@ -532,11 +542,12 @@ func (l *Log) recycle(g *writeGroup) {
 
 // add encodes an entry at the end of the group, and moves the log's tail to the entry's end.
 func (g *writeGroup) add(w *payload, t *tail, durable uint64) {
-	g.last = len(g.buf)
+	g.lastEntryPos = len(g.buf)
 	g.buf, g.after = appendEntry(g.buf, t.seed, t.logPos, durable, w)
 	if w.kind != KindControl {
 		if w.records != nil {
-			w.maxTime = layout.MaxTime(uint8(w.kind), g.buf[g.last+layout.EntryHeaderSize:])
+			// The records were only just encoded, so their largest timestamp was not known earlier.
+			w.maxTime = layout.MaxTime(uint8(w.kind), g.buf[g.lastEntryPos+layout.EntryHeaderSize:])
 		}
 		g.maxTime = max(g.maxTime, w.maxTime)
 		t.kind = w.kind
@@ -546,11 +557,11 @@ func (g *writeGroup) add(w *payload, t *tail, durable uint64) {
 	t.logPos = g.after
 }
 
-// admit blocks until appends are not paused and size more bytes fit into the write queue. l.mu is held, and released
-// while waiting.
-func (l *Log) admit(size int64) error {
+// awaitQueueSpace blocks until appends are not paused and size more bytes fit into the write queue. l.mu is held, and
+// released while waiting.
+func (l *Log) awaitQueueSpace(size int64) error {
 	for {
-		if err := l.usable(); err != nil {
+		if err := l.checkWritable(); err != nil {
 			return err
 		}
 		fits := func() bool { return l.queue.bytes == 0 || l.queue.bytes+int(size) <= maxQueued }
@@ -567,8 +578,9 @@ func (l *Log) admit(size int64) error {
 	}
 }
 
-// openGroup returns the write group for new entries that take size bytes and span offsets: the last queued group if
-// they fit, or else a new one, which starts a new segment if necessary. l.mu is held.
+// openGroup returns the write group (the entries that share one write and sync) to which an append is added. size is
+// the append's length in bytes, and span its number of offsets. The result is the last queued group if the append fits
+// there. Otherwise it is a new group, which starts a new segment if necessary. l.mu is held.
 func (l *Log) openGroup(size int64, span uint64) *writeGroup {
 	// The index stores offsets relative to the segment's first, in 32 bits.
 	fits := l.tail.pos+size <= l.tail.limit &&
@@ -581,6 +593,7 @@ func (l *Log) openGroup(size int64, span uint64) *writeGroup {
 	var newSize int64
 	var newSeedValue uint32
 	if !fits {
+		// Point the tail at a new segment. The segment itself is created when the group is written.
 		newSize = l.newSize(size)
 		newSeedValue = l.generateSeed()
 		l.tail = tail{
@@ -591,7 +604,7 @@ func (l *Log) openGroup(size int64, span uint64) *writeGroup {
 			seed:     layout.NewSeed(newSeedValue),
 			start:    before.logPos,
 			created:  l.opts.Executor.Now().UnixMilli(),
-			unfilled: l.next.ready == nil || !l.next.ready.filled || l.next.ready.fileSize() != newSize,
+			unfilled: l.next.ready == nil || !l.next.ready.prefilled || l.next.ready.fileSize() != newSize,
 		}
 	}
 	g := l.queue.spare
@@ -599,23 +612,24 @@ func (l *Log) openGroup(size int64, span uint64) *writeGroup {
 	if g == nil {
 		g = new(writeGroup)
 	}
-	*g = writeGroup{buf: g.buf[:0], before: before, maxTime: layout.NoTime, newSize: newSize, newSeed: newSeedValue}
+	*g = writeGroup{buf: g.buf[:0], tailBefore: before, maxTime: layout.NoTime, newSize: newSize, newSeed: newSeedValue}
 	l.queue.groups = append(l.queue.groups, g)
 	return g
 }
 
-// rollsEarly reports whether an entry of size bytes should start a new segment although it fits into the active one.
-// That is so if Roll was called, if the active segment has reached its maximum age, or if only the next segment is
-// prefilled with zeros. The next file must be preallocated, so that a full disk cannot reject the entry. l.mu is held.
+// rollsEarly reports whether an entry of the given size should start a new segment although it fits into the active
+// one. The possible reasons are that Roll was called, that the active segment has reached its maximum age, or that the
+// next segment is faster to write because it is prefilled with zeros. l.mu is held.
 func (l *Log) rollsEarly(size int64) bool {
 	t := &l.tail
+	// Roll early only into a preallocated file, so that a full disk cannot reject the entry.
 	if l.next.ready == nil || layout.SizeFor(size) > l.next.ready.fileSize() {
 		return false
 	}
 	if l.rollQueued() {
 		return false // the tail's segment will use the prepared file
 	}
-	nextIsFaster := t.unfilled && l.next.ready.filled && t.limit-t.pos >= minEarlyRoll
+	nextIsFaster := t.unfilled && l.next.ready.prefilled && t.limit-t.pos >= minEarlyRoll
 	return t.rollRequested || l.tooOld(t.created) || nextIsFaster
 }
 
@@ -633,9 +647,9 @@ func (l *Log) generateSeed() uint32 {
 	return uint32(xxhash.Sum64(b[:]))
 }
 
-// handOver gives up the role of writing the queued groups. If the queue is not empty, it starts a background task that
-// commits the rest. l.mu is held.
-func (l *Log) handOver() {
+// handOverQueue gives up the role of writing the queued groups. If the queue is not empty, it starts a background task
+// that commits the rest. l.mu is held.
+func (l *Log) handOverQueue() {
 	l.queue.state = committerIdle
 	if len(l.queue.groups) > 0 {
 		l.queue.state = committerPending
@@ -653,23 +667,24 @@ func (l *Log) handOver() {
 // commitAll commits until the queue is empty. l.mu is held, and released during system calls.
 func (l *Log) commitAll() { l.commitUntil(func() bool { return false }) }
 
-// commitUntil commits groups in the caller's goroutine until enough returns true or the queue is empty. A task commits
-// the remaining groups. l.mu is held, and released during system calls. No other goroutine is committing.
-func (l *Log) commitUntil(enough func() bool) {
+// commitUntil writes the queued groups of appends to disk in the caller's goroutine, until shouldStop returns true or
+// the queue is empty. It leaves any remaining groups to a background task. No other goroutine may be writing. l.mu is
+// held, and released during system calls.
+func (l *Log) commitUntil(shouldStop func() bool) {
 	l.queue.state = committerRunning
-	for len(l.queue.groups) > 0 && !enough() {
+	for len(l.queue.groups) > 0 && !shouldStop() {
 		if l.opts.Sync.always() {
 			l.awaitMoreAppends()
 		}
 		l.commitFirst()
 		l.changed.Broadcast()
 	}
-	l.handOver()
+	l.handOverQueue()
 }
 
-// awaitMoreAppends yields the processor for as long as appends keep joining the only queued group. Callers that the
-// last commit has woken often append again at once, and can then share the next sync. l.mu is held, and released while
-// waiting.
+// awaitMoreAppends delays a write briefly, so that more appends can share its sync. The callers that the last write has
+// woken often append again at once. It yields the processor until a yield brings no new append, or a second group of
+// appends is queued. l.mu is held, and released while waiting.
 func (l *Log) awaitMoreAppends() {
 	for n := 0; len(l.queue.groups) > 0 && l.queue.groups[0].calls > n && len(l.queue.groups) == 1; {
 		n = l.queue.groups[0].calls
@@ -679,13 +694,13 @@ func (l *Log) awaitMoreAppends() {
 	}
 }
 
-// quiesce waits until no append, sync, sealing or removal is in progress, and blocks new appends until resume is
+// pauseWrites waits until no append, sync, sealing or removal is in progress, and blocks new appends until resume is
 // called. l.mu is held, and released while waiting.
-func (l *Log) quiesce() (resume func()) {
+func (l *Log) pauseWrites() (resume func()) {
 	l.paused++
 	for {
 		switch {
-		case l.queue.state == committerRunning || l.syncing:
+		case l.queue.state == committerRunning || l.exclusiveIO:
 			l.changed.Wait()
 		case len(l.queue.groups) > 0:
 			l.commitAll()
@@ -698,16 +713,16 @@ func (l *Log) quiesce() (resume func()) {
 	}
 }
 
-// commitFirst commits the first group of the queue and wakes the callers that wait for it. l.mu is held, and released
-// during system calls. l.queue.state is committerRunning.
+// commitFirst writes the oldest queued group of appends to disk, and wakes the callers that wait for it. l.mu is held,
+// and released during system calls. l.queue.state is committerRunning.
 func (l *Log) commitFirst() {
 	g := l.queue.groups[0]
 	l.queue.groups = slices.Delete(l.queue.groups, 0, 1) // reuses the array
 	if l.failed == nil {
 		l.mu.Unlock()
-		final, err := l.commit(g)
+		fatal, err := l.commit(g)
 		l.mu.Lock()
-		if err != nil && final {
+		if err != nil && fatal {
 			err = l.fail(err)
 		}
 		g.err = err
@@ -734,12 +749,13 @@ func (l *Log) completeGroup(g *writeGroup) {
 	l.prepareNext()
 	l.stats.counts.Groups++
 	l.stats.counts.Entries += uint64(g.entries)
-	l.stats.counts.Records += g.after.Offset - g.before.logPos.Offset
+	l.stats.counts.Records += g.after.Offset - g.tailBefore.logPos.Offset
 	l.stats.counts.Bytes += uint64(len(g.buf))
 	if l.opts.Sync.always() {
 		l.markDurable(g.after.Index)
 	}
 	if l.opts.ManualCommit {
+		// Commit may have been called for these entries before they were written.
 		_ = l.showCommitted() // the next Commit returns the error
 	}
 	l.scheduleSync()
@@ -748,7 +764,7 @@ func (l *Log) completeGroup(g *writeGroup) {
 // failGroup undoes the append of g, whose write has failed. All queued groups fail with the same error, because their
 // entries follow those of g. l.mu is held.
 func (l *Log) failGroup(g *writeGroup) {
-	l.tail = g.before
+	l.tail = g.tailBefore
 	for _, next := range l.queue.groups {
 		l.queue.bytes -= len(next.buf)
 		next.err = g.err

@@ -378,7 +378,7 @@ func TestAppendsAreStoredThroughMapping(t *testing.T) {
 	for i := range 10 {
 		appendValue(t, l, fmt.Sprint(i))
 	}
-	_, err := l.Append(Record{Value: bytes.Repeat([]byte("x"), maxStored)})
+	_, err := l.Append(Record{Value: bytes.Repeat([]byte("x"), maxMappedWrite)})
 	require.ErrorContains(t, err, "write", "larger appends are written")
 	mem.Inject(nil)
 	mem.UnlockAll() // killed
@@ -438,10 +438,10 @@ func TestMetricsAndEvents(t *testing.T) {
 	require.Equal(t, map[string]int{"recovered": 1, "rolled": seen["rolled"], "removed": seen["removed"], "synced true": seen["synced true"]}, seen)
 
 	s := (*l.segments.Load())[0]
-	s.b[layout.SegmentHeaderSize+100] ^= 1
+	s.data[layout.SegmentHeaderSize+100] ^= 1
 	_, _, err := l.Read(s.before.Offset)
 	require.ErrorIs(t, err, ErrCorrupt)
-	s.b[layout.SegmentHeaderSize+100] ^= 1
+	s.data[layout.SegmentHeaderSize+100] ^= 1
 	require.Equal(t, 1, seen["corrupted"])
 	require.EqualValues(t, 1, l.Metrics().Corruptions)
 
@@ -519,7 +519,7 @@ func TestFirstSegmentIsSmall(t *testing.T) {
 	require.Less(t, total, int64(2<<20))
 
 	var sizes []int
-	l.opts.Events.Rolled = func(RollEvent) { sizes = append(sizes, len(l.active.b)>>20) }
+	l.opts.Events.Rolled = func(RollEvent) { sizes = append(sizes, len(l.active.data)>>20) }
 	for len(sizes) < 4 {
 		appendValue(t, l, string(make([]byte, 100_000)))
 		ex.Advance(0)
@@ -534,7 +534,7 @@ func TestEarlyRollFromUnfilledSegment(t *testing.T) {
 	ex := executor.NewManual(time.Unix(1, 0))
 	l := open(t, "d", Options{FS: vfs.NewMem(), Executor: ex, Sync: SyncNever()})
 	for range 100 {
-		appendValue(t, l, strings.Repeat("a", firstSegment/16/100))
+		appendValue(t, l, strings.Repeat("a", firstSegmentBytes/16/100))
 	}
 	require.Len(t, *l.segments.Load(), 1)
 	ex.Advance(0)

@@ -9,18 +9,19 @@ import (
 	"github.com/zue-log/zue/storage/internal/layout"
 )
 
-// Batches iterates over the record batches of the entry. Each comes with a row that gives its partition and its offsets
-// in that partition. A KindData entry has one batch, in partition 0. Batches yields nothing for a control entry, or if
-// the entry's batch table is invalid, which is impossible once the entry's checksum has been verified.
+// Batches iterates over the record batches of the entry. It yields the bytes of each batch with a batch.Row, which
+// gives the batch's partition and its offsets there. A KindData entry has one batch, in partition 0, and a control
+// entry has none. In place of batches that [Log.Clean] has removed, it yields a row without bytes: see
+// [batch.Row.IsGap].
 //
-// The first batch starts at the global offset e.Offset, and each row advances that offset by its Count. Batches that
-// [Log.Clean] has removed are represented by a gap row without a body: see [batch.Row.IsGap].
+// To compute global offsets, which count the records of all partitions, start at e.Offset and add each row's Count.
 func (e *Entry) Batches() iter.Seq2[batch.Row, []byte] {
 	return func(yield func(batch.Row, []byte) bool) {
 		switch e.Kind {
 		case KindData:
 			yield(batch.Row{Count: e.Span, Offset: e.Offset, Length: uint32(len(e.Body)), Checksum: e.Checksum}, e.Body)
 		case KindBatches:
+			// Parsing cannot fail once the entry's checksum has been verified.
 			if t, err := batch.ParseCleaned(e.Body); err == nil {
 				t.Batches(e.Body)(yield)
 			}
@@ -36,6 +37,7 @@ func (e *Entry) Records() (RecordReader, error) {
 	if e.Kind == KindControl {
 		return r, nil
 	}
+	// Count the records. A gap row stands for batches that were removed.
 	count := 0
 	for row, body := range e.Batches() {
 		if row.IsGap() {
@@ -87,42 +89,43 @@ func (r *RecordReader) Next(rec *Record) (bool, error) {
 	}
 }
 
-// start makes r read a data entry whose first record has the offset first. r begins with the first batch that has
-// records at or after offset from. r keeps its buffer.
-func (r *RecordReader) start(kind Kind, first uint64, body []byte, from uint64) (err error) {
+// start points r at the body of an entry whose first record is at baseOffset. It skips the batches that end before
+// fromOffset. r keeps its decompression buffer.
+func (r *RecordReader) start(kind Kind, baseOffset uint64, body []byte, fromOffset uint64) (err error) {
 	r.table, r.row = nil, 0
 	if kind != KindBatches {
-		return r.open(body, first)
+		return r.open(body, baseOffset)
 	}
 	if r.table, err = batch.ParseCleaned(body); err != nil {
 		return err
 	}
-	r.batch, r.rest, r.next = batch.Reader{}, body[len(r.table):], first
-	_, err = r.nextBatch(from)
+	r.batch, r.rest, r.next = batch.Reader{}, body[len(r.table):], baseOffset
+	_, err = r.nextBatch(fromOffset)
 	return err
 }
 
 // more reports whether there are batches after the current one.
 func (r *RecordReader) more() bool { return r.row < r.table.Len() }
 
-// nextBatch advances r to the next batch that reaches offset from. It returns false if there is no such batch.
-func (r *RecordReader) nextBatch(from uint64) (bool, error) {
+// nextBatch advances r to the next batch whose last offset is at least fromOffset. It skips removed batches (gaps), and
+// returns false if no batch is left.
+func (r *RecordReader) nextBatch(fromOffset uint64) (bool, error) {
 	for r.more() {
 		row, first := r.table.Row(r.row), r.next
 		body := r.rest[:row.Length:row.Length]
 		r.row, r.rest, r.next = r.row+1, r.rest[row.Length:], first+uint64(row.Count)
-		if r.next > from && !row.IsGap() {
+		if r.next > fromOffset && !row.IsGap() {
 			return true, r.open(body, first)
 		}
 	}
 	return false, nil
 }
 
-// open starts reading the batch in body, whose base offset is first, and decompresses it if necessary.
-func (r *RecordReader) open(body []byte, first uint64) (err error) {
-	if r.batch, err = batch.NewReader(body, first); errors.Is(err, batch.ErrCompressed) {
+// open starts reading the batch in body, and decompresses it if necessary.
+func (r *RecordReader) open(body []byte, baseOffset uint64) (err error) {
+	if r.batch, err = batch.NewReader(body, baseOffset); errors.Is(err, batch.ErrCompressed) {
 		if r.decompressed, err = batch.Decompress(r.decompressed[:0], body, MaxDecompressedBytes); err == nil {
-			r.batch, err = batch.NewReader(r.decompressed, first)
+			r.batch, err = batch.NewReader(r.decompressed, baseOffset)
 		}
 	}
 	return err

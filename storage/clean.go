@@ -61,13 +61,13 @@ func (l *Log) sealedSegments() []*segment {
 	return (*l.segments.Load())[:l.countSealed()]
 }
 
-// describe returns the Segment for s, which ends at last.
+// describe returns the exported description of s. last is the log position after the last entry of s.
 func (s *segment) describe(last Position, now time.Time) Segment {
 	age := time.Duration(now.UnixMilli()-s.created) * time.Millisecond
 	return Segment{
 		Before:  s.before,
 		Last:    last,
-		Bytes:   s.end.Load() - layout.SegmentHeaderSize,
+		Bytes:   s.endPos.Load() - layout.SegmentHeaderSize,
 		Cleaned: s.cleaned,
 		Age:     age,
 	}
@@ -134,10 +134,11 @@ func (l *Log) clean(after, last uint64, keep KeepFunc) error {
 		return err
 	}
 	c := cleaning{cleanedWriter: w, tableFilter: tableFilter{keep: keep}}
-	defer func() { l.retire(c.pinned) }()
+	defer func() { l.releaseInBackground(c.pinned) }()
 	if err = w.fits(0, newest.last); err == nil {
 		err = c.copyAll(old)
 	}
+	// A newer record may be the reason why an old one was removed, so it must be durable before the old one is gone.
 	if err == nil && l.Metrics().CommittedIndex > l.DurableIndex() {
 		err = l.Sync()
 	}
@@ -153,9 +154,9 @@ func (l *Log) clean(after, last uint64, keep KeepFunc) error {
 	return l.replaceSealed(old, s, addsNothing)
 }
 
-// retire releases a reference to each segment in the background. Releasing the last reference to a removed file frees
-// its blocks, which can take as long as cleaning it.
-func (l *Log) retire(segments []*segment) {
+// releaseInBackground releases a reference to each segment in the background. Releasing the last reference to a removed
+// file frees its blocks, which can take as long as cleaning it.
+func (l *Log) releaseInBackground(segments []*segment) {
 	l.retired.mu.Lock()
 	l.retired.segments = append(l.retired.segments, segments...)
 	l.retired.mu.Unlock()
@@ -181,13 +182,13 @@ func (r *retiredSegments) release() {
 	r.segments = nil
 }
 
-// cleanable returns the sealed segments with the entry indexes (after, last], or an error if they must not be rewritten
-// yet. l.mu is held.
+// cleanable returns the sealed segments with the entry indexes (after, last]. It fails if they must not be rewritten
+// yet, because an entry is uncommitted or replication still needs it. l.mu is held.
 func (l *Log) cleanable(after, last uint64) ([]*segment, error) {
 	if l.opts.ManualCommit && last > l.visible.committed {
 		return nil, fmt.Errorf("only entries up to %d are committed", l.visible.committed)
 	}
-	if keep := l.keep.Load(); keep > 0 && last >= keep {
+	if keep := l.keepFromIndex.Load(); keep > 0 && last >= keep {
 		return nil, fmt.Errorf("replication needs the entries from %d on", keep)
 	}
 	return l.sealedRange(after, last)
@@ -198,7 +199,7 @@ type cleaning struct {
 	*cleanedWriter
 	tableFilter
 	source layout.Source
-	pinned []*segment // references to the first old segments, for retire
+	pinned []*segment // references to the first old segments, for releaseInBackground
 }
 
 // copyAll copies the old segments to the new one, without the batches and records that the KeepFunc rejects.
@@ -208,8 +209,9 @@ func (c *cleaning) copyAll(old []*segment) error {
 		if err != nil {
 			return err
 		}
+		// Check that the entries that were read are consistent with the segment's recorded end.
 		if err := layout.CanEnd(at, s.last, s.cleaned); err != nil {
-			return s.corrupt(s.end.Load(), at.Index+1, at.Offset, err)
+			return s.corrupt(s.endPos.Load(), at.Index+1, at.Offset, err)
 		}
 	}
 	return nil
@@ -221,13 +223,15 @@ const maxRetired = 64
 // copy filters the entries of the old segment s into the new segment. It returns the log position after the last entry
 // read.
 func (c *cleaning) copy(s *segment) (Position, error) {
-	if err := s.pin(); errors.Is(err, errGone) {
-		if s = c.log.copyOf(s); s == nil {
+	if err := s.pin(); errors.Is(err, errSegmentGone) {
+		// s has left the log. Continue with its repaired copy, if it has one.
+		if s = c.log.replacementOf(s); s == nil {
 			return Position{}, fmt.Errorf("%w any more", ErrNotSealed)
 		}
 	} else if err != nil {
 		return Position{}, err
 	}
+	// Releasing the last reference to a deleted file is slow, so keep some references for a background task to release.
 	if len(c.pinned) < maxRetired {
 		c.pinned = append(c.pinned, s)
 	} else {
@@ -239,7 +243,7 @@ func (c *cleaning) copy(s *segment) (Position, error) {
 // copyEntry passes the batches of an entry through the KeepFunc, and writes what is left to the new segment. It drops
 // control entries.
 func (c *cleaning) copyEntry(h layout.EntryHeader, body []byte) error {
-	if err := c.log.closing(); err != nil || h.Kind == layout.KindControl {
+	if err := c.log.errIfClosed(); err != nil || h.Kind == layout.KindControl {
 		return err
 	}
 	if h.Kind == layout.KindBatches {
@@ -249,6 +253,7 @@ func (c *cleaning) copyEntry(h layout.EntryHeader, body []byte) error {
 		}
 		return c.add(&h, left)
 	}
+	// A KindData body is a single batch. No table describes it, so build the row that the KeepFunc expects.
 	row := batch.Row{Count: h.Span, Offset: h.Offset, Length: uint32(len(body)), Checksum: h.BodyCRC}
 	left, err := c.applyKeep(h.Index, &row, body)
 	if err != nil || left == nil {

@@ -209,12 +209,12 @@ func (m *cleanModel) iterate(l *Log, from uint64) {
 // raw reads entries as a client on another machine does.
 func (m *cleanModel) raw(l *Log, from uint64) {
 	t := withoutHelper(m.t)
-	want, end := m.from(from), l.EndOffset()
-	for offset := from; offset < end; {
+	want, endOffset := m.from(from), l.EndOffset()
+	for offset := from; offset < endOffset; {
 		raw, lease, err := l.ReadRaw(offset, math.MaxUint64, m.rng.IntN(2000))
 		require.NoError(t, err)
 		require.Greater(t, raw.Next, offset)
-		require.True(t, len(raw.Bytes) > 0 || raw.Next == end)
+		require.True(t, len(raw.Bytes) > 0 || raw.Next == endOffset)
 		entries, err := newEntryReader(raw)
 		require.NoError(t, err)
 		for {

@@ -26,20 +26,21 @@ type cleanedWriter struct {
 	rows *liveRows
 }
 
-// newCleaned creates a temporary file for a cleaned segment that starts at the log position before, and returns its
-// writer. The caller must call finish, or discard the segment.
-func (l *Log) newCleaned(before Position, created int64, seed uint32) (*cleanedWriter, error) {
+// newCleaned creates a temporary file for a cleaned segment (one from which records may be missing), and returns its
+// writer. startPos is the log position before the segment's first entry, and seed initializes its header checksums. The
+// caller must call finish, or discard the segment.
+func (l *Log) newCleaned(startPos Position, created int64, seed uint32) (*cleanedWriter, error) {
 	path := l.tempName()
 	f, err := l.fs.Create(path)
 	if err != nil {
 		return nil, err
 	}
 	s := l.segmentIn(f, path)
-	s.ix = &index{b: make([]byte, layout.IndexHeaderSize)}
-	h := layout.SegmentHeader{Before: before, Created: created, Seed: seed, Flags: layout.FlagCleaned}
-	s.begin(h)
+	s.index = &index{data: make([]byte, layout.IndexHeaderSize)}
+	h := layout.SegmentHeader{Before: startPos, Created: created, Seed: seed, Flags: layout.FlagCleaned}
+	s.initFromHeader(h)
 	buf := h.Encode() // grows up to writeChunk
-	return &cleanedWriter{log: l, s: s, buf: buf, pos: int64(len(buf)), at: before, rows: newLiveRows(0)}, nil
+	return &cleanedWriter{log: l, s: s, buf: buf, pos: int64(len(buf)), at: startPos, rows: newLiveRows(0)}, nil
 }
 
 // seedAfter returns a checksum seed for the segment that will replace s. It differs from the seed of s, so that the old
@@ -65,7 +66,8 @@ func (w *cleanedWriter) fits(size int64, p Position) error {
 	return fmt.Errorf("%w for one segment: entries %d to %d, %d bytes", ErrTooLarge, before.Index+1, p.Index, end)
 }
 
-// add adds an entry, which must come after the last one. It sets the length of the body, and the header's checksum.
+// add appends an entry to the new segment, and indexes it. The entry must come after those added so far. add sets
+// h.BodyLen.
 func (w *cleanedWriter) add(h *layout.EntryHeader, body []byte) error {
 	h.BodyLen = uint32(len(body))
 	size := layout.EntrySize(h.BodyLen)
@@ -81,14 +83,17 @@ func (w *cleanedWriter) add(h *layout.EntryHeader, body []byte) error {
 	w.buf = slices.Grow(w.buf, int(size))[:start+int(size)]
 	entry := w.buf[start:]
 	h.Put(entry, w.s.seed)
+	// Copy the body, and zero the padding after it.
 	clear(entry[layout.EntryHeaderSize+copy(entry[layout.EntryHeaderSize:], body):])
 
+	// Update the sparse index, which has one point per interval. It is on the heap, and may have to grow first.
 	interval := int64(w.log.opts.IndexInterval)
-	ix := w.s.ix
-	if need := layout.IndexHeaderSize + int(ix.count.Load()+size/interval+2)*layout.PointSize; need > len(ix.b) {
-		ix.b = append(ix.b, make([]byte, max(need, 2*len(ix.b))-len(ix.b))...)
+	ix := w.s.index
+	if need := layout.IndexHeaderSize + int(ix.count.Load()+size/interval+2)*layout.PointSize; need > len(ix.data) {
+		ix.data = append(ix.data, make([]byte, max(need, 2*len(ix.data))-len(ix.data))...)
 	}
-	w.s.addPoints(w.pos, h, body, interval)
+	w.s.indexEntry(w.pos, h, body, interval)
+	// Update the index of each partition's batches.
 	if h.Kind == layout.KindBatches {
 		if t, err := batch.ParseCleaned(body); err == nil {
 			w.rows.add(w.pos, h.Term, t, body, false)
@@ -105,9 +110,9 @@ func (w *cleanedWriter) flush() error {
 	return err
 }
 
-// finish writes the buffered entries, the footer and the index of the segment, which ends at last. The files are then
-// durable, but still have temporary names. After ErrTooLarge, nothing has changed; after other errors, the caller must
-// discard the segment.
+// finish writes the buffered entries, the footer and the index of the segment. last is the log position at which the
+// segment ends. The files are then durable, but still have temporary names. After ErrTooLarge, nothing has changed;
+// after other errors, the caller must discard the segment.
 func (w *cleanedWriter) finish(last Position) (*segment, error) {
 	s := w.s
 	if w.pos > layout.SegmentHeaderSize { // an empty segment may span any range, because its index has no points
@@ -116,7 +121,8 @@ func (w *cleanedWriter) finish(last Position) (*segment, error) {
 		}
 	}
 	s.last, s.sealed, s.footerPos = last, true, layout.FooterAt(w.pos)
-	s.end.Store(w.pos)
+	s.endPos.Store(w.pos)
+	// Pad with zeros up to the footer, which starts at a sector boundary.
 	w.buf = append(w.buf, make([]byte, s.footerPos-w.pos)...)
 	w.pos = s.footerPos
 	if err := w.flush(); err != nil {
@@ -140,19 +146,19 @@ func (w *cleanedWriter) finish(last Position) (*segment, error) {
 
 // saveIndex moves the index of s from the heap to a file with a temporary name, durably.
 func (l *Log) saveIndex(s *segment) error {
-	count := s.ix.count.Load()
-	b := s.ix.b[:layout.IndexHeaderSize+count*layout.PointSize]
+	count := s.index.count.Load()
+	b := s.index.data[:layout.IndexHeaderSize+count*layout.PointSize]
 	ix, err := createIndex(l.fs, l.tempName(), int64(len(b)))
 	if err != nil {
 		return err
 	}
-	s.ix = ix
+	s.index = ix
 	ix.count.Store(count)
 	s.points.Store(count) // snapshots and summaries find s before allowUnmap
 	if _, err := ix.file.WriteAt(b, 0); err != nil {
 		return fmt.Errorf("write index: %w", err)
 	}
-	return ix.seal(s.coverage())
+	return ix.seal(s.indexHeader())
 }
 
 // ErrNotSealed reports that a range of entries does not, or no longer does, begin and end at boundaries of sealed
@@ -172,28 +178,29 @@ func (l *Log) sealedRange(after, last uint64) ([]*segment, error) {
 	return nil, ErrNotSealed
 }
 
-// replaceSealed replaces the adjacent sealed segments old with the cleaned segment s, and deletes their files. Readers
-// that hold an old segment can keep using it. adds is true if s may contain batches that old does not. After an error,
-// s and its files are gone. l.mu is held, and released during system calls.
-func (l *Log) replaceSealed(old []*segment, s *segment, adds bool) error {
-	l.awaitSync()
+// replaceSealed puts the rewritten segment s in the place of the adjacent sealed segments in old, and deletes their
+// files. Readers that hold an old segment can keep using it. mayAddBatches is true if s may contain batches that the
+// old segments do not. After an error, s and its files are gone. l.mu is held, and released during system calls.
+func (l *Log) replaceSealed(old []*segment, s *segment, mayAddBatches bool) error {
+	l.awaitExclusiveIO()
 	resume := func() {}
 	if l.active != nil && l.active.sealed { // old may include it, and the goroutine that commits uses it
-		resume = sync.OnceFunc(l.quiesce())
+		resume = sync.OnceFunc(l.pauseWrites())
 	}
 	defer resume()
-	err := l.usable()
-	now, gone := l.sealedRange(s.before.Index, s.last.Index)
+	err := l.checkWritable()
+	// The log may have changed while s was written. Check that it still has the old segments.
+	current, rangeErr := l.sealedRange(s.before.Index, s.last.Index)
 	// A repaired copy of a segment has the same seed and the same entries.
 	same := func(a, b *segment) bool { return a.before == b.before && a.storedSeed == b.storedSeed }
-	if err == nil && (gone != nil || !slices.EqualFunc(now, old, same)) {
+	if err == nil && (rangeErr != nil || !slices.EqualFunc(current, old, same)) {
 		err = fmt.Errorf("%w any more", ErrNotSealed)
 	}
 	if err == nil {
 		// s takes the file names of the first old segment before readers can find s, so keep the old one mapped for
 		// them. If its file is missing, no reader can map it anyway.
-		if err = now[0].pin(); err == nil {
-			defer l.releaseUnlocked(now[0])
+		if err = current[0].pin(); err == nil {
+			defer l.releaseUnlocked(current[0])
 		} else if DamageIn(err) != nil {
 			err = nil
 		}
@@ -201,16 +208,16 @@ func (l *Log) replaceSealed(old []*segment, s *segment, adds bool) error {
 	if err != nil {
 		return errors.Join(err, l.discard(s))
 	}
-	l.syncing = true
-	files, err := l.swap(now, s, adds, resume)
-	l.syncing = false
+	l.exclusiveIO = true
+	files, err := l.swap(current, s, mayAddBatches, resume)
+	l.exclusiveIO = false
 	l.changed.Broadcast()
 	if err != nil {
 		return err
 	}
 	l.mu.Unlock()
 	defer l.mu.Lock()
-	if err := l.removeAside(now, files); err != nil {
+	if err := l.removeAside(current, files); err != nil {
 		l.warnLeftoverFiles(err)
 	}
 	return nil
@@ -231,11 +238,11 @@ func (l *Log) moveAside(segments []*segment) (files []string, err error) {
 	for _, s := range segments {
 		s.markGone()
 		path := l.tempName()
-		e := l.fs.Rename(l.path(layout.SegmentName(s.first())), path)
+		e := l.fs.Rename(l.path(layout.SegmentName(s.firstIndex())), path)
 		if e == nil {
 			files = append(files, path)
 		}
-		err = errors.Join(err, e, l.removeIndexes(s.first()))
+		err = errors.Join(err, e, l.removeIndexes(s.firstIndex()))
 	}
 	return files, err
 }
@@ -251,12 +258,15 @@ func (l *Log) removeAside(segments []*segment, files []string) (err error) {
 	return err
 }
 
-// swap gives the cleaned segment s its final name and shows it to readers instead of old. It calls resume as soon as
-// appends may continue, and returns the renamed old files, which the caller must delete. adds is true if s may contain
-// batches that old does not. l.mu is held, and released during system calls. l.syncing is set.
-func (l *Log) swap(old []*segment, s *segment, adds bool, resume func()) (files []string, err error) {
+// swap gives the rewritten segment s its final file name, and shows it to readers instead of the segments in old. It
+// calls resume as soon as appends may continue. It returns the temporary paths of the old files, which the caller must
+// delete. mayAddBatches is true if s may contain batches that the old segments do not.
+//
+// l.mu is held, and released during system calls. l.exclusiveIO is set.
+func (l *Log) swap(old []*segment, s *segment, mayAddBatches bool, resume func()) (files []string, err error) {
 	l.mu.Unlock()
-	err = l.forgetSummaries(spanOf(s), adds)
+	// The summaries (indexes over many segments) that describe the old segments are about to become stale.
+	err = l.forgetSummaries(spanOf(s), mayAddBatches)
 	l.mu.Lock()
 	if err != nil {
 		return nil, errors.Join(err, l.discard(s))
@@ -265,7 +275,7 @@ func (l *Log) swap(old []*segment, s *segment, adds bool, resume func()) (files 
 		return nil, err
 	}
 	segments := *l.segments.Load()
-	i := searchSegments(segments, s.first())
+	i := searchSegments(segments, s.firstIndex())
 	l.advanceCleanedEnd(new(Position(s.last)))
 	l.publish(slices.Concat(segments[:i], []*segment{s}, segments[i+len(old):]))
 	if slices.Contains(old, l.active) {
@@ -289,11 +299,13 @@ func (l *Log) warnLeftoverFiles(err error) {
 		"dir", l.dir, "err", err)
 }
 
-// nameCleaned records in the state file that the cleaned segment s will replace old, and then durably renames s to its
-// final name. After an error, s is released. If the rename found the disk full, the log is unchanged; any other error
-// fails the log. l.mu is held, and released during system calls. l.syncing is set.
+// nameCleaned durably gives the rewritten segment s its final file name. old lists the segments that s replaces. After
+// an error, s is released. If the rename found the disk full, the log is unchanged; any other error fails the log. l.mu
+// is held, and released during system calls. l.exclusiveIO is set.
 func (l *Log) nameCleaned(old []*segment, s *segment) error {
 	l.mu.Unlock()
+	// Open compares the rewritten segments with a hash (fingerprint) in the state file. Save the hashes from both
+	// before and after the rename, so that a crash is safe at any time. Once the outcome is known, keep only one.
 	fingerprints, err := l.announceFingerprint(old, s)
 	if err != nil {
 		l.mu.Lock()
@@ -316,7 +328,9 @@ func (l *Log) nameCleaned(old []*segment, s *segment) error {
 	return errors.Join(l.fail(fmt.Errorf("rename %s: %w", s.path, err)), s.release())
 }
 
-// saveCleanedPartitions saves the partition index of s, which is on the heap, in a file.
+// saveCleanedPartitions moves the partition index of the newly rewritten segment s from the heap to a file. It first
+// deletes the index of the replaced segment, which has the same name. Errors are only logged, because the index can be
+// rebuilt.
 func (l *Log) saveCleanedPartitions(s *segment) {
 	x := &s.partitions
 	x.loading.Lock()

@@ -9,11 +9,11 @@ import (
 	"github.com/zue-log/zue/storage/internal/layout"
 )
 
-// maxStored is the size, in bytes, of the largest write that is copied into the memory mapping of a segment that was
-// not prefilled with zeros. Larger writes use pwrite: copying saves a system call, but each new page costs a page
+// maxMappedWrite is the size, in bytes, of the largest write that is copied into the memory mapping of a segment that
+// was not prefilled with zeros. Larger writes use pwrite: copying saves a system call, but each new page costs a page
 // fault. On a machine with slow page faults, 232 bytes take 1.1 us through the mapping and 2.2 us with pwrite, whereas
 // 1.1 KiB take 5.1 us and 3.6 us.
-const maxStored = 512
+const maxMappedWrite = 512
 
 // Under SyncAlways, once smallStreak writes in a row have had at most smallGroup bytes, the log writes zerosAhead bytes
 // of zeros after its end. Later small syncs are then faster, because they change no file metadata.
@@ -30,62 +30,67 @@ type zeroing struct {
 	streak int   // number of small groups since the last large one, in this segment
 }
 
-// commit writes g, makes it as durable as Options.Sync asks, and shows it to readers. If it returns an error and final
-// is false, nothing has changed. If final is true, the log has failed.
-func (l *Log) commit(g *writeGroup) (final bool, err error) {
+// commit writes the group of appends g to the active segment or to a new one, makes it as durable as Options.Sync asks,
+// and indexes it. If it returns an error with fatal set, the caller must fail the log. After any other error, nothing
+// has changed.
+func (l *Log) commit(g *writeGroup) (fatal bool, err error) {
 	s := l.active
 	if g.rolls() {
 		if s, err = l.newSegment(g); err != nil {
-			return false, fmt.Errorf("start a segment at offset %d: %w", g.before.logPos.Offset, err)
+			return false, fmt.Errorf("start a segment at offset %d: %w", g.tailBefore.logPos.Offset, err)
 		}
 	}
-	if final, err := l.write(g, s); err != nil {
+	if fatal, err := l.write(g, s); err != nil {
 		switch {
-		case !final:
+		case !fatal:
+			// The disk was too full to start the new segment s.
 			err = errors.Join(err, l.discard(s))
 		case g.rolls():
 			err = errors.Join(err, s.release())
 		}
-		return final, err
+		return fatal, err
 	}
-	if err := l.indexGroup(s, g, s.end.Load()); err != nil {
+	if err := l.indexGroup(s, g, s.endPos.Load()); err != nil {
 		if g.rolls() {
 			err = errors.Join(err, s.release())
 		}
 		return true, err
 	}
 	if g.hasBatchTables {
-		s.addRows(g.buf, s.end.Load())
+		s.indexPartitions(g.buf, s.endPos.Load())
 	}
 	if l.opts.ManualCommit && l.opts.Sync.always() {
 		l.noteReplicaSync(g.after.Index)
 	}
 	s.last = g.after
-	s.end.Add(int64(len(g.buf)))
+	s.endPos.Add(int64(len(g.buf)))
 	if g.rolls() {
 		l.activate(s)
 	}
+	// Show the records to readers. On a replica, they stay hidden until Log.Commit is called.
 	if !l.opts.ManualCommit {
-		l.end.Store(g.after.Offset)
+		l.endOffset.Store(g.after.Offset)
 		l.grown.notify()
 	}
 	return false, nil
 }
 
-// write writes g to s, and syncs it under SyncAlways. An error with final set is fatal for the log. The only other
-// error is a full disk while g was starting the new segment s, which has then not become part of the log.
-func (l *Log) write(g *writeGroup, s *segment) (final bool, err error) {
-	// When the group formed, the group before it was not durable yet.
-	layout.StampDurableIndex(g.buf[g.last:], s.seed, l.durable.Load())
-	final = true
+// write writes the group of appends g to s, and syncs it under SyncAlways. If it returns an error with fatal set, the
+// log is unusable. The only error that is not fatal is a full disk while g was starting the new segment s.
+func (l *Log) write(g *writeGroup, s *segment) (fatal bool, err error) {
+	// Each entry header records how far the log had been synced, for use by recovery. More may have been synced since g
+	// was encoded, so update its last header.
+	layout.StampDurableIndex(g.buf[g.lastEntryPos:], s.seed, l.durable.Load())
+	fatal = true
 	switch {
 	case g.rolls():
 		l.zeroing = zeroing{}
-		final, err = l.startSegment(g, s)
-	case s.w != nil && (s.filled || len(g.buf) <= maxStored):
-		err = s.store(g.buf, s.end.Load())
+		fatal, err = l.startSegment(g, s)
+	case s.writeMapping != nil && (s.prefilled || len(g.buf) <= maxMappedWrite):
+		// Here, copying into the memory mapping is faster than a system call.
+		err = s.store(g.buf, s.endPos.Load())
 	default:
-		_, err = s.file.WriteAt(g.buf, s.end.Load())
+		_, err = s.file.WriteAt(g.buf, s.endPos.Load())
 	}
 	if err == nil && l.opts.Sync.always() && !g.rolls() {
 		if err = l.zeroAhead(g, s); err == nil {
@@ -93,18 +98,18 @@ func (l *Log) write(g *writeGroup, s *segment) (final bool, err error) {
 		}
 	}
 	if err != nil {
-		return final, fmt.Errorf("append at offset %d to %s: %w", g.before.logPos.Offset, s.path, err)
+		return fatal, fmt.Errorf("append at offset %d to %s: %w", g.tailBefore.logPos.Offset, s.path, err)
 	}
 	return false, nil
 }
 
-// zeroAhead speeds up a series of small syncs by writing zeros after g, which was just written to s, once the previous
-// zeros are used up. Preallocated blocks already read as zeros, but the first sync of each also changes the file's
-// metadata, which doubles the time of a small sync. Large groups get no zeros: writing each block twice would cost
-// more.
+// zeroAhead speeds up a series of small syncs. The first sync of a preallocated block also changes the file's metadata,
+// which doubles its time. So after several small writes in a row, zeroAhead overwrites the next blocks with zeros, and
+// one sync pays that cost for all of them. g is the group of appends that was just written to s.
 func (l *Log) zeroAhead(g *writeGroup, s *segment) error {
-	z, end := &l.zeroing, s.end.Load()+int64(len(g.buf))
+	z, end := &l.zeroing, s.endPos.Load()+int64(len(g.buf))
 	if len(g.buf) > smallGroup {
+		// For large writes, writing each block twice would cost more than it saves.
 		z.streak = 0
 		return nil
 	}
@@ -112,7 +117,8 @@ func (l *Log) zeroAhead(g *writeGroup, s *segment) error {
 	if z.streak < smallStreak || end <= z.end {
 		return nil
 	}
-	z.end = min((end+zerosAhead)&^(zeroChunk-1), g.before.limit)
+	// The earlier zeros are used up. End the new ones at a chunk boundary, within the segment's space for entries.
+	z.end = min((end+zerosAhead)&^(zeroChunk-1), g.tailBefore.limit)
 	err := writeZeros(s.file, end, z.end-end, zeroChunk, func() error { return nil })
 	if IsFull(err) {
 		return nil // the file system has not reserved the blocks, but it has taken g
@@ -120,10 +126,11 @@ func (l *Log) zeroAhead(g *writeGroup, s *segment) error {
 	return err
 }
 
-// startSegment writes the header of s and g, its first entries, and then renames s to its final name. It syncs under
-// every policy, so that after any crash a segment with a final name has a header and an entry. Until the rename, a full
-// disk leaves the log usable. Other errors are final, since the disk may be failing.
-func (l *Log) startSegment(g *writeGroup, s *segment) (final bool, err error) {
+// startSegment writes the header of the new segment s and its first entries, which are in g. It then gives s its final
+// file name. It syncs under every policy, so that after any crash a segment with a final name has a header and an
+// entry. A full disk before the rename leaves the log usable. All other errors are fatal, since the disk may be
+// failing.
+func (l *Log) startSegment(g *writeGroup, s *segment) (fatal bool, err error) {
 	b := append(s.ownHeader().Encode(), g.buf...)
 	err = l.timed(s, int64(len(b)), func() error { return s.file.WriteSync(b, 0) })
 	named := false
@@ -136,8 +143,8 @@ func (l *Log) startSegment(g *writeGroup, s *segment) (final bool, err error) {
 // store copies b to file position pos of the active segment, through its writable mapping. The blocks are preallocated,
 // so a full disk is no problem.
 func (s *segment) store(b []byte, pos int64) (err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	s.w.Store(b, pos)
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+	s.writeMapping.Store(b, pos)
 	return nil
 }
 
@@ -160,19 +167,19 @@ func (l *Log) timed(s *segment, n int64, sync func() error) error {
 // indexGroup updates the sparse index and the largest timestamp of s for g, which was written at file position pos.
 func (l *Log) indexGroup(s *segment, g *writeGroup, pos int64) (err error) {
 	interval := int64(l.opts.IndexInterval)
-	if pos+int64(len(g.buf)) < s.ix.next {
-		// The next point is due after the group.
+	if pos+int64(len(g.buf)) < s.index.nextPointPos {
+		// The index needs no new point within these bytes, so there is no need to decode the entries.
 		s.maxTime.Store(max(s.maxTime.Load(), g.maxTime))
 		return nil
 	}
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	for at := 0; at < len(g.buf); {
 		h, err := layout.ParseEntryHeader(g.buf[at:], s.seed)
 		if err != nil {
 			return err // cannot happen: the header was encoded here
 		}
 		body := g.buf[at+layout.EntryHeaderSize:][:h.BodyLen]
-		s.addPoints(pos+int64(at), &h, body, interval)
+		s.indexEntry(pos+int64(at), &h, body, interval)
 		at += int(layout.EntrySize(h.BodyLen))
 	}
 	return nil
@@ -211,7 +218,7 @@ func (l *Log) showCommitted() error {
 		}
 	}
 	l.visible.shown = index
-	l.end.Store(p.Offset)
+	l.endOffset.Store(p.Offset)
 	l.grown.notify()
 	return nil
 }

@@ -237,7 +237,7 @@ func (r *crashRun) check() {
 		require.NoError(r.t, r.checkPartition(r.l, i))
 	}
 	if s := r.l.active; s != nil && !s.sealed {
-		require.True(r.t, layout.IsZero(s.b[s.end.Load():]), "bytes are left after the end")
+		require.True(r.t, layout.IsZero(s.data[s.endPos.Load():]), "bytes are left after the end")
 	}
 	user := string(r.l.State().Data)
 	require.Contains(r.t, r.user, user)

@@ -44,17 +44,17 @@ func (l *Log) CutFiles() (paths []string) {
 	return paths
 }
 
-// saveCuts makes durable copies of everything that recovery is about to cut off: the bytes after the last intact entry,
-// which is in r.segments[i], and all later segments. used is the length of those bytes, without trailing zeros.
-func (r *recovering) saveCuts(i int, used int64) error {
+// saveCuts makes durable copies of everything that recovery is about to truncate: the rest of r.segments[i] after its
+// last intact entry, and all later segments. invalidBytes is the length of that rest, without trailing zeros.
+func (r *recovering) saveCuts(i int, invalidBytes int64) error {
 	if planted("cut bytes not saved") {
 		return nil
 	}
 	s := r.segments[i]
-	pos := s.end.Load()
+	pos := s.endPos.Load()
 	// An interrupted sealing leaves a footer, which has no records.
-	onlyFooter := s.footerFollows(pos) && pos+used <= layout.FooterAt(pos)+layout.FooterSize
-	if used > 0 && !onlyFooter {
+	onlyFooter := s.footerFollows(pos) && pos+invalidBytes <= layout.FooterAt(pos)+layout.FooterSize
+	if invalidBytes > 0 && !onlyFooter {
 		if err := r.saveCut(s, pos, r.at); err != nil {
 			return err
 		}
@@ -72,13 +72,14 @@ func (r *recovering) saveCuts(i int, used int64) error {
 	return nil
 }
 
-// saveCut copies the bytes of s from file position pos on to a separate file, before recovery cuts them off. before is
-// the log position at pos.
-func (r *recovering) saveCut(s *segment, pos int64, before Position) error {
-	data := s.b[pos:r.endOfData(s, pos)]
-	name := fmt.Sprintf(cutNameFormat, before.Offset, xxhash.Sum64(data))
+// saveCut copies the end of s, starting at file position pos, to a separate file before recovery truncates it. logPos
+// is the log position that corresponds to pos.
+func (r *recovering) saveCut(s *segment, pos int64, logPos Position) error {
+	data := s.data[pos:r.endOfData(s, pos)]
+	name := fmt.Sprintf(cutNameFormat, logPos.Offset, xxhash.Sum64(data))
 	header := s.ownHeader()
-	header.Before = before
+	header.Before = logPos
+	// The name includes a hash of the data. If it exists, an interrupted recovery has already saved these bytes.
 	if !slices.Contains(r.cutFiles, name) {
 		if err := r.createCutFile(name, header, data); err != nil {
 			return fmt.Errorf("%s, %d bytes from position %d: %w", s.path, len(data), pos, err)
@@ -90,7 +91,7 @@ func (r *recovering) saveCut(s *segment, pos int64, before Position) error {
 	}
 	r.opts.Logger.Warn("cutting off the end of the log, which is incomplete or damaged; "+
 		"its records may have been acknowledged, so the bytes were saved",
-		"saved_to", r.path(name), "bytes", len(data), "offset", before.Offset)
+		"saved_to", r.path(name), "bytes", len(data), "offset", logPos.Offset)
 	return nil
 }
 
@@ -98,11 +99,12 @@ func (r *recovering) saveCut(s *segment, pos int64, before Position) error {
 // can end with zeros, so it looks at the lengths in entry headers as well as for the last non-zero byte.
 func (r *recovering) endOfData(s *segment, pos int64) int64 {
 	lastEntryEnd := pos
+	// Beyond calls the function for each valid entry header that it finds in the rest of the file.
 	nonZeroEnd := r.walk(s).Beyond(pos, func(at int64, _ uint64) {
-		h, _ := layout.ParseEntryHeader(s.b[at:], s.seed) // Beyond has verified the header
+		h, _ := layout.ParseEntryHeader(s.data[at:], s.seed) // Beyond has verified the header
 		lastEntryEnd = max(lastEntryEnd, at+layout.EntrySize(h.BodyLen))
 	})
-	return min(max(lastEntryEnd, nonZeroEnd), int64(len(s.b)))
+	return min(max(lastEntryEnd, nonZeroEnd), int64(len(s.data)))
 }
 
 // createCutFile saves data that recovery is about to cut off. The file gets its name only when its contents are
@@ -134,15 +136,17 @@ func writeCut(f vfs.File, header layout.SegmentHeader, data []byte) error {
 	return f.Sync()
 }
 
-// noteReplicaSync writes the durable index of a replica to the state file, before the replica confirms the entries up
-// to index. The write is not synced, but it survives kill -9. Recovery then knows that damage to these entries is no
-// torn write. If it cut them off instead, the replica could vote for a leader that does not have them. Only the
-// committer calls noteReplicaSync.
+// noteReplicaSync records in the state file that the entries up to index are synced, before a replica confirms them to
+// the leader. The write is not synced itself, but it survives kill -9.
+//
+// Without it, recovery could mistake damage in these entries for a torn write, and truncate them. The replica could
+// then vote for a leader that does not have them. Only the goroutine that writes appends calls noteReplicaSync.
 func (l *Log) noteReplicaSync(index uint64) {
 	if !l.state.mu.TryLock() {
 		return // appends must not wait for a sync of the state file
 	}
 	defer l.state.mu.Unlock()
+	// Shared means that the log is replicated to other nodes.
 	if l.state.current.User.Shared && l.state.durableIndex < index {
 		_ = l.state.saveDurableIndex(index, false) // if it fails, recovery recognizes less damage
 	}

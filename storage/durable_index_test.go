@@ -107,7 +107,7 @@ func TestCloseDuringSetState(t *testing.T) {
 	go func() { set <- l.SetState(State{Data: []byte("vote")}) }()
 	<-entered
 	go func() { closed <- l.Close() }()
-	require.Eventually(t, l.done.Load, time.Minute, time.Millisecond, "Close was called")
+	require.Eventually(t, l.closeCalled.Load, time.Minute, time.Millisecond, "Close was called")
 	select {
 	case err := <-closed:
 		t.Errorf("Close returned (%v) while SetState was writing", err)

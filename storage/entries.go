@@ -33,10 +33,10 @@ func (e *IndexError) Error() string {
 // Unwrap returns ErrNoEntry.
 func (e *IndexError) Unwrap() error { return ErrNoEntry }
 
-// ReadEntries appends to dst the entry with index first and the entries after it in the same segment, up to index last
-// and until their bodies would exceed maxBytes together. It returns at least one entry, even if that is longer. It also
-// returns entries that are written but not yet visible to readers. The bodies point into the mapped file, must not be
-// modified, and stay valid until the lease is released. See [Log.Read] for failures of the disk.
+// ReadEntries appends the entries with the indexes [first, last] to dst. It stops early at the end of a segment, or
+// before the bodies would exceed maxBytes together, but it always returns at least one entry. It also returns entries
+// that are written but not yet visible to readers. The bodies point into the mapped file, must not be modified, and
+// stay valid until the lease is released. See [Log.Read] for failures of the disk.
 //
 // ReadEntries verifies the checksums of each header and each body every time, and that each entry follows the one
 // before it in dst. So a node that sends entries to another node notices damage before it sends them.
@@ -61,18 +61,18 @@ func (l *Log) ReadEntry(index uint64) (Entry, Lease, error) {
 	return entries[0], lease, nil
 }
 
-// readFrom calls read with the segment that holds entry first, and returns the result and a lease of the segment. With
-// an error, it returns dst and the zero Lease.
-func readFrom[T any](l *Log, dst []T, first uint64, read func(s *segment) ([]T, error)) ([]T, Lease, error) {
+// readFrom calls read with the segment that holds the entry firstIndex. It returns the result, and a lease that keeps
+// the segment mapped. With an error, it returns dst and the zero Lease.
+func readFrom[T any](l *Log, dst []T, firstIndex uint64, read func(s *segment) ([]T, error)) ([]T, Lease, error) {
 	var out []T
 	s, err := l.readConsistent(func() (s *segment, err error) {
-		if s, err = l.pinAfterCleanedEnd(first); err == nil {
+		if s, err = l.pinAfterCleanedEnd(firstIndex); err == nil {
 			out, err = read(s)
 		}
 		return s, err
 	})
 	if err != nil {
-		return dst, Lease{}, l.entryError(first, s, err)
+		return dst, Lease{}, l.entryError(firstIndex, s, err)
 	}
 	return out, Lease{s}, nil
 }
@@ -98,10 +98,11 @@ func (l *Log) ReadHeaders(dst []Header, first, last uint64, maxBytes int) ([]Hea
 	return out, err
 }
 
-// Starts returns the log position at which each segment after the newest cleaned one begins, oldest first. The result
-// may be empty. Retention, [Log.TruncatePrefix] and [Log.Clean] work on whole segments, so they can move
-// [Log.CleanedEnd] only to one of these positions, or to the start of a future segment. A caller that needs data as of
-// CleanedEnd, such as the cluster's membership, therefore has to keep it only for these positions.
+// Starts returns the log position at which each segment begins, oldest first. It omits the segments before
+// [Log.CleanedEnd], the point up to which entries may have been removed, so the result may be empty.
+//
+// Removal works on whole segments, so CleanedEnd can only move to the start of a segment. A caller that needs data as
+// of CleanedEnd, such as the cluster's membership, therefore has to keep that data only for these positions.
 func (l *Log) Starts() []Position {
 	segments := *l.segments.Load()
 	cleanedEnd := l.cleanedEnd.Load().Index
@@ -143,17 +144,19 @@ func (l *Log) PositionAfter(index uint64) (Position, error) {
 	return p, nil
 }
 
-// positionAfter is one attempt of [Log.PositionAfter]. The caller must release s if it is not nil.
+// positionAfter makes one attempt to find the log position after the entry with this index. The caller must release s
+// if it is not nil.
 func (l *Log) positionAfter(index uint64) (p Position, s *segment, err error) {
 	s, err = l.pinAfterCleanedEnd(index)
+	// Entries up to the cleaned end may have been removed, but the log remembers the position after the last of them.
 	if cleanedEnd := l.cleanedEnd.Load(); cleanedEnd.Index == index && !errors.Is(err, ErrClosed) {
 		return *cleanedEnd, s, nil
 	}
 	if err != nil {
 		return Position{}, nil, err
 	}
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	_, h, err := s.locateIndex(index, s.end.Load())
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+	_, h, err := s.locateIndex(index, s.endPos.Load())
 	return h.After(), s, err
 }
 
@@ -206,12 +209,14 @@ func (l *Log) indexRange() (first, last uint64) {
 			last = h.Index
 		}
 		Lease{s}.Release()
+		// The errors are ignored, because the caller is already reporting another one.
 	}
 	return first, last
 }
 
-// pinAfterCleanedEnd returns the segment whose range includes the entry index, with a reference that the caller must
-// release. It returns errNotInSegment for an index up to the end of the newest cleaned segment.
+// pinAfterCleanedEnd returns the segment that holds the entry with this index, with a reference that the caller must
+// release. It returns errNotInSegment if the index is in the old part of the log, from which retention or compaction
+// may have removed entries.
 func (l *Log) pinAfterCleanedEnd(index uint64) (*segment, error) {
 	s, err := l.pinByIndex(index)
 	if !errors.Is(err, ErrClosed) && index <= l.cleanedEnd.Load().Index {
@@ -225,16 +230,17 @@ func (l *Log) pinAfterCleanedEnd(index uint64) (*segment, error) {
 // If the segment has been cleaned, the entry itself may be missing.
 func (l *Log) pinByIndex(index uint64) (*segment, error) {
 	for {
-		if l.done.Load() {
+		if l.closeCalled.Load() {
 			return nil, ErrClosed
 		}
 		s := segmentByIndex(*l.segments.Load(), index)
 		if s == nil {
 			return nil, errNotInSegment
 		}
+		// After errSegmentGone, the segment was just removed or replaced, so look it up again.
 		if err := s.pin(); err == nil {
 			return s, nil
-		} else if !errors.Is(err, errGone) {
+		} else if !errors.Is(err, errSegmentGone) {
 			return nil, err
 		}
 	}
@@ -255,13 +261,14 @@ func searchSegments(segments []*segment, index uint64) int {
 	return sort.Search(len(segments), func(i int) bool { return segments[i].before.Index >= index }) - 1
 }
 
-// collect implements ReadEntries and ReadHeaders within one segment. For the entries with the indexes first to last, up
-// to maxBytes of bodies, it verifies the header and appends the result of get to dst.
+// collect implements ReadEntries and ReadHeaders within one segment. It passes each entry with an index in [first,
+// last] to convert, and appends the results to dst. It stops before the bodies would exceed maxBytes, but always takes
+// the first entry. Damage is an error only in the first entry; later damage just ends the result.
 func collect[T any](
-	s *segment, dst []T, first, last uint64, maxBytes int, get func(h layout.EntryHeader, body []byte) (T, error),
+	s *segment, dst []T, first, last uint64, maxBytes int, convert func(h layout.EntryHeader, body []byte) (T, error),
 ) (out []T, err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	end := s.end.Load()
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+	end := s.endPos.Load()
 	pos, h, err := s.locateIndex(first, end)
 	if err != nil {
 		return dst, err
@@ -275,7 +282,7 @@ func collect[T any](
 		var e T
 		err = layout.ErrShortEntry
 		if next <= end {
-			e, err = get(h, s.b[pos+layout.EntryHeaderSize:][:h.BodyLen:h.BodyLen])
+			e, err = convert(h, s.data[pos+layout.EntryHeaderSize:][:h.BodyLen:h.BodyLen])
 		}
 		if err != nil && h.Index == first {
 			return dst, s.corrupt(pos, first, h.Offset, err)
@@ -288,7 +295,7 @@ func collect[T any](
 		if pos = next; p.Index >= last || pos+layout.EntryHeaderSize > end {
 			return out, nil
 		}
-		if h, err = layout.ParseEntryHeader(s.b[pos:end], s.seed); err != nil || h.Follows(p) != nil {
+		if h, err = layout.ParseEntryHeader(s.data[pos:end], s.seed); err != nil || h.Follows(p) != nil {
 			return out, nil
 		}
 	}
@@ -311,6 +318,7 @@ func withoutData(h layout.EntryHeader, body []byte) (Header, error) {
 	case layout.KindBatches:
 		t, err := layout.ParseTable(body, h.BodyCRC)
 		if err != nil {
+			// Like a damaged batch, a damaged table is reported only when the whole entry is read.
 			return Header{asEntry(&h, nil), len(body)}, nil
 		}
 		return Header{asEntry(&h, bytes.Clone(t)), len(body)}, nil
@@ -323,8 +331,8 @@ func withoutData(h layout.EntryHeader, body []byte) (Header, error) {
 // verifies only its header. If no entry follows, the result has only the file position and the entry index after the
 // segment.
 func (s *segment) headerOf(offset uint64) (e foundEntry, err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	end := s.end.Load()
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+	end := s.endPos.Load()
 	e.pos, _, err = s.locate(offset, end)
 	if errors.Is(err, ErrNoRecord) {
 		e.h.Index = s.last.Index + 1
@@ -333,8 +341,8 @@ func (s *segment) headerOf(offset uint64) (e foundEntry, err error) {
 	if err != nil {
 		return e, err
 	}
-	if e.h, e.body, err = layout.SplitEntry(s.b[e.pos:end], s.seed); err == nil {
-		err = s.reaches(&e.h, offset)
+	if e.h, e.body, err = layout.SplitEntry(s.data[e.pos:end], s.seed); err == nil {
+		err = s.checkFoundEntry(&e.h, offset)
 	}
 	if err != nil {
 		return e, s.corrupt(e.pos, e.h.Index, offset, err)
@@ -350,16 +358,19 @@ func (l *Log) RecordKind() Kind {
 	return l.tail.kind
 }
 
-// kindOfLast returns the kind of the last data entry in segments, or 0 if there is none. It skips damaged segments.
-func kindOfLast(segments []*segment) (kind Kind, err error) {
+// lastRecordKind returns the kind of the newest entry with records in segments, or 0 if there is none. It skips damaged
+// segments.
+func lastRecordKind(segments []*segment) (kind Kind, err error) {
 	for _, s := range slices.Backward(segments) {
 		if s.last.Offset == s.before.Offset {
+			// The segment has no records.
 			continue
 		}
 		if err = s.pin(); err == nil {
-			kind, err = s.kindOfLast()
+			kind, err = s.lastRecordKind()
 			Lease{s}.Release()
 		}
+		// Stop at a result, or at an error other than damage.
 		if err == nil && kind != 0 || err != nil && DamageIn(err) == nil {
 			return kind, err
 		}
@@ -367,8 +378,9 @@ func kindOfLast(segments []*segment) (kind Kind, err error) {
 	return 0, nil
 }
 
-// kindOfLast returns the kind of the segment's last data entry, or 0 if there is none. No entry may be added meanwhile.
-func (s *segment) kindOfLast() (Kind, error) {
+// lastRecordKind returns the kind of the segment's last data entry, or 0 if there is none. No entry may be added
+// meanwhile.
+func (s *segment) lastRecordKind() (Kind, error) {
 	if s.last.Offset == s.before.Offset {
 		return 0, nil
 	}
@@ -382,25 +394,27 @@ func (s *segment) kindOfLast() (Kind, error) {
 
 // lastHeader returns the header of the segment's last entry, or the zero header if there is none.
 func (s *segment) lastHeader() (last layout.EntryHeader, err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	_, _, err = s.seek(s.ix.findEntry(uint32(s.end.Load()-1)), func(_ int64, h *layout.EntryHeader) bool {
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+	// Scan from the last indexed entry to the end, and remember the last header.
+	_, _, err = s.seek(s.index.findEntry(uint32(s.endPos.Load()-1)), func(_ int64, h *layout.EntryHeader) bool {
 		last = *h
 		return false
 	})
 	return last, err
 }
 
-// locateIndex returns the position and the header of the entry with this index. It walks there from the last index
-// point before the entry and verifies each header. It skips damaged headers of earlier entries, because another replica
-// may need this entry before it can help to repair them. It returns errNotInSegment if the entry is not before end.
-func (s *segment) locateIndex(index uint64, end int64) (pos int64, h layout.EntryHeader, err error) {
+// locateIndex returns the file position and the header of the entry with this index. It scans forward from the nearest
+// entry in the sparse index, and verifies each header. It returns errNotInSegment if it reaches the file position
+// endPos first.
+func (s *segment) locateIndex(index uint64, endPos int64) (pos int64, h layout.EntryHeader, err error) {
 	rel := index - s.before.Index - 1
 	if rel > math.MaxUint32 {
 		return 0, h, errNotInSegment
 	}
-	for pos = s.ix.findIndex(uint32(rel)); pos < end; {
-		if h, err = layout.ParseEntryHeader(s.b[pos:end], s.seed); err != nil {
-			if next, ok := s.skipDamage(pos, index-1); ok && next < end {
+	for pos = s.index.findIndex(uint32(rel)); pos < endPos; {
+		if h, err = layout.ParseEntryHeader(s.data[pos:endPos], s.seed); err != nil {
+			// Skip damage in earlier entries: another replica may need this entry before it can help to repair them.
+			if next, ok := s.skipDamage(pos, index-1); ok && next < endPos {
 				pos = next
 				continue
 			}

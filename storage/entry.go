@@ -12,8 +12,8 @@ const (
 	// and headers. It holds for every entry of every log, also after cleaning. Zue's frames are sized to carry such an
 	// entry.
 	MaxEntryBytes = layout.MaxEntryBytes
-	// MaxBatchBytes is the maximum length of a record batch, in bytes: that of an entry, less the table that lists the
-	// batch.
+	// MaxBatchBytes is the maximum length of a record batch, in bytes. It leaves space in the entry for the table that
+	// lists the batch.
 	MaxBatchBytes = MaxEntryBytes - batch.MinTableBytes
 	// MaxDecompressedBytes is the maximum length of a batch's records after decompression, in bytes.
 	MaxDecompressedBytes = 32 << 20
@@ -70,8 +70,8 @@ type Entry struct {
 	DurableIndex uint64 // all entries up to this index were durable when this one was written
 }
 
-// CheckBody verifies the body of an entry with this Checksum, including all batches of KindBatches. It returns an error
-// if a checksum is wrong. It does not read the records.
+// CheckBody returns an error unless an entry's body matches its [Entry].Checksum. For KindBatches, it also verifies the
+// checksum of each batch. It does not decode the records.
 func CheckBody(kind Kind, body []byte, checksum uint32) error {
 	return layout.CheckBody(uint8(kind), body, checksum)
 }
@@ -118,14 +118,14 @@ type Position struct {
 
 // payload is the content of an entry that is about to be appended, and has no header or offsets yet.
 type payload struct {
-	kind  Kind
-	index uint64 // the index that the caller requires, or 0 for the next one
-	term  uint64 // the term that the caller requires, if index is not 0
-	span  uint32 // number of offsets that the entry takes up
-	size  int    // length of the body
-	body  []byte // nil if records is set
-	sum   uint32 // Entry.Checksum
-	born  uint32 // Entry.Born
+	kind        Kind
+	index       uint64 // the index that the caller requires, or 0 for the next one
+	term        uint64 // the term that the caller requires, if index is not 0
+	span        uint32 // number of offsets that the entry takes up
+	size        int    // length of the body
+	body        []byte // nil if records is set
+	sum         uint32 // Entry.Checksum
+	originalSum uint32 // Entry.Born
 	// records are encoded directly into the buffer of their group. Records without a timestamp get now, in Unix
 	// milliseconds.
 	records []batch.Record
@@ -148,13 +148,14 @@ func appendEntry(dst []byte, s layout.Seed, p Position, durableIndex uint64, w *
 		Span:         w.span,
 		Kind:         uint8(w.kind),
 	}
+	// BornCRC is the checksum that the body had when it was first appended. Compaction changes only BodyCRC.
 	if w.records != nil {
 		dst = batch.Append(dst, w.records, w.now)
 		h.BodyCRC = batch.Checksum(dst[start+layout.EntryHeaderSize:])
 		h.BornCRC = h.BodyCRC
 	} else {
 		dst = append(dst, w.body...)
-		h.BodyCRC, h.BornCRC = w.sum, w.born
+		h.BodyCRC, h.BornCRC = w.sum, w.originalSum
 	}
 	h.BodyLen = uint32(len(dst) - start - layout.EntryHeaderSize)
 	h.ChainHash = h.Link(p.ChainHash)

@@ -10,8 +10,9 @@ import (
 
 // These methods are for a caller that must remove records from the files by a deadline: see [Log.Clean].
 
-// Segments describes all segments, oldest first. open has the non-empty segments that are not sealed yet: those that
-// are being sealed, and the active one, which ends at the last written entry, committed or not.
+// Segments describes all segments, oldest first, in two lists. Sealed segments are complete. The open list has the
+// segments that are still being sealed, and the active one, up to its last written entry, committed or not. Empty open
+// segments are omitted.
 func (l *Log) Segments() (sealed, open []Segment) {
 	l.mu.Lock()
 	all, n := *l.segments.Load(), l.countSealed()
@@ -64,8 +65,9 @@ func (l *Log) Roll() (last uint64, err error) {
 // Errors: *IndexError if the log has no such segment; *FaultError; ErrClosed.
 func (l *Log) HasTruncated(index uint64) (has bool, err error) {
 	err = l.scanSegment(index, func(s *segment) (err error) {
-		defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-		has = s.footerPos > 0 && !layout.IsZero(s.b[s.end.Load():s.footerPos])
+		defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+		// Truncated entries stay between the last valid entry and the footer, where there are otherwise only zeros.
+		has = s.footerPos > 0 && !layout.IsZero(s.data[s.endPos.Load():s.footerPos])
 		return nil
 	})
 	return has, err

@@ -35,12 +35,13 @@ type entryRun struct {
 	lease   Lease  // keeps entries mapped; zero if they are on the heap
 }
 
-// Excerpt returns the committed entries with the indexes (after, last], up to maxBytes. The result has at least one
-// entry, and may end early. It keeps the entries' segments on the disk until Release. pace, if set, is called with the
-// number of bytes that were verified since its last call, and may wait.
+// Excerpt selects the committed entries with the indexes (after, last], so that they can be written out as a segment
+// file, for example to archive them. The result has at least one entry, but may end early, for example at maxBytes. It
+// keeps the entries' segments on the disk until Release. pace, if not nil, is called with the size of each chunk that
+// was read, and may sleep to limit the load.
 //
-// Errors: *IndexError if the first entry is not committed, or is before the cleaned end (see [Log.CleanedEnd]);
-// *CorruptionError if it is damaged; *FaultError; ErrBusy; ErrClosed.
+// Errors: *IndexError if the first entry is not committed, or is in a removed or rewritten segment; *CorruptionError if
+// it is damaged; *FaultError; ErrBusy; ErrClosed.
 func (l *Log) Excerpt(after, last uint64, maxBytes int, pace func(bytes int)) (*Excerpt, error) {
 	before, err := l.PositionAfter(after)
 	if err != nil {
@@ -56,11 +57,13 @@ func (l *Log) Excerpt(after, last uint64, maxBytes int, pace func(bytes int)) (*
 			lease.Release()
 			return nil, err
 		}
+		// A different lease means that this chunk comes from another segment.
 		if len(e.runs) == 0 || e.runs[len(e.runs)-1].lease != lease {
 			segments++
 		}
 		full := len(e.runs) > 0 && e.bytes+int64(len(stored.Bytes)) > int64(maxBytes)
 		if err != nil || full || segments > maxExcerptSegments {
+			// Return the entries so far. An error is reported only for the first chunk.
 			lease.Release()
 			break
 		}
@@ -101,24 +104,26 @@ func parseEnds(f io.ReaderAt, size int64) (h layout.SegmentHeader, footer layout
 	return h, footer, err
 }
 
-// ExcerptOf reads the sealed segment file f, which has size bytes, and returns its entries from the log position after
-// to the end. To save reading, the caller can skip bytes of entries that it knows to be earlier. The rest is kept in
-// memory. The error is that of f, or wraps ErrVersion or ErrCorrupt. It is also ErrCorrupt if no entry follows the
-// position.
-func ExcerptOf(f io.ReaderAt, size, skip int64, after Position) (*Excerpt, error) {
+// ExcerptOf reads the end of the sealed segment file f into memory: the entries that follow the log position startPos.
+// size is the length of the file. skipBytes is the length of the leading entries that the caller knows to be earlier
+// than startPos; they are not read.
+//
+// The error is that of f, or wraps ErrVersion or ErrCorrupt. It is also ErrCorrupt if no entry follows startPos.
+func ExcerptOf(f io.ReaderAt, size, skipBytes int64, startPos Position) (*Excerpt, error) {
 	header, footer, err := parseEnds(f, size)
 	if err != nil {
 		return nil, err
 	}
-	from := layout.SegmentHeaderSize + min(max(skip, 0), footer.End-layout.SegmentHeaderSize)
+	from := layout.SegmentHeaderSize + min(max(skipBytes, 0), footer.End-layout.SegmentHeaderSize)
 	b := make([]byte, footer.End-from)
 	if _, err := io.ReadFull(io.NewSectionReader(f, from, int64(len(b))), b); err != nil {
 		return nil, err
 	}
-	at, seed, entries := after, layout.NewSeed(header.Seed), b
+	at, seed, entries := startPos, layout.NewSeed(header.Seed), b
 	for len(b) > 0 {
 		h, _, err := layout.ParseEntry(b, seed)
-		earlier := at == after && h.Index <= after.Index
+		// Drop the entries up to startPos, and check that each later one follows its predecessor.
+		earlier := at == startPos && h.Index <= startPos.Index
 		if err == nil && !earlier {
 			err, at = h.Follows(at), h.After()
 		}
@@ -126,19 +131,19 @@ func ExcerptOf(f io.ReaderAt, size, skip int64, after Position) (*Excerpt, error
 			err = layout.ErrShortEntry
 		}
 		if err != nil {
-			return nil, fmt.Errorf("entries after %d: %w: %w", after.Index, ErrCorrupt, err)
+			return nil, fmt.Errorf("entries after %d: %w: %w", startPos.Index, ErrCorrupt, err)
 		}
 		b = b[layout.EntrySize(h.BodyLen):]
 		if earlier {
 			entries = b
 		}
 	}
-	if at == after || at != footer.Last {
+	if at == startPos || at != footer.Last {
 		return nil, fmt.Errorf("entries after %d: %w: they end at %d, and the segment at %d",
-			after.Index, ErrCorrupt, at.Index, footer.Last.Index)
+			startPos.Index, ErrCorrupt, at.Index, footer.Last.Index)
 	}
 	return &Excerpt{
-		Before:  after,
+		Before:  startPos,
 		Last:    at,
 		created: header.Created,
 		runs:    []entryRun{{entries: entries, seed: header.Seed}},
@@ -168,7 +173,8 @@ func (e *Excerpt) VisitControl(visit func(index uint64, body []byte)) error {
 // Write writes the entries to w as a sealed segment file. The error is that of w, a *FaultError or a *CorruptionError.
 func (e *Excerpt) Write(w io.Writer) error {
 	out := bufio.NewWriterSize(w, excerptBuffer)
-	// write always copies, because w may read its argument on another goroutine, which would not survive a fault.
+	// write passes b in small pieces, so that bufio always copies it. b may be memory-mapped, and if w read it on
+	// another goroutine, a disk error would crash the process.
 	write := func(b []byte) (err error) {
 		for len(b) > 0 && err == nil {
 			n := min(len(b), max(out.Available(), 1))
@@ -184,6 +190,7 @@ func (e *Excerpt) Write(w io.Writer) error {
 	var head [layout.EntryHeaderSize]byte
 	var zeros [layout.FooterSize]byte
 	err := e.each(true, func(h layout.EntryHeader, body []byte) error {
+		// The entries may come from several segments, so recompute the header checksum with this file's seed.
 		h.Put(head[:], seed)
 		footer.MaxTime = max(footer.MaxTime, layout.MaxTime(h.Kind, body))
 		_, _ = write(head[:]), write(body)
@@ -207,13 +214,14 @@ func (e *Excerpt) each(verifyAll bool, visit func(h layout.EntryHeader, body []b
 	return nil
 }
 
-// each implements Excerpt.each for the entries of one run.
+// each calls visit for every entry of r, and stops at the first error. It verifies the bodies of control entries, and
+// all other bodies too if verifyAll is true.
 func (r *entryRun) each(verifyAll bool, visit func(h layout.EntryHeader, body []byte) error) (err error) {
 	path := ""
 	if r.lease.s != nil {
 		path = r.lease.s.path
 	}
-	defer catchFault(path, &err, debug.SetPanicOnFault(true))
+	defer catchMmapFault(path, &err, debug.SetPanicOnFault(true))
 	seed := layout.NewSeed(r.seed)
 	for b := r.entries; len(b) > 0; {
 		h, body, err := layout.SplitEntry(b, seed)

@@ -24,13 +24,13 @@ func (e *FaultError) Error() string {
 // Unwrap returns ErrFault.
 func (e *FaultError) Unwrap() error { return ErrFault }
 
-// catchFault turns a memory fault (SIGBUS) in a mapped file into a *FaultError in *err; other panics continue. Each
+// catchMmapFault turns a memory fault (SIGBUS) in a mapped file into a *FaultError in *err; other panics continue. Each
 // function that accesses mapped bytes must start with
 //
-//	defer catchFault(path, &err, debug.SetPanicOnFault(true))
+//	defer catchMmapFault(path, &err, debug.SetPanicOnFault(true))
 //
 // where err is its result. This costs a few nanoseconds, and allocates only if there is a fault.
-func catchFault(path string, err *error, old bool) {
+func catchMmapFault(path string, err *error, old bool) {
 	debug.SetPanicOnFault(old)
 	r := recover()
 	if r == nil {

@@ -17,7 +17,7 @@ import (
 // If keep fails, the result has the entries before the one that was being filtered. The only other error is a
 // *FaultError.
 func (r RawEntries) Filter(keep KeepFunc) (out RawEntries, err error) {
-	defer catchFault("a segment", &err, debug.SetPanicOnFault(true))
+	defer catchMmapFault("a segment", &err, debug.SetPanicOnFault(true))
 	tables, seed := tableFilter{keep: keep}, layout.NewSeed(r.Seed)
 	out = RawEntries{Format: r.Format, Seed: r.Seed, Next: r.Next}
 	copied := false
@@ -30,6 +30,8 @@ func (r RawEntries) Filter(keep KeepFunc) (out RawEntries, err error) {
 				return out, err
 			}
 		}
+		// out shares the bytes of r until the first change. Then it becomes a copy in the cleaned format, which has no
+		// control entries.
 		if changed && !copied {
 			out.Bytes, out.Format, copied = withoutControl(out.Bytes, seed), FormatCleaned, true
 		}
@@ -91,6 +93,7 @@ func (f *tableFilter) filter(h *layout.EntryHeader, body []byte) (left []byte, c
 		return nil, false, err // impossible, because the checksum is correct
 	}
 	f.rows, f.batches = f.rows[:0], f.batches[:0]
+	// The body is a table with one row for each batch, followed by the batches. A gap row stands for removed batches.
 	unchanged := len(t) // the batches before this position stay as they are
 	for row, b := range t.Batches(body) {
 		var left []byte
@@ -112,8 +115,10 @@ func (f *tableFilter) filter(h *layout.EntryHeader, body []byte) (left []byte, c
 	case !changed:
 		return body, false, nil
 	case unchanged == len(t) && len(f.batches) == 0:
+		// All batches were removed.
 		return nil, true, nil
 	}
+	// Assemble the new table, the unchanged leading batches, and what is left of the others.
 	f.body = batch.AppendTable(f.body[:0], f.rows)
 	h.BodyCRC = batch.Checksum(f.body)
 	f.body = append(append(f.body, body[len(t):unchanged]...), f.batches...)
@@ -140,6 +145,7 @@ func (f *tableFilter) addRow(row batch.Row, remains bool) {
 // validates it, and updates the length and the checksum in row.
 func (f *tableFilter) applyKeep(index uint64, row *batch.Row, body []byte) ([]byte, error) {
 	left, err := f.keep(index, *row, body)
+	// If keep returned body itself, there is nothing to validate.
 	if err != nil || left == nil || len(left) == len(body) && unsafe.SliceData(left) == unsafe.SliceData(body) {
 		return left, err
 	}

@@ -7,8 +7,8 @@ import (
 // The state file stores a fingerprint of the cleaned segments, so that Open recognizes a directory whose files were
 // copied at different moments. docs/internals/fingerprint.md has the design.
 
-// fingerprintOf returns the sum of the header hashes of the cleaned segments among segments. The sum over the whole
-// log, its fingerprint, ties the state file to the current version of those segments.
+// fingerprintOf adds up the header hashes of those segments that Clean has rewritten; other segments count as 0. The
+// state file stores this sum for the whole log, so that Open can detect files that were copied at different moments.
 func fingerprintOf(segments ...*segment) (sum uint64) {
 	for _, s := range segments {
 		sum += s.ownHeader().Fingerprint()
@@ -23,18 +23,20 @@ func (r *recovering) checkFingerprint() error {
 	if !r.state.current.Fingerprints.Accept(found) {
 		return &CorruptionError{Path: r.state.path, Reason: layout.ErrMixed.Error()}
 	}
+	// During the replacement of a segment, the state file accepts two fingerprints. Keep the one that matches.
 	r.state.settleFingerprint(found) // recovery makes the names durable before the next save
 	return nil
 }
 
-// announceFingerprint prepares the state file for replacing old with the cleaned segment s. It saves the fingerprint (a
-// hash of all cleaned segments) from both before and after the change, so that Open accepts either after a crash. The
-// caller must have set l.syncing, which excludes other changes of the cleaned segments.
+// announceFingerprint prepares the state file before the rewritten segment s replaces the segments in old. The state
+// file stores a fingerprint, a hash of all rewritten segments, which Open checks. This saves the fingerprints from both
+// before and after the change, so that Open accepts either after a crash. The caller must have set l.exclusiveIO.
 func (l *Log) announceFingerprint(old []*segment, s *segment) (layout.Fingerprints, error) {
 	l.state.mu.Lock()
 	defer l.state.mu.Unlock()
-	// A copy of the directory that has s must also have the later entries that justified removing records. The durable
-	// index lets Open check that, and the save below syncs it.
+	// Records may be missing from s because newer entries overwrote their keys, so a copy of the directory with s must
+	// have those entries too. Record how far the log is synced, which lets Open check that. The save below syncs the
+	// value.
 	if durable := l.durable.Load(); durable > l.state.durableIndex {
 		if err := l.state.saveDurableIndex(durable, false); err != nil {
 			return layout.Fingerprints{}, err
@@ -46,15 +48,17 @@ func (l *Log) announceFingerprint(old []*segment, s *segment) (layout.Fingerprin
 	return next.Fingerprints, l.state.save(next)
 }
 
-// settleFingerprint makes sum the only fingerprint (hash of the cleaned segments) that later saves of the state record.
-// It writes nothing itself.
+// settleFingerprint ends the replacement of a segment, during which the state accepts two fingerprints (hashes of the
+// rewritten segments). From now on it accepts only sum. The change reaches the disk with the next save.
 func (sf *stateFile) settleFingerprint(sum uint64) {
 	sf.mu.Lock()
 	defer sf.mu.Unlock()
 	sf.current.Fingerprints = layout.OnlyFingerprint(sum)
 }
 
-// CleanedAsOf returns an upper bound for the indexes of the entries that may have been the reason to remove records
-// from this log's segments, for example by overwriting their keys. It is the durable index at the last rewrite of a
-// segment, or at Open. Call it after reading the segments. It is safe for concurrent use.
+// CleanedAsOf returns the index of the newest entry that compaction may have taken into account. For example, if a
+// record was removed because entry 100 overwrote its key, the result is at least 100. The value is the last synced
+// index when a segment was last rewritten, or at Open.
+//
+// Call it after reading the segments, so that it covers what was read. It is safe for concurrent use.
 func (l *Log) CleanedAsOf() uint64 { return l.cleanedAsOf.Load() }

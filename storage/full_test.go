@@ -123,7 +123,7 @@ func TestFullDiskEarlyRoll(t *testing.T) {
 		_, err := l.Append(Record{Value: []byte("a")})
 		require.True(t, IsFull(err), "%v", err)
 		mem.Inject(nil)
-		values := slices.Repeat([]string{strings.Repeat("a", 1<<10)}, firstSegment/16>>10)
+		values := slices.Repeat([]string{strings.Repeat("a", 1<<10)}, firstSegmentBytes/16>>10)
 		for _, v := range values {
 			appendValue(t, l, v)
 		}

@@ -14,13 +14,14 @@ type Hint = [layout.HintWords]uint64
 // or if it is damaged.
 func (l *Log) RecoveredHint() Hint { return l.state.recoveredHint }
 
-// SaveHint writes h to the state file, without a sync. The hint survives kill -9 at once, and a power failure after the
-// next [Log.SetState] at the latest. It may also survive entries that were appended before it. After an error, the log
-// remains usable.
+// SaveHint stores a few numbers for the caller in the state file, without a sync. [Log.RecoveredHint] returns them
+// after a restart. They survive kill -9 at once, and a power failure after the next [Log.SetState] at the latest. A
+// power failure may preserve the hint but lose entries that were appended before it. After an error, the log remains
+// usable.
 func (l *Log) SaveHint(h Hint) error {
 	l.state.hintMu.Lock()
 	defer l.state.hintMu.Unlock()
-	if l.done.Load() {
+	if l.closeCalled.Load() {
 		return ErrClosed
 	}
 	if l.opts.ReadOnly {

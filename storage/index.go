@@ -22,17 +22,18 @@ import (
 // The kernel may read a page of the file from the disk again at any time. So each search verifies the point that it
 // returns, and skips points with a wrong checksum. That only makes readers walk further, until Open rebuilds the index.
 type index struct {
-	path  string
-	file  vfs.File    // nil once the segment is sealed
-	m     vfs.Mapping // nil if b is on the heap, because the log is open for reading only
-	b     []byte
-	count atomic.Int64
-	// next is the position in the segment after which the next record or entry gets a point.
-	next int64
+	path    string
+	file    vfs.File    // nil once the segment is sealed
+	mapping vfs.Mapping // nil if data is on the heap, because the log is open for reading only
+	data    []byte
+	count   atomic.Int64
+	// nextPointPos is the position in the segment after which the next record or entry gets a point.
+	nextPointPos int64
 }
 
-// indexCapacity returns the size, in bytes, to preallocate for the index file of a segment with one point per interval
-// bytes.
+// indexCapacity returns the number of bytes to preallocate for a segment's sparse index. interval is the distance
+// between two index points, in bytes of the segment. The result includes two spare points, and is rounded up to whole
+// pages.
 func indexCapacity(segmentSize int64, interval int) int64 {
 	n := (segmentSize/int64(interval) + 2) * layout.PointSize
 	const page = 4096
@@ -65,7 +66,7 @@ func mapIndex(f vfs.File, path string, size int64, writable bool) (*index, error
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("map index: %w", err), f.Close())
 	}
-	return &index{path: path, file: f, m: m, b: m.Bytes()}, nil
+	return &index{path: path, file: f, mapping: m, data: m.Bytes()}, nil
 }
 
 // openIndexFile opens an index file, and returns its size.
@@ -94,27 +95,27 @@ func openIndex(fsys vfs.FS, path string, writable bool) (*index, layout.IndexHea
 	if err != nil {
 		return nil, layout.IndexHeader{}, err
 	}
-	cov, err := ix.parse()
+	header, err := ix.parse()
 	if err != nil {
 		return nil, layout.IndexHeader{}, errors.Join(fmt.Errorf("%s: %w", path, err), ix.close())
 	}
-	ix.count.Store(int64(cov.Count))
-	ix.next = cov.End
-	return ix, cov, nil
+	ix.count.Store(int64(header.Count))
+	ix.nextPointPos = header.End
+	return ix, header, nil
 }
 
 // parse verifies the index, and returns its header.
 func (ix *index) parse() (_ layout.IndexHeader, err error) {
-	defer catchFault(ix.path, &err, debug.SetPanicOnFault(true))
-	return layout.ParseIndex(ix.b)
+	defer catchMmapFault(ix.path, &err, debug.SetPanicOnFault(true))
+	return layout.ParseIndex(ix.data)
 }
 
-// seal writes the header, which makes the next open trust the file, and syncs the file. The committer must not add
-// points any more.
+// seal completes the index file: it writes the header, which makes the next Open trust the file, and syncs. No points
+// may be added afterwards.
 func (ix *index) seal(c layout.IndexHeader) (err error) {
-	defer catchFault(ix.path, &err, debug.SetPanicOnFault(true))
+	defer catchMmapFault(ix.path, &err, debug.SetPanicOnFault(true))
 	c.Count = uint32(ix.count.Load())
-	c.Put(ix.b)
+	c.Put(ix.data)
 	return ix.file.Sync()
 }
 
@@ -122,7 +123,7 @@ func (ix *index) seal(c layout.IndexHeader) (err error) {
 // page cache may have them as clean pages that are not on the disk, and another sync would not write them.
 func (ix *index) rewrite() error {
 	end := layout.IndexHeaderSize + ix.count.Load()*layout.PointSize
-	if _, err := ix.file.WriteAt(append([]byte(nil), ix.b[:end]...), 0); err != nil {
+	if _, err := ix.file.WriteAt(append([]byte(nil), ix.data[:end]...), 0); err != nil {
 		return fmt.Errorf("rewrite index: %w", err)
 	}
 	return nil
@@ -130,7 +131,7 @@ func (ix *index) rewrite() error {
 
 // inMemory returns a copy of ix on the heap, and closes ix.
 func (ix *index) inMemory() (*index, error) {
-	heap := &index{path: ix.path, b: append([]byte(nil), ix.b...), next: ix.next}
+	heap := &index{path: ix.path, data: append([]byte(nil), ix.data...), nextPointPos: ix.nextPointPos}
 	heap.count.Store(ix.count.Load())
 	return heap, ix.close()
 }
@@ -139,27 +140,28 @@ func (ix *index) inMemory() (*index, error) {
 func (ix *index) add(p layout.Point) {
 	n := ix.count.Load()
 	at := layout.IndexHeaderSize + int(n)*layout.PointSize
-	if at+layout.PointSize > len(ix.b) {
+	if at+layout.PointSize > len(ix.data) {
 		return
 	}
-	p.Put(ix.b[at:])
+	p.Put(ix.data[at:])
 	ix.count.Store(n + 1)
 }
 
 // capacity returns the number of points that fit into the index file.
-func (ix *index) capacity() int { return (len(ix.b) - layout.IndexHeaderSize) / layout.PointSize }
+func (ix *index) capacity() int { return (len(ix.data) - layout.IndexHeaderSize) / layout.PointSize }
 
 // point returns point i, which may be damaged.
 func (ix *index) point(i int) layout.Point {
-	return layout.ParsePoint(ix.b[layout.IndexHeaderSize+i*layout.PointSize:])
+	return layout.ParsePoint(ix.data[layout.IndexHeaderSize+i*layout.PointSize:])
 }
 
 // valid reports whether point i is undamaged.
 func (ix *index) valid(i int) bool {
-	return layout.ValidPoint(ix.b[layout.IndexHeaderSize+i*layout.PointSize:])
+	return layout.ValidPoint(ix.data[layout.IndexHeaderSize+i*layout.PointSize:])
 }
 
-// lastOf returns the last of the first n index points. If n is 0, it returns a point for the segment's first entry.
+// lastOf returns point n-1 of the sparse index, from which a reader can scan the segment. If n is 0, it makes up a
+// point for the segment's first entry.
 func (ix *index) lastOf(n int) layout.Point {
 	if n == 0 {
 		return layout.Point{Entry: layout.SegmentHeaderSize, Before: layout.NoTime}
@@ -167,16 +169,18 @@ func (ix *index) lastOf(n int) layout.Point {
 	return ix.point(n - 1)
 }
 
-// find returns the last point whose offset is at most offset, and the number of points up to it. If there is no such
-// point, it returns 0 and a point for the segment's first entry.
+// find returns the point of the sparse index from which to scan for a record: the last one at or before offset, which
+// is relative to the segment's first offset. n counts the points up to and including p. If there is no such point, n is
+// 0, and p refers to the segment's first entry.
 func (ix *index) find(offset uint32) (n int, p layout.Point) {
 	n = ix.search(layout.PointOffset, offset)
 	return n, ix.lastOf(n)
 }
 
-// stride guesses the common size, in bytes, of the records between the index points n-1 (which is p) and n, so that a
-// reader can compute a record's position instead of scanning. If both points are at the start of entries, it guesses
-// the size of the entries instead. It returns 0 if the sizes cannot all be equal. The caller must check the guess.
+// stride guesses how many bytes each offset takes between two adjacent points of the sparse index, so that a reader can
+// compute a position instead of scanning. For example, points that are 4,000 bytes and 40 offsets apart give 100. The
+// points are p, which is number n-1, and number n. stride returns 0 if it has no guess. The caller must check the
+// guess.
 func (ix *index) stride(n int, p *layout.Point) uint32 {
 	if n == 0 || int64(n) >= ix.count.Load() {
 		return 0
@@ -184,8 +188,10 @@ func (ix *index) stride(n int, p *layout.Point) uint32 {
 	q := ix.point(n)
 	size := q.Entry - p.Entry
 	if size == 0 {
-		size = q.Record - firstRecord(p)
+		// Both points are in the same entry, so measure the distance between their records.
+		size = q.Record - recordPosition(p)
 	} else if p.Record > 0 || q.Record > 0 {
+		// The points are in different entries, and not both at the start of one.
 		return 0
 	}
 	if span := q.Offset - p.Offset; span > 0 && size%span == 0 {
@@ -194,8 +200,9 @@ func (ix *index) stride(n int, p *layout.Point) uint32 {
 	return 0
 }
 
-// firstRecord returns the byte position, within the entry's body, of the record to which the index point p refers.
-func firstRecord(p *layout.Point) uint32 { return max(p.Record, batch.HeaderSize) }
+// recordPosition returns the byte position, within its batch, of the record to which the index point p refers. A
+// p.Record of 0 stands for the first record, which follows the batch header.
+func recordPosition(p *layout.Point) uint32 { return max(p.Record, batch.HeaderSize) }
 
 // findIndex returns the file position from which to scan for an entry: that of the last indexed entry at or before it.
 // index is relative to the segment's first entry.
@@ -208,34 +215,35 @@ func (ix *index) findEntry(pos uint32) int64 {
 	return int64(ix.lastOf(ix.search(layout.PointEntry, pos)).Entry)
 }
 
-// findTime returns the last undamaged point before which all timestamps are less than ms. If there is no such point, it
-// returns a point for the segment's first entry.
-func (ix *index) findTime(ms int64) layout.Point {
+// findTime returns the index point from which to scan for the first record with at least minTimestamp. That is the last
+// undamaged point that only older records precede, or else a point for the segment's first entry.
+func (ix *index) findTime(minTimestamp int64) layout.Point {
 	count := int(ix.count.Load())
-	after := func(i int) bool { return ix.point(i).Before >= ms }
-	return ix.lastOf(ix.verify(sort.Search(count, after), count, after))
+	// Before is the largest timestamp of the records that precede a point.
+	isAfterTarget := func(i int) bool { return ix.point(i).Before >= minTimestamp }
+	return ix.lastOf(ix.verify(sort.Search(count, isAfterTarget), count, isAfterTarget))
 }
 
 // field returns a field of point i, such as layout.PointOffset.
 func (ix *index) field(i, field int) uint32 {
-	return binary.LittleEndian.Uint32(ix.b[layout.IndexHeaderSize+i*layout.PointSize+field:])
+	return binary.LittleEndian.Uint32(ix.data[layout.IndexHeaderSize+i*layout.PointSize+field:])
 }
 
-// search returns the number of points up to the last undamaged one whose field is at most v. The field must ascend from
-// point to point.
+// search finds the last undamaged index point in which a field is at most v. It returns that point's number plus 1, or
+// 0 if there is none. field selects one of the ascending fields, such as layout.PointOffset.
 func (ix *index) search(field int, v uint32) int {
 	count := int(ix.count.Load())
 	return ix.verify(ix.interpolate(count, field, v), count, func(i int) bool { return ix.field(i, field) > v })
 }
 
-// verify checks a search that has found its target between the points n-1 and n. If both are undamaged, it returns n.
-// Otherwise it searches all count points again, and skips damaged ones. after reports whether a point is after the
-// target.
-func (ix *index) verify(n, count int, after func(i int) bool) int {
+// verify confirms or corrects the result of an index search that has ignored checksums. That search has placed its
+// target between the points n-1 and n. If both are undamaged, verify returns n. Otherwise it repeats the search
+// linearly from the end, and skips damaged points. count is the number of points in the index.
+func (ix *index) verify(n, count int, isAfterTarget func(i int) bool) int {
 	if (n == 0 || ix.valid(n-1)) && (n == count || ix.valid(n)) {
 		return n
 	}
-	for n = count; n > 0 && (after(n-1) || !ix.valid(n-1)); {
+	for n = count; n > 0 && (isAfterTarget(n-1) || !ix.valid(n-1)); {
 		n--
 	}
 	return n
@@ -269,9 +277,9 @@ func (ix *index) interpolate(n, field int, v uint32) int {
 
 func (ix *index) close() error {
 	var err error
-	if ix.m != nil {
-		err = ix.m.Close()
-		ix.m = nil
+	if ix.mapping != nil {
+		err = ix.mapping.Close()
+		ix.mapping = nil
 	}
 	if ix.file != nil {
 		err = errors.Join(err, ix.file.Close())

@@ -92,7 +92,7 @@ func TestIndexDamagedInUse(t *testing.T) {
 				}))
 			}
 			want := readEverything(l)
-			points := (*l.segments.Load())[0].ix.count.Load()
+			points := (*l.segments.Load())[0].index.count.Load()
 			require.Greater(t, points, int64(3))
 			for at := range points * layout.PointSize {
 				flipped(t, disk, layout.IndexName(1), layout.IndexHeaderSize+at)
@@ -156,7 +156,7 @@ func TestDamagedPointIsNotSealed(t *testing.T) {
 	flipped(t, disk, layout.IndexName(1), layout.IndexHeaderSize)
 	require.NoError(t, l.Close())
 	l = open(t, "d", Options{FS: disk, Executor: manual(), SegmentBytes: MinSegmentBytes})
-	require.True(t, l.active.ix.valid(0))
+	require.True(t, l.active.index.valid(0))
 	require.NoError(t, l.Close())
 }
 

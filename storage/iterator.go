@@ -40,10 +40,10 @@ type Iterator struct {
 	// ahead[:n] are the decoded records, ahead[at] is the current one.
 	at, n int
 	ahead [readAhead]Record
-	// next is the offset after the records in ahead.
-	next uint64
+	// nextOffset is the offset after the records in ahead.
+	nextOffset uint64
 
-	epoch  uint64 // Log.epoch when the fields below were set
+	epoch  uint64 // Log.truncationEpoch when the fields below were set
 	s      *segment
 	pos    int64    // file position in s of the next entry
 	logPos Position // after the current entry
@@ -51,7 +51,7 @@ type Iterator struct {
 	last     Position
 	returned bool
 	records  RecordReader // reads the rest of the current entry
-	open     bool         // the current entry may have more records
+	inEntry  bool         // the current entry may have more records
 }
 
 // Iterate returns an iterator whose first record is at offset from, which may be the end offset. The caller must close
@@ -59,20 +59,21 @@ type Iterator struct {
 //
 // Errors: *OffsetError if from is before the first offset or after the end offset; ErrClosed.
 func (l *Log) Iterate(from uint64) (*Iterator, error) {
-	if l.done.Load() {
+	if l.closeCalled.Load() {
 		return nil, ErrClosed
 	}
-	epoch := l.epoch.Load()
-	if first, end := l.FirstOffset(), l.end.Load(); from < first || from > end {
+	epoch := l.truncationEpoch.Load()
+	if first, end := l.FirstOffset(), l.endOffset.Load(); from < first || from > end {
 		return nil, &OffsetError{Offset: from, First: first, End: end}
 	}
-	return &Iterator{log: l, next: from, epoch: epoch}, nil
+	return &Iterator{log: l, nextOffset: from, epoch: epoch}, nil
 }
 
 // Next moves to the next record and reports whether there is one. At the end of the log it returns false and Err
 // returns nil; a later call may return true. After an error or Close, Next always returns false.
 func (it *Iterator) Next() bool {
-	if it.at+1 < it.n && it.log.epoch.Load() == it.epoch {
+	// Use a record that is already decoded, unless the log was truncated in the meantime.
+	if it.at+1 < it.n && it.log.truncationEpoch.Load() == it.epoch {
 		it.at++
 		return true
 	}
@@ -89,7 +90,7 @@ func (it *Iterator) Offset() uint64 {
 	if it.at < it.n {
 		return it.ahead[it.at].Offset + 1
 	}
-	return it.next
+	return it.nextOffset
 }
 
 // Err returns the reason why Next returned false. It is nil at the end of the log. Otherwise it is or wraps
@@ -111,9 +112,9 @@ func (it *Iterator) Wait(ctx context.Context) error {
 		return nil
 	}
 	err := l.grown.wait(ctx, func() bool {
-		return l.end.Load() > it.next || l.done.Load() || l.epoch.Load() != it.epoch
+		return l.endOffset.Load() > it.nextOffset || l.closeCalled.Load() || l.truncationEpoch.Load() != it.epoch
 	})
-	if err == nil && l.done.Load() {
+	if err == nil && l.closeCalled.Load() {
 		err = ErrClosed
 	}
 	return err
@@ -121,49 +122,52 @@ func (it *Iterator) Wait(ctx context.Context) error {
 
 // Close releases the segment that the iterator reads. Further calls do nothing.
 func (it *Iterator) Close() {
-	it.leave()
+	it.releaseSegment()
 	if it.err == nil {
 		it.err = errIteratorClosed
 	}
-	it.next = it.Offset()
+	it.nextOffset = it.Offset()
 	it.at, it.n, it.records = 0, 0, RecordReader{}
 }
 
-// leave releases the segment that the iterator is reading.
-func (it *Iterator) leave() {
+// releaseSegment releases the segment that the iterator is reading.
+func (it *Iterator) releaseSegment() {
 	Lease{it.s}.Release()
-	it.s, it.open = nil, false
+	it.s, it.inEntry = nil, false
 }
 
-// advance implements Next if no decoded record is left, or if the end of the log was truncated.
+// advance is the slow path of Next: it refills the buffer of decoded records, and reports whether there is a record. It
+// is called when the buffer is used up, or when the end of the log was truncated.
 func (it *Iterator) advance() bool {
 	if it.err != nil {
 		return false
 	}
 	if it.n > 0 { // then ahead[at] was returned
-		it.next = it.ahead[it.at].Offset + 1
-		if it.at+1 == it.n && !it.open {
-			it.next = it.logPos.Offset
+		it.nextOffset = it.ahead[it.at].Offset + 1
+		if it.at+1 == it.n && !it.inEntry {
+			// The entry is finished. Skip any offsets at its end that have no record.
+			it.nextOffset = it.logPos.Offset
 		}
+		// Remember the entry, to check after a truncation that it is still in the log.
 		it.last, it.returned = it.logPos, true
 		it.at, it.n = 0, 0
 	}
 	for {
 		var err error
-		if it.log.epoch.Load() == it.epoch {
+		if it.log.truncationEpoch.Load() == it.epoch {
 			err = it.fill()
 		}
-		if it.log.epoch.Load() != it.epoch {
+		if it.log.truncationEpoch.Load() != it.epoch {
 			// The truncation may have happened while fill was reading, so its result cannot be used.
-			if err = it.resume(); err == nil {
+			if err = it.resumeAfterTruncation(); err == nil {
 				continue
 			}
 		}
 		if err != nil {
 			it.log.reportDamage(err)
-			it.err = fmt.Errorf("iterate from offset %d: %w", it.next, err)
+			it.err = fmt.Errorf("iterate from offset %d: %w", it.nextOffset, err)
 			it.at, it.n = 0, 0
-			it.leave()
+			it.releaseSegment()
 			return false
 		}
 		return it.n > 0
@@ -173,11 +177,11 @@ func (it *Iterator) advance() bool {
 // fill decodes the next records, all from one entry, into the buffer it.ahead. At the end of the log it decodes none.
 func (it *Iterator) fill() error {
 	for it.n == 0 {
-		if it.log.done.Load() {
+		if it.log.closeCalled.Load() {
 			return ErrClosed
 		}
 		// Load end before segments, so that the segments hold all records before end.
-		if !it.open && it.next >= it.log.end.Load() {
+		if !it.inEntry && it.nextOffset >= it.log.endOffset.Load() {
 			return nil
 		}
 		ended, err := it.s == nil, error(nil)
@@ -186,14 +190,14 @@ func (it *Iterator) fill() error {
 				continue
 			}
 			if ended && it.s.cleaned { // nothing is left between the last entry and the end of the segment
-				it.logPos, it.next = it.s.last, max(it.next, it.s.last.Offset)
+				it.logPos, it.nextOffset = it.s.last, max(it.nextOffset, it.s.last.Offset)
 			}
-			if ended && it.next >= it.log.end.Load() {
+			if ended && it.nextOffset >= it.log.endOffset.Load() {
 				return nil
 			}
 		}
 		if ended && err == nil {
-			err = it.enter()
+			err = it.enterSegment()
 		}
 		if err != nil {
 			return err
@@ -202,20 +206,21 @@ func (it *Iterator) fill() error {
 	return nil
 }
 
-// switchToReplacement is called after a read error. If a repair or cleaning has replaced the iterator's segment, it
-// leaves that segment and returns true, because the read may succeed in the replacement.
+// switchToReplacement is called after a read error. If a repair or compaction has replaced the iterator's segment, it
+// releases that segment and returns true, because the read may succeed in the replacement.
 func (it *Iterator) switchToReplacement() bool {
-	if it.open {
+	if it.inEntry {
 		return false // the checksums of this entry were right, so a copy of it has the same records
 	}
-	s := it.log.copyOf(it.s)
+	// A repaired copy has its entries at the same file positions, so the iterator can continue where it is.
+	s := it.log.replacementOf(it.s)
 	if s == nil {
 		// If a cleaned segment has replaced it, fill looks up the next record there.
-		if now := segmentByOffset(*it.log.segments.Load(), it.next); now == nil || now == it.s || !now.cleaned {
+		if now := segmentByOffset(*it.log.segments.Load(), it.nextOffset); now == nil || now == it.s || !now.cleaned {
 			return false
 		}
 	}
-	it.leave()
+	it.releaseSegment()
 	it.s = s
 	return true
 }
@@ -223,23 +228,23 @@ func (it *Iterator) switchToReplacement() bool {
 // read decodes records into it.ahead, from the current entry or else from the next entry of the segment that has
 // records. ended is true if the segment has no more entries.
 func (it *Iterator) read() (ended bool, err error) {
-	defer catchFault(it.s.path, &err, debug.SetPanicOnFault(true))
+	defer catchMmapFault(it.s.path, &err, debug.SetPanicOnFault(true))
 	for {
-		if it.open {
+		if it.inEntry {
 			if err := it.decode(); err != nil || it.n > 0 {
 				return false, err
 			}
 		}
-		end := it.s.end.Load()
+		end := it.s.endPos.Load()
 		if it.pos >= end {
 			return true, nil
 		}
-		h, body, err := layout.ParseEntry(it.s.b[it.pos:end], it.s.seed)
+		h, body, err := layout.ParseEntry(it.s.data[it.pos:end], it.s.seed)
 		if err == nil {
 			err = h.Continues(it.logPos, it.s.cleaned)
 		}
 		if err == nil {
-			err = it.begin(&h, body)
+			err = it.beginEntry(&h, body)
 		}
 		if err != nil {
 			return false, it.s.corrupt(it.pos, it.logPos.Index+1, it.logPos.Offset, err)
@@ -247,21 +252,22 @@ func (it *Iterator) read() (ended bool, err error) {
 	}
 }
 
-// begin makes the verified entry at it.pos the current one.
-func (it *Iterator) begin(h *layout.EntryHeader, body []byte) error {
+// beginEntry starts reading the records of the verified entry at it.pos, and moves the iterator's positions past that
+// entry. A control entry has no records, and is only skipped.
+func (it *Iterator) beginEntry(h *layout.EntryHeader, body []byte) error {
 	if h.Kind != layout.KindControl {
-		if err := it.records.start(Kind(h.Kind), h.Offset, body, it.next); err != nil {
+		if err := it.records.start(Kind(h.Kind), h.Offset, body, it.nextOffset); err != nil {
 			return err
 		}
-		it.open = true
+		it.inEntry = true
 	}
 	it.logPos = h.After()
 	it.pos += layout.EntrySize(h.BodyLen)
 	return nil
 }
 
-// decode decodes records of the current entry into ahead, from offset it.next on. It sets open to false after the last
-// one.
+// decode fills the buffer it.ahead with records of the current entry, starting at it.nextOffset. After the entry's last
+// record, it clears it.inEntry.
 func (it *Iterator) decode() error {
 	for it.n < readAhead {
 		rec := &it.ahead[it.n]
@@ -270,7 +276,7 @@ func (it *Iterator) decode() error {
 			if it.n > 0 && it.records.more() {
 				break // the next batch may use the buffer of this one
 			}
-			if ok, err = it.records.nextBatch(it.next); ok && err == nil {
+			if ok, err = it.records.nextBatch(it.nextOffset); ok && err == nil {
 				continue
 			}
 		}
@@ -278,38 +284,39 @@ func (it *Iterator) decode() error {
 			if it.n > 0 {
 				return nil // return these records first; the next call returns the error
 			}
-			return it.s.corrupt(it.pos, it.logPos.Index, it.next, err)
+			return it.s.corrupt(it.pos, it.logPos.Index, it.nextOffset, err)
 		}
 		if !ok {
-			it.open = false
-			it.next = it.logPos.Offset
+			it.inEntry = false
+			it.nextOffset = it.logPos.Offset
 			return nil
 		}
-		if rec.Offset >= it.next {
+		if rec.Offset >= it.nextOffset {
 			it.n++
 		}
 	}
-	it.next = it.ahead[it.n-1].Offset + 1
+	it.nextOffset = it.ahead[it.n-1].Offset + 1
 	return nil
 }
 
-// enter moves to the segment that holds the record at it.next, which must be before the end offset. If the iterator
-// comes from the segment before, it continues with the first entry, otherwise with the entry of the record.
-func (it *Iterator) enter() error {
-	s, err := it.log.acquireByOffset(it.next)
+// enterSegment moves the iterator to the segment that holds it.nextOffset, which must be before the end offset. If the
+// iterator has just finished the previous segment, it starts at the first entry. Otherwise it seeks to the record.
+func (it *Iterator) enterSegment() error {
+	s, err := it.log.acquireByOffset(it.nextOffset)
 	if err != nil {
 		return err
 	}
 	old := it.s
 	defer Lease{old}.Release()
-	it.s, it.open = s, false
+	it.s, it.inEntry = s, false
 	switch {
 	case s == old:
+		// The segment has ended, although it should contain the record.
 		return s.corrupt(it.pos, it.logPos.Index+1, it.logPos.Offset, layout.ErrShortEntry)
 	case old == nil || s.cleaned:
 		return it.seek()
 	case s.before.Offset == it.logPos.Offset && s.before.Index >= it.logPos.Index:
-		// Segments between the two have only control entries.
+		// s continues where the old segment ended. Any segments between the two have no records.
 		it.logPos, it.pos = s.before, layout.SegmentHeaderSize
 	case s.before != old.before: // otherwise s is a repaired copy of old
 		return s.corrupt(0, s.before.Index+1, s.before.Offset, layout.ErrBreak)
@@ -317,12 +324,12 @@ func (it *Iterator) enter() error {
 	return nil
 }
 
-// seek moves to the record at offset it.next. If cleaning has removed that record, seek moves to the next one, or to
-// the end of the segment.
+// seek moves to the record at offset it.nextOffset. If cleaning has removed that record, seek moves to the next one, or
+// to the end of the segment.
 func (it *Iterator) seek() (err error) {
 	s := it.s
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	e, err := s.entryWith(it.next, s.end.Load())
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+	e, err := s.entryWith(it.nextOffset, s.endPos.Load())
 	it.pos = e.pos
 	if errors.Is(err, ErrNoRecord) {
 		it.logPos = s.before
@@ -331,33 +338,36 @@ func (it *Iterator) seek() (err error) {
 	if err != nil {
 		return err
 	}
-	if err = it.begin(&e.h, e.body); err == nil && e.record > 0 {
+	// If the index points into the middle of the batch, skip the records before that position.
+	if err = it.beginEntry(&e.h, e.body); err == nil && e.record > 0 {
 		err = it.records.batch.Seek(e.record)
 	}
 	if err != nil {
-		return s.corrupt(e.pos, e.h.Index, it.next, err)
+		return s.corrupt(e.pos, e.h.Index, it.nextOffset, err)
 	}
 	return nil
 }
 
-// resume checks after a truncation of the log's end whether the iterator can continue, and makes the next call of fill
-// look up the segment again.
-func (it *Iterator) resume() error {
+// resumeAfterTruncation checks after a truncation of the log's end whether the iterator can continue, and makes the
+// next call of fill look up the segment again.
+func (it *Iterator) resumeAfterTruncation() error {
 	l := it.log
-	it.leave()
+	it.releaseSegment()
 	it.at, it.n = 0, 0
 	_, err := l.readConsistent(func() (*segment, error) {
-		it.epoch = l.epoch.Load()
+		it.epoch = l.truncationEpoch.Load()
 		return nil, it.check()
 	})
 	return err
 }
 
-// check returns an error if a record that the iterator has returned is no longer in the log.
+// check is called after a truncation of the log. It returns ErrTruncated if a record that the iterator has returned was
+// truncated. If the iterator has returned none yet, its starting offset must still be in the log.
 func (it *Iterator) check() error {
 	l := it.log
-	if first, end := l.FirstOffset(), l.end.Load(); !it.returned && (it.next < first || it.next > end) {
-		return &OffsetError{Offset: it.next, First: first, End: end}
+	if first, end := l.FirstOffset(), l.endOffset.Load(); !it.returned && (it.nextOffset < first ||
+		it.nextOffset > end) {
+		return &OffsetError{Offset: it.nextOffset, First: first, End: end}
 	}
 	if !it.returned {
 		return nil
@@ -366,8 +376,9 @@ func (it *Iterator) check() error {
 	var missing *IndexError
 	switch {
 	case errors.As(err, &missing) && it.last.Index < missing.First:
-		return nil // also removed from the start of the log; fill will find out whether it.next is still there
+		return nil // also removed from the start of the log; fill will find out whether it.nextOffset is still there
 	case missing != nil || err == nil && p != it.last:
+		// The last returned entry is gone, or another entry now has its index.
 		return ErrTruncated
 	}
 	return err

@@ -50,36 +50,36 @@ type Log struct {
 
 	view
 
-	mu        sync.Mutex
-	changed   sync.Cond // signals changes of the queue, the commit in progress and the tasks
-	tail      tail      // where the next entry goes, after all queued ones
-	queue     queue
-	paused    int      // number of callers that block new appends: see quiesce
-	written   Position // after the last written entry
-	visible   visible
-	next      nextSegment
-	failed    error
-	closed    bool
-	tasks     map[*task]struct{}
-	syncing   bool                              // a sync, sealing or removal is in progress
-	scheduled struct{ sync, durableIndex bool } // which of the delayed syncs are pending
-	topics    atomic.Bool                       // State.Topics, readable without the state's mutex
-	keep      atomic.Uint64                     // State.Keep, or 0 if it has no effect
-	active    *segment                          // changed only by the goroutine that commits, while it holds mu
+	mu            sync.Mutex
+	changed       sync.Cond // signals changes of the queue, the commit in progress and the tasks
+	tail          tail      // where the next entry goes, after all queued ones
+	queue         queue
+	paused        int      // number of callers that block new appends: see pauseWrites
+	written       Position // after the last written entry
+	visible       visible
+	next          nextSegment
+	failed        error
+	closed        bool
+	tasks         map[*task]struct{}
+	exclusiveIO   bool                              // a sync, sealing or removal is in progress
+	scheduled     struct{ sync, durableIndex bool } // which of the delayed syncs are pending
+	hasTopics     atomic.Bool                       // State.Topics, readable without the state's mutex
+	keepFromIndex atomic.Uint64                     // State.Keep, or 0 if it has no effect
+	active        *segment                          // changed only by the goroutine that commits, while it holds mu
 }
 
-// view is the part of a Log's state that readers use without a lock. They may read all records before the offset end.
+// view is the part of a Log's state that readers use without a lock. They may read all records before endOffset.
 type view struct {
-	segments     atomic.Pointer[[]*segment] // its elements are never modified
-	end          atomic.Uint64              // see EndOffset
-	origin       atomic.Pointer[Position]   // see Origin
-	cleanedEnd   atomic.Pointer[Position]   // see CleanedEnd; changes before segments gets a cleaned segment
-	cleanedAsOf  atomic.Uint64              // see CleanedAsOf
-	epoch        atomic.Uint64              // changes when the end of the log is truncated: see beginTruncation
-	grown        notifier                   // signals changes of end, epoch and done
-	done         atomic.Bool                // Close was called
-	failure      atomic.Pointer[error]      // see Err
-	decompressed decompressionCache         // the last compressed body that was read
+	segments        atomic.Pointer[[]*segment] // its elements are never modified
+	endOffset       atomic.Uint64              // see EndOffset
+	origin          atomic.Pointer[Position]   // see Origin
+	cleanedEnd      atomic.Pointer[Position]   // see CleanedEnd; changes before segments gets a cleaned segment
+	cleanedAsOf     atomic.Uint64              // see CleanedAsOf
+	truncationEpoch atomic.Uint64              // changes when the end of the log is truncated: see beginTruncation
+	grown           notifier                   // signals changes of endOffset, truncationEpoch and closeCalled
+	closeCalled     atomic.Bool                // Close was called
+	failure         atomic.Pointer[error]      // see Err
+	decompressed    decompressionCache         // the last compressed body that was read
 
 	verified batchCache // for ReadPartitionRecord
 }
@@ -134,7 +134,7 @@ func Open(dir string, opts Options) (*Log, error) {
 	l := &Log{dir: dir, opts: opts, fs: opts.FS, tasks: map[*task]struct{}{}, disk: newDiskReads(opts.Executor)}
 	l.changed.L = &l.mu
 	l.segments.Store(new([]*segment))
-	l.summaries.directory.Store(&summarySet{})
+	l.summaries.current.Store(&summarySet{})
 	l.mapped.limit, l.mapped.opening = int64(opts.MappedSegments)+maxLeased, make(chan struct{}, maxOpening)
 	if err := l.open(); err != nil {
 		l.closed = true // no task may start
@@ -202,6 +202,7 @@ func (l *Log) refuseReplacement() error {
 		return nil // a server finishes the replacement first, and a listing of a large log takes long
 	}
 	names, err := l.fs.List(l.dir)
+	// The server keeps the rebuilt log under one of these names until the replacement is complete.
 	isReplacement := func(name string) bool { return name == "new.moving" || strings.HasPrefix(name, "new.for-") }
 	if slices.ContainsFunc(names, isReplacement) {
 		return fmt.Errorf("%w; it was interrupted while it replaced the log, so start it again", ErrTopics)
@@ -233,7 +234,7 @@ func (l *Log) FirstOffset() uint64 { return l.origin.Load().Offset }
 
 // EndOffset returns the offset after the last record that readers see. Under SyncAlways, readers see durable records
 // only. With Options.ManualCommit, they see committed records only.
-func (l *Log) EndOffset() uint64 { return l.end.Load() }
+func (l *Log) EndOffset() uint64 { return l.endOffset.Load() }
 
 // CleanedEnd returns the cleaned end: the log position after which no entry is missing. It is the end of the newest
 // segment that [Log.Clean] has rewritten or, if there is none, the beginning of the log. Methods that look up entries
@@ -271,13 +272,13 @@ func (l *Log) SetState(s State) error {
 		return fmt.Errorf("set state of %d bytes: %w (at most %d bytes)", len(s.Data), ErrTooLarge, MaxStateBytes)
 	}
 	l.mu.Lock()
-	err := l.usable()
+	err := l.checkWritable()
 	l.mu.Unlock()
 	if err != nil {
 		return err
 	}
 	l.state.mu.Lock()
-	if l.done.Load() {
+	if l.closeCalled.Load() {
 		l.state.mu.Unlock()
 		return ErrClosed // release may have closed the file
 	}
@@ -285,7 +286,7 @@ func (l *Log) SetState(s State) error {
 	next.User = s.clone()
 	err = l.state.save(next)
 	if err == nil {
-		l.setKeep(&s)
+		l.cacheStateFields(&s)
 	}
 	l.state.mu.Unlock()
 	if err == nil {
@@ -311,8 +312,8 @@ func (l *Log) Sync() error {
 	return l.syncLocked()
 }
 
-// drain returns when all groups that are queued now have been committed or have failed. l.mu is held, and released
-// while waiting.
+// drain waits until all appends that are queued now have been written or have failed. It writes them itself if no other
+// goroutine does. l.mu is held, and released while waiting.
 func (l *Log) drain() {
 	last := l.tail.logPos.Index
 	done := func() bool { return l.written.Index >= last }
@@ -330,20 +331,20 @@ func (l *Log) drain() {
 
 // syncLocked syncs all written entries. l.mu is held, and released during system calls.
 func (l *Log) syncLocked() error {
-	l.awaitSync()
+	l.awaitExclusiveIO()
 	target := l.written
 	if l.failed != nil || l.durable.Load() >= target.Index {
 		return l.failed
 	}
-	l.syncing = true
+	l.exclusiveIO = true
 	unsealed := l.unsealed()
 	l.mu.Unlock()
 	var err error
 	for _, s := range unsealed {
-		err = errors.Join(err, l.timedSync(s, s.end.Load()))
+		err = errors.Join(err, l.timedSync(s, s.endPos.Load()))
 	}
 	l.mu.Lock()
-	l.syncing = false
+	l.exclusiveIO = false
 	l.changed.Broadcast()
 	if err != nil {
 		return l.fail(fmt.Errorf("sync: %w", err))
@@ -356,10 +357,10 @@ func (l *Log) syncLocked() error {
 	return nil
 }
 
-// awaitSync waits until no segment is being synced, sealed or removed. These operations must not overlap, because the
-// kernel reports a failed write to only one fdatasync. l.mu is held, and released while waiting.
-func (l *Log) awaitSync() {
-	for l.syncing {
+// awaitExclusiveIO waits until no segment is being synced, sealed or removed. These operations must not overlap,
+// because the kernel reports a failed write to only one fdatasync. l.mu is held, and released while waiting.
+func (l *Log) awaitExclusiveIO() {
+	for l.exclusiveIO {
 		l.changed.Wait()
 	}
 }
@@ -407,8 +408,8 @@ func (l *Log) Err() error {
 	return nil
 }
 
-// usable returns an error if the log cannot be changed, because it is closed, read-only or failed. l.mu is held.
-func (l *Log) usable() error {
+// checkWritable returns an error if the log cannot be changed, because it is closed, read-only or failed. l.mu is held.
+func (l *Log) checkWritable() error {
 	switch {
 	case l.closed:
 		return ErrClosed
@@ -427,15 +428,16 @@ func (l *Log) Close() error {
 		return ErrClosed
 	}
 	l.closed = true
-	l.done.Store(true)
+	l.closeCalled.Store(true)
 	l.changed.Broadcast()
 	l.grown.notify()
-	l.quiesce()
+	// Finish the queued appends. Writes are never resumed, so the result is not needed.
+	l.pauseWrites()
 	l.stopTasks()
 	var err error
 	if !l.opts.ReadOnly {
 		if err = l.syncLocked(); err == nil {
-			err = l.saveClean()
+			err = l.saveCleanShutdown()
 		}
 	}
 	l.mu.Unlock()
@@ -445,14 +447,15 @@ func (l *Log) Close() error {
 	return nil
 }
 
-// saveClean writes index headers and segment footers during a clean shutdown, so that the next Open need not scan any
-// entries. l.mu is held, and all other work has stopped.
-func (l *Log) saveClean() error {
+// saveCleanShutdown writes index headers and segment footers during a clean shutdown, so that the next Open need not
+// scan any entries. l.mu is held, and all other work has stopped.
+func (l *Log) saveCleanShutdown() error {
 	for _, s := range l.unsealed() {
 		var err error
 		switch {
 		case s == l.active && s.footerPos == 0:
-			err = s.ix.seal(s.coverage())
+			// The segment will take appends again after the next Open, so it gets no footer.
+			err = s.index.seal(s.indexHeader())
 		default: // its sealing task was stopped
 			err = l.seal(s)
 		}
@@ -460,7 +463,7 @@ func (l *Log) saveClean() error {
 			return err
 		}
 	}
-	return errors.Join(l.dropObsolete(), l.syncDurableIndex())
+	return errors.Join(l.dropObsoleteSummaries(), l.syncDurableIndex())
 }
 
 // syncDurableIndex writes and syncs the index of the last durable entry to the state file, unless it is there already.
@@ -484,7 +487,7 @@ func (l *Log) release() error {
 	for _, s := range *l.segments.Load() {
 		err = errors.Join(err, s.drop())
 	}
-	for _, x := range l.summaries.directory.Swap(&summarySet{}).all {
+	for _, x := range l.summaries.current.Swap(&summarySet{}).all {
 		x.release()
 	}
 	if l.state != nil && l.state.file != nil {
@@ -527,9 +530,9 @@ func (l *Log) background(d time.Duration, run func()) {
 	})
 }
 
-// closing returns ErrClosed after Close was called, so that long background work can stop.
-func (l *Log) closing() error {
-	if l.done.Load() {
+// errIfClosed returns ErrClosed after Close was called, so that long background work can stop.
+func (l *Log) errIfClosed() error {
+	if l.closeCalled.Load() {
 		return ErrClosed
 	}
 	return nil
@@ -550,6 +553,7 @@ func (l *Log) stopTasks() {
 
 // publish makes segments, which must not be modified afterwards, visible to readers. l.mu is held.
 func (l *Log) publish(segments []*segment) {
+	// Invalidate the cached total size of the sealed segments.
 	l.stats.sealed = sizes{}
 	segments = slices.Clip(segments)
 	l.segments.Store(&segments)
@@ -573,4 +577,4 @@ func (l *Log) countSealed() int {
 func (l *Log) unsealed() []*segment { return (*l.segments.Load())[l.countSealed():] }
 
 // has reports whether s is in the log.
-func (l *Log) has(s *segment) bool { return segmentByIndex(*l.segments.Load(), s.first()) == s }
+func (l *Log) has(s *segment) bool { return segmentByIndex(*l.segments.Load(), s.firstIndex()) == s }

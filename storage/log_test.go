@@ -271,8 +271,8 @@ func TestGroupCommit(t *testing.T) {
 	wg.Wait()
 	require.EqualValues(t, 2, syncs.Load())
 	// The group formed before entry 2 was durable, but its last header says that entry 2 is durable.
-	start, _ := lastEntry(t, l.active.b)
-	h, err := layout.ParseEntryHeader(l.active.b[start:], l.active.seed)
+	start, _ := lastEntry(t, l.active.data)
+	h, err := layout.ParseEntryHeader(l.active.data[start:], l.active.seed)
 	require.NoError(t, err)
 	require.EqualValues(t, 22, h.Index)
 	require.EqualValues(t, 2, h.DurableIndex)

@@ -36,7 +36,8 @@ type mappedSegments struct {
 	hand int        // index in ring of the next candidate for eviction
 }
 
-// enter waits until the caller may open files. It must call leave when it has closed them.
+// enter acquires the semaphore that limits how many goroutines have files open to map them. The caller must call leave
+// when it has closed its files.
 func (m *mappedSegments) enter() (leave func()) {
 	m.opening <- struct{}{}
 	return func() { <-m.opening }
@@ -60,8 +61,8 @@ type mapState struct {
 // indexSize returns the bytes that the header and the points take in the index of a sealed segment.
 func (s *segment) indexSize() int64 { return layout.IndexHeaderSize + s.points.Load()*layout.PointSize }
 
-// acquire adds a reference, and maps the segment if necessary. Errors: errGone if the segment has left the log and is
-// not mapped; ErrBusy; *FaultError if its file is missing.
+// acquire adds a reference, and maps the segment if necessary. Errors: errSegmentGone if the segment has left the log
+// and is not mapped; ErrBusy; *FaultError if its file is missing.
 func (s *segment) acquire() error {
 	if s.addRef() {
 		return nil
@@ -76,6 +77,7 @@ func (s *segment) acquire() error {
 // that holds many leases for a slow client must not take more, so that other readers do not get ErrBusy.
 func (l *Log) CanSpareLeases() bool {
 	kept := l.opts.MappedSegments
+	// Beyond the cache of mapped segments, allow four times its size, but at most a third of what leases may hold.
 	return l.mapped.count.Load() < int64(kept+min(4*kept, maxLeased/3))
 }
 
@@ -91,6 +93,7 @@ func (s *segment) pin() error {
 		return nil
 	}
 	err := s.mapAndRef()
+	// The log takes a reference of its own, so that s stays in the cache of mapped segments after the caller is done.
 	keep := err == nil && !s.hasLogRef
 	if keep {
 		s.hasLogRef = true
@@ -98,12 +101,13 @@ func (s *segment) pin() error {
 	}
 	s.mu.Unlock()
 	if keep {
-		s.log.addToRing(s)
+		s.log.addToMappedCache(s)
 	}
 	return err
 }
 
-// addRef adds a reference if the segment has one already.
+// addRef is the lock-free way to take a reference to s. It fails if s has no references, because s may then be
+// unmapped. It also marks s as recently used, which delays its eviction from the cache of mapped segments.
 func (s *segment) addRef() bool {
 	ok := addRef(&s.refs)
 	if ok && !s.used.Load() {
@@ -125,9 +129,9 @@ func addRef(refs *atomic.Int64) bool {
 // mapAndRef adds a reference to a sealed segment, and maps it unless it is mapped. s.mu is held.
 func (s *segment) mapAndRef() error {
 	if s.gone {
-		return errGone
+		return errSegmentGone
 	}
-	if s.m == nil {
+	if s.mapping == nil {
 		if err := s.mapSealed(); err != nil {
 			return errors.Join(asBusy(err), s.unmap())
 		}
@@ -139,6 +143,7 @@ func (s *segment) mapAndRef() error {
 
 // mapSealed maps a sealed segment and its index. It reads nothing, unless the index must be built again. s.mu is held.
 func (s *segment) mapSealed() error {
+	// Hold the semaphore that limits the number of open files.
 	defer s.log.mapped.enter()()
 	f, err := s.log.fs.Open(s.path, false)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -151,7 +156,7 @@ func (s *segment) mapSealed() error {
 	if err := s.mapFile(s.sealedSize()); err != nil {
 		return err
 	}
-	if s.ix, err = s.mapSealedIndex(); err != nil && !isResourceExhausted(err) {
+	if s.index, err = s.mapSealedIndex(); err != nil && !isResourceExhausted(err) {
 		err = s.rebuildSealedIndex(err)
 	}
 	if err != nil {
@@ -189,23 +194,24 @@ func (s *segment) rebuildSealedIndex(reason error) error {
 	l.opts.Logger.Warn("rebuilding index", "file", s.indexPath(), "reason", reason)
 	capacity := indexCapacity(s.sealedSize(), l.opts.IndexInterval)
 	if !l.opts.ReadOnly {
-		s.ix, _ = createIndex(l.fs, s.indexPath(), capacity)
+		// After an error, the index is nil, and the heap is used below.
+		s.index, _ = createIndex(l.fs, s.indexPath(), capacity)
 	}
-	if s.ix == nil {
-		s.ix = &index{path: s.indexPath(), b: make([]byte, capacity)}
+	if s.index == nil {
+		s.index = &index{path: s.indexPath(), data: make([]byte, capacity)}
 	}
 	// Readers use s.maxTime without holding a reference, so it must not be reset. Build the index on a stand-in.
-	twin := &segment{log: l, path: s.path, b: s.b, ix: s.ix}
-	twin.begin(s.ownHeader())
+	twin := &segment{log: l, path: s.path, data: s.data, index: s.index}
+	twin.initFromHeader(s.ownHeader())
 	twin.maxTime.Store(layout.NoTime)
 	if err := l.reindex(twin, s); err != nil {
 		return err
 	}
-	s.points.Store(s.ix.count.Load())
-	if s.ix.file == nil {
+	s.points.Store(s.index.count.Load())
+	if s.index.file == nil {
 		return nil
 	}
-	return s.ix.seal(s.coverage())
+	return s.index.seal(s.indexHeader())
 }
 
 // isResourceExhausted reports whether err says that the process has no file descriptor or mapping left.
@@ -237,21 +243,21 @@ func (s *segment) release() error {
 // unmap closes all files and mappings, and frees the memory that only a mapped segment needs. s.mu is held.
 func (s *segment) unmap() error {
 	err := s.closeFiles()
-	if s.m != nil {
+	if s.mapping != nil {
 		s.log.mapped.count.Add(-1)
 	}
-	for _, m := range []vfs.Mapping{s.m, s.partitions.m} {
+	for _, m := range []vfs.Mapping{s.mapping, s.partitions.m} {
 		if m != nil {
 			err = errors.Join(err, m.Close())
 		}
 	}
-	if s.ix != nil {
-		err = errors.Join(err, s.ix.close())
+	if s.index != nil {
+		err = errors.Join(err, s.index.close())
 	}
-	s.m, s.b, s.ix, s.partitions.m = nil, nil, nil, nil
+	s.mapping, s.data, s.index, s.partitions.m = nil, nil, nil, nil
 	s.partitions.sorted.Store(nil)
 	s.resident.current.Store(nil)
-	s.checked.words.Store(nil)
+	s.verifiedBodies.words.Store(nil)
 	s.uniform.words.Store(nil)
 	return err
 }
@@ -259,13 +265,13 @@ func (s *segment) unmap() error {
 // allowUnmap hands s, which has been mapped since it was created or opened, to the cache of mapped segments, which may
 // evict it. s must be sealed, and its files must have their final names, so that it can be mapped again.
 func (l *Log) allowUnmap(s *segment) {
-	s.points.Store(s.ix.count.Load())
-	l.addToRing(s)
+	s.points.Store(s.index.count.Load())
+	l.addToMappedCache(s)
 }
 
-// addToRing adds s to the CLOCK cache of mapped segments. If the cache is full, it evicts a segment that was not used
-// recently. The log must hold a reference to s.
-func (l *Log) addToRing(s *segment) {
+// addToMappedCache adds s to the CLOCK cache of mapped segments. If the cache is full, it evicts a segment that was not
+// used recently. The log must hold a reference to s.
+func (l *Log) addToMappedCache(s *segment) {
 	m := &l.mapped
 	m.mu.Lock()
 	if len(m.ring) < l.opts.MappedSegments {
@@ -298,13 +304,14 @@ func (s *segment) releaseLogRef() error {
 	return s.release()
 }
 
-// markGone prevents s from being mapped again. Call it after s was taken out of the log and before its files are
-// deleted, and then call releaseLogRef. If a snapshot includes s, markGone first maps s to keep it readable, unless
-// half of the maxLeased mappings are in use.
+// markGone records that s has left the log, so that its files are never mapped again. Call it before deleting the
+// files, and then call releaseLogRef.
 func (s *segment) markGone() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	m := &s.log.mapped
+	// A snapshot for a backup still needs s. Map s now, because a mapping outlives the file's deletion. But leave half
+	// of the maxLeased mappings for other readers.
 	if s.snapshots > 0 && !s.gone && m.count.Load() < m.limit-maxLeased/2 {
 		s.hasSnapshotRef = s.mapAndRef() == nil // otherwise Snapshot.Read fails
 	}

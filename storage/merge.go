@@ -11,8 +11,9 @@ import (
 	"github.com/zue-log/zue/storage/internal/layout"
 )
 
-// mergeRows returns how many partition index rows ReadMerged buffers for each range: the more ranges, the fewer rows.
-func mergeRows(ranges []PartitionRange) int { return max(4, 2*maxRead/len(ranges)) }
+// mergeRows returns how many batch locations (rows of the partition index) ReadMerged buffers for each partition. The
+// partitions share a budget of twice the batches that one read can return, but each gets at least 4.
+func mergeRows(ranges []PartitionRange) int { return max(4, 2*maxReadBatches/len(ranges)) }
 
 // PartitionRange selects batches of a partition for [Log.ReadMerged]. The first batch has the record at Offset, and the
 // last batch starts before End.
@@ -23,7 +24,7 @@ type PartitionRange struct {
 	Empty, Failed bool
 }
 
-// has reports whether the batch at the cursor h is within the range.
+// has reports whether the batch at the cursor h starts before r.End. It is always false for an empty range.
 func (r *PartitionRange) has(h *mergeCursor) bool { return max(h.Offset, r.Offset) < r.End }
 
 // MergedBatch is a batch that [Log.ReadMerged] returns. Its Term is 0.
@@ -83,9 +84,9 @@ func (h *mergeHeap) Pop() any {
 	return nil // no caller needs the element
 }
 
-// firstCursors finds the next batch of each range. It returns the oldest segment that holds one of these batches, and a
-// cursor for each range that continues in that segment. It also sets Empty in the ranges. The caller must release the
-// segment, even after an error.
+// firstCursors finds where a read of several partitions begins. It looks up the first batch of each range, and returns
+// the oldest segment that holds one of these batches, with a cursor for each such batch in that segment. It also sets
+// Empty or Failed in the ranges. The caller must release the segment, even after an error.
 func (l *Log) firstCursors(ranges []PartitionRange) (first *segment, found mergeHeap, err error) {
 	segments := *l.segments.Load()
 	for i := range ranges {
@@ -106,6 +107,7 @@ func (l *Log) firstCursors(ranges []PartitionRange) (first *segment, found merge
 		case s == first:
 			found = append(found, h)
 		case first == nil || s.before.Index < first.before.Index:
+			// s is the oldest segment so far. Keep it, and release the previous candidate below.
 			s, first, found = first, s, append(found[:0], h)
 		}
 		Lease{s}.Release()
@@ -113,10 +115,11 @@ func (l *Log) firstCursors(ranges []PartitionRange) (first *segment, found merge
 	return first, found, nil
 }
 
-// take points the cursor at the first of rows, which come from the partition index of s. It buffers a copy of up to n
-// further rows, so that it does not keep a long list alive.
+// take points the cursor at the batch that rows[0] locates. The rows come from the partition index of s. It also
+// buffers up to n following rows of the same partition. They are copied, so that the cursor does not keep a long list
+// alive.
 func (h *mergeCursor) take(s *segment, rows partitionRows, n int) (err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	h.PartitionRow = rows.row(0)
 	end := min(1+n, rows.search(h.Partition, math.MaxUint64))
 	h.rest = slices.Clone(rows[layout.PartitionRowSize : end*layout.PartitionRowSize])
@@ -127,6 +130,7 @@ func (h *mergeCursor) take(s *segment, rows partitionRows, n int) (err error) {
 // buffer is empty, it fetches up to n more rows from the partition index.
 func (l *Log) advance(s *segment, h *mergeCursor, n int) (bool, error) {
 	if len(h.rest) == 0 {
+		// The lookup returns the current batch again, followed by the rows that refill the buffer.
 		rows, _, err := l.findRows(s, h.Partition, h.Offset, n)
 		if err == nil && len(rows) > 0 {
 			err = h.take(s, rows, n)
@@ -139,15 +143,18 @@ func (l *Log) advance(s *segment, h *mergeCursor, n int) (bool, error) {
 	return true, nil
 }
 
-// merge does a k-way merge of the partitions' cursors in next, and returns their batches of s in file order, up to
-// limit.
-func (l *Log) merge(s *segment, next mergeHeap, ranges []PartitionRange, limit Limit) (out []MergedBatch, err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	end := s.end.Load()
-	pages := l.disk.loader(s.m, &s.resident, end)
+// merge returns the batches of several partitions from s in file order, up to limit. It does a k-way merge with one
+// cursor for each partition, and stops at the first batch that is beyond its partition's range.
+func (l *Log) merge(
+	s *segment, cursors mergeHeap, ranges []PartitionRange, limit Limit,
+) (out []MergedBatch, err error) {
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+	end := s.endPos.Load()
+	pages := l.disk.loader(s.mapping, &s.resident, end)
+	// First choose the batches, so that their pages can be loaded from the disk together. Then verify them.
 	var chosen []mergeCursor
-	for heap.Init(&next); len(next) > 0 && ranges[next[0].rangeIndex].has(&next[0]); {
-		h := &next[0]
+	for heap.Init(&cursors); len(cursors) > 0 && ranges[cursors[0].rangeIndex].has(&cursors[0]); {
+		h := &cursors[0]
 		if !limit.take(len(chosen), int(h.Length)) {
 			if len(chosen) == 0 {
 				return nil, ErrBeyondLimit
@@ -163,9 +170,9 @@ func (l *Log) merge(s *segment, next mergeHeap, ranges []PartitionRange, limit L
 			return nil, err
 		}
 		if more {
-			heap.Fix(&next, 0)
+			heap.Fix(&cursors, 0)
 		} else {
-			heap.Pop(&next)
+			heap.Pop(&cursors)
 		}
 	}
 	pages.wait()

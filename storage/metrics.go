@@ -74,7 +74,7 @@ func (l *Log) Metrics() Metrics {
 	return m
 }
 
-// sizes is the total size of a log's oldest segments.
+// sizes is a running total of segment sizes, counted from the oldest segment of a log.
 type sizes struct {
 	segments       int   // number of segments counted
 	files, entries int64 // bytes of their files, and of the entries in them
@@ -85,7 +85,9 @@ type sizes struct {
 func (l *Log) sizes() sizes {
 	all := l.stats.sealed
 	for _, s := range (*l.segments.Load())[all.segments:] {
-		all = sizes{all.segments + 1, all.files + s.fileSize(), all.entries + s.end.Load() - layout.SegmentHeaderSize}
+		all = sizes{
+			all.segments + 1, all.files + s.fileSize(), all.entries + s.endPos.Load() - layout.SegmentHeaderSize,
+		}
 		if s.sealed {
 			l.stats.sealed = all
 		}

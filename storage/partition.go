@@ -13,8 +13,8 @@ import (
 // PartitionBatch is a batch of one partition. Its Offset is that of the first record in the partition.
 type PartitionBatch = batch.Framed
 
-// maxRead is the maximum number of batches that ReadPartition returns.
-const maxRead = 1000
+// maxReadBatches is the maximum number of batches that ReadPartition returns.
+const maxReadBatches = 1000
 
 // Limit bounds the size of a read, like max_bytes in a Kafka fetch.
 type Limit struct {
@@ -24,11 +24,11 @@ type Limit struct {
 	Strict bool
 }
 
-// take subtracts a batch with a body of n bytes from the limit, and reports whether the read may include it. batches is
-// the number of batches that the read has so far.
-func (l *Limit) take(batches, n int) bool {
+// take subtracts the size of a batch from the limit, and reports whether the read may include that batch. The first
+// batch of a read may exceed the limit, unless the limit is Strict.
+func (l *Limit) take(batchesSoFar, n int) bool {
 	l.Bytes -= batch.FrameSize + n
-	return batches < maxRead && (l.Bytes >= 0 || batches == 0 && !l.Strict)
+	return batchesSoFar < maxReadBatches && (l.Bytes >= 0 || batchesSoFar == 0 && !l.Strict)
 }
 
 // ReadPartition appends to dst the batches of a partition in order. It starts with the batch that holds the record at
@@ -87,23 +87,25 @@ func (l *Log) Locate(partition uint32, offset uint64) (first, global uint64, fou
 	return first, global, s != nil, nil
 }
 
-// globalOffset returns the base offset of the first batch in rows, both in its partition (first) and in the whole log
-// (global). The partition index does not store global offsets, so it reads the batch table of the batch's entry.
-func (s *segment) globalOffset(rows partitionRows) (first, global uint64, err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+// globalOffset returns the base offset of the batch that rows[0] locates, in two numberings: within its partition, and
+// globally, counting the records of all partitions. The partition index does not store global offsets, so they are
+// computed from the table that lists the batches of the entry.
+func (s *segment) globalOffset(rows partitionRows) (inPartition, global uint64, err error) {
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	r := rows.row(0)
 	pos, h, err := s.entryAt(r.Position)
 	if err != nil {
 		return 0, 0, err
 	}
 	from, to := pos+layout.EntryHeaderSize, pos+layout.EntryHeaderSize+int64(h.BodyLen)
-	if to > s.end.Load() {
+	if to > s.endPos.Load() {
 		return 0, 0, s.corruptBatch(&r, layout.ErrShortEntry)
 	}
-	table, err := batch.ParseCleaned(s.b[from:to])
+	table, err := batch.ParseCleaned(s.data[from:to])
 	if err != nil || batch.Checksum(table) != h.BodyCRC {
 		return 0, 0, s.corruptBatch(&r, layout.ErrBodyCRC)
 	}
+	// The entry's header has the global offset of its first batch. Add the batches that precede ours.
 	global = h.Offset
 	for i := range table.Len() {
 		row := table.Row(i)
@@ -125,7 +127,7 @@ type partitionRead struct {
 
 // readPartition implements ReadPartition. It returns the segment that it has read last, which the caller must release.
 func (l *Log) readPartition(r *partitionRead) (s *segment, out []PartitionBatch, err error) {
-	limit := min(1+max(r.limit.Bytes, 0)/batch.HeaderSize, maxRead) // no batch is shorter than its header
+	limit := min(1+max(r.limit.Bytes, 0)/batch.HeaderSize, maxReadBatches) // no batch is shorter than its header
 	s, rows, err := l.rowsFrom(*l.segments.Load(), r.partition, r.offset, limit)
 	if err != nil || s == nil {
 		return s, r.dst, err
@@ -134,9 +136,10 @@ func (l *Log) readPartition(r *partitionRead) (s *segment, out []PartitionBatch,
 	return s, out, err
 }
 
-// rowsFrom finds the batch of a partition that holds offset or, if that batch was removed, the next one. It returns the
-// batch's segment, and that segment's partition index rows from the batch on; s is nil if there is no such batch. limit
-// is the most batches that the caller will read. The caller must release the segment, even after an error.
+// rowsFrom finds where a read of a partition begins: at the batch that holds offset or, if that batch was removed, at
+// the next one. It returns the batch's segment, and the index rows that locate this batch and the following ones. s is
+// nil if there is no such batch. limit is the most batches that the caller will read. The caller must release s, even
+// after an error.
 func (l *Log) rowsFrom(
 	segments []*segment, partition uint32, offset uint64, limit int,
 ) (s *segment, rows partitionRows, err error) {
@@ -151,9 +154,10 @@ func (l *Log) rowsFrom(
 				return s, rows, err
 			}
 		}
-		// The batch with the record at offset was removed, with all later ones in this segment.
+		// This segment has no batch of the partition at or after offset. Try the next one that may have some.
 		Lease{s}.Release()
-		if next, err = l.nextWith(segments, next, partition, layout.NoTime); err != nil || next == len(segments) {
+		if next, err = l.nextSegmentWith(segments, next, partition, layout.NoTime); err != nil ||
+			next == len(segments) {
 			return nil, nil, err
 		}
 		s, next = segments[next], next+1
@@ -166,25 +170,27 @@ func (l *Log) rowsFrom(
 	}
 }
 
-// rowsReaching drops the first of the partition index rows if its batch ends before offset. A row has only the base
-// offset, so it reads the batch's header to find out. The result is empty if the partition has no further batch in s.
+// rowsReaching skips the first batch of a read if that batch ends before offset. Each of the rows locates one batch,
+// but has only its base offset, so the batch's header must be read. The result is empty if the partition has no further
+// batch in s.
 func (s *segment) rowsReaching(rows partitionRows, offset uint64, disk *diskReads) (_ partitionRows, err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	r := rows.row(0)
 	if r.Offset >= offset {
 		return rows, nil
 	}
-	end := s.end.Load()
-	pages := disk.loader(s.m, &s.resident, end)
+	end := s.endPos.Load()
+	pages := disk.loader(s.mapping, &s.resident, end)
 	pages.load(int64(r.Position), batch.HeaderSize)
-	if reaches(s.b[min(int64(r.Position), end):end], offset-r.Offset) {
+	if reaches(s.data[min(int64(r.Position), end):end], offset-r.Offset) {
 		return rows, nil
 	}
+	// Verify the batch before skipping it, so that a damaged header cannot hide records.
 	pages.load(int64(r.Position), int64(r.Length))
 	if _, err := s.batchAt(&r, end); err != nil {
 		return nil, s.corruptBatch(&r, err)
 	}
-	return rows[layout.PartitionRowSize:].from(r.Partition, 0), nil
+	return rows[layout.PartitionRowSize:].startingNear(r.Partition, 0), nil
 }
 
 // partitionSearch finds the segment in which a read of a partition begins: the last one that has a batch of the
@@ -204,7 +210,7 @@ type partitionSearch struct {
 // run performs the search, and leaves the result in p.best. It tries the newest segment first. Then it consults the
 // summaries, which list the segments of each partition, and searches the segments that no summary covers.
 func (p *partitionSearch) run() error {
-	if p.log.done.Load() {
+	if p.log.closeCalled.Load() {
 		return ErrClosed
 	}
 	// Most readers follow the end of the log.
@@ -212,22 +218,25 @@ func (p *partitionSearch) run() error {
 	if end < 0 {
 		return nil
 	}
+	// Skip the newest segment if its in-memory index shows that the partition starts there after the offset.
 	if live := p.segments[end].partitions.live.Load(); live == nil || !live.startsAfter(p.partition, p.offset) {
 		if _, err := p.try(end); err != nil || p.best != nil {
 			return err
 		}
 	}
-	d := p.log.summaries.directory.Load()
-	// The loop repeats only if cleaning has removed the batches at which a posting begins. p.segments[end:] have been
-	// searched.
+	d := p.log.summaries.current.Load()
+	// The loop repeats only if a summary names a segment from which the batches have since been removed.
+	// p.segments[end:] have been searched.
 	for offset := p.offset; end > 0; {
 		b, err := p.log.bracket(d, p.partition, offset)
 		if err != nil {
 			return err
 		}
+		// The summaries suggest the segment b.from. A later segment without a summary may be better, so try those
+		// first.
 		from, entries := -1, entrySpan{0, b.until}
 		if b.from != nil {
-			from, entries.after = searchSegments(p.segments, b.from.first()), b.from.last.Index
+			from, entries.after = searchSegments(p.segments, b.from.firstIndex()), b.from.last.Index
 		}
 		if err := p.searchGaps(d.gaps, entries, end); err != nil || p.best != nil || from < 0 {
 			return err
@@ -240,11 +249,12 @@ func (p *partitionSearch) run() error {
 	return nil
 }
 
-// searchGaps searches segments that no summary (multi-segment index) covers. gaps are their ranges of entries. It tries
-// the gaps that overlap entries, newest first, and only within p.segments[:end].
-func (p *partitionSearch) searchGaps(gaps []entrySpan, entries entrySpan, end int) error {
+// searchGaps continues the search for a partition's offset in the segments that no summary (multi-segment index)
+// covers. gaps lists their ranges of entry indexes. It searches the gaps that overlap candidateSpan, newest first, and
+// ignores p.segments[end:]. The result is left in p.best.
+func (p *partitionSearch) searchGaps(gaps []entrySpan, candidateSpan entrySpan, end int) error {
 	for _, gap := range slices.Backward(gaps) {
-		if !gap.overlaps(entries) || gap.after >= p.segments[end].before.Index {
+		if !gap.overlaps(candidateSpan) || gap.after >= p.segments[end].before.Index {
 			continue
 		}
 		segments := p.segments[:end]
@@ -257,8 +267,9 @@ func (p *partitionSearch) searchGaps(gaps []entrySpan, entries entrySpan, end in
 	return nil
 }
 
-// bisect does a binary search of p.segments[lo:hi], and updates p.best. A segment without batches of the partition
-// gives no direction, so it steps back from the middle to one that has some.
+// bisect does a binary search of p.segments[lo:hi] for the last segment in which the partition starts at or before
+// p.offset, and stores it in p.best. A segment without batches of the partition does not show which half to choose, so
+// bisect steps back from the middle to one that has some.
 func (p *partitionSearch) bisect(lo, hi int) (err error) {
 	for lo < hi {
 		middle, found := (lo+hi)/2, false
@@ -270,6 +281,7 @@ func (p *partitionSearch) bisect(lo, hi int) (err error) {
 			}
 		}
 		if found && p.next != at+1 {
+			// The segment did not become p.best, so its batches all start after the offset.
 			hi = at
 		} else {
 			lo = middle + 1
@@ -287,6 +299,7 @@ func (p *partitionSearch) try(i int) (found bool, err error) {
 	}
 	rows, first, err := p.log.findRows(s, p.partition, p.offset, p.limit)
 	if err == nil && len(rows) > 0 && first <= p.offset {
+		// Swap, so that the previous best segment is released below.
 		s, p.best = p.best, s
 		p.rows, p.next = rows, i+1
 	}
@@ -294,15 +307,16 @@ func (p *partitionSearch) try(i int) (found bool, err error) {
 	return len(rows) > 0, err
 }
 
-// readRows loads and verifies the batches to which the partition index rows point, within the bounds of read, and
-// appends them to read.dst.
+// readRows appends a partition's batches from s to read.dst, up to the end offset and the size limit of the read. Each
+// of the rows locates one batch.
 func (s *segment) readRows(rows partitionRows, read *partitionRead, disk *diskReads) (out []PartitionBatch, err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	end := s.end.Load()
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+	end := s.endPos.Load()
 	if planted("stale partition index") {
-		end = int64(len(s.b)) // includes truncated entries
+		end = int64(len(s.data)) // includes truncated entries
 	}
-	pages := disk.loader(s.m, &s.resident, end)
+	// First choose the batches, so that their pages can be loaded from the disk together. Then verify them.
+	pages := disk.loader(s.mapping, &s.resident, end)
 	n := 0
 	for limit := read.limit; read.wants(rows, n); n++ {
 		r := rows.row(n)
@@ -331,7 +345,8 @@ func (s *segment) readRows(rows partitionRows, read *partitionRead, disk *diskRe
 	return out, nil
 }
 
-// wants reports whether rows has a row i, which belongs to the partition and starts before the end of the read.
+// wants reports whether the read includes the batch that index row i locates: the row exists, and the batch belongs to
+// the partition and starts before the read's end offset.
 func (r *partitionRead) wants(rows partitionRows, i int) bool {
 	return i < rows.count() && rows.row(i).Partition == r.partition && rows.row(i).Offset < r.end
 }
@@ -350,7 +365,7 @@ func setTerms(batches []PartitionBatch, rows partitionRows, terms []layout.TermS
 
 // entryAt returns the file position and the header of the entry that contains the byte at the given file position.
 func (s *segment) entryAt(position uint32) (int64, layout.EntryHeader, error) {
-	pos, h, err := s.seek(s.ix.findEntry(position), func(pos int64, h *layout.EntryHeader) bool {
+	pos, h, err := s.seek(s.index.findEntry(position), func(pos int64, h *layout.EntryHeader) bool {
 		return pos+layout.EntrySize(h.BodyLen) > int64(position)
 	})
 	if err != nil {
@@ -359,7 +374,8 @@ func (s *segment) entryAt(position uint32) (int64, layout.EntryHeader, error) {
 	return pos, h, nil
 }
 
-// reaches reports whether a batch has a record with at least this offset delta.
+// reaches reports whether the last offset delta of the batch in body is at least delta. It also returns true for a
+// malformed batch, so that the batch is not skipped silently.
 func reaches(body []byte, delta uint64) bool {
 	h, err := batch.ParseHeader(body)
 	return err != nil || uint64(h.LastOffsetDelta) >= delta // readers report a malformed batch
@@ -372,7 +388,7 @@ func (s *segment) batchAt(r *layout.PartitionRow, end int64) ([]byte, error) {
 	if to > end {
 		return nil, layout.ErrShortEntry
 	}
-	body := s.b[r.Position:to:to]
+	body := s.data[r.Position:to:to]
 	if batch.Checksum(body) != r.Checksum {
 		return nil, layout.ErrBodyCRC
 	}
@@ -389,13 +405,13 @@ func (s *segment) corruptBatch(r *layout.PartitionRow, reason error) error {
 	return s.corrupt(min(pos, int64(r.Position)), h.Index, max(h.Offset, s.before.Offset), reason)
 }
 
-// eachSegment calls visit for each of segments[i:] that may have a batch of the partition with a timestamp of at least
-// ms. It stops when visit returns done or an error.
+// eachSegment calls visit for each of segments[i:] that may have a batch of the partition with at least minTimestamp.
+// It stops when visit returns true or an error.
 func (l *Log) eachSegment(
-	segments []*segment, i int, partition uint32, ms int64, visit func(*segment) (done bool, err error),
+	segments []*segment, i int, partition uint32, minTimestamp int64, visit func(*segment) (done bool, err error),
 ) (err error) {
 	for done := false; !done && err == nil; i++ {
-		if i, err = l.nextWith(segments, i, partition, ms); err != nil || i == len(segments) {
+		if i, err = l.nextSegmentWith(segments, i, partition, minTimestamp); err != nil || i == len(segments) {
 			return err
 		}
 		if err = segments[i].acquire(); err == nil {
@@ -409,9 +425,11 @@ func (l *Log) eachSegment(
 // eachRow calls visit with the index row of each of a partition's batches in s, in order, until visit returns false. It
 // begins with the last batch that starts at or before offset, or else with the first one.
 func (l *Log) eachRow(s *segment, partition uint32, offset uint64, visit func(layout.PartitionRow) bool) (err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	for next, more := uint64(0), true; more; {
-		rows, _, err := l.findRows(s, partition, max(next, offset), maxRead) // possibly only the first ones
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+	// A lookup may return only some of the rows, so repeat it until it brings no new row. Rows with an offset below
+	// nextOffset have already been visited.
+	for nextOffset, more := uint64(0), true; more; {
+		rows, _, err := l.findRows(s, partition, max(nextOffset, offset), maxReadBatches)
 		if err != nil {
 			return err
 		}
@@ -421,11 +439,11 @@ func (l *Log) eachRow(s *segment, partition uint32, offset uint64, visit func(la
 			if r.Partition != partition {
 				break // a live segment may have newer rows that are not sorted yet
 			}
-			if r.Offset >= next && !visit(r) {
+			if r.Offset >= nextOffset && !visit(r) {
 				return nil
 			}
-			if r.Offset >= next {
-				next, more = r.Offset+1, true
+			if r.Offset >= nextOffset {
+				nextOffset, more = r.Offset+1, true
 			}
 		}
 	}

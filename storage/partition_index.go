@@ -18,8 +18,8 @@ import (
 )
 
 // partitionIndex locates the batches of each partition within a segment, which all partitions share. It has one row for
-// each batch of a KindBatches entry. While the segment receives appends, the rows are in live. Afterwards they are
-// sorted and written to a file, which is mapped on first use, and rebuilt from the segment if it is missing, damaged or
+// each batch. While the segment receives appends, the rows are in memory, in the field live. Afterwards they are sorted
+// and written to a file. That file is mapped on first use, and rebuilt from the segment if it is missing, damaged or
 // stale.
 type partitionIndex struct {
 	live    atomic.Pointer[liveRows]
@@ -38,26 +38,28 @@ func (r partitionRows) row(i int) layout.PartitionRow {
 	return layout.ParsePartitionRow(r[i*layout.PartitionRowSize:])
 }
 
-// find returns the rows from the partition's last batch that starts at or before offset, or else from its first batch.
-// Rows of other partitions may follow. If the partition has no rows, the result is empty.
+// find returns the index rows with which a read of the partition at offset begins. The first row is that of the last
+// batch that starts at or before offset, or else of the partition's first batch. Rows of other partitions may follow.
+// If the partition has no rows, the result is empty.
 func (r partitionRows) find(partition uint32, offset uint64) partitionRows {
-	return r.from(partition, r.search(partition, offset))
+	return r.startingNear(partition, r.search(partition, offset))
 }
 
-// search returns the number of the first row that comes after this offset of the partition.
+// search returns the number of the first row that sorts after the key (partition, offset).
 func (r partitionRows) search(partition uint32, offset uint64) int {
 	return sort.Search(r.count(), func(i int) bool { return r.after(i, partition, offset) })
 }
 
-// after reports whether row i comes after this offset of the partition.
+// after reports whether row i sorts after the key (partition, offset).
 func (r partitionRows) after(i int, partition uint32, offset uint64) bool {
 	p, o := layout.ParsePartitionKey(r[i*layout.PartitionRowSize:])
 	return p > partition || p == partition && o > offset
 }
 
-// from returns the rows from row n-1 on if that row belongs to the partition, or else from row n on. If neither row
-// belongs to it, the result is empty.
-func (r partitionRows) from(partition uint32, n int) partitionRows {
+// startingNear turns the result of a binary search into the rows with which a read of the partition begins. Row n is
+// the first that sorts after the wanted offset, so the batch of row n-1 may contain that offset. The result starts at
+// row n-1 if it belongs to the partition, or else at row n. It is empty if neither does.
+func (r partitionRows) startingNear(partition uint32, n int) partitionRows {
 	if n > 0 && r.row(n-1).Partition == partition {
 		n--
 	}
@@ -76,8 +78,8 @@ type sortedRows struct {
 	terms []layout.TermStart
 	// The rest is zero if the rows are on the heap.
 	fences   []byte      // an encoded layout.Fence for each block of rows: its first key and its checksum
-	m        vfs.Mapping // of the file, which ends with the fences and the rows
-	resident residency   // of m
+	mapping  vfs.Mapping // of the file, which ends with the fences and the rows
+	resident residency   // of mapping
 }
 
 // blocks returns the number of checksummed blocks into which the rows are divided. It is 0 if the rows are on the heap.
@@ -107,24 +109,28 @@ func (x *sortedRows) all() (partitionRows, error) {
 	return x.rows, nil
 }
 
-// find returns the index rows from the partition's last batch that starts at or before offset, or else from its first
-// batch. It loads and verifies only the blocks that it needs, so it may cut the result after limit+1 rows; limit must
-// be positive. It returns layout.ErrPartitions if the result depends on a damaged row.
+// find searches a sealed segment's partition index, which has one row for each batch. The result starts with the
+// partition's last batch that starts at or before offset, or else with its first batch. find loads and verifies only
+// the blocks of rows that it needs, so it may cut the result after limit+1 rows; limit must be positive. It returns
+// layout.ErrPartitions if the result depends on a damaged row.
 func (x *sortedRows) find(partition uint32, offset uint64, limit int, disk *diskReads) (partitionRows, error) {
-	if x.m == nil {
+	if x.mapping == nil {
+		// The rows are on the heap, and need no verification.
 		return x.rows.find(partition, offset), nil
 	}
-	size := int64(len(x.m.Bytes()))
-	pages, start := disk.loader(x.m, &x.resident, size), size-int64(len(x.rows))
+	size := int64(len(x.mapping.Bytes()))
+	pages, start := disk.loader(x.mapping, &x.resident, size), size-int64(len(x.rows))
 	load := func(i int) {
 		pages.load(start+int64(i)*layout.BlockRows*layout.PartitionRowSize, int64(len(x.block(i))))
 	}
+	// Choose a block by the fences, which precede the rows in the file and hold the first key of each block.
 	pages.load(0, start)
 	block := sort.Search(x.blocks()-1, func(i int) bool {
 		next := x.fence(i + 1)
 		return next.Partition > partition || next.Partition == partition && next.Offset > offset
 	})
 	load(block)
+	// Row n is the first after the offset. Verify the blocks from row n-1 on, until there are enough rows.
 	n, end := block*layout.BlockRows+x.block(block).search(partition, offset), 0
 	for i := max(n-1, 0) / layout.BlockRows; i < x.blocks(); i++ {
 		load(i)
@@ -141,37 +147,38 @@ func (x *sortedRows) find(partition uint32, offset uint64, limit int, disk *disk
 	if n > 0 && x.rows.after(n-1, partition, offset) || n < end && !x.rows.after(n, partition, offset) {
 		return nil, layout.ErrPartitions
 	}
-	return x.rows[:end*layout.PartitionRowSize].from(partition, n), nil
+	return x.rows[:end*layout.PartitionRowSize].startingNear(partition, n), nil
 }
 
 const (
 	rowChunk = 1 << 9 // number of rows that are allocated at a time
-	// maxRowWalk is the number of links that a reader follows in the active segment's partition index (see liveRows),
-	// before it sorts the index instead.
+	// maxRowWalk limits a search of the active segment's partition index, whose rows form linked lists. After this many
+	// steps, the reader sorts the index and uses a binary search instead.
 	maxRowWalk = 4096
-	// lookupWalk makes a lookup of a single batch sort the index sooner, because it has no use for the rows that it
-	// passes: after lookupWalk + n/lookupWalk links in an index of n rows. With 4,000 rows,
-	// BenchmarkReadPartitionRecord takes eight times as long without this rule.
+	// lookupWalk sets a lower limit for the lookup of a single batch, which has no use for the rows that it passes:
+	// lookupWalk + n/lookupWalk steps in an index of n rows. With 4,000 rows, BenchmarkReadPartitionRecord takes eight
+	// times as long without this rule.
 	lookupWalk = 32
 )
 
-// liveRows is the in-memory partition index of a segment that still receives appends. It has one row for each batch, in
-// log order, so that an append does not cost a cache miss per partition. The rows of all partitions with the same hash
-// are linked from the newest to the oldest, which suits consumers at the end of the log. For lagging consumers, a
-// sorted copy is made on demand.
+// liveRows is the in-memory index that locates each partition's batches in a segment that still receives appends. It
+// has one row for each batch, stored in log order, so that an append does not cost a cache miss per partition.
+//
+// It is also a hash table by partition. The rows of each bucket are linked from the newest to the oldest, which suits
+// consumers at the end of the log. For lagging consumers, a sorted copy of the rows is made on demand.
 type liveRows struct {
-	hashes int // number of lists
+	buckets int // size of the hash table
 
 	mu      sync.RWMutex
 	chunks  [][]liveRow
 	count   uint32
-	oldest  []uint32      // for each hash, the number of the oldest row, plus 1
-	newest  []uint32      // for each hash, the number of the newest row, plus 1
+	oldest  []uint32      // for each bucket, the number of the oldest row, plus 1
+	newest  []uint32      // for each bucket, the number of the newest row, plus 1
 	sorted  partitionRows // the first nsorted rows
 	nsorted uint32
 
-	sorting sync.Mutex                         // held while rows are sorted
-	terms   atomic.Pointer[[]layout.TermStart] // never nil; its elements are never modified
+	sorting    sync.Mutex                         // held while rows are sorted
+	termStarts atomic.Pointer[[]layout.TermStart] // never nil; its elements are never modified
 }
 
 // liveRow locates one batch of the active segment, and is a node in one of the linked lists of liveRows.
@@ -180,16 +187,21 @@ type liveRow struct {
 	older uint32 // number of the next older row with the same hash, plus 1; 0: none
 }
 
-// newLiveRows returns an empty in-memory partition index, dimensioned for a segment file of size bytes.
-func newLiveRows(size int) *liveRows {
-	x := &liveRows{hashes: size/1024 + 1}
-	x.terms.Store(new([]layout.TermStart))
+// newLiveRows returns an empty in-memory index that locates each partition's batches in a segment that is being
+// written.
+func newLiveRows(segmentBytes int) *liveRows {
+	// The index is a hash table by partition, which never grows. A larger segment can hold more partitions, so it gets
+	// one bucket for each KiB.
+	x := &liveRows{buckets: segmentBytes/1024 + 1}
+	// The index also lists where each Raft term begins. Readers rely on that pointer never being nil.
+	x.termStarts.Store(new([]layout.TermStart))
 	return x
 }
 
-// hash returns the number of the linked list that holds the rows of a partition.
-func (x *liveRows) hash(partition uint32) int {
-	return int(uint64(partition*0x9e3779b1) * uint64(x.hashes) >> 32)
+// bucketOf returns the hash table bucket of a partition. It scrambles the number by Fibonacci hashing, and scales the
+// result to [0, x.buckets).
+func (x *liveRows) bucketOf(partition uint32) int {
+	return int(uint64(partition*0x9e3779b1) * uint64(x.buckets) >> 32)
 }
 
 func (x *liveRows) row(i uint32) *liveRow { return &x.chunks[i/rowChunk][i%rowChunk] }
@@ -201,13 +213,14 @@ const unknownTime = math.MaxInt64
 // add indexes the batches of the entry at file position pos. t is the batch table at the start of body. If verify is
 // true, add checks each batch's checksum, and records unknownTime as the timestamp of a damaged one.
 func (x *liveRows) add(pos int64, term uint64, t batch.Table, body []byte, verify bool) {
-	if terms := *x.terms.Load(); len(terms) == 0 || terms[len(terms)-1].Term != term {
-		x.terms.Store(new(append(terms, layout.TermStart{Position: uint32(pos), Term: term})))
+	// Record where each Raft term begins, so that readers can tell the term of a batch.
+	if terms := *x.termStarts.Load(); len(terms) == 0 || terms[len(terms)-1].Term != term {
+		x.termStarts.Store(new(append(terms, layout.TermStart{Position: uint32(pos), Term: term})))
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if x.newest == nil {
-		x.oldest, x.newest = make([]uint32, x.hashes), make([]uint32, x.hashes)
+		x.oldest, x.newest = make([]uint32, x.buckets), make([]uint32, x.buckets)
 	}
 	at := uint32(pos) + layout.EntryHeaderSize + uint32(len(t))
 	for r, b := range t.Batches(body) {
@@ -221,7 +234,8 @@ func (x *liveRows) add(pos int64, term uint64, t batch.Table, body []byte, verif
 		if x.count%rowChunk == 0 {
 			x.chunks = append(x.chunks, make([]liveRow, rowChunk))
 		}
-		hash := x.hash(r.Partition)
+		// Link the new row into the partition's hash bucket. Links are row numbers plus 1, so that 0 means none.
+		hash := x.bucketOf(r.Partition)
 		newest := &x.newest[hash]
 		if *newest == 0 {
 			x.oldest[hash] = x.count + 1
@@ -248,6 +262,7 @@ func (x *liveRows) add(pos int64, term uint64, t batch.Table, body []byte, verif
 func (x *liveRows) find(partition uint32, offset uint64, limit int) partitionRows {
 	rows, ok := x.walk(partition, offset, limit)
 	if !ok {
+		// Following the linked list of rows would take too long, so sort them for a binary search.
 		rows = x.sort().find(partition, offset)
 	}
 	return rows
@@ -258,21 +273,25 @@ func (x *liveRows) find(partition uint32, offset uint64, limit int) partitionRow
 func (x *liveRows) startsAfter(partition uint32, offset uint64) bool {
 	x.mu.RLock()
 	defer x.mu.RUnlock()
-	if x.count == 0 || x.oldest[x.hash(partition)] == 0 {
+	if x.count == 0 || x.oldest[x.bucketOf(partition)] == 0 {
 		return false
 	}
-	r := x.row(x.oldest[x.hash(partition)] - 1)
+	// Look at the oldest row in the partition's hash bucket, whose number is stored plus 1. If that row belongs to
+	// another partition, the answer is unknown.
+	r := x.row(x.oldest[x.bucketOf(partition)] - 1)
 	return r.Partition == partition && r.Offset > offset
 }
 
-// walk tries to serve find without sorting: from the rows that are already sorted, and by following the partition's
-// linked list back to offset. It returns false if that would take too many steps.
+// walk looks up a partition's batches in the active segment's index without sorting it. The result starts with the row
+// of the last batch that starts at or before offset, or else of the first batch. limit is the most batches that the
+// caller will read. ok is false if the lookup would take too many steps.
 func (x *liveRows) walk(partition uint32, offset uint64, limit int) (rows partitionRows, ok bool) {
 	x.mu.RLock()
 	defer x.mu.RUnlock()
 	if x.count == 0 {
 		return nil, true
 	}
+	// An earlier lookup may have sorted the older rows. They suffice if they include a batch after the first one.
 	older := x.sorted.find(partition, offset)
 	if older.count() > 1 && older.row(1).Partition == partition {
 		return older, true
@@ -281,24 +300,27 @@ func (x *liveRows) walk(partition uint32, offset uint64, limit int) (rows partit
 	if limit == 1 {
 		maxSteps = min(lookupWalk+int(x.count)/lookupWalk, maxRowWalk)
 	}
+	// Follow the partition's hash bucket from the newest row back to the offset, or to the sorted rows. Links are row
+	// numbers plus 1, so that 0 means none.
 	var few [32]uint32
-	found, before := few[:0], false
-	at := x.newest[x.hash(partition)]
-	for steps := 0; at > x.nsorted && steps < maxSteps && !before; steps++ {
+	found, reachedOffset := few[:0], false
+	at := x.newest[x.bucketOf(partition)]
+	for steps := 0; at > x.nsorted && steps < maxSteps && !reachedOffset; steps++ {
 		r := x.row(at - 1)
 		if r.Partition == partition {
 			found = append(found, at-1)
-			before = r.Offset <= offset
+			reachedOffset = r.Offset <= offset
 		}
 		at = r.older
 	}
-	if at > 0 && !before {
-		// There may be older rows.
+	if at > 0 && !reachedOffset {
+		// Either the steps are used up, or the read begins with the partition's last sorted row, if it has one.
 		if at > x.nsorted {
 			return nil, false
 		}
 		rows = slices.Clip(older[:min(len(older), layout.PartitionRowSize)])
 	}
+	// The rows were found newest first. Return the oldest limit+1 of them, in ascending order.
 	found = found[max(len(found)-1-limit, 0):]
 	rows = slices.Grow(rows, len(found)*layout.PartitionRowSize)
 	for _, i := range slices.Backward(found) {
@@ -307,7 +329,8 @@ func (x *liveRows) walk(partition uint32, offset uint64, limit int) (rows partit
 	return rows, true
 }
 
-// sort returns all rows, sorted.
+// sort returns all rows of the index, sorted by partition and offset, and caches the result. It sorts without holding
+// x.mu, so appends do not wait.
 func (x *liveRows) sort() partitionRows {
 	x.sorting.Lock()
 	defer x.sorting.Unlock()
@@ -319,6 +342,7 @@ func (x *liveRows) sort() partitionRows {
 		return sorted
 	}
 	sorted = make(partitionRows, 0, int(now.count)*layout.PartitionRowSize)
+	// Each partition's rows are already in offset order. The low 32 bits of k are the row's number.
 	for _, k := range orderByPartition(now.count, func(i uint32) uint32 { return now.row(i).Partition }) {
 		sorted = now.row(uint32(k)).AppendTo(sorted)
 	}
@@ -329,7 +353,9 @@ func (x *liveRows) sort() partitionRows {
 }
 
 // sealed returns the final, sorted form of the partition index. No rows may be added afterwards.
-func (x *liveRows) sealed() *sortedRows { return &sortedRows{rows: x.sort(), terms: *x.terms.Load()} }
+func (x *liveRows) sealed() *sortedRows {
+	return &sortedRows{rows: x.sort(), terms: *x.termStarts.Load()}
+}
 
 // orderByPartition stably sorts the numbers 0 to count-1 by partition(i). Each element of the result has the partition
 // in its upper 32 bits, and i in the lower ones. It uses a radix sort, which takes a fifth of the time of slices.Sort.
@@ -362,26 +388,27 @@ func orderByPartition(count uint32, partition func(i uint32) uint32) []uint64 {
 
 // partitionsPath returns the path of the segment's partition index.
 func (s *segment) partitionsPath() string {
-	return filepath.Join(filepath.Dir(s.path), layout.PartitionsName(s.first()))
+	return filepath.Join(filepath.Dir(s.path), layout.PartitionsName(s.firstIndex()))
 }
 
 // terms returns the file positions at which Raft terms begin in s. A lookup must already have loaded the partition
 // index.
 func (s *segment) terms() []layout.TermStart {
 	if live := s.partitions.live.Load(); live != nil {
-		return *live.terms.Load()
+		return *live.termStarts.Load()
 	}
 	return s.partitions.sorted.Load().terms
 }
 
-// findRows searches the partition index of s. It returns the rows from the partition's last batch that starts at or
-// before offset, or else from its first batch, and the base offset of that batch. Rows of other partitions may follow,
-// and rows after the first two may be omitted. limit is the most batches that the caller will read; a low limit saves
-// checksums.
+// findRows looks up a partition's batches in s, and returns one index row for each. The result starts with the last
+// batch that starts at or before offset, or else with the partition's first batch. baseOffset belongs to that batch.
+//
+// The result may end after as few as two rows, or continue with rows of other partitions. limit is the most batches
+// that the caller will read; a low limit saves checksums.
 func (l *Log) findRows(
 	s *segment, partition uint32, offset uint64, limit int,
-) (rows partitionRows, first uint64, err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+) (rows partitionRows, baseOffset uint64, err error) {
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	if live := s.partitions.live.Load(); live != nil {
 		rows = live.find(partition, offset, limit)
 	} else {
@@ -390,9 +417,9 @@ func (l *Log) findRows(
 		})
 	}
 	if len(rows) > 0 {
-		first = rows.row(0).Offset
+		baseOffset = rows.row(0).Offset
 	}
-	return rows, first, err
+	return rows, baseOffset, err
 }
 
 // selectRows runs query on the partition index of s, which receives no more appends. An error of query means that the
@@ -405,7 +432,7 @@ func (l *Log) selectRows(s *segment, query func(*sortedRows) (partitionRows, err
 		}
 	}
 	func() {
-		defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+		defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 		rows, err = query(x)
 	}()
 	if err == nil {
@@ -434,7 +461,8 @@ func (l *Log) loadPartitions(s *segment) (sorted *sortedRows, err error) {
 	if sorted, err = l.openPartitions(s); err == nil || isResourceExhausted(err) {
 		return sorted, asBusy(err)
 	}
-	if kind, err := s.kindOfLast(); err != nil || kind != KindBatches {
+	// Only KindBatches entries have partitions. If the last entry is of another kind, the index is empty.
+	if kind, err := s.lastRecordKind(); err != nil || kind != KindBatches {
 		return &sortedRows{}, err // no entry of KindData follows one of KindBatches
 	}
 	if sorted, err = l.buildPartitions(s, err); err != nil {
@@ -449,7 +477,7 @@ func (l *Log) replacePartitions(s *segment, damage error) (*sortedRows, error) {
 	x := &s.partitions
 	x.loading.Lock()
 	defer x.loading.Unlock()
-	if x.sorted.Load().m != nil { // otherwise another reader has replaced them
+	if x.sorted.Load().mapping != nil { // otherwise another reader has replaced them
 		rows, err := l.buildPartitions(s, damage)
 		if err != nil {
 			return nil, err
@@ -467,8 +495,8 @@ func (l *Log) buildPartitions(s *segment, reason error) (*sortedRows, error) {
 	if !errors.Is(reason, fs.ErrNotExist) {
 		l.opts.Logger.Warn("rebuilding a partition index", "file", s.partitionsPath(), "reason", reason)
 	}
-	live := newLiveRows(len(s.b))
-	if err := s.collectRows(live, s.end.Load()); err != nil {
+	live := newLiveRows(len(s.data))
+	if err := s.collectRows(live, s.endPos.Load()); err != nil {
 		return nil, err
 	}
 	return live.sealed(), nil
@@ -480,7 +508,7 @@ func (l *Log) openPartitions(s *segment) (*sortedRows, error) {
 	if err != nil {
 		return nil, err
 	}
-	x := &sortedRows{m: m}
+	x := &sortedRows{mapping: m}
 	pages := l.disk.loader(m, &x.resident, int64(len(m.Bytes())))
 	pages.load(0, layout.PartitionsHeaderSize)
 	if err := s.parsePartitions(x); err != nil {
@@ -508,13 +536,14 @@ func (l *Log) mapWhole(path string) (vfs.Mapping, error) {
 	return f.Map(int(size), false)
 }
 
-// parsePartitions decodes the mapped partition index x.m into x, and checks that it belongs to this version of s.
+// parsePartitions decodes the mapped partition index x.mapping into x, and checks that it belongs to this version of s.
 func (s *segment) parsePartitions(x *sortedRows) (err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	h, p, err := layout.ParsePartitions(x.m.Bytes())
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+	h, p, err := layout.ParsePartitions(x.mapping.Bytes())
 	if err != nil {
 		return err
 	}
+	// A rewrite of the segment changes its checksum seed, and a truncation changes its end.
 	if h.Seed != s.storedSeed || h.Last != s.last || h.Count == 0 || h.Terms == 0 {
 		return errors.New("it belongs to an older version of the segment")
 	}
@@ -568,20 +597,20 @@ func (l *Log) writePartitions(s *segment, x *sortedRows) error {
 	return nil
 }
 
-// collectRows adds the batches of s before file position end to the partition index live. A damaged entry header or
-// batch table is an error, but a damaged batch is not.
-func (s *segment) collectRows(live *liveRows, end int64) (err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+// collectRows scans s up to the file position endPos, and adds its batches to the partition index dst. A damaged entry
+// header or batch table is an error, but a damaged batch is not.
+func (s *segment) collectRows(dst *liveRows, endPos int64) (err error) {
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	p := s.before
-	for pos := int64(layout.SegmentHeaderSize); pos < end; {
-		h, body, err := layout.SplitEntry(s.b[pos:end], s.seed)
+	for pos := int64(layout.SegmentHeaderSize); pos < endPos; {
+		h, body, err := layout.SplitEntry(s.data[pos:endPos], s.seed)
 		if err == nil {
 			err = h.Continues(p, s.cleaned)
 		}
 		if err == nil && h.Kind == layout.KindBatches {
 			var t batch.Table
 			if t, err = layout.ParseTable(body, h.BodyCRC); err == nil {
-				live.add(pos, h.Term, t, body, true)
+				dst.add(pos, h.Term, t, body, true)
 			}
 		}
 		if err != nil {
@@ -606,13 +635,15 @@ func (l *Log) sealPartitions(s *segment) {
 	x.live.Store(nil)
 }
 
-// addRows updates the partition index of s for the encoded entries in buf, which were written at file position pos.
-func (s *segment) addRows(buf []byte, pos int64) {
+// indexPartitions updates the partition index of s for the encoded entries in buf, which were written at file position
+// pos.
+func (s *segment) indexPartitions(buf []byte, pos int64) {
 	live := s.partitions.live.Load()
 	for len(buf) > 0 {
 		h := layout.DecodeEntryHeader(buf)
 		if h.Kind == layout.KindBatches {
 			body := buf[layout.EntryHeaderSize:][:h.BodyLen]
+			// The table was validated when the entry was appended, so parsing cannot fail.
 			if t, err := batch.ParseTable(body); err == nil {
 				live.add(pos, h.Term, t, body, false)
 			}

@@ -286,7 +286,7 @@ func TestLiveRows(t *testing.T) {
 	require.Empty(t, x.find(1, 0, 1))
 	partitions := []uint32{7}
 	for p := uint32(8); len(partitions) < 4; p++ {
-		if x.hash(p) == x.hash(7) {
+		if x.bucketOf(p) == x.bucketOf(7) {
 			partitions = append(partitions, p)
 		}
 	}
@@ -310,7 +310,7 @@ func TestLiveRows(t *testing.T) {
 		if rng.IntN(2) == 0 {
 			from = uint64(max(2*i-rng.IntN(100), 0))
 		}
-		rows := x.find(p, from, 1+int(from%2)*maxRead)
+		rows := x.find(p, from, 1+int(from%2)*maxReadBatches)
 		n, _ := slices.BinarySearch(want[p], from+1)
 		n = max(n-1, 0)
 		if len(want[p]) == 0 {
@@ -336,20 +336,20 @@ func FuzzPartitionIndex(f *testing.F) {
 		n := len(rows) / layout.PartitionRowSize
 		rows = rows[:n*layout.PartitionRowSize]
 		b := append(layout.PartitionsHeader{}.Encode([]layout.TermStart{{Position: 64, Term: 1}}, rows), rows...)
-		x, disk := &sortedRows{m: &coldMapping{bytes: b}}, newDiskReads(executor.System{})
+		x, disk := &sortedRows{mapping: &coldMapping{bytes: b}}, newDiskReads(executor.System{})
 		s := &segment{
-			m: &coldMapping{bytes: make([]byte, 1000)}, b: make([]byte, 1000), ix: &index{b: make([]byte, 4096)},
+			mapping: &coldMapping{bytes: make([]byte, 1000)}, data: make([]byte, 1000), index: &index{data: make([]byte, 4096)},
 		}
 		if s.parsePartitions(x) != nil {
 			require.Zero(t, n)
 			return
 		}
 		s.partitions.sorted.Store(x)
-		found, _ := x.find(partition, offset, maxRead, disk) // fails if the rows are not sorted
+		found, _ := x.find(partition, offset, maxReadBatches, disk) // fails if the rows are not sorted
 		if len(found) > 0 {
 			require.Equal(t, partition, found.row(0).Partition)
 		}
-		s.end.Store(1000)
+		s.endPos.Store(1000)
 		got, err := s.readRows(found, &partitionRead{partition: partition, end: math.MaxUint64, limit: Limit{Bytes: 1000}}, disk)
 		require.True(t, err != nil || len(got) > 0 || len(found) == 0 || found.row(0).Offset == math.MaxUint64)
 		b[len(b)-1]++

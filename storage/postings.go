@@ -30,37 +30,37 @@ type summaryDraft struct {
 	total   int        // number of postings
 }
 
-// planSummary prepares a summary, which lists the partitions in each segment, for a prefix of segments. Where it can,
-// it reuses the postings, or (partition, segment) pairs, of the old summaries instead of reading partition indexes. The
-// prefix ends at limit postings, at maxNewPostings newly read ones, or before a damaged segment, which is marked as
-// suspect. The result is nil if the first segment is damaged.
-func (l *Log) planSummary(segments []*segment, old []*summary, limit int) (*summaryDraft, error) {
-	d, known := &summaryDraft{summary: &summary{}}, map[*segment]int{}
+// planSummary prepares a summary: an index with one element, called a posting, for each partition in each segment. The
+// summary covers as many of the leading segments as it can. It ends before it would exceed postingLimit, or
+// maxNewPostings newly read postings, and before a damaged segment. The result is nil if the first segment is damaged.
+func (l *Log) planSummary(segments []*segment, old []*summary, postingLimit int) (*summaryDraft, error) {
+	d, countBySegment := &summaryDraft{summary: &summary{}}, map[*segment]int{}
+	// Reuse the postings of the old summaries, which is cheaper than reading each segment's partition index.
 	for _, o := range old {
 		if o.overlaps(spanOf(segments...)) && !o.unusable.Load() {
-			if err := l.countPostings(o, known); err != nil {
+			if err := l.countPostings(o, countBySegment); err != nil {
 				return nil, err
 			}
-			d.sources, d.rows = append(d.sources, o), d.rows+o.rows
+			d.sources, d.batches = append(d.sources, o), d.batches+o.batches
 		}
 	}
 	var postings []layout.Posting
 	for i, s := range segments {
 		var own []layout.Posting
-		count, ok := known[s]
-		err := l.closing()
+		count, ok := countBySegment[s]
+		err := l.errIfClosed()
 		if !ok && err == nil {
-			own, err = l.postingsOf(s, &d.rows)
+			own, err = l.postingsOf(s, &d.batches)
 			count = len(own)
 		}
 		if DamageIn(err) != nil {
-			s.suspect.Store(true) // its readers report the damage
+			s.damageFound.Store(true) // its readers report the damage
 			break
 		}
 		if err != nil {
 			return nil, err
 		}
-		if i > 0 && (d.total+count > limit || len(postings)+len(own) > maxNewPostings) {
+		if i > 0 && (d.total+count > postingLimit || len(postings)+len(own) > maxNewPostings) {
 			break
 		}
 		for _, posting := range own {
@@ -72,22 +72,22 @@ func (l *Log) planSummary(segments []*segment, old []*summary, limit int) (*summ
 	if len(d.segments) == 0 {
 		return nil, nil
 	}
-	d.begin()
+	d.initFromSegments()
 	d.sources = append(d.sources, newSource(d.segments, postings))
 	return d, l.setFilter(d)
 }
 
-// countPostings stores in known, for each segment of the summary x, its number of postings: one per partition in the
-// segment.
-func (l *Log) countPostings(x *summary, known map[*segment]int) (err error) {
+// countPostings counts how many partitions the summary x lists for each of its segments, and stores the numbers in
+// countBySegment. A posting is one such (partition, segment) pair.
+func (l *Log) countPostings(x *summary, countBySegment map[*segment]int) (err error) {
 	var r postingReader
 	if !r.open(x, l.disk) {
-		return errGone
+		return errSegmentGone
 	}
 	defer l.closePostings(&r, &err)
-	defer catchFault(l.dir, &err, debug.SetPanicOnFault(true))
-	if x.m != nil {
-		r.load(x.head, len(x.postings))
+	defer catchMmapFault(l.dir, &err, debug.SetPanicOnFault(true))
+	if x.mapping != nil {
+		r.load(x.headBytes, len(x.postings))
 	}
 	counts := make([]int, len(x.segments))
 	for i := range x.count() {
@@ -96,7 +96,7 @@ func (l *Log) countPostings(x *summary, known map[*segment]int) (err error) {
 		}
 	}
 	for i, s := range x.segments {
-		known[s] = counts[i]
+		countBySegment[s] = counts[i]
 	}
 	return nil
 }
@@ -108,7 +108,7 @@ func (l *Log) postingsOf(s *segment, count *int) (postings []layout.Posting, err
 		return nil, err
 	}
 	defer Lease{s}.Release()
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	rows, err := l.selectRows(s, (*sortedRows).all)
 	if err != nil {
 		return nil, err
@@ -125,14 +125,15 @@ func (l *Log) postingsOf(s *segment, count *int) (postings []layout.Posting, err
 	return postings, nil
 }
 
-// newSource sorts postings, which are in segment order, by partition. It wraps them in an in-memory summary, so that
-// they can be merged with existing summaries.
+// newSource wraps newly read postings, or (partition, segment) pairs, in an in-memory summary, so that they can be
+// merged with existing summaries. The postings come in segment order, and are sorted by partition here.
 func newSource(segments []*segment, postings []layout.Posting) *summary {
 	x := &summary{segments: segments, postings: make([]byte, 0, len(postings)*layout.PostingSize)}
+	// The low 32 bits of k are an index into postings.
 	for _, k := range orderByPartition(uint32(len(postings)), func(i uint32) uint32 { return postings[i].Partition }) {
 		x.postings = postings[uint32(k)].AppendTo(x.postings)
 	}
-	x.begin()
+	x.initFromSegments()
 	return x
 }
 
@@ -145,7 +146,8 @@ func (l *Log) setFilter(d *summaryDraft) error {
 		partitions = append(partitions, highest)
 		return nil
 	})
-	// The filter is exact, unless that would take more than about two words for each partition.
+	// Partition p sets bit p, modulo the bitmap's size, which is a power of two. The bitmap is large enough to avoid
+	// collisions, unless that would take more than about two words for each partition.
 	d.filter = make([]uint64, 1<<bits.Len32(min(highest/64, max(uint32(len(partitions)), 64))))
 	for _, p := range partitions {
 		d.filter[int(p/64)&(len(d.filter)-1)] |= 1 << (p % 64)
@@ -163,7 +165,8 @@ type postingCursor struct {
 	valid   bool           // current is set
 }
 
-// advance moves to the next posting whose segment belongs to the new summary. At the end, it clears c.valid.
+// advance moves to the next posting, or (partition, segment) pair, whose segment belongs to the summary that is being
+// built. It translates the posting's segment number to that summary's numbering. At the end, it clears c.valid.
 func (c *postingCursor) advance() {
 	for {
 		if c.current, c.valid = c.posting(c.next); !c.valid {
@@ -177,27 +180,30 @@ func (c *postingCursor) advance() {
 	}
 }
 
-// mergePostings merges the source summaries of d. For each partition, in ascending order, it calls visit with one
-// posting per segment that contains the partition. It stops if visit fails, and returns errGone if a source is damaged.
+// mergePostings produces the contents of the new summary d by a k-way merge of its sources. A summary has one posting
+// for each partition in each segment. mergePostings calls visit with the postings of each partition, in ascending
+// order. It stops if visit fails, and returns errSegmentGone if a source is damaged.
 func (l *Log) mergePostings(d *summaryDraft, visit func([]layout.Posting) error) (err error) {
 	var cursors []*postingCursor
 	var fault error // of any source
 	defer func() {
 		for _, c := range cursors {
+			// A failed read of mapped memory does not say which source it hit, so it disables all of them.
 			damage := fault
 			l.closePostings(&c.postingReader, &damage)
 			err = cmp.Or(damage, err)
 		}
 	}()
-	defer catchFault(l.dir, &fault, debug.SetPanicOnFault(true))
+	defer catchMmapFault(l.dir, &fault, debug.SetPanicOnFault(true))
 	for _, x := range d.sources {
 		c := &postingCursor{}
 		if !c.open(x, l.disk) {
-			return errGone
+			return errSegmentGone
 		}
 		cursors = append(cursors, c)
+		// Map the source's segment numbers to those of d. -1 means that d does not cover the segment.
 		for _, s := range x.segments {
-			n := searchSegments(d.segments, s.first())
+			n := searchSegments(d.segments, s.firstIndex())
 			if n < 0 || d.segments[n] != s {
 				n = -1
 			}
@@ -216,8 +222,9 @@ func (l *Log) mergePostings(d *summaryDraft, visit func([]layout.Posting) error)
 	}
 }
 
-// nextPartition is one step of a merge of summaries. It takes all postings of the lowest remaining partition from the
-// cursors, sorts them by segment, and computes their MaxLater. postings is an empty buffer for the result.
+// nextPartition is one step of a k-way merge of postings, or (partition, segment) pairs. It takes all postings of the
+// lowest remaining partition from the cursors, and returns them sorted by segment. postings is an empty buffer for the
+// result.
 func nextPartition(postings []layout.Posting, cursors []*postingCursor) []layout.Posting {
 	partition := ^uint32(0)
 	for _, c := range cursors {
@@ -231,6 +238,7 @@ func nextPartition(postings []layout.Posting, cursors []*postingCursor) []layout
 		}
 	}
 	slices.SortFunc(postings, func(a, b layout.Posting) int { return cmp.Compare(a.Segment, b.Segment) })
+	// MaxLater is the partition's largest timestamp from this segment on. It lets a search by time stop early.
 	for i := len(postings) - 1; i >= 0; i-- {
 		postings[i].MaxLater = postings[i].MaxTime
 		if i+1 < len(postings) {
@@ -247,7 +255,8 @@ func appendPostings(dst []byte, postings []layout.Posting) []byte {
 	return dst
 }
 
-// writeSummary writes d to a new file, and maps its postings. After an error there is no file.
+// writeSummary writes d, an index of the partitions in many segments, to a new file, and maps that file. It includes
+// each segment's header and footer fields, so that Open need not read the segments. After an error there is no file.
 func (l *Log) writeSummary(d *summaryDraft, path string) error {
 	s := layout.Summary{Before: d.segments[0].before, Filter: d.filter}
 	for _, g := range d.segments {
@@ -255,8 +264,8 @@ func (l *Log) writeSummary(d *summaryDraft, path string) error {
 			Last:    g.last,
 			Created: g.created,
 			MaxTime: g.maxTime.Load(),
-			End:     uint32(g.end.Load()),
-			Footer:  uint32(g.footer()),
+			End:     uint32(g.endPos.Load()),
+			Footer:  uint32(g.footerPosition()),
 			Points:  uint32(g.points.Load()),
 			Seed:    g.storedSeed,
 			Flags:   g.ownHeader().Flags,
@@ -271,16 +280,17 @@ func (l *Log) writeSummary(d *summaryDraft, path string) error {
 		err = l.writePostings(d, f, int64(len(head)))
 	}
 	if err = errors.Join(err, f.Close()); err == nil {
-		d.m, err = l.mapWhole(path)
+		d.mapping, err = l.mapWhole(path)
 	}
 	if err != nil {
 		return errors.Join(err, l.fs.Remove(path))
 	}
-	d.head, d.postings = len(head), d.m.Bytes()[len(head):]
+	d.headBytes, d.postings = len(head), d.mapping.Bytes()[len(head):]
 	return nil
 }
 
-// writePostings writes the postings of d to f, from position pos on.
+// writePostings writes the body of the summary d to f, starting at file position pos. The body has one posting for each
+// partition in each segment.
 func (l *Log) writePostings(d *summaryDraft, f vfs.File, pos int64) error {
 	var buf []byte
 	flush := func() error {

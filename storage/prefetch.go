@@ -38,13 +38,13 @@ type residency struct {
 	current atomic.Pointer[loadedPages]
 }
 
-// loadedPages is a bitmap of the pages of a mapped file that were loaded into memory, or found there, after the time
-// since.
+// loadedPages is a bitmap of the pages of a mapped file that were recently loaded into memory, or found there. The
+// field since says when the bitmap was empty.
 type loadedPages struct {
-	since  time.Time
-	blocks []loadedBlock
-	count  atomic.Int64 // of the pages
-	ahead  atomic.Bool  // the next segment was read ahead
+	since            time.Time
+	blocks           []loadedBlock
+	count            atomic.Int64 // of the pages
+	readAheadStarted atomic.Bool  // the next segment was read ahead
 }
 
 // loadedBlock records which pages of one block of a mapped file are in memory, and how many ranges of it were
@@ -72,7 +72,7 @@ func (p *loadedPages) add(r pageRange) {
 // diskReads limits and measures the disk reads of all readers of a log.
 type diskReads struct {
 	semaphore     chan struct{} // has a token for each reader that waits for the disk
-	ahead         atomic.Bool   // a task reads ahead
+	readingAhead  atomic.Bool   // a task reads ahead
 	clock         executor.Executor
 	bytes, waited atomic.Int64 // for Metrics
 }
@@ -81,24 +81,24 @@ func newDiskReads(clock executor.Executor) *diskReads {
 	return &diskReads{semaphore: make(chan struct{}, maxLoaders), clock: clock}
 }
 
-// loader returns a loader, which reads pages into memory, for the first end bytes of m. r tracks the loaded pages of m,
-// and is reset if it is older than loadedFor.
-func (d *diskReads) loader(m vfs.Mapping, r *residency, end int64) loader {
+// loader returns a loader that reads pages of m into memory, up to the file position endPos. r remembers which pages
+// were loaded earlier. It is reset once it is older than loadedFor, because the kernel may have evicted them.
+func (d *diskReads) loader(mapping vfs.Mapping, r *residency, endPos int64) loader {
 	p, now := r.current.Load(), d.clock.Now()
 	if p == nil || now.Sub(p.since).Abs() > loadedFor {
-		p = &loadedPages{since: now, blocks: make([]loadedBlock, len(m.Bytes())/(blockPages*pageSize)+1)}
+		p = &loadedPages{since: now, blocks: make([]loadedBlock, len(mapping.Bytes())/(blockPages*pageSize)+1)}
 		r.current.Store(p)
 	}
-	return loader{disk: d, m: m, loaded: p, end: end}
+	return loader{disk: d, mapping: mapping, loaded: p, endPos: endPos}
 }
 
 // loader brings ranges of a mapping into memory, many at a time. Its user calls want for each range, in ascending
 // order, and then wait.
 type loader struct {
-	disk   *diskReads
-	m      vfs.Mapping
-	loaded *loadedPages
-	end    int64
+	disk    *diskReads
+	mapping vfs.Mapping
+	loaded  *loadedPages
+	endPos  int64
 
 	ranges []pageRange // not an array, because most reads need no range, and would only copy it
 	pages  int         // in ranges
@@ -109,8 +109,8 @@ type pageRange struct{ from, to int }
 
 // want queues the n bytes at file position pos for loading. If many ranges are queued, it loads them before it returns.
 func (l *loader) want(pos, n int64) {
-	last := int((l.end + pageSize - 1) / pageSize)
-	stop := int((min(pos+n, l.end) + pageSize - 1) / pageSize)
+	last := int((l.endPos + pageSize - 1) / pageSize)
+	stop := int((min(pos+n, l.endPos) + pageSize - 1) / pageSize)
 	for page := int(pos / pageSize); page < stop; {
 		var previous *pageRange
 		if len(l.ranges) > 0 {
@@ -120,14 +120,17 @@ func (l *loader) want(pos, n int64) {
 			page++
 			continue
 		}
+		// A block is an aligned run of blockPages pages. Handle one block at a time.
 		start := page / blockPages * blockPages
 		r := pageRange{page, min(stop, start+blockPages)}
 		switch {
 		case previous != nil && previous.to == page:
+			// Merge with the adjacent previous range.
 			r.from = previous.from
 			l.pages -= previous.to - previous.from
 			l.ranges = l.ranges[:len(l.ranges)-1]
 		case l.loaded.blocks[page/blockPages].reads.Add(1) > denseReads:
+			// This block has had many small reads, so load all of it.
 			r = pageRange{start, min(last, start+blockPages)}
 		}
 		l.ranges = append(l.ranges, r)
@@ -143,7 +146,7 @@ func (l *loader) want(pos, n int64) {
 func (l *loader) wait() {
 	missing := l.ranges[:0]
 	for _, r := range l.ranges {
-		if l.m.Resident(l.bytesOf(r)) {
+		if l.mapping.Resident(l.bytesOf(r)) {
 			l.loaded.add(r)
 		} else {
 			missing = append(missing, r)
@@ -155,12 +158,13 @@ func (l *loader) wait() {
 	}
 	began := l.disk.clock.Now()
 	l.disk.semaphore <- struct{}{}
+	// Start all reads before waiting for any, so that the disk can work on them in parallel.
 	for _, r := range missing {
-		l.m.Prefetch(l.bytesOf(r))
+		l.mapping.Prefetch(l.bytesOf(r))
 	}
 	for _, r := range missing {
 		pos, n := l.bytesOf(r)
-		l.m.Load(pos, n)
+		l.mapping.Load(pos, n)
 		l.loaded.add(r)
 		l.disk.bytes.Add(n)
 	}
@@ -171,7 +175,7 @@ func (l *loader) wait() {
 // bytesOf converts a range of pages to a file position and a length, limited to l.end.
 func (l *loader) bytesOf(r pageRange) (pos, n int64) {
 	pos = int64(r.from) * pageSize
-	return pos, min(int64(r.to)*pageSize, l.end) - pos
+	return pos, min(int64(r.to)*pageSize, l.endPos) - pos
 }
 
 // load brings the n bytes at file position pos into memory, and waits for them.
@@ -180,28 +184,28 @@ func (l *loader) load(pos, n int64) {
 	l.wait()
 }
 
-// readAhead loads the segment after s in the background, if readers have lately loaded half of s. The caller has
-// acquired s.
+// readAhead loads the segment after s into memory in the background, if readers have recently loaded half of s, and at
+// least loadPages pages. Only one such task runs at a time. The caller holds a reference to s.
 func (l *Log) readAhead(s *segment) {
 	p, segments := s.resident.current.Load(), *l.segments.Load()
-	if p == nil || p.count.Load() < max(s.end.Load()/pageSize/2, loadPages) || p.ahead.Load() {
+	if p == nil || p.count.Load() < max(s.endPos.Load()/pageSize/2, loadPages) || p.readAheadStarted.Load() {
 		return
 	}
-	i := sort.Search(len(segments), func(i int) bool { return segments[i].first() > s.first() })
+	i := sort.Search(len(segments), func(i int) bool { return segments[i].firstIndex() > s.firstIndex() })
 	if i >= len(segments)-1 {
 		return // the last segment was written lately, and still grows
 	}
 	// A reader must not wait for l.mu. If the task cannot start now, a later read starts it.
-	if l.disk.ahead.Load() || !l.mu.TryLock() {
+	if l.disk.readingAhead.Load() || !l.mu.TryLock() {
 		return
 	}
 	defer l.mu.Unlock()
-	if l.disk.ahead.Swap(true) {
+	if l.disk.readingAhead.Swap(true) {
 		return
 	}
-	p.ahead.Store(true)
+	p.readAheadStarted.Store(true)
 	l.background(0, func() {
-		defer l.disk.ahead.Store(false)
+		defer l.disk.readingAhead.Store(false)
 		l.loadSegment(segments[i])
 	})
 }
@@ -213,9 +217,9 @@ func (l *Log) loadSegment(s *segment) {
 		return // the readers will get the error
 	}
 	defer Lease{s}.Release()
-	for pos, end := int64(0), s.end.Load(); pos < end && l.closing() == nil; pos += aheadBytes {
+	for pos, end := int64(0), s.endPos.Load(); pos < end && l.errIfClosed() == nil; pos += aheadBytes {
 		n := min(aheadBytes, end-pos)
-		s.m.Prefetch(pos, n)
-		s.m.Load(pos, n)
+		s.mapping.Prefetch(pos, n)
+		s.mapping.Load(pos, n)
 	}
 }

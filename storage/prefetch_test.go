@@ -243,6 +243,6 @@ func TestReadAhead(t *testing.T) {
 			readSegment(partition)
 		}
 	}
-	require.InDelta(t, firstSegment+2*segmentBytes, loaded(), 1<<20)
+	require.InDelta(t, firstSegmentBytes+2*segmentBytes, loaded(), 1<<20)
 	require.LessOrEqual(t, mappings[2].deepest*pageSize, 256<<10, "a sync waits for the reads in flight")
 }

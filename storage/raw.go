@@ -58,11 +58,13 @@ func (r RawEntries) Entries() iter.Seq[Entry] {
 func (l *Log) ReadRaw(offset, limit uint64, maxBytes int) (RawEntries, Lease, error) {
 	var raw RawEntries
 	s, err := l.readConsistent(func() (*segment, error) {
-		end := l.end.Load()
+		end := l.endOffset.Load()
 		raw = RawEntries{Next: offset}
-		if offset >= min(end, limit) && offset <= end && offset >= l.FirstOffset() && !l.done.Load() {
+		// A valid offset at the end of the log, or at the limit, gives an empty result and no error.
+		if offset >= min(end, limit) && offset <= end && offset >= l.FirstOffset() && !l.closeCalled.Load() {
 			return nil, nil
 		}
+		// Skip segments in which all remaining entries were removed.
 		for {
 			s, err := l.acquireByOffset(raw.Next)
 			if err == nil {
@@ -86,62 +88,67 @@ func (l *Log) ReadRaw(offset, limit uint64, maxBytes int) (RawEntries, Lease, er
 	return raw, Lease{s}, nil
 }
 
-// raw implements ReadRaw for a segment. It returns entries before offset end. Only from a cleaned segment, it may
-// return none; then Next is larger than offset.
-func (s *segment) raw(offset, end uint64, maxBytes int, disk *diskReads) (raw RawEntries, err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	limit := s.end.Load()
+// raw implements [Log.ReadRaw] for one segment. It returns encoded entries, from the one that holds offset up to
+// endOffset or maxBytes. If compaction or retention has removed these entries, the result is empty, and its Next says
+// where to continue.
+func (s *segment) raw(offset, endOffset uint64, maxBytes int, disk *diskReads) (raw RawEntries, err error) {
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+	endPos := s.endPos.Load()
 	s.loadFrom(offset, maxBytes, disk)
-	pos, _, err := s.locate(offset, limit)
+	pos, _, err := s.locate(offset, endPos)
 	if errors.Is(err, ErrNoRecord) {
-		return RawEntries{Next: min(s.last.Offset, end)}, nil
+		return RawEntries{Next: min(s.last.Offset, endOffset)}, nil
 	}
 	if err != nil {
 		return raw, err
 	}
-	h, _, err := layout.ParseEntry(s.b[pos:limit], s.seed)
+	h, _, err := layout.ParseEntry(s.data[pos:endPos], s.seed)
 	if err == nil {
-		err = s.reaches(&h, offset)
+		err = s.checkFoundEntry(&h, offset)
 	}
 	if err != nil {
 		return raw, s.corrupt(pos, h.Index, offset, err)
 	}
-	if h.Offset >= end {
-		return RawEntries{Next: end}, nil
+	if h.Offset >= endOffset {
+		return RawEntries{Next: endOffset}, nil
 	}
+	// The first entry is always returned. Add the following ones while they are within the limits.
 	stop := pos + layout.EntrySize(h.BodyLen)
-	for stop+layout.EntryHeaderSize <= limit {
-		bodyLen, first, span := layout.PeekEntryHeader(s.b[stop:])
-		if first >= end || uint64(span) > end-first || stop+layout.EntrySize(bodyLen)-pos > int64(maxBytes) {
+	for stop+layout.EntryHeaderSize <= endPos {
+		bodyLen, first, span := layout.PeekEntryHeader(s.data[stop:])
+		if first >= endOffset || uint64(span) > endOffset-first ||
+			stop+layout.EntrySize(bodyLen)-pos > int64(maxBytes) {
 			break
 		}
-		next, _, err := layout.ParseEntry(s.b[stop:limit], s.seed)
+		next, _, err := layout.ParseEntry(s.data[stop:endPos], s.seed)
 		if err != nil || next.Continues(h.After(), s.cleaned) != nil {
 			break // a read that starts at this entry returns the error
 		}
 		h, stop = next, stop+layout.EntrySize(next.BodyLen)
 	}
-	raw = RawEntries{Bytes: s.b[pos:stop:stop], Format: layout.Version, Seed: s.storedSeed, Next: h.After().Offset}
+	raw = RawEntries{Bytes: s.data[pos:stop:stop], Format: layout.Version, Seed: s.storedSeed, Next: h.After().Offset}
 	if s.cleaned {
 		raw.Format = FormatCleaned
-		if stop == limit {
-			raw.Next = min(s.last.Offset, end)
+		if stop == endPos {
+			// No entry is left in the segment, so skip any removed offsets at its end.
+			raw.Next = min(s.last.Offset, endOffset)
 		}
 	}
 	return raw, nil
 }
 
-// loadFrom brings about n bytes into memory, from the entry with the record at offset on.
+// loadFrom brings about n bytes of s into memory for a read at offset. It starts at the nearest entry that the sparse
+// index has at or before offset.
 func (s *segment) loadFrom(offset uint64, n int, disk *diskReads) {
-	_, p := s.ix.find(uint32(offset - s.before.Offset))
-	pages := disk.loader(s.m, &s.resident, s.end.Load())
+	_, p := s.index.find(uint32(offset - s.before.Offset))
+	pages := disk.loader(s.mapping, &s.resident, s.endPos.Load())
 	pages.load(int64(p.Entry), int64(min(n, maxLoadAhead)))
 }
 
 // WaitFor waits until the end offset is greater than offset. Otherwise it returns the error of ctx, or ErrClosed.
 func (l *Log) WaitFor(ctx context.Context, offset uint64) error {
-	err := l.grown.wait(ctx, func() bool { return l.end.Load() > offset || l.done.Load() })
-	if err == nil && l.done.Load() {
+	err := l.grown.wait(ctx, func() bool { return l.endOffset.Load() > offset || l.closeCalled.Load() })
+	if err == nil && l.closeCalled.Load() {
 		return ErrClosed
 	}
 	return err

@@ -33,7 +33,7 @@ func (l Lease) Append(dst, b []byte) (out []byte, err error) {
 		return append(dst, b...), nil
 	}
 	out = dst
-	defer catchFault(l.s.path, &err, debug.SetPanicOnFault(true))
+	defer catchMmapFault(l.s.path, &err, debug.SetPanicOnFault(true))
 	return append(dst, b...), nil
 }
 
@@ -41,7 +41,7 @@ func (l Lease) Append(dst, b []byte) (out []byte, err error) {
 // deliver the mapped bytes, read is interrupted as by a panic, and Access returns a *FaultError.
 func (l Lease) Access(read func() error) (err error) {
 	if l.s != nil {
-		defer catchFault(l.s.path, &err, debug.SetPanicOnFault(true))
+		defer catchMmapFault(l.s.path, &err, debug.SetPanicOnFault(true))
 	}
 	return read()
 }
@@ -76,7 +76,7 @@ func (l *Log) ReadInto(offset uint64, dst []byte) (Record, []byte, error) {
 	var rec Record
 	out := dst
 	lease, err := l.readAt(offset, func(s *segment) (err error) {
-		defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+		defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 		if err := s.read(offset, &l.decompressed, &rec); err != nil {
 			return err
 		}
@@ -90,17 +90,18 @@ func (l *Log) ReadInto(offset uint64, dst []byte) (Record, []byte, error) {
 	return rec, out, nil
 }
 
-// errGone says that a segment was removed or replaced before a read could acquire it.
-var errGone = errors.New("the segment is gone")
+// errSegmentGone says that a segment was removed or replaced before a read could acquire it.
+var errSegmentGone = errors.New("the segment is gone")
 
 // readConsistent runs a lock-free read, and retries it if TruncateSuffix or Reset ran concurrently, because read may
-// then have seen a mix of the old and the new log. It also retries if a segment was removed under the read (errGone).
-// read returns the segment that it holds, or nil. The caller must release the segment of the last attempt.
+// then have seen a mix of the old and the new log. It also retries if a segment was removed under the read
+// (errSegmentGone). read returns the segment that it holds, or nil. The caller must release the segment of the last
+// attempt.
 func (l *Log) readConsistent(read func() (*segment, error)) (*segment, error) {
 	for {
-		epoch := l.epoch.Load()
+		epoch := l.truncationEpoch.Load()
 		s, err := read()
-		if l.epoch.Load() == epoch && !errors.Is(err, errGone) {
+		if l.truncationEpoch.Load() == epoch && !errors.Is(err, errSegmentGone) {
 			return s, err
 		}
 		Lease{s}.Release()
@@ -123,14 +124,14 @@ func (l *Log) readAt(offset uint64, read func(s *segment) error) (Lease, error) 
 	return Lease{s}, nil
 }
 
-// beginTruncation increments l.epoch, which works like a sequence lock: readers retry if it changes during their read.
-// Call it after lowering the end offset, and before changing the segments.
-func (l *Log) beginTruncation() { l.epoch.Add(1) }
+// beginTruncation increments l.truncationEpoch, which works like a sequence lock: readers retry if it changes during
+// their read. Call it after lowering the end offset, and before changing the segments.
+func (l *Log) beginTruncation() { l.truncationEpoch.Add(1) }
 
-// endTruncation increments l.epoch again, so that reads that overlapped a truncation retry, and wakes waiting readers.
-// Call it once the segments no longer have the removed entries, and before the next append.
+// endTruncation increments l.truncationEpoch again, so that reads that overlapped a truncation retry, and wakes waiting
+// readers. Call it once the segments no longer have the removed entries, and before the next append.
 func (l *Log) endTruncation() {
-	l.epoch.Add(1)
+	l.truncationEpoch.Add(1)
 	l.grown.notify()
 }
 
@@ -160,18 +161,18 @@ func (l *Log) reportDamage(err error) {
 // acquireByOffset returns the segment that holds the record at offset. The caller must release it.
 func (l *Log) acquireByOffset(offset uint64) (*segment, error) {
 	for {
-		if l.done.Load() {
+		if l.closeCalled.Load() {
 			return nil, ErrClosed
 		}
 		// Load end before segments, so that segments holds all records before end.
-		end := l.end.Load()
+		end := l.endOffset.Load()
 		s := segmentByOffset(*l.segments.Load(), offset)
 		if offset >= end || s == nil {
 			return nil, &OffsetError{Offset: offset, First: l.FirstOffset(), End: end}
 		}
 		if err := s.acquire(); err == nil {
 			return s, nil
-		} else if !errors.Is(err, errGone) {
+		} else if !errors.Is(err, errSegmentGone) {
 			return nil, err
 		}
 	}
@@ -187,18 +188,20 @@ func segmentByOffset(segments []*segment, offset uint64) *segment {
 	return segments[n-1]
 }
 
-// copyOf returns the segment that has replaced s after a repair or truncation, or nil if s is still in the log, or was
-// removed or cleaned, or if the copy cannot be mapped. The entries that both have are at the same positions. The caller
-// must release it.
-func (l *Log) copyOf(s *segment) *segment {
+// replacementOf returns the segment that has replaced s after a repair or a truncation, so that a reader of s can
+// continue there at the same file position. The caller must release it. The result is nil if there is no such segment,
+// or if it cannot be mapped.
+func (l *Log) replacementOf(s *segment) *segment {
 	for {
-		now := segmentByIndex(*l.segments.Load(), s.first())
-		if now == nil || now == s || now.before != s.before || now.storedSeed != s.storedSeed || l.done.Load() {
+		current := segmentByIndex(*l.segments.Load(), s.firstIndex())
+		// A different seed means that the segment was rewritten, so its entries have moved.
+		if current == nil || current == s || current.before != s.before || current.storedSeed != s.storedSeed ||
+			l.closeCalled.Load() {
 			return nil
 		}
-		if err := now.pin(); err == nil {
-			return now
-		} else if !errors.Is(err, errGone) {
+		if err := current.pin(); err == nil {
+			return current
+		} else if !errors.Is(err, errSegmentGone) {
 			return nil
 		}
 	}
@@ -230,8 +233,8 @@ func copyRecord(rec *Record, dst []byte) []byte {
 // read decodes the record at offset into rec. It returns ErrNoRecord if cleaning has removed the record, or if its
 // batch was imported without it. Anywhere else, a missing record is corruption.
 func (s *segment) read(offset uint64, z *decompressionCache, rec *Record) (err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	e, err := s.entryWith(offset, s.end.Load())
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+	e, err := s.entryWith(offset, s.endPos.Load())
 	if err != nil {
 		return err
 	}
@@ -240,6 +243,7 @@ func (s *segment) read(offset uint64, z *decompressionCache, rec *Record) (err e
 	case err == nil:
 		return nil
 	case (s.cleaned || Kind(e.h.Kind) == KindBatches) && errors.Is(err, ErrNoRecord):
+		// Batches imported from Kafka, which may have unused offsets, are in KindBatches entries.
 		return ErrNoRecord // the checksum of the entry is right
 	}
 	if errors.Is(err, ErrNoRecord) {
@@ -256,14 +260,14 @@ type foundEntry struct {
 	body   []byte
 }
 
-// entryWith returns the verified entry that holds the record at offset or, if cleaning has removed that entry, the next
-// one before file position end. Without such an entry, the error is ErrNoRecord.
-func (s *segment) entryWith(offset uint64, end int64) (e foundEntry, err error) {
-	if e.pos, e.record, err = s.locate(offset, end); err != nil {
+// entryWith returns the verified entry that holds the record at offset or, if that entry was removed, the next one. It
+// searches up to the file position endPos, and returns ErrNoRecord if it finds none.
+func (s *segment) entryWith(offset uint64, endPos int64) (e foundEntry, err error) {
+	if e.pos, e.record, err = s.locate(offset, endPos); err != nil {
 		return e, err
 	}
-	if e.h, e.body, err = s.entry(e.pos, end); err == nil {
-		err = s.reaches(&e.h, offset)
+	if e.h, e.body, err = s.entry(e.pos, endPos); err == nil {
+		err = s.checkFoundEntry(&e.h, offset)
 	}
 	if err != nil {
 		return e, s.corrupt(e.pos, e.h.Index, offset, err)
@@ -277,15 +281,15 @@ func (e *foundEntry) read(offset uint64, z *decompressionCache, rec *Record) err
 	if err != nil {
 		return err
 	}
-	r, err := z.reader(batchIn(&e.h, first), first, body, nil)
+	r, err := z.reader(batchIDOf(&e.h, first), first, body, nil)
 	if err != nil {
 		return err
 	}
 	return findRecord(&r, e.record, offset, rec)
 }
 
-// findRecord decodes the record at offset, or returns ErrNoRecord. It looks from a position in the batch on; 0 stands
-// for the first record.
+// findRecord decodes the record at offset into rec, or returns ErrNoRecord. position is the byte position in the batch
+// at which the search starts; 0 stands for the first record.
 func findRecord(r *batch.Reader, position int, offset uint64, rec *Record) error {
 	if position > 0 {
 		if err := r.Seek(position); err != nil {
@@ -299,54 +303,60 @@ func findRecord(r *batch.Reader, position int, offset uint64, rec *Record) error
 	return err
 }
 
-// locate returns the position of the entry that holds the record at offset, and the position in its body at which to
-// start looking for the record; 0 stands for the first record. If this entry is missing in a cleaned segment, locate
-// returns the position of the next one, or end and ErrNoRecord after the last entry.
+// locate finds the record at offset with the sparse index. pos is the file position of the record's entry. recordPos is
+// the position in the entry's body from which to scan for the record; 0 stands for the first record. If the entry was
+// removed, locate returns the next one. If there is none before the file position endPos, it returns endPos and
+// ErrNoRecord.
 //
 // locate does not verify the lengths that it follows, so the caller must verify the entry, and that it reaches the
 // offset. A wrong length leads to bytes that are no valid entry for this offset.
-func (s *segment) locate(offset uint64, end int64) (pos int64, record int, err error) {
+func (s *segment) locate(offset uint64, endPos int64) (pos int64, recordPos int, err error) {
 	at := uint32(offset - s.before.Offset)
-	n, p := s.ix.find(at)
+	n, p := s.index.find(at)
 	pos = int64(p.Entry)
 	// If all records or entries after the index point have the same size, compute the position. Walking would cost a
 	// cache miss for each of them.
-	if size := s.ix.stride(n, &p); size > 0 {
+	if size := s.index.stride(n, &p); size > 0 {
 		ahead := int64(at-p.Offset) * int64(size)
-		if s.uniform.has(n-1) && s.ix.valid(n) { // size depends on point n, which find may have skipped as damaged
-			return pos, int(firstRecord(&p)) + int(ahead), nil
+		if s.uniform.has(n-1) && s.index.valid(n) { // size depends on point n, which find may have skipped as damaged
+			return pos, int(recordPosition(&p)) + int(ahead), nil
 		}
-		if s.isEntry(pos+ahead, offset, end) {
+		if s.isEntry(pos+ahead, offset, endPos) {
 			return pos + ahead, 0, nil
 		}
 	}
 	if s.cleaned {
-		return s.locateNext(offset, &p, n > 0, end)
+		return s.locateNext(offset, &p, n > 0, endPos)
 	}
-	for pos+layout.EntryHeaderSize <= end {
-		bodyLen, first, span := layout.PeekEntryHeader(s.b[pos:])
+	for pos+layout.EntryHeaderSize <= endPos {
+		bodyLen, first, span := layout.PeekEntryHeader(s.data[pos:])
 		if offset < first {
 			return 0, 0, s.corrupt(pos, 0, offset, layout.ErrBreak)
 		}
 		if offset-first < uint64(span) {
 			if pos == int64(p.Entry) {
-				record = int(p.Record)
+				recordPos = int(p.Record)
 			}
-			return pos, record, nil
+			return pos, recordPos, nil
 		}
 		pos += layout.EntrySize(bodyLen)
 	}
 	return 0, 0, s.corrupt(pos, 0, offset, layout.ErrShortEntry)
 }
 
-// locateNext scans a cleaned segment from the index point p for the first entry that ends after offset, and returns the
-// same results as locate. exact is false if p only stands for the start of the segment. Each header is verified, so
-// that a damaged entry is not mistaken for a removed one.
-func (s *segment) locateNext(offset uint64, p *layout.Point, exact bool, end int64) (pos int64, record int, err error) {
+// locateNext finds the first entry that ends after offset in a cleaned segment, from which entries may be missing. It
+// scans from the index point p to the file position endPos. isRealPoint is false if p only stands for the start of the
+// segment. Each header is verified, so that a damaged entry is not mistaken for a removed one.
+//
+// pos is the entry's file position, and recordPos the position in its body from which to scan for the record.
+func (s *segment) locateNext(
+	offset uint64, p *layout.Point, isRealPoint bool, endPos int64,
+) (pos int64, recordPos int, err error) {
 	start := int64(p.Entry)
-	for pos = start; pos < end; {
-		h, err := layout.ParseEntryHeader(s.b[pos:end], s.seed)
-		if err == nil && exact && pos == start && h.Offset > offset {
+	for pos = start; pos < endPos; {
+		h, err := layout.ParseEntryHeader(s.data[pos:endPos], s.seed)
+		if err == nil && isRealPoint && pos == start && h.Offset > offset {
+			// The index says that this entry starts at or before offset, but its header disagrees.
 			err = layout.ErrBreak
 		}
 		if err != nil {
@@ -354,17 +364,18 @@ func (s *segment) locateNext(offset uint64, p *layout.Point, exact bool, end int
 		}
 		if h.After().Offset > offset {
 			if pos == start && h.Offset <= offset {
-				record = int(p.Record)
+				recordPos = int(p.Record)
 			}
-			return pos, record, nil
+			return pos, recordPos, nil
 		}
 		pos += layout.EntrySize(h.BodyLen)
 	}
-	return end, 0, ErrNoRecord
+	return endPos, 0, ErrNoRecord
 }
 
-// reaches returns ErrBreak unless h has the record at offset or, in a cleaned segment, is the next entry after it.
-func (s *segment) reaches(h *layout.EntryHeader, offset uint64) error {
+// checkFoundEntry checks that a search for offset has found a plausible entry, and returns ErrBreak if not. The entry h
+// must contain the offset. In a cleaned segment, from which entries may be missing, it may also start after the offset.
+func (s *segment) checkFoundEntry(h *layout.EntryHeader, offset uint64) error {
 	if s.cleaned && h.Offset > offset {
 		return nil
 	}
@@ -377,37 +388,40 @@ func (s *segment) isEntry(pos int64, offset uint64, end int64) bool {
 	if pos < 0 || pos%layout.EntryAlign != 0 || pos > end-layout.EntryHeaderSize {
 		return false
 	}
-	h, err := layout.ParseEntryHeader(s.b[pos:], s.seed)
+	h, err := layout.ParseEntryHeader(s.data[pos:], s.seed)
 	return err == nil && h.Holds(offset) == nil
 }
 
-// checkedBlock is the size, in bytes, from which the log remembers that it has verified a body, instead of computing
-// the checksum at each read; a shorter body takes less than half a microsecond. segment.checked has one bit for each
-// block of this size, which is unambiguous because at most one such entry can start in a block.
+// checkedBlock is the minimum size, in bytes, of an entry body whose checksum is verified only once instead of at each
+// read. Verifying a shorter body takes less than half a microsecond. A segment remembers its verified bodies with one
+// bit for each block of this size, because at most one such entry can start in a block.
 const checkedBlock = 4096
 
-// entry returns the header and the body of the entry at pos after verifying both.
+// entry returns the header and the body of the entry at file position pos, after verifying both. A long body is
+// verified only the first time; a bit for the block in which the entry starts remembers that.
 func (s *segment) entry(pos, end int64) (h layout.EntryHeader, body []byte, err error) {
-	if h, body, err = layout.SplitEntry(s.b[pos:end], s.seed); err != nil {
+	if h, body, err = layout.SplitEntry(s.data[pos:end], s.seed); err != nil {
 		return h, nil, err
 	}
 	block := int(pos / checkedBlock)
-	if len(body) >= checkedBlock && s.checked.has(block) {
+	if len(body) >= checkedBlock && s.verifiedBodies.has(block) {
 		return h, body, nil
 	}
 	if err := layout.CheckBody(h.Kind, body, h.BodyCRC); err != nil {
 		return h, nil, err
 	}
 	if len(body) >= checkedBlock {
-		s.noteUniform(pos, &h, body)
-		s.checked.add(block, len(s.b)/checkedBlock+1)
+		s.noteUniformRecords(pos, &h, body)
+		s.verifiedBodies.add(block, len(s.data)/checkedBlock+1)
 	}
 	return h, body, nil
 }
 
-// noteUniform records in s.uniform the index intervals, within the entry at pos, whose records all have the same size.
-// Later reads can then compute the position of a record instead of scanning for it.
-func (s *segment) noteUniform(pos int64, h *layout.EntryHeader, body []byte) {
+// noteUniformRecords speeds up later reads of the long entry at file position pos. If all records between two points of
+// the sparse index have the same size, a reader can compute a record's position instead of scanning. noteUniformRecords
+// adds each such interval of the entry to s.uniform.
+func (s *segment) noteUniformRecords(pos int64, h *layout.EntryHeader, body []byte) {
+	// Only an uncompressed KindData batch has index points inside it. NewReader fails for a compressed one.
 	if h.Kind != layout.KindData {
 		return
 	}
@@ -415,26 +429,26 @@ func (s *segment) noteUniform(pos int64, h *layout.EntryHeader, body []byte) {
 	if err != nil {
 		return
 	}
-	for n, p := s.ix.find(uint32(h.Offset - s.before.Offset)); int64(p.Entry) <= pos; n++ {
-		if size := s.ix.stride(n, &p); size > 0 && int64(p.Entry) == pos && s.isUniform(r, n, &p, size) {
-			s.uniform.add(n-1, s.ix.capacity())
+	for n, p := s.index.find(uint32(h.Offset - s.before.Offset)); int64(p.Entry) <= pos; n++ {
+		if size := s.index.stride(n, &p); size > 0 && int64(p.Entry) == pos && s.isUniform(r, n, &p, size) {
+			s.uniform.add(n-1, s.index.capacity())
 		}
-		if int64(n) >= s.ix.count.Load() {
+		if int64(n) >= s.index.count.Load() {
 			return
 		}
-		p = s.ix.point(n)
+		p = s.index.point(n)
 	}
 }
 
-// isUniform reports whether all records between the index points n-1 (which is p) and n have size bytes and consecutive
-// offsets. r reads the batch that contains p.
+// isUniform reports whether all records between two adjacent points of the sparse index have the given size and
+// consecutive offsets. The points are p, which is number n-1, and number n. r reads the batch that contains p.
 func (s *segment) isUniform(r batch.Reader, n int, p *layout.Point, size uint32) bool {
-	q := s.ix.point(n)
-	if !s.ix.valid(n-1) || !s.ix.valid(n) || q.Entry != p.Entry || r.Seek(int(firstRecord(p))) != nil {
+	q := s.index.point(n)
+	if !s.index.valid(n-1) || !s.index.valid(n) || q.Entry != p.Entry || r.Seek(int(recordPosition(p))) != nil {
 		return false
 	}
 	for i := range q.Offset - p.Offset {
-		if r.Position() != int(firstRecord(p)+i*size) {
+		if r.Position() != int(recordPosition(p)+i*size) {
 			return false
 		}
 		offset, ok, err := r.Skip()
@@ -484,22 +498,21 @@ type batchID struct {
 	checksum  uint32 // of the entry's body, or of the batch
 }
 
-// batchIn returns the id of the batch in the entry h that starts at offset first.
-func batchIn(h *layout.EntryHeader, first uint64) batchID {
-	return batchID{container: h.ChainHash, position: first, checksum: h.BodyCRC}
+// batchIDOf returns the cache key of the batch that starts at baseOffset in the entry h.
+func batchIDOf(h *layout.EntryHeader, baseOffset uint64) batchID {
+	return batchID{container: h.ChainHash, position: baseOffset, checksum: h.BodyCRC}
 }
 
 // errReserve wraps a caller's refusal to reserve memory for decompressing a batch, so that it is not mistaken for
 // corruption.
 var errReserve = errors.New("decompress")
 
-// reader returns a reader for the verified batch body, whose base offset is first. A compressed batch is decompressed,
-// or taken from the cache. Before that, reserve, if not nil, is called with the decompressed size, and can refuse with
-// an error.
+// reader returns a reader for a verified batch. A compressed batch is decompressed, or taken from the cache. Before
+// that, the callback reserve, if not nil, gets the decompressed size, and can refuse the memory with an error.
 func (z *decompressionCache) reader(
-	id batchID, first uint64, body []byte, reserve func(bytes int) error,
+	id batchID, baseOffset uint64, body []byte, reserve func(bytes int) error,
 ) (batch.Reader, error) {
-	r, err := batch.NewReader(body, first)
+	r, err := batch.NewReader(body, baseOffset)
 	if err == nil || !errors.Is(err, batch.ErrCompressed) {
 		return r, err
 	}
@@ -510,12 +523,12 @@ func (z *decompressionCache) reader(
 	}
 	if p := z.last.Load(); p != nil {
 		if last := p.Value(); last != nil && last.id == id {
-			return batch.NewReader(last.body, first)
+			return batch.NewReader(last.body, baseOffset)
 		}
 	}
 	if body, err = batch.Decompress(nil, body, MaxDecompressedBytes); err != nil {
 		return batch.Reader{}, err
 	}
 	z.last.Store(new(weak.Make(&decompressedBatch{id, body})))
-	return batch.NewReader(body, first)
+	return batch.NewReader(body, baseOffset)
 }

@@ -183,7 +183,7 @@ func TestReadRecordsOfOneSize(t *testing.T) {
 		}
 	}
 	s, uniform := (*l.segments.Load())[0], 0
-	points := int(s.ix.count.Load())
+	points := int(s.index.count.Load())
 	for i := range points {
 		if s.uniform.has(i) {
 			uniform++
@@ -248,7 +248,7 @@ func TestBitFlips(t *testing.T) {
 	require.NoError(t, l.Close())
 	l = open(t, "d", o)
 	first := (*l.segments.Load())[0]
-	end, after := first.end.Load(), first.last
+	end, after := first.endPos.Load(), first.last
 	require.True(t, first.sealed)
 	require.NoError(t, l.Close())
 
@@ -444,14 +444,14 @@ func TestCopyTruncatedFile(t *testing.T) {
 	require.NoError(t, s.acquire())
 	lease := Lease{s}
 	copying := func() error {
-		copyRecord(&Record{Value: s.b[100_000:100_100]}, nil)
+		copyRecord(&Record{Value: s.data[100_000:100_100]}, nil)
 		return nil
 	}
 	require.ErrorIs(t, lease.Access(copying), ErrFault)
-	dst, err := lease.Append([]byte("x"), s.b[100:102])
+	dst, err := lease.Append([]byte("x"), s.data[100:102])
 	require.NoError(t, err)
 	require.Len(t, dst, 3)
-	dst, err = lease.Append([]byte("x"), s.b[100_000:100_100])
+	dst, err = lease.Append([]byte("x"), s.data[100_000:100_100])
 	require.ErrorIs(t, err, ErrFault)
 	require.Equal(t, "x", string(dst))
 	lease.Release()
@@ -460,7 +460,7 @@ func TestCopyTruncatedFile(t *testing.T) {
 
 func TestCatchFaultPassesOtherPanics(t *testing.T) {
 	guarded := func(do func()) (err error) {
-		defer catchFault("p", &err, debug.SetPanicOnFault(true))
+		defer catchMmapFault("p", &err, debug.SetPanicOnFault(true))
 		do()
 		return nil
 	}

@@ -57,7 +57,7 @@ type verifiedBatch struct {
 // since.
 func (b *verifiedBatch) acquireSegment(segments []*segment) *segment {
 	s := segmentByIndex(segments, b.segment)
-	unchanged := s != nil && s.first() == b.segment && s.storedSeed == b.seed
+	unchanged := s != nil && s.firstIndex() == b.segment && s.storedSeed == b.seed
 	if !unchanged || s.acquire() != nil {
 		return nil
 	}
@@ -67,10 +67,11 @@ func (b *verifiedBatch) acquireSegment(segments []*segment) *segment {
 // findBatch returns the last batch of a partition that starts at or before offset. The caller must release the segment,
 // also after an error.
 func (l *Log) findBatch(partition uint32, offset uint64) (*segment, verifiedBatch, error) {
-	epoch := l.epoch.Load()
+	epoch := l.truncationEpoch.Load()
 	segments := *l.segments.Load()
+	// Long batches are cached after their verification. A truncation of the log invalidates them.
 	cached, found := l.verified.get(partition, offset, l.opts.Executor)
-	if found && cached.epoch == epoch && !l.done.Load() {
+	if found && cached.epoch == epoch && !l.closeCalled.Load() {
 		if s := cached.acquireSegment(segments); s != nil {
 			return s, cached, nil
 		}
@@ -90,10 +91,10 @@ func (l *Log) findBatch(partition uint32, offset uint64) (*segment, verifiedBatc
 // verifyBatch loads and verifies the batch to which the first of rows points. For a long batch, it also builds an index
 // of its records.
 func (s *segment) verifyBatch(rows partitionRows) (b verifiedBatch, err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	b = verifiedBatch{row: rows.row(0), segment: s.first(), seed: s.storedSeed}
-	end := s.end.Load()
-	pages := s.log.disk.loader(s.m, &s.resident, end)
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+	b = verifiedBatch{row: rows.row(0), segment: s.firstIndex(), seed: s.storedSeed}
+	end := s.endPos.Load()
+	pages := s.log.disk.loader(s.mapping, &s.resident, end)
 	pages.load(int64(b.row.Position), int64(b.row.Length))
 	body, err := s.batchAt(&b.row, end)
 	if err != nil {
@@ -110,9 +111,9 @@ func (s *segment) verifyBatch(rows partitionRows) (b verifiedBatch, err error) {
 func (s *segment) readRecord(
 	b *verifiedBatch, offset uint64, reserve func(bytes int) error, rec *Record,
 ) (_ PartitionBatch, err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	row := &b.row
-	body := s.b[row.Position:][:row.Length:row.Length]
+	body := s.data[row.Position:][:row.Length:row.Length]
 	id := batchID{container: b.segment, seed: b.seed, position: uint64(row.Position), checksum: row.Checksum}
 	records, err := s.log.decompressed.reader(id, row.Offset, body, reserve)
 	if err == nil {
@@ -199,7 +200,8 @@ func (c *batchCache) get(partition uint32, offset uint64, clock executor.Executo
 	return list[i], true
 }
 
-// put adds the batch that was found for an offset.
+// put caches the batch b, under the offset for which it was looked up. A cache that is full or expired is emptied
+// first.
 func (c *batchCache) put(b verifiedBatch, offset uint64, now time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -48,7 +48,7 @@ type recovering struct {
 // recover opens the segments and scans those without a footer. It cuts off the end of the log if that is invalid
 // and not known to have been durable, and makes all other entries durable.
 func (l *Log) recover() (err error) {
-	defer catchFault(l.dir, &err, debug.SetPanicOnFault(true))
+	defer catchMmapFault(l.dir, &err, debug.SetPanicOnFault(true))
 	r := &recovering{Log: l, durableIndex: l.state.durableIndex}
 	if err := r.list(); err != nil {
 		return err
@@ -70,6 +70,7 @@ func (l *Log) recover() (err error) {
 	if err != nil {
 		return err
 	}
+	// The files are in order. Initialize the log's state in memory from them.
 	l.origin.Store(new(Position(r.state.current.Origin)))
 	l.cleanedEnd.Store(l.origin.Load())
 	for _, s := range r.segments {
@@ -81,15 +82,16 @@ func (l *Log) recover() (err error) {
 	l.durable.Store(r.at.Index)
 	l.cleanedAsOf.Store(r.at.Index)
 	l.tail = tail{logPos: r.at}
-	if l.tail.kind, err = kindOfLast(r.segments); err != nil {
+	if l.tail.kind, err = lastRecordKind(r.segments); err != nil {
 		return err
 	}
-	l.setKeep((*State)(&l.state.current.User))
-	l.end.Store(r.at.Offset)
+	l.cacheStateFields((*State)(&l.state.current.User))
+	l.endOffset.Store(r.at.Offset)
 	if l.opts.ManualCommit {
+		// A replica learns later what is committed. For now, that is certain only for the part that has been cleaned.
 		cleanedEnd := l.cleanedEnd.Load()
 		l.visible.committed, l.visible.shown = cleanedEnd.Index, cleanedEnd.Index
-		l.end.Store(cleanedEnd.Offset)
+		l.endOffset.Store(cleanedEnd.Offset)
 	}
 	n := len(r.segments)
 	if n == 0 {
@@ -106,13 +108,16 @@ func (l *Log) recover() (err error) {
 		l.tail = l.tailOf(s)
 	}
 	// In a copy of the directory, the files may have holes instead of allocated blocks.
-	if err := errors.Join(s.file.Allocate(int64(len(s.b))), s.ix.file.Allocate(int64(len(s.ix.b)))); err != nil {
+	if err := errors.Join(
+		s.file.Allocate(int64(len(s.data))), s.index.file.Allocate(int64(len(s.index.data))),
+	); err != nil {
 		return err
 	}
-	return l.mapForStores(s)
+	return l.mapForWriting(s)
 }
 
-// list finds the segments, and removes temporary files and indexes without a segment.
+// list sorts the files of the data directory by type, and records them in r. Unless the log is read-only, it deletes
+// temporary files, and indexes whose segment is missing.
 func (r *recovering) list() error {
 	names, err := r.fs.List(r.dir)
 	if err != nil {
@@ -147,11 +152,13 @@ func (r *recovering) list() error {
 	return nil
 }
 
-// begin sets r.at to the log position before the log's first entry, and finishes an interrupted Reset.
+// begin determines from the state file where the log begins, and stores that log position in r.at. It also saves the
+// first state of a new log, and finishes an interrupted Reset.
 func (r *recovering) begin() error {
-	now := r.state.current
+	state := r.state.current
 	switch {
-	case now.Sequence == 0:
+	case state.Sequence == 0:
+		// No state was ever saved.
 		if len(r.starts) > 0 {
 			r.opts.Logger.Warn("the state file is missing; the log starts with the first existing segment",
 				"dir", r.dir)
@@ -159,32 +166,33 @@ func (r *recovering) begin() error {
 			if err != nil {
 				return r.badHeader(r.starts[0], err)
 			}
-			now.Origin = s.before
+			state.Origin = s.before
 			if err := s.release(); err != nil {
 				return err
 			}
 		}
 		if len(r.starts) == 0 {
-			now.Fingerprints = layout.OnlyFingerprint(layout.EmptyFingerprint)
+			state.Fingerprints = layout.OnlyFingerprint(layout.EmptyFingerprint)
 		}
 		if !r.opts.ReadOnly {
-			if err := r.state.save(now); err != nil {
+			if err := r.state.save(state); err != nil {
 				return err
 			}
 		}
-		r.state.current.Origin = now.Origin
-	case now.Reset:
+		r.state.current.Origin = state.Origin
+	case state.Reset:
+		// A crash has interrupted a Reset, which deletes all segments.
 		if err := r.drop(0, len(r.starts)); err != nil {
 			return err
 		}
 		if r.opts.ReadOnly {
-			r.state.durableIndex = now.Origin.Index
+			r.state.durableIndex = state.Origin.Index
 		} else if err := r.endReset(); err != nil {
 			return err
 		}
 	default:
 		// According to the state, the segments before the origin are no longer part of the log.
-		n, _ := slices.BinarySearch(r.starts, now.Origin.Index+1)
+		n, _ := slices.BinarySearch(r.starts, state.Origin.Index+1)
 		r.obsolete = r.starts[:n]
 		r.starts = r.starts[n:]
 	}
@@ -219,14 +227,14 @@ func (r *recovering) drop(i, k int) error {
 	return nil
 }
 
-// removeFiles removes the files of the segment that starts with entry first.
-func (l *Log) removeFiles(first uint64) error {
-	return errors.Join(l.fs.Remove(l.path(layout.SegmentName(first))), l.removeIndexes(first))
+// removeFiles removes the files of the segment that starts at the entry firstIndex.
+func (l *Log) removeFiles(firstIndex uint64) error {
+	return errors.Join(l.fs.Remove(l.path(layout.SegmentName(firstIndex))), l.removeIndexes(firstIndex))
 }
 
-// removeIndexes removes the indexes of the segment that starts with entry first, if it has any.
-func (l *Log) removeIndexes(first uint64) (err error) {
-	for _, name := range []string{layout.IndexName(first), layout.PartitionsName(first)} {
+// removeIndexes removes any index files of the segment that starts at the entry firstIndex.
+func (l *Log) removeIndexes(firstIndex uint64) (err error) {
+	for _, name := range []string{layout.IndexName(firstIndex), layout.PartitionsName(firstIndex)} {
 		if e := l.fs.Remove(l.path(name)); e != nil && !errors.Is(e, fs.ErrNotExist) {
 			err = errors.Join(err, e)
 		}
@@ -234,9 +242,10 @@ func (l *Log) removeIndexes(first uint64) (err error) {
 	return err
 }
 
-// openSegment opens the segment that starts with entry first.
-func (r *recovering) openSegment(first uint64) (*segment, error) {
-	path := r.path(layout.SegmentName(first))
+// openSegment opens the segment that starts at the entry firstIndex. If the header is invalid and the log is a
+// replica's, it tries to correct a single flipped bit there.
+func (r *recovering) openSegment(firstIndex uint64) (*segment, error) {
+	path := r.path(layout.SegmentName(firstIndex))
 	s, err := r.openSegmentFile(path, !r.opts.ReadOnly)
 	if !isBadHeader(err) || !r.isReplica() {
 		return s, err
@@ -274,10 +283,12 @@ func (r *recovering) badHeader(first uint64, err error) error {
 func (r *recovering) openAll() error {
 	for i := 0; i < len(r.starts); i++ {
 		if n := r.useSummary(i); n > 0 {
+			// A summary file describes the next n segments, so they need not be opened.
 			i += n - 1
 			continue
 		}
 		first := r.starts[i]
+		// After a truncation, a file may still have entries whose indexes now belong to the next segment.
 		r.limit = math.MaxUint64
 		if i+1 < len(r.starts) {
 			r.limit = r.starts[i+1] - 1
@@ -286,8 +297,8 @@ func (r *recovering) openAll() error {
 		if err != nil {
 			return r.badHeader(first, err)
 		}
-		if s.first() != first {
-			return errors.Join(s.corrupt(0, s.first(), s.before.Offset, errName), s.release())
+		if s.firstIndex() != first {
+			return errors.Join(s.corrupt(0, s.firstIndex(), s.before.Offset, errName), s.release())
 		}
 		if s.before != r.at {
 			// Entries before this segment are missing. If they were durable once, that is corruption. Otherwise the
@@ -317,12 +328,12 @@ func (r *recovering) openAll() error {
 			r.allowUnmap(s)
 			continue
 		}
-		stop, err := r.scan(s)
+		entryErr, err := r.scan(s)
 		if err != nil {
 			return err
 		}
-		if stop != nil || i == len(r.starts)-1 {
-			return r.cut(i, stop)
+		if entryErr != nil || i == len(r.starts)-1 {
+			return r.cut(i, entryErr)
 		}
 	}
 	if r.durableIndex > r.at.Index {
@@ -336,25 +347,27 @@ func (r *recovering) openAll() error {
 // the process was killed during Clean.
 func (r *recovering) dropCovered(s *segment, i int) error {
 	if !s.sealed {
+		// A cleaned segment is always written with a footer. Without one, its end is unknown.
 		reason := errors.New("the footer and the index of a cleaned segment are damaged")
-		return s.corrupt(int64(len(s.b)), s.first(), s.before.Offset, reason)
+		return s.corrupt(int64(len(s.data)), s.firstIndex(), s.before.Offset, reason)
 	}
 	r.limit = math.MaxUint64 // no truncated entries follow
 	n, _ := slices.BinarySearch(r.starts[i:], s.last.Index+1)
 	return r.drop(i, i+n)
 }
 
-// restoreFooter rewrites and syncs the footer of s in two cases. If the footer is damaged, it is rebuilt from the
-// index. And if s is the last segment, its footer may be only in the page cache, where losing it would bring truncated
-// entries back.
-func (r *recovering) restoreFooter(s *segment, last bool) error {
+// restoreFooter makes sure that a sealed segment has a valid footer on the disk. A damaged footer is rebuilt from the
+// segment's index. The caller sets mustRewrite for the log's last segment, whose footer may be only in the page cache;
+// losing that footer would bring truncated entries back.
+func (r *recovering) restoreFooter(s *segment, mustRewrite bool) error {
 	if !s.sealed {
 		if err := r.remakeFooter(s); err != nil {
 			return err
 		}
-		last = s.sealed
+		// If s is sealed now, its footer was rebuilt in memory, and must be written.
+		mustRewrite = s.sealed
 	}
-	if !s.sealed || !last || r.opts.ReadOnly {
+	if !s.sealed || !mustRewrite || r.opts.ReadOnly {
 		return nil
 	}
 	if err := s.writeFooter(s.footerPos); err != nil {
@@ -363,21 +376,23 @@ func (r *recovering) restoreFooter(s *segment, last bool) error {
 	return s.file.Sync()
 }
 
-// remakeFooter restores the end of s from its index if s was sealed and only its footer is damaged.
+// remakeFooter handles a segment without a valid footer. If s was sealed and only the footer is damaged, it restores
+// the footer's values in memory from the header of the index file, and marks s as sealed.
 func (r *recovering) remakeFooter(s *segment) error {
-	at := int64(len(s.b)) - layout.FooterSize
-	if at < layout.SegmentHeaderSize || layout.IsZero(s.b[at:at+layout.FooterUsed]) {
+	at := int64(len(s.data)) - layout.FooterSize
+	if at < layout.SegmentHeaderSize || layout.IsZero(s.data[at:at+layout.FooterUsed]) {
+		// No footer was ever written.
 		return nil
 	}
-	ix, cov, err := openIndex(r.fs, s.indexPath(), false)
+	ix, header, err := openIndex(r.fs, s.indexPath(), false)
 	if err != nil {
 		return nil // the segment will be scanned
 	}
-	if r.checkIndex(s, ix, cov) == nil && s.footerBehind(cov.End) == at {
+	if r.checkIndex(s, ix, header) == nil && s.footerBehind(header.End) == at {
 		r.opts.Logger.Warn("segment footer is damaged; using the index instead", "file", s.path)
-		s.last, s.footerPos, s.sealed = cov.Last, at, true
-		s.end.Store(cov.End)
-		s.maxTime.Store(cov.MaxTime)
+		s.last, s.footerPos, s.sealed = header.Last, at, true
+		s.endPos.Store(header.End)
+		s.maxTime.Store(header.MaxTime)
 	}
 	return ix.close()
 }
@@ -386,7 +401,7 @@ func (r *recovering) remakeFooter(s *segment) error {
 // entries that TruncateSuffix has left in the file after pos.
 func (s *segment) footerBehind(pos int64) int64 {
 	for {
-		h, err := layout.ParseEntryHeader(s.b[min(pos, int64(len(s.b))):], s.seed)
+		h, err := layout.ParseEntryHeader(s.data[min(pos, int64(len(s.data))):], s.seed)
 		if err != nil {
 			return layout.FooterAt(pos)
 		}
@@ -396,36 +411,38 @@ func (s *segment) footerBehind(pos int64) int64 {
 
 // openSealed opens a sealed segment's index, or rebuilds it.
 func (r *recovering) openSealed(s *segment) error {
-	ix, cov, err := openIndex(r.fs, s.indexPath(), !r.opts.ReadOnly)
+	ix, header, err := openIndex(r.fs, s.indexPath(), !r.opts.ReadOnly)
 	if err == nil {
-		if cov.Seed == s.storedSeed && cov.End == s.end.Load() && cov.Last == s.last {
-			s.ix = ix
+		if header.Seed == s.storedSeed && header.End == s.endPos.Load() && header.Last == s.last {
+			s.index = ix
 			return r.cutToSize(s)
 		}
 		err = errors.Join(errors.New("the index belongs to another segment"), ix.close())
 	}
-	last, end := s.last, s.end.Load()
-	stop, err := r.rebuild(s, err)
+	// Rebuilding scans the entries and overwrites the end of s. The result must agree with the footer.
+	last, end := s.last, s.endPos.Load()
+	entryErr, err := r.rebuild(s, err)
 	if err != nil {
 		return err
 	}
-	if s.end.Load() != end || layout.CanEnd(r.at, last, s.cleaned) != nil {
-		return s.corrupt(s.end.Load(), r.at.Index+1, r.at.Offset, cmp.Or(stop, layout.ErrBreak))
+	if s.endPos.Load() != end || layout.CanEnd(r.at, last, s.cleaned) != nil {
+		return s.corrupt(s.endPos.Load(), r.at.Index+1, r.at.Offset, cmp.Or(entryErr, layout.ErrBreak))
 	}
 	r.at, s.last = last, last
 	if !r.opts.ReadOnly {
-		if err := s.ix.seal(s.coverage()); err != nil {
+		if err := s.index.seal(s.indexHeader()); err != nil {
 			return err
 		}
 	}
 	return r.cutToSize(s)
 }
 
-// cutToSize closes the files of the sealed segment s. Before that, it trims the unused preallocated space from the file
-// if the process was killed between a TruncateSuffix and the trimming.
+// cutToSize closes the files of the sealed segment s, after trimming any unused space from it. TruncateSuffix writes a
+// footer at the very end of the preallocated file, and leaves the trimming for later, so a crash can leave such space.
 func (r *recovering) cutToSize(s *segment) error {
-	if end := s.end.Load(); s.footerPos > layout.FooterAt(end) && !r.opts.ReadOnly {
+	if end := s.endPos.Load(); s.footerPos > layout.FooterAt(end) && !r.opts.ReadOnly {
 		if foot := s.footerBehind(end); foot < s.footerPos {
+			// Sealing again writes the footer at its proper position, and truncates and closes the file.
 			s.footerPos = foot
 			return r.seal(s)
 		}
@@ -433,17 +450,17 @@ func (r *recovering) cutToSize(s *segment) error {
 	return s.closeFiles()
 }
 
-// rebuild creates a new index for s by scanning all its entries. reason says why the old index is unusable. stop
+// rebuild creates a new index for s by scanning all its entries. reason says why the old index is unusable. entryErr
 // describes the invalid entry at which the scan ended, and is nil if only unused space follows.
-func (r *recovering) rebuild(s *segment, reason error) (stop, err error) {
+func (r *recovering) rebuild(s *segment, reason error) (entryErr, err error) {
 	r.opts.Logger.Info("rebuilding index", "file", s.indexPath(), "reason", reason)
 	r.recovery.IndexesRebuilt++
-	capacity := indexCapacity(int64(len(s.b)), r.opts.IndexInterval)
+	capacity := indexCapacity(int64(len(s.data)), r.opts.IndexInterval)
 	if r.opts.ReadOnly {
-		s.ix = &index{path: s.indexPath(), b: make([]byte, capacity)}
+		s.index = &index{path: s.indexPath(), data: make([]byte, capacity)}
 	} else {
 		r.dirty = true
-		if s.ix, err = createIndex(r.fs, s.indexPath(), capacity); err != nil {
+		if s.index, err = createIndex(r.fs, s.indexPath(), capacity); err != nil {
 			return nil, err
 		}
 		// After a crash, the old index must not be back next to a new footer.
@@ -456,42 +473,44 @@ func (r *recovering) rebuild(s *segment, reason error) (stop, err error) {
 	return r.scanFrom(s, layout.SegmentHeaderSize)
 }
 
-// scan verifies and indexes the entries of the unsealed segment s that its index file does not cover yet. stop
+// scan verifies and indexes those entries of the unsealed segment s that its index file does not cover yet. entryErr
 // describes the invalid entry at which the scan ended, and is nil if only unused space follows.
-func (r *recovering) scan(s *segment) (stop, err error) {
-	ix, cov, err := openIndex(r.fs, s.indexPath(), !r.opts.ReadOnly)
+func (r *recovering) scan(s *segment) (entryErr, err error) {
+	ix, indexHeader, err := openIndex(r.fs, s.indexPath(), !r.opts.ReadOnly)
 	if err == nil {
-		if err = r.checkIndex(s, ix, cov); err != nil {
+		if err = r.checkIndex(s, ix, indexHeader); err != nil {
 			err = errors.Join(err, ix.close())
 		}
 	}
 	if err != nil {
-		s.partitions.live.Store(newLiveRows(len(s.b)))
+		s.partitions.live.Store(newLiveRows(len(s.data)))
 		return r.rebuild(s, err)
 	}
 	if r.opts.ReadOnly { // points are added to it in memory
-		s.ix, err = ix.inMemory()
+		s.index, err = ix.inMemory()
 	} else {
-		s.ix, err = ix, ix.rewrite()
+		// Write the index again, in case the previous process failed to sync it.
+		s.index, err = ix, ix.rewrite()
 	}
 	if err != nil {
 		return nil, err
 	}
-	r.at = cov.Last
-	s.maxTime.Store(cov.MaxTime)
-	r.collectCovered(s, cov)
-	return r.scanFrom(s, cov.End)
+	r.at = indexHeader.Last
+	s.maxTime.Store(indexHeader.MaxTime)
+	r.collectCovered(s, indexHeader)
+	return r.scanFrom(s, indexHeader.End)
 }
 
-// collectCovered rebuilds the in-memory partition index of s for the entries that recovery does not scan, because the
-// index header cov covers them. If one of them is damaged, s gets no partition index, and therefore no more appends.
-func (r *recovering) collectCovered(s *segment, cov layout.IndexHeader) {
-	s.last = cov.Last
-	s.end.Store(cov.End)
-	live := newLiveRows(len(s.b))
-	kind, err := s.kindOfLast()
+// collectCovered rebuilds the in-memory partition index for the first part of s. Recovery does not scan that part,
+// because the sparse index file already covers it, up to indexHeader.End. If the part is damaged, s gets no partition
+// index, and therefore no more appends.
+func (r *recovering) collectCovered(s *segment, indexHeader layout.IndexHeader) {
+	s.last = indexHeader.Last
+	s.endPos.Store(indexHeader.End)
+	live := newLiveRows(len(s.data))
+	kind, err := s.lastRecordKind()
 	if err == nil && kind == KindBatches {
-		err = s.collectRows(live, cov.End)
+		err = s.collectRows(live, indexHeader.End)
 	}
 	if err != nil {
 		r.opts.Logger.Warn("cannot index the partitions of a segment; the next append starts a new one", "err", err)
@@ -502,45 +521,51 @@ func (r *recovering) collectCovered(s *segment, cov layout.IndexHeader) {
 
 // checkIndex checks that an index belongs to the segment: the entries from its last point on must end where its header
 // says.
-func (r *recovering) checkIndex(s *segment, ix *index, cov layout.IndexHeader) error {
-	if cov.Seed != s.storedSeed {
+func (r *recovering) checkIndex(s *segment, ix *index, header layout.IndexHeader) error {
+	if header.Seed != s.storedSeed {
 		return errors.New("the index belongs to another segment")
 	}
-	if cov.Last.Index > r.limit && !s.cleaned {
+	if header.Last.Index > r.limit && !s.cleaned {
 		return errors.New("the index covers truncated entries")
 	}
-	if cov.End > int64(len(s.b)) ||
-		!s.cleaned && (cov.Count == 0 || int64(len(ix.b)) < indexCapacity(int64(len(s.b)), r.opts.IndexInterval)) {
+	// An index must have a point, and space for the whole segment. Only a rewritten segment's index can be smaller.
+	if header.End > int64(len(s.data)) ||
+		!s.cleaned && (header.Count == 0 ||
+			int64(len(ix.data)) < indexCapacity(int64(len(s.data)), r.opts.IndexInterval)) {
 		return errors.New("the index does not cover the segment")
 	}
 	p, pos := s.before, ix.findEntry(math.MaxUint32) // the entry of the last point
-	for pos >= layout.SegmentHeaderSize && pos < cov.End {
-		h, err := layout.ParseEntryHeader(s.b[pos:], s.seed)
+	for pos >= layout.SegmentHeaderSize && pos < header.End {
+		h, err := layout.ParseEntryHeader(s.data[pos:], s.seed)
 		if err != nil {
 			return err
 		}
 		p, pos = h.After(), pos+layout.EntrySize(h.BodyLen)
 	}
-	if pos != cov.End || layout.CanEnd(p, cov.Last, s.cleaned) != nil {
+	if pos != header.End || layout.CanEnd(p, header.Last, s.cleaned) != nil {
 		return errors.New("the index belongs to another segment")
 	}
 	return nil
 }
 
-// walk returns a walk through the entries of s, which follow r.at. It reads the file instead of the mapping: the first
-// access to a mapped page costs several times as much as copying it, and most pages are not needed again.
+// walk returns a scanner for the entries of s, which expects the first entry to follow the log position r.at. It reads
+// the file instead of the mapping: the first access to a mapped page costs several times as much as copying it, and
+// most pages are not needed again.
 func (r *recovering) walk(s *segment) *layout.Walk {
-	r.source.Reset(s.file, int64(len(s.b)))
-	w := &layout.Walk{Source: &r.source, Seed: s.seed, Limit: int64(len(s.b)), Gaps: s.cleaned, At: r.at, Known: true}
+	r.source.Reset(s.file, int64(len(s.data)))
+	w := &layout.Walk{
+		Source: &r.source, Seed: s.seed, Limit: int64(len(s.data)), Gaps: s.cleaned, At: r.at, Known: true,
+	}
 	if s.sealed {
-		w.Limit = s.end.Load()
+		w.Limit = s.endPos.Load()
 	}
 	return w
 }
 
-// scanFrom verifies and indexes the entries of s from file position pos on, and advances r.at and s.end past the last
-// intact one. stop describes the invalid entry at which the scan ended, and is nil if only unused space follows.
-func (r *recovering) scanFrom(s *segment, pos int64) (stop, err error) {
+// scanFrom verifies and indexes the entries of s, starting at file position pos. It advances r.at and the end of s past
+// the last intact entry. entryErr describes the invalid entry at which the scan ended, and is nil if only unused space
+// follows.
+func (r *recovering) scanFrom(s *segment, pos int64) (entryErr, err error) {
 	start, w := pos, r.walk(s)
 	for pos+layout.EntryHeaderSize <= w.Limit && w.At.Index < r.limit {
 		h, body, bad, err := r.nextEntry(s, w, pos)
@@ -551,13 +576,13 @@ func (r *recovering) scanFrom(s *segment, pos int64) (stop, err error) {
 			return nil, fmt.Errorf("%s: %w", s.path, bad)
 		}
 		if bad != nil {
-			// An interrupted sealing leaves a footer here.
+			// Zeros are a normal end, and so is the footer that an interrupted sealing leaves here.
 			if !errors.Is(bad, layout.ErrNoEntry) && !s.footerFollows(pos) {
-				stop = bad
+				entryErr = bad
 			}
 			break
 		}
-		s.addPoints(pos, &h, body, int64(r.opts.IndexInterval))
+		s.indexEntry(pos, &h, body, int64(r.opts.IndexInterval))
 		if live := s.partitions.live.Load(); live != nil && h.Kind == layout.KindBatches {
 			if t, err := batch.ParseTable(body); err == nil {
 				live.add(pos, h.Term, t, body, false)
@@ -569,32 +594,35 @@ func (r *recovering) scanFrom(s *segment, pos int64) (stop, err error) {
 	}
 	r.at = w.At
 	s.last = r.at
-	s.end.Store(pos)
+	s.endPos.Store(pos)
 	r.recovery.Scanned += pos - start
-	return stop, nil
+	return entryErr, nil
 }
 
 // footerFollows reports whether a footer follows the entries that end at pos.
 func (s *segment) footerFollows(pos int64) bool {
 	at := layout.FooterAt(pos)
-	if at > int64(len(s.b)) || !layout.IsZero(s.b[pos:at]) {
+	if at > int64(len(s.data)) || !layout.IsZero(s.data[pos:at]) {
 		return false
 	}
-	f, err := layout.ParseFooter(s.b[at:], at)
+	f, err := layout.ParseFooter(s.data[at:], at)
 	return err == nil && f.End == pos
 }
 
-// cut discards a torn write after r.at, the end of the last intact entry, which is in r.segments[i]. It saves the bytes
-// to separate files, removes the later segments, and zeroes the rest of the segment. If a later entry is known to have
-// been durable, this is damage instead: cut then changes nothing, and returns a *CorruptionError with the reason why.
-func (r *recovering) cut(i int, why error) error {
+// cut truncates a torn write from the end of the log. The last intact entry is in r.segments[i], and ends at r.at. cut
+// saves the following bytes to separate files, removes the later segments, and zeroes the rest of the segment.
+//
+// If a later entry is known to have been synced, the bytes are damaged and not torn. cut then changes nothing, and
+// returns a *CorruptionError with the given reason.
+func (r *recovering) cut(i int, reason error) error {
 	s := r.segments[i]
-	pos := s.end.Load()
-	used, err := r.scanBeyond(s, pos)
+	pos := s.endPos.Load()
+	// Search the remaining bytes for entry headers that prove a later sync. They raise r.durableIndex.
+	invalidBytes, err := r.scanBeyond(s, pos)
 	if err != nil {
 		return err
 	}
-	torn := used
+	torn := invalidBytes
 	for _, first := range r.starts[i+1:] {
 		later, err := r.openSegment(first)
 		if err != nil {
@@ -612,12 +640,12 @@ func (r *recovering) cut(i int, why error) error {
 	}
 	// A segment gets its name when its first entry is durable, so a segment without entries is damaged.
 	if r.durableIndex > r.at.Index || pos == layout.SegmentHeaderSize {
-		return s.corrupt(pos, r.at.Index+1, r.at.Offset, cmp.Or(why, layout.ErrNoEntry))
+		return s.corrupt(pos, r.at.Index+1, r.at.Offset, cmp.Or(reason, layout.ErrNoEntry))
 	}
 	if r.opts.ReadOnly {
 		return nil // readers see nothing after the end
 	}
-	if err := r.saveCuts(i, used); err != nil {
+	if err := r.saveCuts(i, invalidBytes); err != nil {
 		return fmt.Errorf("save the invalid end of the log: %w; "+
 			"nothing was cut off: check the disk and its free space", err)
 	}
@@ -625,8 +653,8 @@ func (r *recovering) cut(i int, why error) error {
 	if err := r.drop(i+1, len(r.starts)); err != nil {
 		return err
 	}
-	r.dirty = r.dirty || used > 0
-	return writeZeros(s.file, pos, used, zeroChunk, r.closing)
+	r.dirty = r.dirty || invalidBytes > 0
+	return writeZeros(s.file, pos, invalidBytes, zeroChunk, r.errIfClosed)
 }
 
 // finish completes recovery. It deletes obsolete files, seals all segments but the last, and syncs the recovered
@@ -656,6 +684,7 @@ func (r *recovering) finish() error {
 			mustSync = false
 		}
 		if mustSync {
+			// After a failed sync, the kernel may treat unwritten pages as clean, so write them again first.
 			if err := rewrite(s, r.durableIndex); err != nil {
 				return err
 			}
@@ -686,13 +715,13 @@ func (r *recovering) syncIndex(s *segment) (err error) {
 		return err
 	}
 	defer Lease{s}.Release()
-	if s.ix.file, err = r.fs.Open(s.ix.path, true); err != nil {
+	if s.index.file, err = r.fs.Open(s.index.path, true); err != nil {
 		return err
 	}
-	if err := s.ix.rewrite(); err != nil {
+	if err := s.index.rewrite(); err != nil {
 		return err
 	}
-	if err := s.ix.file.Sync(); err != nil {
+	if err := s.index.file.Sync(); err != nil {
 		return err
 	}
 	return s.closeFiles()
@@ -706,12 +735,12 @@ func rewrite(s *segment, durableIndex uint64) error {
 	if err != nil {
 		return err
 	}
-	return s.copyTo(s.file, pos, s.end.Load())
+	return s.copyTo(s.file, pos, s.endPos.Load())
 }
 
-// scanBeyond looks for proof that the invalid bytes at pos were once synced. Each entry header records the last synced
-// index at the time of its write, so it searches the rest of s for headers of later entries, and raises r.durableIndex
-// to the highest such value. It returns the number of bytes from pos to the last non-zero one.
+// scanBeyond looks for proof that the invalid bytes at file position pos were once synced. Each entry header records
+// how far the log was synced when the entry was written. scanBeyond searches the rest of s for such headers, and raises
+// r.durableIndex to the highest value in them. It returns the number of bytes from pos to the last non-zero one.
 func (r *recovering) scanBeyond(s *segment, pos int64) (used int64, err error) {
 	w := r.walk(s)
 	raise := func(_ int64, durableIndex uint64) { r.durableIndex = max(r.durableIndex, durableIndex) }
@@ -726,14 +755,15 @@ func (r *recovering) scanBeyond(s *segment, pos int64) (used int64, err error) {
 // collector busy.
 var zeroBytes [zeroChunk]byte
 
-// writeZeros overwrites n bytes from pos on, chunk by chunk. It calls stop before each chunk, and returns its error.
-func writeZeros(f vfs.File, pos, n int64, chunk int, stop func() error) error {
+// writeZeros writes n zeros to f at pos, in writes of at most chunkSize bytes. It calls checkCanceled before each
+// write, and stops if that returns an error.
+func writeZeros(f vfs.File, pos, n int64, chunkSize int, checkCanceled func() error) error {
 	zeros := zeroBytes[:]
-	if chunk != zeroChunk {
-		zeros = make([]byte, min(n, int64(chunk)))
+	if chunkSize != zeroChunk {
+		zeros = make([]byte, min(n, int64(chunkSize)))
 	}
 	for end := pos + n; pos < end; pos += int64(len(zeros)) {
-		if err := stop(); err != nil {
+		if err := checkCanceled(); err != nil {
 			return err
 		}
 		if _, err := f.WriteAt(zeros[:min(int64(len(zeros)), end-pos)], pos); err != nil {

@@ -16,8 +16,8 @@ func (r *recovering) isReplica() bool {
 	return r.opts.ManualCommit && !r.opts.ReadOnly && r.state.current.User.Shared
 }
 
-// correctBit returns the header that differs from damaged in one bit and is valid, or nil. There is at most one,
-// because two headers with a right CRC differ in at least six bits.
+// correctBit repairs a header with a single flipped bit. It flips each bit in turn, and returns the copy that passes
+// the check, or nil. At most one can pass, because two headers with a correct CRC differ in at least six bits.
 func correctBit(damaged []byte, valid func(header []byte) bool) []byte {
 	b := slices.Clone(damaged)
 	for bit := range 8 * len(b) {
@@ -52,8 +52,8 @@ func (r *recovering) fixSegmentHeader(path string) (fixed bool, err error) {
 	return true, f.WriteSync(b, 0)
 }
 
-// fixEntryHeader corrects a flipped bit in the header at pos, durably, if the entry then continues the walk w. It
-// reports whether it did.
+// fixEntryHeader tries to correct a single flipped bit in the entry header at file position pos, durably. The corrected
+// entry must follow the last one that the scanner w has read. It reports whether it has corrected a bit.
 func (r *recovering) fixEntryHeader(s *segment, f vfs.File, w *layout.Walk, pos int64) (fixed bool, err error) {
 	b := make([]byte, layout.EntryHeaderSize)
 	if _, err := f.ReadAt(b, pos); err != nil {
@@ -67,14 +67,16 @@ func (r *recovering) fixEntryHeader(s *segment, f vfs.File, w *layout.Walk, pos 
 		return false, nil
 	}
 	r.opts.Logger.Warn("correcting a flipped bit in an entry's header; check the disk", "file", s.path, "position", pos)
+	// The scanner's buffer still has the damaged header.
 	w.Source.Forget()
 	return true, f.WriteSync(b, pos)
 }
 
-// fixSealed corrects single flipped bits in the entry headers of a replica's sealed segments after a crash. It covers
-// the entries that replication reads at startup (from State.Keep on), because replication may need those headers before
-// it knows that the entries are committed, and only committed entries can be repaired from another node.
+// fixSealed corrects single flipped bits in the entry headers of a replica's sealed segments after a crash. It checks
+// the segments that replication reads at startup: those from State.Keep on. Repair from another node cannot help there,
+// because it needs committed entries, and replication may need the headers before it knows what is committed.
 func (r *recovering) fixSealed() error {
+	// After a clean shutdown, recovery has scanned nothing.
 	if !r.isReplica() || r.recovery.Scanned == 0 {
 		return nil
 	}
@@ -96,11 +98,12 @@ func (r *recovering) fixSealed() error {
 // fixEntryHeaders corrects single flipped bits in the entry headers of s, whose file is f. It stops at any other
 // damage, which is left to [Log.Repair].
 func (r *recovering) fixEntryHeaders(s *segment, f vfs.File) error {
-	r.source.Reset(f, s.end.Load())
+	r.source.Reset(f, s.endPos.Load())
 	w := &layout.Walk{Source: &r.source, At: s.before}
-	for pos := int64(layout.SegmentHeaderSize); pos+layout.EntryHeaderSize <= s.end.Load(); {
+	for pos := int64(layout.SegmentHeaderSize); pos+layout.EntryHeaderSize <= s.endPos.Load(); {
 		b, err := w.Source.Read(pos, layout.EntryHeaderSize)
 		if err != nil {
+			// Unreadable bytes are left to Repair, too.
 			return nil
 		}
 		if h, err := layout.ParseEntryHeader(b, s.seed); err == nil {
@@ -112,13 +115,15 @@ func (r *recovering) fixEntryHeaders(s *segment, f vfs.File) error {
 	return nil
 }
 
-// keepDamaged reports whether the entry at pos, which has the valid header h and a damaged body, stays in the log until
-// it is repaired. It stays if it continues the walk w, and was durable. Otherwise it may be a torn write.
+// keepDamaged decides what recovery does with the entry at pos, whose header h is valid and whose body is damaged. It
+// reports true if the entry stays in the log, to be repaired from another node. For that, the entry must follow the
+// last one that w has read, and must be known to have been synced. Otherwise it may be a torn write.
 func (r *recovering) keepDamaged(s *segment, w *layout.Walk, pos int64, h *layout.EntryHeader) (kept bool, err error) {
 	if h.Follows(w.At) != nil || layout.EntrySize(h.BodyLen) > w.Limit-pos {
 		return false, nil
 	}
 	if r.durableIndex < h.Index {
+		// Each later entry header records how far the log was synced when it was written.
 		durable := false
 		w.Beyond(pos, func(_ int64, durableIndex uint64) { durable = durable || durableIndex >= h.Index })
 		if !durable {
@@ -137,27 +142,28 @@ func (r *recovering) keepDamaged(s *segment, w *layout.Walk, pos int64, h *layou
 	return true, nil
 }
 
-// nextEntry reads and verifies the entry at file position pos during recovery. bad says why the entry is invalid,
-// whereas err aborts recovery. In an unsealed segment of a replica it tolerates two kinds of damage: it corrects a
-// flipped bit in the header, and it returns a durable entry whose body is damaged with a nil body, to be repaired
-// later.
+// nextEntry reads and verifies the entry at file position pos during recovery. entryErr says why the entry is invalid,
+// whereas err aborts recovery.
+//
+// In an unsealed segment of a replica, it tolerates two kinds of damage. It corrects a single flipped bit in the
+// header. And it accepts a synced entry with a damaged body, which is repaired later; the returned body is then nil.
 func (r *recovering) nextEntry(
 	s *segment, w *layout.Walk, pos int64,
-) (h layout.EntryHeader, body []byte, bad, err error) {
-	h, body, bad = w.EntryAt(pos)
+) (h layout.EntryHeader, body []byte, entryErr, err error) {
+	h, body, entryErr = w.EntryAt(pos)
 	switch {
-	case bad == nil, s.sealed, !r.isReplica(),
-		errors.Is(bad, layout.ErrNoEntry), errors.As(bad, new(*layout.UnreadableError)):
-		return h, body, bad, nil
+	case entryErr == nil, s.sealed, !r.isReplica(),
+		errors.Is(entryErr, layout.ErrNoEntry), errors.As(entryErr, new(*layout.UnreadableError)):
+		return h, body, entryErr, nil
 	case h.Kind == 0: // the header is invalid
 		if fixed, err := r.fixEntryHeader(s, s.file, w, pos); !fixed || err != nil {
-			return h, nil, bad, err
+			return h, nil, entryErr, err
 		}
-		h, body, bad = w.EntryAt(pos)
-		return h, body, bad, nil
+		h, body, entryErr = w.EntryAt(pos)
+		return h, body, entryErr, nil
 	}
 	if kept, err := r.keepDamaged(s, w, pos, &h); !kept {
-		return h, nil, bad, err
+		return h, nil, entryErr, err
 	}
 	return h, nil, nil, nil
 }

@@ -65,7 +65,7 @@ func TestReplicaOpensAfterAnyFlip(t *testing.T) {
 				require.NoError(t, err, what)
 				require.Equal(t, last, l.LastPosition().Index, what)
 				for _, s := range *l.segments.Load() {
-					_, err := layout.ParseSegmentHeader(s.b)
+					_, err := layout.ParseSegmentHeader(s.data)
 					require.NoError(t, err, what)
 				}
 				for index := first; how == "killed" && index <= last; index++ { // raft needs them before it can repair
@@ -104,7 +104,7 @@ func TestReplicaCutsTornBody(t *testing.T) {
 	require.NoError(t, l.SetState(State{Shared: true}))
 	appendValue(t, l, "first")
 	appendValue(t, l, "second")
-	pos := l.active.end.Load()
+	pos := l.active.endPos.Load()
 	appendValue(t, l, "third")
 	for at, want := range map[int64]uint64{layout.SegmentHeaderSize: 3, pos: 2} {
 		crashed := disk.Crash(nil)

@@ -139,7 +139,7 @@ func TestTornTail(t *testing.T) {
 				require.Contains(t, out.String(), "may have been acknowledged")
 				require.Len(t, l.CutFiles(), 1)
 			}
-			require.True(t, layout.IsZero(l.active.b[l.active.end.Load():]), "bytes are left after the end")
+			require.True(t, layout.IsZero(l.active.data[l.active.endPos.Load():]), "bytes are left after the end")
 			// The next append gets the same offset.
 			require.EqualValues(t, 99, appendValue(t, l, recordValue(99)))
 			checkAll(t, l, 100)
@@ -621,7 +621,7 @@ func TestLaterHeaderIsDamaged(t *testing.T) {
 		appendValue(t, l, recordValue(1))
 	}
 	disk := mem.Crash(nil)
-	overwrite(t, disk, "d/"+layout.SegmentName(l.active.first()), 20, 9)
+	overwrite(t, disk, "d/"+layout.SegmentName(l.active.firstIndex()), 20, 9)
 	o.FS, o.Executor = disk, manual()
 	_, err := Open("d", o)
 	require.ErrorIs(t, err, ErrCorrupt)

@@ -33,13 +33,13 @@ func (l *Log) Damaged(e *CorruptionError) ([]IndexRange, error) {
 	if e == nil {
 		return nil, nil
 	}
-	for !l.done.Load() {
+	for !l.closeCalled.Load() {
 		s := l.segmentOfDamage(e)
 		if s == nil {
 			return nil, nil
 		}
 		err := s.pin()
-		if errors.Is(err, errGone) {
+		if errors.Is(err, errSegmentGone) {
 			continue
 		}
 		var ranges []IndexRange
@@ -67,40 +67,44 @@ func (l *Log) segmentOfDamage(e *CorruptionError) *segment {
 	return segmentByOffset(segments, e.Offset)
 }
 
-// damagedIn implements Damaged for s. The caller holds a reference to s.
+// damagedIn scans s, and returns the index ranges of its damaged entries. e is the error that has led to the scan. The
+// caller holds a reference to s.
 func (l *Log) damagedIn(s *segment, e *CorruptionError) (ranges []IndexRange, err error) {
 	end, last := l.extent(s)
 	if s.path != e.Path && (e.Index > last.Index || e.Index == 0 && e.Offset >= last.Offset) {
+		// The reported damage is beyond the end of s, so it is no longer in the log.
 		return nil, nil
 	}
 	lastIntact := s.before.Index // index of the last undamaged entry
-	until := func(index uint64) {
+	// The scan visits only intact entries, so the indexes that it skips are the damaged ones.
+	addDamagedUpTo := func(index uint64) {
 		if index > lastIntact {
 			ranges = append(ranges, IndexRange{First: lastIntact + 1, Last: index})
 		}
 	}
-	w := s.walk(end)
+	w := s.newScanner(end)
 	damaged := false
 	w.Damage = func(layout.Damage) error {
 		damaged = true
-		return l.closing()
+		return l.errIfClosed()
 	}
 	w.Entry = func(_ int64, h layout.EntryHeader, _ []byte) error {
-		until(h.Index - 1)
+		addDamagedUpTo(h.Index - 1)
 		lastIntact = h.Index
-		return l.closing()
+		return l.errIfClosed()
 	}
 	if _, _, err := w.Run(layout.SegmentHeaderSize); err != nil {
 		return nil, err
 	}
+	// In the cleaned part of the log, entries may be missing on purpose, and only a whole segment can be replaced.
 	if cleanedEnd := l.cleanedEnd.Load().Index; last.Index <= cleanedEnd {
 		if damaged {
 			lastIndex := max(cleanedEnd, l.LastPosition().Index)
-			return nil, &IndexError{Index: s.first(), First: cleanedEnd + 1, Last: lastIndex}
+			return nil, &IndexError{Index: s.firstIndex(), First: cleanedEnd + 1, Last: lastIndex}
 		}
 		return nil, nil
 	}
-	until(last.Index)
+	addDamagedUpTo(last.Index)
 	return ranges, nil
 }
 
@@ -109,9 +113,9 @@ func (l *Log) extent(s *segment) (end int64, last Position) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !s.sealed {
-		defer l.quiesce()() // so that end and last belong together
+		defer l.pauseWrites()() // so that end and last belong together
 	}
-	return s.end.Load(), s.last
+	return s.endPos.Load(), s.last
 }
 
 // Repair replaces damaged entries with copies from another replica. The copies have the indexes first, first+1 and so
@@ -159,7 +163,7 @@ func (l *Log) Repair(first uint64, entries []Entry) error {
 	defer l.repairing.Unlock()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err := l.usable(); err != nil {
+	if err := l.checkWritable(); err != nil {
 		return r.failed(err)
 	}
 	defer l.delayClose()()
@@ -178,7 +182,7 @@ func (l *Log) RepairIndex(path string) error {
 	if i < 0 {
 		return nil
 	}
-	err := l.Repair(segments[i].first(), nil)
+	err := l.Repair(segments[i].firstIndex(), nil)
 	if errors.As(err, new(*IndexError)) {
 		return nil // the segment was removed in the meantime
 	}
@@ -187,6 +191,7 @@ func (l *Log) RepairIndex(path string) error {
 
 // delayClose makes Close wait until allowClose is called. l.mu must be held during both calls.
 func (l *Log) delayClose() (allowClose func()) {
+	// Close waits for all background tasks that it cannot stop, so register a dummy one.
 	t := &task{stop: func() bool { return false }}
 	l.tasks[t] = struct{}{}
 	return func() {
@@ -200,7 +205,7 @@ func (l *Log) delayClose() (allowClose func()) {
 func (l *Log) holdOpen() (allowClose func(), err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err := l.usable(); err != nil {
+	if err := l.checkWritable(); err != nil {
 		return nil, err
 	}
 	allowCloseLocked := l.delayClose()
@@ -218,7 +223,7 @@ type repair struct {
 	replacements []payload // the intact copies; empty if only the index is rebuilt
 }
 
-// failed adds to err what could not be repaired. It returns nil if err is nil.
+// failed wraps err with a description of the repair that has failed. It returns nil if err is nil.
 func (r *repair) failed(err error) error {
 	switch {
 	case err == nil:
@@ -232,9 +237,11 @@ func (r *repair) failed(err error) error {
 // repairable returns the segment to be repaired. l.mu must be held.
 func (r *repair) repairable() (*segment, error) {
 	l, index := r.log, r.first
-	if err := l.usable(); err != nil {
+	if err := l.checkWritable(); err != nil {
 		return nil, err
 	}
+	// Entries can be replaced only after the cleaned (rewritten) part of the log, but any segment's index can be
+	// rebuilt.
 	first, last := l.cleanedEnd.Load().Index+1, l.written.Index
 	if len(r.replacements) == 0 {
 		first = l.origin.Load().Index + 1
@@ -246,9 +253,10 @@ func (r *repair) repairable() (*segment, error) {
 	return s, nil
 }
 
-// try makes one attempt to repair the segment. If the segment was replaced in the meantime, try changes nothing and
-// sets again, so that the caller retries. l.mu must be held; try releases it while it copies a sealed segment.
-func (r *repair) try() (again bool, err error) {
+// try makes one attempt to repair the segment: it builds a corrected copy, and renames it over the original. If the
+// segment was replaced in the meantime, try changes nothing and returns true, so that the caller retries. l.mu must be
+// held; try releases it while it copies a sealed segment.
+func (r *repair) try() (retry bool, err error) {
 	l := r.log
 	old, err := r.repairable()
 	if err != nil {
@@ -268,14 +276,14 @@ func (r *repair) try() (again bool, err error) {
 		s, err = r.build(old)
 		l.mu.Lock()
 	}
-	defer l.quiesce()()
-	now, gone := r.repairable()
-	if gone != nil || now != old {
+	defer l.pauseWrites()()
+	current, lookupErr := r.repairable()
+	if lookupErr != nil || current != old {
 		// Ignore the error of build: the removal or replacement of old may have caused it.
 		if s != nil {
-			gone = errors.Join(gone, l.discard(s))
+			lookupErr = errors.Join(lookupErr, l.discard(s))
 		}
-		return gone == nil, gone
+		return lookupErr == nil, lookupErr
 	}
 	if !sealed {
 		s, err = r.build(old)
@@ -286,7 +294,7 @@ func (r *repair) try() (again bool, err error) {
 	if err := l.forgetSummaries(spanOf(old), addsNothing); err != nil {
 		return false, errors.Join(err, l.discard(s))
 	}
-	renamed, err := l.takeNames(s)
+	renamed, err := l.renameOverOriginal(s)
 	if !renamed && IsFull(err) {
 		return false, errors.Join(err, l.discard(s))
 	}
@@ -299,12 +307,12 @@ func (r *repair) try() (again bool, err error) {
 	return false, nil
 }
 
-// swap shows readers the repaired copy s, whose files have been renamed over those of old. Readers that hold old can
-// keep using it. After an error, the caller must fail the log, because only reopening can tell which version is on
-// disk. l.mu must be held, and no write or sync may be running.
+// swap shows readers the repaired copy s instead of the old segment, whose files s has already replaced. Readers that
+// hold the old segment can keep using it. After an error, the caller must fail the log, because only reopening can tell
+// which version is on disk. l.mu must be held, and no write or sync may be running.
 func (r *repair) swap(old, s *segment) error {
 	l := r.log
-	// The batches stay where they are.
+	// The batches have the same file positions in the copy, so the partition index remains valid.
 	s.partitions.live.Store(old.partitions.live.Load())
 	if err := l.exchange(old, s); err != nil {
 		return err
@@ -328,15 +336,15 @@ func (r *repair) swap(old, s *segment) error {
 	return nil
 }
 
-// build returns a durable copy of old, under temporary names, in which the damaged entries are replaced. If only the
-// index is being repaired, the result shares the file of old. old must be sealed, or no write or sync may be running.
-// After an error, build removes the files that it has created.
+// build returns a durable copy of the old segment, under temporary names, in which the damaged entries are replaced. If
+// only the index is being repaired, both segments share the .log file. Unless the old segment is sealed, no write or
+// sync may be running. After an error, build removes the files that it has created.
 func (r *repair) build(old *segment) (*segment, error) {
 	l := r.log
 	if len(r.replacements) == 0 {
 		return l.reopen(old)
 	}
-	at, err := r.prove(old)
+	at, err := r.verifyReplacements(old)
 	if err != nil {
 		return nil, err
 	}
@@ -349,7 +357,7 @@ func (r *repair) build(old *segment) (*segment, error) {
 			return nil, err
 		}
 	}
-	s.begin(old.ownHeader())
+	s.initFromHeader(old.ownHeader())
 	if err := r.fill(s, old, at); err != nil {
 		return nil, errors.Join(err, l.discard(s))
 	}
@@ -357,23 +365,23 @@ func (r *repair) build(old *segment) (*segment, error) {
 	return s, nil
 }
 
-// fill copies old to the empty segment s, with the replacement entries in the range that at describes. It then indexes
-// and syncs s.
-func (r *repair) fill(s, old *segment, at repairLocation) error {
+// fill copies the old segment to the empty segment s, and substitutes the replacement entries for the damaged bytes
+// [loc.from, loc.to). It then indexes and syncs s.
+func (r *repair) fill(s, old *segment, loc repairLocation) error {
 	// The header is encoded again, since the one in the file may be damaged.
 	if _, err := s.file.WriteAt(s.ownHeader().Encode(), 0); err != nil {
 		return err
 	}
-	if err := old.copyTo(s.file, layout.SegmentHeaderSize, at.from); err != nil {
+	if err := old.copyTo(s.file, layout.SegmentHeaderSize, loc.from); err != nil {
 		return err
 	}
-	if _, err := r.encode(s, at, func(pos int64, b []byte) error {
+	if _, err := r.encode(s, loc, func(pos int64, b []byte) error {
 		_, err := s.file.WriteAt(b, pos)
 		return err
 	}); err != nil {
 		return err
 	}
-	if err := old.copyTo(s.file, at.to, old.end.Load()); err != nil {
+	if err := old.copyTo(s.file, loc.to, old.endPos.Load()); err != nil {
 		return err
 	}
 	if err := r.log.reindex(s, old); err != nil {
@@ -388,30 +396,32 @@ func (r *repair) fill(s, old *segment, at repairLocation) error {
 	// All entries of the copy are durable. Sealing the index records this, so that Open does not check them after a
 	// crash. Otherwise Open would fail because of other damage in the segment, which only the next call of Repair
 	// removes.
-	return s.ix.seal(s.coverage())
+	return s.index.seal(s.indexHeader())
 }
 
-// reindex builds the index of s, which has the entries of old, and sets its end. Damaged entries have unknown
-// timestamps. Therefore the index points after them get the segment's largest timestamp as the upper bound of the
-// timestamps before them.
+// reindex builds the sparse index of s by scanning its entries. s is a copy of the old segment, and takes its end from
+// there.
 func (l *Log) reindex(s, old *segment) (err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	s.last = old.last
-	s.end.Store(old.end.Load())
-	w := s.walk(s.end.Load())
+	s.endPos.Store(old.endPos.Load())
+	w := s.newScanner(s.endPos.Load())
 	w.Damage = func(layout.Damage) error {
+		// The timestamps of damaged entries are unknown. Assume the segment's largest, so that searches by time do not
+		// skip them.
 		s.maxTime.Store(old.maxTime.Load())
 		return nil
 	}
 	w.Entry = func(pos int64, h layout.EntryHeader, body []byte) error {
-		s.addPoints(pos, &h, body, int64(l.opts.IndexInterval))
+		s.indexEntry(pos, &h, body, int64(l.opts.IndexInterval))
 		return nil
 	}
 	_, _, err = w.Run(layout.SegmentHeaderSize)
 	return err
 }
 
-// mapAgain returns a new segment, without an index, for the file of old.
+// mapAgain opens and maps the old segment's file a second time, and returns a new segment value for it, without an
+// index. The caller can change that value without affecting the readers of the old one.
 func (l *Log) mapAgain(old *segment) (*segment, error) {
 	f, err := l.fs.Open(old.path, true)
 	if err != nil {
@@ -421,32 +431,33 @@ func (l *Log) mapAgain(old *segment) (*segment, error) {
 	if err := s.mapFile(old.fileSize()); err != nil {
 		return nil, errors.Join(err, s.release())
 	}
-	s.begin(old.ownHeader())
-	s.filled, s.footerPos = old.filled, old.footerPos
+	s.initFromHeader(old.ownHeader())
+	s.prefilled, s.footerPos = old.prefilled, old.footerPos
 	return s, nil
 }
 
-// reopen returns a new segment for the file of old, with a new index that has a temporary name. After an error, it
-// removes the index.
+// reopen repairs the indexes of the old segment. It returns a new segment value for the same .log file, with a rebuilt
+// sparse index under a temporary name. After an error, it removes that index.
 func (l *Log) reopen(old *segment) (*segment, error) {
 	s, err := l.mapAgain(old)
 	if err != nil {
 		return nil, err
 	}
 	s.sealed = old.sealed
+	// The partition index may be damaged too. It is rebuilt when it is next needed.
 	if err := l.fs.Remove(s.partitionsPath()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, errors.Join(err, s.release())
 	}
-	if s.ix, err = createIndex(l.fs, l.tempName(), indexCapacity(old.fileSize(), l.opts.IndexInterval)); err != nil {
+	if s.index, err = createIndex(l.fs, l.tempName(), indexCapacity(old.fileSize(), l.opts.IndexInterval)); err != nil {
 		return nil, errors.Join(err, s.release())
 	}
 	if err = l.reindex(s, old); err == nil {
 		if s.sealed {
-			err = errors.Join(s.ix.seal(s.coverage()), s.closeFiles())
+			err = errors.Join(s.index.seal(s.indexHeader()), s.closeFiles())
 		} else {
 			// The entries may not be durable yet. So the index gets its header only at Close, like that of every
 			// segment that is not sealed.
-			err = l.mapForStores(s)
+			err = l.mapForWriting(s)
 		}
 	}
 	if err != nil {
@@ -455,30 +466,29 @@ func (l *Log) reopen(old *segment) (*segment, error) {
 	return s, nil
 }
 
-// repairLocation says where in a segment the replacement entries of a repair go. They follow the log position before,
-// and occupy the file positions [from, to).
+// repairLocation says where in a segment the replacement entries of a repair go: to the file positions [from, to).
+// startPos is the log position before the first of them.
 type repairLocation struct {
-	before   Position
+	startPos Position
 	from, to int64
 }
 
-// encode encodes the replacement entries for s, and calls use with each one and its file position, starting at at.from.
-// It stops at the first error, and returns the log position after the last entry.
-//
-// The original DurableIndex of a damaged header is unknown, so each entry gets the value that it would get if it were
-// appended now. That value is correct and at least as high, so recovery can use it in the same way.
-func (r *repair) encode(s *segment, at repairLocation, use func(pos int64, b []byte) error) (Position, error) {
+// encode encodes the replacement entries for s, and calls emit with each one and its file position, starting at
+// loc.from. It stops at the first error, and returns the log position after the last entry.
+func (r *repair) encode(s *segment, loc repairLocation, emit func(pos int64, b []byte) error) (Position, error) {
 	var b []byte
-	p, pos := at.before, at.from
+	p, pos := loc.startPos, loc.from
 	for i := range r.replacements {
 		w := &r.replacements[i]
 		if w.index != p.Index+1 || w.term < p.Term {
 			return p, notProven("entry %d of term %d cannot follow entry %d of term %d",
 				w.index, w.term, p.Index, p.Term)
 		}
+		// A header records how far the log was synced. The original value is lost, so use the current one, which is at
+		// least as high and equally true.
 		durableIndex := min(r.log.durable.Load(), p.Index)
 		b, p = appendEntry(b[:0], s.seed, p, durableIndex, w)
-		if err := use(pos, b); err != nil {
+		if err := emit(pos, b); err != nil {
 			return p, err
 		}
 		pos += int64(len(b))
@@ -491,18 +501,19 @@ func notProven(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrNotProven, fmt.Sprintf(format, args...))
 }
 
-// prove checks that the replacement entries are the ones that s had before the damage: they must fit between their
-// intact neighbours, both in size and in the hash chain. It returns where in s they go.
-func (r *repair) prove(s *segment) (at repairLocation, err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	end := s.end.Load()
-	at = repairLocation{before: s.before, from: layout.SegmentHeaderSize}
+// verifyReplacements checks that the replacement entries are the ones that s had before the damage: they must fit
+// between their intact neighbours, both in size and in the hash chain. It returns where in s they go.
+func (r *repair) verifyReplacements(s *segment) (at repairLocation, err error) {
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+	end := s.endPos.Load()
+	at = repairLocation{startPos: s.before, from: layout.SegmentHeaderSize}
+	// Start after the preceding entry, unless the replacements begin the segment.
 	if r.first > s.before.Index+1 {
 		pos, h, err := s.findHeader(r.first-1, end)
 		if err != nil {
 			return at, err
 		}
-		at.before, at.from = h.After(), pos+layout.EntrySize(h.BodyLen)
+		at.startPos, at.from = h.After(), pos+layout.EntrySize(h.BodyLen)
 	}
 	at.to = at.from
 	p, err := r.encode(s, at, func(pos int64, b []byte) error {
@@ -519,7 +530,8 @@ func (r *repair) prove(s *segment) (at repairLocation, err error) {
 	case at.to == end:
 		return at, nil
 	}
-	next, err := layout.ParseEntryHeader(s.b[at.to:end], s.seed)
+	// The next entry's chain hash covers all earlier entries, so it confirms the replacements.
+	next, err := layout.ParseEntryHeader(s.data[at.to:end], s.seed)
 	if err == nil {
 		err = next.Follows(p)
 	}
@@ -538,20 +550,21 @@ func (s *segment) proveBody(pos int64, b []byte) error {
 	if h.BodyCRC == h.BornCRC {
 		return nil
 	}
-	own, err := layout.ParseEntryHeader(s.b[pos:], s.seed)
+	own, err := layout.ParseEntryHeader(s.data[pos:], s.seed)
 	if err == nil && own.BodyCRC == h.BodyCRC && own.BornCRC == h.BornCRC {
 		return nil
 	}
 	return notProven("entry %d was compacted, but its header in this log does not confirm the new checksum", h.Index)
 }
 
-// findHeader returns the position and the header of the entry with this index, which must be before position end. It
-// uses neither the index nor damaged headers, so it also finds entries after damage.
-func (s *segment) findHeader(index uint64, end int64) (pos int64, h layout.EntryHeader, err error) {
-	w := s.walk(end)
+// findHeader returns the file position and the header of the entry with this index. It scans s from the start to the
+// file position endPos. It does not rely on the index file, and skips damaged headers, so it also finds entries after
+// damage.
+func (s *segment) findHeader(index uint64, endPos int64) (pos int64, h layout.EntryHeader, err error) {
+	w := s.newScanner(endPos)
 	bad, reason := int64(layout.SegmentHeaderSize), layout.ErrShortEntry // the last damage, for the error
-	for pos = layout.SegmentHeaderSize; pos < end; {
-		b, err := w.Source.Read(pos, min(layout.EntryHeaderSize, end-pos))
+	for pos = layout.SegmentHeaderSize; pos < endPos; {
+		b, err := w.Source.Read(pos, min(layout.EntryHeaderSize, endPos-pos))
 		if err == nil {
 			h, err = layout.ParseEntryHeader(b, s.seed)
 		}
@@ -560,7 +573,7 @@ func (s *segment) findHeader(index uint64, end int64) (pos int64, h layout.Entry
 			return pos, h, nil
 		case err == nil && h.Index > index:
 			return 0, h, s.corrupt(bad, index, 0, reason)
-		case err == nil && h.Index > w.At.Index && layout.EntrySize(h.BodyLen) <= end-pos:
+		case err == nil && h.Index > w.At.Index && layout.EntrySize(h.BodyLen) <= endPos-pos:
 			w.At = h.After()
 			pos += layout.EntrySize(h.BodyLen)
 		default:
@@ -568,6 +581,7 @@ func (s *segment) findHeader(index uint64, end int64) (pos int64, h layout.Entry
 				err = layout.ErrBreak
 			}
 			bad, reason = pos, err
+			// Move pos to the next valid header.
 			w.Resume(pos+layout.EntryAlign, &pos)
 		}
 	}

@@ -35,7 +35,7 @@ func TestRepairConcurrently(t *testing.T) {
 			require.NoError(t, err)
 			m.whole(m.l)
 		}},
-		"removal": {0, func(m *repairTest) { require.NoError(t, m.l.TruncatePrefix(m.segment(2).first())) },
+		"removal": {0, func(m *repairTest) { require.NoError(t, m.l.TruncatePrefix(m.segment(2).firstIndex())) },
 			func(m *repairTest, err error) { require.ErrorIs(t, err, ErrNoEntry) }},
 		"reset": {0, func(m *repairTest) {
 			require.NoError(t, m.l.Reset(Position{Index: 1000, Term: 20, Offset: 5000}, State{}))
@@ -104,7 +104,7 @@ func TestRepairDuringClose(t *testing.T) {
 		if op == vfs.OpSync && isTemp(filepath.Base(name)) {
 			m.mem.Inject(nil)
 			go func() { closed <- m.l.Close() }()
-			require.Eventually(t, m.l.done.Load, time.Minute, time.Millisecond, "Close has started")
+			require.Eventually(t, m.l.closeCalled.Load, time.Minute, time.Millisecond, "Close has started")
 			require.Empty(t, closed)
 		}
 		return nil
@@ -311,7 +311,7 @@ func TestRepairedIndexIsDurable(t *testing.T) {
 		i := s.before.Index + 4
 		m.flip(i, 10)
 		m.flip(i+5, 10)
-		flipByte(t, m.fs, s.ix.path, layout.IndexHeaderSize+8)
+		flipByte(t, m.fs, s.index.path, layout.IndexHeaderSize+8)
 		o := m.o
 		o.FS, o.Executor = m.mem.Crash(nil), manual()
 		_, err := Open("d", o)
@@ -464,7 +464,7 @@ func repairOne(t *testing.T, l *Log, rng *rand.Rand) {
 	entries, lease, err := l.ReadEntries(nil, index, index, MaxEntryBytes)
 	require.NoError(t, err)
 	entries[0].Body = bytes.Clone(entries[0].Body)
-	pos, _, err := lease.s.findHeader(index, lease.s.end.Load())
+	pos, _, err := lease.s.findHeader(index, lease.s.endPos.Load())
 	require.NoError(t, err)
 	lease.Release()
 	flipByte(t, vfs.OS{}, lease.s.path, pos+rng.Int64N(layout.EntryHeaderSize+50))

@@ -87,8 +87,8 @@ func (m *repairTest) append(i int) {
 func (m *repairTest) of(first, last uint64) []Entry { return slices.Clone(m.peer[first-1 : last]) }
 
 // segment returns segment i of the log. Negative numbers count from the end.
-func (m *repairTest) segment(i int) *segment {
-	segments := *m.l.segments.Load()
+func (mapping *repairTest) segment(i int) *segment {
+	segments := *mapping.l.segments.Load()
 	return segments[(i+len(segments))%len(segments)]
 }
 
@@ -97,7 +97,7 @@ func (m *repairTest) segment(i int) *segment {
 func (m *repairTest) flip(index uint64, at int64) {
 	m.t.Helper()
 	s := segmentByIndex(*m.l.segments.Load(), index)
-	pos, h, err := s.findHeader(index, s.end.Load())
+	pos, h, err := s.findHeader(index, s.endPos.Load())
 	require.NoError(m.t, err)
 	if at < 0 {
 		at += layout.EntryHeaderSize + int64(h.BodyLen)
@@ -474,10 +474,10 @@ func TestRepairIndex(t *testing.T) {
 			m := newRepairTest(t, vfs.NewMem(), Options{Sync: policy})
 			before := m.contents()
 			s := m.segment(which)
-			for i := range int(s.ix.count.Load()) {
-				p := s.ix.point(i)
+			for i := range int(s.index.count.Load()) {
+				p := s.index.point(i)
 				p.Entry ^= 0x10
-				p.Put(s.ix.b[layout.IndexHeaderSize+i*layout.PointSize:])
+				p.Put(s.index.data[layout.IndexHeaderSize+i*layout.PointSize:])
 			}
 			bad := m.bad(m.l)
 			require.NotEmpty(t, bad)
@@ -492,7 +492,7 @@ func TestRepairIndex(t *testing.T) {
 			require.NoError(t, m.l.Repair(bad[0], nil))
 			m.mem.Inject(nil)
 			require.Empty(t, touched)
-			require.Equal(t, policy.never && which == -1, m.segment(which).w != nil, "mapped for stores")
+			require.Equal(t, policy.never && which == -1, m.segment(which).writeMapping != nil, "mapped for stores")
 			m.sameBut(before, 0, 0)
 			m.whole(m.l)
 			require.Zero(t, m.l.Metrics().Repaired)
@@ -514,7 +514,7 @@ func TestRepairIndexAmongDamage(t *testing.T) {
 	i := s.before.Index + 6
 	m.flip(i, 50)
 	m.flip(s.last.Index, 1)
-	s.ix.b[layout.IndexHeaderSize+8] ^= 0x40
+	s.index.data[layout.IndexHeaderSize+8] ^= 0x40
 	require.NoError(t, m.l.Repair(i, nil))
 	m.damaged(i, IndexRange{i, i}, IndexRange{s.last.Index, s.last.Index})
 	require.NoError(t, m.l.Repair(s.last.Index, m.of(s.last.Index, s.last.Index)))
@@ -651,7 +651,7 @@ func TestRepairErrors(t *testing.T) {
 	require.ErrorAs(t, err, &e)
 	require.Equal(t, s.path, e.Path)
 	require.Equal(t, i, e.Index)
-	pos, h, err2 := s.findHeader(i-1, s.end.Load())
+	pos, h, err2 := s.findHeader(i-1, s.endPos.Load())
 	require.NoError(t, err2)
 	require.Equal(t, pos+layout.EntrySize(h.BodyLen), e.Position)
 	require.NotErrorIs(t, err, ErrNotProven)

@@ -24,30 +24,31 @@ const (
 	// maxUnsealed is the number of unsealed segments at which appends wait for sealing. Each has two file descriptors.
 	maxUnsealed = 32
 
-	// firstSegment is the size of a log's first segment, in bytes, unless Options.SegmentBytes is less.
-	firstSegment = 1 << 20
+	// firstSegmentBytes is the size of a log's first segment, in bytes, unless Options.SegmentBytes is less.
+	firstSegmentBytes = 1 << 20
 )
 
-// nextSize returns the size of the segment after the active one: four times as large, from firstSegment to
-// Options.SegmentBytes. So a small log takes little space, and a large log has few segments. After a segment that ends
-// nearly empty, the sizes begin again. l.mu is held.
+// nextSize returns the file size for the next segment: four times that of the active one, but at most
+// Options.SegmentBytes. So a small log takes little space, and a large log has few segments. If there is no active
+// segment, or it is nearly empty, the size starts again at firstSegmentBytes. l.mu is held.
 func (l *Log) nextSize() int64 {
 	if l.tail.limit == 0 || l.tail.nearlyEmpty() {
-		return min(firstSegment, l.opts.SegmentBytes)
+		return min(firstSegmentBytes, l.opts.SegmentBytes)
 	}
-	return min(max(firstSegment, 4*(l.tail.limit+2*layout.FooterSize)), l.opts.SegmentBytes)
+	// The active file's size is tail.limit plus the space that is reserved for footers.
+	return min(max(firstSegmentBytes, 4*(l.tail.limit+2*layout.FooterSize)), l.opts.SegmentBytes)
 }
 
 // nearlyEmpty reports whether less than a sixteenth of the active segment is used.
 func (t *tail) nearlyEmpty() bool { return t.pos < t.limit/16 }
 
-// newSize returns the size of the segment that starts with an entry of size bytes. It is that of the prepared file, if
-// the entry fits. l.mu is held.
-func (l *Log) newSize(size int64) int64 {
-	if l.next.ready != nil && l.next.ready.fileSize() >= layout.SizeFor(size) {
+// newSize returns the file size for a new segment that must hold at least entryBytes. It prefers the size of the
+// preallocated file, so that this file can be used. l.mu is held.
+func (l *Log) newSize(entryBytes int64) int64 {
+	if l.next.ready != nil && l.next.ready.fileSize() >= layout.SizeFor(entryBytes) {
 		return l.next.ready.fileSize()
 	}
-	return max(l.nextSize(), layout.SizeFor(size))
+	return max(l.nextSize(), layout.SizeFor(entryBytes))
 }
 
 // nextSegment tracks the file that is preallocated in the background, so that rolling to a new segment is fast.
@@ -70,14 +71,15 @@ func (l *Log) takePreallocated(size int64) *segment {
 	return s
 }
 
-// newSegment returns the segment that g starts, without a header yet, and with an empty index. The files have temporary
-// names. After an error no file is left.
+// newSegment returns a new, empty segment for the group of appends g. Its header is not written yet, and its files have
+// temporary names. After an error no file is left.
 func (l *Log) newSegment(g *writeGroup) (s *segment, err error) {
 	l.mu.Lock()
 	s = l.takePreallocated(g.newSize)
 	behind := len(l.unsealed()) >= maxUnsealed
 	l.mu.Unlock()
 	if behind {
+		// Sealing in the background has fallen behind. Do it now, to limit the number of open files.
 		l.sealRolled()
 	}
 	if s == nil {
@@ -85,17 +87,19 @@ func (l *Log) newSegment(g *writeGroup) (s *segment, err error) {
 			return nil, err
 		}
 	}
-	s.begin(layout.SegmentHeader{Before: g.before.logPos, Created: l.opts.Executor.Now().UnixMilli(), Seed: g.newSeed})
-	s.partitions.live.Store(newLiveRows(len(s.b)))
+	s.initFromHeader(layout.SegmentHeader{
+		Before: g.tailBefore.logPos, Created: l.opts.Executor.Now().UnixMilli(), Seed: g.newSeed,
+	})
+	s.partitions.live.Store(newLiveRows(len(s.data)))
 	return s, nil
 }
 
 // discard closes a segment that never joined the log, and deletes its files. If s only provides a new index for an
 // existing .log file, that file stays.
 func (l *Log) discard(s *segment) error {
-	ix := s.ix
+	ix := s.index
 	err := s.release()
-	if s.path != l.path(layout.SegmentName(s.first())) {
+	if s.path != l.path(layout.SegmentName(s.firstIndex())) {
 		err = errors.Join(err, l.fs.Remove(s.path))
 	}
 	if ix != nil && ix.path != "" {
@@ -104,14 +108,14 @@ func (l *Log) discard(s *segment) error {
 	return err
 }
 
-// mapForStores gives the active segment a writable mapping, so that appends need no system call. It does so only under
+// mapForWriting gives the active segment a writable mapping, so that appends need no system call. It does so only under
 // SyncNever, because a sync writes each huge page as a whole. Readers have a separate, read-only mapping.
-func (l *Log) mapForStores(s *segment) error {
+func (l *Log) mapForWriting(s *segment) error {
 	if !l.opts.Sync.never {
 		return nil
 	}
 	var err error
-	s.w, err = s.file.Map(len(s.b), true)
+	s.writeMapping, err = s.file.Map(len(s.data), true)
 	return err
 }
 
@@ -119,11 +123,11 @@ func (l *Log) mapForStores(s *segment) error {
 // comes first, to replace any old index of that name, which would describe another segment. After an error, named says
 // whether the segment file was renamed.
 func (l *Log) assignFinalNames(s *segment) (named bool, err error) {
-	path := l.path(layout.SegmentName(s.first()))
-	if err := l.fs.Rename(s.ix.path, s.indexPath()); err != nil {
+	path := l.path(layout.SegmentName(s.firstIndex()))
+	if err := l.fs.Rename(s.index.path, s.indexPath()); err != nil {
 		return false, err
 	}
-	s.ix.path = s.indexPath()
+	s.index.path = s.indexPath()
 	if err := l.fs.Rename(s.path, path); err != nil {
 		return false, err
 	}
@@ -136,8 +140,9 @@ func (l *Log) activate(s *segment) {
 	l.mu.Lock()
 	old := l.active
 	l.active = s
+	// Record whether s is prefilled with zeros, unless queued appends have already moved on to a later segment.
 	if l.tail.start == s.before {
-		l.tail.unfilled = !s.filled
+		l.tail.unfilled = !s.prefilled
 	}
 	l.publishNext(s)
 	l.stats.counts.Rolls++
@@ -151,9 +156,10 @@ func (l *Log) activate(s *segment) {
 	}
 }
 
-// prepareNext schedules the preparation of the next segment's file when a sixteenth of the active segment is used. Not
-// earlier, since a log with few records does not need it. With Options.SegmentAge, a small file is prepared after the
-// first append, and a larger one replaces it later. l.mu is held.
+// prepareNext preallocates the next segment's file in the background, so that rolling is fast. It waits until a
+// sixteenth of the active segment is used, because a log with few records does not need the file. With
+// Options.SegmentAge, a roll can come at any time, so a small file is prepared at once and replaced by a larger one
+// later. l.mu is held.
 func (l *Log) prepareNext() {
 	if l.next.preparing || l.opts.SegmentAge == 0 && l.tail.nearlyEmpty() {
 		return
@@ -164,7 +170,8 @@ func (l *Log) prepareNext() {
 		return
 	}
 	l.next.preparing = true
-	// Small writes to the page cache are faster if its pages exist. For SyncAlways, see zeroAhead.
+	// Prefill the file with zeros if the average write is at most a page: small writes are faster if their pages are
+	// already cached. For SyncAlways, see zeroAhead.
 	fill := !l.opts.Sync.always() && l.next.groups > 0 && l.tail.pos/l.next.groups <= pageSize
 	l.background(0, func() {
 		// No append needs the file yet, so it must leave disk space for the output of Clean, which frees more.
@@ -227,28 +234,29 @@ func isTemp(name string) bool {
 	return ok && dot && err == nil
 }
 
-// preallocateSegment creates a segment file of size bytes and an empty index, both with temporary names. The caller
-// must call begin, and write the header. If fill is true, the file is filled with zeros, which brings its pages into
-// the page cache. The call fails unless spare more bytes remain free on the disk. After an error no file is left.
-func (l *Log) preallocateSegment(size, spare int64, fill bool) (*segment, error) {
+// preallocateSegment creates a segment file of the given size and an empty index, both with temporary names. The caller
+// must call initFromHeader, and write the header. If fill is true, the file is filled with zeros, which brings its
+// pages into the page cache. The call fails unless minFreeBytes remain free on the disk. After an error no file is
+// left.
+func (l *Log) preallocateSegment(size, minFreeBytes int64, fill bool) (*segment, error) {
 	path := l.tempName()
 	f, err := l.fs.Create(path)
 	if err != nil {
 		return nil, err
 	}
 	s := l.segmentIn(f, path)
-	s.filled = fill
-	if err = allocateLeaving(f, size, spare); err == nil && fill {
+	s.prefilled = fill
+	if err = allocateLeaving(f, size, minFreeBytes); err == nil && fill {
 		err = l.fill(f, size)
 	}
 	if err == nil {
-		s.ix, err = createIndex(l.fs, l.tempName(), indexCapacity(size, l.opts.IndexInterval))
+		s.index, err = createIndex(l.fs, l.tempName(), indexCapacity(size, l.opts.IndexInterval))
 	}
 	if err == nil {
 		err = s.mapFile(size)
 	}
 	if err == nil {
-		err = l.mapForStores(s)
+		err = l.mapForWriting(s)
 	}
 	if err != nil {
 		return nil, errors.Join(err, l.discard(s))
@@ -256,10 +264,10 @@ func (l *Log) preallocateSegment(size, spare int64, fill bool) (*segment, error)
 	return s, nil
 }
 
-// allocateLeaving allocates size bytes for the empty file f, and fails unless spare more bytes are free. It allocates
-// those, too, and frees them again, because a vfs.FS does not report its free space.
-func allocateLeaving(f vfs.File, size, spare int64) error {
-	if err := f.Allocate(size + spare); err != nil || spare == 0 {
+// allocateLeaving allocates size bytes for the empty file f, but fails unless minFreeBytes remain free on the disk. A
+// vfs.FS does not report its free space, so it allocates those bytes too, and then frees them.
+func allocateLeaving(f vfs.File, size, minFreeBytes int64) error {
+	if err := f.Allocate(size + minFreeBytes); err != nil || minFreeBytes == 0 {
 		return err
 	}
 	return f.Truncate(size)
@@ -269,18 +277,19 @@ func allocateLeaving(f vfs.File, size, spare int64) error {
 func (l *Log) fill(f vfs.File, size int64) error {
 	chunk := zeroChunk
 	if l.opts.Sync.never {
+		// Appends will go through a memory mapping. Large writes let Linux use huge pages, which saves page faults.
 		chunk = hugePage
 	}
-	return writeZeros(f, 0, size, chunk, l.closing)
+	return writeZeros(f, 0, size, chunk, l.errIfClosed)
 }
 
 // sealRolled seals the segments before the active one, and applies retention.
 func (l *Log) sealRolled() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.awaitSync()
+	l.awaitExclusiveIO()
 	l.sealBeforeActive()
-	l.retain()
+	l.applyRetention()
 }
 
 // sealBeforeActive seals the segments before the active one, oldest first. So a footer proves that all entries before
@@ -291,16 +300,17 @@ func (l *Log) sealBeforeActive() {
 		if s == l.active || l.failed != nil || l.closed {
 			continue
 		}
-		l.syncing = true
+		l.exclusiveIO = true
 		l.mu.Unlock()
 		err := l.seal(s)
 		if err == nil {
 			l.allowUnmap(s)
 		}
 		l.mu.Lock()
-		l.syncing = false
+		l.exclusiveIO = false
 		l.changed.Broadcast()
 		if err != nil {
+			// Later appends return the error.
 			_ = l.fail(fmt.Errorf("seal %s: %w", s.path, err))
 			return
 		}
@@ -314,13 +324,13 @@ func (l *Log) sealBeforeActive() {
 // seal makes all entries of s durable, completes the index, writes the footer and truncates the file after it. Nothing
 // is appended to s afterwards.
 func (l *Log) seal(s *segment) error {
-	if err := l.timedSync(s, s.end.Load()); err != nil {
+	if err := l.timedSync(s, s.endPos.Load()); err != nil {
 		return err
 	}
-	if err := s.ix.seal(s.coverage()); err != nil {
+	if err := s.index.seal(s.indexHeader()); err != nil {
 		return err
 	}
-	if err := s.writeFooter(s.footer()); err != nil {
+	if err := s.writeFooter(s.footerPosition()); err != nil {
 		return err
 	}
 	if s.footerPos > 0 {
@@ -329,10 +339,10 @@ func (l *Log) seal(s *segment) error {
 			return err
 		}
 	}
-	if err := s.closeStores(); err != nil {
+	if err := s.closeWriteMapping(); err != nil {
 		return err
 	}
-	if err := s.file.Truncate(s.footer() + layout.FooterSize); err != nil {
+	if err := s.file.Truncate(s.footerPosition() + layout.FooterSize); err != nil {
 		return err
 	}
 	if err := s.file.Sync(); err != nil {

@@ -17,9 +17,9 @@ import (
 // batches are consecutive, because cleaning removes some. Except for ReadBatches, they use the partition indexes, so
 // they find only batches in entries of KindBatches.
 
-// PartitionEnds reports the end offsets that partitions reach within the entry indexes (after, last]. For each
-// partition that has batches there and that wanted accepts, it calls visit with the offset after the last of these
-// batches. If the range spans several segments, visit is called once per partition and segment, with ascending offsets.
+// PartitionEnds reports the end offset that each partition reaches within the entry indexes (after, last]. It calls
+// visit for each partition that has batches there, if wanted(partition) is true. If the range spans several segments,
+// visit is called once per partition and segment, with ascending offsets.
 //
 // All these entries must be committed. PartitionEnds reads and verifies only the last batches, and the partition
 // indexes.
@@ -47,7 +47,7 @@ func (l *Log) PartitionEnds(
 // acquireNext returns the first segment that overlaps the entry indexes (after, last], and the index at which the
 // overlap ends. It returns nil if there is none. The caller must release the segment.
 func (l *Log) acquireNext(after, last uint64) (s *segment, end uint64, err error) {
-	for !l.done.Load() {
+	for !l.closeCalled.Load() {
 		segments := *l.segments.Load()
 		n := max(0, sort.Search(len(segments), func(i int) bool { return segments[i].before.Index > after })-1)
 		if n == len(segments) || segments[n].before.Index >= last {
@@ -59,7 +59,7 @@ func (l *Log) acquireNext(after, last uint64) (s *segment, end uint64, err error
 		}
 		if err := segments[n].pin(); err == nil {
 			return segments[n], end, nil
-		} else if !errors.Is(err, errGone) {
+		} else if !errors.Is(err, errSegmentGone) {
 			return nil, 0, err
 		}
 	}
@@ -70,11 +70,12 @@ func (l *Log) acquireNext(after, last uint64) (s *segment, end uint64, err error
 func (l *Log) partitionEnds(
 	s *segment, after, last uint64, wanted func(uint32) bool, visit func(uint32, uint64),
 ) (err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
 	rows, err := l.allRows(s)
 	if err != nil {
 		return err
 	}
+	// Convert the entry indexes to file positions, and find each partition's last batch between them.
 	from, _, err := s.entryAfter(after)
 	if err != nil {
 		return err
@@ -84,7 +85,7 @@ func (l *Log) partitionEnds(
 		return err
 	}
 	newest := rows.newest(from, to, wanted)
-	// Read the disk in order.
+	// The index has only base offsets, so the batches must be read. Do that in file order.
 	slices.SortFunc(newest, func(a, b layout.PartitionRow) int { return cmp.Compare(a.Position, b.Position) })
 	for _, r := range newest {
 		body, err := s.batchAt(&r, to)
@@ -107,6 +108,7 @@ func (r partitionRows) newest(from, to int64, wanted func(partition uint32) bool
 		if at := int64(row.Position); at < from || at >= to {
 			continue
 		}
+		// The rows are sorted by partition and offset, so a later row replaces the previous one of its partition.
 		if n := len(out); n > 0 && out[n-1].Partition == row.Partition {
 			out = out[:n-1]
 		}
@@ -117,12 +119,12 @@ func (r partitionRows) newest(from, to int64, wanted func(partition uint32) bool
 
 // StartForSize computes a partition's log start offset for retention by size: the greatest offset that keeps at least
 // minBytes of batches, and at least one batch. If the partition is smaller, it returns the offset of its first batch.
-// Only batches before the offset end count, and the caller must know that they are committed. If there are none, it
-// returns end.
+// Only batches before endOffset count, and the caller must know that they are committed. If there are none, it returns
+// endOffset.
 //
 // Errors: *CorruptionError, *FaultError, ErrClosed.
-func (l *Log) StartForSize(partition uint32, end uint64, minBytes int64) (start uint64, err error) {
-	start, minBytes = end, max(minBytes, 1)
+func (l *Log) StartForSize(partition uint32, endOffset uint64, minBytes int64) (start uint64, err error) {
+	start, minBytes = endOffset, max(minBytes, 1)
 	for start > 0 {
 		var rows []layout.PartitionRow
 		if rows, err = l.rowsBefore(partition, start); err != nil || len(rows) == 0 {
@@ -142,11 +144,12 @@ func (l *Log) StartForSize(partition uint32, end uint64, minBytes int64) (start 
 	return start, nil
 }
 
-// PartitionBytes returns the length of a partition's batches that begin at or after offset start, and before offset
-// end. So the results for adjacent ranges add up. It reads indexes, and no batches.
+// PartitionBytes returns the total size of a partition's batches whose base offsets are in [start, end), so the results
+// for adjacent ranges add up. It reads indexes, and no batches.
 //
 // Errors: *CorruptionError, *FaultError, ErrClosed.
 func (l *Log) PartitionBytes(partition uint32, start, end uint64) (bytes int64, err error) {
+	// Go backwards, one segment at a time.
 	for end > start {
 		rows, err := l.rowsBefore(partition, end)
 		if err != nil {
@@ -166,12 +169,14 @@ func (l *Log) PartitionBytes(partition uint32, start, end uint64) (bytes int64, 
 	return bytes, nil
 }
 
-// rowsBefore finds the newest segment with batches of the partition that start before the offset end, and returns the
-// index rows of those batches. Repeated calls walk a partition backwards, one segment at a time, until the result is
-// empty.
-func (l *Log) rowsBefore(partition uint32, end uint64) (out []layout.PartitionRow, err error) {
+// rowsBefore finds the newest segment with batches of the partition that start before endOffset, and returns the index
+// rows that locate those batches. Repeated calls go through a partition backwards, one segment at a time, until the
+// result is empty.
+func (l *Log) rowsBefore(partition uint32, endOffset uint64) (out []layout.PartitionRow, err error) {
 	s, err := l.readConsistent(func() (*segment, error) {
-		search := partitionSearch{log: l, segments: *l.segments.Load(), partition: partition, offset: end - 1, limit: 1}
+		search := partitionSearch{
+			log: l, segments: *l.segments.Load(), partition: partition, offset: endOffset - 1, limit: 1,
+		}
 		err := search.run()
 		return search.best, err
 	})
@@ -180,10 +185,10 @@ func (l *Log) rowsBefore(partition uint32, end uint64) (out []layout.PartitionRo
 		return nil, err
 	}
 	err = l.eachRow(s, partition, 0, func(r layout.PartitionRow) bool {
-		if r.Offset < end {
+		if r.Offset < endOffset {
 			out = append(out, r)
 		}
-		return r.Offset < end
+		return r.Offset < endOffset
 	})
 	return out, err
 }
@@ -213,8 +218,8 @@ func (l *Log) scanSegment(index uint64, scan func(s *segment) error) error {
 
 // visitRows calls visit for each batch that the partition index of s lists.
 func (l *Log) visitRows(s *segment, visit func(partition uint32, offset uint64, bytes int)) (err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	end := s.end.Load() // before the rows, so that there is a row for each batch before end
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+	end := s.endPos.Load() // before the rows, so that there is a row for each batch before end
 	rows, err := l.allRows(s)
 	if err != nil {
 		return err
@@ -256,7 +261,7 @@ func (l *Log) ReadBatches(index uint64, visit func(index uint64, r batch.Row, bo
 func (l *Log) readAll(
 	s *segment, source *layout.Source, visit func(h layout.EntryHeader, body []byte) error,
 ) (Position, error) {
-	w, done := l.walkFile(s, s.end.Load(), source)
+	w, done := l.walkFile(s, s.endPos.Load(), source)
 	defer done()
 	for pos := int64(layout.SegmentHeaderSize); pos < w.Limit; {
 		h, body, err := w.EntryAt(pos)
@@ -272,18 +277,19 @@ func (l *Log) readAll(
 	return w.At, nil
 }
 
-// seek returns the position and the header of the first entry from pos on for which found returns true. If there is
-// none, it returns the end of the entries. It verifies the headers.
+// seek scans and verifies entry headers, starting at file position pos, until match returns true. It returns the
+// position and the header of that entry. If none matches, it returns the position after the last entry, and a zero
+// header.
 func (s *segment) seek(
-	pos int64, found func(pos int64, h *layout.EntryHeader) bool,
+	pos int64, match func(pos int64, h *layout.EntryHeader) bool,
 ) (int64, layout.EntryHeader, error) {
-	end := s.end.Load()
+	end := s.endPos.Load()
 	for pos < end {
-		h, err := layout.ParseEntryHeader(s.b[pos:end], s.seed)
+		h, err := layout.ParseEntryHeader(s.data[pos:end], s.seed)
 		if err != nil {
 			return 0, h, s.corrupt(pos, 0, s.before.Offset, err)
 		}
-		if found(pos, &h) {
+		if match(pos, &h) {
 			return pos, h, nil
 		}
 		pos += layout.EntrySize(h.BodyLen)
@@ -291,12 +297,13 @@ func (s *segment) seek(
 	return end, layout.EntryHeader{}, nil
 }
 
-// entryAfter returns the position and the header of the first entry with a higher index. If there is none, it returns
-// the end of the entries.
+// entryAfter returns the file position and the header of the first entry after the given index. If there is none, it
+// returns the position after the last entry.
 func (s *segment) entryAfter(index uint64) (int64, layout.EntryHeader, error) {
 	from := int64(layout.SegmentHeaderSize)
 	if index > s.before.Index {
-		from = s.ix.findIndex(uint32(min(index-s.before.Index-1, math.MaxUint32)))
+		// Start at the nearest entry in the sparse index, which counts from the segment's first entry.
+		from = s.index.findIndex(uint32(min(index-s.before.Index-1, math.MaxUint32)))
 	}
 	return s.seek(from, func(_ int64, h *layout.EntryHeader) bool { return h.Index > index })
 }

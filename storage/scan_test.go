@@ -28,12 +28,12 @@ type scanned struct {
 func (m *partitionModel) scan(l *Log) (segments [][]scanned) {
 	t := withoutHelper(m.t)
 	want := m.batches
-	for len(want) > 0 && want[0].index < (*l.segments.Load())[0].first() {
+	for len(want) > 0 && want[0].index < (*l.segments.Load())[0].firstIndex() {
 		want = want[1:]
 	}
 	for _, s := range *l.segments.Load() {
 		var out []scanned
-		err := l.ReadBatches(s.first(), func(index uint64, r batch.Row, body []byte) error {
+		err := l.ReadBatches(s.firstIndex(), func(index uint64, r batch.Row, body []byte) error {
 			require.Equal(t, batch.Checksum(body), r.Checksum)
 			require.Len(t, body, int(r.Length))
 			b := want[0]
@@ -58,7 +58,7 @@ func (m *partitionModel) checkScans(l *Log) {
 	var all []scanned
 	for i, batches := range segments {
 		all = append(all, batches...)
-		m.checkRows(l, (*l.segments.Load())[i].first(), batches)
+		m.checkRows(l, (*l.segments.Load())[i].firstIndex(), batches)
 	}
 
 	last := l.LastPosition().Index

@@ -12,20 +12,21 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// segment is one .log file and its index. Its mappings, and all that is derived from them, are valid only for the
-// holder of a reference: see acquire. The log holds one while the segment is not sealed.
+// segment is one .log file and its indexes. A sealed (complete) segment is memory-mapped only on demand, so a goroutine
+// must hold a reference while it uses the mapped bytes: see acquire. The log itself holds a reference until the segment
+// is sealed.
 type segment struct {
-	log  *Log
-	path string
-	file vfs.File
-	m    vfs.Mapping
-	b    []byte      // the whole file, mapped for reading
-	w    vfs.Mapping // the file mapped for writing, so that small appends need no system call; may be nil
-	ix   *index
+	log          *Log
+	path         string
+	file         vfs.File
+	mapping      vfs.Mapping
+	data         []byte      // the whole file, mapped for reading
+	writeMapping vfs.Mapping // the file mapped for writing, so that small appends need no system call; may be nil
+	index        *index
 	mapState
-	suspect atomic.Bool // damage was found in it, so it is kept out of summaries
+	damageFound atomic.Bool // damage was found in it, so it is kept out of summaries
 
-	resident   residency // of m
+	resident   residency // of mapping
 	partitions partitionIndex
 
 	storedSeed uint32      // the seed in its header
@@ -33,29 +34,30 @@ type segment struct {
 	// cleaned says that entries, batches and records may be missing: see [Log.Clean]. Such a segment is always sealed.
 	cleaned bool
 	before  Position     // before the first entry
-	end     atomic.Int64 // position after the last readable entry
-	// checked records the long entries whose bodies have been verified, by file position divided by checkedBlock.
-	checked bitSet
-	// uniform has the number of each index point from which on all records up to the next point have the same size.
+	endPos  atomic.Int64 // position after the last readable entry
+	// verifiedBodies records the long entries whose bodies have been verified, by file position divided by
+	// checkedBlock.
+	verifiedBodies bitSet
+	// uniform has bit i set if all records between the index points i and i+1 have the same size.
 	uniform bitSet
 
 	// maxTime is the largest timestamp of its records, or layout.NoTime if it has no records.
-	maxTime atomic.Int64
-	created int64 // when it was created, in Unix milliseconds
-	size    int64 // of the file when it was first mapped
-	filled  bool  // this process has filled the file with zeros
+	maxTime   atomic.Int64
+	created   int64 // when it was created, in Unix milliseconds
+	size      int64 // of the file when it was first mapped
+	prefilled bool  // this process has filled the file with zeros
 	// footerPos is the file position of the footer, or 0 if it is simply the next sector after the last entry. It is
 	// always set after a truncation: the segment then gets no more appends, and the footer goes after the truncated
 	// entries.
 	footerPos int64
 
-	// Only the committer accesses these without Log.mu.
+	// Only the goroutine that writes appends accesses these without Log.mu.
 	last   Position // after the last entry
 	sealed bool
 }
 
-// first returns the index of the segment's first entry, which is also the name of its files.
-func (s *segment) first() uint64 { return s.before.Index + 1 }
+// firstIndex returns the index of the segment's first entry, which is also the name of its files.
+func (s *segment) firstIndex() uint64 { return s.before.Index + 1 }
 
 // openSegmentFile maps an existing segment file, and reads its header and its footer, if it has one. It does not open
 // the index.
@@ -75,15 +77,16 @@ func (l *Log) openSegmentFile(path string, writable bool) (*segment, error) {
 	if err := s.mapFile(size); err != nil {
 		return nil, errors.Join(err, s.release())
 	}
-	h, err := layout.ParseSegmentHeader(s.b)
+	h, err := layout.ParseSegmentHeader(s.data)
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("%s: %w", path, err), s.release())
 	}
-	s.begin(h)
+	s.initFromHeader(h)
+	// A valid footer marks the segment as sealed. A missing or damaged one is no error: recovery deals with it.
 	if at := size - layout.FooterSize; at >= layout.SegmentHeaderSize {
-		f, err := layout.ParseFooter(s.b[at:], at)
+		f, err := layout.ParseFooter(s.data[at:], at)
 		if err == nil {
-			s.end.Store(f.End)
+			s.endPos.Store(f.End)
 			s.last = f.Last
 			s.maxTime.Store(f.MaxTime)
 			s.footerPos, s.sealed = at, true
@@ -109,7 +112,7 @@ func (s *segment) mapFile(size int64) error {
 	if err != nil {
 		return fmt.Errorf("map segment: %w", err)
 	}
-	s.m, s.b = m, m.Bytes()
+	s.mapping, s.data = m, m.Bytes()
 	s.log.mapped.count.Add(1)
 	if s.size == 0 {
 		s.size = size
@@ -117,11 +120,11 @@ func (s *segment) mapFile(size int64) error {
 	return nil
 }
 
-// begin sets the fields that the segment's header determines.
-func (s *segment) begin(h layout.SegmentHeader) {
+// initFromHeader sets the fields that the segment's header determines.
+func (s *segment) initFromHeader(h layout.SegmentHeader) {
 	s.before, s.last, s.created, s.storedSeed, s.seed = h.Before, h.Before, h.Created, h.Seed, layout.NewSeed(h.Seed)
 	s.cleaned = h.Flags&layout.FlagCleaned != 0
-	s.end.Store(layout.SegmentHeaderSize)
+	s.endPos.Store(layout.SegmentHeaderSize)
 }
 
 // ownHeader returns the segment's header, made from memory and not read from the file.
@@ -135,30 +138,30 @@ func (s *segment) ownHeader() layout.SegmentHeader {
 
 // ownFooter returns the segment's footer, made from memory. No entry may be added meanwhile.
 func (s *segment) ownFooter() layout.Footer {
-	return layout.Footer{End: s.end.Load(), Last: s.last, MaxTime: s.maxTime.Load()}
+	return layout.Footer{End: s.endPos.Load(), Last: s.last, MaxTime: s.maxTime.Load()}
 }
 
 // indexPath returns the path of the segment's index file.
 func (s *segment) indexPath() string {
-	return filepath.Join(filepath.Dir(s.path), layout.IndexName(s.first()))
+	return filepath.Join(filepath.Dir(s.path), layout.IndexName(s.firstIndex()))
 }
 
-// closeStores unmaps the mapping for writing.
-func (s *segment) closeStores() error {
-	if s.w == nil {
+// closeWriteMapping unmaps the mapping for writing.
+func (s *segment) closeWriteMapping() error {
+	if s.writeMapping == nil {
 		return nil
 	}
-	err := s.w.Close()
-	s.w = nil
+	err := s.writeMapping.Close()
+	s.writeMapping = nil
 	return err
 }
 
-// footer returns the position of the segment's footer, or of its future footer.
-func (s *segment) footer() int64 {
+// footerPosition returns the file position at which the segment's footer is, or will be written.
+func (s *segment) footerPosition() int64 {
 	if s.footerPos > 0 {
 		return s.footerPos
 	}
-	return layout.FooterAt(s.end.Load())
+	return layout.FooterAt(s.endPos.Load())
 }
 
 // fileSize returns the size of the .log file. l.mu must be held.
@@ -170,31 +173,31 @@ func (s *segment) fileSize() int64 {
 }
 
 // sealedSize returns the size that the .log file has when the segment is sealed.
-func (s *segment) sealedSize() int64 { return s.footer() + layout.FooterSize }
+func (s *segment) sealedSize() int64 { return s.footerPosition() + layout.FooterSize }
 
 // closeFiles closes the file descriptors. A sealed segment does not need them, because its mappings for reading remain.
 func (s *segment) closeFiles() error {
-	err := s.closeStores()
+	err := s.closeWriteMapping()
 	if s.file != nil {
 		err = errors.Join(err, s.file.Close())
 		s.file = nil
 	}
-	if s.ix != nil && s.ix.file != nil {
-		err = errors.Join(err, s.ix.file.Close())
-		s.ix.file = nil
+	if s.index != nil && s.index.file != nil {
+		err = errors.Join(err, s.index.file.Close())
+		s.index.file = nil
 	}
 	return err
 }
 
-// coverage returns the index header that says that the index covers the whole segment.
-func (s *segment) coverage() layout.IndexHeader {
-	return layout.IndexHeader{Seed: s.storedSeed, End: s.end.Load(), Last: s.last, MaxTime: s.maxTime.Load()}
+// indexHeader returns the header for the index file of s, which declares that all current entries are indexed.
+func (s *segment) indexHeader() layout.IndexHeader {
+	return layout.IndexHeader{Seed: s.storedSeed, End: s.endPos.Load(), Last: s.last, MaxTime: s.maxTime.Load()}
 }
 
-// addPoints updates the sparse index and the largest timestamp of s for the entry at file position pos. It adds an
-// index point every interval bytes: at the start of the entry if one is due, and at records inside a long, uncompressed
-// KindData body.
-func (s *segment) addPoints(pos int64, h *layout.EntryHeader, body []byte, interval int64) {
+// indexEntry updates the sparse index and the largest timestamp of s for the entry at file position pos. interval is
+// the distance between index points, in bytes. If a point is due, it goes to the start of the entry. A long,
+// uncompressed KindData batch also gets points at records inside it.
+func (s *segment) indexEntry(pos int64, h *layout.EntryHeader, body []byte, interval int64) {
 	entry := layout.Point{
 		Offset: uint32(h.Offset - s.before.Offset),
 		Index:  uint32(h.Index - s.before.Index - 1),
@@ -205,11 +208,11 @@ func (s *segment) addPoints(pos int64, h *layout.EntryHeader, body []byte, inter
 	if h.Offset-s.before.Offset > math.MaxUint32-uint64(h.Span) {
 		return // a Log never writes such a segment; without points, readers walk from the last point
 	}
-	if pos >= s.ix.next {
-		s.ix.add(entry)
-		s.ix.next = pos + interval
+	if pos >= s.index.nextPointPos {
+		s.index.add(entry)
+		s.index.nextPointPos = pos + interval
 	}
-	if h.Kind != layout.KindData || pos+layout.EntryHeaderSize+int64(len(body)) < s.ix.next {
+	if h.Kind != layout.KindData || pos+layout.EntryHeaderSize+int64(len(body)) < s.index.nextPointPos {
 		return
 	}
 	r, err := batch.NewReader(body, h.Offset)
@@ -223,15 +226,15 @@ func (s *segment) addPoints(pos int64, h *layout.EntryHeader, body []byte, inter
 			return
 		}
 		last = offset
-		if abs := pos + layout.EntryHeaderSize + at; abs >= s.ix.next {
+		if abs := pos + layout.EntryHeaderSize + at; abs >= s.index.nextPointPos {
 			p := entry
 			p.Offset = uint32(offset - s.before.Offset)
 			p.Record = uint32(at)
-			s.ix.add(p)
-			s.ix.next = abs + interval
+			s.index.add(p)
+			s.index.nextPointPos = abs + interval
 		}
-		// The timestamp may exceed the largest one in the batch header if that is wrong. min keeps the points in order
-		// even then.
+		// Before is the largest timestamp that precedes a point. Cap it at the maximum from the batch headers, so that
+		// the points stay in order even if a header understates its timestamps.
 		entry.Before = max(entry.Before, min(stamp, s.maxTime.Load()))
 	}
 }

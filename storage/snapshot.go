@@ -59,6 +59,7 @@ type snapshotFile struct {
 // for an index, and the whole contents for the state file.
 func (f *snapshotFile) rest() []byte {
 	if f.s == nil || f.index {
+		// This is nil for an index.
 		return f.state
 	}
 	footer := f.footer
@@ -68,16 +69,16 @@ func (f *snapshotFile) rest() []byte {
 	return append(make([]byte, layout.FooterAt(f.mapped)-f.mapped), footer.Encode()...)
 }
 
-// Snapshot returns a consistent view of the log's files, without copying them. data receives the log's State.Data, and
-// returns the value for the copy. The other fields of the copy's State match its entries, and Shared is set, so that no
+// Snapshot returns a consistent view of the log's files for a backup, without copying them. The callback convertState
+// receives the log's State.Data, and returns the value for the copy. The copy's State has Shared set, so that no
 // process appends to the copy by mistake. The copy has no lock file, and omits some indexes, which Open rebuilds.
 //
 // Snapshot takes a few microseconds for each segment. Appends wait only for a small part of that. Release must be
 // called.
 //
-// Errors: that of data; *CorruptionError; *FaultError; ErrClosed.
-func (l *Log) Snapshot(data func(saved []byte) ([]byte, error)) (*Snapshot, error) {
-	snap, err := l.snapshot(data)
+// Errors: that of convertState; *CorruptionError; *FaultError; ErrClosed.
+func (l *Log) Snapshot(convertState func(saved []byte) ([]byte, error)) (*Snapshot, error) {
+	snap, err := l.snapshot(convertState)
 	if err != nil {
 		return nil, err
 	}
@@ -87,12 +88,13 @@ func (l *Log) Snapshot(data func(saved []byte) ([]byte, error)) (*Snapshot, erro
 
 // snapshot does the part of [Log.Snapshot] that needs l.mu. It leaves listing the files of the sealed, fully committed
 // segments to addWhole, so that appends do not wait for that.
-func (l *Log) snapshot(data func(saved []byte) ([]byte, error)) (*Snapshot, error) {
+func (l *Log) snapshot(convertState func(saved []byte) ([]byte, error)) (*Snapshot, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.closed {
 		return nil, ErrClosed
 	}
+	// The snapshot ends at the last committed entry.
 	end := l.written
 	if l.opts.ManualCommit && l.visible.shown != end.Index {
 		var err error
@@ -125,7 +127,7 @@ func (l *Log) snapshot(data func(saved []byte) ([]byte, error)) (*Snapshot, erro
 	// State.Keep must be as old as the segments, or older. So it is read while l.mu is held, after them.
 	user := l.State()
 	var err error
-	if user.Data, err = data(user.Data); err == nil && len(user.Data) > MaxStateBytes {
+	if user.Data, err = convertState(user.Data); err == nil && len(user.Data) > MaxStateBytes {
 		err = fmt.Errorf("state of %d bytes: %w (at most %d bytes)", len(user.Data), ErrTooLarge, MaxStateBytes)
 	}
 	if err != nil {
@@ -151,7 +153,7 @@ func (snap *Snapshot) addWhole() {
 		files = append(files, f)
 		if !s.log.opts.ReadOnly { // otherwise the index may be on the heap, without a header
 			files = append(files, snapshotFile{
-				SnapshotFile: SnapshotFile{layout.IndexName(s.first()), size, f.ID},
+				SnapshotFile: SnapshotFile{layout.IndexName(s.firstIndex()), size, f.ID},
 				s:            s,
 				index:        true,
 				mapped:       size,
@@ -161,13 +163,13 @@ func (snap *Snapshot) addWhole() {
 	snap.files = append(files, snap.files...)
 }
 
-// addPart adds a segment that is unsealed or only partly committed to the snapshot, without its entries after end.
-// growing is true if the segment may be receiving appends.
-func (snap *Snapshot) addPart(s *segment, end Position, growing bool) (err error) {
-	footer := layout.Footer{Last: end}
-	if !growing && s.last.Index <= end.Index {
+// addPart adds a segment that is unsealed or only partly committed to the snapshot. The copy gets a generated footer,
+// and omits the entries after snapshotEnd. isActive is true if the segment may be receiving appends.
+func (snap *Snapshot) addPart(s *segment, snapshotEnd Position, isActive bool) (err error) {
+	footer := layout.Footer{Last: snapshotEnd}
+	if !isActive && s.last.Index <= snapshotEnd.Index {
 		footer = s.ownFooter()
-	} else if footer.End, footer.MaxTime, err = s.cutAfter(end.Index, s.maxTime.Load()); err != nil {
+	} else if footer.End, footer.MaxTime, err = s.cutAfter(snapshotEnd.Index, s.maxTime.Load()); err != nil {
 		return err
 	}
 	f := s.snapshotFile(footer)
@@ -180,7 +182,9 @@ func (snap *Snapshot) addPart(s *segment, end Position, growing bool) (err error
 func (s *segment) snapshotFile(footer layout.Footer) snapshotFile {
 	id := segmentID(s.ownHeader().Encode(), footer.Encode())
 	size := layout.FooterAt(footer.End) + layout.FooterSize
-	return snapshotFile{SnapshotFile: SnapshotFile{layout.SegmentName(s.first()), size, id}, s: s, mapped: footer.End}
+	return snapshotFile{
+		SnapshotFile: SnapshotFile{layout.SegmentName(s.firstIndex()), size, id}, s: s, mapped: footer.End,
+	}
 }
 
 // cutAfter returns the file position after the entry with this index, and the largest timestamp up to there, for the
@@ -190,8 +194,8 @@ func (s *segment) cutAfter(index uint64, upperBound int64) (pos, newest int64, e
 		return 0, 0, err
 	}
 	defer Lease{s}.Release()
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	pos, h, err := s.locateIndex(index, s.end.Load())
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+	pos, h, err := s.locateIndex(index, s.endPos.Load())
 	if err != nil {
 		return 0, 0, err
 	}
@@ -200,14 +204,15 @@ func (s *segment) cutAfter(index uint64, upperBound int64) (pos, newest int64, e
 	return pos, newest, err
 }
 
-// maxTimeBefore returns the largest timestamp of the records before file position end, which must be the end of an
-// entry. A damaged entry counts as having the timestamp upperBound.
-func (s *segment) maxTimeBefore(end, upperBound int64) (newest int64, err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	last := s.ix.lastOf(s.ix.search(layout.PointEntry, uint32(end-1)))
+// maxTimeBefore returns the largest timestamp of the records before the file position endPos, which must be the end of
+// an entry. A damaged entry counts as having the timestamp upperBound.
+func (s *segment) maxTimeBefore(endPos, upperBound int64) (newest int64, err error) {
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+	// Each index point stores the largest timestamp before it, so only the entries from the last point on must be read.
+	last := s.index.lastOf(s.index.search(layout.PointEntry, uint32(endPos-1)))
 	pos, newest := int64(last.Entry), last.Before
-	for pos < end {
-		h, body, err := layout.ParseEntry(s.b[pos:end], s.seed)
+	for pos < endPos {
+		h, body, err := layout.ParseEntry(s.data[pos:endPos], s.seed)
 		if errors.Is(err, layout.ErrBodyCRC) {
 			newest = upperBound
 		} else if err != nil {
@@ -238,9 +243,9 @@ func (snap *Snapshot) Files() []SnapshotFile {
 // is a segment with the same size and ID, the caller can send it directly, which is faster than using Read.
 func (snap *Snapshot) Path(file int) string { return filepath.Join(snap.dir, snap.files[file].Name) }
 
-// Read returns n bytes of Files()[file], starting at offset, as two consecutive slices. mapped points into a
-// memory-mapped file and is not verified; [Lease.Append] copies it safely even if the disk fails. rest has generated
-// bytes, such as a footer. Both stay valid until the lease is released, even after Release.
+// Read returns n bytes of Files()[file], starting at offset, as two consecutive slices. The first slice points into a
+// memory-mapped file and is not verified; [Lease.Append] copies it safely even if the disk fails. The second has
+// generated bytes, such as a footer. Both stay valid until the lease is released, even after Release.
 //
 // Errors: ErrReleased; ErrOutdated; ErrBusy; *FaultError; or the range is outside the file.
 func (snap *Snapshot) Read(file int, offset, n int64) (mapped, rest []byte, lease Lease, err error) {
@@ -260,16 +265,17 @@ func (snap *Snapshot) Read(file int, offset, n int64) (mapped, rest []byte, leas
 	size, end := f.mapped, offset+n
 	rest = f.rest()[max(offset-size, 0):max(end-size, 0)]
 	if f.s == nil {
+		// The state file is generated entirely.
 		return nil, rest, Lease{}, nil
 	}
-	if err := f.s.pin(); errors.Is(err, errGone) {
+	if err := f.s.pin(); errors.Is(err, errSegmentGone) {
 		return nil, nil, Lease{}, fmt.Errorf("%s: %w", f.Name, ErrOutdated)
 	} else if err != nil {
 		return nil, nil, Lease{}, err
 	}
-	b := f.s.b
+	b := f.s.data
 	if f.index {
-		b = f.s.ix.b
+		b = f.s.index.data
 	}
 	if f.index && f.s.indexSize() != size { // the index was built again
 		Lease{f.s}.Release()
@@ -278,8 +284,8 @@ func (snap *Snapshot) Read(file int, offset, n int64) (mapped, rest []byte, leas
 	return b[min(offset, size):min(end, size):size], rest, Lease{f.s}, nil
 }
 
-// ReadAt is like Read, but copies the bytes to p, which it fills. It takes the header of a segment from memory, because
-// an open log does not repair the one in the file.
+// ReadAt fills p with the bytes of Files()[file], starting at offset. A segment's header is encoded from memory,
+// because the one in the file may have been damaged, and an open log does not repair it.
 func (snap *Snapshot) ReadAt(file int, p []byte, offset int64) error {
 	mapped, rest, lease, err := snap.Read(file, offset, int64(len(p)))
 	if err != nil {

@@ -106,8 +106,9 @@ func (l *Log) refuseLostState() error {
 	return nil
 }
 
-// read reads the file. If repair is true, it writes both copies again: one may be damaged, and both may be in the page
-// cache only, if an earlier process was killed or a sync failed. Then one crash could damage both.
+// read loads the state file, which has two copies of the state. If repair is true, it also rewrites and syncs both
+// copies. One may be damaged, or both may be only in the page cache after a killed process or a failed sync. A single
+// crash could then destroy the state.
 func (sf *stateFile) read(repair bool) error {
 	s, err := layout.ParseState(sf.file)
 	if err != nil {
@@ -122,6 +123,7 @@ func (sf *stateFile) read(repair bool) error {
 	if s.Copies[0] != nil && s.Copies[1] != nil {
 		return &CorruptionError{Path: sf.path, Reason: "both copies of the state are damaged"}
 	}
+	// An earlier process may have left any durable index on the disk without a sync, so no upper bound is known.
 	sf.current, sf.durableIndex, sf.maxDurableIndex = s.State, s.DurableIndex, math.MaxUint64
 	sf.recoveredHint = s.Hint
 	if !repair {
@@ -162,6 +164,7 @@ func (sf *stateFile) write(next layout.State) error {
 // survives a crash of the process, but perhaps not one of the machine. After an error, the file may have the old value
 // or the new one.
 func (sf *stateFile) saveDurableIndex(durableIndex uint64, durably bool) error {
+	// Until a sync, a crash can leave any of the written values in the file, so track the highest.
 	sf.maxDurableIndex, sf.durableIndexSynced = max(sf.maxDurableIndex, durableIndex), false
 	if _, err := sf.file.WriteAt(layout.EncodeDurableIndex(durableIndex), layout.DurableIndexAt); err != nil {
 		return fmt.Errorf("write durable index: %w", err)

@@ -24,9 +24,9 @@ type Stored struct {
 // come from one segment, and take up at most maxBytes, except that the first one is always returned. If all entries up
 // to Stored.Through were removed, the result has none, and the lease need not be released.
 //
-// ReadStored returns only committed entries. If there are none after index after, Through is after. Entries that
-// retention has removed count as a gap. The checksums are verified, as in [Log.ReadEntries]. ReadStored stops
-// before a damaged entry, and a call for a later index continues after it.
+// ReadStored returns only committed entries. If the range has none, Stored.Through equals the argument after. The
+// checksums are verified, as in [Log.ReadEntries]. ReadStored stops before a damaged entry, and a call for a later
+// index continues beyond it.
 //
 // Errors: *CorruptionError if the first entry is damaged; *FaultError; ErrClosed.
 func (l *Log) ReadStored(after, last uint64, maxBytes int) (Stored, Lease, error) {
@@ -43,8 +43,10 @@ func (l *Log) ReadStored(after, last uint64, maxBytes int) (Stored, Lease, error
 		case after >= last:
 			out = Stored{Through: after}
 		case last < first.Index:
+			// Retention has removed the whole range.
 			out = Stored{Through: last}
 		case after < first.Index:
+			// Retention has removed the start of the range. The next call continues where the log begins.
 			out = Stored{Through: first.Index, Upto: *first}
 		default:
 			if s, err = l.pinByIndex(after + 1); err == nil {
@@ -63,16 +65,20 @@ func (l *Log) ReadStored(after, last uint64, maxBytes int) (Stored, Lease, error
 	return out, Lease{s}, nil
 }
 
-// readStored implements [Log.ReadStored] for s, the segment whose range includes the entry index after+1.
+// readStored returns the encoded entries of s with the indexes (after, last], up to maxBytes, for [Log.ReadStored]. The
+// range of s must include the index after+1. Damage is an error only if no entry was selected before it; otherwise it
+// ends the result.
 func (s *segment) readStored(after, last uint64, maxBytes int) (out Stored, err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	end := s.end.Load()
-	p, whole := s.before, true                            // whole: the entries after p extend to the end of the segment
-	pos := s.ix.findIndex(uint32(after - s.before.Index)) // relative to the segment's first entry
-	from, to := int64(0), int64(0)                        // the entries to return
-	through := uint64(0)                                  // if not 0, a damaged body follows this index
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+	end := s.endPos.Load()
+	// whole says that the entries after p extend to the end of the segment.
+	p, whole := s.before, true
+	pos := s.index.findIndex(uint32(after - s.before.Index)) // relative to the segment's first entry
+	from, to := int64(0), int64(0)                           // the entries to return
+	through := uint64(0)                                     // if not 0, a damaged body follows this index
 	for pos < end {
-		h, body, err := layout.SplitEntry(s.b[pos:end], s.seed)
+		h, body, err := layout.SplitEntry(s.data[pos:end], s.seed)
+		// While to == 0, no entry has been selected, and the damage may be in entries before the requested range.
 		if err != nil && to == 0 {
 			if next, ok := s.skipDamage(pos, after); ok {
 				pos = next
@@ -106,6 +112,7 @@ func (s *segment) readStored(after, last uint64, maxBytes int) (out Stored, err 
 	}
 	out = Stored{RawEntries: RawEntries{Format: layout.Version, Seed: s.storedSeed}, Through: p.Index, Upto: p}
 	if s.cleaned {
+		// Entries may be missing from this segment. Let the caller continue beyond those that are known to be removed.
 		out.Format = FormatCleaned
 		if through > 0 {
 			out.Through = through // another log may have damage in entries that this one has removed
@@ -117,7 +124,7 @@ func (s *segment) readStored(after, last uint64, maxBytes int) (out Stored, err 
 		}
 	}
 	if to > 0 {
-		out.Bytes = s.b[from:to:to]
+		out.Bytes = s.data[from:to:to]
 	}
 	if out.Upto.Index <= after {
 		out.Upto = Position{}
@@ -126,12 +133,12 @@ func (s *segment) readStored(after, last uint64, maxBytes int) (out Stored, err 
 }
 
 // skipDamage returns the file position of the next intact entry header after the damaged one at pos. ok is true only if
-// all skipped entries have an index of at most after, which means that the caller does not need them.
-func (s *segment) skipDamage(pos int64, after uint64) (next int64, ok bool) {
-	end := s.end.Load()
-	s.walk(end).Resume(pos+layout.EntryAlign, &next)
-	h, err := layout.ParseEntryHeader(s.b[next:end], s.seed)
-	return next, err == nil && h.Index <= after+1
+// no skipped entry has an index above maxSkippedIndex.
+func (s *segment) skipDamage(pos int64, maxSkippedIndex uint64) (next int64, ok bool) {
+	end := s.endPos.Load()
+	s.newScanner(end).Resume(pos+layout.EntryAlign, &next)
+	h, err := layout.ParseEntryHeader(s.data[next:end], s.seed)
+	return next, err == nil && h.Index <= maxSkippedIndex+1
 }
 
 // SegmentWriter builds a segment from entries of another log, to copy that log or to replace a damaged segment. The
@@ -150,8 +157,8 @@ type SegmentWriter struct {
 func (l *Log) Extend() (*SegmentWriter, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	defer l.quiesce()()
-	if err := l.usable(); err != nil {
+	defer l.pauseWrites()()
+	if err := l.checkWritable(); err != nil {
 		return nil, fmt.Errorf("extend log: %w", err)
 	}
 	if l.opts.ManualCommit && l.written.Index > l.visible.committed {
@@ -161,6 +168,7 @@ func (l *Log) Extend() (*SegmentWriter, error) {
 	if err := l.sealAllBut(nil); err != nil {
 		return nil, l.fail(fmt.Errorf("extend log: %w", err))
 	}
+	// The last segment is sealed now, so the next append must start a new one.
 	l.tail = tail{logPos: l.written, kind: l.tail.kind}
 	l.markDurable(l.written.Index)
 	w, err := l.newCleaned(l.written, l.opts.Executor.Now().UnixMilli(), l.generateSeed())
@@ -180,7 +188,7 @@ func (l *Log) Extend() (*SegmentWriter, error) {
 func (l *Log) Replace(index uint64) (*SegmentWriter, Segment, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	err := l.usable()
+	err := l.checkWritable()
 	s := segmentByIndex(*l.segments.Load(), index)
 	if err == nil && (s == nil || !s.sealed) {
 		err = &IndexError{Index: index, First: l.cleanedEnd.Load().Index + 1, Last: l.written.Index}
@@ -227,25 +235,28 @@ func (w *SegmentWriter) add(s *Stored) error {
 	if w.w == nil {
 		return errFinished
 	}
-	if err := w.w.log.closing(); err != nil {
+	if err := w.w.log.errIfClosed(); err != nil {
 		return err
 	}
 	entries, err := newEntryReader(s.RawEntries)
 	if err != nil {
 		return err
 	}
+	// The entries must come after the last one that was added, but may have gaps.
 	entries.gaps, entries.hasLast, entries.last = true, true, w.w.at
 	for ok := true; ok; {
 		if _, ok, err = entries.Next(); err != nil {
 			return err
 		}
 	}
+	// The source may have removed entries after the last one. Upto includes them, and must fit into the segment too.
 	if s.Upto.Index > entries.last.Index {
 		if err := layout.CanEnd(entries.last, s.Upto, true); err != nil {
 			return fmt.Errorf("%w: log position %+v cannot follow %+v: %w", ErrCorrupt, s.Upto, entries.last, err)
 		}
 		entries.last = s.Upto
 	}
+	// The size limits do not apply to a segment without entries.
 	if len(s.Bytes) > 0 || w.w.pos > layout.SegmentHeaderSize {
 		if err := w.w.fits(int64(len(s.Bytes)), entries.last); err != nil {
 			return err
@@ -269,7 +280,7 @@ func (w *SegmentWriter) AddEntry(e *Entry) error {
 	if w.w == nil {
 		return errFinished
 	}
-	if err := w.w.log.closing(); err != nil {
+	if err := w.w.log.errIfClosed(); err != nil {
 		return err
 	}
 	h := layout.EntryHeader{
@@ -291,6 +302,7 @@ func (w *SegmentWriter) AddEntry(e *Entry) error {
 		return fmt.Errorf("add entry %d after entry %d: %w: %w", e.Index, w.w.at.Index, ErrCorrupt, err)
 	}
 	if h.Kind == layout.KindControl {
+		// Like compaction, the writer drops control entries.
 		return nil
 	}
 	return w.w.add(&h, e.Body)
@@ -328,6 +340,8 @@ func (w *SegmentWriter) finish(last Position) error {
 		return err
 	}
 	defer allowClose()
+	// The segment must end at or after its last entry, and must cover at least one index. A replacement must end where
+	// the old segment does.
 	if layout.CanEnd(c.at, last, true) != nil || last == c.s.before || w.old != nil && last != w.old.last {
 		return fmt.Errorf("%w: it cannot end at %+v after %+v", ErrNotNext, last, c.at)
 	}
@@ -344,20 +358,20 @@ func (w *SegmentWriter) finish(last Position) error {
 	return l.extend(s)
 }
 
-// extend appends the cleaned segment s to the log. After an error, s and its files are gone. l.mu is held, and released
-// during system calls.
+// extend appends the segment s, which was copied from another log, to this log. Its entries become committed and
+// visible to readers. After an error, s and its files are gone. l.mu is held, and released during system calls.
 func (l *Log) extend(s *segment) error {
-	defer l.quiesce()()
-	err := l.usable()
+	defer l.pauseWrites()()
+	err := l.checkWritable()
 	if err == nil && l.written != s.before {
 		err = fmt.Errorf("%w: it ends at %+v", ErrNotNext, l.written)
 	}
 	if err != nil {
 		return errors.Join(err, l.discard(s))
 	}
-	l.syncing = true
+	l.exclusiveIO = true
 	defer func() {
-		l.syncing = false
+		l.exclusiveIO = false
 		l.changed.Broadcast()
 	}()
 	if err := l.nameCleaned(nil, s); err != nil {
@@ -367,14 +381,14 @@ func (l *Log) extend(s *segment) error {
 	l.publishNext(s)
 	l.active, l.written = s, s.last
 	l.tail = tail{logPos: s.last, kind: l.tail.kind}
-	if kind, err := s.kindOfLast(); err == nil && kind != 0 {
+	if kind, err := s.lastRecordKind(); err == nil && kind != 0 {
 		l.tail.kind = kind
 	}
 	l.markDurable(s.last.Index)
 	if l.opts.ManualCommit {
 		l.visible.committed, l.visible.shown = max(l.visible.committed, s.last.Index), s.last.Index
 	}
-	l.end.Store(s.last.Offset)
+	l.endOffset.Store(s.last.Offset)
 	l.grown.notify()
 	l.saveCleanedPartitions(s)
 	l.allowUnmap(s)

@@ -51,7 +51,7 @@ func (l *Log) scheduleSummaries(after time.Duration) {
 		defer l.mu.Unlock()
 		s.scheduled = false
 		switch {
-		case err != nil && l.usable() == nil:
+		case err != nil && l.checkWritable() == nil:
 			l.opts.Logger.Warn("could not summarize segments; trying again in a minute", "dir", l.dir, "err", err)
 			l.scheduleSummaries(time.Minute)
 		case s.again:
@@ -69,16 +69,17 @@ func (l *Log) requestSummaries(after time.Duration) {
 	})
 }
 
-// markSuspect makes the next Open check the files of the segment with this path, which may be damaged or may have been
-// swapped while the log was closed. Open skips segments that a summary file describes, so the segment is kept out of
-// summaries.
+// markSuspect records that the segment with this path may be damaged, so that the next Open checks its files. Open does
+// not read segments that a summary file (an index over many segments) describes. The summary that covers this segment
+// is therefore rebuilt without it.
 func (l *Log) markSuspect(path string) {
+	// If the path is not that of a segment, the index is 0, which matches no segment.
 	first, _, _ := layout.ParseName(filepath.Base(path))
 	s := segmentByIndex(*l.segments.Load(), first)
-	if s == nil || s.first() != first || s.suspect.Swap(true) {
+	if s == nil || s.firstIndex() != first || s.damageFound.Swap(true) {
 		return
 	}
-	for _, x := range l.summaries.directory.Load().all {
+	for _, x := range l.summaries.current.Load().all {
 		if x.after < first && first <= x.last {
 			x.outdated.Store(true)
 			l.requestSummaries(0)
@@ -86,14 +87,16 @@ func (l *Log) markSuspect(path string) {
 	}
 }
 
-// summarize builds and merges summaries, which list the segments of each partition, until an up-to-date one covers
-// every sealed segment in which no damage was found.
+// summarize brings the summaries up to date. A summary is an index that says which of many adjacent segments contain
+// each partition. summarize builds and merges them until they cover every undamaged sealed segment.
 func (l *Log) summarize() error {
-	if err := l.exclusively(l.dropObsolete); err != nil {
+	if err := l.exclusively(l.dropObsoleteSummaries); err != nil {
 		return err
 	}
 	for {
-		all := l.summaries.directory.Load().all
+		all := l.summaries.current.Load().all
+		// Limit the (partition, segment) pairs in one summary. In a huge log the limit grows, to bound the number of
+		// summaries.
 		limit := 0
 		for _, x := range all {
 			limit += x.count()
@@ -107,7 +110,7 @@ func (l *Log) summarize() error {
 		if err == nil && x != nil {
 			err = l.addSummary(x)
 		}
-		if errors.Is(err, errGone) {
+		if errors.Is(err, errSegmentGone) {
 			return nil // the change has scheduled another call
 		}
 		if err != nil {
@@ -121,23 +124,24 @@ func (l *Log) summarize() error {
 func (l *Log) exclusively(do func() error) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.awaitSync()
-	if err := l.usable(); err != nil {
+	l.awaitExclusiveIO()
+	if err := l.checkWritable(); err != nil {
 		return err
 	}
-	l.syncing = true
+	l.exclusiveIO = true
 	l.mu.Unlock()
 	err := do()
 	l.mu.Lock()
-	l.syncing = false
+	l.exclusiveIO = false
 	l.changed.Broadcast()
 	return err
 }
 
-// dropObsolete discards the summaries that are unusable or cover only removed segments, and deletes the files of
-// outdated ones. The caller has set l.syncing, or holds l.mu while it is not set.
-func (l *Log) dropObsolete() error {
-	for _, x := range l.summaries.directory.Load().all {
+// dropObsoleteSummaries cleans up the summaries (indexes over many segments). An outdated summary loses its file, but
+// readers may still use it. One that is unusable, or covers only removed segments, is dropped completely. The caller
+// must exclude other file operations, by setting l.exclusiveIO or by holding l.mu while that flag is clear.
+func (l *Log) dropObsoleteSummaries() error {
+	for _, x := range l.summaries.current.Load().all {
 		if x.outdated.Load() {
 			if err := l.removeSummaryFile(x); err != nil {
 				return err
@@ -148,12 +152,13 @@ func (l *Log) dropObsolete() error {
 	return l.replaceSummaries(nil, func(x *summary) bool { return x.unusable.Load() || x.last <= origin })
 }
 
-// replaceSummaries removes the summaries for which drop returns true, including their files, and inserts the summary
-// with, if it is not nil. After an error, all summaries stay, but some may be marked as outdated. The caller has set
-// l.syncing, or holds l.mu while it is not set.
-func (l *Log) replaceSummaries(with *summary, drop func(*summary) bool) error {
+// replaceSummaries removes the summaries (indexes over many segments) for which drop returns true, including their
+// files. It inserts newSummary in log order, unless that is nil. After an error, all summaries stay, but some may be
+// marked as outdated. The caller must exclude other file operations, by setting l.exclusiveIO or by holding l.mu while
+// that flag is clear.
+func (l *Log) replaceSummaries(newSummary *summary, drop func(*summary) bool) error {
 	var kept, dropped []*summary
-	for _, x := range l.summaries.directory.Load().all {
+	for _, x := range l.summaries.current.Load().all {
 		if !drop(x) {
 			kept = append(kept, x)
 			continue
@@ -163,12 +168,12 @@ func (l *Log) replaceSummaries(with *summary, drop func(*summary) bool) error {
 		}
 		dropped = append(dropped, x)
 	}
-	if with != nil {
+	if newSummary != nil {
 		i := len(kept)
-		for i > 0 && kept[i-1].after > with.after {
+		for i > 0 && kept[i-1].after > newSummary.after {
 			i--
 		}
-		kept = slices.Insert(kept, i, with)
+		kept = slices.Insert(kept, i, newSummary)
 	}
 	l.summaries.update(func([]*summary) []*summary { return kept })
 	for _, x := range dropped {
@@ -177,8 +182,9 @@ func (l *Log) replaceSummaries(with *summary, drop func(*summary) bool) error {
 	return nil
 }
 
-// removeSummaryFile deletes the file of x, if it has one, and marks x for rebuilding. The caller has set l.syncing, or
-// holds l.mu while it is not set.
+// removeSummaryFile deletes the file of x, if it has one, and marks x for rebuilding. It only notes that the directory
+// needs a sync. The caller must exclude other file operations, by setting l.exclusiveIO or by holding l.mu while that
+// flag is clear.
 func (l *Log) removeSummaryFile(x *summary) error {
 	x.outdated.Store(true)
 	if x.file == "" {
@@ -192,23 +198,26 @@ func (l *Log) removeSummaryFile(x *summary) error {
 	return nil
 }
 
-// Values for the argument adds of forgetSummaries, which says whether a change can put new batches into a range of
-// entries.
+// Values for the argument mayAddBatches, which says whether a change of segments can add batches to them. An index of
+// the old segments is still usable if batches were only removed, but it would hide new ones.
 const (
 	addsBatches = true
 	addsNothing = false
 )
 
-// forgetSummaries durably deletes the summary files that cover entries, so that Open never trusts a stale one. It must
-// succeed before the segment files with those entries change. If the change can add batches (adds), readers also stop
-// using the summaries in memory. Until readers see the change, the caller must keep l.syncing set, or hold l.mu while
-// it is not set.
-func (l *Log) forgetSummaries(entries entrySpan, adds bool) error {
-	for _, x := range l.summaries.directory.Load().all {
-		if !x.overlaps(entries) {
+// forgetSummaries must succeed before the segment files in changedSpan are modified. It durably deletes the files of
+// the summaries (indexes over many segments) that cover them, so that Open never trusts a stale one, and schedules a
+// rebuild.
+//
+// Until readers see the change, the caller must exclude other file operations, by setting l.exclusiveIO or by holding
+// l.mu while that flag is clear.
+func (l *Log) forgetSummaries(changedSpan entrySpan, mayAddBatches bool) error {
+	for _, x := range l.summaries.current.Load().all {
+		if !x.overlaps(changedSpan) {
 			continue
 		}
-		if adds {
+		if mayAddBatches {
+			// The copy in memory would hide the new batches, so readers must stop using it too.
 			l.summaries.disable(x)
 		}
 		l.requestSummaries(summarizeAfter)
@@ -226,8 +235,8 @@ func (l *Log) forgetSummaries(entries entrySpan, adds bool) error {
 	return nil
 }
 
-// indexIn returns the slice index at which the segments that x covers begin in segments, or -1 if any of them is not
-// there.
+// indexIn returns the position of x.segments as a contiguous part of segments, or -1 if any of them was removed or
+// replaced.
 func (x *summary) indexIn(segments []*segment) int {
 	i := searchSegments(segments, x.after+1)
 	if i < 0 || !slices.Equal(segments[i:min(i+len(x.segments), len(segments))], x.segments) {
@@ -236,11 +245,12 @@ func (x *summary) indexIn(segments []*segment) int {
 	return i
 }
 
-// chooseSummary returns the segments for the next summary to build: the oldest run without an up-to-date summary, or
-// else those of two adjacent summaries that are worth merging. It returns none if there is nothing to do. limit is the
-// maximum number of (partition, segment) pairs in a summary.
+// chooseSummary picks the segments for the next summary (an index over adjacent segments) to build. It prefers the
+// oldest segments without an up-to-date summary. Otherwise it picks those of two adjacent summaries that are worth
+// merging, or none. limit is the maximum number of (partition, segment) pairs in a summary.
 func (l *Log) chooseSummary(sealed []*segment, all []*summary, limit int) (merge []*segment) {
 	most := l.opts.summarySizes.maxSegments
+	// weight says how full a summary is, by segments or by pairs, whichever is fuller. A full one weighs limit*most.
 	weight := func(x *summary) int { return max(len(x.segments)*limit, x.count()*most) }
 	var previous *summary
 	next := 0 // the position after the segments of previous
@@ -249,26 +259,26 @@ func (l *Log) chooseSummary(sealed []*segment, all []*summary, limit int) (merge
 		if i < 0 || x.outdated.Load() {
 			continue
 		}
-		if loose := firstSummarizable(sealed[next:i], all, most); len(loose) > 0 {
-			return loose
+		if uncovered := firstSummarizable(sealed[next:i], all, most); len(uncovered) > 0 {
+			return uncovered
 		}
-		// As in a binary counter, a posting is copied about once for each doubling.
+		// Merge only if the older summary is less than twice as large, and the result fits. As in an LSM tree, each
+		// pair is then copied about once for each doubling.
 		if previous != nil && next == i && weight(previous) < 2*weight(x) && weight(previous)+weight(x) <= limit*most {
 			merge = sealed[i-len(previous.segments) : i+len(x.segments)]
 		}
 		previous, next = x, i+len(x.segments)
 	}
-	if loose := firstSummarizable(sealed[next:], all, most); len(loose) > 0 {
-		return loose
+	if uncovered := firstSummarizable(sealed[next:], all, most); len(uncovered) > 0 {
+		return uncovered
 	}
 	return merge
 }
 
-// firstSummarizable returns the first run of at most n segments in which no damage was found. The run ends where the
-// next of the existing summaries in all begins, so that the contents of that summary can still be reused when it is
-// rebuilt.
+// firstSummarizable returns the first run of at most n undamaged segments, for a new summary (an index over adjacent
+// segments) to cover.
 func firstSummarizable(segments []*segment, all []*summary, n int) []*segment {
-	suspect := func(s *segment) bool { return s.suspect.Load() }
+	suspect := func(s *segment) bool { return s.damageFound.Load() }
 	for len(segments) > 0 && suspect(segments[0]) {
 		segments = segments[1:]
 	}
@@ -276,17 +286,18 @@ func firstSummarizable(segments []*segment, all []*summary, n int) []*segment {
 	if i := slices.IndexFunc(segments, suspect); i >= 0 {
 		segments = segments[:i]
 	}
+	// Stop where the next existing summary begins. An overlap would discard it before its contents can be reused.
 	for _, x := range all {
-		if len(segments) > 0 && x.after >= segments[0].first() {
+		if len(segments) > 0 && x.after >= segments[0].firstIndex() {
 			return segments[:searchSegments(segments, x.after)+1]
 		}
 	}
 	return segments
 }
 
-// begin initializes the entry range and the largest timestamp of x from its segments, and sets its reference count to
-// 1.
-func (x *summary) begin() {
+// initFromSegments initializes the entry range and the largest timestamp of x from its segments, and sets its reference
+// count to 1.
+func (x *summary) initFromSegments() {
 	x.entrySpan, x.maxTime = spanOf(x.segments...), layout.NoTime
 	for _, s := range x.segments {
 		x.maxTime = max(x.maxTime, s.maxTime.Load())
@@ -294,11 +305,12 @@ func (x *summary) begin() {
 	x.refs.Store(1)
 }
 
-// addSummary builds the summary that d plans, in a file if it is large, and replaces the summaries that it overlaps. It
-// returns errGone if one of its segments has left the log, or if a summary from which it is merged is damaged.
+// addSummary builds the summary (an index over adjacent segments) that d plans, and replaces the summaries that it
+// overlaps. A large summary goes to a file, and a small one stays on the heap. It returns errSegmentGone if one of the
+// segments has left the log, or if a summary from which it is merged is damaged.
 func (l *Log) addSummary(d *summaryDraft) (err error) {
 	x, temp := d.summary, ""
-	if len(x.segments) >= l.opts.summarySizes.minForFile || x.rows >= fileRows {
+	if len(x.segments) >= l.opts.summarySizes.minForFile || x.batches >= fileRows {
 		temp = l.tempName()
 		err = l.writeSummary(d, temp)
 	} else {
@@ -313,13 +325,14 @@ func (l *Log) addSummary(d *summaryDraft) (err error) {
 	added := false
 	err = l.exclusively(func() error {
 		if x.indexIn(*l.segments.Load()) < 0 {
-			return errGone
+			return errSegmentGone
 		}
 		if err := l.replaceSummaries(x, func(o *summary) bool { return o.overlaps(x.entrySpan) }); err != nil {
 			return err
 		}
 		added = true
-		if slices.ContainsFunc(x.segments, func(s *segment) bool { return s.suspect.Load() }) {
+		// If damage was found in the meantime, keep no file, because it would let Open skip the damaged segment.
+		if slices.ContainsFunc(x.segments, func(s *segment) bool { return s.damageFound.Load() }) {
 			x.outdated.Store(true)
 		}
 		if temp == "" || x.outdated.Load() {
@@ -349,17 +362,18 @@ func (r *recovering) useSummary(i int) int {
 	if !r.summaryFiles[r.starts[i]] {
 		return 0
 	}
-	x := &summary{file: r.path(layout.SummaryName(r.starts[i])), rows: fileRows}
+	// The file does not store its number of batches. Assume enough for a rebuilt summary to get a file again.
+	x := &summary{file: r.path(layout.SummaryName(r.starts[i])), batches: fileRows}
 	var err error
-	if x.m, err = r.mapWhole(x.file); err != nil {
+	if x.mapping, err = r.mapWhole(x.file); err != nil {
 		return 0
 	}
 	if err := r.parseSummary(x, r.starts[i:]); err != nil {
 		r.opts.Logger.Info("not using a summary", "file", x.file, "reason", err)
-		_ = x.m.Close() // only read
+		_ = x.mapping.Close() // only read
 		return 0
 	}
-	x.begin()
+	x.initFromSegments()
 	delete(r.summaryFiles, r.starts[i])
 	r.used = append(r.used, x)
 	r.segments = append(r.segments, x.segments...)
@@ -367,32 +381,36 @@ func (r *recovering) useSummary(i int) int {
 	return len(x.segments)
 }
 
-// parseSummary decodes the mapped summary file x.m into x. It fails unless the summary continues the log at r.at and
-// matches the next segment files in the directory, whose first entry indexes are starts.
-func (r *recovering) parseSummary(x *summary, starts []uint64) (err error) {
-	defer catchFault(x.file, &err, debug.SetPanicOnFault(true))
-	pages := r.disk.loader(x.m, &x.resident, int64(len(x.m.Bytes())))
-	file, err := layout.ParseSummary(x.m.Bytes(), func(n int64) { pages.load(0, n) })
+// parseSummary decodes the mapped summary file of x, and creates x.segments from the headers and footers in it. It
+// fails unless the summary continues the log at r.at, and matches the next segment files in the directory. firstIndexes
+// has the first entry index of each of those files.
+func (r *recovering) parseSummary(x *summary, firstIndexes []uint64) (err error) {
+	defer catchMmapFault(x.file, &err, debug.SetPanicOnFault(true))
+	pages := r.disk.loader(x.mapping, &x.resident, int64(len(x.mapping.Bytes())))
+	file, err := layout.ParseSummary(x.mapping.Bytes(), func(n int64) { pages.load(0, n) })
 	if err != nil {
 		return err
 	}
 	at, n := file.Before, len(file.Segments)
-	if at != r.at || n > len(starts) || n < len(starts) && starts[n] != file.Segments[n-1].Last.Index+1 {
+	if at != r.at || n > len(firstIndexes) ||
+		n < len(firstIndexes) && firstIndexes[n] != file.Segments[n-1].Last.Index+1 {
 		return errors.New("it does not fit between its neighbours")
 	}
 	for i, g := range file.Segments {
-		if starts[i] != at.Index+1 || !r.indexed[starts[i]] {
+		if firstIndexes[i] != at.Index+1 || !r.indexed[firstIndexes[i]] {
 			return fmt.Errorf("the segment after entry %d, or its index, is missing from the directory", at.Index)
 		}
-		s := &segment{log: r.Log, path: r.path(layout.SegmentName(starts[i])), sealed: true, footerPos: int64(g.Footer)}
-		s.begin(layout.SegmentHeader{Before: at, Created: g.Created, Seed: g.Seed, Flags: g.Flags})
+		s := &segment{
+			log: r.Log, path: r.path(layout.SegmentName(firstIndexes[i])), sealed: true, footerPos: int64(g.Footer),
+		}
+		s.initFromHeader(layout.SegmentHeader{Before: at, Created: g.Created, Seed: g.Seed, Flags: g.Flags})
 		s.last, at = g.Last, g.Last
-		s.end.Store(int64(g.End))
+		s.endPos.Store(int64(g.End))
 		s.maxTime.Store(g.MaxTime)
 		s.points.Store(int64(g.Points))
 		x.segments = append(x.segments, s)
 	}
-	x.filter, x.postings, x.head = file.Filter, file.Postings, len(x.m.Bytes())-len(file.Postings)
+	x.filter, x.postings, x.headBytes = file.Filter, file.Postings, len(x.mapping.Bytes())-len(file.Postings)
 	return nil
 }
 

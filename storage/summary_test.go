@@ -226,7 +226,7 @@ func TestMergeOfSummariesTakesLittleMemory(t *testing.T) {
 	runtime.ReadMemStats(&after)
 	require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(12<<20), "the postings have 27 MiB")
 
-	file, err := layout.ParseSummary(d.m.Bytes(), func(int64) {})
+	file, err := layout.ParseSummary(d.mapping.Bytes(), func(int64) {})
 	require.NoError(t, err)
 	require.Len(t, file.Postings, segments*partitions*layout.PostingSize)
 	for n := range segments * partitions {

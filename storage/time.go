@@ -35,12 +35,13 @@ func (l *Log) OffsetForTimeReserving(ms int64, reserve func(bytes int) error) (o
 	return offset, nil
 }
 
+// offsetForTime returns the lowest offset with a timestamp of at least ms, or the end offset if there is none.
 func (l *Log) offsetForTime(ms int64, z decompressor) (offset uint64, err error) {
-	if l.done.Load() {
+	if l.closeCalled.Load() {
 		return 0, ErrClosed
 	}
 	// Load end before segments, so that the segments hold all records before end.
-	end := l.end.Load()
+	endOffset := l.endOffset.Load()
 	for _, s := range *l.segments.Load() {
 		if s.maxTime.Load() < ms {
 			continue
@@ -48,35 +49,41 @@ func (l *Log) offsetForTime(ms int64, z decompressor) (offset uint64, err error)
 		if err := s.acquire(); err != nil {
 			return 0, err
 		}
-		offset, found, err := s.offsetForTime(ms, end, z)
+		offset, found, err := s.offsetForTime(ms, endOffset, z)
 		Lease{s}.Release()
 		if found || err != nil {
 			return offset, err
 		}
 	}
-	return end, nil
+	return endOffset, nil
 }
 
-// FindTimeInPartition searches a partition by timestamp. It returns the base offset of the first batch that may have a
-// record at or after the offset from with a timestamp of at least ms. found is false if there is no such batch. The
-// batch may be written but not yet visible to readers. Only batches in KindBatches entries are found.
+// FindTimeInPartition searches a partition by timestamp, starting at fromOffset. It returns the base offset of the
+// first batch that may have a record with a timestamp of at least ms, in Unix milliseconds. found is false if there is
+// no such batch. The batch may be written but not yet visible to readers. Only batches in KindBatches entries are
+// found.
 //
 // The search reads only the partition's parts of the indexes, and any batch that was damaged when it was indexed. If
 // such a batch is still damaged, it may be returned whatever its timestamps are.
 //
 // Errors: *CorruptionError, *FaultError, ErrBusy, ErrClosed.
-func (l *Log) FindTimeInPartition(partition uint32, from uint64, ms int64) (offset uint64, found bool, err error) {
+func (l *Log) FindTimeInPartition(
+	partition uint32, fromOffset uint64, ms int64,
+) (offset uint64, found bool, err error) {
 	_, err = l.readConsistent(func() (*segment, error) {
-		search := partitionSearch{log: l, segments: *l.segments.Load(), partition: partition, offset: from, limit: 1}
+		search := partitionSearch{
+			log: l, segments: *l.segments.Load(), partition: partition, offset: fromOffset, limit: 1,
+		}
 		err := search.run()
 		Lease{search.best}.Release()
 		if err != nil {
 			return nil, err
 		}
 		found = false
+		// Begin with the segment that holds fromOffset, or else with the oldest one.
 		start := max(search.next-1, 0)
 		return nil, l.eachSegment(search.segments, start, partition, ms, func(s *segment) (bool, error) {
-			err := l.eachRow(s, partition, from, func(r layout.PartitionRow) bool {
+			err := l.eachRow(s, partition, fromOffset, func(r layout.PartitionRow) bool {
 				offset, found = r.Offset, s.maxTimeOf(&r) >= ms
 				return !found
 			})
@@ -97,28 +104,29 @@ func (s *segment) maxTimeOf(r *layout.PartitionRow) int64 {
 	if r.MaxTime != unknownTime {
 		return r.MaxTime
 	}
-	body, err := s.batchAt(r, s.end.Load())
+	body, err := s.batchAt(r, s.endPos.Load())
 	if err != nil || len(body) < batch.HeaderSize {
 		return unknownTime
 	}
 	return batch.MaxTimestamp(body)
 }
 
-// offsetForTime finds the segment's first record before offset end with a timestamp of at least ms.
-func (s *segment) offsetForTime(ms int64, end uint64, z decompressor) (offset uint64, found bool, err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	limit := s.end.Load()
-	p := s.ix.findTime(ms)
-	pos, record := int64(p.Entry), int(p.Record)
+// offsetForTime finds the segment's first record with a timestamp of at least ms. It ignores entries from endOffset on.
+func (s *segment) offsetForTime(ms int64, endOffset uint64, z decompressor) (offset uint64, found bool, err error) {
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+	limit := s.endPos.Load()
+	p := s.index.findTime(ms)
+	pos, recordPos := int64(p.Entry), int(p.Record)
 	for pos+layout.EntryHeaderSize <= limit {
 		h, body, err := s.entry(pos, limit)
-		if err == nil && h.Offset >= end {
+		if err == nil && h.Offset >= endOffset {
 			break
 		}
 		if err == nil {
-			offset, found, err = firstSince(ms, &h, body, record, z)
+			offset, found, err = firstSince(ms, &h, body, recordPos, z)
 		}
 		if errors.Is(err, errReserve) {
+			// The caller has refused the memory for decompression, which is no corruption.
 			return 0, false, err
 		}
 		if err != nil {
@@ -127,21 +135,21 @@ func (s *segment) offsetForTime(ms int64, end uint64, z decompressor) (offset ui
 		if found {
 			return offset, true, nil
 		}
-		pos, record = pos+layout.EntrySize(h.BodyLen), 0
+		pos, recordPos = pos+layout.EntrySize(h.BodyLen), 0
 	}
 	return 0, false, nil
 }
 
-// firstSince finds the first record of an entry with a timestamp of at least ms. It starts at position record of the
-// body; 0 stands for the first record. Only an entry of KindData has index points for other records.
+// firstSince finds the first record of an entry with a timestamp of at least ms. recordPos is the byte position in the
+// batch at which to start; 0 stands for the first record. It is always 0 for an entry with several batches.
 func firstSince(
-	ms int64, h *layout.EntryHeader, body []byte, record int, z decompressor,
+	ms int64, h *layout.EntryHeader, body []byte, recordPos int, z decompressor,
 ) (offset uint64, found bool, err error) {
 	e := asEntry(h, body)
 	first := h.Offset
 	for row, b := range e.Batches() {
 		if !row.IsGap() {
-			if offset, found, err = firstInBatch(ms, h, first, b, record, z); found || err != nil {
+			if offset, found, err = firstInBatch(ms, h, first, b, recordPos, z); found || err != nil {
 				return offset, found, err
 			}
 		}
@@ -150,18 +158,18 @@ func firstSince(
 	return 0, false, nil
 }
 
-// firstInBatch finds the first record with a timestamp of at least ms in the batch body, which belongs to the entry h
-// and has the base offset first. It starts at byte position record; 0 stands for the first record.
+// firstInBatch finds the first record of a batch with a timestamp of at least ms. h is the header of the batch's entry.
+// recordPos is the byte position in body at which to start; 0 stands for the first record.
 func firstInBatch(
-	ms int64, h *layout.EntryHeader, first uint64, body []byte, record int, z decompressor,
+	ms int64, h *layout.EntryHeader, baseOffset uint64, body []byte, recordPos int, z decompressor,
 ) (offset uint64, found bool, err error) {
 	b, err := batch.ParseHeader(body)
 	if err != nil || b.MaxTimestamp < ms {
 		return 0, false, err
 	}
-	r, err := z.cache.reader(batchIn(h, first), first, body, z.reserve)
-	if err == nil && record > 0 {
-		err = r.Seek(record)
+	r, err := z.cache.reader(batchIDOf(h, baseOffset), baseOffset, body, z.reserve)
+	if err == nil && recordPos > 0 {
+		err = r.Seek(recordPos)
 	}
 	for err == nil {
 		var stamp int64

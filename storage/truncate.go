@@ -13,35 +13,35 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// TruncateSuffix removes all entries after index last, durably. Their offsets are used again. Leases stay valid, and
+// TruncateSuffix durably removes all entries after lastIndex. Their offsets are used again. Leases stay valid, and
 // iterators notice the truncation. Appends wait until it is done.
 //
 // It copies no entries and needs no disk space. It takes as long as a few syncs. The next append starts a new segment.
 // The bytes of removed entries may stay in their segment's file, unreachable, until the segment is removed.
 //
-// Errors: after ErrCommitted (an entry to be removed is committed), *IndexError (last is before the cleaned end, see
-// [Log.CleanedEnd]), ErrClosed, ErrReadOnly, and most others, nothing has changed. After ErrFailed, the log must be
-// opened again, and may still have some of the entries.
-func (l *Log) TruncateSuffix(last uint64) error {
+// Errors: after ErrCommitted (an entry to be removed is committed), *IndexError (lastIndex is before [Log.CleanedEnd]),
+// ErrClosed, ErrReadOnly, and most others, nothing has changed. After ErrFailed, the log must be opened again, and may
+// still have some of the entries.
+func (l *Log) TruncateSuffix(lastIndex uint64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	defer l.quiesce()()
-	if err := l.usable(); err != nil {
+	defer l.pauseWrites()()
+	if err := l.checkWritable(); err != nil {
 		return err
 	}
 	switch {
-	case last >= l.written.Index:
+	case lastIndex >= l.written.Index:
 		return nil
-	case last < l.visible.committed:
-		return fmt.Errorf("truncate after entry %d: %w up to %d", last, ErrCommitted, l.visible.committed)
+	case lastIndex < l.visible.committed:
+		return fmt.Errorf("truncate after entry %d: %w up to %d", lastIndex, ErrCommitted, l.visible.committed)
 	}
-	p, err := l.PositionAfter(last)
+	p, err := l.PositionAfter(lastIndex)
 	if err != nil {
-		return fmt.Errorf("truncate after entry %d: %w", last, err)
+		return fmt.Errorf("truncate after entry %d: %w", lastIndex, err)
 	}
-	if final, err := l.truncateAfter(p); err != nil {
-		err = fmt.Errorf("truncate after entry %d: %w", last, err)
-		if final {
+	if fatal, err := l.truncateAfter(p); err != nil {
+		err = fmt.Errorf("truncate after entry %d: %w", lastIndex, err)
+		if fatal {
 			err = l.fail(err)
 		}
 		return err
@@ -49,12 +49,10 @@ func (l *Log) TruncateSuffix(last uint64) error {
 	return nil
 }
 
-// truncateAfter makes p the end of the log. It lowers the durable index first, so that recovery does not report the
-// removed entries as lost. Then it removes the segments after p, newest first, and writes a footer to the segment that
-// contains p. A crash in between leaves a log that ends at p or later. No entry is overwritten, since readers may have
-// leases. If it returns an error and final is false, nothing has changed. l.mu is held all the time, and nothing else
-// runs.
-func (l *Log) truncateAfter(p Position) (final bool, err error) {
+// truncateAfter makes p the end of the log. No entry is overwritten, since readers may still use the mapped bytes. If
+// it returns an error with fatal set, the caller must fail the log; after any other error, nothing has changed. l.mu is
+// held all the time, and nothing else runs.
+func (l *Log) truncateAfter(p Position) (fatal bool, err error) {
 	segments := *l.segments.Load()
 	n := len(segments)
 	for n > 0 && segments[n-1].before.Index >= p.Index {
@@ -63,6 +61,7 @@ func (l *Log) truncateAfter(p Position) (final bool, err error) {
 	if err := l.forgetSummaries(entrySpan{p.Index, math.MaxUint64}, addsBatches); err != nil {
 		return false, err
 	}
+	// If p is inside a segment, prepare a shortened view of that segment.
 	var short *segment
 	if n > 0 && segments[n-1].last != p {
 		if err := segments[n-1].pin(); err != nil {
@@ -73,17 +72,19 @@ func (l *Log) truncateAfter(p Position) (final bool, err error) {
 			return false, err
 		}
 	}
+	// Stop claiming that the entries after p are synced, or recovery would report them as lost.
 	if err := l.lowerDurableIndex(p.Index); err != nil {
 		Lease{short}.Release()
 		return true, err
 	}
 	if !l.opts.ManualCommit {
-		l.end.Store(p.Offset)
+		l.endOffset.Store(p.Offset)
 	}
 	l.beginTruncation()
 	defer l.endTruncation()
 	l.written = p
 	l.active, l.tail = nil, tail{logPos: p}
+	// Remove the later segments newest first, so that a crash leaves a log without holes that ends at p or later.
 	for k := len(segments); k > n; k-- {
 		l.publish(segments[:k-1])
 		if err := l.dropSegment(segments[k-1]); err != nil {
@@ -96,7 +97,7 @@ func (l *Log) truncateAfter(p Position) (final bool, err error) {
 			return true, err
 		}
 	}
-	if l.tail.kind, err = kindOfLast(*l.segments.Load()); err != nil {
+	if l.tail.kind, err = lastRecordKind(*l.segments.Load()); err != nil {
 		return true, err
 	}
 	if n > 0 {
@@ -106,7 +107,8 @@ func (l *Log) truncateAfter(p Position) (final bool, err error) {
 	return false, nil
 }
 
-// shorten returns a second view of the files of old, which ends at the log position p. It writes nothing.
+// shorten prepares a truncation. It returns a new segment value that shares the old segment's files, but ends at the
+// log position p. It writes nothing.
 func (l *Log) shorten(old *segment, p Position) (s *segment, err error) {
 	end, err := old.positionAfter(p.Index)
 	if err != nil {
@@ -115,17 +117,18 @@ func (l *Log) shorten(old *segment, p Position) (s *segment, err error) {
 	if s, err = l.mapAgain(old); err != nil {
 		return nil, err
 	}
-	s.last, s.footerPos = p, old.footer()
+	// The footer goes after the truncated entries, which stay in the file for readers that still use them.
+	s.last, s.footerPos = p, old.footerPosition()
 	if planted("stale partition index") {
 		s.partitions.live.Store(old.partitions.live.Load())
 	}
-	s.end.Store(end)
-	f, err := l.fs.Open(old.ix.path, true)
+	s.endPos.Store(end)
+	f, err := l.fs.Open(old.index.path, true)
 	if err == nil {
-		s.ix, err = mapIndex(f, old.ix.path, int64(len(old.ix.b)), true)
+		s.index, err = mapIndex(f, old.index.path, int64(len(old.index.data)), true)
 	}
 	if err == nil {
-		err = s.keepPoints(old)
+		err = s.trimIndexAndMaxTime(old)
 	}
 	if err != nil {
 		return nil, errors.Join(err, s.release())
@@ -133,43 +136,47 @@ func (l *Log) shorten(old *segment, p Position) (s *segment, err error) {
 	return s, nil
 }
 
-// keepPoints drops the index points after the end of s, and computes its largest timestamp. old is the segment before
-// the truncation.
-func (s *segment) keepPoints(old *segment) (err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	end := s.end.Load()
-	s.ix.count.Store(int64(old.ix.search(layout.PointEntry, uint32(end-1))))
-	newest, err := s.maxTimeBefore(end, old.maxTime.Load())
+// trimIndexAndMaxTime adjusts the sparse index and the largest timestamp of the truncated segment s, so that both
+// describe only the remaining entries. old is the same segment before the truncation.
+func (s *segment) trimIndexAndMaxTime(old *segment) (err error) {
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+	endPos := s.endPos.Load()
+	// Count only the index points whose entries start before endPos, the new end of the entries in the file.
+	s.index.count.Store(int64(old.index.search(layout.PointEntry, uint32(endPos-1))))
+	// If a damaged entry hides its timestamps, the old maximum serves as an upper bound.
+	newest, err := s.maxTimeBefore(endPos, old.maxTime.Load())
 	s.maxTime.Store(newest)
 	return err
 }
 
-// replaceShortened replaces old with short, a view of the same file without the truncated entries. It makes the new end
-// durable by writing a footer to the file's last sector, which never holds entries. Trimming the file is slow, so that
-// is left until the next segment starts.
-func (l *Log) replaceShortened(old, short *segment) error {
-	if err := l.exchange(old, short); err != nil {
+// replaceShortened completes a truncation within a segment. It replaces the old segment with the shortened one, a view
+// of the same file without the truncated entries. It makes the new end durable by writing a footer to the file's last
+// sector, which never holds entries. Trimming the file is slow, so that is left until the next segment starts.
+func (l *Log) replaceShortened(old, shortened *segment) error {
+	if err := l.exchange(old, shortened); err != nil {
 		return err
 	}
 	if planted("suffix stays") {
-		short.footerPos = 0
+		shortened.footerPos = 0
 		return nil
 	}
-	if err := l.sealAllBut(short); err != nil {
+	// A footer tells recovery that all earlier entries are durable, so make them durable first.
+	if err := l.sealAllBut(shortened); err != nil {
 		return err
 	}
-	if l.durable.Load() < short.last.Index {
-		if err := short.file.Sync(); err != nil {
+	if l.durable.Load() < shortened.last.Index {
+		if err := shortened.file.Sync(); err != nil {
 			return err
 		}
 	}
-	if err := short.writeFooter(int64(len(short.b)) - layout.FooterSize); err != nil {
+	if err := shortened.writeFooter(int64(len(shortened.data)) - layout.FooterSize); err != nil {
 		return err
 	}
-	return short.file.Sync()
+	return shortened.file.Sync()
 }
 
-// sealAllBut seals all segments except one, oldest first. l.mu is held all the time, and nothing else runs.
+// sealAllBut syncs and seals all unsealed segments, oldest first, except for the given one, which may be nil. l.mu is
+// held all the time, and nothing else runs.
 func (l *Log) sealAllBut(except *segment) error {
 	for _, s := range l.unsealed() {
 		if s == except {
@@ -186,23 +193,25 @@ func (l *Log) sealAllBut(except *segment) error {
 	return nil
 }
 
-// dropSegment removes the files of s, which readers no longer see, durably.
+// dropSegment durably deletes the files of s. The caller has already hidden s from readers.
 func (l *Log) dropSegment(s *segment) error {
 	s.markGone()
-	return errors.Join(l.removeFiles(s.first()), l.fs.SyncDir(l.dir), s.releaseLogRef())
+	return errors.Join(l.removeFiles(s.firstIndex()), l.fs.SyncDir(l.dir), s.releaseLogRef())
 }
 
 // tailOf returns where the next entry goes if s is the last segment: at the end of s or, if s cannot take appends, into
 // a new segment. l.tail.kind must be up to date.
 func (l *Log) tailOf(s *segment) tail {
+	// s takes no appends if it is sealed, was truncated, or has no partition index in memory. A tail without a limit
+	// makes the next append start a segment.
 	if s.sealed || s.footerPos > 0 || s.partitions.live.Load() == nil {
 		return tail{logPos: s.last, kind: l.tail.kind}
 	}
 	return tail{
 		logPos:  s.last,
 		kind:    l.tail.kind,
-		pos:     s.end.Load(),
-		limit:   layout.EntryLimit(int64(len(s.b))),
+		pos:     s.endPos.Load(),
+		limit:   layout.EntryLimit(int64(len(s.data))),
 		seed:    s.seed,
 		start:   s.before,
 		created: s.created,
@@ -230,11 +239,11 @@ func (l *Log) exchange(old, s *segment) error {
 	return old.drop()
 }
 
-// takeNames renames the files of s, a repaired copy, over those of the original segment. The rename of the .log file is
-// synced; it is skipped if only the index is new. renamed reports whether any file has its new name, even after an
-// error.
-func (l *Log) takeNames(s *segment) (renamed bool, err error) {
-	if path := l.path(layout.SegmentName(s.first())); s.path != path {
+// renameOverOriginal renames the files of s, a repaired copy, over those of the original segment. The rename of the
+// .log file is synced; it is skipped if only the index is new. renamed reports whether any file has its new name, even
+// after an error.
+func (l *Log) renameOverOriginal(s *segment) (renamed bool, err error) {
+	if path := l.path(layout.SegmentName(s.firstIndex())); s.path != path {
 		if err := l.fs.Rename(s.path, path); err != nil {
 			return false, err
 		}
@@ -246,10 +255,10 @@ func (l *Log) takeNames(s *segment) (renamed bool, err error) {
 	}
 	// The index comes last: if a crash undid the first rename, the old segment would get the new index, and may be
 	// sealed, while the new index may belong to an unsealed segment.
-	if err := l.fs.Rename(s.ix.path, s.indexPath()); err != nil {
+	if err := l.fs.Rename(s.index.path, s.indexPath()); err != nil {
 		return renamed, err
 	}
-	s.ix.path = s.indexPath()
+	s.index.path = s.indexPath()
 	return true, nil
 }
 
@@ -271,22 +280,22 @@ func (s *segment) copyTo(f vfs.File, from, to int64) error {
 
 // ReadAt fills b with the segment's mapped bytes from pos on. pos+len(b) must not be larger than the segment.
 func (s *segment) ReadAt(b []byte, pos int64) (n int, err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	return copy(b, s.b[pos:]), nil
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+	return copy(b, s.data[pos:]), nil
 }
 
-// walk returns a scanner for the entries of s before file position end, which reads from the mapping.
-func (s *segment) walk(end int64) *layout.Walk {
+// newScanner returns a scanner for the entries of s before file position end, which reads from the mapping.
+func (s *segment) newScanner(end int64) *layout.Walk {
 	var src layout.Source
 	src.Reset(io.NewSectionReader(s, 0, end), end)
 	return &layout.Walk{Source: &src, Seed: s.seed, Limit: end, Gaps: s.cleaned, At: s.before, Known: true}
 }
 
-// positionAfter returns the position after the entry with that index. For a smaller index than the segment has, it
-// returns the position of the first entry, and for a larger one the segment's end.
+// positionAfter returns the file position after the entry with this index. An index before the segment gives the
+// position of the first entry, and an index beyond the segment gives the end of the last one.
 func (s *segment) positionAfter(index uint64) (pos int64, err error) {
-	defer catchFault(s.path, &err, debug.SetPanicOnFault(true))
-	end := s.end.Load()
+	defer catchMmapFault(s.path, &err, debug.SetPanicOnFault(true))
+	end := s.endPos.Load()
 	switch {
 	case index <= s.before.Index:
 		return layout.SegmentHeaderSize, nil
@@ -310,8 +319,8 @@ func (s *segment) positionAfter(index uint64) (pos int64, err error) {
 func (l *Log) Reset(p Position, state State) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	defer l.quiesce()()
-	if err := l.usable(); err != nil {
+	defer l.pauseWrites()()
+	if err := l.checkWritable(); err != nil {
 		return err
 	}
 	if p.Index > maxIndex || p.Offset > maxIndex {
@@ -325,6 +334,7 @@ func (l *Log) Reset(p Position, state State) error {
 	if err := l.forgetSummaries(entrySpan{0, math.MaxUint64}, addsBatches); err != nil {
 		return l.fail(fmt.Errorf("reset to entry %d: %w", p.Index, err))
 	}
+	// Saving this state is the commit point. After a crash, its Reset flag makes Open delete the remaining segments.
 	reset := func(s *layout.State) {
 		s.Origin, s.Reset, s.User = p, true, state.clone()
 		s.Fingerprints = layout.OnlyFingerprint(layout.EmptyFingerprint)
@@ -338,12 +348,12 @@ func (l *Log) Reset(p Position, state State) error {
 	defer l.endTruncation()
 	// Segments first: a reader must not look for offsets before the new end in the old segments.
 	l.publish(nil)
-	l.end.Store(p.Offset)
+	l.endOffset.Store(p.Offset)
 	l.origin.Store(&p)
 	l.cleanedEnd.Store(&p)
 	l.durable.Store(p.Index)
 	l.written, l.tail, l.active = p, tail{logPos: p}, nil
-	l.setKeep(&state)
+	l.cacheStateFields(&state)
 	if l.opts.ManualCommit {
 		l.visible.committed, l.visible.shown = p.Index, p.Index
 	}
@@ -380,15 +390,16 @@ func (l *Log) Reset(p Position, state State) error {
 func (l *Log) TruncatePrefix(index uint64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.awaitSync()
-	if open := l.unsealed(); len(open) > 1 && open[1].before.Index < index && l.usable() == nil {
+	l.awaitExclusiveIO()
+	if open := l.unsealed(); len(open) > 1 && open[1].before.Index < index && l.checkWritable() == nil {
 		l.sealBeforeActive() // only sealed segments can go
 	}
-	if err := l.usable(); err != nil {
+	if err := l.checkWritable(); err != nil {
 		return err
 	}
 	segments, k := *l.segments.Load(), 0
-	for k < len(segments) && l.removable(segments[k]) && segments[k].last.Index < index && !l.keeps(segments[k]) {
+	for k < len(segments) && l.removable(segments[k]) && segments[k].last.Index < index &&
+		!l.neededByReplication(segments[k]) {
 		k++
 	}
 	if err := l.dropFirst(k); err != nil {
@@ -402,29 +413,31 @@ func (l *Log) removable(s *segment) bool {
 	return s.sealed && s != l.active && (!l.opts.ManualCommit || s.last.Index <= l.visible.committed)
 }
 
-// keeps reports whether s must stay because it has entries that replication needs at its next start (see State.Keep).
-func (l *Log) keeps(s *segment) bool {
-	keep := l.keep.Load()
+// neededByReplication reports whether s must stay because it has entries that replication needs at its next start (see
+// State.Keep).
+func (l *Log) neededByReplication(s *segment) bool {
+	keep := l.keepFromIndex.Load()
 	return keep > 0 && s.last.Index >= keep
 }
 
-// setKeep copies s.Topics and s.Keep to atomic fields, so that appends and retention can read them without the state
-// file's lock.
-func (l *Log) setKeep(s *State) {
-	l.topics.Store(s.Topics)
+// cacheStateFields copies s.Topics and s.Keep, the first entry index that replication needs, to atomic fields. Appends
+// and retention can then read them without the state file's lock.
+func (l *Log) cacheStateFields(s *State) {
+	l.hasTopics.Store(s.Topics)
 	keep := s.Keep
 	if !l.opts.ManualCommit && !s.Topics {
+		// Replication does not use this log, so no entries need protection.
 		keep = 0
 	}
-	l.keep.Store(keep)
+	l.keepFromIndex.Store(keep)
 }
 
-// retain removes the segments that are beyond RetentionBytes or RetentionAge. It does nothing in a log with topics,
-// whose settings say what expires. l.mu is held, and released during system calls. No sync is in progress.
-func (l *Log) retain() {
+// applyRetention removes the segments that are beyond RetentionBytes or RetentionAge. It does nothing in a log with
+// topics, whose settings say what expires. l.mu is held, and released during system calls. No sync is in progress.
+func (l *Log) applyRetention() {
 	writable := !l.closed && l.failed == nil && !l.opts.ReadOnly
 	unlimited := l.opts.RetentionBytes == 0 && l.opts.RetentionAge == 0
-	if !writable || unlimited || l.topics.Load() {
+	if !writable || unlimited || l.hasTopics.Load() {
 		return
 	}
 	segments := *l.segments.Load()
@@ -434,7 +447,7 @@ func (l *Log) retain() {
 	for k < len(segments) && l.removable(segments[k]) {
 		s := segments[k]
 		large := l.opts.RetentionBytes > 0 && total > l.opts.RetentionBytes
-		old := l.opts.RetentionAge > 0 && s.newest() < oldest
+		old := l.opts.RetentionAge > 0 && s.newestTimestamp() < oldest
 		if !large && !old {
 			break
 		}
@@ -446,31 +459,32 @@ func (l *Log) retain() {
 	}
 }
 
-// newest returns the largest timestamp of the segment's records or, if it has none, the time at which it was created.
-func (s *segment) newest() int64 {
+// newestTimestamp returns the largest timestamp of the segment's records or, if it has none, the time at which it was
+// created.
+func (s *segment) newestTimestamp() int64 {
 	if t := s.maxTime.Load(); t != layout.NoTime {
 		return t
 	}
 	return s.created
 }
 
-// scheduleRetention schedules retain to run periodically, for RetentionAge. l.mu is held.
+// scheduleRetention schedules applyRetention to run periodically, for RetentionAge. l.mu is held.
 func (l *Log) scheduleRetention() {
 	if l.opts.RetentionAge == 0 || l.opts.ReadOnly {
 		return
 	}
+	// Run at a tenth of the retention age, within the range from a second to a minute.
 	l.background(min(max(l.opts.RetentionAge/10, time.Second), time.Minute), func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		l.awaitSync()
-		l.retain()
+		l.awaitExclusiveIO()
+		l.applyRetention()
 		l.scheduleRetention()
 	})
 }
 
-// dropFirst removes the k oldest segments; at least one must stay. First it saves the new beginning of the log in the
-// state, so that recovery does not report the segments as missing, and removes files that a crash has left. Syncs do
-// not wait until the files are removed. l.mu is held, and released during system calls. No sync is in progress.
+// dropFirst removes the k oldest segments; at least one must stay. l.mu is held, and released during system calls. No
+// sync is in progress.
 func (l *Log) dropFirst(k int) error {
 	if k == 0 {
 		return nil
@@ -478,8 +492,10 @@ func (l *Log) dropFirst(k int) error {
 	defer l.delayClose()()
 	segments := *l.segments.Load()
 	gone, origin := segments[:k], segments[k].before
-	l.syncing = true
+	l.exclusiveIO = true
 	l.mu.Unlock()
+	// Save the log's new beginning first. After a crash, recovery then deletes any leftover files, and does not report
+	// the others as missing. The fingerprint, a sum of segment hashes that Open checks, must lose these segments too.
 	err := l.saveState(func(s *layout.State) {
 		s.Origin = origin
 		s.Fingerprints = layout.OnlyFingerprint(s.Fingerprints.Present - fingerprintOf(gone...))
@@ -493,13 +509,14 @@ func (l *Log) dropFirst(k int) error {
 		l.scheduleSummaries(summarizeAfter)
 		l.stats.counts.RemovedSegments += uint64(k)
 		l.mu.Unlock()
+		// Only rename the files for now. Deleting is slow, and syncs must not wait for it.
 		files, err = l.moveAside(gone)
 		l.mu.Lock()
 	} else {
 		// It is unknown where the log begins when it is opened again, so nothing may be appended until then.
 		err, gone = l.fail(err), nil
 	}
-	l.syncing = false
+	l.exclusiveIO = false
 	l.changed.Broadcast()
 	if gone == nil {
 		return err

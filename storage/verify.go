@@ -56,9 +56,9 @@ func (l *Log) Verify(ctx context.Context, report func(*CorruptionError)) (Report
 // and at the end, it calls pace with the number of bytes read since the last call. pace may wait. If it returns an
 // error, VerifyPaced stops and returns this error. pace may be nil.
 //
-// start is the fraction of the segments that it checks last. For example, with 0.75 it checks the newest quarter, and
-// then continues with the oldest segment. A caller that is often interrupted can vary start, so that it does not always
-// miss the same segments.
+// start, from 0 to 1, says where in the log to begin. For example, with 0.75 it checks the newest quarter of the
+// segments, and then continues with the oldest one. A caller that is often interrupted can vary start, so that it does
+// not always miss the same segments.
 func (l *Log) VerifyPaced(
 	ctx context.Context, start float64, pace func(bytes int64) error, report func(*CorruptionError),
 ) (Report, error) {
@@ -79,7 +79,7 @@ func (l *Log) VerifyPaced(
 	if first > 0 && l.has(segments[first]) {
 		v.checkFollows(segments[first]) // its predecessor was read last
 	}
-	if err := v.wait(); err != nil {
+	if err := v.throttle(); err != nil {
 		return v.report, fmt.Errorf("verify: %w", err)
 	}
 	return v.report, nil
@@ -101,17 +101,17 @@ type logVerify struct {
 // segment verifies s or, if a repair or truncation has replaced s, its replacement. It skips a segment that was
 // removed.
 func (v *logVerify) segment(s *segment) error {
-	if err := v.stop(); err != nil {
+	if err := v.errIfStopped(); err != nil {
 		return err
 	}
-	// A reader may hold a segment that the log no longer has, so that it can still be acquired.
-	err := errGone
+	// Ask the log first: pin also succeeds for a removed segment, as long as a reader holds it.
+	err := errSegmentGone
 	if v.log.has(s) {
 		err = s.pin()
 	}
 	switch damage := DamageIn(err); {
-	case errors.Is(err, errGone):
-		if s = v.log.copyOf(s); s == nil {
+	case errors.Is(err, errSegmentGone):
+		if s = v.log.replacementOf(s); s == nil {
 			v.known = false
 			return nil // it was removed
 		}
@@ -125,14 +125,15 @@ func (v *logVerify) segment(s *segment) error {
 	return errors.Join(v.walk(s), s.release())
 }
 
-// checkFollows reports a gap between the last entry read and s.
+// checkFollows records damage if s does not begin where the previously verified entry ended. It does nothing if that
+// position is unknown.
 func (v *logVerify) checkFollows(s *segment) {
 	if v.known && s.before != v.at {
 		v.damage(s.corrupt(0, v.at.Index+1, v.at.Offset, layout.Gap(v.at, s.before)))
 	}
 }
 
-// walk checks the entries of s. The caller holds a reference to s.
+// walk verifies the entries of s, and adds the results to v.report. The caller holds a reference to s.
 func (v *logVerify) walk(s *segment) error {
 	v.checkFollows(s)
 	v.report.Segments++
@@ -142,16 +143,18 @@ func (v *logVerify) walk(s *segment) error {
 	}
 	v.log.mu.Unlock()
 	v.known = false
-	end := s.end.Load()
+	end := s.endPos.Load()
 	w, done := v.log.walkFile(s, end, &v.file)
 	defer done()
 	w.Entry, w.Damage = v.entry, func(d layout.Damage) error {
 		v.damage(s.corrupt(d.From, d.Index, d.Offset, d.Err))
-		return v.stop()
+		return v.errIfStopped()
 	}
 	_, _, err := w.Run(layout.SegmentHeaderSize)
 	v.at, v.known = w.At, w.Known
 	if s.cleaned && err == nil {
+		// The final entries of a cleaned segment may have been removed, so the next segment continues at its declared
+		// end.
 		if w.Known && layout.CanEnd(w.At, s.last, true) != nil {
 			v.damage(s.corrupt(end, w.At.Index, w.At.Offset, layout.ErrBreak))
 		}
@@ -164,9 +167,10 @@ func (v *logVerify) walk(s *segment) error {
 // much faster than faulting in mapped pages, and needs no page tables. If the path may now name another file, it uses
 // the mapping instead. The caller holds a reference to s, and must call done afterwards.
 func (l *Log) walkFile(s *segment, end int64, source *layout.Source) (w *layout.Walk, done func()) {
-	w, done = s.walk(end), func() {}
-	// During and after a truncation of the log's end, the file name may belong to a shorter copy.
-	epoch := l.epoch.Load()
+	w, done = s.newScanner(end), func() {}
+	// During and after a truncation of the log's end, the file name may belong to a shorter copy. The epoch is odd
+	// while a truncation is in progress.
+	epoch := l.truncationEpoch.Load()
 	if epoch%2 != 0 || !l.has(s) {
 		return w, done
 	}
@@ -177,7 +181,8 @@ func (l *Log) walkFile(s *segment, end int64, source *layout.Source) (w *layout.
 	// Clean may have given the name to another segment, which has another seed.
 	var b [layout.SegmentHeaderSize]byte
 	_, err = f.ReadAt(b[:], 0)
-	if h, _ := layout.ParseSegmentHeader(b[:]); err == nil && h.Seed == s.storedSeed && l.epoch.Load() == epoch {
+	if h, _ := layout.ParseSegmentHeader(b[:]); err == nil && h.Seed == s.storedSeed &&
+		l.truncationEpoch.Load() == epoch {
 		source.Reset(f, end)
 		w.Source = source
 	}
@@ -191,14 +196,15 @@ func (v *logVerify) entry(_ int64, h layout.EntryHeader, body []byte) error {
 	if v.report.Bytes-v.paced < verifyStep {
 		return nil
 	}
-	if err := v.wait(); err != nil {
+	if err := v.throttle(); err != nil {
 		return err
 	}
-	return v.stop()
+	return v.errIfStopped()
 }
 
-// wait calls pace with the number of bytes read since the last call.
-func (v *logVerify) wait() error {
+// throttle lets the caller throttle the verification: it calls v.pace, which may sleep, with the number of bytes read
+// since the last call.
+func (v *logVerify) throttle() error {
 	n := v.report.Bytes - v.paced
 	v.paced = v.report.Bytes
 	if v.pace == nil || n == 0 {
@@ -216,5 +222,5 @@ func (v *logVerify) damage(e *CorruptionError) {
 	}
 }
 
-// stop returns an error if Verify must stop.
-func (v *logVerify) stop() error { return cmp.Or(v.log.closing(), v.ctx.Err()) }
+// errIfStopped returns an error if Verify must stop.
+func (v *logVerify) errIfStopped() error { return cmp.Or(v.log.errIfClosed(), v.ctx.Err()) }

@@ -11,13 +11,14 @@ import (
 
 // Bucket returns the non-urgent problems of the continuous backup. [Cluster.Warnings] returns the urgent ones.
 func (c *Cluster) Bucket() (found []Problem) {
-	b := c.upload()
+	b := c.leaderBucket()
 	if b == nil {
 		return nil
 	}
 	add := func(format string, args ...any) { found = append(found, Problem{false, fmt.Sprintf(format, args...)}) }
 	switch {
 	case uploadWarning(b) != "":
+		// Urgent, so Warnings reports it instead.
 	case b.LogDamaged:
 		add("%s", damagedLog(b))
 	case b.Problem != "":
@@ -45,7 +46,7 @@ func (c *Cluster) bucketWarnings() []string {
 			"node %d leads without --bucket, so no node uploads the log: use the same --bucket on all nodes",
 			c.Leader.Cluster.Node)}
 	}
-	return BucketWarnings(c.upload())
+	return BucketWarnings(c.leaderBucket())
 }
 
 // BucketWarnings returns the urgent problems of the continuous backup and of tiered storage, given the leader's bucket
@@ -81,8 +82,8 @@ func damagedLog(b *api.BucketStatus) string {
 		b.Location, b.Problem)
 }
 
-// upload returns the leader's bucket status, or nil if no leader is uploading to a bucket.
-func (c *Cluster) upload() *api.BucketStatus {
+// leaderBucket returns the leader's bucket status, or nil if no leader is uploading to a bucket.
+func (c *Cluster) leaderBucket() *api.BucketStatus {
 	if c.Leader == nil || c.Leader.Bucket == nil || !c.Leader.Bucket.Uploading {
 		return nil
 	}

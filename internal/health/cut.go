@@ -11,8 +11,9 @@ func CutProblem(path string) string {
 		`then run "zue-server dismiss-cut %s" on the node`, path)
 }
 
-// cuts returns a problem for each node whose log was truncated by crash recovery, one per saved file that the operator
-// has not dismissed. The problem is urgent only on a single server, where no other node can have the records.
+// cuts returns a problem for each file in which a node has saved the bytes that it truncated from its log after a
+// crash. A file is reported until the operator dismisses it. The problem is urgent only on a single server, where no
+// other node can have the records.
 func (c *Cluster) cuts() (found []Problem) {
 	for _, n := range c.Nodes {
 		if n.Status == nil {

@@ -60,6 +60,8 @@ var slowTopicProblems = map[string]string{
 
 // oldDirectoryProblem tells the operator what to do with dir, which holds a log that the node has replaced. The
 // directory's name begins with the reason for the replacement.
+//
+// A "superseded-" log had diverged from the cluster's log, so it may have records that no other node has.
 func oldDirectoryProblem(dir string) string {
 	if strings.HasPrefix(path.Base(dir), "superseded-") {
 		return dir + ` may have the only copy of acknowledged records: read them with "zue-server restore" before you delete it`
@@ -70,6 +72,7 @@ func oldDirectoryProblem(dir string) string {
 // delayCause explains why node n has not erased deleted records from its files by their deadline, and what to do.
 func (c *Cluster) delayCause(n *Node) string {
 	e := &n.Status.Erasure
+	// e.Waiting means that the leader has not yet allowed the node's log cleaner to remove the records.
 	switch {
 	case e.CleanerError != "":
 		return fmt.Sprintf("it cannot clean its log (%s): free disk space, or repair the damage", e.CleanerError)
@@ -83,7 +86,7 @@ func (c *Cluster) delayCause(n *Node) string {
 		return "cleaning needs a leader: start more nodes"
 	case c.Leader.Failed != "":
 		return "cleaning needs a leader that can append: restart it"
-	case c.upload() != nil && c.upload().HoldsCleaning:
+	case c.leaderBucket() != nil && c.leaderBucket().HoldsCleaning:
 		return "cleaning waits for the upload to the bucket, for up to 6 hours: repair the upload"
 	}
 	absent := c.absentNodes()
@@ -94,6 +97,7 @@ func (c *Cluster) delayCause(n *Node) string {
 		"or remove it from the cluster", absent)
 }
 
+// transactionCause is the explanation that the operator gets when an open transaction delays compaction.
 const transactionCause = `compaction waits for open transactions in compacted topics: see "zue-client transaction list"`
 
 // hasTransactionOpenFor reports whether a transaction has been open for at least the given number of seconds, and so

@@ -92,7 +92,8 @@ func (c *Cluster) Replica(id uint16) (found *api.ReplicaStatus) {
 		return nil
 	}
 	for i := range c.Leader.Cluster.Replicas {
-		// If a node has two incarnations, the leader is about to remove the one that is not in sync.
+		// A node that rejoins after losing data gets a new Raft identity, so it can be listed twice for a while. Prefer
+		// the entry that is in sync.
 		if r := &c.Leader.Cluster.Replicas[i]; r.Node == id && (found == nil || r.InSync) {
 			found = r
 		}
@@ -111,7 +112,8 @@ func (c *Cluster) InSync() int {
 	return count
 }
 
-// Unready returns why the cluster does not accept appends, or which of these nodes is not in sync; "" if all is well.
+// Unready returns "" if the cluster accepts appends and all nodes in ids are in sync. Otherwise it returns the reason,
+// such as "no node leads" or "node 2 is behind by 5 records".
 func (c *Cluster) Unready(ids ...uint16) string {
 	switch {
 	case c.Leader == nil:

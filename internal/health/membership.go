@@ -44,6 +44,8 @@ func (c *Cluster) AgainstAdding(n api.NewNode) string {
 		return reason
 	}
 	if old := c.Node(n.Node); old != nil && old.Status != nil {
+		// The node to replace still responds. That is acceptable only if it is the same server, for example at a new
+		// address. Its incarnation (like Kafka's directory id) identifies it.
 		sameMachine := old.Address == n.Address || old.Status.Cluster.Incarnation == n.Incarnation
 		if !sameMachine {
 			return fmt.Sprintf("node %d still runs at %s: stop it first. To have all copies at any time, "+
@@ -51,6 +53,8 @@ func (c *Cluster) AgainstAdding(n api.NewNode) string {
 				"instead, and remove node %d afterwards", n.Node, cmp.Or(old.Address, n.Leader, "this server"), n.Node)
 		}
 	}
+	// Do not grow the cluster while an existing node would start a new cluster, instead of rejoining, if it lost its
+	// disk.
 	if risks := c.BootstrapRisks(); !n.Replace && !n.Force && len(risks) > 0 {
 		return fmt.Sprintf(
 			"node %d was not added, because %s. To add it anyway, pass --force (in the API, \"force\": true)",
@@ -60,6 +64,7 @@ func (c *Cluster) AgainstAdding(n api.NewNode) string {
 }
 
 // AgainstRemoving returns a reason not to remove the given nodes from the cluster, or "" if there is none.
+// It checks only that the remaining nodes can still read the records in tiered storage.
 func (c *Cluster) AgainstRemoving(nodes []uint16) string {
 	if reason := c.OnlyAccessToBucket(nodes...); reason != "" {
 		return "no node was removed, because " + reason

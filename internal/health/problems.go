@@ -56,8 +56,8 @@ func (c *Cluster) Warnings() []string {
 			out = append(out, w)
 		}
 	}
-	id := ""
-	from := map[string][]string{} // nodes by their warnings
+	id := ""                      // the first cluster id seen, which all nodes must share
+	from := map[string][]string{} // for each warning, the ids of the nodes that report it
 	for _, n := range c.Nodes {
 		if n.Err == nil {
 			for _, w := range n.Status.Warnings {
@@ -80,7 +80,7 @@ func (c *Cluster) Warnings() []string {
 		}
 		for _, w := range n.Status.Warnings {
 			if nodes := from[w]; len(nodes) > 1 {
-				add("nodes %s: %s", strings.Join(nodes, ", "), w) // once
+				add("nodes %s: %s", strings.Join(nodes, ", "), w) // add drops the repeats
 			} else {
 				add("node %d: %s", n.ID, w)
 			}
@@ -92,6 +92,8 @@ func (c *Cluster) Warnings() []string {
 			id = cmp.Or(id, other)
 		}
 	}
+	// Do not report a missing leader if the only node is still waiting to join a cluster, or if there is a leader that
+	// this machine cannot reach.
 	waitsAlone := len(c.Nodes) == 1 && c.Nodes[0].Status != nil && c.Nodes[0].Status.Role == api.RoleWaiting
 	leaderOutOfReach := slices.ContainsFunc(c.Nodes, func(n Node) bool {
 		return n.Status != nil && c.outOfReach(n.Status.Cluster.Leader)
@@ -120,7 +122,8 @@ func (c *Cluster) outOfReach(id uint16) bool {
 	})
 }
 
-// Problems returns all problems, the urgent ones first. Each warning is urgent.
+// Problems runs all health checks, and returns the problems that they find. The list begins with the results of
+// [Cluster.Warnings], which all count as urgent.
 func (c *Cluster) Problems() (found []Problem) {
 	for _, w := range c.Warnings() {
 		found = append(found, Problem{true, w})
@@ -148,11 +151,13 @@ func (c *Cluster) Problems() (found []Problem) {
 					n.ID, l.Problem, l.Name, units.Count(l.Count, "time"), units.Duration(ago))
 			}
 		}
-		// Only segments that are not sealed, or are being mapped, have descriptors.
-		least := uint64(n.Status.MaxConnections + 2*min(n.Status.Segments, 50) + 100)
-		if h.MaxFiles > 0 && h.MaxFiles < least {
+		// Estimate the file descriptors that the node needs: one per connection, two per segment, and 100 spare. At
+		// most 50 segments count, because a segment needs descriptors only while it is being written or mapped into
+		// memory.
+		neededFiles := uint64(n.Status.MaxConnections + 2*min(n.Status.Segments, 50) + 100)
+		if h.MaxFiles > 0 && h.MaxFiles < neededFiles {
 			add(false, "node %d: it may open only %d files, and needs up to %d: raise the limit (ulimit -n, "+
-				"or LimitNOFILE in its systemd unit)", n.ID, h.MaxFiles, least)
+				"or LimitNOFILE in its systemd unit)", n.ID, h.MaxFiles, neededFiles)
 		}
 	}
 	return slices.Concat(found, c.droppedJobs(), c.cuts(), c.Bucket(), c.Tier(), c.Transactions(), c.delayedJobs(),
@@ -179,12 +184,13 @@ func (c *Cluster) Lagging() (found []Problem) {
 	return found
 }
 
-// deletingFlags are the server flags that decide what the leader deletes. A difference between nodes is urgent, because
-// it can stop retention, and the wrong value on one more node can lose data.
+// deletingFlags are the server flags that control when old records and backups are deleted. It is an urgent problem if
+// their values differ between nodes, because retention may then stop, or delete data that should be kept.
 var deletingFlags = []string{"--retention-age", "--retention-size", "--bucket-keep"}
 
 // differences returns a problem for each version or setting that differs between nodes, and for clocks that disagree.
 func (c *Cluster) differences() (found []Problem) {
+	// differ adds a problem unless the function value returns the same text for all responding nodes.
 	differ := func(what, advice string, value func(*api.Status) string) {
 		nodes := map[string][]string{}
 		for _, n := range c.Nodes {

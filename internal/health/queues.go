@@ -6,9 +6,9 @@ import (
 	"github.com/zue-log/zue/internal/units"
 )
 
-// droppedJobs returns a problem if share groups have given up on records (jobs). It is urgent, because the jobs can be
-// redelivered only until retention removes them, but it is not among the Warnings, because the nodes are healthy. All
-// users see the text, so it names no group.
+// droppedJobs returns a problem if share groups have given up on delivering some records (jobs). The problem is urgent,
+// because the jobs can be redelivered only until retention removes them. Its text does not name the groups, because all
+// users can see it.
 func (c *Cluster) droppedJobs() []Problem {
 	if c.Leader == nil || c.Leader.DroppedJobs == 0 {
 		return nil

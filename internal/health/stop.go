@@ -24,13 +24,14 @@ func (c *Cluster) Obstacles(node uint16) (reasons []string) {
 		addReason("node %d is not in this cluster", node)
 		return reasons
 	}
+	// All other voters must be healthy.
 	for _, n := range c.Nodes {
 		if n.ID == node {
 			continue
 		}
 		switch {
 		case c.Leader != nil && !slices.Contains(c.Leader.Cluster.Voters, n.ID):
-			// The cluster does not need it. A fourth node remains a learner until there is a fifth.
+			// The node is not a voter, so the quorum does not depend on it.
 		case n.Err != nil:
 			addReason("%s", n.NoResponse())
 		case n.Status.Failed != "":
@@ -50,6 +51,7 @@ func (c *Cluster) Obstacles(node uint16) (reasons []string) {
 		addReason("%s", reason)
 	}
 	leader := c.Leader.Cluster
+	// The other members must agree with the leader on the cluster id, on the voters and on who leads.
 	for _, n := range c.Nodes {
 		if n.ID == node || n.Err != nil || !c.IsMember(n.ID) {
 			continue
@@ -63,13 +65,14 @@ func (c *Cluster) Obstacles(node uint16) (reasons []string) {
 			addReason("node %d has not heard from the leader", n.ID)
 		}
 	}
-	left := 0
+	// All other voters must be in sync, and there must be enough of them for a quorum.
+	remainingInSync := 0
 	for _, v := range leader.Voters {
 		r := c.Replica(v)
 		switch {
 		case v == node:
 		case v == leader.Node || r != nil && r.InSync:
-			left++
+			remainingInSync++
 		case r == nil:
 			addReason("the leader has not heard from node %d", v)
 		case r.Lag == nil:
@@ -79,9 +82,9 @@ func (c *Cluster) Obstacles(node uint16) (reasons []string) {
 				v, units.Count(*r.Lag, "record"), units.Duration(time.Duration(r.LastContactMillis)*time.Millisecond))
 		}
 	}
-	if need := c.requiredInSync(); left < need {
+	if need := c.requiredInSync(); remainingInSync < need {
 		addReason("without node %d, %d of %s would be in sync, and appends need %d",
-			node, left, units.Count(len(leader.Voters), "voter"), need)
+			node, remainingInSync, units.Count(len(leader.Voters), "voter"), need)
 	}
 	return reasons
 }

@@ -21,7 +21,7 @@ func (c *Cluster) Tier() (found []Problem) {
 				"the credentials and the network", n.ID, n.Status.Bucket.Tier.ReadProblem)
 		}
 	}
-	b := c.upload()
+	b := c.leaderBucket()
 	if b == nil {
 		return found
 	}
@@ -59,26 +59,27 @@ func tierWarning(b *api.BucketStatus) string {
 // the cluster would lose the records with them. Otherwise it returns "". This can happen after a single server whose
 // bucket is a local directory has grown into a cluster.
 func (c *Cluster) OnlyAccessToBucket(leaving ...uint16) string {
-	var last uint16 // a leaving node that sees tiered records
-	othersDiffer := false
+	var last uint16 // a leaving node that can read the tiered records; 0 if there is none
+	othersLackAccess := false
 	for _, n := range c.Nodes {
 		if n.Status == nil {
 			continue
 		}
 		b, leaves := n.Status.Bucket, slices.Contains(leaving, n.ID)
-		// A leader that uploads without being refused has found its own claim in the bucket. It may still set Differs,
-		// to report that other nodes do not see the claim.
+		// Nodes recognize the cluster's bucket by a marker object that the leader writes. A follower sets Differs if it
+		// cannot find the marker. The leader also sets Differs when too few other nodes find it, so for the leader, a
+		// running upload counts as proof of access.
 		sees := b != nil && (!b.Differs || b.Uploading && !b.Refused)
 		switch {
 		case sees && !leaves:
 			return ""
 		case !leaves:
-			othersDiffer = true
+			othersLackAccess = true
 		case sees && b.Tier.Objects > 0:
 			last = n.ID
 		}
 	}
-	if last == 0 || !othersDiffer {
+	if last == 0 || !othersLackAccess {
 		return ""
 	}
 	return fmt.Sprintf("node %d sees the bucket with the only copy of the tiered records, "+

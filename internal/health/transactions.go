@@ -27,7 +27,8 @@ func (c *Cluster) Transactions() (found []Problem) {
 	if t.Oldest != nil && t.Oldest.AgeSeconds >= LongTransaction.Seconds() {
 		found = append(found, Problem{false, c.longTransaction(t.Oldest)})
 	}
-	// Nodes hurry to clean at a quarter of the limit, so a healthy cluster stays below half of it.
+	// The cluster tracks each aborted transaction until all nodes have removed its records, up to a limit. The nodes
+	// speed up the removal at a quarter of that limit, so a healthy cluster stays below half of it.
 	if t.AbortedRanges > t.MaxAbortedRanges/2 {
 		remedy := "look for a client that aborts in a loop, and for a node that cannot clean its log"
 		if absent := c.absentNodes(); absent != "" {
@@ -41,7 +42,8 @@ func (c *Cluster) Transactions() (found []Problem) {
 	return found
 }
 
-// longTransaction describes a transaction that holds readers back, and what to do.
+// longTransaction returns the message about a transaction that has been open for too long, and so blocks
+// read_committed consumers. The message includes the command that aborts the transaction.
 func (c *Cluster) longTransaction(t *api.OpenTransaction) string {
 	nodes := ""
 	if n := c.Node(c.Leader.Cluster.Node); n != nil && n.Dialed != "" {
@@ -50,7 +52,7 @@ func (c *Cluster) longTransaction(t *api.OpenTransaction) string {
 	name, argument := fmt.Sprintf("transaction %q", t.ID), "<id>"
 	if t.ID == "" {
 		name = `a transaction (see "zue-client transaction list")`
-	} else if plainID.MatchString(t.ID) {
+	} else if plainID.MatchString(t.ID) { // safe to paste into a shell
 		argument = t.ID
 	}
 	return fmt.Sprintf("%s has been open for %s, with a timeout of %s, and holds back the readers of %s: "+

@@ -18,19 +18,21 @@ import (
 	"github.com/zue-log/zue/storage/bucket"
 )
 
-// azureAPIVersion has all that Zue needs, including uploads of 5,000 MiB in one request. The SDK would ask for the
-// newest version, which reaches Azure's regions and Azurite only months later.
+// azureAPIVersion is the version of Azure's Blob API that Zue requests. It is recent enough for uploads of 5,000 MiB in
+// one request. By default the SDK requests the newest version, which Azure's regions and its emulator, Azurite, support
+// only months later.
 const azureAPIVersion = "2021-12-02"
 
 // azureService is a container of Azure Blob Storage. Each object is a block blob.
 type azureService struct{ *azureAccount }
 
+// openAzure returns a client for the named Azure container, with credentials from the environment.
 func openAzure(_ context.Context, name string, dial dialFunc) (service, error) {
 	transport := http.DefaultTransport.(*http.Transport).Clone()
 	dial.configure(transport)
 	account, err := openAzureAccount(name, &container.ClientOptions{ClientOptions: azcore.ClientOptions{
 		Transport:       objectClient{transport.RoundTrip},
-		Retry:           policy.RetryOptions{MaxRetries: -1}, // see remote.try
+		Retry:           policy.RetryOptions{MaxRetries: -1}, // no retries in the SDK: remote.try does them
 		PerCallPolicies: []policy.Policy{versionPolicy{}},
 	}})
 	if err != nil {
@@ -64,6 +66,7 @@ func azureError(err error) error {
 	return &responseError{failed.StatusCode, failed.ErrorCode, message}
 }
 
+// put uploads an object in one request. The callback write must produce exactly size bytes.
 func (s azureService) put(ctx context.Context, key string, size int64, write func(io.Writer) error) error {
 	return stream(write, func(body io.Reader) error {
 		// The SDK demands a body that can seek, but without retries it seeks only to learn the size.
@@ -79,8 +82,8 @@ type sequentialReader struct {
 	offset int64
 }
 
-// ReadAt implements io.ReaderAt. If the HTTP client rewinds the body to send it again, the error makes remote.try start
-// a new stream.
+// ReadAt implements io.ReaderAt, but only for the next unread offset. The HTTP client asks for another offset when it
+// wants to resend the body. It then gets io.ErrUnexpectedEOF, on which Zue retries the upload with a new stream.
 func (r *sequentialReader) ReadAt(p []byte, offset int64) (int, error) {
 	if offset != r.offset {
 		return 0, io.ErrUnexpectedEOF
@@ -105,7 +108,8 @@ func (s azureService) delete(ctx context.Context, key string) error {
 	return azureError(err)
 }
 
-// list returns one page of a listing. It ignores the key to start after, because azureAPIVersion has no such parameter.
+// list returns one page of the objects whose keys begin with prefix. The unnamed parameter is a key after which the
+// listing may start. It is ignored, because this version of Azure's API has no such option.
 func (s azureService) list(ctx context.Context, prefix, _ string, token pageToken) (page, error) {
 	options := &container.ListBlobsFlatOptions{
 		Prefix:  &prefix,

@@ -42,6 +42,8 @@ type azureAccount struct {
 	connectionString string // of current; empty for an identity, whose tokens the SDK renews
 }
 
+// openAzureAccount creates the client for a container. It uses the first credentials that the environment offers: a
+// file with a connection string, a connection string, an account key, or else a Microsoft Entra ID identity.
 func openAzureAccount(containerName string, options *container.ClientOptions) (*azureAccount, error) {
 	a := &azureAccount{containerName: containerName, options: options, file: os.Getenv(connectionFileVariable)}
 	account, key := os.Getenv(accountVariable), os.Getenv("AZURE_STORAGE_KEY")
@@ -73,6 +75,7 @@ func (a *azureAccount) useIdentity(account string) error {
 	return err
 }
 
+// readFile reads the Azure connection string from a.file, and switches the client to it.
 func (a *azureAccount) readFile() error {
 	data, err := os.ReadFile(a.file)
 	if err != nil { // not wrapped, because callers take fs.ErrNotExist for a missing object
@@ -81,8 +84,8 @@ func (a *azureAccount) readFile() error {
 	return a.useConnectionString(strings.TrimSpace(string(data)))
 }
 
-// useConnectionString replaces the client. It refuses to move to another account, where the objects that were stored so
-// far are missing.
+// useConnectionString replaces the Azure client with one for the connection string text, unless the string is
+// unchanged. It rejects a string for another account or endpoint, because the existing objects would be missing there.
 func (a *azureAccount) useConnectionString(text string) error {
 	if a.current != nil && text == a.connectionString {
 		return nil
@@ -112,9 +115,9 @@ func (a *azureAccount) client() *container.Client {
 }
 
 // authenticate reloads the file with the connection string, if there is one, and returns the secrets to redact from
-// errors. While the file is unusable, for example half written, the previous credentials stay in use. The file's error
-// is returned only once Azure has refused them.
-func (a *azureAccount) authenticate(_ context.Context, refused bool) (secrets []string, err error) {
+// errors. wasRejected means that Azure has just rejected the current credentials. Unless it is set, an unusable file,
+// such as a half-written one, is not an error, and the current credentials stay in use.
+func (a *azureAccount) authenticate(_ context.Context, wasRejected bool) (secrets []string, err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.file != "" {
@@ -124,7 +127,7 @@ func (a *azureAccount) authenticate(_ context.Context, refused bool) (secrets []
 		decoded, _ := url.PathUnescape(match[1]) // empty if the encoding is invalid
 		secrets = append(secrets, match[1], decoded)
 	}
-	if !refused {
+	if !wasRejected {
 		return secrets, nil
 	}
 	return secrets, err

@@ -33,7 +33,8 @@ const (
 type CheckOptions struct {
 	// LargeBytes is the size of the large object; at least 2.
 	LargeBytes int
-	// ListedObjects is the number of objects in the long listing; from 2 to 17,576.
+	// ListedObjects is how many objects are written to test a long listing. It must be from 2 to 17,576 (26^3), because
+	// their keys differ in three letters.
 	ListedObjects int
 }
 
@@ -48,6 +49,7 @@ type CheckResult struct {
 // with new random names, so it is harmless on a prefix that a cluster uses. If the first write fails, it tries only
 // what a restore needs.
 func Check(ctx context.Context, b bucket.Bucket, o CheckOptions, report func(CheckResult)) {
+	// The keys share a random stem, to which c.key adds three letters.
 	c := &checker{bucket: b, options: o, stem: checkDir + "/" + rand.Text()[:checkNameLength-3]}
 	run := func(ctx context.Context, operation string, try func(context.Context) error) bool {
 		if ctx.Err() != nil {
@@ -81,7 +83,7 @@ func Check(ctx context.Context, b bucket.Bucket, o CheckOptions, report func(Che
 // sample is the contents of the small test objects that [Check] writes.
 const sample = "This object was written by zue-server check-bucket, and can be deleted.\n"
 
-// checker has the state of one call of Check.
+// checker holds the state of one run of [Check], which tests a bucket by writing, reading and deleting objects.
 type checker struct {
 	bucket  bucket.Bucket
 	options CheckOptions
@@ -89,7 +91,7 @@ type checker struct {
 	written []string // the keys that may exist
 }
 
-// key returns the key of the object with a number. The keys sort like the numbers.
+// key returns the key of the n-th test object: the common stem, followed by AAA for 0, AAB for 1, and so on.
 func (c *checker) key(n int) string {
 	const letters = 26
 	return fmt.Sprintf("%s%c%c%c", c.stem, 'A'+n/letters/letters, 'A'+n/letters%letters, 'A'+n%letters)
@@ -103,6 +105,7 @@ func (c *checker) put(ctx context.Context, key string, data []byte) error {
 }
 
 // expectRange reads a byte range of the first test object, and returns an error unless it equals want.
+// A length of -1 reads to the end.
 func (c *checker) expectRange(ctx context.Context, offset, length int, want []byte) error {
 	body, err := c.bucket.Get(ctx, c.key(0), int64(offset), int64(length))
 	if err != nil {
@@ -120,21 +123,22 @@ func (c *checker) expectRange(ctx context.Context, offset, length int, want []by
 	return nil
 }
 
-// expectListing lists the test objects whose keys are greater than after, and returns an error unless their keys equal
-// want.
-func (c *checker) expectListing(ctx context.Context, after string, want []string) ([]bucket.Object, error) {
-	objects, err := c.bucket.List(ctx, checkDir, after)
+// expectListing lists the test objects whose keys sort after afterKey. It returns an error unless exactly the keys in
+// wantKeys are listed.
+func (c *checker) expectListing(ctx context.Context, afterKey string, wantKeys []string) ([]bucket.Object, error) {
+	objects, err := c.bucket.List(ctx, checkDir, afterKey)
 	if err != nil {
 		return nil, err
 	}
 	objects = slices.DeleteFunc(objects, func(o bucket.Object) bool { return !strings.HasPrefix(o.Key, c.stem) })
-	if !slices.EqualFunc(objects, want, func(o bucket.Object, key string) bool { return o.Key == key }) {
+	if !slices.EqualFunc(objects, wantKeys, func(o bucket.Object, key string) bool { return o.Key == key }) {
 		return nil, fmt.Errorf("the listing has %s, which are not the expected %d: it must show each write and deletion at once",
-			units.Count(len(objects), "object"), len(want))
+			units.Count(len(objects), "object"), len(wantKeys))
 	}
 	return objects, nil
 }
 
+// expectMissing returns an error unless the bucket reports that the object does not exist.
 func (c *checker) expectMissing(ctx context.Context, key string) error {
 	body, err := c.bucket.Get(ctx, key, 0, -1)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -147,13 +151,17 @@ func (c *checker) expectMissing(ctx context.Context, key string) error {
 	return fmt.Errorf("%s can be read although it should not exist", key)
 }
 
+// write stores the first test object, and remembers its key for the cleanup.
 func (c *checker) write(ctx context.Context) error {
 	c.written = []string{c.key(0)}
 	return c.put(ctx, c.key(0), []byte(sample))
 }
 
+// readMissing checks that reading a test object that has not been written (number 1) fails with "does not exist".
 func (c *checker) readMissing(ctx context.Context) error { return c.expectMissing(ctx, c.key(1)) }
 
+// listEmpty checks that a directory without objects is listed as empty. The test objects are not inside the directory
+// c.stem, because no slash follows the stem in their keys.
 func (c *checker) listEmpty(ctx context.Context) error {
 	objects, err := c.bucket.List(ctx, c.stem, "")
 	if len(objects) > 0 {
@@ -162,8 +170,11 @@ func (c *checker) listEmpty(ctx context.Context) error {
 	return err
 }
 
+// read downloads the whole first test object, and checks its contents.
 func (c *checker) read(ctx context.Context) error { return c.expectRange(ctx, 0, -1, []byte(sample)) }
 
+// readRanges checks partial reads of the first test object: a range in the middle, one up to the end (length -1), one
+// that crosses the end, and one that begins after the end.
 func (c *checker) readRanges(ctx context.Context) error {
 	data, end := []byte(sample), len(sample)
 	return cmp.Or(
@@ -174,6 +185,7 @@ func (c *checker) readRanges(ctx context.Context) error {
 	)
 }
 
+// listOne checks that the only test object so far is listed with the correct size and a recent modification time.
 func (c *checker) listOne(ctx context.Context) error {
 	objects, err := c.expectListing(ctx, "", c.written)
 	if err != nil {
@@ -203,6 +215,7 @@ func (c *checker) interrupt(ctx context.Context) error {
 	return c.read(ctx)
 }
 
+// replace overwrites the first test object with a large random one, and reads all of it back.
 func (c *checker) replace(ctx context.Context) error {
 	data := make([]byte, c.options.LargeBytes)
 	rand.Read(data)
@@ -212,10 +225,12 @@ func (c *checker) replace(ctx context.Context) error {
 	return c.expectRange(ctx, 0, -1, data)
 }
 
+// deleteMissing checks that deleting a test object that has not been written (number 1) is not an error.
 func (c *checker) deleteMissing(ctx context.Context) error {
 	return c.bucket.Delete(ctx, []string{c.key(1)})
 }
 
+// listMany writes many test objects, and checks two listings: of all objects, and of those after the first key.
 func (c *checker) listMany(ctx context.Context) error {
 	c.written = make([]string, c.options.ListedObjects)
 	for i := range c.written {
@@ -234,6 +249,7 @@ func (c *checker) listMany(ctx context.Context) error {
 	return err
 }
 
+// deleteWritten deletes the test objects, and checks that they are gone.
 func (c *checker) deleteWritten(ctx context.Context) error {
 	if err := c.bucket.Delete(ctx, c.written); err != nil {
 		return err

@@ -25,8 +25,10 @@ func (b *remote) Get(ctx context.Context, key string, offset, length int64) (io.
 	}
 	_ = d.Close() // open may have succeeded just before ctx ended
 	if responseIn(err).status == http.StatusRequestedRangeNotSatisfiable {
+		// The offset is beyond the last byte of the object, which is not an error.
 		return http.NoBody, nil
 	}
+	// Report "does not exist" only if the error is a 404 that a listing confirms.
 	if err := b.confirmMissing(ctx, key, err); err != nil {
 		return nil, err
 	}
@@ -39,13 +41,14 @@ type download struct {
 	ctx    context.Context
 	key    string
 	offset int64 // of the next byte
-	left   int64 // negative: all
+	left   int64 // bytes still to read; negative means up to the end of the object
 	size   int64 // of the object; 0 if no response has stated it
 	etag   string
 	body   io.ReadCloser // nil after an error
 }
 
-// open requests the bytes that are left.
+// open starts or resumes the download: it requests the unread bytes, and stores the response in d.body. If the
+// download has no length limit, it passes the length 0, which means "up to the end".
 func (d *download) open() error {
 	response, err := d.bucket.service.get(d.ctx, d.bucket.wholeKey(d.key), d.offset, max(d.left, 0))
 	if err != nil {
@@ -60,8 +63,9 @@ func (d *download) open() error {
 	return nil
 }
 
-// seek checks that a response continues the download, and skips its bytes before the offset, because HTTP allows a
-// server to ignore Range.
+// seek positions the body of a new response at d.offset, by discarding any earlier bytes. That is needed because HTTP
+// allows a server to ignore Range. seek fails if the response cannot continue the download. It also sets d.size, if
+// the response states the object's size.
 func (d *download) seek(response objectResponse) error {
 	// Comparing ETags here, instead of sending If-Match, does not depend on the provider's support for conditional
 	// requests.
@@ -86,7 +90,7 @@ func (d *download) seek(response objectResponse) error {
 	return err
 }
 
-// Read implements io.Reader.
+// Read implements io.Reader. If the connection breaks, it resumes the download with a new request.
 func (d *download) Read(p []byte) (int, error) {
 	if d.left > 0 {
 		p = p[:min(int64(len(p)), d.left)]
@@ -101,6 +105,7 @@ func (d *download) Read(p []byte) (int, error) {
 	if n > 0 || d.body != nil {
 		return n, nil
 	}
+	// The response has failed, and no bytes were read. Request the rest of the object, with retries.
 	err := d.bucket.try(d.ctx, "read", d.key, func() (err error) {
 		if err := d.open(); err != nil {
 			return err
@@ -111,8 +116,9 @@ func (d *download) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// readBody reads from the current response, and closes it after an error. It returns the error only if there was no
-// progress.
+// readBody reads from the current HTTP response, and advances the download. If the read fails, it closes the response,
+// so that the next Read sends a new request. It suppresses the error if it has read some bytes, or if the download is
+// complete.
 func (d *download) readBody(p []byte) (int, error) {
 	n, err := d.body.Read(p)
 	d.offset += int64(n)
@@ -121,7 +127,8 @@ func (d *download) readBody(p []byte) (int, error) {
 		return n, nil
 	}
 	_ = d.Close() // only read
-	// A response that ends before the object does had a shorter range than was requested.
+	// EOF completes the download only at the end of the object. Before that, the server has merely sent a shorter range
+	// than was requested.
 	if err == io.EOF && d.offset >= d.size {
 		d.left = 0
 	}

@@ -17,7 +17,7 @@ const (
 	stallTimeout = 30 * time.Second
 	// idleConnections is the size of the HTTP connection pool, enough for the parallel requests of a restore.
 	idleConnections = 32
-	// errorPageBytes is how much of a body is compared with errorPage.
+	// errorPageBytes is how many bytes of a "200 OK" response are examined to detect that it is really an error page.
 	errorPageBytes = 512
 )
 
@@ -44,8 +44,8 @@ type objectClient struct {
 	send func(*http.Request) (*http.Response, error)
 }
 
-// Do sends a request. It corrects the status of an error that arrives with 200 OK, which would otherwise pass for a
-// stored object, or for an empty listing.
+// Do sends a request to the object store. Some stores and proxies send an error page with the status 200 OK, which the
+// SDK would mistake for a successful upload or an empty listing. Do changes the status of such a response to 502.
 func (c objectClient) Do(request *http.Request) (*http.Response, error) {
 	request.Header.Set("Accept-Encoding", "identity") // otherwise Go asks for gzip, which changes lengths and ETags
 	response, err := c.send(request)

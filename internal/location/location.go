@@ -32,14 +32,17 @@ var services = map[string]func(ctx context.Context, name string, dial dialFunc) 
 // IsURL reports whether a location has a scheme. Otherwise it is a path.
 func IsURL(location string) bool { return scheme.MatchString(location) }
 
-// Open returns the bucket at a location, without a request to it. If private is set, only their owner can read new
-// files in a directory. Endpoints and credentials come from the environment: see docs/guides/providers.md. Errors do
-// not repeat the location, because a wrong one may contain a secret.
+// Open returns a client for the bucket at location, which is a URL such as s3://name/prefix, or a local directory. It
+// sends no request yet. The flag private applies only to a directory, and makes new files readable only by their owner.
+// Endpoints and credentials come from the environment: see docs/guides/providers.md. Errors do not quote the location,
+// because a mistyped one may contain a secret.
 func Open(ctx context.Context, location string, private bool) (bucket.Bucket, error) {
 	dialer := &net.Dialer{Timeout: stallTimeout}
 	return open(ctx, location, private, dialer.DialContext)
 }
 
+// open returns a client for the bucket at a URL or in a local directory. It implements [Open], with a dial function
+// that tests can replace.
 func open(ctx context.Context, location string, private bool, dial dialFunc) (bucket.Bucket, error) {
 	if !IsURL(location) {
 		return bucket.Dir{Path: location, Private: private}, nil
@@ -50,7 +53,7 @@ func open(ctx context.Context, location string, private bool, dial dialFunc) (bu
 		strings.ContainsAny(location, "?#"):
 		return nil, errors.New("must not have credentials or options: set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL instead, " +
 			"or AZURE_STORAGE_CONNECTION_STRING for Azure")
-	case err != nil:
+	case err != nil: // ends in ErrSyntax, because err would quote the URL
 	case u.Scheme == "file" && strings.HasPrefix(location, "file:///"):
 		return bucket.Dir{Path: filepath.Clean(u.Path), Private: private}, nil
 	case services[u.Scheme] != nil && bucketName.MatchString(u.Host):

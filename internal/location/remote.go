@@ -26,15 +26,15 @@ const (
 // service is the API of an object store. Its methods take whole keys, including the location's prefix. They leave
 // retries to [remote], and return a *responseError if the provider has responded with an error.
 type service interface {
-	// authenticate updates the credentials for the following requests, and returns their secret parts. refused says
-	// that the provider has just rejected the credentials.
+	// authenticate updates the credentials for the following requests, and returns the secrets to redact from errors.
+	// Its flag is true if the provider has just rejected the current credentials.
 	authenticate(ctx context.Context, refused bool) (secrets []string, err error)
 	put(ctx context.Context, key string, size int64, write func(io.Writer) error) error
 	// get requests a range of an object. A length of 0 means up to the end.
 	get(ctx context.Context, key string, offset, length int64) (objectResponse, error)
-	// list returns the page of a listing that begins at a token, which is empty for the first page. The page may ignore
-	// after.
-	list(ctx context.Context, prefix, after string, token pageToken) (page, error)
+	// list returns the page of a listing that begins at token, which is empty for the first page. It may omit the keys
+	// up to afterKey, but need not.
+	list(ctx context.Context, prefix, afterKey string, token pageToken) (page, error)
 	delete(ctx context.Context, key string) error
 }
 
@@ -68,11 +68,13 @@ func (b *remote) String() string { return b.scheme + "://" + path.Join(b.name, b
 
 func (b *remote) wholeKey(key string) string { return path.Join(b.prefix, key) }
 
-// Put implements [bucket.Bucket].
+// Put implements [bucket.Bucket]. It uploads the bytes that the callback write produces, and calls it again for each
+// retry. If the callback itself fails, Put returns that error unchanged.
 func (b *remote) Put(ctx context.Context, key string, size int64, write func(io.Writer) error) error {
-	var sourceErr error // is neither retried nor reworded
+	var sourceErr error // the callback's own error
 	source := func(w io.Writer) error {
 		err := write(w)
+		// A closed pipe only means that the request has ended early.
 		if err != nil && !errors.Is(err, io.ErrClosedPipe) {
 			sourceErr = err
 		}
@@ -81,15 +83,15 @@ func (b *remote) Put(ctx context.Context, key string, size int64, write func(io.
 	err := b.try(ctx, "write", key, func() error {
 		err := b.service.put(ctx, b.wholeKey(key), size, source)
 		if sourceErr != nil {
-			return nil
+			return nil // stops the retries; sourceErr is returned below
 		}
 		return err
 	})
 	return cmp.Or(sourceErr, err)
 }
 
-// stream lets send read what write writes, so that an upload needs no copy of the object in memory. It fails if send
-// succeeds without having read everything.
+// stream connects two callbacks with a pipe, so that an upload needs no copy of the object in memory. The first
+// callback produces the bytes, and the second one uploads them. It is an error if the upload leaves bytes unread.
 func stream(write func(io.Writer) error, send func(body io.Reader) error) error {
 	body, w := io.Pipe()
 	written := make(chan error)
@@ -103,19 +105,19 @@ func stream(write func(io.Writer) error, send func(body io.Reader) error) error 
 	return cmp.Or(err, <-written)
 }
 
-// List implements [bucket.Bucket].
-func (b *remote) List(ctx context.Context, dir, after string) ([]bucket.Object, error) {
+// List implements [bucket.Bucket]. It returns the objects in dir whose keys sort after afterKey, in order.
+func (b *remote) List(ctx context.Context, dir, afterKey string) ([]bucket.Object, error) {
 	prefix := b.wholeKey(dir) + "/"
-	if after != "" {
-		after = b.wholeKey(after)
+	if afterKey != "" {
+		afterKey = b.wholeKey(afterKey)
 	}
-	objects, err := b.listPages(ctx, dir, prefix, after)
+	objects, err := b.listPages(ctx, dir, prefix, afterKey)
 	if err != nil {
 		return nil, err
 	}
 	// Web consoles and stores that are built on a file system list folders as objects whose keys end with a slash.
 	objects = slices.DeleteFunc(objects, func(o bucket.Object) bool {
-		return o.Key <= after || strings.HasSuffix(o.Key, "/")
+		return o.Key <= afterKey || strings.HasSuffix(o.Key, "/")
 	})
 	for i, o := range objects {
 		objects[i].Key = dir + "/" + strings.TrimPrefix(o.Key, prefix)
@@ -126,15 +128,16 @@ func (b *remote) List(ctx context.Context, dir, after string) ([]bucket.Object, 
 }
 
 // listPages returns the objects on all pages of a listing, with their full keys. name identifies the listing in errors.
-func (b *remote) listPages(ctx context.Context, name, prefix, after string) ([]bucket.Object, error) {
+func (b *remote) listPages(ctx context.Context, name, prefix, afterKey string) ([]bucket.Object, error) {
 	var objects []bucket.Object
 	var token pageToken
 	requested := map[pageToken]bool{}
+	// A token that was requested before ends the loop, because the provider is going in circles.
 	for !requested[token] {
 		requested[token] = true
 		var p page
 		err := b.try(ctx, "list", name, func() (err error) {
-			p, err = b.service.list(ctx, prefix, after, token)
+			p, err = b.service.list(ctx, prefix, afterKey, token)
 			return cmp.Or(err, p.check(prefix))
 		})
 		if err != nil {
@@ -149,8 +152,8 @@ func (b *remote) listPages(ctx context.Context, name, prefix, after string) ([]b
 	return nil, fmt.Errorf("list %s/%s: the provider returns the same page again and again", b, name)
 }
 
-// check refuses a page from which garbage collection would draw wrong conclusions. For example, an object without a
-// time would look old enough to be deleted.
+// check returns an error if a page of a bucket listing has a key outside prefix, or an object without a modification
+// time. Zue deletes objects on the basis of listings, and one without a time would look old enough to be deleted.
 func (p page) check(prefix string) error {
 	for _, o := range p.objects {
 		if !strings.HasPrefix(o.Key, prefix) {
@@ -176,7 +179,8 @@ func (b *remote) confirmMissing(ctx context.Context, key string, err error) erro
 	if listErr != nil {
 		return listErr
 	}
-	// If the provider has named the error, a listed object was created between the two requests.
+	// A listed object contradicts a bare 404. But an explicit code such as NoSuchKey is trusted: the object must then
+	// have been created between the two requests.
 	listed := slices.ContainsFunc(objects, func(o bucket.Object) bool { return o.Key == whole })
 	if listed && !response.isMissingObject() {
 		return err
@@ -184,9 +188,9 @@ func (b *remote) confirmMissing(ctx context.Context, key string, err error) erro
 	return nil
 }
 
-// Delete implements [bucket.Bucket]. What a batch has not deleted, for whatever reason, is deleted object by object,
-// because no form of S3's DeleteObjects works everywhere: Oracle demands Content-MD5, Tigris has refused that header,
-// and Google the whole operation.
+// Delete implements [bucket.Bucket]. It first tries a bulk request, and then deletes any remaining objects one by one.
+// The fallback is needed because no form of S3's DeleteObjects works with all providers: Oracle requires the header
+// Content-MD5, Tigris has rejected that header, and Google has rejected the operation altogether.
 func (b *remote) Delete(ctx context.Context, keys []string) error {
 	for batch := range slices.Chunk(keys, maxBatchKeys) {
 		if err := b.deleteEach(ctx, b.deleteBatch(ctx, batch)); err != nil {
@@ -211,6 +215,7 @@ func (b *remote) deleteBatch(ctx context.Context, keys []string) []string {
 	return slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return deleted[b.wholeKey(key)] })
 }
 
+// deleteEach deletes the objects with one request each, in parallel. An object that is already gone is not an error.
 func (b *remote) deleteEach(ctx context.Context, keys []string) error {
 	return forEachKey(ctx, keys, func(ctx context.Context, key string) error {
 		err := b.try(ctx, "delete", key, func() error { return b.service.delete(ctx, b.wholeKey(key)) })

@@ -37,7 +37,7 @@ type responseError struct {
 // Error implements error.
 func (e *responseError) Error() string { return fmt.Sprintf("%d %s: %s", e.status, e.code, e.message) }
 
-// responseIn returns the response that has caused an error. Its status is 0 if there was none.
+// responseIn returns the HTTP error response that err wraps. If there is none, it returns an empty one instead of nil.
 func responseIn(err error) *responseError {
 	response, _ := errors.AsType[*responseError](err)
 	return cmp.Or(response, &responseError{})
@@ -81,8 +81,9 @@ func isTransient(err error) bool {
 		retry.RetryableConnectionError{}.IsErrorRetryable(err).Bool()
 }
 
-// try makes a request, and repeats it after transient errors, or with new credentials. The SDKs cannot do that for a
-// body that is a stream.
+// try calls request, and retries it with exponential backoff after a transient error or a change of credentials. The
+// SDKs' own retries are of no use, because they cannot resend a streamed body. verb, such as "read", and key are only
+// for the error message, from which all secrets are redacted.
 func (b *remote) try(ctx context.Context, verb, key string, request func() error) error {
 	for attempt, pause := 1, firstPause; ; attempt, pause = attempt+1, min(2*pause, maxPause) {
 		secrets, err := b.service.authenticate(ctx, false)
@@ -93,6 +94,7 @@ func (b *remote) try(ctx context.Context, verb, key string, request func() error
 		if err == nil || ctx.Err() != nil {
 			return cmp.Or(ctx.Err(), err)
 		}
+		// If the provider has rejected the credentials, reload them. A retry is worthwhile only if they have changed.
 		refused := responseIn(err).mayNeedNewCredentials()
 		newSecrets, reloadErr := b.service.authenticate(ctx, refused)
 		if refused && reloadErr != nil {
@@ -109,8 +111,9 @@ func (b *remote) try(ctx context.Context, verb, key string, request func() error
 	}
 }
 
-// explain returns a short error without secrets, which some providers repeat in their responses. The result wraps
-// nothing but a *responseError, so that a missing credentials file, for example, cannot pass for a missing object.
+// explain turns the error of a request into a short message for the user. It redacts the given secrets, because some
+// providers echo them. The result wraps only the provider's error response, if any. Other errors become plain text, so
+// that callers cannot mistake the fs.ErrNotExist of a missing credentials file for a missing object.
 func (b *remote) explain(verb, key string, err error, secrets []string) error {
 	redact := func(text string) string {
 		for _, secret := range secrets {

@@ -49,6 +49,7 @@ type s3Service struct {
 	endpoint    string // empty for Amazon's
 	credentials *s3Credentials
 
+	// Alternative forms of requests. Each is switched on once the provider has rejected the usual form.
 	virtualHost fallback // the bucket's name goes into the host name instead of the path
 	digests     fallback // an upload states the hashes of its body
 	listV1      fallback // listings use ListObjects instead of ListObjectsV2
@@ -58,8 +59,9 @@ type s3Service struct {
 // as ListObjects instead of ListObjectsV2.
 type fallback struct{ needed atomic.Bool }
 
-// run makes a request in its usual form, and in the alternative form if isRefusal accepts the error. Once the
-// alternative has succeeded, later calls use it at once.
+// run sends an S3 request in its usual form. If isRefusal says that the provider has rejected that form, run sends the
+// alternative form, such as ListObjects instead of ListObjectsV2. Once the alternative has succeeded, later calls skip
+// the usual form.
 func (f *fallback) run(isRefusal func(error) bool, request func(alternative bool) error) error {
 	if !f.needed.Load() {
 		if err := request(false); !isRefusal(err) {
@@ -80,8 +82,8 @@ func refusesPathStyle(err error) bool {
 		"SecondLevelDomainForbidden", "PathStyleDomainForbidden", "VirtualHostDomainRequired")
 }
 
-// refusesForm reports whether a provider may have objected to the form of a request. Providers do not agree on an error
-// code for that.
+// refusesForm reports whether err may mean that an S3-compatible provider does not support this variant of a request,
+// such as ListObjectsV2 or an upload without hashes. It has to guess, because providers use different errors for that.
 func refusesForm(err error) bool {
 	response := responseIn(err)
 	switch response.status {
@@ -91,6 +93,8 @@ func refusesForm(err error) bool {
 	return response.hasCode("SignatureDoesNotMatch", "XAmzContentSHA256Mismatch") || errors.Is(err, errNoNextPage)
 }
 
+// openS3 returns a client for the named S3 bucket. The endpoint, the credentials and the URL style (path or
+// virtual-hosted) come from the environment and the AWS configuration files.
 func openS3(ctx context.Context, name string, dial dialFunc) (service, error) {
 	client := awshttp.NewBuildableClient().WithTransportOptions(dial.configure)
 	credentials, cfg, err := newS3Credentials(ctx, func(ctx context.Context) (aws.Config, error) {
@@ -114,12 +118,13 @@ func openS3(ctx context.Context, name string, dial dialFunc) (service, error) {
 	return s, nil
 }
 
+// configure sets the options of the AWS SDK so that its requests also work with providers other than Amazon.
 func (s *s3Service) configure(o *s3.Options) {
 	// By default, the SDK sends bodies in the aws-chunked encoding with a trailing checksum. Zue's objects have their
 	// own checksums.
 	o.RequestChecksumCalculation = aws.RequestChecksumCalculationWhenRequired
 	o.ResponseChecksumValidation = aws.ResponseChecksumValidationWhenRequired
-	o.Retryer = aws.NopRetryer{} // see remote.try
+	o.Retryer = aws.NopRetryer{} // remote.try does the retries
 	o.RetryMaxAttempts = 0
 	o.Credentials = s.credentials
 	o.HTTPClient = objectClient{o.HTTPClient.Do}
@@ -163,7 +168,9 @@ func withPayloadHash(hash string) func(*s3.Options) {
 	})
 }
 
-// call makes a request with the provider's addressing style, and converts the SDK's error.
+// call runs an S3 request, and passes it the SDK option that selects the URL style. If the provider rejects the
+// bucket's name in the path, call repeats the request with the name in the host. An error response becomes a
+// *responseError.
 func (s *s3Service) call(request func(addressing func(*s3.Options)) error) error {
 	return s.virtualHost.run(refusesPathStyle, func(virtual bool) error {
 		return s3Error(request(func(o *s3.Options) { o.UsePathStyle = !virtual }))
@@ -188,8 +195,10 @@ func s3Error(err error) error {
 	return response
 }
 
-func (s *s3Service) authenticate(ctx context.Context, refused bool) ([]string, error) {
-	s.credentials.reload(ctx, refused)
+// authenticate reloads the AWS credentials if their files have changed, or if the provider has just rejected them
+// (wasRejected). It returns the strings that must be redacted from error messages.
+func (s *s3Service) authenticate(ctx context.Context, wasRejected bool) ([]string, error) {
+	s.credentials.reload(ctx, wasRejected)
 	c, err := s.credentials.Retrieve(ctx)
 	var secrets []string
 	if strings.ContainsAny(s.endpoint, "@?") { // the SDK repeats an invalid endpoint in its error
@@ -198,8 +207,9 @@ func (s *s3Service) authenticate(ctx context.Context, refused bool) ([]string, e
 	return append(secrets, c.SessionToken, c.SecretAccessKey, c.AccessKeyID), err
 }
 
-// put sends the hashes of the body only to providers that demand them, as Amazon does for a bucket with Object Lock.
-// The hashes go into headers, so computing them means reading the source twice.
+// put uploads the bytes that the callback write produces. It first tries without hashes of the body, because computing
+// them for the headers means calling write twice. If the provider requires the hashes, as Amazon does for a bucket with
+// Object Lock, put retries with them.
 func (s *s3Service) put(ctx context.Context, key string, size int64, write func(io.Writer) error) error {
 	return s.digests.run(refusesForm, func(withDigests bool) error {
 		in := &s3.PutObjectInput{Bucket: &s.name, Key: &key, ContentLength: &size}
@@ -222,6 +232,7 @@ func (s *s3Service) put(ctx context.Context, key string, size int64, write func(
 	})
 }
 
+// get requests a byte range of an object. A length of 0 means up to the end.
 func (s *s3Service) get(ctx context.Context, key string, offset, length int64) (objectResponse, error) {
 	in := &s3.GetObjectInput{Bucket: &s.name, Key: &key}
 	if length > 0 {
@@ -247,6 +258,8 @@ func (s *s3Service) delete(ctx context.Context, key string) error {
 	})
 }
 
+// deleteBatch deletes several objects in one request, and returns the keys whose deletion the provider has confirmed.
+// It ignores errors, because the caller deletes all other keys one by one.
 func (s *s3Service) deleteBatch(ctx context.Context, keys []string) map[string]bool {
 	in := &s3.DeleteObjectsInput{Bucket: &s.name, Delete: &types.Delete{}}
 	for _, key := range keys {
@@ -284,18 +297,21 @@ func (s *s3Service) list(ctx context.Context, prefix, after string, token pageTo
 	return p, err
 }
 
+// listObjectsV2 returns one page of the objects under prefix. The first page has an empty token, and begins after
+// afterKey.
 func (s *s3Service) listObjectsV2(
-	ctx context.Context, prefix, after, token string, addressing func(*s3.Options),
+	ctx context.Context, prefix, afterKey, token string, addressing func(*s3.Options),
 ) (page, error) {
 	in := &s3.ListObjectsV2Input{Bucket: &s.name, Prefix: &prefix, ContinuationToken: optional(token)}
 	if token == "" {
-		in.StartAfter = optional(after)
+		in.StartAfter = optional(afterKey)
 	}
 	out, err := s.client.ListObjectsV2(ctx, in, addressing)
 	if err != nil {
 		return page{}, err
 	}
 	if out.Name == nil && out.IsTruncated == nil {
+		// The response was some other document, which the SDK has parsed without complaint.
 		return page{}, errNotListing
 	}
 	p := page{objects: listedObjects(out.Contents, out.EncodingType)}
@@ -309,6 +325,7 @@ func (s *s3Service) listObjectsV2(
 	return p, nil
 }
 
+// listObjectsV1 returns one page of the objects under prefix, for providers that do not support ListObjectsV2.
 func (s *s3Service) listObjectsV1(
 	ctx context.Context, prefix, marker string, addressing func(*s3.Options),
 ) (page, error) {
@@ -318,14 +335,15 @@ func (s *s3Service) listObjectsV1(
 		return page{}, err
 	}
 	if out.Name == nil && out.IsTruncated == nil {
+		// The response was some other document, which the SDK has parsed without complaint.
 		return page{}, errNotListing
 	}
 	p := page{objects: listedObjects(out.Contents, out.EncodingType)}
 	switch {
-	case !valueOf(out.IsTruncated):
+	case !valueOf(out.IsTruncated): // the last page
 	case valueOf(out.NextMarker) != "":
 		p.next.marker = decodeKey(*out.NextMarker, out.EncodingType)
-	case len(p.objects) > 0:
+	case len(p.objects) > 0: // NextMarker is optional: continue after the last key
 		p.next.marker = p.objects[len(p.objects)-1].Key
 	default:
 		return page{}, errNoNextPage

@@ -15,8 +15,8 @@ import (
 	"golang.org/x/sync/semaphore"
 )
 
-// refusalInterval is the least time between two reloads because of refused requests. Without it, a missing permission
-// would start credential_process, or call STS, for each request.
+// refusalInterval limits how often the AWS credentials are reloaded because S3 has rejected a request. Without the
+// limit, a missing permission would make each request run the credential_process program, or call AWS's token service.
 const refusalInterval = 5 * time.Second
 
 // s3Credentials is a credentials provider that picks up rotated keys without a restart. The AWS SDK itself renews only
@@ -80,6 +80,7 @@ func (c *s3Credentials) reload(ctx context.Context, refused bool) {
 		return // the next request tries again
 	}
 	c.contents = contents
+	// If the old configuration fails too, take the new one, so that errors describe the current files.
 	if err == nil || !c.available(ctx) {
 		c.current.Store(&cfg)
 	}

@@ -3,8 +3,8 @@ package partitioner
 
 import "encoding/binary"
 
-// Of returns the index of the partition for a key, among count partitions. It is that of the default
-// partitioner of Kafka's Java client, so producers of both systems agree. The key must not be null.
+// Of returns the partition for a key, from 0 to count-1. It uses the same hash as the default partitioner of Kafka's
+// Java client, so that Zue's and Kafka's clients send a key to the same partition. The key must not be null.
 func Of(key []byte, count int) int {
 	return int(murmur2(key)&0x7fffffff) % count
 }

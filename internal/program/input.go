@@ -15,13 +15,15 @@ func Interruptible(ctx context.Context, r io.Reader) io.Reader {
 	return &interruptible{ctx: ctx, r: r, buffer: make([]byte, 64<<10)}
 }
 
+// interruptible is a reader whose Read returns when ctx ends, even if r is still blocked.
 type interruptible struct {
 	ctx    context.Context
 	r      io.Reader
 	buffer []byte // an interrupted read must not write to the caller's memory later
 }
 
-// Read implements io.Reader.
+// Read implements io.Reader. It reads in a goroutine, so that it can return as soon as the context ends. The goroutine
+// has its own buffer, because it may outlive the call.
 func (i *interruptible) Read(p []byte) (int, error) {
 	if err := i.ctx.Err(); err != nil {
 		return 0, err

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// Repeat calls do in another goroutine, each time after a pause, until stop is called. stop waits for a call in
-// progress.
+// Repeat starts a goroutine that waits for the duration pause and then runs the callback, over and over. The returned
+// function stops the goroutine, and waits until a running callback has finished.
 func Repeat(pause time.Duration, do func()) (stop func()) {
 	stopped := make(chan struct{})
 	var task sync.WaitGroup

@@ -21,21 +21,22 @@ func IsTerminal(stream any) bool {
 	return ok && term.IsTerminal(int(f.Fd()))
 }
 
-// Start draws a progress bar on w until stop is called, if w is a terminal. what is the bar's label. A background
-// goroutine polls done, which returns how many of size units are finished. A size of -1 means unknown, and the unit ""
-// means bytes.
-func Start(w io.Writer, what, unit string, size int64, done func() int64) (stop func()) {
+// Start draws a progress bar on w until stop is called, if w is a terminal. size is the total amount of work, or -1 if
+// it is unknown. unit names what is counted, such as "records"; "" means bytes. A background goroutine polls countDone
+// for the amount that is finished.
+func Start(w io.Writer, label, unit string, size int64, countDone func() int64) (stop func()) {
 	if !IsTerminal(w) {
 		return func() {}
 	}
-	return draw(w, what, unit, size, done)
+	return draw(w, label, unit, size, countDone)
 }
 
-// draw is like [Start], but also draws if w is not a terminal.
-func draw(w io.Writer, what, unit string, size int64, done func() int64) (stop func()) {
+// draw shows a progress bar on w until stop is called, even if w is not a terminal. It polls countDone for the progress
+// towards size, which is -1 if the total is unknown. An empty unit means bytes.
+func draw(w io.Writer, label, unit string, size int64, countDone func() int64) (stop func()) {
 	options := []progressbar.Option{
 		progressbar.OptionSetWriter(w),
-		progressbar.OptionSetDescription(what),
+		progressbar.OptionSetDescription(label),
 		progressbar.OptionClearOnFinish(),
 		progressbar.OptionSetWidth(30),
 		// 0, because otherwise the bar starts a goroutine that cannot be waited for.
@@ -53,7 +54,7 @@ func draw(w io.Writer, what, unit string, size int64, done func() int64) (stop f
 	// Start measuring the rate, but draw nothing yet: the first rate needs some time.
 	bar.StartWithoutRender()
 	stopDrawing := program.Repeat(interval, func() {
-		n := done()
+		n := countDone()
 		if size >= 0 {
 			n = min(n, size) // a file may have grown
 		}

@@ -33,13 +33,14 @@ func DecodeWithIntegers(text []byte, object any) error {
 var anyNotation = json.WithUnmarshalers(json.UnmarshalFromFunc(func(d *jsontext.Decoder, to any) error {
 	target := reflect.ValueOf(to).Elem()
 	isInteger := target.CanInt() || target.CanUint()
-	if !isInteger || d.PeekKind() != '0' {
+	if !isInteger || d.PeekKind() != '0' { // '0' is the kind of all JSON numbers
 		return json.SkipFunc
 	}
 	text, err := d.ReadValue()
 	if err != nil || json.Unmarshal(text, to) == nil {
 		return err
 	}
+	// The ordinary decoding has failed. Rewrite the number in plain digits, and decode that instead.
 	var n Integer
 	if err := n.UnmarshalJSON(text); err != nil {
 		return err
@@ -70,8 +71,10 @@ func describe(text []byte, err error) error {
 	return err
 }
 
+// errUnknownMember reports a JSON object with an unexpected field. The field's name is appended to the message.
 var errUnknownMember = errors.New("has the unknown member")
 
+// kindNames maps the JSON decoder's kinds of values to the words used in error messages.
 var kindNames = map[jsontext.Kind]string{
 	'f': "boolean",
 	't': "boolean",
@@ -118,7 +121,7 @@ type Integer int64
 // shortNumber matches the numbers for which exact arithmetic is cheap, unlike for 1e999999.
 var shortNumber = regexp.MustCompile(`^-?\d{1,40}(\.\d{1,40})?([eE][+-]?\d{1,3})?$`)
 
-// UnmarshalJSON implements json.Unmarshaler.
+// UnmarshalJSON implements json.Unmarshaler. It also accepts whole numbers written like 5.0 or 5e3.
 func (n *Integer) UnmarshalJSON(text []byte) error {
 	if string(text) == "null" {
 		return nil
@@ -127,7 +130,7 @@ func (n *Integer) UnmarshalJSON(text []byte) error {
 		*n = Integer(whole)
 		return nil
 	}
-	if shortNumber.Match(text) {
+	if shortNumber.Match(text) { // excludes numbers such as 1e999999, which are expensive to expand
 		exact, _ := new(big.Rat).SetString(string(text)) // the pattern has checked the syntax
 		if exact.IsInt() && exact.Num().IsInt64() {
 			*n = Integer(exact.Num().Int64())
@@ -137,21 +140,22 @@ func (n *Integer) UnmarshalJSON(text []byte) error {
 	return fmt.Errorf("%.50s is not a whole number that fits into 64 bits", text)
 }
 
-// SubMillisecondPattern matches a time that is more precise than the timestamp of a record can be.
+// SubMillisecondPattern matches a time with a nonzero digit after the third decimal, such as 10:00:00.1234. A record
+// cannot store such a time, because its timestamp is in milliseconds.
 const SubMillisecondPattern = `[.,][0-9]{3}0*[1-9]`
 
 var subMillisecond = regexp.MustCompile(SubMillisecondPattern)
 
 // parseTimestamp converts the "timestamp" of a JSON record (an RFC 3339 string, a number or null) to Unix milliseconds.
-// It returns now if the member is missing.
-func parseTimestamp(raw jsontext.Value, now int64) (int64, error) {
+// If the member is missing, it returns nowMillis. For null, it returns Kafka's "no timestamp", -1.
+func parseTimestamp(raw jsontext.Value, nowMillis int64) (int64, error) {
 	if raw == nil {
-		return now, nil
+		return nowMillis, nil
 	}
 	switch raw.Kind() {
-	case 'n':
+	case 'n': // null
 		return noTimestamp, nil
-	case '0':
+	case '0': // a number
 		var ms Integer
 		if err := ms.UnmarshalJSON(raw); err != nil {
 			return 0, fmt.Errorf(`"timestamp": %w: write milliseconds since 1970`, err)

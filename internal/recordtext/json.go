@@ -39,9 +39,9 @@ func AppendJSON(dst []byte, r *Record, values ValueFormat) []byte {
 	return append(AppendMembers(append(dst, '{'), r, values, nil), "}\n"...)
 }
 
-// Spill is a callback that lets a large record be streamed instead of buffered. It receives the text encoded so far,
-// may write it out, and returns the slice to which encoding continues to append. If it sets failed, because the output
-// is broken, the rest of a long key or value is skipped.
+// Spill is a callback with which the JSON encoder flushes its buffer, so that a large record need not be held in memory
+// as a whole. It receives the buffer, may write it out, and returns the buffer to continue with. Its second result is
+// true if the output is broken; the encoder then skips the rest of the current key or value.
 type Spill func(text []byte) (rest []byte, failed bool)
 
 // chunkBytes is how many bytes of a long key or value are encoded at a time. It is a multiple of 3, so that base64
@@ -74,14 +74,15 @@ func AppendMembers(dst []byte, r *Record, values ValueFormat, spill Spill) []byt
 }
 
 // appendPair appends the JSON members for the key and the value of a record or a header.
+// spill, if not nil, is a callback that may flush dst to the output.
 func appendPair(dst, key, value []byte, values ValueFormat, spill Spill) []byte {
 	dst = appendMember(dst, "key", key, spill)
 	dst = appendValueMembers(append(dst, ','), value, values, spill)
-	dst, _ = spill.call(dst)
+	dst, _ = spill.call(dst) // a failure only matters while there is something left to skip
 	return dst
 }
 
-// call passes dst to s, or returns dst unchanged if s is nil.
+// call lets the callback s flush the output buffer dst, and returns the buffer to continue with. A nil s does nothing.
 func (s Spill) call(dst []byte) (rest []byte, failed bool) {
 	if s == nil {
 		return dst, false
@@ -95,7 +96,8 @@ func AppendMember(dst []byte, name string, value []byte) []byte {
 	return appendMember(dst, name, value, nil)
 }
 
-// appendMember is like [AppendMember], but lets spill flush the output within a long value.
+// appendMember appends "name":"value" as a member of a JSON object, or "name_base64" if the value is not UTF-8. The
+// optional callback spill may flush dst to the output in the middle of a long value.
 func appendMember(dst []byte, name string, value []byte, spill Spill) []byte {
 	dst = append(append(dst, '"'), name...)
 	if value == nil {
@@ -109,7 +111,8 @@ func appendMember(dst []byte, name string, value []byte, spill Spill) []byte {
 	return append(dst, '"')
 }
 
-// appendChunks encodes value in chunks, and lets spill flush the output after each one.
+// appendChunks encodes value in chunks, and appends them to dst. After each chunk, the optional callback spill may
+// flush dst to the output. If the output is broken, the remaining chunks are skipped.
 func appendChunks(dst, value []byte, encode func(dst, chunk []byte) []byte, spill Spill) []byte {
 	for chunk := range slices.Chunk(value, chunkBytes) {
 		var failed bool
@@ -129,6 +132,7 @@ func appendEscaped(dst, text []byte) []byte {
 			continue
 		}
 		dst, start = append(dst, text[start:i]...), i+1
+		// Five characters have a short escape, such as \n. The other control characters are written as \u00XX.
 		if k := strings.IndexByte("\"\\\n\r\t", c); k >= 0 {
 			dst = append(dst, '\\', `"\nrt`[k])
 		} else {
@@ -159,32 +163,35 @@ type Object struct {
 	Headers    []pair         `json:"headers"`
 }
 
-// ParseJSON parses a line of [AppendJSON]: see [Decode] and [Object.Record]. The result does not refer to line.
-func ParseJSON(line []byte, now int64) (r Record, err error) {
+// ParseJSON parses a line such as {"key":"k","value":"v"} into a record, which shares no memory with the line. A record
+// without a timestamp gets nowMillis.
+func ParseJSON(line []byte, nowMillis int64) (r Record, err error) {
 	var in Object
 	err = Decode(line, &in)
 	if errors.Is(err, errUnknownMember) && in.Value == nil {
+		// The user has probably passed a bare value instead of a record.
 		return r, fmt.Errorf(`%w: to store the object itself, wrap it in {"value":...}`, err)
 	}
 	if err != nil {
 		return r, err
 	}
-	return in.Record(now)
+	return in.Record(nowMillis)
 }
 
 // Record converts the decoded JSON to a record, and ignores its topic and offset. Only the value is required. A missing
-// timestamp defaults to now, in Unix milliseconds.
-func (in *Object) Record(now int64) (r Record, err error) {
+// timestamp defaults to nowMillis.
+func (in *Object) Record(nowMillis int64) (r Record, err error) {
 	if r.Partition, err = Partition(in.Partition); err != nil {
 		return r, err
 	}
-	if r.Timestamp, err = parseTimestamp(in.Timestamp, now); err != nil {
+	if r.Timestamp, err = parseTimestamp(in.Timestamp, nowMillis); err != nil {
 		return r, err
 	}
 	if r.Key, r.Value, err = in.bytes(); err != nil {
 		return r, err
 	}
 	if in.ValueExact != nil {
+		// "value_exact" is a copy of a JSON value with its original white space. Use it, unless the two disagree.
 		r.Value = []byte(*in.ValueExact)
 		if !sameTokens(in.Value, r.Value) || !embeddable(r.Value) {
 			return r, errors.New(`"value_exact" is not the JSON of "value": remove it if you have changed the value`)

@@ -40,10 +40,11 @@ func (s *Search) Matches(r *batch.Record) bool {
 // large value.
 const searchWindow = 4 * MaxSearchBytes
 
+// searchWindows pools the buffers in which a case-insensitive search converts record data to lower case.
 var searchWindows = sync.Pool{New: func() any { return new([searchWindow]byte) }}
 
-// occursIn reports whether b contains the text. Consecutive windows overlap by the length of the text, so that a match
-// at their boundary is found.
+// occursIn reports whether b contains the search text, ignoring ASCII case. To avoid copying all of b, it converts one
+// fixed-size window at a time to lower case. The windows overlap by the length of the text, so that no match is split.
 func (s *Search) occursIn(b []byte) bool {
 	window := searchWindows.Get().(*[searchWindow]byte)
 	defer searchWindows.Put(window)

@@ -16,6 +16,8 @@ type Template []func(dst []byte, r *Record) []byte
 const Placeholders = `  %t topic    %p partition    %o offset    %d time (RFC 3339)    %T time (milliseconds since 1970)
   %k key      %v or %s value  %h headers   %K and %V the lengths of key and value; -1 is null    %% a percent sign`
 
+// placeholders maps the letter after a % in an output template, such as "%k %v", to the function that prints that part
+// of a record.
 var placeholders = map[byte]func(dst []byte, r *Record) []byte{
 	't': func(dst []byte, r *Record) []byte { return append(dst, r.Topic...) },
 	'p': func(dst []byte, r *Record) []byte { return strconv.AppendInt(dst, int64(r.Partition), 10) },
@@ -35,6 +37,7 @@ var placeholders = map[byte]func(dst []byte, r *Record) []byte{
 
 func appendValue(dst []byte, r *Record) []byte { return append(dst, r.Value...) }
 
+// appendLength appends the length of a key or value in decimal, or -1 if it is null.
 func appendLength(dst, b []byte) []byte {
 	if b == nil {
 		return append(dst, "-1"...)
@@ -56,7 +59,8 @@ func appendHeaders(dst []byte, r *Record) []byte {
 	return dst
 }
 
-// ParseTemplate parses text with [Placeholders] and the escapes of [Unescape].
+// ParseTemplate parses a format string for printing records, such as `%k %v\n`. It may contain the [Placeholders] and
+// Go's backslash escapes.
 func ParseTemplate(text string) (t Template, err error) {
 	if !strings.Contains(text, "%") {
 		return nil, errors.New(`has no placeholder, such as %v in '%k %v\n'`)

@@ -28,6 +28,7 @@ func embeddable(value jsontext.Value) bool {
 	if kind := value.Kind(); kind == '"' || kind == 'n' {
 		return false
 	}
+	// Long values are not checked for duplicate names, because that would take too much memory.
 	return value.IsValid(jsontext.AllowDuplicateNames(len(value) > maxCheckedForRepeats)) && !tooDeep(value)
 }
 
@@ -35,16 +36,16 @@ func embeddable(value jsontext.Value) bool {
 // The strictest common parser, that of .NET, accepts 64 levels, including those of the response.
 const maxEmbeddedDepth = 50
 
-// tooDeep reports whether valid JSON is nested deeper than maxEmbeddedDepth. Most values have too few brackets to need
-// the decoder, which allocates: see BenchmarkAppendJSONValue.
+// tooDeep reports whether valid JSON is nested deeper than maxEmbeddedDepth.
 func tooDeep(value []byte) bool {
+	// Fast path: a value with few brackets cannot be deep. This avoids the decoder, which allocates.
 	if bytes.Count(value, []byte("["))+bytes.Count(value, []byte("{")) <= maxEmbeddedDepth {
 		return false
 	}
 	decoder := jsontext.NewDecoder(bytes.NewBuffer(value), jsontext.AllowDuplicateNames(true))
 	for decoder.StackDepth() <= maxEmbeddedDepth {
 		if _, err := decoder.ReadToken(); err != nil {
-			return false
+			return false // the end of the value
 		}
 	}
 	return true

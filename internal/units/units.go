@@ -32,19 +32,21 @@ func ParseDuration(text string) (time.Duration, error) {
 		return 0, errDuration
 	}
 	var sum time.Duration
-	for i, hours := range []time.Duration{7 * 24, 24, 1} {
+	// The parts are the weeks, the days and the rest, as in "1w", "2d" and "3h30m". time.ParseDuration knows neither
+	// weeks nor days, so their numbers are parsed as hours, and then multiplied.
+	for i, factor := range []time.Duration{7 * 24, 24, 1} {
 		part := parts[i+1]
 		if part == "" {
 			continue
 		}
-		if hours > 1 {
+		if factor > 1 {
 			part += "h"
 		}
 		d, err := time.ParseDuration(part)
-		if err != nil || d > (math.MaxInt64-sum)/hours {
+		if err != nil || d > (math.MaxInt64-sum)/factor {
 			return 0, errDuration
 		}
-		sum += d * hours
+		sum += d * factor
 	}
 	return sum, nil
 }

@@ -125,6 +125,7 @@ func (c *Credential) salted(password string) []byte {
 // the mechanism to the server.
 const sha512Extension = ",h=SHA-512"
 
+// Encodings in SCRAM messages: base64 for binary values, and escapes for "=" and "," in user names (RFC 5802).
 var (
 	encode   = base64.StdEncoding.EncodeToString
 	escape   = strings.NewReplacer("=", "=3D", ",", "=2C")
@@ -152,14 +153,17 @@ func Authenticate(user, password string, exchange func(message string) (string, 
 	return authenticate(user, password, rand.Text(), exchange)
 }
 
-// authenticate is [Authenticate] with a given client nonce.
+// authenticate runs the client's side of SCRAM (RFC 5802) with the given nonce. exchange sends a message and returns
+// the server's response.
 func authenticate(user, password, nonce string, exchange func(string) (string, error)) error {
+	// The header says that the client uses no channel binding, and does not act as another user.
 	const header = "n,,"
 	first := "n=" + escape.Replace(user) + ",r=" + nonce
 	challenge, err := exchange(header + first)
 	if err != nil {
 		return err
 	}
+	// a holds the combined nonce, the salt and the iteration count.
 	a, err := attributes(challenge, "rsi")
 	if err != nil {
 		return err
@@ -181,11 +185,13 @@ func authenticate(user, password, nonce string, exchange func(string) (string, e
 	proof := c.clientKey(salted)
 	final := "c=" + encode([]byte(header)) + ",r=" + a[0]
 	transcript := first + "," + challenge + "," + final
+	// The proof is ClientKey XOR HMAC(StoredKey, transcript).
 	subtle.XORBytes(proof, proof, c.Mechanism.mac(c.StoredKey, transcript))
 	verifier, err := exchange(final + ",p=" + encode(proof))
 	if err != nil {
 		return err
 	}
+	// The server must prove that it knows the credential, too.
 	if !hmac.Equal([]byte(verifier), []byte("v="+encode(c.Mechanism.mac(c.ServerKey, transcript)))) {
 		return fmt.Errorf("check the server: %w", ErrProof)
 	}
@@ -204,6 +210,7 @@ type Server struct {
 
 // NewServer starts an authentication with the client's first message. The error wraps [ErrMalformed].
 func NewServer(first string) (*Server, error) {
+	// The message has the form "<channel binding>,[a=<user to act as>],n=<user>,r=<nonce>".
 	binding, rest, _ := strings.Cut(first, ",")
 	actAs, bare, _ := strings.Cut(rest, ",")
 	a, err := attributes(bare, "nr")
@@ -236,6 +243,7 @@ func (s *Server) Challenge(c Credential, announce bool) string {
 // Verify checks the client's final message, and returns the server's final message. The error wraps [ErrMalformed] or
 // [ErrProof].
 func (s *Server) Verify(message string) (string, error) {
+	// The message has the form "c=<header in base64>,r=<nonce>,p=<proof>".
 	final, encoded, _ := strings.Cut(message, ",p=")
 	a, err := attributes(final, "cr")
 	if err != nil {
@@ -250,6 +258,7 @@ func (s *Server) Verify(message string) (string, error) {
 		return "", ErrProof
 	}
 	transcript := s.transcript + "," + final
+	// Recover ClientKey from the proof, which is ClientKey XOR HMAC(StoredKey, transcript).
 	subtle.XORBytes(key, key, c.Mechanism.mac(c.StoredKey, transcript))
 	if !c.accepts(key) {
 		return "", ErrProof

@@ -54,11 +54,11 @@ func (t *Transport) Serve(conn net.Conn, dec *wire.Decoder, hello wire.Frame) er
 	return t.serve(conn, dec, h, seq)
 }
 
-// serve receives frames on an accepted connection after a successful handshake, until the connection ends. seq numbers
-// the connections in the order in which they were accepted, so that a node's newer connection replaces its older one.
-func (t *Transport) serve(conn net.Conn, dec *wire.Decoder, h wire.PeerHello, seq uint64) error {
+// serve receives frames from another node after a successful handshake, until the connection ends. acceptOrder is
+// higher for a connection that was accepted later, so that a node's newer connection replaces its older one.
+func (t *Transport) serve(conn net.Conn, dec *wire.Decoder, h wire.PeerHello, acceptOrder uint64) error {
 	replaced := make(chan struct{})
-	p := t.replace(h, conn, seq, replaced)
+	p := t.replace(h, conn, acceptOrder, replaced)
 	if p == nil {
 		return nil // a newer connection exists already, or the transport is closed
 	}
@@ -68,8 +68,9 @@ func (t *Transport) serve(conn net.Conn, dec *wire.Decoder, h wire.PeerHello, se
 	_ = conn.SetWriteDeadline(time.Now().Add(refusalTimeout)) // for a blocked keep-alive, and for the refusal
 	stopKeepAlives()
 	t.mu.Lock()
-	last := in.conn == conn
-	if last {
+	// Unregister the connection, unless a newer one has replaced it.
+	stillCurrent := in.conn == conn
+	if stillCurrent {
 		in.conn = nil
 		t.forgetUnused(p)
 	}
@@ -77,7 +78,7 @@ func (t *Transport) serve(conn net.Conn, dec *wire.Decoder, h wire.PeerHello, se
 	switch {
 	case t.ctx.Err() != nil:
 		return ErrClosed
-	case err == io.EOF, !last && isClosed(err):
+	case err == io.EOF, !stillCurrent && isClosed(err):
 		return nil
 	}
 	sendRefusal(conn, &refusal{remote: err.Error(), code: wire.CodeUnknown})
@@ -108,33 +109,34 @@ func startKeepAlives(conn net.Conn) (stop func()) {
 }
 
 // replace registers conn as the incoming connection for the node and priority in h, closes the previous one, and
-// returns the peer. It returns nil if the existing connection is newer, the node belongs to another cluster, or the
-// transport is closed. The channel replaced is closed when conn is itself replaced.
-func (t *Transport) replace(h wire.PeerHello, conn net.Conn, seq uint64, replaced chan struct{}) *peer {
+// returns the peer. It returns nil if the existing connection has a higher acceptOrder, the node belongs to another
+// cluster, or the transport is closed. replacedCh will be closed when a newer connection replaces conn.
+func (t *Transport) replace(h wire.PeerHello, conn net.Conn, acceptOrder uint64, replacedCh chan struct{}) *peer {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.closed || t.isForeign(h.Cluster) { // this node may have got its cluster during the handshake
 		return nil
 	}
+	// The handshake has succeeded, so stop suppressing warnings about this node.
 	delete(t.refusals, h.From)
 	p := t.peer(h.From)
 	in := &p.in[h.Priority]
 	if in.conn != nil {
-		if in.seq > seq {
+		if in.seq > acceptOrder {
 			return nil
 		}
 		_ = in.conn.Close()
 		close(in.replaced)
 	}
-	in.conn, in.address, in.seq, in.replaced = conn, h.Address, seq, replaced
+	in.conn, in.address, in.seq, in.replaced = conn, h.Address, acceptOrder, replacedCh
 	in.cluster = h.Cluster
 	p.announced = Announcement{h.Address, h.External, h.Rack}
 	return p
 }
 
-// receiveExclusively passes a connection's frames to Options.Receive, after waiting until the connection that it has
-// replaced has stopped doing so. This keeps the frames in order, and limits a node that keeps reconnecting to two
-// connections in this function.
+// receiveExclusively passes a connection's frames to Options.Receive. To keep the frames in order, it first waits until
+// the node's previous connection has stopped delivering. It gives up if this connection is itself replaced meanwhile,
+// so a node that keeps reconnecting cannot pile up goroutines.
 func (t *Transport) receiveExclusively(dec *wire.Decoder, from uint16, in *incoming, replaced <-chan struct{}) error {
 	select {
 	case in.receiving <- struct{}{}:
@@ -189,6 +191,7 @@ type loggedWarning struct {
 // repeated text, and a warning that comes too soon after the last one about the same node.
 func (r refusals) shouldLog(from uint16, text string, now time.Time) bool {
 	last, known := r[from]
+	// Ignore new node ids once the map is full, because an unauthenticated peer can claim any id.
 	if !known && len(r) >= maxRefusals || known && (last.text == text || now.Sub(last.at) < refusalPause) {
 		return false
 	}

@@ -27,11 +27,11 @@ type refusal struct {
 func (r *refusal) Error() string { return r.local }
 
 // refuse returns an error that rejects a handshake, with one text for this node's log and one to send to the other
-// node. Both are format, with the words SELF and OTHER replaced by the names of the two nodes.
-func refuse(self, other uint16, format string) *refusal {
+// node. Both texts come from template, in which SELF and OTHER are replaced by the names of the two nodes.
+func refuse(self, other uint16, template string) *refusal {
 	local := strings.NewReplacer("SELF", "this node", "OTHER", fmt.Sprintf("node %d", other))
 	remote := strings.NewReplacer("SELF", fmt.Sprintf("node %d", self), "OTHER", fmt.Sprintf("node %d", other))
-	return &refusal{local: local.Replace(format), remote: remote.Replace(format)}
+	return &refusal{local: local.Replace(template), remote: remote.Replace(template)}
 }
 
 // malformed returns the refusal of a frame that is not a valid handshake message.
@@ -61,13 +61,13 @@ func unexpectedFrame(f wire.Frame, from uint16) error {
 	return &refusal{local: fmt.Sprintf("node %d closed the connection: %.300q", from, e.Message)}
 }
 
-// expect reads the next message, whose type must be want.
-func expect[M any](dec *wire.Decoder, want wire.Type, from uint16) (m M, err error) {
+// expect reads and parses the next message from another node. It fails unless the message has the type wantType.
+func expect[M any](dec *wire.Decoder, wantType wire.Type, from uint16) (m M, err error) {
 	f, err := dec.Read()
 	if err != nil {
 		return m, err
 	}
-	if f.Type != want {
+	if f.Type != wantType {
 		return m, unexpectedFrame(f, from)
 	}
 	if m, err = wire.Parse[M](f.Payload); err != nil {
@@ -103,7 +103,9 @@ func isClosed(err error) bool {
 	return errors.Is(err, net.ErrClosed) || errors.Is(err, io.ErrClosedPipe)
 }
 
-// dialHandshake is the dialer's part of the handshake.
+// dialHandshake runs the handshake on a connection that this node has dialed. It sends a hello, verifies the other
+// node's challenge, proves that it knows the cluster secret, and waits for the welcome. It returns the decoder for
+// further frames.
 func (t *Transport) dialHandshake(conn net.Conn, address string, to uint16, priority Priority) (*wire.Decoder, error) {
 	if err := conn.SetDeadline(time.Now().Add(handshakeTimeout)); err != nil {
 		return nil, err
@@ -157,6 +159,7 @@ func (t *Transport) checkChallenge(dec *wire.Decoder, hello wire.PeerHello) (pro
 			"the address of OTHER belongs to node %d: check the addresses of the nodes", c.Node))
 	}
 	dialer, acceptor := t.proofs(hello, c)
+	// There is one proof for each secret. A node sends the first, and accepts any.
 	return dialer[0], t.checkProof(c.Proof, acceptor, hello.To)
 }
 
@@ -200,7 +203,9 @@ func (t *Transport) checkProof(got []byte, valid [][]byte, other uint16) error {
 	return nil
 }
 
-// acceptHandshake is the acceptor's part of the handshake, after the hello has arrived.
+// acceptHandshake runs the handshake on a connection from another node, whose hello is in f. It sends a challenge,
+// verifies the node's proof of the cluster secret, and checks that the node may connect. The caller sends the welcome
+// or the refusal.
 func (t *Transport) acceptHandshake(conn net.Conn, dec *wire.Decoder, f wire.Frame) (wire.PeerHello, error) {
 	hello, err := wire.Parse[wire.PeerHello](f.Payload)
 	if err != nil {
@@ -209,11 +214,12 @@ func (t *Transport) acceptHandshake(conn net.Conn, dec *wire.Decoder, f wire.Fra
 	if err := t.checkVersion(hello.Version, hello.From); err != nil {
 		return hello, err
 	}
-	// If this node has lost its disk, it may have restarted with another id. So a dialer that has reached this address
-	// before is not refused for the wrong id until it has proved the secret and Options.CheckHello has seen its hello.
-	wrongNumber := t.checkNodeIDs(hello)
-	if wrongNumber != nil && hello.KnownSince == 0 {
-		return hello, wrongNumber
+	// A dialer that expects another node id is normally refused at once. But if it has reached this address before
+	// (KnownSince is set), this node may have lost its disk and its id. Then refuse only after Options.CheckHello has
+	// seen the hello, so that it can detect the loss.
+	nodeIDErr := t.checkNodeIDs(hello)
+	if nodeIDErr != nil && hello.KnownSince == 0 {
+		return hello, nodeIDErr
 	}
 	c := wire.PeerChallenge{Version: wire.PeerVersion, Node: hello.To, Nonce: nonce()}
 	dialer, acceptor := t.proofs(hello, c)
@@ -221,7 +227,7 @@ func (t *Transport) acceptHandshake(conn net.Conn, dec *wire.Decoder, f wire.Fra
 	c.Proof = acceptor[0]
 	hasSecret := len(c.Proof) > 0
 	if !hasSecret { // there is no proof to wait for, and a dialer with a secret hangs up after the challenge
-		if err := cmp.Or(t.checkHello(hello), wrongNumber); err != nil {
+		if err := cmp.Or(t.checkHello(hello), nodeIDErr); err != nil {
 			return hello, err
 		}
 	}
@@ -236,7 +242,7 @@ func (t *Transport) acceptHandshake(conn net.Conn, dec *wire.Decoder, f wire.Fra
 		return hello, err
 	}
 	if hasSecret {
-		if err := cmp.Or(t.checkHello(hello), wrongNumber); err != nil {
+		if err := cmp.Or(t.checkHello(hello), nodeIDErr); err != nil {
 			return hello, err
 		}
 	}
@@ -273,7 +279,8 @@ func (t *Transport) checkDialer(hello wire.PeerHello) error {
 	if p == nil {
 		return nil
 	}
-	// Otherwise, a node and the machine that replaces it would close each other's connections again and again.
+	// While the node is connected from its configured address, refuse the same id from any other address. Otherwise the
+	// two machines would keep replacing each other's connections.
 	in := &p.in[hello.Priority]
 	connectedFromKnownAddress := in.conn != nil && slices.Contains(p.listedAddresses, in.address)
 	if connectedFromKnownAddress && !slices.Contains(p.listedAddresses, hello.Address) {

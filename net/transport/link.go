@@ -54,6 +54,7 @@ type link struct {
 // stateUp is the value of lastLogged while the link is up.
 const stateUp = "up"
 
+// newLink returns the sending side of a connection to p. Urgent frames, such as heartbeats, get a smaller queue.
 func newLink(t *Transport, p *peer, priority Priority) *link {
 	limit := t.o.MaxQueueBytes
 	if priority == Urgent {
@@ -62,8 +63,9 @@ func newLink(t *Transport, p *peer, priority Priority) *link {
 	return &link{t: t, peer: p, priority: priority, limit: limit, wake: make(chan struct{}, 1)}
 }
 
-// send queues a frame. If the queue is full, urgent frames replace the oldest, because raft needs only the newest. Bulk
-// frames are dropped instead, because a follower cannot use entries after a gap.
+// send queues a frame for the peer, and returns false if it drops the frame instead. If the queue is full, an urgent
+// frame (a vote or heartbeat) evicts the oldest ones, because Raft needs only the newest. A bulk frame (log entries) is
+// dropped, because a follower cannot use entries after a gap.
 func (l *link) send(frame net.Buffers, done func()) bool {
 	size, err := frameSize(frame)
 	l.mu.Lock()
@@ -76,8 +78,8 @@ func (l *link) send(frame net.Buffers, done func()) bool {
 		}
 		return false
 	}
-	// A frame with a done function may point into a mapped file. If reading the file fails, a copy here would crash the
-	// process, while a system call returns an error.
+	// Write a small frame at once if nothing is queued. Exclude frames with a done callback: they may point into a
+	// memory-mapped file, and copying from an unreadable file would crash the process.
 	idle := !l.writing && l.partial.size == 0 && l.queue.len() == 0
 	if l.tryWrite != nil && done == nil && idle && size <= maxDirect {
 		l.writeDirect(frame)
@@ -187,8 +189,7 @@ func (l *link) connect() (up time.Duration, err error) {
 	_ = conn.Close()
 	<-ended
 	up = time.Since(since)
-	// If this node closed the connection after a read error, the write error says nothing. A refusal explains more than
-	// a write error.
+	// Return the more informative error. That is the read error if it caused the close, or carries the peer's refusal.
 	if refused := (*refusal)(nil); writeErr == nil || isClosed(writeErr) || errors.As(readErr, &refused) {
 		return up, readErr
 	}
@@ -265,6 +266,7 @@ func awaitEnd(conn net.Conn, dec *wire.Decoder, from uint16) error {
 // writeFrames writes queued frames. It returns nil when the connection has ended or the transport is closed, and
 // otherwise the write error.
 func (l *link) writeFrames(conn net.Conn, ended <-chan struct{}) error {
+	// Log "link is up" only after the connection has lasted this long, so that a flapping link does not flood the log.
 	stable := time.NewTimer(maxBackoff)
 	defer stable.Stop()
 	for {
@@ -350,6 +352,7 @@ func (l *link) writeParts(conn net.Conn) error {
 		if err == nil {
 			return conn.SetWriteDeadline(time.Time{}) // an expired deadline would make writeDirect fail
 		}
+		// After a timeout, continue as long as some bytes were written.
 		if n == 0 || !errors.Is(err, os.ErrDeadlineExceeded) {
 			return err
 		}

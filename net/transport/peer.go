@@ -72,6 +72,7 @@ func (t *Transport) SetCluster(c Cluster) error {
 		return nil
 	}
 	for id, p := range t.peers {
+		// Disconnect the peer if it turns out to belong to another cluster.
 		t.closeForeign(p)
 		if c.Peers[id] == nil {
 			p.listed, p.listedAddresses = false, nil
@@ -152,7 +153,8 @@ func (t *Transport) Announcement(node uint16) Announcement {
 	return Announcement{}
 }
 
-// addresses returns the addresses of a peer in the order in which to try them. If none is known, it returns "".
+// addresses returns a peer's configured addresses and the one that it has advertised, in the order in which to dial
+// them. If none is known, the result is one empty string, so that callers can always use element 0.
 func (t *Transport) addresses(p *peer) []string {
 	t.mu.Lock()
 	all := slices.Clone(p.listedAddresses)

@@ -35,6 +35,7 @@ func (q *queue) len() int { return len(q.frames) - q.first }
 func (q *queue) cost() int { return q.bytes + q.len()*frameCost }
 
 func (q *queue) push(f queued) {
+	// If at least half of a full slice has been popped, move the frames to its front instead of growing it.
 	if q.first > 0 && len(q.frames) == cap(q.frames) && q.first >= len(q.frames)/2 {
 		n := copy(q.frames, q.frames[q.first:])
 		clear(q.frames[n:])

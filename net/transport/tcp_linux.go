@@ -36,6 +36,7 @@ func PeerClosed(conn net.Conn) bool {
 	var info [4]byte // the beginning of tcp_info, whose first byte is the state
 	var failed error
 	err = raw.Control(func(fd uintptr) {
+		// Package syscall has no getter for TCP_INFO, so use one that reads 4 bytes of any option.
 		info, failed = syscall.GetsockoptInet4Addr(int(fd), syscall.IPPROTO_TCP, syscall.TCP_INFO)
 	})
 	return err != nil || failed == nil && info[0] != established

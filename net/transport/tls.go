@@ -81,7 +81,7 @@ func (s *socket) Read(b []byte) (n int, err error) {
 		held := s.throttle.Release()
 		n, err = s.Conn.Read(b)
 		if held {
-			_ = s.throttle.Acquire() // see TLSConn.Read
+			_ = s.throttle.Acquire() // fails only if throttling has ended
 		}
 		s.drained = n < len(b)
 	}
@@ -133,6 +133,7 @@ func AcceptTLS(conn net.Conn, unread []byte, config *tls.Config, t *Throttle) (*
 	return c, c.handshake(t)
 }
 
+// handshake runs the TLS handshake. t limits how many unauthenticated connections use the CPU at once.
 func (c *TLSConn) handshake(t *Throttle) error {
 	c.socket.throttle, c.socket.handshaking = t, true
 	defer t.Release()
@@ -147,11 +148,15 @@ func (c *TLSConn) handshake(t *Throttle) error {
 // ConnectionState describes the result of the handshake.
 func (c *TLSConn) ConnectionState() tls.ConnectionState { return c.tls.ConnectionState() }
 
-// Read implements net.Conn.
+// Read implements net.Conn. Unlike tls.Conn, it returns all data that has arrived and fits in b, not just one TLS
+// record.
 func (c *TLSConn) Read(b []byte) (n int, err error) {
-	if c.socket.throttle.Acquire() == nil { // otherwise the limit has ended
+	// Until the client has authenticated, its CPU use is throttled. After that, Acquire fails and the read proceeds
+	// freely.
+	if c.socket.throttle.Acquire() == nil {
 		defer c.socket.throttle.Release()
 	}
+	// Begin with the byte that HasInput may have read ahead.
 	if n = copy(b, c.peeked); n > 0 {
 		c.peeked = c.peeked[:0]
 	} else if n, err = c.tls.Read(b); err != nil {
@@ -181,6 +186,7 @@ func HasInput(conn net.Conn) bool {
 		return socketHasInput(conn)
 	}
 	if len(c.peeked) == 0 {
+		// The TLS layer may have buffered data. Try to decrypt one byte, and keep it for the next Read.
 		c.peeked = append(c.peeked, 0)
 		c.peeked = c.peeked[:c.poll(c.peeked)]
 	}
@@ -208,8 +214,8 @@ func TryWriter(conn net.Conn) func(b []byte) (n int, err error) {
 	return socketTryWriter(conn)
 }
 
-// write encrypts buffers and passes them to send, until send stops early. It removes the bytes that were sent from
-// buffers.
+// write encrypts buffers chunk by chunk, and writes the result with send. It stops if send makes a short write. It
+// removes the plaintext that was completely sent from buffers, and returns its length.
 func (c *TLSConn) write(buffers *net.Buffers, send func([]byte) (int, error)) (n int, err error) {
 	c.writing.Lock()
 	defer c.writing.Unlock()
@@ -217,6 +223,7 @@ func (c *TLSConn) write(buffers *net.Buffers, send func([]byte) (int, error)) (n
 		if done, err := c.flush(send); !done {
 			return n, err
 		}
+		// The last encrypted chunk has now been sent. Consume its plaintext, which is the next c.ahead bytes.
 		for len(*buffers) > 0 && (c.ahead > 0 || len((*buffers)[0]) == 0) {
 			first := &(*buffers)[0]
 			skip := min(c.ahead, len(*first))
@@ -266,6 +273,7 @@ func gather(to *[]byte, buffers net.Buffers) (err error) {
 func (c *TLSConn) flush(send func([]byte) (int, error)) (done bool, err error) {
 	for {
 		if c.out == nil {
+			// Take over the bytes that the TLS layer has produced.
 			c.socket.mu.Lock()
 			c.out, c.sent, c.socket.unsent = c.socket.unsent, 0, nil
 			c.socket.mu.Unlock()

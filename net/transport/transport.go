@@ -243,6 +243,7 @@ func (t *Transport) Links() []Link {
 	return links
 }
 
+// status describes the outgoing and the incoming connection of one priority with a peer.
 func (t *Transport) status(p *peer, priority Priority) ConnStatus {
 	s := p.out[priority].status()
 	t.mu.Lock()

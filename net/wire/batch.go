@@ -50,7 +50,8 @@ type AppendedBatch struct {
 	Duplicate bool
 }
 
-// PartitionAppendRequest appends a record to a partition. The response is an [AppendResponse] or an [Error].
+// PartitionAppendRequest appends a single record to a partition, which it identifies by its cluster-wide number. The
+// response is an [AppendResponse] or an [Error].
 type PartitionAppendRequest struct {
 	Partition uint32
 	// Key and Value are like those of an [AppendRequest].

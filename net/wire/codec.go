@@ -55,7 +55,7 @@ func (c *codec) fail(reason string) {
 	}
 }
 
-// take returns the next n bytes of the payload, or nil if there are fewer.
+// take consumes and returns the next n bytes of the payload. If there are fewer, it records an error and returns nil.
 func (c *codec) take(n int, field string) []byte {
 	if len(c.b) < n {
 		c.fail("payload ends in the " + field)
@@ -66,6 +66,7 @@ func (c *codec) take(n int, field string) []byte {
 	return b
 }
 
+// uint8 encodes *v, or parses into it. field is its name in errors.
 func (c *codec) uint8(v *uint8, field string) {
 	if !c.parsing {
 		c.b = append(c.b, *v)
@@ -74,6 +75,7 @@ func (c *codec) uint8(v *uint8, field string) {
 	}
 }
 
+// uint16 encodes *v, or parses into it. field is its name in errors.
 func (c *codec) uint16(v *uint16, field string) {
 	if !c.parsing {
 		c.b = binary.LittleEndian.AppendUint16(c.b, *v)
@@ -82,6 +84,7 @@ func (c *codec) uint16(v *uint16, field string) {
 	}
 }
 
+// uint32 encodes *v, or parses into it. field is its name in errors.
 func (c *codec) uint32(v *uint32, field string) {
 	if !c.parsing {
 		c.b = binary.LittleEndian.AppendUint32(c.b, *v)
@@ -90,6 +93,7 @@ func (c *codec) uint32(v *uint32, field string) {
 	}
 }
 
+// uint64 encodes *v, or parses into it. field is its name in errors.
 func (c *codec) uint64(v *uint64, field string) {
 	if !c.parsing {
 		c.b = binary.LittleEndian.AppendUint64(c.b, *v)
@@ -98,6 +102,7 @@ func (c *codec) uint64(v *uint64, field string) {
 	}
 }
 
+// int64 encodes *v, or parses into it. field is its name in errors.
 func (c *codec) int64(v *int64, field string) {
 	if !c.parsing {
 		c.b = binary.LittleEndian.AppendUint64(c.b, uint64(*v))
@@ -106,6 +111,7 @@ func (c *codec) int64(v *int64, field string) {
 	}
 }
 
+// bool encodes *v as one byte, or parses into it. field is its name in errors.
 func (c *codec) bool(v *bool, field string) {
 	var n uint8
 	if *v {
@@ -183,10 +189,10 @@ func (c *codec) utf8(b []byte, field string) string {
 	return string(b)
 }
 
-// list encodes or parses the element count of a list, which must be between least and most. It returns the list, whose
-// elements the caller then encodes or parses. size is the minimum encoded size of an element, which keeps a false count
-// from causing a large allocation.
-func list[E any](c *codec, v *[]E, field string, least, most, size int) []E {
+// list encodes or parses the element count of a list, which must be between minCount and maxCount. It returns the list,
+// whose elements the caller then encodes or parses. minElementBytes is the smallest encoded size of an element, which
+// keeps a false count from causing a large allocation.
+func list[E any](c *codec, v *[]E, field string, minCount, maxCount, minElementBytes int) []E {
 	count := uint32(len(*v))
 	if c.parsing && len(c.b) < countSize {
 		c.fail("payload ends in the number of " + field)
@@ -194,9 +200,9 @@ func list[E any](c *codec, v *[]E, field string, least, most, size int) []E {
 	c.uint32(&count, field)
 	switch n := int64(count); {
 	case !c.parsing:
-	case n < int64(least) || n > int64(most):
-		c.fail(fmt.Sprintf("%d %s: must be %d to %d", n, field, least, most))
-	case n > int64(len(c.b)/size):
+	case n < int64(minCount) || n > int64(maxCount):
+		c.fail(fmt.Sprintf("%d %s: must be %d to %d", n, field, minCount, maxCount))
+	case n > int64(len(c.b)/minElementBytes):
 		c.fail(fmt.Sprintf("%d %s, but %d bytes follow", n, field, len(c.b)))
 	case n > 0:
 		*v = make([]E, n)

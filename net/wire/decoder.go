@@ -9,12 +9,12 @@ import (
 )
 
 const (
-	// startBuffer is the size of the buffer of an idle connection.
-	startBuffer = 4 << 10
-	// keepBuffer is the size of the buffer of a busy connection. It holds enough small frames to make the cost of a
-	// read negligible.
-	keepBuffer = 1 << keepBits
-	keepBits   = 16
+	// idleBufferSize is the size of the read buffer of an idle connection.
+	idleBufferSize = 4 << 10
+	// busyBufferSize is the size of the read buffer of a busy connection. It holds enough small frames to make the cost
+	// of a read negligible.
+	busyBufferSize = 1 << busyBufferBits
+	busyBufferBits = 16
 	// maxPooledBuffer is the size of the largest read buffer that is returned to a pool for reuse.
 	maxPooledBuffer = 1 << maxPooledBits
 	maxPooledBits   = 23
@@ -63,7 +63,7 @@ type Decoder struct {
 // NewDecoder returns a Decoder that reads from r. It accepts frames whose length field is at most maxFrame; if maxFrame
 // is 0 or less, the limit is [MaxFrame].
 func NewDecoder(r io.Reader, maxFrame int) *Decoder {
-	small := make([]byte, startBuffer)
+	small := make([]byte, idleBufferSize)
 	d := &Decoder{r: r, buf: small, small: small}
 	d.SetMaxFrame(maxFrame)
 	return d
@@ -108,9 +108,9 @@ func (d *Decoder) Read() (Frame, error) {
 // are the beginning of a frame.
 func (d *Decoder) Buffered() int { return d.end - d.start }
 
-// Fill reads once from the stream, which blocks until at least one byte arrives. If a whole frame has already arrived,
-// Fill does nothing, except when [Decoder.AtBurst] is true. It invalidates all payloads that [Decoder.Next] has
-// returned.
+// Fill reads once from the stream, which blocks until at least one byte arrives. If a whole frame is already buffered,
+// Fill does nothing, unless the small 4 KiB buffer is full ([Decoder.AtBurst]). It invalidates all payloads that
+// [Decoder.Next] has returned.
 //
 // The error is io.EOF if the stream ended between two frames, io.ErrUnexpectedEOF if it ended within a frame, the
 // [*FrameError] of Next, or the error of the reader. After an error of the reader, such as a timeout, no bytes are
@@ -126,15 +126,16 @@ func (d *Decoder) Fill() error {
 	if size > 0 && size <= d.end-d.start && !d.AtBurst() {
 		return nil
 	}
+	// Report an error that the previous read returned together with data.
 	if err := d.pending; err != nil {
 		d.pending = nil
 		return d.readError(err)
 	}
 	d.moveTo(d.nextBuffer(size))
 	free := d.buf[d.end:]
-	if size > keepBuffer {
-		// Read less than keepBuffer bytes beyond a large frame.
-		free = free[:min(len(free), size-d.end+keepBuffer-1)]
+	if size > busyBufferSize {
+		// Read only a little beyond a large frame, so that the leftover bytes fit in a normal buffer afterwards.
+		free = free[:min(len(free), size-d.end+busyBufferSize-1)]
 	}
 	for range maxEmptyReads {
 		n, err := d.r.Read(free)
@@ -160,11 +161,11 @@ func (d *Decoder) Release() {
 	switch unread := d.end - d.start; {
 	case unread == 0:
 		d.full = false // the connection may be idle
-		d.moveTo(startBuffer)
-	case unread < startBuffer:
-		d.moveTo(startBuffer)
-	case unread < keepBuffer:
-		d.moveTo(min(keepBuffer, len(d.buf)))
+		d.moveTo(idleBufferSize)
+	case unread < idleBufferSize:
+		d.moveTo(idleBufferSize)
+	case unread < busyBufferSize:
+		d.moveTo(min(busyBufferSize, len(d.buf)))
 	}
 }
 
@@ -173,7 +174,7 @@ func (d *Decoder) Release() {
 // buffers.
 func (d *Decoder) Memory() (now, next int) {
 	beyond := func(size int) int {
-		if size == startBuffer {
+		if size == idleBufferSize {
 			return 0
 		}
 		return size
@@ -183,12 +184,15 @@ func (d *Decoder) Memory() (now, next int) {
 
 // AtBurst reports whether the small buffer of an idle decoder is full of unread bytes, so that a long series of frames
 // may have begun.
-func (d *Decoder) AtBurst() bool { return len(d.buf) == startBuffer && d.Buffered() == startBuffer }
+func (d *Decoder) AtBurst() bool {
+	return len(d.buf) == idleBufferSize && d.Buffered() == idleBufferSize
+}
 
 // Full reports whether the last read filled the buffer, so that more bytes may have arrived.
 func (d *Decoder) Full() bool { return d.full }
 
-// frameSize is like FrameSize, but returns a *FrameError if the length field is invalid.
+// frameSize returns the size of the next frame, including its length field, or 0 if too little has arrived to tell. It
+// returns a *FrameError if the length is invalid.
 func (d *Decoder) frameSize() (int, error) {
 	if d.end-d.start < HeaderSize {
 		return 0, nil
@@ -216,19 +220,20 @@ func (d *Decoder) FrameSize() int {
 	return size
 }
 
-// nextBuffer returns the size of the buffer for the next read. need is the size of the frame that the unread bytes
-// belong to, or 0 if it is unknown.
-func (d *Decoder) nextBuffer(need int) int {
+// nextBuffer returns the buffer size for the next read. The buffer doubles only when it is full, so a peer cannot claim
+// memory without sending data. frameBytes is the size of the incomplete frame in the buffer, or 0 if it is unknown.
+func (d *Decoder) nextBuffer(frameBytes int) int {
 	unread := d.end - d.start
 	switch {
-	case len(d.buf) == startBuffer && !d.full:
-		return startBuffer
-	case unread < keepBuffer:
-		return keepBuffer
+	case len(d.buf) == idleBufferSize && !d.full:
+		return idleBufferSize
+	case unread < busyBufferSize:
+		return busyBufferSize
 	case unread < len(d.buf):
 		return len(d.buf)
 	case 2*unread > maxPooledBuffer:
-		return min(2*unread, need)
+		// A buffer this large is not pooled, so its size need not be a power of two.
+		return min(2*unread, frameBytes)
 	}
 	return 2 * unread
 }
@@ -244,7 +249,7 @@ func (d *Decoder) moveTo(size int) {
 		if d.start > 0 {
 			copy(old, old[d.start:d.end])
 		}
-	case startBuffer:
+	case idleBufferSize:
 		d.buf = d.small
 	default:
 		d.buf = getBuffer(size)
@@ -269,10 +274,9 @@ func (d *Decoder) readError(err error) error {
 	return d.err
 }
 
-// largeBuffers has free buffers of keepBuffer, 2*keepBuffer, ... maxPooledBuffer, for the large frames of any
-// connection. Without them, a connection that sends frames of 1 MiB spends 90% of its time on allocations
-// (BenchmarkDecoder).
-var largeBuffers [maxPooledBits - keepBits + 1]sync.Pool
+// largeBuffers pools the read buffers of all connections, with one pool for each power of two from 64 KiB to 8 MiB.
+// Without it, a connection that sends frames of 1 MiB spends 90% of its time on allocations (BenchmarkDecoder).
+var largeBuffers [maxPooledBits - busyBufferBits + 1]sync.Pool
 
 func getBuffer(size int) []byte {
 	if i := poolOf(size); i >= 0 {
@@ -291,8 +295,8 @@ func putBuffer(b []byte) {
 
 // poolOf returns the index in largeBuffers for buffers of this size, or -1 if they are not pooled.
 func poolOf(size int) int {
-	if size < keepBuffer || size > maxPooledBuffer || size&(size-1) != 0 {
+	if size < busyBufferSize || size > maxPooledBuffer || size&(size-1) != 0 {
 		return -1
 	}
-	return bits.TrailingZeros(uint(size)) - keepBits
+	return bits.TrailingZeros(uint(size)) - busyBufferBits
 }

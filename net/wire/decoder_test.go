@@ -52,7 +52,7 @@ func readAll(t testing.TB, d *Decoder) ([]Frame, error) {
 		}
 		had := d.end - d.start
 		err := d.Fill()
-		if len(d.buf) > max(keepBuffer, 2*had) {
+		if len(d.buf) > max(busyBufferSize, 2*had) {
 			t.Fatalf("buffer of %d bytes for %d unread bytes", len(d.buf), had)
 		}
 		if err != nil {
@@ -174,7 +174,7 @@ func TestDecoderAllocatesOnlyForReceivedBytes(t *testing.T) {
 	d := NewDecoder(&chunks{chunks: [][]byte{claim, []byte("x")}, err: io.EOF}, 0)
 	_, err := readAll(t, d)
 	require.Equal(t, io.ErrUnexpectedEOF, err)
-	require.Len(t, d.buf, startBuffer)
+	require.Len(t, d.buf, idleBufferSize)
 }
 
 func TestDecoderShrinksAfterLargeFrame(t *testing.T) {
@@ -192,7 +192,7 @@ func TestDecoderShrinksAfterLargeFrame(t *testing.T) {
 		require.NoError(t, d.Fill())
 	}
 	require.NoError(t, d.Fill())
-	require.Len(t, d.buf, keepBuffer)
+	require.Len(t, d.buf, busyBufferSize)
 	f, ok, err := d.Next()
 	require.NoError(t, err)
 	require.True(t, ok)
@@ -203,7 +203,7 @@ func TestDecoderShrinksAfterLargeFrame(t *testing.T) {
 // handled.
 func TestDecoderMemory(t *testing.T) {
 	var stream []byte
-	for _, size := range []int{10, startBuffer - 5, 5000, 10, 70_000, 10, 3 << 20, keepBuffer - 5} {
+	for _, size := range []int{10, idleBufferSize - 5, 5000, 10, 70_000, 10, 3 << 20, busyBufferSize - 5} {
 		stream = append(stream, rawFrame(7, make([]byte, size))...)
 	}
 	d := NewDecoder(bytes.NewReader(stream), 0)

@@ -10,7 +10,8 @@ const (
 	// MaxFetchPartitions is the maximum number of partitions in a [FetchRequest].
 	MaxFetchPartitions = 10_000
 
-	// MaxFetchData is the maximum length of [FetchedPartition.Data], in bytes.
+	// MaxFetchData is the maximum length of [FetchedPartition.Data], in bytes: the largest frame minus the response's
+	// headers.
 	MaxFetchData = MaxLargeFrame - typeSize - countSize - fetchedFixed
 )
 
@@ -22,8 +23,8 @@ type FetchRequest struct {
 	// milliseconds.
 	MinBytes   uint32
 	WaitMillis uint32
-	// InOrder asks for the batches of all partitions in the order of the log. MinBytes is ignored then, and Partitions
-	// must have neither [WholeLog] nor a partition twice.
+	// InOrder asks for the batches of all partitions interleaved in the order in which they were appended. MinBytes is
+	// then ignored, and Partitions must have neither duplicates nor [WholeLog], which stands for all partitions.
 	InOrder bool
 	// Partitions has 1 to [MaxFetchPartitions] partitions. If it has [WholeLog], it has nothing else.
 	Partitions []FetchPartition

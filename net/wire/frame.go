@@ -22,6 +22,7 @@ const (
 	MaxErrorMessage = MaxFrame - typeSize - codeSize - lengthSize
 )
 
+// The encoded sizes of common fields, in bytes.
 const (
 	typeSize   = 1
 	codeSize   = 1

@@ -190,7 +190,7 @@ func (c *codec) message(m any) {
 	}
 }
 
-// partition encodes or parses the number of a partition, which cannot be [WholeLog].
+// partition encodes or parses the number of a single partition. It rejects [WholeLog], which stands for all partitions.
 func (c *codec) partition(v *uint32) {
 	c.uint32(v, "partition")
 	if *v == WholeLog {

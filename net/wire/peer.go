@@ -69,11 +69,11 @@ type PeerHello struct {
 	// External is the host:port at which clients reach the dialer's external listener, and Rack is the location of its
 	// machine. Each may be empty, and has the same limits as Address.
 	External, Rack string
-	// ListIndex is the log index of the newest list of the cluster's nodes that the dialer knows. Together with
-	// KnownSince, it lets the acceptor detect that its own disk was lost or rolled back.
+	// ListIndex is the Raft log index of the newest membership list that the dialer knows. Together with KnownSince, it
+	// lets the accepting node detect that its own disk was lost or rolled back.
 	ListIndex uint64
-	// KnownSince is when the dialer first reached node To of its cluster at the address that it has dialed now, in Unix
-	// milliseconds, or 0 if it never has.
+	// KnownSince is the Unix time, in milliseconds, at which the dialer first reached the target node at this address,
+	// or 0 if it never has.
 	KnownSince uint64
 	// Nonce has [MinNonce] to [MaxNonce] random bytes, and is never reused.
 	Nonce []byte

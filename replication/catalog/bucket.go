@@ -11,7 +11,8 @@ import (
 	"github.com/zue-log/zue/storage/repository"
 )
 
-// ErrStaleBucketState is the error for a change of the [BucketState] that is not based on its last version.
+// ErrStaleBucketState rejects an update of the cluster's metadata about its backup bucket, because another update came
+// first.
 var ErrStaleBucketState = errors.New("the state of the bucket has changed in the meantime")
 
 // Conflict says whether a second writer uses this cluster's backup bucket. Such a writer is another history of the
@@ -21,7 +22,7 @@ type Conflict uint8
 // The values of Conflict, from the best to the worst.
 const (
 	NoConflict Conflict = iota
-	// Contested means that the second writer has written a claim to the bucket, but nothing else.
+	// Contested means that the second writer has announced itself in the bucket, but has uploaded no data.
 	Contested
 	// Superseded means that the second writer may have uploaded its log, so this cluster needs another bucket prefix.
 	Superseded
@@ -42,13 +43,13 @@ type BucketState struct {
 	Term    uint64
 	// NextTermIndex is the index of the first entry of a term after Term, or 0 if there is none. The catalog sets it.
 	NextTermIndex uint64
-	// NewestObject is the tiered object that was uploaded just before Current. It waits until a majority of the nodes
-	// has seen it. It is zero after an election.
+	// NewestObject is the tiered storage object that was uploaded just before Current. The leader records the object
+	// only after a majority of the nodes has seen it. The field is zero after an election.
 	NewestObject repository.TieredID
 	Conflict     Conflict
 }
 
-// Used reports whether the log has ever had a bucket.
+// Used reports whether any leader has ever claimed a backup bucket for this log. Claims are numbered from 1.
 func (s BucketState) Used() bool { return s.Current.Serial > 0 }
 
 // Knows reports whether a claim (an object that identifies a writer of the bucket) was announced in this cluster's
@@ -59,44 +60,47 @@ func (s BucketState) Knows(claim repository.Claim) bool {
 	})
 }
 
-// BucketState returns the committed record of the cluster's claims to its backup bucket. The result may be outdated or
-// zero while the catalog is still loading: see [Reader.Complete].
+// BucketState returns the committed metadata with which the cluster detects a second writer in its backup bucket. The
+// result may be outdated or zero while the catalog is still loading: see [Reader.Complete].
 func (r *Reader) BucketState() BucketState {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	return r.bucket.committed
 }
 
-// CurrentClaim returns the serial number of the committed BucketState.Current, the last object with which a leader has
-// claimed the backup bucket for this cluster. Unlike [Reader.BucketState], it takes no lock.
+// CurrentClaim returns the serial number of the latest committed claim, or 0. A claim is a small object with which a
+// leader marks the backup bucket as in use by this cluster. Unlike [Reader.BucketState], CurrentClaim takes no lock.
 func (c *Catalog) CurrentClaim() uint64 { return c.bucket.committed.Current.Serial }
 
-// SetBucketState proposes a log entry that replaces the [BucketState] with s, provided that the node still leads in the
-// given term. The proposal fails with [ErrStaleBucketState] unless s.Version is the current version plus one.
+// SetBucketState proposes a log entry that replaces the cluster's metadata about its backup bucket with s. The node
+// must still lead in the given term. The proposal fails with [ErrStaleBucketState] unless s.Version is the current
+// version plus one.
 func SetBucketState(s BucketState, term uint64) *Proposal {
 	return &Proposal{Conditional: true, Term: &term, encode: func(c *Catalog, _ Leader) ([]byte, error) {
-		if s.Version != c.bucket.added().Version+1 {
+		if s.Version != c.bucket.latest().Version+1 {
 			return nil, ErrStaleBucketState
 		}
 		return s.appendTo([]byte{controlBucket}), nil
 	}}
 }
 
-// controlBucket is the type of the control entry that replaces the [BucketState].
+// controlBucket is the type byte of the log entry that replaces the cluster's metadata about its backup bucket.
 var controlBucket = defineControl(0x1a)
 
-// bucketTable is the part of the catalog that stores the [BucketState]. The embedded value supplies the commit and
-// truncate methods of the [table] interface.
+// bucketTable is the part of the catalog that records which leaders have written to the backup bucket. The embedded
+// value supplies the commit and truncate methods of the [table] interface.
 type bucketTable struct{ versioned[BucketState] }
 
 func (t *bucketTable) reset(*origin) { *t = bucketTable{} }
 
-// add updates the bucket state from a log entry that replaces it, begins a checkpoint, or begins a Raft term.
+// add updates the metadata about the backup bucket from an uncommitted log entry. The entry can replace that metadata,
+// or carry a copy of it in a checkpoint (a metadata snapshot).
 func (t *bucketTable) add(e *entry) error {
 	if e.beginsCheckpoint() {
 		*t.change(e) = e.part.bucket
 	}
-	// A catalog that starts reading the log at the checkpoint may not know that the checkpoint's term is new.
+	// Record where the term of the last leader that claimed the bucket has ended. Check at a checkpoint too, because a
+	// node that starts reading the log there may have missed the change of term.
 	if e.beginsTerm || e.beginsCheckpoint() {
 		t.change(e).noteTerm(e)
 	}
@@ -108,7 +112,8 @@ func (t *bucketTable) add(e *entry) error {
 	if d.End() != nil {
 		return fmt.Errorf("%w: bucket state", ErrMalformed)
 	}
-	if old := t.added(); s.Term == old.Term { // the leader may have read the state before the first entry of its term
+	// The leader may have prepared s before NextTermIndex was set above, so keep the value that is already known.
+	if old := t.latest(); s.Term == old.Term {
 		s.NextTermIndex = old.NextTermIndex
 	}
 	*t.change(e) = s
@@ -116,17 +121,20 @@ func (t *bucketTable) add(e *entry) error {
 }
 
 // checkpoint copies the bucket state, including uncommitted changes, into the checkpoint part that is being built.
-func (t *bucketTable) checkpoint(d *checkpointDraft) { d.bucket = *t.added() }
+func (t *bucketTable) checkpoint(d *checkpointDraft) { d.bucket = *t.latest() }
 
+// checkpointBytes returns 0, because the bucket state is too small to matter for the size of a metadata snapshot.
 func (t *bucketTable) checkpointBytes() int { return 0 }
 
-// noteTerm sets s.NextTermIndex if e is the first log entry with a Raft term after s.Term.
+// noteTerm records where the term of the last leader that claimed the backup bucket has ended, if e is the first log
+// entry of a later term.
 func (s *BucketState) noteTerm(e *entry) {
 	if s.Used() && s.NextTermIndex == 0 && e.Term > s.Term {
 		s.NextTermIndex = e.Index
 	}
 }
 
+// appendTo encodes the state for a log entry. Version 0 means that no bucket was ever used, so no other field follows.
 func (s *BucketState) appendTo(dst []byte) []byte {
 	dst = binary.AppendUvarint(dst, s.Version)
 	if s.Version == 0 {
@@ -142,6 +150,7 @@ func (s *BucketState) appendTo(dst []byte) []byte {
 		uint64(o.Partition), o.First, o.Term, o.Serial, uint64(s.Conflict))
 }
 
+// readBucketState decodes what BucketState.appendTo has written. Version 0 is the empty state, and has no other fields.
 func readBucketState(d *field.Reader) BucketState {
 	s := BucketState{Version: d.Uvarint()}
 	if s.Version == 0 {
@@ -163,11 +172,13 @@ func readBucketState(d *field.Reader) BucketState {
 	return s
 }
 
+// appendClaim encodes a claim, which identifies a leader that writes to the backup bucket.
 func appendClaim(dst []byte, claim repository.Claim) []byte {
 	dst = binary.LittleEndian.AppendUint64(dst, claim.Writer)
 	return binary.AppendUvarint(dst, claim.Serial)
 }
 
+// readClaim decodes a claim, which identifies a leader that writes to the backup bucket.
 func readClaim(d *field.Reader) repository.Claim {
 	return repository.Claim{Writer: d.Uint64(), Serial: d.Uvarint()}
 }

@@ -46,14 +46,15 @@ var (
 		"%w: it has no partition table, so the storage library or an older server has written it", ErrMalformed)
 )
 
-// table is one component of the catalog, such as the topics or the producers. It owns its state, the control entries
-// that change this state, and its section of a checkpoint.
+// table is one component of the cluster's metadata, such as the topics or the producers. It owns its state, the log
+// entries that change this state, and its section of a checkpoint (a metadata snapshot in the log).
 //
-// A table may read the tables before it in [Catalog.all]. Entries are added in that order, and are committed and
-// truncated in the reverse order. So add sees the earlier tables after the entry, and commit sees them before it,
-// except as producerTable.commit says. The catalog holds the lock during reset, commit and truncate.
+// A table may read the tables that precede it in [Catalog.all]. The catalog calls add in that order, so the preceding
+// tables have already added the entry. It calls commit and truncate in the reverse order, so they have not yet
+// committed it (producerTable.commit describes an exception). The catalog holds the lock during reset, commit and
+// truncate.
 type table interface {
-	// reset empties the table, for a log that begins at from and has no entries yet.
+	// reset empties the table, for a log that begins at the given position and has no entries yet.
 	reset(from *origin)
 	// add checks an entry, and remembers its effects. It ignores entries of other tables. After an error, the catalog
 	// truncates the entry.
@@ -91,7 +92,7 @@ type tables struct {
 	bucket       bucketTable
 
 	waiters waiters
-	durable watermark.State // see SetDurable
+	durable watermark.State // the cleaning progress that the node has saved on disk
 }
 
 // Catalog is the metadata that a node derives from its log: topics, partitions, producers, transactions and tiered
@@ -131,6 +132,7 @@ func New(maxPartitions int, defaults Policy) *Catalog {
 	c.all = []table{&c.log, &c.clock, &c.topics, &c.objects, &c.transactions, &c.producers, &c.bucket}
 
 	c.waiters = waiters{tables: &c.tables, first: map[uint32]*Position{}}
+	// Until SetDurable is called, assume that the log has no batches of aborted transactions that were forgotten.
 	c.durable = watermark.State{Progress: watermark.Progress{Purged: math.MaxUint64}}
 	c.reader = Reader{&c.tables}
 	c.Reset(storage.Position{})
@@ -150,8 +152,9 @@ func (c *Catalog) SetDurable(s watermark.State) {
 	c.durable = s
 }
 
-// Reset makes c the catalog of a log that begins after p, and has no entries yet. If records may have come before p,
-// the catalog is incomplete until a complete checkpoint was applied: see [Reader.Complete].
+// Reset empties the catalog, so that it can read a log that begins after position p. Unless p is the very beginning of
+// the cluster's log, earlier entries may have created topics. The catalog then counts as still loading until it has
+// read a whole checkpoint (a metadata snapshot): see [Reader.Complete].
 func (c *Catalog) Reset(p storage.Position) {
 	c.reset(&origin{Position: p, complete: p.Offset == 0 && p.Index <= 1})
 }
@@ -187,29 +190,29 @@ func (c *Catalog) Add(e *storage.Entry, offset uint64) error {
 	if e.Index != c.log.next {
 		return fmt.Errorf("%w %d: the next index is %d", ErrMalformed, e.Index, c.log.next)
 	}
-	grown := c.log.sinceCheckpoint
+	oldSinceCheckpoint := c.log.sinceCheckpoint
 	err := c.entry.decode(e, offset)
 	for i := 0; err == nil && i < len(c.all); i++ {
 		err = c.all[i].add(&c.entry)
 	}
 	if c.entry.boundary {
+		// The entry does more than append batches, so all tables must commit it before any commits a later one.
 		c.log.boundaries.push(e.Index)
 	}
 	c.entry.release()
 	if err != nil {
-		c.log.sinceCheckpoint = grown
+		c.log.sinceCheckpoint = oldSinceCheckpoint
 		c.Truncate(e.Index)
 		return fmt.Errorf("entry %d: %w", e.Index, err)
 	}
 	return nil
 }
 
-// Skip is called instead of Add if the batches of the next entry are damaged, and there is no other copy of them. It
-// advances the end offsets of their partitions, but cannot learn their producers. It reads only e.Index and e.Body,
-// which must be the entry's partition table: the list of its batches with their partitions and offsets.
+// Skip is called instead of Add if the batches of the next log entry are damaged, and no other copy exists. It advances
+// the end offsets of their partitions, but cannot learn their producers. It reads only e.Index and e.Body. The body
+// must be the entry's partition table, which lists the partition and offsets of each batch.
 //
-// The error wraps [ErrMalformed] if the entry contradicts the entries before it, or may have batches or the end of a
-// transaction.
+// The error wraps [ErrMalformed] if the entry contradicts earlier ones, or if skipping it could break a transaction.
 func (c *Catalog) Skip(e *storage.Entry) error {
 	table := batch.Table(e.Body)
 	rows := make([]batch.Row, table.Len())
@@ -220,7 +223,7 @@ func (c *Catalog) Skip(e *storage.Entry) error {
 		return fmt.Errorf("%w %d: it is damaged, and may belong to a transaction", ErrMalformed, e.Index)
 	}
 	for i := range rows {
-		if err := c.topics.addBatch(e.Index, c.topics.get(rows[i].Partition, added), &rows[i]); err != nil {
+		if err := c.topics.addBatch(e.Index, c.topics.get(rows[i].Partition, inLatest), &rows[i]); err != nil {
 			c.Truncate(e.Index)
 			return err
 		}
@@ -229,16 +232,17 @@ func (c *Catalog) Skip(e *storage.Entry) error {
 	return nil
 }
 
-// mayConcernTransaction reports whether a damaged log entry, whose batches are listed in rows, may end a transaction or
-// contain a transactional batch that is still readable. Transaction markers are stored only in reserved (internal)
-// topics. If the entry has a single batch, that batch is the damaged one, so no consumer can read it.
+// mayConcernTransaction reports whether skipping a damaged log entry could break a transaction. That is the case if the
+// entry may end a transaction, or may contain an intact transactional batch. rows lists the entry's batches.
 func (c *Catalog) mayConcernTransaction(rows []batch.Row) bool {
 	open := len(c.transactions.epochs) > 0
+	// The markers that begin and end transactions are stored only in the server's internal topics.
 	markers := slices.ContainsFunc(rows, func(r batch.Row) bool {
-		t, _ := c.topics.topicOf(r.Partition, added)
+		t, _ := c.topics.topicOf(r.Partition, inLatest)
 		return slices.Contains(c.topics.reservedTopics, t.Name)
 	})
 	if len(rows) == 1 {
+		// The only batch is the damaged one, so no consumer can read it. Only a lost commit or abort matters.
 		return open && markers
 	}
 	return open || markers
@@ -261,6 +265,7 @@ func (c *Catalog) Commit(index uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for {
+		// Tables read each other's state, so they advance together, and stop at each entry that changes metadata.
 		step := min(index, c.log.nextBoundary())
 		for _, t := range slices.Backward(c.all) {
 			t.commit(step)
@@ -277,10 +282,10 @@ func (c *Catalog) Commit(index uint64) {
 //   - raises the format level to at least level;
 //   - preserves the topic ids, provided that [Catalog.SetCluster] was called with the id of the former cluster;
 //   - forgets how far the former members had compacted their logs;
-//   - permits the cleaning of all entries so far, which new nodes receive as one cleaned segment;
+//   - permits the cleaner to rewrite all existing entries;
 //   - aborts the open transactions;
-//   - skips 2^32+n producer ids, where n must be random, because lost entries and other copies of the log may have
-//     issued ids too.
+//   - skips 2^32+n producer ids, because lost entries or other copies of the log may have issued ids too. n must be
+//     random.
 func (c *Catalog) Rebootstrap(n uint32, level Level) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -290,5 +295,5 @@ func (c *Catalog) Rebootstrap(n uint32, level Level) {
 	c.clock.rebootstrap(c.log.next - 1)
 	c.transactions.abortAll()
 	c.producers.ids.committed.skipped += 1<<32 + uint64(n)
-	c.bucket.committed = BucketState{} // the new cluster needs a new prefix
+	c.bucket.committed = BucketState{} // the new cluster must back up to a new location
 }

@@ -86,33 +86,36 @@ func CheckName(name string) error {
 	return nil
 }
 
-// Change checks changes of topics, and returns the body of a control entry with the valid ones, or nil if there is
-// nothing to change. It returns nil or an error for each change. An error wraps [ErrUnknown], [ErrExists] or
-// [ErrInvalid], or storage.ErrTooLarge if the change does not fit into the entry; it does not affect the other changes.
-// Each topic can be changed only once per call.
+// Change validates requests to create, delete, grow or reconfigure topics. It returns the body of a log entry with the
+// valid ones, or nil if there is nothing to change. Each topic can be changed only once per call.
 //
-// The returned entry counts as in flight until it is passed to [Catalog.Add], or until [Catalog.ForgetReserved]. Only
-// one such entry may be in flight, and earlier ones must be committed.
+// errs has one element per change. An error wraps [ErrUnknown], [ErrExists], [ErrInvalid], or storage.ErrTooLarge if
+// the change does not fit into the entry. It does not affect the other changes.
+//
+// Do not call Change again until the returned entry is committed, or was abandoned with [Catalog.ForgetReserved].
 func (c *Catalog) Change(changes []Change) (body []byte, errs []error) {
-	body, deleting, errs := c.encodeChanges(changes, added, c.topics.summary.added())
-	c.topics.setAllAdded(deleting, false)
+	body, deleting, errs := c.encodeChanges(changes, inLatest, c.topics.summary.latest())
+	c.topics.setAllInLatest(deleting, false) // partitions that will be deleted accept no more appends
 	c.topics.changing, c.topics.deleting = body != nil, deleting
 	return body, errs
 }
 
-// Check returns the errors that [Catalog.Change] would return if no entry were in flight. It changes nothing.
+// Check validates topic changes against the committed topics, without making them. It returns nil or an error for each
+// change, as [Catalog.Change] does.
 func (r *Reader) Check(changes []Change) []error {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	_, _, errs := r.encodeChanges(changes, applied, &r.topics.summary.committed)
+	_, _, errs := r.encodeChanges(changes, inCommitted, &r.topics.summary.committed)
 	return errs
 }
 
-// encodeChanges validates topic changes against the committed or the latest topics, as selected by in; state must be
-// the matching summary. It returns the body of a control entry with the valid changes, the partitions that they
-// delete, and nil or an error for each change.
+// encodeChanges validates topic changes, and returns the body of a log entry with the valid ones. It also returns the
+// partitions that they delete, and nil or an error for each change.
+//
+// view selects whether to validate against the committed topics or the latest ones. state holds the partition counters
+// of the same view.
 func (s *tables) encodeChanges(
-	changes []Change, in views, state *topicSummary,
+	changes []Change, view views, state *topicSummary,
 ) (body []byte, deleting []uint32, errs []error) {
 	errs = make([]error, len(changes))
 	order := make([]int, len(changes)) // sorted by name, as in the entry
@@ -120,11 +123,11 @@ func (s *tables) encodeChanges(
 		order[i] = i
 	}
 	slices.SortStableFunc(order, func(a, b int) int { return cmp.Compare(changes[a].Name, changes[b].Name) })
-	partitions, next := state.partitions, uint64(state.nextPartition)
+	partitions, nextPartition := state.partitions, uint64(state.nextPartition)
 	var last *Change // the last valid one
 	for _, i := range order {
 		ch := &changes[i]
-		first, more, err := s.checkChange(ch, in, partitions, next)
+		first, growth, err := s.checkChange(ch, view, partitions, nextPartition)
 		var old, change settings
 		if err == nil && ch.Op != Create {
 			old = s.topics.policies.settings(first)
@@ -133,7 +136,7 @@ func (s *tables) encodeChanges(
 			err = old.checkImport(ch)
 		}
 		if err == nil && ch.Op != Delete && ch.Op != Grow {
-			hasObjects := ch.Op != Create && s.objects.hasObjects(s.topics.partitionsOf(first, in))
+			hasObjects := ch.Op != Create && s.objects.hasObjects(s.topics.partitionsOf(first, view))
 			change, err = old.resolve(ch, hasObjects, s.topics.policies.defaults)
 		}
 		if err == nil && last != nil && last.Name == ch.Name {
@@ -151,43 +154,45 @@ func (s *tables) encodeChanges(
 			continue
 		}
 		last = ch
-		partitions, next = partitions+more, next+uint64(max(more, 0))
+		partitions, nextPartition = partitions+growth, nextPartition+uint64(max(growth, 0))
 		op := min(ch.Op, Alter) // Replace is stored as Alter
 		switch op {
 		case Create:
 			change = old.with(change) // a new topic has no settings to remove
 		case Delete:
-			deleting = append(deleting, s.topics.partitionsOf(first, in)...)
+			deleting = append(deleting, s.topics.partitionsOf(first, view)...)
 		}
-		if op == Grow && more == 0 || op == Alter && old.with(change) == old {
+		if op == Grow && growth == 0 || op == Alter && old.with(change) == old {
 			continue // valid, but without effect
 		}
 		if body == nil {
+			// The entry begins with its type, and the cluster-wide number of the first partition that it creates.
 			body = binary.LittleEndian.AppendUint32([]byte{controlChange}, state.nextPartition)
 		}
-		body = appendChange(body, op, ch.Name, max(more, 0), change)
+		body = appendChange(body, op, ch.Name, max(growth, 0), change)
 	}
 	return body, deleting, errs
 }
 
 // checkChange validates the name, id and partition count in one topic change. It returns the topic's first partition,
-// if the topic exists, and how many partitions the change adds (negative for a deletion). partitions is the current
-// total of all topics, and next is the number that the next new partition will get.
-func (s *tables) checkChange(ch *Change, in views, partitions int, next uint64) (first uint32, more int, err error) {
+// if the topic exists, and how many partitions the change adds (negative for a deletion). totalPartitions counts the
+// partitions of all topics. nextPartition is the cluster-wide number that the next new partition will get.
+func (s *tables) checkChange(ch *Change, view views, totalPartitions int, nextPartition uint64) (first uint32, growth int, err error) {
 	if err := CheckName(ch.Name); err != nil {
 		return 0, 0, err
 	}
+	// Some characters need format level 2. A format level is like Kafka's metadata.version.
 	if strings.ContainsAny(ch.Name, level2Characters) {
 		if err := s.log.state.committed.level.Require(2, "this name"); err != nil {
 			return 0, 0, fmt.Errorf("%w: %q: %w", ErrInvalid, ch.Name, err)
 		}
 	}
-	first, found := s.topics.find(ch.Name, in)
+	first, found := s.topics.find(ch.Name, view)
 	old := 0
 	if found {
-		old = len(s.topics.partitionsOf(first, in))
+		old = len(s.topics.partitionsOf(first, view))
 	}
-	more = int(ch.Partitions) - old
+	growth = int(ch.Partitions) - old
 	switch {
 	case ch.Op < Create || ch.Op > Replace:
 		return 0, 0, fmt.Errorf("%w: %q: unknown operation %d", ErrInvalid, ch.Name, ch.Op)
@@ -206,17 +211,17 @@ func (s *tables) checkChange(ch *Change, in views, partitions int, next uint64) 
 	case ch.Partitions == 0 || ch.Partitions > MaxPartitions:
 		return 0, 0, fmt.Errorf("%w: %q with a partition count of %d: 1 to %d are allowed",
 			ErrCount, ch.Name, ch.Partitions, MaxPartitions)
-	case more < 0:
+	case growth < 0:
 		return 0, 0, fmt.Errorf("%w: %q with a partition count of %d: it has %d, and cannot shrink",
 			ErrCount, ch.Name, ch.Partitions, old)
-	case partitions+more-s.topics.sparePartitions(ch.Name) > s.topics.maxPartitions:
+	case totalPartitions+growth-s.topics.sparePartitions(ch.Name) > s.topics.maxPartitions:
 		return 0, 0, fmt.Errorf("%w: %q with a partition count of %d: all topics have %d, and at most %d are allowed",
-			ErrPartitions, ch.Name, ch.Partitions, partitions, s.topics.maxPartitions)
-	case next+uint64(more) > math.MaxUint32:
+			ErrPartitions, ch.Name, ch.Partitions, totalPartitions, s.topics.maxPartitions)
+	case nextPartition+uint64(growth) > math.MaxUint32:
 		return 0, 0, fmt.Errorf("%w: %q with a partition count of %d: the log has run out of partition numbers",
 			ErrInvalid, ch.Name, ch.Partitions)
 	}
-	return first, more, nil
+	return first, growth, nil
 }
 
 // SetReservedTopics names the server's internal topics. They may exceed the cluster's partition limit by one partition
@@ -234,19 +239,19 @@ func (t *topicTable) sparePartitions(name string) int {
 // forgetChange discards the topic change that the leader has proposed but not yet added to the log. Partitions that the
 // change would have deleted accept appends again.
 func (t *topicTable) forgetChange() {
-	t.setAllAdded(t.deleting, true)
+	t.setAllInLatest(t.deleting, true)
 	t.changing, t.deleting = false, nil
 }
 
-// setAllAdded marks partitions as existing or deleted in the uncommitted state. Readers are not affected.
-func (t *topicTable) setAllAdded(numbers []uint32, exist bool) {
+// setAllInLatest marks partitions as existing or deleted in the uncommitted state. Readers are not affected.
+func (t *topicTable) setAllInLatest(numbers []uint32, exist bool) {
 	if len(numbers) == 0 {
 		return
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, n := range numbers {
-		t.setAdded(n, exist)
+		t.setInLatest(n, exist)
 	}
 }
 
@@ -258,36 +263,39 @@ func (t *topicTable) addChange(e *entry) error {
 		return err
 	}
 	t.forgetChange()
+	// edit collects what the commit of e must do, and s holds the counters of topics and partitions after e.
 	edit, s := t.edits.push(e, topicEdit{}), t.summary.change(e)
 	// Only a catalog that is still loading can have missed the creation of partitions.
 	if next < s.nextPartition || next > s.nextPartition && !e.loading {
 		return fmt.Errorf("%w: new partition %d; the next one is %d", ErrMalformed, next, s.nextPartition)
 	}
 	var created []Topic
-	earlier := sync.OnceValue(t.uncommitted)
+	earlier := sync.OnceValue(t.uncommitted) // the settings after earlier uncommitted entries
 	for i := range changes {
 		ch := &changes[i]
+		// New partitions get consecutive cluster-wide numbers. The first partition's number identifies a topic.
 		numbers := make([]uint32, ch.Partitions)
 		for k := range numbers {
 			numbers[k] = next
 			next++
 		}
 		s.nextPartition = next
-		first, found := t.find(ch.Name, added)
+		first, found := t.find(ch.Name, inLatest)
 		if found == (ch.Op == Create) { // it creates an existing topic, or changes a missing one
 			if !found && e.loading {
-				continue // the next checkpoint has the topic
+				continue // the catalog will learn of the topic from the next metadata snapshot
 			}
 			return fmt.Errorf("%w: operation %d of topic %q", ErrMalformed, ch.Op, ch.Name)
 		}
 		if ch.Op == Delete {
-			t.addDeletion(e, edit, Topic{ch.Name, t.partitionsOf(first, added)})
+			t.addDeletion(e, edit, Topic{ch.Name, t.partitionsOf(first, inLatest)})
 			continue
 		}
 		if ch.Op == Alter {
 			s.alteredAt = e.Index
+			// If the change turns compaction on or off, also record at which entry that happened.
 			change := t.withHistory(e.Index, first, earlier().settings(first), ch.settings)
-			edit.altered = append(edit.altered, alteration{first, t.partitionsOf(first, added), change})
+			edit.altered = append(edit.altered, alteration{first, t.partitionsOf(first, inLatest), change})
 			continue
 		}
 		if err := t.createPartitions(s, edit, numbers, nil); err != nil {
@@ -301,6 +309,7 @@ func (t *topicTable) addChange(e *entry) error {
 			t.grow(first, numbers)
 			t.mu.Unlock()
 		}
+		// The new partitions get the topic's settings.
 		if ch.Op == Grow || ch.settings != (settings{}) {
 			edit.altered = append(edit.altered, alteration{first, numbers, ch.settings})
 		}
@@ -311,9 +320,10 @@ func (t *topicTable) addChange(e *entry) error {
 
 // addDeletion records in edit that log entry e deletes a topic. Readers still see the topic until e is committed.
 func (t *topicTable) addDeletion(e *entry, edit *topicEdit, topic Topic) {
-	t.setAllAdded(topic.Partitions, false)
+	t.setAllInLatest(topic.Partitions, false)
 	edit.deleted = append(edit.deleted, topic.Partitions...)
-	edit.dropped = append(edit.dropped, topic.Partitions[0])
+	edit.dropped = append(edit.dropped, topic.Partitions[0]) // the first partition identifies the topic
+	// Tell the producer table. It keeps the sequence numbers under a hash of the name, in case the topic is recreated.
 	if e.deletedPartitions == nil {
 		e.deletedPartitions = map[uint32]uint32{}
 	}
@@ -325,15 +335,14 @@ func (t *topicTable) addDeletion(e *entry, edit *topicEdit, topic Topic) {
 	s.partitions -= len(topic.Partitions)
 }
 
-// maxChangeBytes is an upper bound of what appendChange appends: a name, and a value for each setting.
+// maxChangeBytes is an upper bound for the encoded size of one topic change: a name, and a value for each setting.
 const maxChangeBytes = 2 << 10
 
-// appendChange appends a change to the body of a control entry. The body starts with its type, and the number of the
-// first new partition. more is the number of new partitions.
-func appendChange(dst []byte, op Op, name string, more int, change settings) []byte {
+// appendChange encodes the change of one topic for a log entry. dst must already contain the entry's header.
+func appendChange(dst []byte, op Op, name string, newPartitions int, change settings) []byte {
 	dst = append(dst, byte(op), byte(len(name)))
 	dst = append(dst, name...)
-	return change.appendTo(binary.LittleEndian.AppendUint16(dst, uint16(more)))
+	return change.appendTo(binary.LittleEndian.AppendUint16(dst, uint16(newPartitions)))
 }
 
 // Deletes reports whether the control entry with this body deletes a topic with this name, or any topic if the name is

@@ -12,17 +12,17 @@ import (
 // part is one decoded log entry of a checkpoint. A checkpoint is a snapshot of the catalog, which the leader splits
 // into parts so that it can append them between other entries.
 type part struct {
-	level         Level
+	level         Level  // like Kafka's metadata.version
 	number        uint64 // 0 for the first part
 	last          bool
-	nextPartition uint32
-	ids           idSpace
-	ancestors     ancestors  // only in part 0, and only if ids were skipped
-	clock         clockState // only in part 0, like timeline
-	timeline      timeline
-	bucket        BucketState // only in part 0
+	nextPartition uint32      // the cluster-wide number that the next new partition will get
+	ids           idSpace     // determines the producer ids that the log issues
+	ancestors     ancestors   // former clusters from which the log was restored; only in part 0
+	clock         clockState  // the leader's time and the cleaning limits; only in part 0
+	timeline      timeline    // when entries were appended; only in part 0
+	bucket        BucketState // who writes to the backup bucket; only in part 0
 	topics        []partTopic
-	floors        []floor
+	floors        []floor // upper bounds for the ids of evicted producers
 	producers     []producer
 }
 
@@ -31,15 +31,17 @@ type partTopic struct {
 	name       string
 	settings   settings
 	partitions []uint32
-	usage      []Usage // of the partitions
+	usage      []Usage // offsets and size of each partition
 }
 
-// hasAncestors reports whether this checkpoint part includes the list of clusters from which the log was restored. Only
-// [Catalog.Rebootstrap] adds such a cluster, and it also skips producer ids, so the encoding needs no separate flag.
+// hasAncestors reports whether this part of a metadata snapshot lists the former clusters from which the log was
+// restored. Only the first part of a restored log's snapshot does. Every restore skips some producer ids, so a non-zero
+// p.ids.skipped serves as the flag.
 func (p *part) hasAncestors() bool { return p.number == 0 && p.ids.skipped > 0 }
 
 // appendHeader encodes the fields of a checkpoint part that precede its topics.
 func (p *part) appendHeader(dst []byte) []byte {
+	// Bit 0 marks the last part. The other bits hold the format level, which is like Kafka's metadata.version.
 	flags := byte(p.level-FirstLevel) << 1
 	if p.last {
 		flags |= 1
@@ -80,8 +82,8 @@ func appendFloors(dst []byte, floors []floor) []byte {
 // count, because it extends to the end of the entry.
 func appendProducer(dst []byte, p *producer) []byte {
 	dst = field.AppendUvarints(dst, uint64(p.id), uint64(p.partition), uint64(uint16(p.epoch)))
-	dst = append(dst, p.n)
-	for _, b := range p.batches[:p.n] {
+	dst = append(dst, p.batchCount)
+	for _, b := range p.batches[:p.batchCount] {
 		dst = field.AppendUvarints(dst, uint64(uint32(b.sequence)), uint64(b.count), b.first, b.index)
 	}
 	return dst
@@ -108,6 +110,7 @@ func parsePart(body []byte) (*part, error) {
 	if p.hasAncestors() {
 		p.ancestors = readAncestors(&d)
 	}
+	// The topics are sorted by name, and an empty name ends the list.
 	last := ""
 	for length := d.Byte(); length > 0 && !d.Failed(); length = d.Byte() {
 		t := partTopic{name: readName(&d, length), settings: readSettings(&d)}
@@ -128,20 +131,22 @@ func parsePart(body []byte) (*part, error) {
 		}
 		p.topics = append(p.topics, t)
 	}
+	// The upper bounds for the ids of evicted producers follow.
 	for n := d.UvarintUpTo(math.MaxUint32); n > 0 && !d.Failed(); n-- {
 		p.floors = append(p.floors, floor{scope(d.Uvarint()), d.UvarintUpTo(serials)})
 	}
+	// The producers fill the rest of the entry.
 	for d.Len() > 0 {
 		q := producer{
-			pair:  pair{int64(d.Uvarint()), uint32(d.UvarintUpTo(math.MaxUint32))},
-			epoch: int16(d.UvarintUpTo(math.MaxUint16)),
-			n:     d.Byte(),
+			pair:       pair{int64(d.Uvarint()), uint32(d.UvarintUpTo(math.MaxUint32))},
+			epoch:      int16(d.UvarintUpTo(math.MaxUint16)),
+			batchCount: d.Byte(),
 		}
-		if q.n == 0 || q.n > MaxBatches {
+		if q.batchCount == 0 || q.batchCount > MaxBatches {
 			d.Fail("invalid number of batches")
 			break
 		}
-		for i := range q.n {
+		for i := range q.batchCount {
 			q.batches[i] = storedBatch{
 				sequence: int32(d.UvarintUpTo(math.MaxUint32)),
 				count:    int32(d.UvarintUpTo(math.MaxInt32)),
@@ -157,16 +162,15 @@ func parsePart(body []byte) (*part, error) {
 	return p, nil
 }
 
-// checkpointDraft is a part of a checkpoint that is being built. Each table of the catalog adds its state, continuing
-// where it stopped in the previous part, or starting over if the part's number is 0.
+// checkpointDraft is the next log entry (part) of a metadata snapshot, while it is being built. Each table of the
+// catalog adds its state, continuing where it stopped in the previous part. In part 0, the tables start over.
 type checkpointDraft struct {
 	part                            // without topics and producers
 	encodedTopics, encodedProducers []byte
 
 	maxBytes   int
 	unfinished bool // a table needs another part
-	// attachments follow the first part. A table adds one to that part in order to write its state as control entries
-	// of its own.
+	// attachments generate extra log entries that follow part 0, for tables that have their own entry format.
 	attachments []attachment
 }
 
@@ -180,8 +184,8 @@ func (d *checkpointDraft) freeBytes() int {
 
 // checkpointCursor records how much of the current checkpoint this leader has written.
 type checkpointCursor struct {
-	parts       uint64
-	attachments []attachment // that are not finished
+	parts       uint64       // number of parts (log entries) written so far
+	attachments []attachment // generators of extra entries that must be written before the next part
 }
 
 // CheckpointPart returns the body of the next control entry of a checkpoint (a snapshot of the catalog), and whether it
@@ -198,6 +202,7 @@ func (c *Catalog) CheckpointPart(first bool, maxBytes int) (body []byte, last bo
 	if first {
 		*at = checkpointCursor{}
 	}
+	// Transactions and tiered objects have their own entries, which come between the first part and the second.
 	if len(at.attachments) > 0 {
 		body, finished := at.attachments[0](maxBytes)
 		if finished {
@@ -212,6 +217,7 @@ func (c *Catalog) CheckpointPart(first bool, maxBytes int) (body []byte, last bo
 	at.parts++
 	at.attachments = d.attachments
 	d.last = !d.unfinished && len(d.attachments) == 0
+	// The zero byte ends the list of topics.
 	body = slices.Concat(d.appendHeader(nil), d.encodedTopics, []byte{0}, appendFloors(nil, d.floors),
 		d.encodedProducers)
 	return body, d.last

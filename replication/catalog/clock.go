@@ -11,7 +11,7 @@ import (
 	"github.com/zue-log/zue/replication/watermark"
 )
 
-// controlClock is the type of the control entry that contains a [ClockEntry].
+// controlClock is the type byte of the log entry with which the leader announces the time: see [ClockEntry].
 var controlClock = defineControl(0x13)
 
 // UnknownTime is the value of ClockEntry.Latest if the leader did not know the time. Like any time in the future, it
@@ -54,20 +54,21 @@ func ParseClockEntry(body []byte) (ClockEntry, bool) {
 // permitted the nodes to clean their logs. It learns both from each [ClockEntry].
 type clockTable struct {
 	state         versioned[clockState]
-	timeline      timeline
-	timelineBytes int // its estimated length in a checkpoint
-	edits         effects[func(*timeline)]
+	timeline      timeline                 // maps entry indexes to times
+	timelineBytes int                      // estimated size of the encoded timeline
+	edits         effects[func(*timeline)] // changes of the timeline by uncommitted entries
 }
 
-// clockState holds the time and the cleaning limits as of the newest [ClockEntry].
+// clockState holds the time and the cleaning limits that the leader last announced in the log.
 type clockState struct {
-	earliest, latest int64 // of the newest clock entry
+	earliest, latest int64 // lower and upper bound of the time, in milliseconds since 1970
 	limits           watermark.Limits
 }
 
 func (t *clockTable) reset(*origin) { *t = clockTable{} }
 
-// add records the time and the cleaning limits in a [ClockEntry], or in the first part of a checkpoint.
+// add queues the time and the cleaning limits in a log entry until the entry is committed. They come from the leader's
+// periodic announcement, or from the first part of a checkpoint (a metadata snapshot). Other entries are ignored.
 func (t *clockTable) add(e *entry) error {
 	switch {
 	case e.control == controlClock:
@@ -89,11 +90,13 @@ func (t *clockTable) addClockEntry(e *entry) error {
 	s := t.state.change(e)
 	s.earliest, s.latest = clock.Earliest, clock.Latest
 	s.limits.Apply(e.Index, clock.Grant)
+	// The timeline also records the limit for removing tombstones, because delete.retention.ms counts from its rise.
 	index, tombstones := e.Index, s.limits.Tombstones
 	t.edits.push(e, func(l *timeline) { l.add(index, clock.Latest, tombstones) })
 	return nil
 }
 
+// commit makes the times and cleaning limits in the log entries up to index visible to readers.
 func (t *clockTable) commit(index uint64) {
 	t.edits.commit(index, func(edit *func(*timeline)) {
 		(*edit)(&t.timeline)
@@ -112,7 +115,7 @@ func (t *clockTable) checkpoint(d *checkpointDraft) {
 	if d.number > 0 {
 		return
 	}
-	d.clock = *t.state.added()
+	d.clock = *t.state.latest()
 	d.timeline = slices.Clone(t.timeline)
 	for edit := range t.edits.all() {
 		(*edit)(&d.timeline)
@@ -121,9 +124,10 @@ func (t *clockTable) checkpoint(d *checkpointDraft) {
 
 func (t *clockTable) checkpointBytes() int { return t.timelineBytes }
 
-// rebootstrap resets the cleaning limits when a log that ends at index last becomes the log of a new cluster.
-func (t *clockTable) rebootstrap(last uint64) {
-	t.state.committed.limits.Bootstrap(last)
+// rebootstrap resets the cleaning limits when a new cluster is formed from a log that ends at lastIndex, as in a
+// restore. delete.retention.ms starts over for all tombstones.
+func (t *clockTable) rebootstrap(lastIndex uint64) {
+	t.state.committed.limits.Bootstrap(lastIndex)
 	t.timeline.forgetTombstones()
 }
 
@@ -138,6 +142,7 @@ func appendClock(dst []byte, s *clockState, points timeline) []byte {
 func readClock(d *field.Reader) (s clockState, points timeline) {
 	uncertainty := int64(d.UvarintUpTo(math.MaxInt64))
 	s.limits = watermark.Limits{Clean: d.Uvarint(), LastRaise: d.Uvarint()}
+	// The latest time and the limit for removing tombstones are stored only in the timeline's newest point.
 	if points = readTimeline(d); len(points) > 0 {
 		newest := points[len(points)-1]
 		s.latest, s.limits.Tombstones = newest.time, newest.tombstones
@@ -149,55 +154,59 @@ func readClock(d *field.Reader) (s clockState, points timeline) {
 // ClockReader is the part of a [Reader] that knows the age of entries. Times are milliseconds since 1970.
 type ClockReader struct{ *tables }
 
-// Time returns the times in the newest committed [ClockEntry], or zeros.
+// Time returns the time that the leader last recorded in the committed log, as a lower and an upper bound in
+// milliseconds since 1970. Both are 0 if it has recorded none.
 func (r ClockReader) Time() (earliest, latest int64) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	return r.clock.state.committed.earliest, r.clock.state.committed.latest
 }
 
-// AgedTombstones returns, for each topic, the entry index up to which the whole cluster had compacted it age
-// milliseconds before now. With delete.retention.ms as the age, that bounds the tombstones that may be removed.
-// Times are approximate, as in [ClockReader.OlderThan].
-func (r ClockReader) AgedTombstones(now, age int64) watermark.PerTopic {
+// AgedTombstones looks ageMillis into the past, and returns the entry index up to which all nodes had then compacted
+// each topic. If ageMillis is delete.retention.ms, tombstones up to that index are old enough to be removed. Times are
+// approximate, as in [ClockReader.OlderThan].
+func (r ClockReader) AgedTombstones(now, ageMillis int64) watermark.PerTopic {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	return r.clock.timeline.olderThan(now, age).tombstones
+	return r.clock.timeline.olderThan(now, ageMillis).tombstones
 }
 
-// OlderThan returns an index up to which all entries were appended at least age milliseconds before now, or 0 if there
-// is none. There can be more such entries, because old times are known only to a few percent of their age. OlderThan
-// ignores times after now, so that a clock that was ahead does not keep entries for years. It stops at the first time
-// that is too recent, so that a clock that was behind does not make later entries old.
-func (r ClockReader) OlderThan(now, age int64) (index uint64) {
+// OlderThan returns an index up to which all log entries are at least ageMillis old, or 0 if there is none. The index
+// can be a little too low, because the catalog knows the age of entries only to within a few percent.
+//
+// The times come from the leaders' clocks, which may have been wrong. OlderThan ignores times in the future, so that a
+// fast clock cannot keep entries for years. It stops at the first time that is too recent, so that a slow clock cannot
+// make later entries look old.
+func (r ClockReader) OlderThan(now, ageMillis int64) (index uint64) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	return r.clock.timeline.olderThan(now, age).index
+	return r.clock.timeline.olderThan(now, ageMillis).index
 }
 
-// OldAt returns the time, in milliseconds since 1970, at which the log entry with this index will count as age
-// milliseconds old for [ClockReader.OlderThan]. It returns math.MaxInt64 if no [ClockEntry] follows the entry yet.
-func (r ClockReader) OldAt(index uint64, age int64) int64 {
-	return r.timeAfter(age, func(p *point) bool { return p.index >= index })
+// OldAt returns when the log entry with this index will be ageMillis old, in milliseconds since 1970. An entry is dated
+// by the next time that the leader records in the log. If there is none yet, OldAt returns math.MaxInt64.
+func (r ClockReader) OldAt(index uint64, ageMillis int64) int64 {
+	return r.timeAfter(ageMillis, func(p *point) bool { return p.index >= index })
 }
 
-// TombstonesAt returns the time, in milliseconds since 1970, at which a topic's tombstones up to index will have
-// outlived a delete.retention.ms of age. The wait begins when the whole cluster has compacted the topic that far, so
-// until then the result is math.MaxInt64.
-func (r ClockReader) TombstonesAt(topic uint32, index uint64, age int64) int64 {
-	return r.timeAfter(age, func(p *point) bool { return p.tombstones.Of(topic) >= index })
+// TombstonesAt returns when a topic's tombstones up to index may be removed, in milliseconds since 1970. ageMillis is
+// the topic's delete.retention.ms. That wait begins when all nodes have compacted the topic up to index, so until then
+// the result is math.MaxInt64.
+func (r ClockReader) TombstonesAt(topic uint32, index uint64, ageMillis int64) int64 {
+	return r.timeAfter(ageMillis, func(p *point) bool { return p.tombstones.Of(topic) >= index })
 }
 
-// timeAfter returns the time at which the first matching point of the timeline will be age milliseconds old, or
-// math.MaxInt64 if there is none. It uses a binary search, so all points after a matching one must match too.
-func (r ClockReader) timeAfter(age int64, matches func(*point) bool) int64 {
+// timeAfter searches the times that leaders have recorded in the log, and returns the first matching one plus
+// ageMillis. It returns math.MaxInt64 if none matches. The search is binary, so all points after a matching one must
+// match too.
+func (r ClockReader) timeAfter(ageMillis int64, matches func(*point) bool) int64 {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	points := r.clock.timeline
 	first := sort.Search(len(points), func(i int) bool { return matches(&points[i]) })
 	for _, p := range points[first:] {
 		if p.time <= r.clock.state.committed.latest { // a later time came from a wrong clock
-			return p.time + min(age, math.MaxInt64-max(p.time, 0))
+			return p.time + min(ageMillis, math.MaxInt64-max(p.time, 0)) // capped, so that the sum cannot overflow
 		}
 	}
 	return math.MaxInt64

@@ -78,7 +78,12 @@ func TestGolden(t *testing.T) {
 				[]Usage{{0, 300, 40000}, {}, {1, 1, 100}, {}}},
 		}}
 	last := part{level: 1, number: 1, last: true, nextPartition: 12, ids: idSpace{3, 1 << 42}, floors: []floor{{7, 5}}, producers: []producer{
-		{pair: pair{3, 7}, epoch: 1, n: 2, batches: [MaxBatches]storedBatch{{0, 100, 0, 200}, {100, 200, 100, 201}}},
+		{
+			pair:       pair{3, 7},
+			epoch:      1,
+			batchCount: 2,
+			batches:    [MaxBatches]storedBatch{{0, 100, 0, 200}, {100, 200, 100, 201}},
+		},
 	}}
 	aborted := New(1, DefaultPolicy)
 	aborted.transactions.restore(goldenTransactions())
@@ -182,8 +187,8 @@ func fuzzed(t testing.TB) (whole, part *Catalog) {
 
 // addedState returns the versioned values of all tables after the added entries.
 func addedState(c *Catalog) []any {
-	return []any{*c.log.state.added(), *c.topics.summary.added(), *c.clock.state.added(), *c.transactions.forgottenUpTo.added(),
-		*c.producers.ids.added(), *c.bucket.added(), c.BytesSinceCheckpoint()}
+	return []any{*c.log.state.latest(), *c.topics.summary.latest(), *c.clock.state.latest(), *c.transactions.forgottenUpTo.latest(),
+		*c.producers.ids.latest(), *c.bucket.latest(), c.BytesSinceCheckpoint()}
 }
 
 // FuzzAdd adds two entries with any bodies. An entry that is rejected must have no effect.

@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// maxCollisionSteps bounds the search of [Reader.CollidingTopic]. A name takes two steps for each '.' and '_', unless
-// the names of other topics were chosen to begin with many of its variants.
+// maxCollisionSteps bounds the search for a topic whose name differs from a given one only in '.' and '_'. The search
+// normally takes two steps for each such character, but maliciously chosen topic names could make it take far more.
 const maxCollisionSteps = 2048
 
 // CollidingTopic returns an existing topic whose name differs from name only in having '.' for '_' or '_' for '.',
@@ -17,7 +17,8 @@ func (r *Reader) CollidingTopic(name string) string {
 	}
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	prefixes := []string{""} // variants of the beginning of name
+	// Try both characters at each position, depth first. Abandon a prefix if no topic name begins with it.
+	prefixes := []string{""}
 	for steps := 0; len(prefixes) > 0 && steps < maxCollisionSteps; steps++ {
 		prefix := prefixes[len(prefixes)-1]
 		prefixes = prefixes[:len(prefixes)-1]
@@ -28,7 +29,7 @@ func (r *Reader) CollidingTopic(name string) string {
 		rest := name[len(prefix):]
 		if i := strings.IndexAny(rest, "._"); i >= 0 {
 			prefixes = append(prefixes, prefix+rest[:i]+".", prefix+rest[:i]+"_")
-		} else if _, exists := r.topics.find(prefix+rest, applied); exists && prefix+rest != name {
+		} else if _, exists := r.topics.find(prefix+rest, inCommitted); exists && prefix+rest != name {
 			return prefix + rest
 		}
 	}

@@ -12,7 +12,7 @@ func (s settings) history() (h watermark.History) {
 	for v := range s.all() {
 		switch v.Setting {
 		case compactedSince:
-			h.Since, _ = strconv.ParseUint(v.Value, 10, 64) // it was checked
+			h.Since, _ = strconv.ParseUint(v.Value, 10, 64) // stored values are always valid
 		case frozenTombstones:
 			h.Frozen, _ = strconv.ParseUint(v.Value, 10, 64)
 		}
@@ -20,18 +20,19 @@ func (s settings) history() (h watermark.History) {
 	return h
 }
 
-// withHistory returns change, extended by the topic's new [watermark.History] if it turns compaction on or off. index
-// is the entry with the change, first is the topic's first partition, and old holds its settings so far. The end of an
-// import counts as turning compaction off and on again, so that delete.retention.ms begins only when consumers can
-// read the tombstones.
-func (t *topicTable) withHistory(index uint64, first uint32, old, change settings) settings {
+// withHistory extends a change of a topic's settings if it turns compaction on or off. It adds two hidden settings that
+// tell the cleaner at which entry compaction was turned on, and up to which entry tombstones may already be gone. index
+// is the log entry with the change.
+func (t *topicTable) withHistory(index uint64, firstPartition uint32, old, change settings) settings {
 	before, after := old.policy(Policy{}), old.with(change).policy(Policy{})
+	// The end of an import from Kafka counts as turning compaction off and on again. That restarts delete.retention.ms
+	// at the moment when consumers can first read the tombstones.
 	endsImport := before.Compact && before.Importing && !after.Importing
 	if before.Compact == after.Compact && !endsImport {
 		return change
 	}
-	topic := watermark.Topic{ID: first, Compact: before.Compact, History: old.history()}
-	topic.TurnOff(t.clock.state.added().limits)
+	topic := watermark.Topic{ID: firstPartition, Compact: before.Compact, History: old.history()}
+	topic.TurnOff(t.clock.state.latest().limits) // has no effect if compaction was already off
 	if after.Compact {
 		topic.TurnOn(index)
 	}
@@ -41,8 +42,9 @@ func (t *topicTable) withHistory(index uint64, first uint32, old, change setting
 	return values.settings()
 }
 
-// forgetHistories clears each topic's record of when compaction was turned on and off, for a log that starts a new
-// cluster. No segments of the former members can be copied into that log, and after a salvage the record may be wrong.
+// forgetHistories clears the hidden settings that say when each topic's compaction was turned on and off. It is called
+// when a new cluster is formed from the log. These settings matter only for exchanging segments with the former
+// members, and they may be wrong if the log was rebuilt after damage.
 func (t *topicTable) forgetHistories() {
 	forget := settingTable{
 		compactedSince:   {Setting: compactedSince, Op: Unset},
@@ -50,7 +52,7 @@ func (t *topicTable) forgetHistories() {
 	}
 	for _, listed := range t.sorted {
 		if t.policies.settings(listed.first).history() != (watermark.History{}) {
-			t.policies.alter(&alteration{listed.first, t.partitionsOf(listed.first, applied), forget.settings()})
+			t.policies.alter(&alteration{listed.first, t.partitionsOf(listed.first, inCommitted), forget.settings()})
 		}
 	}
 }
@@ -76,15 +78,16 @@ func (r CompactionReader) Partition(number uint32) (Compactable, error) {
 	if !r.log.complete() {
 		return c, ErrIncomplete
 	}
-	c.ID = number
-	if r.topics.get(number, applied) != nil {
+	c.ID = number // a placeholder, in case the partition was deleted
+	if r.topics.get(number, inCommitted) != nil {
 		c.Topic = r.topicOf(number)
 	}
 	c.FirstOpen = r.transactions.open.firstOpen(number).firstIndex
 	return c, nil
 }
 
-// topicOf returns whether the topic of an existing partition is compacted, and its history. The caller holds the lock.
+// topicOf returns whether the topic of an existing partition is compacted, and at which log entries that was turned on
+// and off. The caller holds the lock.
 func (r CompactionReader) topicOf(partition uint32) watermark.Topic {
 	t := watermark.Topic{ID: *r.topics.firstOfTopic(partition)}
 	if p := r.topics.policies.of[partition]; p != nil {
@@ -101,10 +104,10 @@ func (r CompactionReader) Topics() (found []watermark.Topic, err error) {
 		return nil, ErrIncomplete
 	}
 	for _, listed := range r.topics.sorted {
-		if r.topics.get(listed.first, applied) == nil {
+		if r.topics.get(listed.first, inCommitted) == nil {
 			continue
 		}
-		if t := r.topicOf(listed.first); t.Horizon() > 0 {
+		if t := r.topicOf(listed.first); t.Horizon() > 0 { // 0 means that none of its records may be compacted
 			found = append(found, t)
 		}
 	}

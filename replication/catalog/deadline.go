@@ -14,19 +14,20 @@ func (t *topicTable) noteDeleted(partition uint32) {
 		return
 	}
 	if len(t.deletedSegmentMillis) >= maxRememberedDeletions {
-		clear(t.deletedSegmentMillis)
+		clear(t.deletedSegmentMillis) // limits the memory; the forgotten partitions get the default segment.ms
 	}
 	t.deletedSegmentMillis[partition] = policy.SegmentMillis
 }
 
-// Deleted reports whether a committed entry has deleted a partition. segmentMillis is the segment.ms that its topic
-// had, but at most the default. It is 0 if the catalog does not know a lower value than the default: it forgets them in
-// a restart, and after 100,000 partitions.
+// Deleted reports whether a partition's deletion is committed. It also returns the former topic's segment.ms, within
+// which the cleaner must erase the records. A segmentMillis of 0 means that the default applies. The catalog remembers
+// only values below the default, and forgets them in a restart, or after 100,000 deleted partitions.
 func (r *Reader) Deleted(partition uint32) (segmentMillis int64, deleted bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
+	// Partition numbers are issued in order, and are never reused.
 	wasCreated := r.log.complete() && partition < r.topics.summary.committed.nextPartition
-	return r.topics.deletedSegmentMillis[partition], wasCreated && r.topics.get(partition, applied) == nil
+	return r.topics.deletedSegmentMillis[partition], wasCreated && r.topics.get(partition, inCommitted) == nil
 }
 
 // Shrinking returns the non-empty partitions that may be smaller than the sum of their appends, because their log start
@@ -36,7 +37,7 @@ func (r *Reader) Shrinking() (found []uint32) {
 	defer r.mu.RUnlock()
 	r.topics.visit(func(n uint32, p *partition) {
 		compact, start := r.topics.policies.policy(n).Compact, *r.topics.start(n)
-		if p.exists&applied != 0 && start < p.applied.end && (start > 0 || compact || r.objects.byPartition[n] != nil) {
+		if p.exists&inCommitted != 0 && start < p.committed.end && (start > 0 || compact || r.objects.byPartition[n] != nil) {
 			found = append(found, n)
 		}
 	})

@@ -7,10 +7,11 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// lastCoreControl is the last type of the control entries that package core defines. The first one is 1.
+// lastCoreControl is the highest type byte that package core, which runs Raft, uses for its own metadata entries in the
+// log. The types that this package defines must be higher.
 const lastCoreControl = 0x04
 
-// definedControls has the types of the control entries that the tables have defined.
+// definedControls says, for each type byte, whether this package defines a control (metadata) entry of that type.
 var definedControls [256]bool
 
 // defineControl declares a type of control entry, which is the first byte of its body. FORMAT.md lists all types.
@@ -22,7 +23,7 @@ func defineControl(kind byte) byte {
 	return kind
 }
 
-// IsControl reports whether this package defines the control entry with this body.
+// IsControl reports whether the body of a control (metadata) entry begins with a type byte that this package defines.
 func IsControl(body []byte) bool { return len(body) > 0 && definedControls[body[0]] }
 
 // entry is a decoded log entry that [Catalog.Add] passes to each table of the catalog in turn, so that it is decoded
@@ -32,16 +33,16 @@ type entry struct {
 	Body        []byte
 	offset      uint64 // global offset of its first record
 
-	control byte        // type of a control entry; otherwise 0
-	part    *part       // nil unless control is controlPart
-	rows    batch.Table // empty in a control entry
-	tracked []trackedBatch
+	control byte           // type of a metadata entry, or 0 if the entry holds record batches
+	part    *part          // set if the entry is one part of a checkpoint (a metadata snapshot)
+	rows    batch.Table    // the partition, offset and length of each batch
+	tracked []trackedBatch // the batches that affect producers or transactions
 
 	// The log table sets these fields for the later tables.
 	beginsTerm bool
-	loading    bool // the catalog was incomplete before this entry, so it learns from checkpoints
+	loading    bool // the catalog was still loading before this entry, so it takes its state from checkpoints
 	inSequence bool // it is a part of a checkpoint whose earlier parts the catalog has seen
-	completes  bool // it is the part with which the catalog becomes complete
+	completes  bool // it is the part with which the catalog finishes loading
 
 	// The topic table sets this one.
 	deletedPartitions map[uint32]uint32 // the partitionNameHash of each partition that the entry deletes
@@ -68,7 +69,7 @@ func (e *entry) decode(from *storage.Entry, offset uint64) error {
 	case storage.KindControl:
 		return e.decodeControl()
 	}
-	return errNoTable
+	return errNoTable // other kinds do not say to which partitions their records belong
 }
 
 // decodeControl checks that this program knows the type and format level of a control entry. If the entry is part of a
@@ -81,6 +82,7 @@ func (e *entry) decodeControl() (err error) {
 		return err
 	}
 	e.control = e.Body[0]
+	// The types up to lastCoreControl belong to package core, and the catalog ignores them.
 	if e.control > lastCoreControl && !IsControl(e.Body) {
 		return fmt.Errorf("control entry of unknown type 0x%02x: %w", e.control, ErrNewerFormat)
 	}
@@ -95,7 +97,7 @@ func (e *entry) decodeBatches() (err error) {
 	if e.rows, err = batch.ParseTable(e.Body); err != nil {
 		return err
 	}
-	rest := e.Body[len(e.rows):]
+	rest := e.Body[len(e.rows):] // e.rows is the encoded list, and the batches follow it
 	for i := range e.rows.Len() {
 		row := e.rows.Row(i)
 		if body := rest[:row.Length]; isTracked(body) {

@@ -27,7 +27,9 @@ var (
 // import from Kafka. Finishing an import twice is allowed.
 func (s settings) checkImport(ch *Change) error {
 	t := s.table()
+	// Two hidden settings mark the beginning and the end of an import. Setting is 0 if one is absent.
 	imported, finished := t[importSource].Setting != 0, t[importEnd].Setting != 0
+	// Create begins an import, Alter finishes it, and Delete aborts it.
 	if ch.Op == Create || ch.Op == Alter && imported || ch.Op == Delete && imported && !finished {
 		return nil
 	}
@@ -40,14 +42,15 @@ func (t *settingTable) setImport(ch *Change, old *settingTable) (err error) {
 	switch {
 	case ch.Import && ch.Op == Create:
 		t[importSource], err = SettingValue{Setting: importSource, Value: ch.Source}.Normalize()
-	case ch.Import && old[importEnd].Setting == 0:
+	case ch.Import && old[importEnd].Setting == 0: // finishing an import again keeps its first end
 		t[importEnd], err = SettingValue{Setting: importEnd, Value: strconv.FormatUint(ch.LogEnd, 10)}.Normalize()
 	}
 	return err
 }
 
-// CheckImported returns nil if the leader may append an imported batch to a partition now. Otherwise it returns
-// [ErrChanging], or [ErrNotImporting].
+// CheckImported returns nil if the leader may now append a batch that is imported from Kafka to a partition. It returns
+// [ErrChanging] while a change of topic settings is uncommitted, and [ErrNotImporting] if the topic has no running
+// import.
 func (c *Catalog) CheckImported(partition uint32) error {
 	changing := c.SettingsIndex() != c.topics.summary.committed.alteredAt
 	if planted.Bug("import during change") {
@@ -66,14 +69,14 @@ func (c *Catalog) CheckImported(partition uint32) error {
 // imported from Kafka. It is also true until the partition's creation is committed, because its settings are not known
 // before then.
 func (t *topicTable) mayHaveGaps(number uint32, p *partition) bool {
-	return p.exists&applied == 0 || t.policies.policy(number).Importing
+	return p.exists&inCommitted == 0 || t.policies.policy(number).Importing
 }
 
 // ImportSource returns the source from which a topic is or was imported, or "".
 func (r *Reader) ImportSource(topic string) (source string, importing bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	first, exists := r.topics.find(topic, applied)
+	first, exists := r.topics.find(topic, inCommitted)
 	if !exists {
 		return "", false
 	}

@@ -31,13 +31,14 @@ func (l Level) Check() error {
 // EncodeLevel returns the body of a control entry that raises the cluster's format level to l.
 func EncodeLevel(l Level) []byte { return []byte{controlLevel, byte(l)} }
 
-// LevelIn returns the format level that a control entry declares, or 0 if it declares none. Every level stores it in
-// the same byte, so that an older program can recognize a newer log.
+// LevelIn returns the format level (like Kafka's metadata.version) that a metadata entry declares, or 0 if it declares
+// none. The level is always in the second byte, so that an older program can recognize a newer log.
 func LevelIn(body []byte) Level {
 	switch {
 	case len(body) > 1 && body[0] == controlLevel:
 		return Level(body[1])
 	case len(body) > 1 && body[0] == controlPart:
+		// In a part of a metadata snapshot, the lowest bit of that byte is a flag.
 		return FirstLevel + Level(body[1]>>1)
 	}
 	return 0

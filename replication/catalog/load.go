@@ -18,7 +18,7 @@ type load struct {
 	// replayedIndex is the last entry that the log already had at the start of the node.
 	replayedIndex uint64
 
-	gaps, previousGaps []gap // of the same periods
+	gaps, previousGaps []gap // offsets that imports from Kafka have skipped in the two periods
 }
 
 // gap counts the offsets that a batch imported from Kafka has skipped. Append rates must not count them as records.
@@ -27,27 +27,28 @@ type gap struct {
 	offsets   uint64
 }
 
-// usedPartition is a partition that received appends in a measuring period, with its counters from before the first
-// one.
+// usedPartition is a partition that received appends during one period of measuring throughput.
 type usedPartition struct {
 	number uint32
-	before appended
+	before appended // its end offset and total bytes at the start of the period
 }
 
-// add notes that a partition is active in the current measuring period. It must be called before the batch is added to
-// the partition's committed counters. skipped is the number of unused offsets before the batch.
-func (l *load) add(number uint32, p *partition, skipped uint64) {
-	if skipped > 0 {
-		l.gaps = append(l.gaps, gap{number, skipped})
+// add prepares the measurement of a partition's throughput: at its first batch in each period, it saves the partition's
+// counters as a baseline. Call it before the batch is added to these counters. skippedOffsets is the size of the gap
+// before the batch, which must not count as records.
+func (l *load) add(number uint32, p *partition, skippedOffsets uint64) {
+	if skippedOffsets > 0 {
+		l.gaps = append(l.gaps, gap{number, skippedOffsets})
 	}
 	if p.period != l.period {
 		p.period = l.period
-		l.active = append(l.active, usedPartition{number, p.applied})
+		l.active = append(l.active, usedPartition{number, p.committed})
 	}
 }
 
-// ExcludeFromLoad keeps the entries up to an index out of the rates, whether or not they are committed yet. A node
-// calls it at its start, because the entries that it replays are not new appends.
+// ExcludeFromLoad restarts the measurement of the topics' throughput, and excludes the log entries up to index, even
+// those that are committed later. A node calls it at its start, because the entries that it replays are not new
+// appends.
 func (c *Catalog) ExcludeFromLoad(index uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -97,27 +98,29 @@ const busiestAtOnce = 1000
 // partitions: 100,000 take a few milliseconds.
 func (r *Reader) Busiest(n int, now time.Time) []Load {
 	r.mu.RLock()
-	l := r.topics.load // the lists only grow
+	l := r.topics.load // safe to use without the lock, because its slices are only appended to
 	r.mu.RUnlock()
-	before := map[uint32]appended{} // at the start of the previous period
+	baseline := map[uint32]appended{} // each active partition's counters when the previous measuring period began
 	for _, used := range [][]usedPartition{l.active, l.previous} {
 		for _, u := range used {
-			before[u.number] = u.before
+			baseline[u.number] = u.before
 		}
 	}
+	// Offsets that an import from Kafka has skipped must not count as records.
 	for _, g := range slices.Concat(l.gaps, l.previousGaps) {
-		if b, used := before[g.partition]; used {
-			before[g.partition] = appended{b.end + g.offsets, b.bytes}
+		if b, used := baseline[g.partition]; used {
+			baseline[g.partition] = appended{b.end + g.offsets, b.bytes}
 		}
 	}
 	seconds := max(now.Sub(l.previousStart), time.Second).Seconds()
 	busiest := make([]Load, 0, n+1)
+	// Visit the topics in chunks, so that the lock is held only briefly, and keep the n busiest in order.
 	for last, more := "", true; more; {
 		r.mu.RLock()
 		at := r.topics.after(last)
 		end := min(at+busiestAtOnce, len(r.topics.sorted))
 		for ; at < end; at++ {
-			l, exists := r.topics.loadOf(at, before, seconds)
+			l, exists := r.topics.loadOf(at, baseline, seconds)
 			if !exists || len(busiest) == n && (n == 0 || !l.busier(&busiest[n-1])) {
 				continue
 			}
@@ -137,26 +140,26 @@ func (r *Reader) Busiest(n int, now time.Time) []Load {
 	return busiest
 }
 
-// loadOf returns the totals and append rates of the topic s.sorted[at], without its name. before holds the counters
-// that partitions had the given number of seconds ago, and omits partitions that have been idle since.
-func (s *topicIndex) loadOf(at int, before map[uint32]appended, seconds float64) (l Load, exists bool) {
+// loadOf returns the totals and append rates of the topic s.sorted[at], without its name. baseline holds the counters
+// that partitions had the given number of seconds ago. It omits partitions that have been idle since.
+func (s *topicIndex) loadOf(at int, baseline map[uint32]appended, seconds float64) (l Load, exists bool) {
 	first := s.sorted[at].first
 	numbers := s.partitionLists[first]
-	if numbers == nil {
+	if numbers == nil { // a topic with one partition has no list
 		numbers = []uint32{first}
 	}
 	for _, number := range numbers {
-		p := s.get(number, applied)
+		p := s.get(number, inCommitted)
 		if p == nil {
 			continue // it is not committed yet
 		}
-		u := p.applied
+		u := p.committed
 		l.Records += u.end
 		l.Bytes += u.bytes
-		if b, used := before[number]; used {
+		if b, used := baseline[number]; used {
 			l.RecordsPerSecond += float64(u.end-b.end) / seconds
 			l.BytesPerSecond += float64(u.bytes-b.bytes) / seconds
 		}
 	}
-	return l, s.get(first, applied) != nil
+	return l, s.get(first, inCommitted) != nil
 }

@@ -5,6 +5,7 @@ import (
 	"math"
 )
 
+// Type bytes of metadata entries in the log.
 var (
 	controlPart  = defineControl(0x12) // part of a checkpoint
 	controlLevel = defineControl(0x15) // raises the format level
@@ -18,7 +19,7 @@ type logTable struct {
 	next            uint64        // index of the next entry
 	applied         uint64        // index of the last committed one
 	sinceCheckpoint int64         // bytes of the entries after the newest complete checkpoint
-	boundaries      queue[uint64] // indexes of the uncommitted entries with entry.boundary
+	boundaries      queue[uint64] // indexes of the uncommitted entries that do more than append batches
 	state           versioned[logState]
 }
 
@@ -32,6 +33,8 @@ type logState struct {
 	parts     uint64 // number of its parts
 }
 
+// reset empties the table, for a log that begins at the given position. If earlier entries are missing, the log's
+// format level stays unknown until an entry declares it.
 func (t *logTable) reset(from *origin) {
 	*t = logTable{waiters: t.waiters, next: from.Index + 1, applied: from.Index}
 	t.state.committed = logState{term: from.Term, complete: from.complete, keep: t.next}
@@ -44,7 +47,8 @@ func (t *logTable) reset(from *origin) {
 func (t *logTable) add(e *entry) error {
 	t.next++
 	t.sinceCheckpoint += int64(len(e.Body))
-	before := t.state.added()
+	before := t.state.latest()
+	// The other tables, which receive e next, read these two flags.
 	e.loading = !before.complete
 	e.beginsTerm = e.Term > before.term
 	if e.beginsTerm {
@@ -63,16 +67,17 @@ func (t *logTable) add(e *entry) error {
 	return nil
 }
 
-// addPart tracks the sequence of a checkpoint's parts. If the last part arrives and none was missing, the catalog
-// becomes complete, and can from then on be rebuilt without the entries before the checkpoint.
+// addPart tracks the progress of a checkpoint: a metadata snapshot that is split into numbered parts, of which e is
+// one. Once all parts have arrived, the catalog is fully loaded, and can be rebuilt without the entries before the
+// first part.
 func (t *logTable) addPart(e *entry) {
 	s := t.state.change(e)
-	s.level = max(s.level, e.part.level) // Rebootstrap may have raised it
+	s.level = max(s.level, e.part.level) // a restore may have raised the format level
 	if e.beginsCheckpoint() {
 		s.firstPart, s.parts = e.Index, 0
 	}
 	if e.part.number != s.parts { // a part is missing
-		s.firstPart = 0
+		s.firstPart = 0 // ignore the rest of this checkpoint
 	}
 	s.parts++
 	e.inSequence = s.firstPart != 0
@@ -84,8 +89,11 @@ func (t *logTable) addPart(e *entry) {
 	}
 }
 
+// commit records that the log entries up to index are committed. If the catalog thereby finishes loading, it wakes all
+// waiting readers.
 func (t *logTable) commit(index uint64) {
 	t.applied = max(t.applied, min(index, t.next-1))
+	// boundaries lists only uncommitted entries: those that do more than append batches.
 	for t.boundaries.len() > 0 && *t.boundaries.front() <= index {
 		t.boundaries.popFirst()
 	}
@@ -96,6 +104,7 @@ func (t *logTable) commit(index uint64) {
 	}
 }
 
+// truncate forgets the uncommitted entries from index on, and removes them from the list of pending metadata changes.
 func (t *logTable) truncate(index uint64) {
 	t.next = min(t.next, index)
 	for t.hasBoundaryFrom(index) {
@@ -104,8 +113,10 @@ func (t *logTable) truncate(index uint64) {
 	t.state.truncate(index)
 }
 
-func (t *logTable) checkpoint(d *checkpointDraft) { d.level = t.state.added().level }
+// checkpoint writes the log's format level (like Kafka's metadata.version) to the next part of a metadata snapshot.
+func (t *logTable) checkpoint(d *checkpointDraft) { d.level = t.state.latest().level }
 
+// checkpointBytes returns 0, because this table adds only one fixed field to a metadata snapshot.
 func (t *logTable) checkpointBytes() int { return 0 }
 
 // complete reports whether the committed catalog is fully loaded: see [Reader.Complete].
@@ -131,7 +142,7 @@ func (c *Catalog) Keep() uint64 { return c.log.state.committed.keep }
 
 // NewestKeep returns the index at which the newest complete checkpoint, or else the log, begins. Unlike [Catalog.Keep],
 // it includes uncommitted entries.
-func (c *Catalog) NewestKeep() uint64 { return c.log.state.added().keep }
+func (c *Catalog) NewestKeep() uint64 { return c.log.state.latest().keep }
 
 // BytesSinceCheckpoint returns how many bytes of entries were added after the newest complete checkpoint.
 func (c *Catalog) BytesSinceCheckpoint() int64 { return c.log.sinceCheckpoint }

@@ -13,7 +13,7 @@ func FirstPartitionIn(body []byte, topic string) (partition uint32, found bool) 
 			if ch.Op == Create && ch.Name == topic {
 				return next, true
 			}
-			next += ch.Partitions
+			next += ch.Partitions // the entry's new partitions are numbered consecutively
 		}
 	case controlPart:
 		p, err := parsePart(body)

@@ -225,7 +225,7 @@ func (h *history) newBatch(partition uint32) (body []byte, header batch.Header) 
 	if h.rng.IntN(3) > 0 {
 		id, epoch := Owner(h.rng.IntN(3)).id(testOrigin+h.rng.Uint64N(2)), int16(h.rng.IntN(2)*h.rng.IntN(2))
 		sequence := int32(0)
-		if p := h.c.producers.latest(pair{id, partition}); p.n > 0 && p.epoch >= epoch {
+		if p := h.c.producers.latest(pair{id, partition}); p.batchCount > 0 && p.epoch >= epoch {
 			epoch, sequence = p.epoch, wrap(int64(p.last().sequence)+int64(p.last().count))
 		}
 		require.NoError(h, batch.SetProducer(body, id, epoch, sequence))
@@ -450,7 +450,7 @@ func (h *history) compare(c *Catalog, committed uint64) {
 		require.Equal(h, exists, err == nil)
 		require.Equal(h, want.End, offset)
 	}
-	require.Equal(h, end.next, c.topics.summary.added().nextPartition)
+	require.Equal(h, end.next, c.topics.summary.latest().nextPartition)
 }
 
 // compareSettings compares the settings and starts of a topic.
@@ -488,7 +488,7 @@ func (h *history) compareProducers(c *Catalog) {
 		if _, exists := m.usage[k.partition]; !exists {
 			continue
 		}
-		if p.n == 0 {
+		if p.batchCount == 0 {
 			require.Greater(h, len(m.producers), h.limit)
 			position, _ := c.producers.position(k.id)
 			require.Less(h, position, c.producers.floor(k))
@@ -498,7 +498,7 @@ func (h *history) compareProducers(c *Catalog) {
 		require.Equal(h, want.epoch, p.epoch)
 		require.Equal(h, want.last(), p.last())
 		if len(m.producers) <= h.limit {
-			require.Equal(h, want.batches[:want.n], p.batches[:p.n])
+			require.Equal(h, want.batches[:want.batchCount], p.batches[:p.batchCount])
 		}
 	}
 }

@@ -17,7 +17,7 @@ import (
 
 // The catalog lists the tiered objects in the bucket: see docs/internals/tiered-storage.md. An object is live while its
 // partition exists and the log start offset is below the object's end. After that it is dead, but a restore to an
-// earlier time may still need it. So garbage collection first stamps a dead object with the current entry index, and
+// earlier time may still need it. So garbage collection first marks a dead object with the current entry index, and
 // forgets it only later.
 
 // MaxObjects is the maximum number of tiered objects in the catalog. An object takes about 150 bytes of memory, and 45
@@ -37,9 +37,9 @@ type Object struct {
 	// Index is the index of the log entry that contained the object's last batch.
 	Index uint64
 
-	stamp    uint64 // index of the garbage collection entry that found the object expired, or 0
-	recorded uint64 // index of the entry from which this catalog has learned of the object
-	repeated bool   // that entry may belong to a checkpoint, so the object may have been recorded earlier
+	expiryMark uint64 // index of the garbage collection entry that found the object expired, or 0
+	recorded   uint64 // index of the entry from which this catalog has learned of the object
+	repeated   bool   // that entry may belong to a checkpoint, so the object may have been recorded earlier
 }
 
 // Objects is an immutable list of tiered objects of one partition, in offset order.
@@ -67,6 +67,7 @@ func (l Objects) Bytes() (bytes int64) {
 	return bytes
 }
 
+// Type bytes of metadata entries in the log.
 var (
 	controlObjects = defineControl(0x18) // records tiered objects
 	controlGC      = defineControl(0x19) // garbage collection of tiered objects: see CollectGarbage
@@ -82,18 +83,19 @@ type objectTable struct {
 	count       int
 	recordedAt  uint64 // index of the last entry that has added an object
 
-	additions   effects[[]Object]
-	collections effects[garbageCollection]
+	additions   effects[[]Object]          // uncommitted new objects
+	collections effects[garbageCollection] // uncommitted garbage collections
 }
 
-// garbageCollection is a decoded log entry of [CollectGarbage]. index is the entry's own index. The entry drops the
-// tiered objects that were found expired at or before index oldest.
-type garbageCollection struct{ index, oldest uint64 }
+// garbageCollection is a decoded log entry that removes expired tiered storage objects from the catalog. It marks newly
+// expired objects with its own index, and drops those that were marked by an entry up to dropUpTo.
+type garbageCollection struct{ index, dropUpTo uint64 }
 
 func (t *objectTable) reset(*origin) {
 	*t = objectTable{log: t.log, topics: t.topics, byPartition: map[uint32]Objects{}}
 }
 
+// add queues a log entry that records or garbage collects tiered storage objects. It ignores other entries.
 func (t *objectTable) add(e *entry) error {
 	switch e.control {
 	case controlObjects:
@@ -104,6 +106,7 @@ func (t *objectTable) add(e *entry) error {
 	return nil
 }
 
+// commit applies the additions and garbage collections of tiered storage objects in the log entries up to index.
 func (t *objectTable) commit(index uint64) {
 	t.additions.commit(index, func(objects *[]Object) {
 		for _, o := range *objects {
@@ -164,7 +167,7 @@ func (s *objectSnapshot) take(maxBytes int) (body []byte, last bool) {
 func (t *objectTable) liveObjects(partition uint32) Objects {
 	l := t.byPartition[partition]
 	// An incomplete catalog still inserts objects in the middle of the list, so readers must not get it.
-	if l == nil || !t.log.complete() || t.topics.get(partition, applied) == nil {
+	if l == nil || !t.log.complete() || t.topics.get(partition, inCommitted) == nil {
 		return nil
 	}
 	return slices.Clip(l.From(*t.topics.start(partition)))
@@ -176,7 +179,7 @@ func (t *objectTable) hasExpired(o *Object) bool {
 	if !t.log.complete() {
 		return false
 	}
-	return t.topics.get(o.Partition, applied) == nil || o.End <= *t.topics.start(o.Partition)
+	return t.topics.get(o.Partition, inCommitted) == nil || o.End <= *t.topics.start(o.Partition)
 }
 
 // hasObjects reports whether any of the partitions has unexpired records in tiered storage.
@@ -201,36 +204,38 @@ func RecordObject(o Object) *Proposal {
 // encodeObject returns the body of a control entry that records a tiered object. The error wraps [ErrOrphan] if the
 // topic is gone or no longer tiered, or if the object does not continue the partition's earlier objects.
 func (t *objectTable) encodeObject(o *Object) ([]byte, error) {
-	if t.topics.get(o.Partition, added) == nil || t.topics.get(o.Partition, applied) == nil {
+	if t.topics.get(o.Partition, inLatest) == nil || t.topics.get(o.Partition, inCommitted) == nil {
 		return nil, fmt.Errorf("%w: its topic was deleted", ErrOrphan)
 	}
-	local := t.byPartition[o.Partition].End()
+	// Find the offset at which the partition's objects end, including the uncommitted ones.
+	objectsEnd := t.byPartition[o.Partition].End()
 	for objects := range t.additions.all() {
 		for _, other := range *objects {
 			if other.Partition == o.Partition {
-				local = max(local, other.End)
+				objectsEnd = max(objectsEnd, other.End)
 			}
 		}
 	}
-	topic, _ := t.topics.topicOf(o.Partition, applied)
+	topic, _ := t.topics.topicOf(o.Partition, inCommitted)
 	s := t.topics.uncommitted().settings(topic.Partitions[0])
 	switch {
 	case !s.tiering().Enabled:
 		return nil, fmt.Errorf("%w: its topic is not tiered", ErrOrphan)
 	case !o.Valid(),
-		o.First < local, // it overlaps an earlier object
-		o.First > max(local, *t.topics.start(o.Partition)), // it skips readable records
-		o.End > t.topics.get(o.Partition, added).end:
+		o.First < objectsEnd, // it overlaps an earlier object
+		o.First > max(objectsEnd, *t.topics.start(o.Partition)), // it skips readable records
+		o.End > t.topics.get(o.Partition, inLatest).end:
 		return nil, fmt.Errorf("%w: it has the offsets %d to %d, and the objects end at %d",
-			ErrOrphan, o.First, o.End, local)
+			ErrOrphan, o.First, o.End, objectsEnd)
 	}
 	return appendObject([]byte{controlObjects}, o), nil
 }
 
+// appendObject encodes the metadata of a tiered storage object for a log entry.
 func appendObject(dst []byte, o *Object) []byte {
 	dst = field.AppendUvarints(dst, uint64(o.Partition), o.First, o.End-o.First, o.Term, o.Serial,
 		o.GlobalEnd, o.FirstTerm, o.LastTerm,
-		uint64(o.MaxTime), uint64(o.Size), uint64(o.Blocks), o.Index, o.stamp)
+		uint64(o.MaxTime), uint64(o.Size), uint64(o.Blocks), o.Index, o.expiryMark)
 	return binary.LittleEndian.AppendUint32(dst, o.Checksum)
 }
 
@@ -246,7 +251,7 @@ func (t *objectTable) addObjects(e *entry) error {
 		o.FirstTerm, o.LastTerm = d.Uvarint(), d.Uvarint()
 		o.MaxTime = int64(d.Uvarint())
 		o.Size, o.Blocks = int64(d.UvarintUpTo(repository.MaxTieredBytes)), uint32(d.UvarintUpTo(math.MaxUint32))
-		o.Index, o.stamp, o.Checksum = d.UvarintUpTo(e.Index), d.UvarintUpTo(e.Index), d.Uint32()
+		o.Index, o.expiryMark, o.Checksum = d.UvarintUpTo(e.Index), d.UvarintUpTo(e.Index), d.Uint32()
 		if !o.Valid() {
 			d.Fail("invalid object")
 		}
@@ -259,21 +264,22 @@ func (t *objectTable) addObjects(e *entry) error {
 	return nil
 }
 
-// record inserts a tiered object into its partition's list. It ignores duplicates, because checkpoints repeat objects.
-// Once the catalog is fully loaded, it inserts only at the end of a list.
+// record inserts a tiered storage object into its partition's list, which is sorted by offset. It ignores duplicates,
+// because each checkpoint (metadata snapshot) repeats all objects.
 func (t *objectTable) record(o Object) {
 	complete := t.log.complete()
 	l := t.byPartition[o.Partition]
-	at := len(l) - len(l.From(o.First))
+	at := len(l) - len(l.From(o.First)) // the first object that ends after o begins
 	if at < len(l) && !complete && l[at].TieredID == o.TieredID {
-		// An incomplete catalog ignores garbage collections, so it takes their result from the checkpoint. No reader
-		// has the list yet, so it may be modified.
-		l[at].stamp = cmp.Or(l[at].stamp, o.stamp)
+		// A catalog that is still loading ignores garbage collections, so it learns from the checkpoint when the object
+		// was found expired. No reader has the list yet, so it may be modified.
+		l[at].expiryMark = cmp.Or(l[at].expiryMark, o.expiryMark)
 	}
+	// Only a catalog that is still loading inserts in the middle of the list, and only if the objects do not overlap.
 	if at < len(l) && (complete || l[at].First < o.End) {
 		return
 	}
-	o.repeated = !complete
+	o.repeated = !complete // an earlier entry, which this catalog has not read, may have recorded it first
 	t.replace(o.Partition, slices.Insert(l, at, o))
 	t.recordedAt = o.recorded
 }
@@ -283,12 +289,13 @@ func (t *objectTable) record(o Object) {
 // readers, and the log must still contain the objects' batches.
 func (c *Catalog) Unrecord(index uint64) {
 	for partition, old := range c.objects.byPartition {
+		// A repeated object may come from a metadata snapshot, so it can be older than the entry that listed it.
 		kept := slices.DeleteFunc(old, func(o Object) bool { return o.recorded > index && !o.repeated })
 		c.objects.replace(partition, kept)
 	}
 }
 
-// replace replaces the objects of a partition.
+// replace sets a partition's list of tiered storage objects, and updates the total count.
 func (t *objectTable) replace(partition uint32, l Objects) {
 	t.count += len(l) - len(t.byPartition[partition])
 	t.byPartition[partition] = l
@@ -297,23 +304,24 @@ func (t *objectTable) replace(partition uint32, l Objects) {
 	}
 }
 
-// CollectGarbage proposes a log entry that removes expired tiered objects from the catalog. That takes two steps,
-// because a restore may still need them: the entry stamps newly expired objects with its own index, and drops those
-// whose stamp is at most oldest. oldest must be the index of a committed entry, or 0.
-func CollectGarbage(oldest uint64) *Proposal {
-	return &Proposal{encode: func(*Catalog, Leader) ([]byte, error) { return encodeGC(oldest), nil }}
+// CollectGarbage proposes a log entry that removes expired tiered objects from the catalog. Removal takes two steps,
+// because a restore may still need the objects. The entry marks newly expired objects with its own index, and drops
+// those that were marked by an entry up to dropUpTo. dropUpTo must be the index of a committed entry, or 0.
+func CollectGarbage(dropUpTo uint64) *Proposal {
+	return &Proposal{encode: func(*Catalog, Leader) ([]byte, error) { return encodeGC(dropUpTo), nil }}
 }
 
-func encodeGC(oldest uint64) []byte { return binary.AppendUvarint([]byte{controlGC}, oldest) }
+// encodeGC returns the body of a log entry that drops the tiered objects that were found expired up to entry dropUpTo.
+func encodeGC(dropUpTo uint64) []byte { return binary.AppendUvarint([]byte{controlGC}, dropUpTo) }
 
-// addGC decodes a log entry of [CollectGarbage], and queues it until it is committed.
+// addGC decodes a log entry that garbage collects expired tiered objects, and queues it until it is committed.
 func (t *objectTable) addGC(e *entry) error {
 	d := field.NewReader(e.Body[1:])
-	oldest := d.UvarintUpTo(e.Index - 1)
+	dropUpTo := d.UvarintUpTo(e.Index - 1)
 	if d.End() != nil {
 		return fmt.Errorf("%w: garbage collection", ErrMalformed)
 	}
-	t.collections.push(e, garbageCollection{e.Index, oldest})
+	t.collections.push(e, garbageCollection{e.Index, dropUpTo})
 	return nil
 }
 
@@ -324,8 +332,9 @@ func (t *objectTable) deadObjects(partition uint32) Objects {
 	return l[:len(l)-len(t.liveObjects(partition))]
 }
 
-// commitGC applies a garbage collection: it stamps newly expired tiered objects with s.index, and drops those whose
-// stamp is at most s.oldest. A catalog that is still loading leaves the work to the next garbage collection.
+// commitGC applies a committed garbage collection of tiered objects. It marks newly expired objects with s.index, and
+// drops those whose mark is at most s.dropUpTo. The delay keeps objects that a restore may need. A catalog that is
+// still loading leaves the work to the next garbage collection.
 func (t *objectTable) commitGC(s *garbageCollection) {
 	if !t.log.complete() {
 		return
@@ -340,7 +349,7 @@ func (t *objectTable) commitGC(s *garbageCollection) {
 			if planted.Bug("object forgotten at once") {
 				continue
 			}
-			if o.stamp = cmp.Or(o.stamp, s.index); o.stamp > s.oldest {
+			if o.expiryMark = cmp.Or(o.expiryMark, s.index); o.expiryMark > s.dropUpTo {
 				l = append(l, o)
 			}
 		}

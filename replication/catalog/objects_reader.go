@@ -13,10 +13,11 @@ import (
 // ObjectReader is the part of a [Reader] that knows the tiered objects.
 type ObjectReader struct{ *tables }
 
+// errMissingObjects means that the node has not replayed enough of its log to know all objects in tiered storage.
 var errMissingObjects = fmt.Errorf("tiered records: %w", ErrIncomplete)
 
-// missingObjects reports whether the node may have removed tiered batches from its log whose objects the catalog does
-// not know yet, as happens while it replays the log after a restart. The caller holds the lock.
+// missingObjects reports whether some batches may have moved to tiered storage without the catalog knowing where they
+// are. That happens while the node replays its log after a restart. The caller holds the lock.
 func (s *tables) missingObjects() bool {
 	if planted.Bug("gap before objects are known") {
 		return false
@@ -24,14 +25,14 @@ func (s *tables) missingObjects() bool {
 	return !s.watermarks().KnowsObjects(s.durable)
 }
 
-// Live returns a partition's tiered objects that end after its log start offset. The error wraps [ErrIncomplete] if
-// batches may have been removed from the log whose objects the catalog does not know yet.
+// Live returns a partition's tiered objects that end after its log start offset. The error wraps [ErrIncomplete] while
+// the node is replaying its log, and may not know all objects yet.
 func (r ObjectReader) Live(partition uint32) (Objects, error) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	if r.missingObjects() {
-		// Reserved topics are never tiered, so they stay readable.
-		if t, _ := r.topics.topicOf(partition, applied); !slices.Contains(r.topics.reservedTopics, t.Name) {
+		// The server's internal topics are never tiered, so they stay readable.
+		if t, _ := r.topics.topicOf(partition, inCommitted); !slices.Contains(r.topics.reservedTopics, t.Name) {
 			return nil, errMissingObjects
 		}
 	}
@@ -103,13 +104,13 @@ func (r ObjectReader) Describe(o *Object) string {
 	return fmt.Sprintf("offsets %d to %d of %s/%d", o.First, o.End-1, t.Name, slices.Index(t.Partitions, o.Partition))
 }
 
-// NeedsGarbageCollection reports whether [CollectGarbage] with the same argument would have any effect: a tiered object
-// has expired since the last collection, or was found expired at or before entry oldest.
-func (r ObjectReader) NeedsGarbageCollection(oldest uint64) bool {
+// NeedsGarbageCollection reports whether [CollectGarbage] has anything to do. It has if a tiered object has expired but
+// is not marked yet (its mark is 0), or was marked as expired by a log entry up to dropUpTo.
+func (r ObjectReader) NeedsGarbageCollection(dropUpTo uint64) bool {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	for partition := range r.objects.byPartition {
-		if slices.ContainsFunc(r.objects.deadObjects(partition), func(o Object) bool { return o.stamp <= oldest }) {
+		if slices.ContainsFunc(r.objects.deadObjects(partition), func(o Object) bool { return o.expiryMark <= dropUpTo }) {
 			return true
 		}
 	}
@@ -123,7 +124,8 @@ func (r ObjectReader) ExpiredAfter(index uint64) (objects []Object) {
 	defer r.mu.RUnlock()
 	for _, partition := range slices.Sorted(maps.Keys(r.objects.byPartition)) {
 		for _, o := range r.objects.deadObjects(partition) {
-			if o.stamp == 0 || o.stamp > index {
+			// 0 means that no garbage collection has noticed the expiry yet.
+			if o.expiryMark == 0 || o.expiryMark > index {
 				objects = append(objects, o)
 			}
 		}
@@ -147,15 +149,16 @@ func (r ObjectReader) Holes() (holes []Hole) {
 	return holes
 }
 
-// Stored returns a partition's policy, and the first offset that the node must keep on its disk. Earlier records are
-// below the log start offset, or are in tiered objects that the node's saved state already accounts for.
+// Stored returns a partition's settings, and the first offset that the node must keep on its own disk. Earlier records
+// are below the log start offset, or have moved to tiered storage.
 func (r *Reader) Stored(partition uint32) (p Policy, first uint64, exists bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	if r.topics.get(partition, applied) == nil {
+	if r.topics.get(partition, inCommitted) == nil {
 		return Policy{}, 0, false
 	}
 	l := r.objects.liveObjects(partition)
+	// An uploaded object counts only after the node has saved in its state file that it may remove the local copy.
 	for len(l) > 0 && !r.durable.MayDropTiered(l[len(l)-1].recorded) {
 		l = l[:len(l)-1]
 	}

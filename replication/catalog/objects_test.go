@@ -126,7 +126,7 @@ func TestCheckpointBetweenObjects(t *testing.T) {
 }
 
 func goldenObjects() []byte {
-	return appendObject([]byte{controlObjects}, &Object{Index: 90, stamp: 120, Tiered: repository.Tiered{
+	return appendObject([]byte{controlObjects}, &Object{Index: 90, expiryMark: 120, Tiered: repository.Tiered{
 		TieredID: repository.TieredID{Partition: 7, First: 100, Term: 6, Serial: 42}, FirstTerm: 4, Size: 1000, Blocks: 2, Checksum: 0x11223344,
 		Reach: repository.Reach{End: 109, GlobalEnd: 1022, LastTerm: 5, MaxTime: 1_800_000_000_000},
 	}})

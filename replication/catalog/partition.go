@@ -15,23 +15,23 @@ type appended struct{ end, bytes uint64 }
 // partition holds the end offset and size of one partition, both committed and uncommitted. It takes 32 bytes, so that
 // it fits in one CPU cache line.
 type partition struct {
-	applied appended // for readers
-	end     uint64   // offset of the next record after all added entries
-	// bytes is the length of the added batches that are not committed yet, modulo 2^32: there can be more only while a
-	// node reads its log.
+	committed appended // the committed end offset and size, which readers see
+	end       uint64   // offset of the next record, counting uncommitted batches
+	// bytes is the size of the uncommitted batches, modulo 2^32. It can wrap only while a node replays its log.
 	bytes  uint32
-	period uint16 // the last period with a batch, modulo 2^16: see load
-	exists views
+	period uint16 // the last period of measuring throughput in which it got a batch, modulo 2^16
+	exists views  // whether it exists in the committed state, the latest state, or both
 }
 
 // views is a bit set that says in which states of the catalog a partition exists: the committed state that readers see,
 // or the state that includes uncommitted log entries. Lookups take it as a filter.
 type views uint8
 
+// The states of the catalog in which a partition can exist.
 const (
-	applied views = 1 << iota // the partition exists in the committed state, which readers see
-	pending                   // it was created by an entry that is not committed yet
-	added                     // it exists after all added entries, and after the topic change in flight
+	inCommitted views = 1 << iota // the partition exists in the committed state, which readers see
+	inPending                     // it was created by an entry that is not committed yet
+	inLatest                      // it exists after all uncommitted entries, and after the leader's proposed topic change
 )
 
 // Partitions are stored in a sparse array: consecutive numbers share a page, and consecutive pages share a block.
@@ -48,8 +48,8 @@ type (
 	page struct {
 		partitions [pagePartitions]partition
 		starts     [pagePartitions]uint64
-		names      [pagePartitions]uint32 // see namePosition
-		firsts     [pagePartitions]uint32 // see firstOfTopic
+		names      [pagePartitions]uint32 // position of the topic's name in topicIndex.names
+		firsts     [pagePartitions]uint32 // number of the topic's first partition
 	}
 	block [blockPages]*page
 )
@@ -57,15 +57,15 @@ type (
 // partitions is a sparse array of all partitions, indexed by their cluster-wide numbers.
 type partitions []*block
 
-// get returns the partition with this number, or nil unless it exists in one of the states (committed or uncommitted)
-// that in selects.
-func (s partitions) get(number uint32, in views) *partition {
+// get looks up a partition in the sparse array, which consists of blocks of pages. It returns nil unless the partition
+// exists in the given view, such as the committed state or the latest one.
+func (s partitions) get(number uint32, view views) *partition {
 	at := int(number / blockPartitions)
 	if at >= len(s) || s[at] == nil {
 		return nil
 	}
 	page := s[at][number/pagePartitions%blockPages]
-	if page == nil || page.partitions[number%pagePartitions].exists&in == 0 {
+	if page == nil || page.partitions[number%pagePartitions].exists&view == 0 {
 		return nil
 	}
 	return &page.partitions[number%pagePartitions]
@@ -76,8 +76,8 @@ func (s partitions) start(number uint32) *uint64 {
 	return &s[number/blockPartitions][number/pagePartitions%blockPages].starts[number%pagePartitions]
 }
 
-// namePosition returns a pointer to the position in topicIndex.names of the name of an existing partition's topic.
-// The position is 0 until the topic is inserted.
+// namePosition returns a pointer to the field that says where the partition's topic name is in topicIndex.names. The
+// partition must exist. The field is 0 until the topic is inserted.
 func (s partitions) namePosition(number uint32) *uint32 {
 	return &s[number/blockPartitions][number/pagePartitions%blockPages].names[number%pagePartitions]
 }
@@ -104,7 +104,8 @@ func (s partitions) visit(f func(number uint32, p *partition)) {
 	}
 }
 
-// create adds a partition that readers do not see yet.
+// create adds an uncommitted partition, with the offsets and size in u, which readers do not see yet. It allocates the
+// partition's block and page in the sparse array if necessary.
 func (s *partitions) create(number uint32, u Usage) {
 	at := int(number / blockPartitions)
 	if at >= len(*s) {
@@ -118,26 +119,26 @@ func (s *partitions) create(number uint32, u Usage) {
 		*p = &page{}
 	}
 	at = int(number % pagePartitions)
-	(*p).partitions[at] = partition{applied: appended{u.End, u.Bytes}, end: u.End, exists: pending | added}
+	(*p).partitions[at] = partition{committed: appended{u.End, u.Bytes}, end: u.End, exists: inPending | inLatest}
 	(*p).starts[at], (*p).names[at] = u.Start, 0
 }
 
 // publish makes a partition visible to readers when its creation is committed.
 func (s partitions) publish(number uint32) {
-	p := s.get(number, pending)
-	p.exists = p.exists&^pending | applied
+	p := s.get(number, inPending)
+	p.exists = p.exists&^inPending | inCommitted
 }
 
-// setAdded marks a known partition as existing or deleted in the uncommitted state. Readers are not affected.
-func (s partitions) setAdded(number uint32, exists bool) {
-	p := s.get(number, applied|pending)
-	p.exists &^= added
+// setInLatest marks a known partition as existing or deleted in the uncommitted state. Readers are not affected.
+func (s partitions) setInLatest(number uint32, exists bool) {
+	p := s.get(number, inCommitted|inPending)
+	p.exists &^= inLatest
 	if exists {
-		p.exists |= added
+		p.exists |= inLatest
 	}
 }
 
-// remove removes a partition.
+// remove removes a partition from the sparse array, and frees its page and its block if they are now empty.
 func (s partitions) remove(number uint32) {
 	b := s[number/blockPartitions]
 	p := &b[number/pagePartitions%blockPages]

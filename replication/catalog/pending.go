@@ -19,7 +19,7 @@ func (l *effects[T]) push(e *entry, value T) *T {
 	return &l.queue.back().value
 }
 
-// all returns the effects, oldest first.
+// all iterates over the changes of the uncommitted log entries, oldest first.
 func (l *effects[T]) all() iter.Seq[*T] {
 	return func(yield func(*T) bool) {
 		for n := l.queue.first(); n <= l.queue.last(); n++ {
@@ -53,20 +53,21 @@ type versioned[T any] struct {
 	pending   effects[T]
 }
 
-// added returns the latest value, including the changes of uncommitted entries. The caller must not modify it.
-func (v *versioned[T]) added() *T {
+// latest returns the latest value, including the changes of uncommitted entries. The caller must not modify it.
+func (v *versioned[T]) latest() *T {
 	if v.pending.queue.len() == 0 {
 		return &v.committed
 	}
 	return &v.pending.queue.back().value
 }
 
-// change returns the value after an entry that is being added, for the caller to modify.
+// change returns the version of the value that takes effect when log entry e is committed, for the caller to modify.
+// The first call for e creates that version as a copy of the latest one.
 func (v *versioned[T]) change(e *entry) *T {
 	if q := &v.pending.queue; q.len() > 0 && q.back().index == e.Index {
-		return v.added()
+		return v.latest()
 	}
-	return v.pending.push(e, *v.added())
+	return v.pending.push(e, *v.latest())
 }
 
 func (v *versioned[T]) commit(index uint64) {

@@ -12,15 +12,15 @@ type policies struct {
 	defaults Policy // of topics without settings
 	distinct map[settings]*topicPolicy
 	of       map[uint32]*topicPolicy // by partition
-	bytes    int                     // of the settings of all topics in a checkpoint
+	bytes    int                     // encoded size of the settings of all topics
 }
 
-// topicPolicy is the policy of all topics with the same settings.
+// topicPolicy holds a set of topic settings, both encoded and parsed. All topics with equal settings share one.
 type topicPolicy struct {
 	settings
 	Policy
-	history    watermark.History
-	partitions int
+	history    watermark.History // when compaction was turned on and off
+	partitions int               // reference count
 }
 
 func newPolicies(defaults Policy) policies {
@@ -47,7 +47,8 @@ func (p *policies) policy(partition uint32) *Policy {
 	return &p.defaults
 }
 
-// set sets the settings of a partition's topic.
+// set assigns topic settings to a partition. Partitions with equal settings share one reference-counted copy. Empty
+// settings mean the defaults, and are not stored.
 func (p *policies) set(partition uint32, s settings) {
 	if old := p.of[partition]; old != nil {
 		old.partitions--
@@ -80,7 +81,7 @@ type alteration struct {
 func (p *policies) alter(a *alteration) {
 	old := p.settings(a.first)
 	s := old.with(a.change)
-	p.bytes += len(s.encoded) - len(old.encoded)
+	p.bytes += len(s.encoded) - len(old.encoded) // for estimating the size of a metadata snapshot
 	for _, n := range a.partitions {
 		p.set(n, s)
 	}
@@ -91,7 +92,7 @@ func (p *policies) alter(a *alteration) {
 func (r *Reader) Policy(partition uint32) (p Policy, start uint64, exists bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	if r.topics.get(partition, applied) == nil {
+	if r.topics.get(partition, inCommitted) == nil {
 		return Policy{}, 0, false
 	}
 	return *r.topics.policies.policy(partition), *r.topics.start(partition), true
@@ -109,8 +110,8 @@ func (r *Reader) HasSetting(partition uint32, setting Setting) bool {
 	return false
 }
 
-// Policies returns the different policies that partitions have. The first one is the default, even if no partition has
-// it.
+// Policies returns each distinct combination of effective topic settings that is in use. The first element holds the
+// defaults, even if no topic uses them.
 func (r *Reader) Policies() []Policy {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
@@ -132,7 +133,8 @@ func (r *Reader) Defaults() Policy {
 	return r.topics.policies.defaults
 }
 
-// AnyPolicy reports whether one of [Reader.Policies] matches. It allocates nothing. matches must not call the catalog.
+// AnyPolicy reports whether the effective settings of any topic, or the defaults, satisfy a predicate. It allocates
+// nothing. The predicate runs under the catalog's lock, so it must not call the catalog.
 func (r *Reader) AnyPolicy(matches func(Policy) bool) bool {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
@@ -152,13 +154,14 @@ func (r *Reader) Oversized(limitOf func(*Policy) int64) []uint32 {
 	defer r.mu.RUnlock()
 	var found []uint32
 	for n, t := range r.topics.policies.of {
-		if limit := limitOf(&t.Policy); limit >= 0 && r.topics.get(n, applied).applied.bytes > uint64(limit) {
+		if limit := limitOf(&t.Policy); limit >= 0 && r.topics.get(n, inCommitted).committed.bytes > uint64(limit) {
 			found = append(found, n)
 		}
 	}
+	// The loop above has covered only the partitions whose topics have their own settings.
 	if limit := limitOf(&r.topics.policies.defaults); limit >= 0 {
 		r.topics.visit(func(n uint32, p *partition) {
-			if p.exists&applied != 0 && p.applied.bytes > uint64(limit) && r.topics.policies.of[n] == nil {
+			if p.exists&inCommitted != 0 && p.committed.bytes > uint64(limit) && r.topics.policies.of[n] == nil {
 				found = append(found, n)
 			}
 		})
@@ -171,7 +174,7 @@ func (r *Reader) Oversized(limitOf func(*Policy) int64) []uint32 {
 func (r *Reader) Settings(topic string) (values []SettingValue, exists bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	first, exists := r.topics.find(topic, applied)
+	first, exists := r.topics.find(topic, inCommitted)
 	if !exists {
 		return nil, false
 	}

@@ -47,26 +47,26 @@ type storedBatch struct {
 // producer holds the latest batches of one idempotent producer in one partition.
 type producer struct {
 	pair
-	epoch   int16
-	n       uint8                   // number of batches; 0 only in the zero producer
-	batches [MaxBatches]storedBatch // the newest comes last
+	epoch      int16
+	batchCount uint8                   // number of batches; 0 only in the zero producer
+	batches    [MaxBatches]storedBatch // the newest comes last
 }
 
 // add remembers a batch, and drops the oldest one if there are too many. A new epoch drops all earlier batches.
 func (p *producer) add(epoch int16, b storedBatch) {
 	if p.epoch != epoch {
-		p.epoch, p.n = epoch, 0
+		p.epoch, p.batchCount = epoch, 0
 	}
-	if p.n == MaxBatches {
+	if p.batchCount == MaxBatches {
 		copy(p.batches[:], p.batches[1:])
-		p.n--
+		p.batchCount--
 	}
-	p.batches[p.n] = b
-	p.n++
+	p.batches[p.batchCount] = b
+	p.batchCount++
 }
 
 // last returns the newest batch.
-func (p *producer) last() *storedBatch { return &p.batches[p.n-1] }
+func (p *producer) last() *storedBatch { return &p.batches[p.batchCount-1] }
 
 // next returns the sequence number that follows the newest batch.
 func (p *producer) next() int32 { return wrap(int64(p.last().sequence) + int64(p.last().count)) }
@@ -76,10 +76,13 @@ type addedProducer struct {
 	pair
 	epoch int16
 	storedBatch
-	previous uint64 // number of the pair's previous batch in the queue; less than queue.first if it has none
+	// previous is the number, in the queue of uncommitted batches, of the producer's previous batch in this partition.
+	// If there is none, it is below the queue's first number.
+	previous uint64
 }
 
-var controlID = defineControl(0x10) // issues a producer id
+// controlID is the type byte of the log entry that issues a producer id.
+var controlID = defineControl(0x10)
 
 // producerTable is the part of the catalog that detects duplicates. It remembers the latest batches of each pair of an
 // idempotent producer and a partition.
@@ -91,28 +94,28 @@ type producerTable struct {
 	maxPairs     int // MaxProducers, except in tests
 
 	ids versioned[idSpace]
-	// all and known have the committed batches. The order of all is the same in each run of the simulator.
+	// all and known hold the same committed states. The slice gives them a deterministic order.
 	all   []*producer
 	known map[pair]*producer
-	// complete reports that the catalog is complete. Until then, no pair is forgotten.
+	// complete says that the catalog has finished loading. Until then, no producer is evicted.
 	complete bool
 	// floors has, for each partition and each user with evicted producers, a bound above all evicted ids: see floor.
-	floors  map[scope]uint64
-	evicted uint64 // see ProducerReader.Evicted
-	added   queue[addedProducer]
-	newest  map[pair]uint64 // number of each pair's newest batch in added
-	edits   effects[producerEdit]
-	cursor  producerCursor
+	floors      map[scope]uint64
+	evicted     uint64                // number of states that were evicted although they were in use
+	uncommitted queue[addedProducer]  // the uncommitted batches
+	newest      map[pair]uint64       // number of each pair's newest batch in that queue
+	edits       effects[producerEdit] // other uncommitted changes
+	cursor      producerCursor        // what the current metadata snapshot has yet to write
 }
 
 // producerEdit is the effect of a control entry on the producers.
 type producerEdit struct {
-	deletedPartitions map[uint32]uint32 // the partitionNameHash of each partition that the entry deletes
+	deletedPartitions map[uint32]uint32 // maps each deleted partition to a hash of its topic name and index
 
-	// These fields come from the checkpoint that an incomplete catalog is reading.
+	// These fields come from the metadata snapshot that the catalog is loading.
 	producers []producer
-	floors    []floor
-	completes bool
+	floors    []floor // upper bounds for the ids of evicted producers
+	completes bool    // the entry is the snapshot's last part
 }
 
 func (t *producerTable) reset(from *origin) {
@@ -128,7 +131,9 @@ func (t *producerTable) add(e *entry) error {
 	case e.control == controlID:
 		return t.addID(e)
 	case e.control == controlPart:
-		*t.ids.change(e) = e.part.ids // Rebootstrap changes them
+		// The entry is part of a metadata snapshot. Always adopt its range of producer ids, which a restore changes.
+		// Adopt its producers only if the catalog is loading, and has seen all earlier parts.
+		*t.ids.change(e) = e.part.ids
 		if e.loading && e.inSequence {
 			t.edits.push(e, producerEdit{producers: e.part.producers, floors: e.part.floors, completes: e.completes})
 		}
@@ -146,21 +151,24 @@ func (t *producerTable) add(e *entry) error {
 // addBatch queues an idempotent producer's batch, from the uncommitted log entry with this index.
 func (t *producerTable) addBatch(r *batch.Row, h *batch.Header, index uint64) {
 	k := pair{h.ProducerID, r.Partition}
-	t.added.push(addedProducer{k, h.ProducerEpoch, storedBatch{h.BaseSequence, h.Count, r.Offset, index}, t.newest[k]})
-	t.newest[k] = t.added.last()
+	// Each queued batch links to the producer's previous one in the partition, and t.newest points to the last.
+	t.uncommitted.push(addedProducer{k, h.ProducerEpoch, storedBatch{h.BaseSequence, h.Count, r.Offset, index}, t.newest[k]})
+	t.newest[k] = t.uncommitted.last()
 }
 
+// truncate undoes the effects of the uncommitted log entries from index on.
 func (t *producerTable) truncate(index uint64) {
 	t.edits.truncate(index)
 	t.ids.truncate(index)
-	for t.added.len() > 0 && t.added.back().index >= index {
-		b := t.added.back()
-		if b.previous >= t.added.first() {
+	for t.uncommitted.len() > 0 && t.uncommitted.back().index >= index {
+		b := t.uncommitted.back()
+		// The producer's previous batch becomes its newest again, if that batch is still in the queue.
+		if b.previous >= t.uncommitted.first() {
 			t.newest[b.pair] = b.previous
 		} else {
 			delete(t.newest, b.pair)
 		}
-		t.added.popLast()
+		t.uncommitted.popLast()
 	}
 }
 
@@ -168,14 +176,15 @@ func (t *producerTable) truncate(index uint64) {
 // transaction are never evicted, so commit advances the transactions in step with the batches. That way all nodes evict
 // the same producers, however many entries they commit at once. The caller holds the lock.
 func (t *producerTable) commit(index uint64) {
-	for t.added.len() > 0 && t.added.front().index <= index {
-		b := t.added.front()
+	for t.uncommitted.len() > 0 && t.uncommitted.front().index <= index {
+		b := t.uncommitted.front()
 		t.transactions.commitEvents(b.index)
 		t.getOrCreate(b.pair).add(b.epoch, b.storedBatch)
-		if t.newest[b.pair] == t.added.first() {
+		if t.newest[b.pair] == t.uncommitted.first() {
 			delete(t.newest, b.pair)
 		}
-		t.added.popFirst()
+		t.uncommitted.popFirst()
+		// Producers with an open transaction in a partition do not count towards the limit.
 		if t.complete && len(t.all) > t.maxPairs+t.transactions.open.ranges {
 			t.makeSpace()
 		}
@@ -193,20 +202,22 @@ func (t *producerTable) commitEdit(edit *producerEdit) {
 		*t.getOrCreate(p.pair) = p
 	}
 	for _, f := range edit.floors {
-		t.raiseFloor(f)
+		t.raiseFloor(f) // an upper bound for the ids of evicted producers
 	}
 	t.complete = t.complete || edit.completes
 }
 
 // producerCursor holds the producer state that the current checkpoint has yet to write.
 type producerCursor struct {
-	pairs  []pair  // nil until all topics were written
-	floors []floor // nil until all pairs were written, so that they cover the pairs that were forgotten in the meantime
+	pairs []pair // the remaining producers, each with a partition; nil until all topics were written
+	// floors are upper bounds for the ids of evicted producers. They are collected last, and are nil until then, so
+	// that they cover the producers that were evicted during the checkpoint.
+	floors []floor
 }
 
 // checkpoint adds as much producer state as fits to the next part of a checkpoint, once all topics have been written.
 func (t *producerTable) checkpoint(d *checkpointDraft) {
-	d.ids = *t.ids.added()
+	d.ids = *t.ids.latest()
 	at := &t.cursor
 	if d.number == 0 {
 		*at = producerCursor{}
@@ -222,10 +233,12 @@ func (t *producerTable) checkpoint(d *checkpointDraft) {
 			d.unfinished = true
 			return
 		}
-		if p := t.latest(at.pairs[0]); p.n > 0 { // otherwise it was forgotten
+		if p := t.latest(at.pairs[0]); p.batchCount > 0 { // otherwise it was evicted after the list was made
 			d.encodedProducers = appendProducer(d.encodedProducers, &p)
 		}
 	}
+	// The upper bounds for the ids of evicted producers come last. Write at least one, so that each part makes
+	// progress.
 	if at.floors == nil {
 		at.floors = t.sortedFloors()
 	}
@@ -234,6 +247,7 @@ func (t *producerTable) checkpoint(d *checkpointDraft) {
 	d.unfinished = len(at.floors) > 0
 }
 
+// checkpointBytes estimates the size of the producer state in a metadata snapshot.
 func (t *producerTable) checkpointBytes() int {
 	const pairBytes = 80
 	return pairBytes*len(t.all) + floorBytes*len(t.floors)
@@ -249,19 +263,20 @@ func (t *producerTable) getOrCreate(k pair) *producer {
 	return p
 }
 
-// latest returns the latest batches of a producer in a partition, committed or not. If there are none, p.n is 0.
+// latest returns the latest batches of a producer in a partition, committed or not. The result may have no batches.
 func (t *producerTable) latest(k pair) (p producer) {
 	if committed := t.known[k]; committed != nil {
 		p = *committed
 	}
-	var newest [MaxBatches]uint64 // their numbers
+	// The uncommitted batches are linked from newest to oldest. Collect their numbers, and then add them oldest first.
+	var newest [MaxBatches]uint64
 	n := 0
-	for number := t.newest[k]; number >= t.added.first() && n < MaxBatches; number = t.added.at(number).previous {
+	for number := t.newest[k]; number >= t.uncommitted.first() && n < MaxBatches; number = t.uncommitted.at(number).previous {
 		newest[n] = number
 		n++
 	}
 	for ; n > 0; n-- {
-		b := t.added.at(newest[n-1])
+		b := t.uncommitted.at(newest[n-1])
 		p.add(b.epoch, b.storedBatch)
 	}
 	p.pair = k
@@ -272,27 +287,26 @@ func (t *producerTable) latest(k pair) (p producer) {
 func (t *producerTable) pairs() []pair {
 	pairs := make([]pair, 0, len(t.known)+len(t.newest))
 	for _, p := range t.all {
-		if t.newest[p.pair] == 0 {
+		if t.newest[p.pair] == 0 { // otherwise it has uncommitted batches, and the next loop lists it
 			pairs = append(pairs, p.pair)
 		}
 	}
-	for number := t.added.first(); number <= t.added.last(); number++ {
-		if k := t.added.at(number).pair; t.newest[k] == number {
+	for number := t.uncommitted.first(); number <= t.uncommitted.last(); number++ {
+		if k := t.uncommitted.at(number).pair; t.newest[k] == number {
 			pairs = append(pairs, k)
 		}
 	}
 	return pairs
 }
 
-// CheckProducer checks the producer id, epoch and sequence number of an idempotent batch against all added entries,
-// committed or not, but not against batches that have only reserved their offsets.
-// If the log already has the batch, duplicate is true, first is the offset of
-// its first record in the partition, and index is the index of its entry. If duplicate is false, append the batch. If
-// the batch must be rejected, the error wraps [ErrUnknownProducer], [ErrFenced], [ErrGap] or [ErrForgotten].
+// CheckProducer checks the producer id, epoch and sequence number of an idempotent batch. It considers all entries that
+// were passed to [Catalog.Add], committed or not. There are three outcomes:
+//   - The log already has the batch: duplicate is true, and the batch's first offset and entry index are returned.
+//   - The batch is new, and should be appended: all results are zero.
+//   - The batch is rejected: the error wraps [ErrUnknownProducer], [ErrFenced], [ErrGap] or [ErrForgotten].
 //
-// Each producer has separate sequence numbers in each partition. They start at 0, also in each new epoch. A producer
-// that was forgotten may continue with any number. In a topic that was created again, a producer may continue where it
-// was.
+// Sequence numbers start at 0 in each partition and each epoch. A producer whose state was evicted may continue with
+// any number. If a topic was deleted and recreated, a producer may continue where it was.
 func (c *Catalog) CheckProducer(
 	sender Owner, partition uint32, h *batch.Header,
 ) (first, index uint64, duplicate bool, err error) {
@@ -301,19 +315,20 @@ func (c *Catalog) CheckProducer(
 		detail := fmt.Sprintf(format, args...)
 		return 0, 0, false, fmt.Errorf("producer %d, sequence %d: %w%s", h.ProducerID, h.BaseSequence, err, detail)
 	}
-	position, issued := c.producers.position(h.ProducerID)
-	// Kafka's clients keep a refused id: they raise the epoch, and start again.
+	position, issued := c.producers.position(h.ProducerID) // the id's position in the order of issue
+	// When their id is refused, Kafka's clients do not request a new one. They raise the epoch, and start again at 0.
 	recovers := h.ProducerEpoch > 0 && h.BaseSequence == 0
-	// Transactional batches are exempt, because several users may have permission to use one transactional id.
+	// An id belongs to the user who requested it. Transactional batches are exempt, because several users may have
+	// permission to use one transactional id.
 	foreign := ownerOfID(h.ProducerID) != sender && !h.Transactional()
 	switch {
-	case foreign, p.n == 0 && !issued && !recovers:
+	case foreign, p.batchCount == 0 && !issued && !recovers:
 		return fail(ErrUnknownProducer, "")
-	case p.n == 0 && h.BaseSequence != 0 &&
+	case p.batchCount == 0 && h.BaseSequence != 0 &&
 		position >= c.producers.floor(p.pair) && // it cannot have been evicted
 		!c.producers.continuesDeleted(partition, h):
 		return fail(ErrGap, ": the producer has appended nothing yet")
-	case p.n == 0:
+	case p.batchCount == 0:
 		return 0, 0, false, nil
 	case h.ProducerEpoch < p.epoch:
 		return fail(ErrFenced, " (epoch %d, not %d)", p.epoch, h.ProducerEpoch)
@@ -322,7 +337,7 @@ func (c *Catalog) CheckProducer(
 	case h.ProducerEpoch > p.epoch:
 		return 0, 0, false, nil
 	}
-	for _, b := range p.batches[:p.n] {
+	for _, b := range p.batches[:p.batchCount] {
 		if b.sequence == h.BaseSequence && b.count == h.Count {
 			return b.first, b.index, true, nil
 		}
@@ -331,6 +346,7 @@ func (c *Catalog) CheckProducer(
 	if h.BaseSequence == next {
 		return 0, 0, false, nil
 	}
+	// If the batch ends before the oldest remembered one, nobody can tell whether it is a duplicate.
 	if end := wrap(int64(h.BaseSequence) + int64(h.Count)); distance(p.batches[0].sequence, end) <= 0 {
 		return fail(ErrForgotten, " (next sequence: %d)", next)
 	}

@@ -14,7 +14,8 @@ const idleAge = 24 * time.Hour
 // partition's number), or those of one user (the value is firstOwnerScope plus the user's [Owner]).
 type scope uint64
 
-// firstOwnerScope is added to a user's [Owner] to form a map key that cannot collide with a partition number.
+// firstOwnerScope is added to the hash of a user's name to form a map key that cannot collide with a partition number.
+// That lets one map track evicted producers both by user and by partition.
 const firstOwnerScope scope = 1 << 32
 
 // floor is a bound on the ids of the producers that were evicted for one partition or one user. Ids are compared by
@@ -30,8 +31,9 @@ func (k pair) scopes() (owner, partition scope) {
 	return firstOwnerScope + scope(ownerOfID(k.id)), scope(k.partition)
 }
 
-// floor returns a bound on the ids of the evicted producers that share k's user and partition. If k's id is at or
-// above the bound in the order of issue, k has never been evicted.
+// floor helps to tell a new producer from one whose state was evicted. It returns a position in the order in which
+// producer ids were issued. If k's id is at or after that position, k has never been evicted. Each eviction raises the
+// bounds of both the user and the partition, so the lower of the two suffices.
 func (t *producerTable) floor(k pair) uint64 {
 	owner, partition := k.scopes()
 	return min(t.floors[owner], t.floors[partition])
@@ -62,15 +64,17 @@ func (r ProducerReader) Evicted() uint64 {
 // makeSpace evicts producers from the full table: first idle ones and those of deleted partitions, then active ones.
 // It frees at least a tenth of the table, so that it rarely runs. The caller holds the lock.
 func (t *producerTable) makeSpace() {
-	idle := t.clock.timeline.olderThan(t.clock.state.committed.earliest, idleAge.Milliseconds()).index
+	// A producer is idle if its last batch is in the log entry with this index, or an earlier one.
+	idleUpTo := t.clock.timeline.olderThan(t.clock.state.committed.earliest, idleAge.Milliseconds()).index
 	t.forget(func(p *producer) bool {
-		return p.last().index <= idle || p.deleted() || t.topics.get(p.partition, applied) == nil
+		return p.last().index <= idleUpTo || p.deleted() || t.topics.get(p.partition, inCommitted) == nil
 	})
 	active := len(t.all)
 	t.evict(t.maxPairs * 9 / 10)
 	t.evicted += uint64(active - len(t.all))
+	// Drop the eviction records of deleted partitions. The keys from firstOwnerScope on stand for users instead.
 	for s := range t.floors {
-		if s < firstOwnerScope && t.topics.get(uint32(s), applied) == nil {
+		if s < firstOwnerScope && t.topics.get(uint32(s), inCommitted) == nil {
 			delete(t.floors, s)
 		}
 	}
@@ -82,33 +86,37 @@ type ownerTopic struct {
 	topic uint32 // its first partition
 }
 
-// evict drops the least recently used producer states of the users who have the most, until at most keep remain.
-func (t *producerTable) evict(keep int) {
+// evict shrinks the table to maxStates producer states. It takes them from the users who have the most, and drops the
+// least recently used ones first. Producers with an open transaction always stay.
+func (t *producerTable) evict(maxStates int) {
 	slices.SortFunc(t.all, func(a, b *producer) int {
 		return cmp.Or(cmp.Compare(a.last().index, b.last().index), cmp.Compare(a.partition, b.partition))
 	})
+	// Count the states by user, and by user and topic. A topic is identified by its first partition.
 	topics := t.topics.firstPartitions()
-	shareOf := func(p *producer) ownerTopic {
-		if first, grown := topics[p.partition]; grown {
+	groupOf := func(p *producer) ownerTopic {
+		if first, hasSeveral := topics[p.partition]; hasSeveral {
 			return ownerTopic{ownerOfID(p.id), first}
 		}
 		return ownerTopic{ownerOfID(p.id), p.partition}
 	}
-	byOwner, byShare := map[Owner]int{}, map[ownerTopic]int{}
+	byOwner, byGroup := map[Owner]int{}, map[ownerTopic]int{}
 	for _, p := range t.all {
-		s := shareOf(p)
+		s := groupOf(p)
 		byOwner[s.owner]++
-		byShare[s]++
+		byGroup[s]++
 	}
-	level := fairQuota(byOwner, keep)
-	for _, spared := range []int{level / 2, 0} { // a topic with most of its owner's pairs loses first
+	quota := fairQuota(byOwner, maxStates)
+	// Reduce each user to the quota. The first pass spares topics with at most half a quota, so large topics lose
+	// first.
+	for _, spared := range []int{quota / 2, 0} {
 		t.forget(func(p *producer) bool {
-			s := shareOf(p)
-			if byOwner[s.owner] <= level || byShare[s] <= spared {
+			s := groupOf(p)
+			if byOwner[s.owner] <= quota || byGroup[s] <= spared {
 				return false
 			}
 			byOwner[s.owner]--
-			byShare[s]--
+			byGroup[s]--
 			return true
 		})
 	}
@@ -117,10 +125,11 @@ func (t *producerTable) evict(keep int) {
 // fairQuota returns the largest number of producer states that each user may keep, so that all users together keep at
 // most total. counts holds the number that each user has now.
 func fairQuota(counts map[Owner]int, total int) int {
-	return sort.Search(total, func(level int) bool {
+	// Find the first quota at which one more state per user would exceed the total.
+	return sort.Search(total, func(quota int) bool {
 		kept := 0
 		for _, n := range counts {
-			kept += min(n, level+1)
+			kept += min(n, quota+1)
 		}
 		return kept > total
 	})
@@ -134,6 +143,8 @@ func (t *producerTable) forget(selected func(*producer) bool) {
 			return false
 		}
 		delete(t.known, p.pair)
+		// Remember that ids up to this one may have been evicted, so that the producer may later continue with a
+		// sequence number other than 0.
 		if position, issued := t.position(p.id); issued && !p.deleted() {
 			owner, partition := p.scopes()
 			t.raiseFloor(floor{owner, position + 1})

@@ -24,26 +24,31 @@ const (
 // another user. The zero value stands for the empty name.
 type Owner uint32
 
-// OwnerOf returns the owner for a user's name. Two names have the same owner with a probability of 2^-23.
+// OwnerOf returns the hash of a user's name that is embedded in the user's producer ids. Two names collide with a
+// probability of 2^-23.
 func OwnerOf(user string) Owner { return Owner(batch.Checksum([]byte(user)) % owners) }
 
-// Bind returns the producer id that has the serial number of id, a result of [ProducerReader.ID], and belongs to user
-// o.
+// Bind ties a newly issued producer id, from [ProducerReader.ID], to user o. The result has the same serial number, and
+// embeds the hash of the user's name.
 func (o Owner) Bind(id int64) int64 { return o.id(serialOfID(id)) }
 
-// id returns the producer id that combines user o with a serial number.
+// id returns the producer id that combines user o (23 bits) with a serial number (40 bits). The multiplication by
+// scramble mixes the bits reversibly, and the mask keeps the id from being negative.
 func (o Owner) id(serial uint64) int64 {
 	return int64((uint64(o)*serials + serial%serials) * scramble & math.MaxInt64)
 }
 
-// ownerOfID extracts the hash of the user's name from a producer id.
+// ownerOfID extracts the hash of the user's name from a producer id. The multiplication undoes the mixing of the id's
+// bits, after which the hash is in the 23 bits above the serial number.
 func ownerOfID(id int64) Owner { return Owner(uint64(id) * unscramble / serials % owners) }
 
-// serialOfID extracts the serial number from a producer id.
+// serialOfID extracts the serial number from a producer id. The multiplication undoes the mixing of the id's bits,
+// after which the serial number is in the low 40 bits.
 func serialOfID(id int64) uint64 { return uint64(id) * unscramble % serials }
 
-// idSpace determines which producer ids a log issues. Each id is issued by one log entry. The id's position in the
-// order of issue is that entry's index plus skipped, and its serial number is the position plus origin.
+// idSpace determines which producer ids a log issues. Each id is issued by one log entry, and has the serial number
+//
+//	origin + skipped + index of that entry
 type idSpace struct {
 	origin  uint64 // random, so that two logs issue different ids; 0 until the first id
 	skipped uint64 // grows with each Catalog.Rebootstrap, so that a restored cluster reuses no id
@@ -53,24 +58,26 @@ type idSpace struct {
 // the entry.
 func IssueProducerID() *Proposal {
 	return &Proposal{NeedsSpace: true, encode: func(c *Catalog, l Leader) ([]byte, error) {
-		return c.producers.encodeID(l.Incarnation), nil
+		return c.producers.encodeID(l.Incarnation), nil // the incarnation serves as a random seed
 	}}
 }
 
-// encodeID returns the body of a control entry that issues a producer id. If the log has issued none yet, random
-// determines where its serial numbers begin. A leader must pass the same value of random in every call.
-func (t *producerTable) encodeID(random uint64) []byte {
-	return binary.AppendUvarint([]byte{controlID}, cmp.Or(t.ids.added().origin, random%serials, 1))
+// encodeID returns the body of a log entry that issues a producer id. The id follows from the entry's index, so the
+// body holds only the origin: the non-zero number at which the log's ids begin. If the log has no origin yet, the seed
+// determines it. A leader must pass the same seed in every call.
+func (t *producerTable) encodeID(seed uint64) []byte {
+	return binary.AppendUvarint([]byte{controlID}, cmp.Or(t.ids.latest().origin, seed%serials, 1))
 }
 
-// addID adds an entry that issues a producer id.
+// addID processes a log entry that issues a producer id. The id follows from the entry's index, so there is nothing to
+// store except the origin: the random number at which the log's ids begin.
 func (t *producerTable) addID(e *entry) error {
 	d := field.NewReader(e.Body[1:])
 	origin := d.UvarintUpTo(serials - 1)
 	if d.End() != nil {
 		return fmt.Errorf("%w: producer id", ErrMalformed)
 	}
-	if origin != t.ids.added().origin {
+	if origin != t.ids.latest().origin {
 		t.ids.change(e).origin = origin
 	}
 	return nil
@@ -82,12 +89,15 @@ func (r ProducerReader) ID(index uint64) int64 {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	ids := r.producers.ids.committed
+	// Serial numbers begin at a random origin, and each restore skips some.
 	return Owner(0).id(ids.origin + ids.skipped + index)
 }
 
 // position returns where a producer id comes in the order of issue, and whether this log can have issued it already.
 func (t *producerTable) position(id int64) (position uint64, issued bool) {
-	ids := t.ids.added()
+	ids := t.ids.latest()
+	// An id's serial number is origin + skipped + the index of the entry that issued it. origin is 0 until the first
+	// id.
 	position = (serialOfID(id) - ids.origin) % serials
 	return position, ids.origin != 0 && position < ids.skipped+t.log.next
 }
@@ -96,5 +106,5 @@ func (t *producerTable) position(id int64) (position uint64, issued bool) {
 func (r ProducerReader) BootstrapID() uint64 {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	return r.producers.ids.committed.skipped
+	return r.producers.ids.committed.skipped // each new cluster skips a random number of producer ids
 }

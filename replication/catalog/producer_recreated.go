@@ -40,7 +40,7 @@ func (t *producerTable) markDeleted(nameHashes map[uint32]uint32) {
 // continuesDeleted reports whether a batch follows or repeats one of the last batches that its producer sent to the
 // same partition before the topic was deleted and created again.
 func (t *producerTable) continuesDeleted(partition uint32, h *batch.Header) bool {
-	topic, found := t.topics.topicOf(partition, added)
+	topic, found := t.topics.topicOf(partition, inLatest)
 	if !found {
 		return false
 	}
@@ -48,6 +48,6 @@ func (t *producerTable) continuesDeleted(partition uint32, h *batch.Header) bool
 	if p == nil || p.epoch != h.ProducerEpoch {
 		return false
 	}
-	repeats := slices.ContainsFunc(p.batches[:p.n], func(b storedBatch) bool { return b.sequence == h.BaseSequence })
+	repeats := slices.ContainsFunc(p.batches[:p.batchCount], func(b storedBatch) bool { return b.sequence == h.BaseSequence })
 	return repeats || h.BaseSequence == p.next()
 }

@@ -4,15 +4,15 @@ package catalog
 // [RecordObject] create proposals.
 // Package core appends any proposal without knowing what it is for.
 type Proposal struct {
-	// Conditional means that earlier entries can invalidate the proposal, so the leader must add all entries that it
-	// has proposed so far before it calls [Catalog.Encode].
+	// Conditional means that earlier entries can invalidate the proposal. The leader must therefore pass all entries
+	// that it has proposed so far to [Catalog.Add] before it calls [Catalog.Encode].
 	Conditional bool
 	// NeedsSpace means that the proposal is refused while the disks are full. It is false for entries that help to
 	// remove records.
 	NeedsSpace bool
 	// Term, unless it is nil, is the only term in which a leader may append it.
 	Term *uint64
-	// Err says why no log can accept the proposal, or is nil.
+	// Err is set if the proposal is invalid whatever the log contains, for example because it is too large.
 	Err error
 
 	encode func(*Catalog, Leader) ([]byte, error)

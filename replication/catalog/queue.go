@@ -27,6 +27,7 @@ func (q *queue[T]) back() *T  { return &q.items[len(q.items)-1] }
 
 // push appends an item.
 func (q *queue[T]) push(item T) {
+	// If the buffer is full but more than half of it was popped, move the items to the front instead of growing it.
 	if len(q.items) == cap(q.items) && q.head > len(q.items)/2 {
 		n := copy(q.items, q.items[q.head:])
 		clear(q.items[n:])

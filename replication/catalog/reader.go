@@ -57,29 +57,29 @@ type Topic struct {
 func (r *Reader) Lookup(name string) (Topic, bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	first, found := r.topics.find(name, applied)
+	first, found := r.topics.find(name, inCommitted)
 	if !found {
 		return Topic{}, false
 	}
-	return Topic{name, r.topics.partitionsOf(first, applied)}, true
+	return Topic{name, r.topics.partitionsOf(first, inCommitted)}, true
 }
 
 // TopicOf is like [Reader.Lookup] for the topic of a partition.
 func (r *Reader) TopicOf(partition uint32) (Topic, bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	return r.topics.topicOf(partition, applied)
+	return r.topics.topicOf(partition, inCommitted)
 }
 
-// List returns at most limit topics whose names are greater than after, sorted by name in byte order. Its cost depends
-// on limit, and hardly on the number of topics.
-func (r *Reader) List(after string, limit int) []Topic {
+// List returns one page of topics, sorted by name in byte order. The page has at most limit topics, whose names are
+// greater than afterName. Its cost depends on limit, and hardly on the number of topics.
+func (r *Reader) List(afterName string, limit int) []Topic {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	var topics []Topic
-	for i := r.topics.after(after); i < len(r.topics.sorted) && len(topics) < limit; i++ {
-		if first := r.topics.sorted[i].first; r.topics.get(first, applied) != nil {
-			topics = append(topics, Topic{string(r.topics.name(i)), r.topics.partitionsOf(first, applied)})
+	for i := r.topics.after(afterName); i < len(r.topics.sorted) && len(topics) < limit; i++ {
+		if first := r.topics.sorted[i].first; r.topics.get(first, inCommitted) != nil {
+			topics = append(topics, Topic{string(r.topics.name(i)), r.topics.partitionsOf(first, inCommitted)})
 		}
 	}
 	return topics
@@ -98,6 +98,7 @@ func (r *Reader) TopicsVersion() uint64 {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	s := &r.topics.summary.committed
+	// Partition numbers are never reused, so nextPartition counts all partitions that were ever created.
 	deleted := uint64(s.nextPartition) - uint64(s.partitions)
 	return uint64(s.nextPartition) + deleted
 }

@@ -3,7 +3,7 @@ package catalog
 // End returns the offset that a partition's next batch will get, counting uncommitted and reserved offsets. The error
 // wraps [ErrUnknown] if the partition does not exist, or if the deletion of its topic is in flight.
 func (c *Catalog) End(partition uint32) (uint64, error) {
-	p := c.topics.get(partition, added)
+	p := c.topics.get(partition, inLatest)
 	if p == nil {
 		return 0, ErrUnknown
 	}
@@ -13,13 +13,14 @@ func (c *Catalog) End(partition uint32) (uint64, error) {
 	return p.end, nil
 }
 
-// SettingsIndex returns the index of the last added entry that changed the settings of an existing topic, or 0 if the
-// catalog has seen none. It returns the index after the last entry while a change of topics is in flight.
+// SettingsIndex returns a version number of the topic settings: the index of the last log entry, committed or not, that
+// changed an existing topic's settings, or 0. If the leader has proposed a topic change that is not in the log yet, it
+// returns the next entry's index, so that the settings already count as changed.
 func (c *Catalog) SettingsIndex() uint64 {
 	if c.topics.changing {
 		return c.log.next
 	}
-	return c.topics.summary.added().alteredAt
+	return c.topics.summary.latest().alteredAt
 }
 
 // Reserve reserves the next count offsets of a partition for a batch that the leader is about to append, and returns

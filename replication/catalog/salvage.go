@@ -18,12 +18,12 @@ type Salvager struct {
 	complete       bool   // the catalog was complete when the first entries were lost
 	hasLostEntries bool   // entries were lost
 	lost           uint64 // number of records that were lost so far
-	// lostAtLastBatch has, for each partition with a batch since the first loss, the value of lost at its last batch.
+	// lostAtLastBatch says, by partition, how many records had been lost when its latest batch was read.
 	lostAtLastBatch map[uint32]uint64
 	// unknown are partitions with batches whose topics are unknown.
 	unknown map[uint32]*Usage
 	holes   []Hole
-	// torn has the transactions that may have lost entries, and withMarkers the partitions that have control batches.
+	// torn lists the transactions that may have lost entries. withMarkers has the partitions with transaction markers.
 	torn        []*openTransaction
 	withMarkers map[uint32]bool
 }
@@ -49,44 +49,52 @@ func NewSalvager(c *Catalog) *Salvager {
 func (s *Salvager) Lose(records uint64) {
 	if !s.hasLostEntries {
 		s.hasLostEntries, s.complete = true, s.c.log.complete()
-		s.c.log.state.committed.complete = false // so that it accepts changes after lost ones
+		// Mark the catalog as still loading, because it then tolerates changes of topics that it does not know.
+		s.c.log.state.committed.complete = false
 	}
 	s.lost += records
 	t := &s.c.transactions
-	if t.loading != nil { // the rest of the checkpoint does not count
+	// The loss has interrupted a metadata snapshot, so use the transactions that were read from it so far.
+	if t.loading != nil {
 		t.finishLoading()
 	}
 }
 
-// Tear marks the open transactions that may have lost a batch or a marker, so that they count as aborted. Call it after
-// Lose if the lost entries had records. If lost is nil, all open transactions are affected. Otherwise it is the only
-// lost entry, whose partition table must be intact, although its batches may be damaged.
-func (s *Salvager) Tear(lost *storage.Entry) {
+// Tear marks the open transactions that may have lost a batch or a marker to damage, so that they count as aborted.
+// Call it after Lose if the lost entries had records.
+//
+// If exactly one entry was lost, and its list of batches is intact, pass it as lostEntry to narrow down the affected
+// transactions. With nil, all open transactions are marked.
+func (s *Salvager) Tear(lostEntry *storage.Entry) {
 	open := &s.c.transactions.open
-	all, producers := lost == nil, map[int64]bool{}
-	if lost != nil {
-		for row, body := range lost.Batches() {
+	all, producers := lostEntry == nil, map[int64]bool{}
+	if lostEntry != nil {
+		for row, body := range lostEntry.Batches() {
+			// A batch of transaction markers can concern any transaction.
 			all = all || batch.Control(body) || s.withMarkers[row.Partition]
 			producers[batch.ProducerID(body)] = true
+			// The batch's producer id may be damaged, so suspect each transaction that is open in the partition.
 			for _, r := range open.byPartition[row.Partition] {
 				producers[r.id] = producers[r.id] || !r.ended
 			}
 		}
 	}
-	open.lossy = open.lossy || all
+	open.lossy = open.lossy || all // transactions that appear later without a begin marker are suspect too
 	for _, t := range open.sorted() {
 		t.torn = t.torn || all || producers[t.producer]
 		s.noteTorn(t)
 	}
 }
 
-// Correct replaces the salvaged state of transactions with that in exact, a complete catalog of the same entries.
+// Correct replaces the open and aborted transactions that were inferred from a damaged log with the true ones. The
+// argument is a fully loaded catalog of the same entries.
 func (s *Salvager) Correct(exact *Catalog) {
 	s.c.transactions.restore(exact.transactions.state())
-	s.torn = nil
+	s.torn = nil // no transaction has to be aborted on suspicion any more
 }
 
-// noteTorn adds t, which may be nil, to the transactions to report if it may have lost entries.
+// noteTorn remembers transaction t for the final report if it is torn, that is, if it may have lost entries to damage.
+// t may be nil.
 func (s *Salvager) noteTorn(t *openTransaction) {
 	if t != nil && t.torn && !slices.Contains(s.torn, t) {
 		s.torn = append(s.torn, t)
@@ -107,6 +115,7 @@ func (s *Salvager) Torn() (torn []Transaction) {
 func (s *Salvager) Add(e *storage.Entry) {
 	c := s.c
 	c.log.next = e.Index
+	// Remember which partitions hold transaction markers, because damage there can affect any transaction.
 	for row, body := range e.Batches() {
 		if !row.IsGap() && batch.Control(body) {
 			s.withMarkers[row.Partition] = true
@@ -121,6 +130,7 @@ func (s *Salvager) Add(e *storage.Entry) {
 		// Skip checkpoints: Catalog.Add would require them to agree with a catalog that has missed entries.
 	default:
 		if err := c.Add(e, e.Offset); err != nil && !s.hasLostEntries {
+			// The first contradiction shows that something is missing. Retry under the lenient rules for a loss.
 			s.Lose(0)
 			s.Add(e)
 			return
@@ -138,18 +148,20 @@ func (s *Salvager) addBatch(e *storage.Entry, r *batch.Row, body []byte) {
 	// An import may skip offsets, so a gap is no hole if nothing was lost since the partition's previous batch.
 	importedGap := s.lostAtLastBatch[r.Partition] == s.lost && c.topics.policies.policy(r.Partition).Importing
 	s.lostAtLastBatch[r.Partition] = s.lost
+	// Update the producers and transactions, and note the batch's transaction if it may have lost entries.
 	if len(body) >= batch.HeaderSize && s.track(e, r, body) {
 		c.transactions.commitEvents(e.Index)
 		s.noteTorn(c.transactions.open.byProducer[batch.ProducerID(body)])
 	}
-	if p := c.topics.get(r.Partition, added); p != nil {
+	if p := c.topics.get(r.Partition, inLatest); p != nil {
 		if r.Offset > p.end && !importedGap {
 			s.holes = append(s.holes, Hole{r.Partition, p.end, r.Offset})
 		}
 		p.end = max(p.end, end)
-		p.applied = appended{p.end, p.applied.bytes + uint64(r.Length)}
+		p.committed = appended{p.end, p.committed.bytes + uint64(r.Length)}
 		return
 	}
+	// The partition's topic is unknown. Collect its offsets, so that Finish can create a topic for it.
 	u := s.unknown[r.Partition]
 	if u == nil {
 		u = &Usage{Start: r.Offset}
@@ -168,30 +180,33 @@ func (s *Salvager) track(from *storage.Entry, r *batch.Row, body []byte) bool {
 	return errors.Join(s.c.transactions.add(e), s.c.producers.add(e)) == nil
 }
 
-// Finish completes the salvaged catalog. next is the index of the next entry, and ends has the end offset of each
+// Finish completes the catalog of a damaged log. nextIndex is the index of the next entry, and endOffsets covers each
 // partition that still has batches. A partition whose topic is unknown gets a new topic with a name such as
 // "recovered-17". Finish returns these names, and the ranges of offsets that it has found to be lost.
-func (s *Salvager) Finish(next uint64, ends map[uint32]uint64) (unnamed []string, holes []Hole) {
+func (s *Salvager) Finish(nextIndex uint64, endOffsets map[uint32]uint64) (unnamed []string, holes []Hole) {
 	c := s.c
 	if !s.hasLostEntries {
-		s.Lose(0)
+		s.Lose(0) // sets s.complete, which says whether all topics were known before any loss
 	}
-	last := &entry{Index: next - 1} // stands for an entry that creates the missing topics
+	last := &entry{Index: nextIndex - 1} // stands for an entry that creates the missing topics
 	summary := c.topics.summary.change(last)
-	for n, end := range ends {
+	for n, end := range endOffsets {
 		summary.nextPartition = max(summary.nextPartition, n+1)
-		if !s.complete && s.unknown[n] == nil && c.topics.get(n, added) == nil {
+		if !s.complete && s.unknown[n] == nil && c.topics.get(n, inLatest) == nil {
 			s.unknown[n] = &Usage{End: end}
 		}
 	}
-	s.adoptObjects(summary)
-	if _, found := c.topics.find(Default, added); !found && s.unknown[0] == nil {
+	s.adoptObjects(summary) // also keep the unknown partitions' records in tiered storage
+	// The topic "default" must always exist, with partition 0.
+	if _, found := c.topics.find(Default, inLatest); !found && s.unknown[0] == nil {
 		s.unknown[0] = &Usage{}
 	}
 	summary.nextPartition += MaxPartitions // lost entries may have created some
+	// Any record lost since a partition's last batch may have belonged to it. Skip that many offsets, so none is
+	// reused.
 	c.topics.visit(func(n uint32, p *partition) {
 		p.end += s.lost - s.lostAtLastBatch[n]
-		p.applied.end = p.end
+		p.committed.end = p.end
 	})
 	edit := c.topics.edits.push(last, topicEdit{})
 	var created []Topic
@@ -209,10 +224,11 @@ func (s *Salvager) Finish(next uint64, ends map[uint32]uint64) (unnamed []string
 	}
 	slices.SortFunc(created, func(a, b Topic) int { return cmp.Compare(a.Name, b.Name) })
 	c.topics.insertTopics(summary, created)
+	// Mark the catalog as fully loaded, and commit the new topics.
 	c.log.state.change(last).complete = true
 	c.producers.edits.push(last, producerEdit{completes: true})
-	c.log.next = next
-	c.Commit(next)
+	c.log.next = nextIndex
+	c.Commit(nextIndex)
 	return unnamed, s.holes
 }
 
@@ -222,17 +238,20 @@ func (s *Salvager) adoptObjects(summary *topicSummary) {
 	c := s.c
 	for _, n := range slices.Sorted(maps.Keys(c.objects.byPartition)) {
 		l, u := c.objects.byPartition[n], s.unknown[n]
+		// Find the first of the objects at the end of the list that are not marked as expired.
 		first := len(l)
-		for first > 0 && l[first-1].stamp == 0 {
+		for first > 0 && l[first-1].expiryMark == 0 {
 			first--
 		}
+		// If all topics were known before the loss, an unknown partition without later batches was deleted.
 		deleted := s.complete && u == nil
-		if c.topics.get(n, added) != nil || first == len(l) || deleted {
+		if c.topics.get(n, inLatest) != nil || first == len(l) || deleted {
 			continue
 		}
 		if u == nil {
 			u = &Usage{}
 		}
+		// Report the local records before the new log start offset as lost.
 		if _, hasBatches := s.lostAtLastBatch[n]; hasBatches && u.Start < l[first].First {
 			s.holes = append(s.holes, Hole{n, u.Start, l[first].First})
 		}

@@ -13,8 +13,8 @@ import (
 // log, so they must never change.
 type Setting uint8
 
-// The settings that the code refers to. All but MinInSyncReplicas make up a [Policy]. Kafka's other settings are
-// stored, but have no effect.
+// The topic settings that the code refers to. Kafka's other settings, which fill the gaps in the numbering, are stored
+// but have no effect. All of the following except MinInSyncReplicas are parsed into a [Policy].
 const (
 	RetentionMillis Setting = iota + 1
 	RetentionBytes
@@ -37,16 +37,16 @@ const (
 	RemoteDeleteOnDisable Setting = 34
 )
 
-// NumSettings is the number of settings. The first one is 1.
+// NumSettings is the number of topic settings that clients can see. They are numbered from 1.
 const NumSettings = 37
 
 // Hidden settings, which clients can neither see nor set. They store the state of a topic's import from Kafka, and its
 // [watermark.History].
 const (
-	importSource Setting = NumSettings + 1 + iota
-	importEnd
-	compactedSince
-	frozenTombstones
+	importSource     Setting = NumSettings + 1 + iota // where the topic is or was imported from
+	importEnd                                         // the offset, counted across all partitions, at which the import was finished
+	compactedSince                                    // the log entry that last turned compaction on
+	frozenTombstones                                  // the entry up to which tombstones could be removed when compaction was turned off
 
 	lastSetting = frozenTombstones
 )
@@ -69,39 +69,40 @@ const (
 
 // settingInfo describes a setting.
 type settingInfo struct {
-	name     string
-	kind     ValueType
-	initial  string   // Kafka's default
-	min, max int64    // of an integer
-	words    []string // allowed values or list elements; if nil, a List holds replicas, and a Word may be any word
+	name         string
+	kind         ValueType
+	kafkaDefault string   // Kafka's default
+	min, max     int64    // of an integer
+	words        []string // allowed values or list elements; if nil, a List holds replicas, and a Word may be any word
 }
 
 // forever is math.MaxInt64 as text, which Kafka uses as the default of settings without a limit.
 const forever = "9223372036854775807"
 
 func int32Setting(name, initial string, least, most int64) settingInfo {
-	return settingInfo{name: name, kind: Int32, initial: initial, min: least, max: most}
+	return settingInfo{name: name, kind: Int32, kafkaDefault: initial, min: least, max: most}
 }
 
 func int64Setting(name, initial string, least int64) settingInfo {
-	return settingInfo{name: name, kind: Int64, initial: initial, min: least, max: math.MaxInt64}
+	return settingInfo{name: name, kind: Int64, kafkaDefault: initial, min: least, max: math.MaxInt64}
 }
 
 func booleanSetting(name string) settingInfo {
-	return settingInfo{name: name, kind: Boolean, initial: "false"}
+	return settingInfo{name: name, kind: Boolean, kafkaDefault: "false"}
 }
 
+// settingInfos has the name, type, Kafka default and allowed values of each topic setting, indexed by its number.
 var settingInfos = [lastSetting + 1]settingInfo{
 	RetentionMillis: int64Setting("retention.ms", "604800000", -1),
 	RetentionBytes:  int64Setting("retention.bytes", "-1", math.MinInt64),
 	CleanupPolicy: {
-		name: "cleanup.policy", kind: List, initial: "delete", words: []string{"delete", "compact"},
+		name: "cleanup.policy", kind: List, kafkaDefault: "delete", words: []string{"delete", "compact"},
 	},
 	DeleteRetentionMillis:  int64Setting("delete.retention.ms", "86400000", 0),
 	MinCompactionLagMillis: int64Setting("min.compaction.lag.ms", "0", 0),
 	MaxMessageBytes:        int32Setting("max.message.bytes", "1048588", 0, math.MaxInt32),
 	TimestampType: {
-		name: "message.timestamp.type", kind: Word, initial: "CreateTime", words: []string{"CreateTime", logAppendTime},
+		name: "message.timestamp.type", kind: Word, kafkaDefault: "CreateTime", words: []string{"CreateTime", logAppendTime},
 	},
 	TimestampBeforeMillis:       int64Setting("message.timestamp.before.max.ms", forever, 0),
 	TimestampAfterMillis:        int64Setting("message.timestamp.after.max.ms", "3600000", 0),
@@ -116,8 +117,9 @@ var settingInfos = [lastSetting + 1]settingInfo{
 	RemoteCopyDisable:           booleanSetting("remote.log.copy.disable"),
 	RemoteDeleteOnDisable:       booleanSetting("remote.log.delete.on.disable"),
 
+	// These settings are accepted for compatibility with Kafka. The catalog only stores them.
 	14: {
-		name: "compression.type", kind: Word, initial: "producer",
+		name: "compression.type", kind: Word, kafkaDefault: "producer",
 		words: []string{"producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"},
 	},
 	15: int32Setting("compression.gzip.level", "-1", 1, 9),
@@ -130,7 +132,7 @@ var settingInfos = [lastSetting + 1]settingInfo{
 	24: int64Setting("file.delete.delay.ms", "60000", 0),
 	25: int64Setting("flush.messages", forever, 1),
 	26: int64Setting("flush.ms", forever, 0),
-	27: {name: "min.cleanable.dirty.ratio", kind: Ratio, initial: "0.5"},
+	27: {name: "min.cleanable.dirty.ratio", kind: Ratio, kafkaDefault: "0.5"},
 	28: booleanSetting("unclean.leader.election.enable"),
 	29: {name: "leader.replication.throttled.replicas", kind: List},
 	30: {name: "follower.replication.throttled.replicas", kind: List},
@@ -138,6 +140,7 @@ var settingInfos = [lastSetting + 1]settingInfo{
 	36: int64Setting("remote.copy.lag.bytes", "-1", -1),
 	37: booleanSetting("errors.deadletterqueue.group.enable"),
 
+	// These settings are internal, and hidden from clients.
 	importSource: {name: "the source of the import", kind: Word},
 	importEnd:    int64Setting("the end of the import", "0", 0),
 
@@ -146,13 +149,13 @@ var settingInfos = [lastSetting + 1]settingInfo{
 }
 
 const (
-	logAppendTime  = "LogAppendTime"
-	maxRecordBytes = math.MaxInt32 - 8 // in Kafka
+	logAppendTime  = "LogAppendTime"   // a value of message.timestamp.type
+	maxRecordBytes = math.MaxInt32 - 8 // Kafka's upper limit for max.decompressed.message.bytes
 )
 
 // FindSetting returns the setting with a name. The error wraps [ErrSetting].
 func FindSetting(name string) (Setting, error) {
-	public := settingInfos[1:importSource]
+	public := settingInfos[1:importSource] // numbers begin at 1, and the hidden settings at importSource
 	if i := slices.IndexFunc(public, func(info settingInfo) bool { return info.name == name }); i >= 0 {
 		return Setting(i + 1), nil
 	}
@@ -175,12 +178,13 @@ func (s Setting) String() string {
 func (s Setting) Type() ValueType { return settingInfos[s].kind }
 
 // KafkaDefault returns Kafka's default for the setting, which must exist. [Policy.Default] returns Zue's.
-func (s Setting) KafkaDefault() string { return settingInfos[s].initial }
+func (s Setting) KafkaDefault() string { return settingInfos[s].kafkaDefault }
 
 // Allowed describes the values of the setting, which must exist: "a number from 1 to 9".
 func (s Setting) Allowed() string { return settingInfos[s].allowed() }
 
-// InPolicy reports whether the setting is a part of a [Policy]. Other settings are only stored.
+// InPolicy reports whether the setting is parsed into a [Policy], which decides what records a topic accepts and how
+// long it keeps them. The catalog only stores the other settings.
 func (s Setting) InPolicy() bool {
 	return s >= 1 && s <= RemoteStorage && s != MinInSyncReplicas || s == SegmentBytes || s == SegmentMillis ||
 		s >= LocalRetentionMillis && s <= RemoteDeleteOnDisable
@@ -224,11 +228,12 @@ func (info *settingInfo) parse(value string) (normal string, ok bool) {
 	n, err := strconv.ParseInt(value, 10, 64)
 	normal = strconv.FormatInt(n, 10)
 	// The default is always allowed, because gzip's default level is outside its range.
-	return normal, err == nil && (info.min <= n && n <= info.max || normal == info.initial)
+	return normal, err == nil && (info.min <= n && n <= info.max || normal == info.kafkaDefault)
 }
 
 // parseRatio parses a number from 0 to 1, and returns it formatted as Java would print it.
 func parseRatio(value string) (normal string, ok bool) {
+	// Java accepts a type suffix, as in "0.5f".
 	if last := len(value) - 1; last > 0 && strings.IndexByte("fFdD", value[last]) >= 0 {
 		value = value[:last]
 	}
@@ -237,7 +242,7 @@ func parseRatio(value string) (normal string, ok bool) {
 		return "", false
 	}
 	digits, exponent := strconv.FormatFloat(ratio, 'f', -1, 64), ""
-	if ratio > 0 && ratio < 0.001 {
+	if ratio > 0 && ratio < 0.001 { // Java prints 0.0005 as "5.0E-4"
 		digits, exponent, _ = strings.Cut(strconv.FormatFloat(ratio, 'E', -1, 64), "E-")
 		exponent = "E-" + strings.TrimPrefix(exponent, "0")
 	}
@@ -248,8 +253,8 @@ func parseRatio(value string) (normal string, ok bool) {
 }
 
 var (
-	replicaList = regexp.MustCompile(`^(,*\*,*|(\d+:\d+)?(,(\d+:\d+)?)*)$`)
-	anyWord     = regexp.MustCompile(`^[!-~]+$`)
+	replicaList = regexp.MustCompile(`^(,*\*,*|(\d+:\d+)?(,(\d+:\d+)?)*)$`) // throttled replicas: "*" or "0:1,0:2"
+	anyWord     = regexp.MustCompile(`^[!-~]+$`)                            // printable ASCII without spaces
 )
 
 // parseList returns the normal form of a comma-separated value, and whether the value is valid.
@@ -259,8 +264,8 @@ func (info *settingInfo) parseList(value string) (normal string, ok bool) {
 		element = trim(element)
 		switch {
 		case len(list) > MaxValue:
-			return value, true // its commas alone are too long, which the caller reports
-		case info.words == nil:
+			return value, true // stop early: the caller rejects the value as too long
+		case info.words == nil: // a list of replicas, such as "0:1,0:2", which is checked below
 			list = append(list, element)
 		case value != "" && !slices.Contains(info.words, element):
 			return "", false
@@ -332,9 +337,9 @@ func (v SettingValue) Normalize() (_ SettingValue, err error) {
 	return v, err
 }
 
-// edit applies v, an [Append] or a [Subtract], to the comma-separated list old, and returns the result as a [Set].
-func (v SettingValue) edit(old string) (SettingValue, error) {
-	list := strings.FieldsFunc(old, func(r rune) bool { return r == ',' })
+// edit applies v, an [Append] or a [Subtract], to the comma-separated oldList. It returns the result as a [Set].
+func (v SettingValue) edit(oldList string) (SettingValue, error) {
+	list := strings.FieldsFunc(oldList, func(r rune) bool { return r == ',' })
 	for element := range strings.SplitSeq(strings.TrimRight(v.Value, ","), ",") {
 		at := slices.Index(list, trim(element))
 		if v.Op == Append && at < 0 {

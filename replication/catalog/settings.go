@@ -12,7 +12,8 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// settings are the settings of a topic, or a change of them that only sets and removes values. The zero value has none.
+// settings is an encoded list of topic configs. It holds either a topic's overrides, or a change that sets some configs
+// and removes others. The zero value is the empty list.
 type settings struct {
 	encoded string // as in the log, without the count. The values are normalized, so equal settings have equal bytes.
 }
@@ -21,6 +22,8 @@ type settings struct {
 func (s settings) all() iter.Seq[SettingValue] {
 	return func(yield func(SettingValue) bool) {
 		for rest := s.encoded; rest != ""; {
+			// Each setting is a byte with its number, a byte with the value's length plus 1, and the value. A length
+			// byte of 0 means that the setting is removed.
 			v := SettingValue{Setting: Setting(rest[0]), Op: Unset}
 			if length := int(rest[1]); length > 0 {
 				v.Op, v.Value = Set, rest[2:2+length-1]
@@ -55,12 +58,13 @@ func (s settings) table() (t settingTable) {
 	return t
 }
 
-// settings encodes the table in the compact form that the log stores.
+// settings encodes the table in the compact form that the log stores. Each setting becomes its number, the length of
+// its value plus 1, and the value. A length byte of 0 means that the setting is removed.
 func (t *settingTable) settings() settings {
 	var encoded []byte
 	for _, v := range t {
 		switch {
-		case v.Setting == 0:
+		case v.Setting == 0: // absent
 		case v.Op == Unset:
 			encoded = append(encoded, byte(v.Setting), 0)
 		default:
@@ -80,12 +84,12 @@ func (s settings) resolve(ch *Change, hasObjects bool, defaults Policy) (setting
 	old := s.table()
 	for _, v := range ch.Settings {
 		v, err := v.Normalize()
-		if v.Setting > NumSettings {
+		if v.Setting > NumSettings { // clients must not change the hidden settings
 			err = settingError(fmt.Sprintf("unknown operation %d or setting %d", v.Op, v.Setting))
 		}
 		if err == nil && (v.Op == Append || v.Op == Subtract) {
 			list := defaults.Default(v.Setting)
-			if old[v.Setting].Setting != 0 {
+			if old[v.Setting].Setting != 0 { // the topic has its own value
 				list = old[v.Setting].Value
 			}
 			v, err = v.edit(list)
@@ -98,9 +102,11 @@ func (s settings) resolve(ch *Change, hasObjects bool, defaults Policy) (setting
 		}
 		change[v.Setting] = v
 	}
+	// The beginning and the end of an import from Kafka are stored as hidden settings.
 	if err := change.setImport(ch, &old); err != nil {
 		return settings{}, err
 	}
+	// Replace removes every setting that the request does not mention.
 	for v := range s.public() {
 		if ch.Op == Replace && change[v.Setting].Setting == 0 {
 			change[v.Setting] = SettingValue{Setting: v.Setting, Op: Unset}
@@ -111,8 +117,8 @@ func (s settings) resolve(ch *Change, hasObjects bool, defaults Policy) (setting
 	return change.settings(), cmp.Or(result.checkLags(), result.checkTiering(wasTiered, defaults))
 }
 
-// checkLags refuses a max.compaction.lag.ms below min.compaction.lag.ms, as Kafka does. The default does not count,
-// because Kafka's has no limit.
+// checkLags refuses a max.compaction.lag.ms below min.compaction.lag.ms, as Kafka does. If the topic sets no maximum,
+// the check assumes Kafka's default, which is unlimited, rather than this server's default.
 func (s settings) checkLags() error {
 	p := s.policy(Policy{MaxCompactionLagMillis: math.MaxInt64})
 	if p.MinCompactionLagMillis > p.MaxCompactionLagMillis {
@@ -146,7 +152,7 @@ func (s settings) appendTo(dst []byte) []byte {
 	return append(append(dst, count), s.encoded...)
 }
 
-// readSettings decodes settings.
+// readSettings decodes topic settings from a log entry. They must be valid, normalized, and sorted by their numbers.
 func readSettings(d *field.Reader) settings {
 	n := d.Byte()
 	if n == 0 {
@@ -155,6 +161,7 @@ func readSettings(d *field.Reader) settings {
 	var t settingTable
 	for last := Setting(0); n > 0 && !d.Failed(); n-- {
 		v := SettingValue{Setting: Setting(d.Byte()), Op: Unset}
+		// The byte holds the value's length plus 1, or 0 if the setting is removed.
 		if length := d.Byte(); length > 0 {
 			v.Op, v.Value = Set, string(d.Bytes(uint64(length-1)))
 		}
@@ -265,7 +272,7 @@ func (s settings) policy(defaults Policy) Policy {
 	for v := range s.all() {
 		switch number := p.number(v.Setting); {
 		case number != nil:
-			n, _ := strconv.ParseInt(v.Value, 10, 64) // it was checked
+			n, _ := strconv.ParseInt(v.Value, 10, 64) // stored values are always valid
 			*number = max(n, -1)                      // each negative retention.bytes means no limit
 		case v.Setting == CleanupPolicy:
 			p.Delete, p.Compact = strings.Contains(v.Value, "delete"), strings.Contains(v.Value, "compact")
@@ -273,9 +280,9 @@ func (s settings) policy(defaults Policy) Policy {
 			p.LogAppendTime = v.Value == logAppendTime
 		case v.Setting == importSource:
 			p.Importing = true
-		case v.Setting == importEnd:
+		case v.Setting == importEnd: // comes after importSource, and marks the import from Kafka as finished
 			p.Importing = false
-			p.ImportEnd, _ = strconv.ParseUint(v.Value, 10, 64) // it was checked
+			p.ImportEnd, _ = strconv.ParseUint(v.Value, 10, 64)
 		}
 	}
 	if !p.Delete {

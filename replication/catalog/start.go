@@ -12,7 +12,9 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// Start is a partition with a first offset, usually its log start offset, before which records can be removed.
+// Start names a partition and the offset at which a range of its records begins. Retention and DeleteRecords use it for
+// a new log start offset, tiered storage for the first offset that must stay on local disk, and [Transaction] for a
+// transaction's first offset.
 type Start struct {
 	Partition uint32
 	Offset    uint64
@@ -65,7 +67,7 @@ func (t *topicTable) addStarts(e *entry) error {
 	}
 	known := starts[:0]
 	for _, s := range starts {
-		if p := t.get(s.Partition, added); p != nil { // otherwise it was deleted, or the next checkpoint has it
+		if p := t.get(s.Partition, inLatest); p != nil { // otherwise it was deleted, or the next checkpoint has it
 			known = append(known, Start{s.Partition, min(s.Offset, p.end)})
 		}
 	}
@@ -77,13 +79,15 @@ func (t *topicTable) addStarts(e *entry) error {
 // The next retention check can succeed.
 var ErrSettingsChanged = errors.New("the settings of a topic have changed")
 
-// MoveStarts proposes new log start offsets, as [EncodeStarts] describes. More than [MaxStarts] fail with
-// storage.ErrTooLarge.
+// MoveStarts proposes a log entry that advances log start offsets, as [EncodeStarts] describes. With more than
+// [MaxStarts] offsets, it fails with storage.ErrTooLarge.
 //
-// For a manual trim, settings is 0. The proposal then fails with [ErrUnknown] if a partition does not exist, or with a
-// *storage.OffsetError if an offset is beyond its end. For retention, settings is [Reader.AppliedSettings] plus 1, read
-// before the offsets were computed. The proposal then fails with [ErrSettingsChanged] if any settings have changed.
-func MoveStarts(settings uint64, starts ...Start) *Proposal {
+// For a client's DeleteRecords, pass 0 as settingsVersion. The proposal then fails with [ErrUnknown] if a partition
+// does not exist, or with a *storage.OffsetError if an offset is beyond the partition's end.
+//
+// For retention, read [Reader.AppliedSettings] before computing the offsets, and pass it plus 1, so that it is never 0.
+// The proposal then fails with [ErrSettingsChanged] if any topic's settings have changed since.
+func MoveStarts(settingsVersion uint64, starts ...Start) *Proposal {
 	switch {
 	case len(starts) == 0:
 		return &Proposal{}
@@ -93,18 +97,19 @@ func MoveStarts(settings uint64, starts ...Start) *Proposal {
 		return &Proposal{Err: err}
 	}
 	return &Proposal{Conditional: true, encode: func(c *Catalog, _ Leader) ([]byte, error) {
-		if err := c.checkStarts(settings, starts); err != nil {
+		if err := c.checkStarts(settingsVersion, starts); err != nil {
 			return nil, err
 		}
 		return EncodeStarts(starts), nil
 	}}
 }
 
-// checkStarts validates new log start offsets for [MoveStarts]. Those from retention (settings > 0) must be based on
-// the current topic settings, and those of a manual trim must not exceed the end offsets.
-func (c *Catalog) checkStarts(settings uint64, starts []Start) error {
-	if settings > 0 {
-		if settings != c.SettingsIndex()+1 {
+// checkStarts validates new log start offsets. If settingsVersion is 0, they come from a client, and must not exceed
+// the end offsets. Otherwise retention has computed them, and the topic settings must not have changed since. The
+// version is the index of the last log entry that changed settings, plus 1.
+func (c *Catalog) checkStarts(settingsVersion uint64, starts []Start) error {
+	if settingsVersion > 0 {
+		if settingsVersion != c.SettingsIndex()+1 {
 			return ErrSettingsChanged
 		}
 		return nil

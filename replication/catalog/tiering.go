@@ -31,14 +31,15 @@ func (t *settingTable) value(s Setting) string {
 func (t *settingTable) isTrue(s Setting) bool { return t.value(s) == "true" }
 
 func (t *settingTable) number(s Setting) int64 {
-	n, _ := strconv.ParseInt(t.value(s), 10, 64) // it was checked
+	n, _ := strconv.ParseInt(t.value(s), 10, 64) // stored values are always valid
 	return n
 }
 
-// tiering returns the tiering of a topic with these settings.
+// tiering parses a topic's settings for tiered storage. Records are uploaded only if the topic has a local retention.
 func (s settings) tiering() Tiering {
 	t := s.table()
 	out := Tiering{Enabled: t.isTrue(RemoteStorage), DeleteOnDisable: t.isTrue(RemoteDeleteOnDisable)}
+	// -2 (the same as the total retention) counts as -1 (no limit), because records then stay local until they expire.
 	millis, bytes := max(t.number(LocalRetentionMillis), -1), max(t.number(LocalRetentionBytes), -1)
 	if out.Enabled && !t.isTrue(RemoteCopyDisable) && max(millis, bytes) >= 0 {
 		out.Uploads, out.LocalMillis, out.LocalBytes, out.ObjectBytes = true, millis, bytes, t.number(SegmentBytes)
@@ -70,16 +71,16 @@ func (s settings) checkTiering(wasTiered bool, defaults Policy) error {
 	return t.checkLocal(LocalRetentionMillis, RetentionMillis, p.RetentionMillis)
 }
 
-// checkLocal checks a local retention setting, such as local.retention.ms, against the corresponding total retention
-// setting, whose value is limit.
-func (t *settingTable) checkLocal(local, total Setting, limit int64) error {
-	switch n := t.number(local); {
-	case n == sameAsRetention || n == limit:
+// checkLocal checks that a local retention, such as local.retention.ms, does not exceed the topic's total retention,
+// such as retention.ms. If uploads are disabled, the two must be equal. A value of -1 means no limit.
+func (t *settingTable) checkLocal(localSetting, totalSetting Setting, totalValue int64) error {
+	switch n := t.number(localSetting); {
+	case n == sameAsRetention || n == totalValue:
 	case t.isTrue(RemoteCopyDisable):
 		return settingError(fmt.Sprintf("%s=%d: with %s=true, it must be -2 or equal %s",
-			local, n, RemoteCopyDisable, total))
-	case limit >= 0 && (n < 0 || n > limit):
-		return settingError(fmt.Sprintf("%s=%d: must not exceed %s, which is %d", local, n, total, limit))
+			localSetting, n, RemoteCopyDisable, totalSetting))
+	case totalValue >= 0 && (n < 0 || n > totalValue):
+		return settingError(fmt.Sprintf("%s=%d: must not exceed %s, which is %d", localSetting, n, totalSetting, totalValue))
 	}
 	return nil
 }

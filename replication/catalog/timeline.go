@@ -10,32 +10,35 @@ import (
 // Limits of the timeline, whose points record when log entries were appended.
 const (
 	maxPoints  = 1000
-	keptPoints = 750 // when there are more than maxPoints, all but this number are dropped
+	keptPoints = 750 // a timeline with more than maxPoints is thinned out to at most this many
 	// pointPrecision is the resolution that thinning aims for: neighbouring points are about 1/32 of their age apart.
 	pointPrecision = 32
-	// maxStep is how much a point can be younger than the one before it when points are thinned out, in milliseconds.
-	// So a clock that was wrong by years does not make all earlier points look equally old.
+	// maxStep caps the time between two points, in milliseconds, for the purpose of thinning. Otherwise a clock that
+	// jumped by years would make all earlier points look equally old.
 	maxStep = 7 * 86_400_000
 )
 
-// point records the index and time of one [ClockEntry], which dates the log entries before it.
+// point is one of the times that the leader periodically records in the log. All entries up to index were appended by
+// that time.
 type point struct {
 	index uint64
-	time  int64 // ClockEntry.Latest
+	time  int64 // in milliseconds since 1970
 	// steady is a monotonic time: the sum of the increases of time from point to point, each capped at maxStep.
 	steady     uint64
-	tombstones watermark.PerTopic // watermark.Limits.Tombstones after the entry, or 0 if the log was restored since
+	tombstones watermark.PerTopic // how far all nodes had then compacted each topic; a restore resets it to 0
 }
 
 // timeline maps entry indexes to the times at which they were appended. It has a point for each [ClockEntry], in log
 // order. Old points are thinned out deterministically, so all nodes have the same timeline.
 type timeline []point
 
-// add appends a point for the [ClockEntry] at index, and thins out the timeline if it has become too long.
+// add records that the log entry with this index was appended by the given time, together with the cluster's limit for
+// removing tombstones at that time. If the timeline becomes too long, add thins it out.
 func (l *timeline) add(index uint64, time int64, tombstones watermark.PerTopic) {
 	p := point{index: index, time: time, tombstones: tombstones}
 	if n := len(*l); n > 0 {
 		last := &(*l)[n-1]
+		// Thinning uses the steady time, which never runs backwards and never jumps by more than maxStep.
 		p.steady = last.steady
 		if time > last.time && time != UnknownTime {
 			p.steady += min(uint64(time)-uint64(last.time), maxStep)
@@ -45,32 +48,37 @@ func (l *timeline) add(index uint64, time int64, tombstones watermark.PerTopic) 
 	if len(*l) <= maxPoints {
 		return
 	}
-	for precision := uint64(pointPrecision); len(*l) > keptPoints; precision-- { // 1 leaves three points
+	// Thin more and more coarsely. The loop ends, because a precision of 1 leaves only three points.
+	for precision := uint64(pointPrecision); len(*l) > keptPoints; precision-- {
 		l.thin(precision)
 	}
 }
 
-// thin removes points whose neighbours are close to each other, compared with their age. It keeps the newest point.
+// thin shortens the timeline, so that old times are known less precisely than recent ones. It drops a point if its two
+// neighbours are at most 1/precision of their age apart. With a precision of 32, that is one hour for points that are
+// 32 hours old. The oldest and the newest point always stay.
 func (l *timeline) thin(precision uint64) {
 	newest := (*l)[len(*l)-1]
 	kept := (*l)[:2]
 	for _, p := range (*l)[2 : len(*l)-1] {
 		before, last := &kept[len(kept)-2], &kept[len(kept)-1]
+		// steady is a point's time without the jumps of a wrong clock.
 		if p.steady-before.steady > (newest.steady-before.steady)/precision {
 			kept = append(kept, p)
 			continue
 		}
-		p.time = max(p.time, last.time) // so that no entry looks older than before
+		// p replaces the previous point. It takes the later of their times, so that no entry looks older than it did.
+		p.time = max(p.time, last.time)
 		*last = p
 	}
 	*l = append(kept, newest)
 }
 
-// olderThan returns the last point up to which all points are at least age milliseconds older than now, or the zero
-// point. It ignores points in the future, which come from a wrong clock.
-func (l timeline) olderThan(now, age int64) (found point) {
-	limit := now - age
-	if age > 0 && limit > now { // the subtraction has overflowed
+// olderThan walks through the recorded times in log order, and returns the last point before the first one that is less
+// than ageMillis old. It returns the zero point if there is none. It skips future times, which come from a wrong clock.
+func (l timeline) olderThan(now, ageMillis int64) (found point) {
+	limit := now - ageMillis
+	if ageMillis > 0 && limit > now { // the subtraction has overflowed
 		return point{}
 	}
 	for i := range l {
@@ -85,13 +93,14 @@ func (l timeline) olderThan(now, age int64) (found point) {
 	return found
 }
 
-// appendTo appends the points to the body of a control entry.
+// appendTo encodes the timeline for a metadata snapshot. Each point is stored as its difference from the previous one.
 func (l timeline) appendTo(dst []byte) []byte {
 	dst = binary.AppendUvarint(dst, uint64(len(l)))
 	last := point{}
 	for _, p := range l {
 		dst = field.AppendUvarints(dst, p.index-last.index, p.steady-last.steady)
-		dst = binary.AppendVarint(dst, p.time-last.time) // may overflow, and the reader's sum, too
+		dst = binary.AppendVarint(dst, p.time-last.time) // an overflow is harmless, because the decoder's sum undoes it
+		// A flag byte says whether a new limit for removing tombstones follows.
 		if p.tombstones == last.tombstones {
 			dst = append(dst, 0)
 		} else {
@@ -102,7 +111,8 @@ func (l timeline) appendTo(dst []byte) []byte {
 	return dst
 }
 
-// readTimeline decodes a timeline.
+// readTimeline decodes the times at which log entries were appended. Each point is stored as its difference from the
+// previous one.
 func readTimeline(d *field.Reader) timeline {
 	l, p := timeline{}, point{}
 	for n := d.UvarintUpTo(maxPoints); n > 0 && !d.Failed(); n-- {
@@ -110,7 +120,7 @@ func readTimeline(d *field.Reader) timeline {
 		p.index += d.UvarintUpTo(maxOffset)
 		p.steady += d.UvarintUpTo(maxOffset)
 		difference := d.Uvarint()
-		p.time += int64(difference>>1) ^ -int64(difference&1)
+		p.time += int64(difference>>1) ^ -int64(difference&1) // zigzag decoding, as in binary.Varint
 		if raised := d.Bool(); raised {
 			p.tombstones = watermark.ReadPerTopic(d)
 		}
@@ -122,15 +132,16 @@ func readTimeline(d *field.Reader) timeline {
 	return l
 }
 
-// forgetTombstones erases the record of when the cluster had compacted how far. As a result, delete.retention.ms starts
-// over for all tombstones when the leader next raises the tombstone limit.
+// forgetTombstones restarts delete.retention.ms for all tombstones. That period begins when all nodes have compacted
+// past a tombstone, so it is enough to erase the compaction progress from each point of the timeline.
 func (l *timeline) forgetTombstones() {
 	for i := range *l {
 		(*l)[i].tombstones = watermark.PerTopic{}
 	}
 }
 
-// estimateBytes returns the approximate number of bytes that appendTo appends.
+// estimateBytes returns the approximate size of the encoded timeline. A point at which the limit for removing
+// tombstones has changed takes extra bytes for each exception, that is, each topic with its own limit.
 func (l timeline) estimateBytes() int {
 	const pointBytes, exceptionBytes = 12, 6
 	bytes := pointBytes * len(l)

@@ -10,6 +10,7 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
+// Type bytes of metadata entries in the log.
 var (
 	controlChange = defineControl(0x11) // changes of topics
 	controlStarts = defineControl(0x14) // log start offsets of partitions
@@ -25,33 +26,33 @@ type topicTable struct {
 	waiters *waiters
 
 	maxPartitions  int
-	reservedTopics []string // see Catalog.SetReservedTopics
-	cluster        uint64   // see Catalog.SetCluster
+	reservedTopics []string // names of the server's internal topics
+	cluster        uint64   // the cluster's id, which topic ids contain
 
-	topicIndex           // readers do not use partition.end and partition.bytes
-	policies             policies
-	deletedSegmentMillis map[uint32]int64 // by partition: see Reader.Deleted
-	load                 load
+	topicIndex                            // readers do not use partition.end and partition.bytes
+	policies             policies         // topic settings
+	deletedSegmentMillis map[uint32]int64 // segment.ms of deleted partitions, within which they must be erased
+	load                 load             // recent throughput
 	summary              versioned[topicSummary]
 
-	batches queue[addedBatch]
-	edits   effects[topicEdit]
-	found   []*partition // reused by addBatches
+	batches queue[addedBatch]  // uncommitted batches
+	edits   effects[topicEdit] // other uncommitted changes
+	found   []*partition       // reused by addBatches
 
-	// Reservations of the leader for entries that are not added yet.
+	// The effects of entries that the leader has proposed, but not yet written to the log.
 	reserved map[uint32]uint64 // end offsets of partitions
 	changing bool              // a change is in flight
 	deleting []uint32          // partitions that it deletes
 
-	cursor topicCursor
+	cursor topicCursor // how far the current metadata snapshot has come
 }
 
 // topicSummary holds the counters and other small values that describe all topics together.
 type topicSummary struct {
 	nextPartition      uint32 // number of the next new partition
 	topics, partitions int
-	alteredAt          uint64 // index of the last entry that changed the settings of an existing topic
-	ancestors          ancestors
+	alteredAt          uint64    // index of the last entry that changed the settings of an existing topic
+	ancestors          ancestors // former clusters from which the log was restored
 }
 
 // addedBatch is a batch that is not committed yet.
@@ -72,6 +73,8 @@ type topicEdit struct {
 	starts           []Start // new log start offsets, capped at the end offsets
 }
 
+// reset forgets all topics, but keeps the table's configuration. If the log is read from its beginning, the table
+// starts with the topic "default" and its partition 0. Otherwise a metadata snapshot will supply the topics.
 func (t *topicTable) reset(from *origin) {
 	*t = topicTable{
 		mu:                   t.mu,
@@ -100,7 +103,7 @@ func (t *topicTable) reset(from *origin) {
 // add validates a log entry against the topics, and queues its effects on them until the entry is committed.
 func (t *topicTable) add(e *entry) error {
 	switch e.control {
-	case 0:
+	case 0: // record batches rather than metadata
 		return t.addBatches(e)
 	case controlChange:
 		return t.addChange(e)
@@ -117,7 +120,7 @@ func (t *topicTable) addBatches(e *entry) error {
 	// Look up all partitions first, so that the CPU can overlap their cache misses.
 	t.found = t.found[:0]
 	for i := range e.rows.Len() {
-		t.found = append(t.found, t.get(e.rows.Row(i).Partition, added))
+		t.found = append(t.found, t.get(e.rows.Row(i).Partition, inLatest))
 	}
 	for i, p := range t.found {
 		row := e.rows.Row(i)
@@ -132,11 +135,12 @@ func (t *topicTable) addBatches(e *entry) error {
 // offset. p is nil if the catalog does not know the partition.
 func (t *topicTable) addBatch(index uint64, p *partition, r *batch.Row) error {
 	if p == nil {
-		if !t.log.state.added().complete {
-			return nil // the next checkpoint has the partition
+		if !t.log.state.latest().complete {
+			return nil // the catalog is still loading, and will learn of the partition from a metadata snapshot
 		}
 		return fmt.Errorf("%w: partition %d does not exist", ErrMalformed, r.Partition)
 	}
+	// Only an import from Kafka may skip offsets.
 	if r.Offset < p.end || r.Offset > p.end && !t.mayHaveGaps(r.Partition, p) {
 		return fmt.Errorf("%w: a batch at offset %d of partition %d, which ends at %d",
 			ErrMalformed, r.Offset, r.Partition, p.end)
@@ -146,18 +150,20 @@ func (t *topicTable) addBatch(index uint64, p *partition, r *batch.Row) error {
 	p.end += count
 	p.bytes += r.Length
 	t.batches.push(addedBatch{p, index, count, gap, r.Partition, r.Length})
+	// Drop the leader's reservation of offsets once all batches that it has proposed are in the log.
 	if len(t.reserved) > 0 && t.reserved[r.Partition] <= p.end {
 		delete(t.reserved, r.Partition)
 	}
 	return nil
 }
 
-// createPartitions creates partitions that readers do not see yet. usage is nil if they are empty.
+// createPartitions creates uncommitted partitions, counts them in s, and lists them in edit, whose commit makes them
+// visible. usage holds their offsets and sizes, or is nil if they are empty.
 func (t *topicTable) createPartitions(s *topicSummary, edit *topicEdit, numbers []uint32, usage []Usage) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for i, n := range numbers {
-		if n >= s.nextPartition || t.get(n, applied|pending) != nil {
+		if n >= s.nextPartition || t.get(n, inCommitted|inPending) != nil {
 			return fmt.Errorf("%w: new partition %d; the next one is %d", ErrMalformed, n, s.nextPartition)
 		}
 		var u Usage
@@ -186,14 +192,14 @@ func (t *topicTable) insertTopics(s *topicSummary, created []Topic) {
 func (t *topicTable) commit(index uint64) {
 	for t.batches.len() > 0 && t.batches.front().index <= index {
 		b := t.batches.front()
-		if b.index > t.load.replayedIndex {
+		if b.index > t.load.replayedIndex { // entries that are replayed at startup do not count as throughput
 			t.load.add(b.number, b.partition, b.gap)
 		}
-		b.partition.applied.end += b.count
-		b.partition.applied.bytes += uint64(b.bytes)
+		b.partition.committed.end += b.count
+		b.partition.committed.bytes += uint64(b.bytes)
 		b.partition.bytes -= b.bytes
 		if len(t.waiters.first) > 0 {
-			t.waiters.wake(b.number, b.partition.applied.end)
+			t.waiters.wake(b.number, b.partition.committed.end)
 		}
 		t.batches.popFirst()
 	}
@@ -206,15 +212,16 @@ func (t *topicTable) commit(index uint64) {
 func (t *topicTable) commitEdit(edit *topicEdit) {
 	for _, n := range edit.created {
 		t.publish(n)
-		t.waiters.wake(n, math.MaxUint64)
+		t.waiters.wake(n, math.MaxUint64) // wakes all readers of the partition, at any offset
 	}
+	// Deleted topics no longer count towards the encoded size of all settings.
 	for _, first := range edit.dropped {
 		t.policies.bytes -= len(t.policies.settings(first).encoded)
 	}
 	for _, n := range edit.deleted {
 		t.remove(n)
 		delete(t.partitionLists, n)
-		t.noteDeleted(n)
+		t.noteDeleted(n) // remembers its segment.ms for the cleaner
 		t.policies.set(n, settings{})
 		t.waiters.wake(n, math.MaxUint64)
 	}
@@ -225,8 +232,8 @@ func (t *topicTable) commitEdit(edit *topicEdit) {
 		start := t.start(s.Partition)
 		*start = max(*start, s.Offset)
 	}
-	// Pruning visits all topics, so it waits until it can remove many.
-	live := t.summary.added().topics
+	// Removing deleted topics from the name index visits all topics, so wait until many have accumulated.
+	live := t.summary.latest().topics
 	if dead := len(t.sorted) - live; len(edit.deleted) > 0 && dead > 64+live/64 {
 		t.prune()
 	}
@@ -245,14 +252,14 @@ func (t *topicTable) truncate(index uint64) {
 	}
 	for _, edit := range t.edits.truncate(index) {
 		for _, n := range edit.deleted {
-			t.setAdded(n, true)
+			t.setInLatest(n, true)
 		}
 		for _, n := range edit.created {
 			t.remove(n)
 		}
 	}
 	t.summary.truncate(index)
-	t.prune() // at once, because later entries use the numbers of the removed partitions again
+	t.prune() // clean up the name index at once, because later entries will reuse the removed partitions' numbers
 }
 
 // uncommitted holds the topic settings and log start offsets that will apply once all added entries are committed.
@@ -293,9 +300,9 @@ type topicCursor struct {
 
 // checkpoint adds as many topics as fit to the next part of a checkpoint, including their uncommitted changes.
 func (t *topicTable) checkpoint(d *checkpointDraft) {
-	d.nextPartition = t.summary.added().nextPartition
+	d.nextPartition = t.summary.latest().nextPartition
 	if d.number == 0 {
-		d.ancestors = t.summary.added().ancestors
+		d.ancestors = t.summary.latest().ancestors
 		t.cursor = topicCursor{}
 	}
 	if t.cursor.finished {
@@ -309,16 +316,16 @@ func (t *topicTable) checkpoint(d *checkpointDraft) {
 			return
 		}
 		first := t.sorted[i].first
-		if t.get(first, added) == nil {
+		if t.get(first, inLatest) == nil {
 			continue
 		}
-		next = partTopic{string(t.name(i)), later.settings(first), t.partitionsOf(first, added), next.usage[:0]}
+		next = partTopic{string(t.name(i)), later.settings(first), t.partitionsOf(first, inLatest), next.usage[:0]}
 		for _, n := range next.partitions {
-			p := t.get(n, added)
+			p := t.get(n, inLatest)
 			next.usage = append(next.usage, Usage{
 				Start: max(*t.start(n), later.starts[n]),
 				End:   p.end,
-				Bytes: p.applied.bytes + uint64(p.bytes),
+				Bytes: p.committed.bytes + uint64(p.bytes),
 			})
 		}
 		d.encodedTopics = appendTopic(d.encodedTopics, &next)
@@ -329,10 +336,12 @@ func (t *topicTable) checkpoint(d *checkpointDraft) {
 
 func (t *topicTable) checkpointBytes() int {
 	const partitionBytes = 14
-	return len(t.names) + partitionBytes*t.summary.added().partitions + t.policies.bytes
+	return len(t.names) + partitionBytes*t.summary.latest().partitions + t.policies.bytes
 }
 
-// addPart adds the topics of a checkpoint. If the catalog knows a topic already, the checkpoint must agree with it.
+// addPart processes the topics in one part of a checkpoint (a metadata snapshot). A catalog that is still loading
+// creates the topics that it does not know. Known topics must have the same partitions and end offsets as in the
+// checkpoint.
 func (t *topicTable) addPart(e *entry) error {
 	edit, s := t.edits.push(e, topicEdit{}), t.summary.change(e)
 	if !e.loading && e.part.nextPartition != s.nextPartition {
@@ -344,17 +353,17 @@ func (t *topicTable) addPart(e *entry) error {
 		s.ancestors = e.part.ancestors
 	}
 	var unknown []Topic
-	at := 0 // both are sorted by name, so the next topic is often the right one
+	at := 0 // position in t.sorted; the checkpoint is sorted by name too, so a search is rarely needed
 	for i := range e.part.topics {
 		topic := &e.part.topics[i]
 		if at >= len(t.sorted) || string(t.name(at)) != topic.name {
 			at = t.search(topic.name)
 		}
-		first, found := t.findFrom(at, topic.name, added)
+		first, found := t.findFrom(at, topic.name, inLatest)
 		at++
 		if e.loading {
-			// Take the settings even of a known topic, because the catalog may have computed the topic's
-			// watermark.History before it knew the cluster's tombstone limit.
+			// Take the settings even of a known topic. Its hidden settings for compaction depend on the cluster's
+			// cleaning limits, which the catalog may not have known when it computed them.
 			edit.altered = append(edit.altered, alteration{topic.partitions[0], topic.partitions, topic.settings})
 		}
 		if !found && e.loading {
@@ -364,12 +373,12 @@ func (t *topicTable) addPart(e *entry) error {
 			}
 			continue
 		}
-		if !found || !slices.Equal(topic.partitions, t.partitionsOf(first, added)) {
+		if !found || !slices.Equal(topic.partitions, t.partitionsOf(first, inLatest)) {
 			return fmt.Errorf("%w: checkpoint of topic %q with partitions %d",
 				ErrMalformed, topic.name, topic.partitions)
 		}
 		for k, n := range topic.partitions {
-			if end := t.get(n, added).end; end != topic.usage[k].End {
+			if end := t.get(n, inLatest).end; end != topic.usage[k].End {
 				return fmt.Errorf("%w: checkpoint of partition %d with end offset %d: it ends at %d",
 					ErrMalformed, n, topic.usage[k].End, end)
 			}

@@ -28,11 +28,12 @@ func (s *topicIndex) name(i int) []byte { return s.nameAt(s.sorted[i].name) }
 // nameAt returns the name at a position in s.names.
 func (s *topicIndex) nameAt(position uint32) []byte { return s.names[position:][:s.names[position-1]] }
 
-// addName stores the name of the topic with this first partition.
+// addName appends a topic's name to s.names, after a length byte, and points the topic's partitions to it. It returns
+// the topic's element for s.sorted.
 func (s *topicIndex) addName(name []byte, first uint32) topic {
 	t := topic{uint32(len(s.names)) + 1, first}
 	s.names = append(append(s.names, byte(len(name))), name...)
-	s.setTopic(s.partitionsOf(first, applied|pending), t)
+	s.setTopic(s.partitionsOf(first, inCommitted|inPending), t)
 	return t
 }
 
@@ -44,13 +45,14 @@ func (s *topicIndex) setTopic(numbers []uint32, t topic) {
 	}
 }
 
-// topicOf returns the topic of a partition, if both exist in the state (committed or uncommitted) that in selects.
-func (s *topicIndex) topicOf(partition uint32, in views) (t Topic, found bool) {
-	if s.get(partition, in) == nil || *s.namePosition(partition) == 0 {
+// topicOf returns the topic of a partition, if both exist in the given view (the committed state or the latest one).
+func (s *topicIndex) topicOf(partition uint32, view views) (t Topic, found bool) {
+	// The name's position is 0 while the topic is still being created.
+	if s.get(partition, view) == nil || *s.namePosition(partition) == 0 {
 		return Topic{}, false
 	}
 	name := string(s.nameAt(*s.namePosition(partition)))
-	return Topic{name, s.partitionsOf(*s.firstOfTopic(partition), in)}, true
+	return Topic{name, s.partitionsOf(*s.firstOfTopic(partition), view)}, true
 }
 
 // search returns the position of the first topic with this name, or with a greater one.
@@ -63,32 +65,33 @@ func (s *topicIndex) after(name string) int {
 	return sort.Search(len(s.sorted), func(i int) bool { return string(s.name(i)) > name })
 }
 
-// find returns the number of a topic's first partition, if the topic exists in the state (committed or uncommitted)
-// that in selects.
-func (s *topicIndex) find(name string, in views) (first uint32, found bool) {
-	return s.findFrom(s.search(name), name, in)
+// find returns the number of a topic's first partition, if the topic exists in the given view (the committed state or
+// the latest one).
+func (s *topicIndex) find(name string, view views) (first uint32, found bool) {
+	return s.findFrom(s.search(name), name, view)
 }
 
-// findFrom returns the number of a topic's first partition, like find, but without a binary search: at is the position
-// in s.sorted of the first topic with this name.
-func (s *topicIndex) findFrom(at int, name string, in views) (first uint32, found bool) {
-	for ; at < len(s.sorted) && string(s.name(at)) == name; at++ {
-		if first = s.sorted[at].first; s.get(first, in) != nil {
+// findFrom returns the number of a topic's first partition, if the topic exists in the given view (the committed state
+// or the latest one). pos is the name's first position in s.sorted. A name can occur several times, because deleted
+// topics stay in the list for a while.
+func (s *topicIndex) findFrom(pos int, name string, view views) (first uint32, found bool) {
+	for ; pos < len(s.sorted) && string(s.name(pos)) == name; pos++ {
+		if first = s.sorted[pos].first; s.get(first, view) != nil {
 			return first, true
 		}
 	}
 	return 0, false
 }
 
-// partitionsOf returns the partitions of the topic whose first partition is first, in the state (committed or
-// uncommitted) that in selects. The topic must exist in that state. The caller must not modify the result.
-func (s *topicIndex) partitionsOf(first uint32, in views) []uint32 {
+// partitionsOf returns all partitions of a topic, given its first one. The topic must exist in the given view (the
+// committed state or the latest one). The caller must not modify the result.
+func (s *topicIndex) partitionsOf(first uint32, view views) []uint32 {
 	numbers := s.partitionLists[first]
-	if numbers == nil {
+	if numbers == nil { // a topic with one partition has no list
 		return []uint32{first}
 	}
 	n := len(numbers)
-	for n > 1 && s.get(numbers[n-1], in) == nil { // the last ones may not be committed yet
+	for n > 1 && s.get(numbers[n-1], view) == nil { // the last ones may not be committed yet
 		n--
 	}
 	return numbers[:n:n]
@@ -109,7 +112,8 @@ func (s *topicIndex) firstPartitions() map[uint32]uint32 {
 func (s *topicIndex) insert(created []Topic) {
 	old := len(s.sorted)
 	s.sorted = append(s.sorted, make([]topic, len(created))...)
-	for i := len(created) - 1; i >= 0; i-- { // moves each topic once, from the end
+	// Merge the two sorted lists from the end, so that each old topic moves only once.
+	for i := len(created) - 1; i >= 0; i-- {
 		t := &created[i]
 		at := sort.Search(old, func(k int) bool { return string(s.name(k)) >= t.Name })
 		copy(s.sorted[at+i+1:], s.sorted[at:old])
@@ -135,13 +139,13 @@ func (s *topicIndex) prune() {
 	old := *s
 	s.sorted, s.names = s.sorted[:0], make([]byte, 0, len(s.names))
 	for _, t := range old.sorted {
-		if s.get(t.first, applied|pending) != nil {
+		if s.get(t.first, inCommitted|inPending) != nil {
 			s.sorted = append(s.sorted, s.addName(old.nameAt(t.name), t.first))
 		}
 	}
 	for first, numbers := range s.partitionLists {
 		n := len(numbers)
-		for n > 0 && s.get(numbers[n-1], applied|pending) == nil {
+		for n > 0 && s.get(numbers[n-1], inCommitted|inPending) == nil {
 			n--
 		}
 		if n == 0 {

@@ -10,11 +10,11 @@ import (
 )
 
 // TopicID is Kafka's topic id, which is unique across clusters and never reused. It consists of topicIDPrefix, the
-// number of the topic's
-// first partition, and the id of the cluster that created the topic.
+// number of the topic's first partition, and the id of the cluster that created the topic.
 type TopicID [16]byte
 
-// topicIDPrefix keeps ids apart from Kafka's reserved ones, and their base64 form from beginning with '-'.
+// topicIDPrefix begins every topic id. It ensures that no id equals one that Kafka reserves, and that no id begins with
+// '-' in base64.
 const topicIDPrefix = "zue\x00"
 
 // ancestor is a former cluster from whose log this one was restored. The ids of the topics that it created still
@@ -63,7 +63,7 @@ func (t *topicTable) retireCluster() {
 	}
 	needed := map[int]bool{}
 	for _, topic := range t.sorted {
-		if t.get(topic.first, added) != nil {
+		if t.get(topic.first, inLatest) != nil {
 			needed[all.of(topic.first)] = true
 		}
 	}
@@ -92,6 +92,7 @@ func (r *Reader) TopicID(t Topic) TopicID {
 // topicID computes the id of a topic from its first partition, and from the cluster that created it.
 func (t *topicTable) topicID(first uint32) (id TopicID) {
 	cluster, older := t.cluster, t.summary.committed.ancestors
+	// A topic that was restored from a former cluster keeps that cluster's id.
 	if i := older.of(first); i < len(older) {
 		cluster = older[i].cluster
 	}
@@ -105,7 +106,8 @@ func (t *topicTable) topicID(first uint32) (id TopicID) {
 func (r *Reader) LookupID(id TopicID) (Topic, bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	t, found := r.topics.topicOf(binary.BigEndian.Uint32(id[4:]), applied)
+	// Bytes 4 to 7 of an id hold the number of the topic's first partition.
+	t, found := r.topics.topicOf(binary.BigEndian.Uint32(id[4:]), inCommitted)
 	if !found || r.topics.topicID(t.Partitions[0]) != id {
 		return Topic{}, false
 	}

@@ -26,12 +26,12 @@ type openRange struct {
 
 // openTransaction is a transaction that has not ended.
 type openTransaction struct {
-	producer int64
-	epoch    int16
-	ranges   []*openRange          // in the order of their first batches
-	in       map[uint32]*openRange // the same, by partition
-	offset   uint64                // global offset of the entry with its first batch
-	torn     bool                  // it may have lost entries in a damaged log, so even a commit counts as an abort
+	producer    int64
+	epoch       int16
+	ranges      []*openRange          // in the order of their first batches
+	byPartition map[uint32]*openRange // the same, by partition
+	offset      uint64                // global offset of the entry with its first batch
+	torn        bool                  // it may have lost entries in a damaged log, so even a commit counts as an abort
 }
 
 // transactionEvent is something in the log that affects a transaction: a marker that begins, commits or aborts it or,
@@ -41,20 +41,21 @@ type transactionEvent struct {
 	index uint64
 
 	partition      uint32
-	offset, global uint64 // of the batch in its partition, and of its entry
+	offset, global uint64 // the batch's offset in its partition, and its entry's offset counted across all partitions
 }
 
 // openSet holds the transactions that are open at one position of the log.
 type openSet struct {
 	byProducer map[int64]*openTransaction
-	// byPartition lists each partition's ranges, oldest first. The range of an ended transaction stays until the
-	// partition gets a new one, so that a commit need not update this map.
+	// byPartition lists the offset ranges of the transactions in each partition, oldest first. The range of an ended
+	// transaction stays until the partition gets a new one, so that a commit need not update this map.
 	byPartition   map[uint32][]*openRange
 	ranges, ended int  // numbers of open and of ended ranges in byPartition
 	lossy         bool // the log is being salvaged, and has lost earlier entries
 }
 
-// maxEnded is the number of ranges of ended transactions that an openSet tolerates before it removes them all.
+// maxEnded is how many offset ranges of ended transactions may accumulate among the open ones before they are all
+// removed. Removing them lazily keeps commits cheap.
 const maxEnded = 1 << 14
 
 func newOpenSet() openSet {
@@ -64,11 +65,12 @@ func newOpenSet() openSet {
 // apply updates the open transactions with a batch or a marker. If the event ends a transaction, apply returns that
 // transaction's range in each partition, and whether it was aborted.
 func (s *openSet) apply(e *transactionEvent) (ended []*openRange, aborted bool) {
-	if e.Kind == 0 {
+	if e.Kind == 0 { // a batch rather than a marker
 		s.addBatch(e)
 		return nil, false
 	}
-	// A Begin finds an open transaction only if the marker that ended it was lost.
+	// Any marker ends the producer's open transaction. Even a Begin does, if damage has destroyed the marker before it.
+	// A transaction that may have lost entries counts as aborted.
 	if t := s.byProducer[e.Producer]; t != nil {
 		s.remove(t)
 		ended, aborted = t.ranges, e.Kind != Commit || t.torn
@@ -82,11 +84,12 @@ func (s *openSet) apply(e *transactionEvent) (ended []*openRange, aborted bool) 
 // addBatch extends the producer's open transaction by the batch that e describes.
 func (s *openSet) addBatch(e *transactionEvent) {
 	t, k := s.byProducer[e.Producer], pair{e.Producer, e.partition}
-	if t == nil { // the catalog has not read its Begin
+	// The Begin marker is missing if the catalog started in the middle of the log, or if damage has destroyed it.
+	if t == nil {
 		t = &openTransaction{producer: e.Producer, epoch: e.Epoch, torn: s.lossy}
 		s.byProducer[e.Producer] = t
 	}
-	if r := t.in[e.partition]; r != nil {
+	if r := t.byPartition[e.partition]; r != nil {
 		r.last, r.lastIndex = e.offset, e.index
 		return
 	}
@@ -105,10 +108,10 @@ func (s *openSet) addRange(t *openTransaction, batches batchRange) {
 	})
 	s.byPartition[r.partition] = slices.Insert(list, at, r)
 	s.ranges++
-	if t.in == nil {
-		t.in = map[uint32]*openRange{}
+	if t.byPartition == nil {
+		t.byPartition = map[uint32]*openRange{}
 	}
-	t.ranges, t.in[r.partition] = append(t.ranges, r), r
+	t.ranges, t.byPartition[r.partition] = append(t.ranges, r), r
 }
 
 // dropEnded removes the ranges of ended transactions from one partition's list. The caller must store the result in
@@ -119,10 +122,10 @@ func (s *openSet) dropEnded(list []*openRange) []*openRange {
 	return open
 }
 
-// insert adds a copy of a transaction.
+// insert adds a deep copy of an open transaction, including its offset range in each partition.
 func (s *openSet) insert(t openTransaction) {
 	ranges := t.ranges
-	t.ranges, t.in, s.byProducer[t.producer] = nil, nil, &t
+	t.ranges, t.byPartition, s.byProducer[t.producer] = nil, nil, &t
 	for _, r := range ranges {
 		s.addRange(&t, r.batchRange)
 	}
@@ -150,7 +153,7 @@ func (s *openSet) remove(t *openTransaction) {
 // find returns the range of a producer's open transaction in a partition, or nil.
 func (s *openSet) find(k pair) *openRange {
 	if t := s.byProducer[k.id]; t != nil {
-		return t.in[k.partition]
+		return t.byPartition[k.partition]
 	}
 	return nil
 }
@@ -186,15 +189,15 @@ type transactionTable struct {
 
 	open          openSet
 	aborted       *abortedSet
-	forgottenUpTo versioned[uint64] // see watermark.View.Forgotten
-	forgotten     *abortedSet       // nil unless [Catalog.KeepForgotten] was called
+	forgottenUpTo versioned[uint64] // entry index up to which aborted transactions have been dropped
+	forgotten     *abortedSet       // the dropped ones; nil unless [Catalog.KeepForgotten] was called
 
-	events    queue[transactionEvent] // added, and not committed
+	events    queue[transactionEvent] // uncommitted transactional batches and markers
 	epochs    map[int64]int16         // of the producers with an open transaction after all added entries
-	loadSteps effects[loadStep]
+	loadSteps effects[loadStep]       // uncommitted entries of a checkpoint (a metadata snapshot)
 
-	// An incomplete catalog collects the state in a checkpoint, and the events since its first part. Otherwise both are
-	// nil.
+	// While the catalog loads a checkpoint, these hold the transactions read from it so far, and the events to replay
+	// on top of them. Otherwise both are nil.
 	loading               *transactionState
 	eventsSinceCheckpoint []transactionEvent
 }
@@ -217,6 +220,7 @@ func (t *transactionTable) add(e *entry) error {
 	case controlTransactions:
 		return t.addTransactions(e)
 	case controlPart:
+		// Note whether this part of a metadata snapshot begins or completes the loading of the catalog.
 		t.loadSteps.push(e, loadStep{first: e.loading && e.beginsCheckpoint(), last: e.completes})
 	}
 	for i := range e.tracked {
@@ -230,7 +234,8 @@ func (t *transactionTable) add(e *entry) error {
 // commit applies the queued effects of the log entries up to index to the open and aborted transactions.
 func (t *transactionTable) commit(index uint64) {
 	t.commitEvents(index)
-	t.loadSteps.commit(index, t.load)
+	t.loadSteps.commit(index, t.load) // transactions from a metadata snapshot
+	// Drop the aborted transactions whose batches all nodes have now removed.
 	before := t.forgottenUpTo.committed
 	t.forgottenUpTo.commit(index)
 	if t.forgottenUpTo.committed > before {
@@ -312,10 +317,10 @@ func (t *transactionTable) commitEvents(index uint64) {
 		}
 		for _, r := range t.apply(e) {
 			if t.waiters.first[r.partition] == nil {
-				continue
+				continue // no reader waits for this partition
 			}
-			if p := t.topics.get(r.partition, applied); p != nil {
-				t.waiters.wake(r.partition, p.applied.end)
+			if p := t.topics.get(r.partition, inCommitted); p != nil {
+				t.waiters.wake(r.partition, p.committed.end)
 			}
 		}
 	}

@@ -13,8 +13,9 @@ import (
 // which it wrote. A range takes up to 150 bytes of memory, and about 25 in a checkpoint.
 const MaxAborted = 200_000
 
-// maxAbortedPerOwner is the number of aborted offset ranges at which a user can begin no more transactions, even if no
-// other user has any. Transactions that are already open can still take the user beyond it.
+// maxAbortedPerOwner keeps one user from filling the catalog's list of aborted transactions, which has one element per
+// transaction and partition. A user with this many elements can begin no more transactions. Transactions that are
+// already open can still take the user beyond the limit.
 const maxAbortedPerOwner = MaxAborted / 4 * 3
 
 // abortedSet holds the offset ranges of aborted transactions. It only grows: to forget ranges, the catalog replaces the
@@ -34,6 +35,8 @@ func newAbortedSet(ranges []batchRange) *abortedSet {
 	return s
 }
 
+// add records the offset range of an aborted transaction in one partition, and counts it against the quota of the user
+// who owns the producer id.
 func (s *abortedSet) add(r batchRange) {
 	s.byPair[r.pair] = append(s.byPair[r.pair], int32(len(s.all)))
 	s.all = append(s.all, r)
@@ -56,16 +59,16 @@ func (t *transactionTable) forget(index uint64) {
 	for _, r := range t.aborted.all {
 		if r.lastIndex > index {
 			left.add(r)
-		} else if t.forgotten != nil {
+		} else if t.forgotten != nil { // Catalog.KeepForgotten has asked for the dropped ranges
 			t.forgotten.add(r)
 		}
 	}
 	t.aborted = left
 }
 
-// AddedForgotten returns the entry index up to which the catalog will have forgotten aborted transactions once all
-// added entries are committed.
-func (c *Catalog) AddedForgotten() uint64 { return *c.transactions.forgottenUpTo.added() }
+// AddedForgotten returns the entry index up to which the leader has told the nodes to forget aborted transactions,
+// because their batches are gone from all disks. It includes instructions that are not committed yet.
+func (c *Catalog) AddedForgotten() uint64 { return *c.transactions.forgottenUpTo.latest() }
 
 // KeepForgotten makes the catalog retain, without a limit, the aborted transactions that later entries tell it to
 // forget. Use it to replay a log that still contains their batches: see [Catalog.ForgottenOutcomes].
@@ -81,21 +84,25 @@ func (r TransactionReader) AbortedRanges() int {
 	return len(r.transactions.aborted.all)
 }
 
-// MayBegin reports whether a producer may begin a transaction or add a partition to one, given that the catalog can
-// track only [MaxAborted] aborted ranges. The producer's user may take three quarters of what the other users leave.
+// MayBegin reports whether a producer may begin a transaction, or add a partition to one. The catalog must remember an
+// offset range for each partition of an aborted transaction, and has space for only [MaxAborted] ranges. So each user
+// may fill only three quarters of the space that the other users leave.
 func (r TransactionReader) MayBegin(producer int64) bool {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	s := r.transactions.aborted
+	// Three quarters are reached when the user has three times the free space. Ranges by which users have overshot
+	// their maximum (s.excess) count as free, so that they do not block other users.
 	return s.byOwner[ownerOfID(producer)] < 3*(MaxAborted-len(s.all)+s.excess)
 }
 
-// EncodeForget returns the body of a control entry that makes all nodes forget the ranges of aborted transactions that
-// end at or before index purged, or nil if there are none. Every node must have removed its aborted batches that far.
-func (c *Catalog) EncodeForget(purged uint64) []byte {
+// EncodeForget returns the body of a log entry that tells all nodes to forget aborted transactions whose batches are
+// gone. Every node must have removed its aborted batches up to purgedIndex. The result is nil if there is nothing new
+// to forget.
+func (c *Catalog) EncodeForget(purgedIndex uint64) []byte {
 	last := uint64(0)
 	for _, r := range c.transactions.aborted.all {
-		if r.lastIndex <= purged {
+		if r.lastIndex <= purgedIndex {
 			last = max(last, r.lastIndex)
 		}
 	}

@@ -10,8 +10,8 @@ import (
 	"github.com/zue-log/zue/replication/planted"
 )
 
-// MaxTransactionPartitions is the number of partitions that a transaction may have, so that it fits into one entry of a
-// checkpoint. The writer of the markers must ensure that.
+// MaxTransactionPartitions is the number of partitions that a transaction may have, so that it fits into one log entry
+// of a metadata snapshot. The transaction coordinator must enforce it.
 const MaxTransactionPartitions = 100_000
 
 // rangeBytes is the approximate size that a transaction takes in a checkpoint for each of its partitions.
@@ -32,15 +32,19 @@ func (t *transactionTable) checkpoint(d *checkpointDraft) {
 		return
 	}
 	s := t.state()
-	if s.empty() && *t.forgottenUpTo.added() == 0 {
+	// Even without transactions, the checkpoint must say up to which entry aborted ones have been forgotten.
+	if s.empty() && *t.forgottenUpTo.latest() == 0 {
 		return
 	}
+	// Each call of this function yields one more log entry, until the snapshot is used up.
 	d.attachments = append(d.attachments, func(maxBytes int) ([]byte, bool) {
-		body := s.take(*t.forgottenUpTo.added(), maxBytes)
+		body := s.take(*t.forgottenUpTo.latest(), maxBytes)
 		return body, s.empty()
 	})
 }
 
+// checkpointBytes estimates the size of the transactions in a metadata snapshot. Each has one offset range per
+// partition.
 func (t *transactionTable) checkpointBytes() int {
 	return rangeBytes * (t.open.ranges + len(t.aborted.all))
 }
@@ -48,6 +52,7 @@ func (t *transactionTable) checkpointBytes() int {
 // state returns a snapshot of the open and aborted transactions that includes uncommitted entries. It may still contain
 // aborted transactions that an uncommitted entry forgets.
 func (t *transactionTable) state() *transactionState {
+	// Apply the uncommitted batches and markers to a copy of the open transactions.
 	next := transactionTable{open: newOpenSet(), aborted: newAbortedSet(nil)}
 	for _, open := range t.open.byProducer {
 		next.open.insert(*open)
@@ -61,7 +66,7 @@ func (t *transactionTable) state() *transactionState {
 	return &transactionState{next.open.sorted(), append(slices.Clip(t.aborted.all), next.aborted.all...)}
 }
 
-// restore replaces the committed state.
+// restore replaces the open and aborted transactions that readers see with those in a snapshot.
 func (t *transactionTable) restore(s *transactionState) {
 	t.open, t.aborted = newOpenSet(), newAbortedSet(s.aborted)
 	for _, open := range s.open {
@@ -70,8 +75,8 @@ func (t *transactionTable) restore(s *transactionState) {
 }
 
 // take removes about maxBytes of transactions from the snapshot, and returns them as the body of a control entry.
-// forgotten is the entry index up to which the catalog has dropped aborted transactions.
-func (s *transactionState) take(forgotten uint64, maxBytes int) []byte {
+// The entry also carries forgottenUpTo, the entry index up to which the catalog has dropped aborted transactions.
+func (s *transactionState) take(forgottenUpTo uint64, maxBytes int) []byte {
 	var b []byte
 	count := uint64(0)
 	for ; len(s.open) > 0 && len(b) < maxBytes; s.open, count = s.open[1:], count+1 {
@@ -84,15 +89,16 @@ func (s *transactionState) take(forgotten uint64, maxBytes int) []byte {
 	for ; len(s.aborted) > 0 && len(b) < maxBytes; s.aborted = s.aborted[1:] {
 		b = s.aborted[0].appendTo(binary.AppendUvarint(b, uint64(s.aborted[0].id)))
 	}
-	return append(field.AppendUvarints([]byte{controlTransactions}, forgotten, count), b...)
+	return append(field.AppendUvarints([]byte{controlTransactions}, forgottenUpTo, count), b...)
 }
 
-// appendTo appends the range without its producer.
+// appendTo encodes the offsets and entry indexes that a transaction spans in one partition. It omits the producer id.
 func (r *batchRange) appendTo(dst []byte) []byte {
 	return field.AppendUvarints(dst, uint64(r.partition),
 		r.first, r.last-r.first, r.firstIndex, r.lastIndex-r.firstIndex)
 }
 
+// readRange decodes the offsets and entry indexes that a transaction spans in one partition.
 func readRange(d *field.Reader, producer int64) batchRange {
 	r := batchRange{pair: pair{producer, uint32(d.UvarintUpTo(math.MaxUint32))}, first: d.UvarintUpTo(maxOffset)}
 	r.last = r.first + d.UvarintUpTo(maxOffset)
@@ -105,7 +111,7 @@ func readRange(d *field.Reader, producer int64) batchRange {
 // loading.
 func (t *transactionTable) addTransactions(e *entry) error {
 	d := field.NewReader(e.Body[1:])
-	forgotten := d.UvarintUpTo(e.Index)
+	forgotten := d.UvarintUpTo(e.Index) // aborted transactions up to this entry have been dropped
 	var s transactionState
 	for n := d.Uvarint(); n > 0 && !d.Failed(); n-- {
 		open := &openTransaction{
@@ -150,7 +156,7 @@ func (t *transactionTable) load(step *loadStep) {
 	t.loading.aborted = append(t.loading.aborted, step.aborted...)
 	if step.last {
 		t.finishLoading()
-		t.forget(t.forgottenUpTo.committed)
+		t.forget(t.forgottenUpTo.committed) // some aborted transactions may have been dropped since the checkpoint began
 	}
 }
 

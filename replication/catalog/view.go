@@ -48,7 +48,8 @@ func (o Outcomes) Aborted(partition uint32, offset uint64, body []byte) (bool, e
 	return o.aborted.has(pair{batch.ProducerID(body), partition}, offset), nil
 }
 
-// WithoutAborted is a [storage.KeepFunc] that removes aborted batches. Its error is that of Aborted.
+// WithoutAborted is a filter for rewriting segments. It returns nil for a batch of an aborted transaction, and any
+// other batch unchanged. It fails like [Outcomes.Aborted].
 func (o Outcomes) WithoutAborted(_ uint64, row batch.Row, body []byte) ([]byte, error) {
 	if aborted, err := o.Aborted(row.Partition, row.Offset, body); aborted || err != nil {
 		return nil, err
@@ -79,7 +80,7 @@ type View struct {
 	// Stable is the last stable offset: the first offset of the oldest open transaction, or else End. It is at least
 	// Start.
 	Stable uint64
-	// Outcomes is final for the batches before Stable.
+	// Outcomes tells which batches are aborted. The answer is final for the batches before Stable.
 	Outcomes
 }
 
@@ -87,13 +88,14 @@ type View struct {
 func (r *Reader) View(partition uint32) (View, error) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	p := r.topics.get(partition, applied)
+	p := r.topics.get(partition, inCommitted)
 	switch {
 	case p != nil:
-		u := Usage{*r.topics.start(partition), p.applied.end, p.applied.bytes}
+		u := Usage{*r.topics.start(partition), p.committed.end, p.committed.bytes}
 		if planted.Bug("open records visible") {
 			return View{u, u.End, r.outcomes()}, nil
 		}
+		// The last stable offset is where the oldest open transaction begins, clamped to the partition's offsets.
 		return View{u, max(u.Start, min(u.End, r.transactions.open.firstOpen(partition).first)), r.outcomes()}, nil
 	case !r.log.complete():
 		return View{}, ErrIncomplete
@@ -103,11 +105,12 @@ func (r *Reader) View(partition uint32) (View, error) {
 
 // LogView is a consistent snapshot of the state of transactions across all partitions.
 type LogView struct {
-	// Up to index Decided, no entry has a batch of an open transaction.
+	// Decided is the entry index up to which every transactional batch is known to be committed or aborted.
 	Decided uint64
-	// FirstOpen is the global offset of the first entry with such a batch, or math.MaxUint64.
+	// FirstOpen is the offset, counted across all partitions, of the first entry with a batch of an open transaction.
+	// It is math.MaxUint64 if there is none.
 	FirstOpen uint64
-	// Outcomes is final for the entries up to Decided.
+	// Outcomes tells which batches are aborted. The answer is final for the entries up to Decided.
 	Outcomes
 }
 
@@ -117,7 +120,7 @@ func (r *Reader) LogView() LogView {
 	defer r.mu.RUnlock()
 	v := LogView{r.log.applied, math.MaxUint64, r.outcomes()}
 	if v.aborted == nil {
-		v.Decided = 0
+		v.Decided = 0 // the catalog does not know all aborted transactions, so no outcome is certain
 	}
 	for _, t := range r.transactions.open.byProducer {
 		if len(t.ranges) > 0 {

@@ -37,7 +37,7 @@ func (r *Reader) Wait(ctx context.Context, positions ...Position) error {
 		n := r.waiters.join(chunk, changed)
 		joined += n
 		if n < len(chunk) {
-			return nil
+			return nil // join has stopped at a position that need not wait
 		}
 	}
 	select {
@@ -51,11 +51,11 @@ func (r *Reader) Wait(ctx context.Context, positions ...Position) error {
 // waiters tracks the offsets for which goroutines are blocked in [Reader.Wait]. tables.mu protects it.
 type waiters struct {
 	*tables
-	first map[uint32]*Position // by partition
+	first map[uint32]*Position // the head of each partition's linked list
 }
 
-// join registers positions, so that changed is signalled when a record arrives at one of them. It stops at the first
-// position that need not wait, and returns how many it has registered.
+// join registers a waiting reader's positions, so that the channel is signalled when a record arrives at one of them.
+// It stops at the first position that need not wait, and returns how many it has registered.
 func (l *waiters) join(positions []Position, changed chan<- struct{}) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -75,14 +75,14 @@ func (l *waiters) join(positions []Position, changed chan<- struct{}) int {
 
 // reached reports whether a reader at w need not wait: a record is available, or the partition does not exist.
 func (l *waiters) reached(w *Position) bool {
-	if w.Partition == AnyEntry {
+	if w.Partition == AnyEntry { // the reader waits for any log entry, and w.Offset is an entry index
 		return l.log.applied > w.Offset
 	}
-	p := l.topics.get(w.Partition, applied)
+	p := l.topics.get(w.Partition, inCommitted)
 	if p == nil {
-		return l.log.complete()
+		return l.log.complete() // while the catalog is loading, the partition may still appear
 	}
-	return p.applied.end > w.Offset && !l.heldBack(w)
+	return p.committed.end > w.Offset && !l.heldBack(w)
 }
 
 // heldBack reports whether w belongs to a read_committed reader that an open transaction blocks.
@@ -90,7 +90,7 @@ func (l *waiters) heldBack(w *Position) bool {
 	return w.Stable && l.transactions.open.firstOpen(w.Partition).first <= w.Offset
 }
 
-// leave removes positions from the waiters.
+// leave unregisters the positions at which a reader has waited. It works in chunks, so that it holds the lock briefly.
 func (l *waiters) leave(positions []Position) {
 	for chunk := range slices.Chunk(positions, waitChunk) {
 		l.mu.Lock()
@@ -116,10 +116,11 @@ func (l *waiters) unlink(w *Position) {
 	w.changed, w.previous, w.next = nil, nil, nil
 }
 
-// wake wakes the waiters of a partition whose end offset is now end. math.MaxUint64 wakes all of them.
-func (l *waiters) wake(partition uint32, end uint64) {
+// wake wakes the readers that can continue now that a partition has reached endOffset. It skips read_committed readers
+// that an open transaction blocks. An endOffset of math.MaxUint64 wakes all readers of the partition.
+func (l *waiters) wake(partition uint32, endOffset uint64) {
 	for w := l.first[partition]; w != nil; w = w.next {
-		if end == math.MaxUint64 || end > w.Offset && !l.heldBack(w) {
+		if endOffset == math.MaxUint64 || endOffset > w.Offset && !l.heldBack(w) {
 			select {
 			case w.changed <- struct{}{}:
 			default: // it was woken before

@@ -12,13 +12,14 @@ import (
 // The cleaner removes aborted batches from each segment that it may clean, however few they are, because the catalog
 // must remember an aborted transaction until all nodes have done so: see docs/internals/transactions.md.
 
-// urgentAbortedRanges is the number of offset ranges of aborted transactions at which the cleaner asks to remove their
-// batches at once, without waiting for a timer, because the catalog's list of such ranges is filling up.
+// urgentAbortedRanges is the point at which the catalog's list of aborted transactions counts as filling up. The list
+// shrinks only when their batches are removed, so the cleaner then stops waiting for its timer.
 const urgentAbortedRanges = catalog.MaxAborted / 4
 
-// purgeAborted removes the aborted batches from the segments up to index limit, oldest first.
-func (r *rewriter) purgeAborted(limit uint64) error {
+// purgeAborted removes the batches of aborted transactions from the sealed segments up to maxIndex, oldest first.
+func (r *rewriter) purgeAborted(maxIndex uint64) error {
 	p, view := r.progress.snapshot().BeginPurge(), r.catalog.LogView()
+	// p.Index is the entry up to which they are gone. After entry view.Decided, transactions may still be open.
 	for p.Index < view.Decided {
 		next := view.AbortedAfter(p.Index)
 		if next == 0 || next > view.Decided {
@@ -27,7 +28,7 @@ func (r *rewriter) purgeAborted(limit uint64) error {
 		p.Index = r.log.Origin().Index
 		if next > p.Index { // otherwise the entry has been removed with the beginning of the log
 			s, sealed := r.log.SealedFrom(next)
-			if !sealed || s.Last.Index > min(limit, view.Decided) {
+			if !sealed || s.Last.Index > min(maxIndex, view.Decided) {
 				return nil
 			}
 			if failed, err := r.tolerate(r.purgeSegment(s, view.Outcomes)); failed {
@@ -37,7 +38,7 @@ func (r *rewriter) purgeAborted(limit uint64) error {
 		}
 		p.Index = min(p.Index, view.Decided)
 		if r.progress.advancePurge(p) {
-			r.deadlines.abortedTimer = timer{}
+			r.deadlines.abortedTimer = timer{} // after progress, the wait for the remaining batches starts over
 		}
 	}
 	return nil
@@ -53,7 +54,7 @@ func (r *rewriter) purgeSegment(s storage.Segment, outcomes catalog.Outcomes) er
 		if aborted {
 			return errFound
 		}
-		return cmp.Or(err, r.pace(len(body)))
+		return cmp.Or(err, r.throttle(len(body)))
 	})
 	if !errors.Is(err, errFound) {
 		return err
@@ -61,15 +62,15 @@ func (r *rewriter) purgeSegment(s storage.Segment, outcomes catalog.Outcomes) er
 	return r.clean(s.Before.Index, s.Last.Index, outcomes.WithoutAborted)
 }
 
-// abortedDue returns the index of the first entry that may have an aborted batch, if it is time to remove such batches:
-// their timer is due, too many have accumulated, or disk space is short. Otherwise it returns 0.
+// abortedDue returns the index of the first entry that may have a batch of an aborted transaction, if it is time to
+// remove such batches. Otherwise it returns 0. It also starts and stops the timer that limits how long they may wait.
 func (d *deadlines) abortedDue() uint64 {
 	first := d.catalog.LogView().AbortedAfter(d.progress.snapshot().Progress().Purged)
 	if first == 0 {
 		d.abortedTimer = timer{}
 		return 0
 	}
-	d.abortedTimer = d.keepRunning(d.abortedTimer, d.clock, d.shortestErasureBound())
+	d.abortedTimer = d.updateTimer(d.abortedTimer, d.clock, d.shortestErasureBound())
 	if d.abortedTimer.isDue(d.clock) ||
 		d.catalog.Transactions().AbortedRanges() >= urgentAbortedRanges ||
 		d.lowOnSpace {

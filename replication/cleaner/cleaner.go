@@ -69,17 +69,17 @@ type Options struct {
 // have only one call in progress at a time. The other methods may be called at any time.
 type Cleaner struct {
 	*workspace
-	sizes     sizes
-	deadlines deadlines
-	inventory inventory
+	sizes     sizes     // measures each partition's size on disk
+	deadlines deadlines // says by when records must be removed
+	inventory inventory // counts the removable bytes of each segment
 	rewriter  rewriter
 	compactor compactor
-	idle      idleState
+	idle      idleState // lets Run skip work while nothing changes
 
 	mu       sync.Mutex // protects schedule
 	schedule schedule
 
-	expired, expiredLocally expiry
+	expired, expiredLocally expiry // progress of the checks for total and for local retention
 }
 
 // New returns the cleaner of a log.
@@ -94,12 +94,13 @@ func New(o Options) *Cleaner {
 	}
 	if o.Now == nil {
 		start := time.Now()
-		o.Now = func() time.Duration { return time.Since(start) + time.Millisecond }
+		o.Now = func() time.Duration { return time.Since(start) + time.Millisecond } // never 0, which means "unset"
 	}
 	w := &workspace{log: o.Log, o: o, view: view{catalog: o.Catalog}}
 	w.progress.tracker = watermark.NewTracker(o.Compacted)
 	c := &Cleaner{workspace: w}
 	c.sizes.catalog = o.Catalog
+	// The clock's initial value lets the first run recognize that it is the first.
 	c.deadlines = deadlines{workspace: w, clock: math.MinInt64, timers: map[uint64]*segmentTimers{}}
 	c.inventory = inventory{
 		workspace: w,
@@ -129,8 +130,9 @@ func New(o Options) *Cleaner {
 // storage.ErrFailed.
 func (c *Cleaner) Run() error {
 	for {
-		// If runOnce has used up its budget for segments that are due, more of them may be waiting.
-		if err := c.runOnce(); err != nil || c.rewriter.dueBytes < maxRun*c.o.SegmentBytes {
+		// runOnce rewrites only a limited amount for the sake of deadlines. If it has hit that limit, more may be
+		// waiting.
+		if err := c.runOnce(); err != nil || c.rewriter.dueBytes < maxRewriteSegments*c.o.SegmentBytes {
 			return err
 		}
 	}
@@ -153,7 +155,7 @@ func (c *Cleaner) tryRun() error {
 	c.failed, c.paceErr = map[uint64]bool{}, nil
 	c.view.refresh()
 	if !c.watermarks.Complete {
-		return nil
+		return nil // the node is still loading its metadata
 	}
 	// Tiered batches may be removed only after the entry that records their object is durable.
 	if c.watermarks.Recorded > c.log.DurableIndex() {
@@ -164,7 +166,7 @@ func (c *Cleaner) tryRun() error {
 	c.checkDiskAndClock()
 	err := c.runUnlessIdle()
 	if errors.Is(err, catalog.ErrIncomplete) || errors.Is(err, errOvertaken) {
-		return nil // a later call continues
+		return nil // the metadata is reloading, or a compaction must start over; a later call continues
 	}
 	return err
 }
@@ -173,40 +175,42 @@ func (c *Cleaner) tryRun() error {
 // removes aborted batches, and publishes what it needs from the leader.
 func (c *Cleaner) run() error {
 	defer c.inventory.updateUsage()
-	limit := c.limit()
+	maxIndex := c.cleanableIndex()
+	// A repair or a new cleanup.policy may have set back how far topics are compacted.
 	if err := c.compactor.updateLedger(); err != nil {
 		return err
 	}
-	if err := c.prepare(limit); err != nil {
+	if err := c.prepare(maxIndex); err != nil {
 		return err
 	}
-	if err := c.rewriter.rewrite(limit); err != nil {
+	if err := c.rewriter.rewrite(maxIndex); err != nil {
 		return err
 	}
-	if err := c.compactor.compact(limit); err != nil {
+	if err := c.compactor.compact(maxIndex); err != nil {
 		return err
 	}
-	limit = c.limit() // the compaction may have taken long
-	if err := c.rewriter.purgeAborted(limit); err != nil {
+	maxIndex = c.cleanableIndex() // the compaction may have taken long
+	if err := c.rewriter.purgeAborted(maxIndex); err != nil {
 		return err
 	}
-	if err := c.rewriter.rewrite(limit); err != nil {
+	// The segments may have shrunk enough to be merged now.
+	if err := c.rewriter.rewrite(maxIndex); err != nil {
 		return err
 	}
-	return c.publishSchedule(limit)
+	return c.publishSchedule(maxIndex)
 }
 
 // reclaimSpace does all cleaning except compaction. A long compaction calls it in its pauses, so that expired, deleted
 // and aborted records do not have to wait.
 func (c *Cleaner) reclaimSpace() error {
-	limit := c.limit()
-	if err := c.prepare(limit); err != nil {
+	maxIndex := c.cleanableIndex()
+	if err := c.prepare(maxIndex); err != nil {
 		return err
 	}
-	if err := c.rewriter.rewrite(limit); err != nil {
+	if err := c.rewriter.rewrite(maxIndex); err != nil {
 		return err
 	}
-	return c.rewriter.purgeAborted(limit)
+	return c.rewriter.purgeAborted(maxIndex)
 }
 
 // checkDiskAndClock notes whether disk space is short, and reads the clock for the deadline timers.
@@ -215,16 +219,16 @@ func (c *Cleaner) checkDiskAndClock() {
 	c.deadlines.tick()
 }
 
-// prepare scans the segments, deletes the oldest ones up to index limit if no reader needs them, and publishes what the
-// cleaner needs from the leader.
-func (c *Cleaner) prepare(limit uint64) error {
+// prepare does the quick first steps of a cleaning cycle. It scans the segments, deletes the oldest ones up to maxIndex
+// if no reader needs them, and tells the leader which further segments the cleaner needs permission to rewrite.
+func (c *Cleaner) prepare(maxIndex uint64) error {
 	if err := c.inventory.scan(); err != nil {
 		return err
 	}
-	if err := c.rewriter.removeBeginning(limit); err != nil {
+	if err := c.rewriter.removeBeginning(maxIndex); err != nil {
 		return err
 	}
-	return c.publishSchedule(limit) // the leader can act while the cleaner rewrites segments
+	return c.publishSchedule(maxIndex) // the leader can act while the cleaner rewrites segments
 }
 
 // Usage returns the size of the log's segments after the last call of Run: live bytes, which readers still need, and

@@ -304,9 +304,9 @@ func TestCompactionIgnoresOtherTopics(t *testing.T) {
 	n.allow(0)
 	c := n.smallCleaner(nil)
 	require.NoError(t, c.Run())
-	segments, err := c.inventory.segments(c.limit())
+	segments, err := c.inventory.segments(c.cleanableIndex())
 	require.NoError(t, err)
-	work := c.compactor.newCompaction(c.limit(), allClasses)
+	work := c.compactor.newCompaction(c.cleanableIndex(), allClasses)
 	require.NoError(t, work.run(segments, nil))
 	require.Equal(t, []uint32{partition}, slices.Collect(maps.Keys(work.topics)))
 }

@@ -29,65 +29,67 @@ const none = math.MaxUint64
 type compaction struct {
 	compactor      *compactor
 	limit          uint64 // entries up to this index take part
-	class          int    // only topics up to this deadline class take part: see deadlineClass
+	class          int    // only topics with at most this deadlineClass take part; lower classes are more urgent
 	onlyTombstones bool   // it removes expired tombstones, and ignores records that are not compacted yet
-	// now and settings are the cluster's time and the index of the last change of topic settings when it began.
-	now      int64
-	settings uint64
+	now            int64  // the cluster's time when it began, in milliseconds since 1970
+	settings       uint64 // index of the last change of topic settings before it began
 
 	topics    map[uint32]*topicWork
-	processed processedKeys
-	failedAt  uint64 // the first entry of the oldest segment that could not be cleaned, or none
+	processed processedKeys // what earlier passes have covered, if the keys do not all fit into memory
+	failedAt  uint64        // the first entry of the oldest segment that could not be cleaned, or none
 
 	// These fields decide when the compaction pauses, and which topics are too expensive for it.
-	sincePause int64 // bytes read since the last pause, after decompression
-	excess     int64 // bytes by which batches have expanded beyond ordinaryExpansion
-	fullRounds int   // how often the key table has been full
-	repaired   bool  // a repair has replaced entries since the compaction began
+	bytesSincePause int64 // bytes read since the last pause, after decompression
+	excess          int64 // decompressed bytes beyond a normal compression ratio
+	fullRounds      int   // how often the key table has been full
+	repaired        bool  // a repair has replaced entries since the compaction began
 }
 
 // topicWork holds the state of one topic during one compaction.
 type topicWork struct {
-	initial   catalog.Compactable // the topic's state when the compaction first saw it
-	compacted uint64              // entry index up to which the topic was already compacted
-	bound     int64               // milliseconds allowed for compacting the topic
-	skipped   Reason              // why the topic takes no part, or 0
-	obstacle  obstacle
+	initial    catalog.Compactable // the topic's state when the compaction first saw it
+	compacted  uint64              // entry index up to which the topic was already compacted
+	bound      int64               // milliseconds allowed for compacting the topic
+	skipReason Reason              // why the topic takes no part, or 0
+	obstacle   obstacle            // where and why records of the topic first had to be skipped
 
-	// knownTombstones spans the entries that may have tombstones, according to earlier compactions. Those up to index
-	// removable may be removed. keptTombstones spans the tombstones that this compaction has seen and kept.
+	// knownTombstones spans the entries that may have tombstones, according to earlier compactions. keptTombstones
+	// spans the tombstones that this compaction has seen and kept.
 	knownTombstones, keptTombstones tombstoneRange
-	removable                       uint64
+	removable                       uint64 // entry index up to which tombstones may be removed
 
-	excess    int64 // the topic's part of compaction.excess
+	excess    int64 // decompressed bytes beyond a normal compression ratio
 	examined  bool  // the compaction has read one of the topic's batches
-	expensive bool  // the compaction has found the topic expensive
+	expensive bool  // it has so many keys or decompressed bytes that it must be compacted separately
 }
 
-// obstruct records where and why the compaction had to skip records of the topic. It keeps the earliest such obstacle.
-func (t *topicWork) obstruct(o obstacle) {
+// noteObstacle records where and why the compaction had to skip records of the topic. It keeps the earliest such
+// obstacle.
+func (t *topicWork) noteObstacle(o obstacle) {
 	old := t.obstacle
 	if old.reason == 0 || o.index < old.index {
 		t.obstacle = o
 	}
-	// An expensive topic keeps that reason, because only the background compaction can tell what else is in the way.
+	// If the topic was skipped as too expensive, keep that reason, because it hands the topic over to the separate
+	// background compaction.
 	if o.reason.expensive() || old.reason.expensive() {
-		t.obstacle.reason = t.skipped
+		t.obstacle.reason = t.skipReason
 	}
 }
 
 // hasRemovableTombstones reports whether a segment may contain tombstones of the topic that can be removed now.
 func (t *topicWork) hasRemovableTombstones(s *storage.Segment) bool {
+	// Three ranges of entries must overlap: those with tombstones, those whose tombstones may go, and the segment.
 	return max(t.knownTombstones.oldest, s.Before.Index+1) <= min(t.knownTombstones.newest, t.removable, s.Last.Index)
 }
 
-// newCompaction prepares a compaction of the entries up to index limit. It includes only the topics whose
-// [deadlineClass] is at most class, that is, those with the shortest deadlines.
-func (c *compactor) newCompaction(limit uint64, class int) *compaction {
+// newCompaction prepares a compaction of the entries up to maxIndex. Topics are grouped into classes by the time
+// allowed for compacting them, with the most urgent in the lowest class. Only the classes up to maxClass take part.
+func (c *compactor) newCompaction(maxIndex uint64, maxClass int) *compaction {
 	return &compaction{
 		compactor: c,
-		limit:     limit,
-		class:     class,
+		limit:     maxIndex,
+		class:     maxClass,
 		now:       c.now,
 		settings:  c.deadlines.settings,
 		topics:    map[uint32]*topicWork{},
@@ -96,9 +98,11 @@ func (c *compactor) newCompaction(limit uint64, class int) *compaction {
 	}
 }
 
-// run compacts segments, which must list all segments up to c.limit, oldest first. It takes several rounds if the keys
-// do not fit into memory. A background compaction handles only the given topics; an ordinary one also handles every
-// other compacted topic that it finds.
+// run compacts the log. segments must list all segments up to c.limit, oldest first. If the keys do not fit into
+// memory, run makes several passes, called rounds.
+//
+// The background compaction, which is for expensive topics, handles only the given topics. An ordinary compaction also
+// handles every other compacted topic that it finds.
 func (c *compaction) run(segments []segment, topics []uint32) error {
 	for _, id := range topics {
 		p, err := c.compactor.catalog.Compaction().Partition(id)
@@ -110,7 +114,7 @@ func (c *compaction) run(segments []segment, topics []uint32) error {
 	memory := c.compactor.o.CompactionMemory
 	if c.compactor.background != nil && !c.inBackground() {
 		// The paused background compaction still holds its own key table.
-		memory /= pauseMemory
+		memory /= pauseMemoryDivisor
 	}
 	for {
 		r := round{compaction: c, table: newKeyTable(memory), withKeys: map[uint32]bool{}, topicKeys: map[uint32]int{}}
@@ -118,7 +122,7 @@ func (c *compaction) run(segments []segment, topics []uint32) error {
 			return err
 		}
 		c.processed = r.nextProcessed
-		c.noteFullTable(r.topicKeys, r.table.count)
+		c.noteFullTable(r.topicKeys, r.table.count) // may mark the topics with the most keys as expensive
 	}
 }
 
@@ -132,12 +136,13 @@ func (c *compaction) addTopic(p *catalog.Compactable) {
 		bound:           w.compactionBound(&p.Policy),
 		knownTombstones: w.ledger.tombstones[p.ID],
 	}
+	// A tombstone may go only if it is old enough, and an earlier compaction has removed the older values of its key.
 	t.removable = min(w.removable(p), t.compacted, c.limit)
 	switch {
 	case deadlineClass(t.bound) > c.class:
-		t.skipped = notDue
+		t.skipReason = notDue
 	case !c.inBackground():
-		t.skipped = c.compactor.expensive[p.ID]
+		t.skipReason = c.compactor.expensive[p.ID]
 	}
 	c.topics[p.ID] = t
 }
@@ -145,11 +150,12 @@ func (c *compaction) addTopic(p *catalog.Compactable) {
 // admits reports whether a partition's uncompacted records in the entry with this index may be compacted now. If they
 // must wait, for example for an open transaction or for min.compaction.lag.ms, it records the reason for their topic.
 func (c *compaction) admits(p *catalog.Compactable, partition uint32, index uint64) bool {
+	// The horizon is unlimited unless the topic's compaction is turned off.
 	if c.onlyTombstones || index > p.Horizon() {
 		return false
 	}
 	t := c.topics[p.ID]
-	reason := t.skipped
+	reason := t.skipReason // 0 unless the whole topic is left out of this compaction
 	undecided := index >= p.FirstOpen
 	if planted.Bug("open record kills") {
 		undecided = false
@@ -161,13 +167,14 @@ func (c *compaction) admits(p *catalog.Compactable, partition uint32, index uint
 		reason = minLag
 	}
 	if reason != 0 {
-		t.obstruct(obstacle{reason, index, partition})
+		t.noteObstacle(obstacle{reason, index, partition})
 	}
 	return reason == 0
 }
 
-// reached returns the entry index up to which the finished compaction has compacted the topics of which it skipped no
-// records.
+// reached returns the entry index up to which a finished compaction has succeeded: its limit, or the entry before the
+// first segment that it could not clean. Topics with skipped records may be further behind. The result is 0 if the
+// compaction only removed tombstones.
 func (c *compaction) reached() uint64 {
 	if c.onlyTombstones {
 		return 0
@@ -175,11 +182,13 @@ func (c *compaction) reached() uint64 {
 	return min(c.limit, c.failedAt-1)
 }
 
-// searched returns the index up to which the finished compaction has seen all known tombstones of a topic.
+// searched returns the entry index up to which a finished compaction has seen all of a topic's tombstones. It returns 0
+// if the compaction did not look for them, because it skipped the topic, or because none could be removed yet.
 func (c *compaction) searched(t *topicWork, segments []segment) uint64 {
-	if t.skipped != 0 || t.removable < t.knownTombstones.oldest {
+	if t.skipReason != 0 || t.removable < t.knownTombstones.oldest {
 		return 0
 	}
+	// Segments are read whole, so the search went to the end of the one with the last removable tombstone.
 	i := sort.Search(len(segments), func(i int) bool { return segments[i].Last.Index >= t.removable })
 	if i == len(segments) || segments[i].Before.Index >= t.removable { // the log begins later
 		return t.removable

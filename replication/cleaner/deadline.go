@@ -35,18 +35,18 @@ func (t timer) isDue(now int64) bool { return t.running && t.due <= now }
 // segmentTimers holds the deadlines by which one segment must be rewritten or compacted.
 type segmentTimers struct {
 	lastScannedAt int64            // when the cleaner last scanned the segment
-	inspected     storage.Position // the end of the segment for which truncated is known
-	stuck         bool             // cleaning has left removed records, because their batch would have become too large
-	truncated     bool             // the file has bytes of truncated entries
+	inspected     storage.Position // where the segment ended when it was last checked for truncated entries
+	stuck         bool             // deleted records remain, because their batch would be too large if compressed again
+	truncated     bool             // the file still has bytes of entries that Raft has truncated
 
-	removed    timer         // for erasing records that readers no longer see
+	erasure    timer         // for erasing records that readers no longer see
 	release    timer         // for sealing the segment and getting permission to compact it; its deadline is unused
-	compaction map[int]timer // for compacting the segment, by deadlineClass
+	compaction map[int]timer // for compacting it; one for each group of topics with similar deadlines (deadlineClass)
 }
 
 // pending returns the earliest of the segment's timers for erasing and for compacting records.
 func (t *segmentTimers) pending() timer {
-	first := t.removed
+	first := t.erasure
 	for _, c := range t.compaction {
 		first = earliest(first, c)
 	}
@@ -56,7 +56,7 @@ func (t *segmentTimers) pending() timer {
 // bounds holds the time allowed, in milliseconds, for each kind of cleaning that a segment needs: erasing removed
 // records, making it available to compaction, and compacting it. 0 means that this kind is not needed.
 type bounds struct {
-	removed, release int64
+	erasure, release int64
 	compaction       map[int]int64 // by deadlineClass
 }
 
@@ -67,7 +67,8 @@ const (
 	// maxBound caps the time allowed for cleaning, in milliseconds. It is over a century, and keeps sums from
 	// overflowing.
 	maxBound = 1 << 42
-	// allClasses is the highest deadlineClass, so a compaction of this class includes all topics.
+	// allClasses selects all topics for a compaction. A topic's class is the bit length of its allowed time, so this is
+	// the class of maxBound.
 	allClasses = 43
 )
 
@@ -80,18 +81,18 @@ type deadlines struct {
 	*workspace
 	clock    int64                     // the current time in milliseconds; it changes only in tick
 	previous int64                     // the previous value of clock; math.MinInt64 during the first run
-	timers   map[uint64]*segmentTimers // by the index before the segment, which stays when the segment grows
-	// tombstones runs while tombstones can be removed. full schedules a compaction of all topics, and runs while the
-	// last compaction has skipped topics or segments.
-	tombstones, full timer
-	tombstonesFailed bool  // the last compaction of all topics could not clean every segment
-	abortedTimer     timer // runs while Purged does not rise although the log has aborted batches; it has no deadline
-	failedSince      int64 // when the first of the compactions began that could not clean everything
-	// covered has, for each deadlineClass, the last compaction of its topics. It is valid only while settings is the
-	// index of the last change of topic settings.
+	timers   map[uint64]*segmentTimers // by segment; the key is the index before its first entry
+	// The first timer runs while removable tombstones exist. The second one schedules a compaction of all topics after
+	// a compaction has skipped some topics or segments.
+	tombstones, fullCompaction timer
+	tombstonesFailed           bool  // the last compaction of all topics could not clean every segment
+	abortedTimer               timer // runs while aborted batches wait to be removed; its deadline is unused
+	failedSince                int64 // the time of the first in a series of failed compactions, or 0
+	// covered describes the last compaction of each group of topics with similar deadlines (deadlineClass). It is
+	// cleared when topic settings change.
 	covered  [allClasses + 1]coverage
-	settings uint64
-	wake     int64 // see Needs.Wake; collected by inventory.scan
+	settings uint64 // index of the last change of topic settings
+	wake     int64  // when the leader should next record the time in the log, or 0: see Needs.Wake
 }
 
 // coverage records how far a finished compaction went, and when.
@@ -100,31 +101,35 @@ type coverage struct {
 	now   int64  // the cluster's time when it began, in milliseconds since 1970
 }
 
-// tick reads the clock for the timers. If topic settings have changed, it also forgets what earlier compactions
-// covered.
+// tick reads the clock for the cleaner's deadline timers.
 func (d *deadlines) tick() {
 	d.previous, d.clock = d.clock, d.o.Now().Milliseconds()
-	if settings := d.catalog.AppliedSettings(); settings != d.settings { // topics may have changed their classes
+	// d.covered records past compactions for groups of topics with similar deadlines. New settings can move a topic to
+	// another group, so they invalidate it.
+	if settings := d.catalog.AppliedSettings(); settings != d.settings {
 		d.settings, d.covered = settings, [allClasses + 1]coverage{}
 	}
 }
 
-// starting reports whether this is the cleaner's first run since the node started.
+// starting reports whether this is the cleaner's first run since the node started, so that no previous run has set a
+// time.
 func (d *deadlines) starting() bool { return d.previous == math.MinInt64 }
 
-// addCompactionBounds adds a topic's time limits for compaction to b, if segment s may have records of the topic that
-// no compaction has seen yet and that are older than min.compaction.lag.ms. p is the topic's policy, and compacted is
-// the entry index up to which the topic is compacted.
-func (d *deadlines) addCompactionBounds(b *bounds, s *storage.Segment, p *catalog.Policy, compacted uint64) {
+// addCompactionBounds works out how soon segment s must be compacted for the sake of one topic, and lowers the time
+// limits in b accordingly. The topic has the settings p, and is compacted up to compactedIndex. Only those records
+// count that no compaction has seen yet, and that are older than min.compaction.lag.ms.
+func (d *deadlines) addCompactionBounds(b *bounds, s *storage.Segment, p *catalog.Policy, compactedIndex uint64) {
 	bound := d.compactionBound(p)
-	class := deadlineClass(bound)
+	class := deadlineClass(bound) // topics with similar time limits are compacted together
+	// The entries in (seen, last] need compaction.
 	seen, last := d.covered[class].limit, s.Last.Index
 	lag := p.MinCompactionLagMillis
 	if lag > 0 {
+		// The previous compaction skipped the records that were too young then, and the next one will do the same.
 		seen, last = min(seen, d.catalog.Clock().OlderThan(d.covered[class].now, lag)), min(last, d.olderThan(lag))
 	}
-	seen = max(seen, compacted, s.Before.Index)
-	// Some records are still too young. Ask for a clock entry at the time when they will be old enough.
+	seen = max(seen, compactedIndex, s.Before.Index)
+	// If some records are still too young, ask the leader to record the time in the log when they will be old enough.
 	if lag > 0 && d.hasRecordsAfter(s, max(seen, last)) {
 		d.wakeAt(d.catalog.Clock().OldAt(max(seen, last)+1, lag))
 	}
@@ -135,11 +140,14 @@ func (d *deadlines) addCompactionBounds(b *bounds, s *storage.Segment, p *catalo
 		b.compaction = map[int]int64{}
 	}
 	b.compaction[class] = shorter(b.compaction[class], bound)
-	b.release = shorter(b.release, d.bound(p.SegmentMillis))
+	b.release = shorter(b.release, d.bound(p.SegmentMillis)) // as in Kafka, the segment must also roll within segment.ms
 }
 
-// hasRecordsAfter reports whether a segment may have records after the entry with this index. Control entries do not
-// count. Otherwise each entry with the time that the cleaner requests from the leader would make it request another.
+// hasRecordsAfter reports whether a segment may have records after the entry with this index. After an error, it
+// assumes so.
+//
+// Metadata entries do not count. While young records exist, the cleaner asks the leader to append the time to the log.
+// If that entry counted as a young record, the requests would never end.
 func (d *deadlines) hasRecordsAfter(s *storage.Segment, index uint64) bool {
 	if index >= s.Last.Index {
 		return false
@@ -148,12 +156,12 @@ func (d *deadlines) hasRecordsAfter(s *storage.Segment, index uint64) bool {
 	return err != nil || p.Offset < s.Last.Offset
 }
 
-// wakeAt asks the leader to append an entry with the current time once the time at has come, in milliseconds since
-// 1970. The cleaner measures the age of records only by such entries, so in an idle log no time would pass without
-// them.
-func (d *deadlines) wakeAt(at int64) {
-	if at > d.now && at < math.MaxInt64 {
-		d.wake = shorter(d.wake, at)
+// wakeAt asks the leader to append the current time to the log at unixMillis. The cleaner measures the age of records
+// only by such entries, so without them no time would pass in an idle log. The earliest request wins. Past times and
+// math.MaxInt64 (never) are ignored.
+func (d *deadlines) wakeAt(unixMillis int64) {
+	if unixMillis > d.now && unixMillis < math.MaxInt64 {
+		d.wake = shorter(d.wake, unixMillis)
 	}
 }
 
@@ -161,7 +169,8 @@ func (d *deadlines) wakeAt(at int64) {
 func (d *deadlines) timersOf(s *storage.Segment) *segmentTimers {
 	t := d.timers[s.Before.Index]
 	if t == nil {
-		// Any cause for cleaning arose after the previous run, and after the segment was created.
+		// Deadlines count from the last scan, which a new segment does not have. Use the cleaner's previous run or the
+		// segment's creation, whichever is later. maxBound only prevents an overflow.
 		t = &segmentTimers{lastScannedAt: max(d.previous, d.clock-maxBound)}
 		if s.Age >= 0 { // otherwise the clock was wrong
 			t.lastScannedAt = max(t.lastScannedAt, d.clock-s.Age.Milliseconds())
@@ -175,21 +184,24 @@ func (d *deadlines) timersOf(s *storage.Segment) *segmentTimers {
 // it is reported as overdue unless it is repaired in time.
 func (d *deadlines) noteUnreadable(s *storage.Segment) {
 	t := d.timersOf(s)
-	t.removed = d.keepRunning(t.removed, t.lastScannedAt, d.shortestErasureBound())
+	t.erasure = d.updateTimer(t.erasure, t.lastScannedAt, d.shortestErasureBound())
 }
 
 // scansPerBound is how many times, at least, the cleaner scans a segment within the shortest segment.ms of its topics.
 const scansPerBound = 8
 
-// isStale reports whether a segment must be scanned again now, ahead of the regular pass through the log, because one
-// of its topics has a short segment.ms. at is the result of the last scan.
-func (d *deadlines) isStale(s *storage.Segment, at *content) bool {
-	return at.bound > 0 && d.clock-d.timersOf(s).lastScannedAt >= at.bound/scansPerBound
+// isStale reports whether a segment must be scanned again now. Deleted records must be erased within their topic's
+// segment.ms, so the cleaner looks for them several times within the shortest segment.ms that the last scan has found.
+func (d *deadlines) isStale(s *storage.Segment, lastScan *content) bool {
+	return lastScan.minSegmentMillis > 0 && d.clock-d.timersOf(s).lastScannedAt >= lastScan.minSegmentMillis/scansPerBound
 }
 
-// setTimers starts the timers for the work that a segment needs, and stops the others.
+// setTimers updates a segment's deadlines after a scan. b holds the time allowed for each kind of cleaning, or 0 if the
+// segment does not need it, which stops that timer. New deadlines count from the previous scan, because the need may
+// have arisen right after it.
 func (d *deadlines) setTimers(s *storage.Segment, sealed bool, b bounds) error {
 	t := d.timersOf(s)
+	// Check once whether the file still has bytes of entries that Raft has truncated. They must be erased too.
 	if sealed && !s.Cleaned && t.inspected != s.Last {
 		var err error
 		if t.truncated, err = d.log.HasTruncated(s.Last.Index); err != nil {
@@ -198,46 +210,48 @@ func (d *deadlines) setTimers(s *storage.Segment, sealed bool, b bounds) error {
 		t.inspected = s.Last
 	}
 	if t.truncated && !s.Cleaned { // entries that Raft has truncated may have records of any topic
-		b.removed = shorter(b.removed, d.shortestErasureBound())
+		b.erasure = shorter(b.erasure, d.shortestErasureBound())
 	}
-	t.removed = d.keepRunning(t.removed, t.lastScannedAt, b.removed)
-	t.release = d.keepRunning(t.release, t.lastScannedAt, b.release)
+	t.erasure = d.updateTimer(t.erasure, t.lastScannedAt, b.erasure)
+	t.release = d.updateTimer(t.release, t.lastScannedAt, b.release)
 	old := t.compaction
 	t.compaction = nil
 	for class, bound := range b.compaction {
 		if t.compaction == nil {
 			t.compaction = map[int]timer{}
 		}
-		t.compaction[class] = d.keepRunning(old[class], t.lastScannedAt, bound)
+		t.compaction[class] = d.updateTimer(old[class], t.lastScannedAt, bound)
 	}
 	t.lastScannedAt = d.clock
 	return nil
 }
 
-// keepRunning returns a timer for work that must be finished bound milliseconds after since, and is due halfway there.
-// If t is already running, its times are kept where they are earlier. A bound of 0 stops the timer.
-func (d *deadlines) keepRunning(t timer, since, bound int64) timer {
-	if bound == 0 {
+// updateTimer returns a timer for work that must be finished within allowedMillis of startTime. The work should begin
+// halfway through that period. If t is already running, its times are never postponed. If allowedMillis is 0, there is
+// no work, and the result is a stopped timer.
+func (d *deadlines) updateTimer(t timer, startTime, allowedMillis int64) timer {
+	if allowedMillis == 0 {
 		return timer{}
 	}
-	if d.starting() { // since can be far too early, so the work is not overdue yet
-		since = max(since, d.clock-bound/2)
+	// Just after the node has started, startTime can be long ago. The work may then be due at once, but not overdue.
+	if d.starting() {
+		startTime = max(startTime, d.clock-allowedMillis/2)
 	}
-	return earliest(t, timer{true, since + bound/2, since + bound})
+	return earliest(t, timer{true, startTime + allowedMillis/2, startTime + allowedMillis})
 }
 
-// mergeTimers combines the timers of the old segments after they were rewritten as one. The timer for erasing removed
-// records stops, unless stuck says that the rewrite had to leave some of them.
-func (d *deadlines) mergeTimers(old []segment, stuck bool) {
-	merged := &segmentTimers{lastScannedAt: d.clock, stuck: stuck, compaction: map[int]timer{}}
+// mergeTimers combines the cleaning deadlines of segments that were rewritten as one. The deadline for erasing deleted
+// records is dropped, unless the rewrite had to leave some of them (recordsRemain).
+func (d *deadlines) mergeTimers(old []segment, recordsRemain bool) {
+	merged := &segmentTimers{lastScannedAt: d.clock, stuck: recordsRemain, compaction: map[int]timer{}}
 	for i := range old {
 		t := d.timers[old[i].Before.Index]
 		if t == nil {
 			continue
 		}
 		delete(d.timers, old[i].Before.Index)
-		if stuck && t.removed.running { // keep the deadline; the next scan schedules the next attempt
-			merged.removed = earliest(merged.removed, timer{true, math.MaxInt64, t.removed.deadline})
+		if recordsRemain && t.erasure.running { // keep the deadline; the next scan schedules the next attempt
+			merged.erasure = earliest(merged.erasure, timer{true, math.MaxInt64, t.erasure.deadline})
 		}
 		for class, running := range t.compaction {
 			merged.compaction[class] = earliest(merged.compaction[class], running)
@@ -246,21 +260,21 @@ func (d *deadlines) mergeTimers(old []segment, stuck bool) {
 	d.timers[old[0].Before.Index] = merged
 }
 
-// selectiveSegments is the amount of compactable data, in full segments, above which a compaction that a deadline has
-// triggered includes only the topics with that deadline or a shorter one. Below it, all topics are compacted together.
+// selectiveSegments decides which topics are compacted when one topic's deadline is near. Up to this many full segments
+// of data, all topics are compacted together. With more data, topics with longer deadlines are left out to save work.
 const selectiveSegments = 16
 
-// dueClass returns which topics must be compacted now to meet their deadlines: all up to the returned [deadlineClass],
-// or none if it is 0. If any topic is due, it returns allClasses unless that would be much more work. due is the class
-// that is already due because of topics that earlier compactions skipped.
+// dueClass returns which topics must be compacted now to meet their deadlines. Topics are grouped into classes by their
+// allowed time, with the most urgent in the lowest class. The result is the highest class to include, or 0 for none.
+// The second argument is the class that the caller already knows to be due, or 0.
 func (d *deadlines) dueClass(segments []segment, due int) int {
-	if d.full.isDue(d.clock) {
+	if d.fullCompaction.isDue(d.clock) {
 		return allClasses
 	}
 	highest, size := due, int64(0)
 	for i := range segments {
 		s := &segments[i]
-		if s.compact {
+		if s.hasCompactedTopics {
 			size += s.Bytes
 		}
 		if t := d.timers[s.Before.Index]; t != nil {
@@ -272,15 +286,17 @@ func (d *deadlines) dueClass(segments []segment, due int) int {
 			}
 		}
 	}
-	noOthers := due == highest && len(d.ledger.holds) == 0 && d.failedSince == 0
+	// Include all topics if that costs little more: no others are waiting, or there is little data.
+	noOthers := due == highest && len(d.ledger.lagging) == 0 && d.failedSince == 0
 	if due > 0 && (noOthers || size <= selectiveSegments*d.o.SegmentBytes) {
 		return allClasses
 	}
 	return due
 }
 
-// noteFinished stops the timers that a compaction of these segments has satisfied, and schedules another compaction if
-// it has skipped topics or segments. It returns the earliest stopped timer of each [deadlineClass].
+// noteFinished stops the deadline timers that a compaction of these segments has satisfied. If it has skipped topics or
+// segments, noteFinished schedules another compaction. Timers are kept by class, which is a group of topics with
+// similar deadlines. The result has the earliest stopped timer of each class.
 func (d *deadlines) noteFinished(done *compaction, segments []segment) (stopped [allClasses + 1]timer) {
 	if done.class == allClasses {
 		d.tombstonesFailed = done.failedAt != none
@@ -298,7 +314,7 @@ func (d *deadlines) noteFinished(done *compaction, segments []segment) (stopped 
 			d.covered[class] = coverage{done.limit, done.now}
 		}
 	}
-	unfinished := d.keepRunning(d.full, d.clock, d.defaultCompactionBound())
+	unfinished := d.updateTimer(d.fullCompaction, d.clock, d.defaultCompactionBound())
 	first := unfinished
 	for i := range segments {
 		if t := d.timers[segments[i].Before.Index]; t != nil {
@@ -312,14 +328,16 @@ func (d *deadlines) noteFinished(done *compaction, segments []segment) (stopped 
 	}
 	switch {
 	case done.failedAt != none:
-		// Try again after as long as the attempts have failed. The deadline stays.
+		// A segment could not be cleaned. Back off by waiting as long as the failures have lasted, but at least half of
+		// Options.MinBound. The deadline stays.
 		d.failedSince = cmp.Or(d.failedSince, d.clock)
-		d.full = timer{true, d.clock + max(d.clock-d.failedSince, d.bound(0)/2), first.deadline}
+		d.fullCompaction = timer{true, d.clock + max(d.clock-d.failedSince, d.bound(0)/2), first.deadline}
 	case done.class < allClasses:
-		// If more than watermark.MaxExceptions topics were skipped, they delay the tombstones of all topics.
-		d.full = unfinished
+		// The skipped topics must follow eventually. The node can report only a few lagging topics separately, and any
+		// more would delay the removal of tombstones in all topics.
+		d.fullCompaction = unfinished
 	default:
-		d.full, d.failedSince = timer{}, 0
+		d.fullCompaction, d.failedSince = timer{}, 0
 	}
 	return stopped
 }

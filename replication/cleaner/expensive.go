@@ -11,6 +11,8 @@ import (
 // ordinary compaction skips such an expensive topic. A background compaction handles it, and pauses often for the
 // cleaner's other work. docs/internals/compaction.md says why that is safe.
 
+// These limits keep one topic from monopolizing the cleaner. A topic that exceeds them is called expensive, and is left
+// to a separate background compaction.
 const (
 	// ordinaryExpansion is the compression ratio that counts as normal. Decompressed bytes beyond it are excess. A
 	// topic is expensive, and is compacted separately, when its excess in one compaction reaches Options.SegmentBytes.
@@ -22,8 +24,9 @@ const (
 	// pauseSegments is how much an ordinary compaction reads between two pauses, after decompression, in segments of
 	// full size.
 	pauseSegments = 16
-	// pauseMemory divides Options.CompactionMemory for a compaction that runs while a background compaction is paused.
-	pauseMemory = 3
+	// pauseMemoryDivisor divides Options.CompactionMemory for a compaction that runs while a background compaction is
+	// paused.
+	pauseMemoryDivisor = 3
 )
 
 // errOvertaken aborts a background compaction that a repair or a change of topic settings has invalidated.
@@ -34,7 +37,8 @@ var errOvertaken = errors.New("the compaction must begin again")
 func (c *compaction) noteExpansion(id uint32, stored, decompressed int) {
 	t, allowance := c.topics[id], c.compactor.o.SegmentBytes
 	t.examined = true
-	c.sincePause += int64(max(decompressed-stored, 0))
+	c.bytesSincePause += int64(max(decompressed-stored, 0))
+	// Count the bytes beyond a normal compression ratio.
 	// The cap keeps one batch from using up the allowance of other topics.
 	excess := min(int64(decompressed-ordinaryExpansion*stored), allowance-t.excess)
 	if excess <= 0 {
@@ -42,21 +46,22 @@ func (c *compaction) noteExpansion(id uint32, stored, decompressed int) {
 	}
 	t.excess += excess
 	c.excess += excess
+	// The topic has used up its own allowance, or all topics together have used up the shared one.
 	if t.excess == allowance || c.excess > excessTopics*allowance {
 		c.markExpensive(id, Expands)
 	}
 }
 
-// noteFullTable is called each time the key table has filled up. Once that has happened ordinaryRounds times, topics
-// with at least an average number of keys are marked for a separate compaction. keys counts them by topic, and all in
-// total.
-func (c *compaction) noteFullTable(keys map[uint32]int, all int) {
+// noteFullTable is called each time compaction's table of keys has filled up, which forces another pass through the
+// log. After ordinaryRounds passes, the topics with at least the average number of keys are left to a separate
+// compaction, so that they do not delay the others.
+func (c *compaction) noteFullTable(keysByTopic map[uint32]int, totalKeys int) {
 	c.fullRounds++
 	if c.fullRounds < ordinaryRounds {
 		return
 	}
-	for id, n := range keys {
-		if n*len(keys) >= all {
+	for id, n := range keysByTopic {
+		if n*len(keysByTopic) >= totalKeys {
 			c.markExpensive(id, ManyKeys)
 		}
 	}
@@ -73,20 +78,22 @@ func (c *compaction) markExpensive(id uint32, reason Reason) {
 	t.expensive = true
 	c.compactor.expensive[id] = reason
 	if !c.inBackground() {
-		t.skipped = reason
-		t.obstruct(obstacle{reason, t.compacted + 1, id})
+		// Skip the topic from now on, and record that this compaction has not advanced it.
+		t.skipReason = reason
+		t.noteObstacle(obstacle{reason, t.compacted + 1, id})
 	}
 }
 
 // inBackground reports whether c is the separate, low-priority compaction of the topics that are expensive to compact.
 func (c *compaction) inBackground() bool { return c == c.compactor.background }
 
-// mustPause reports whether the compaction has kept the cleaner from its other work for long enough.
+// mustPause reports whether the compaction has read so many bytes that it must let the cleaner do its other work. The
+// low-priority background compaction pauses more often than an ordinary one.
 func (c *compaction) mustPause() bool {
 	if c.inBackground() {
-		return c.sincePause >= c.compactor.o.SegmentBytes
+		return c.bytesSincePause >= c.compactor.o.SegmentBytes
 	}
-	return c.sincePause >= pauseSegments*c.compactor.o.SegmentBytes
+	return c.bytesSincePause >= pauseSegments*c.compactor.o.SegmentBytes
 }
 
 // pause lets the cleaner do its other work if the compaction has run for long enough. During the pause, the
@@ -95,11 +102,12 @@ func (c *compaction) pause() error {
 	if !c.mustPause() {
 		return nil
 	}
-	c.sincePause = 0
+	c.bytesSincePause = 0
 	defer c.compactor.rewriter.pin(c.limit)()
 	if !c.inBackground() {
 		return c.compactor.reclaimSpace()
 	}
+	// The background compaction yields to a whole cleaning cycle, and then checks that its own work is still valid.
 	if err := c.compactor.runAgain(); err != nil {
 		return err
 	}
@@ -125,7 +133,7 @@ func (c *compaction) checkOvertaken() error {
 // expensive. It does nothing if it is called during a pause of that compaction.
 func (c *compactor) compactExpensive(segments []segment) error {
 	var topics []uint32
-	for id, h := range c.ledger.holds {
+	for id, h := range c.ledger.lagging {
 		if h.reason.expensive() {
 			topics = append(topics, id)
 		}
@@ -133,22 +141,22 @@ func (c *compactor) compactExpensive(segments []segment) error {
 	if len(topics) == 0 || c.background != nil {
 		return nil
 	}
-	done := c.newCompaction(c.endOf(segments), allClasses)
-	c.background = done
+	work := c.newCompaction(c.endOf(segments), allClasses)
+	c.background = work
 	defer func() { c.background = nil }()
-	if err := done.run(segments, topics); err != nil {
+	if err := work.run(segments, topics); err != nil {
 		return err
 	}
-	if err := done.checkOvertaken(); err != nil {
+	if err := work.checkOvertaken(); err != nil {
 		return err
 	}
-	for id, t := range done.topics {
-		if done.failedAt != none {
-			t.obstruct(obstacle{failed, done.failedAt, id})
+	for id, t := range work.topics {
+		if work.failedAt != none {
+			t.noteObstacle(obstacle{failed, work.failedAt, id})
 		} else if t.examined && !t.expensive {
-			delete(c.expensive, id)
+			delete(c.expensive, id) // it was cheap this time, so ordinary compactions include it again
 		}
-		c.finishTopic(done, id, segments, timer{})
+		c.finishTopic(work, id, segments, timer{})
 	}
 	return c.publish()
 }
@@ -167,10 +175,10 @@ type SlowTopic struct {
 func (c *compactor) slowTopics() (found []SlowTopic) {
 	maps.DeleteFunc(c.expensive, func(id uint32, _ Reason) bool {
 		p, _, _ := c.catalog.Policy(id)
-		return !p.Compact && c.ledger.holds[id] == nil && (c.background == nil || c.background.topics[id] == nil)
+		return !p.Compact && c.ledger.lagging[id] == nil && (c.background == nil || c.background.topics[id] == nil)
 	})
 	reasons := maps.Clone(c.expensive)
-	for id, h := range c.ledger.holds {
+	for id, h := range c.ledger.lagging {
 		if h.reason == Stuck {
 			reasons[id] = Stuck
 		}

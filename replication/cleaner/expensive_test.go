@@ -149,7 +149,7 @@ func TestHundredThousandTopics(t *testing.T) {
 	d.fill(0, 50, 1)
 	d.allow(0)
 	require.NoError(t, d.c.Run())
-	require.Len(t, d.c.ledger.holds, lagging)
+	require.Len(t, d.c.ledger.lagging, lagging)
 	require.Equal(t, []int{2, 1, 1}, []int{d.keys(lagging)["k"], d.keys(lagging + 1)["k"], d.keys(topics)["k"]})
 	require.Less(t, len(d.c.Progress().Compacted.AppendTo(nil)), 1<<10)
 }
@@ -196,7 +196,7 @@ func TestBusyExpensiveTopicIsOnTime(t *testing.T) {
 		}
 	})
 	require.NoError(t, d.c.Run())
-	require.Contains(t, d.c.ledger.holds, bomb)
+	require.Contains(t, d.c.ledger.lagging, bomb)
 	d.advance(15 * time.Minute)
 	require.Zero(t, d.c.Delay().Overdue)
 	d.advance(time.Hour)

@@ -10,13 +10,15 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// retention returns a topic's age and size limits, either total (retention.ms, retention.bytes) or local
+// retention selects a topic's age and size limits, either total (retention.ms, retention.bytes) or local
 // (local.retention.ms, local.retention.bytes). A negative value means no limit.
 type retention struct {
 	millis, bytes  func(*catalog.Policy) int64
 	includesTiered bool // it also applies to records in the bucket
 }
 
+// The two kinds of retention. The total one deletes records, and is suspended while a topic is imported from Kafka. The
+// local one moves records to tiered storage, and applies only to topics that upload.
 var (
 	totalRetention = retention{
 		millis:         func(p *catalog.Policy) int64 { return unlessImporting(p, p.RetentionMillis) },
@@ -69,6 +71,8 @@ func (c *Cleaner) Expired(now int64) ([]catalog.Start, error) {
 	if err != nil {
 		return nil, err
 	}
+	// Also advance past each partition's oldest tiered objects if they are too old, or if tiering was turned off.
+	// Records that were imported from Kafka also expire by their own timestamps.
 	for _, objects := range all {
 		partition := objects[0].Partition
 		p, _, _ := c.catalog.Policy(partition)
@@ -98,14 +102,17 @@ func (c *Cleaner) ExpiredLocally(now int64) ([]catalog.Start, error) {
 		_, first, exists := c.catalog.Stored(partition)
 		return first, exists
 	})
+	// A formerly compacted topic must wait until this node has removed the old values of its deleted keys.
 	return slices.DeleteFunc(starts, func(s catalog.Start) bool {
 		topic, err := c.catalog.Compaction().Partition(s.Partition)
 		return err != nil || !topic.MayTier(c.progress.compacted())
 	}), nil
 }
 
-// expire applies the age and size limits at time now, and collects the resulting start offsets in e.starts.
+// expire applies retention by age and by size, and collects the resulting log start offsets in e.starts. The time is in
+// milliseconds since 1970.
 func (e *expiry) expire(now int64) error {
+	// Start over in the first call, and whenever topic settings have changed.
 	if settings := e.catalog.AppliedSettings(); e.starts == nil || e.settings != settings {
 		e.settings = settings
 		e.expiredUpTo = map[int64]uint64{}
@@ -128,11 +135,11 @@ func (e *expiry) expire(now int64) error {
 	return e.expireImported(now)
 }
 
-// pendingStarts returns the collected start offsets that are still above the current ones, which present supplies,
-// ordered by partition. It forgets the others.
-func (e *expiry) pendingStarts(present func(partition uint32) (start uint64, exists bool)) (starts []catalog.Start) {
+// pendingStarts returns the start offsets that retention has computed, but that have not taken effect yet, ordered by
+// partition. It forgets those that a partition has reached, according to currentStart.
+func (e *expiry) pendingStarts(currentStart func(partition uint32) (start uint64, exists bool)) (starts []catalog.Start) {
 	for partition, start := range e.starts {
-		if now, exists := present(partition); !exists || now >= start {
+		if current, exists := currentStart(partition); !exists || current >= start {
 			delete(e.starts, partition)
 			continue
 		}
@@ -142,22 +149,22 @@ func (e *expiry) pendingStarts(present func(partition uint32) (start uint64, exi
 	return starts
 }
 
-// expiredEntries returns the ranges of log entries that have expired since the last call, each with the retention times
-// for which it has expired. Every topic may have its own retention time, but the catalog dates the log at no more than
-// 1,000 points, so many of them share a range.
+// expiredEntries returns the ranges of log entries that have expired since the last check. It maps each range to the
+// retention times, in milliseconds, under which the range has expired. The ages of entries are known only
+// approximately, so similar retention times share a range, which the caller then has to scan only once.
 func (e *expiry) expiredEntries(now int64) map[span][]int64 {
 	expired, old := map[span][]int64{}, map[int64]uint64{}
 	for _, p := range e.catalog.Policies() {
 		age := e.millis(&p)
 		if age < 0 {
-			continue
+			continue // no limit
 		}
 		old[age] = e.expiredUpTo[age]
 		if entries := (span{old[age], e.catalog.Clock().OlderThan(now, age)}); entries.last > entries.before {
 			expired[entries] = append(expired[entries], age)
 		}
 	}
-	e.expiredUpTo = old // without the values of deleted topics
+	e.expiredUpTo = old // drops the retention times that no topic uses any more
 	return expired
 }
 
@@ -218,9 +225,11 @@ func (e *expiry) startForSize(partition uint32, u catalog.Usage, bytes int64) (u
 	if len(objects) == 0 {
 		return start, err
 	}
+	// If a batch that is not tiered precedes start, the limit was reached without the tiered objects.
 	if before, err := e.log.StartForSize(partition, start, 1); err != nil || objects.End() <= before && before < start {
-		return start, err // the local records alone reach the limit
+		return start, err
 	}
+	// Otherwise keep all records that are not tiered, and add whole objects, newest first, until the limit is reached.
 	local, err := e.log.PartitionBytes(partition, objects.End(), u.End)
 	start, bytes = min(objects.End(), u.End), bytes-local
 	for i := len(objects) - 1; i >= 0 && bytes > 0; i-- {

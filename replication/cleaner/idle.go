@@ -10,15 +10,18 @@ import (
 // A full run goes through the list of all segments several times. While nothing changes and no timer is due, it would
 // find no work. So in a large, idle log, a run only continues the incremental scan of the segments.
 
-// manySegments is the number of segments above which the cleaner skips full runs while the log is idle, because they
-// would take much longer than the incremental scan that each run must do anyway.
+// manySegments is the number of segments above which the cleaner skips most of its work while the log is idle. It
+// equals the number of segments that one run can rescan. Beyond that, walking the whole list would dominate the cost of
+// a run.
 const manySegments = rowsPerRun / minSegmentRows
 
 // runInputs holds everything that determines what a run of the cleaner does, except for the time and the contents of
 // old segments. If two runs have equal inputs, the log is idle.
 type runInputs struct {
-	last, committed, sealed, applied, keep uint64 // indexes
-	repaired                               uint64
+	// These are the last written, committed, sealed and applied entry, and the first one needed to rebuild the
+	// metadata.
+	last, committed, sealed, applied, keep uint64
+	repaired                               uint64 // grows with each repair of damage
 	segments                               int
 	bytes                                  int64
 	progress                               watermark.Tracker
@@ -68,7 +71,7 @@ func (c *Cleaner) runUnlessIdle() error {
 	}
 	c.idle = idleState{inputs: now}
 	err := c.run()
-	// Work of one run can lead to more in the next one, so only the second run with the same inputs counts.
+	// One run can create work for the next, so the cleaner rests only after two runs in a row have seen the same state.
 	if same && err == nil && !c.hasWork() {
 		c.idle.until = c.nextWork()
 		_, c.idle.open = c.log.Segments()
@@ -76,59 +79,61 @@ func (c *Cleaner) runUnlessIdle() error {
 	return err
 }
 
-// hasWork reports whether the last run has left something that the next one must try again, or watch.
+// hasWork reports whether the cleaner's last run has left unfinished work, so that the next run must not be skipped.
 func (c *Cleaner) hasWork() bool {
 	behind := c.watermarks.RequiredCompaction(c.progress.compacted()) > 0
 	return c.firstErr != nil ||
-		len(c.ledger.holds) > 0 ||
-		c.rewriter.dueBytes > 0 ||
-		c.compactor.tombstones.waiting ||
-		behind ||
-		c.Needs().Wanted > 0
+		len(c.ledger.lagging) > 0 || // the compaction of a topic had to wait
+		c.rewriter.dueBytes > 0 || // segments were rewritten for a deadline, and more may follow
+		c.compactor.tombstones.waiting || // tombstones wait until all nodes have compacted past them
+		behind || // this node has compacted less than the cluster requires
+		c.Needs().Wanted > 0 // segments wait for the leader's permission to rewrite them
 }
 
-// nextWork returns the earliest time at which a timer is due, or a segment must be scanned again.
+// nextWork returns until when the cleaner can rest if the log stays idle, in milliseconds on the clock of Options.Now.
+// That is the earliest time at which a timer is due, or a segment must be scanned again.
 func (c *Cleaner) nextWork() int64 {
-	first := earliest(timer{running: true, due: math.MaxInt64}, earliest(c.deadlines.tombstones, c.deadlines.full))
+	first := earliest(timer{running: true, due: math.MaxInt64}, earliest(c.deadlines.tombstones, c.deadlines.fullCompaction))
 	first = earliest(first, c.deadlines.abortedTimer)
 	for _, t := range c.deadlines.timers {
 		first = earliest(first, earliest(t.pending(), t.release))
 	}
-	for entries, at := range c.inventory.known {
-		if t := c.deadlines.timers[entries.before]; t != nil && at.bound > 0 {
-			first.due = min(first.due, t.lastScannedAt+at.bound/scansPerBound)
+	// Each segment must be scanned several times within the shortest segment.ms of its topics.
+	for entries, scanned := range c.inventory.known {
+		if t := c.deadlines.timers[entries.before]; t != nil && scanned.minSegmentMillis > 0 {
+			first.due = min(first.due, t.lastScannedAt+scanned.minSegmentMillis/scansPerBound)
 		}
 	}
 	return first.due
 }
 
-// continuePass scans the next few segments of an idle log, continuing the incremental pass through all of them. It
-// stops and reports true at a segment that may need cleaning. open lists the segments that are not sealed.
-func (v *inventory) continuePass(open []storage.Segment) (changed bool, err error) {
-	if v.sizes.counts == nil {
+// continuePass rescans the next few segments of an idle log. Successive calls make a pass through all segments. It
+// stops and reports true at a segment whose contents or deadlines have changed, because that segment may need cleaning.
+func (v *inventory) continuePass(unsealed []storage.Segment) (changed bool, err error) {
+	if v.sizes.counts == nil { // the previous pass is finished, so begin a new one
 		v.next = 0
 		v.sizes.beginPass()
 	}
 	wake := v.deadlines.wake
 	for rows := 0; rows < rowsPerRun; {
 		s, ok := v.log.SealedFrom(v.next + 1)
-		if !ok {
-			err := v.scanUnsealed(open, true)
+		if !ok { // no sealed segment is left, so the pass ends with the unsealed ones
+			err := v.scanUnsealed(unsealed, true)
 			return v.firstErr != nil, err
 		}
 		t := v.deadlines.timersOf(&s)
 		pending, release := t.pending(), t.release
-		at, err := v.scanSegment(&s, true, true)
+		scanned, err := v.scanSegment(&s, true, true)
 		if err != nil {
 			return false, err
 		}
 		old := v.known[spanOf(&s)]
-		v.known[spanOf(&s)], v.next = at, s.Last.Index
+		v.known[spanOf(&s)], v.next = scanned, s.Last.Index
 		timersChanged := t.pending() != pending || t.release != release || v.deadlines.wake != wake
-		if at != old || timersChanged || v.firstErr != nil {
+		if scanned != old || timersChanged || v.firstErr != nil {
 			return true, nil
 		}
-		rows += max(at.batches, minSegmentRows)
+		rows += max(scanned.batches, minSegmentRows) // the work is counted in index rows, one for each batch
 	}
-	return false, v.scanUnsealed(open, false)
+	return false, v.scanUnsealed(unsealed, false)
 }

@@ -42,11 +42,13 @@ func tombstoneMillis(p *catalog.Policy) int64 {
 	return p.DeleteRetentionMillis
 }
 
-// importedExpired reports whether all records in a tiered object were imported from Kafka, and have timestamps more
-// than age milliseconds before now.
-func importedExpired(o *catalog.Object, p *catalog.Policy, now, age int64) bool {
+// importedExpired reports whether a tiered object holds only records that were imported from Kafka, and whose
+// timestamps are older than retentionMillis. A negative retention means no limit, and a negative o.MaxTime means no
+// timestamps.
+func importedExpired(o *catalog.Object, p *catalog.Policy, now, retentionMillis int64) bool {
+	// Both ends are offsets counted across all partitions. p.ImportEnd is 0 unless an import was finished.
 	imported := p.ImportEnd > 0 && o.GlobalEnd <= p.ImportEnd
-	return imported && age >= 0 && o.MaxTime >= 0 && o.MaxTime < now-age
+	return imported && retentionMillis >= 0 && o.MaxTime >= 0 && o.MaxTime < now-retentionMillis
 }
 
 // expireImported applies the age limit to the local records that were imported from Kafka, going by their timestamps.
@@ -64,33 +66,35 @@ func (e *expiry) expireImported(now int64) error {
 		age := e.millis(&p)
 		u, err := e.catalog.Usage(number)
 		if age < 0 || err != nil {
-			continue
+			continue // there is no age limit, or the partition is gone
 		}
 		local := localUsage(e.catalog, number, u)
-		if e.includesTiered && local.Start > u.Start { // the objects expire first
+		if e.includesTiered && local.Start > u.Start { // older records are in tiered storage, and must expire first
 			continue
 		}
-		start, rest, err := e.startForImported(number, local, &p, now-age)
+		start, importedRemain, err := e.startForImported(number, local, &p, now-age)
 		if err != nil {
 			return err
 		}
 		e.starts[number] = max(e.starts[number], start)
+		// Check again after about 3% of the retention time.
 		e.nextImportedCheck[number] = now + min(age/32, maxImportedCheckInterval)
-		if !rest && !p.Importing { // no imported record is left, and none will come
+		if !importedRemain && !p.Importing { // no imported record is left, and none will come
 			e.nextImportedCheck[number] = math.MaxInt64
 		}
 	}
 	return nil
 }
 
-// startForImported returns the start offset that expires a partition's leading imported batches with timestamps before
-// oldest. u holds the offsets of the local records. rest reports whether imported batches remain after start. A batch
-// without a timestamp expires only together with a later batch that has one.
+// startForImported applies retention by timestamp to the batches that a partition has imported from Kafka. It returns a
+// new start offset, before which all batches are older than cutoffMillis, and whether imported batches remain after it.
+// u holds the offsets of the partition's local records.
 func (e *expiry) startForImported(
-	number uint32, u catalog.Usage, p *catalog.Policy, oldest int64,
-) (start uint64, rest bool, err error) {
+	number uint32, u catalog.Usage, p *catalog.Policy, cutoffMillis int64,
+) (start uint64, importedRemain bool, err error) {
 	reader, end := partition.Reader{Log: e.log, Catalog: e.catalog}, u.End
 	if !p.Importing {
+		// Find the partition's offset at which the finished import has ended.
 		if end, err = reader.OffsetAt(number, p.ImportEnd, u.Start, u.End); err != nil {
 			return 0, false, err
 		}
@@ -98,7 +102,7 @@ func (e *expiry) startForImported(
 	if planted.Bug("import end ignored") {
 		end = u.End
 	}
-	young, found, err := e.log.FindTimeInPartition(number, u.Start, oldest)
+	young, found, err := e.log.FindTimeInPartition(number, u.Start, cutoffMillis)
 	if err != nil {
 		return 0, false, err
 	}
@@ -106,15 +110,17 @@ func (e *expiry) startForImported(
 	if found {
 		start = min(young, end)
 	}
+	// A batch without a timestamp expires only together with a later batch that has one.
 	start, err = e.endOfTimestamped(number, u.Start, start)
 	return start, start < end, err
 }
 
-// endOfTimestamped returns the offset after a partition's last batch between the offsets low and high that has a
-// timestamp, or low if none has one.
+// endOfTimestamped finds a partition's last batch with a timestamp among the offsets [low, high), and returns the
+// offset after that batch. It returns low if no batch has a timestamp.
 func (e *expiry) endOfTimestamped(number uint32, low, high uint64) (uint64, error) {
 	end := high
-	for probe := high - 1; low < high; probe = low + (high-low)/2 { // mostly, the last batch has one
+	// This binary search probes the last offset first, because that batch usually has a timestamp.
+	for probe := high - 1; low < high; probe = low + (high-low)/2 {
 		stamped, err := e.hasTimestamped(number, probe, end)
 		switch {
 		case err != nil:
@@ -128,8 +134,8 @@ func (e *expiry) endOfTimestamped(number uint32, low, high uint64) (uint64, erro
 	return low, nil
 }
 
-// hasTimestamped reports whether a partition is known to have a batch that has a timestamp between the offsets from and
-// end.
+// hasTimestamped reports whether a partition has a batch with a timestamp among the offsets [from, end). If it runs
+// into a damaged batch, it reports false.
 func (e *expiry) hasTimestamped(number uint32, from, end uint64) (bool, error) {
 	at, found, err := e.log.FindTimeInPartition(number, from, 0)
 	if err != nil || !found || at >= end {
@@ -144,7 +150,7 @@ func (e *expiry) hasTimestamped(number uint32, from, end uint64) (bool, error) {
 	if err != nil || len(batches) == 0 {
 		return false, err
 	}
-	// Copy the header through the lease, because reading the mapped file can fail.
+	// The batch is in a memory-mapped file. lease.Append copies it, and returns an error if the disk read fails.
 	header, err := lease.Append(nil, batches[0].Body[:batch.HeaderSize])
 	if err != nil {
 		return false, err

@@ -19,11 +19,11 @@ type inventory struct {
 	sizes     *sizes
 	deadlines *deadlines
 
-	known map[span]content // of the sealed segments
-	open  content          // of the others
+	known map[span]content // the latest scan result of each sealed segment
+	open  content          // the sum for the unsealed segments
 	next  uint64           // scan continues its pass with the segment after this entry
-	// stripped caches, by partition, a batch that spans the log start offset, but has already lost the records before
-	// it.
+	// stripped remembers, by partition, that the batch that contains the log start offset has already been rewritten
+	// without its earlier records. That saves reading the batch in each scan.
 	stripped map[uint32]straddle
 
 	live, dead atomic.Int64 // see Cleaner.Usage
@@ -38,11 +38,12 @@ func compareSpans(a, b span) int {
 
 func spanOf(s *storage.Segment) span { return span{s.Before.Index, s.Last.Index} }
 
-// rowsPerRun is the number of batches whose index rows the cleaner rescans in one call of Run. That takes about 20 ms.
+// rowsPerRun limits how much of the segments' indexes the cleaner rescans in one call of Run. An index has one row for
+// each batch, and this many rows take about 20 ms.
 const rowsPerRun = 4 << 20
 
-// minSegmentRows is the minimum that scanning a segment counts against the budget rowsPerRun, because even a segment
-// with few batches may have to be memory-mapped first.
+// minSegmentRows is the minimum cost of scanning a segment. The cleaner measures that cost in index rows, one for each
+// batch, but even a segment with few batches may have to be memory-mapped first.
 const minSegmentRows = 4 << 10
 
 // scan counts the needed and the removable bytes of segments, and sets their cleaning timers. It visits all new
@@ -51,9 +52,9 @@ const minSegmentRows = 4 << 10
 func (v *inventory) scan() error {
 	sealed, open := v.log.Segments()
 	if v.deadlines.wake <= v.now {
-		v.deadlines.wake = 0
+		v.deadlines.wake = 0 // the leader has recorded the time for which the cleaner was waiting
 	}
-	if v.sizes.counts == nil {
+	if v.sizes.counts == nil { // the previous pass is finished, so begin a new one
 		v.next = 0
 		v.sizes.beginPass()
 	}
@@ -61,23 +62,24 @@ func (v *inventory) scan() error {
 	known, rows := make(map[span]content, len(sealed)), 0
 	for i := range sealed {
 		s := &sealed[i]
-		at, ok := v.known[spanOf(s)]
+		scanned, ok := v.known[spanOf(s)]
 		inPass := s.Last.Index > v.next && rows < rowsPerRun
-		if !ok || inPass || v.deadlines.isStale(s, &at) {
+		if !ok || inPass || v.deadlines.isStale(s, &scanned) {
 			var err error
-			if at, err = v.scanSegment(s, true, inPass); err != nil {
+			if scanned, err = v.scanSegment(s, true, inPass); err != nil {
 				return err
 			}
 		}
 		if inPass {
 			v.next = s.Last.Index
 			if ok { // new segments must be scanned anyway, so they do not count against the budget
-				rows += max(at.batches, minSegmentRows)
+				rows += max(scanned.batches, minSegmentRows)
 			}
 		}
-		known[spanOf(s)] = at
+		known[spanOf(s)] = scanned
 	}
 	v.known = known
+	// The pass ends if it has reached the last sealed segment.
 	return v.scanUnsealed(open, len(sealed) == 0 || v.next >= sealed[len(sealed)-1].Last.Index)
 }
 
@@ -86,11 +88,11 @@ func (v *inventory) scan() error {
 func (v *inventory) scanUnsealed(open []storage.Segment, endsPass bool) error {
 	v.open = content{}
 	for i := range open {
-		at, err := v.scanSegment(&open[i], false, endsPass)
+		scanned, err := v.scanSegment(&open[i], false, endsPass)
 		if err != nil {
 			return err
 		}
-		v.open.live, v.open.dead = v.open.live+at.live, v.open.dead+at.dead
+		v.open.live, v.open.dead = v.open.live+scanned.live, v.open.dead+scanned.dead
 	}
 	if endsPass {
 		v.sizes.endPass()
@@ -98,7 +100,8 @@ func (v *inventory) scanUnsealed(open []storage.Segment, endsPass bool) error {
 	return nil
 }
 
-// forgetTimers drops the timers of segments that the log no longer has.
+// forgetTimers drops the cleaning deadlines of segments that the log no longer has. It also drops what earlier scans
+// have cached about partitions that are now deleted.
 func (v *inventory) forgetTimers(sealed, open []storage.Segment) {
 	starts := make([]uint64, 0, len(sealed)+len(open))
 	for _, list := range [][]storage.Segment{sealed, open} {
@@ -113,24 +116,25 @@ func (v *inventory) forgetTimers(sealed, open []storage.Segment) {
 	maps.DeleteFunc(v.stripped, func(partition uint32, _ straddle) bool { return isDeleted(v.catalog, partition) })
 }
 
-// segments returns the sealed segments up to index limit.
-func (v *inventory) segments(limit uint64) ([]segment, error) {
+// segments returns the sealed segments up to maxIndex, each with its counts of needed and removable bytes. It scans the
+// segments whose counts are not cached yet.
+func (v *inventory) segments(maxIndex uint64) ([]segment, error) {
 	sealed := v.log.Sealed()
 	out := make([]segment, 0, len(sealed))
 	for i := range sealed {
 		s := &sealed[i]
-		if s.Last.Index > limit {
+		if s.Last.Index > maxIndex {
 			break
 		}
-		at, ok := v.known[spanOf(s)]
+		scanned, ok := v.known[spanOf(s)]
 		if !ok {
 			var err error
-			if at, err = v.scanSegment(s, true, false); err != nil {
+			if scanned, err = v.scanSegment(s, true, false); err != nil {
 				return nil, err
 			}
-			v.known[spanOf(s)] = at
+			v.known[spanOf(s)] = scanned
 		}
-		out = append(out, segment{Segment: *s, content: at, failed: v.failed[s.Last.Index]})
+		out = append(out, segment{Segment: *s, content: scanned, failed: v.failed[s.Last.Index]})
 	}
 	return out, nil
 }
@@ -139,10 +143,10 @@ func (v *inventory) segments(limit uint64) ([]segment, error) {
 func (v *inventory) updateUsage() {
 	live, dead := v.open.live, v.open.dead
 	for _, s := range v.log.Sealed() {
-		if at, ok := v.known[spanOf(&s)]; ok {
-			live, dead = live+at.live, dead+at.dead
+		if scanned, ok := v.known[spanOf(&s)]; ok {
+			live, dead = live+scanned.live, dead+scanned.dead
 		} else {
-			live += s.Bytes
+			live += s.Bytes // not scanned yet, so assume that all of it is needed
 		}
 	}
 	v.live.Store(live)
@@ -155,26 +159,26 @@ func (v *inventory) updateUsage() {
 type tally struct {
 	inventory  *inventory
 	segment    *storage.Segment
-	counts     map[uint32]*partitionCount // may be nil
+	counts     map[uint32]*partitionCount // sums up the partitions' sizes; nil if this scan does not measure them
 	noted      notedTopic                 // the last compacted topic that was added to needs
 	needs      bounds                     // time limits for the cleaning that the segment needs
 	live, dead int64                      // bytes of batches
 	batches    int
-	shortest   int64 // see content.bound
-	compact    bool
+	shortest   int64 // the shortest segment.ms of the segment's topics
+	compact    bool  // the segment has batches of compacted topics
 
 	// The partition of the last batch, and the length and offset of this batch.
 	partition uint32
 	start     uint64          // first offset that the node must keep; math.MaxUint64 if the partition was deleted
 	bound     int64           // milliseconds allowed for erasing the records before start
-	counted   *partitionCount // may be nil
+	counted   *partitionCount // the partition's element of counts, or nil
 	end       uint64          // of the partition, if counted is set
 	bytes     int64
 	offset    uint64
 
-	// ends and before hold, by partition, a batch that begins before the start offset, but may end after it. The batch
-	// is in ends if it is the partition's last one in the segment, and otherwise in before.
-	ends, before map[uint32]straddlingBatch
+	// These maps hold, by partition, a batch that begins before the start offset, but may end after it. The first map
+	// is for batches that are their partition's last in the segment, and the second one for the others.
+	straddlingLast, straddlingInner map[uint32]straddlingBatch
 }
 
 // straddle identifies a batch that may span its partition's log start offset. It holds that start offset, and the
@@ -188,24 +192,26 @@ type straddlingBatch struct {
 	bytes, bound int64
 }
 
-// add receives the next batch of the segment's index, and counts the previous batch as needed or removable.
+// add receives the next batch of a segment's index, which is sorted by partition and offset. The index does not say
+// where a batch ends, so only now can add count the previous batch (t.offset, t.bytes) as live (needed) or dead
+// (removable).
 func (t *tally) add(partition uint32, offset uint64, bytes int) {
 	switch {
 	case t.batches == 0 || partition != t.partition:
 		t.finishPartition()
 		t.beginPartition(partition)
 	case offset <= t.start:
-		t.dead += t.bytes // the previous batch ends at or before the start offset
-		t.needs.removed = shorter(t.needs.removed, t.bound)
+		t.dead += t.bytes                                   // the previous batch ends at or before the start offset
+		t.needs.erasure = shorter(t.needs.erasure, t.bound) // it must be erased within its topic's segment.ms
 	default:
 		t.live += t.bytes
 		if t.offset < t.start { // the start offset is inside the previous batch, or in a gap after it
-			t.before[partition] = straddlingBatch{straddle{t.start, t.offset}, t.bytes, t.bound}
+			t.straddlingInner[partition] = straddlingBatch{straddle{t.start, t.offset}, t.bytes, t.bound}
 		}
 	}
 	t.bytes, t.offset = int64(bytes), offset
 	t.batches++
-	if t.counted != nil && offset < t.end {
+	if t.counted != nil && offset < t.end { // this scan also measures the partition's size
 		t.counted.add(offset, uint64(bytes))
 	}
 }
@@ -215,22 +221,24 @@ func (t *tally) beginPartition(partition uint32) {
 	p, start, exists := t.inventory.catalog.Stored(partition)
 	if !exists {
 		if millis, deleted := t.inventory.catalog.Deleted(partition); deleted {
+			// All records of a deleted partition must go, within its former segment.ms or else the default.
 			start, p.SegmentMillis = math.MaxUint64, cmp.Or(millis, t.inventory.catalog.Defaults().SegmentMillis)
 		}
 	}
 	t.partition, t.start, t.bound = partition, start, t.inventory.bound(p.SegmentMillis)
-	if t.counted = t.counts[partition]; t.counted != nil {
+	if t.counted = t.counts[partition]; t.counted != nil { // this scan also measures the partition's size
 		u, _ := t.inventory.catalog.Usage(partition) // it is empty after an error
 		t.end = u.End
 	}
 	t.shortest = shorter(t.shortest, t.bound)
 	topic, err := t.inventory.catalog.Compaction().Partition(partition)
-	t.compact = t.compact || topic.Horizon() > t.segment.Before.Index || err != nil // an incomplete catalog cannot tell
+	// Note whether compaction applies to the topic in this segment. While the catalog is loading, assume that it does.
+	t.compact = t.compact || topic.Horizon() > t.segment.Before.Index || err != nil
 	if !p.Compact {
 		return
 	}
 	now := notedTopic{p, t.inventory.ledger.compacted(topic.ID)}
-	// Consecutive partitions with the same policy and progress would add the same bounds.
+	// Give the segment a deadline for compaction, unless the previous partition has already led to the same one.
 	if now != t.noted && t.segment.Last.Index > now.compacted {
 		t.noted = now
 		t.inventory.deadlines.addCompactionBounds(&t.needs, t.segment, &p, now.compacted)
@@ -244,38 +252,38 @@ type notedTopic struct {
 	compacted uint64
 }
 
-// finishPartition counts the current partition's last batch in the segment, or sets it aside in t.ends if it may span
-// the log start offset.
+// finishPartition counts the current partition's last batch in the segment as live (needed) or dead (removable).
 func (t *tally) finishPartition() {
 	switch {
-	case t.batches == 0:
-	case t.start == math.MaxUint64:
+	case t.batches == 0: // no partition has begun yet
+	case t.start == math.MaxUint64: // the partition was deleted, so the batch must be erased within its segment.ms
 		t.dead += t.bytes
-		t.needs.removed = shorter(t.needs.removed, t.bound)
-	case t.offset < t.start:
-		t.ends[t.partition] = straddlingBatch{straddle{t.start, t.offset}, t.bytes, t.bound}
+		t.needs.erasure = shorter(t.needs.erasure, t.bound)
+	case t.offset < t.start: // the batch may end before or after the log start offset, so decide later
+		t.straddlingLast[t.partition] = straddlingBatch{straddle{t.start, t.offset}, t.bytes, t.bound}
 	default:
 		t.live += t.bytes
 	}
 }
 
-// maxOverhead is the maximum number of bytes that an entry takes for a batch: header, table and padding.
+// maxOverhead is the maximum number of bytes that a log entry adds to each of its batches, for headers and padding.
 const maxOverhead = 100
 
-// count counts the batches of the segment, and sets its timers.
+// count reads the segment's index, sums up its needed and its removable bytes, and sets the deadlines for cleaning it.
 func (t *tally) count(sealed bool) error {
 	s := t.segment
 	if err := t.inventory.log.VisitRows(s.Last.Index, t.add); err != nil {
 		return err
 	}
 	t.finishPartition()
-	for _, batches := range []map[uint32]straddlingBatch{t.ends, t.before} {
+	// A batch that spans the log start offset also has records to erase, so it can shorten the segment's deadline.
+	for _, batches := range []map[uint32]straddlingBatch{t.straddlingLast, t.straddlingInner} {
 		for _, partition := range slices.Sorted(maps.Keys(batches)) { // in a fixed order, for the simulator
 			b := batches[partition]
-			sooner := t.needs.removed == 0 || b.bound < t.needs.removed
+			sooner := t.needs.erasure == 0 || b.bound < t.needs.erasure
 			// Only in a cleaned segment can the batch have lost its records before the start offset already.
 			if sooner && (!s.Cleaned || !t.inventory.isStripped(partition, &b)) {
-				t.needs.removed = b.bound
+				t.needs.erasure = b.bound
 			}
 		}
 	}
@@ -288,7 +296,7 @@ func (t *tally) count(sealed bool) error {
 // scanSegment counts the needed and the removable bytes of a segment, and sets its cleaning timers. If inPass is set,
 // the batches also count towards the partition sizes that the current pass through the log measures.
 func (v *inventory) scanSegment(s *storage.Segment, sealed, inPass bool) (content, error) {
-	t := tally{inventory: v, segment: s, ends: map[uint32]straddlingBatch{}, before: map[uint32]straddlingBatch{}}
+	t := tally{inventory: v, segment: s, straddlingLast: map[uint32]straddlingBatch{}, straddlingInner: map[uint32]straddlingBatch{}}
 	if inPass {
 		t.counts = v.sizes.counts
 	}
@@ -298,30 +306,33 @@ func (v *inventory) scanSegment(s *storage.Segment, sealed, inPass bool) (conten
 	}
 	if failed, err := v.tolerate(err); failed {
 		v.deadlines.noteUnreadable(s)
-		return content{live: s.Bytes, compact: true}, err // no compaction may pass over it
+		// The segment is unreadable. Assume that all of it is needed, and that compaction must not skip it.
+		return content{live: s.Bytes, hasCompactedTopics: true}, err
 	}
 	all := t.live + t.dead
 	if all == 0 && !sealed {
 		return content{live: s.Bytes}, nil
 	}
 	if all == 0 {
-		return content{dead: s.Bytes}, nil
+		return content{dead: s.Bytes}, nil // it has only metadata entries, which a rewrite drops
 	}
-	var control int64 // lower bound of the bytes of control entries
+	var control int64 // lower bound for the bytes of metadata entries
 	if sealed && !s.Cleaned {
 		control = max(0, s.Bytes-all-int64(t.batches)*maxOverhead)
 	}
-	// Round the dead bytes down. Otherwise chooseRun could keep picking a segment that cleaning does not change.
+	// Divide the rest of the file in the same ratio as the batches. Round the removable bytes down, because the cleaner
+	// could otherwise keep rewriting a segment that does not shrink.
 	dead := control + int64(float64(t.dead)/float64(all)*float64(s.Bytes-control))
-	result := content{live: s.Bytes - dead, dead: dead, compact: t.compact, batches: t.batches, bound: t.shortest}
-	return result, v.pace(t.batches * 24)
+	result := content{live: s.Bytes - dead, dead: dead, hasCompactedTopics: t.compact, batches: t.batches, minSegmentMillis: t.shortest}
+	return result, v.throttle(t.batches * 24) // throttle the scan as if it had read 24 bytes of index per batch
 }
 
-// countStraddling counts the batches in t.ends, which begin before their log start offset but may end after it. It
-// assumes that they are removable, and looks up where they end only if the segment could then be worth rewriting.
+// countStraddling counts the batches that begin before their log start offset, and whose end the segment's index does
+// not show. It first assumes that they are dead (removable). Only if the segment is then worth rewriting does it look
+// up where they end, and count those that reach beyond the log start offset as live.
 func (v *inventory) countStraddling(s *storage.Segment, t *tally) error {
 	var doubtful int64
-	for _, b := range t.ends {
+	for _, b := range t.straddlingLast {
 		doubtful += b.bytes
 	}
 	if doubtful == 0 {
@@ -331,9 +342,9 @@ func (v *inventory) countStraddling(s *storage.Segment, t *tally) error {
 	if t.dead <= t.live/2 && !v.lowOnSpace {
 		return nil // it does not matter yet
 	}
-	wanted := func(partition uint32) bool { _, ok := t.ends[partition]; return ok }
+	wanted := func(partition uint32) bool { _, ok := t.straddlingLast[partition]; return ok }
 	return v.log.PartitionEnds(s.Before.Index, s.Last.Index, wanted, func(partition uint32, end uint64) {
-		if b := t.ends[partition]; end > b.start {
+		if b := t.straddlingLast[partition]; end > b.start {
 			t.dead -= b.bytes
 			t.live += b.bytes
 		}
@@ -341,9 +352,10 @@ func (v *inventory) countStraddling(s *storage.Segment, t *tally) error {
 }
 
 // mayFreeSpace reports whether disk space is short, and compacting a sealed segment at once may free some. This keeps
-// offset commits working on a full disk. Batches must make up most of the segment, because otherwise the checkpoint
-// that must precede its cleaning could itself fill the next segment.
+// offset commits working on a full disk.
 func (v *inventory) mayFreeSpace(s *storage.Segment) bool {
-	at := v.known[spanOf(s)]
-	return v.lowOnSpace && at.compact && at.live > s.Bytes/2
+	scanned := v.known[spanOf(s)]
+	// Ignore a segment that is mostly metadata. The leader writes a metadata snapshot before it permits cleaning, and
+	// that snapshot could fill the next segment, so the cycle would never end.
+	return v.lowOnSpace && scanned.hasCompactedTopics && scanned.live > s.Bytes/2
 }

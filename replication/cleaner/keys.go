@@ -12,7 +12,7 @@ import (
 // key takes one slot, however long it is. The table has no pointers that the garbage collector would follow.
 type keyTable struct {
 	seed     maphash.Seed
-	mask     keyID // random: see id
+	mask     keyID // a random secret that keeps producers from crafting keys with the same keyID
 	slots    []slot
 	count    int // slots in use
 	maxSlots int // the number of slots when the table has stopped growing
@@ -29,12 +29,13 @@ type slot struct {
 // keyID is a fixed-size stand-in for a record key. It is meaningful only within one [keyTable].
 type keyID [2]uint64
 
+// Sizes of compaction's hash table of record keys.
 const (
 	slotBytes = 32
 	idBytes   = 16
 	minSlots  = 1 << 10
-	// lastGrowth is the smallest factor of the table's last growth. It is large, because the old slots must fit in the
-	// limit, too.
+	// lastGrowth is the minimum factor by which the table grows in its final step. The old and the new slots must fit
+	// into the memory limit together, so a large factor leaves more of that memory for the final table.
 	lastGrowth = 8
 	// lookupGroup is the number of keys that are looked up together, so that their cache misses overlap: see prepare.
 	lookupGroup = 128
@@ -72,6 +73,7 @@ type keyedRecord struct {
 
 // newKeyTable returns a table that uses at most limit bytes, also while it grows, but has at least minSlots slots.
 func newKeyTable(limit int64) *keyTable {
+	// While the table grows for the last time, the old slots take up to 1/lastGrowth as much memory as the new ones.
 	maxSlots := max(int(limit/slotBytes)/(lastGrowth+1)*lastGrowth, minSlots)
 	return &keyTable{
 		seed:     maphash.MakeSeed(),
@@ -81,7 +83,7 @@ func newKeyTable(limit int64) *keyTable {
 	}
 }
 
-// capacity returns the number of keys that the table can hold.
+// capacity returns the number of keys that the table can hold, at a maximum load factor of 3/4.
 func (t *keyTable) capacity() int { return t.maxSlots / 4 * 3 }
 
 // insert adds the key of r. s is the free slot that find has returned for it. insert returns the key's slot, which
@@ -99,7 +101,8 @@ func (t *keyTable) insert(partition uint32, r *keyedRecord, s *slot) *slot {
 	return s
 }
 
-// grow doubles the number of slots or, in the last growth, raises it to t.maxSlots.
+// grow doubles the hash table. Once that would exceed a fraction of its maximum size, it jumps straight to the maximum,
+// because the old and the new slots must fit into the memory limit together.
 func (t *keyTable) grow() {
 	old, n := t.slots, 2*len(t.slots)
 	if n > t.maxSlots/lastGrowth {
@@ -107,7 +110,7 @@ func (t *keyTable) grow() {
 	}
 	t.slots = make([]slot, n)
 	for _, s := range old {
-		if s.index != 0 {
+		if s.index != 0 { // the slot is in use
 			*t.find(s.partition, &keyedRecord{id: s.id, hash: t.hash(s.partition, s.id)}) = s
 		}
 	}
@@ -119,7 +122,7 @@ func (t *keyTable) hash(partition uint32, id keyID) uint64 {
 
 // home returns the slot at which the search for a hash begins.
 func (t *keyTable) home(hash uint64) int {
-	i, _ := bits.Mul64(hash, uint64(len(t.slots)))
+	i, _ := bits.Mul64(hash, uint64(len(t.slots))) // the high word maps the hash to [0, len) without a division
 	return int(i)
 }
 

@@ -33,14 +33,14 @@ func (r Reason) expensive() bool { return r == Expands || r == ManyKeys }
 // now.
 func (r Reason) needsRetry() bool { return r == Stuck || r == failed }
 
-// ledger records the entry index up to which each topic is compacted: one shared index, and a hold for each topic that
-// lags behind. Unlike watermark.Progress, it can track any number of such topics. Its maps are keyed by
+// ledger records the entry index up to which each topic is compacted. Most topics share one index, and only those that
+// lag behind are listed. Unlike watermark.Progress, it can list any number of them. Its maps are keyed by
 // watermark.Topic.ID.
 type ledger struct {
-	shared      uint64 // the index up to which the topics without a hold are compacted
-	holds       map[uint32]*hold
-	tombstones  map[uint32]tombstoneRange
-	newestSince uint64 // topics whose compaction was turned on up to this entry are accounted for
+	shared      uint64 // the index of all topics that do not lag
+	lagging     map[uint32]*hold
+	tombstones  map[uint32]tombstoneRange // the entries in which each topic may still have tombstones
+	newestSince uint64                    // topics whose compaction was turned on up to this entry are accounted for
 }
 
 // obstacle says at which log entry, and why, a compaction first had to skip records of a topic. It is zero if none were
@@ -55,52 +55,56 @@ type obstacle struct {
 type hold struct {
 	obstacle
 	compacted uint64 // entry index up to which the topic is compacted; at most ledger.shared
-	attempted uint64 // the limit of the last compaction that met the obstacle
-	// timer has the deadline for the records up to index timedUpTo, whose segments no longer have a timer for them.
+	attempted uint64 // the entry index that the last compaction tried to reach
+	// timer holds the deadline for compacting the skipped records, which end at entry timedUpTo.
 	timer     timer
 	timedUpTo uint64
 }
 
+// newLedger returns a record of compaction progress in which all topics are compacted up to the same entry index.
 func newLedger(shared uint64) ledger {
-	return ledger{shared: shared, holds: map[uint32]*hold{}, tombstones: map[uint32]tombstoneRange{}}
+	return ledger{shared: shared, lagging: map[uint32]*hold{}, tombstones: map[uint32]tombstoneRange{}}
 }
 
 // compacted returns the index up to which a topic is compacted.
 func (l *ledger) compacted(topic uint32) uint64 {
-	if h := l.holds[topic]; h != nil {
+	if h := l.lagging[topic]; h != nil {
 		return h.compacted
 	}
 	return l.shared
 }
 
-// resume adds a topic of which only reported is known, the index up to which it was last reported as compacted. Its
-// tombstones are assumed to be anywhere in the compacted entries.
-func (l *ledger) resume(t watermark.Topic, reported uint64) {
-	compacted := t.Resume(reported)
+// resume begins to track a topic's compaction progress, as after a restart. All that is known is reportedIndex, up to
+// which the topic was last reported as compacted. So its tombstones are assumed to be anywhere in the compacted
+// entries.
+func (l *ledger) resume(t watermark.Topic, reportedIndex uint64) {
+	compacted := t.Resume(reportedIndex) // lower than reported if the topic's compaction was off at the time
 	if compacted < l.shared {
-		l.holds[t.ID] = &hold{obstacle: obstacle{reason: notDue}, compacted: compacted}
+		l.lagging[t.ID] = &hold{obstacle: obstacle{reason: notDue}, compacted: compacted}
 	}
 	if t.Compact && compacted > 0 {
 		l.tombstones[t.ID] = tombstoneRange{oldest: 1, newest: compacted}
 	}
 }
 
-// advance records that a lagging topic is now compacted up to index, and drops its hold if it has caught up.
+// advance records that a lagging topic is now compacted up to index. Once the topic has caught up with the others, it
+// is no longer tracked separately.
 func (l *ledger) advance(topic uint32, index uint64) {
-	h := l.holds[topic]
+	h := l.lagging[topic]
 	if h == nil {
 		return
 	}
 	h.compacted = max(h.compacted, index)
 	if h.compacted >= l.shared {
-		delete(l.holds, topic)
+		delete(l.lagging, topic)
 	}
 }
 
-// progress returns how far each topic is compacted, in the bounded form that the node saves and reports to the leader.
+// progress returns how far each topic is compacted, in the form that the node saves and reports to the leader: one
+// entry index for most topics, and a limited number of exceptions for those that lag behind.
 func (l *ledger) progress(topics catalog.CompactionReader) (watermark.PerTopic, error) {
-	exceptions := make([]watermark.Exception, 0, len(l.holds))
-	for id, h := range l.holds {
+	exceptions := make([]watermark.Exception, 0, len(l.lagging))
+	for id, h := range l.lagging {
 		t, err := topics.Partition(id)
 		if err != nil {
 			return watermark.PerTopic{}, err

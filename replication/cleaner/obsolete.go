@@ -17,7 +17,7 @@ type obsolete struct {
 	records  uint32          // number of records of the batches
 	count    int             // number of obsolete records
 	next     int             // the batch at which selectRecords continues its search
-	headroom []entryHeadroom // of all entries with batches
+	headroom []entryHeadroom // how much each log entry may grow when its batches are compressed again
 
 	keep  []bool // for each record of the current batch, whether it stays
 	plain []byte // buffer for a batch without compression
@@ -55,7 +55,8 @@ func (o *obsolete) measure(index uint64, size int) {
 	if n := len(o.headroom); n == 0 || o.headroom[n-1].index != index {
 		o.headroom = append(o.headroom, entryHeadroom{index, storage.MaxBatchBytes})
 	}
-	o.headroom[len(o.headroom)-1].bytes -= size + batch.TableBytes(2) // its row, and perhaps a gap row
+	// The entry's table of contents needs one row for the batch, and perhaps another for a gap in the offsets.
+	o.headroom[len(o.headroom)-1].bytes -= size + batch.TableBytes(2)
 }
 
 // grow reserves n more bytes in the log entry with this index. It returns false if the entry would become too large.
@@ -99,6 +100,7 @@ func (o *obsolete) mark(record uint32) {
 	}
 }
 
+// has reports whether the record with this number in the segment is marked for removal.
 func (o *obsolete) has(record uint32) bool { return o.bits[record/64]>>(record%64)&1 != 0 }
 
 // selectRecords finds a batch among those that compaction has read, and sets o.keep to say which of its records stay.
@@ -118,6 +120,7 @@ func (o *obsolete) selectRecords(index uint64, row batch.Row) (*examinedBatch, e
 			return nil, errChanged
 		}
 		o.next = i + 1
+		// Records are numbered across the segment, so this batch's records end where those of the next batch begin.
 		end := o.records
 		if o.next < len(o.batches) {
 			end = o.batches[o.next].first

@@ -6,8 +6,8 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// segment is a sealed segment, with an estimate of what cleaning would leave of it. live and dead count entries with
-// their headers, so they add up to the size of the segment.
+// segment is a sealed segment, with an estimate of how many of its bytes a rewrite would keep and free. The two numbers
+// include the entries' headers, so they add up to the size of the segment.
 type segment struct {
 	storage.Segment
 	content
@@ -18,36 +18,35 @@ type segment struct {
 
 // content is the result of scanning a segment.
 type content struct {
-	live, dead int64 // bytes that readers still need, and bytes that a rewrite would free
-	compact    bool  // it has batches of compacted topics
-	batches    int
-	bound      int64 // the shortest effective segment.ms of its topics, or 0 if that is unknown
+	live, dead         int64 // bytes that readers still need, and bytes that a rewrite would free
+	hasCompactedTopics bool  // it has batches of compacted topics
+	batches            int
+	minSegmentMillis   int64 // the shortest effective segment.ms of its topics, or 0 if that is unknown
 }
 
-// maxRun is the maximum size of the segments that are cleaned together, in segments of full size. It limits how long
-// their disk space stays in use, and what is lost when the work is interrupted.
-const maxRun = 16
+// maxRewriteSegments limits the input of one rewrite to the size of this many full segments. The old segments stay on
+// disk until the rewrite ends, and an interrupted rewrite must start over, so it should not take too long.
+const maxRewriteSegments = 16
 
-// chooseRun returns the first run of adjacent segments that is worth cleaning, as segments[from:to]. They will become
-// one segment of at most size bytes. If there is no such run, from and to are equal.
+// chooseRun picks the adjacent segments to rewrite next, as segments[from:to]. They will become one segment of at most
+// maxBytes. The range is empty if no rewrite is worthwhile.
 //
-// A segment is worth it if its dead bytes are more than half as many as its live ones. So the log takes at most 1.5
-// times its live bytes, and at most two bytes are written for each one that becomes free. If urgent, any dead byte is
-// enough. A segment that is due is always cleaned, whatever that costs.
-//
-// Small segments are merged if the result is at least twice as large as the largest of them. So each merge at least
-// doubles the size of the segment that a record is in, and there are at most about 10 of them for a record.
-func chooseRun(segments []segment, size int64, urgent bool) (from, to int) {
-	dirty := func(s *segment) bool { return s.due || s.dead > s.live/2 || urgent && s.dead > 0 }
+// A segment is worth rewriting if its removable (dead) bytes exceed half of its needed (live) bytes. So the log takes
+// at most 1.5 times its live size, and at most two bytes are written for each one freed. If disk space is short, any
+// dead byte is enough. A segment whose deadline is near is always rewritten.
+func chooseRun(segments []segment, maxBytes int64, lowOnSpace bool) (from, to int) {
+	dirty := func(s *segment) bool { return s.due || s.dead > s.live/2 || lowOnSpace && s.dead > 0 }
 	for i := range segments {
 		if dirty(&segments[i]) {
-			if to := extendRun(segments, i, size, dirty); to > i {
+			if to := extendRun(segments, i, maxBytes, dirty); to > i {
 				return i, to
 			}
 		}
 	}
+	// Otherwise merge small segments, but only if the result is at least twice as large as the largest of them. Each
+	// merge then doubles the size of a record's segment, so no record is copied more than about 10 times.
 	for i := range segments {
-		end := extendRun(segments, i, size, func(*segment) bool { return true })
+		end := extendRun(segments, i, maxBytes, func(*segment) bool { return true })
 		var live, largest int64
 		for k := i; k < end; k++ {
 			live += segments[k].live
@@ -63,9 +62,9 @@ func chooseRun(segments []segment, size int64, urgent bool) (from, to int) {
 	return 0, 0
 }
 
-// extendRun returns the end of the longest run segments[from:to] whose segments all satisfy wanted, and can be merged
-// into one segment of size bytes.
-func extendRun(segments []segment, from int, size int64, wanted func(*segment) bool) (to int) {
+// extendRun returns the end of the longest range segments[from:to] whose segments all satisfy the predicate, and can be
+// merged into one segment of at most maxBytes.
+func extendRun(segments []segment, from int, maxBytes int64, wanted func(*segment) bool) (to int) {
 	var live, all int64
 	first := segments[from].Before
 	for to = from; to < len(segments); to++ {
@@ -76,7 +75,9 @@ func extendRun(segments []segment, from int, size int64, wanted func(*segment) b
 		if s.failed || !wanted(s) || max(s.Last.Offset-first.Offset, s.Last.Index-first.Index) > math.MaxUint32 {
 			break
 		}
-		if to > from && (segments[from].pinned || live > size || all > maxRun*size) {
+		// The first segment is always allowed. Add no more if a paused compaction forbids merging (pinned), or if the
+		// output or the input would become too large.
+		if to > from && (segments[from].pinned || live > maxBytes || all > maxRewriteSegments*maxBytes) {
 			break
 		}
 	}

@@ -50,15 +50,16 @@ func (p *progress) advancePurge(purge watermark.Purge) bool {
 	return p.tracker.AdvancePurge(purge)
 }
 
-// Progress returns how far the log is cleaned. If no topic is compacted, Compacted is as far as the log may be cleaned.
-// Purged is 0 after a start and after [Cleaner.Replaced], and rises only while the catalog has aborted ranges.
+// Progress returns the entry indexes up to which the log is compacted (Compacted), and free of aborted batches
+// (Purged). Compacted advances even if no topic uses compaction. Purged advances only while there are aborted
+// transactions to remove, and returns to 0 after a restart or [Cleaner.Replaced].
 func (c *Cleaner) Progress() watermark.Progress { return c.progress.snapshot().Progress() }
 
 // Replaced tells the cleaner that entries were replaced with copies from another node, which may have compacted less.
 // The cleaner lowers its compaction progress to ceiling, and will compact the rest again. The zero ceiling has no
 // effect.
 func (c *Cleaner) Replaced(ceiling watermark.Ceiling) {
-	if ceiling == (watermark.Ceiling{}) { // each output of the core comes here, and appends must not wait for the lock
+	if ceiling == (watermark.Ceiling{}) { // the usual case on the append path, which must not wait for the lock
 		return
 	}
 	c.progress.mu.Lock()

@@ -41,7 +41,7 @@ func TestReplacedAfterLook(t *testing.T) {
 	require.NoError(t, w.Add(&stored))
 	require.NoError(t, w.Finish(s.Last))
 	c.Replaced(compactedTo(s.Last.Index))
-	require.NoError(t, c.compactor.compact(c.limit())) // as in a call of Run that has begun before
+	require.NoError(t, c.compactor.compact(c.cleanableIndex())) // as in a call of Run that has begun before
 	require.Less(t, c.Progress().Compacted.Of(1), tombstone)
 	require.NoError(t, c.Run())
 	require.Greater(t, c.Progress().Compacted.Of(1), tombstone)
@@ -178,7 +178,7 @@ func TestRepairEndsWaitAfterFailure(t *testing.T) {
 	d.overwrite("BROKEN", "INTACT")
 	d.c.Replaced(watermark.NewCeiling(watermark.NewPerTopic(math.MaxUint64, watermark.Exception{Topic: p, Index: old})))
 	require.NoError(t, d.c.compactor.updateLedger())
-	ready, err := d.c.compactor.readyHolds()
+	ready, err := d.c.compactor.resumableTopics()
 	require.NoError(t, err)
 	require.Equal(t, []uint32{p}, ready.topics)
 }

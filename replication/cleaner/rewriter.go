@@ -17,23 +17,25 @@ type rewriter struct {
 	deadlines *deadlines
 	inventory *inventory
 
-	dueBytes int64  // bytes of the segments that runOnce has cleaned because they were due
+	dueBytes int64  // bytes of the segments that this cleaning cycle has rewritten to meet a deadline
 	pinned   uint64 // segments up to this entry index must not be merged
 }
 
-// rewrite cleans segments up to index limit for as long as that is worth it. It merges them up to their full size, and
-// up to half of the free space, because the old segments stay until the new one is complete.
-func (r *rewriter) rewrite(limit uint64) error {
+// rewrite rewrites and merges the segments up to maxIndex, leaving out unneeded records, until no further rewrite is
+// worthwhile or required by a deadline.
+func (r *rewriter) rewrite(maxIndex uint64) error {
 	for {
-		segments, err := r.inventory.segments(limit)
+		segments, err := r.inventory.segments(maxIndex)
 		if err != nil {
 			return err
 		}
 		r.markDue(segments)
+		// A paused compaction pins its segments, which keeps them from being merged.
 		for i := range segments {
 			segments[i].pinned = segments[i].Last.Index <= r.pinned
 		}
 		free, _ := r.o.Free()
+		// The old segments stay until the new one is complete, so it may take only half of the free space.
 		from, to := chooseRun(segments, min(r.o.SegmentBytes, free/2), r.lowOnSpace)
 		if from == to {
 			return nil
@@ -46,7 +48,8 @@ func (r *rewriter) rewrite(limit uint64) error {
 			if failed {
 				r.failed[s.Last.Index] = true
 			} else if s.due {
-				r.dueBytes += max(s.Bytes, r.o.SegmentBytes/maxRun)
+				// Charge this cycle's budget for work on deadlines. Even a tiny segment has a minimum cost.
+				r.dueBytes += max(s.Bytes, r.o.SegmentBytes/maxRewriteSegments)
 			}
 		}
 	}
@@ -67,17 +70,19 @@ func (r *rewriter) markDue(segments []segment) {
 	if planted.Bug("deadline ignored") {
 		return
 	}
-	if r.dueBytes >= maxRun*r.o.SegmentBytes { // let the other work run first; Run calls runOnce again
+	if r.dueBytes >= maxRewriteSegments*r.o.SegmentBytes { // let the other work run first; Run calls runOnce again
 		return
 	}
+	// The segments with the lowest rank are selected. math.MaxInt64 means that a segment is not due.
 	rank := func(s *segment) int64 {
 		switch t := r.deadlines.timers[s.Before.Index]; {
-		case t == nil || !t.removed.isDue(r.deadlines.clock) || s.failed:
+		case t == nil || !t.erasure.isDue(r.deadlines.clock) || s.failed:
 			return math.MaxInt64
-		case r.dueBytes == 0:
-			return t.removed.due
+		case r.dueBytes == 0: // the first choice in this cycle
+			return t.erasure.due
 		default:
-			return int64(deadlineClass(max(t.removed.deadline-t.removed.due, 0)))
+			// The time from due to deadline is half of segment.ms. Similar times get the same rank.
+			return int64(deadlineClass(max(t.erasure.deadline-t.erasure.due, 0)))
 		}
 	}
 	lowest := int64(math.MaxInt64 - 1)
@@ -89,10 +94,10 @@ func (r *rewriter) markDue(segments []segment) {
 	}
 }
 
-// removeBeginning deletes the oldest segments, up to index limit, for as long as they contain nothing that readers
+// removeBeginning deletes the oldest segments up to maxIndex. It stops at the first one that has bytes that readers
 // need.
-func (r *rewriter) removeBeginning(limit uint64) error {
-	segments, err := r.inventory.segments(limit)
+func (r *rewriter) removeBeginning(maxIndex uint64) error {
+	segments, err := r.inventory.segments(maxIndex)
 	if err != nil {
 		return err
 	}
@@ -108,8 +113,9 @@ func (r *rewriter) removeBeginning(limit uint64) error {
 
 // rewriteRun replaces adjacent segments with one that has no records before the log start offsets of their partitions.
 func (r *rewriter) rewriteRun(old []segment) error {
-	var o obsolete
+	var o obsolete // used only for its buffers
 	mayGrow, stuck := true, false
+	// r.clean drops whole batches. This filter handles a batch that has the log start offset in its middle.
 	strip := func(_ uint64, row batch.Row, body []byte) ([]byte, error) {
 		_, start, exists := r.catalog.Policy(row.Partition)
 		if !exists || start <= row.Offset || start >= row.Offset+uint64(row.Count) {
@@ -123,11 +129,12 @@ func (r *rewriter) rewriteRun(old []segment) error {
 			stuck = true
 			return body, nil
 		}
-		return out, cmp.Or(err, r.pace(len(o.plain)/decompressedPerPacedByte))
+		return out, cmp.Or(err, r.throttle(len(o.plain)/decompressedPerPacedByte))
 	}
 	after, last := old[0].Before.Index, old[len(old)-1].Last.Index
 	err := r.clean(after, last, strip)
-	if errors.Is(err, storage.ErrTooLarge) { // a batch has grown, because its producer compressed it better
+	// A batch can grow if its producer compressed it better. If it no longer fits, retry and leave such batches whole.
+	if errors.Is(err, storage.ErrTooLarge) {
 		mayGrow = false
 		err = r.clean(after, last, strip)
 	}
@@ -140,7 +147,7 @@ func (r *rewriter) rewriteRun(old []segment) error {
 // clean rewrites the segments with the entries in (after, last] as one segment, without the batches that no reader
 // needs. retain may remove further records or batches.
 func (r *rewriter) clean(after, last uint64, retain storage.KeepFunc) error {
-	defer delete(r.inventory.known, span{after, last})
+	defer delete(r.inventory.known, span{after, last}) // the cached byte counts will be out of date
 	return r.log.Clean(after, last, func(index uint64, row batch.Row, body []byte) ([]byte, error) {
 		out, err := retain(index, row, body)
 		if err != nil {
@@ -149,6 +156,6 @@ func (r *rewriter) clean(after, last uint64, retain storage.KeepFunc) error {
 		if fate, _ := r.judge(row, body); fate == unneeded { // after an error, the batch stays
 			out = nil
 		}
-		return out, r.pace(len(body) + len(out))
+		return out, r.throttle(len(body) + len(out))
 	})
 }

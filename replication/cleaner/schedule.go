@@ -19,8 +19,8 @@ type Needs struct {
 type schedule struct {
 	Needs
 	first      timer         // the timer with the earliest deadline
-	tombstones time.Duration // as in Delay
-	topics     []SlowTopic   // as in Delay
+	tombstones time.Duration // how long tombstones have waited for all nodes to compact, if that is unusually long
+	topics     []SlowTopic   // topics that are hard to compact
 	// obstacle is the reason why the last call of Run has left work undone, or nil.
 	obstacle error
 }
@@ -28,17 +28,18 @@ type schedule struct {
 // errIncomplete is reported in [Delay] after a compaction has failed to clean a segment.
 var errIncomplete = errors.New("compaction has skipped a segment that it could not clean: see the server's log")
 
-// publishSchedule updates the results of [Cleaner.Needs] and [Cleaner.Delay]. The log may be cleaned up to index limit.
-// If a later segment is due, it asks the leader for a higher limit, and rolls that segment if it is the active one.
-func (c *Cleaner) publishSchedule(limit uint64) (err error) {
+// publishSchedule publishes the cleaner's earliest deadline for [Cleaner.Delay], and its requests to the leader for
+// [Cleaner.Needs]. So far, the log may be cleaned only up to maxIndex. If a later segment must be cleaned soon, the
+// cleaner asks for permission, and rolls that segment if it is the active one.
+func (c *Cleaner) publishSchedule(maxIndex uint64) (err error) {
 	if c.compactor.tombstones, err = c.compactor.watchTombstones(); err != nil {
 		return err
 	}
 	next := schedule{
-		Needs: Needs{Wake: c.deadlines.wake}, first: earliest(c.deadlines.tombstones, c.deadlines.full),
+		Needs: Needs{Wake: c.deadlines.wake}, first: earliest(c.deadlines.tombstones, c.deadlines.fullCompaction),
 		tombstones: c.compactor.tombstones.delay, topics: c.compactor.slowTopics(),
 	}
-	for _, h := range c.ledger.holds {
+	for _, h := range c.ledger.lagging {
 		next.first = earliest(next.first, h.timer)
 		if h.reason == failed {
 			next.obstacle = errIncomplete
@@ -46,9 +47,9 @@ func (c *Cleaner) publishSchedule(limit uint64) (err error) {
 	}
 	// Segments up to this entry must become cleanable even if their own timers are not due.
 	required := max(
-		c.watermarks.RequiredCompaction(c.progress.compacted()),
-		c.compactor.tombstones.awaited,
-		c.deadlines.abortedDue(),
+		c.watermarks.RequiredCompaction(c.progress.compacted()), // to catch up with the other nodes
+		c.compactor.tombstones.awaited,                          // to pass the entry that turned compaction on
+		c.deadlines.abortedDue(),                                // to remove aborted batches
 	)
 	sealed, open := c.log.Segments()
 	all := append(sealed, open...)
@@ -58,12 +59,12 @@ func (c *Cleaner) publishSchedule(limit uint64) (err error) {
 			continue
 		}
 		next.first = earliest(next.first, t.pending())
-		if t.stuck && t.removed.running {
+		if t.stuck && t.erasure.running {
 			next.obstacle = errStuck
 		}
 		isOpen := i >= len(sealed)
 		isDue := earliest(t.pending(), t.release).isDue(c.deadlines.clock) || !isOpen && c.inventory.mayFreeSpace(s)
-		alreadyCleanable := !isOpen && s.Last.Index <= limit
+		alreadyCleanable := !isOpen && s.Last.Index <= maxIndex
 		canWait := !isDue && s.Before.Index >= required
 		if alreadyCleanable || canWait {
 			continue

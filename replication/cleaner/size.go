@@ -18,14 +18,15 @@ type sizes struct {
 
 // size is the size of one partition as measured by a pass through all segments.
 type size struct {
-	catalog.Usage        // at the end of the pass; Start is that at its beginning
+	catalog.Usage        // Start is from the beginning of the pass; End and Bytes are from its end
 	live          uint64 // length of the batches from Start on
 }
 
 // partitionCount sums the bytes of a partition from its log start offset on. It receives the batches in offset order.
 type partitionCount struct {
 	size
-	// The last batch that begins before Start, until the next one is known. Without such a batch, bytes is 0.
+	// These describe the last batch that begins before Start. Only the next batch shows how much of it lies after
+	// Start. bytes is 0 if no such batch is waiting.
 	offset, bytes uint64
 }
 
@@ -46,7 +47,7 @@ func (p *partitionCount) add(offset, bytes uint64) {
 // prorate returns bytes * part / whole, or 0 if whole is 0.
 func prorate(bytes, part, whole uint64) uint64 {
 	if part == whole && whole > 0 {
-		return bytes
+		return bytes // exact, without the rounding of floats
 	}
 	return uint64(float64(bytes) * float64(part) / float64(max(whole, 1)))
 }
@@ -67,7 +68,7 @@ func (s *sizes) endPass() {
 	sizes := make(map[uint32]size, len(s.counts))
 	for partition, p := range s.counts {
 		if u, err := s.catalog.Usage(partition); err == nil {
-			p.add(u.End, 0)
+			p.add(u.End, 0) // tells the counter where the last batch ends
 			p.End, p.Bytes = u.End, u.Bytes
 			sizes[partition] = p.size
 		}
@@ -78,7 +79,7 @@ func (s *sizes) endPass() {
 
 // localUsage returns u with Start advanced to the partition's local log start offset, which excludes tiered records.
 func localUsage(topics *catalog.Reader, partition uint32, u catalog.Usage) catalog.Usage {
-	objects, _ := topics.Objects().Live(partition) // an estimate can do without them
+	objects, _ := topics.Objects().Live(partition) // fails only while the catalog loads; all records then count as local
 	u.Start = min(max(u.Start, objects.End()), u.End)
 	return u
 }
@@ -89,14 +90,15 @@ func localUsage(topics *catalog.Reader, partition uint32, u catalog.Usage) catal
 // gaps, so the estimate for such a partition shrinks only with the next pass.
 func (c *Cleaner) Size(partition uint32, u catalog.Usage) uint64 {
 	u = localUsage(c.catalog, partition, u)
-	// since estimates how much remains after u.Start, given the size of the batches from offset on.
-	since := func(offset, bytes uint64) uint64 {
+	// Given the size of the batches from an offset on, this estimates how much of it lies after u.Start.
+	remaining := func(offset, bytes uint64) uint64 {
+		// More offsets than bytes means that the offsets have large gaps.
 		if sparse := u.End > u.Bytes; sparse && u.Start < u.End {
 			return bytes
 		}
 		return prorate(bytes, u.End-u.Start, u.End-offset)
 	}
-	average := since(0, u.Bytes)
+	average := remaining(0, u.Bytes)
 	sizes := c.sizes.measured.Load()
 	if sizes == nil {
 		return average
@@ -105,6 +107,6 @@ func (c *Cleaner) Size(partition uint32, u catalog.Usage) uint64 {
 	if !measured || s.Start > u.Start || s.Bytes > u.Bytes { // u may be older than the pass
 		return average
 	}
-	bytes := since(s.Start, s.live+u.Bytes-s.Bytes)
+	bytes := remaining(s.Start, s.live+u.Bytes-s.Bytes) // the measured size, plus what was appended since
 	return min(bytes, u.Bytes)
 }

@@ -16,9 +16,9 @@ import (
 var errStuck = errors.New(
 	"a batch would be too large without its first records: trim the whole batch, which the server's log names")
 
-// strip returns a batch without the records before offset start, or nil if it has no others. The result is valid until
+// strip returns a batch without the records before startOffset, or nil if it has no others. The result is valid until
 // the next call of a method of o.
-func (o *obsolete) strip(row batch.Row, body []byte, start uint64) ([]byte, error) {
+func (o *obsolete) strip(row batch.Row, body []byte, startOffset uint64) ([]byte, error) {
 	b, _, err := o.open(row, body)
 	if err != nil {
 		return nil, err
@@ -32,7 +32,7 @@ func (o *obsolete) strip(row batch.Row, body []byte, start uint64) ([]byte, erro
 		if !ok {
 			break
 		}
-		o.keep = append(o.keep, offset >= start)
+		o.keep = append(o.keep, offset >= startOffset)
 	}
 	switch {
 	case !slices.Contains(o.keep, true):
@@ -46,7 +46,7 @@ func (o *obsolete) strip(row batch.Row, body []byte, start uint64) ([]byte, erro
 // isStripped reports whether the batch at b.offset spans its partition's log start offset, but has already lost the
 // records before that offset, so that nothing is left to erase.
 func (v *inventory) isStripped(number uint32, b *straddlingBatch) bool {
-	if v.stripped[number] == b.straddle {
+	if v.stripped[number] == b.straddle { // cached by an earlier call
 		return true
 	}
 	u, err := v.catalog.Usage(number)
@@ -56,7 +56,7 @@ func (v *inventory) isStripped(number uint32, b *straddlingBatch) bool {
 	reader := partition.Reader{Log: v.log, Catalog: v.catalog}
 	batches, lease, err := reader.Batches(nil, number, b.start, u.End, storage.Limit{Bytes: 1})
 	if err != nil || len(batches) == 0 {
-		return false // cleaning reports the error
+		return false // the segment will then be rewritten, and that reports any error
 	}
 	defer lease.Release()
 	if batches[0].Offset != b.offset || !beginsAt(&batches[0], lease, b.start) {
@@ -66,16 +66,17 @@ func (v *inventory) isStripped(number uint32, b *straddlingBatch) bool {
 	return true
 }
 
-// beginsAt reports whether the first record of a batch has at least this offset.
-func beginsAt(b *storage.PartitionBatch, lease storage.Lease, start uint64) bool {
-	body, err := lease.Append(nil, b.Body)
+// beginsAt reports whether a batch's first record is at or after startOffset. It reports false if it cannot read the
+// batch.
+func beginsAt(b *storage.PartitionBatch, lease storage.Lease, startOffset uint64) bool {
+	body, err := lease.Append(nil, b.Body) // copies the batch out of the memory-mapped segment
 	if err != nil {
 		return false
 	}
-	records, _, err := new(obsolete).open(batch.Row{Offset: b.Offset}, body)
+	records, _, err := new(obsolete).open(batch.Row{Offset: b.Offset}, body) // decompresses it if necessary
 	if err != nil {
 		return false
 	}
 	first, ok, err := records.Skip()
-	return err == nil && ok && first >= start
+	return err == nil && ok && first >= startOffset
 }

@@ -15,26 +15,27 @@ type tombstoneRange struct {
 	waitingSince   int64 // since when the oldest one has waited for all nodes to compact past it, or 0
 }
 
-// add extends the range to an entry.
+// add extends the range to include the log entry with this index. In an empty range, both ends are 0.
 func (r *tombstoneRange) add(index uint64) {
 	r.oldest = min(cmp.Or(r.oldest, index), index)
 	r.newest = max(r.newest, index)
 }
 
-// noteTombstones updates where a topic may have tombstones after a compaction. left spans those that the compaction has
-// kept. It has seen all tombstones up to index searched, so only the part of the old range after that index remains.
-func (l *ledger) noteTombstones(topic uint32, left tombstoneRange, searched uint64) {
+// noteTombstones updates the range of log entries in which a topic may have tombstones, after a compaction has seen all
+// of them up to searchedIndex. The new range covers those that the compaction has kept, and the unsearched rest of the
+// old range.
+func (l *ledger) noteTombstones(topic uint32, kept tombstoneRange, searchedIndex uint64) {
 	old := l.tombstones[topic]
-	if old.newest > searched {
-		left.add(max(old.oldest, searched+1))
-		left.add(old.newest)
+	if old.newest > searchedIndex {
+		kept.add(max(old.oldest, searchedIndex+1))
+		kept.add(old.newest)
 	}
-	if left.oldest == 0 {
+	if kept.oldest == 0 { // the range is empty
 		delete(l.tombstones, topic)
 		return
 	}
-	left.waitingSince = old.waitingSince
-	l.tombstones[topic] = left
+	kept.waitingSince = old.waitingSince
+	l.tombstones[topic] = kept
 }
 
 // removable returns the entry index up to which a topic's tombstones may be removed now.
@@ -72,12 +73,14 @@ func (c *compactor) watchTombstones() (sum tombstoneSummary, err error) {
 			delete(c.ledger.tombstones, id)
 			continue
 		}
+		// No tombstone can go until all nodes have compacted past it, and past t.Since, the entry that turned
+		// compaction on.
 		first, removable := max(r.oldest, t.Since), c.removable(&t)
 		sum.awaited = max(sum.awaited, t.Since)
-		switch h := c.ledger.holds[id]; {
+		switch h := c.ledger.lagging[id]; {
 		case removable < r.oldest:
 			c.deadlines.wakeAt(c.catalog.Clock().TombstonesAt(id, first, tombstoneMillis(&t.Policy)))
-		case h != nil && (h.reason.expensive() || h.reason.needsRetry()): // the hold's timer applies
+		case h != nil && (h.reason.expensive() || h.reason.needsRetry()): // such a lagging topic has its own timer
 		default:
 			bound = shorter(bound, c.compactionBound(&t.Policy))
 			sum.removable++
@@ -85,6 +88,7 @@ func (c *compactor) watchTombstones() (sum tombstoneSummary, err error) {
 				sum.mostlyRemovable++
 			}
 		}
+		// Measure how long the topic has waited for the slowest node, so that a long delay can be reported.
 		if first > c.watermarks.Tombstones.Of(id) {
 			r.waitingSince = cmp.Or(r.waitingSince, c.deadlines.clock)
 			sum.waiting = true
@@ -94,7 +98,7 @@ func (c *compactor) watchTombstones() (sum tombstoneSummary, err error) {
 		}
 		c.ledger.tombstones[id] = r
 	}
-	c.deadlines.tombstones = c.deadlines.keepRunning(c.deadlines.tombstones, c.deadlines.clock, bound)
+	c.deadlines.tombstones = c.deadlines.updateTimer(c.deadlines.tombstones, c.deadlines.clock, bound)
 	if longestWait > c.defaultCompactionBound() {
 		sum.delay = time.Duration(longestWait) * time.Millisecond
 	}

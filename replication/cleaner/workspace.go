@@ -16,8 +16,8 @@ type workspace struct {
 	log *storage.Log
 	o   Options
 	view
-	progress progress
-	ledger   ledger
+	progress progress // how far the log is cleaned, as published to other goroutines
+	ledger   ledger   // how far each topic is compacted, in full detail
 
 	lowOnSpace bool            // disk space is short
 	failed     map[uint64]bool // the last entries of the segments that could not be cleaned in this run
@@ -26,13 +26,16 @@ type workspace struct {
 	paceErr    error           // the result of that call
 }
 
-// limit returns the index up to which the log may be cleaned.
-func (w *workspace) limit() uint64 {
+// cleanableIndex returns the entry index up to which the log may be cleaned. The leader must have permitted that, and
+// the entries must be committed. Those from State.Keep on must stay, because the node rebuilds its metadata from them
+// after a crash.
+func (w *workspace) cleanableIndex() uint64 {
 	return w.catalog.Watermarks().Cleanable(w.log.State().Keep, w.log.Metrics().CommittedIndex)
 }
 
-// tolerate classifies an error from cleaning a segment. failed is true for any error. If the error must end Run, it is
-// returned as fatal. Otherwise it is logged and remembered, and Run continues with other segments.
+// tolerate decides whether the cleaner can continue with other segments after an error. If it can, the error is logged
+// and remembered. If not, the error is returned as the second result. The first result says whether there was any
+// error.
 func (w *workspace) tolerate(err error) (failed bool, fatal error) {
 	switch {
 	case err == nil:
@@ -49,8 +52,8 @@ func (w *workspace) tolerate(err error) (failed bool, fatal error) {
 	return true, nil
 }
 
-// pace counts n bytes of I/O, and calls Options.Pace about once per MiB to throttle the cleaner.
-func (w *workspace) pace(n int) error {
+// throttle counts n bytes of I/O, and calls Options.Pace about once per MiB to throttle the cleaner.
+func (w *workspace) throttle(n int) error {
 	w.unpaced += n
 	if w.unpaced < 1<<20 || w.o.Pace == nil {
 		return nil
@@ -62,6 +65,7 @@ func (w *workspace) pace(n int) error {
 
 // bound clamps a time limit for cleaning, such as segment.ms, to the range from Options.MinBound to maxBound.
 func (w *workspace) bound(millis int64) int64 {
+	// At least 2 ms, so that half of the limit, after which work is due, is not 0.
 	return min(max(millis, w.o.MinBound.Milliseconds(), 2), maxBound)
 }
 
@@ -91,7 +95,7 @@ func (w *workspace) shortestErasureBound() int64 {
 type view struct {
 	catalog *catalog.Reader
 	// These change only in refresh.
-	now        int64 // a lower estimate, from the newest clock entry
+	now        int64 // the time that the leader last recorded in the log, in milliseconds since 1970 (a lower bound)
 	watermarks watermark.View
 	older      map[int64]uint64             // results of olderThan
 	permitted  map[int64]watermark.PerTopic // results of permittedTombstones
@@ -99,7 +103,7 @@ type view struct {
 
 // refresh reads the current time and cleaning limits from the catalog, and clears the cached results.
 func (v *view) refresh() {
-	v.now, _ = v.catalog.Clock().Time()
+	v.now, _ = v.catalog.Clock().Time() // the lower of two bounds, so that no record expires early
 	v.watermarks = v.catalog.Watermarks()
 	v.older, v.permitted = map[int64]uint64{}, map[int64]watermark.PerTopic{}
 }
@@ -107,6 +111,7 @@ func (v *view) refresh() {
 // fate says whether readers need a batch.
 type fate uint8
 
+// The cleaner's verdicts on whether readers need a batch.
 const (
 	undecided fate = iota // the batch reaches beyond the last stable offset
 	needed                // readers may still read the batch
@@ -120,7 +125,7 @@ func (v *view) judge(row batch.Row, body []byte) (fate, error) {
 	partition, err := v.catalog.View(row.Partition)
 	switch end := row.Offset + uint64(row.Count); {
 	case errors.Is(err, catalog.ErrUnknown), err == nil && end <= max(first, partition.Start):
-		return unneeded, nil
+		return unneeded, nil // its topic was deleted, or it is below the log start offset, or in tiered storage
 	case err != nil || !exists:
 		return undecided, catalog.ErrIncomplete
 	}
@@ -132,7 +137,7 @@ func (v *view) judge(row batch.Row, body []byte) (fate, error) {
 	case aborted, len(body) >= batch.HeaderSize && batch.IsEmpty(body):
 		return unneeded, nil
 	case err != nil, row.Offset+uint64(row.Count) > partition.Stable:
-		return undecided, err
+		return undecided, err // its transaction may still be open
 	}
 	return needed, nil
 }
@@ -144,38 +149,39 @@ func isDeleted(topics *catalog.Reader, partition uint32) bool {
 	return errors.Is(err, catalog.ErrUnknown)
 }
 
-// olderThan returns an index up to which all log entries are at least age milliseconds old. It caches the result.
-func (v *view) olderThan(age int64) uint64 {
-	index, ok := v.older[age]
+// olderThan returns an index up to which all log entries are at least ageMillis old. It caches the result.
+func (v *view) olderThan(ageMillis int64) uint64 {
+	index, ok := v.older[ageMillis]
 	if !ok {
-		index = v.catalog.Clock().OlderThan(v.now, age)
-		v.older[age] = index
+		index = v.catalog.Clock().OlderThan(v.now, ageMillis)
+		v.older[ageMillis] = index
 	}
 	return index
 }
 
-// oldEnough returns the entry index up to which a topic's records have reached its min.compaction.lag.ms. The lag is
-// ignored as far as other nodes may have removed tombstones: they have compacted that far, perhaps before the lag was
-// raised.
+// oldEnough returns the entry index up to which a topic's min.compaction.lag.ms allows compaction.
 func (v *view) oldEnough(t *catalog.Compactable) uint64 {
 	if t.Policy.MinCompactionLagMillis <= 0 {
-		return none
+		return none // no limit
 	}
+	// Other nodes may have removed tombstones before the lag was raised. This node must compact that far regardless.
 	return max(v.olderThan(t.Policy.MinCompactionLagMillis), t.Required(v.watermarks.Limits))
 }
 
-// permittedTombstones returns the entry index up to which the cluster permits removing tombstones, for each topic with
-// a delete.retention.ms of age. The result is capped by v.watermarks, so it is never newer than topic settings that
-// were read after refresh, as watermark.Topic.Removable requires.
-func (v *view) permittedTombstones(age int64) watermark.PerTopic {
-	permitted, ok := v.permitted[age]
+// permittedTombstones returns the entry index up to which the cluster permits removing each topic's tombstones,
+// assuming a delete.retention.ms of ageMillis. It caches the result.
+//
+// The result is capped by the limits that were read at the start of this cleaning cycle. So it is never newer than
+// topic settings that the caller has read since, as watermark.Topic.Removable requires.
+func (v *view) permittedTombstones(ageMillis int64) watermark.PerTopic {
+	permitted, ok := v.permitted[ageMillis]
 	if !ok {
-		aged := v.catalog.Clock().AgedTombstones(v.now, age)
+		aged := v.catalog.Clock().AgedTombstones(v.now, ageMillis)
 		if planted.Bug("tombstone ages from append") {
-			aged = watermark.NewPerTopic(v.olderThan(age))
+			aged = watermark.NewPerTopic(v.olderThan(ageMillis))
 		}
 		permitted = v.watermarks.PermittedTombstones(v.catalog.Durable(), aged)
-		v.permitted[age] = permitted
+		v.permitted[ageMillis] = permitted
 	}
 	return permitted
 }

@@ -174,6 +174,7 @@ func (p *parser) node(words []string) {
 	}
 	n.Port = uint16(port)
 	if err == nil && n.Host != "" {
+		// Once records an error if an earlier line has the same address or, below, is also marked as leader.
 		p.Once("address " + n.Address())
 	}
 	switch words[3] {

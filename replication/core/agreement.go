@@ -10,16 +10,17 @@ import (
 // on one node cannot delete anything, the leader applies a limit only if a majority of the voters would delete at least
 // as much. docs/internals/retention-flags.md has the design.
 
-// RetentionLimits are the parts of a node's [Config] that cause data to be deleted. Followers report theirs to the
-// leader, which applies its own only if a majority would delete at least as much. 0 means no limit, so a node that has
-// not reported yet agrees to no deletion.
+// RetentionLimits are a node's settings that cause data to be deleted. Followers report theirs to the leader. The
+// leader applies its own limits only if a majority would delete at least as much, so that one misconfigured node cannot
+// destroy data. 0 means no limit, so a node that has not reported yet does not agree to any deletion.
 type RetentionLimits struct {
 	Millis, Bytes    uint64 // the defaults of retention.ms and retention.bytes
-	BucketKeepMillis uint64
+	BucketKeepMillis uint64 // how long backups are kept
 }
 
 // retentionLimits returns the configured retention in the form in which it is reported to the leader: 0 means no limit.
 func (c *Config) retentionLimits() RetentionLimits {
+	// In the configuration, a negative value means no limit. A configured 0 becomes 1, so that it remains a limit.
 	limit := func(value int64) uint64 {
 		if value < 0 {
 			return 0
@@ -33,8 +34,9 @@ func (c *Config) retentionLimits() RetentionLimits {
 	}
 }
 
-// majorityReports reports whether this node leads, and forms a majority together with the voters whose latest status
-// report satisfies matches. During a change of membership, it needs a majority of both the old and the new voters.
+// majorityReports reports whether a condition holds for a majority of the voters, according to the latest status report
+// of each follower. The leader always counts itself. During a change of membership, it needs a majority of both the old
+// and the new voters. The result is false on a node that does not lead.
 func (c *Core) majorityReports(matches func(*Report) bool) bool {
 	if c.err != nil || !c.leads() {
 		return false
@@ -42,7 +44,7 @@ func (c *Core) majorityReports(matches func(*Report) bool) bool {
 	majorityOf := func(voters []uint64) bool {
 		count := 0
 		for _, p := range peerIDs(voters) {
-			if p == c.st.self || matches(&c.membership.peer(p).report) {
+			if p == c.state.self || matches(&c.membership.peer(p).report) {
 				count++
 			}
 		}
@@ -55,6 +57,7 @@ func (c *Core) majorityReports(matches func(*Report) bool) bool {
 // majority of the voters are configured with the same limit or a lower one.
 func (c *Core) majorityAgrees(limit func(RetentionLimits) uint64) bool {
 	own := limit(c.cfg.retentionLimits())
+	// 0 means no limit. That deletes nothing, so it needs no agreement.
 	return own == 0 || c.majorityReports(func(r *Report) bool {
 		theirs := limit(r.Retention)
 		return theirs != 0 && theirs <= own
@@ -67,8 +70,9 @@ func (c *Core) MayPruneBucket() bool {
 	return c.majorityAgrees(func(l RetentionLimits) uint64 { return l.BucketKeepMillis })
 }
 
-// disputedDefaults returns the retention settings whose defaults this leader must not apply, because a majority of the
-// voters have not confirmed them.
+// disputedDefaults returns which of its default retention.ms and retention.bytes this leader must not enforce. Each
+// node has its own defaults, and the leader enforces one only if a majority of the voters have reported the same limit
+// or a lower one.
 func (c *Core) disputedDefaults() (disputed []catalog.Setting) {
 	if !c.majorityAgrees(func(l RetentionLimits) uint64 { return l.Millis }) {
 		disputed = append(disputed, catalog.RetentionMillis)

@@ -11,8 +11,9 @@ import (
 // exist. If it has the longest log, it also refuses to vote for the others. So nodes without a leader tell each other
 // which change is committed. See "Elections after a change of membership" in docs/internals/replication.md.
 
-// announceCommit tells the other nodes about the last change of membership that this node has applied. It does so once
-// per election timeout, and only while there is no leader.
+// announceCommit tells the other nodes that the last change of membership is committed. A node that has missed this
+// would use the old voters, and could block elections. The announcement is sent once per election timeout, and only
+// while there is no leader.
 func (c *Core) announceCommit() {
 	if !c.leaderless() || c.ticks%uint64(c.cfg.ElectionTicks) != 0 || len(c.raft.confs) == 0 {
 		return
@@ -23,6 +24,7 @@ func (c *Core) announceCommit() {
 	if err != nil {
 		return // the next announcement tries again
 	}
+	// Name a term by which the entry was surely committed. After a crash, c.term alone may be too low.
 	term := max(c.term, c.knownCommit.learnedIn)
 	for _, n := range c.others() {
 		c.post(&Message{Kind: KindCommitted, To: n, Committed: committed, Term: term})
@@ -33,7 +35,7 @@ func (c *Core) announceCommit() {
 // raft has no call for that, so the node saves the new commit index and restarts raft.
 func (c *Core) learnCommit(m *Message) {
 	c.processReady() // use the latest term and commit index
-	if c.err != nil || c.rn == nil || !c.leaderless() || m.Committed.Index <= max(c.st.commit, c.applied) {
+	if c.err != nil || c.rawNode == nil || !c.leaderless() || m.Committed.Index <= max(c.state.commit, c.applied) {
 		return
 	}
 	if len(c.tail.writes) > 0 {
@@ -43,12 +45,12 @@ func (c *Core) learnCommit(m *Message) {
 		return
 	}
 	// A leader of an earlier term than the sender's need not have the entry, so this node must no longer follow one.
-	if m.Term > c.st.term {
-		c.st.term, c.st.vote = m.Term, 0
+	if m.Term > c.state.term {
+		c.state.term, c.state.vote = m.Term, 0
 	}
 	planted.Rare("election: learns a commit without a leader")
-	c.st.commit = m.Committed.Index
+	c.state.commit = m.Committed.Index
 	c.completeAll(ErrQuorumFailed)
-	c.role, c.rn, c.leader = raft.StateFollower, nil, 0
+	c.role, c.rawNode, c.leader = raft.StateFollower, nil, 0
 	c.saveState(c.startOrFail)
 }

@@ -228,6 +228,7 @@ func (a *Append) parse() (err error) {
 // checkOffsets returns an error if a batch skips offsets although it is not imported from Kafka, or if an imported
 // batch breaks the rules of Append.Imported.
 func (a *Append) checkOffsets(b *Batch) error {
+	// header.Count is the number of records, and b.Count() is the number of offsets that they span.
 	switch {
 	case !a.Imported && (int64(b.header.Count) != int64(b.Count()) || b.Gap > 0):
 		return fmt.Errorf("batch of %d records that takes up %d offsets: %w",
@@ -244,8 +245,9 @@ func (a *Append) checkOffsets(b *Batch) error {
 	return nil
 }
 
-// link points each batch to the previous batch for the same partition. It returns an error if the append may not
-// contain both of them.
+// link points each batch to the previous batch for the same partition, whose offsets it must continue. It returns an
+// error if two batches must not share their partition. They may share it only if they are imported from Kafka, or if
+// they are independent (not atomic) and not from the same producer.
 func (a *Append) link() error {
 	if len(a.Batches) < 2 {
 		return nil
@@ -264,17 +266,19 @@ func (a *Append) link() error {
 	return nil
 }
 
-// Append starts an append. The next [Output] or a later one contains it when it is complete.
+// Append starts to append one entry to the replicated log. When the request has succeeded or failed, [Core.Ready]
+// returns it in [Output.Appends].
 func (c *Core) Append(a *Append) {
-	defer c.guard()
+	defer c.recoverPanic()
+	// size is what the request counts against MaxInFlightBytes. For changes of topics it is an estimate.
 	a.startedAt, a.size = c.ticks, max(len(a.Data), EnvelopeBytes)+len(a.changes)*catalog.MaxName
 	switch {
 	case c.err != nil || c.closing:
 		a.Err = fmt.Errorf("%w: it is shutting down", ErrNotLeader)
 	case c.willLead(): // the append is queued
-	case !c.leads() || c.interim():
+	case !c.leads() || c.otherIsFixedLeader():
 		a.Err, a.Leader = ErrNotLeader, c.leader.Node()
-		if c.interim() {
+		if c.otherIsFixedLeader() {
 			a.Leader = c.cfg.Preferred
 		}
 	}
@@ -296,12 +300,13 @@ func (c *Core) Append(a *Append) {
 	c.propose(a)
 }
 
-// inFlight returns the bytes of appends in flight. Appends that have failed count until the disk has written them.
+// inFlight returns the bytes that count against Config.MaxInFlightBytes: those of the unacknowledged appends, or those
+// of the unfinished disk writes if that is more. An append that has timed out still takes memory until it is written.
 func (c *Core) inFlight() int { return max(c.appends.bytes, c.tail.bytes) }
 
-// leads reports whether this node is the leader.
+// leads reports whether this node is the leader. A single server (c.solo) leads without running raft.
 func (c *Core) leads() bool {
-	return c.solo != nil || c.rn != nil && c.rn.BasicStatus().RaftState == raft.StateLeader
+	return c.solo != nil || c.rawNode != nil && c.rawNode.BasicStatus().RaftState == raft.StateLeader
 }
 
 // quorum returns the number of voters on which an append must be durable before it is acknowledged. With only one voter
@@ -333,16 +338,19 @@ func (c *Core) refusalFor(space FreeSpace) error {
 	case !c.quorumHas(space):
 		return ErrDiskFull
 	}
+	// This is nil unless the node is a single server with a damaged log.
 	return c.readOnlyErr
 }
 
 // justElected reports whether this leader was elected so recently that healthy followers may not have stored its first
 // entry yet, and so do not count as in sync.
 func (c *Core) justElected() bool {
+	// c.role lags behind raft. If it does not say leader yet, the election was won a moment ago.
 	return c.role != raft.StateLeader || c.ticks-c.electedAt < c.slowStepTicks()
 }
 
-// propose proposes an append to raft, queues it for later, or completes it.
+// propose checks that this leader can accept an append, and proposes its entry to raft. If the obstacle is temporary,
+// as just after an election, the append is queued. Otherwise it fails, for example if too few replicas are in sync.
 func (c *Core) propose(a *Append) {
 	if c.err == nil && c.willLead() {
 		c.queue(a)
@@ -376,27 +384,28 @@ func (c *Core) propose(a *Append) {
 		c.appends.complete(a, c.readOnlyErr)
 		return
 	}
-	if !c.settled() {
+	if !c.catalogIsCurrent() {
 		c.queue(a)
 		return
 	}
 	data := c.encode(a)
 	if data == nil {
+		// encode has already completed, refused or queued the append.
 		return
 	}
 	if c.solo != nil {
 		c.appendSolo(a, data)
 		return
 	}
-	a.term = c.rn.BasicStatus().GetTerm()
+	a.term = c.rawNode.BasicStatus().GetTerm()
 	c.appends.proposed = append(c.appends.proposed, a) // before Propose, so that it is completed even if raft fails
-	if err := c.rn.Propose(data); err != nil {         // raft copies data
+	if err := c.rawNode.Propose(data); err != nil {    // raft copies data
 		// Leadership is being transferred, or was lost. raft has appended nothing.
 		c.appends.proposed = slices.Delete(c.appends.proposed, len(c.appends.proposed)-1, len(c.appends.proposed))
 		c.abortCheckpoint(a)
 		if a.kind == appendChanges {
 			c.processReady() // ends all reservations
-			c.forgetReserved()
+			c.abandonProposals()
 		}
 		c.appends.reject(a, c.leader, fmt.Errorf("%w: %w", ErrNotLeader, err))
 		return
@@ -424,7 +433,8 @@ func (c *Core) queue(a *Append) {
 	c.appends.queued = append(c.appends.queued, a)
 }
 
-// encode returns the data of the entry for an append. It returns nil if the append needs no entry, or must wait.
+// encode returns the data of the raft entry for an append. It returns nil if there is nothing to propose, because the
+// append is refused, is unnecessary or must wait. The caller then has nothing more to do with the append.
 func (c *Core) encode(a *Append) []byte {
 	switch a.kind {
 	case appendOwn:
@@ -443,6 +453,7 @@ func (c *Core) encode(a *Append) []byte {
 // encodeProposal returns the raft entry data for a change of metadata from NewControl, or nil if the change is refused.
 func (c *Core) encodeProposal(a *Append) []byte {
 	p := a.proposal
+	// A conditional change is checked against the catalog, which must first see all entries proposed so far.
 	if p.Conditional && !c.flushProposed(a) {
 		return nil
 	}
@@ -450,7 +461,7 @@ func (c *Core) encodeProposal(a *Append) []byte {
 		c.appends.reject(a, c.leader, ErrNotLeader)
 		return nil
 	}
-	body, err := c.catalog.Encode(p, catalog.Leader{Term: c.term, Incarnation: uint64(c.st.self)})
+	body, err := c.catalog.Encode(p, catalog.Leader{Term: c.term, Incarnation: uint64(c.state.self)})
 	if err != nil {
 		c.refuse(refusal{append: a, err: err})
 		return nil
@@ -476,6 +487,8 @@ func (c *Core) encodeBatches(a *Append) []byte {
 			})
 		}
 	}
+	// a.Data begins with free space for the entry's header and its table of batches. Skip the space for the rows of
+	// omitted batches, and then write the table and the header in place, so that the batches are not copied.
 	data := a.Data[Headroom(len(a.Batches))-Headroom(len(c.rows)):]
 	sum := batch.Checksum(batch.AppendTable(data[EnvelopeBytes:EnvelopeBytes], c.rows))
 	appendEnveloped(data[:0], storage.KindBatches, sum, sum, nil)
@@ -485,11 +498,13 @@ func (c *Core) encodeBatches(a *Append) []byte {
 // controlData returns the raft entry data for a control (metadata) entry: its kind and checksums, followed by body.
 func controlData(body []byte) []byte {
 	sum := batch.Checksum(body)
+	// The header has the body's current checksum and its original one, which are equal in a new entry.
 	return appendEnveloped(make([]byte, 0, EnvelopeBytes+len(body)), storage.KindControl, sum, sum, body)
 }
 
-// flushProposed processes raft's pending output, so that the catalog reflects all entries proposed so far before a is
-// validated against it. If this node turns out to have lost its leadership, flushProposed rejects a and returns false.
+// flushProposed brings the catalog (the metadata derived from the log) up to date with all entries proposed so far, so
+// that an append can be validated against it. If this node turns out to have lost its leadership, flushProposed rejects
+// the append and returns false.
 func (c *Core) flushProposed(a *Append) bool {
 	c.processReady()
 	if c.err == nil && c.leads() {
@@ -502,6 +517,7 @@ func (c *Core) flushProposed(a *Append) bool {
 // assignOffsets sets the first offset of each batch. It returns false if the append needs no entry, because the log has
 // the batches already, or because it is refused.
 func (c *Core) assignOffsets(a *Append) bool {
+	// Sequence numbers can be checked only when the catalog has seen the producer's earlier proposals.
 	if c.appends.mayAffect(a) && !c.flushProposed(a) {
 		return false
 	}
@@ -539,8 +555,10 @@ func (c *Core) assignOffsets(a *Append) bool {
 		a.leaveOut()
 		return true
 	case refused != nil:
+		// No batch is new. The refused ones have their own errors, and the others are duplicates.
 		c.refuse(refusal{append: a, duplicate: index})
 	default:
+		// All batches are duplicates, so wait until their originals are acknowledged.
 		c.awaitDuplicate(a, index)
 	}
 	return false
@@ -608,9 +626,12 @@ func (c *Core) assignOffset(b *Batch, markers []catalog.Marker, index *uint64) (
 	if b.First, err = c.catalog.End(b.Partition); err != nil {
 		return err
 	}
+	// A control batch must fail together with the records before it. The check of its expected end offset below does
+	// not ensure that.
 	if b.control && b.previous != nil && b.previous.leftOut() { // its own condition could hold by chance
 		return fmt.Errorf("%w: the records before the control batch were refused", storage.ErrNotAtEnd)
 	}
+	// If this entry already has an accepted batch for the partition, continue after that batch.
 	for before := b.previous; before != nil; before = before.previous {
 		if !before.leftOut() {
 			b.First = before.First + uint64(before.Count())
@@ -633,17 +654,20 @@ func (c *Core) assignOffset(b *Batch, markers []catalog.Marker, index *uint64) (
 	if b.Conditional && b.EndOffset != b.First {
 		return fmt.Errorf("%w: it ends at offset %d, not at %d", storage.ErrNotAtEnd, b.First, b.EndOffset)
 	}
+	// Only batches that are imported from Kafka skip offsets.
 	b.First += b.Gap
 	return nil
 }
 
-// minCopies returns the minimum number of voters that will have the entry now being appended at index once it is
-// committed. A deposed leader uses this to decide whether it can still acknowledge the append.
+// minCopies returns on how many voters the entry at index will at least be durable once it is committed. A leader that
+// is deposed before it acknowledges the entry no longer hears from the followers, so it compares this number with the
+// quorum instead.
 //
-// The bound holds whichever node commits the entry. That leader uses the current membership, or the previous one if it
-// has not applied the last change yet, and applies later changes only after it has committed the entry.
+// Whichever leader commits the entry needs a majority of the current voters, or of the previous voters if it has not
+// applied the last change of membership yet. So the result is the smaller of these two majorities.
 func (c *Core) minCopies(index uint64) int {
 	if newest := c.raft.confs[len(c.raft.confs)-1].index; c.membership.pending > c.raft.applied || index <= newest {
+		// A change of membership is in progress or follows the entry, so the deciding voters are unknown.
 		return 1
 	}
 	return min(len(c.conf().GetVoters()), c.membership.formerVoters)/2 + 1
@@ -652,7 +676,7 @@ func (c *Core) minCopies(index uint64) int {
 // matches returns, for each voter, the index up to which its durable log equals the leader's. The largest comes first.
 func (c *Core) matches() (matches []uint64) {
 	voters := c.conf().GetVoters()
-	c.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
+	c.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
 		if slices.Contains(voters, id) {
 			matches = append(matches, pr.Match)
 		}
@@ -667,6 +691,7 @@ func (c *Core) proposeQueued() {
 	c.appends.queued = nil
 	for _, a := range queued {
 		if len(c.appends.queued) > 0 {
+			// propose has queued an earlier append again, and this one must not overtake it.
 			c.appends.queued = append(c.appends.queued, a)
 		} else {
 			c.propose(a)
@@ -674,17 +699,19 @@ func (c *Core) proposeQueued() {
 	}
 }
 
-// await records the index and term of an append's entry p, which is in the leader's log, and adds the append to those
-// that wait for their acknowledgement.
+// await adds an append to the list of those that wait for their acknowledgement, which is sorted by index. p is the
+// append's entry in the leader's log.
 func (c *Core) await(a *Append, p *tailEntry) {
 	a.Term, a.Index = p.term, p.index
 	if a.kind == appendChanges {
+		// The next change of topics waits until this entry is applied.
 		c.changes.index = p.index
 	}
 	switch {
 	case c.solo == nil:
+		// This is needed if the node loses its leadership before the entry is committed.
 		a.minCopies = c.minCopies(p.index)
-	case a.Index <= c.visible: // a duplicate
+	case a.Index <= c.visible: // on a single server, a retry whose original entry is already committed
 		a.Copies = 1
 		c.appends.complete(a, nil)
 		return
@@ -694,16 +721,18 @@ func (c *Core) await(a *Append, p *tailEntry) {
 	c.appends.pending = slices.Insert(c.appends.pending, at, a)
 }
 
-// acknowledge completes the pending appends that are visible to readers on this node, and durable on Quorum voters.
-// Visible entries are committed, and durable on this node. On the other voters, entries up to raft's Progress.Match are
-// durable, because a voter responds only when its Write is finished. A new incarnation of a voter has a new id, so it
-// does not inherit the Match of the old one.
+// acknowledge completes the pending appends whose entries are committed, durable on this node (up to c.visible), and
+// durable on a quorum of the voters.
+//
+// raft's Progress.Match says what is durable on a follower, because a follower responds only after its write has
+// finished. A follower that has lost its data returns with a new raft id, so its old Match is not counted for it.
 func (c *Core) acknowledge() {
 	if len(c.appends.pending) == 0 || c.role != raft.StateLeader {
 		return
 	}
 	matches := c.matches()
 	if quorum := c.quorum(); len(matches) >= quorum {
+		// matches is sorted in descending order, so a quorum has all entries up to matches[quorum-1].
 		c.appends.acknowledge(min(c.visible, matches[quorum-1]), matches)
 	}
 }

@@ -18,7 +18,8 @@ type appends struct {
 	done     []*Append // complete, for Ready
 }
 
-// complete ends an append with the result err, and queues it for the next Output unless the core itself has made it.
+// complete ends an append with the result err, and queues it to be returned to the caller. The core's own metadata
+// entries (appendOwn) have no caller.
 func (s *appends) complete(a *Append, err error) {
 	s.bytes -= a.size
 	a.Err = err
@@ -42,7 +43,8 @@ func (s *appends) rejectQueued(leader PeerID) {
 	}
 }
 
-// completeAll completes the proposed appends with err, and rejects the others.
+// completeAll fails all unfinished appends. Those that were proposed to raft may still be committed, and fail with err.
+// The others fail with ErrNotLeader, which tells the client that a retry is safe.
 func (s *appends) completeAll(leader PeerID, err error) {
 	for _, a := range slices.Concat(s.inDoubt, s.pending, s.proposed) {
 		s.complete(a, err)
@@ -51,8 +53,9 @@ func (s *appends) completeAll(leader PeerID, err error) {
 	s.rejectQueued(leader)
 }
 
-// mayAffect reports whether the validation of a may depend on an append that was proposed but is not in the catalog
-// yet, because that append may contain a batch or a transaction marker of the same producer.
+// mayAffect reports whether any append that was just proposed may change the state of a producer that the given append
+// uses, through a batch of that producer or a transaction marker. If so, the proposed appends must be processed before
+// the new one is validated. The result errs on the side of true.
 func (s *appends) mayAffect(a *Append) bool {
 	return a.hasProducer() && slices.ContainsFunc(s.proposed, func(p *Append) bool {
 		if p.hasMarker() {
@@ -80,11 +83,12 @@ func (s *appends) takeProposed(e *pb.Entry) *Append {
 	return nil
 }
 
-// acknowledge completes the pending appends up to index last. matches are the last indexes of the voters' logs.
-func (s *appends) acknowledge(last uint64, matches []uint64) {
+// acknowledge completes the pending appends up to and including lastIndex. matches has each voter's last durable index,
+// from which it counts the copies of each entry.
+func (s *appends) acknowledge(lastIndex uint64, matches []uint64) {
 	n := 0
 	for _, a := range s.pending {
-		if a.Index > last {
+		if a.Index > lastIndex {
 			break
 		}
 		a.Copies = 0
@@ -99,12 +103,14 @@ func (s *appends) acknowledge(last uint64, matches []uint64) {
 	s.pending = slices.Delete(s.pending, 0, n)
 }
 
-// loseLeadership is called when the node is no longer the leader. Pending appends are in doubt until tick decideBy. If
-// another node leads by then, as after a transfer, the log shows whether their entries were committed.
+// loseLeadership handles the unfinished appends when this node stops leading. Those whose entries are already in the
+// log become "in doubt": the next leader may still commit them, so they wait for that until the tick decideBy. All
+// others fail at once.
 func (s *appends) loseLeadership(decideBy uint64, leader PeerID) {
 	for _, a := range s.pending {
 		a.decideBy = decideBy
 	}
+	// Set the appends in doubt aside, so that completeAll does not fail them.
 	inDoubt := append(s.inDoubt, s.pending...)
 	s.inDoubt, s.pending = nil, nil
 	s.completeAll(leader, ErrQuorumFailed)
@@ -151,6 +157,7 @@ func (c *Core) resolveInDoubt() {
 			a.Copies = a.minCopies
 			s.complete(a, nil)
 		default:
+			// The entry cannot be read, or is not known to have as many copies as the configured quorum requires.
 			s.complete(a, ErrQuorumFailed)
 		}
 		return true

@@ -37,9 +37,9 @@ type bootstrap struct {
 // helloTicks is the interval at which a node that is not a member yet repeats its KindHello or KindJoin messages.
 const helloTicks = 2
 
-// origin returns the position at which the log of a new cluster begins: after entry 1, which is never stored and stands
-// for the initial membership. Because that entry is missing, raft first sends a new node a snapshot, which tells it the
-// initial voters.
+// origin returns the position at which the log of a new cluster begins, which is after entry 1. That entry stands for
+// the initial membership, and is never stored. raft must therefore send each new node a snapshot, from which the node
+// learns the initial voters. The cluster id seeds the running hash of the entries, so it differs between clusters.
 func origin(cluster uint64) storage.Position {
 	return storage.Position{Index: 1, Term: 1, ChainHash: cluster}
 }
@@ -47,13 +47,14 @@ func origin(cluster uint64) storage.Position {
 // tickBootstrap lets a node that is in no cluster yet greet the other nodes. When all have responded, the node with the
 // lowest number begins to bootstrap the cluster.
 func (c *Core) tickBootstrap() {
-	if c.st.phase >= phaseActive || len(c.tail.writes) > 0 || c.ticks%helloTicks != 0 {
+	if c.state.phase >= phaseActive || len(c.tail.writes) > 0 || c.ticks%helloTicks != 0 {
 		return
 	}
 	for _, n := range c.others() {
+		// The response repeats the nonce. Mixing in the tick lets this node tell how old a response is.
 		c.sendHello(n, KindHello, c.nonce^c.ticks)
 	}
-	if c.coordinatesBootstrap() && len(c.missing()) == 0 && c.mayBootstrap() {
+	if c.coordinatesBootstrap() && len(c.missingNodes()) == 0 && c.mayBootstrap() {
 		c.requestPromises()
 	}
 }
@@ -70,22 +71,23 @@ func (c *Core) sendHello(n NodeID, kind Kind, nonce uint64) {
 	c.post(&Message{
 		Kind:          kind,
 		To:            n,
-		Phase:         byte(c.st.phase),
-		InitialVoters: c.st.initialVoters,
+		Phase:         byte(c.state.phase),
+		InitialVoters: c.state.initialVoters,
 		Nonce:         nonce,
-		list:          c.st.list,
+		list:          c.state.list,
 	})
 }
 
 // respondsToRecentHello reports whether m is the response to one of this node's last few KindHello messages, whose
 // nonce encodes the tick at which they were sent. An older response may come from a cluster that no longer exists.
 func (c *Core) respondsToRecentHello(m *Message) bool {
+	// The hello's nonce was c.nonce XOR the tick, so another XOR yields that tick.
 	return m.Kind == KindWelcome && c.ticks-(m.Nonce^c.nonce) <= 5*helloTicks
 }
 
-// missing returns the configured nodes that the bootstrap is waiting for, because they have not been heard from
+// missingNodes returns the configured nodes that the bootstrap is waiting for, because they have not been heard from
 // recently. The timeout is generous, because a node sends nothing while it saves its state.
-func (c *Core) missing() (missing []NodeID) {
+func (c *Core) missingNodes() (missing []NodeID) {
 	for _, n := range c.otherInitialVoters() {
 		if m := c.bootstrap.contacts[n]; m == nil || c.ticks-m.at > c.slowStepTicks() {
 			missing = append(missing, n)
@@ -97,11 +99,12 @@ func (c *Core) missing() (missing []NodeID) {
 // requestPromises is the first phase of a bootstrap. It draws a cluster id and saves it with the initial voters. Later
 // calls ask the other nodes to save the same, as their promise to form that cluster.
 func (c *Core) requestPromises() {
-	initialVoters := []PeerID{c.st.self}
+	initialVoters := []PeerID{c.state.self}
 	for _, n := range c.otherInitialVoters() {
 		initialVoters = append(initialVoters, c.bootstrap.contacts[n].peer)
 	}
-	if c.st.phase != phasePromised || !slices.Equal(c.st.initialVoters, initialVoters) {
+	if c.state.phase != phasePromised || !slices.Equal(c.state.initialVoters, initialVoters) {
+		// The low bit is set because cluster id 0 means no cluster.
 		c.promise(c.cfg.Rand.Uint64()|1, initialVoters, nil)
 		c.bootstrap.promised = map[NodeID]bool{}
 		return // the next call asks the others
@@ -114,11 +117,12 @@ func (c *Core) requestPromises() {
 	c.bootstrapIfPromised()
 }
 
-// promise saves that this node agrees to form the given cluster with these voters, and calls then when that is durable.
-func (c *Core) promise(cluster uint64, initialVoters []PeerID, then func()) {
-	c.st.phase, c.st.cluster, c.st.initialVoters = phasePromised, cluster, initialVoters
+// promise saves that this node agrees to form the given cluster with these voters. It calls onSaved, which may be nil,
+// when the promise is durable.
+func (c *Core) promise(cluster uint64, initialVoters []PeerID, onSaved func()) {
+	c.state.phase, c.state.cluster, c.state.initialVoters = phasePromised, cluster, initialVoters
 	c.catalog.SetCluster(cluster)
-	c.saveState(then)
+	c.saveState(onSaved)
 }
 
 // bootstrapIfPromised makes this node the first member of the new cluster if all other nodes have promised to join it.
@@ -135,18 +139,19 @@ func (c *Core) bootstrapIfPromised() {
 // other nodes, and starts raft.
 func (c *Core) becomeInitialVoter() {
 	var voters []uint64
-	c.st.list = nodeList{}
-	for _, p := range c.st.initialVoters {
+	c.state.list = nodeList{}
+	for _, p := range c.state.initialVoters {
 		voters = append(voters, uint64(p))
 		n, _ := (&nodeList{nodes: c.cfg.Nodes}).get(p.Node())
-		c.st.list = c.st.list.with(Node{p.Node(), n.Address})
+		c.state.list = c.state.list.with(Node{p.Node(), n.Address})
 	}
-	position := origin(c.st.cluster)
-	c.st.phase, c.st.term, c.st.commit, c.st.applied = phaseActive, 1, position.Index, position.Index
-	c.st.confs = []confAt{{position.Index, pb.EnsureConfState(&pb.ConfState{Voters: voters})}}
+	position := origin(c.state.cluster)
+	c.state.phase, c.state.term, c.state.commit, c.state.applied = phaseActive, 1, position.Index, position.Index
+	c.state.confs = []confAt{{position.Index, pb.EnsureConfState(&pb.ConfState{Voters: voters})}}
 	c.nodesChanged = true
 	if c.cfg.Unsynced {
-		c.st.boot = c.cfg.BootID
+		// The next start compares the machine's boot id, to detect a reboot that may have lost unsynced entries.
+		c.state.boot = c.cfg.BootID
 	}
 	c.resetCatalog(position)
 	w := &Write{reset: &position, then: func() {
@@ -155,16 +160,17 @@ func (c *Core) becomeInitialVoter() {
 		}
 		c.startOrFail()
 	}}
-	c.issueWithState(w, c.st.commit)
+	c.issueWithState(w, c.state.commit)
 }
 
 // stepBootstrap handles the messages with which nodes discover each other and form a new cluster.
 func (c *Core) stepBootstrap(m *Message) {
-	if c.st.phase >= phaseActive {
-		if m.Kind == KindHello && (len(c.tail.writes) == 0 || c.rn != nil) {
+	if c.state.phase >= phaseActive {
+		// This node is in a cluster already. It says so once that is durable.
+		if m.Kind == KindHello && (len(c.tail.writes) == 0 || c.rawNode != nil) {
 			c.sendHello(m.From, KindWelcome, m.Nonce)
 		}
-		if m.Kind == KindHello && m.Cluster == c.st.cluster && c.leaderless() {
+		if m.Kind == KindHello && m.Cluster == c.state.cluster && c.leaderless() {
 			// A leader invites this node, which was removed and then added again.
 			c.post(&Message{Kind: KindJoin, To: m.From})
 		}
@@ -180,19 +186,19 @@ func (c *Core) stepBootstrap(m *Message) {
 		}
 		c.bootstrap.contacts[m.From] = &contact{m.Peer, c.ticks}
 		// A new member sends a welcome to the other initial voters, even without a hello from them.
-		promisedCluster := c.st.phase == phasePromised && m.Cluster == c.st.cluster
+		promisedCluster := c.state.phase == phasePromised && m.Cluster == c.state.cluster
 		fromMember := phase(m.Phase) == phaseActive
 		if fromMember && (promisedCluster || c.respondsToRecentHello(m)) && m.list.mayJoin(c.cfg.Self) {
 			c.joinCluster(m)
 		}
 	case KindPromise:
-		invited := slices.Contains(m.InitialVoters, c.st.self) && m.Cluster != 0
+		invited := slices.Contains(m.InitialVoters, c.state.self) && m.Cluster != 0
 		if invited && !c.coordinatesBootstrap() && !c.cfg.Join && c.mayBootstrap() {
 			c.grantPromise(m)
 		}
 	case KindPromised:
-		collecting := c.coordinatesBootstrap() && c.st.phase == phasePromised
-		if collecting && m.Cluster == c.st.cluster && slices.Equal(m.InitialVoters, c.st.initialVoters) {
+		collecting := c.coordinatesBootstrap() && c.state.phase == phasePromised
+		if collecting && m.Cluster == c.state.cluster && slices.Equal(m.InitialVoters, c.state.initialVoters) {
 			c.bootstrap.promised[m.From] = true
 			c.bootstrapIfPromised()
 		}
@@ -205,7 +211,8 @@ func (c *Core) grantPromise(m *Message) {
 	promised := func() {
 		c.post(&Message{Kind: KindPromised, To: m.From, InitialVoters: m.InitialVoters})
 	}
-	if c.st.phase == phasePromised && c.st.cluster == m.Cluster && slices.Equal(c.st.initialVoters, m.InitialVoters) {
+	if c.state.phase == phasePromised && c.state.cluster == m.Cluster &&
+		slices.Equal(c.state.initialVoters, m.InitialVoters) {
 		promised()
 		return
 	}
@@ -215,9 +222,9 @@ func (c *Core) grantPromise(m *Message) {
 // joinCluster enters the existing cluster of m's sender. If this node took part in that cluster's bootstrap, it becomes
 // a voter at once. Otherwise it takes a new raft id, with which it will join as a learner.
 func (c *Core) joinCluster(m *Message) {
-	c.st.cluster, c.st.initialVoters = m.Cluster, m.InitialVoters
+	c.state.cluster, c.state.initialVoters = m.Cluster, m.InitialVoters
 	c.catalog.SetCluster(m.Cluster)
-	if c.st.phase == phasePromised && slices.Contains(m.InitialVoters, c.st.self) {
+	if c.state.phase == phasePromised && slices.Contains(m.InitialVoters, c.state.self) {
 		c.becomeInitialVoter()
 		return
 	}
@@ -227,29 +234,32 @@ func (c *Core) joinCluster(m *Message) {
 	if planted.Bug("vote while blank") {
 		for _, p := range m.InitialVoters {
 			if p.Node() == c.cfg.Self {
-				c.st.self = p
+				c.state.self = p
 			}
 		}
 		c.becomeInitialVoter()
 		return
 	}
-	c.reincarnate()
+	c.rejoinWithNewID()
 }
 
-// bootstrapSolo creates a cluster of one node. It makes the node's id durable before the first entry names it, so that
-// a second attempt after a crash uses the same id.
+// bootstrapSolo creates a cluster of one node in two steps: it saves the node's raft id, and then appends the entry
+// that makes this id the only voter. If the node crashes in between, the next attempt uses the same id.
 func (c *Core) bootstrapSolo() error {
-	if err := c.checkControls(c.log.CleanedEnd().Index+1, 0); err != nil {
+	// Refuse a log to which another program has written metadata entries.
+	if err := c.checkForeignMetadata(c.log.CleanedEnd().Index+1, 0); err != nil {
 		return err
 	}
-	if c.st.phase < phasePromised && c.log.LastPosition().Index > 0 {
+	if c.state.phase < phasePromised && c.log.LastPosition().Index > 0 {
+		// The id is saved before any entry is written, so entries without an id mean that the state file was lost.
 		return fmt.Errorf("%w: %w", storage.ErrCorrupt, ErrStateLost)
 	}
 	c.makeVisible(c.log.LastPosition().Index)
-	if c.st.phase == phasePromised && slices.Equal(c.st.initialVoters, []PeerID{c.st.self}) {
+	if c.state.phase == phasePromised && slices.Equal(c.state.initialVoters, []PeerID{c.state.self}) {
 		c.appendFirstVoter()
 	} else {
-		c.promise(c.cfg.Rand.Uint64()|1, []PeerID{c.st.self}, c.appendFirstVoter)
+		// Draw a cluster id, which must not be 0, and save it together with the raft id.
+		c.promise(c.cfg.Rand.Uint64()|1, []PeerID{c.state.self}, c.appendFirstVoter)
 	}
 	return nil
 }
@@ -258,7 +268,7 @@ func (c *Core) bootstrapSolo() error {
 // log from the beginning, and learn the voter from this entry.
 func (c *Core) appendFirstVoter() {
 	data, err := proto.Marshal(&pb.ConfChangeV2{Changes: []*pb.ConfChangeSingle{
-		{Type: pb.ConfChangeAddNode.Enum(), NodeId: new(uint64(c.st.self))},
+		{Type: pb.ConfChangeAddNode.Enum(), NodeId: new(uint64(c.state.self))},
 	}})
 	if err != nil {
 		c.fail(fmt.Errorf("name the only voter: %w", err))
@@ -266,45 +276,49 @@ func (c *Core) appendFirstVoter() {
 	}
 	last := c.log.LastPosition()
 	e := storage.NewEntry(last.Index+1, last.Term+1, storage.KindControl, append([]byte{controlConfV2}, data...))
-	c.st.phase = phaseActive
-	c.st.term = e.Term
-	c.st.commit, c.st.applied = e.Index, e.Index
-	c.st.list = nodeList{nodes: c.cfg.Nodes}
-	conf := pb.EnsureConfState(&pb.ConfState{Voters: []uint64{uint64(c.st.self)}})
-	c.st.confs = []confAt{{c.log.CleanedEnd().Index, conf}}
+	c.state.phase = phaseActive
+	c.state.term = e.Term
+	c.state.commit, c.state.applied = e.Index, e.Index
+	c.state.list = nodeList{nodes: c.cfg.Nodes}
+	conf := pb.EnsureConfState(&pb.ConfState{Voters: []uint64{uint64(c.state.self)}})
+	c.state.confs = []confAt{{c.log.CleanedEnd().Index, conf}}
 	c.issueWithState(&Write{entries: []storage.Entry{e}, then: c.startOrFail}, e.Index)
 }
 
-// adoptLogTerm raises the term of the only voter to that of the last entry. It can be higher than the saved term
-// if the state file is older than the segments, as in a copy of the directory.
-func (c *Core) adoptLogTerm(term uint64) error {
-	if term <= c.st.term {
+// adoptLogTerm makes sure at startup that the node's raft term is at least lastEntryTerm, the term of its newest log
+// entry. The saved term can be lower if the state file is older than the segments, as in a copy of a directory that
+// was in use. It is called only if the node is its cluster's only voter.
+func (c *Core) adoptLogTerm(lastEntryTerm uint64) error {
+	if lastEntryTerm <= c.state.term {
 		return nil
 	}
-	err := c.checkControls(c.st.commit+1, c.st.term)
-	c.st.term, c.st.vote = term, 0
+	// The state file knows nothing of the entries with higher terms, so check that no other program has put metadata
+	// among them.
+	err := c.checkForeignMetadata(c.state.commit+1, c.state.term)
+	c.state.term, c.state.vote = lastEntryTerm, 0
 	return err
 }
 
-// checkControls returns an error if another program has written a control (metadata) entry to the log, because other
-// nodes could mistake it for a change of membership. It checks the entries from index first on whose term is higher
-// than after, and skips damaged segments.
-func (c *Core) checkControls(first, after uint64) error {
+// checkForeignMetadata returns an error if another program has written a control (metadata) entry to the log, because
+// other nodes could mistake it for a change of membership. It checks the entries from fromIndex on, but only those with
+// a term above trustedTerm.
+func (c *Core) checkForeignMetadata(fromIndex, trustedTerm uint64) error {
+	// Read from one segment boundary to the next, so that a read error skips only the rest of the damaged segment.
 	for _, start := range append(c.log.Starts(), c.log.LastPosition()) {
-		for first <= start.Index {
-			headers, err := c.log.ReadHeaders(nil, first, start.Index, maxFetchBytes)
+		for fromIndex <= start.Index {
+			headers, err := c.log.ReadHeaders(nil, fromIndex, start.Index, maxFetchBytes)
 			if err != nil {
 				break
 			}
 			for i := range headers {
 				h := &headers[i]
-				if h.Kind == storage.KindControl && h.Term > after && !c.ownControl(h.Body) {
+				if h.Kind == storage.KindControl && h.Term > trustedTerm && !c.ownControl(h.Body) {
 					return fmt.Errorf("%w: entry %d is a control entry of another program", ErrState, h.Index)
 				}
 			}
-			first = headers[len(headers)-1].Index + 1
+			fromIndex = headers[len(headers)-1].Index + 1
 		}
-		first = max(first, start.Index+1)
+		fromIndex = max(fromIndex, start.Index+1)
 	}
 	return nil
 }

@@ -7,7 +7,7 @@ package core
 // and that the other nodes look for to prove that they use the same bucket.
 type claims struct {
 	current uint64 // the current claim according to the log, at the last call of Ready
-	seen    uint64 // that this node has last found in its bucket, or 0
+	seen    uint64 // the claim that this node has last found in its own bucket, or 0
 }
 
 // SawClaim tells the leader that this node has found the claim with this serial number in its own bucket. A claim is an

@@ -25,9 +25,11 @@ type clock struct {
 	jumpedAt time.Duration // uptime when a large step was first seen; 0: there is none
 }
 
-// read returns the time in Unix milliseconds, or 0 if the node does not know it.
+// read returns the time in Unix milliseconds, or 0 if the machine's clock is not set. After a large forward jump of the
+// wall clock, it continues from the old time for jumpProbation, so that a mistyped date does not expire records.
 func (c *clock) read() int64 {
 	unix, uptime := c.now()
+	// steady is what the wall clock would show without a jump: the last result plus the monotonic time since.
 	steady := c.unix + uptime - c.uptime
 	step := steady > minValidTime && unix > steady+maxClockJump
 	switch {
@@ -60,9 +62,10 @@ func (c *Core) Clocks() (low, high int64, ok bool) {
 	for _, id := range voters {
 		p := PeerID(id)
 		t := own
-		if p != c.st.self {
+		if p != c.state.self {
 			t = 0
 			if m := c.membership.peer(p); c.heardRecently(p) && m.report.Clock > 0 {
+				// Take the follower's last reported time, and add the time that has passed since the report.
 				t = m.report.Clock + (c.retention.clock.uptime - m.reportedAt).Milliseconds()
 			}
 		}
@@ -75,5 +78,6 @@ func (c *Core) Clocks() (low, high int64, ok bool) {
 		return 0, 0, false
 	}
 	slices.Sort(known)
+	// A majority of the clocks show at least low, and a majority show at most high. With 3 of 3, both are the median.
 	return known[len(known)-majority], known[majority-1], true
 }

@@ -67,8 +67,8 @@ func (m *Message) Class() Class {
 	return ClassHeartbeat
 }
 
-// Urgent reports whether the message is short, and must not wait for long ones. Messages of ClassReplicate are never
-// urgent, even without entries, so that they stay in order.
+// Urgent reports whether the message, such as a heartbeat or a vote, may overtake queued messages with log entries.
+// Replication messages are never urgent, even if they have no entries, because they must stay in order.
 func (m *Message) Urgent() bool { return m.Class() != ClassReplicate }
 
 // Bits of the mask in an encoded raft message that says which optional fields are present.
@@ -103,15 +103,15 @@ const (
 	numberGiven = 2 // the number follows
 )
 
-// Encode returns the encoded message in parts, which must be sent one after the other. The first part begins with
-// reserve bytes of value 0, for a header. Long data of entries is not copied, so neither the message nor the parts may
-// be changed until they were sent. If NeedsLoad returns true, call Load first.
+// Encode returns the encoded message as a list of buffers, which must be sent one after the other. The first buffer
+// begins with headerBytes zeros, which the caller can overwrite with a frame header. Large entries are not copied, so
+// neither the message nor the buffers may be changed until they were sent. If NeedsLoad returns true, call Load first.
 //
 // The message must come from a [Core]. Encode omits fields that do not belong to its kind, and Responses of a raft
 // message, which are for the node itself.
-func (m *Message) Encode(reserve int) [][]byte {
+func (m *Message) Encode(headerBytes int) [][]byte {
 	entries := m.entries()
-	b := make([]byte, reserve, reserve+128+4*len(entries)+len(m.Raft.GetContext()))
+	b := make([]byte, headerBytes, headerBytes+128+4*len(entries)+len(m.Raft.GetContext()))
 	b = append(b, messageVersion, byte(m.Kind))
 	b = binary.LittleEndian.AppendUint16(b, uint16(m.From))
 	b = binary.LittleEndian.AppendUint16(b, uint16(m.To))
@@ -157,7 +157,7 @@ func appendWithLength(b, data []byte) []byte {
 // raftNumber describes how to encode one optional integer field of a raft message.
 type raftNumber struct {
 	bit   uint16 // says in the encoded mask that the field is present
-	id    bool   // it has 8 bytes; other numbers are uvarints
+	id    bool   // the field is a node's raft id, which is encoded in 8 bytes; other fields are uvarints
 	field **uint64
 }
 
@@ -180,6 +180,7 @@ func bitIf(set bool, bit uint16) uint16 {
 
 // appendRaft appends the encoding of a raft message, without its entries, to b.
 func appendRaft(b []byte, m *pb.Message) []byte {
+	// The two zero bytes are for the mask of the fields that are present, which is filled in at the end.
 	b = append(b, byte(m.GetType()), 0, 0)
 	hasAt := len(b) - 2
 	has := bitIf(m.Reject != nil, hasReject) | bitIf(m.GetReject(), isReject)
@@ -212,27 +213,30 @@ func appendRaft(b []byte, m *pb.Message) []byte {
 // index that follows from the previous entry, so term and index must be those of the entry before the first one.
 func appendEntries(b []byte, entries []*pb.Entry, loaded []storage.Entry, term, index uint64) [][]byte {
 	b = binary.AppendUvarint(b, uint64(len(entries)))
+	// small counts the bytes of short entries, which are copied into b. large counts the entries that are not copied.
 	small, large := 0, 0
 	for i, e := range entries {
+		// Each header begins with a byte of flags. For the term and the index, they say either that the value follows
+		// from the previous entry (numberNext), or that it is written out (numberGiven).
 		at := len(b)
 		b = append(b, 0)
-		first := byte(0)
+		flags := byte(0)
 		if e.Type != nil {
-			first = byte(*e.Type+1) & entryTypeMask
+			flags = byte(*e.Type+1) & entryTypeMask
 		}
 		if e.Term != nil {
-			first |= numberNext << entryTerm
+			flags |= numberNext << entryTerm
 			if *e.Term != term {
-				first ^= (numberNext ^ numberGiven) << entryTerm
+				flags ^= (numberNext ^ numberGiven) << entryTerm
 				b = binary.AppendUvarint(b, *e.Term)
 			}
 			term = *e.Term
 		}
 		if e.Index != nil {
-			first |= numberNext << entryIndex
+			flags |= numberNext << entryIndex
 			index++
 			if *e.Index != index {
-				first ^= (numberNext ^ numberGiven) << entryIndex
+				flags ^= (numberNext ^ numberGiven) << entryIndex
 				b = binary.AppendUvarint(b, *e.Index)
 			}
 			index = *e.Index
@@ -242,10 +246,10 @@ func appendEntries(b []byte, entries []*pb.Entry, loaded []storage.Entry, term, 
 			head, data = EnvelopeBytes, loaded[i].Body
 		}
 		if data != nil {
-			first |= entryData
+			flags |= entryData
 			b = binary.AppendUvarint(b, uint64(head+len(data)))
 		}
-		b[at] = first
+		b[at] = flags
 		small += head
 		if len(data) < copyBelow {
 			small += len(data)
@@ -257,14 +261,15 @@ func appendEntries(b []byte, entries []*pb.Entry, loaded []storage.Entry, term, 
 }
 
 // appendData adds the data of the entries to the encoded message b, and returns the message as a list of buffers. Short
-// data is copied into b, which must have the capacity for it. Long data becomes a buffer of its own, and large is the
-// number of such entries.
-func appendData(b []byte, entries []*pb.Entry, loaded []storage.Entry, large int) [][]byte {
-	parts := make([][]byte, 0, 2*large+1)
+// data is copied into b, which must have the capacity for it. Long data becomes a buffer of its own, and largeCount is
+// the number of such entries.
+func appendData(b []byte, entries []*pb.Entry, loaded []storage.Entry, largeCount int) [][]byte {
+	parts := make([][]byte, 0, 2*largeCount+1)
 	start := 0
 	for i, e := range entries {
 		data := e.Data
 		if i < len(loaded) && isPlaceholder(e) {
+			// The entry's body was read from the disk separately. Prefix it with its kind and checksums.
 			s := &loaded[i]
 			b = appendEnveloped(b, s.Kind, s.Checksum, s.Born, nil)
 			data = s.Body
@@ -402,7 +407,9 @@ type entryFields struct {
 	length      int // of its data
 }
 
-// entries decodes the entries, which are the last field of a message; nil if there are no entries.
+// entries decodes the raft entries at the end of a message, or returns nil if there are none. All headers come first,
+// followed by all data. term and index belong to the entry before the first, because each header is encoded relative to
+// the previous entry.
 func (r *messageReader) entries(term, index uint64) []*pb.Entry {
 	n := r.Uvarint()
 	if n > uint64(r.Len()) { // each has at least one byte
@@ -443,6 +450,8 @@ func (r *messageReader) entries(term, index uint64) []*pb.Entry {
 // entry decodes the header of an entry. The data of all entries follows the last header. term and index belong to the
 // previous entry, and are updated.
 func (r *messageReader) entry(f *entryFields, term, index *uint64) {
+	// The first byte has two bits each for the type plus 1, the term and the index. A term or index is absent
+	// (numberNone), follows from the previous entry, or is written out (numberGiven).
 	first := r.Byte()
 	typ, termMode, indexMode := first&entryTypeMask, first>>entryTerm&3, first>>entryIndex&3
 	if first&^allEntry != 0 || termMode > numberGiven || indexMode > numberGiven {
@@ -476,6 +485,7 @@ func (r *messageReader) entry(f *entryFields, term, index *uint64) {
 			r.Fail("the data of an entry is too long")
 			n = 0
 		}
+		// An empty, non-nil Data tells the caller to fill it in.
 		f.length, f.e.Data = int(n), []byte{}
 	}
 }
@@ -497,10 +507,11 @@ func (r *messageReader) report() Report {
 	return s
 }
 
-// appendStored encodes the fields of a KindStored message (the response to a state transfer request) after b, and
-// returns the message as a list of buffers.
+// appendStored encodes a KindStored message after b, and returns it as a list of buffers. Such a message carries
+// entries to a node that is copying the log, and says how far the sender has cleaned them (m.Source).
 func (m *Message) appendStored(b []byte) [][]byte {
 	b = field.AppendUvarints(b, m.FirstIndex, m.LastIndex)
+	// One byte says whether entries follow (1) or the sender cannot supply them (0).
 	if m.Stored == nil {
 		return [][]byte{append(b, 0)}
 	}
@@ -521,6 +532,7 @@ func appendPosition(b []byte, p *storage.Position) []byte {
 // the description of how far the sender has cleaned its log.
 func (r *messageReader) stored(m *Message) {
 	if !r.Bool() {
+		// The sender could not supply the entries.
 		return
 	}
 	s, from := &storage.Stored{}, &m.Source

@@ -120,6 +120,7 @@ func (c Config) withDefaults() Config {
 		start := time.Now()
 		c.Now = func() (unix, uptime time.Duration) {
 			now := time.Now()
+			// Add a nanosecond, because the uptime must never be 0.
 			return time.Duration(now.UnixNano()), now.Sub(start) + 1
 		}
 	}

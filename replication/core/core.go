@@ -20,9 +20,9 @@ import (
 type Core struct {
 	cfg     Config
 	log     *storage.Log
-	st      state // as it will be when all issued writes are done
+	state   state // the content of the state file, as it will be when all issued writes are done
 	raft    *raftLog
-	rn      *raft.RawNode // nil while the node is in no cluster, and if solo is set
+	rawNode *raft.RawNode // nil while the node is in no cluster, and if solo is set
 	solo    *solo         // nil unless the node leads without raft
 	err     error         // why the core has failed; nil: it has not
 	ticks   uint64
@@ -40,13 +40,13 @@ type Core struct {
 	incomplete bool   // the log has lost committed entries: see startIncomplete
 	saved      saved
 
-	knownCommit knownCommit
-	dispute     *dispute // nil: none
+	knownCommit knownCommit // the newest entry that this node knows to be committed
+	dispute     *dispute    // set while the node ignores a leader that is missing committed entries
 
 	appends           appends
 	readIndexRequests readIndexRequests
 	catalog           *catalog.Catalog
-	changes           changes
+	changes           changes // the change of topics that is in flight
 	checkpoint        checkpoint
 	retention         retention
 	watermarks        watermark.Node
@@ -58,9 +58,9 @@ type Core struct {
 	membership        membership
 	unlisted          []NodeID    // nodes that have sent messages to this one, but are not in the list of nodes
 	nodesChanged      bool        // Output.Nodes has changed
-	pendingAdd        *pendingAdd // nil: none
+	pendingAdd        *pendingAdd // an AddNode call that waits until this single server has started raft, or nil
 	repairs           repairs
-	claims            claims
+	claims            claims // whether this node uses the same bucket as the leader
 
 	out Output
 }
@@ -74,7 +74,7 @@ type leadership struct {
 	// leaderHeard is the tick of the last message that only a leader sends.
 	leaderHeard     uint64
 	leaderlessSince uint64 // tick since which no leader is known: see requestCampaign
-	settled         bool   // this node leads, and an entry of its term is visible: see Core.settled
+	settled         bool   // this node leads, and has applied an entry of its own term
 }
 
 // saved remembers what the most recent write of the state file contained, to decide when the next one is needed.
@@ -135,7 +135,7 @@ func New(cfg Config) (*Core, error) {
 	c := &Core{
 		cfg:        cfg,
 		log:        cfg.Log,
-		st:         st,
+		state:      st,
 		nonce:      cfg.Rand.Uint64(),
 		catalog:    topics,
 		watermarks: watermark.NewNode(st.watermarks),
@@ -144,11 +144,11 @@ func New(cfg Config) (*Core, error) {
 		retention:  retention{clock: clock{now: cfg.Now}},
 		bootstrap:  bootstrap{contacts: map[NodeID]*contact{}, promised: map[NodeID]bool{}},
 	}
-	if c.st.self == 0 {
-		c.st.self = newPeerID(cfg.Self, cfg.Rand.Uint64())
+	if c.state.self == 0 {
+		c.state.self = newPeerID(cfg.Self, cfg.Rand.Uint64())
 	}
-	if len(c.st.list.nodes) == 0 && st.phase >= phaseActive {
-		c.st.list.nodes = []Node{{ID: cfg.Self}} // the log was made from the files of another one
+	if len(c.state.list.nodes) == 0 && st.phase >= phaseActive {
+		c.state.list.nodes = []Node{{ID: cfg.Self}} // the log was made from the files of another one
 	}
 	c.nodesChanged = true
 	c.recoverKnownCommit()
@@ -156,21 +156,24 @@ func New(cfg Config) (*Core, error) {
 		return nil, err
 	}
 	switch {
-	// Uncommitted entries count here, because the only voter will commit all its entries.
-	case st.alone() && c.watermarks.Outdated(watermark.View{Forgotten: topics.AddedForgotten()}):
+	// The log may have aborted batches that would now look committed, and the only voter has nowhere to get a correct
+	// log from. Uncommitted entries count here, because it will commit all its entries.
+	case st.isOnlyVoter() && c.watermarks.Outdated(watermark.View{Forgotten: topics.AddedForgotten()}):
 		return nil, fmt.Errorf("%w: %w", storage.ErrCorrupt, ErrStateOutdated)
 	case st.phase >= phaseActive:
+		// The node is in a cluster already. If it runs or ran without syncs, check whether a reboot has lost entries.
 		if cfg.Unsynced || st.boot != "" {
 			c.recordBoot()
 		}
-		if c.rn == nil && len(c.tail.writes) == 0 {
+		if c.rawNode == nil && len(c.tail.writes) == 0 {
 			c.startOrFail()
 		}
-	case c.single():
+	case c.isSingleServer():
 		if err := c.bootstrapSolo(); err != nil {
 			return nil, err
 		}
 	}
+	// Replayed entries must not count as new traffic.
 	topics.ExcludeFromLoad(c.log.Metrics().LastIndex)
 	return c, c.err
 }
@@ -192,11 +195,12 @@ func (c *Core) fail(err error) {
 func (c *Core) completeAll(err error) {
 	c.appends.completeAll(c.leader, err)
 	c.readIndexRequests.completeAll(err)
-	c.forgetReserved()
+	c.abandonProposals()
 }
 
-// guard turns a panic of raft into the core's error. raft panics when it detects an inconsistency.
-func (c *Core) guard() {
+// recoverPanic turns a panic of raft into the core's error, and must be deferred. raft panics when it detects an
+// inconsistency or cannot read an entry. In the second case, the read error is reported instead of the panic.
+func (c *Core) recoverPanic() {
 	switch e := recover(); {
 	case e == nil:
 	case c.raft != nil && c.raft.failed != nil:
@@ -208,20 +212,23 @@ func (c *Core) guard() {
 	}
 }
 
-// Ready returns the work that has come up since the last call. The caller may do it in any order, except that writes
-// must be done in order.
+// Ready returns the work that has come up since the last call: messages to send, writes to execute, and results to
+// deliver. The caller may do it in any order, except that writes must be done in order.
 func (c *Core) Ready() Output {
+	// raft's progress may unblock waiting appends. Propose them, and then collect raft's output again.
 	c.processReady()
 	c.continueChanges()
-	if len(c.appends.queued) > 0 && c.leads() && c.settled() {
+	if len(c.appends.queued) > 0 && c.leads() && c.catalogIsCurrent() {
 		c.proposeQueued()
 	}
 	c.processReady()
 	c.completeRefused()
+	// A single server bypasses raft, and puts all entries since the last call into one write.
 	if c.solo != nil && c.solo.write != nil {
-		c.issue(c.solo.write)
+		c.issueWrite(c.solo.write)
 		c.solo.write = nil
 	}
+	// Before it can add a second node, it must finish its writes and start raft.
 	if c.solo != nil && c.pendingAdd != nil && len(c.tail.writes) == 0 {
 		c.leaveSolo()
 	}
@@ -236,12 +243,13 @@ func (c *Core) Ready() Output {
 	return out
 }
 
-// Written reports that a write is finished, or has failed with err. Writes must be finished in order.
+// Written tells the core that a disk write from [Output.Writes] is durable, or has failed with err. The core then sends
+// the votes and acknowledgements that were waiting for it. Writes must be reported in order.
 func (c *Core) Written(w *Write, err error) {
 	if c.err != nil {
 		return
 	}
-	defer c.guard()
+	defer c.recoverPanic()
 	if order := c.tail.finished(w); order != nil {
 		c.fail(order)
 		return
@@ -252,6 +260,7 @@ func (c *Core) Written(w *Write, err error) {
 		return
 	}
 	if w.state != nil && err == nil {
+		// The write has saved the state file, so the cleaning progress in it now survives a crash.
 		c.watermarks.FinishSave(w.watermarks)
 		c.catalog.SetDurable(w.watermarks)
 	}
@@ -267,39 +276,42 @@ func (c *Core) Written(w *Write, err error) {
 // Step processes a message from another node. If the message is invalid, Step ignores it, and returns an error that
 // wraps [ErrMessage].
 func (c *Core) Step(m *Message) error {
-	defer c.guard()
+	defer c.recoverPanic()
 	if err := m.check(c.cfg.Self); err != nil {
 		return err
 	}
 	if c.err != nil {
 		return nil
 	}
-	if c.st.phase < phaseActive || m.Cluster == c.st.cluster || m.Kind == KindHello {
+	if c.state.phase < phaseActive || m.Cluster == c.state.cluster || m.Kind == KindHello {
 		c.noteSender(m.From)
 	}
-	if m.Cluster != c.st.cluster && m.Kind != KindHello && m.Kind != KindWelcome && m.Kind != KindPromise {
+	if m.Cluster != c.state.cluster && m.Kind != KindHello && m.Kind != KindWelcome && m.Kind != KindPromise {
 		return nil // from another cluster, or from one whose bootstrap never finished
 	}
 	switch m.Kind {
 	case KindRaft:
 		if c.disputes(m.Raft) {
+			// The sender leads without entries that this node knows to be committed.
 			return nil
 		}
 		return c.stepRaft(m.Raft)
 	case KindJoin:
 		c.addLearner(m.Peer)
 	case KindCampaign:
-		if c.static() && m.From == c.cfg.Preferred && c.rn != nil && c.leaderless() {
-			_ = c.rn.Campaign()
+		// The configured fixed leader is too far behind to win, and asks this node to lead until it has caught up.
+		if c.hasFixedLeader() && m.From == c.cfg.Preferred && c.rawNode != nil && c.leaderless() {
+			_ = c.rawNode.Campaign()
 		}
 	case KindCommitted:
 		c.learnCommit(m)
 	case KindReport:
-		if c.rn != nil {
+		if c.rawNode != nil {
 			p := c.membership.peer(m.Peer)
 			if p.report.SeenClaim != m.Report.SeenClaim {
 				c.out.ClaimsChanged = true
 			}
+			// heardAt is the tick plus 1, because 0 means never.
 			p.heardAt, p.report = c.ticks+1, m.Report
 			_, p.reportedAt = c.cfg.Now()
 		}
@@ -317,9 +329,10 @@ func (c *Core) Step(m *Message) error {
 	return nil
 }
 
-// Tick advances the core's clock by one tick, which is the interval between heartbeats.
+// Tick advances the core's clock by one tick, which is the interval between heartbeats. It handles timeouts, and does
+// the periodic work of the node's current role.
 func (c *Core) Tick() {
-	defer c.guard()
+	defer c.recoverPanic()
 	if c.err != nil {
 		return
 	}
@@ -334,6 +347,7 @@ func (c *Core) Tick() {
 	c.tickReadIndexRequests()
 	c.tickRepair()
 	if c.incomplete {
+		// The log has lost committed entries, so the node must join again as a learner.
 		c.requestJoin()
 	}
 	c.requestCampaign()
@@ -354,17 +368,17 @@ func (c *Core) Tick() {
 	if c.copier != nil {
 		c.tickCopy()
 	}
-	if c.rn == nil {
+	if c.rawNode == nil {
 		c.tickBootstrap()
 		return
 	}
 	c.tickRaft()
 	c.processReady()
-	if c.err != nil || c.rn == nil {
+	if c.err != nil || c.rawNode == nil {
 		return
 	}
 	c.makeVisible(c.applied)
-	if c.watermarks.Outdated(c.view()) {
+	if c.watermarks.Outdated(c.cleaningLimits()) {
 		// The log may still have aborted batches that the cluster no longer lists as aborted.
 		c.startEmpty()
 		return
@@ -383,7 +397,8 @@ func (c *Core) Tick() {
 		c.announceCommit()
 	}
 	if c.replaced() {
-		c.reincarnate()
+		// The membership lists an earlier raft id of this node, so join again with a new one.
+		c.rejoinWithNewID()
 		return
 	}
 	c.join()
@@ -405,8 +420,8 @@ func (c *Core) saveLazily() {
 	if slices.ContainsFunc(c.tail.writes, func(w *Write) bool { return w.state != nil }) {
 		return // a slow disk needs several ticks for a save, so the saves would pile up in front of the appends
 	}
-	commit := c.st.commit > c.saved.commit && c.ticks-c.saved.tick >= lazyTicks && len(c.tail.writes) == 0
-	if c.keep() > c.saved.keep || c.watermarks.NeedsSave(c.view(), c.log.DurableIndex()) || commit {
+	commit := c.state.commit > c.saved.commit && c.ticks-c.saved.tick >= lazyTicks && len(c.tail.writes) == 0
+	if c.keepFrom() > c.saved.keep || c.watermarks.NeedsSave(c.cleaningLimits(), c.log.DurableIndex()) || commit {
 		c.saveState(nil)
 	}
 }
@@ -414,16 +429,16 @@ func (c *Core) saveLazily() {
 // Close rejects further requests, and saves the commit index. After Close, call
 // Ready once more, and finish all writes. Then the log can be closed.
 func (c *Core) Close() {
-	defer c.guard()
+	defer c.recoverPanic()
 	if c.err != nil || c.closing {
 		return
 	}
 	c.processReady()
 	c.closing = true
 	c.completeAll(ErrStopped)
-	c.rn, c.solo = nil, nil
-	if c.st.phase >= phaseActive {
-		c.st.clean = true
+	c.rawNode, c.solo = nil, nil
+	if c.state.phase >= phaseActive {
+		c.state.clean = true
 		c.saveState(nil)
 	}
 }

@@ -28,9 +28,10 @@ func (e *DivergedError) Error() string {
 		e.Leader.Node(), e.Offset)
 }
 
-// Truncation describes entries that a leader has replaced, and that this node did not know to be committed.
+// Truncation describes uncommitted records that this node has removed from the end of its log, because a new leader has
+// other entries in their place.
 type Truncation struct {
-	// From and End are the global offsets of the first removed record, and after the last one.
+	// The records had the global offsets [From, End). Global offsets count the records of all partitions.
 	From, End uint64
 }
 
@@ -38,8 +39,8 @@ type Truncation struct {
 // detect a leader that has lost committed entries, for example because its disk was rolled back.
 type knownCommit struct {
 	index, term uint64
-	// learnedIn is the node's term at that time. Leaders of earlier terms need not have the entry. The term in the
-	// state cannot replace learnedIn, because a crash may come before that term is saved.
+	// learnedIn is the term in which the node learned of the commit. Only leaders of this or a later term must have the
+	// entry. It is saved here, because a crash may come before raft's own term is saved.
 	learnedIn uint64
 	leader    PeerID // of term learnedIn; 0: unknown
 }
@@ -50,31 +51,36 @@ type dispute struct {
 	since uint64 // tick
 }
 
-// disputeTimeouts is the number of election timeouts for which a node ignores a contradicting leader before it fails. A
-// leader that a majority ignores steps down within two, so one node with another history cannot stop all others.
+// disputeTimeouts is the number of election timeouts for which a node ignores a leader that is missing committed
+// entries. If that leader is still in office afterwards, the node fails. A leader that a majority ignores steps down
+// within two timeouts, so waiting for three keeps one diverged node from stopping all others.
 const disputeTimeouts = 3
 
 // recoverKnownCommit restores, at startup, which entry the node last knew to be committed. noteCommit has saved that in
-// the log's hint.
+// the log's hint, a small array of numbers in the state file. The first number is the cluster id, so that a hint from
+// another cluster is ignored.
 func (c *Core) recoverKnownCommit() {
-	if h := c.log.RecoveredHint(); h[0] == c.st.cluster {
+	if h := c.log.RecoveredHint(); h[0] == c.state.cluster {
 		c.knownCommit = knownCommit{index: h[1], term: h[2], learnedIn: h[3], leader: PeerID(h[4])}
 	}
 }
 
-// noteCommit saves that an entry is committed, before any client can learn that from this node.
+// noteCommit remembers e as the newest committed entry, so that the node can later detect a leader that has lost it. It
+// also tries to write this to the disk, so that it survives a restart. Call it before clients can see the entry.
 func (c *Core) noteCommit(e *pb.Entry) {
 	if e.GetIndex() <= c.knownCommit.index {
 		return // raft applies entries again after a restart
 	}
 	k := knownCommit{index: e.GetIndex(), term: e.GetTerm(), learnedIn: c.term, leader: c.leader}
 	c.knownCommit = k
+	// c.dispute names a leader that this node ignores for having lost committed entries. If another leader commits
+	// entries, that conflict is over.
 	if c.dispute != nil && c.leader != 0 && c.leader != c.dispute.Leader {
 		c.dispute = nil // a majority continues this node's history
 	}
 	if !planted.Bug("commit forgotten at kill") {
-		// After an error, an earlier hint remains, which is still true.
-		_ = c.log.SaveHint(storage.Hint{c.st.cluster, k.index, k.term, k.learnedIn, uint64(k.leader)})
+		// The error can be ignored: the disk then still names an older committed entry, which only weakens the check.
+		_ = c.log.SaveHint(storage.Hint{c.state.cluster, k.index, k.term, k.learnedIn, uint64(k.leader)})
 	}
 }
 
@@ -93,6 +99,7 @@ func (c *Core) addHashChain(m *pb.Message) {
 		return
 	}
 	if p, err := c.log.PositionAfter(index); err == nil {
+		// The hash travels in the otherwise unused field Vote.
 		m.Index, m.LogTerm, m.Vote = &p.Index, &p.Term, &p.ChainHash
 	}
 }
@@ -102,8 +109,9 @@ func (c *Core) addHashChain(m *pb.Message) {
 func (c *Core) disputes(m *pb.Message) bool {
 	sender := PeerID(m.GetFrom())
 	fromLeader := m.GetType() == pb.MsgApp || m.GetType() == pb.MsgSnap || m.GetType() == pb.MsgHeartbeat
-	current := fromLeader && m.GetTerm() >= max(c.st.term, c.knownCommit.learnedIn)
+	current := fromLeader && m.GetTerm() >= max(c.state.term, c.knownCommit.learnedIn)
 	if d := c.dispute; d != nil && d.Leader == sender {
+		// The sender is already being ignored.
 		if current && c.ticks-d.since >= uint64(disputeTimeouts*c.cfg.ElectionTicks) {
 			c.fail(&d.DivergedError)
 		}
@@ -119,11 +127,12 @@ func (c *Core) disputes(m *pb.Message) bool {
 	if index == 0 {
 		return false
 	}
+	// Begin to ignore the sender, and report the offset at which the logs differ.
 	before, err := c.log.PositionAfter(index - 1)
 	if err != nil {
 		before = c.log.CleanedEnd()
 	}
-	c.dispute = &dispute{DivergedError{Cluster: c.st.cluster, Leader: sender, Offset: before.Offset}, c.ticks}
+	c.dispute = &dispute{DivergedError{Cluster: c.state.cluster, Leader: sender, Offset: before.Offset}, c.ticks}
 	c.out.Diverged = &c.dispute.DivergedError
 	return true
 }
@@ -131,6 +140,7 @@ func (c *Core) disputes(m *pb.Message) bool {
 // contradictedIndex compares a leader's message with this node's log. It returns the index of a committed entry that
 // the leader evidently does not have, or 0 if the message shows no conflict.
 func (c *Core) contradictedIndex(m *pb.Message) uint64 {
+	// In a leader's messages, the field Vote carries a hash of the leader's log up to m.Index, or 0.
 	sameTerm := m.GetTerm() == c.knownCommit.learnedIn && c.knownCommit.leader != 0
 	sameLeader := PeerID(m.GetFrom()) == c.knownCommit.leader
 	onlyNewEntries := m.GetType() == pb.MsgApp && m.GetVote() == 0 && m.GetIndex() >= c.knownCommit.index
@@ -169,7 +179,8 @@ func (c *Core) contradictedIndex(m *pb.Message) uint64 {
 	return 0
 }
 
-// hasOtherBody reports whether the log has an entry with the index of e, but with another checksum.
+// hasOtherBody reports whether this node's log has different content at the index of e, an entry from the leader. It
+// returns false if the local entry cannot be read or e is corrupt, because neither proves that the logs have diverged.
 func (c *Core) hasOtherBody(e *pb.Entry) bool {
 	own, err := c.log.ReadHeaders(nil, e.GetIndex(), e.GetIndex(), maxFetchBytes)
 	if err != nil {
@@ -179,27 +190,30 @@ func (c *Core) hasOtherBody(e *pb.Entry) bool {
 	return err == nil && theirs.Checksum != own[0].Checksum && verify(e) == nil
 }
 
-// lastCommitted returns the position after the newest entry in this node's log that every leader from term
-// knownCommit.learnedIn on must also have, because the entry was committed by then.
+// lastCommitted returns the log position after the newest entry that this node has and knows to be committed. A current
+// leader must have that entry too, so leaders' messages are checked against it.
 func (c *Core) lastCommitted() (storage.Position, error) {
 	if p, err := c.log.PositionAfter(c.knownCommit.index); err == nil && p.Term == c.knownCommit.term {
 		return p, nil
 	}
-	// The hint has outlived its entry, for example in a power failure of a node that does not sync.
+	// The remembered entry is no longer in the log, for example after a power failure of a node that does not sync.
+	// Fall back to the last entry that readers see.
 	return c.log.PositionAfter(min(c.knownCommit.index, c.visible))
 }
 
-// contradicts reports whether a leader's log that contains the position theirs has diverged from this node's log, which
-// is committed up to the position committed. theirs.ChainHash is 0 if unknown.
-func (c *Core) contradicts(theirs, committed storage.Position) bool {
-	own, err := c.log.PositionAfter(theirs.Index)
+// contradicts reports whether the leader's log has diverged from this node's. leaderPos is a position in the leader's
+// log, and commitPos is the end of this node's committed entries. leaderPos.ChainHash, a hash of all entries up to that
+// position, is 0 if unknown.
+func (c *Core) contradicts(leaderPos, commitPos storage.Position) bool {
+	own, err := c.log.PositionAfter(leaderPos.Index)
 	switch {
-	case err == nil && own.Term == theirs.Term:
-		return theirs.ChainHash != 0 && theirs.ChainHash != own.ChainHash
-	case theirs.Index > committed.Index:
-		return theirs.Term < committed.Term // terms never fall within a log
+	case err == nil && own.Term == leaderPos.Term:
+		return leaderPos.ChainHash != 0 && leaderPos.ChainHash != own.ChainHash
+	case leaderPos.Index > commitPos.Index:
+		return leaderPos.Term < commitPos.Term // terms never fall within a log
 	case err != nil: // the entry was cleaned, or is damaged
-		return theirs.Term > committed.Term
+		return leaderPos.Term > commitPos.Term
 	}
+	// The two logs have different terms at a committed index.
 	return true
 }

@@ -30,12 +30,13 @@ func (c *Core) tickRaft() {
 		c.election.lastLedTerm = c.term
 	}
 	switch {
-	case c.interim() && c.role == raft.StateFollower:
-		c.rn.TickQuiesced() // it does not campaign
+	case c.otherIsFixedLeader() && c.role == raft.StateFollower:
+		// Another node is configured as the fixed leader, so let time pass without starting an election.
+		c.rawNode.TickQuiesced() // it does not campaign
 	case c.opensFirstElection():
-		_ = c.rn.Campaign()
+		_ = c.rawNode.Campaign()
 	case !c.awaitsElection():
-		c.rn.Tick()
+		c.rawNode.Tick()
 	}
 }
 
@@ -43,10 +44,11 @@ func (c *Core) tickRaft() {
 // cluster and has not won a pre-vote yet. It campaigns at each tick, because the other nodes can respond only after
 // their bootstrap, and it must be quicker than their election timeouts.
 func (c *Core) opensFirstElection() bool {
-	first := origin(c.st.cluster)
-	isNew := c.st.phase == phaseActive && c.tail.last.Index == first.Index && c.rn.BasicStatus().GetTerm() == first.Term
+	first := origin(c.state.cluster)
+	isNew := c.state.phase == phaseActive && c.tail.last.Index == first.Index &&
+		c.rawNode.BasicStatus().GetTerm() == first.Term
 	if planted.Bug("first election cancelled") {
-		isNew = c.st.phase == phaseActive && c.tail.last.Index == first.Index && c.leader == 0
+		isNew = c.state.phase == phaseActive && c.tail.last.Index == first.Index && c.leader == 0
 	}
 	return isNew && c.cfg.Self == c.cfg.Preferred
 }

@@ -41,8 +41,9 @@ func appendEnveloped(dst []byte, kind storage.Kind, checksum, born uint32, body 
 	return append(dst, body...)
 }
 
-// toStored converts an entry of raft to a log entry. The body is a slice of the same data. AppendEntries verifies the
-// checksum.
+// toStored converts a raft entry to the form in which the log stores it. raft's own entries, which are changes of
+// membership and a new leader's empty entry, become control (metadata) entries. The body of any other entry is not
+// copied, and its checksum is verified only when it is appended.
 func toStored(e *pb.Entry) (storage.Entry, error) {
 	data := e.GetData()
 	control := func(kind byte) storage.Entry {
@@ -105,7 +106,7 @@ func fromStored(s *storage.Entry) (*pb.Entry, error) {
 	return e, nil
 }
 
-// verify verifies the checksum of an entry from another node.
+// verify checks that an entry from another node is well-formed and, if it holds records, that its checksum is correct.
 func verify(e *pb.Entry) error {
 	s, err := toStored(e)
 	if err == nil && s.Kind != storage.KindControl && storage.CheckBody(s.Kind, s.Body, s.Checksum) != nil {

@@ -10,7 +10,7 @@ import (
 // Identity describes the node that a log belongs to. It can be read before the log is opened, or if the log cannot be
 // opened.
 type Identity struct {
-	// Peer is the node's incarnation, and Cluster the id of its cluster. Both are 0 if the log is new.
+	// Peer is the node's raft id, and Cluster the id of its cluster. Both are 0 if the log is new.
 	Peer    PeerID
 	Cluster uint64
 	// Member reports whether the node is or was a member, or is joining. It is false if the node has begun to bootstrap
@@ -24,8 +24,8 @@ type Identity struct {
 	list nodeList
 }
 
-// ReadIdentity decodes a log's state, as returned by storage.Log.State or inspect.Walk. Its errors wrap [ErrState] or
-// catalog.ErrNewerFormat.
+// ReadIdentity returns the node and the cluster to which a log belongs. state is the data of the log's state file, as
+// returned by storage.Log.State or inspect.Walk. Errors wrap [ErrState] or catalog.ErrNewerFormat.
 func ReadIdentity(state []byte) (Identity, error) {
 	st, err := decodeState(state)
 	if err != nil {
@@ -33,12 +33,12 @@ func ReadIdentity(state []byte) (Identity, error) {
 	}
 	return Identity{
 		Peer: st.self, Cluster: st.cluster, Member: st.phase >= phaseActive,
-		Alone: st.phase == phaseActive && st.alone(), Nodes: st.list.nodes, list: st.list,
+		Alone: st.phase == phaseActive && st.isOnlyVoter(), Nodes: st.list.nodes, list: st.list,
 	}, nil
 }
 
-// MemberOf returns the identity of a member of which only the cluster id and the node number are known. That is enough
-// to call [Identity.Rejoin].
+// MemberOf builds an identity from only a cluster id and a node number. The random part of the raft id is left 0. That
+// is enough to call [Identity.Rejoin], with which a node that has lost its log joins its cluster again.
 func MemberOf(cluster uint64, node NodeID) Identity {
 	return Identity{Peer: newPeerID(node, 0), Cluster: cluster, Member: true}
 }
@@ -46,10 +46,10 @@ func MemberOf(cluster uint64, node NodeID) Identity {
 // ListIndex returns the index of the log entry that last changed id.Nodes, or 0 if the list of nodes has never changed.
 func (id Identity) ListIndex() uint64 { return id.list.index }
 
-// Rejoin returns the state for the new, empty log of a node that has lost its log; id is the identity of the lost log.
-// Pass the state to storage.Log.SetState. The node then joins the same cluster again, in a new incarnation. Rejoin
-// draws it from rng. Without this state, nodes that have all lost their logs would form a new cluster, and the loss
-// would go unnoticed.
+// Rejoin returns the content of the state file for a node that has lost its log, and starts over with an empty one. id
+// is the identity of the lost log. Pass the result to storage.Log.SetState. The node then joins the same cluster again,
+// with a new raft id drawn from rng. Without this state, nodes that have all lost their logs would form a new cluster,
+// and the loss would go unnoticed.
 func (id Identity) Rejoin(rng *rand.Rand) []byte {
 	st := state{
 		level:   catalog.FirstLevel,
@@ -65,9 +65,10 @@ func (id Identity) Rejoin(rng *rand.Rand) []byte {
 var ErrBackup = fmt.Errorf("%w: it is a backup: run \"zue-server restore <backup> <data_dir>\", "+
 	"and start the server with the new directory", ErrState)
 
-// BackupState converts a node's saved state (storage.State.Data) into the state for a backup of its log, on which no
-// node will start. The caller must also set storage.State.Shared, so that the storage library does not append to the
-// backup either. The error wraps [ErrState] if the node has no complete log yet, or if the log is itself a backup.
+// BackupState returns the state file's data for a backup, given the data of the node that is being backed up. The
+// result marks the log as a backup, so that no node starts on it without a restore. The caller must also set
+// storage.State.Shared, so that the storage library does not append to the backup either. The error wraps [ErrState] if
+// the node has no complete log yet, or if the log is itself a backup.
 func BackupState(data []byte) ([]byte, error) {
 	st, err := decodeState(data)
 	if err != nil {

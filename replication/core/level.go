@@ -32,8 +32,8 @@ func (c *Core) encodeLevel(a *Append) []byte {
 		c.appends.complete(a, fmt.Errorf("%w to %d: %w", ErrRaiseRefused, a.level, err))
 		return nil
 	}
-	if a.level > c.st.level && !c.changes.savingLevel {
-		c.st.level = a.level
+	if a.level > c.state.level && !c.changes.savingLevel {
+		c.state.level = a.level
 		c.changes.savingLevel = true
 		c.saveState(func() { c.changes.savingLevel = false })
 	}
@@ -52,7 +52,7 @@ func (c *Core) checkRaise(l catalog.Level) error {
 	}
 	for _, p := range members(c.conf()) {
 		known := catalog.MaxLevel
-		if p != c.st.self {
+		if p != c.state.self {
 			known = c.membership.peer(p).report.MaxLevel
 		}
 		if known == 0 || !c.heardRecently(p) {
@@ -66,22 +66,26 @@ func (c *Core) checkRaise(l catalog.Level) error {
 	return nil
 }
 
-// knowsLevel reports whether member p supports this leader's format level, and so can read all its entries.
+// knowsLevel reports whether member p supports this leader's format level (like Kafka's metadata.version), and so can
+// read all its entries. A member that has not reported yet is assumed to support only the first level.
 func (c *Core) knowsLevel(p PeerID) bool {
-	return max(c.membership.peer(p).report.MaxLevel, catalog.FirstLevel) >= c.st.level
+	return max(c.membership.peer(p).report.MaxLevel, catalog.FirstLevel) >= c.state.level
 }
 
-// beforeLevel makes sure that the state file records a higher format level before an entry with that level is written.
-// It returns the write to which e must be added: normally the current write w, or else a new one that follows the save.
+// beforeLevel prepares for writing an entry that may raise the format level (like Kafka's metadata.version). The state
+// file must have the new level before the entry is on the disk, so that an older version of Zue refuses the log.
+//
+// It returns the write to which the caller must add the entry. That is w if the level stays the same. Otherwise w is
+// issued together with the state file, and the result is a new write that waits for it.
 func (c *Core) beforeLevel(w *Write, e *pb.Entry) (*Write, error) {
 	l := catalog.LevelIn(controlIn(e))
-	if l <= c.st.level {
+	if l <= c.state.level {
 		return w, nil
 	}
 	if err := l.Check(); err != nil {
 		return nil, fmt.Errorf("entry %d has %w", e.GetIndex(), err)
 	}
-	c.st.level = l
-	c.issueWithState(w, min(c.st.commit, e.GetIndex()-1))
+	c.state.level = l
+	c.issueWithState(w, min(c.state.commit, e.GetIndex()-1))
 	return &Write{ordered: true}, nil
 }

@@ -13,13 +13,14 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// placeholderData stands for the data of entries that were not read from the log yet. raft needs only its length. So
-// the core does not read entries for lagging followers while appends wait. The array is never accessed, and takes no
+// placeholderData is dummy data for raft entries whose bodies are still on the disk. When raft builds a message for a
+// lagging follower, it needs only each entry's length, so it gets a slice of this array. Another goroutine reads the
+// real bodies later, so that appends do not wait for the disk. The array is never accessed, so it takes no physical
 // memory.
 var placeholderData [EnvelopeBytes + storage.MaxEntryBytes]byte
 
-// Placeholder returns a data entry without its body, which has bodyBytes bytes. [Message.Load] reads the body from the
-// log before the entry is sent.
+// Placeholder returns a raft entry with dummy data of the right length, for a log entry whose body of bodyBytes bytes
+// is still on the disk. [Message.Load] reads the real body before the entry is sent.
 func Placeholder(index, term uint64, bodyBytes int) *pb.Entry {
 	return &pb.Entry{
 		Index: &index,
@@ -29,7 +30,8 @@ func Placeholder(index, term uint64, bodyBytes int) *pb.Entry {
 	}
 }
 
-// isPlaceholder reports whether the entry's body has yet to be read from the log.
+// isPlaceholder reports whether the entry's body has yet to be read from the log. The data of such an entry points to a
+// shared dummy array.
 func isPlaceholder(e *pb.Entry) bool {
 	return len(e.GetData()) > 0 && &e.Data[0] == &placeholderData[0]
 }
@@ -48,6 +50,7 @@ func (m *Message) entries() []*pb.Entry {
 
 // NeedsLoad reports whether the message has entries that [Message.Load] must read from the sender's log.
 func (m *Message) NeedsLoad() bool {
+	// m.topics is set only in a response to a node that copies the log, and only until the entries have been read.
 	return m.topics != nil || len(m.loaded) == 0 && slices.ContainsFunc(m.entries(), isPlaceholder)
 }
 
@@ -70,14 +73,17 @@ func (m *Message) Bytes() (n int) {
 // node. loaded may still have the entries before the error; otherwise loaded and release are nil.
 func (m *Message) Load(log *storage.Log) (loaded *Message, release func(), err error) {
 	if m.topics != nil {
+		// This is the response to a node that copies the log.
 		return m.loadStored(log)
 	}
 	entries := m.entries()
+	// Read only up to the last placeholder. The entries after it already have their bodies.
 	n := len(entries)
 	for !isPlaceholder(entries[n-1]) {
 		n--
 	}
 	stored, lease, err := log.ReadEntries(nil, entries[0].GetIndex(), entries[n-1].GetIndex(), math.MaxInt)
+	// Count the entries that are unchanged. A new leader may have replaced some since the message was made.
 	got := 0
 	for got < min(n, len(stored)) && stored[got].Term == entries[got].GetTerm() {
 		got++
@@ -111,8 +117,8 @@ func (m *Message) Load(log *storage.Log) (loaded *Message, release func(), err e
 	return &whole, lease.Release, err
 }
 
-// loadStored implements Load for the response to a state transfer request. It reads the requested entries, and leaves
-// out the batches of aborted transactions.
+// loadStored reads the entries that another node has requested in order to copy the log, and returns a copy of the
+// response m that contains them. It leaves out the batches of aborted transactions. Call release after sending.
 func (m *Message) loadStored(log *storage.Log) (loaded *Message, release func(), err error) {
 	whole := *m
 	whole.topics = nil
@@ -127,7 +133,8 @@ func (m *Message) loadStored(log *storage.Log) (loaded *Message, release func(),
 		return &whole, lease.Release, err // without entries: the other node asks another member
 	}
 	whole.Source.CleanedAsOf = log.CleanedAsOf()
-	// Send the entries only if the watermarks in the message are still true, now that the entries have been read.
+	// Source tells the recipient how far these entries were cleaned. If the cleaner or a repair has made that untrue
+	// during the read, send no entries.
 	if whole.Source.Confirm(m.topics.Watermarks(), m.topics.Durable(), view.Decided) {
 		whole.Stored, whole.Origin = &stored, log.Origin()
 	}
@@ -183,15 +190,16 @@ func (e *loadError) Error() string {
 
 func (e *loadError) Unwrap() error { return e.err }
 
-// LoadFailed reports the error that [Message.Load] returned for a message of this core.
+// LoadFailed tells the core that [Message.Load] could not read the entries of an outgoing message. The core starts a
+// repair if they are damaged, and tells raft that the message was lost, so that raft tries again.
 func (c *Core) LoadFailed(m *Message, err error) {
-	defer c.guard()
+	defer c.recoverPanic()
 	if damage := storage.DamageIn(err); m.Kind == KindStored && damage != nil {
 		c.Damaged(damage)
 		return
 	}
 	var at *loadError
-	if c.err != nil || c.rn == nil || !errors.As(err, &at) {
+	if c.err != nil || c.rawNode == nil || !errors.As(err, &at) {
 		return
 	}
 	// If the entry was replaced since, its damage does not matter.
@@ -203,6 +211,6 @@ func (c *Core) LoadFailed(m *Message, err error) {
 	}
 	c.reportDamage()
 	if m.Kind == KindRaft {
-		c.rn.ReportUnreachable(m.Raft.GetTo())
+		c.rawNode.ReportUnreachable(m.Raft.GetTo())
 	}
 }

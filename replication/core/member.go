@@ -29,7 +29,8 @@ type peer struct {
 	snapshotAt uint64        // tick at which the last snapshot was sent
 	report     Report        // the last one; zero if there was none in this term
 	reportedAt time.Duration // this node's uptime when it arrived
-	// progress is what the node had when cleaning last had to wait for it, and progressAt is when that last changed.
+	// progress is how far the node had replicated when cleaning last waited for it. progressAt is the tick at which
+	// that last changed.
 	progress   progress
 	progressAt uint64
 }
@@ -47,10 +48,11 @@ func (m *membership) peer(id PeerID) *peer {
 	return p
 }
 
-// conf returns the membership that has been applied.
+// conf returns raft's voters and learners as of the last applied entry. A single server (c.solo) does not run raft, so
+// it takes them from its saved state.
 func (c *Core) conf() *pb.ConfState {
 	if c.solo != nil {
-		return c.st.latest()
+		return c.state.latest()
 	}
 	return c.raft.confAt(c.raft.applied)
 }
@@ -58,20 +60,20 @@ func (c *Core) conf() *pb.ConfState {
 // stepRaft validates a raft message from another node, and passes it to raft. It intercepts the messages which show
 // that this node has lost entries, or needs a state transfer.
 func (c *Core) stepRaft(m *pb.Message) error {
-	if m.GetTo() != uint64(c.st.self) {
+	if m.GetTo() != uint64(c.state.self) {
 		return nil // for an earlier incarnation
 	}
 	switch m.GetType() {
 	case pb.MsgApp, pb.MsgSnap, pb.MsgHeartbeat:
 		c.leaderHeard = c.ticks
-		if c.copier != nil && c.rn == nil {
+		if c.copier != nil && c.rawNode == nil {
 			c.leader = PeerID(m.GetFrom()) // raft is stopped, but progress reports must reach the leader
 		}
 		if c.incomplete {
 			c.resetLog() // a leader has accepted the new incarnation, and will send all entries again
 		}
 	}
-	if c.rn == nil {
+	if c.rawNode == nil {
 		return nil
 	}
 	switch m.GetType() {
@@ -93,7 +95,7 @@ func (c *Core) stepRaft(m *pb.Message) error {
 			return nil
 		}
 		c.processReady()
-		if c.rn != nil && invalid == nil && c.needsStateTransfer(&s, m.GetTerm()) {
+		if c.rawNode != nil && invalid == nil && c.needsStateTransfer(&s, m.GetTerm()) {
 			c.startStateTransfer(&s)
 			return nil
 		}
@@ -101,7 +103,7 @@ func (c *Core) stepRaft(m *pb.Message) error {
 	if m.GetType() == pb.MsgReadIndex && !c.mayServeReadIndex() {
 		return nil // the request will be repeated
 	}
-	if m.GetType() == pb.MsgHeartbeat && m.GetTerm() >= c.rn.BasicStatus().GetTerm() {
+	if m.GetType() == pb.MsgHeartbeat && m.GetTerm() >= c.rawNode.BasicStatus().GetTerm() {
 		c.processReady()
 		// A leader never sends a commit index beyond the entries that this node has acknowledged.
 		lostEntries := m.GetCommit() > c.tail.last.Index
@@ -109,27 +111,29 @@ func (c *Core) stepRaft(m *pb.Message) error {
 			lostEntries = false
 		}
 		if lostEntries {
-			c.reincarnate()
+			c.rejoinWithNewID()
 			return nil
 		}
 	}
-	if c.rn.BasicStatus().RaftState == raft.StateLeader {
+	if c.rawNode.BasicStatus().RaftState == raft.StateLeader {
 		c.membership.peer(PeerID(m.GetFrom())).heardAt = c.ticks + 1
 	}
-	_ = c.rn.Step(m) // fails if the sender is no member any more
+	_ = c.rawNode.Step(m) // fails if the sender is no member any more
 	return nil
 }
 
-// lazyTicks is the interval at which the commit index is saved if nothing else saves the state.
+// lazyTicks is the number of ticks after which a new commit index is written to the state file, unless another change
+// has caused a write before then.
 const lazyTicks = 50
 
-// requestCampaign resolves a deadlock of static elections, in which only the preferred node campaigns. If that node is
-// missing committed entries, it cannot win, so it asks the other nodes in turn to campaign. The winner accepts no
-// appends. It sends the preferred node the missing entries, and then transfers leadership to it.
+// requestCampaign resolves a deadlock in a cluster with a fixed leader (Config.Static), in which only the preferred
+// node starts elections. If that node is missing committed entries, it cannot win, so it asks the other nodes in turn
+// to campaign. The winner accepts no appends. It sends the preferred node the missing entries, and then transfers
+// leadership to it.
 func (c *Core) requestCampaign() {
 	// The node asks even as a learner, because it may have missed its promotion, after which the others no longer
 	// campaign.
-	if !c.cfg.Static || c.cfg.Self != c.cfg.Preferred || c.st.phase < phaseActive {
+	if !c.cfg.Static || c.cfg.Self != c.cfg.Preferred || c.state.phase < phaseActive {
 		return
 	}
 	mayStillWin := c.role == raft.StateCandidate || len(c.tail.writes) > 0
@@ -149,44 +153,46 @@ func (c *Core) leaderless() bool {
 	return c.role != raft.StateLeader && c.ticks-c.leaderHeard > uint64(c.cfg.ElectionTicks)
 }
 
-// forgetLeader lets a node that is no voter forget a silent leader, so that it sends no clients there. raft does that
-// only when a node campaigns.
+// forgetLeader clears the known leader after an election timeout without a message from it, so that clients are no
+// longer redirected there. It is for learners and for nodes on which raft is stopped. Voters do not need it, because
+// raft clears their leader when they campaign.
 func (c *Core) forgetLeader() {
 	if c.leader == 0 || c.solo != nil || !c.leaderless() {
 		return
 	}
-	if c.rn == nil {
+	if c.rawNode == nil {
 		c.leader = 0
-	} else if !slices.Contains(c.conf().GetVoters(), uint64(c.st.self)) {
-		_ = c.rn.ForgetLeader()
+	} else if !slices.Contains(c.conf().GetVoters(), uint64(c.state.self)) {
+		_ = c.rawNode.ForgetLeader()
 	}
 }
 
-// static reports whether elections are static, which means that only Config.Preferred may accept appends. Config.Static
-// has no effect while that node is not a voter, because it was removed or has not been added yet.
-func (c *Core) static() bool {
-	conf := c.st.latest()
+// hasFixedLeader reports whether the cluster is configured so that only the node Config.Preferred may accept appends.
+// The setting has no effect while that node is not a voter, because it was removed or has not been added yet.
+func (c *Core) hasFixedLeader() bool {
+	conf := c.state.latest()
 	isPreferred := func(id uint64) bool { return PeerID(id).Node() == c.cfg.Preferred }
 	return c.cfg.Static && (conf == nil || slices.ContainsFunc(conf.GetVoters(), isPreferred))
 }
 
-// interim reports whether another node is configured as the fixed leader. If so, this node may lead only temporarily,
-// to bring that node up to date, and accepts no appends.
-func (c *Core) interim() bool { return c.cfg.Self != c.cfg.Preferred && c.static() }
+// otherIsFixedLeader reports whether another node is configured as the fixed leader. If so, this node may lead only
+// temporarily, to bring that node up to date, and accepts no appends.
+func (c *Core) otherIsFixedLeader() bool { return c.cfg.Self != c.cfg.Preferred && c.hasFixedLeader() }
 
 // replaced reports whether the membership lists an earlier incarnation (raft id) of this node instead of the current
 // one. A delayed join request can cause this. The earlier incarnation no longer exists, so the node must join again.
 func (c *Core) replaced() bool {
 	all := members(c.conf())
-	return c.st.phase == phaseActive && !slices.Contains(all, c.st.self) &&
+	return c.state.phase == phaseActive && !slices.Contains(all, c.state.self) &&
 		slices.ContainsFunc(all, func(p PeerID) bool { return p.Node() == c.cfg.Self })
 }
 
-// join asks the leader to make this node a member, if it is joining.
+// join asks the leader to add this node as a learner, if the node is new to the cluster and has not been added yet.
 func (c *Core) join() {
-	conf, self := c.conf(), uint64(c.st.self)
-	joining := c.st.phase == phaseJoining && !slices.Contains(conf.GetVoters(), self)
-	// A snapshot adds its recipient as a learner, but the leader's membership may not have this learner.
+	conf, self := c.conf(), uint64(c.state.self)
+	joining := c.state.phase == phaseJoining && !slices.Contains(conf.GetVoters(), self)
+	// A node also sees itself as a learner merely because it has received a snapshot. So if no leader contacts it, it
+	// asks again.
 	if joining && (!slices.Contains(conf.GetLearners(), self) || c.leaderless()) {
 		c.requestJoin()
 	}
@@ -220,18 +226,19 @@ func members(conf *pb.ConfState) (ids []PeerID) {
 // nodes, and removes any learner with an earlier raft id of the same node.
 func (c *Core) addLearner(p PeerID) {
 	c.processReady() // use the latest membership
-	if c.err != nil || c.rn == nil || c.role != raft.StateLeader {
+	if c.err != nil || c.rawNode == nil || c.role != raft.StateLeader {
 		return
 	}
 	conf := c.conf()
-	if slices.Contains(members(conf), p) || !c.st.list.mayJoin(p.Node()) || p.Node() == c.cfg.Self {
+	if slices.Contains(members(conf), p) || !c.state.list.mayJoin(p.Node()) || p.Node() == c.cfg.Self {
 		return
 	}
 	changes := []*pb.ConfChangeSingle{{Type: pb.ConfChangeAddLearnerNode.Enum(), NodeId: new(uint64(p))}}
 	sameNode := func(l PeerID) bool { return l.Node() == p.Node() }
 	changes = append(changes, removals(peerIDs(conf.GetLearners()), sameNode)...)
+	// The request counts as a sign of life. heardAt is the tick plus 1, because 0 means never.
 	c.membership.peer(p).heardAt = c.ticks + 1
-	_ = c.change(changes) // the node repeats its request
+	_ = c.changeMembers(changes) // the node repeats its request
 }
 
 // removals returns the changes that remove the selected peers from the membership.
@@ -245,8 +252,9 @@ func removals(peers []PeerID, selected func(PeerID) bool) (changes []*pb.ConfCha
 	return changes
 }
 
-// dropStaleLearner removes a silent learner whose node is an active voter under another raft id. A delayed join request
-// from the node's former incarnation can add such a learner, and until it is removed, the members keep entries for it.
+// dropStaleLearner removes a learner that no longer exists, so that the members stop keeping entries for it. A node
+// takes a new raft id when it loses data, and a delayed join request can still add its old id as a learner. A learner
+// is stale if it has been silent for ten election timeouts, while the same node is an active voter under another id.
 func (c *Core) dropStaleLearner() {
 	voters := c.conf().GetVoters()
 	for _, id := range c.conf().GetLearners() {
@@ -255,7 +263,7 @@ func (c *Core) dropStaleLearner() {
 			return PeerID(v).Node() == PeerID(id).Node() && c.heardRecently(PeerID(v))
 		}) {
 			remove := &pb.ConfChangeSingle{Type: pb.ConfChangeRemoveNode.Enum(), NodeId: new(id)}
-			_ = c.change([]*pb.ConfChangeSingle{remove}) // the next tick tries again
+			_ = c.changeMembers([]*pb.ConfChangeSingle{remove}) // the next tick tries again
 			return
 		}
 	}
@@ -264,15 +272,17 @@ func (c *Core) dropStaleLearner() {
 // ErrChanging reports that the membership cannot be changed at the moment.
 var ErrChanging = errors.New("another change of the membership or of the leader is in progress: try again")
 
-// change proposes a change of membership. No changes means to leave a joint membership. The error is ErrChanging if
-// another change is in progress, because raft would replace the proposal with an empty entry.
-func (c *Core) change(changes []*pb.ConfChangeSingle) error {
+// changeMembers proposes a change of membership to raft. An empty list of changes ends a joint configuration. It
+// returns ErrChanging if another change is in progress, because raft would silently replace the proposal with an empty
+// entry.
+func (c *Core) changeMembers(changes []*pb.ConfChangeSingle) error {
 	c.processReady()
+	// In a joint configuration, the only valid change is to leave it. Otherwise there is nothing to leave.
 	joint, leave := len(c.conf().GetVotersOutgoing()) > 0, len(changes) == 0
 	if c.err != nil || c.role != raft.StateLeader || c.membership.pending > c.raft.applied || joint != leave {
 		return ErrChanging
 	}
-	if err := c.rn.ProposeConfChange(&pb.ConfChangeV2{Changes: changes}); err != nil {
+	if err := c.rawNode.ProposeConfChange(&pb.ConfChangeV2{Changes: changes}); err != nil {
 		return ErrChanging
 	}
 	c.processReady()
@@ -284,30 +294,31 @@ func (c *Core) change(changes []*pb.ConfChangeSingle) error {
 func (c *Core) tickLeader() {
 	// raft proposes only once to leave a joint membership, and drops the proposal during a transfer of leadership.
 	if len(c.conf().GetVotersOutgoing()) > 0 {
-		_ = c.change(nil) // if it fails, the next tick tries again
+		_ = c.changeMembers(nil) // if it fails, the next tick tries again
 	}
 	var stuck PeerID // 0: none
 	var learners []PeerID
-	c.rn.WithProgress(func(id uint64, typ raft.ProgressType, pr tracker.Progress) {
+	c.rawNode.WithProgress(func(id uint64, typ raft.ProgressType, pr tracker.Progress) {
 		p := PeerID(id)
-		awaitsSnapshot := p != c.st.self && pr.State == tracker.StateSnapshot
+		awaitsSnapshot := p != c.state.self && pr.State == tracker.StateSnapshot
 		if awaitsSnapshot && c.ticks-c.membership.peer(p).snapshotAt >= uint64(c.cfg.ElectionTicks) {
 			stuck = p // the snapshot may have been lost
 		}
+		// A new voter must also support the log's format, and must not hold aborted batches that look committed.
 		if typ == raft.ProgressTypeLearner && c.caughtUp(p, pr.Match) && c.knowsLevel(p) && !c.mayBeOutdated(p) {
 			learners = append(learners, p)
 		}
 	})
 	if stuck != 0 {
-		c.rn.ReportSnapshot(uint64(stuck), raft.SnapshotFailure)
+		c.rawNode.ReportSnapshot(uint64(stuck), raft.SnapshotFailure)
 	}
 	c.promote(learners)
 	c.dropStaleLearner()
 	c.tickList()
-	if c.err != nil || c.rn == nil || c.role != raft.StateLeader {
+	if c.err != nil || c.rawNode == nil || c.role != raft.StateLeader {
 		return
 	}
-	if c.interim() {
+	if c.otherIsFixedLeader() {
 		for _, p := range c.inSync() {
 			if p.Node() == c.cfg.Preferred {
 				c.startTransfer(p)
@@ -325,10 +336,9 @@ func (c *Core) caughtUp(p PeerID, match uint64) bool {
 	return ok && c.heardRecently(p) && lag <= c.cfg.MaxLag+c.tail.recentRecords()
 }
 
-// promotable returns which of these learners the leader must make voters now. It adds voters only if their number is
-// odd then, two at once if necessary, because an even number tolerates no more failures than one voter less. It makes
-// exceptions if Config.Quorum needs more voters, and for the preferred node of static elections. A learner that
-// replaces another incarnation of its node changes nothing.
+// promotable selects which of the caught-up learners the leader should make voters now. It keeps the number of voters
+// odd, because four voters tolerate no more failures than three. So a cluster of three waits until it can promote two
+// learners at once.
 //
 // The cluster must keep its majority if the new voters fail at once. So the current voters that are in sync must be a
 // majority of the new membership. If there are too few voters for that, all of them must be in sync. Otherwise the
@@ -338,7 +348,10 @@ func (c *Core) promotable(learners []PeerID) []PeerID {
 	replaces := func(p PeerID) bool {
 		return slices.ContainsFunc(voters, func(id uint64) bool { return PeerID(id).Node() == p.Node() })
 	}
-	learners = slices.DeleteFunc(learners, func(p PeerID) bool { return slices.Contains(c.st.list.leaving, p.Node()) })
+	learners = slices.DeleteFunc(learners, func(p PeerID) bool {
+		return slices.Contains(c.state.list.leaving, p.Node())
+	})
+	// A learner that replaces an earlier raft id of its own node leaves the number of voters unchanged.
 	if i := slices.IndexFunc(learners, replaces); i >= 0 {
 		return learners[i : i+1]
 	}
@@ -347,10 +360,12 @@ func (c *Core) promotable(learners []PeerID) []PeerID {
 		add = 1
 	}
 	if c.cfg.Quorum > len(voters) {
+		// The configured quorum needs more voters, even if their number becomes even.
 		add = 1
 	}
 	isPreferred := func(p PeerID) bool { return p.Node() == c.cfg.Preferred }
 	if i := slices.IndexFunc(learners, isPreferred); i >= 0 && c.cfg.Static {
+		// The configured fixed leader does not wait for a second learner either.
 		learners, add = learners[i:], 1
 	}
 	if len(learners) < add || len(c.inSync()) < min((len(voters)+add)/2+1, len(voters)) {
@@ -369,12 +384,12 @@ func (c *Core) promote(learners []PeerID) {
 		changes = append(changes, removals(members(c.conf()), otherIncarnation)...)
 	}
 	if len(changes) > 0 {
-		_ = c.change(changes) // if it fails, the next tick tries again
+		_ = c.changeMembers(changes) // if it fails, the next tick tries again
 	}
 }
 
-// lag returns by how many records a follower is behind whose log matches up to index match, or false if that is
-// unknown.
+// lag returns how many records a follower is behind this leader, or false if that is unknown. match is raft's
+// Progress.Match: the index of the last entry that the follower has.
 func (c *Core) lag(match uint64) (uint64, bool) {
 	if match == 0 || match > c.tail.last.Index {
 		return 0, false
@@ -388,40 +403,42 @@ func (c *Core) lag(match uint64) (uint64, bool) {
 
 // heardRecently reports whether a node has sent a message within two report intervals.
 func (c *Core) heardRecently(p PeerID) bool {
-	if p == c.st.self {
+	if p == c.state.self {
 		return true
 	}
 	known := c.membership.peers[p]
+	// heardAt is the tick of the last message plus 1, and 0 if there was none.
 	return known != nil && known.heardAt > 0 && c.ticks+1-known.heardAt <= 2*uint64(c.cfg.ReportTicks)
 }
 
-// inSync returns the voters that are in sync, including this node; nil if this node is not the leader. A voter is in
-// sync if caughtUp returns true for it.
+// inSync returns the in-sync replicas: this leader, and the voters that have responded recently and lag by at most
+// Config.MaxLag records. It returns nil if this node is not the leader.
 func (c *Core) inSync() (peers []PeerID) {
 	if !c.leads() {
 		return nil
 	}
 	if c.solo != nil {
-		return []PeerID{c.st.self}
+		return []PeerID{c.state.self}
 	}
 	voters := c.conf().GetVoters()
-	c.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
-		if p := PeerID(id); slices.Contains(voters, id) && (p == c.st.self || c.caughtUp(p, pr.Match)) {
+	c.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
+		if p := PeerID(id); slices.Contains(voters, id) && (p == c.state.self || c.caughtUp(p, pr.Match)) {
 			peers = append(peers, p)
 		}
 	})
 	return peers
 }
 
-// Unreachable reports that messages to a node are being lost.
+// Unreachable tells raft that messages to node n are being lost. It also forgets which format versions that node
+// supports, until the node reports them again.
 func (c *Core) Unreachable(n NodeID) {
-	defer c.guard()
-	if c.err != nil || c.rn == nil {
+	defer c.recoverPanic()
+	if c.err != nil || c.rawNode == nil {
 		return
 	}
 	for _, m := range members(c.conf()) {
 		if m.Node() == n {
-			c.rn.ReportUnreachable(uint64(m))
+			c.rawNode.ReportUnreachable(uint64(m))
 			c.membership.peer(m).report.MaxLevel = 0 // it may restart with another version of Zue
 		}
 	}

@@ -90,30 +90,30 @@ type Message struct {
 // senderOnly holds the fields of a Message that are not transmitted. The sender uses them to throttle the message, and
 // to read its entries from the disk.
 type senderOnly struct {
-	catchUp bool
+	catchUp bool            // the message carries old entries, and may be throttled
 	loaded  []storage.Entry // the first entries, with the bodies that Load has read
-	topics  *catalog.Reader // of the sender, until Load has set Stored
+	topics  *catalog.Reader // set while Load has yet to read Message.Stored; it identifies aborted batches
 }
 
 // Report is the status that a follower periodically sends to the leader.
 type Report struct {
-	First, Commit, End uint64 // offsets, as in [Replica]
+	First, Commit, End uint64 // offsets: the log's first record, the end of its committed records, and its end
 	Last               uint64 // index of the last entry
 	Clock              int64  // in Unix milliseconds; 0: the node does not know the time
 	Cleaned
-	// Checkpoint, unless 0, is the last index of a damaged segment. To replace that segment, the follower needs a
-	// checkpoint that begins after it, and permission to clean up to it.
+	// Checkpoint, unless 0, is the last index of a damaged segment that the follower wants to replace. It asks the
+	// leader to append a snapshot of the metadata after that index, and to permit cleaning up to it.
 	Checkpoint uint64
 	MaxLevel   catalog.Level // the highest format level that the follower supports
-	SeenClaim  uint64        // serial number of the leader's claim that it has found in its bucket
+	SeenClaim  uint64        // serial number of the leader's marker object that the follower has found in its bucket
 	Retention  RetentionLimits
 }
 
-// CatchUp reports whether the message brings old entries from the log, to a follower that is not in sync or for a
-// repair. No append waits for it.
+// CatchUp reports whether the message carries old entries, for a lagging follower or for a repair. No append waits for
+// such a message, so the sender may throttle it.
 func (m *Message) CatchUp() bool { return m.catchUp }
 
-// check returns an error if node self must not process the message.
+// check validates the kind, sender and recipient of an incoming message. self is the node that has received it.
 func (m *Message) check(self NodeID) error {
 	if m.To != self || m.From == self || m.From == 0 || m.From > MaxNodeID {
 		return fmt.Errorf("message from node %d to node %d, at node %d: %w", m.From, m.To, self, ErrMessage)
@@ -124,7 +124,7 @@ func (m *Message) check(self NodeID) error {
 	if m.Kind != KindRaft && m.Peer.Node() != m.From {
 		return fmt.Errorf("message of peer %v from node %d: %w", m.Peer, m.From, ErrMessage)
 	}
-	// The sender may have forwarded a ReadIndex request of another node.
+	// raft's sender need not equal m.From, because a node may forward the ReadIndex request of another node.
 	if n := PeerID(m.Raft.GetFrom()).Node(); m.Kind == KindRaft && (n == 0 || n > MaxNodeID) {
 		return fmt.Errorf("message of peer %v from node %d: %w", PeerID(m.Raft.GetFrom()), m.From, ErrMessage)
 	}

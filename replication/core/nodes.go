@@ -60,7 +60,8 @@ func (l *nodeList) mayJoin(id NodeID) bool {
 	return listed && !slices.Contains(l.leaving, id)
 }
 
-// with returns the list with this node added or replaced.
+// with returns a copy of the list in which node n is added or replaced. The copy's index is 0, because it is in no log
+// entry yet.
 func (l *nodeList) with(n Node) nodeList {
 	nodes := slices.DeleteFunc(slices.Clone(l.nodes), func(o Node) bool { return o.ID == n.ID })
 	at, _ := slices.BinarySearchFunc(nodes, n, compareNodes)
@@ -119,13 +120,13 @@ func listIn(e *pb.Entry) []byte {
 	return body[1:]
 }
 
-// Nodes returns the list of nodes, sorted by ID. A node that is in no cluster yet has the one of its configuration. The
-// list is never changed in place.
+// Nodes returns the cluster's nodes, sorted by ID. Until this node is in a cluster, it returns Config.Nodes. The core
+// never modifies the returned slice.
 func (c *Core) Nodes() []Node {
-	if c.st.phase < phaseActive {
+	if c.state.phase < phaseActive {
 		return c.cfg.Nodes
 	}
-	return c.st.list.nodes
+	return c.state.list.nodes
 }
 
 // knownNodes returns the cluster's nodes and, without addresses, any other nodes that have sent messages to this one.
@@ -163,10 +164,10 @@ func (c *Core) noteSender(id NodeID) {
 
 // learnList adopts l as the list of the cluster's nodes, unless it is empty or older than the current list.
 func (c *Core) learnList(l nodeList) {
-	if len(l.nodes) == 0 || l.index < c.st.list.index {
+	if len(l.nodes) == 0 || l.index < c.state.list.index {
 		return
 	}
-	c.st.list, c.unlisted, c.nodesChanged = l, nil, true
+	c.state.list, c.unlisted, c.nodesChanged = l, nil, true
 }
 
 // applyList applies a committed entry with a new list of nodes. Like a membership, the list is saved in the state file
@@ -179,7 +180,7 @@ func (c *Core) applyList(index uint64, body []byte) error {
 	}
 	c.raft.applied = index
 	l.index = index
-	if index <= c.st.list.index {
+	if index <= c.state.list.index {
 		return nil // after a restart, or a snapshot with a newer list
 	}
 	c.learnList(l)
@@ -189,7 +190,7 @@ func (c *Core) applyList(index uint64, body []byte) error {
 
 // listIsCurrent reports whether this leader has applied all changes to the list of nodes that are in its log. Until
 // then, it can neither refuse another change nor find it unnecessary, because its list may be out of date.
-func (c *Core) listIsCurrent() bool { return c.settled() && c.membership.list <= c.visible }
+func (c *Core) listIsCurrent() bool { return c.catalogIsCurrent() && c.membership.list <= c.visible }
 
 // changeList proposes an entry with a new list of nodes. The error is ErrChanging if the caller must try again later.
 func (c *Core) changeList(l nodeList) error {
@@ -207,6 +208,7 @@ func (c *Core) changeList(l nodeList) error {
 	c.propose(a)
 	c.processReady()
 	switch {
+	// The entry has an index only if raft has appended it.
 	case a.Index > 0:
 		c.membership.list = a.Index
 		return nil
@@ -228,7 +230,7 @@ type pendingAdd struct {
 //
 // The change may still fail after AddNode has returned. It is done when [Core.Nodes] has it.
 func (c *Core) AddNode(n Node, self string) error {
-	defer c.guard()
+	defer c.recoverPanic()
 	switch {
 	case c.err != nil || c.closing || !c.leads() && c.pendingAdd == nil && !c.willLead():
 		return ErrNotLeader
@@ -245,18 +247,21 @@ func (c *Core) AddNode(n Node, self string) error {
 		return c.addNode(n, self)
 	}
 	if n.ID != c.cfg.Self {
+		// A single server must start raft before it can add another node, so remember the request.
 		c.pendingAdd = &pendingAdd{n, self}
 		return nil // Ready calls leaveSolo
 	}
-	c.learnList(c.st.list.with(n)) // no other node needs to know
+	// A single server is changing its own address.
+	c.learnList(c.state.list.with(n)) // no other node needs to know
 	c.saveState(nil)
 	return nil
 }
 
-// addNode implements AddNode on a leader that runs raft: it proposes a list of nodes that includes n.
+// addNode implements AddNode on a leader that runs raft: it proposes a list of nodes that includes n. self, unless it
+// is empty, replaces the leader's own address in that list.
 func (c *Core) addNode(n Node, self string) error {
 	c.processReady() // use the latest list
-	l := c.st.list
+	l := c.state.list
 	if c.err != nil || !c.leads() {
 		return ErrNotLeader
 	}
@@ -272,7 +277,7 @@ func (c *Core) addNode(n Node, self string) error {
 		}
 	}
 	l = l.with(n)
-	if slices.Equal(l.nodes, c.st.list.nodes) {
+	if slices.Equal(l.nodes, c.state.list.nodes) {
 		return nil
 	}
 	if err := c.changeList(l); err != nil {
@@ -284,19 +289,19 @@ func (c *Core) addNode(n Node, self string) error {
 // Remove removes nodes from the cluster, all at once. Only the leader can do this. The error is ErrChanging if the
 // caller must try again. The nodes are removed when [Core.Nodes] does not have them any more.
 func (c *Core) Remove(ids ...NodeID) error {
-	defer c.guard()
+	defer c.recoverPanic()
 	c.processReady() // use the latest list
 	switch {
 	case c.err != nil || !c.leads() && c.pendingAdd == nil:
 		return ErrNotLeader
 	case c.solo != nil && c.pendingAdd == nil:
 		return errSolo
-	case c.pendingAdd != nil || !c.listIsCurrent() || len(c.st.list.leaving) > 0:
+	case c.pendingAdd != nil || !c.listIsCurrent() || len(c.state.list.leaving) > 0:
 		return fmt.Errorf("remove nodes %v: %w", ids, ErrChanging)
 	case c.cfg.Static && slices.Contains(ids, c.cfg.Preferred):
 		return fmt.Errorf("remove node %d: elections are static, so only this node accepts appends", c.cfg.Preferred)
 	}
-	l := c.st.list
+	l := c.state.list
 	l.leaving = slices.Compact(slices.Sorted(slices.Values(ids)))
 	for _, id := range ids {
 		if _, listed := l.get(id); !listed {
@@ -323,6 +328,7 @@ func (c *Core) Remove(ids ...NodeID) error {
 // tickList lets the leader continue unfinished additions and removals of nodes, and invite the listed nodes that are
 // not raft members yet.
 func (c *Core) tickList() {
+	// Retry the AddNode call for which this node, a former single server, has started raft.
 	if g := c.pendingAdd; g != nil && !errors.Is(c.addNode(g.node, g.self), ErrChanging) {
 		c.pendingAdd = nil
 	}
@@ -330,7 +336,7 @@ func (c *Core) tickList() {
 	if c.err != nil || !c.leads() {
 		return
 	}
-	l, all := &c.st.list, members(c.conf())
+	l, all := &c.state.list, members(c.conf())
 	if len(l.leaving) == 0 {
 		for _, n := range l.nodes {
 			if c.ticks%helloTicks == 0 && !slices.ContainsFunc(all, func(p PeerID) bool { return p.Node() == n.ID }) {
@@ -342,9 +348,11 @@ func (c *Core) tickList() {
 	if c.membership.pending > c.raft.applied {
 		return // one of these nodes may be joining
 	}
+	// Remove leaving nodes from raft's membership first, and only then from the list, because their addresses are
+	// needed for as long as they vote.
 	changes := removals(all, func(p PeerID) bool { return slices.Contains(l.leaving, p.Node()) })
 	if len(changes) > 0 {
-		_ = c.change(changes) // if it fails, the next tick tries again
+		_ = c.changeMembers(changes) // if it fails, the next tick tries again
 		return
 	}
 	isLeaving := func(n Node) bool { return slices.Contains(l.leaving, n.ID) }

@@ -14,7 +14,7 @@ import (
 // reported that their batches are gone from its disk.
 func (c *Core) tickForget() {
 	due := c.ticks%uint64(c.cfg.ReportTicks) == 0
-	if !due || c.catalog.Reader().Transactions().AbortedRanges() == 0 || !c.settled() {
+	if !due || c.catalog.Reader().Transactions().AbortedRanges() == 0 || !c.catalogIsCurrent() {
 		return
 	}
 	var others []watermark.Progress
@@ -27,7 +27,7 @@ func (c *Core) tickForget() {
 			return // a new member may be getting entries
 		}
 		for _, p := range members(c.conf()) {
-			if p != c.st.self {
+			if p != c.state.self {
 				others = append(others, c.membership.peer(p).report.Progress)
 			}
 		}
@@ -40,10 +40,11 @@ func (c *Core) tickForget() {
 // mayBeOutdated reports whether, according to its last report, node p may still have batches of aborted transactions
 // that the cluster no longer tracks. Such a node must discard its log and join again.
 func (c *Core) mayBeOutdated(p PeerID) bool {
-	return c.view().Outdated(c.membership.peer(p).report.Purged)
+	return c.cleaningLimits().Outdated(c.membership.peer(p).report.Purged)
 }
 
-// startEmpty stops raft, and makes the node join again with an empty log.
+// startEmpty begins to discard a log that can no longer be trusted. It stops raft, and asks to join the cluster with a
+// new raft id. The log is emptied only when a leader has accepted the node.
 func (c *Core) startEmpty() {
 	planted.Rare("outdated: joins again with an empty log")
 	c.stopRaft()
@@ -57,6 +58,7 @@ func (c *Core) startEmpty() {
 func (c *Core) stopRaft() {
 	c.completeAll(ErrQuorumFailed)
 	c.dropCopier()
+	// Keep only the counters, and the record of a repair's write that is still running.
 	c.repairs = repairs{repaired: c.repairs.repaired, failed: c.repairs.failed, writing: c.repairs.writing}
-	c.role, c.rn, c.raft = raft.StateFollower, nil, nil
+	c.role, c.rawNode, c.raft = raft.StateFollower, nil, nil
 }

@@ -58,6 +58,7 @@ func (r *raftLog) addRecent(e *pb.Entry) {
 		first := r.recent[0].GetIndex()
 		switch i := e.GetIndex(); {
 		case i <= first || i > first+uint64(n):
+			// The entry replaces all cached entries, or would leave a gap after them.
 			r.clearRecent()
 		case i < first+uint64(n):
 			r.forget(r.recent[i-first:])
@@ -82,8 +83,8 @@ func (r *raftLog) forget(entries []*pb.Entry) {
 
 func (r *raftLog) clearRecent() { r.recent, r.recentBytes = nil, 0 }
 
-// recentEntries returns the recent entries from lo to hi-1, up to maxSize bytes, but at least one. It returns nil if
-// entry lo is not recent.
+// recentEntries returns the entries [lo, hi) from the in-memory cache. It stops at maxSize bytes, but returns at least
+// one entry. It returns nil if entry lo is not cached.
 func (r *raftLog) recentEntries(lo, hi, maxSize uint64) []*pb.Entry {
 	if len(r.recent) == 0 || lo < r.recent[0].GetIndex() || lo >= r.recent[0].GetIndex()+uint64(len(r.recent)) {
 		return nil
@@ -99,8 +100,8 @@ func (r *raftLog) recentEntries(lo, hi, maxSize uint64) []*pb.Entry {
 }
 
 // Entries implements raft.Storage. It may return fewer entries than maxSize allows, because it stops at the end of a
-// segment, and after maxReadEntries; raft then asks again. Data entries that are not recent are placeholders: see
-// [Message.Load].
+// segment, and after maxReadEntries; raft then asks again. Records that are not cached are not read here. Their entries
+// are placeholders of the right length, which [Message.Load] fills in before they are sent.
 func (r *raftLog) Entries(lo, hi, maxSize uint64) ([]*pb.Entry, error) {
 	if entries := r.recentEntries(lo, hi, maxSize); len(entries) > 0 {
 		return entries, nil
@@ -137,9 +138,9 @@ func (r *raftLog) Term(i uint64) (uint64, error) {
 
 // readError translates the error from reading entry i of the log into the error that raft expects.
 //
-// An entry that is applied but damaged counts as compacted until it is repaired: raft sends a snapshot to a follower
-// that needs the entry, and tries again later. So does one whose segment cannot be mapped now. If the entry is not
-// applied, the error is fatal. Other nodes may have no copy, and this node can neither commit nor send it.
+// If the entry is already applied, but is damaged or temporarily unreadable, the result is raft.ErrCompacted. raft then
+// sends the follower a snapshot, and tries again later. Damage is recorded in r.damaged for a repair. If the entry is
+// not applied, the error is fatal and is recorded in r.failed, because other nodes may have no copy to repair it from.
 //
 // raft panics if it cannot continue without the entry, and at fatal errors. Then the core fails.
 func (r *raftLog) readError(i uint64, err error) error {
@@ -167,7 +168,8 @@ func (r *raftLog) readError(i uint64, err error) error {
 // LastIndex implements raft.Storage.
 func (r *raftLog) LastIndex() (uint64, error) { return r.log.LastPosition().Index, nil }
 
-// FirstIndex implements raft.Storage.
+// FirstIndex implements raft.Storage. raft's log begins after the last segment that the cleaner has rewritten, because
+// entries may be missing from such segments.
 func (r *raftLog) FirstIndex() (uint64, error) { return r.log.CleanedEnd().Index + 1, nil }
 
 // Snapshot implements raft.Storage. A snapshot contains no records. It consists of the position at which raft's log
@@ -176,9 +178,11 @@ func (r *raftLog) FirstIndex() (uint64, error) { return r.log.CleanedEnd().Index
 func (r *raftLog) Snapshot() (*pb.Snapshot, error) {
 	p := r.log.CleanedEnd()
 	if p.Index == 0 || len(r.confAt(p.Index).GetVoters()) == 0 {
-		// No entries were removed, or boundConfs has dropped the membership.
+		// The log is still complete, or the membership at that position was dropped to keep the state file small.
 		return nil, raft.ErrSnapshotTemporarilyUnavailable
 	}
+	// The data also has the format level, and says how far this node has compacted its log (MetRaise) and dropped
+	// records that are in tiered storage (Tiered). parseSnapshot decodes it.
 	data, current := []byte{byte(r.st.level)}, r.watermarks.Current()
 	for _, v := range []uint64{p.Offset, p.ChainHash, r.log.FirstOffset(), current.MetRaise, current.Tiered} {
 		data = binary.LittleEndian.AppendUint64(data, v)
@@ -194,13 +198,17 @@ func (r *raftLog) Snapshot() (*pb.Snapshot, error) {
 // snapshot is a decoded raft snapshot. It has no records, and only describes the point at which the sender's raft log
 // begins.
 type snapshot struct {
-	storage.Position               // at which it restarts a log
-	conf             *pb.ConfState // the membership there
-	first            uint64        // offset of the first record that the sender still has
-	level            catalog.Level // this field and the later ones are from the sender's state
-	metRaise         uint64        // index of the last increase of the tombstone limit up to which it has compacted
-	tiered           uint64        // index of the last entry whose tiered records it may have dropped
-	list             nodeList      // empty if it is invalid
+	storage.Position // where the sender's raft log begins
+
+	conf  *pb.ConfState // the membership at that position
+	first uint64        // offset of the first record that the sender still has
+	level catalog.Level // the sender's format version
+	// The leader appends entries that permit the removal of more tombstones. metRaise is the index of the last such
+	// entry that the sender's compaction has caught up with.
+	metRaise uint64
+	// The sender may have dropped the records that entries up to this index have moved to tiered storage.
+	tiered uint64
+	list   nodeList // the cluster's nodes; empty if the list could not be decoded
 }
 
 // parseSnapshot decodes a raft snapshot. s.level is valid even after an error, so that the caller can recognize a
@@ -245,6 +253,7 @@ func boundConfs(s state) []confAt {
 		return len(s.encode()) <= storage.MaxStateBytes-stateReserve
 	}
 	all := s.confs
+	// The shortest result has three elements: the oldest membership, the stand-in, and the newest membership.
 	if len(all) <= 3 || fits(all) {
 		return all
 	}
@@ -257,9 +266,9 @@ func boundConfs(s state) []confAt {
 // other fields can grow.
 const stateReserve = 512
 
-// neededConfs returns the memberships that a snapshot may still need: the one at each point where the log begins or may
-// begin later, and the newest. Future segments begin after the entry that changed the membership last, because that
-// entry is committed and durable. So there are at most as many memberships as segments, plus one.
+// neededConfs drops the past raft memberships that no snapshot can need. A snapshot contains the membership at the
+// beginning of the log, and the log always begins at the start of a segment. So a membership is kept if a segment
+// started while it was in effect. The newest one is kept too, because it applies to future segments.
 func neededConfs(log *storage.Log, confs []confAt) (needed []confAt) {
 	for i, c := range confs {
 		newest := i == len(confs)-1

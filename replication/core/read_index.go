@@ -42,7 +42,8 @@ type readIndexRequests struct {
 	sequence uint64       // number of requests to raft
 }
 
-// complete queues a finished read index request for whoever made it: the core itself, or the core's caller.
+// complete queues a finished read index request for delivery. A request tagged with a refusal is the core's own: it
+// confirms the node's leadership before an append is refused. All other requests go back to the core's caller.
 func (s *readIndexRequests) complete(b *ReadIndex) {
 	if _, own := b.Tag.(*refusal); own {
 		s.refusals = append(s.refusals, b)
@@ -86,7 +87,7 @@ func (s *readIndexRequests) completeVisible(visible, end uint64) {
 // ReadIndex starts a request for an up-to-date end offset. When it is complete, [Core.Ready] returns it in
 // [Output.ReadIndexRequests].
 func (c *Core) ReadIndex(b *ReadIndex) {
-	defer c.guard()
+	defer c.recoverPanic()
 	switch {
 	case c.err != nil || c.closing:
 		b.Err = ErrStopped
@@ -104,7 +105,7 @@ func (c *Core) ReadIndex(b *ReadIndex) {
 	// The id must be unique in the cluster, because the leader finds requests by their ids. A repeated request keeps
 	// its id, so that a slow response to the first one still counts.
 	c.readIndexRequests.sequence++
-	binary.LittleEndian.PutUint64(b.id[:], uint64(c.st.self))
+	binary.LittleEndian.PutUint64(b.id[:], uint64(c.state.self))
 	binary.LittleEndian.PutUint64(b.id[8:], c.nonce)
 	binary.LittleEndian.PutUint64(b.id[16:], c.readIndexRequests.sequence)
 	c.readIndexRequests.waiting = append(c.readIndexRequests.waiting, b)
@@ -122,11 +123,11 @@ func (c *Core) Drain(b *ReadIndex) {
 
 // requestReadIndex asks raft for the commit index of the current leader. The request or its response may get lost.
 func (c *Core) requestReadIndex(b *ReadIndex) {
-	if c.rn == nil || !c.mayServeReadIndex() || c.leader == 0 { // without a leader, raft would drop the request
+	if c.rawNode == nil || !c.mayServeReadIndex() || c.leader == 0 { // without a leader, raft would drop the request
 		return // the next tick asks again
 	}
 	b.requestedAt, b.term = c.ticks, c.term
-	c.rn.ReadIndex(b.id[:])
+	c.rawNode.ReadIndex(b.id[:])
 }
 
 // mayServeReadIndex reports whether raft may process a ReadIndex request. A leader must have committed an entry of its
@@ -134,7 +135,7 @@ func (c *Core) requestReadIndex(b *ReadIndex) {
 // voter.
 func (c *Core) mayServeReadIndex() bool {
 	c.processReady()
-	if c.err != nil || c.rn == nil {
+	if c.err != nil || c.rawNode == nil {
 		return false
 	}
 	if planted.Bug("barrier before commit") {
@@ -143,6 +144,7 @@ func (c *Core) mayServeReadIndex() bool {
 	if c.role != raft.StateLeader {
 		return true
 	}
+	// Check that the last committed entry is from this term.
 	p, err := c.tail.positionAfter(c.visible)
 	return err == nil && p.Term == c.term
 }
@@ -160,9 +162,11 @@ type refusal struct {
 // still be lost. So the error is held back until this node has confirmed that it leads, and its entries are committed.
 func (c *Core) refuse(r refusal) {
 	if c.solo != nil {
+		// A single server cannot be deposed, so it responds at once.
 		c.confirmRefusal(&r)
 		return
 	}
+	// completeRefused delivers the error when this read index request has finished.
 	c.Drain(&ReadIndex{Tag: &r})
 }
 
@@ -182,6 +186,7 @@ func (c *Core) completeRefused() {
 // confirmRefusal delivers the result of a refused append. If some of its batches are duplicates, and thus count as
 // appended, the result waits until the entry with their originals is acknowledged.
 func (c *Core) confirmRefusal(r *refusal) {
+	// r.duplicate is the index of the last entry with such an original, or 0 if there is none.
 	switch {
 	case r.duplicate == 0:
 		c.appends.complete(r.append, r.err)

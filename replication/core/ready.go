@@ -13,11 +13,12 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// processReady turns raft's output into writes, messages and results.
+// processReady handles all pending output of raft: it issues disk writes, applies committed entries, and queues
+// messages. It then completes the appends and read index requests whose results are now known.
 func (c *Core) processReady() {
-	defer c.guard()
-	for c.err == nil && c.rn != nil && c.rn.HasReady() {
-		rd := c.rn.Ready()
+	defer c.recoverPanic()
+	for c.err == nil && c.rawNode != nil && c.rawNode.HasReady() {
+		rd := c.rawNode.Ready()
 		c.updateLeadership()
 		var votes []*pb.Message
 		for _, s := range rd.ReadStates {
@@ -31,6 +32,7 @@ func (c *Core) processReady() {
 				c.apply(m)
 			default:
 				if m.GetType() == pb.MsgVote {
+					// Requests for votes must wait until this node's own vote is durable.
 					votes = append(votes, m)
 				} else {
 					c.send(m)
@@ -43,9 +45,10 @@ func (c *Core) processReady() {
 		c.fail(c.raft.failed)
 	}
 	c.reportDamage()
-	if c.err == nil && c.rn != nil {
+	if c.err == nil && c.rawNode != nil {
 		c.acknowledge()
 		c.resolveInDoubt()
+		// A read can proceed when its entries are both readable and reflected in the metadata.
 		c.readIndexRequests.completeVisible(min(c.visible, c.catalog.Next()-1), c.log.EndOffset())
 	}
 }
@@ -64,10 +67,10 @@ func (c *Core) askForVotes(votes []*pb.Message) {
 	}
 }
 
-// updateLeadership records the current leader and term. It settles the pending requests when this node loses its
-// leadership.
+// updateLeadership copies the current leader, role and term from raft. If this node has lost its leadership, its
+// requests fail, except that appends which are already in the log wait briefly for the next leader to commit them.
 func (c *Core) updateLeadership() {
-	s := c.rn.BasicStatus()
+	s := c.rawNode.BasicStatus()
 	c.leader = PeerID(s.Lead)
 	role, term := s.RaftState, s.GetTerm()
 	if role == c.role && term == c.term {
@@ -80,12 +83,13 @@ func (c *Core) updateLeadership() {
 		}
 		c.appends.loseLeadership(c.ticks+wait, c.leader)
 		c.readIndexRequests.completeAll(ErrQuorumFailed)
-		c.forgetReserved()
+		c.abandonProposals()
 	}
 	c.role, c.term = role, term
 	if role == raft.StateLeader {
 		c.electedAt = c.ticks
 		c.transfer = leaderTransfer{}
+		// Any entry of an earlier leader may be a change of membership, so allow no new one until all are applied.
 		c.membership.pending, c.membership.list = c.tail.last.Index, 0
 		clear(c.membership.peers) // what they reported in an earlier term is out of date
 	} else if !c.willLead() {
@@ -98,9 +102,10 @@ func (c *Core) write(m *pb.Message) {
 	w := &Write{}
 	mustSave := false
 	if m.GetTerm() != 0 || m.GetVote() != 0 || m.GetCommit() != 0 {
-		mustSave = m.GetTerm() != c.st.term || m.GetVote() != c.st.vote
-		c.st.term, c.st.vote = m.GetTerm(), m.GetVote()
-		c.st.commit = max(c.st.commit, m.GetCommit())
+		// A new term or vote must be durable before raft responds. A new commit index can be saved later.
+		mustSave = m.GetTerm() != c.state.term || m.GetVote() != c.state.vote
+		c.state.term, c.state.vote = m.GetTerm(), m.GetVote()
+		c.state.commit = max(c.state.commit, m.GetCommit())
 	}
 	if !raft.IsEmptySnap(m.GetSnapshot()) {
 		s, err := parseSnapshot(m.GetSnapshot())
@@ -115,6 +120,8 @@ func (c *Core) write(m *pb.Message) {
 		w, mustSave = &Write{}, false
 	}
 	for _, e := range m.GetEntries() {
+		// Before an entry changes the membership, the list of nodes or the format level, the state file may have to be
+		// saved. In that case w is issued, and the entry begins a new write.
 		if e.GetType() != pb.EntryNormal || listIn(e) != nil {
 			w = c.beforeChange(w, e.GetIndex())
 		}
@@ -132,14 +139,14 @@ func (c *Core) write(m *pb.Message) {
 	}
 	if mustSave {
 		w.savesVote = true
-		c.attachState(w, c.st.commit)
+		c.attachState(w, c.state.commit)
 	}
 	w.responses = m.GetResponses()
 	if len(w.entries) == 0 && w.state == nil && (len(w.responses) == 0 || len(c.tail.writes) == 0) {
 		c.deliverResponses(w) // there is nothing to wait for
 		return
 	}
-	c.issue(w)
+	c.issueWrite(w)
 	if planted.Bug("acknowledge before fsync") {
 		c.deliverResponses(w)
 		w.responses = nil
@@ -154,9 +161,9 @@ func (c *Core) write(m *pb.Message) {
 // majority may include no current voter. (raft applies a change when it is committed, and expects that the commit index
 // is saved together with the entries.)
 //
-// The state that is saved here also marks the log as shared: see [storage.State].
+// The save also records that other nodes may have entries of this log (storage.State.Shared).
 func (c *Core) beforeChange(w *Write, index uint64) *Write {
-	commit := min(c.st.commit, index-1)
+	commit := min(c.state.commit, index-1)
 	c.membership.lastChange = index
 	if commit <= c.saved.commit && len(w.entries) == 0 && c.saved.shared {
 		w.ordered = true // the write that saves the commit may still be in flight
@@ -171,8 +178,9 @@ func (c *Core) beforeChange(w *Write, index uint64) *Write {
 func (c *Core) restore(s *snapshot) {
 	c.tail.reset(s.Position)
 	c.raft.clearRecent()
+	// The membership before the snapshot is unknown, so formerVoters gets the safe minimum of 1.
 	c.raft.confs, c.raft.applied, c.membership.formerVoters = []confAt{{s.Index, s.conf}}, s.Index, 1
-	c.st.commit = max(c.st.commit, s.Index)
+	c.state.commit = max(c.state.commit, s.Index)
 	c.learnSnapshot(s)
 }
 
@@ -182,7 +190,7 @@ func (c *Core) learnSnapshot(s *snapshot) {
 	c.resetCatalog(s.Position)
 	c.updatePhase(s.conf)
 	c.learnList(s.list)
-	c.st.level = max(c.st.level, s.level)
+	c.state.level = max(c.state.level, s.level)
 	if !planted.Bug("tiered not copied") {
 		c.watermarks.InheritTiered(s.tiered)
 	}
@@ -190,8 +198,8 @@ func (c *Core) learnSnapshot(s *snapshot) {
 
 // updatePhase ends the joining phase if the node is a voter in this membership.
 func (c *Core) updatePhase(cs *pb.ConfState) {
-	if c.st.phase == phaseJoining && slices.Contains(cs.GetVoters(), uint64(c.st.self)) {
-		c.st.phase = phaseActive
+	if c.state.phase == phaseJoining && slices.Contains(cs.GetVoters(), uint64(c.state.self)) {
+		c.state.phase = phaseActive
 	}
 }
 
@@ -216,6 +224,7 @@ func (c *Core) appendEntry(w *Write, e *pb.Entry) error {
 		return err
 	}
 	if e.GetType() != pb.EntryNormal {
+		// This is a change of membership. No other one may be proposed until it is applied.
 		c.membership.pending = s.Index
 		if planted.Bug("membership at append") {
 			if err := c.applyConf(e); err != nil {
@@ -225,6 +234,7 @@ func (c *Core) appendEntry(w *Write, e *pb.Entry) error {
 	}
 	c.raft.addRecent(e)
 	if a := c.appends.takeProposed(e); a != nil {
+		// The entry is this node's own proposal, which now has an index, and waits to be committed.
 		c.await(a, &p)
 	}
 	return nil
@@ -233,63 +243,69 @@ func (c *Core) appendEntry(w *Write, e *pb.Entry) error {
 // attachState makes w also write the node's state file (term, vote, membership and so on), with this commit index.
 func (c *Core) attachState(w *Write, commit uint64) {
 	if c.raft != nil {
-		c.st.applied = c.raft.applied
+		// Save only the past memberships that a snapshot may still need.
+		c.state.applied = c.raft.applied
 		c.raft.confs = neededConfs(c.log, c.raft.confs)
-		c.st.confs = c.raft.confs
+		c.state.confs = c.raft.confs
 	}
+	// The watermarks say how far the log has been cleaned. They must be adjusted if w empties the log.
 	if w.reset != nil {
-		w.watermarks = c.watermarks.BeginReset(c.view(), c.log.DurableIndex(), w.reset.Index)
+		w.watermarks = c.watermarks.BeginReset(c.cleaningLimits(), c.log.DurableIndex(), w.reset.Index)
 	} else {
-		w.watermarks = c.watermarks.BeginSave(c.view(), c.log.DurableIndex())
+		w.watermarks = c.watermarks.BeginSave(c.cleaningLimits(), c.log.DurableIndex())
 	}
-	c.st.watermarks = w.watermarks
-	c.st.level = max(c.st.level, c.catalog.Reader().Level()) // the state file may be older than the log
-	st := c.st
+	c.state.watermarks = w.watermarks
+	c.state.level = max(c.state.level, c.catalog.Reader().Level()) // the state file may be older than the log
+	st := c.state
 	st.commit, st.applied = commit, min(st.applied, commit)
 	st.confs = boundConfs(st)
-	w.state, w.clean = &storage.State{Data: st.encode(), Shared: c.shared(), Topics: true, Keep: c.keep()}, st.clean
+	w.state, w.clean = &storage.State{Data: st.encode(), Shared: c.shared(), Topics: true, Keep: c.keepFrom()}, st.clean
 	c.saved.commit, c.saved.keep, c.saved.tick, c.saved.shared = commit, w.state.Keep, c.ticks, w.state.Shared
 }
 
-// shared reports whether other nodes have entries of this log, or can get some.
+// shared reports whether other nodes may have entries of this log, or may soon receive some. The result is saved in the
+// state file, because such a log must not be appended to without raft.
 func (c *Core) shared() bool {
-	if c.st.phase < phaseActive {
+	if c.state.phase < phaseActive {
 		return false // its entries were never sent
 	}
 	if !c.onlyMember() {
 		return true
 	}
+	// This node is the only member, but an entry that is not applied yet may add another.
 	if c.raft == nil && c.solo == nil {
 		return c.saved.shared // the log may have a change that is not applied yet
 	}
 	return c.raft != nil && c.membership.lastChange > c.raft.applied
 }
 
-// issue hands a log write to the core's caller through the next Output, and tracks it until it has finished.
-func (c *Core) issue(w *Write) {
+// issueWrite hands a log write to the core's caller through the next Output, and tracks it until it has finished.
+func (c *Core) issueWrite(w *Write) {
 	w.solo = c.solo != nil
 	c.tail.issued(w, c.ticks)
 	c.out.Writes = append(c.out.Writes, w)
 }
 
-// issueWithState issues a write that also saves the current state, with this commit index.
+// issueWithState asks the core's caller to execute the write w, and to save the state file (term, vote, membership)
+// with it. commit is the commit index to save.
 func (c *Core) issueWithState(w *Write, commit uint64) {
 	c.attachState(w, commit)
-	c.issue(w)
+	c.issueWrite(w)
 }
 
-// saveState issues a write that saves only the state, and calls then when it is durable.
-func (c *Core) saveState(then func()) { c.issueWithState(&Write{then: then}, c.st.commit) }
+// saveState asks the core's caller to write the state file (term, vote, membership). onSaved, which may be nil, is
+// called when the file is durable.
+func (c *Core) saveState(onSaved func()) { c.issueWithState(&Write{then: onSaved}, c.state.commit) }
 
 // deliverResponses delivers the raft messages, such as votes and acknowledgements, that had to wait until w was
 // durable.
 func (c *Core) deliverResponses(w *Write) {
-	if c.rn == nil {
+	if c.rawNode == nil {
 		return
 	}
 	for _, m := range w.responses {
-		if m.GetTo() == uint64(c.st.self) {
-			_ = c.rn.Step(m) // raft ignores outdated responses
+		if m.GetTo() == uint64(c.state.self) {
+			_ = c.rawNode.Step(m) // raft ignores outdated responses
 		} else {
 			c.send(m)
 		}
@@ -299,6 +315,7 @@ func (c *Core) deliverResponses(w *Write) {
 // apply applies committed entries: it makes them visible to readers, and changes the membership.
 func (c *Core) apply(m *pb.Message) {
 	entries := m.GetEntries()
+	// Remember the commit first, so that a leader that later loses these entries is detected.
 	c.noteCommit(entries[len(entries)-1])
 	for _, e := range entries {
 		var err error
@@ -321,14 +338,16 @@ func (c *Core) apply(m *pb.Message) {
 	if planted.Bug("serve above commit") {
 		c.makeVisible(min(c.tail.last.Index, c.log.LastPosition().Index))
 	}
+	// Tell raft that the entries are applied.
 	for _, r := range m.GetResponses() {
-		_ = c.rn.Step(r)
+		_ = c.rawNode.Step(r)
 	}
 }
 
 // makeVisible makes the entries up to index visible to readers. If damage or a shortage of file descriptors prevents
 // that, the next tick tries again, or on a single server the next write.
 func (c *Core) makeVisible(index uint64) {
+	// Wait while a new membership is being saved, because the cleaner could remove its entry once that is visible.
 	if c.membership.unsaved > 0 || index <= c.visible {
 		return
 	}
@@ -358,7 +377,7 @@ func (c *Core) applyConf(e *pb.Entry) error {
 		return fmt.Errorf("change of membership in entry %d: %w", e.GetIndex(), err)
 	}
 	c.membership.formerVoters = len(c.conf().GetVoters())
-	cs := c.rn.ApplyConfChange(cc)
+	cs := c.rawNode.ApplyConfChange(cc)
 	c.raft.confs = append(c.raft.confs, confAt{e.GetIndex(), cs})
 	c.raft.applied = e.GetIndex()
 	c.updatePhase(cs)
@@ -366,7 +385,9 @@ func (c *Core) applyConf(e *pb.Entry) error {
 	return nil
 }
 
-// saveMembership saves a new membership or list of nodes. No further entries become visible until it is durable.
+// saveMembership writes a new membership or list of nodes to the state file. Until that is durable, no further entries
+// become visible to readers. The cleaner may remove visible entries, and could otherwise remove the only record of the
+// change.
 func (c *Core) saveMembership() {
 	c.membership.unsaved++
 	c.saveState(func() {
@@ -375,26 +396,30 @@ func (c *Core) saveMembership() {
 	})
 }
 
-// send adds a message of raft to the output.
+// send queues one of raft's messages for another node.
 func (c *Core) send(m *pb.Message) {
 	if m.GetType() == pb.MsgSnap {
+		// raft ignores a snapshot whose membership does not include the recipient.
 		m = addRecipient(m)
 		c.membership.peer(PeerID(m.GetTo())).snapshotAt = c.ticks
 	}
+	// If the message grants a pre-vote, delay this node's own campaign.
 	c.yieldToCandidate(m)
+	// Add a hash of the log, with which a follower can detect that its log has diverged.
 	c.addHashChain(m)
 	to := PeerID(m.GetTo())
 	if to.Node() == c.cfg.Self {
 		return // to a former incarnation of this node
 	}
 	out := &Message{Kind: KindRaft, To: to.Node(), Raft: m}
+	// Old entries for a lagging follower may be throttled.
 	out.catchUp = out.NeedsLoad() && !slices.Contains(c.inSync(), to)
 	c.post(out)
 }
 
-// post adds a message to the output, with this node as its sender.
+// post queues a message for another node, and fills in the sender. The core's caller sends it after the next Ready.
 func (c *Core) post(m *Message) {
-	m.From, m.Cluster, m.Peer = c.cfg.Self, c.st.cluster, c.st.self
+	m.From, m.Cluster, m.Peer = c.cfg.Self, c.state.cluster, c.state.self
 	c.out.Messages = append(c.out.Messages, m)
 }
 
@@ -412,7 +437,7 @@ func addRecipient(m *pb.Message) *pb.Message {
 }
 
 // discardLogger is raft's logger. It discards messages, because Status has the same information. Its panics become the
-// core's error: see guard.
+// core's error: see recoverPanic.
 type discardLogger struct{}
 
 func (discardLogger) Debug(...any)                   {}

@@ -19,13 +19,13 @@ import (
 // Former describes the node that last used a log, according to the log's state file. Restore and recovery use it to
 // build a new cluster from that log.
 type Former struct {
-	// Cluster is the id of the cluster, and Peer the incarnation of the node. Both are 0 if no node has used the log.
+	// Cluster is the id of the cluster, and Peer the node's raft id. Both are 0 if no node has used the log.
 	Cluster uint64
 	Peer    PeerID
 	// Next is the number of the node in the new cluster. Default: that of Peer, or 1.
 	Next NodeID
-	// Voters are the nodes whose majority decided, as far as this node knew, and Nodes are all nodes with their
-	// addresses. A backup does not have them.
+	// Voters are the cluster's raft voters, as far as this node knew. Nodes are all nodes with their addresses. Both
+	// are empty in a backup.
 	Voters []PeerID
 	Nodes  []Node
 	// Alone reports that the node can continue without any other node.
@@ -45,8 +45,9 @@ type Former struct {
 	state state
 }
 
-// ReadFormer decodes the state file of a stopped node or a backup, as returned by inspect.Walk. Its errors wrap
-// [ErrState] or catalog.ErrNewerFormat.
+// ReadFormer describes the node that last used a log, so that a new cluster can be built from the log. data comes from
+// the state file of a stopped node or a backup, as returned by inspect.Walk. Errors wrap [ErrState] or
+// catalog.ErrNewerFormat.
 func ReadFormer(data []byte) (Former, error) {
 	st, err := decodeAnyState(data)
 	if err != nil {
@@ -62,21 +63,23 @@ func ReadFormer(data []byte) (Former, error) {
 		Level:     st.level,
 		state:     st,
 	}
+	// The node was still copying the log from other nodes, or had not finished bootstrapping.
 	f.Incomplete = st.target.Index > 0 || st.phase == phasePromised
-	f.Alone = st.phase == phaseActive && st.alone()
+	f.Alone = st.phase == phaseActive && st.isOnlyVoter()
 	f.Voters = peerIDs(slices.Concat(st.latest().GetVoters(), st.latest().GetVotersOutgoing()))
 	slices.Sort(f.Voters)
 	f.Voters = slices.Compact(f.Voters)
 	return f, nil
 }
 
-// CleanedBeyond reports whether the node has copied segments from which other nodes may have removed records because of
-// entries after index last. A log that ends there may have no value at all for some keys of compacted topics.
-func (f *Former) CleanedBeyond(last uint64) bool {
+// CleanedBeyond reports whether a log that ends at lastIndex may have lost keys of compacted topics. That can happen if
+// the node has copied compacted segments from other nodes: they may have removed a key's old value because of a newer
+// value that comes after lastIndex.
+func (f *Former) CleanedBeyond(lastIndex uint64) bool {
 	if !f.Alone {
-		last = min(last, f.Committed) // later entries may differ from the ones that the other nodes had
+		lastIndex = min(lastIndex, f.Committed) // later entries may differ from the ones that the other nodes had
 	}
-	return f.state.watermarks.CleanedAsOf > last
+	return f.state.watermarks.CleanedAsOf > lastIndex
 }
 
 // Outdated reports whether the log may still have batches of aborted transactions that the catalog c no longer lists as
@@ -155,15 +158,15 @@ const (
 	termGap      = 1000 // number of terms to skip if the clock is wrong
 )
 
-// firstTerm returns the first raft term of a cluster that is rebuilt from a log whose highest term is former.
+// firstTerm returns the first raft term of a cluster that is rebuilt from a log. formerTerm is the log's highest term.
 //
 // Kafka's clients ignore a leader whose epoch, which is the term, is lower than one they have seen. They may have seen
 // terms that the log has lost, or terms of another restore of the same backup. So the new term is the number of seconds
 // since termOrigin, because no cluster sustains one election per second. If the clock is plainly wrong, firstTerm skips
 // termGap terms instead.
-func firstTerm(former uint64, now time.Time) uint64 {
-	if seconds := now.Unix() - termOrigin; seconds > int64(former) && seconds <= maxFirstTerm {
+func firstTerm(formerTerm uint64, now time.Time) uint64 {
+	if seconds := now.Unix() - termOrigin; seconds > int64(formerTerm) && seconds <= maxFirstTerm {
 		return uint64(seconds)
 	}
-	return former + termGap
+	return formerTerm + termGap
 }

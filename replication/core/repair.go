@@ -38,10 +38,12 @@ type Repair struct {
 	damage  *storage.CorruptionError
 	first   uint64 // replace entries from this index on; 0: find the damaged entries
 	entries []storage.Entry
-	copier  *copier // if not nil, write stored with it
-	stored  *storage.Stored
-	own     bool   // first read stored from this node's log
-	after   uint64 // index before the entries to read
+
+	// The next four fields are for steps that write a whole new segment.
+	copier *copier         // writes the segment; nil in other steps
+	stored *storage.Stored // the entries to write
+	own    bool            // the entries must first be read from this node's own log
+	after  uint64          // if own is set: the index after which to read
 
 	found []storage.IndexRange
 	err   error
@@ -52,12 +54,15 @@ type Repair struct {
 func (r *Repair) Do(log *storage.Log) {
 	switch {
 	case r.own:
+		// Copy this node's intact entries to a new segment.
 		r.stored, r.err = r.copier.copyOwn(log, r.after)
 		return
 	case r.copier != nil:
+		// Write another node's entries to a new segment.
 		r.err = r.copier.write(log, r.stored)
 		return
 	case r.first > 0:
+		// Replace the damaged entries within their segment.
 		r.err = log.Repair(r.first, r.entries)
 		return
 	}
@@ -76,7 +81,7 @@ func (r *Repair) Damage() *storage.CorruptionError { return r.damage }
 // Replaced returns the number of entries that the step replaces; 0 if it only looks for damage.
 func (r *Repair) Replaced() int { return len(r.entries) }
 
-// Outcome is how the repair of damaged entries has ended.
+// Outcome is the result of an attempt to repair damaged log entries with copies from another node.
 type Outcome struct {
 	Damage *storage.CorruptionError
 	Err    error // nil: the entries were replaced with copies
@@ -93,23 +98,22 @@ type repairJob struct {
 	// entries are the copies received for the first range, and bytes is the total length of their bodies.
 	entries        []storage.Entry
 	bytes          int
-	sourceRotation        // for the first range
-	requestedAt    uint64 // tick of the last request
-	step           *Repair
-	skipped        bool  // a range could not be repaired
-	err            error // of the last step that has failed
+	sourceRotation         // chooses the member to ask for the first range
+	requestedAt    uint64  // tick of the last request
+	step           *Repair // the disk work in progress, or nil
+	skipped        bool    // a range could not be repaired
+	err            error   // of the last step that has failed
 
-	// The rest is for replacing segments.
-	damagedIndex uint64 // of an entry in the damaged segment
-	watermarks   watermark.Repair
+	// These fields are used only if whole segments must be replaced.
+	damagedIndex uint64           // of an entry in the damaged segment
+	watermarks   watermark.Repair // how far the copied entries were compacted
 }
 
-// postponed is damage that could not be repaired. The node ignores it for some time: until is the tick at which this
-// ends. Otherwise two nodes with the same damage would ask each other forever, because reading an entry for the other
-// node finds the damage again.
+// postponed is damage that could not be repaired, and that the node ignores for a while. Otherwise two nodes with the
+// same damage would ask each other forever, because reading an entry for the other node finds the damage again.
 type postponed struct {
 	damage *storage.CorruptionError
-	until  uint64
+	until  uint64 // the tick from which the repair may be tried again
 }
 
 // repairs holds the known damage in the node's log.
@@ -119,18 +123,19 @@ type repairs struct {
 	repaired  uint64     // number of entries repaired so far
 	failed    uint64     // number of repairs that were postponed so far
 	postponed []postponed
-	// checkpoint is the end of a damaged segment that can be replaced only when a checkpoint begins after it, and its
-	// entries are uploaded if the cluster has a bucket; or 0.
+	// checkpoint is the last index of a damaged segment that cannot be replaced yet, or 0. The segment is needed until
+	// the log has a snapshot of the metadata after it, and until the backup, if any, has its entries.
 	checkpoint uint64
 	// awaitingUpload has one corruption of each segment that cannot be replaced until the backup has its entries.
 	awaitingUpload []*storage.CorruptionError
-	// writing belongs to the running step that writes a replacement, or is nil. Such a step continues if stopRaft ends
-	// its job.
+	// writing is set while a replacement segment is being written, and says how far its entries were compacted. It is
+	// kept here, because the write continues even if the current repair is abandoned.
 	writing *watermark.Repair
 }
 
-// unfinished returns the compaction watermarks of the repair that can still write records to the log, or nil if there
-// is no such repair. A step that is still running takes precedence over the current job, because steps run in order.
+// unfinished returns the compaction state of the repair in progress, or nil if there is none. A repair can bring back
+// records that the cleaner has already removed, so the caller needs this to tell how far the log is really compacted.
+// If the write of an abandoned repair is still running (r.writing), that repair is the one that counts.
 func (r *repairs) unfinished() *watermark.Repair {
 	if r.writing == nil && r.current != nil {
 		return &r.current.watermarks
@@ -158,8 +163,8 @@ func (c *Core) Damaged(e *storage.CorruptionError) {
 	}
 }
 
-// committed returns the index up to which entries are known to be committed. Damage can keep readers from seeing all
-// of them.
+// committed returns the index of the last entry that is known to be committed. That is normally the last entry that
+// readers see (c.visible), but damage in the log can keep that index behind the one that raft has applied.
 func (c *Core) committed() uint64 { return max(c.visible, c.applied) }
 
 // startRepair starts to repair the next damage, unless a repair is in progress.
@@ -169,19 +174,22 @@ func (c *Core) startRepair() {
 	}
 	c.repairs.current = &repairJob{damage: c.repairs.waiting[0]}
 	c.repairs.waiting = slices.Delete(c.repairs.waiting, 0, 1)
+	// The first step scans the segment to find out which entries are damaged.
 	c.issueRepair(&Repair{damage: c.repairs.current.damage})
 }
 
-// issueRepair adds a step of the current repair to the output.
+// issueRepair asks the core's caller to do the next piece of disk work for the repair of a damaged segment.
 func (c *Core) issueRepair(r *Repair) {
 	c.repairs.current.step = r
 	c.out.Repairs = append(c.out.Repairs, r)
 }
 
-// Repaired reports that a step of a repair is done.
+// Repaired tells the core that [Repair.Do] has returned, so that it can continue the repair. A repair first scans the
+// segment for damaged entries, in a step with r.first == 0. It then fetches and writes copies of each damaged range.
 func (c *Core) Repaired(r *Repair) {
-	defer c.guard()
+	defer c.recoverPanic()
 	if r.copier != nil && c.err == nil {
+		// The step has written to a whole new segment instead.
 		c.stepCopied(r)
 		return
 	}
@@ -203,6 +211,7 @@ func (c *Core) Repaired(r *Repair) {
 	case r.first == 0 && len(r.found) == 0:
 		c.endRepair()
 	case r.first == 0:
+		// Only committed entries can be repaired, because other nodes may not have the rest.
 		job.ranges = slices.DeleteFunc(r.found, func(r storage.IndexRange) bool { return r.Last > c.committed() })
 		if len(job.ranges) == 0 {
 			c.postponeRepair()
@@ -241,7 +250,8 @@ func (c *Core) endRepair() {
 	c.startRepair()
 }
 
-// postponeRepair gives up the current repair until the damage is found again later.
+// postponeRepair gives up the current repair, and reports the failure. The same damage is then ignored for ten election
+// timeouts, and is repaired only if it is found again after that.
 func (c *Core) postponeRepair() {
 	job := c.repairs.current
 	c.repairs.failed++
@@ -257,7 +267,7 @@ func (c *Core) postponeRepair() {
 // skips to the next range of damaged entries.
 func (c *Core) retryRepair() {
 	job := c.repairs.current
-	if exhausted := job.pass(c.repairSources()); !exhausted {
+	if exhausted := job.failOver(c.repairSources()); !exhausted {
 		c.requestEntries()
 		return
 	}
@@ -284,7 +294,7 @@ func (c *Core) requestEntries() {
 // repairSources returns the members to ask for copies of damaged entries. The leader comes first, because it is most
 // likely to have all entries.
 func (c *Core) repairSources() (nodes []NodeID) {
-	if c.rn == nil {
+	if c.rawNode == nil {
 		return nil
 	}
 	if c.leader != 0 && c.leader.Node() != c.cfg.Self {
@@ -335,6 +345,7 @@ func (c *Core) takeEntries(msg *Message) error {
 		return nil // too late
 	}
 	next := job.ranges[0].First + uint64(len(job.entries))
+	// A sender whose cleaner has already rewritten the entries sends none, and names a later index.
 	cleaned := len(msg.Entries) == 0 && msg.FirstIndex > next
 	if msg.FirstIndex != next && !cleaned || msg.LastIndex != job.ranges[0].Last {
 		return nil // a response to an earlier request

@@ -28,9 +28,9 @@ type retention struct {
 	clock clock
 	Needs
 	clockEntryAt uint64 // tick of this leader's last clock entry
-	end          uint64 // end of the log at that time
-	checkedAt    uint64 // tick at which it last decided whether to append a clock entry
-	granted      uint64 // the value of wantedClean at that time
+	end          uint64 // end offset of the log at that time
+	checkedAt    uint64 // tick at which the leader last decided whether to append a clock entry
+	granted      uint64 // the index up to which members had asked to clean at that time
 }
 
 // Cleaned is the report of a node's log cleaner: how far it has come, and what it needs from the leader to continue.
@@ -42,11 +42,12 @@ type Cleaned struct {
 // Needs says how urgently a node must clean its log.
 type Needs struct {
 	FreeSpace FreeSpace
-	// Wanted is the index up to which the node must clean to meet a deletion deadline, but has no permission yet. Wake
-	// is a time, in Unix milliseconds, after which it needs the leader to record the time in a clock entry. 0 means no
-	// such need. See docs/internals/deletion-deadlines.md.
+	// Wanted is the index up to which the node asks the leader for permission to clean, so that it can erase deleted
+	// records on time. 0 means no request. See docs/internals/deletion-deadlines.md.
 	Wanted uint64
-	Wake   int64
+	// Wake asks the leader to append an entry with the current time once this time (Unix milliseconds) has passed,
+	// because the cleaner learns the time only from the log. 0 means no request.
+	Wake int64
 }
 
 // FreeSpace says which kinds of records still fit on a node's disk. Entries that remove records are accepted at any
@@ -60,9 +61,9 @@ const (
 	SpaceForNone
 )
 
-// view returns the cluster's watermarks, the indexes up to which each kind of cleaning is permitted, as of the last
-// applied entry.
-func (c *Core) view() watermark.View { return c.catalog.Reader().Watermarks() }
+// cleaningLimits returns the cluster's watermarks, the indexes up to which each kind of cleaning is permitted, as of
+// the last applied entry.
+func (c *Core) cleaningLimits() watermark.View { return c.catalog.Reader().Watermarks() }
 
 // Watermarks returns a copy of the node's watermarks, which say up to which indexes it has compacted and cleaned its
 // log.
@@ -70,33 +71,39 @@ func (c *Core) Watermarks() *watermark.Node { return new(c.watermarks) }
 
 // Behind reports whether this node's compaction lags so far that its log may still have a record whose tombstone
 // another node has already removed.
-func (c *Core) Behind() bool { return c.watermarks.Behind(c.view()) }
+func (c *Core) Behind() bool { return c.watermarks.Behind(c.cleaningLimits()) }
 
 // Expiry is the result of [Core.Clean]. It tells the caller whether to enforce retention now, and with which
 // restrictions.
 type Expiry struct {
 	// Now is the cluster's time in Unix milliseconds, or 0 if this node does not lead or does not know the time. Unless
 	// it is 0, the caller must find the records that have expired by then, filter the new log start offsets with
-	// [Expiry.Permitted], and pass them to catalog.MoveStarts together with Settings.
-	Now      int64
+	// [Expiry.Permitted], and pass them to catalog.MoveStarts.
+	Now int64
+	// Settings is the version of the topics' settings. Pass it to catalog.MoveStarts, which fails if they have changed.
 	Settings uint64
-	// Disputed lists the retention settings whose defaults this leader must not apply, because no majority has
-	// confirmed them. KeepDisputed says the same of Config.BucketKeep.
+	// Disputed lists the retention settings whose defaults this leader must not apply, because a majority of the voters
+	// have not reported the same limit or a lower one. KeepDisputed says the same of the retention of backups.
 	Disputed     []catalog.Setting
 	KeepDisputed bool
 }
 
-// Clean records the progress and needs of the node's log cleaner, and returns whether the caller must enforce
-// retention. Each earlier [Output.Replaced] must have been passed to the cleaner before it made the report.
+// Clean records the progress and needs of the node's log cleaner. On the leader, it returns the time and the
+// restrictions with which the caller must enforce retention. Elsewhere it returns the zero value. The cleaner must have
+// been told of all repairs ([Output.Replaced]) before it made the report, because they can undo its progress.
 func (c *Core) Clean(r Cleaned) (e Expiry) {
-	c.watermarks.NoteProgress(c.view(), r.Progress, c.repairs.unfinished(), c.st.target.Index > 0)
+	// A running repair or state transfer can still add uncompacted records, which limits how much progress counts.
+	c.watermarks.NoteProgress(c.cleaningLimits(), r.Progress, c.repairs.unfinished(), c.state.target.Index > 0)
 	wants := r.Wanted > c.retention.Wanted
 	c.retention.Needs = r.Needs
 	if wants && c.err == nil {
+		// The cleaner needs permission to clean further, so ask the leader at once.
 		c.reportNow()
 	}
-	if c.err == nil && c.leads() && c.settled() {
+	if c.err == nil && c.leads() && c.catalogIsCurrent() {
+		// Use the lower bound of the time, so that no record expires early. It is 0 if the time is unknown.
 		e.Now, _, _ = c.Clocks()
+		// Add 1, because catalog.MoveStarts takes 0 to mean a manual trim.
 		e.Settings = c.catalog.Reader().AppliedSettings() + 1
 		e.Disputed = c.disputedDefaults()
 		e.KeepDisputed = !c.MayPruneBucket()
@@ -115,6 +122,7 @@ func (c *Core) SetFreeSpace(space FreeSpace) {
 
 // hasFreeSpace reports whether a quorum of the voters have enough disk space for an append.
 func (c *Core) hasFreeSpace(a *Append) bool {
+	// The first test is a shortcut for the usual case, in which every kind of append fits.
 	return c.quorumHas(SpaceForAll) || c.quorumHas(c.freeSpaceFor(a))
 }
 
@@ -124,6 +132,7 @@ func (c *Core) freeSpaceFor(a *Append) FreeSpace {
 	if a.proposal != nil && a.proposal.NeedsSpace {
 		return SpaceForAll
 	}
+	// Start with no requirement. Lower values mean more free space, so min selects the strictest requirement.
 	space := SpaceForNone
 	for i := range a.Batches {
 		space = min(space, c.freeSpaceForBatch(&a.Batches[i]))
@@ -155,7 +164,8 @@ func (c *Core) freeSpaceForBatch(b *Batch) FreeSpace {
 	return SpaceForAll
 }
 
-// quorumHas reports whether a quorum of the voters have at least this level of free disk space.
+// quorumHas reports whether a quorum of the voters have at least this level of free disk space. A lower FreeSpace value
+// means an emptier disk.
 func (c *Core) quorumHas(space FreeSpace) bool {
 	if c.solo != nil {
 		return c.retention.FreeSpace <= space
@@ -163,7 +173,7 @@ func (c *Core) quorumHas(space FreeSpace) bool {
 	n := 0
 	for _, id := range c.conf().GetVoters() {
 		has := c.retention.FreeSpace
-		if p := PeerID(id); p != c.st.self {
+		if p := PeerID(id); p != c.state.self {
 			has = c.membership.peer(p).report.FreeSpace
 		}
 		if has <= space {
@@ -191,12 +201,15 @@ func (c *Core) tickRetention() {
 		last = r.clockEntryAt
 	}
 	// A member that must clean further to meet a deadline does not have to wait for RetentionTicks.
-	if c.ticks-last < uint64(c.cfg.RetentionTicks) && wanted <= r.granted || !c.settled() {
+	if c.ticks-last < uint64(c.cfg.RetentionTicks) && wanted <= r.granted || !c.catalogIsCurrent() {
 		return
 	}
+	// now and high are a lower and an upper bound for the time, from the clocks of a majority.
 	now, high, ok := c.Clocks()
-	old := c.view().Limits
+	old := c.cleaningLimits().Limits
 	oldNow, oldHigh := c.catalog.Reader().Clock().Time()
+	// If the time is unknown, but a repair needs permission to clean entries that are already backed up, repeat the
+	// previous time.
 	if !ok && c.cleanForRepairs() > old.Clean && c.cfg.Hold() >= c.cleanForRepairs() {
 		now, high, ok = oldNow, catalog.UnknownTime, true // a repair must not wait until the clocks are set
 	}
@@ -214,10 +227,12 @@ func (c *Core) tickRetention() {
 }
 
 // cleanForRepairs returns the index up to which the leader must permit cleaning so that members can replace their
-// damaged segments, or 0. Repairs need this permission only in a cluster with a bucket, and should wait only for the
-// backup, so the leader grants it even if a member that is down does not have the entries.
+// damaged segments, or 0 if there is nothing to permit. Replacing a segment counts as cleaning it. The leader grants
+// this index even if a member that is down is still missing the entries.
 func (c *Core) cleanForRepairs() uint64 {
 	last := c.awaitedByRepairs()
+	// Without a backup (Hold is nil), repairs need no permission. And entries from the newest snapshot of the metadata
+	// on (Keep) must never be cleaned.
 	if c.cfg.Hold == nil || last >= c.catalog.Keep() {
 		return 0
 	}
@@ -250,14 +265,15 @@ func (c *Core) wantedIndex() (index uint64) {
 	return index
 }
 
-// wantedClean returns the highest index up to which a member has asked to clean its log, capped so that the newest
-// checkpoint of the catalog is kept.
+// wantedClean returns the highest index up to which a member has asked to clean its log. The result stays below
+// catalog.Keep, where the newest snapshot of the metadata begins, because a restart needs the entries from there on.
 func (c *Core) wantedClean() uint64 { return min(c.wantedIndex(), max(c.catalog.Keep(), 1)-1) }
 
-// needsClockEntry reports whether a member's cleaner is waiting for a time after last and up to now, both in Unix
-// milliseconds. Cleaners learn the time from the leader's clock entries, and last is the time in the newest one.
-func (c *Core) needsClockEntry(last, now int64) bool {
-	needs := func(r *Needs) bool { return last < r.Wake && r.Wake <= now }
+// needsClockEntry reports whether the leader must append an entry with the current time. Cleaners learn the time only
+// from such entries, and each reports the next time that it is waiting for (Wake). An entry is needed if such a time
+// has come since lastRecorded, the time in the previous entry. All times are Unix milliseconds.
+func (c *Core) needsClockEntry(lastRecorded, now int64) bool {
+	needs := func(r *Needs) bool { return lastRecorded < r.Wake && r.Wake <= now }
 	for _, p := range c.membership.peers {
 		if needs(&p.report.Needs) {
 			return true
@@ -269,13 +285,15 @@ func (c *Core) needsClockEntry(last, now int64) bool {
 // nextGrant computes how far the leader can now permit all nodes to clean their logs and remove tombstones, from the
 // progress of the members and of the backup. old has the limits that are currently in force.
 func (c *Core) nextGrant(old watermark.Limits) watermark.Grant {
+	// Start with what this leader alone could permit, and lower that for each member that is behind.
 	plan := watermark.NewPlan(old, max(c.cleanable(), c.wantedClean()), c.watermarks.Report().Compacted)
 	if c.solo == nil {
-		c.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
+		c.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
 			p := PeerID(id)
-			if p == c.st.self {
+			if p == c.state.self {
 				return
 			}
+			// A member is "away" if it has been stuck for so long that the others stop keeping entries for it.
 			away := plan.WaitsFor(pr.Match) && c.away(p, pr.Match)
 			plan.Include(watermark.Member{
 				Match:     pr.Match,
@@ -291,6 +309,7 @@ func (c *Core) nextGrant(old watermark.Limits) watermark.Grant {
 		HasCompactedTopics: c.catalog.Reader().AnyPolicy(func(p catalog.Policy) bool { return p.Compact }),
 	}
 	if c.cfg.Hold != nil && !c.mustClean() {
+		// Keep the entries that the backup has not uploaded, unless cleaning is urgent, as on a full disk.
 		constraints.Uploaded = c.cfg.Hold()
 	}
 	return plan.Grant(constraints)
@@ -300,15 +319,16 @@ func (c *Core) nextGrant(old watermark.Limits) watermark.Grant {
 // progress for AwayTicks, or the leader's disk is almost full. The member will then need a state transfer to catch up.
 func (c *Core) away(id PeerID, match uint64) bool {
 	p := c.membership.peer(id)
-	// A node that copies the log may have to begin with an empty one, so its last index can also fall.
+	// Restart the timer at any change. The last index can also fall, if the member empties its log to copy it anew.
 	if at := (progress{match, p.report.Last}); at != p.progress {
 		p.progress, p.progressAt = at, c.ticks
 	}
 	return c.retention.FreeSpace != SpaceForAll || c.ticks-max(p.progressAt, c.electedAt) >= uint64(c.cfg.AwayTicks)
 }
 
-// cleanable returns the last index that every node could clean without touching the newest checkpoint of the catalog.
-// It stays one full segment before the checkpoint, because segments end at different entries on different nodes.
+// cleanable returns the last index that every node could clean without touching the newest checkpoint (a snapshot of
+// the metadata in the log), or 0. It walks back from the checkpoint by at least one full segment's bytes, because nodes
+// clean whole segments, and these end at different entries on different nodes.
 func (c *Core) cleanable() uint64 {
 	s, ok := c.log.SealedBefore(c.catalog.Keep())
 	for size := s.Bytes; ok; size += s.Bytes {
@@ -329,16 +349,18 @@ func (c *Core) report() {
 
 // reportNow sends this follower's status to the leader, if one is known.
 func (c *Core) reportNow() {
-	if c.leader == 0 || c.leader == c.st.self {
+	if c.leader == 0 || c.leader == c.state.self {
 		return
 	}
 	last := c.log.LastPosition().Index
-	if c.rn == nil && c.copier != nil {
+	if c.rawNode == nil && c.copier != nil {
+		// The node is copying the log. Report the last entry received, even if its segment is not finished.
 		last = c.copier.after // so that the leader sees progress within a segment
 	}
 	cleaned := Cleaned{c.watermarks.Report(), c.retention.Needs}
 	if len(c.repairs.awaitingUpload) > 0 {
-		// A leader that was started without a bucket does not raise the limit for Report.Checkpoint.
+		// A repair waits for permission to clean its segment. Ask for that explicitly, because a leader that was
+		// started without a bucket does not infer it from Report.Checkpoint.
 		cleaned.Wanted = max(cleaned.Wanted, c.repairs.checkpoint)
 	}
 	c.post(&Message{Kind: KindReport, To: c.leader.Node(), Report: Report{

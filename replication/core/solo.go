@@ -24,43 +24,49 @@ type solo struct {
 	writeError error
 }
 
-// single reports whether this is the only node of its cluster, and no other node can have entries of the log. Such a
-// node leads without raft.
-func (c *Core) single() bool {
-	if c.st.phase < phaseActive {
+// isSingleServer reports whether this is the only node of its cluster, and no other node can have entries of the log.
+// Such a node leads without raft.
+func (c *Core) isSingleServer() bool {
+	if c.state.phase < phaseActive {
 		return len(c.cfg.Nodes) == 1 && !c.cfg.Join
 	}
-	neverShared := !c.saved.shared && len(c.st.list.nodes) == 1
+	neverShared := !c.saved.shared && len(c.state.list.nodes) == 1
 	if planted.Bug("grown server stays solo") {
 		neverShared = true
 	}
-	return c.st.alone() && c.pendingAdd == nil && neverShared
+	// A pending AddNode call means that a second node is about to join.
+	return c.state.isOnlyVoter() && c.pendingAdd == nil && neverShared
 }
 
 // Solo reports whether this node is a single server, which leads without raft. Such a node sends no heartbeats, so the
 // caller can afford to block on its writes.
-func (c *Core) Solo() bool { return c.solo != nil || c.rn == nil && c.single() }
+// The second case covers a single server that is still starting.
+func (c *Core) Solo() bool { return c.solo != nil || c.rawNode == nil && c.isSingleServer() }
 
-// willLead reports whether this node will lead soon, because no other node can. Appends wait for that.
+// willLead reports whether this node does not lead yet, but soon will, because it is the only voter. Appends then wait
+// instead of failing. It is false if the log has lost committed entries, or another node is the fixed leader.
 func (c *Core) willLead() bool {
-	return !c.leads() && !c.incomplete && !c.interim() && (c.single() || c.st.phase == phaseActive && c.st.alone())
+	return !c.leads() && !c.incomplete && !c.otherIsFixedLeader() &&
+		(c.isSingleServer() || c.state.phase == phaseActive && c.state.isOnlyVoter())
 }
 
 // leaveSolo switches a single server to raft, with itself as the only voter, so that other nodes can join. All writes
 // must have finished.
 func (c *Core) leaveSolo() {
 	c.solo = nil
-	c.st.commit, c.st.applied, c.applied = c.visible, c.visible, c.visible // raft must not apply these entries again
-	c.forgetReserved()
+	c.state.commit, c.state.applied, c.applied = c.visible, c.visible, c.visible // raft must not apply these again
+	c.abandonProposals()
 	c.saveState(c.startOrFail)
 }
 
 // leadSolo makes a single server the leader of a new term, without raft, and serves the requests that were waiting.
 // last is the end of the log.
 func (c *Core) leadSolo(last storage.Position) {
-	c.solo, c.tail.last, c.leader = &solo{}, last, c.st.self
-	c.st.term, c.st.vote, c.st.commit, c.st.applied = c.st.term+1, uint64(c.st.self), last.Index, last.Index
-	c.term, c.electedAt = c.st.term, c.ticks
+	c.solo, c.tail.last, c.leader = &solo{}, last, c.state.self
+	// Act as if the node had elected itself. With one voter, every entry in the log is committed.
+	c.state.term, c.state.vote, c.state.commit, c.state.applied =
+		c.state.term+1, uint64(c.state.self), last.Index, last.Index
+	c.term, c.electedAt = c.state.term, c.ticks
 	if !planted.Bug("barrier before commit") {
 		c.makeVisible(last.Index)
 	}
@@ -110,10 +116,11 @@ func (c *Core) writtenSolo(w *Write, err error) {
 	}
 	c.appends.pending = slices.Delete(pending, 0, n)
 	if c.solo.writeError != nil && len(c.tail.writes) == 0 && c.solo.write == nil {
+		// The last failed write has ended. Roll the in-memory state back to what is on the disk, and continue.
 		c.solo.writeError = nil
 		c.tail.reset(c.log.LastPosition())
 		c.catalog.Truncate(c.tail.last.Index + 1)
-		c.forgetReserved()
+		c.abandonProposals()
 		c.proposeQueued()
 	}
 }

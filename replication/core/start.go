@@ -23,17 +23,19 @@ var (
 		"the state file is older than the newest entries, as in a copy of a directory that was in use")
 )
 
-// recordBoot saves the machine's boot id if the node runs without syncing each append, and then starts raft. If the
-// previous run did not sync, did not stop cleanly, and the machine has rebooted since, acknowledged entries may be
-// lost. The node then rejoins with a new raft id, unless it is the only voter.
+// recordBoot checks at startup whether a reboot may have lost acknowledged entries, and then starts raft. Entries may
+// be lost if the previous run did not sync each append, did not stop cleanly, and had another boot id of the machine.
+// The node then rejoins with a new raft id, unless it is the only voter.
+//
+// For the next such check, recordBoot saves the current boot id, or "" if this run syncs each append.
 func (c *Core) recordBoot() {
-	lost := c.st.boot != "" && !c.st.clean && c.st.boot != c.cfg.BootID && !c.st.alone()
-	c.st.clean, c.st.boot = false, ""
+	lost := c.state.boot != "" && !c.state.clean && c.state.boot != c.cfg.BootID && !c.state.isOnlyVoter()
+	c.state.clean, c.state.boot = false, ""
 	if c.cfg.Unsynced {
-		c.st.boot = c.cfg.BootID
+		c.state.boot = c.cfg.BootID
 	}
 	if lost {
-		c.reincarnate()
+		c.rejoinWithNewID()
 		return
 	}
 	c.saveState(c.startOrFail)
@@ -42,7 +44,7 @@ func (c *Core) recordBoot() {
 // startOrFail starts raft, and fails the core if that is impossible. The state that raft depends on must have been
 // saved.
 func (c *Core) startOrFail() {
-	defer c.guard()
+	defer c.recoverPanic()
 	if c.closing {
 		return
 	}
@@ -53,7 +55,8 @@ func (c *Core) startOrFail() {
 
 // start starts raft, or leads without raft if this is the only node.
 func (c *Core) start() error {
-	if c.st.target.Index > 0 {
+	if c.state.target.Index > 0 {
+		// The node is copying the log from other members. raft starts when that is finished.
 		c.tail.reset(c.log.LastPosition())
 		c.continueStateTransfer()
 		return nil
@@ -62,7 +65,8 @@ func (c *Core) start() error {
 		return err
 	}
 	first, last := c.log.CleanedEnd(), c.log.LastPosition()
-	if c.st.alone() {
+	if c.state.isOnlyVoter() {
+		// No other node can resend entries that the only voter has lost, so adapt the saved state to the log.
 		durable, ok := c.watermarks.ResumeAlone(last.Index)
 		if !ok {
 			return fmt.Errorf("%w: the log ends after entry %d, and has lost later entries that name tiered records: "+
@@ -71,27 +75,30 @@ func (c *Core) start() error {
 		if err := c.adoptLogTerm(last.Term); err != nil {
 			return err
 		}
-		c.st.list.index = min(c.st.list.index, last.Index) // later entries were lost
+		c.state.list.index = min(c.state.list.index, last.Index) // later entries were lost
 		c.catalog.SetDurable(durable)
-		if c.single() {
+		if c.isSingleServer() {
 			c.leadSolo(last)
 			return nil
 		}
 	}
-	if c.st.commit > last.Index && !c.st.alone() {
+	if c.state.commit > last.Index && !c.state.isOnlyVoter() {
+		// Committed entries were lost, so the node must join again.
 		return c.startIncomplete(last.Index)
 	}
 	// Retention may have removed entries beyond the saved commit index.
-	commit := min(max(c.st.commit, first.Index), last.Index)
-	applied := min(max(c.st.applied, first.Index), commit)
+	commit := min(max(c.state.commit, first.Index), last.Index)
+	applied := min(max(c.state.applied, first.Index), commit)
 	c.raft = &raftLog{
-		log: c.log, applied: applied, maxRecent: c.cfg.RecentBytes, st: &c.st, watermarks: &c.watermarks,
-		confs:     slices.DeleteFunc(slices.Clone(c.st.confs), func(conf confAt) bool { return conf.index > applied }),
-		hardState: &pb.HardState{Term: new(c.st.term), Vote: new(c.st.vote), Commit: new(commit)},
+		log: c.log, applied: applied, maxRecent: c.cfg.RecentBytes, st: &c.state, watermarks: &c.watermarks,
+		confs: slices.DeleteFunc(slices.Clone(c.state.confs), func(conf confAt) bool {
+			return conf.index > applied
+		}),
+		hardState: &pb.HardState{Term: new(c.state.term), Vote: new(c.state.vote), Commit: new(commit)},
 	}
 	c.tail.last, c.saved.commit = last, commit
 	rn, err := raft.NewRawNode(&raft.Config{
-		ID: uint64(c.st.self), ElectionTick: c.cfg.ElectionTicks, HeartbeatTick: 1,
+		ID: uint64(c.state.self), ElectionTick: c.cfg.ElectionTicks, HeartbeatTick: 1,
 		Storage: c.raft, Applied: applied, AsyncStorageWrites: true,
 		MaxSizePerMsg: maxMessageBytes, MaxCommittedSizePerReady: 16 << 20,
 		MaxInflightMsgs: 128, MaxInflightBytes: uint64(max(c.cfg.MaxInFlightBytes/2, maxMessageBytes)),
@@ -101,32 +108,34 @@ func (c *Core) start() error {
 	if err != nil {
 		return fmt.Errorf("start raft: %w", err)
 	}
+	// The number of voters before the last change of membership is unknown, so assume the safe minimum.
 	c.membership.formerVoters = 1
 	if n := len(c.raft.confs); n > 0 && c.raft.confs[n-1].index == origin(0).Index {
 		c.membership.formerVoters = len(c.conf().GetVoters()) // it is the first membership
 	}
-	c.rn, c.role, c.leader, c.term = rn, raft.StateFollower, 0, c.st.term
+	c.rawNode, c.role, c.leader, c.term = rn, raft.StateFollower, 0, c.state.term
 	c.election = election{lastLedTerm: c.term}
 	if c.saved.shared {
 		c.membership.lastChange = last.Index // any entry that is not applied yet may be a change
 	}
 	c.applied = applied
 	c.makeVisible(applied)
-	if c.st.alone() && !c.interim() {
-		return c.rn.Campaign() // the only voter
+	if c.state.isOnlyVoter() && !c.otherIsFixedLeader() {
+		return c.rawNode.Campaign() // the only voter
 	}
 	return nil
 }
 
-// startIncomplete is called if the log ends before the saved commit index: durable entries were lost. The node takes a
-// new incarnation, and asks to join. raft does not run yet, because the membership may depend on lost entries. Readers
-// see the remaining entries, which are all committed. When a leader has accepted the node, resetLog empties the log.
-func (c *Core) startIncomplete(last uint64) error {
+// startIncomplete makes a node whose log has lost committed entries rejoin the cluster. The node takes a new raft id,
+// and then sets c.incomplete, which makes it ask to join. raft does not run yet, because the membership may depend on
+// the lost entries. Readers still see the entries up to lastIndex, until a leader accepts the node and the log is
+// emptied.
+func (c *Core) startIncomplete(lastIndex uint64) error {
 	c.newIncarnation()
-	if err := c.log.Commit(last); err != nil {
-		return fmt.Errorf("commit entry %d: %w", last, err)
+	if err := c.log.Commit(lastIndex); err != nil {
+		return fmt.Errorf("commit entry %d: %w", lastIndex, err)
 	}
-	c.visible = last
+	c.visible = lastIndex
 	c.saveState(func() { c.incomplete = true })
 	return nil
 }
@@ -134,23 +143,24 @@ func (c *Core) startIncomplete(last uint64) error {
 // resetLog empties a log that has lost committed entries, and starts raft. The leader sends all entries again.
 func (c *Core) resetLog() {
 	c.incomplete, c.copied = false, transferTarget{}
+	// The entries will arrive uncleaned, so forget how far aborted batches were removed.
 	c.watermarks.Rejoin()
-	c.st.commit, c.st.applied, c.st.confs, c.visible, c.applied = 0, 0, nil, 0, 0
+	c.state.commit, c.state.applied, c.state.confs, c.visible, c.applied = 0, 0, nil, 0, 0
 	c.resetCatalog(storage.Position{})
 	c.issueWithState(&Write{reset: &storage.Position{}, then: c.startOrFail}, 0)
 }
 
-// reincarnate restarts raft with a new id for this node, so that the leader no longer relies on what the node has
+// rejoinWithNewID restarts raft with a new id for this node, so that the leader no longer relies on what the node has
 // acknowledged before. The log stays, and raft replaces the entries that differ from the leader's.
-func (c *Core) reincarnate() {
+func (c *Core) rejoinWithNewID() {
 	c.completeAll(ErrQuorumFailed)
-	c.role, c.rn, c.leader = raft.StateFollower, nil, 0
+	c.role, c.rawNode, c.leader = raft.StateFollower, nil, 0
 	c.newIncarnation()
 	c.saveState(c.startOrFail)
 }
 
 // newIncarnation gives the node a new random raft id, with which it must join the cluster again.
 func (c *Core) newIncarnation() {
-	c.st.self = newPeerID(c.cfg.Self, c.cfg.Rand.Uint64())
-	c.st.phase, c.st.vote = phaseJoining, 0
+	c.state.self = newPeerID(c.cfg.Self, c.cfg.Rand.Uint64())
+	c.state.phase, c.state.vote = phaseJoining, 0
 }

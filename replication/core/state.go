@@ -25,7 +25,7 @@ const (
 	phaseBlank    phase = iota // the log has no state
 	phasePromised              // has promised to be an initial voter of a new cluster, and has never voted
 	phaseActive                // is or was a member: raft runs
-	phaseJoining               // raft runs, but this incarnation was never a voter
+	phaseJoining               // raft runs, but the node has never been a voter under its current raft id
 	phaseBackup                // no node uses this log: it is a backup
 	lastPhase     = phaseBackup
 )
@@ -44,11 +44,11 @@ type state struct {
 	vote          uint64
 	// commit and applied may be out of date.
 	commit, applied uint64
-	// target is set during a state transfer: see state_transfer.go.
+	// target is set while the node copies the log from other members, and says up to where.
 	target transferTarget
-	// watermarks are those of the last save. Core.watermarks has the present ones.
+	// watermarks say how far the log was cleaned at the last save. Core.watermarks has the current values.
 	watermarks watermark.State
-	// confs has the memberships that are still needed: see neededConfs. The last one is the membership at applied.
+	// confs has the raft memberships that a snapshot may still need. The last one is in effect at the applied index.
 	confs []confAt
 	// list is the newest committed list of nodes that this node knows. It may be from an entry after applied.
 	list nodeList
@@ -58,7 +58,7 @@ type state struct {
 	clean bool
 }
 
-// confAt is a raft membership, with the index of the entry from which on it is in effect.
+// confAt is a raft membership, with the index of the entry at which it took effect.
 type confAt struct {
 	index uint64
 	conf  *pb.ConfState
@@ -72,14 +72,16 @@ func (s *state) latest() *pb.ConfState {
 	return s.confs[len(s.confs)-1].conf
 }
 
-// alone reports whether the node is the only voter, so that its log is the only copy.
-func (s *state) alone() bool { return slices.Equal(s.latest().GetVoters(), []uint64{uint64(s.self)}) }
+// isOnlyVoter reports whether the node is the only voter, so that its log is the only copy.
+func (s *state) isOnlyVoter() bool {
+	return slices.Equal(s.latest().GetVoters(), []uint64{uint64(s.self)})
+}
 
 const (
 	// maxBootID is the maximum length of Config.BootID, in bytes.
 	maxBootID = 64
-	// levelLimit is above all format levels. A state that begins with such a byte, as text does, is from another
-	// program.
+	// levelLimit is an upper bound for the format version, which is the first byte of the saved state. A first byte of
+	// 32 or more, as in text, means that another program has written the state.
 	levelLimit = 32
 )
 
@@ -98,6 +100,7 @@ func appendBool(b []byte, v bool) []byte {
 	return append(b, 0)
 }
 
+// encode returns the bytes to save in the node's state file. FORMAT.md describes the fields.
 func (s *state) encode() []byte {
 	b := []byte{byte(s.level), byte(s.phase)}
 	b = binary.LittleEndian.AppendUint64(b, s.cluster)
@@ -113,12 +116,14 @@ func (s *state) encode() []byte {
 		}
 		b = appendBool(b, c.conf.GetAutoLeave())
 	}
+	// The target of a state transfer has further fields only while a transfer is in progress.
 	b = binary.AppendUvarint(b, s.target.Index)
 	if t := &s.target; t.Index > 0 {
 		b = field.AppendUvarints(b, t.Term, t.Offset, t.SourceRaise, t.LeaderMetRaise)
 		b = binary.LittleEndian.AppendUint64(b, t.ChainHash)
 	}
 	b = appendIndexedList(b, &s.list)
+	// The watermarks say how far the log has been compacted and cleaned.
 	w := &s.watermarks
 	b = w.Compacted.AppendTo(b)
 	b = field.AppendUvarints(b, w.UsedRaise, w.MetRaise, w.Purged, w.Tiered, w.CleanedAsOf)
@@ -126,8 +131,8 @@ func (s *state) encode() []byte {
 	return appendBool(b, s.clean)
 }
 
-// decodeState decodes a log's state, which is empty if the log is new. Errors wrap ErrState or catalog.ErrNewerFormat.
-// A backup is an error, too.
+// decodeState decodes the data of a node's state file, which is empty if the log is new. It returns ErrBackup for the
+// state of a backup, on which no node may run. All errors wrap ErrState or catalog.ErrNewerFormat.
 func decodeState(b []byte) (s state, err error) {
 	if s, err = decodeAnyState(b); s.phase == phaseBackup && err == nil {
 		err = ErrBackup

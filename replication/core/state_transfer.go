@@ -33,7 +33,7 @@ const maxCopyBytes = 4 << 20
 // from other members. The node copies until its log ends at Position. Index is 0 if no transfer is in progress.
 type transferTarget struct {
 	storage.Position
-	watermark.Transfer
+	watermark.Transfer // how far tombstones may have been removed from the copied entries
 }
 
 // copier fetches a range of entries from other members and writes them as new segments, either to catch up (a state
@@ -50,11 +50,11 @@ type copier struct {
 	finished uint64
 	upto     storage.Position // the position after the last entry that was written
 
-	job     *repairJob // whose segment it replaces; nil in a state transfer
-	members []NodeID   // to ask in turn; this node itself stands for its own log
+	job     *repairJob // the repair whose segment is being replaced; nil in a state transfer
+	members []NodeID   // the nodes to ask in turn; this node's own id means reading the local log
 	sourceRotation
 	requestedAt uint64   // tick of the last request
-	step        *Repair  // being done; nil: none
+	step        *Repair  // the disk write in progress, or nil
 	saving      bool     // the next step waits until the state is saved
 	next        *Message // a response that waits for the running step to end
 	ended       func()   // called when the log has the whole range
@@ -63,8 +63,8 @@ type copier struct {
 // sourceRotation chooses which member to ask for copies of entries. It moves to the next member after each failure,
 // because an entry that is damaged on one member may be intact on another.
 type sourceRotation struct {
-	turn     int
-	failures int    // since furthest has grown
+	turn     int    // position of the member to ask, modulo the number of members
+	failures int    // failed requests since a member last sent new entries
 	furthest uint64 // highest index that a member has sent
 }
 
@@ -79,9 +79,9 @@ func (t *sourceRotation) received(index uint64) {
 	}
 }
 
-// pass counts a failed request for entries, and moves on to the next member. It reports whether each member has now
+// failOver counts a failed request for entries, and moves on to the next member. It reports whether each member has now
 // failed twice since the last progress.
-func (t *sourceRotation) pass(members []NodeID) (exhausted bool) {
+func (t *sourceRotation) failOver(members []NodeID) (exhausted bool) {
 	t.turn++
 	t.failures++
 	return t.exhausted(members)
@@ -103,21 +103,24 @@ func (c *Core) needsStateTransfer(s *snapshot, term uint64) bool {
 // startStateTransfer stops raft, and begins to copy the entries before the leader's snapshot from other members.
 func (c *Core) startStateTransfer(s *snapshot) {
 	c.stopRaft()
-	c.st.commit, c.st.applied = c.applied, c.applied
-	c.st.target = transferTarget{s.Position, watermark.Transfer{LeaderMetRaise: s.metRaise}}
+	c.state.commit, c.state.applied = c.applied, c.applied
+	// Copy up to the snapshot's position. The "raise" fields record how far tombstones may have been removed, so that
+	// the node does not mix entries that would bring deleted keys back.
+	c.state.target = transferTarget{s.Position, watermark.Transfer{LeaderMetRaise: s.metRaise}}
 	if c.copied.Index == c.applied { // the leader has cleaned more during the last copy, which this one continues
-		c.st.target.SourceRaise = c.copied.SourceRaise
+		c.state.target.SourceRaise = c.copied.SourceRaise
 	}
-	c.st.confs = []confAt{{s.Index, s.conf}}
+	c.state.confs = []confAt{{s.Index, s.conf}}
 	c.learnSnapshot(s)
+	// startOrFail finds the saved target, and begins to copy instead of starting raft.
 	c.saveState(c.startOrFail)
 }
 
 // continueStateTransfer starts or resumes copying the log from other members, up to the saved target position. It keeps
 // the entries that are committed or were already copied, and fetches the rest, because the local ones may be wrong.
 func (c *Core) continueStateTransfer() {
-	from := max(c.log.CleanedEnd().Index, min(c.st.commit, c.log.LastPosition().Index))
-	if from == c.st.target.Index { // the node has stopped after the last step
+	from := max(c.log.CleanedEnd().Index, min(c.state.commit, c.log.LastPosition().Index))
+	if from == c.state.target.Index { // the node has stopped after the last step
 		planted.Rare("transfer: restarts after its last write")
 		c.endStateTransfer()
 		return
@@ -127,7 +130,7 @@ func (c *Core) continueStateTransfer() {
 		return
 	}
 	c.copier = &copier{
-		after: from, finished: from, end: c.st.target.Position, size: c.cfg.SegmentBytes, members: c.others(),
+		after: from, finished: from, end: c.state.target.Position, size: c.cfg.SegmentBytes, members: c.others(),
 		open: func(log *storage.Log, after uint64) (*storage.SegmentWriter, error) {
 			if err := log.TruncateSuffix(after); err != nil {
 				return nil, err
@@ -141,15 +144,16 @@ func (c *Core) continueStateTransfer() {
 
 // endStateTransfer is called when the node has copied the log up to its target. It saves that, and then restarts raft.
 func (c *Core) endStateTransfer() {
-	c.watermarks.FinishTransfer(c.st.target.Transfer)
-	c.copied = c.st.target
-	c.st.commit, c.st.applied, c.st.target = c.st.target.Index, c.st.target.Index, transferTarget{}
+	// Adopt the senders' limits for removing tombstones. Remember the target, in case another transfer continues there.
+	c.watermarks.FinishTransfer(c.state.target.Transfer)
+	c.copied = c.state.target
+	c.state.commit, c.state.applied, c.state.target = c.state.target.Index, c.state.target.Index, transferTarget{}
 	c.saveState(c.startOrFail)
 }
 
 // dropCopier abandons the copying of entries from other members, and removes the unfinished segment.
 func (c *Core) dropCopier() {
-	if p := c.copier; p != nil && p.step == nil { // otherwise stepCopied does it
+	if p := c.copier; p != nil && p.step == nil { // if a write is running, the segment is removed when it ends
 		p.discard()
 	}
 	c.copier = nil
@@ -164,8 +168,9 @@ func (c *Core) requestCopy() {
 		c.post(&Message{Kind: KindStateTransfer, To: to, FirstIndex: p.after + 1, LastIndex: p.end.Index})
 		return
 	}
+	// A pretended response from this node itself causes the local read.
 	p.next = &Message{From: c.cfg.Self}
-	c.useStored()
+	c.writeReceived()
 }
 
 // tickCopy runs at each tick while entries are being copied, and asks another member if a request has timed out. During
@@ -175,12 +180,12 @@ func (c *Core) tickCopy() {
 	if p.step == nil && !p.saving && c.ticks-p.requestedAt >= uint64(c.cfg.ElectionTicks) {
 		if planted.Bug("unfinished copy") {
 			p.next = &Message{Stored: &storage.Stored{Through: p.end.Index}}
-			p.next.Source.Raise = c.st.target.SourceRaise
-			c.useStored()
+			p.next.Source.Raise = c.state.target.SourceRaise
+			c.writeReceived()
 			return
 		}
 		// A repair can be postponed, but a state transfer must keep trying, because the node is useless without it.
-		if exhausted := p.pass(p.members); exhausted && c.st.target.Index == 0 {
+		if exhausted := p.failOver(p.members); exhausted && c.state.target.Index == 0 {
 			planted.Rare("repair: no member sends the segment")
 			c.dropCopier()
 			c.postponeRepair()
@@ -189,7 +194,7 @@ func (c *Core) tickCopy() {
 		planted.Rare("recipient: asks another member after a timeout")
 		c.requestCopy()
 	}
-	if c.rn == nil {
+	if c.rawNode == nil {
 		c.report()
 	}
 }
@@ -198,7 +203,7 @@ func (c *Core) tickCopy() {
 // nothing, so that further attempts wait for the timeout in tickCopy.
 func (c *Core) askNext() {
 	if p := c.copier; p.failures+1 < len(p.members) {
-		p.pass(p.members)
+		p.failOver(p.members)
 		c.requestCopy()
 	}
 }
@@ -208,14 +213,17 @@ func (c *Core) askNext() {
 func (c *Core) serveStateTransfer(m *Message) {
 	response := &Message{Kind: KindStored, To: m.From, FirstIndex: m.FirstIndex, LastIndex: m.LastIndex}
 	has := c.raft != nil && m.FirstIndex <= min(c.visible, m.LastIndex)
-	if source, ok := c.watermarks.Offer(c.view()); ok && has {
+	if source, ok := c.watermarks.Offer(c.cleaningLimits()); ok && has {
+		// Message.Load reads the entries later, on another goroutine. Setting topics tells it to do so, and catchUp
+		// lets the message be throttled.
 		response.Source = source
 		response.topics, response.catchUp = c.catalog.Reader(), true
 	}
 	c.post(response)
 }
 
-// takeStored handles a member's response with entries for a state transfer or for the replacement of a segment.
+// takeStored handles a member's response with entries that this node has requested, in order to catch up or to replace
+// a damaged segment. It ignores duplicates, and responses to earlier requests.
 func (c *Core) takeStored(m *Message) {
 	p := c.copier
 	if p == nil || p.next != nil || m.FirstIndex != p.after+1 || m.LastIndex != p.end.Index {
@@ -224,7 +232,7 @@ func (c *Core) takeStored(m *Message) {
 	// An unusable response matters only if it is from the member that was asked last: then the next one is asked.
 	if c.isUsable(m) || m.From == p.member(p.members) {
 		p.next = m
-		c.useStored()
+		c.writeReceived()
 	}
 }
 
@@ -232,23 +240,26 @@ func (c *Core) takeStored(m *Message) {
 // and this node can either add them to its log safely or use them to start the transfer over.
 func (c *Core) isUsable(m *Message) bool {
 	p := c.copier
+	// The response must have new entries, and must not bring back aborted batches that this node has reported as gone.
 	if m.Stored == nil || m.Stored.Through <= p.after || !c.watermarks.KeepsPurged(m.Source, m.Stored.Through) {
 		return false
 	}
-	if t := &c.st.target; t.Index > 0 {
-		// A sender that knows only an earlier limit for tombstones is the last resort, because the transfer then starts
-		// over. Refusing it could deadlock: it learns the later limit only from a leader, and the election may need
-		// this node's vote. A sender whose log begins after the target is also a last resort, because the leader may
-		// send the same target again and again.
+	if t := &c.state.target; t.Index > 0 {
+		// This is a state transfer. Two kinds of senders are accepted only when all members have failed:
+		//   - One with an outdated limit for removing tombstones, because the transfer must then start over. Refusing
+		//     it forever could deadlock: it learns the new limit from a leader, whose election may need this node's
+		//     vote.
+		//   - One whose log begins after the target. The leader may send the same target again and again.
 		return t.Prefers(m.Source) && m.Origin.Index <= t.Index || p.exhausted(p.members)
 	}
-	return c.watermarks.MayMix(c.view(), m.Source)
+	// This is a repair. Both nodes must know the same limit for removing tombstones, or deleted keys could reappear.
+	return c.watermarks.MayMix(c.cleaningLimits(), m.Source)
 }
 
-// useStored starts to write the entries that another member has sent, and requests the following ones in the meantime.
-// It does nothing while an earlier write or a save of the state is in progress.
-func (c *Core) useStored() {
-	p, t := c.copier, &c.st.target
+// writeReceived starts to write the entries that another member has sent, and requests the following ones in the
+// meantime. It does nothing while an earlier write or a save of the state is in progress.
+func (c *Core) writeReceived() {
+	p, t := c.copier, &c.state.target
 	m := p.next
 	if m == nil || p.step != nil || p.saving {
 		return
@@ -259,6 +270,7 @@ func (c *Core) useStored() {
 	}
 	switch {
 	case m.From == c.cfg.Self:
+		// The entries come from this node's own log.
 		c.issueCopy(nil)
 	case !c.isUsable(m):
 		c.askNext()
@@ -268,17 +280,18 @@ func (c *Core) useStored() {
 		planted.Rare("recipient: saves the Tiered of the sender")
 		c.watermarks.InheritTiered(m.Source.Tiered)
 		p.next = m
-		c.saveBeforeCopy(c.useStored)
+		c.saveBeforeCopy(c.writeReceived)
 	case m.Source.CleanedAsOf > c.watermarks.Durable().CleanedAsOf:
 		// Compaction may have removed values whose successors this node does not have yet. Save that first, so that no
 		// cluster is recovered from this log before they have arrived.
 		c.watermarks.InheritCleanedAsOf(m.Source.CleanedAsOf)
 		p.next = m
-		c.saveBeforeCopy(c.useStored)
+		c.saveBeforeCopy(c.writeReceived)
 	case t.Index > 0 && (!c.watermarks.MayContinue(t.Transfer, m.Source) || m.Origin.Index > p.after):
 		// The sender's log does not fit what this node has so far: it was cleaned with other limits, or begins later.
 		c.restartStateTransfer(m)
 	case t.Index > 0 || c.admit(m):
+		// A state transfer (t.Index > 0) can write now. A repair first checks that no deleted key comes back.
 		c.issueCopy(m.Stored)
 		c.advanceCopy(m.Stored.Through)
 	}
@@ -290,35 +303,37 @@ func (c *Core) issueCopy(s *storage.Stored) {
 	p := c.copier
 	p.step = &Repair{copier: p, after: p.after, own: s == nil, stored: s}
 	if p.job != nil {
+		// During a repair's write, the cleaner's progress is capped, because the copies may be less compacted.
 		c.repairs.writing = &p.job.watermarks
 	}
 	c.out.Repairs = append(c.out.Repairs, p.step)
 }
 
-// advanceCopy records that the entries up to index through have arrived, and requests more unless the range is
-// complete.
-func (c *Core) advanceCopy(through uint64) {
+// advanceCopy records that the entries up to lastIndex have been received for copying, and requests the following ones
+// unless the range is complete.
+func (c *Core) advanceCopy(lastIndex uint64) {
 	p := c.copier
-	p.after = through
-	p.received(through)
-	if through < p.end.Index {
+	p.after = lastIndex
+	p.received(lastIndex)
+	if lastIndex < p.end.Index {
 		c.requestCopy()
 	}
 }
 
-// restartStateTransfer empties the log, and copies it again from the position at which the sender's log begins.
+// restartStateTransfer starts the copying of the log over, because a member's response cannot be combined with the
+// entries copied so far. It empties the log, and continues at from.Origin, where that member's log begins.
 func (c *Core) restartStateTransfer(from *Message) {
 	c.dropCopier()
-	t := &c.st.target
+	t := &c.state.target
 	if from.Origin.Index > t.Index { // everything up to the target has expired since, so a new snapshot is needed
-		c.st.target = transferTarget{}
-		if err := c.startIncomplete(min(c.st.commit, c.log.LastPosition().Index)); err != nil {
+		c.state.target = transferTarget{}
+		if err := c.startIncomplete(min(c.state.commit, c.log.LastPosition().Index)); err != nil {
 			c.fail(err)
 		}
 		return
 	}
 	c.watermarks.RestartTransfer(&t.Transfer, from.Source)
-	c.st.commit, c.st.applied = from.Origin.Index, from.Origin.Index
+	c.state.commit, c.state.applied = from.Origin.Index, from.Origin.Index
 	c.visible, c.applied = 0, 0
 	c.issueWithState(&Write{reset: &from.Origin, then: c.startOrFail}, from.Origin.Index)
 }
@@ -329,8 +344,9 @@ func (c *Core) stepCopied(r *Repair) {
 	p := r.copier
 	p.step = nil
 	if p.job != nil {
+		// The write belongs to a repair. Its entries may be less compacted, so lower the node's compaction progress.
 		c.repairs.writing = nil
-		c.watermarks.NoteWritten(c.view(), &p.job.watermarks)
+		c.watermarks.NoteWritten(c.cleaningLimits(), &p.job.watermarks)
 		p.job.err = cmp.Or(r.err, p.job.err)
 	}
 	if p != c.copier {
@@ -342,6 +358,7 @@ func (c *Core) stepCopied(r *Repair) {
 	case errors.Is(r.err, storage.ErrFailed):
 		c.fail(r.err)
 	case errors.Is(r.err, errMerged):
+		// The cleaner has merged the damaged segment with another one, so replace the merged segment.
 		p.job.err = nil
 		c.dropCopier()
 		c.replaceSegment(p.end.Index)
@@ -349,6 +366,7 @@ func (c *Core) stepCopied(r *Repair) {
 		planted.Rare("recipient: begins a segment again after an error")
 		p.after, p.next, p.requestedAt = p.finished, nil, c.ticks // tickCopy asks another member
 	case r.stored == nil:
+		// This node's own log has no intact copy of the next entry.
 		c.askNext()
 	case r.stored.Through >= p.end.Index:
 		c.copier = nil
@@ -356,7 +374,7 @@ func (c *Core) stepCopied(r *Repair) {
 	case r.own:
 		c.advanceCopy(r.stored.Through)
 	default:
-		c.useStored()
+		c.writeReceived()
 	}
 }
 
@@ -377,6 +395,8 @@ func (p *copier) write(log *storage.Log, s *storage.Stored) (err error) {
 	if err := p.begin(log); err != nil {
 		return err
 	}
+	// s covers the indexes up to s.Through, but the cleaner may have removed entries. s.Upto is the last known log
+	// position among them, or zero if there is none. A segment can end only there, or at the end of the whole range.
 	end := s.Upto
 	if s.Through >= p.end.Index {
 		end = p.end

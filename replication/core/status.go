@@ -93,14 +93,14 @@ type BasicStatus struct {
 
 // BasicStatus returns the basic status of the node. It is cheap.
 func (c *Core) BasicStatus() BasicStatus {
-	s := BasicStatus{Self: c.st.self, Role: RoleWaiting, Leader: c.leader}
+	s := BasicStatus{Self: c.state.self, Role: RoleWaiting, Leader: c.leader}
 	switch {
-	case c.incomplete, c.st.target.Index > 0:
+	case c.incomplete, c.state.target.Index > 0:
 		s.Role = RoleJoining
 	case c.solo != nil:
 		s.Role, s.Term, s.Voters = RoleLeader, c.term, 1
 	}
-	if c.rn == nil {
+	if c.rawNode == nil {
 		if c.willLead() {
 			s.Role = RoleCandidate
 		}
@@ -112,9 +112,9 @@ func (c *Core) BasicStatus() BasicStatus {
 	switch {
 	case c.role == raft.StateLeader:
 		s.Role = RoleLeader
-	case c.st.phase == phaseJoining, slices.Contains(conf.GetLearners(), uint64(c.st.self)):
+	case c.state.phase == phaseJoining, slices.Contains(conf.GetLearners(), uint64(c.state.self)):
 		s.Role = RoleJoining
-	case !slices.Contains(voters, uint64(c.st.self)):
+	case !slices.Contains(voters, uint64(c.state.self)):
 		s.Role = RoleRemoved
 	case c.role == raft.StateFollower:
 		s.Role = RoleFollower
@@ -144,25 +144,25 @@ func (c *Core) Damage() int {
 func (c *Core) Status() Status {
 	basic := c.BasicStatus()
 	s := Status{
-		Self: basic.Self, Role: basic.Role, Cluster: c.st.cluster, Term: basic.Term, Leader: basic.Leader,
-		Last: c.tail.last.Index, Committed: c.visible, End: c.tail.last.Offset, ListIndex: c.st.list.index,
+		Self: basic.Self, Role: basic.Role, Cluster: c.state.cluster, Term: basic.Term, Leader: basic.Leader,
+		Last: c.tail.last.Index, Committed: c.visible, End: c.tail.last.Offset, ListIndex: c.state.list.index,
 		Damage: c.Damage(), Repaired: c.repairs.repaired, FailedRepairs: c.repairs.failed,
 		Full: c.retention.FreeSpace == SpaceForNone || c.leads() && !c.quorumHas(SpaceForReserved),
 	}
 	s.Refusal = c.refusalFor(SpaceForAll)
-	if c.leads() && c.interim() {
+	if c.leads() && c.otherIsFixedLeader() {
 		s.Refusal = ErrNotLeader
 	}
 	if len(c.tail.writes) > 0 {
 		s.Writing = c.ticks - c.tail.writes[0].issued
 	}
-	if c.rn == nil {
+	if c.rawNode == nil {
 		s.Alone = c.solo != nil && c.pendingAdd == nil
 		switch {
-		case c.st.phase < phaseActive:
-			s.Missing = c.missing()
-		case c.st.alone():
-			s.Voters, s.Quorum = []PeerID{c.st.self}, 1
+		case c.state.phase < phaseActive:
+			s.Missing = c.missingNodes()
+		case c.state.isOnlyVoter():
+			s.Voters, s.Quorum = []PeerID{c.state.self}, 1
 		}
 		return s
 	}
@@ -172,14 +172,16 @@ func (c *Core) Status() Status {
 	s.Learners = peerIDs(conf.GetLearners())
 	s.Quorum = c.quorum()
 	membersChange := c.membership.pending > c.raft.applied || len(s.Outgoing) > 0
-	listChanges := c.membership.list > c.visible || len(c.st.list.leaving) > 0
+	listChanges := c.membership.list > c.visible || len(c.state.list.leaving) > 0
 	s.Changing = membersChange || listChanges || c.membership.unsaved > 0
-	s.Alone = len(c.st.list.nodes) == 1 && c.onlyMember()
+	s.Alone = len(c.state.list.nodes) == 1 && c.onlyMember()
 	if s.Role == RoleLeader {
 		matches := map[PeerID]uint64{}
-		c.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) { matches[PeerID(id)] = pr.Match })
+		c.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
+			matches[PeerID(id)] = pr.Match
+		})
 		for _, p := range members(conf) {
-			if p != c.st.self {
+			if p != c.state.self {
 				s.Replicas = append(s.Replicas, c.replica(p, matches[p]))
 			}
 		}
@@ -187,10 +189,11 @@ func (c *Core) Status() Status {
 	return s
 }
 
-// replica returns the leader's view of member p, whose log matches the leader's up to index match.
+// replica returns the leader's view of member p. match is the index of the last entry that the member is known to have.
 func (c *Core) replica(p PeerID, match uint64) Replica {
 	r := Replica{Peer: p, Silent: c.ticks - c.electedAt}
 	if known := c.membership.peers[p]; known != nil && known.heardAt > 0 {
+		// heardAt is the tick of the last message plus 1, and 0 if there was none.
 		r.Silent = c.ticks + 1 - known.heardAt
 		r.First, r.Commit, r.End = known.report.First, known.report.Commit, known.report.End
 	}

@@ -53,7 +53,8 @@ func (t *tail) put(w *Write, s storage.Entry) (tailEntry, error) {
 	return p, nil
 }
 
-// truncate removes all entries from index on.
+// truncate removes the entries at index and later from the in-memory view of the log, and undoes their changes to the
+// metadata. The caller must truncate the log on disk.
 func (t *tail) truncate(index uint64) error {
 	before, err := t.positionAfter(index - 1)
 	if err != nil {
@@ -117,9 +118,10 @@ func (t *tail) finished(w *Write) error {
 	return nil
 }
 
-// tick records the end offset for recentRecords. It keeps the offsets of the last window ticks.
-func (t *tail) tick(window int) {
-	if len(t.ends) == window {
+// tick records the log's current end offset, and keeps one such sample for each of the last windowTicks ticks. The
+// samples show how many records are too new to count towards a follower's lag.
+func (t *tail) tick(windowTicks int) {
+	if len(t.ends) == windowTicks {
 		t.ends = slices.Delete(t.ends, 0, 1)
 	}
 	t.ends = append(t.ends, t.last.Offset)
@@ -131,5 +133,6 @@ func (t *tail) recentRecords() uint64 {
 	if len(t.ends) == 0 {
 		return 0
 	}
+	// ends[0] is the end offset at the start of that period. It can exceed the current one after a truncation.
 	return t.last.Offset - min(t.ends[0], t.last.Offset)
 }

@@ -15,7 +15,8 @@ type Testimony struct {
 // back.
 type Verdict int
 
-// The results of [Core.Judge].
+// The verdicts that a node can reach about its own data directory from another node's testimony, which is what that
+// node says about the cluster when it connects. See [Core.Judge].
 const (
 	// VerdictNone means that the testimony casts no doubt on the log.
 	VerdictNone Verdict = iota
@@ -31,18 +32,22 @@ const (
 // rolled back. It changes nothing, because only the caller knows whether the other node is authentic, and has reached
 // the address that it meant. See docs/internals/bootstrap.md.
 func (c *Core) Judge(testimony Testimony) Verdict {
-	if testimony.Cluster == 0 || c.st.phase < phaseActive {
+	if testimony.Cluster == 0 || c.state.phase < phaseActive {
 		return VerdictNone
 	}
-	if testimony.Cluster != c.st.cluster {
+	if testimony.Cluster != c.state.cluster {
+		// The nodes are in different clusters. Unless an operator has restored or changed this one, it exists only
+		// because this node started with an empty directory.
 		if c.intended() {
 			return VerdictNone
 		}
 		return VerdictBootstrapped
 	}
-	// The only voter commits every list itself, so no other node can know a list that is not in its log.
+	// A cluster's only voter commits every change to the list of nodes itself. So if the other node knows a newer list,
+	// this node's log was rolled back. That is certain only when this node has applied its whole log.
 	switch {
-	case !c.st.alone() || len(c.st.latest().GetVotersOutgoing()) > 0 || testimony.ListIndex <= c.st.list.index:
+	case !c.state.isOnlyVoter() || len(c.state.latest().GetVotersOutgoing()) > 0 ||
+		testimony.ListIndex <= c.state.list.index:
 		return VerdictNone
 	case c.solo != nil || c.leads() && c.listIsCurrent():
 		return VerdictRolledBack
@@ -50,14 +55,14 @@ func (c *Core) Judge(testimony Testimony) Verdict {
 	return VerdictUndecided
 }
 
-// intended reports whether an operator has shown that this cluster is meant to exist, and is not the accident of a
-// start with an empty directory. That is so if it was built from another log, in which case it has no initial voters,
-// or if its list of nodes has been changed.
+// intended reports whether an operator has shown that this cluster is meant to exist, and was not created by accident
+// when a node started with an empty directory. Two things show that: the cluster was restored from another log (it then
+// has no initial voters), or its list of nodes has been changed (the list then has a log index).
 func (c *Core) intended() bool {
 	if planted.Bug("empty directory proves a new cluster") {
 		return true
 	}
-	return len(c.st.initialVoters) == 0 || c.st.list.index > 0
+	return len(c.state.initialVoters) == 0 || c.state.list.index > 0
 }
 
 // mayBootstrap reports whether this node may take part in the first start of a cluster now.

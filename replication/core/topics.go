@@ -40,8 +40,8 @@ type changes struct {
 type checkpoint struct {
 	running bool   // some parts were appended, but not the last one
 	stale   []byte // used only by a planted bug
-	// keep is the first entry that retention must keep: the start of the newest complete checkpoint that is surely
-	// durable. next is the start of a newer one, which is durable when the log is durable up to index end.
+	// keep is the index at which the newest durable checkpoint begins. Retention must keep the log from there on.
+	// next and end enclose a newer checkpoint, which takes over when the log has been synced up to its end.
 	keep, next, end uint64
 }
 
@@ -51,12 +51,15 @@ func (c *Core) Catalog() *catalog.Reader { return c.catalog.Reader() }
 // AdvanceLoad updates the traffic rates that catalog.Reader.Busiest reports. Call it at least every few seconds.
 func (c *Core) AdvanceLoad(now time.Time) { c.catalog.AdvanceLoad(now) }
 
-// startCatalog loads the catalog from the log when the core is created. It starts at State.Keep, with a checkpoint or
-// the beginning of the log.
+// startCatalog rebuilds the catalog (topics, producers and transactions) at startup by replaying the log. The replay
+// begins at the newest snapshot of the catalog, whose index the state file has in Keep, or else at the first entry that
+// the cleaner has not touched.
 func (c *Core) startCatalog() error {
 	first, last, state := c.log.CleanedEnd(), c.log.LastPosition(), c.log.State()
+	// Also remember whether the state file says that other nodes may have entries of this log.
 	c.saved.shared = state.Shared
-	if t := c.st.target; t.Index > 0 {
+	if t := c.state.target; t.Index > 0 {
+		// The node is copying the log from other members up to t, so there is nothing to replay yet.
 		c.resetCatalog(t.Position)
 		return nil
 	}
@@ -70,30 +73,31 @@ func (c *Core) startCatalog() error {
 	return c.loadCatalog(math.MaxInt)
 }
 
-// resetCatalog empties the catalog. The log begins after p, or the catalog is to be loaded from there.
+// resetCatalog empties the catalog (topics, producers and transactions), so that it is rebuilt from the entries after
+// position p. It also forgets where the log has snapshots of the catalog.
 func (c *Core) resetCatalog(p storage.Position) {
 	c.catalog.Reset(p)
 	c.checkpoint = checkpoint{}
 }
 
-// loadCatalog replays the log entries that the catalog has not seen yet, after a start or a repair. It makes at most
-// times reads of loadBytes each, and a later call continues from there.
-func (c *Core) loadCatalog(times int) error {
+// loadCatalog replays the log entries that the catalog (the cluster's metadata) has not seen yet, after a start or a
+// repair. It stops after maxReads reads of loadBytes each, and a later call continues from there.
+func (c *Core) loadCatalog(maxReads int) error {
 	if slices.ContainsFunc(c.tail.writes, (*Write).Truncates) {
 		return nil // the log still has entries that these writes remove; the next tick tries again
 	}
-	if c.st.target.Index > 0 {
+	if c.state.target.Index > 0 {
 		return nil // entries after the target are from before the state transfer, which removes them
 	}
 	written := c.log.LastPosition().Index
 	if first := c.log.CleanedEnd(); c.catalog.Next() <= first.Index {
 		c.resetCatalog(first) // the next entry was damaged, and was removed
 	}
-	committed := cmp.Or(c.visible, min(c.st.applied, c.st.commit)) // start makes the log visible up to there
-	if c.single() {
-		committed = written // see leadSolo
+	committed := cmp.Or(c.visible, min(c.state.applied, c.state.commit)) // start makes the log visible up to there
+	if c.isSingleServer() {
+		committed = written // on a single server, every entry in the log is committed
 	}
-	for ; times > 0 && c.readOnlyErr == nil && c.catalog.Next() <= written; times-- {
+	for ; maxReads > 0 && c.readOnlyErr == nil && c.catalog.Next() <= written; maxReads-- {
 		entries, lease, err := c.log.ReadEntries(nil, c.catalog.Next(), written, loadBytes)
 		for i := range entries {
 			if e := &entries[i]; err == nil {
@@ -101,7 +105,8 @@ func (c *Core) loadCatalog(times int) error {
 			}
 		}
 		lease.Release()
-		if damage := storage.DamageIn(err); damage != nil && !c.single() && !c.onlyMember() {
+		// A damaged entry is repaired from another node if there is one, and is otherwise skipped.
+		if damage := storage.DamageIn(err); damage != nil && !c.isSingleServer() && !c.onlyMember() {
 			if c.catalog.Next() <= c.committed() { // otherwise it cannot be repaired yet
 				c.Damaged(damage)
 			}
@@ -128,7 +133,9 @@ func (c *Core) loadCatalog(times int) error {
 }
 
 // onlyMember reports whether the membership has only this node.
-func (c *Core) onlyMember() bool { return slices.Equal(members(c.st.latest()), []PeerID{c.st.self}) }
+func (c *Core) onlyMember() bool {
+	return slices.Equal(members(c.state.latest()), []PeerID{c.state.self})
+}
 
 // skipDamage lets the catalog's replay continue past a damaged entry when there is no other node to repair it from. If
 // it is impossible to tell which offsets the entry used, the node becomes read-only, because an append could reuse
@@ -150,24 +157,26 @@ func (c *Core) skipDamage() {
 	}
 }
 
-// settled reports whether this leader's metadata is current enough to validate new appends: the catalog has seen every
-// entry in the log, and has applied those of earlier leaders.
-func (c *Core) settled() bool {
+// catalogIsCurrent reports whether this leader's metadata is current enough to validate new appends: the catalog has
+// seen every entry in the log, and has applied those of earlier leaders.
+func (c *Core) catalogIsCurrent() bool {
 	if c.catalog.Next() <= c.tail.last.Index {
 		return false // loadCatalog has not caught up yet
 	}
-	if c.solo == nil && (c.role != raft.StateLeader || c.term != c.rn.BasicStatus().GetTerm()) {
+	if c.solo == nil && (c.role != raft.StateLeader || c.term != c.rawNode.BasicStatus().GetTerm()) {
 		return false // processReady has not recorded this node as the leader of the current term
 	}
 	if !c.leadership.settled {
+		// Earlier leaders' entries are applied once an entry of this term is committed. The result is cached.
 		p, err := c.tail.positionAfter(c.visible)
 		c.leadership.settled = c.catalog.Reader().Complete() && (c.solo != nil || err == nil && p.Term == c.term)
 	}
 	return c.leadership.settled
 }
 
-// encodeChanges returns the data of an entry that changes topics. It returns nil if no change is possible, or if the
-// append must wait.
+// encodeChanges validates a request to create, delete or alter topics, and returns the data of its raft entry. It
+// returns nil if all changes are refused. It also returns nil, and queues the request, while another such entry is in
+// flight.
 func (c *Core) encodeChanges(a *Append) []byte {
 	if c.changes.inFlight {
 		c.appends.changes = append(c.appends.changes, a)
@@ -189,7 +198,9 @@ func (c *Core) encodeChanges(a *Append) []byte {
 	return controlData(body)
 }
 
-// continueChanges proposes the next change of topics when the one before it is visible.
+// continueChanges proposes the next queued change of topics once the previous one is committed and applied. Only one
+// may be in flight, because each is validated against the applied metadata. Changes also wait while the node saves a
+// new format level.
 func (c *Core) continueChanges() {
 	if c.changes.index > 0 && c.changes.index <= c.visible {
 		c.changes.inFlight, c.changes.index = false, 0
@@ -201,24 +212,26 @@ func (c *Core) continueChanges() {
 	}
 }
 
-// forgetReserved releases the offsets reserved for proposed entries, and abandons any topic change or checkpoint in
+// abandonProposals releases the offsets reserved for proposed entries, and abandons any topic change or checkpoint in
 // progress. It is called when the entries in flight may never be committed, for example after a loss of leadership.
-func (c *Core) forgetReserved() {
+func (c *Core) abandonProposals() {
 	c.catalog.ForgetReserved()
 	c.changes.inFlight, c.changes.index = false, 0
+	// Clearing settled makes the next append check again that the metadata is up to date.
 	c.checkpoint.running, c.leadership.settled = false, false
 }
 
-// tickCheckpoint lets a leader append a checkpoint of its catalog, one part per tick. A checkpoint starts when the log
-// has grown enough, so that a restart reads little, and nodes can clean the earlier entries. It also starts when a node
-// must clean entries after the last checkpoint.
+// tickCheckpoint lets the leader append a checkpoint, which is a snapshot of the catalog (the cluster's metadata), in
+// one part per tick. A restart replays the log from the newest checkpoint on, and only entries before it may be
+// cleaned. So a new checkpoint starts when the log has grown enough, or when a node must clean or replace newer
+// entries.
 func (c *Core) tickCheckpoint() {
 	s := &c.checkpoint
 	size, grown := int64(c.catalog.Size()), c.catalog.BytesSinceCheckpoint()
 	wanted := c.wantedIndex()
 	grownEnough := grown >= max(int64(c.cfg.CheckpointBytes), checkpointFactor*size)
 	due := s.running || grownEnough || c.repairNeedsCheckpoint() || wanted > 0 && wanted >= c.catalog.NewestKeep()
-	if !due || !c.settled() {
+	if !due || !c.catalogIsCurrent() {
 		return
 	}
 	c.processReady() // so that the catalog has all proposed entries
@@ -239,26 +252,30 @@ func (c *Core) tickCheckpoint() {
 	c.propose(c.newOwnEntry(body))
 }
 
-// repairNeedsCheckpoint reports whether the leader must append a new checkpoint of the catalog for a member's repair. A
-// damaged segment can be replaced only if the newest checkpoint begins after it.
+// repairNeedsCheckpoint reports whether a member's repair is waiting for the leader to append a new checkpoint (a
+// snapshot of the metadata). The entries from the newest checkpoint on (catalog.Keep) are needed to rebuild the
+// metadata, so a damaged segment can be replaced only if it ends before them.
 func (c *Core) repairNeedsCheckpoint() bool {
-	after := c.awaitedByRepairs()
+	segmentEnd := c.awaitedByRepairs()
 	allVisible := c.visible == c.tail.last.Index // otherwise a newer checkpoint may be in flight
-	return after > 0 && after >= c.catalog.Keep() && allVisible
+	return segmentEnd > 0 && segmentEnd >= c.catalog.Keep() && allVisible
 }
 
-// abortCheckpoint abandons the checkpoint in progress if the failed append a is one of the core's own entries, and so
-// may be a part of it. The next tick then starts the checkpoint again.
+// abortCheckpoint is called for an append that could not be proposed. If the core itself has made the append, it may be
+// one part of a checkpoint (a snapshot of the metadata). A checkpoint with a missing part is useless, so the next tick
+// must start it over.
 func (c *Core) abortCheckpoint(a *Append) {
 	if a.kind == appendOwn {
 		c.checkpoint.running = false
 	}
 }
 
-// keep returns the first index that the log must keep so that the catalog can be rebuilt after a crash: the beginning
-// of the newest checkpoint that is known to be durable.
-func (c *Core) keep() uint64 {
+// keepFrom returns the first index that the log must keep so that the metadata can be rebuilt after a crash. That is
+// where the newest durable checkpoint (a snapshot of the metadata) begins. It also updates its record of that index.
+func (c *Core) keepFrom() uint64 {
 	s := &c.checkpoint
+	// Unless a candidate is still waiting, take the newest committed checkpoint as the candidate (next). It is durable
+	// once the log is synced up to the current commit index (end).
 	if s.next == s.keep || c.closing {
 		s.next, s.end = c.catalog.Keep(), c.visible
 	}

@@ -13,28 +13,29 @@ type leaderTransfer struct {
 	to        PeerID // 0: no transfer is in progress
 	startedAt uint64 // tick
 
-	// followerIndex is an entry that a follower had on its disk at the tick followerIndexAt: see diskLags.
+	// A follower had the entry followerIndex on its disk at the tick followerIndexAt. If the leader's own disk takes
+	// much longer to write that entry, the leader hands over.
 	followerIndex, followerIndexAt uint64
 }
 
-// successor returns the voter with the most entries among those in sync, without this node; 0 if only this node is in
-// sync.
+// successor returns the best node to transfer the leadership to: the in-sync follower with the most entries, or 0 if no
+// follower is in sync.
 func (c *Core) successor() (best PeerID) {
 	most := uint64(0)
 	inSync := c.inSync()
-	c.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
-		if p := PeerID(id); p != c.st.self && slices.Contains(inSync, p) && pr.Match > most {
+	c.rawNode.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
+		if p := PeerID(id); p != c.state.self && slices.Contains(inSync, p) && pr.Match > most {
 			best, most = p, pr.Match
 		}
 	})
 	return best
 }
 
-// Transfer asks raft to transfer leadership to node n. If n is 0, it selects the voter with the most entries among
-// those in sync. It returns the number of the node. The transfer may still fail after that. Only the leader can do
-// this.
+// Transfer asks raft to transfer this node's leadership to node n or, if n is 0, to the in-sync voter with the most
+// entries. It returns the chosen node without waiting, so the transfer may still fail. It is refused if the cluster is
+// configured with a fixed leader ("static elections").
 func (c *Core) Transfer(n NodeID) (NodeID, error) {
-	defer c.guard()
+	defer c.recoverPanic()
 	if c.err != nil || !c.leads() {
 		return 0, ErrNotLeader
 	}
@@ -50,7 +51,7 @@ func (c *Core) Transfer(n NodeID) (NodeID, error) {
 			to = p
 		}
 	}
-	if to == 0 || c.static() {
+	if to == 0 || c.hasFixedLeader() {
 		reason := fmt.Sprintf("node %d is not a voter", n)
 		if n == 0 {
 			reason = "no other voter is in sync"
@@ -68,21 +69,22 @@ func (c *Core) startTransfer(to PeerID) {
 	}
 	c.transfer.to = to
 	c.transfer.startedAt = c.ticks
-	c.rn.TransferLeader(uint64(to))
+	c.rawNode.TransferLeader(uint64(to))
 }
 
-// continueTransfer renews a transfer that raft has given up after one election timeout, if the successor is only slow.
-// If the leader accepted another append while the successor saves its vote, the successor would depose it and then lose
-// the election.
+// continueTransfer gives a slow successor more time to take over the leadership. raft gives up a transfer after one
+// election timeout, and accepts appends again. A successor that is still saving its vote would miss these appends, so
+// it would depose this leader and then lose the election. The transfer is therefore renewed for a few more timeouts.
 func (c *Core) continueTransfer() {
 	t := &c.transfer
-	if t.to == 0 || c.rn.BasicStatus().LeadTransferee != 0 {
+	if t.to == 0 || c.rawNode.BasicStatus().LeadTransferee != 0 {
 		return
 	}
+	// heardAt is the tick of the last message plus 1.
 	hasResponded := c.membership.peer(t.to).heardAt > t.startedAt+1
 	inTime := c.ticks-t.startedAt < c.slowStepTicks()
 	if hasResponded && inTime && slices.Contains(c.inSync(), t.to) {
-		c.rn.TransferLeader(uint64(t.to))
+		c.rawNode.TransferLeader(uint64(t.to))
 		return
 	}
 	t.to = 0
@@ -92,8 +94,8 @@ func (c *Core) continueTransfer() {
 // damage keeps this node from reading the catalog.
 func (c *Core) transferIfStalled() {
 	diskLags := c.diskLags()
-	cannotStart := !c.settled() && !c.justElected()
-	if c.static() || !diskLags && !cannotStart {
+	cannotStart := !c.catalogIsCurrent() && !c.justElected()
+	if c.hasFixedLeader() || !diskLags && !cannotStart {
 		return
 	}
 	if to := c.successor(); to != 0 {
@@ -104,12 +106,13 @@ func (c *Core) transferIfStalled() {
 // maxDiskLag is the number of election timeouts by which a leader's disk may be behind that of a follower.
 const maxDiskLag = 2
 
-// diskLags reports whether this leader's disk is still missing an entry that a follower had maxDiskLag ago. The
-// duration of a write alone says nothing, because all disks may be equally slow. It must be called at each tick.
+// diskLags reports whether this leader's disk is stuck: it has still not written an entry that a follower had written
+// maxDiskLag election timeouts ago. The duration of a write alone says nothing, because all disks may be equally slow.
+// diskLags must be called at each tick.
 func (c *Core) diskLags() bool {
 	var own, furthest uint64
-	c.rn.WithProgress(func(id uint64, typ raft.ProgressType, pr tracker.Progress) {
-		if PeerID(id) == c.st.self {
+	c.rawNode.WithProgress(func(id uint64, typ raft.ProgressType, pr tracker.Progress) {
+		if PeerID(id) == c.state.self {
 			own = pr.Match
 		} else if typ == raft.ProgressTypePeer {
 			furthest = max(furthest, pr.Match)
@@ -117,6 +120,7 @@ func (c *Core) diskLags() bool {
 	})
 	t := &c.transfer
 	if own >= t.followerIndex {
+		// The leader has reached the previous sample, so take a new one and restart the timer.
 		t.followerIndex = furthest
 		t.followerIndexAt = c.ticks
 	}

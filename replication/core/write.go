@@ -17,14 +17,14 @@ import (
 //
 // A Write must not be used concurrently. It may be used by another goroutine than the core.
 type Write struct {
-	reset      *storage.Position // if not nil, the log is emptied, and restarts at this position with state
-	truncate   bool              // entries replace all entries from their first index on
+	reset      *storage.Position // if not nil, the log is emptied, and restarts at this position
+	truncate   bool              // the log is truncated before the first of the new entries
 	ordered    bool              // begins only when all earlier writes are finished
 	entries    []storage.Entry
 	state      *storage.State  // nil: unchanged
 	savesVote  bool            // the state has a new term or vote
 	clean      bool            // the state records a clean stop
-	watermarks watermark.State // in the state
+	watermarks watermark.State // the cleaning progress that the state records
 
 	solo      bool          // the node leads without raft: see MayFail
 	responses []*pb.Message // raft's responses, which the core delivers when the write is durable
@@ -138,6 +138,7 @@ func (w *Write) save(log *storage.Log) error {
 			return fmt.Errorf("sync before a clean stop: %w", err)
 		}
 	}
+	// A write that empties the log has already saved the state, as a part of log.Reset.
 	if w.state != nil && w.reset == nil {
 		if err := log.SetState(*w.state); err != nil {
 			return fmt.Errorf("save the state: %w", err)

@@ -22,7 +22,7 @@ type entry struct {
 	records   int
 	bytes     int
 	waiters   []waiter
-	callers   int // number of waiters that have no more records at hand
+	callers   int // number of waiters that are not about to append again
 }
 
 // part is one record batch of a log entry that is being assembled.
@@ -34,21 +34,20 @@ type part struct {
 	given *core.Batch
 	body  []byte
 
-	// Otherwise, a batch of single records. Its buffer begins with the headroom of an append of one batch.
-	end     uint64 // at which the partition must end, or AnyEnd
+	// If given is nil, the batch is built here from individual records, with the following fields.
+	end     uint64 // the append fails unless the partition ends at this offset; AnyEnd: no condition
 	control bool
 	batch   batch.Builder
-	buffer  []byte // reused
+	buffer  []byte // reused memory for the batch, which begins with free space for the entry's header
 }
 
-// waiter is a caller that waits for the result of a shared log entry. part is the index of the batch at which its data
-// begins. A caller that has added individual records sets done, and first is the index of its first record in that
-// batch. A caller that has added encoded batches sets shared instead.
+// waiter is a caller that waits for the result of a log entry which it shares with other callers.
 type waiter struct {
+	// The caller's data begins in the entry's batch number part, at the record number first.
 	part, first int
-	next        Next
-	done        Done
-	shared      *core.Append // its Tag is the callback
+	next        Next         // when the caller will append again
+	done        Done         // the callback, if the caller has added individual records
+	shared      *core.Append // the request, if the caller has added encoded batches; its Tag is the callback
 }
 
 // entries recycles entry structs together with their buffers.
@@ -63,7 +62,7 @@ func (e *entry) release() {
 		p := &e.parts[i]
 		*p = part{buffer: p.buffer}
 		if cap(p.buffer) > maxPooledBytes/len(e.parts) {
-			p.buffer = nil // otherwise each part would get a long buffer in time
+			p.buffer = nil // otherwise every reused batch would eventually hold on to a large buffer
 		}
 	}
 	clear(e.waiters)
@@ -79,7 +78,7 @@ func (e *entry) release() {
 	entries.Put(e)
 }
 
-// lastPart returns the position of a partition's last batch, or -1.
+// lastPart returns the index in e.parts of the entry's last batch for a partition, or -1 if it has none.
 func (e *entry) lastPart(partition uint32) int {
 	if n := len(e.parts); n > 0 && e.parts[n-1].partition == partition {
 		return n - 1
@@ -90,10 +89,11 @@ func (e *entry) lastPart(partition uint32) int {
 	return -1
 }
 
-// addPart adds an empty batch of a partition.
+// addPart adds an empty record batch for a partition to the entry, and links it to the partition's previous batch.
 func (e *entry) addPart(partition uint32) *part {
 	n, previous := len(e.parts), e.lastPart(partition)
 	e.parts = slices.Grow(e.parts, 1)[:n+1] // perhaps with the buffer of an earlier batch
+	// An entry with a single batch does not use the map, so the first batch is entered when the second arrives.
 	if n == 1 {
 		e.lastParts[e.parts[0].partition] = 0
 	}
@@ -108,6 +108,7 @@ func (e *entry) addPart(partition uint32) *part {
 // partFor returns the index in e.parts of the batch to which further records of a partition must be added, and starts a
 // batch if necessary. size is the expected size of a new batch, in bytes.
 func (e *entry) partFor(partition uint32, control bool, size int) int {
+	// Extend the partition's last batch, unless a caller has encoded it (given), or it is of the other kind.
 	if at := e.lastPart(partition); at >= 0 && e.parts[at].given == nil && e.parts[at].control == control {
 		return at
 	}
@@ -124,15 +125,16 @@ func (e *entry) fits(records, bytes int) bool {
 	return e.records+records <= maxGatheredRecords && e.bytes+bytes <= maxGatheredBytes
 }
 
-// continues reports whether a conditional append, which requires the partition to end at offset end, may join this
-// entry. It may not if the records that the entry has collected for the partition end at another offset.
-func (e *entry) continues(partition uint32, end uint64) bool {
+// continues reports whether records may join this entry if their caller expects the partition to end at expectedEnd.
+// They would be added to the partition's last batch, so that batch must end exactly there.
+func (e *entry) continues(partition uint32, expectedEnd uint64) bool {
 	at := e.lastPart(partition)
 	if at < 0 {
 		return true
 	}
 	p := &e.parts[at]
-	return p.given != nil || end == AnyEnd || p.end+uint64(p.batch.Count()) == end
+	// A batch that a caller has encoded (given) is never extended, so the records would get their own batch.
+	return p.given != nil || expectedEnd == AnyEnd || p.end+uint64(p.batch.Count()) == expectedEnd
 }
 
 // accepts reports whether the batches of a valid append can join this entry: they must fit, and none may have the same
@@ -155,11 +157,13 @@ func (e *entry) accepts(a *core.Append) bool {
 func (e *entry) encode(codec batch.Codec, topics *catalog.Reader) {
 	e.append.Independent = true
 	if p := &e.parts[0]; len(e.parts) == 1 && p.given == nil {
+		// The only batch was built here, with free space for the entry's header before it, so it needs no copy.
 		data, b := p.encode(codec, topics)
 		e.batches = append(e.batches, b)
 		e.append.Data, e.append.Batches = data, e.batches
 		return
 	}
+	// Concatenate the batches after free space for the header. Callers have already encoded the "given" ones.
 	e.joined = append(e.joined[:0], make([]byte, core.Headroom(len(e.parts)))...)
 	for i := range e.parts {
 		p := &e.parts[i]
@@ -184,6 +188,7 @@ func (p *part) encode(codec batch.Codec, topics *catalog.Reader) (data []byte, b
 	if p.control {
 		batch.MarkControl(data[core.Headroom(1):])
 	} else if codec != batch.CodecNone {
+		// If compression fails, the batch stays uncompressed.
 		if smaller, err := batch.Compress(make([]byte, core.Headroom(1)), data[core.Headroom(1):], codec); err == nil {
 			data = smaller
 		}
@@ -198,8 +203,9 @@ func (p *part) encode(codec batch.Codec, topics *catalog.Reader) (data []byte, b
 	}
 }
 
-// streams reports whether the caller w may append more while the entry is being written. A control batch does not
-// count, because the data batches that follow it say so themselves.
+// streams reports whether the caller w may append more records without waiting for this entry's result. The writer of a
+// control batch, such as the start of a transaction, is not counted: the data batches that follow it have their own
+// waiters, which decide.
 func (e *entry) streams(w waiter) bool { return w.next != NextWhenDone && !e.parts[w.part].control }
 
 // respond calls the waiter's callback with its own offsets and errors, taken from the result of the whole shared entry.
@@ -209,9 +215,11 @@ func (w *waiter) respond(whole *core.Append) {
 		w.first = 0
 	}
 	if a == nil {
+		// The caller has added individual records, which begin at record w.first of the batch.
 		w.done(batches[0].First+uint64(w.first), whole.Leader, cmp.Or(whole.Err, batches[0].Err))
 		return
 	}
+	// The caller has added encoded batches. Copy the results to its request, whose Tag is the callback.
 	for i := range a.Batches {
 		b := &a.Batches[i]
 		b.First, b.Duplicate, b.Err = batches[i].First, batches[i].Duplicate, batches[i].Err

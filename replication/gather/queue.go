@@ -97,20 +97,21 @@ type Queue struct {
 	// Unsynced says that writes do not wait for the disk, and Solo that the node leads without raft.
 	Unsynced, Solo bool
 
-	term     uint64         // of the core
-	sealed   []*core.Append // for the next call of Take
+	term     uint64         // the current raft term
+	sealed   []*core.Append // entries that accept no more records, for the next call of Take
 	open     *entry         // accepts more records; may be nil
 	openedAt time.Time      // when open got its first record
 
-	incomplete atomic.Int64 // see Incomplete
-	inFlight   int          // gathered entries in flight
+	incomplete atomic.Int64 // number of sealed entries that have no result yet
+	inFlight   int          // how many of these the queue has assembled, as opposed to those from AddEntry
 	expected   int          // number of callers that will probably append again at once
 	countedAt  time.Time    // when the newest of them was counted
 	size       int          // size of recent entries, at most maxGatheredBytes, to allocate the next one
 }
 
-// EnterTerm records that a new raft term has begun. It closes the entry that is being filled, so that the records of
-// the old term reach the core before this node can win another election.
+// EnterTerm records that a new raft term has begun, so that appends tied to an earlier term are refused. It also closes
+// the entry that is being filled. Its records from the old term are thus rejected now, and cannot linger until this
+// node leads again.
 func (q *Queue) EnterTerm(term uint64) {
 	q.Seal()
 	q.term = max(q.term, term)
@@ -123,6 +124,7 @@ func (q *Queue) AddRecords(term uint64, r *Records, size int, next Next, done Do
 		return core.ErrNotLeader
 	}
 	count := len(r.Ordinary) + len(r.Control)
+	// Start a new entry if the records do not fit, or do not continue at the offset that the caller expects.
 	if e := q.open; e != nil && !(e.fits(count, size) && e.continues(r.Partition, r.End)) {
 		q.Seal()
 	}
@@ -130,13 +132,13 @@ func (q *Queue) AddRecords(term uint64, r *Records, size int, next Next, done Do
 	return nil
 }
 
-// AddEntry queues an append that gets a log entry to itself. The queue owns a, and overwrites its Tag, until [Respond]
-// calls done. If the given raft term is over, AddEntry returns [core.ErrNotLeader], and done is never called.
+// AddEntry queues an append that gets a log entry to itself. The queue owns the request, and overwrites its Tag, until
+// [Respond] calls done. If the given raft term is over, AddEntry returns [core.ErrNotLeader], and done is never called.
 func (q *Queue) AddEntry(term uint64, a *core.Append, done func(*core.Append), now time.Time) error {
 	if term < q.term {
 		return core.ErrNotLeader
 	}
-	q.Seal() // its records were appended earlier
+	q.Seal() // close the entry that is being filled, so that its records stay ahead of this append
 	a.Tag, a.Started = done, now
 	q.incomplete.Add(1)
 	q.sealed = append(q.sealed, a)
@@ -149,7 +151,7 @@ func Shareable(a *core.Append) bool {
 	return a.Independent && len(a.Batches) > 0 && len(a.Data) < largeEntry && a.Check() == nil
 }
 
-// Ready reports whether [Queue.Take] would return an append.
+// Ready reports whether an entry is ready to be proposed to raft, so that [Queue.Take] would return it.
 func (q *Queue) Ready(now time.Time) bool { return len(q.sealed) > 0 || q.due(now) }
 
 // Waiting returns the number of calls whose records are in the entry that is being filled.
@@ -184,6 +186,7 @@ func Propose(c *core.Core, appends []*core.Append, codec batch.Codec) (streams b
 			e.encode(codec, c.Catalog())
 			streams = streams || slices.ContainsFunc(e.waiters, e.streams)
 		} else {
+			// The append has an entry to itself, and is already encoded. If it is large, assume that more will follow.
 			streams = streams || len(a.Data) >= largeEntry
 		}
 		c.Append(a)
@@ -191,15 +194,17 @@ func Propose(c *core.Core, appends []*core.Append, codec batch.Codec) (streams b
 	return streams
 }
 
-// Completed records that the core has completed an append, whose callers may soon append again.
+// Completed tells the queue that an entry has its result. The callers that were waiting for it will probably append
+// again at once, so the queue counts them in q.expected, and the next entry waits briefly for them.
 func (q *Queue) Completed(a *core.Append, now time.Time) {
 	q.incomplete.Add(-1)
 	e, ok := a.Tag.(*entry)
 	if !ok {
+		// The append had an entry to itself.
 		return
 	}
 	if now.Sub(q.countedAt) >= maxCallerWait {
-		q.expected = 0 // they did not append in time
+		q.expected = 0 // the callers that were counted earlier did not come back in time
 	}
 	q.inFlight--
 	q.countedAt = now
@@ -215,6 +220,7 @@ func (q *Queue) Completed(a *core.Append, now time.Time) {
 func Respond(a *core.Append) {
 	e, ok := a.Tag.(*entry)
 	if !ok {
+		// The append had an entry to itself, so its Tag is the callback of its only caller.
 		a.Tag.(func(*core.Append))(a)
 		return
 	}
@@ -224,8 +230,9 @@ func Respond(a *core.Append) {
 	e.release()
 }
 
-// enter returns the entry that is being filled, and starts one if necessary. It also updates the number of callers that
-// the entry is still waiting for, now that one has arrived.
+// enter registers an arriving caller, and returns the entry that is being filled, starting one if necessary. An entry
+// waits briefly for the callers that will probably append soon, which q.expected counts. This caller is taken off that
+// count, but is counted again if it has more records to append at once.
 func (q *Queue) enter(next Next, now time.Time) *entry {
 	q.expected = max(q.expected-1, 0)
 	if q.open == nil {
@@ -246,7 +253,8 @@ func (q *Queue) add(r *Records, w waiter, now time.Time) {
 	if len(r.Ordinary) > 0 || len(r.Control) == 0 {
 		w.part, w.first = q.addTo(r.Partition, r.End, false, r.Ordinary, now)
 	}
-	if len(r.Control) > 0 { // after ordinary records, the core refuses the batch exactly if it refuses these
+	// The control batch succeeds or fails together with the ordinary records, so w needs only its result.
+	if len(r.Control) > 0 {
 		w.part, w.first = q.addTo(r.Partition, r.End+uint64(len(r.Ordinary)), true, r.Control, now)
 	}
 	e.waiters = append(e.waiters, w)
@@ -259,12 +267,14 @@ func (q *Queue) addTo(
 ) (part, first int) {
 	e, size := q.open, minPartBytes
 	if len(e.parts) == 0 {
+		// Allocate the entry's first batch as large as those of recent entries.
 		size = max(q.size, size)
 	}
 	part = e.partFor(partition, control, size)
 	b := &e.parts[part].batch
 	first = b.Count()
 	if first == 0 {
+		// The first records of a batch set the offset at which the partition must end for the batch to be accepted.
 		e.parts[part].end = end
 	}
 	before := b.Size()
@@ -275,8 +285,8 @@ func (q *Queue) addTo(
 }
 
 // Share adds the batches of a [Shareable] append to the entry that is being filled, without copying them. Each batch
-// keeps its own outcome, and only a.Err is the same for all callers. The queue owns a, and overwrites its Tag, until
-// [Respond] calls done.
+// succeeds or fails by itself, and only a.Err is common to all callers. The queue owns the request, and overwrites its
+// Tag, until [Respond] calls done.
 func (q *Queue) Share(a *core.Append, next Next, done func(*core.Append), now time.Time) {
 	if q.open != nil && !q.open.accepts(a) {
 		q.Seal()
@@ -300,11 +310,14 @@ func (q *Queue) due(now time.Time) bool {
 	if q.open == nil {
 		return false
 	}
+	// q.expected counts the callers that will probably append soon. Normally the entry waits for all of them. A single
+	// server needs only enoughSolo callers, and a node that does not sync needs only a quarter of all callers.
 	callers := q.open.callers
 	enough := q.expected == 0 || q.Solo && callers >= enoughSolo || q.Unsynced && q.expected <= 3*callers
 	if q.inFlight == 0 && (enough || now.Sub(q.countedAt) >= maxCallerWait) {
 		return true
 	}
+	// A large entry need not wait until the previous one is complete.
 	if (enough || q.Solo) && q.open.bytes >= largeEntry {
 		return true
 	}
@@ -318,6 +331,7 @@ func (q *Queue) Delay(now time.Time) time.Duration {
 		return 0
 	}
 	at := q.openedAt.Add(maxGather)
+	// If no other entry is in flight, this one waits only for returning callers, and that wait may end sooner.
 	if late := q.countedAt.Add(maxCallerWait); q.inFlight == 0 && late.Before(at) {
 		at = late
 	}
@@ -332,6 +346,7 @@ func (q *Queue) Seal() {
 	}
 	q.open = nil
 	q.inFlight++
+	// Remember the size for allocating the next entry. The estimate rises at once, but falls by at most an eighth.
 	q.size = max(min(e.parts[0].batch.Size(), maxGatheredBytes), q.size-q.size/8) // entries of a stream differ in size
 	e.append.Tag, e.append.Started = e, q.openedAt
 	q.incomplete.Add(1)

@@ -39,8 +39,8 @@ type Operation struct {
 	Rejected bool
 }
 
-// model describes the log for porcupine. Its state is the number of records, because the record at each offset is
-// known.
+// model is the sequential specification of a log for the porcupine linearizability checker. Its state is just the
+// number of records, because the final log already shows which record is at each offset.
 var model = porcupine.Model{
 	Init: func() any { return uint64(0) },
 	Step: func(state, input, output any) (bool, any) {
@@ -51,6 +51,7 @@ var model = porcupine.Model{
 		case Read:
 			return length > o.Offset, length
 		}
+		// A ReadIndex must return exactly the end of the log.
 		return length == o.Offset, length
 	},
 }

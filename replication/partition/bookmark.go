@@ -25,17 +25,17 @@ const (
 // cachedObject holds the cached batches and batch headers of one tiered object.
 type cachedObject struct {
 	id        repository.TieredID
-	parts     []*part     // the loaded ones with batches
-	bytes     int         // downloaded for parts
-	bookmarks []*bookmark // in the order of the object
+	parts     []*part     // the downloaded ranges of batches
+	bytes     int         // the total size of parts
+	bookmarks []*bookmark // the cached batch headers, sorted by offset
 }
 
 // bookmark is the cached header of a tiered batch at which a reader has stopped. It outlives the batch's block in the
 // cache, so that the reader can continue with a small download.
 type bookmark struct {
 	repository.Frame
-	object *cachedObject
-	at     *list.Element // in Cache.bookmarks
+	object     *cachedObject
+	lruElement *list.Element // in Cache.bookmarks
 }
 
 // target is a search key within a tiered object. It selects the first batch that ends after both the partition offset
@@ -53,22 +53,24 @@ func (c *Cache) object(id repository.TieredID) *cachedObject {
 	return c.objects[id]
 }
 
-// dropIfEmpty removes the entry of an object without parts and bookmarks. The caller holds c.mu.
+// dropIfEmpty forgets a tiered object if none of its batches or batch headers are cached any more. The caller holds
+// c.mu.
 func (c *Cache) dropIfEmpty(o *cachedObject) {
 	if len(o.parts) == 0 && len(o.bookmarks) == 0 {
 		delete(c.objects, o.id)
 	}
 }
 
-// search returns the index of the first bookmark whose batch ends after t.
+// search returns the index of the first cached batch header (bookmark) whose batch ends after the offsets in t, or
+// len(o.bookmarks) if there is none.
 func (o *cachedObject) search(t target) int {
 	return sort.Search(len(o.bookmarks), func(i int) bool {
 		return t.isBefore(o.bookmarks[i].End(), o.bookmarks[i].GlobalEnd())
 	})
 }
 
-// setBookmark caches the header of batch i of p, if p contains it, so that a reader can continue there after p is
-// evicted.
+// setBookmark caches the header of the i-th batch in p, a downloaded range of a tiered object. With this bookmark, a
+// reader can continue at that batch after p is evicted. It does nothing if p has no such header.
 func (c *Cache) setBookmark(p *part, i int) {
 	if i >= p.Frames() {
 		return
@@ -79,21 +81,22 @@ func (c *Cache) setBookmark(p *part, i int) {
 	o := c.object(p.key.object)
 	n := o.search(target{offset: f.Offset})
 	if n < len(o.bookmarks) && o.bookmarks[n].Position == f.Position {
-		c.bookmarks.MoveToFront(o.bookmarks[n].at)
+		c.bookmarks.MoveToFront(o.bookmarks[n].lruElement)
 		return
 	}
 	b := &bookmark{Frame: f, object: o}
-	b.at = c.bookmarks.PushFront(b)
+	b.lruElement = c.bookmarks.PushFront(b)
 	o.bookmarks = slices.Insert(o.bookmarks, n, b)
 	if c.bookmarks.Len()*bookmarkMemory > c.o.Bytes/bookmarkShare {
 		c.evictBookmark()
 	}
-	if c.lru.Len() > 1 { // a single block may exceed the cache
+	// Evict blocks until the cache is within its limit again. A single block is allowed to exceed the limit.
+	if c.lru.Len() > 1 {
 		c.evictFor(0)
 	}
 }
 
-// evictBookmark removes the least recently used bookmark. The caller holds c.mu.
+// evictBookmark removes the least recently used bookmark (the cached header of a tiered batch). The caller holds c.mu.
 func (c *Cache) evictBookmark() {
 	old := c.bookmarks.Remove(c.bookmarks.Back()).(*bookmark)
 	o := old.object
@@ -105,7 +108,8 @@ func (c *Cache) evictBookmark() {
 	c.dropIfEmpty(o)
 }
 
-// bookmarkAt returns the header of the batch that t selects in a tiered object, if that header is cached.
+// bookmarkAt returns the header of the first batch in a tiered object that ends after the offsets in t, if that header
+// is cached. c may be nil.
 func (c *Cache) bookmarkAt(object *catalog.Object, t target) (f repository.Frame, found bool) {
 	if c == nil {
 		return f, false
@@ -117,21 +121,24 @@ func (c *Cache) bookmarkAt(object *catalog.Object, t target) (f repository.Frame
 		return f, false
 	}
 	n := o.search(t)
+	// If the preceding batch also ends after t, an earlier batch is wanted, and its header is not cached.
 	if n == len(o.bookmarks) || t.isBefore(o.bookmarks[n].PreviousEnd, o.bookmarks[n].PreviousGlobalEnd) {
 		return f, false
 	}
-	c.bookmarks.MoveToFront(o.bookmarks[n].at)
+	c.bookmarks.MoveToFront(o.bookmarks[n].lruElement)
 	return o.bookmarks[n].Frame, true
 }
 
-// bookmarkAfter returns the cached header, if any, of the batch that follows the one whose last offset is last.
-func (c *Cache) bookmarkAfter(object *catalog.Object, last uint64) (f repository.Frame, found bool) {
-	f, found = c.bookmarkAt(object, target{offset: last + 1})
-	return f, found && f.PreviousEnd == last+1
+// bookmarkAfter returns the cached header of the tiered batch that follows lastOffset. found is false if that header is
+// not cached, or if lastOffset is not the last offset of a batch.
+func (c *Cache) bookmarkAfter(object *catalog.Object, lastOffset uint64) (f repository.Frame, found bool) {
+	f, found = c.bookmarkAt(object, target{offset: lastOffset + 1})
+	return f, found && f.PreviousEnd == lastOffset+1
 }
 
-// loadedPart returns a cached part of a tiered object that contains the batch selected by t. If there is none, it
-// returns nil and the number of the object's bytes that are cached.
+// loadedPart returns the cached range of a tiered object that contains the first batch ending after the offsets in t.
+// On a cache miss, it returns nil and how many bytes of the object are cached, from which the caller sizes its
+// download.
 func (c *Cache) loadedPart(object *catalog.Object, t target) (p *part, cachedBytes int) {
 	if c == nil {
 		return nil, 0
@@ -150,13 +157,15 @@ func (c *Cache) loadedPart(object *catalog.Object, t target) (p *part, cachedByt
 	return nil, o.bytes
 }
 
-// has reports whether p contains the batch that t selects. p must be downloaded, and must not be an index.
+// has reports whether p, a downloaded range of a tiered object's batches, contains the object's first batch that ends
+// after the offsets in t.
 func (p *part) has(t target) bool {
 	first, last := p.Frame(0), p.Frame(len(p.Batches)-1)
 	return !t.isBefore(first.PreviousEnd, first.PreviousGlobalEnd) && t.isBefore(last.End(), last.GlobalEnd())
 }
 
-// search returns the index in p.Batches of the batch that t selects, which p must contain.
+// search returns the index in p.Batches of the first batch that ends after the offsets in t. p must contain such a
+// batch.
 func (p *part) search(t target) int {
 	return sort.Search(len(p.Batches), func(i int) bool {
 		f := p.Frame(i)

@@ -66,10 +66,10 @@ type Cache struct {
 	loading     int                // memory of the parts that are still being downloaded
 	requests    int                // in flight
 	freed       chan struct{}      // closed when a request ends
-	streams     map[partKey]stream // by the block that they read next
+	streams     map[partKey]stream // the sequential readers, by the block that they read next
 	silentSince time.Time          // since when requests have been in flight without a success
 	objects     map[repository.TieredID]*cachedObject
-	bookmarks   list.List // the first one was used last
+	bookmarks   list.List // the cached batch headers, most recently used first
 	failedAt    time.Time // when status.Err was set
 	status      CacheStatus
 }
@@ -78,15 +78,15 @@ type Cache struct {
 type CacheStatus struct {
 	Bytes    int64
 	Failures uint64
-	// Err is the error of the last download, unless that has succeeded, or was more than five minutes ago.
+	// Err is the error of the last download. It is nil if that download succeeded, or was more than five minutes ago.
 	Err error
 }
 
 // partKey is the cache key of a part of a tiered object: one block, the index, or a window (a range of a few batches).
 type partKey struct {
 	object repository.TieredID
-	block  int
-	wanted int // see window.wanted
+	block  int // a block number, indexBlock or windowBlock
+	wanted int // for a window, the byte position in the object of the batch for which it was downloaded
 }
 
 // Special block numbers, which select the index of a tiered object or a window (a range of a few batches) instead of a
@@ -99,9 +99,9 @@ const (
 // part is a cache entry with one block of a tiered object, its index, or a window (a range of a few batches). done is
 // closed when the download ends, and the fields after it do not change from then on.
 type part struct {
-	key    partKey
-	memory int
-	at     *list.Element // in Cache.lru; nil until the part is downloaded
+	key        partKey
+	memory     int
+	lruElement *list.Element // in Cache.lru; nil until the part is downloaded
 
 	done  chan struct{}
 	index []repository.Block
@@ -115,18 +115,20 @@ type stream struct {
 	last  time.Time
 }
 
-// request describes one download from a tiered object: consecutive blocks starting at number first or, if first is
-// indexBlock or windowBlock, the object's index or a small range of batches.
+// request describes one download from a tiered object: consecutive blocks, the object's index, or a window (a range of
+// a few batches).
 type request struct {
 	object *catalog.Object
-	first  int
-	blocks []repository.Block
-	window window
+	first  int                // the number of the first block, or indexBlock, or windowBlock
+	blocks []repository.Block // set for a download of blocks
+	window window             // set for windowBlock
 }
 
+// key returns the cache key of the first piece of the tiered object that r downloads.
 func (r *request) key() partKey { return partKey{r.object.TieredID, r.first, r.window.wanted} }
 
-// memory estimates the bytes of cache memory for each part that r downloads, and their total.
+// memory estimates the bytes of each cache entry that the download r creates, and their total. An entry costs its data,
+// a fixed partMemory, and rowMemory for each block or batch that it lists.
 func (r *request) memory() (each []int, all int) {
 	if r.first == indexBlock {
 		all = partMemory + int(r.object.Blocks)*rowMemory
@@ -160,7 +162,7 @@ func (c *Cache) Close() {
 	c.downloads.Wait()
 }
 
-// Status returns the present status.
+// Status returns the download statistics. It forgets an error that is older than errorLifetime.
 func (c *Cache) Status() CacheStatus {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -170,19 +172,21 @@ func (c *Cache) Status() CacheStatus {
 	return c.status
 }
 
-// peek returns a part if it is completely downloaded, and otherwise nil. It never starts a download.
+// peek returns the cache entry with this key if its download is complete, and otherwise nil. It never starts a
+// download.
 func (c *Cache) peek(key partKey) *part {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if p := c.touch(key); p != nil && p.at != nil {
+	// An entry gets its element in the LRU list only when it is downloaded.
+	if p := c.touch(key); p != nil && p.lruElement != nil {
 		return p
 	}
 	return nil
 }
 
-// find returns the first part that r asks for, starting its download if necessary, and a channel that is closed when
-// the download ends. If too much is being downloaded already, the part is nil, and the caller should try again when
-// ready is closed.
+// find returns the cache entry for the download r, and starts that download if necessary. The channel is closed when
+// the download ends. If too much is being downloaded already, the entry is nil, and the caller should try again when
+// the channel is closed.
 func (c *Cache) find(r request) (p *part, ready <-chan struct{}, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -205,11 +209,12 @@ func affectsOneObject(err error) bool {
 	return errors.Is(err, repository.ErrMissing) || errors.Is(err, repository.ErrChanged)
 }
 
-// touch returns the part with this key, or nil, and marks it as recently used. The caller holds c.mu.
+// touch returns the cache entry with this key, or nil. If its download is complete, touch marks it as recently used.
+// The caller holds c.mu.
 func (c *Cache) touch(key partKey) *part {
 	p := c.parts[key]
-	if p != nil && p.at != nil {
-		c.lru.MoveToFront(p.at)
+	if p != nil && p.lruElement != nil {
+		c.lru.MoveToFront(p.lruElement)
 	}
 	return p
 }
@@ -229,11 +234,13 @@ func (c *Cache) evictFor(bytes int) {
 	}
 }
 
-// startDownload reserves cache memory for r, starts downloading, and returns the first part. The caller holds c.mu.
+// startDownload creates the cache entries for r, starts downloading them, and returns the first one. The caller holds
+// c.mu.
 func (c *Cache) startDownload(r request) *part {
 	each, all := r.memory()
 	c.evictFor(all)
 	if c.requests == 0 {
+		// The bucket was idle, so only now begin to measure for how long it has not responded.
 		c.silentSince = time.Now()
 	}
 	parts := make([]*part, len(each))
@@ -246,6 +253,7 @@ func (c *Cache) startDownload(r request) *part {
 	c.loading += all
 	c.requests++
 	if c.o.Serial {
+		// A simulation downloads on the caller's goroutine, and download takes the lock itself.
 		c.mu.Unlock()
 		defer c.mu.Lock()
 		c.download(r, parts)
@@ -255,7 +263,8 @@ func (c *Cache) startDownload(r request) *part {
 	return parts[0]
 }
 
-// download performs r, and fills in each of parts as its bytes arrive from the bucket.
+// download performs r, and fills in the given cache entries as their bytes arrive from the bucket. Each completed entry
+// is removed from the slice, so that only the failed ones remain at the end.
 func (c *Cache) download(r request, parts []*part) {
 	var err error
 	switch r.first {
@@ -280,6 +289,7 @@ func (c *Cache) download(r request, parts []*part) {
 	if err != nil {
 		err = fmt.Errorf("%w: %w", ErrBucket, err)
 	}
+	// Delay the error, because clients retry immediately.
 	if err != nil && !c.o.Serial {
 		select {
 		case <-time.After(errorPause):
@@ -293,7 +303,7 @@ func (c *Cache) download(r request, parts []*part) {
 func (c *Cache) loaded(p *part, bytes int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	p.at = c.lru.PushFront(p)
+	p.lruElement = c.lru.PushFront(p)
 	c.silentSince = time.Now()
 	c.status.Err = nil
 	if p.key.block != indexBlock {
@@ -325,6 +335,7 @@ func (c *Cache) finishDownload(failed []*part, err error) {
 		c.status.Failures++
 		c.failedAt = time.Now()
 	}
+	// Wake the readers that wait for a free request slot.
 	close(c.freed)
 	c.requests--
 	c.freed = make(chan struct{})
@@ -340,16 +351,19 @@ func (c *Cache) readAhead(objects catalog.Objects, k, partitions int) {
 	if head == nil || c.o.Serial || c.ctx.Err() != nil {
 		return
 	}
-	left := min(c.advance(objects, head.index, k), c.o.Bytes/2/partitions)
-	requestBytes := left / requestsAhead
-	left = c.loadBlocks(&objects[0], head.index, k+1, left, requestBytes)
-	for i := 1; i < len(objects) && left > 0; i++ {
+	// Prefetching may use half of the cache.
+	budgetBytes := min(c.advance(objects, head.index, k), c.o.Bytes/2/partitions)
+	requestBytes := budgetBytes / requestsAhead
+	budgetBytes = c.loadBlocks(&objects[0], head.index, k+1, budgetBytes, requestBytes)
+	// Spend the remaining budget on the next objects. Their blocks can be requested only once their index is cached.
+	for i := 1; i < len(objects) && budgetBytes > 0; i++ {
 		r := request{object: &objects[i], first: indexBlock}
 		p := c.touch(r.key())
-		if p != nil && p.at != nil {
-			left = c.loadBlocks(r.object, p.index, 0, left, requestBytes)
+		if p != nil && p.lruElement != nil {
+			budgetBytes = c.loadBlocks(r.object, p.index, 0, budgetBytes, requestBytes)
 		} else if p != nil || c.startPrefetch(r) {
-			left -= int(r.object.Size)
+			// The index is on its way. Reserve budget for the object's blocks, which a later call requests.
+			budgetBytes -= int(r.object.Size)
 		} else {
 			return
 		}
@@ -360,6 +374,8 @@ func (c *Cache) readAhead(objects catalog.Objects, k, partitions int) {
 // for it. The caller holds c.mu.
 func (c *Cache) advance(objects catalog.Objects, index []repository.Block, k int) int {
 	now, key := time.Now(), partKey{object: objects[0].TieredID, block: k}
+	// Readers have no ids. c.streams recognizes each by the block that it reads next, so move its entry to the next
+	// block, and drop those of idle readers.
 	bytes := c.streams[key].bytes + index[k].Bytes
 	maps.DeleteFunc(c.streams, func(at partKey, s stream) bool {
 		return at == key || now.Sub(s.last) > streamIdleTimeout
@@ -374,17 +390,20 @@ func (c *Cache) advance(objects catalog.Objects, index []repository.Block, k int
 	}
 	bytes = min(max(bytes, c.streams[key].bytes), c.o.Bytes) // a reader may read a block twice
 	c.streams[key] = stream{bytes, now}
+	// Prefetch twice what the reader has read so far. All readers share half of the cache.
 	return min(max(2*bytes, minAhead), c.o.Bytes/2/len(c.streams))
 }
 
-// loadBlocks prefetches the uncached blocks of o from block k on, within a budget of left bytes, in requests of about
-// requestBytes each. It returns the remaining budget if it has reached the end of the object, and otherwise 0. The
-// caller holds c.mu.
-func (c *Cache) loadBlocks(o *catalog.Object, index []repository.Block, k, left, requestBytes int) int {
+// loadBlocks prefetches the uncached blocks of the tiered object o, starting with block k, in requests of about
+// requestBytes each. It stops when it has covered budgetBytes. It returns the remaining budget if it has reached the
+// end of the object, and otherwise 0. The caller holds c.mu.
+func (c *Cache) loadBlocks(o *catalog.Object, index []repository.Block, k, budgetBytes, requestBytes int) int {
 	for first, bytes := k, 0; k < len(index); k++ {
-		if left -= index[k].Bytes + index[k].Batches*rowMemory; left < 0 {
-			return 0 // the blocks from first on wait until they fill a request
+		if budgetBytes -= index[k].Bytes + index[k].Batches*rowMemory; budgetBytes < 0 {
+			return 0 // the blocks collected so far do not fill a request, so leave them to a later call
 		}
+		// Collect uncached blocks in index[first:end]. Request them at a cached block, when they fill a request, or at
+		// the end of the object.
 		end, present := k, c.touch(partKey{object: o.TieredID, block: k}) != nil
 		if !present {
 			end, bytes = k+1, bytes+index[k].Bytes
@@ -397,7 +416,7 @@ func (c *Cache) loadBlocks(o *catalog.Object, index []repository.Block, k, left,
 		}
 		first, bytes = k+1, 0
 	}
-	return left
+	return budgetBytes
 }
 
 // startPrefetch starts a download for read-ahead, unless it would take requests or memory that waiting readers need. It

@@ -20,15 +20,19 @@ func (r Reader) GlobalOffset(partition uint32, offset uint64) (global uint64, st
 			return r.tieredGlobalOffset(&objects[0], offset)
 		}
 		global, stored, err = r.localGlobalOffset(partition, offset)
+		// Try again if the offset was tiered during the lookup, because the local batch may have been removed.
 		if r.isLocal(partition, offset) {
 			return global, stored, err
 		}
 	}
 }
 
-// tieredGlobalOffset implements GlobalOffset for the first object that ends after the offset.
+// tieredGlobalOffset converts a partition's offset to a global offset, the record's number across all partitions. o
+// must be the first tiered object that ends after the offset. If no batch covers the offset, stored is false, and the
+// result is that of the next batch.
 func (r Reader) tieredGlobalOffset(o *catalog.Object, offset uint64) (global uint64, stored bool, err error) {
-	// A backward read asks for the last offset of a batch long before it needs that batch.
+	// A backward read asks for the last offset of a batch long before it needs that batch. Avoid a download if the
+	// object's metadata, or the cached header of the next batch, has the result.
 	if r.backward && offset == o.End-1 {
 		return o.GlobalEnd - 1, true, nil
 	}
@@ -44,7 +48,9 @@ func (r Reader) tieredGlobalOffset(o *catalog.Object, offset uint64) (global uin
 	return f.Global + max(offset, f.Offset) - f.Offset, f.Offset <= offset, nil
 }
 
-// localGlobalOffset implements GlobalOffset for an offset that has not been tiered.
+// localGlobalOffset converts an offset that is not tiered to a global offset, the record's number across all
+// partitions. If no committed batch covers the offset, stored is false, and the result is that of the next batch, or
+// else the end of the log.
 func (r Reader) localGlobalOffset(partition uint32, offset uint64) (global uint64, stored bool, err error) {
 	end := r.Log.EndOffset() // before the search, so that it is not after a batch that the search has missed
 	first, global, found, err := r.Log.Locate(partition, offset)
@@ -54,26 +60,32 @@ func (r Reader) localGlobalOffset(partition uint32, offset uint64) (global uint6
 	return global + max(offset, first) - first, first <= offset, nil
 }
 
-// OffsetAt converts a log-wide global offset to an offset of a partition: the one after the partition's last stored
-// record before global. It searches only the offsets from start to end, and returns start if there is no such record.
-// It takes about 2*log2(n) lookups, where n is the distance from end.
-func (r Reader) OffsetAt(partition uint32, global, start, end uint64) (uint64, error) {
-	global = min(global, r.Log.EndOffset())
+// OffsetAt converts globalOffset, a record's number across all partitions, to an offset of one partition. The result is
+// the offset after the partition's last stored record that precedes globalOffset. OffsetAt searches only the offsets
+// [start, end), and returns start if there is no such record.
+func (r Reader) OffsetAt(partition uint32, globalOffset, start, end uint64) (uint64, error) {
+	globalOffset = min(globalOffset, r.Log.EndOffset())
 	objects, err := r.objectsFrom(partition, start)
 	if err != nil {
 		return 0, err
 	}
-	if i := sort.Search(len(objects), func(i int) bool { return objects[i].GlobalEnd > global }); i < len(objects) {
-		f, err := r.frameOf(&objects[i], target{start, global})
+	if i := sort.Search(len(objects), func(i int) bool {
+		return objects[i].GlobalEnd > globalOffset
+	}); i < len(objects) {
+		// The result is in a tiered object. It is the end of the previous batch, unless globalOffset lies inside batch
+		// f.
+		f, err := r.frameOf(&objects[i], target{start, globalOffset})
 		if err != nil {
 			return 0, err
 		}
 		offset := max(f.PreviousEnd, objects[:i].End())
-		if f.Global < global {
-			offset = f.Offset + global - f.Global
+		if f.Global < globalOffset {
+			offset = f.Offset + globalOffset - f.Global
 		}
 		return min(max(offset, start), end), nil
 	}
+	// Search the local log backwards from the end in steps that double, and then bisect. That takes about 2*log2(n)
+	// lookups for a distance of n.
 	low, high := min(max(start, objects.End()), end), end
 	for step := uint64(1); low < high; step = min(2*step, end) {
 		probe := high - min(step, (high-low+1)/2)
@@ -81,7 +93,7 @@ func (r Reader) OffsetAt(partition uint32, global, start, end uint64) (uint64, e
 		switch {
 		case err != nil:
 			return 0, err
-		case at >= global:
+		case at >= globalOffset:
 			high = probe
 		default:
 			low = probe + 1

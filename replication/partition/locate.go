@@ -24,8 +24,8 @@ func (r Reader) Backward(partitions int) Reader {
 	return r
 }
 
-// frameOf returns and caches the header of the batch that t selects, downloading its block if necessary. The tiered
-// object o must contain the batch.
+// frameOf returns the header of the first batch in the tiered object o that ends after the offsets in t. There must be
+// such a batch. frameOf downloads the batch's block if necessary, and caches the header.
 func (r Reader) frameOf(o *catalog.Object, t target) (f repository.Frame, err error) {
 	if f, found := r.Cache.bookmarkAt(o, t); found {
 		return f, nil
@@ -41,8 +41,8 @@ func (r Reader) frameOf(o *catalog.Object, t target) (f repository.Frame, err er
 	return p.Frame(i), nil
 }
 
-// blockWith returns the block that contains the batch selected by t, downloading it if necessary. The tiered object o
-// must contain the batch.
+// blockWith returns the first block of the tiered object o that ends after the offsets in t. There must be such a
+// block. blockWith downloads the object's index and the block, unless they are cached.
 func (r Reader) blockWith(o *catalog.Object, t target) (*part, error) {
 	head, err := r.get(request{object: o, first: indexBlock})
 	if err != nil {
@@ -63,6 +63,7 @@ func (r Reader) partWith(o *catalog.Object, offset uint64, limit storage.Limit) 
 	if p != nil {
 		return p, nil
 	}
+	// A bookmark is the cached header of a batch, which has its position and size.
 	f, found := r.Cache.bookmarkAt(o, t)
 	if found && limit.Strict && batch.FrameSize+f.BatchBytes() > limit.Bytes {
 		return nil, storage.ErrBeyondLimit
@@ -78,6 +79,7 @@ func (r Reader) partWith(o *catalog.Object, offset uint64, limit storage.Limit) 
 	// many bytes is evicted unread, that wastes at most half a byte for each byte that was read.
 	bytes := max(limit.Bytes, cachedBytes/2)
 	if r.interleaved > 0 {
+		// The read alternates between this many partitions, so give each a share of the cache.
 		bytes = max(bytes, min(r.Cache.o.Bytes/windowShare/r.interleaved, maxFirstWindow))
 	}
 	return r.get(request{object: o, first: windowBlock, window: r.windowAt(f, offset, bytes)})
@@ -86,9 +88,9 @@ func (r Reader) partWith(o *catalog.Object, offset uint64, limit storage.Limit) 
 // window is a byte range of a tiered object around a known batch header. It is downloaded instead of a whole block: see
 // [repository.Tiered.ReadAround].
 type window struct {
-	frame         repository.Frame
-	before, after int
-	wanted        int // the position in the object of the batch for which the window is downloaded
+	frame         repository.Frame // the known header
+	before, after int              // how many bytes to download on each side of the header
+	wanted        int              // the position in the object of the batch for which the window is downloaded
 }
 
 // windowAt returns a range of about the given size to download, extending in the reader's direction. The range contains
@@ -98,6 +100,7 @@ func (r Reader) windowAt(f repository.Frame, offset uint64, bytes int) window {
 	wholeBatches := func(each int) int { return max(bytes/each, 1) * each }
 	switch {
 	case offset < f.PreviousEnd:
+		// The wanted batch is the one before f.
 		return window{frame: f, before: wholeBatches(max(f.PreviousBytes, 1)), wanted: f.Position - f.PreviousBytes}
 	case r.backward:
 		return window{frame: f, before: wholeBatches(f.Bytes) - f.Bytes, after: f.BatchBytes(), wanted: f.Position}

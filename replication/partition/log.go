@@ -20,18 +20,20 @@ type LogBatch struct {
 	GlobalOffset uint64 // of its first record
 }
 
-// LogBatches reads the batches of all partitions in log order, with ReadCommitted isolation, starting with the batch
-// that contains the given global offset. It reads entries before the global offset end, up to maxBytes but at least one
-// entry.
+// LogBatches reads the batches of all partitions in log order, with ReadCommitted isolation. Its offsets are global:
+// they number the records across all partitions. It starts with the batch that contains offset, and stops before
+// endOffset. It reads up to maxBytes, but at least one log entry. Offsets before [catalog.ObjectReader.End] are out of
+// range, because tiering may have removed records there.
 //
-// The next call continues at next, which is greater than offset unless the read has reached its end or a transactional
-// batch whose outcome view does not know yet. The batches are valid until the lease is released, which the caller must
-// do even without batches, but not after an error. Offsets before [catalog.ObjectReader.End] are out of range, because
-// tiering may have removed records there.
+// The result next is the offset for the next call. The read makes no progress if it is at its end, or at a transaction
+// that is still undecided in the given view.
+//
+// The batches are valid until the lease is released. Unless there is an error, the caller must release it, even without
+// batches.
 func (r Reader) LogBatches(
-	view catalog.LogView, offset, end uint64, maxBytes int,
+	view catalog.LogView, offset, endOffset uint64, maxBytes int,
 ) (batches []LogBatch, next uint64, lease storage.Lease, err error) {
-	raw, lease, err := r.Log.ReadRaw(offset, end, min(maxBytes, maxLogBytes))
+	raw, lease, err := r.Log.ReadRaw(offset, endOffset, min(maxBytes, maxLogBytes))
 	if err == nil {
 		err = lease.Access(func() (err error) {
 			batches, next, err = r.With(ReadCommitted).visibleIn(raw, view, offset)
@@ -51,7 +53,9 @@ func (r Reader) LogBatches(
 	return batches, next, lease, nil
 }
 
-// visibleIn implements LogBatches for entries that were read from the log.
+// visibleIn extracts from raw log entries the batches that the reader's isolation level allows, starting at the given
+// log-wide offset. It stops at a batch whose transaction may still be open, or after maxLogBatches. It also returns the
+// offset at which to continue.
 func (r Reader) visibleIn(
 	raw storage.RawEntries, view catalog.LogView, offset uint64,
 ) (batches []LogBatch, next uint64, err error) {

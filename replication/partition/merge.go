@@ -8,7 +8,8 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// maxRuns limits the number of results of one [Reader.Merged] call that involves tiered records.
+// maxRuns limits how many batches one call of [Reader.Merged] copies when it reads tiered records. Each becomes a [Run]
+// of its own.
 const maxRuns = 1000
 
 // Run is a sequence of consecutive batches of one partition in the result of [Reader.Merged].
@@ -22,14 +23,16 @@ type Run struct {
 // appended, like [storage.Log.ReadMerged]. It omits batches that the isolation level hides. With ReadCommitted, no
 // range may end after its partition's last stable offset.
 //
-// If the remaining records of some ranges were removed, Merged returns only an empty run for each such range. The
-// caller must release the lease even without runs. If the lease is zero, the batches are on the heap.
+// If the remaining records of some ranges were removed, Merged returns only an empty [Run] for each such range. The
+// lease keeps memory-mapped batches valid, and the caller must release it even if there are none. If the lease is zero,
+// the batches are on the heap.
 func (r Reader) Merged(
 	ranges []storage.PartitionRange, limit storage.Limit,
 ) (runs []Run, lease storage.Lease, err error) {
 	tiered := func(p storage.PartitionRange) bool { return !r.isLocal(p.Partition, p.Offset) }
 	if !slices.ContainsFunc(ranges, tiered) {
 		runs, lease, err = r.localMerged(ranges, limit)
+		// Check again, because records that were tiered during the read may be missing from the result.
 		if !slices.ContainsFunc(ranges, tiered) {
 			return runs, lease, err
 		}
@@ -39,9 +42,10 @@ func (r Reader) Merged(
 	return runs, storage.Lease{}, err
 }
 
-// mergeCopies implements Merged if some ranges begin in the bucket. It copies one batch after the other, until they
-// have this many bytes.
-func (r Reader) mergeCopies(ranges []storage.PartitionRange, bytes int) (runs []Run, err error) {
+// mergeCopies reads ranges of several partitions, some of them tiered, and returns copies of their batches in the order
+// in which they were appended. It returns up to bytesLeft bytes, but the first batch may be larger. On an error, it
+// sets Failed in the range that caused it.
+func (r Reader) mergeCopies(ranges []storage.PartitionRange, bytesLeft int) (runs []Run, err error) {
 	offsets, globals := make([]uint64, len(ranges)), make([]uint64, len(ranges)) // of the next batch of each range
 	for i, p := range ranges {
 		ranges[i].Failed, offsets[i] = false, p.Offset
@@ -49,6 +53,7 @@ func (r Reader) mergeCopies(ranges []storage.PartitionRange, bytes int) (runs []
 			r.interleaved++
 		}
 	}
+	// A global offset numbers the records across all partitions, so the range with the lowest one is read next.
 	last := 0
 	err = r.Each(len(ranges), func(r Reader, i int) (err error) {
 		last = i
@@ -69,14 +74,15 @@ func (r Reader) mergeCopies(ranges []storage.PartitionRange, bytes int) (runs []
 			return nil, err
 		}
 		for _, b := range run.Batches {
-			bytes -= batch.FrameSize + len(b.Body)
+			bytesLeft -= batch.FrameSize + len(b.Body)
 		}
-		if err != nil || run.Next == offsets[i] || bytes < 0 && len(runs) > 0 {
+		if err != nil || run.Next == offsets[i] || bytesLeft < 0 && len(runs) > 0 {
 			break
 		}
 		run.Range, offsets[i] = i, run.Next
 		runs = append(runs, run)
-		// A slow bucket must not hold back the batches that are there.
+		// A slow bucket must not hold back the batches that were already read. From now on, wait only briefly for a
+		// download, and after briefDownloadWait not at all.
 		r.hurried = true
 		r.impatient = time.Since(began) > briefDownloadWait
 		if globals[i], _, err = r.GlobalOffset(p.Partition, run.Next); err != nil {
@@ -89,15 +95,18 @@ func (r Reader) mergeCopies(ranges []storage.PartitionRange, bytes int) (runs []
 // copyNext returns a heap copy of a partition's next batch. The run is empty if the isolation level hides that batch.
 func (r Reader) copyNext(partition uint32, offset, end uint64) (run Run, err error) {
 	var lease storage.Lease
+	// A limit of one byte reads exactly one batch.
 	run.Batches, run.Next, lease, err = r.Visible(nil, partition, offset, end, storage.Limit{Bytes: 1})
 	defer lease.Release()
+	// A batch with a lease points into a memory-mapped file. One without a lease is already on the heap.
 	if len(run.Batches) > 0 && lease != (storage.Lease{}) {
 		run.Batches[0].Body, err = lease.Append(nil, run.Batches[0].Body)
 	}
 	return run, err
 }
 
-// localMerged implements Merged if none of the ranges is tiered.
+// localMerged reads ranges of several partitions from the local log, and returns their batches in the order in which
+// they were appended. Consecutive batches of one partition form a [Run]. The caller must release the lease.
 func (r Reader) localMerged(
 	ranges []storage.PartitionRange, limit storage.Limit,
 ) (runs []Run, lease storage.Lease, err error) {
@@ -106,6 +115,7 @@ func (r Reader) localMerged(
 	if err != nil {
 		return nil, lease, err
 	}
+	// If all remaining records of some ranges were removed, only tell the caller to skip those ranges.
 	for i, p := range ranges {
 		if p.Empty && p.Offset < p.End {
 			runs = append(runs, Run{Range: i, Next: p.End})

@@ -53,9 +53,9 @@ type Reserve func(bytes int) error
 // another way.
 func Unreserved(int) error { return nil }
 
-// Batches appends to dst the batches of a partition from the one with the record at offset on, as
-// [storage.Log.ReadPartition] does. end must not exceed the partition's end. If there are no batches, the records from
-// offset to end were removed.
+// Batches appends a partition's batches in the offset range [offset, end) to dst, from the local log or the bucket. end
+// must not exceed the partition's end offset. If there are no batches, the records in that range were removed. Local
+// batches are valid until the lease is released.
 //
 // Tiered batches are on the heap, and have no lease. With a strict limit, Batches does not wait for their download, and
 // returns storage.ErrBeyondLimit.
@@ -70,6 +70,7 @@ func (r Reader) Batches(dst []storage.PartitionBatch, partition uint32, offset, 
 			return dst, storage.Lease{}, err
 		}
 		batches, lease, err := r.Log.ReadPartition(dst, partition, offset, end, limit)
+		// Try again if the offset was tiered during the read, because local batches may have been removed.
 		if r.isLocal(partition, offset) {
 			return batches, lease, err
 		}
@@ -115,8 +116,8 @@ func checkRange(u catalog.Usage, offset uint64) error {
 	return nil
 }
 
-// findRecord is like [storage.Log.ReadPartitionRecord], but also finds records in the bucket. The caller must release
-// the lease even after an error.
+// findRecord returns the record at offset and its batch, from the local log or the bucket. The lease keeps
+// memory-mapped bytes valid, and the caller must release it even after an error.
 func (r Reader) findRecord(
 	partition uint32, offset, end uint64, reserve Reserve,
 ) (rec storage.Record, b storage.PartitionBatch, lease storage.Lease, err error) {
@@ -129,8 +130,9 @@ func (r Reader) findRecord(
 	batches, lease, err := r.Batches(nil, partition, offset, end, storage.Limit{})
 	if len(batches) > 0 && lease == (storage.Lease{}) && len(batches[0].Body) > unreservedBytes &&
 		batch.DecompressedSize(batches[0].Body, storage.MaxDecompressedBytes) == 0 {
-		// The returned record keeps its whole tiered batch on the heap. Drop the batch while waiting for that memory,
-		// and read it again afterwards.
+		// The batch is tiered (it has no lease), large and uncompressed. The returned record keeps all of it on the
+		// heap, so that memory must be reserved. Drop the batch while waiting for the memory, and read it again
+		// afterwards.
 		bytes := len(batches[0].Body)
 		batches = nil
 		if err = reserve(bytes); err == nil {
@@ -165,8 +167,8 @@ type leased struct {
 	lease storage.Lease
 }
 
-// scan returns the batches of a partition from offset to end. A batch is valid until the next one. An error is the last
-// value.
+// scan yields a partition's batches in the offset range [offset, end), except those that the isolation level hides. A
+// batch is valid until the next one is yielded. An error ends the sequence.
 func (r Reader) scan(ctx context.Context, partition uint32, offset, end uint64) iter.Seq2[leased, error] {
 	return func(yield func(leased, error) bool) {
 		var batches []storage.PartitionBatch
@@ -182,6 +184,7 @@ func (r Reader) scan(ctx context.Context, partition uint32, offset, end uint64) 
 				return
 			}
 			if next == offset {
+				// The read has reached the last stable offset.
 				return
 			}
 			for i := range batches {
@@ -200,8 +203,8 @@ func Next(b *storage.PartitionBatch) uint64 {
 	return b.Offset + uint64(h.LastOffsetDelta) + 1
 }
 
-// Records returns the records of a partition from offset to end, which must not exceed the partition's end. A record is
-// valid until the next one. An error is the last value; it may be that of ctx.
+// Records yields a partition's records in the offset range [offset, end). end must not exceed the partition's end
+// offset. A record is valid until the next one is yielded. An error, which may be that of ctx, ends the sequence.
 func (r Reader) Records(
 	ctx context.Context, partition uint32, offset, end uint64, reserve Reserve,
 ) iter.Seq2[*storage.Record, error] {
@@ -255,6 +258,7 @@ func (r Reader) LatestRecord(
 		return u.End, NoTime, err
 	}
 	search := timeSearch{r, ctx, partition, u.End, reserve}
+	// The last record's timestamp is a good first guess.
 	_, last, _, err := search.first(u.End-1, 0)
 	if err != nil {
 		return 0, NoTime, err
@@ -263,7 +267,7 @@ func (r Reader) LatestRecord(
 	if !found {
 		return offset, NoTime, err
 	}
-	// Look for later records in steps that double until one is too long, and then in steps that halve.
+	// Look for a record that is at least step milliseconds newer. Double step until there is none, and then halve it.
 	for step, growing := int64(1), true; step > 0 && at < math.MaxInt64; {
 		step = min(step, math.MaxInt64-at)
 		next, ms, found, err := search.first(offset+1, at+step)
@@ -291,66 +295,71 @@ type timeSearch struct {
 	reserve   Reserve
 }
 
-// first is like [Reader.OffsetForTime], for the records from an offset on.
-func (s *timeSearch) first(from uint64, ms int64) (offset uint64, at int64, found bool, err error) {
-	for from < s.end {
+// first returns the offset and timestamp of the first record, at or after fromOffset, with a timestamp of at least ms.
+// If there is none, it returns s.end and NoTime.
+func (s *timeSearch) first(fromOffset uint64, ms int64) (offset uint64, at int64, found bool, err error) {
+	for fromOffset < s.end {
 		var until uint64
-		if from, until, err = s.nextRange(from, ms); err != nil {
-			return from, NoTime, false, err
+		if fromOffset, until, err = s.nextRange(fromOffset, ms); err != nil {
+			return fromOffset, NoTime, false, err
 		}
-		for b, err := range s.scan(s.ctx, s.partition, from, until) {
+		for b, err := range s.scan(s.ctx, s.partition, fromOffset, until) {
 			if err != nil {
-				return from, NoTime, false, err
+				return fromOffset, NoTime, false, err
 			}
-			if offset, at, found, err := findTime(b.PartitionBatch, from, ms, s.reserve); found || err != nil {
+			if offset, at, found, err := findTime(b.PartitionBatch, fromOffset, ms, s.reserve); found || err != nil {
 				return offset, at, found, err
 			}
-			from = Next(b.PartitionBatch)
+			fromOffset = Next(b.PartitionBatch)
 		}
-		from = max(from, until)
+		fromOffset = max(fromOffset, until)
 	}
 	return s.end, NoTime, false, nil
 }
 
-// nextRange uses the indexes to find the next offsets [first, until), at or after from, that may contain a timestamp of
-// at least ms. If the range is empty, the search continues at first, which is s.end if no candidates remain. After an
-// error, first is from.
-func (s *timeSearch) nextRange(from uint64, ms int64) (first, until uint64, err error) {
-	objects, err := s.objectsFrom(s.partition, from)
+// nextRange uses the indexes to find the next offsets [first, until), at or after fromOffset, that may contain a
+// timestamp of at least ms. An empty range says where the search continues, which is s.end if no candidates remain.
+// After an error, the range begins at fromOffset.
+func (s *timeSearch) nextRange(fromOffset uint64, ms int64) (first, until uint64, err error) {
+	objects, err := s.objectsFrom(s.partition, fromOffset)
 	if len(objects) == 0 && err == nil {
-		first, until, err = s.nextLocalRange(from, ms)
-		if !s.isLocal(s.partition, from) {
-			return from, from, nil
+		first, until, err = s.nextLocalRange(fromOffset, ms)
+		if !s.isLocal(s.partition, fromOffset) {
+			// The records were tiered during the lookup, so make the caller try again.
+			return fromOffset, fromOffset, nil
 		}
 		return first, until, err
 	}
-	h, failed := s.search(objects, from, func(r repository.Reach) bool { return r.MaxTime >= ms })
+	h, failed := s.search(objects, fromOffset, func(r repository.Reach) bool { return r.MaxTime >= ms })
 	if err = cmp.Or(err, failed); err != nil {
-		return from, 0, err
+		return fromOffset, 0, err
 	}
 	if h == nil {
+		// No tiered batch matches, so continue in the local log.
 		return min(objects.End(), s.end), min(objects.End(), s.end), nil
 	}
-	first = min(max(h.Offset, from), s.end)
+	first = min(max(h.Offset, fromOffset), s.end)
 	return first, min(first+1, s.end), nil
 }
 
-// nextLocalRange implements nextRange for offsets that have not been tiered.
-func (s *timeSearch) nextLocalRange(from uint64, ms int64) (first, until uint64, err error) {
-	first, found, err := s.Log.FindTimeInPartition(s.partition, from, ms)
+// nextLocalRange finds the next batch in the local log, at or after fromOffset, that may contain a timestamp of at
+// least ms. It returns a range of one offset in that batch, or an empty range at s.end if there is none.
+func (s *timeSearch) nextLocalRange(fromOffset uint64, ms int64) (first, until uint64, err error) {
+	first, found, err := s.Log.FindTimeInPartition(s.partition, fromOffset, ms)
 	if err != nil {
-		return from, 0, err
+		return fromOffset, 0, err
 	}
-	if !found || max(first, from) >= s.end {
+	if !found || max(first, fromOffset) >= s.end {
 		return s.end, s.end, nil
 	}
-	first = max(first, from)
+	first = max(first, fromOffset)
 	return first, first + 1, nil
 }
 
-// findTime looks in a batch for the first record from an offset on with a timestamp of at least ms.
+// findTime returns the offset and timestamp of the first record in b, at or after fromOffset, with a timestamp of at
+// least ms.
 func findTime(
-	b *storage.PartitionBatch, from uint64, ms int64, reserve Reserve,
+	b *storage.PartitionBatch, fromOffset uint64, ms int64, reserve Reserve,
 ) (offset uint64, at int64, ok bool, err error) {
 	if h, err := batch.ParseHeader(b.Body); err != nil || h.MaxTimestamp < ms {
 		return 0, NoTime, false, err
@@ -361,7 +370,7 @@ func findTime(
 	}
 	for {
 		offset, at, ok, err = records.SkipTime()
-		if !ok || at >= ms && offset >= from {
+		if !ok || at >= ms && offset >= fromOffset {
 			return offset, at, ok, err
 		}
 	}

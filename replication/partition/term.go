@@ -7,21 +7,22 @@ import (
 	"github.com/zue-log/zue/storage/repository"
 )
 
-// TermAt returns the term of the batch with the record at offset or, if it was removed, of the next batch. found is
-// false if no such batch begins before end. end must not exceed the partition's end.
-func (r Reader) TermAt(partition uint32, offset, end uint64) (term uint64, found bool, err error) {
+// TermAt returns the Raft term (Kafka's leader epoch) of the batch that contains offset. If that batch was removed, it
+// uses the next one. found is false if no such batch begins before endOffset, which must not exceed the partition's
+// end.
+func (r Reader) TermAt(partition uint32, offset, endOffset uint64) (term uint64, found bool, err error) {
 	// The error is ignored here, because firstBatch returns it too.
-	if objects, _ := r.objectsFrom(partition, offset); len(objects) > 0 && objects[0].End <= end {
+	if objects, _ := r.objectsFrom(partition, offset); len(objects) > 0 && objects[0].End <= endOffset {
 		// Use the catalog if possible, so that clients can look up the log start offset without the bucket.
 		if o := &objects[0]; offset <= o.First || o.FirstTerm == o.LastTerm {
 			return o.FirstTerm, true, nil
 		}
 	}
-	b, found, err := r.firstBatch(partition, offset, end)
+	b, found, err := r.firstBatch(partition, offset, endOffset)
 	return b.Term, found, err
 }
 
-// firstBatch returns the first batch of [Reader.Batches], without its body.
+// firstBatch returns only the base offset and the term of a partition's first batch in the offset range [offset, end).
 func (r Reader) firstBatch(partition uint32, offset, end uint64) (b storage.PartitionBatch, found bool, err error) {
 	if offset >= end {
 		return b, false, nil
@@ -44,6 +45,7 @@ func (r Reader) EndOfTerm(partition uint32, term uint64) (offset uint64, err err
 	if err != nil {
 		return 0, err
 	}
+	// Search the tiered objects first, and then the local log.
 	objects, err := r.objectsFrom(partition, u.Start)
 	h, failed := r.search(objects, u.Start, func(r repository.Reach) bool { return r.LastTerm > term })
 	if err = cmp.Or(err, failed); err != nil {
@@ -52,7 +54,8 @@ func (r Reader) EndOfTerm(partition uint32, term uint64) (offset uint64, err err
 	if h != nil {
 		return max(h.Offset, u.Start), nil
 	}
-	// No batch before low is from a later term. The first batch from high on is, and it begins at offset.
+	// Invariant: the batches below low have at most the given term. The first batch at or above high has a later term,
+	// and the variable offset holds its start.
 	low, high, offset := max(u.Start, objects.End()), u.End, u.End
 	for step := uint64(1); low < high; step = min(2*step, u.End) {
 		probe := high - min(step, (high-low+1)/2)

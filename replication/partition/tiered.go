@@ -28,13 +28,15 @@ func (r Reader) isLocal(partition uint32, offset uint64) bool {
 	return len(objects) == 0 && err == nil
 }
 
-// tieredBatches implements [Reader.Batches] for objects that end after offset.
+// tieredBatches appends tiered batches in the offset range [offset, end) to dst. It reads at most one block of
+// objects[0], which must be the first object that ends after offset. The other objects are only used for prefetching.
 func (r Reader) tieredBatches(
 	dst []storage.PartitionBatch, objects catalog.Objects, offset, end uint64, limit storage.Limit,
 ) ([]storage.PartitionBatch, error) {
 	if offset >= end {
 		return dst, nil
 	}
+	// With a strict limit, start a download but do not wait for it.
 	r.impatient = r.impatient || limit.Strict
 	p, err := r.partWith(&objects[0], offset, limit)
 	if err != nil {
@@ -42,6 +44,7 @@ func (r Reader) tieredBatches(
 	}
 	all, from := p.Batches, p.search(target{offset: offset})
 	r.Cache.setBookmark(p, from)
+	// Take as many batches as fit the limit. The first batch may exceed it, unless it is strict.
 	to := from
 	for bytesLeft := limit.Bytes; to < len(all) && all[to].Offset < end; to++ {
 		if bytesLeft -= batch.FrameSize + len(all[to].Body); bytesLeft < 0 && to == from && limit.Strict {
@@ -57,6 +60,7 @@ func (r Reader) tieredBatches(
 		dst = append(dst, b.Framed)
 	}
 	if !r.backward {
+		// Cache the next batch's header, so that the next read can find that batch even if p has been evicted.
 		r.Cache.setBookmark(p, to)
 	}
 	finishedBlock := to == len(all) && p.key.block != windowBlock
@@ -66,13 +70,13 @@ func (r Reader) tieredBatches(
 	return dst, nil
 }
 
-// search returns the first batch in the tiered objects that ends after offset from and satisfies matches, or nil. It
-// also applies matches to the summaries of whole objects and blocks, and downloads only those that match. So if matches
-// accepts a batch, it must accept each summary that includes the batch.
+// search returns the first batch in the tiered objects that ends after fromOffset and satisfies predicate, or nil. To
+// avoid downloads, it first applies predicate to the summary (Reach) of each object and block. So if predicate accepts
+// a batch, it must accept each summary that includes the batch.
 func (r Reader) search(
-	objects catalog.Objects, from uint64, matches func(repository.Reach) bool,
+	objects catalog.Objects, fromOffset uint64, predicate func(repository.Reach) bool,
 ) (*repository.TieredBatch, error) {
-	wanted := func(reach repository.Reach) bool { return reach.End > from && matches(reach) }
+	wanted := func(reach repository.Reach) bool { return reach.End > fromOffset && predicate(reach) }
 	for i := range objects {
 		if !wanted(objects[i].Reach) {
 			continue
@@ -89,7 +93,7 @@ func (r Reader) search(
 			if err != nil {
 				return nil, err
 			}
-			for n := block.search(target{offset: from}); n < len(block.Batches); n++ {
+			for n := block.search(target{offset: fromOffset}); n < len(block.Batches); n++ {
 				if wanted(block.Batches[n].Reach()) {
 					return &block.Batches[n], nil
 				}

@@ -29,9 +29,9 @@ func (r Reader) With(isolation Isolation) Reader {
 	return r
 }
 
-// Visible is like [Reader.Batches], but omits the batches that the isolation level hides. The next call continues at
-// next, which is greater than offset unless the last stable offset is reached. The caller must release the lease even
-// without batches.
+// Visible appends a partition's batches in the offset range [offset, end) to dst, except those that the isolation level
+// hides. It also returns the offset for the next call, which advances unless the last stable offset is reached. The
+// lease keeps memory-mapped batches valid, and the caller must release it even if there are none.
 func (r Reader) Visible(dst []storage.PartitionBatch, partition uint32, offset, end uint64,
 	limit storage.Limit) (batches []storage.PartitionBatch, next uint64, lease storage.Lease, err error) {
 	var view catalog.View
@@ -43,9 +43,11 @@ func (r Reader) Visible(dst []storage.PartitionBatch, partition uint32, offset, 
 		return dst, offset, lease, err
 	}
 	all, lease, err := r.Batches(dst, partition, offset, end, limit)
+	// If there are no batches, all records of the range were removed.
 	if err != nil || len(all) == len(dst) {
 		return dst, end, lease, err
 	}
+	// Filter the new batches in place.
 	batches, next = all[:len(dst)], Next(&all[len(all)-1])
 	for _, b := range all[len(dst):] {
 		hidden, err := r.hides(view.Outcomes, partition, b.Offset, b.Body)

@@ -60,6 +60,7 @@ func (r Reader) get(req request) (*part, error) {
 		return nil, fmt.Errorf("%w: this node has none: start it with --bucket", ErrBucket)
 	}
 	if r.lookup != nil {
+		// Inside Reader.Each, a call that needs a download is postponed instead of blocking.
 		return r.lookup.get(r, req)
 	}
 	for {
@@ -70,6 +71,7 @@ func (r Reader) get(req request) (*part, error) {
 		if err := r.await(ready); err != nil {
 			return nil, err
 		}
+		// If p is nil, the wait was only for a free download slot, so try again.
 		if p != nil {
 			return p, p.err
 		}
@@ -83,6 +85,7 @@ func (r Reader) await(ready <-chan struct{}) error {
 		return nil
 	}
 	if r.impatient {
+		// This reader never waits for the bucket.
 		return storage.ErrBeyondLimit
 	}
 	limit := maxDownloadWait
@@ -133,7 +136,7 @@ func isClosed(c <-chan struct{}) bool {
 }
 
 // timeLeft returns how long a reader should wait for a download: limit, minus the time for which the bucket has already
-// been unresponsive.
+// been unresponsive. If downloads are failing, or no time is left, it returns minDownloadWait.
 func (c *Cache) timeLeft(limit time.Duration) time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -143,15 +146,16 @@ func (c *Cache) timeLeft(limit time.Duration) time.Duration {
 	return max(limit-time.Since(c.silentSince), minDownloadWait)
 }
 
-// Each calls do for each i from 0 to n-1, so that the downloads of all calls overlap, and returns the first error.
+// Each calls fn for each i from 0 to n-1, so that the calls download their tiered records in parallel. It returns the
+// first error.
 //
-// All calls run on the caller's goroutine, in any order. If the reader that do gets needs a download, it begins the
-// download and fails. Each ignores the result of that call, continues with other ones, and repeats the call when the
-// download has ended. So do must be repeatable, and only its last call for each i counts.
-func (r Reader) Each(n int, do func(r Reader, i int) error) error {
+// All calls run on the caller's goroutine, in any order. When a call needs a download, its Reader starts the download
+// and returns an error. That result is ignored, and the call is repeated when the download has ended. So fn must be
+// repeatable, and only its last call for each i counts.
+func (r Reader) Each(n int, fn func(r Reader, i int) error) error {
 	if r.Cache == nil || r.lookup != nil { // an outer Each repeats all calls
 		for i := range n {
-			if err := do(r, i); err != nil {
+			if err := fn(r, i); err != nil {
 				return err
 			}
 		}
@@ -167,7 +171,7 @@ func (r Reader) Each(n int, do func(r Reader, i int) error) error {
 			r.lookup, waiting = waiting[0], waiting[1:]
 			r.lookup.resume(r)
 		}
-		err := do(r, r.lookup.i)
+		err := fn(r, r.lookup.i)
 		if r.lookup.postponed {
 			waiting = append(waiting, r.lookup)
 		} else if err != nil {
@@ -177,9 +181,10 @@ func (r Reader) Each(n int, do func(r Reader, i int) error) error {
 	return nil
 }
 
-// lookupGroup is the state that the lookups of one [Reader.Each] share.
+// lookupGroup is the state that the calls within one [Reader.Each] share while they wait for downloads of tiered
+// records.
 type lookupGroup struct {
-	memory int   // of the parts for which lookups wait
+	memory int   // the bytes of cache memory for the awaited downloads
 	err    error // why a wait has failed; no lookup waits after that
 }
 
@@ -198,7 +203,8 @@ type lookup struct {
 // errPostponed aborts a call in [Reader.Each] that needs a download. Each repeats the call later.
 var errPostponed = fmt.Errorf("%w: the download has not ended yet", ErrBucket)
 
-// resume waits until a postponed lookup can continue.
+// resume prepares to repeat a call that [Reader.Each] has postponed. It waits for the call's download, and releases its
+// share of the memory budget. A failed wait is saved in l.group.err, and no other call waits after that.
 func (l *lookup) resume(r Reader) {
 	if l.ready != nil && l.group.err == nil {
 		l.group.err = r.await(l.ready)

@@ -112,7 +112,8 @@ func (a *archive) Open(name string, writable bool) (vfs.File, error) {
 	return archived{f, io.NewSectionReader(f, s.at, s.size)}, nil
 }
 
-// Lock implements [vfs.FS]. No process uses an archive, so there is nothing to lock.
+// Lock implements [vfs.FS]. Inside the archive, it reports that the lock file does not exist. No server runs on an
+// archive, so there is nothing to lock.
 func (a *archive) Lock(name string, shared bool) (io.Closer, error) {
 	if _, ok := a.relativeName(name); ok {
 		return nil, &fs.PathError{Op: "lock", Path: name, Err: fs.ErrNotExist}
@@ -137,5 +138,5 @@ type archived struct {
 func (f archived) ReadAt(p []byte, off int64) (int, error) { return f.part.ReadAt(p, off) }
 func (f archived) Size() (int64, error)                    { return f.part.Size(), nil }
 
-// Map implements [vfs.File].
+// Map implements [vfs.File]. A file inside a tar archive cannot be memory-mapped.
 func (f archived) Map(int, bool) (vfs.Mapping, error) { return nil, errors.ErrUnsupported }

@@ -22,6 +22,7 @@ const copyBytes = 1 << 20
 // build writes a new log with the entries of s to the empty directory dir, and returns the identity of the new
 // single-node cluster that it belongs to.
 func (s *Source) build(ctx context.Context, dir string) (id core.Identity, err error) {
+	// Link or copy the oldest segments as whole files. The remaining ones are rewritten entry by entry below.
 	shared, err := s.shareSegments(ctx, dir)
 	if err != nil {
 		return id, err
@@ -36,6 +37,7 @@ func (s *Source) build(ctx context.Context, dir string) (id core.Identity, err e
 	if err != nil {
 		return id, err
 	}
+	// Without any such segment, the new log is empty, and must be told where the old one began.
 	if shared == 0 && s.First != (storage.Position{}) {
 		err = log.Reset(s.First, storage.State{})
 	}
@@ -46,13 +48,16 @@ func (s *Source) build(ctx context.Context, dir string) (id core.Identity, err e
 		err = s.rewrite(ctx, log, s.segments[shared:])
 	}
 	if err == nil {
+		// Remove aborted batches that the metadata no longer lists as aborted.
 		err = s.purge(ctx, log)
 	}
+	// The log of a program that embeds the storage library gets no cluster identity, unless it is being converted.
 	forServer := s.converting || !s.isLibraryLog()
 	if err == nil && forServer {
 		id, err = core.Rebootstrap(log, &s.Former, s.catalog, s.o.Rand, s.o.Now())
 	}
 	if err == nil && forServer && s.Carry != nil {
+		// Append the caller's extra records, such as the newest list of users.
 		err = s.appendCarry(log)
 	}
 	if err = errors.Join(err, log.Close()); err != nil {
@@ -80,6 +85,7 @@ func CreateMarker(fsys vfs.FS, path string) error {
 func (s *Source) shareSegments(ctx context.Context, dir string) (n int, err error) {
 	for ; n < len(s.segments); n++ {
 		seg := &s.segments[n]
+		// All entries count as committed if the log is a backup, or if its node was the cluster's only voter.
 		committed := s.Alone || s.Backup || seg.last.Index <= s.Committed
 		if s.converting || !seg.sealed || seg.damaged || !committed || seg.last.Index >= s.End.Index {
 			break
@@ -135,11 +141,12 @@ type rewriter struct {
 	w         *storage.SegmentWriter
 	at        storage.Position // after the last copied entry
 	bytes     int64            // the size at which a segment is full
-	addTables bool             // the entries come from the storage library, and need a partition table
+	addTables bool             // convert plain entries of the storage library, which name no partition
 }
 
 // add appends an entry to the current segment, and starts a new segment when that one is full.
 func (r *rewriter) add(e *storage.Entry) error {
+	// Convert a plain entry of the storage library to the server's format, which names each batch's partition.
 	if r.addTables {
 		converted, err := e.WithTable(r.at.ChainHash)
 		if err != nil {
@@ -175,26 +182,28 @@ func (r *rewriter) next() error {
 	return err
 }
 
-// finish completes the last segment so that the new log ends at end, which may lie after the last copied entry.
-func (r *rewriter) finish(end storage.Position) error {
-	// Adding partition tables has changed the hash chain.
-	if r.addTables && end.Index == r.at.Index {
-		end.ChainHash = r.at.ChainHash
+// finish completes the last segment of the new log. endPosition is where the log must end, which may be after the last
+// copied entry.
+func (r *rewriter) finish(endPosition storage.Position) error {
+	// Converting the entries to the server's format has changed their hashes.
+	if r.addTables && endPosition.Index == r.at.Index {
+		endPosition.ChainHash = r.at.ChainHash
 	}
-	if end == r.log.LastPosition() {
+	if endPosition == r.log.LastPosition() {
+		// The log already ends there, so the segment that was just begun is not needed.
 		return r.w.Discard()
 	}
-	err := r.w.Finish(end)
-	if errors.Is(err, storage.ErrTooLarge) { // an empty segment may span more
+	err := r.w.Finish(endPosition)
+	if errors.Is(err, storage.ErrTooLarge) { // the end is too far away for this segment, so try a new, empty one
 		if err = r.next(); err == nil {
-			err = r.w.Finish(end)
+			err = r.w.Finish(endPosition)
 		}
 	}
 	return err
 }
 
-// rewrite copies the entries of the given old segments to the new log. It marks the new segments as cleaned, so that
-// Raft's log begins after them.
+// rewrite copies the entries of the given old segments to the new log, up to s.End. It marks the new segments as output
+// of the log cleaner. Raft treats such segments like a snapshot, so its log begins after them.
 func (s *Source) rewrite(ctx context.Context, log *storage.Log, segments []segment) error {
 	w, err := log.Extend()
 	if err != nil {

@@ -12,7 +12,8 @@ import (
 
 // docs/internals/conversion.md has the design of this file.
 
-// ErrNotConvertible says that a log of the storage library has entries that a server's log cannot have.
+// ErrNotConvertible means that a log, written by a program that embeds the storage library, has entries that a server
+// cannot use.
 var ErrNotConvertible = errors.New("the log has entries that a server cannot take over")
 
 // NeedsConversion reports whether log was written by a program that embeds the storage library, rather than by a
@@ -21,22 +22,22 @@ func NeedsConversion(log *storage.Log) bool {
 	if log.State().Topics {
 		return false
 	}
-	// A node's log always has a checkpoint or its first entry, but the library can remove all entries and keep its end
-	// offset.
+	// A log that once had records but now has no entries must be the library's. A server always keeps at least its
+	// first entry or a copy of its metadata.
 	emptied := log.RecordKind() == 0 && log.CleanedEnd() == log.LastPosition() && log.LastPosition().Offset > 0
 	return log.RecordKind() == storage.KindData || emptied
 }
 
 // Convert turns the log in dir, which was written by a program that embeds the storage library, into the log of a new
 // single-node cluster. The records keep their offsets, in partition 0 of the topic "default". The original files move
-// to old, a result of [OldPath]. Options.Until and Options.Salvage must not be set.
+// to oldDir, a result of [OldPath]. Options.Until and Options.Salvage must not be set.
 //
 // The error wraps vfs.ErrLocked if a process uses the directory, storage.ErrCorrupt if the log is damaged, or
 // [ErrNotConvertible]. After an error or a crash, call [Resume], and start again if it had nothing to finish.
-func Convert(ctx context.Context, dir, old string, o Options) error {
+func Convert(ctx context.Context, dir, oldDir string, o Options) error {
 	s := &Source{dir: dir, o: o.withDefaults(), last: math.MaxUint64, converting: true}
 	// The log is read under the lock of Swap, so that the library cannot append a record that the new log would miss.
-	err := Swap(s.o.FS, dir, old, func(part string) error {
+	err := Swap(s.o.FS, dir, oldDir, func(part string) error {
 		if err := s.load(ctx); err != nil {
 			return err
 		}
@@ -58,6 +59,7 @@ func Convert(ctx context.Context, dir, old string, o Options) error {
 // isLibraryLog reports whether the log was written by a program that embeds the storage library, rather than by a
 // server. Salvaging keeps such a log in its format, because that program may still need it.
 func (s *Source) isLibraryLog() bool {
+	// plainBytes counts the batches without a partition, which only the library writes.
 	return s.converting || s.plainBytes > 0 || s.untouchedByNodes()
 }
 

@@ -21,7 +21,8 @@ type Point struct {
 	// Time ends the log at the last clock entry that is not later than Time. Leaders record the time in such an entry
 	// every few seconds. If there is none, the log ends before the first record with a later timestamp.
 	Time time.Time
-	// Before ends the log after the last entry that only has records before this global offset, if Time is zero.
+	// Before is a global offset, a record's number across all partitions. The log ends with the last entry whose
+	// records all have lower offsets. It is ignored if Time is set.
 	Before uint64
 	// DeletionOf ends the log before the last entry that deletes a topic with this name. The other fields must be zero
 	// then.
@@ -30,10 +31,11 @@ type Point struct {
 
 // Ending describes where a point-in-time recovery (Options.Until) has actually cut the log.
 type Ending struct {
-	// ClockTime is the time in the clock entry at which the log ends for Point.Time. It is zero if record timestamps
-	// determined the end.
+	// ClockTime is the time at which the log ends for Point.Time, as the leader recorded it. It is zero if record
+	// timestamps determined the end.
 	ClockTime time.Time
-	// Undecided are the global offsets after the end whose records may have been appended before Point.Time.
+	// Undecided are the log-wide offsets of records that were cut off, although they may have been appended before
+	// Point.Time. Leaders record the time only every few seconds.
 	Undecided Range
 	// EarlierDeletions are the global offsets at which earlier topics with the name Point.DeletionOf were deleted.
 	EarlierDeletions []uint64
@@ -41,10 +43,12 @@ type Ending struct {
 	Recreated bool
 }
 
-// cut finds the entry at which Options.Until ends the log, and reloads the source up to that entry. It fails if records
-// that existed at that point have been removed since. The whole log must have been loaded before.
+// cut applies the target of a point-in-time recovery, Options.Until. It finds the last entry to keep, and reloads s up
+// to that entry. It fails if records that existed at that point have been removed since. The whole log must have been
+// loaded before.
 func (s *Source) cut(ctx context.Context) error {
 	if len(s.Damage) > 0 {
+		// The caller finds the damage in s.Damage.
 		return nil
 	}
 	find := s.find
@@ -55,6 +59,7 @@ func (s *Source) cut(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	// If the cluster made the base backup before the target, all of its entries can be kept.
 	p := s.plan
 	baseBeforePoint := p != nil && p.BaseBackup.Cluster != 0 && !p.Inside && s.o.Until.DeletionOf == ""
 	if baseBeforePoint && index < p.BaseBackup.End.Index {
@@ -63,7 +68,8 @@ func (s *Source) cut(ctx context.Context) error {
 			s.ClockTime = p.BaseBackup.Time
 		}
 	}
-	cleanedEnd, clean := s.First, s.catalog.Reader().Watermarks().Clean
+	// The log cannot end inside the segments that the cleaner has rewritten, because entries are missing there.
+	cleanedEnd, cleanedUpTo := s.First, s.catalog.Reader().Watermarks().Clean
 	for i := range s.segments {
 		if s.segments[i].cleaned {
 			cleanedEnd = s.segments[i].last
@@ -76,7 +82,8 @@ func (s *Source) cut(ctx context.Context) error {
 		return fmt.Errorf("%w: it has lost records from before offset %d, so it cannot end earlier; use an older backup",
 			ErrIncomplete, cleanedEnd.Offset)
 	}
-	end := s.catalog
+	// Keep the metadata of the uncut log, to compare it with the metadata at the target.
+	finalCatalog := s.catalog
 	s.last = index
 	if err := s.load(ctx); err != nil {
 		return err
@@ -97,7 +104,7 @@ func (s *Source) cut(ctx context.Context) error {
 	if index >= s.baseEnd() {
 		return nil
 	}
-	return s.checkRecordsKept(end.Reader(), clean)
+	return s.checkRecordsKept(finalCatalog.Reader(), cleanedUpTo)
 }
 
 // findDeletion returns the index of the entry before the last deletion of the topic Options.Until.DeletionOf.
@@ -135,7 +142,11 @@ func (s *Source) findDeletion(ctx context.Context) (index uint64, err error) {
 		ErrNoDeletion, topic)
 }
 
-// find returns the index of the last entry before a time or an offset in Options.Until.
+// find returns the index of the last entry to keep in a restore to the time or offset in Options.Until.
+//
+// For a time, it prefers clock entries, in which the leader has recorded bounds for the current time. Record timestamps
+// are only the fallback. It also sets s.ClockTime, and the end of s.Undecided: the records that are cut off although
+// they may be old enough.
 func (s *Source) find(ctx context.Context) (uint64, error) {
 	until := s.o.Until
 	if until.Time.IsZero() && until.Before > s.End.Offset {
@@ -155,10 +166,12 @@ func (s *Source) find(ctx context.Context) (uint64, error) {
 		case e.Entry.Kind == storage.KindControl:
 			clock, ok := catalog.ParseClockEntry(e.Entry.Body)
 			if ok && clock.Latest <= until.Time.UnixMilli() {
+				// Everything up to here was certainly appended by the target time.
 				lastClock = e.Entry.Index
 				s.ClockTime = time.UnixMilli(clock.Latest).UTC()
 				s.Undecided.End = s.End.Offset
 			} else if ok && clock.Earliest > until.Time.UnixMilli() {
+				// Everything from here on was certainly appended after the target time.
 				s.Undecided.End = min(s.Undecided.End, e.Entry.Offset)
 			}
 			passed = passed || ok && clock.Latest > until.Time.UnixMilli() && !until.Time.IsZero()
@@ -189,27 +202,29 @@ func (p *Point) includes(e *storage.Entry) bool {
 	return true
 }
 
-// noteBatch updates the per-partition offset ranges with a batch that was found in the log. records is the number of
-// records left in the batch. Without compaction, only its first records can have been removed.
-func (s *Source) noteBatch(r *batch.Row, records uint32) {
-	if records < r.Count {
-		s.untrimmedFrom[r.Partition] = r.Offset + uint64(r.Count-records)
+// noteBatch tracks which offsets of each partition the log still has, so that a restore can detect lost records. r
+// describes the next batch, which spans r.Count offsets but has only recordsLeft records.
+func (s *Source) noteBatch(r *batch.Row, recordsLeft uint32) {
+	if recordsLeft < r.Count {
+		// Unless the topic is compacted, the removed records are the first ones of the batch.
+		s.untrimmedFrom[r.Partition] = r.Offset + uint64(r.Count-recordsLeft)
 	}
 	if _, ok := s.firsts[r.Partition]; !ok {
 		s.firsts[r.Partition] = r.Offset
 	}
 	if end, ok := s.ends[r.Partition]; !ok || end != r.Offset {
+		// The batch does not follow the previous one directly, so a new contiguous range begins.
 		s.gaplessFrom[r.Partition] = r.Offset
 	}
 	s.ends[r.Partition] = r.Offset + uint64(r.Count)
 }
 
-// checkRecordsKept verifies that the log still has the records that existed at the restore point, because later entries
-// may have caused the cleaner to remove them. end is the catalog at the end of the uncut log. Segments up to entry
-// index clean may have been cleaned.
-func (s *Source) checkRecordsKept(end *catalog.Reader, clean uint64) error {
+// checkRecordsKept verifies that the log still has the records that existed at the restore point. Later changes, such
+// as the deletion of a topic, may have made the cleaner remove them. finalCatalog is the metadata at the end of the
+// uncut log. cleanedUpTo is the last entry index that the cleaner may have processed.
+func (s *Source) checkRecordsKept(finalCatalog *catalog.Reader, cleanedUpTo uint64) error {
 	for _, t := range s.catalog.Reader().List("", math.MaxInt) {
-		if err := s.checkTopicKept(t, end, clean); err != nil {
+		if err := s.checkTopicKept(t, finalCatalog, cleanedUpTo); err != nil {
 			return err
 		}
 	}
@@ -217,30 +232,34 @@ func (s *Source) checkRecordsKept(end *catalog.Reader, clean uint64) error {
 }
 
 // checkTopicKept verifies that the log still has the records that topic t had at the restore point. Losses that are
-// tolerable or uncertain go to s.Expired or s.Doubtful. See [Source.checkRecordsKept] for end and clean.
-func (s *Source) checkTopicKept(t catalog.Topic, end *catalog.Reader, clean uint64) error {
+// tolerable or uncertain are no error, but are added to s.Expired or s.Doubtful. finalCatalog is the metadata at the
+// end of the uncut log. cleanedUpTo is the last entry index that the cleaner may have processed.
+func (s *Source) checkTopicKept(t catalog.Topic, finalCatalog *catalog.Reader, cleanedUpTo uint64) error {
 	for i, n := range t.Partitions {
 		policy, _, _ := s.catalog.Reader().Policy(n)
 		u, err := s.catalog.Reader().Usage(n)
 		if err != nil {
 			return err
 		}
-		if err := s.checkCompaction(t.Name, n, end, clean); err != nil {
+		if err := s.checkCompaction(t.Name, n, finalCatalog, cleanedUpTo); err != nil {
 			return err
 		}
 		objects, _ := s.catalog.Reader().Objects().Live(n) // fails only in a running node's catalog
+		// Tiered records are in the bucket, so the log needs only the offsets after them.
 		u.Start = max(u.Start, objects.End())
 		hasBatches := s.gaplessFrom[n] <= u.Start && s.ends[n] >= u.End
 		if hasBatches && s.untrimmedFrom[n] <= u.Start || u.Start == u.End {
 			continue
 		}
-		later, err := end.Usage(n)
+		// Offsets are missing, so find out why. An error here means that the topic was deleted later.
+		later, err := finalCatalog.Usage(n)
 		switch {
 		case err == nil && later.Start <= u.Start: // the gaps are overwritten or aborted records
 		case err == nil:
+			// The log start offset has advanced since the restore point.
 			s.Expired = append(s.Expired, fmt.Sprintf("topic %s, partition %d", t.Name, i))
 		case hasBatches && policy.Compact: // the topic was deleted, but only compaction has removed records
-		case s.mayHaveHadGaps(t, end):
+		case s.mayHaveHadGaps(t, finalCatalog):
 			s.Doubtful = append(s.Doubtful, t.Name)
 			return nil
 		default:
@@ -252,24 +271,30 @@ func (s *Source) checkTopicKept(t catalog.Topic, end *catalog.Reader, clean uint
 }
 
 // checkCompaction returns an error if compaction may have removed values of a partition that were still current at the
-// restore point.
-func (s *Source) checkCompaction(topic string, partition uint32, end *catalog.Reader, clean uint64) error {
+// restore point. finalCatalog is the metadata at the end of the uncut log. cleanedUpTo is the last entry index that the
+// cleaner may have processed.
+func (s *Source) checkCompaction(
+	topic string, partition uint32, finalCatalog *catalog.Reader, cleanedUpTo uint64,
+) error {
 	then, errThen := s.catalog.Reader().Compaction().Partition(partition)
-	later, errLater := end.Compaction().Partition(partition)
+	later, errLater := finalCatalog.Compaction().Partition(partition)
 	if err := cmp.Or(errThen, errLater); err != nil {
 		return fmt.Errorf("%w: it has lost the list of topics at this point; choose a later point, or use an older backup",
 			ErrIncomplete)
 	}
-	sawLaterRecords := s.End.Index < clean
+	// Records after the restore point may have replaced earlier values of their keys.
+	sawLaterRecords := s.End.Index < cleanedUpTo
 	if planted.Bug("later records ignored") {
 		sawLaterRecords = false
 	}
-	sawLaterCommit := then.FirstOpen <= clean && then.FirstOpen < later.FirstOpen
+	// So may the records of a transaction that was open at the restore point, and has ended since.
+	sawLaterCommit := then.FirstOpen <= cleanedUpTo && then.FirstOpen < later.FirstOpen
 	if planted.Bug("later commit ignored") {
 		sawLaterCommit = false
 	}
 	switch {
-	case clean > 0 && later.Since > s.End.Index:
+	case cleanedUpTo > 0 && later.Since > s.End.Index:
+		// Compaction was turned on after the restore point.
 		return fmt.Errorf("%w: topic %q was compacted since, and may have lost records; use an older backup",
 			ErrIncomplete, topic)
 	case then.Compact && sawLaterCommit:
@@ -277,17 +302,18 @@ func (s *Source) checkCompaction(topic string, partition uint32, end *catalog.Re
 			ErrIncomplete)
 	case then.Compact && sawLaterRecords:
 		return fmt.Errorf("%w: topic %q was compacted since, so the log cannot end before entry %d; use an older backup",
-			ErrIncomplete, topic, clean)
+			ErrIncomplete, topic, cleanedUpTo)
 	}
 	return nil
 }
 
-// mayHaveHadGaps reports whether the gaps in a topic's offsets could come from an import or from aborted transactions,
-// rather than from lost records. The catalog eventually forgets which offsets were aborted, so any abort in the log
-// counts, unless the topic has no batches at all.
-func (s *Source) mayHaveHadGaps(t catalog.Topic, end *catalog.Reader) bool {
-	hadAborts := end.Watermarks().Forgotten > 0 || end.Transactions().AbortedRanges() > 0
+// mayHaveHadGaps reports whether the gaps in a topic's offsets could be harmless, because they come from an import or
+// from aborted transactions.
+func (s *Source) mayHaveHadGaps(t catalog.Topic, finalCatalog *catalog.Reader) bool {
+	// The metadata eventually forgets which offsets were aborted, so any abort anywhere in the log counts.
+	hadAborts := finalCatalog.Watermarks().Forgotten > 0 || finalCatalog.Transactions().AbortedRanges() > 0
 	source, _ := s.catalog.Reader().ImportSource(t.Name)
+	// Neither cause explains a topic that has no batches at all.
 	return (hadAborts || source != "") &&
 		slices.ContainsFunc(t.Partitions, func(n uint32) bool { return s.ends[n] > 0 })
 }

@@ -8,13 +8,13 @@ import (
 )
 
 // Replace builds the new log in the data directory dir, which may be the source's own. The log that is now in dir moves
-// to old, a result of [OldPath]. Replace closes the source. After a crash, call [Resume], and start again if it had
+// to oldDir, a result of [OldPath]. Replace closes the source. After a crash, call [Resume], and start again if it had
 // nothing to finish.
-func (s *Source) Replace(ctx context.Context, dir, old string) (core.Identity, error) {
+func (s *Source) Replace(ctx context.Context, dir, oldDir string) (core.Identity, error) {
 	if err := s.Close(); err != nil { // Swap takes the lock
 		return core.Identity{}, err
 	}
-	return s.swap(ctx, dir, old)
+	return s.swap(ctx, dir, oldDir)
 }
 
 // Install builds the new log in dir, which must pass [CheckVacant]. The source stays as it is, and is closed. After a
@@ -24,12 +24,13 @@ func (s *Source) Install(ctx context.Context, dir string) (core.Identity, error)
 	return s.swap(ctx, dir, "")
 }
 
-// swap checks that the source is usable, and builds the new log in dir through [Swap].
-func (s *Source) swap(ctx context.Context, dir, old string) (id core.Identity, err error) {
+// swap checks that the source is usable, builds a new log from it, and puts that log into dir. The log that is now in
+// dir moves to oldDir. If oldDir is "", dir must not contain a log.
+func (s *Source) swap(ctx context.Context, dir, oldDir string) (id core.Identity, err error) {
 	if err := s.check(); err != nil {
 		return id, err
 	}
-	err = Swap(s.o.FS, dir, old, func(part string) error {
+	err = Swap(s.o.FS, dir, oldDir, func(part string) error {
 		id, err = s.build(ctx, part)
 		return err
 	})

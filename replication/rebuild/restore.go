@@ -18,18 +18,19 @@ import (
 // downloadDir is the temporary subdirectory, inside the new log's directory, into which a restore downloads the backup.
 const downloadDir = "download"
 
-// PlanFor selects the base backup and the archived segments that are needed to restore up to until. base names the base
+// PlanFor selects the base backup and the archived segments that are needed to restore to target. base names the base
 // backup to start from, or is empty to choose one automatically. For errors, see [repository.Contents.Plan].
-func PlanFor(ctx context.Context, c *repository.Contents, base string, until Point) (*repository.Plan, error) {
-	point := repository.Point{BaseBackup: base, Time: until.Time}
-	if until.Time.IsZero() {
-		point.Offset = until.Before
+func PlanFor(ctx context.Context, c *repository.Contents, base string, target Point) (*repository.Plan, error) {
+	point := repository.Point{BaseBackup: base, Time: target.Time}
+	if target.Time.IsZero() {
+		point.Offset = target.Before
 	}
-	if until.DeletionOf == "" {
+	if target.DeletionOf == "" {
 		return c.Plan(point)
 	}
+	// The target is just before a topic's deletion. Find that entry in the archived segments; 0 means not found.
 	var err error
-	point.Index, err = c.FindDeletion(ctx, func(body []byte) bool { return catalog.Deletes(body, until.DeletionOf) })
+	point.Index, err = c.FindDeletion(ctx, func(body []byte) bool { return catalog.Deletes(body, target.DeletionOf) })
 	if err != nil {
 		return nil, err
 	}
@@ -54,15 +55,16 @@ func Inspect(ctx context.Context, plan *repository.Plan, o Options) (*Source, er
 
 // Restore downloads the backup that plan describes, and builds the log of a new cluster from it in dir, which must pass
 // [CheckVacant]. It needs little more disk space than the download if the file system has hard links, and otherwise
-// twice as much. Before building, it calls opened with the verified log.
+// twice as much. Before building, it calls onOpen with the verified log.
 //
-// It returns errors of opened, [repository.Plan.Fetch], [Open] and [Source.Install]. After an error or a crash, no
+// It returns errors of onOpen, [repository.Plan.Fetch], [Open] and [Source.Install]. After an error or a crash, no
 // server starts in dir.
 func Restore(
 	ctx context.Context, plan *repository.Plan, t repository.Transfer, dir string, o Options,
-	opened func(*Source) error,
+	onOpen func(*Source) error,
 ) (id core.Identity, err error) {
 	o = o.withDefaults()
+	// The download is temporary, so the new log may hard-link its files.
 	o.Copy = false
 	err = Swap(o.FS, dir, "", func(part string) error {
 		download := filepath.Join(part, downloadDir)
@@ -80,7 +82,7 @@ func Restore(
 		if err := cmp.Or(s.check(), s.checkEnd()); err != nil {
 			return err
 		}
-		if err := opened(s); err != nil {
+		if err := onOpen(s); err != nil {
 			return err
 		}
 		if id, err = s.build(ctx, part); err != nil {
@@ -109,13 +111,15 @@ func (s *Source) baseEnd() uint64 {
 	return s.plan.BaseBackup.End.Index
 }
 
-// beginArchivedSegments is called when a restore moves from the base backup to the first archived entry. From here on
-// the catalog must remember all aborted transactions: the live nodes purged their batches and then forgot them, but the
-// backup still contains those batches.
+// beginArchivedSegments is called when a restore has replayed the base backup, and reaches the first entry after it.
 func (s *Source) beginArchivedSegments() {
+	// Decide now whether the base backup has aborted batches that the catalog (the metadata) no longer lists.
 	s.inArchivedSegments, s.baseOutdated = true, s.Outdated(s.catalog.Reader())
+	// From here on, the catalog must remember all aborted transactions. The running nodes removed their batches and
+	// then forgot them, but the backup still contains those batches.
 	s.catalog.KeepForgotten()
 	if s.o.needed != nil {
+		// The backup is being verified, so collect the tiered objects that a restore to this point needs.
 		s.o.needed.addLive(s)
 	}
 }
@@ -124,13 +128,15 @@ func (s *Source) beginArchivedSegments() {
 // Readers would mistake such batches for committed ones.
 func (s *Source) outdated() bool {
 	if s.inArchivedSegments {
+		// After the base backup, a restore remembers all aborted transactions. So only the base backup matters.
 		return s.baseOutdated
 	}
 	return s.Outdated(s.catalog.Reader())
 }
 
-// purge removes from the restored log the batches of aborted transactions that the original cluster purged and forgot
-// after the base backup was made.
+// purge removes leftover batches of aborted transactions from a restored log. After the base backup was made, the
+// original cluster removed these batches from its disks, and then dropped the transactions from its metadata. The
+// backup still has the batches, and readers would mistake them for committed ones.
 func (s *Source) purge(ctx context.Context, log *storage.Log) error {
 	if planted.Bug("forgotten batches restored") {
 		return nil
@@ -139,6 +145,7 @@ func (s *Source) purge(ctx context.Context, log *storage.Log) error {
 		return nil
 	}
 	forgotten := s.catalog.ForgottenOutcomes()
+	// Rewrite each segment that has such batches. AbortedAfter returns 0 when there are no more.
 	for index := forgotten.AbortedAfter(log.Origin().Index); index > 0; {
 		segment, _ := log.SealedFrom(index) // all segments are sealed
 		err := log.Clean(segment.Before.Index, segment.Last.Index, forgotten.WithoutAborted)

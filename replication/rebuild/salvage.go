@@ -10,25 +10,26 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// Losses describes what could not be salvaged from a damaged log.
+// Losses describes what could not be salvaged from a damaged log. A global offset is a record's number across all
+// partitions. A checkpoint is a copy of all metadata in the log, which makes up for lost metadata entries before it.
 type Losses struct {
 	// Lost are the ranges of global offsets in damaged entries. They may include records that had already been removed.
 	Lost []Range
 	// LostEnd is the global offset after which records are lost at the end of the log. Their number is unknown. It is
 	// nil if there are none.
 	LostEnd *uint64
-	// Holes are the lost ranges of partitions, as far as they are known. A partition whose last records are lost has
-	// none. They include tiered records whose objects are unknown, and these are not in Lost.
+	// Holes are the lost offset ranges of each partition, as far as they are known. A loss at the end of a partition is
+	// not listed. Unlike Lost, Holes includes tiered records whose objects are no longer known.
 	Holes []catalog.Hole
-	// Unnamed are new topics with the records of partitions whose topics are unknown.
+	// Unnamed are the topics that the salvage has created for records whose original topic is unknown.
 	Unnamed []string
 	// UnknownOutcomes says that transactions may have been aborted in cleaned segments, and no checkpoint says which.
 	UnknownOutcomes bool
 	// UnknownChanges says that lost entries may have created, deleted, trimmed or configured topics, and no checkpoint
 	// has the result.
 	UnknownChanges bool
-	// UnknownObjects says that lost entries may have recorded objects, and no checkpoint repeats them. Holes may then
-	// be incomplete.
+	// UnknownObjects says that lost entries may have added tiered objects that no checkpoint lists. Holes may then be
+	// incomplete.
 	UnknownObjects bool
 	// Mixed says that the files may have been copied at different moments, so that records may be missing, and removed
 	// ones may be back.
@@ -41,23 +42,24 @@ type Losses struct {
 // Range is the half-open range of offsets [First, End).
 type Range struct{ First, End uint64 }
 
-// salvage is the state of reading a damaged log. It tracks the metadata twice. Source.catalog is exact: it is reset
-// whenever entries are lost, and becomes complete again at the next checkpoint. guess is a best-effort reconstruction,
-// which is used if no checkpoint follows the damage.
+// salvage is the state of reading a damaged log. The metadata (topics, transactions and so on) is tracked twice:
+//   - Source.catalog is exact. It is emptied whenever entries are lost, and becomes complete again at the next
+//     checkpoint, which is a copy of all metadata in the log.
+//   - The field guess is a best-effort reconstruction. It is used if no checkpoint follows the damage.
 type salvage struct {
 	guess        *catalog.Catalog
 	salvager     *catalog.Salvager
-	pending      bool   // there is damage after the last entry
+	inDamage     bool   // there is damage after the last entry
 	bytes        int64  // of this damage
 	durableIndex uint64 // entries up to this index were durable
 
-	entry    *storage.Entry        // the entry in the last damaged range, or nil
-	torn     []catalog.Transaction // transactions that may have lost entries
-	outcomes bool                  // the exact catalog was complete at some loss, so earlier aborts are known
+	entry         *storage.Entry        // the entry in the last damaged range, or nil
+	torn          []catalog.Transaction // transactions that may have lost entries
+	knowsOutcomes bool                  // the exact catalog was complete at some loss, so earlier aborts are known
 
-	lostControl bool // guess may have missed a control entry
-	// lostBatch has the index of the last lost entry that is known to have had a batch of each partition. lostAnyBatch
-	// is that of the last lost entry with records of unknown partitions.
+	lostControl bool // a lost entry may have changed the metadata
+	// lostBatch maps a partition to the index of the last lost entry that is known to have had one of its batches.
+	// lostAnyBatch is the index of the last lost entry whose partitions are unknown.
 	lostBatch    map[uint32]uint64
 	lostAnyBatch uint64
 }
@@ -78,56 +80,65 @@ func (s *Source) PartitionName(partition uint32) string {
 	return fmt.Sprintf("a deleted topic, partition number %d in the log", partition)
 }
 
-// startSalvage restarts the best-effort catalog of a salvage at position p.
+// startSalvage begins a new best-effort reconstruction of the metadata at log position p. A salvage falls back on it if
+// damage has destroyed the exact metadata.
 func (s *Source) startSalvage(p storage.Position) {
 	s.salvage.guess = newCatalog()
 	s.salvage.guess.Reset(p)
-	s.salvage.salvager, s.salvage.outcomes = catalog.NewSalvager(s.salvage.guess), false
+	s.salvage.salvager, s.salvage.knowsOutcomes = catalog.NewSalvager(s.salvage.guess), false
 	s.salvage.lostControl = false
 }
 
-// endDamage is called whenever reading arrives at a known position: after entry index, with offset as the next global
-// offset. If a damaged range precedes that position, it records the entries and records in that range as lost.
-func (s *Source) endDamage(index, offset uint64) {
-	if !s.salvage.pending {
+// endDamage records what was lost in the damaged bytes that have just been passed, if there were any. It is called
+// whenever the position in the log is known again. lastIndex is the last entry before that position, and nextOffset is
+// the log-wide offset of the next record. Everything between s.End and there is lost.
+func (s *Source) endDamage(lastIndex, nextOffset uint64) {
+	if !s.salvage.inDamage {
 		return
 	}
-	s.salvage.pending, s.salvage.bytes = false, 0
-	if !s.o.Salvage || index == s.End.Index {
+	s.salvage.inDamage, s.salvage.bytes = false, 0
+	if !s.o.Salvage || lastIndex == s.End.Index {
 		return
 	}
-	if offset > s.End.Offset {
-		s.Lost = append(s.Lost, Range{s.End.Offset, offset})
+	if nextOffset > s.End.Offset {
+		s.Lost = append(s.Lost, Range{s.End.Offset, nextOffset})
 	}
-	onlyRecords := index == s.End.Index+1 && offset > s.End.Offset // a control entry has no records
+	// A single lost entry that had records cannot have been a control entry (a change of metadata).
+	onlyRecords := lastIndex == s.End.Index+1 && nextOffset > s.End.Offset
 	s.salvage.lostControl = s.salvage.lostControl || !onlyRecords
-	s.lose(index, offset-s.End.Offset)
+	s.lose(lastIndex, nextOffset-s.End.Offset)
 }
 
-// lose tells the exact and the best-effort catalog that the entries up to index were destroyed, and how many records
-// they held.
-func (s *Source) lose(index, records uint64) {
+// lose updates the metadata after damage has destroyed the entries up to lastIndex, which held recordCount records. The
+// exact metadata, s.catalog, is discarded. The salvager continues with a best-effort reconstruction.
+func (s *Source) lose(lastIndex, recordCount uint64) {
 	if s.catalog.Reader().Complete() {
+		// Copy what the exact metadata knows, including the outcomes of transactions, before it is discarded.
 		s.salvage.salvager.Correct(s.catalog)
-		s.salvage.outcomes = true
+		s.salvage.knowsOutcomes = true
 	}
-	s.salvage.salvager.Lose(records)
-	if e := s.salvage.entry; e != nil && e.Index == index && uint64(e.Span) == records {
+	s.salvage.salvager.Lose(recordCount)
+	// Tear marks the transactions that may have lost records. If a single entry is lost and its list of batches is
+	// still readable, the affected partitions are known. Otherwise any partition may be affected.
+	if e := s.salvage.entry; e != nil && e.Index == lastIndex && uint64(e.Span) == recordCount {
 		s.salvage.salvager.Tear(e)
 		for row := range e.Batches() {
-			s.salvage.lostBatch[row.Partition] = index
+			s.salvage.lostBatch[row.Partition] = lastIndex
 		}
-	} else if records > 0 {
+	} else if recordCount > 0 {
 		s.salvage.salvager.Tear(nil)
-		s.salvage.lostAnyBatch = index
+		s.salvage.lostAnyBatch = lastIndex
 	}
-	s.catalog.Reset(storage.Position{Index: index, Offset: 1}) // incomplete until the next checkpoint
+	// The nonzero offset says that the log does not begin here, so the catalog is incomplete until the log has a full
+	// copy of it.
+	s.catalog.Reset(storage.Position{Index: lastIndex, Offset: 1})
 }
 
-// salvageEntry applies an intact entry of a damaged log to the exact and the best-effort catalog. An entry that the
-// exact catalog rejects is treated like a lost one.
+// salvageEntry applies an intact entry of a damaged log to both versions of the metadata: the exact s.catalog, and the
+// salvager's best-effort reconstruction. An entry that s.catalog rejects is treated like a lost one.
 func (s *Source) salvageEntry(seg *segment, e *storage.Entry) error {
 	if seg.cleaned {
+		// The metadata is replayed only from after the segments that the cleaner has rewritten.
 		return nil
 	}
 	s.salvage.salvager.Add(e)
@@ -138,14 +149,16 @@ func (s *Source) salvageEntry(seg *segment, e *storage.Entry) error {
 		s.lose(e.Index, 0)
 	}
 	s.catalog.Commit(e.Index)
-	s.Level = max(s.Level, s.catalog.Reader().Level()) // the state may be lost, and later damage empties the catalog
+	// Save the format level now, because the state file may be lost, and later damage empties the catalog.
+	s.Level = max(s.Level, s.catalog.Reader().Level())
 	return nil
 }
 
-// finishSalvage runs after a damaged log has been read. It moves s.End past anything that a damaged tail could have
-// held, falls back to the best-effort catalog if the exact one is incomplete, and fills in s.Losses.
+// finishSalvage runs after a damaged log has been read. It decides where the new log ends and which metadata it gets,
+// and fills in s.Losses.
 func (s *Source) finishSalvage() {
-	if s.salvage.pending && (s.salvage.bytes > 0 || s.salvage.durableIndex > s.End.Index) {
+	if s.salvage.inDamage && (s.salvage.bytes > 0 || s.salvage.durableIndex > s.End.Index) {
+		// The end of the log is lost. Skip as many indexes and offsets as it can have held, so that none is used twice.
 		end := s.End.Offset
 		entries := uint64(s.salvage.bytes)/minEntryBytes + 1
 		if s.salvage.durableIndex > s.End.Index {
@@ -162,10 +175,12 @@ func (s *Source) finishSalvage() {
 		return
 	}
 	unnamed, holes := s.salvage.salvager.Finish(s.End.Index+1, s.ends)
+	// Entries up to index s.Tiered have added tiered objects, so a shorter log does not know them all.
 	s.UnknownObjects = s.End.Index < s.Tiered
 	if !s.catalog.Reader().Complete() {
+		// Damage has destroyed the exact metadata, so use the best-effort reconstruction.
 		s.catalog, s.Unnamed, s.salvage.torn = s.salvage.guess, unnamed, s.salvage.salvager.Torn()
-		s.UnknownOutcomes = s.Transactional && !s.salvage.outcomes
+		s.UnknownOutcomes = s.Transactional && !s.salvage.knowsOutcomes
 		s.UnknownChanges = s.salvage.lostControl || len(unnamed) > 0
 		s.UnknownObjects = s.UnknownObjects || s.UnknownChanges && s.mayHaveObjects()
 	}
@@ -183,6 +198,8 @@ func (s *Source) holesAfterObjects() (holes []catalog.Hole) {
 			policy, start, _ := s.catalog.Reader().Policy(n)
 			objects, _ := s.catalog.Reader().Objects().Live(n) // fails only in a running node's catalog
 			local, hasBatches := s.firsts[n]
+			// Without local batches, the hole extends to the end offset, unless the salvage has skipped a lost end of
+			// the log.
 			if !hasBatches && s.LostEnd == nil { // otherwise the partition's end is far too high
 				usage, _ := s.catalog.Reader().Usage(n) // the partition exists
 				local = usage.End
@@ -198,8 +215,9 @@ func (s *Source) holesAfterObjects() (holes []catalog.Hole) {
 // mayHaveLostEnd reports whether damage may have destroyed the last record of a partition that exists.
 func (s *Source) mayHaveLostEnd(partition uint32) bool {
 	usage, _ := s.catalog.Reader().Usage(partition)
+	// Was an entry lost that comes after the partition's last intact batch, and that may have had one of its batches?
 	lostLaterEntry := max(s.salvage.lostAnyBatch, s.salvage.lostBatch[partition]) > s.lastEntries[partition]
-	// A later checkpoint can prove that the partition has lost nothing.
+	// Even then, nothing is lost if the metadata says that the partition ends with that intact batch.
 	return lostLaterEntry && usage.End > s.ends[partition]
 }
 

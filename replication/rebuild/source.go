@@ -37,7 +37,7 @@ var (
 type Options struct {
 	// Until is the point at which the new log ends. Default: the end of the old one.
 	Until Point
-	// Salvage lets the new log begin with the undamaged records of a damaged one.
+	// Salvage accepts a damaged log, and builds the new one from its undamaged records.
 	Salvage bool
 	// Copy makes the new log independent of the files of the old one. Otherwise it shares most segments with it, as
 	// hard links, if the file system has them.
@@ -193,10 +193,12 @@ func (s *Source) Close() error {
 // errEnd is returned by a visitor to stop a walk through the log early, without an error.
 var errEnd = errors.New("end")
 
-// newCatalog returns an empty catalog without a partition limit, so that creating Carry.Topic cannot exceed one.
+// newCatalog returns empty cluster metadata. It has no partition limit, so that a restore can always add a topic of its
+// own, such as the one for users.
 func newCatalog() *catalog.Catalog { return catalog.New(math.MaxInt, catalog.DefaultPolicy) }
 
-// load reads the log up to index s.last.
+// load reads the old log from its beginning up to entry index s.last. It replaces what an earlier call has found out
+// about the segments, the metadata and the damage.
 func (s *Source) load(ctx context.Context) error {
 	s.catalog = newCatalog()
 	s.segments, s.Damage, s.Newest = nil, nil, time.Time{}
@@ -209,9 +211,11 @@ func (s *Source) load(ctx context.Context) error {
 		return err
 	}
 	if s.isLibraryLog() {
+		// A log of the embedded storage library has no metadata, so present it as one topic.
 		s.describeLibrary()
 	}
 	if err := s.checkState(); err != nil {
+		// The state file does not fit the segments, so the files may have been copied at different moments.
 		s.Mixed = s.Mixed || !s.isLibraryLog()
 		s.Damage = append(s.Damage, &storage.CorruptionError{Path: s.state.Path, Reason: err.Error()})
 	}
@@ -223,8 +227,10 @@ func (s *Source) load(ctx context.Context) error {
 func (s *Source) checkState() error {
 	switch {
 	case len(s.segments) > 0 && (s.state.Missing || s.Peer == 0 && !s.isLibraryLog()):
+		// The file is gone, or it has no node identity although a server has written the log.
 		return core.ErrStateLost
 	case s.Alone && s.outdated():
+		// The file says that aborted batches still have to be removed, but the log has already forgotten them.
 		return core.ErrStateOutdated
 	}
 	return nil
@@ -256,10 +262,12 @@ func (s *Source) visit(item inspect.Item) (err error) {
 	case *inspect.SegmentItem:
 		switch {
 		case item.Void || item.Beyond:
+			// The segment is obsolete, or lies after the end of the log.
 			return nil
 		case s.End.Index >= s.last:
 			return errEnd
 		case current < 0 && s.noState():
+			// Without a state file, the first segment says where the log begins.
 			s.begin(item.Before)
 		}
 		s.segments = append(s.segments, segment{
@@ -284,6 +292,7 @@ func (s *Source) visit(item inspect.Item) (err error) {
 			}
 		}
 	case *inspect.SpaceItem:
+		// This is the free space after the last entry of an unfinished segment.
 		if item.Next.Index > s.End.Index {
 			s.endDamage(item.Next.Index, item.Next.Offset)
 			s.segments[current].last, s.End = item.Next, item.Next
@@ -293,8 +302,9 @@ func (s *Source) visit(item inspect.Item) (err error) {
 			s.Mixed = true
 			s.Damage = append(s.Damage, item.Corruption())
 		} else if !strings.HasSuffix(item.Path, ".index") { // it will be built again
+			// The length is used to estimate how many entries are lost, so it counts only bytes that held entries.
 			bytes := item.To - item.From
-			if item.Index == 0 && !s.salvage.pending {
+			if item.Index == 0 && !s.salvage.inDamage {
 				bytes = 0 // a footer
 			}
 			s.salvage.entry = item.Entry
@@ -306,14 +316,14 @@ func (s *Source) visit(item inspect.Item) (err error) {
 	return nil
 }
 
-// progress reports that an item was read.
+// progress passes the size of item to the Options.Progress callback, if the item is a log entry.
 func (s *Source) progress(item inspect.Item) {
 	if e, ok := item.(*inspect.EntryItem); ok {
 		s.o.Progress(int(e.Size))
 	}
 }
 
-// begin notes where the log begins.
+// begin records that the old log begins at p, and starts replaying its metadata from there.
 func (s *Source) begin(p storage.Position) {
 	s.First, s.End = p, p
 	s.startCatalog(p)
@@ -321,11 +331,12 @@ func (s *Source) begin(p storage.Position) {
 
 // noState reports whether the state file is missing, or both copies of the state in it are damaged.
 func (s *Source) noState() bool {
+	// Copies holds the error of each copy.
 	return s.state.Missing || s.state.Copies[0] != nil && s.state.Copies[1] != nil
 }
 
-// startCatalog resets the catalog so that it replays the entries after p, a position after which the cleaner has
-// removed nothing.
+// startCatalog discards the metadata that has been replayed so far, and starts again at log position p. A replay needs
+// every entry, so p is the start of the log, or the end of a segment that the cleaner has rewritten.
 func (s *Source) startCatalog(p storage.Position) {
 	s.catalog.Reset(p)
 	if s.o.Salvage {
@@ -337,7 +348,7 @@ func (s *Source) startCatalog(p storage.Position) {
 // to disk.
 func (s *Source) noteDamage(d *storage.CorruptionError, bytes int64, durableIndex uint64) {
 	s.Damage = append(s.Damage, d)
-	s.salvage.pending = true
+	s.salvage.inDamage = true
 	s.salvage.bytes += bytes
 	s.salvage.durableIndex = max(s.salvage.durableIndex, durableIndex)
 	if n := len(s.segments); n > 0 {
@@ -366,11 +377,13 @@ func (s *Source) addEntry(seg *segment, e *storage.Entry) error {
 		s.noteBatch(&row, records)
 		s.lastEntries[row.Partition] = e.Index
 		if len(body) >= batch.HeaderSize && batch.Control(body) {
+			// The batch holds transaction markers.
 			_ = catalog.VisitMarkers(body, s.noteMarker) // the catalog reports the error
 		}
 	}
 	switch {
 	case e.Kind == storage.KindData:
+		// Only a program that embeds the storage library writes such entries. Its log has no metadata.
 		s.plainBytes += uint64(len(e.Body))
 		return nil
 	case s.converting, s.plainBytes > 0 && e.Kind == storage.KindBatches:
@@ -380,6 +393,7 @@ func (s *Source) addEntry(seg *segment, e *storage.Entry) error {
 	case s.o.Salvage:
 		return s.salvageEntry(seg, e)
 	}
+	// The metadata cannot be replayed where entries are missing.
 	if seg.cleaned || len(s.Damage) > 0 {
 		return nil
 	}
@@ -390,6 +404,7 @@ func (s *Source) addEntry(seg *segment, e *storage.Entry) error {
 		return fmt.Errorf("list of topics: %w", err)
 	}
 	s.catalog.Commit(e.Index)
+	// If a backup is being verified and this entry has added a tiered object, that object must be checked too.
 	if s.inArchivedSegments && s.o.needed != nil && s.catalog.Reader().Watermarks().Recorded == e.Index {
 		s.o.needed.addLive(s)
 	}

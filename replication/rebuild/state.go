@@ -33,6 +33,7 @@ type lastBatch struct {
 	body      []byte
 }
 
+// visit copies the partition's last batch in e, unless a batch of a later entry has been seen already.
 func (l *lastBatch) visit(e *storage.Entry) {
 	for row, body := range e.Batches() {
 		if row.Partition == l.partition && e.Index >= l.index {
@@ -68,7 +69,8 @@ func (s *Source) State(ctx context.Context, topic string) (State, error) {
 	return states[0], nil
 }
 
-// States is like [Source.State] for several topics. It reads the log at most once.
+// States returns the last record of each of several single-partition topics, as of the point at which the new log ends.
+// It reads the log at most once.
 func (s *Source) States(ctx context.Context, topics ...string) ([]State, error) {
 	states, partitions := make([]State, len(topics)), make([]uint32, len(topics))
 	endingIn := map[uint64][]int{} // positions in topics, by the index of the entry with their last record
@@ -96,7 +98,8 @@ func (s *Source) States(ctx context.Context, topics ...string) ([]State, error) 
 	})
 }
 
-// walkEntries walks through at least those segments that have the entries with these indexes.
+// walkEntries calls visit for the log entries with the given indexes. It reads whole segments, so visit also gets other
+// items, and must ignore them.
 func (s *Source) walkEntries(ctx context.Context, indexes []uint64, visit func(inspect.Item) error) error {
 	if len(s.Damage) > 0 && len(indexes) > 0 { // a walk through a single segment would find fewer entries after damage
 		return s.walk(ctx, visit)
@@ -125,8 +128,9 @@ func (s *Source) NewestState(ctx context.Context, topic string, contents *reposi
 	if t, exists := s.catalog.Reader().Lookup(topic); exists {
 		last.partition = t.Partitions[0]
 	} else {
-		// Finding the partition needs a pass of its own, because in a cleaned log the topic's records precede the
-		// checkpoint that has its name.
+		// The topic may have been created after the restore point. Finding its partition needs a pass of its own: once
+		// the cleaner has removed the entry that created the topic, its records can come before any entry with its
+		// name.
 		complete, err = s.visitLater(ctx, contents, func(e *storage.Entry) {
 			if e.Kind == storage.KindControl && !state.Exists {
 				last.partition, state.Exists = catalog.FirstPartitionIn(e.Body, topic)
@@ -152,6 +156,7 @@ func (s *Source) visitLater(
 		return contents.VisitLater(ctx, s.End.Index, visit)
 	}
 	if s.o.Until == (Point{}) {
+		// The log was not cut, so there are no later entries.
 		return true, nil
 	}
 	return true, s.walk(ctx, func(item inspect.Item) error {
@@ -165,15 +170,16 @@ func (s *Source) visitLater(
 // Carry holds records to append to a rebuilt log, such as the newest list of users after a restore to an earlier time.
 // They are written before the new log is put in place, so no server can start without them, even after a crash.
 type Carry struct {
-	// Topic creates the topic, unless the log has it.
+	// Topic describes the topic for the records. It is created unless the log already has it.
 	Topic catalog.Change
 	// Records are appended to the topic. There may be none.
 	Records []batch.Record
-	// Marker is the name of an empty file for the new directory.
+	// Marker is the name of an empty flag file to create in the new data directory.
 	Marker string
 }
 
-// appendCarry appends s.Carry to the log of the new cluster. Its only member commits these entries when it starts.
+// appendCarry appends the caller's extra records, such as the newest list of users, to the rebuilt log. It creates
+// their topic if necessary. The new cluster's only node commits these entries when it starts.
 func (s *Source) appendCarry(log *storage.Log) error {
 	name := s.Carry.Topic.Name
 	if _, exists := s.catalog.Reader().Lookup(name); !exists {
@@ -194,6 +200,7 @@ func (s *Source) appendCarry(log *storage.Log) error {
 		return err
 	}
 	body := batch.Append(nil, s.Carry.Records, s.o.Now().UnixMilli())
+	// An entry begins with a table of contents, which has one row for each batch.
 	row := batch.Row{
 		Partition: t.Partitions[0],
 		Count:     uint32(len(s.Carry.Records)),

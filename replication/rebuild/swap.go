@@ -25,7 +25,7 @@ const (
 	lockFile = "lock"
 	// The subdirectory with the new log is renamed at each step of Swap, so its name tells Resume where to continue.
 	buildingDir   = "new.part"   // the new log is incomplete
-	waitingPrefix = "new.for-"   // the former log moves to the directory in OldDir whose name follows
+	waitingPrefix = "new.for-"   // in "new.for-X", the complete new log waits while the former one moves to old/X
 	movingDir     = "new.moving" // the new log moves to the data directory
 )
 
@@ -47,13 +47,13 @@ func OldPath(fsys vfs.FS, dir, why string, now time.Time) string {
 	return filepath.Join(dir, OldDir, free)
 }
 
-// Swap puts a new log into the data directory dir, and creates dir if necessary. build writes the files of the new log
-// durably to the empty directory that it gets. The former log moves to old, which is a result of [OldPath], and so does
-// each file that the new log replaces. If old is empty, dir must pass [CheckVacant].
+// Swap puts a new log into the data directory dir, and creates dir if necessary. The build callback must write the
+// files of the new log durably to the empty directory that it gets. The former log moves to oldDir, a result of
+// [OldPath], and so does each file that the new log replaces. If oldDir is "", dir must pass [CheckVacant].
 //
 // After a crash, call [Resume], and start again if it had nothing to finish. The error wraps vfs.ErrLocked if a process
 // uses dir.
-func Swap(fsys vfs.FS, dir, old string, build func(dir string) error) error {
+func Swap(fsys vfs.FS, dir, oldDir string, build func(dir string) error) error {
 	if err := fsys.MkdirAll(dir); err != nil {
 		return err
 	}
@@ -62,8 +62,10 @@ func Swap(fsys vfs.FS, dir, old string, build func(dir string) error) error {
 		return err
 	}
 	defer lock.Close() // it has no data
-	next := waitingPrefix + filepath.Base(old)
-	if old == "" {
+	// The new log is built in a subdirectory, which is then renamed. After a crash, its name tells Resume which step
+	// comes next.
+	next := waitingPrefix + filepath.Base(oldDir)
+	if oldDir == "" {
 		next, err = movingDir, CheckVacant(fsys, dir)
 	} else {
 		err = checkFinished(fsys, dir)
@@ -80,29 +82,30 @@ func Swap(fsys vfs.FS, dir, old string, build func(dir string) error) error {
 	return finish(fsys, dir, next)
 }
 
-// prepare lets build write a log to the directory part. If that fails, the directory stays, so that [Resume] notices
-// it.
-func prepare(fsys vfs.FS, part string, build func(dir string) error) error {
-	if err := fsys.MkdirAll(part); err != nil {
+// prepare creates or empties buildDir, and calls build to write a new log there. If that fails, the empty directory
+// stays, so that [Resume] notices the failed attempt.
+func prepare(fsys vfs.FS, buildDir string, build func(dir string) error) error {
+	if err := fsys.MkdirAll(buildDir); err != nil {
 		return err
 	}
-	if err := removeFiles(fsys, part); err != nil {
+	if err := removeFiles(fsys, buildDir); err != nil {
 		return err
 	}
-	if err := build(part); err != nil {
-		_ = removeFiles(fsys, part) // only to free the space
+	if err := build(buildDir); err != nil {
+		_ = removeFiles(fsys, buildDir) // only to free the space
 		return err
 	}
 	// The new log's lock file must not replace the lock file that Swap holds.
-	if err := fsys.Remove(filepath.Join(part, lockFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := fsys.Remove(filepath.Join(buildDir, lockFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	return fsys.SyncDir(part)
+	return fsys.SyncDir(buildDir)
 }
 
-// Resume deals with a call of [Swap] that was interrupted. If the new log is complete, Resume finishes the work, and
-// returns true. If the new log is incomplete, Resume deletes it. But if dir has no former log, Resume returns an error
-// that wraps [ErrInterrupted].
+// Resume recovers from a crash during [Swap], which replaces the log in dir:
+//   - If the new log is complete, Resume moves it into place, and returns true.
+//   - If it is incomplete and dir still has its former log, Resume deletes the new one.
+//   - If it is incomplete and dir has no other log, the error wraps [ErrInterrupted].
 func Resume(fsys vfs.FS, dir string) (finished bool, err error) {
 	names, err := fsys.List(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -116,6 +119,7 @@ func Resume(fsys vfs.FS, dir string) (finished bool, err error) {
 		return false, err
 	}
 	defer lock.Close() // it has no data
+	// List again, because the directory may have changed before the lock was taken.
 	if names, err = fsys.List(dir); err != nil {
 		return false, err
 	}
@@ -135,7 +139,8 @@ func Resume(fsys vfs.FS, dir string) (finished bool, err error) {
 	return false, removeEmpty(fsys, part)
 }
 
-// completeLog returns the name of the directory with a complete new log, among the names in a data directory, or "".
+// completeLog searches the listing of a data directory for a subdirectory in which [Swap] has left a fully built log
+// that is not in place yet. It returns the subdirectory's name, or "".
 func completeLog(names []string) string {
 	for _, name := range names {
 		if name == movingDir || strings.HasPrefix(name, waitingPrefix) {
@@ -154,11 +159,11 @@ func checkFinished(fsys vfs.FS, dir string) error {
 	return err
 }
 
-// finish completes a [Swap]: it moves the old log out of dir, and then moves the new log from the subdirectory name
-// into dir.
-func finish(fsys vfs.FS, dir, name string) error {
-	if old, waiting := strings.CutPrefix(name, waitingPrefix); waiting {
-		if err := moveOut(fsys, dir, filepath.Join(dir, name), filepath.Join(dir, OldDir, old)); err != nil {
+// finish completes a [Swap]: it moves the old log out of dir, and then moves the new log from subdir into dir.
+func finish(fsys vfs.FS, dir, subdir string) error {
+	// The name "new.for-X" means that the old log must still move to old/X. moveOut then renames subdir to movingDir.
+	if old, waiting := strings.CutPrefix(subdir, waitingPrefix); waiting {
+		if err := moveOut(fsys, dir, filepath.Join(dir, subdir), filepath.Join(dir, OldDir, old)); err != nil {
 			return err
 		}
 	}
@@ -172,28 +177,28 @@ func finish(fsys vfs.FS, dir, name string) error {
 	return removeEmpty(fsys, moving)
 }
 
-// moveOut moves the old log from dir to old, along with any other file that the new log in the directory waiting would
-// overwrite. It then renames waiting to record that this step is done.
-func moveOut(fsys vfs.FS, dir, waiting, old string) error {
-	replaced, err := fsys.List(waiting)
+// moveOut moves the old log from dir to oldDir, along with any other file that the new log in newLogDir would
+// overwrite. It then renames newLogDir to record that this step is done.
+func moveOut(fsys vfs.FS, dir, newLogDir, oldDir string) error {
+	replaced, err := fsys.List(newLogDir)
 	if err != nil {
 		return err
 	}
 	if err := fsys.SyncDir(dir); err != nil { // the rename that ended the previous step must be durable first
 		return err
 	}
-	if err := fsys.MkdirAll(old); err != nil {
+	if err := fsys.MkdirAll(oldDir); err != nil {
 		return err
 	}
 	// An earlier process may have been killed between creating these directories and syncing their names.
-	if err := errors.Join(fsys.SyncDir(dir), fsys.SyncDir(filepath.Dir(old))); err != nil {
+	if err := errors.Join(fsys.SyncDir(dir), fsys.SyncDir(filepath.Dir(oldDir))); err != nil {
 		return err
 	}
 	former := func(name string) bool { return logFile.MatchString(name) || slices.Contains(replaced, name) }
-	if err := moveFiles(fsys, dir, old, former); err != nil {
+	if err := moveFiles(fsys, dir, oldDir, former); err != nil {
 		return err
 	}
-	return fsys.Rename(waiting, filepath.Join(dir, movingDir))
+	return fsys.Rename(newLogDir, filepath.Join(dir, movingDir))
 }
 
 // moveFiles durably moves the selected files to another directory.

@@ -43,8 +43,8 @@ func (s *Source) Aborted() []catalog.Transaction {
 	return slices.Concat(s.salvage.torn, s.catalog.Reader().Transactions().Open())
 }
 
-// MarkerKey returns the key of the record that began a transaction of [Source.Aborted], or "" if the log has lost that
-// record.
+// MarkerKey helps to identify a transaction that the rebuilt log aborts (see [Source.Aborted]). It returns the key of
+// the control record that began the producer's transaction, or "" if the log has lost that record.
 func (s *Source) MarkerKey(producer int64) string { return s.markerKeys[producer] }
 
 // noteMarker remembers the record key of each transaction's begin marker until the transaction ends, for
@@ -52,7 +52,7 @@ func (s *Source) MarkerKey(producer int64) string { return s.markerKeys[producer
 func (s *Source) noteMarker(m catalog.Marker, key []byte) {
 	if m.Kind == catalog.Begin {
 		s.markerKeys[m.Producer] = string(key)
-	} else if len(s.Damage) == 0 { // otherwise it may count as aborted
+	} else if len(s.Damage) == 0 { // after damage, even an ended transaction may have to be reported as aborted
 		delete(s.markerKeys, m.Producer)
 	}
 }
@@ -60,7 +60,7 @@ func (s *Source) noteMarker(m catalog.Marker, key []byte) {
 // Objects returns the number and total size of the tiered objects that readers of the log need, and an error for each
 // one that appears in none of the given bucket listings.
 func (s *Source) Objects(listings ...repository.TieredSizes) (count int, bytes int64, absent []error) {
-	all, _ := s.catalog.Reader().Objects().AllLive() // it fails only in a node's catalog
+	all, _ := s.catalog.Reader().Objects().AllLive() // can fail only on a running node
 	for _, objects := range all {
 		count, bytes = count+len(objects), bytes+objects.Bytes()
 		for i := range objects {

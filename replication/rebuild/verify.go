@@ -23,7 +23,7 @@ var ErrNoBucket = errors.New("the tiered records cannot be verified without thei
 type Verifier struct {
 	// Bucket has the tiered objects. Default: the repository itself, if it is a continuous backup.
 	Bucket bucket.Bucket
-	// Former has the objects that are not in Bucket.
+	// Former are buckets that the cluster used earlier. They are searched for objects that are not in Bucket.
 	Former []bucket.Bucket
 	// History selects one log if diverged copies of a cluster have written to the repository: see
 	// [repository.Contents.ChooseHistory].
@@ -34,7 +34,7 @@ type Verifier struct {
 	intact map[repository.Tiered]bool // so that a second pass does not download them again
 }
 
-// Verdict is the result of a verification.
+// Verdict is the result of verifying a backup.
 type Verdict struct {
 	// Problems has an error for each object that is missing or damaged.
 	Problems []error
@@ -52,7 +52,7 @@ type neededObjects map[repository.Tiered]string
 
 // addLive adds the tiered objects that hold readable records as of the last entry that s has read.
 func (n neededObjects) addLive(s *Source) {
-	all, _ := s.catalog.Reader().Objects().AllLive() // it fails only in a node's catalog
+	all, _ := s.catalog.Reader().Objects().AllLive() // can fail only on a running node
 	for _, objects := range all {
 		for _, o := range slices.Backward(objects) {
 			// A partition gains objects only at its end, so all objects before a known one are known too.
@@ -99,7 +99,8 @@ func (v *Verifier) Repository(ctx context.Context, b bucket.Bucket, base string)
 		"%s was not verified, because its objects expire faster than they can be read: raise --bucket-keep", b)
 }
 
-// pass lists and verifies a repository once.
+// pass lists and verifies the backups in b once. If base is not "", it verifies only what a restore from the base
+// backup with that name needs.
 func (v *Verifier) pass(ctx context.Context, b bucket.Bucket, base string) (*Verdict, error) {
 	c, err := repository.List(ctx, b, v.Transfer)
 	if err != nil {
@@ -109,6 +110,7 @@ func (v *Verifier) pass(ctx context.Context, b bucket.Bucket, base string) (*Ver
 		return nil, err
 	}
 	verdict := &Verdict{Bucket: v.Bucket}
+	// A cluster that uploads its own backup keeps its tiered objects in the same bucket.
 	if v.Bucket == nil && c.Owner() != 0 {
 		verdict.Bucket = b
 	}
@@ -124,7 +126,8 @@ func (v *Verifier) pass(ctx context.Context, b bucket.Bucket, base string) (*Ver
 	if err := v.checkObjects(ctx, verdict, needed); err != nil || base != "" {
 		return verdict, err
 	}
-	// The cluster's readers may need objects whose entries it has not uploaded yet.
+	// Check the remaining tiered objects too. The running cluster may need them, although the log entries that add them
+	// are not in the backup yet.
 	unrecorded := maps.Clone(c.Tiered())
 	for o := range needed {
 		delete(unrecorded, o.TieredID)
@@ -135,8 +138,8 @@ func (v *Verifier) pass(ctx context.Context, b bucket.Bucket, base string) (*Ver
 	return verdict, err
 }
 
-// readLogs replays the newest backup and each other restore window, and adds any damage to verdict. It returns the
-// tiered objects that a restore to any point in them needs.
+// readLogs replays the backups in c as a restore would, and adds any damage to verdict. It returns the tiered objects
+// that a restore to any point in them needs. If base is not "", it replays only from the base backup with that name.
 func (v *Verifier) readLogs(
 	ctx context.Context, verdict *Verdict, c *repository.Contents, base string,
 ) (neededObjects, error) {
@@ -149,8 +152,8 @@ func (v *Verifier) readLogs(
 	if err := verdict.note(err); err != nil {
 		return nil, err
 	}
-	// Each backup made by zue-client is a restore window of its own, and they share most segments. Reading them one by
-	// one is therefore only worthwhile to find their tiered objects.
+	// Now replay the older restorable ranges. Each backup made by zue-client is a range of its own, and they share most
+	// segments. Reading them one by one is therefore only worthwhile to find their tiered objects.
 	readRanges := base == "" && (verdict.Bucket != nil || verdict.Newest == nil || verdict.Newest.mayHaveObjects())
 	for _, r := range c.Ranges() {
 		if !readRanges || verdict.Newest != nil && r.BaseBackups[0] == newest.BaseBackup {
@@ -164,6 +167,7 @@ func (v *Verifier) readLogs(
 	if verdict.Newest == nil {
 		return needed, nil
 	}
+	// The map's values describe the objects for error messages. Point out those that the newest log does not use.
 	live.addLive(verdict.Newest)
 	for o := range needed {
 		needed[o] = cmp.Or(live[o], needed[o]+", which only a restore to an earlier point needs")
@@ -171,9 +175,9 @@ func (v *Verifier) readLogs(
 	return needed, nil
 }
 
-// readLog verifies that the backup objects in plan form a valid log. It adds to needed the tiered objects that a
-// restore to any point after the base backup requires.
-func (v *Verifier) readLog(ctx context.Context, plan *repository.Plan, needed neededObjects) (*Source, error) {
+// readLog verifies that the backup objects in plan form a valid log. It also finds the tiered objects that a restore to
+// any point after the base backup requires, and adds them to neededSet.
+func (v *Verifier) readLog(ctx context.Context, plan *repository.Plan, neededSet neededObjects) (*Source, error) {
 	own := neededObjects{}
 	s, err := Inspect(ctx, plan, Options{Progress: v.Transfer.Progress, needed: own})
 	if err != nil {
@@ -183,11 +187,12 @@ func (v *Verifier) readLog(ctx context.Context, plan *repository.Plan, needed ne
 		return nil, err
 	}
 	own.addLive(s)
-	maps.Copy(needed, own)
+	maps.Copy(neededSet, own)
 	return s, nil
 }
 
-// note adds an error to the problems if it is about damage. It returns other errors.
+// note adds err to v.Problems, once, and returns nil if err says that the backup is damaged or incomplete. Any other
+// error, such as a network failure, is returned unchanged.
 func (v *Verdict) note(err error) error {
 	damage := []error{repository.ErrMissing, repository.ErrChanged, ErrDamaged, ErrIncomplete}
 	if !slices.ContainsFunc(damage, func(kind error) bool { return errors.Is(err, kind) }) {
@@ -225,7 +230,7 @@ func (v *Verifier) checkObjects(ctx context.Context, verdict *Verdict, needed ne
 		return err
 	}
 	for i, o := range unread {
-		if _, found := listed[o.TieredID]; found { // only the listing shows bytes after the end
+		if _, found := listed[o.TieredID]; found { // only the listed size reveals an object that is too long
 			damage[i] = cmp.Or(listed.Check(&o), damage[i])
 		}
 		v.intact[o] = damage[i] == nil

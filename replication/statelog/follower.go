@@ -36,9 +36,10 @@ func NewFollower(node Replica, topic string, apply func(*storage.Record) error) 
 	return &Follower{node: node, topic: topic, apply: apply}
 }
 
-// Version returns the version of the state in the node's log: 0 without the topic, or else its end offset plus 1. Once
-// the topic exists, Version does not allocate. The error wraps [catalog.ErrIncomplete] or [catalog.ErrUnknown] while
-// the node copies the log.
+// Version returns a number that grows with each committed change to the topic, so that callers can tell whether their
+// state is stale. It is 0 if the topic does not exist, and otherwise the topic's end offset plus 1. Once the topic
+// exists, Version does not allocate. The error wraps [catalog.ErrIncomplete] or [catalog.ErrUnknown] while the node is
+// copying the log from other nodes.
 func (f *Follower) Version() (uint64, error) {
 	topics := f.node.Catalog()
 	number := f.partition.Load()
@@ -59,6 +60,7 @@ func (f *Follower) Version() (uint64, error) {
 func (f *Follower) CatchUp(ctx context.Context) (version uint64, err error) {
 	f.reading.Lock()
 	defer f.reading.Unlock()
+	// The version is the topic's end offset plus 1, or 0 if the topic does not exist.
 	version, err = f.Version()
 	if err != nil || version == 0 {
 		return 0, err
@@ -102,13 +104,15 @@ func (f *Follower) Write(
 		return err
 	}
 	body := batch.Append(nil, records, time.Now().UnixMilli())
+	// Convert the version back to the end offset that decide has seen. Version 0 means that there was no topic.
 	end := max(version, 1) - 1
 	to := core.Batch{Partition: number, Checksum: batch.Checksum(body), Conditional: true, EndOffset: end}
 	a := core.NewAppend([]core.Batch{to}, body)
 	return f.node.Append(ctx, &a)
 }
 
-// Creation returns the change that creates a topic for state: it is compacted, and has one partition.
+// Creation returns the request to create a topic that stores a state machine. The topic is compacted, and has one
+// partition.
 func Creation(topic string) catalog.Change {
 	compact := []catalog.SettingValue{{Setting: catalog.CleanupPolicy, Value: "compact"}}
 	return catalog.Change{Op: catalog.Create, Name: topic, Partitions: 1, Settings: compact}

@@ -75,14 +75,17 @@ func (c *Change) Put(key, value []byte, headers ...batch.RecordHeader) {
 }
 
 // Entry builds the request that atomically appends the change's records and its Batches for other topics. partition is
-// the state machine's partition, and the append fails unless it ends at offset end. now is in Unix milliseconds. The
-// caller must pass the completed append to [Change.Complete].
-func (c *Change) Entry(partition uint32, end uint64, now int64) *core.Append {
+// the state machine's partition, and the append fails unless its end offset is expectedEnd. now is in Unix
+// milliseconds. The caller must pass the completed append to [Change.Complete].
+func (c *Change) Entry(partition uint32, expectedEnd uint64, now int64) *core.Append {
+	// Such a change has either Records or Control, so this encodes one batch.
 	own := batch.Append(batch.Append(nil, c.Records, now), c.Control, now)
 	if len(c.Control) > 0 {
 		batch.MarkControl(own)
 	}
-	rows := []core.Batch{{Partition: partition, Checksum: batch.Checksum(own), Conditional: true, EndOffset: end}}
+	rows := []core.Batch{
+		{Partition: partition, Checksum: batch.Checksum(own), Conditional: true, EndOffset: expectedEnd},
+	}
 	bodies := [][]byte{own}
 	for _, b := range c.Batches {
 		rows, bodies = append(rows, core.Batch{Partition: b.Partition, Checksum: b.Checksum}), append(bodies, b.Body)
@@ -94,7 +97,8 @@ func (c *Change) Entry(partition uint32, end uint64, now int64) *core.Append {
 	return &a
 }
 
-// Complete sets the offsets of the change's batches, and returns the error of its append.
+// Complete takes the finished append that [Change.Entry] has built, copies the assigned offsets to c.Batches, and
+// returns the append's error. The append's batch 0 has the state machine's own records, and c.Batches follow it.
 func (c *Change) Complete(a *core.Append) error {
 	for i, b := range c.Batches {
 		b.First = a.Batches[1+i].First
@@ -116,8 +120,8 @@ type Node interface {
 	Drain(done func(error))
 	// Read passes all records of the topic to apply, and then its end offset to done. A missing topic is empty.
 	Read(apply func(*storage.Record) error, done func(end uint64, err error))
-	// Append appends the records of a change, unless the term has ended or the topic has another end. Appends keep
-	// their order.
+	// Append appends the records of a change, in the order of the calls. It fails if the term is over, or if the
+	// topic's end offset differs from the given one.
 	Append(term, end uint64, c Change, done func(error))
 }
 
@@ -139,8 +143,8 @@ type Leader[M Machine] struct {
 type instance[M Machine] struct {
 	machine M
 	term    uint64
-	end     uint64   // of the topic, after all changes
-	last    *outcome // of the last append
+	end     uint64   // the topic's end offset, including the appends in flight
+	last    *outcome // the result of the newest append, which may still be pending
 	dropped atomic.Bool
 }
 
@@ -150,7 +154,8 @@ func NewLeader[M Machine](node Node, newMachine func() M) *Leader[M] {
 	return &Leader[M]{node: node, newMachine: newMachine}
 }
 
-// loaded returns the machine, or nil. It closes a machine that is out of date. The caller holds l.mu.
+// loaded returns the current state machine, or nil if none is loaded. If the machine's term has ended or one of its
+// appends has failed, loaded closes it and returns nil. The caller holds l.mu.
 func (l *Leader[M]) loaded() *instance[M] {
 	if i := l.current; i != nil && !l.valid(i) {
 		i.dropped.Store(true)
@@ -195,11 +200,13 @@ func (l *Leader[M]) Load(done func(error)) {
 		l.read(term, nil)
 		return
 	}
+	// Read the topic only when all proposed entries are committed, including those of appends that have timed out.
 	l.node.Drain(func(err error) { l.read(term, err) })
 }
 
-// read replays the topic into a new state machine, or fails the load if drainErr, the result of Node.Drain, is not nil.
-// If the term ends in the meantime, the machine may be missing records, but is then never considered valid.
+// read replays the topic into a new state machine. drainErr is the result of waiting for earlier appends to commit; if
+// it is not nil, the load fails. If the term ends during the replay, the machine may be missing records. That is
+// harmless, because a machine is used only in its own term.
 func (l *Leader[M]) read(term uint64, drainErr error) {
 	if drainErr != nil {
 		l.finishLoad(nil, drainErr)
@@ -207,6 +214,7 @@ func (l *Leader[M]) read(term uint64, drainErr error) {
 	}
 	m := l.newMachine()
 	l.node.Read(m.Apply, func(end uint64, err error) {
+		// The new machine has no append to wait for, so its "last" result is already known.
 		l.finishLoad(&instance[M]{machine: m, term: term, end: end, last: &outcome{known: true}}, err)
 	})
 }
@@ -217,6 +225,7 @@ func (l *Leader[M]) finishLoad(i *instance[M], err error) {
 	defer l.mu.Unlock()
 	if err == nil {
 		l.current = i
+		// Let the machine handle its timeouts before the first request.
 		l.submit(i, i.machine.Tick(l.node.Now()))
 	}
 	for _, done := range l.loading {
@@ -242,26 +251,29 @@ func (l *Leader[M]) Peek(look func(m M, now time.Time) error) error {
 func (l *Leader[M]) Read(look func(m M, now time.Time), done func(error)) error {
 	return l.Peek(func(m M, now time.Time) error {
 		look(m, now)
+		// An empty change writes nothing, but waits for earlier changes and for a confirmation of the leadership.
 		l.submit(l.current, Change{Responses: []func(error){done}})
 		return nil
 	})
 }
 
-// Write calls decide with the machine, and applies and appends its change. If Write returns an error, it has not called
-// decide.
+// Write changes the state machine. The callback decide inspects the machine and returns a change, which Write applies
+// in memory and starts to append to the topic. If Write returns an error, it has not called decide.
 func (l *Leader[M]) Write(decide func(m M, now time.Time) Change) error { return l.write(decide, nil) }
 
-// Force is like Write, but also works on a full disk, so that transactions can still end. The change must contain only
-// Control records, and such changes must be rare.
+// Force applies and appends the change that decide returns, like [Leader.Write], but even if the disk is full, so that
+// transactions can still end. The change must contain only Control records. Such changes must be rare, because they
+// use up the disk's last free space.
 func (l *Leader[M]) Force(decide func(m M, now time.Time) Change) error {
 	return l.write(decide, core.ErrDiskFull)
 }
 
-// write calls decide with the state machine, and submits its change. If the node is known to refuse appends, write
-// returns that error without calling decide, unless the error matches ignored.
-func (l *Leader[M]) write(decide func(m M, now time.Time) Change, ignored error) error {
+// write applies and appends the change that decide returns. If the node is known to refuse appends, write returns that
+// error without calling decide. ignoredErr, unless it is nil, is a refusal that does not stop the write, such as
+// core.ErrDiskFull.
+func (l *Leader[M]) write(decide func(m M, now time.Time) Change, ignoredErr error) error {
 	return l.Peek(func(m M, now time.Time) error {
-		if err := l.node.Refusal(); err != nil && !errors.Is(err, ignored) {
+		if err := l.node.Refusal(); err != nil && !errors.Is(err, ignoredErr) {
 			return err
 		}
 		l.submit(l.current, decide(m, now))
@@ -285,6 +297,7 @@ func (l *Leader[M]) submit(i *instance[M], c Change) {
 			err = errDropped
 		}
 		if err != nil {
+			// The machine has applied records that may not be in the log, so it must be loaded again.
 			i.dropped.Store(true)
 		}
 		l.inFlight.Add(-1)

@@ -73,6 +73,7 @@ func (r *Runner[M]) tick() {
 
 // Load rebuilds the state machine from its topic unless it is already loaded, and waits for that.
 func (r *Runner[M]) Load(ctx context.Context) error {
+	// Peek succeeds only if the machine is loaded.
 	if r.leader.Peek(func(M, time.Time) error { return nil }) == nil {
 		return nil
 	}
@@ -84,6 +85,7 @@ func (r *Runner[M]) Load(ctx context.Context) error {
 // Peek calls look with the state machine without waiting for a commit, so the state may be stale or uncommitted. It
 // returns [core.ErrNotLeader] if the machine is not loaded.
 func (r *Runner[M]) Peek(look func(m M, now time.Time) error) error {
+	// In the simulator, other tasks may run here.
 	r.node.Yield()
 	return r.leader.Peek(look)
 }
@@ -96,6 +98,7 @@ func (r *Runner[M]) Read(ctx context.Context, look func(m M, now time.Time) erro
 	}
 	var refused error
 	done := make(result, 1)
+	// In the simulator, other tasks may run here.
 	r.node.Yield()
 	if err := r.leader.Read(func(m M, now time.Time) { refused = look(m, now) }, done.set); err != nil {
 		return err
@@ -109,17 +112,21 @@ func (r *Runner[M]) Write(ctx context.Context, decide func(m M, now time.Time) (
 	return r.write(ctx, nil, decide)
 }
 
-// Force is like Write, but also works on a full disk, so that transactions can still end. The change must contain only
-// Control records, and such changes must be rare.
+// Force applies and commits the change that decide returns, like [Runner.Write], but even if the disk is full, so that
+// transactions can still end. The change must contain only Control records. Such changes must be rare, because they
+// use up the disk's last free space.
 func (r *Runner[M]) Force(ctx context.Context, decide func(m M, now time.Time) (Change, error)) error {
 	return r.write(ctx, core.ErrDiskFull, decide)
 }
 
-// write implements Write and Force. It attempts the change even if the node refuses appends with the error ignored.
-func (r *Runner[M]) write(ctx context.Context, ignored error, decide func(m M, now time.Time) (Change, error)) error {
+// write applies the change that decide returns, and waits until it is committed. It fails early if the node is refusing
+// appends, unless the reason is ignoredErr, such as core.ErrDiskFull.
+func (r *Runner[M]) write(
+	ctx context.Context, ignoredErr error, decide func(m M, now time.Time) (Change, error),
+) error {
 	var refused error
 	done := make(result, 1)
-	err := r.begin(ctx, ignored, func(m M, now time.Time) (c Change) {
+	err := r.begin(ctx, ignoredErr, func(m M, now time.Time) (c Change) {
 		c, refused = decide(m, now)
 		c.Responses = append(c.Responses, done.set)
 		return c
@@ -127,36 +134,39 @@ func (r *Runner[M]) write(ctx context.Context, ignored error, decide func(m M, n
 	if err != nil {
 		return err
 	}
+	// Even decide's own error waits for the commit, because it may be based on uncommitted state.
 	return cmp.Or(r.node.Await(ctx, done), refused)
 }
 
-// Begin is like Write, but does not wait for the change. If it returns an error, it has not called decide.
+// Begin applies the change that decide returns, and starts to append it. Unlike [Runner.Write], it does not wait for
+// the commit. If it returns an error, it has not called decide.
 func (r *Runner[M]) Begin(ctx context.Context, decide func(m M, now time.Time) Change) error {
 	return r.begin(ctx, nil, decide)
 }
 
 // begin loads the state machine, creates its topic if necessary, and submits decide's change without waiting for the
-// commit. It attempts the change even if the node refuses appends with the error ignored.
-func (r *Runner[M]) begin(ctx context.Context, ignored error, decide func(m M, now time.Time) Change) error {
+// commit. It fails if the node is refusing appends, unless the reason is ignoredErr, such as core.ErrDiskFull.
+func (r *Runner[M]) begin(ctx context.Context, ignoredErr error, decide func(m M, now time.Time) Change) error {
 	if err := r.Load(ctx); err != nil {
 		return err
 	}
 	if _, err := createTopic(ctx, r.node.Replica, r.node.topic); err != nil {
 		return err
 	}
-	return r.admit(decide, ignored)
+	return r.admit(decide, ignoredErr)
 }
 
 // admit applies backpressure: it waits until fewer than maxInFlight bytes are being appended, and then submits decide's
-// change.
-func (r *Runner[M]) admit(decide func(m M, now time.Time) Change, ignored error) error {
+// change. It fails if the node is refusing appends, unless the reason is ignoredErr, such as core.ErrDiskFull.
+func (r *Runner[M]) admit(decide func(m M, now time.Time) Change, ignoredErr error) error {
+	// In the simulator, other tasks may run here.
 	r.node.Yield()
 	r.admitting.Lock()
 	defer r.admitting.Unlock()
 	for r.node.inFlight.Load() >= maxInFlight {
 		<-r.node.freed // each append ends, at the latest with the node's timeout
 	}
-	return r.leader.write(decide, ignored)
+	return r.leader.write(decide, ignoredErr)
 }
 
 // result passes one error from a callback to a waiting goroutine. It must have a buffer of 1, so that set never blocks.
@@ -176,6 +186,7 @@ type topicNode struct {
 	freed    chan struct{} // has a token when an append has ended
 }
 
+// ReadIndex implements [Node]. It calls done, from a new task, when this node has all records committed so far.
 func (n *topicNode) ReadIndex(done func(error)) {
 	n.Go(&n.tasks, func() {
 		_, err := n.Replica.ReadIndex(n.ctx)
@@ -183,18 +194,24 @@ func (n *topicNode) ReadIndex(done func(error)) {
 	})
 }
 
+// Drain implements [Node]. It calls done, from a new task, when all entries that this leader has proposed are
+// committed.
 func (n *topicNode) Drain(done func(error)) { n.Go(&n.tasks, func() { done(n.Replica.Drain(n.ctx)) }) }
 
+// Read implements [Node]. In a new task, it passes each record of the topic to apply, and then the end offset to done.
 func (n *topicNode) Read(apply func(*storage.Record) error, done func(end uint64, err error)) {
 	n.Go(&n.tasks, func() {
 		version, err := NewFollower(n.Replica, n.topic, apply).CatchUp(n.ctx)
 		if err != nil {
 			n.logger.Warn("cannot load the state in a topic", "topic", n.topic, "err", err)
 		}
+		// The version is the end offset plus 1, or 0 if the topic does not exist.
 		done(max(version, 1)-1, err)
 	})
 }
 
+// Append implements [Node]. It appends a change to the state machine's topic, provided that the raft term and the
+// topic's end offset are still the given ones, and calls done with the result.
 func (n *topicNode) Append(term, end uint64, c Change, done func(error)) {
 	t, exists := n.Catalog().Lookup(n.topic)
 	if !exists { // the node has lost its log since
@@ -203,11 +220,13 @@ func (n *topicNode) Append(term, end uint64, c Change, done func(error)) {
 	}
 	size, next := int64(batch.Size(c.Records, 0)+batch.Size(c.Control, 0)), gather.NextWhenDone
 	if c.Followed {
+		// The caller is about to append more, so let the log entry wait briefly for that.
 		next = gather.NextAtOnce
 	}
 	n.inFlight.Add(size)
 	finish := func(_ uint64, _ core.NodeID, err error) {
 		n.inFlight.Add(-size)
+		// Wake a writer that is waiting for the bytes in flight to fall.
 		select {
 		case n.freed <- struct{}{}:
 		default:
@@ -215,6 +234,7 @@ func (n *topicNode) Append(term, end uint64, c Change, done func(error)) {
 		done(err)
 	}
 	if len(c.Batches) > 0 {
+		// Batches for other topics must be atomic with the change, so it gets a log entry to itself.
 		entry := c.Entry(t.Partitions[0], end, n.Now().UnixMilli())
 		n.AppendAt(term, entry, func(a *core.Append) { finish(0, 0, c.Complete(a)) })
 		return

@@ -63,7 +63,7 @@ var (
 // tenure identifies this node as the writer of the bucket during one term as leader.
 type tenure struct {
 	term    uint64 // 0: the node does not lead
-	writer  uint64 // the random id in its claims
+	writer  uint64 // a random id, which appears in the claims (ownership markers) that it writes to the bucket
 	cluster repository.Cluster
 }
 
@@ -79,16 +79,19 @@ type claimListing struct {
 	hasCurrent bool
 }
 
-// empty reports whether the bucket has no claims. It could then be the mount point of an unmounted share, to which
-// nothing must be written.
+// empty reports whether the bucket has no claims (ownership markers) at all. It could then be the mount point of an
+// unmounted network share, to which nothing must be written.
 func (l *claimListing) empty() bool { return len(l.known)+len(l.unknown) == 0 }
 
-// err returns the reason why the listed claims forbid using the bucket, or nil if the bucket is ours or still unused.
+// err returns the reason why the claims (ownership markers) in the bucket forbid using it. It returns nil if the bucket
+// is ours or still unused.
 func (l *claimListing) err() error {
 	switch {
 	case len(l.unknown) > 0 && l.hasCurrent:
+		// A copy of this cluster has put its claim next to ours.
 		return errContested
 	case len(l.unknown) > 0:
+		// A copy of this cluster has claimed the bucket, and our claim is not there.
 		return errSuperseded
 	case l.missing:
 		return ErrWrongBucket
@@ -96,6 +99,7 @@ func (l *claimListing) err() error {
 	return nil
 }
 
+// bucketState returns what the log records about the ownership of the bucket.
 func (u *Uploader) bucketState() catalog.BucketState { return u.o.Node.Catalog().BucketState() }
 
 // listClaims lists the claims (ownership markers) in the bucket and compares them with the log. If they indicate a
@@ -115,6 +119,7 @@ func (u *Uploader) listClaims(ctx context.Context, t tenure) (claimListing, erro
 			continue
 		}
 		l.known = append(l.known, claim)
+		// Accept any claim that was the current one at some time during the request.
 		if before.Current.Serial <= claim.Serial && claim.Serial <= after.Current.Serial {
 			l.hasCurrent = true
 		}
@@ -160,14 +165,14 @@ func (u *Uploader) checkCurrentClaim(ctx context.Context, t tenure) error {
 	return u.checkClaims(ctx, t)
 }
 
-// suspend stops the given term's uploads and deletions until Ship has examined the bucket again, as it does after an
-// election.
+// suspend pauses all uploads and deletions, unless the given Raft term is already over. They continue when
+// [Uploader.Ship] has verified again that the bucket belongs to this cluster.
 func (u *Uploader) suspend(term uint64) {
 	u.updateInTerm(term, func(p *progress) { p.resumed = false })
 }
 
-// commitState increments the version of s and durably commits s to the log. s must be a modified copy of the latest
-// bucket state.
+// commitState durably commits s, the record of who owns the bucket, to the Raft log. s must be a modified copy of the
+// latest such record. commitState increments its version.
 func (u *Uploader) commitState(ctx context.Context, t tenure, s *catalog.BucketState) error {
 	s.Version++
 	if err := u.o.Node.Append(ctx, core.NewControl(catalog.SetBucketState(*s, t.term))); err != nil {
@@ -193,6 +198,7 @@ func forgetWriters(s *catalog.BucketState, l claimListing) {
 // writeClaim announces a new claim (ownership marker) in the log by committing s, and only then writes the claim to the
 // bucket. In this order, a crash cannot leave a claim that the log does not recognize.
 func (u *Uploader) writeClaim(ctx context.Context, t tenure, s *catalog.BucketState) (repository.Claim, error) {
+	// A claim's serial is the version of the state that announces it.
 	claim := repository.Claim{Writer: t.writer, Serial: s.Version}
 	// Reuse the announcement of a failed attempt, so that a bucket that rejects uploads does not make the log grow.
 	if slices.Contains(s.Announced, claim) {
@@ -201,6 +207,7 @@ func (u *Uploader) writeClaim(ctx context.Context, t tenure, s *catalog.BucketSt
 		}
 		return claim, repository.WriteClaim(ctx, u.o.Bucket, t.cluster, claim)
 	}
+	// commitState increments the version too. Only the newest claim of each writer stays in s.Announced.
 	claim.Serial++
 	others := slices.DeleteFunc(slices.Clone(s.Announced), func(c repository.Claim) bool {
 		return c.Writer == t.writer
@@ -214,7 +221,7 @@ func (u *Uploader) writeClaim(ctx context.Context, t tenure, s *catalog.BucketSt
 
 // renewal holds the arguments of renewClaim, which replaces the cluster's ownership marker in the bucket.
 type renewal struct {
-	state     catalog.BucketState // the last version, on which the caller has based its decision
+	state     catalog.BucketState // the log's record of who owns the bucket, as the caller has read it
 	newBucket bool                // the cluster is adopting this bucket, so the previous claim may be absent
 	newest    repository.TieredID // the tiered object that followers must find in their buckets; may be zero
 }
@@ -232,6 +239,7 @@ func (u *Uploader) renewClaim(ctx context.Context, t tenure, r renewal) (earlier
 		return nil, err
 	}
 	position := slices.Index(l.known, claim)
+	// The new claim must be listed. So must the previous one, unless the cluster is adopting this bucket.
 	l.missing = position < 0 || l.missing && !r.newBucket
 	if err := l.err(); err != nil {
 		u.suspend(t.term)
@@ -257,14 +265,15 @@ func (u *Uploader) saveConflict(ctx context.Context, t tenure, l claimListing, f
 	s := u.bucketState()
 	saved := s.Conflict
 	s.Conflict = max(saved, found)
-	// If the conflict has got worse, the other history may know all our claims, because this disk was copied during
-	// claim-bucket.
+	// Write a new claim, unless the bucket already has one that we wrote for this same conflict. A conflict that has
+	// got worse needs another claim: the copy may know all our earlier ones, if it was made during claim-bucket.
+	// An empty bucket gets no claim, because it may be an unmounted share.
 	unchanged := saved != catalog.NoConflict && saved == s.Conflict
 	afterCurrent := func(c repository.Claim) bool { return c.Serial > s.Current.Serial }
-	contesting := unchanged && slices.ContainsFunc(l.known, afterCurrent)
+	alreadyClaimed := unchanged && slices.ContainsFunc(l.known, afterCurrent)
 	var err error
 	switch {
-	case !l.empty() && !contesting:
+	case !l.empty() && !alreadyClaimed:
 		forgetWriters(&s, l)
 		t.writer = u.o.Random() // the clone of a running machine knows this leader's id
 		_, err = u.writeClaim(ctx, t, &s)

@@ -228,7 +228,7 @@ func TestRollbackAfterCleaning(t *testing.T) {
 // would write next.
 func TestCloneWithMemory(t *testing.T) {
 	s := startTiered(t)
-	next := repository.Claim{Writer: s.load().writer, Serial: s.bucketState().Version + 1}
+	next := repository.Claim{Writer: s.loadProgress().writer, Serial: s.bucketState().Version + 1}
 	require.NoError(t, repository.WriteClaim(t.Context(), s.bucket, s.cluster(), next))
 	s.appendRecord()
 	s.Tier(t.Context())

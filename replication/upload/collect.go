@@ -23,6 +23,7 @@ import (
 // a missing object seems to have been dealt with.
 func (u *Uploader) reconcileObjects(ctx context.Context, p progress) error {
 	t := &u.tierer
+	// p.listings counts the listings, so an equal count means that there is no new one.
 	if t.lastReconciled == p.listings && !u.missingHasChanged(ctx) {
 		return nil
 	}
@@ -51,16 +52,22 @@ func (u *Uploader) reconcileObjects(ctx context.Context, p progress) error {
 	return nil
 }
 
-// collectGarbage removes the tiered objects that no restore needs from the catalog, and then deletes the objects in old
-// that the catalog does not know. old contains the objects that were uploaded more than Config.Keep ago. An object that
-// the catalog forgets is always among them, because it predates a base backup of at least that age.
+// collectGarbage deletes the tiered objects that neither readers nor restores need. First it commits a log entry that
+// removes them from the catalog (the cluster's metadata). Then it deletes each of the candidates that is not in the
+// catalog.
+//
+// The candidates are the objects that were uploaded more than Config.Keep ago. They include every object that the entry
+// removes, because such an object predates a base backup of at least that age.
 func (u *Uploader) collectGarbage(
-	ctx context.Context, p progress, listed repository.TieredSizes, old []repository.TieredID,
+	ctx context.Context, p progress, listed repository.TieredSizes, candidates []repository.TieredID,
 ) error {
 	t, topics := &u.tierer, u.o.Node.Catalog()
-	// Objects of a later leader, and those of the current round, may still be recorded.
-	old = slices.DeleteFunc(old, func(id repository.TieredID) bool { return id.Term > t.term || t.round.has(id) })
-	unknown, err := topics.Objects().Unknown(old, 0)
+	// Spare the objects that may still be added to the catalog: a later leader's, and our own pending uploads.
+	candidates = slices.DeleteFunc(candidates, func(id repository.TieredID) bool {
+		return id.Term > t.term || t.round.has(id)
+	})
+	// This first check only avoids appending an entry when there is nothing to do.
+	unknown, err := topics.Objects().Unknown(candidates, 0)
 	if err != nil {
 		return err
 	}
@@ -72,7 +79,7 @@ func (u *Uploader) collectGarbage(
 	if err := u.o.Node.Append(ctx, entry); err != nil {
 		return err
 	}
-	unknown, err = topics.Objects().Unknown(old, entry.Index)
+	unknown, err = topics.Objects().Unknown(candidates, entry.Index)
 	if err != nil {
 		return err
 	}
@@ -98,8 +105,9 @@ func (u *Uploader) deleteObjects(
 	return nil
 }
 
-// findAbsent finds the tiered objects that readers need but that are unlisted or damaged. It queues them for copying if
-// a former bucket is configured, and otherwise reports them as missing.
+// findAbsent finds the tiered objects that readers need, but that are damaged or not in the bucket's listing. If
+// --former-bucket names a bucket that the cluster used earlier, it queues them to be copied from there. Otherwise it
+// reports them as missing.
 func (u *Uploader) findAbsent(listed repository.TieredSizes) error {
 	t := &u.tierer
 	all, err := u.o.Node.Catalog().Objects().AllLive()
@@ -120,14 +128,16 @@ func (u *Uploader) findAbsent(listed repository.TieredSizes) error {
 	return nil
 }
 
-// findAbsentForRestores queues expired tiered objects for copying from a former bucket if a restore to an earlier time
-// may need them, for example because their topic was deleted before it was copied. first is the entry index at which
-// the oldest base backup ends, or 0 if there is none.
-func (u *Uploader) findAbsentForRestores(listed repository.TieredSizes, first uint64) {
+// findAbsentForRestores queues more tiered objects to be copied from a bucket that the cluster used earlier. Readers no
+// longer need these objects, for example because their topic was deleted, but a restore to an earlier time does.
+//
+// oldestBackupEnd is the entry index at which the oldest base backup ends. If it is 0, there is no backup, so nothing
+// is queued.
+func (u *Uploader) findAbsentForRestores(listed repository.TieredSizes, oldestBackupEnd uint64) {
 	if len(u.o.Former) == 0 {
 		return
 	}
-	for _, o := range u.o.Node.Catalog().Objects().ExpiredAfter(cmp.Or(first, math.MaxUint64)) {
+	for _, o := range u.o.Node.Catalog().Objects().ExpiredAfter(cmp.Or(oldestBackupEnd, math.MaxUint64)) {
 		if listed.Check(&o.Tiered) != nil {
 			u.tierer.absent = append(u.tierer.absent, o)
 		}
@@ -162,11 +172,12 @@ func (u *Uploader) missingHasChanged(ctx context.Context) bool {
 	}
 	// An error can be ignored, because a later call checks again.
 	found, _ := repository.Exists(ctx, repository.Either(u.o.Buckets()...), first.Key())
+	// A damaged object has existed all along, so finding it is no change.
 	return found && errors.Is(first.err, repository.ErrMissing)
 }
 
-// noteMissing adds a tiered object that no bucket has to the status, unless its records have expired. It logs only the
-// first such object.
+// noteMissing records that a tiered object is missing or damaged, so that the node's status reports it. It ignores
+// objects whose records have expired. Only the first missing object is logged.
 func (u *Uploader) noteMissing(o *catalog.Object, err error) {
 	if !u.isLive(o) {
 		return
@@ -203,6 +214,7 @@ func (u *Uploader) copyAbsent(ctx context.Context) (bool, error) {
 		if errors.Is(err, repository.ErrMissing) || errors.Is(err, repository.ErrChanged) {
 			u.noteMissing(&next[i], err)
 		} else if err != nil {
+			// The error may be temporary, so queue the object again.
 			t.absent, failed = append(t.absent, next[i]), err
 		}
 	}
@@ -218,6 +230,7 @@ func (u *Uploader) copyObject(ctx context.Context, o *repository.Tiered) error {
 		return err
 	}
 	if u.tierer.markers[o.Key()] {
+		// The copy has replaced a damaged object, whose size is already counted in u.stored.
 		return repository.SetDamageMarker(ctx, u.o.Bucket, o.Key(), false)
 	}
 	u.stored.Add(o.Size)

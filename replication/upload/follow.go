@@ -15,7 +15,7 @@ var ErrDifferentBuckets = errors.New("the nodes see different buckets: this node
 
 // follower schedules the checks with which a follower verifies that it sees the same bucket as the leader.
 type follower struct {
-	claim     repository.Claim // the claim that the last check looked for
+	claim     repository.Claim // the leader's ownership marker, which the last check looked for
 	nextCheck time.Duration
 	pause     time.Duration // between the last check and nextCheck
 }
@@ -37,6 +37,7 @@ func (u *Uploader) follow(ctx context.Context) {
 		u.o.Node.SawClaim(ctx, s.Current.Serial)
 		f.pause = longest
 	} else {
+		// Serial 0 means "not found". Check again soon, with exponential backoff.
 		u.o.Node.SawClaim(ctx, 0)
 		f.pause = min(max(2*f.pause, u.o.Interval/retriesPerInterval), longest)
 	}
@@ -55,7 +56,7 @@ func (u *Uploader) findClaim(ctx context.Context, s catalog.BucketState) (bool, 
 	case err != nil:
 		return false, err
 	case !found && s.Conflict != catalog.NoConflict:
-		// The other history has deleted the claim. The leader reports that conflict.
+		// A diverged copy of the cluster has deleted the claim. The leader reports that conflict.
 		return false, nil
 	case !found:
 		return false, ErrDifferentBuckets
@@ -67,8 +68,8 @@ func (u *Uploader) findClaim(ctx context.Context, s catalog.BucketState) (bool, 
 	return repository.Exists(ctx, u.o.Bucket, s.NewestObject.Key())
 }
 
-// isCurrent catches up with the leader, and then reports whether this node is still a follower and claim is still the
-// cluster's current claim on the bucket.
+// isCurrent catches up with the leader, and then reports whether claim is still the cluster's current ownership marker
+// in the bucket. It returns false if this node has become the leader, which Node.Term shows by a nonzero result.
 func (u *Uploader) isCurrent(ctx context.Context, claim repository.Claim) bool {
 	_, err := u.o.Node.ReadIndex(ctx)
 	return err == nil && u.o.Node.Term() == 0 && u.bucketState().Current == claim

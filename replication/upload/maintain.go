@@ -52,7 +52,8 @@ type maintainer struct {
 // Maintain lists the bucket, deletes expired backups and makes a new base backup, each when it is due. It does nothing
 // on a follower, and backs off after errors.
 func (u *Uploader) Maintain(ctx context.Context) {
-	m, p := &u.maintainer, u.load()
+	m, p := &u.maintainer, u.loadProgress()
+	// Wait until Ship has verified, in the current term, that the bucket belongs to this cluster.
 	if !p.resumed || p.term != u.o.Node.Term() {
 		m.contents = nil
 		return
@@ -65,6 +66,7 @@ func (u *Uploader) Maintain(ctx context.Context) {
 	}
 	err := u.maintain(ctx, p)
 	if errors.Is(err, errNoTime) && u.o.Now()-m.electedAt < clockWait {
+		// The followers have not reported their clocks to the new leader yet. Retry without reporting an error.
 		m.contents = nil
 		return
 	}
@@ -74,16 +76,19 @@ func (u *Uploader) Maintain(ctx context.Context) {
 		return
 	}
 	m.backoff = min(max(2*m.backoff, u.o.Interval/retriesPerInterval), refusalIntervals*u.o.Interval)
+	// Dropping the listing makes the retry list the bucket again.
 	m.contents, m.retryAt = nil, u.o.Now()+m.backoff
 }
 
-// maintain makes one attempt to do the work of [Uploader.Maintain].
+// maintain lists the bucket, deletes expired backups and makes a new base backup, each if it is due. The caller,
+// [Uploader.Maintain], retries after an error.
 func (u *Uploader) maintain(ctx context.Context, p progress) error {
 	m, log := &u.maintainer, u.o.Log.Metrics()
 	pause := min(u.keep()/listingsPerKeep, maxListingInterval)
 	listingDue := m.contents == nil ||
 		m.listingRequests != p.listingRequests ||
 		u.o.Now()-m.listedAt >= u.listingInterval()
+		// A gap (entries missing from the backup) cannot wait for the next regular listing.
 	if !listingDue && p.gap == 0 {
 		// Between listings, a base backup is made only if more was appended since the last one than the whole log now
 		// holds. That bounds how much a restore has to download.
@@ -92,6 +97,7 @@ func (u *Uploader) maintain(ctx context.Context, p progress) error {
 		}
 		return u.writeBase(ctx, p, false)
 	}
+	// Use the lower bound of the nodes' clocks, so that one fast clock cannot expire backups early.
 	low, _ := u.o.Node.Clocks(ctx)
 	if low == 0 {
 		return errNoTime
@@ -105,8 +111,10 @@ func (u *Uploader) maintain(ctx context.Context, p progress) error {
 	now, c := time.UnixMilli(low), m.contents
 	// The error is returned only at the end, so that a bucket that refuses deletions still gets base backups.
 	window, pruneErr := u.prune(ctx, now)
+	// Reset the size to that of the listing, but keep what other goroutines have added in the meantime.
 	u.stored.Add(c.Size() - storedBefore)
 	u.publishListing(c)
+	// Pass the listing on to the scrub (the background check for damage) and to garbage collection.
 	list := &scrubList{objects: c.DataObjects(), markers: markers, time: now}
 	u.updateInTerm(p.term, func(p *progress) {
 		p.listings++
@@ -117,8 +125,8 @@ func (u *Uploader) maintain(ctx context.Context, p progress) error {
 	return cmp.Or(u.writeBaseIfDue(ctx, now, pause), pruneErr)
 }
 
-// listingInterval returns the time between two listings of the whole bucket. It is no longer than the scrub interval,
-// because the scrub learns of new objects from the listings.
+// listingInterval returns the time between two listings of the whole bucket. It is at most ScrubInterval, because the
+// scrub (the background check for damaged objects) learns of new objects from the listings.
 func (u *Uploader) listingInterval() time.Duration {
 	pause := min(u.keep()/listingsPerKeep, maxListingInterval)
 	if u.o.ScrubInterval > 0 {
@@ -127,9 +135,12 @@ func (u *Uploader) listingInterval() time.Duration {
 	return pause
 }
 
-// prune deletes the backups that precede the newest intact base backup older than Config.Keep. Without such a base
-// backup it deletes nothing, because objects that look unneeded may belong to one whose manifest is missing. It also
-// deletes nothing unless a majority of the voters is configured with this retention or a shorter one.
+// prune deletes expired backups, and returns the period that must stay restorable. It keeps the newest intact base
+// backup that is older than Config.Keep, and everything after it.
+//
+// In two cases it deletes nothing, and returns the zero window:
+//   - There is no such base backup. Objects that look unneeded may then belong to one whose manifest is missing.
+//   - No majority of the voters is configured with this Config.Keep or a shorter one.
 func (u *Uploader) prune(ctx context.Context, now time.Time) (restoreWindow, error) {
 	c, since := u.maintainer.contents, now.Add(-u.o.Keep)
 	first := firstNeeded(c, since, now)
@@ -143,7 +154,7 @@ func (u *Uploader) prune(ctx context.Context, now time.Time) (restoreWindow, err
 // writeBaseIfDue makes a base backup if the archived log has a gap, or if the newest base backup is absent,
 // interrupted, damaged or too old. pause is the regular interval between listings of the bucket.
 func (u *Uploader) writeBaseIfDue(ctx context.Context, now time.Time, pause time.Duration) error {
-	c, p := u.maintainer.contents, u.load()
+	c, p := u.maintainer.contents, u.loadProgress()
 	switch {
 	case p.term != u.maintainer.term:
 		return core.ErrNotLeader
@@ -151,6 +162,7 @@ func (u *Uploader) writeBaseIfDue(ctx context.Context, now time.Time, pause time
 		return u.writeBase(ctx, p, false)
 	case now.Sub(c.BaseBackups[len(c.BaseBackups)-1].Time).Abs() >= listingsPerBaseBackup*pause:
 		// The absolute value also covers a backup that a wrong clock has dated in the future.
+		// The argument true skips the backup if the log's files have not changed.
 		return u.writeBase(ctx, p, true)
 	}
 	return nil
@@ -180,6 +192,7 @@ func (u *Uploader) listBucket(ctx context.Context, p progress) (repository.Damag
 	end := endOf(c)
 	err = c.CheckOwner(p.cluster)
 	if err == nil {
+		// Only the error matters. It says whether the backup comes from a diverged copy of this log.
 		_, err = u.hasPosition(end)
 	}
 	if isRefusal(err) {
@@ -195,6 +208,7 @@ func (u *Uploader) listBucket(ctx context.Context, p progress) (repository.Damag
 		u.updateInTerm(p.term, (*progress).beginGap)
 	}
 	u.maintainer.contents, u.maintainer.listedAt = c, u.o.Now()
+	// Rewrite the head object, which records how far the backup reaches, if it is lost or damaged.
 	if !c.HasHead() {
 		return markers, repository.WriteHead(ctx, u.o.Bucket, p.cluster, p.confirmed)
 	}
@@ -210,16 +224,18 @@ func (u *Uploader) updateInTerm(term uint64, change func(p *progress)) {
 	})
 }
 
-// firstNeeded returns the index in c.BaseBackups of the oldest base backup that is needed to restore to any time from
-// since on. It returns -1 if no intact base backup is as old as since.
-func firstNeeded(c *repository.Contents, since, now time.Time) int {
+// firstNeeded returns the index in c.BaseBackups of the oldest base backup that must be kept, so that any time between
+// windowStart and now can be restored. That is the newest intact one from windowStart or earlier. It returns -1 if
+// there is none.
+func firstNeeded(c *repository.Contents, windowStart, now time.Time) int {
 	first := -1
 	for i, base := range c.BaseBackups {
-		if base.Time.After(since) && !base.Time.After(now) {
-			// Backups that follow with an earlier time were dated by a wrong clock, as were those from the future.
+		if base.Time.After(windowStart) && !base.Time.After(now) {
+			// This backup is inside the window. If a later one has an earlier time, a wrong clock has dated it.
+			// Backups dated in the future are wrong too, so they do not end the search.
 			break
 		}
-		if base.Err == nil && !base.Time.After(since) {
+		if base.Err == nil && !base.Time.After(windowStart) {
 			first = i
 		}
 	}
@@ -240,8 +256,8 @@ func oldestEnd(c *repository.Contents) (index uint64) {
 	return index
 }
 
-// publishListing updates the status with the times of the oldest and newest base backups in c, and with its first
-// problem.
+// publishListing updates the uploader's status from the bucket listing c. It sets the times of the oldest and newest
+// base backups, and the first missing or damaged object.
 func (u *Uploader) publishListing(c *repository.Contents) {
 	var st Status
 	if ranges := c.Ranges(); len(ranges) > 0 {
@@ -276,6 +292,7 @@ func (u *Uploader) writeBase(ctx context.Context, p progress, ifChanged bool) er
 	u.setSnapshot(snap)
 	defer snap.Release()
 	defer u.setSnapshot(nil)
+	// Date the backup with the upper bound of the nodes' clocks, because its time must not precede the snapshot.
 	_, high := node.Clocks(ctx)
 	if high == 0 {
 		return errNoTime
@@ -311,6 +328,7 @@ func (u *Uploader) writeBase(ctx context.Context, p progress, ifChanged bool) er
 		if now.gap == 0 || now.gap != p.gap {
 			return
 		}
+		// The gap is closed. A restore now reaches the end of this backup, or of the entries archived after it.
 		now.gap, now.confirmed = 0, base.End
 		if now.next.Index > base.End.Index {
 			now.confirmed = now.next

@@ -23,9 +23,9 @@ const minMajorityWait = 3 * time.Second
 var ErrUnconfirmed = errors.New("no majority of the nodes sees what the leader has uploaded, so no records leave the disks: " +
 	"the nodes see different buckets, or cannot read the bucket")
 
-// round holds tiered objects that are uploaded but not yet recorded in the log. Recording an object lets all nodes
-// delete their local copies of its batches, so it waits until a majority of the voters has found the newest object in
-// the bucket.
+// round holds tiered objects that are uploaded, but not yet recorded in the Raft log. Once an object is recorded, all
+// nodes may delete their local copies of its batches. The leader therefore waits until a majority of the voters has
+// found the newest of these objects in the bucket.
 type round struct {
 	objects   []catalog.Object
 	checkedAt time.Duration // when the leader last verified that the objects exist
@@ -35,8 +35,8 @@ func (r *round) has(id repository.TieredID) bool {
 	return slices.ContainsFunc(r.objects, func(o catalog.Object) bool { return o.TieredID == id })
 }
 
-// recordRound records the uploaded tiered objects in the log if a majority of the voters can see them in the bucket,
-// and reports whether it got that far.
+// recordRound records the pending uploads of tiered objects in the Raft log, which lets the nodes delete their local
+// copies. It first needs a majority of the voters to see the uploads in the bucket, and returns false until they do.
 func (u *Uploader) recordRound(ctx context.Context) (bool, error) {
 	t := &u.tierer
 	objects := t.round.objects
@@ -62,8 +62,8 @@ func (u *Uploader) recordRound(ctx context.Context) (bool, error) {
 	return true, cmp.Or(errs...)
 }
 
-// showToFollowers asks the followers to look for the tiered object newest in their buckets, by committing a new claim
-// (ownership marker) that names it. It does nothing if the current claim already names it.
+// showToFollowers asks the followers to look for the given tiered object in their buckets. To do so, it commits a new
+// claim (ownership marker) that names the object. It does nothing if the current claim already names it.
 func (u *Uploader) showToFollowers(ctx context.Context, newest repository.TieredID) error {
 	t, s := &u.tierer, u.bucketState()
 	if s.Conflict != catalog.NoConflict { // renewing the claim would clear the conflict
@@ -78,7 +78,8 @@ func (u *Uploader) showToFollowers(ctx context.Context, newest repository.Tiered
 	}
 	earlier, err := u.renewClaim(ctx, t.tenure, renewal{state: s, newest: newest})
 	if len(earlier) > maxOldClaims {
-		// Concurrent checks may still look for the last one. After an error, the next renewal deletes the others.
+		// Delete the outdated claims, except the last one, which concurrent checks may still look for.
+		// An error is harmless, because the next renewal tries again.
 		_ = repository.DeleteClaims(ctx, u.o.Bucket, t.cluster, earlier[:len(earlier)-1])
 	}
 	return err

@@ -25,17 +25,17 @@ type examination struct {
 	tenure
 	state  catalog.BucketState
 	claims claimListing
-	// end is the position up to which the bucket can restore, or zero. continues says that the log can be uploaded from
-	// there on.
+	// end is the log position up to which the backup can be restored, or zero. If continues is true, the local log
+	// still has that position, so the upload can carry on from there.
 	end       storage.Position
 	continues bool
-	// superseded says that the bucket has entries or claims of another history that has uploaded to it.
+	// superseded is true if a diverged copy of this cluster, such as a cloned disk, has uploaded to the bucket.
 	superseded bool
 }
 
 // examine reads the bucket to find out who writes to it and where its backup ends. It changes nothing.
 func (u *Uploader) examine(ctx context.Context) (*examination, error) {
-	e := &examination{tenure: u.load().tenure}
+	e := &examination{tenure: u.loadProgress().tenure}
 	if err := u.confirmLeadership(ctx, e.term); err != nil {
 		return nil, err
 	}
@@ -52,6 +52,7 @@ func (u *Uploader) examine(ctx context.Context) (*examination, error) {
 	if err != nil {
 		return nil, err
 	}
+	// errSuperseded means that a diverged copy of the cluster has uploaded here. That is a finding, not a failure.
 	err = e.claims.err()
 	if !errors.Is(err, errSuperseded) {
 		e.end, e.continues, err = u.findEnd(ctx, e.tenure)
@@ -66,12 +67,12 @@ func (u *Uploader) examine(ctx context.Context) (*examination, error) {
 // rivalHasUploaded reports whether a diverged copy of this cluster has uploaded data to the bucket, even though our own
 // claim (ownership marker) is still there.
 func (e *examination) rivalHasUploaded() bool {
-	// An unknown claim with this log's writer id means that the log is a snapshot of a server that has tiered more
-	// records since.
+	// An unknown claim has our own writer id. So this disk is an old snapshot of a server that has uploaded more since.
 	sameWriter := slices.ContainsFunc(e.claims.unknown, func(c repository.Claim) bool {
 		return c.Writer == e.state.Current.Writer
 	})
-	// The log cannot compare the archive's end, and no leader of this history has had the bucket in that term.
+	// Our log cannot confirm the backup's last entry, and that entry is from a later term than our last claim. So the
+	// writer of the unknown claims must have uploaded it.
 	laterTerm := len(e.claims.unknown) > 0 && !e.continues && e.end.Term > e.state.Term
 	return sameWriter || laterTerm
 }
@@ -82,13 +83,15 @@ func (u *Uploader) cluster() repository.Cluster {
 	return repository.Cluster(id.Cluster)
 }
 
-// resume examines and claims the bucket so that uploads can start, after an election or a suspension. Otherwise it
-// returns the reason why the leader must not use the bucket.
+// resume lets uploads start, after an election or a suspension. It checks that the bucket belongs to this cluster, and
+// writes this leader's claim (ownership marker). If a copy of the cluster uses the bucket too, it records that conflict
+// in the log. The error says why the leader must not use the bucket.
 func (u *Uploader) resume(ctx context.Context) error {
 	e, err := u.examine(ctx)
 	if err != nil {
 		return err
 	}
+	// A conflict that the log has recorded earlier lasts until an operator resolves it.
 	saved := conflictErrors[e.state.Conflict]
 	if planted.Bug("conflict forgotten") {
 		saved = nil
@@ -170,6 +173,7 @@ func (u *Uploader) takeOver(ctx context.Context, e *examination) error {
 	_ = repository.DeleteClaims(ctx, u.o.Bucket, e.cluster, earlier)
 	next := e.end
 	if !e.continues {
+		// The backup does not connect to this log. Skip to the log's end; beginGap below requests a new base backup.
 		next, err = u.o.Log.PositionAfter(u.committed())
 		if err != nil {
 			return err
@@ -199,14 +203,15 @@ func (u *Uploader) Claim(ctx context.Context, acceptLoss bool) error {
 	if term == 0 {
 		return core.ErrNotLeader
 	}
-	if u.load().term != term {
+	if u.loadProgress().term != term {
 		u.beginTerm(term)
 	}
 	e, err := u.examine(ctx)
 	if err != nil {
 		return err
 	}
-	// Someone may have deleted the claims, and the log may have cleaned the entries that showed the difference.
+	// After a recorded conflict, refuse a backup that cannot be proved to be ours. The evidence against it may just be
+	// gone: someone may have deleted the copy's claims, and the cleaner may have removed the entries that differed.
 	unrecognized := e.end.Index > 0 && !e.continues && !e.claims.hasCurrent
 	if e.superseded || unrecognized && e.state.Conflict == catalog.Superseded {
 		return errSuperseded
@@ -248,7 +253,8 @@ func (u *Uploader) findEnd(ctx context.Context, t tenure) (end storage.Position,
 	if continues || err != nil {
 		return end, continues, err
 	}
-	// List everything, because an earlier leader may have completed a base backup without updating the head object.
+	// Tail relies on the head object, a note of how far the backup reaches. An earlier leader may have completed a base
+	// backup without updating that note, so list everything.
 	return u.findEndByListing(ctx, t.term)
 }
 
@@ -269,7 +275,8 @@ func (u *Uploader) continues(ctx context.Context, term uint64, end storage.Posit
 // confirmed its leadership after reading p.
 func (u *Uploader) hasPosition(p storage.Position) (bool, error) {
 	s := u.bucketState()
-	// This comparison still works after the log has cleaned the entry.
+	// In this log, s.Term and all earlier terms end before s.NextTermIndex. If p is later but has such a term, it is
+	// from another log. This test works even if the cleaner has removed the entry.
 	outlastsTerm := p.Term <= s.Term && s.NextTermIndex > 0 && p.Index >= s.NextTermIndex
 	if outlastsTerm || p.Index > u.committed() {
 		return false, errSuperseded
@@ -286,9 +293,8 @@ func (u *Uploader) hasPosition(p storage.Position) (bool, error) {
 	return true, nil
 }
 
-// findEndByListing lists the whole bucket to find the position from which archiving can continue. It picks the oldest
-// restore window whose end the log still contains, because a base backup may be ahead of the archived segments. If the
-// log cannot continue even the newest window, it returns that window's end, or zero, and false.
+// findEndByListing lists the whole bucket to find the log position from which archiving can continue. If the local log
+// no longer has the position at which the backup ends, it returns that position (zero without a backup) and false.
 func (u *Uploader) findEndByListing(
 	ctx context.Context, term uint64,
 ) (end storage.Position, continues bool, err error) {
@@ -300,6 +306,8 @@ func (u *Uploader) findEndByListing(
 	if continues, err = u.continues(ctx, term, end); !continues {
 		return end, false, err
 	}
+	// A base backup may be ahead of the archived segments, which splits the backup into several restorable ranges.
+	// Continue from the oldest range whose end the log still has, so that the upload joins the ranges.
 	for _, r := range c.Ranges() {
 		if has, _ := u.hasPosition(r.End); has {
 			return r.End, true, nil

@@ -11,7 +11,8 @@ import (
 	"github.com/zue-log/zue/storage/repository"
 )
 
-// scrubRate limits the average bytes per second that the scrub reads. It suffices for 40 TB in DefaultScrubInterval.
+// scrubRate limits the average bytes per second that the background check for damaged objects reads from the bucket. It
+// suffices for 40 TB in DefaultScrubInterval.
 const scrubRate = 16 << 20
 
 // scrubList is the part of a bucket listing that the scrub, the background check for damaged objects, works from.
@@ -35,7 +36,7 @@ type scrubber struct {
 // Scrub verifies the checksum of the next object in the bucket that is due, and writes a damage marker if it is wrong.
 // Each object is due once per Config.ScrubInterval.
 func (u *Uploader) Scrub(ctx context.Context) {
-	s, p := &u.scrubber, u.load()
+	s, p := &u.scrubber, u.loadProgress()
 	if s.term != p.term || !p.resumed {
 		*s = scrubber{term: p.term}
 	}
@@ -43,6 +44,7 @@ func (u *Uploader) Scrub(ctx context.Context) {
 		return
 	}
 	if len(s.due) == 0 && p.scrubList != nil {
+		// The queue is empty, so refill it from the latest listing of the bucket. Each listing is used only once.
 		u.update(func(now *progress) {
 			if now.scrubList == p.scrubList {
 				now.scrubList = nil
@@ -60,6 +62,7 @@ func (u *Uploader) Scrub(ctx context.Context) {
 	s.due = s.due[1:]
 	s.nextRead = u.o.Now() + time.Duration(float64(o.Size)/scrubRate*float64(time.Second))
 	err := u.scrubObject(ctx, p.tenure, o)
+	// A success must not clear the reported error while another object is still unreadable.
 	if err != nil || len(s.failed) == 0 {
 		u.report(ctx, scrubbing, err)
 	}
@@ -80,6 +83,7 @@ func (u *Uploader) planScrub(list *scrubList) {
 	if s.dueUpTo.IsZero() { // the previous leader's last listing was at most one interval ago
 		s.dueUpTo = list.time.Add(-u.listingInterval())
 	}
+	// list.markers has the keys that are marked as damaged. Those left in unlisted belong to deleted objects.
 	unlisted := maps.Clone(list.markers)
 	for _, o := range list.objects {
 		delete(unlisted, o.Key)
@@ -104,6 +108,7 @@ func scrubDueBetween(key string, from, to time.Time, period time.Duration) bool 
 	}
 	fraction := float64(crc32.ChecksumIEEE([]byte(key))) / (1 << 32)
 	phase := time.Duration(fraction * float64(period))
+	// Shifted by phase, the scheduled times are the multiples of period. Test whether one lies in the interval.
 	return to.Add(phase).Truncate(period).After(from.Add(phase))
 }
 

@@ -42,7 +42,7 @@ type shipper struct {
 // for shutdown, it uploads all committed entries and records the backup's new end at once.
 func (u *Uploader) Ship(ctx context.Context, flush bool) {
 	term := u.o.Node.Term()
-	if p := u.load(); p.term != term {
+	if p := u.loadProgress(); p.term != term {
 		// Flush what the old term has committed: if the cluster has lost its majority, no successor will upload it.
 		if p.resumed && !u.shipper.failed {
 			u.tryShip(ctx, true)
@@ -51,8 +51,10 @@ func (u *Uploader) Ship(ctx context.Context, flush bool) {
 	}
 	switch {
 	case term == 0:
+		// A follower uploads nothing, so it is never behind.
 		u.update(func(p *progress) { p.shippedAt = u.o.Now() })
 	case flush && !u.shipper.failed, u.o.Now() >= u.shipper.retryAt:
+		// A flush does not skip the retry delay after a failure.
 		u.tryShip(ctx, flush)
 	}
 }
@@ -70,16 +72,18 @@ func (u *Uploader) beginTerm(term uint64) {
 	u.status, u.failures = Status{Failures: u.status.Failures}, [kindsOfWork]error{}
 }
 
-// tryShip claims or rechecks the bucket if necessary, uploads the entries that are due, and schedules a retry if that
-// fails.
+// tryShip makes one attempt to upload the log entries that are due, or all committed ones if flush is set. It schedules
+// a retry if that fails.
 func (u *Uploader) tryShip(ctx context.Context, flush bool) {
 	var err error
-	p := u.load()
+	p := u.loadProgress()
 	switch {
 	case !p.resumed:
+		// After an election or a suspension, take ownership of the bucket first, and then catch up at once.
 		flush = true
 		err = u.resume(ctx)
 	case u.o.Now()-p.checkedAt >= checkIntervals*u.o.Interval:
+		// Verify periodically that the bucket is still ours, and still has our last upload.
 		err = cmp.Or(u.checkClaims(ctx, p.tenure), u.checkLastArchivedSegment(ctx))
 	}
 	if err == nil {
@@ -89,7 +93,8 @@ func (u *Uploader) tryShip(ctx context.Context, flush bool) {
 	u.shipper.failed = err != nil
 	switch {
 	case isRefusal(err) && !p.resumed:
-		// A newly found refusal gets the short delay below, because resume must still save it in the log.
+		// This error needs an operator, so retry rarely. If it was only just found, the short delay below applies
+		// instead, because resume must still save it in the log.
 		u.shipper.retryAt = u.o.Now() + refusalIntervals*u.o.Interval
 	case err != nil:
 		u.shipper.retryAt = u.o.Now() + u.o.Interval/retriesPerInterval
@@ -99,7 +104,7 @@ func (u *Uploader) tryShip(ctx context.Context, flush bool) {
 // ship uploads the committed entries if they are due, or if flush is set. From time to time it also updates the head
 // object, which records how far the backup reaches.
 func (u *Uploader) ship(ctx context.Context, flush bool) error {
-	s, p := &u.shipper, u.load()
+	s, p := &u.shipper, u.loadProgress()
 	now, appended, end := u.o.Now(), u.o.Log.Metrics().Bytes, u.committed()
 	pause := u.o.Interval * 2 / 3 // the rest is for the upload, or for an election
 	caughtUp := p.next.Index >= end
@@ -108,6 +113,7 @@ func (u *Uploader) ship(ctx context.Context, flush bool) error {
 		return nil
 	}
 	if !caughtUp {
+		// Limit the upload's rate only during the first 3/4 of the interval, so that it can still finish in time.
 		s.pacedUntil = p.shippedAt + u.o.Interval*3/4
 		if flush {
 			s.pacedUntil = now
@@ -119,7 +125,7 @@ func (u *Uploader) ship(ctx context.Context, flush bool) error {
 	}
 	s.appended = appended
 	u.update(func(p *progress) { p.shippedAt = now })
-	p = u.load()
+	p = u.loadProgress()
 	headDue := flush ||
 		s.head.Index == 0 || // the first head of this term
 		now-s.archivedSegmentTime >= 2*pause || // the log has become idle
@@ -137,9 +143,9 @@ func (u *Uploader) ship(ctx context.Context, flush bool) error {
 	return nil
 }
 
-// shipUpTo archives the log's entries up to index end. If some were cleaned before they reached the bucket, it skips
-// ahead to the last committed entry, and a new base backup covers the gap.
-func (u *Uploader) shipUpTo(ctx context.Context, end uint64) error {
+// shipUpTo uploads the log's entries up to endIndex. If the log cleaner has removed some before they reached the
+// bucket, it skips ahead to the last committed entry, and a new base backup covers the gap.
+func (u *Uploader) shipUpTo(ctx context.Context, endIndex uint64) error {
 	if err := u.sync(); err != nil {
 		return err
 	}
@@ -148,8 +154,8 @@ func (u *Uploader) shipUpTo(ctx context.Context, end uint64) error {
 	if u.shipper.failed {
 		parallel = 1
 	}
-	for ; u.load().next.Index < end; parallel = u.o.Parallel {
-		err := u.shipRound(ctx, end, parallel)
+	for ; u.loadProgress().next.Index < endIndex; parallel = u.o.Parallel {
+		err := u.shipRound(ctx, endIndex, parallel)
 		if errors.Is(err, storage.ErrNoEntry) {
 			err = u.skipCleaned(ctx)
 		}
@@ -176,11 +182,11 @@ func (u *Uploader) checkLastArchivedSegment(ctx context.Context) error {
 	return err
 }
 
-// skipCleaned moves the upload past entries that the cleaner has already removed from the log. The bucket may have them
-// after all, because the upload may have resumed from an outdated head object. Otherwise the upload continues after the
-// last committed entry, and a new base backup is requested.
+// skipCleaned moves the upload past entries that the log cleaner has already removed. It first checks whether the
+// bucket has them after all, because this leader may have started from an outdated position. If not, the upload
+// continues after the last committed entry, and a new base backup is requested to cover the gap.
 func (u *Uploader) skipCleaned(ctx context.Context) error {
-	p := u.load()
+	p := u.loadProgress()
 	if u.o.Node.Term() != p.term {
 		return core.ErrNotLeader
 	}
@@ -208,9 +214,10 @@ func (u *Uploader) skipCleaned(ctx context.Context) error {
 	return nil
 }
 
-// shipRound cuts the next entries, up to index end, into at most count archived segments and uploads them in parallel.
-func (u *Uploader) shipRound(ctx context.Context, end uint64, count int) error {
-	p := u.load()
+// shipRound uploads the next log entries, up to endIndex. It splits them into at most maxSegments objects (archived
+// segments), which it uploads in parallel.
+func (u *Uploader) shipRound(ctx context.Context, endIndex uint64, maxSegments int) error {
+	p := u.loadProgress()
 	if err := u.checkCurrentClaim(ctx, p.tenure); err != nil {
 		return err
 	}
@@ -224,8 +231,8 @@ func (u *Uploader) shipRound(ctx context.Context, end uint64, count int) error {
 		}
 	}
 	var uploads []repository.Upload
-	for after := p.next.Index; after < end && len(uploads) < count; {
-		entries, err := u.o.Log.Excerpt(after, end, u.o.ArchivedSegmentBytes,
+	for after := p.next.Index; after < endIndex && len(uploads) < maxSegments; {
+		entries, err := u.o.Log.Excerpt(after, endIndex, u.o.ArchivedSegmentBytes,
 			func(bytes int) { pace(bytes / verifyShare) })
 		if err != nil && len(uploads) > 0 {
 			break // the next round gets the error
@@ -235,6 +242,8 @@ func (u *Uploader) shipRound(ctx context.Context, end uint64, count int) error {
 		}
 		defer entries.Release()
 		segment := repository.ArchivedSegment{Cluster: p.cluster, Confirmed: p.confirmed.Index}
+		// Note the last time that the leader recorded in these entries, and whether any topic ("") is deleted.
+		// Both go into the object's key, so that a restore can find its target from a listing.
 		err = entries.VisitControl(func(_ uint64, body []byte) {
 			if clock, ok := catalog.ParseClockEntry(body); ok {
 				segment.Passed = max(clock.Earliest, 0)
@@ -247,7 +256,7 @@ func (u *Uploader) shipRound(ctx context.Context, end uint64, count int) error {
 		uploads = append(uploads, repository.Upload{ArchivedSegment: segment, Entries: entries})
 		after = entries.Last.Index
 	}
-	stored, err := repository.WriteArchivedSegments(ctx, u.o.Bucket, uploads, u.transfer(count, pace))
+	stored, err := repository.WriteArchivedSegments(ctx, u.o.Bucket, uploads, u.transfer(maxSegments, pace))
 	if planted.Bug("failed piece counts") {
 		stored = len(uploads)
 	}
@@ -261,7 +270,8 @@ func (u *Uploader) shipRound(ctx context.Context, end uint64, count int) error {
 	return err
 }
 
-// advance records that the bucket has the entries up to a position.
+// advance records that the log has been uploaded up to the given position. The restorable position, p.confirmed,
+// advances too, unless earlier entries are missing from the backup.
 func (u *Uploader) advance(to storage.Position) {
 	u.update(func(p *progress) {
 		p.next = to

@@ -40,8 +40,8 @@ var errManyObjects = fmt.Errorf(
 
 // TierOptions configure [Uploader.Tier]. Leaving is required.
 type TierOptions struct {
-	// Leaving returns, for tiered partitions, the offset before which records have outlived their local retention at
-	// now, in Unix milliseconds. It is cleaner.Cleaner.ExpiredLocally.
+	// Leaving returns, for each tiered partition, the offset before which records have outlived their local retention.
+	// Its argument is the current time in Unix milliseconds. The server uses cleaner.Cleaner.ExpiredLocally.
 	Leaving func(now int64) ([]catalog.Start, error)
 	// DiskBytes, if set, returns the size of the log's disk, or 0.
 	DiskBytes func() int64
@@ -78,7 +78,7 @@ type TierStatus struct {
 // Options.Now.
 type tierer struct {
 	tenure
-	round            round
+	round            round               // uploaded objects that are not recorded in the log yet
 	backlogs         map[uint32]*backlog // by partition
 	uploads          uint64              // number of uploads that have begun
 	lastReconciled   uint64              // progress.listings when reconcileObjects last succeeded
@@ -89,8 +89,8 @@ type tierer struct {
 	markers          repository.DamageMarkers // as last listed by reconcileObjects
 	missingCheckedAt time.Duration            // see missingHasChanged
 
-	// bucketShared is true once a majority has seen a claim of this term. The leader has been waiting since
-	// awaitedSince for a majority to see awaitedClaim.
+	// bucketShared is true once a majority has seen one of this leader's claims (ownership markers) in the bucket.
+	// awaitedClaim is the claim that the leader wants a majority to see, and awaitedSince is when that wait began.
 	bucketShared bool
 	awaitedClaim repository.Claim
 	awaitedSince time.Duration
@@ -112,7 +112,8 @@ type backlog struct {
 // bucket, and deletes unneeded ones. On a follower, it checks that the node sees the leader's bucket. It reports
 // whether it should be called again immediately. Call it periodically, and after core.Output.ClaimsChanged.
 func (u *Uploader) Tier(ctx context.Context) (more bool) {
-	t, p := &u.tierer, u.load()
+	t, p := &u.tierer, u.loadProgress()
+	// Node.Term is 0 on a follower.
 	if u.o.Node.Term() == 0 {
 		u.follow(ctx)
 		return false
@@ -124,8 +125,9 @@ func (u *Uploader) Tier(ctx context.Context) (more bool) {
 	if t.term != p.term {
 		*t = tierer{tenure: p.tenure}
 	}
+	// Each kind of work has its own retry delay, so that a failing one does not hold back the others.
 	attempt := func(work int, do func(context.Context) (bool, error)) {
-		if u.o.Now() < t.retryAt[work] || !u.load().resumed {
+		if u.o.Now() < t.retryAt[work] || !u.loadProgress().resumed {
 			return
 		}
 		again, err := do(ctx)
@@ -175,6 +177,7 @@ func (u *Uploader) moveRecords(ctx context.Context) (bool, error) {
 		return false, nil
 	}
 	due, err := u.findDue(now)
+	// t.round holds the uploads that are not recorded yet. New uploads wait until it is empty.
 	if len(due) > 0 && len(t.round.objects) == 0 {
 		err = cmp.Or(u.uploadRound(ctx, due), err)
 	}
@@ -185,8 +188,8 @@ func (u *Uploader) moveRecords(ctx context.Context) (bool, error) {
 	return recorded, cmp.Or(recordErr, err)
 }
 
-// uploadRound uploads one tiered object for each of the first Options.Parallel partitions in due. The objects then wait
-// in u.tierer.round until they are recorded in the log.
+// uploadRound uploads one tiered object for each of the given partition backlogs, but for no more than Options.Parallel
+// of them. The objects then wait in u.tierer.round until they are recorded in the log.
 func (u *Uploader) uploadRound(ctx context.Context, due []*backlog) error {
 	t := &u.tierer
 	if u.o.Node.Catalog().Objects().Count() >= catalog.MaxObjects {
@@ -236,10 +239,13 @@ func (u *Uploader) each(n int, do func(i int) error) []error {
 // first. The result is usable even with an error, which may affect only some partitions.
 func (u *Uploader) findDue(now int64) (due []*backlog, err error) {
 	t := &u.tierer
+	// For each tiered partition, get the offset before which records have outlived their local retention.
 	leaving, err := u.o.Tier.Leaving(now)
 	if err != nil {
 		return nil, err
 	}
+	// Each partition keeps up to one object's worth of records waiting on disk. Shrink the objects so that together
+	// these records take about 1/waitingShare of the disk at most.
 	size := int64(u.o.Tier.ObjectBytes)
 	if disk := u.o.Tier.DiskBytes(); disk > 0 && len(leaving) > 0 {
 		size = min(size, max(disk/waitingShare/int64(len(leaving)), minObjectBytes))
@@ -262,9 +268,10 @@ func (u *Uploader) findDue(now int64) (due []*backlog, err error) {
 	return due, err
 }
 
-// measure extends a partition's tiering backlog up to offset end, and marks it as due if it fills an object or has
-// waited for segment.ms. size is the approximate maximum size of an object, in bytes.
-func (u *Uploader) measure(b *backlog, end uint64, size int64) error {
+// measure updates b, the records of a partition that wait to be tiered, so that it reaches up to endOffset. It marks b
+// as due for an upload if it fills an object, or has waited for segment.ms. maxObjectBytes is the approximate size
+// limit of an object.
+func (u *Uploader) measure(b *backlog, endOffset uint64, maxObjectBytes int64) error {
 	topics, log := u.o.Node.Catalog(), u.o.Log
 	policy, _, _ := topics.Policy(b.partition)
 	view, err := topics.View(b.partition)
@@ -277,18 +284,18 @@ func (u *Uploader) measure(b *backlog, end uint64, size int64) error {
 		b.from, b.end, b.bytes = from, from, 0
 	}
 	// Open transactions may still be aborted, so tiering stops at the last stable offset.
-	if end = min(end, view.Stable); end > b.end {
-		bytes, err := log.PartitionBytes(b.partition, b.end, end)
+	if endOffset = min(endOffset, view.Stable); endOffset > b.end {
+		bytes, err := log.PartitionBytes(b.partition, b.end, endOffset)
 		if err != nil {
 			return err
 		}
-		b.end, b.bytes = end, b.bytes+bytes
+		b.end, b.bytes = endOffset, b.bytes+bytes
 	}
-	b.objectBytes = min(size, policy.Tiering.ObjectBytes)
+	b.objectBytes = min(maxObjectBytes, policy.Tiering.ObjectBytes)
 	waited := (u.o.Now() - b.since).Milliseconds() >= max(policy.SegmentMillis, u.o.Tier.MinWait.Milliseconds())
 	// With many objects, upload only full-sized ones, so that small ones do not use up catalog.MaxObjects.
 	if topics.Objects().Count() >= u.o.Tier.ManyObjects {
-		b.objectBytes, waited = size, false
+		b.objectBytes, waited = maxObjectBytes, false
 	}
 	full := b.bytes >= b.objectBytes
 	if !b.due {
@@ -306,6 +313,7 @@ func (u *Uploader) uploadObject(ctx context.Context, id repository.TieredID, b *
 		Batches:    u.batches(ctx, id.Term, b),
 		BlockBytes: u.o.Tier.BlockBytes,
 	}
+	// No rate limiter is needed here, because u.batches limits the rate.
 	tiered, err := repository.WriteTiered(ctx, u.o.Bucket, source, u.transfer(1, func(int) {}))
 	if errors.Is(err, repository.ErrNoBatch) { // all are aborted
 		b.bytes, b.since, b.due = 0, u.o.Now(), false
@@ -327,6 +335,7 @@ func (u *Uploader) uploadObject(ctx context.Context, id repository.TieredID, b *
 		return nil, err
 	}
 	u.stored.Add(o.Size)
+	// Note the index of the log entry that holds the object's last record.
 	o.Index, err = u.o.Log.FindEntry(o.GlobalEnd - 1)
 	if err != nil {
 		return nil, err
@@ -334,7 +343,8 @@ func (u *Uploader) uploadObject(ctx context.Context, id repository.TieredID, b *
 	return &o, nil
 }
 
-// batches yields the committed batches of a backlog until they fill an object.
+// batches yields the batches for a partition's next tiered object, until they fill it. It leaves out aborted
+// transactions, and fails if this node is no longer the leader of the given term.
 func (u *Uploader) batches(ctx context.Context, term uint64, b *backlog) iter.Seq2[*repository.TieredBatch, error] {
 	reader := u.o.Node.Partitions().With(partition.ReadCommitted)
 	if planted.Bug("aborted batches tiered") {

@@ -69,14 +69,21 @@ type Node interface {
 	// Term returns the current term if the node is the leader, and otherwise 0.
 	Term() uint64
 	ReadIndex(ctx context.Context) (uint64, error)
+	// Clocks returns bounds for the current time by the nodes' clocks, in Unix milliseconds, or 0 if it is unknown.
 	Clocks(ctx context.Context) (low, high int64)
 	Catalog() *catalog.Reader
+	// DiskTight reports whether the disk is almost full.
 	DiskTight() bool
+	// Damaged tells the node that its log is corrupt.
 	Damaged(*storage.CorruptionError)
 	Partitions() partition.Reader
 	Append(ctx context.Context, a *core.Append) error
+	// With SawClaim, a follower tells the leader which claim (ownership marker) it has found in the bucket; 0 means
+	// none.
 	SawClaim(ctx context.Context, serial uint64)
 	MajoritySawClaim(ctx context.Context, serial uint64) bool
+	// MayPruneBucket reports whether a majority of the voters agrees that backups older than Config.Keep may be
+	// deleted.
 	MayPruneBucket(ctx context.Context) bool
 }
 
@@ -125,15 +132,15 @@ type Uploader struct {
 	follower   follower   // belongs to Tier
 	scrubber   scrubber   // belongs to Scrub
 
-	keepDisputed atomic.Bool
+	keepDisputed atomic.Bool // a majority of the nodes is configured to keep backups longer than this node
 }
 
 // progress records how much of the log has been uploaded in the current term. The uploader's goroutines share it under
 // Uploader.mu. Times are values of Options.Now.
 type progress struct {
 	tenure
-	// resumed is true once the leader has claimed the bucket and knows where to continue. The claims were last listed
-	// at checkedAt.
+	// resumed is true once the leader has taken ownership of the bucket and knows where to continue. checkedAt is when
+	// it last verified that ownership.
 	resumed   bool
 	checkedAt time.Duration
 	// next is where the next archived segment begins. All entries that were committed by shippedAt precede it.
@@ -141,8 +148,9 @@ type progress struct {
 	shippedAt time.Duration
 	// confirmed is the position up to which the bucket can be restored.
 	confirmed storage.Position
-	// gap is nonzero while missing entries separate the newest archived segments from every base backup. Each gap gets
-	// a new number. gapSince is the earliest time at which an unrestorable entry may have been committed.
+	// gap is nonzero while entries are missing from the backup, so that later uploads cannot be restored without a new
+	// base backup. Each gap gets a new number. gapSince is the earliest time at which an unrestorable entry may have
+	// been committed.
 	gap      uint64
 	gapSince time.Duration
 	gaps     uint64 // the last value of gap
@@ -157,7 +165,7 @@ type progress struct {
 	tierDue *time.Duration
 }
 
-// restoreWindow is the part of the history that the bucket must keep. It is zero while nothing may be deleted.
+// restoreWindow says how far back the backup must stay restorable. The zero value means that nothing may be deleted.
 type restoreWindow struct {
 	since  time.Time // Config.Keep ago
 	oldest uint64    // no restore can end before this index
@@ -172,6 +180,7 @@ func (p *progress) beginGap() {
 	if p.gap == 0 {
 		p.gapSince = p.shippedAt
 	}
+	// Number the gaps, so that a base backup can tell whether another gap began while it was being uploaded.
 	p.gaps++
 	p.gap = p.gaps
 }
@@ -209,7 +218,8 @@ func New(o Options) *Uploader {
 	return &Uploader{o: o, progress: progress{shippedAt: o.Now()}}
 }
 
-// Period returns the time between two calls of Ship, and between two calls of Maintain.
+// Period returns how often the owner should call Ship and Maintain: 30 times per Config.Interval, so that they notice
+// due work promptly, but with 1 to 250 ms between calls.
 func (u *Uploader) Period() time.Duration {
 	return min(max(u.o.Interval/30, time.Millisecond), 250*time.Millisecond)
 }
@@ -262,11 +272,13 @@ func (s *Status) BucketsDiffer() bool {
 func (u *Uploader) Status() Status {
 	u.mu.Lock()
 	p, st, snapshot := u.progress, u.status, u.snapshot
+	// u.failures is indexed by kind of work: first the backup's kinds, then the follower's check, then tiering's kinds.
 	err := cmp.Or(u.failures[:following]...)
 	followerErr := u.failures[following]
 	p.tier.Err = cmp.Or(u.failures[moving:]...)
 	u.mu.Unlock()
 	st.Sent, st.Scrubbed, st.Stored = u.sent.Load(), u.scrubbed.Load(), u.stored.Load()
+	// Node.Term is 0 on a follower.
 	if u.o.Node.Term() == 0 {
 		return Status{Sent: st.Sent, Scrubbed: st.Scrubbed, Failures: st.Failures, FollowerErr: followerErr}
 	}
@@ -284,6 +296,7 @@ func (u *Uploader) Status() Status {
 	}
 	switch {
 	case p.gap != 0:
+		// Entries are missing from the backup, so nothing that was uploaded since can be restored.
 		st.Lag = u.o.Now() - p.gapSince
 	case !p.resumed || p.next.Index < u.committed():
 		st.Lag = u.o.Now() - p.shippedAt
@@ -299,9 +312,11 @@ func (u *Uploader) Status() Status {
 // stale.
 func (u *Uploader) DisputeKeep(disputed bool) { u.keepDisputed.Store(disputed) }
 
-// keep returns the backup retention from which the uploader derives its schedule: Config.Keep, but at least the default
-// if a majority of the nodes keeps backups longer. A value that is too short by mistake must neither release the log
-// cleaner early, nor cause frequent base backups that nothing would delete.
+// keep returns the backup retention that the uploader uses for scheduling. Normally that is Config.Keep.
+//
+// If a majority of the nodes is configured to keep backups longer, this node's value is probably a mistake, so keep
+// returns at least DefaultKeep. Too short a value would cause frequent base backups that nothing deletes, and would let
+// the log cleaner stop waiting for uploads early.
 func (u *Uploader) keep() time.Duration {
 	if u.keepDisputed.Load() {
 		return max(u.o.Keep, DefaultKeep)
@@ -309,9 +324,11 @@ func (u *Uploader) keep() time.Duration {
 	return u.o.Keep
 }
 
-// Hold returns the index of the last archived entry, after which no node may clean its log. It returns math.MaxUint64,
-// for no limit, if the upload is long overdue, or is late or failing while the disk is almost full. It implements
-// [core.Config.Hold].
+// Hold keeps the log cleaner from removing entries that are not backed up yet. It returns the index of the last
+// uploaded entry, beyond which no node may clean. It implements [core.Config.Hold].
+//
+// A broken bucket must not fill the disks. Hold therefore returns math.MaxUint64 (no limit) if the upload is long
+// overdue, or if it is late or failing while the disk is almost full.
 func (u *Uploader) Hold() uint64 {
 	u.mu.Lock()
 	p, failing := u.progress, u.failures[shipping] != nil
@@ -323,7 +340,7 @@ func (u *Uploader) Hold() uint64 {
 	return p.next.Index
 }
 
-func (u *Uploader) load() progress {
+func (u *Uploader) loadProgress() progress {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	return u.progress
@@ -372,7 +389,8 @@ func (u *Uploader) concurrent(count int) int {
 	return count
 }
 
-// transfer returns upload options that count the sent bytes for the status and pass them to the rate limiter pace.
+// transfer returns the options for an upload. They count the sent bytes for the status, and call pace, which may block
+// to limit the rate.
 func (u *Uploader) transfer(parallel int, pace func(bytes int)) repository.Transfer {
 	return repository.Transfer{Parallel: u.concurrent(parallel), Progress: func(bytes int) {
 		u.sent.Add(int64(bytes))
@@ -388,13 +406,14 @@ func isRefusal(err error) bool {
 		errors.Is(err, storage.ErrVersion)
 }
 
-// report records the result of an attempt, and logs the beginning and the end of a series of failures.
+// report records the result of one attempt at a kind of work, such as shipping, for [Uploader.Status]. It logs the
+// beginning and the end of a series of failures. If err shows that the local log is corrupt, it also tells the node.
 func (u *Uploader) report(ctx context.Context, work int, err error) {
 	if ctx.Err() != nil || errors.Is(err, core.ErrNotLeader) {
 		return
 	}
-	if work != shipping && isRefusal(err) && !u.load().resumed {
-		return // Ship reports the refusal, and its end
+	if work != shipping && isRefusal(err) && !u.loadProgress().resumed {
+		return // the bucket needs an operator, which Ship reports for all kinds of work
 	}
 	if damage := storage.DamageIn(err); damage != nil {
 		u.o.Node.Damaged(damage)

@@ -6,7 +6,7 @@ import "github.com/zue-log/zue/replication/planted"
 // logs.
 type Member struct {
 	Match     uint64   // index of the last entry that it has
-	Compacted PerTopic // from its last report; zero if there was none
+	Compacted PerTopic // entry index up to which it has reported each topic as compacted; zero without a report
 	// Away says that the cluster no longer keeps entries for the member, which will therefore need a state transfer.
 	Away bool
 	// Reachable says that the leader has heard from it recently.
@@ -16,29 +16,34 @@ type Member struct {
 // Plan computes how far the leader can permit all nodes to rewrite segments and remove tombstones. Call Include for
 // each other member of the cluster, and then Grant for the result.
 type Plan struct {
-	old   Limits
-	grant Grant
+	old   Limits // what the nodes are permitted now
+	grant Grant  // the planned limits, which each member can lower
 }
 
-// NewPlan begins to compute the cluster's next cleaning limits from the old ones. cleanable is the highest entry index
-// that the catalog's checkpoints allow to be cleaned, and own is the leader's own compaction progress, from
-// [Node.Report].
+// NewPlan begins the leader's computation of how far all nodes may clean their logs. The plan starts with what the
+// leader alone could allow, and [Plan.Include] then lowers it for each other member.
+//   - old holds the limits that apply now.
+//   - cleanable is the entry index up to which no entry is needed to rebuild the cluster's metadata.
+//   - own says how far the leader has compacted each topic, according to [Node.Report].
 func NewPlan(old Limits, cleanable uint64, own PerTopic) Plan {
 	return Plan{old, Grant{Clean: cleanable, Tombstones: own}}
 }
 
-// WaitsFor reports whether a member whose log ends at index match is missing entries that the other nodes may clean, or
-// want to. Only such a member can become [Member.Away]. The old limit counts too, because the planned one falls on a
-// quiet log when no cleaner is waiting any more.
-func (p *Plan) WaitsFor(match uint64) bool { return match < max(p.grant.Clean, p.old.Clean) }
+// WaitsFor reports whether a lagging member, whose log ends at matchIndex, is missing entries that the other nodes may
+// rewrite, or want to. The leader may give up on keeping entries only for such a member: see [Member.Away].
+//
+// Both the planned and the current limit count, because the planned one can fall below the current one in an idle log.
+func (p *Plan) WaitsFor(matchIndex uint64) bool { return matchIndex < max(p.grant.Clean, p.old.Clean) }
 
-// Include lowers the planned limits, so that no node cleans entries that m is still missing, or removes tombstones that
-// m has not compacted past. A member that is away and unreachable is ignored.
+// Include lowers the planned cleaning limits for member m. No node may rewrite entries that m has yet to replicate, or
+// remove a tombstone while m may still have an older value of its key. If m.Away is set, the cluster has stopped
+// keeping entries for m, so m must copy the cleaned log from the others when it returns.
 func (p *Plan) Include(m Member) {
 	if !m.Away {
 		p.grant.Clean = min(p.grant.Clean, m.Match)
 	}
-	if !m.Away || m.Reachable { // a raise would make a member that has come back begin its state transfer again
+	// A member that has returned holds back the tombstones, because a higher limit would force it to restart its copy.
+	if !m.Away || m.Reachable {
 		p.grant.Tombstones = p.grant.Tombstones.Min(m.Compacted)
 	} else {
 		planted.Rare("leader: ignores a member that is away")
@@ -53,27 +58,31 @@ type Constraints struct {
 	// Uploaded is the index after which the continuous backup still needs the entries, or math.MaxUint64 if cleaning
 	// does not wait for it.
 	Uploaded uint64
-	// HasCompactedTopics must be true for the tombstone limit to rise. Without compacted topics, a higher limit would
-	// remove nothing, and only force state transfers to begin with an empty log.
+	// HasCompactedTopics must be true before the leader permits the removal of more tombstones. Without compacted
+	// topics, that permission would free nothing, but would force a node that is far behind to copy the whole log
+	// again.
 	HasCompactedTopics bool
 }
 
 // Grant returns the cleaning limits that the leader should append to the log, after all members were included.
 func (p *Plan) Grant(c Constraints) Grant {
 	g := p.grant
+	// Repairs take priority over lagging members, but entries that the backup has not uploaded must stay.
 	g.Clean = min(max(g.Clean, c.AwaitedByRepairs), c.Uploaded)
-	// A member that is below the old limit in one topic must be able to catch up, so a raise in another topic waits for
-	// it.
+	// The limit for removing tombstones rises only if all members have compacted every topic up to the old limit.
+	// Otherwise a slow member might never catch up.
 	raises := g.Tombstones != p.old.Tombstones && g.Tombstones.Covers(p.old.Tombstones)
 	if !raises || !c.HasCompactedTopics {
-		g.Tombstones = PerTopic{}
+		g.Tombstones = PerTopic{} // leaves the limit unchanged
 	}
 	return g
 }
 
-// Forgettable returns the entry index up to which all nodes have removed their aborted batches, so that the catalog may
-// forget these transactions. own is the leader's report. others must include members that have been down for long,
-// because they would otherwise have to discard their logs.
+// Forgettable returns the entry index up to which all nodes have removed the batches of aborted transactions, so that
+// the cluster no longer needs to remember these transactions.
+//
+// The arguments are the progress reports of the leader and of all other members, even those that have long been down.
+// A member that was left out could no longer recognize its aborted batches, and would have to discard its log.
 func Forgettable(own Progress, others []Progress) uint64 {
 	index := own.Purged
 	for _, p := range others {

@@ -28,8 +28,8 @@ type Limits struct {
 	// Tombstones is the tombstone limit: the index up to which all members have compacted each topic, not counting
 	// members for which the leader has stopped waiting. Later tombstones must stay. It never decreases.
 	Tombstones PerTopic
-	// LastRaise is the index of the last entry that has raised Tombstones, or 0. Other types identify a raise by this
-	// number.
+	// LastRaise is the index of the last log entry that increased Tombstones, or 0. It serves as the version number of
+	// the tombstone limit.
 	LastRaise uint64
 }
 
@@ -45,15 +45,15 @@ func (l *Limits) Apply(index uint64, g Grant) {
 	l.Clean = max(l.Clean, g.Clean)
 	if !l.Tombstones.Covers(g.Tombstones) {
 		l.Tombstones = l.Tombstones.Max(g.Tombstones)
-		l.LastRaise = index
+		l.LastRaise = index // the limit has risen for at least one topic
 	}
 }
 
-// Bootstrap resets the limits when a log that ends at index last starts a new cluster, as in a restore. What the former
-// members had compacted no longer counts, so the tombstone limit becomes 0. LastRaise is set nevertheless, because the
-// log may already be missing tombstones.
-func (l *Limits) Bootstrap(last uint64) {
-	*l = Limits{Clean: last, LastRaise: last + 1}
+// Bootstrap resets the cleaning limits when a new cluster is formed from a log that ends at lastIndex, as in a restore.
+// All existing entries may be rewritten. No tombstone may be removed until the new members have compacted their logs.
+// LastRaise, the version of the limit for tombstones, is not 0, because the old cluster may already have removed some.
+func (l *Limits) Bootstrap(lastIndex uint64) {
+	*l = Limits{Clean: lastIndex, LastRaise: lastIndex + 1}
 }
 
 // RaisedBy reports whether g permits more cleaning than l does.
@@ -61,17 +61,20 @@ func (l Limits) RaisedBy(g Grant) bool {
 	return g.Clean > l.Clean || !l.Tombstones.Covers(g.Tombstones)
 }
 
-// Cleanable returns the index up to which a node may rewrite its segments. committed is the node's commit index. keep
-// is the first entry from which it would load its catalog after a crash, or 0 if it has saved none.
-func (l Limits) Cleanable(keep, committed uint64) uint64 {
-	if keep == 0 {
-		return min(l.Clean, committed)
+// Cleanable returns the entry index up to which a node may rewrite its segments. The leader must have permitted that,
+// and the entries must be committed. The entries from keepIndex on must stay, because the node would rebuild its
+// metadata from them after a crash. keepIndex is 0 if the node has saved no such index.
+func (l Limits) Cleanable(keepIndex, commitIndex uint64) uint64 {
+	if keepIndex == 0 {
+		return min(l.Clean, commitIndex)
 	}
-	return min(l.Clean, committed, keep-1)
+	return min(l.Clean, commitIndex, keepIndex-1)
 }
 
-// RequiredCompaction returns the index up to which a node must compact its log without delay, or 0 if it has done so.
-// Until then, it keeps the limit for tombstones from rising, and may be unable to serve repairs.
+// RequiredCompaction returns the entry index up to which a node must compact at once, because other nodes may already
+// have removed their tombstones up to there. It returns 0 if the node has compacted every topic that far. Until the
+// node catches up, the cluster removes no further tombstones, and the node may be unable to help repair other nodes'
+// logs.
 func (l Limits) RequiredCompaction(compacted PerTopic) uint64 {
 	if compacted.Covers(l.Tombstones) {
 		return 0
@@ -79,42 +82,44 @@ func (l Limits) RequiredCompaction(compacted PerTopic) uint64 {
 	return l.Tombstones.Highest()
 }
 
-// View holds the cluster's cleaning limits as one node knows them from the entries that its catalog has applied. After
-// a restart or a state transfer, the view can be older than the limits under which the node's files were cleaned.
+// View holds what one node's catalog (the metadata that it derives from the log) says about which records may be
+// removed. While the node replays its log, the view can be older than the limits under which its files were cleaned.
 type View struct {
 	Limits
-	// Forgotten is the index of the last entry with a batch of an aborted transaction that the catalog has dropped, or
-	// 0.
+	// Forgotten is the entry index up to which the catalog no longer remembers which batches were aborted, or 0.
 	Forgotten uint64
 	// Recorded is the index of the last entry from which the catalog has learned a tiered object, or 0.
 	Recorded uint64
 	// Applied is the index of the last entry that the catalog has applied.
 	Applied uint64
-	// Complete is false while a catalog that began in the middle of the log has not read a whole checkpoint.
+	// Complete is false while the catalog is still loading.
 	Complete bool
 }
 
-// PermittedTombstones returns, for each topic, the entry index up to which a node with this saved state may remove
-// tombstones. aged is the value that v.Tombstones had one delete.retention.ms ago. [Topic.Removable] adds the other
-// conditions.
-func (v View) PermittedTombstones(durable State, aged PerTopic) PerTopic {
+// PermittedTombstones returns, for each topic, the entry index up to which this node may remove tombstones. That is the
+// lowest of three indexes: the cluster's limit now, its limit one delete.retention.ms ago (agedLimit), and how far the
+// node has compacted according to its state on disk. [Topic.Removable] adds the conditions of single topics.
+func (v View) PermittedTombstones(durable State, agedLimit PerTopic) PerTopic {
+	// The node removes nothing until it has saved that it uses the latest version of the cluster's limit.
 	if durable.UsedRaise < v.LastRaise {
 		planted.Rare("cleaner: keeps tombstones until the raise is saved")
 		return PerTopic{} // after a crash, the node would not know that tombstones are missing
 	}
-	// An unfinished repair may be about to write old records, and only the saved Compacted accounts for them.
-	return aged.Min(v.Tombstones).Min(durable.Compacted)
+	// A running repair may be about to copy old records from another node. Only the saved progress allows for them.
+	return agedLimit.Min(v.Tombstones).Min(durable.Compacted)
 }
 
-// Outdated reports whether a log whose aborted batches were removed only up to index purged may still contain some
-// whose transactions the catalog has forgotten. Readers would take such batches for committed ones.
-func (v View) Outdated(purged uint64) bool { return v.Forgotten > purged }
+// Outdated reports whether a log may still contain aborted batches that readers would mistake for committed ones,
+// because the cluster has forgotten their transactions. The log is free of aborted batches only up to purgedIndex.
+func (v View) Outdated(purgedIndex uint64) bool { return v.Forgotten > purgedIndex }
 
-// KnowsOutcomes reports whether the catalog recognizes each aborted batch in the log of a node with this durable state.
+// KnowsOutcomes reports whether the node can recognize every batch of an aborted transaction in its log. Its metadata
+// must be fully loaded, and must have forgotten only transactions whose batches are gone from the node's disk.
 func (v View) KnowsOutcomes(durable State) bool { return v.Complete && !v.Outdated(durable.Purged) }
 
-// KnowsObjects reports whether the catalog knows the tiered object of every batch that a node with this saved state has
-// removed from its disk because of tiering.
+// KnowsObjects reports whether the node knows where to find every batch that has moved from its disk to tiered storage.
+// Log entries announce the uploaded objects, so the node must have replayed the log up to durable.Tiered. That is the
+// last announcement for which it may have removed local batches, or 0 if there is none.
 func (v View) KnowsObjects(durable State) bool {
 	return durable.Tiered == 0 || v.Complete && v.Applied >= durable.Tiered
 }

@@ -387,7 +387,7 @@ func (c *cluster) readSegment(r, sender *replica) bool {
 	return true
 }
 
-// checkResponse follows Core.useStored.
+// checkResponse follows Core.writeReceived.
 func (c *cluster) checkResponse(r, _ *replica) bool {
 	if !r.response.arrived || r.response.admitted {
 		return false

@@ -20,8 +20,8 @@ const MaxExceptions = 64
 // topics.
 type PerTopic struct {
 	shared uint64
-	// exceptions has exceptionBytes for each one, sorted by topic. It is a string so that states can be copied and
-	// compared.
+	// exceptions holds packed pairs of a topic and its index, sorted by topic. It is a string rather than a slice, so
+	// that a PerTopic can be copied, and compared with ==.
 	exceptions string
 }
 
@@ -34,34 +34,37 @@ type Exception struct {
 // exceptionBytes is the size of a packed [Exception]: 4 bytes for the topic, and 8 for the entry index.
 const exceptionBytes = 4 + 8
 
-// NewPerTopic returns a PerTopic in which all topics have the index shared, apart from the exceptions, which must name
-// distinct topics. It ignores exceptions that are not below shared. If more than MaxExceptions remain, it keeps the
-// lowest ones, and lowers the shared index to the lowest of the rest.
-func NewPerTopic(shared uint64, exceptions ...Exception) PerTopic {
+// NewPerTopic assigns sharedIndex to every topic, except for the listed topics, which get their own lower indexes. Each
+// topic may be listed only once. An exception that is not below sharedIndex is ignored.
+//
+// Only the MaxExceptions lowest exceptions fit. If there are more, sharedIndex is lowered to the lowest one that does
+// not fit, so that no topic gets a higher index than requested.
+func NewPerTopic(sharedIndex uint64, exceptions ...Exception) PerTopic {
 	list := slices.Clone(exceptions)
 	if len(list) > MaxExceptions {
 		slices.SortFunc(list, func(a, b Exception) int { return cmp.Compare(a.Index, b.Index) })
-		shared = min(shared, list[MaxExceptions].Index)
+		sharedIndex = min(sharedIndex, list[MaxExceptions].Index)
 	}
-	list = slices.DeleteFunc(list, func(e Exception) bool { return e.Index >= shared })
+	list = slices.DeleteFunc(list, func(e Exception) bool { return e.Index >= sharedIndex })
 	slices.SortFunc(list, func(a, b Exception) int { return cmp.Compare(a.Topic, b.Topic) })
 	var packed []byte
 	for _, e := range list {
 		packed = binary.LittleEndian.AppendUint32(packed, e.Topic)
 		packed = binary.LittleEndian.AppendUint64(packed, e.Index)
 	}
-	return PerTopic{shared, string(packed)}
+	return PerTopic{sharedIndex, string(packed)}
 }
 
 // Len returns the number of topics whose index is lower than the shared one.
 func (p PerTopic) Len() int { return len(p.exceptions) / exceptionBytes }
 
+// at unpacks the i-th of the topics that have their own entry index.
 func (p PerTopic) at(i int) Exception {
 	b := []byte(p.exceptions[i*exceptionBytes:][:exceptionBytes])
 	return Exception{binary.LittleEndian.Uint32(b), binary.LittleEndian.Uint64(b[4:])}
 }
 
-// Of returns the index of a topic.
+// Of returns the entry index that p holds for a topic: its own one, or else the one that all other topics share.
 func (p PerTopic) Of(topic uint32) uint64 {
 	if i, found := sort.Find(p.Len(), func(i int) int { return cmp.Compare(topic, p.at(i).Topic) }); found {
 		return p.at(i).Index
@@ -88,8 +91,8 @@ func (p PerTopic) Min(q PerTopic) PerTopic {
 	return p.combine(q, func(a, b uint64) uint64 { return min(a, b) })
 }
 
-// Max returns the higher value for each topic. That is always exact, because it needs only exceptions of the operand
-// with the higher shared value.
+// Max returns the higher of p and q for each topic. Unlike [PerTopic.Min], it never has to approximate, because the
+// result lists no more individual topics than p or q does.
 func (p PerTopic) Max(q PerTopic) PerTopic {
 	return p.combine(q, func(a, b uint64) uint64 { return max(a, b) })
 }
@@ -105,14 +108,14 @@ func (p PerTopic) combine(q PerTopic, choose func(a, b uint64) uint64) PerTopic 
 		list = append(list, Exception{e.Topic, choose(e.Index, q.Of(e.Topic))})
 	}
 	for i := range q.Len() {
-		if e := q.at(i); p.Of(e.Topic) == p.shared {
+		if e := q.at(i); p.Of(e.Topic) == p.shared { // otherwise the first loop has handled the topic
 			list = append(list, Exception{e.Topic, choose(e.Index, p.shared)})
 		}
 	}
 	return NewPerTopic(choose(p.shared, q.shared), list...)
 }
 
-// String returns a text such as "90, 7:40", in which topic 7 is an exception.
+// String returns a text such as "90, 7:40", which means index 40 for topic 7, and index 90 for all other topics.
 func (p PerTopic) String() string {
 	text := fmt.Append(nil, p.shared)
 	for i := range p.Len() {
@@ -136,6 +139,7 @@ func ReadPerTopic(d *field.Reader) PerTopic {
 	shared := d.Uvarint()
 	list := make([]Exception, d.UvarintUpTo(MaxExceptions))
 	for i := range list {
+		// A topic's own index is stored as its distance below the shared index.
 		list[i] = Exception{Topic: uint32(d.UvarintUpTo(math.MaxUint32)), Index: shared - d.UvarintUpTo(shared)}
 		if list[i].Index == shared || i > 0 && list[i].Topic <= list[i-1].Topic {
 			d.Fail("invalid exception of a watermark")

@@ -2,9 +2,9 @@ package watermark
 
 // Progress says how far a node has cleaned its log. The zero value is true of every log.
 type Progress struct {
-	// Compacted has an entry index for each topic. The log contains no record of the topic that an entry up to that
-	// index has overwritten or deleted. This holds for each record by itself, so a log made of segments from several
-	// nodes has the lowest of their values. [Topic] has the rules for changes of cleanup.policy.
+	// Compacted has the entry index up to which each topic is compacted: if an entry up to there overwrites or deletes
+	// a key, the key's older records are gone. A log made of segments from several nodes has the lowest of their
+	// values. [Topic] has the rules for changes of cleanup.policy.
 	Compacted PerTopic
 	// Purged is an index up to which the log has no batch of an aborted or an open transaction.
 	Purged uint64
@@ -21,7 +21,7 @@ type Ceiling struct {
 // far.
 func NewCeiling(compacted PerTopic) Ceiling { return Ceiling{true, compacted} }
 
-// limit returns p, lowered to the ceiling.
+// limit caps each topic's compaction progress in p at the ceiling, if one is set.
 func (c Ceiling) limit(p PerTopic) PerTopic {
 	if !c.set {
 		return p
@@ -29,14 +29,15 @@ func (c Ceiling) limit(p PerTopic) PerTopic {
 	return p.Min(c.compacted)
 }
 
-// with returns the ceiling lowered to account for further copied entries, which are compacted only this far.
+// with lowers the cap on a node's compaction progress after it has copied more entries from another node. The argument
+// says how far that node had compacted them.
 func (c Ceiling) with(compacted PerTopic) Ceiling { return NewCeiling(c.limit(compacted)) }
 
 // Tracker records the progress of a cleaner. The cleaner runs at the same time as repairs, which can bring back records
 // that it has removed, so the tracker discards results that a repair has invalidated.
 type Tracker struct {
 	progress     Progress
-	replaced     Ceiling // of the calls of Replaced since BeginCompaction
+	replaced     Ceiling // how far the entries that were repaired during the current compaction are compacted
 	replacements uint64  // number of calls of Replaced
 }
 
@@ -57,16 +58,17 @@ func (t *Tracker) Replaced(c Ceiling) {
 	t.replacements++
 }
 
-// BeginCompaction must be called before a compaction looks at the log. It reports whether entries were replaced since
-// the last call. Then only [Tracker.Progress] says which results of earlier compactions still hold.
+// BeginCompaction must be called before a compaction reads the log. It reports whether entries were replaced with
+// another node's copies since the last call. Such copies can bring back old records, so the caller must then discard
+// what it remembers of earlier compactions, and continue from [Tracker.Progress].
 func (t *Tracker) BeginCompaction() (replaced bool) {
 	replaced = t.replaced.set
 	t.replaced = Ceiling{}
 	return replaced
 }
 
-// FinishCompaction records the result of a compaction, except for the entries that were replaced since
-// [Tracker.BeginCompaction].
+// FinishCompaction records the entry index up to which a compaction has compacted each topic. If entries were replaced
+// with another node's copies in the meantime, the result counts only as far as that node had compacted them.
 func (t *Tracker) FinishCompaction(done PerTopic) {
 	t.progress.Compacted = t.progress.Compacted.Max(t.replaced.limit(done))
 }
@@ -74,7 +76,7 @@ func (t *Tracker) FinishCompaction(done PerTopic) {
 // Purge is a pass of the cleaner that removes aborted batches.
 type Purge struct {
 	Index        uint64 // the entry index that the pass has reached
-	replacements uint64 // Tracker.replacements when the pass began
+	replacements uint64 // how often entries had been replaced when the pass began; another replacement voids the pass
 }
 
 // BeginPurge starts a pass that removes aborted batches, continuing at [Progress.Purged].

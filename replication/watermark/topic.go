@@ -30,8 +30,8 @@ func (t *Topic) TurnOn(index uint64) {
 	t.Since = index
 }
 
-// TurnOff records that the topic's compaction is turned off. It freezes the tombstone limit in l, because every node
-// must still compact the topic as far as others may have removed tombstones.
+// TurnOff records that the topic's compaction is turned off. It stores in t.Frozen the entry index up to which some
+// nodes may already have removed tombstones. All nodes must still compact that far, or deleted keys could reappear.
 func (t *Topic) TurnOff(l Limits) {
 	t.Frozen = t.Required(l)
 	t.Compact = false
@@ -41,8 +41,8 @@ func (t *Topic) TurnOff(l Limits) {
 // topic that far, whatever its present settings are.
 func (t Topic) Required(l Limits) uint64 { return max(t.Frozen, t.effectiveIndex(l.Tombstones)) }
 
-// Horizon returns the entry index up to which the topic may be compacted: unlimited while compaction is on, t.Frozen
-// after it was turned off, and 0 if it was never on.
+// Horizon returns the entry index up to which the topic may be compacted: unlimited while compaction is on, and 0 if it
+// was never on. After compaction was turned off, it is the index up to which some nodes may have removed tombstones.
 func (t Topic) Horizon() uint64 {
 	if t.Compact {
 		return math.MaxUint64
@@ -50,14 +50,16 @@ func (t Topic) Horizon() uint64 {
 	return t.Frozen
 }
 
-// Removable returns the entry index up to which this node may remove the topic's tombstones. compacted is its cleaner's
-// progress. permitted comes from [View.PermittedTombstones], and must not reflect later log entries than t does.
+// Removable returns the entry index up to which this node may remove the topic's tombstones: the lower of what the
+// cluster permits, and how far the node has compacted. The first argument comes from [View.PermittedTombstones]. It
+// must not be newer than t, or a change of cleanup.policy could be missed.
 func (t Topic) Removable(permitted, compacted PerTopic) uint64 {
 	return min(t.effectiveIndex(permitted), t.effectiveIndex(compacted))
 }
 
-// effectiveIndex returns the topic's entry index in p, or 0 if compaction is off, or was turned on only after that
-// index.
+// effectiveIndex returns the topic's entry index in p, which is a compaction progress or a limit for tombstones. It
+// returns 0 if compaction is off or was turned on only after that index, because the cleaner may then have skipped the
+// topic.
 func (t Topic) effectiveIndex(p PerTopic) uint64 {
 	if index := p.Of(t.ID); t.Compact && index >= t.Since {
 		return index
@@ -65,29 +67,32 @@ func (t Topic) effectiveIndex(p PerTopic) uint64 {
 	return 0
 }
 
-// Resume returns the index after which a cleaner must continue to compact the topic, given its value in
-// [Progress.Compacted].
+// Resume returns the entry index after which the cleaner must continue to compact the topic, given the progress that it
+// has reported. The two can differ, because the reported progress also advances while the topic's compaction is off.
 func (t Topic) Resume(compacted uint64) uint64 {
 	switch {
-	case compacted >= t.Since:
+	case compacted >= t.Since: // the cleaner has passed the entry that last turned compaction on
 		return compacted
-	case compacted >= t.Frozen:
+	case compacted >= t.Frozen: // while compaction was off, the topic was compacted only up to t.Frozen
 		return t.Frozen
 	}
 	planted.Rare("cleaner: is below Frozen after compaction was turned on again")
-	return 0
+	return 0 // start over
 }
 
-// Reportable returns the highest compaction progress that a node may report for the topic after compacting it up to
-// index done. It can skip the entries between Frozen and Since, when compaction was off, because a limit in that range
-// removes no tombstone.
-func (t Topic) Reportable(done uint64) uint64 {
-	if t.Frozen <= done && done < t.Since {
+// Reportable returns the compaction progress to report to the leader for a topic that is compacted up to doneIndex.
+//
+// If compaction was off for a while, the report may skip that period, because no tombstone is removed until the reports
+// reach its end. For example, if compaction stopped at entry 100 (t.Frozen), and entry 500 (t.Since) turned it on
+// again, 120 is reported as 499.
+func (t Topic) Reportable(doneIndex uint64) uint64 {
+	if t.Frozen <= doneIndex && doneIndex < t.Since {
 		return t.Since - 1
 	}
-	return done
+	return doneIndex
 }
 
-// MayTier reports whether a leader with this progress may move the topic's records to the bucket. All nodes read them
-// from there, so they must not include a record whose tombstone is gone elsewhere.
+// MayTier reports whether the leader has compacted a formerly compacted topic far enough to upload it to tiered
+// storage. Other nodes may have removed tombstones up to entry t.Frozen. If the leader uploaded older values of these
+// keys, the keys would reappear on those nodes.
 func (t Topic) MayTier(compacted PerTopic) bool { return compacted.Of(t.ID) >= t.Frozen }

@@ -26,7 +26,7 @@ const (
 // drawAbsences returns how many times a follower is disconnected for a long time at the end of the run. Only one run in
 // four has such absences, because they make a run about a third slower.
 func (w *world) drawAbsences() int {
-	return pick(w.stream("plan of the absences"), 0, 0, 0, 3)
+	return pick(w.random("plan of the absences"), 0, 0, 0, 3)
 }
 
 // runUntilTrue runs events until a condition holds, or the time is up. It reports whether the condition holds.
@@ -47,7 +47,7 @@ func (w *world) spareFollower(rng *stream) *node {
 	if !ok || len(status.Voters) < max(3, w.plan.quorum+1) {
 		return nil
 	}
-	// Node 1 is the preferred leader.
+	// Node 1 is excluded because it is the preferred leader, to which leadership returns.
 	candidates := slices.DeleteFunc(w.running(), func(n *node) bool { return n == leader || n.id == 1 })
 	if len(candidates) == 0 {
 		return nil
@@ -61,6 +61,7 @@ func (w *world) spareFollower(rng *stream) *node {
 func (w *world) droppedByLag(m *core.Message) bool {
 	switch m.Kind {
 	case core.KindFetch, core.KindEntries, core.KindStateTransfer, core.KindStored:
+		// These kinds carry repairs and state transfers.
 		return false
 	}
 	return w.nodes[m.From-1].lagging || w.nodes[m.To-1].lagging
@@ -73,16 +74,16 @@ func (w *world) scheduleLongLag() {
 	if w.plan.absences == 0 {
 		return
 	}
-	rng := w.stream("long lag")
+	rng := w.random("long lag")
 	w.after(rng.between(w.opts.Duration/4, w.opts.Duration/2), func() {
 		n := w.spareFollower(rng)
 		if n == nil {
 			return
 		}
-		w.note("%d: lags", n.id)
+		w.tracef("%d: lags", n.id)
 		n.lagging = true
 		w.after(rng.between(w.opts.Duration/4, w.opts.Duration/2), func() {
-			w.note("%d: no longer lags", n.id)
+			w.tracef("%d: no longer lags", n.id)
 			n.lagging = false
 			if w.plan.bitFlips > 0 {
 				n.flipIfSpare()
@@ -91,7 +92,8 @@ func (w *world) scheduleLongLag() {
 	})
 }
 
-// absences is the state of the phase in which one node leaves the cluster and comes back, several times.
+// absences is the state of a scripted scenario in which one follower, the absentee, is repeatedly disconnected while
+// the other nodes compact a topic and remove its tombstones. No deleted key may reappear when the absentee returns.
 type absences struct {
 	*world
 	rng      *stream
@@ -104,20 +106,22 @@ type absences struct {
 	damaged []storage.IndexRange
 }
 
-// checkAbsences combines absences of a node with damage, changes of cleanup.policy, and interrupted repairs and state
-// transfers. It runs after the other faults, because only then can it leave a good copy of each entry. In the end, all
-// damage must be repaired, and no deleted key may have come back.
+// checkAbsences tests that deleted keys do not reappear when a follower returns from a long disconnection. It
+// disconnects the follower several times, and also corrupts logs, changes cleanup.policy and interrupts repairs. In the
+// end, all corruption must be repaired. The test runs after the random faults have ended, because only then can it
+// ensure that each entry keeps an intact copy.
 func (w *world) checkAbsences() {
 	if w.plan.absences == 0 {
 		return
 	}
-	a := &absences{world: w, rng: w.stream("absences")}
+	a := &absences{world: w, rng: w.random("absences")}
 	a.absentee = w.spareFollower(a.rng)
 	if a.absentee == nil || !w.clocksAreRight() {
 		return
 	}
 	a.others = slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool { return n == a.absentee })
-	a.writer = &client{world: w, rng: a.rng, id: len(w.clients) + 1, producer: -1} // the probes use the id before it
+	// The id len(w.clients) is taken by the client that probe starts.
+	a.writer = &client{world: w, rng: a.rng, id: len(w.clients) + 1, producer: -1}
 	a.writer.afterRequest = func() { a.writer.waiting = false }
 	for range w.plan.absences {
 		a.fallBehind()
@@ -125,7 +129,7 @@ func (w *world) checkAbsences() {
 		a.comeBack()
 		w.stats.Absences++
 	}
-	w.note("the absences are over")
+	w.tracef("the absences are over")
 	a.absentee.resumeRepairs()
 	for _, n := range w.nodes {
 		n.stalled.cleaner = false
@@ -135,12 +139,13 @@ func (w *world) checkAbsences() {
 	for _, n := range w.nodes {
 		n.checkTopics()
 	}
-	w.runUntilTrue(repairTimeout, func() bool { return w.agreed() && !a.absentee.core.Behind() }) // for the next check
+	// Let the follower's compaction catch up, so that the next check begins with a healthy cluster.
+	w.runUntilTrue(repairTimeout, func() bool { return w.converged() && !a.absentee.core.Behind() })
 }
 
-// extraRepairTime returns the additional time that the repairs may take on slow hardware. A node whose compaction is
-// behind the cluster's replaces all earlier segments once for each damaged one, and may stay behind until its last
-// repair.
+// extraRepairTime estimates how much longer the repair of the corrupted entries may take on slow hardware. It assumes
+// the worst case, in which each corruption makes a node fetch all of its segments again. That happens to a node that
+// has compacted less than the rest of the cluster.
 func (a *absences) extraRepairTime() time.Duration {
 	segments := 0
 	for _, n := range a.running() {
@@ -170,7 +175,8 @@ func (a *absences) fallBehind() {
 		})
 	})
 	if !a.repairsWhileBehind() && a.rng.IntN(4) == 0 {
-		// The others have cleaned these entries, but the absentee has its checkpoint in the same segment.
+		// Sometimes also corrupt the follower's copy of the new entries. The other nodes have compacted these entries
+		// by now, while the follower has a snapshot of its metadata in the same segment.
 		a.damageAndRestart(created)
 		a.runUntil(a.now + time.Second)
 	}
@@ -178,13 +184,13 @@ func (a *absences) fallBehind() {
 
 // stayAway disconnects the absent follower, and waits until the leader permits the removal of tombstones without it.
 func (a *absences) stayAway() {
-	a.note("%d: is away", a.absentee.id)
+	a.tracef("%d: is away", a.absentee.id)
 	for _, n := range a.others {
 		a.blocked[[2]core.NodeID{n.id, a.absentee.id}] = true
 		a.blocked[[2]core.NodeID{a.absentee.id, n.id}] = true
 	}
-	// If the leader does not clean, raft can still send the missing entries. The absentee then keeps its old records,
-	// and is behind. Otherwise it needs a state transfer.
+	// Sometimes stall the leader's cleaner. Raft can then still send the missed entries, so the follower keeps its
+	// uncompacted records. Otherwise the follower will need a fresh copy of the log (a state transfer).
 	leader, status, ok := a.leader()
 	if !ok {
 		return
@@ -193,19 +199,22 @@ func (a *absences) stayAway() {
 	if a.repairsWhileBehind() {
 		leader.stalled.cleaner = a.rng.IntN(5) > 0 // a state transfer would end that repair
 	}
-	// A large cluster can spare a second node. This one is the first that the absentee asks after the preferred leader.
+	// A large cluster can spare a second node, so cut one off from Raft traffic. others[1] is the node that the absent
+	// follower asks for repairs right after the preferred leader.
 	if second := a.others[1]; second != leader && len(status.Voters) >= max(5, a.plan.quorum+2) {
 		second.lagging = true
 	}
-	left := a.lastCommitted
+	indexAtDeparture := a.lastCommitted
 	a.write(3)
 	a.runUntilTrue(scenarioTimeout, func() bool {
 		limits := a.catalog.Reader().Watermarks()
-		return limits.Clean > left && limits.LastRaise > left
+		// Since the follower left, the leader must have allowed both more cleaning and more tombstone removal.
+		return limits.Clean > indexAtDeparture && limits.LastRaise > indexAtDeparture
 	})
 	if !leader.stalled.cleaner {
-		a.runUntilTrue(scenarioTimeout, func() bool { return leader.cleanedEnd > left })
+		a.runUntilTrue(scenarioTimeout, func() bool { return leader.cleanedEnd > indexAtDeparture })
 	}
+	// In half of the cases, turn compaction off, and perhaps on again.
 	for _, policy := range pick(a.rng, nil, nil, []string{"delete"}, []string{"delete", "compact"}) {
 		setting := catalog.SettingValue{Setting: catalog.CleanupPolicy, Value: policy}
 		a.change(catalog.Change{Op: catalog.Alter, Name: a.topic, Settings: []catalog.SettingValue{setting}})
@@ -223,7 +232,7 @@ func (a *absences) repairsWhileBehind() bool {
 // follow.
 func (a *absences) comeBack() {
 	x := a.absentee
-	a.note("%d: is back", x.id)
+	a.tracef("%d: is back", x.id)
 	clear(a.blocked)
 	if len(x.stalled.waitingSteps) == 0 && a.rng.IntN(2) == 0 {
 		a.repairWhileLagging()
@@ -244,6 +253,7 @@ func (a *absences) comeBack() {
 	}
 	x.resumeRepairs()
 	if a.rng.IntN(4) == 0 {
+		// Corrupt entries whose tombstones no node may remove yet.
 		a.damageAndRestart(a.catalog.Reader().Watermarks().Tombstones.Highest())
 	} else {
 		a.damage(x)
@@ -265,6 +275,7 @@ func (a *absences) repairWhileLagging() {
 	x.resumeRepairs()
 	x.lagging = true
 	if x.core != nil && a.rng.IntN(3) > 0 {
+		// Corrupt entries that, as far as the follower knows, no node may clean yet.
 		a.damageAndRestart(x.core.Catalog().Watermarks().Clean)
 	} else {
 		a.damage(x)
@@ -281,7 +292,8 @@ func (a *absences) interrupt() {
 		a.others[0].stallReads(x, 2*time.Second) // so that the absentee asks the lagging node
 	}
 	switch a.rng.IntN(7) {
-	case 0, 1, 2: // it continues after the next absence
+	// Stall the repair after a few steps. It resumes after the follower's next disconnection.
+	case 0, 1, 2:
 		x.stallRepairsAfter(2 + a.rng.IntN(3))
 	case 3, 4:
 		for _, n := range a.others {
@@ -300,7 +312,8 @@ func (a *absences) damage(n *node) {
 	if n.core == nil {
 		return
 	}
-	if !n.damaged || n.undamaged() {
+	// Add no corruption while an earlier one is still unrepaired.
+	if !n.corrupted || n.logIsIntact() {
 		a.damaged = n.damageEntries(a.damaged)
 	}
 	n.scrubOnce()
@@ -308,15 +321,15 @@ func (a *absences) damage(n *node) {
 
 // damageAndRestart corrupts the absent follower's log after the given entry index, and restarts the follower. If the
 // damaged entries hold topic metadata, the follower's catalog is older than its files until the damage is repaired.
-func (a *absences) damageAndRestart(after uint64) {
+func (a *absences) damageAndRestart(afterIndex uint64) {
 	x := a.absentee
-	if x.core == nil || x.core.Status().Committed <= after {
+	if x.core == nil || x.core.Status().Committed <= afterIndex {
 		return
 	}
 	if _, err := x.log.Roll(); err != nil { // only damage in a sealed segment can be told from a torn write
 		return
 	}
-	a.damaged = x.damageEntriesAfter(after, a.damaged)
+	a.damaged = x.damageEntriesAfter(afterIndex, a.damaged)
 	x.kill()
 	x.boot()
 	a.damage(x)
@@ -353,30 +366,34 @@ func (a *absences) askLeader(send func()) {
 	a.runUntilTrue(clientTimeout, func() bool { return !a.writer.waiting })
 }
 
-// checkOldImage rolls a follower's disk back to an image that still has aborted batches, after the cluster has dropped
-// the metadata that marks them as aborted. The follower must not serve these batches. A rollback can also make a node
-// vote twice, so this fault needs a stable leader.
+// checkOldImage tests that a follower does not serve aborted batches after its disk is rolled back. It takes an image
+// of the disk while the batches are still there, waits until the cluster has dropped its list of aborted transactions,
+// and then restarts the follower from the image. The leader must be stable, because a rollback could make the node vote
+// twice in an election.
 func (w *world) checkOldImage() {
 	forgotten := func() bool { return w.catalog.Reader().Transactions().AbortedRanges() == 0 }
-	if forgotten() || w.plan.bound == 0 { // without a bound, an idle cluster keeps its aborted batches
+	// plan.bound is 0 if segment.ms is a day. An idle cluster then keeps its aborted batches.
+	if forgotten() || w.plan.bound == 0 {
 		return
 	}
-	x := w.spareFollower(w.stream("old images"))
-	if x == nil || x.damaged {
+	x := w.spareFollower(w.random("old images"))
+	if x == nil || x.corrupted {
 		return
 	}
 	// The image must have all entries that the leader cleans, because a state transfer would replace the aborted
 	// batches.
 	x.stalled.cleaner = true
 	w.runUntil(w.now + scenarioTimeout)
+	// Crash(nil) returns a copy of the synced data, and leaves the disk unchanged.
 	image := x.disk.Crash(nil)
 	x.stalled.cleaner = false
-	if w.runUntilTrue(scenarioTimeout, func() bool { return forgotten() && w.agreed() }) {
-		w.note("%d: gets an old image of its disk", x.id)
+	if w.runUntilTrue(scenarioTimeout, func() bool { return forgotten() && w.converged() }) {
+		w.tracef("%d: gets an old image of its disk", x.id)
 		x.kill()
 		x.diskLost()
 		x.disk = image
-		x.truncatedFrom = 1 // checkRecovery does not know which entries the image has
+		// Tell the check of crash recovery that any entry may be present or missing.
+		x.truncatedFrom = 1
 	}
 	w.awaitRepairs(repairTimeout, func() {})
 	x.checkTopics()

@@ -18,9 +18,9 @@ const backupPause = 3 * time.Second
 // scheduleBackups takes and verifies a backup of a random node every backupPause, until the fault phase ends.
 func (w *world) scheduleBackups(rng *stream) {
 	w.after(backupPause, func() {
-		if n := rng.node(); n.core != nil && !n.damaged {
+		if n := rng.node(); n.core != nil && !n.corrupted {
 			if err := n.backup(); err != nil {
-				w.violated("node %d: backup: %v", n.id, err)
+				w.failRun("node %d: backup: %v", n.id, err)
 			}
 		}
 		if !w.faultsOver {
@@ -32,6 +32,7 @@ func (w *world) scheduleBackups(rng *stream) {
 // backup takes a snapshot of the node's log. It returns an error unless the snapshot can be restored and contains only
 // committed entries.
 func (n *node) backup() error {
+	// A snapshot is restorable only if the node's metadata describes everything in its log.
 	if !n.core.Catalog().CoversLog() {
 		return nil
 	}
@@ -43,6 +44,7 @@ func (n *node) backup() error {
 		return err
 	}
 	defer snap.Release()
+	// Copy the snapshot's files to an empty disk, and open them there as a restore would.
 	disk := vfs.NewMem()
 	if err := disk.MkdirAll(dir); err != nil {
 		return err
@@ -68,6 +70,7 @@ func (n *node) backup() error {
 	}
 	defer src.Close()
 	n.stats.Backups++
+	// An empty log has nothing to compare.
 	if src.End == src.First {
 		return nil
 	}

@@ -28,7 +28,8 @@ type soloSnapshot struct {
 // snapshotIfSolo saves a copy of the node's disk if the node is a healthy single server. The copy later serves to
 // simulate a restart from an outdated snapshot.
 func (n *node) snapshotIfSolo() {
-	if s := n.core.Status(); n.core.Solo() && s.Role == core.RoleLeader && !n.damaged && !n.diskFailed {
+	if s := n.core.Status(); n.core.Solo() && s.Role == core.RoleLeader && !n.corrupted && !n.diskFailed {
+		// Crash(nil) returns a copy of the synced data, and leaves the disk unchanged.
 		n.soloSnapshot = &soloSnapshot{disk: n.disk.Crash(nil), cluster: s.Cluster}
 	}
 }
@@ -44,15 +45,16 @@ func (n *node) testimonies() (testimonies []core.Testimony) {
 	return testimonies
 }
 
-// checkTestimonies checks that n, a legitimate member, does not conclude from another member's handshake that its own
+// checkHandshakes checks that n, a legitimate member, does not conclude from another member's handshake that its own
 // disk was emptied or rolled back, which would make it stop.
-func (n *node) checkTestimonies() {
-	if n.core.BasicStatus().Voters > 1 && !n.stream("testimonies").chance(20) {
-		return // skip most checks to save time, because it is a sole voter that is at risk
+func (n *node) checkHandshakes() {
+	// Only a sole voter is at risk of this mistake, so in larger clusters skip most checks to save time.
+	if n.core.BasicStatus().Voters > 1 && !n.random("testimonies").faultOneIn(20) {
+		return
 	}
 	for _, testimony := range n.testimonies() {
 		if v := n.core.Judge(testimony); v == core.VerdictBootstrapped || v == core.VerdictRolledBack {
-			n.violated("node %d has the cluster's log, but stops after the testimony %+v", n.id, testimony)
+			n.failRun("node %d has the cluster's log, but stops after the testimony %+v", n.id, testimony)
 		}
 	}
 }
@@ -60,11 +62,12 @@ func (n *node) checkTestimonies() {
 // startByMistake simulates an operator who starts the node as a single server, first on an empty disk and then on an
 // old snapshot, if there is one. The server must decide to stop when a member of the real cluster connects.
 func (n *node) startByMistake() {
+	// A testimony is what a member says about its cluster in the connection handshake.
 	testimonies := n.testimonies()
 	n.runSingleServer(vfs.NewMem(), func(server singleServer) {
 		for _, testimony := range testimonies {
 			if server.core.Judge(testimony) != core.VerdictBootstrapped {
-				n.violated("node %d keeps serving a new cluster after the testimony %+v", n.id, testimony)
+				n.failRun("node %d keeps serving a new cluster after the testimony %+v", n.id, testimony)
 			}
 		}
 	})
@@ -75,9 +78,10 @@ func (n *node) startByMistake() {
 	n.soloSnapshot = nil
 	n.runSingleServer(snapshot.disk, func(server singleServer) {
 		for _, testimony := range testimonies {
+			// A member can expose the rollback only if it knows that this cluster has added nodes since.
 			knowsGrowth := testimony.Cluster == snapshot.cluster && testimony.ListIndex > 0
 			if knowsGrowth && server.core.Judge(testimony) != core.VerdictRolledBack {
-				n.violated("node %d keeps serving an old snapshot after the testimony %+v", n.id, testimony)
+				n.failRun("node %d keeps serving an old snapshot after the testimony %+v", n.id, testimony)
 			}
 		}
 	})
@@ -87,7 +91,7 @@ func (n *node) startByMistake() {
 func (n *node) runSingleServer(disk *vfs.Mem, check func(singleServer)) {
 	must := func(err error) {
 		if err != nil {
-			n.violated("node %d as a single server: %v", n.id, err)
+			n.failRun("node %d as a single server: %v", n.id, err)
 		}
 	}
 	log, err := storage.Open(dir, storage.Options{
@@ -106,7 +110,7 @@ func (n *node) runSingleServer(disk *vfs.Mem, check func(singleServer)) {
 		ElectionTicks: electionTicks,
 		ReportTicks:   reportTicks,
 		TimeoutTicks:  timeoutTicks,
-		Log:           log, Rand: rand.New(rand.NewPCG(n.stream("mistaken starts").Uint64(), 2)),
+		Log:           log, Rand: rand.New(rand.NewPCG(n.random("mistaken starts").Uint64(), 2)),
 		Now: func() (unix, uptime time.Duration) { return epoch + n.now, n.now + 1 },
 	})
 	must(err)

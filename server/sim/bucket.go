@@ -46,8 +46,9 @@ type prefix struct {
 	// windowStart is the entry index from which restores must be possible: the end of the newest base backup that is
 	// older than the backup's retention period.
 	windowStart uint64
-	// This cluster copies each tiered object that it stores to uploaded. After a disaster, the next cluster gets these
-	// copies as inherited, and reads them through former.
+	// uploaded keeps a copy of each tiered object that this cluster has stored, even after its deletion. If this
+	// cluster was restored from a lost one, inherited is the lost cluster's uploaded, and former offers the same
+	// objects to the nodes as a fallback bucket.
 	uploaded, inherited store
 	former              []bucket.Bucket
 	// restorable maps the first entry index of each restore window seen in a listing to its last. Windows may overlap.
@@ -55,14 +56,15 @@ type prefix struct {
 	// baseBackupTimes maps an entry index to the time of the earliest base backup that ends there.
 	baseBackupTimes map[uint64]time.Time
 	// gapAllowed is set once the cleaner may have overtaken the upload, which was overdue or short of disk space.
-	gapAllowed bool
-	gap        bool   // a gap between restore windows has been found
-	foreign    bool   // another cluster owns the prefix
-	damaged    bool   // an object was deleted or changed on purpose
-	corruptKey string // the key of the damaged object, if only the scrub can notice the change
+	gapAllowed   bool
+	gap          bool   // a gap between restore windows has been found
+	ownedByRival bool   // another cluster owns the prefix
+	damaged      bool   // an object was deleted or changed on purpose
+	corruptKey   string // the key of the damaged object, if only the scrub can notice the change
 	mistakeState
 }
 
+// put stores an object, and records the simulated time of the change.
 func (p *prefix) put(key string, data []byte, now time.Duration) {
 	p.objects[key], p.modified[key] = data, now
 	p.changedAt = now
@@ -71,8 +73,10 @@ func (p *prefix) put(key string, data []byte, now time.Duration) {
 // down reports whether the object store is having an outage.
 func (b *bucketService) down() bool { return b.now < b.downUntil && !b.faultsOver }
 
+// drawBucketPlan chooses the run's backup settings and object store faults at random. A fault frequency of 0 means
+// never.
 func (w *world) drawBucketPlan() bucketPlan {
-	r := w.stream("plan of the bucket")
+	r := w.random("plan of the bucket")
 	return bucketPlan{
 		interval: pick(r, 1500*time.Millisecond, 3*time.Second),
 		keep:     pick(r, 4*time.Second, 8*time.Second, 16*time.Second),
@@ -85,7 +89,8 @@ func (w *world) drawBucketPlan() bucketPlan {
 	}
 }
 
-// startBucket gives the run a bucket, if its plan has a continuous backup.
+// startBucket creates the simulated object store, and schedules its outages, operator mistakes and periodic checks. It
+// does nothing if the run has no continuous backup.
 func (w *world) startBucket() {
 	if !w.plan.backup {
 		return
@@ -95,12 +100,12 @@ func (w *world) startBucket() {
 	if w.plan.tiering {
 		b.startTiering()
 	}
-	w.note("bucket %+v", b.bucketPlan)
+	w.tracef("bucket %+v", b.bucketPlan)
 	w.newPrefix()
 	b.every("bucket outages", b.outages, func(rng *stream) {
 		b.downUntil = w.now + rng.between(0, 20*time.Second)
 		w.stats.BucketOutages++
-		w.note("bucket: down until %v", b.downUntil)
+		w.tracef("bucket: down until %v", b.downUntil)
 	})
 	b.scheduleMistakes()
 	b.every("bucket checks", time.Second, func(*stream) { b.checkContents() })
@@ -115,6 +120,7 @@ func (w *world) newPrefix() {
 	if b == nil {
 		return
 	}
+	// Stop the tasks that belong to no node, that is, an earlier rival cluster.
 	b.stopTasks(nil)
 	old := b.prefix
 	b.prefix = &prefix{
@@ -129,12 +135,13 @@ func (w *world) newPrefix() {
 		n.mount = mount{}
 	}
 	if old != nil {
-		// The log of a lagging node can refer to tiered objects that have been deleted. The model cannot represent lost
-		// records, so the simulated operator recovers these objects.
+		// The new cluster may be built from a lagging node's log, which can refer to tiered objects that have since
+		// been deleted. The checks cannot handle lost records, so give the new cluster every object that the old one
+		// ever uploaded.
 		b.inherited, b.former = old.uploaded, []bucket.Bucket{old.uploaded}
 	}
-	rng := w.stream("intruders")
-	if rng.chance(3) {
+	rng := w.random("intruders")
+	if rng.faultOneIn(3) {
 		b.spawn(nil, rng.between(0, 6*time.Second), (*bucketTask).runRival)
 	}
 }
@@ -142,20 +149,23 @@ func (w *world) newPrefix() {
 // checkObject checks an object that a node is uploading. A segment must be undamaged and end with a committed entry.
 // The entries are hash-chained, so comparing the last one also verifies the earlier ones.
 func (b *bucketService) checkObject(key string, data []byte) {
+	// Only segments need decoding. "head" and "writer" hold ownership markers, "damaged" holds reports of corrupt
+	// objects, and "base" holds the manifests of full backups.
 	switch dir, _, _ := strings.Cut(key, "/"); {
 	case dir == "head":
 		return
-	case b.foreign:
-		b.violated("%s is sent to a prefix that another cluster has claimed", key)
+	case b.ownedByRival:
+		b.failRun("%s is sent to a prefix that another cluster has claimed", key)
 	case isTiered(key), dir == "writer", dir == "damaged":
 		return
 	case dir == "base":
-		b.checkChange(key)
+		b.checkNoConflict(key)
 		b.stats.BaseBackups++
 		return
 	case dir == "log":
 		b.stats.ArchivedSegments++
 	}
+	// Each object ends with a checksum of 8 hexadecimal digits and a newline.
 	const checksumBytes = 9
 	size := int64(len(data) - checksumBytes)
 	s, err := storage.DescribeSegment(bytes.NewReader(data), size)
@@ -163,11 +173,11 @@ func (b *bucketService) checkObject(key string, data []byte) {
 		err = inspect.CheckSegment(segmentName(s.Before.Index+1), size, bytes.NewReader(data[:size]))
 	}
 	if err != nil {
-		b.violated("%s is sent with damage: %v", key, err)
+		b.failRun("%s is sent with damage: %v", key, err)
 	}
 	p, known := b.positions[s.Last.Index]
-	if known && p != s.Last || s.Last.Index > b.lastCommitted && b.runningTask().node.coveredByModel() {
-		b.violated("%s ends at %+v, which is not committed", key, s.Last)
+	if known && p != s.Last || s.Last.Index > b.lastCommitted && b.runningTask().node.modelIsCurrent() {
+		b.failRun("%s ends at %+v, which is not committed", key, s.Last)
 	}
 }
 
@@ -181,7 +191,7 @@ func segmentName(first uint64) string {
 func (n *node) checkUploadStatus() {
 	b, s := n.bucket, n.uploader.Status()
 	if errors.Is(s.Err, upload.ErrConflict) && !b.everCloned {
-		n.violated("node %d: %v", n.id, s.Err)
+		n.failRun("node %d: %v", n.id, s.Err)
 	}
 	if !s.Leading {
 		return
@@ -191,7 +201,8 @@ func (n *node) checkUploadStatus() {
 	if deposed {
 		return
 	}
-	// The first base backup can arrive after the next leader has started without it.
+	// Do not count the backup as started while this leader knows of no base (full) backup. The previous leader's first
+	// one may still be on its way to the bucket.
 	if b.firstConfirmed == 0 && !s.NeedsBaseBackup {
 		b.firstConfirmed = s.Confirmed.Index
 	}
@@ -199,7 +210,7 @@ func (n *node) checkUploadStatus() {
 	m := n.log.Metrics()
 	behind := s.Confirmed.Index > 0 && s.Confirmed.Index < min(m.CommittedIndex, m.LastIndex)
 	if s.Lag == 0 && behind && !b.damaged {
-		n.violated("node %d reports no lag, but has committed entry %d: %+v", n.id, m.CommittedIndex, s)
+		n.failRun("node %d reports no lag, but has committed entry %d: %+v", n.id, m.CommittedIndex, s)
 	}
 }
 
@@ -207,7 +218,7 @@ func (n *node) checkUploadStatus() {
 func (b *bucketService) listContents(objects store) *repository.Contents {
 	c, err := repository.List(context.Background(), objects, repository.Transfer{})
 	if err != nil {
-		b.violated("list the bucket: %v", err)
+		b.failRun("list the bucket: %v", err)
 	}
 	return c
 }
@@ -225,29 +236,32 @@ func restorableEnd(c *repository.Contents) (uint64, error) {
 // checkContents checks that all entries that a leader has reported as backed up can be restored, and that the backup
 // has a gap only if the cleaner was allowed to overtake the upload. It returns the listing of the bucket.
 func (b *bucketService) checkContents() *repository.Contents {
-	b.checkKept(math.MaxUint64)
+	// With MaxUint64, only the tiered objects that are still in use must exist.
+	b.checkTieredKept(math.MaxUint64)
 	c := b.listContents(b.objects)
+	// A bucket that the simulator has damaged on purpose need not be restorable.
 	if b.damaged {
 		return c
 	}
 	if end, err := restorableEnd(c); end < b.confirmed || err != nil && len(c.BaseBackups) > 0 {
-		b.violated("entry %d was confirmed, but a restore reaches entry %d: %v", b.confirmed, end, err)
+		b.failRun("entry %d was confirmed, but a restore reaches entry %d: %v", b.confirmed, end, err)
 	}
 	ranges := c.Ranges()
 	b.checkWindow(ranges)
 	if len(ranges) > 0 {
-		b.checkKept(max(b.windowStart, ranges[0].BaseBackups[0].End.Index))
+		b.checkTieredKept(max(b.windowStart, ranges[0].BaseBackups[0].End.Index))
 	}
 	if b.confirmed == 0 || b.gap {
 		return c
 	}
-	// Gaps are acceptable at both ends. Before the first confirmation, each leader may begin at the end of its own log.
-	// After the last one, a base backup may be ahead of the archived segments. Before windowStart, a delayed manifest
-	// can bring back an old base backup after the archived segments that followed it were deleted.
+	// Look for a gap, but ignore three places where one is legitimate. Before firstConfirmed, each leader may begin the
+	// backup at the end of its own log. After confirmed, a base (full) backup may be ahead of the uploaded segments.
+	// Before windowStart, a delayed upload can bring back an expired base backup whose following segments have been
+	// deleted.
 	first := max(b.firstConfirmed, ranges[0].BaseBackups[0].End.Index, b.windowStart)
 	if first < b.confirmed && !covers(ranges, first, b.confirmed) {
 		if !b.gapAllowed {
-			b.violated("the bucket has a gap between the entries %d and %d, although no hold has expired",
+			b.failRun("the bucket has a gap between the entries %d and %d, although no hold has expired",
 				first, b.confirmed)
 		}
 		b.gap = true
@@ -259,6 +273,7 @@ func (b *bucketService) checkContents() *repository.Contents {
 // checkWindow checks that each entry that was once restorable still is, unless it has aged out of the backup's
 // retention period. ranges are the stretches of the log that the bucket can restore now.
 func (b *bucketService) checkWindow(ranges []repository.Range) {
+	// Remember what is restorable now, and when each base (full) backup was taken.
 	for _, r := range ranges {
 		first := r.BaseBackups[0].End.Index
 		b.restorable[first] = max(b.restorable[first], r.End.Index)
@@ -268,6 +283,7 @@ func (b *bucketService) checkWindow(ranges []repository.Range) {
 			}
 		}
 	}
+	// Restores must be possible from the newest base backup that is older than the retention period.
 	for index, at := range b.baseBackupTimes {
 		if !at.After(wallTime(b.now - b.keep)) {
 			b.windowStart = max(b.windowStart, index)
@@ -276,7 +292,7 @@ func (b *bucketService) checkWindow(ranges []repository.Range) {
 	for _, first := range slices.Sorted(maps.Keys(b.restorable)) {
 		from, last := max(first, b.windowStart), b.restorable[first]
 		if from <= last && !covers(ranges, from, last) {
-			b.violated("entries %d to %d are inside the window, but no longer restorable", from, last)
+			b.failRun("entries %d to %d are inside the window, but no longer restorable", from, last)
 		}
 	}
 }
@@ -291,9 +307,9 @@ func covers(ranges []repository.Range, first, last uint64) bool {
 // wallTime converts a simulated time to the time that a correct clock shows.
 func wallTime(at time.Duration) time.Time { return time.Unix(0, 0).Add(epoch + at) }
 
-// await runs the simulation until done accepts the bucket's contents and the leader's upload status. After three
-// simulated minutes, it fails the run with the message what.
-func (b *bucketService) await(what string, done func(c *repository.Contents, s upload.Status) bool) {
+// await runs the simulation until the callback done returns true for the bucket's contents and the leader's upload
+// status. After three simulated minutes, it fails the run with failureMessage.
+func (b *bucketService) await(failureMessage string, done func(c *repository.Contents, s upload.Status) bool) {
 	const timeout = 3 * time.Minute
 	for deadline := b.now + timeout; ; b.runUntil(b.now + time.Second) {
 		var s upload.Status
@@ -301,24 +317,28 @@ func (b *bucketService) await(what string, done func(c *repository.Contents, s u
 			s = leader.uploader.Status()
 		}
 		c := b.checkContents()
-		if len(c.BaseBackups) == 0 { // a late request of the rival cluster may have left its head object behind
-			b.evict()
+		// A delayed request of a simulated rival cluster may have reserved the bucket, which would block the first
+		// backup.
+		if len(c.BaseBackups) == 0 {
+			b.evictRival()
 		}
 		if s.Leading && done(c, s) {
 			return
 		}
 		if b.now > deadline {
-			b.noteNodes()
-			b.violated("%s after %v: status %+v, problems %v, objects %v",
-				what, timeout, s, c.Problems(), b.objects.keys())
+			b.traceNodes()
+			b.failRun("%s after %v: status %+v, problems %v, objects %v",
+				failureMessage, timeout, s, c.Problems(), b.objects.keys())
 		}
 	}
 }
 
-// caughtUp reports whether the bucket has all committed entries, and the leader reports no lag.
+// caughtUp reports whether the bucket has all committed entries, the leader reports neither lag nor an error, and the
+// simulated operator is not waiting to run "cluster claim-bucket".
 func (b *bucketService) caughtUp(c *repository.Contents, s upload.Status) bool {
+	// After an error, end is 0.
 	end, _ := restorableEnd(c)
-	return end == b.lastCommitted && s.Lag == 0 && s.Err == nil && !b.operatorClaims
+	return end == b.lastCommitted && s.Lag == 0 && s.Err == nil && !b.claimPending
 }
 
 // knowsTime reports whether a majority of the voters has a plausible clock, one that is not years behind. Otherwise the
@@ -337,6 +357,7 @@ func (w *world) checkUploaded() {
 		return
 	}
 	b.await("the upload has not caught up", b.caughtUp)
+	// Append one more record, and wait for its acknowledgement.
 	w.probe()
 	for deadline := w.now + time.Minute; !w.probed && w.now < deadline; {
 		w.runUntil(w.now + 10*time.Millisecond)
@@ -344,12 +365,13 @@ func (w *world) checkUploaded() {
 	acknowledged := w.lastAcked.Index
 	w.runUntil(w.now + b.interval)
 	if end, err := restorableEnd(b.checkContents()); end < acknowledged {
-		w.violated("entry %d was acknowledged %v ago, but a restore reaches entry %d: %v",
+		w.failRun("entry %d was acknowledged %v ago, but a restore reaches entry %d: %v",
 			acknowledged, b.interval, end, err)
 	}
-	if w.stream("damaged objects").IntN(2) == 0 {
+	if w.random("damaged objects").IntN(2) == 0 {
 		key := b.damage(b.objects, false)
-		b.operatorClaims = strings.HasPrefix(key, "writer/")
+		// An object in "writer/" marks the cluster as the bucket's writer. Only the operator can replace it.
+		b.claimPending = strings.HasPrefix(key, "writer/")
 		b.damaged = true
 	}
 }
@@ -382,12 +404,13 @@ func (w *world) checkIdleBucket() {
 	b.checkRestore(b.objects, restoreTarget{})
 }
 
+// clocksAreRight reports whether no node's wall clock has an injected error.
 func (w *world) clocksAreRight() bool {
 	return !slices.ContainsFunc(w.nodes, func(n *node) bool { return n.clockError != 0 })
 }
 
-// hasNoGarbage reports whether the bucket contains only what an idle cluster needs: its ownership markers (the head and
-// the claims), one base backup with its segments, and tiered objects.
+// hasNoGarbage reports whether the bucket contains only what an idle cluster needs: tiered objects, the cluster's
+// ownership markers in "head/" and "writer/", one full backup's manifest, and the segments that the manifest names.
 func (b *bucketService) hasNoGarbage(c *repository.Contents) bool {
 	manifest := c.BaseBackups[0].Key()
 	return !slices.ContainsFunc(b.objects.keys(), func(key string) bool {
@@ -400,16 +423,18 @@ func (b *bucketService) hasNoGarbage(c *repository.Contents) bool {
 	})
 }
 
-// damage deletes a random object, truncates it, or flips one of its bits, and returns its key. inCopy says that objects
-// is a copy of the bucket that no node uses. Otherwise, the leader must be able to notice and fix the damage, so tiered
-// objects, which have no other copy, are spared.
+// damage deletes a random object, truncates it, or flips one of its bits, and returns its key. Set inCopy if the store
+// is a throwaway copy of the bucket. In the real bucket, the damage must be something that the leader can fix, so
+// tiered objects, which have no other copy, are spared.
 func (b *bucketService) damage(objects store, inCopy bool) (key string) {
-	rng := b.stream("damaged objects")
+	rng := b.random("damaged objects")
 	key = pick(rng, slices.DeleteFunc(objects.keys(), func(key string) bool {
 		return isTiered(key) && !inCopy || strings.HasPrefix(key, "damaged/")
 	})...)
 	data, how := bytes.Clone(objects[key]), pick(rng, "delete", "delete", "cut", "flip")
 	at := rng.IntN(len(data))
+	// The leader reads "head/" and "base/" objects whenever it lists the bucket. A flipped bit in a segment is found
+	// only by the periodic integrity scan, which needs correct clocks.
 	switch readByListing := strings.HasPrefix(key, "head/") || strings.HasPrefix(key, "base/"); {
 	case how == "delete":
 		delete(objects, key)
@@ -422,6 +447,6 @@ func (b *bucketService) damage(objects store, inCopy bool) (key string) {
 	default:
 		objects[key] = data[:at]
 	}
-	b.note("damage of %s: %s at byte %d", key, how, at)
+	b.tracef("damage of %s: %s at byte %d", key, how, at)
 	return key
 }

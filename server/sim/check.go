@@ -25,11 +25,12 @@ type checker struct {
 	lastAcked storage.Position
 	probed    bool                     // the append that probes for recovery has succeeded
 	sent      map[string]time.Duration // when clients have sent each record, by name
-	unread    map[uint64]bool          // indexes of acknowledged entries that no undamaged node has shown yet
-	// entries are the committed entries. They are kept only before a disaster, after which the model is rebuilt from
-	// them.
+	// unread has the indexes of acknowledged entries that the model could not read, because the node's log was corrupt.
+	unread map[uint64]bool
+	// entries has copies of the committed entries, but only in a run that is going to destroy the cluster. The model is
+	// then rebuilt from those that survive.
 	entries []storage.Entry
-	// groupOffsets are the highest offsets that were acknowledged or fetched. A disaster may lose them.
+	// groupOffsets has each classic consumer group's highest committed offset that a client has seen.
 	groupOffsets [classicGroupCount]uint64
 	// jobs has the records of share groups that are done.
 	jobs map[job]jobState
@@ -51,27 +52,29 @@ func newChecker() checker {
 
 // durableState tracks which log entries a node has synced, and must therefore still have after a crash.
 type durableState struct {
-	chains       map[uint64]uint64 // chain hashes of the durable entries, by index
+	hashes       map[uint64]uint64 // chain hashes of the durable entries, by index
 	lastDurable  uint64            // index of the last durable entry
-	formerChains map[uint64]uint64 // the same for entries that were durable until the disk was lost or damaged
+	formerHashes map[uint64]uint64 // the same for entries that were durable until the disk was lost or damaged
 	lostAt       time.Duration     // when the disk was last lost
 	// formerCleanedEnd is the highest value that cleanedEnd had on a lost disk.
 	formerCleanedEnd uint64
-	// startedTerms are the terms of entries whose write has started, by index: after a crash they may be there or not.
-	// truncatedFrom is the first index of a truncation that has started; 0: none.
-	startedTerms  map[uint64]uint64
+	// startedTerms has the term of each entry whose write has started, by index. Such an entry may or may not survive a
+	// crash.
+	startedTerms map[uint64]uint64
+	// truncatedFrom is the first index of an unfinished truncation, or 0 if there is none.
 	truncatedFrom uint64
 	damagedUpTo   uint64 // highest index of a durable entry that is damaged
-	damaged       bool   // a bit on this disk was flipped, so entries may be missing
+	corrupted     bool   // a bit on this disk was flipped, so entries may be missing
 	flippedIn     uint64 // pid of the process during which the bit was flipped
 	lastChecked   uint64 // index of the last committed entry that was checked
-	cleanedEnd    uint64 // up to this index, the log has whatever the cleaner has left of the entries
+	// cleanedEnd is the last index that the log cleaner has rewritten. Entries up to it may legitimately be missing.
+	cleanedEnd uint64
 }
 
 func newDurableState() durableState {
 	return durableState{
-		chains:       map[uint64]uint64{},
-		formerChains: map[uint64]uint64{},
+		hashes:       map[uint64]uint64{},
+		formerHashes: map[uint64]uint64{},
 		startedTerms: map[uint64]uint64{},
 	}
 }
@@ -80,9 +83,10 @@ func newDurableState() durableState {
 // there after a crash. It checks that a truncation leaves a committed entry on a majority.
 func (n *node) writeStarted(w *core.Write) {
 	if p := w.Reset(); p != nil {
+		// The write empties the log, which is like a truncation from entry 1.
 		n.stats.Resets++
 		n.lastChecked = 0
-		n.chains, n.lastDurable = map[uint64]uint64{}, 0
+		n.hashes, n.lastDurable = map[uint64]uint64{}, 0
 		n.truncatedFrom = 1
 		return
 	}
@@ -94,22 +98,23 @@ func (n *node) writeStarted(w *core.Write) {
 		n.stats.Truncations++
 		// Other nodes may have committed the entry in the meantime, but without counting this node's copy. So a
 		// majority must have it without this node.
-		if p, ok := n.positions[first]; ok && n.chains[first] == p.ChainHash && n.durableOn(p)-1 < n.majority() {
-			n.violated("node %d truncates committed entry %d, which only %d other nodes have",
-				n.id, first, n.durableOn(p)-1)
+		if p, ok := n.positions[first]; ok && n.hashes[first] == p.ChainHash && n.durableCopies(p)-1 < n.majority() {
+			n.failRun("node %d truncates committed entry %d, which only %d other nodes have",
+				n.id, first, n.durableCopies(p)-1)
 		}
 		// If the write fails, some of the entries may still be there.
 		n.truncatedFrom = first
 		for i := first; i <= n.lastDurable; i++ {
-			delete(n.chains, i)
+			delete(n.hashes, i)
 		}
 		n.lastDurable = min(n.lastDurable, first-1)
 	}
 }
 
-// writeDurable records that a write is durable.
+// writeDurable updates the simulator's record of the node's disk after the write w has been synced.
 func (n *node) writeDurable(w *core.Write) {
 	if w.Truncates() {
+		// The truncated entries can no longer reappear. Only the writes in flight remain uncertain.
 		n.truncatedFrom, n.startedTerms = 0, map[uint64]uint64{}
 		for _, w := range n.writes[:n.started] {
 			for _, e := range w.Entries() {
@@ -118,75 +123,79 @@ func (n *node) writeDurable(w *core.Write) {
 		}
 	}
 	if p := w.Reset(); p != nil {
-		n.chains = map[uint64]uint64{p.Index: p.ChainHash}
+		// The write has emptied the log, which now begins at p.
+		n.hashes = map[uint64]uint64{p.Index: p.ChainHash}
 		n.lastDurable = p.Index
 	}
 	if first, last := w.Span(); first > 0 {
-		n.note("%d: durable up to %d", n.id, last)
+		n.tracef("%d: durable up to %d", n.id, last)
 		n.markDurable(first, last)
 	}
 }
 
-// markDurable records that entries are durable.
+// markDurable records that the node has synced the entries with indexes first through last. It saves their hashes, so
+// that later checks can tell whether the node still has the same entries.
 func (n *node) markDurable(first, last uint64) {
 	for i := first; i <= last; i++ {
 		p, err := n.log.PositionAfter(i)
 		if err != nil {
-			if n.damaged {
+			if n.corrupted {
 				n.damagedUpTo = max(n.damagedUpTo, i) // it was durable, and was damaged later
 				continue
 			}
-			n.violated("node %d: read durable entry %d: %v", n.id, i, err)
+			n.failRun("node %d: read durable entry %d: %v", n.id, i, err)
 		}
-		n.chains[i] = p.ChainHash
+		n.hashes[i] = p.ChainHash
 	}
 	n.lastDurable = last
 }
 
-// checkRecovery checks that a log has all entries that it must have, after it was opened. Opening a log makes all its
-// entries durable.
+// checkRecovery runs when a node has opened its log. It checks that no synced entry is lost, and that no truncated
+// entry has come back. It then records all entries as durable, because opening a log syncs it.
 func (n *node) checkRecovery() {
+	// Only the entries after first can be checked, because the cleaner may have removed earlier ones.
 	first, last := n.log.CleanedEnd(), n.log.LastPosition()
 	n.cleanedEnd = first.Index
-	if n.lastDurable > n.cleanedEnd && !n.damaged {
+	if n.lastDurable > n.cleanedEnd && !n.corrupted {
 		p, err := n.log.PositionAfter(n.lastDurable)
-		if err != nil || p.ChainHash != n.chains[n.lastDurable] {
-			n.violated("node %d has lost durable entry %d: its log has %+v to %+v, %v",
+		if err != nil || p.ChainHash != n.hashes[n.lastDurable] {
+			n.failRun("node %d has lost durable entry %d: its log has %+v to %+v, %v",
 				n.id, n.lastDurable, first, last, err)
 		}
 	}
-	n.checkCuts()
-	if n.truncatedFrom == 0 && !n.damaged {
+	n.checkTruncatedBytesSaved()
+	if n.truncatedFrom == 0 && !n.corrupted {
 		for i := max(n.lastDurable, first.Index) + 1; i <= last.Index; i++ {
 			if p, err := n.log.PositionAfter(i); err == nil && p.Term != n.startedTerms[i] {
-				n.violated("node %d has entry %d of term %d, which was truncated or never written", n.id, i, p.Term)
+				n.failRun("node %d has entry %d of term %d, which was truncated or never written", n.id, i, p.Term)
 			}
 		}
 	}
 	n.truncatedFrom, n.startedTerms = 0, map[uint64]uint64{}
-	if n.damaged {
+	if n.corrupted {
 		// Storage may have mistaken damage for an interrupted write, and truncated the log: see storage/FORMAT.md.
-		maps.Copy(n.formerChains, n.chains)
+		maps.Copy(n.formerHashes, n.hashes)
 	}
-	n.chains = map[uint64]uint64{first.Index: first.ChainHash}
+	n.hashes = map[uint64]uint64{first.Index: first.ChainHash}
 	n.lastDurable = first.Index
 	n.markDurable(first.Index+1, last.Index)
 }
 
-// checkCuts checks that crash recovery has saved the bytes that it truncated from the log in separate files. It then
-// deletes those files, as an operator would.
-func (n *node) checkCuts() {
+// checkTruncatedBytesSaved checks that crash recovery has saved the bytes that it truncated from the log in separate
+// files. It then deletes those files, as an operator would.
+func (n *node) checkTruncatedBytesSaved() {
+	// Suspend the injection of disk faults.
 	n.disk.Inject(nil)
 	defer n.disk.Inject(n.inject)
-	// Recovery does not save the footer that an interrupted sealing leaves, which ends less than this many bytes after
-	// the entries.
+	// A crash while a segment is being closed can leave a partial footer, which recovery drops without saving it. The
+	// footer is shorter than this many bytes.
 	const footerReach = 1024
 	if torn := n.log.Recovery().Torn; torn > footerReach && len(n.log.CutFiles()) == 0 {
-		n.violated("node %d has cut %d bytes from its log without saving them", n.id, torn)
+		n.failRun("node %d has cut %d bytes from its log without saving them", n.id, torn)
 	}
 	for _, path := range n.log.CutFiles() {
 		if err := errors.Join(n.disk.Remove(path), n.disk.SyncDir(dir)); err != nil {
-			n.violated("node %d cannot delete %s: %v", n.id, path, err)
+			n.failRun("node %d cannot delete %s: %v", n.id, path, err)
 		}
 	}
 }
@@ -195,31 +204,34 @@ func (n *node) checkCuts() {
 // updates the model of its disk. The step may remove uncommitted entries.
 func (n *node) runTransferStep(r *core.Repair) {
 	n.stats.Copied++
+	// Until the step is known to have succeeded, treat it as an unfinished truncation of the whole log.
 	n.truncatedFrom = 1
 	n.lastDurable = min(n.lastDurable, n.core.Status().Committed)
 	r.Do(n.log)
 	first, last := n.log.CleanedEnd(), n.log.LastPosition()
 	n.cleanedEnd = first.Index
 	if r.Err() == nil && last.Index <= first.Index {
+		// The log has no entries after its cleaned segments, so its contents are certain again.
 		n.truncatedFrom, n.startedTerms, n.lastDurable = 0, map[uint64]uint64{}, last.Index
 	}
 }
 
-// diskLost records that the node has lost its disk.
+// diskLost resets the simulator's record of what the node has synced, after the node has lost its disk. The former
+// fields remember the lost entries, because they may already have counted towards a quorum.
 func (n *node) diskLost() {
-	maps.Copy(n.formerChains, n.chains)
+	maps.Copy(n.formerHashes, n.hashes)
 	n.formerCleanedEnd = max(n.formerCleanedEnd, n.cleanedEnd)
-	n.chains, n.lastDurable, n.cleanedEnd, n.damaged, n.lostAt = map[uint64]uint64{}, 0, 0, false, n.now
+	n.hashes, n.lastDurable, n.cleanedEnd, n.corrupted, n.lostAt = map[uint64]uint64{}, 0, 0, false, n.now
 	n.startedTerms, n.truncatedFrom = map[uint64]uint64{}, 0
 }
 
-// durableOn returns the number of nodes on which the entry before p is durable, or was before their disks were lost or
-// damaged.
-func (w *world) durableOn(p storage.Position) (count int) {
+// durableCopies returns how many nodes have synced the entry identified by p's index and hash. A node still counts
+// if its copy was later cleaned, corrupted, or lost with its disk.
+func (w *world) durableCopies(p storage.Position) (count int) {
 	for _, n := range w.nodes {
 		if p.Index <= max(n.cleanedEnd, n.formerCleanedEnd) ||
-			n.chains[p.Index] == p.ChainHash ||
-			n.formerChains[p.Index] == p.ChainHash ||
+			n.hashes[p.Index] == p.ChainHash ||
+			n.formerHashes[p.Index] == p.ChainHash ||
 			n.damagedUpTo >= p.Index {
 			count++
 		}
@@ -227,10 +239,10 @@ func (w *world) durableOn(p storage.Position) (count int) {
 	return count
 }
 
-// mayLose reports whether the simulator may destroy the disks of the given nodes without exceeding what the cluster
-// tolerates: a majority of the voters must remain healthy and have all acknowledged entries. The same must hold for
-// each membership that the leader may choose next by promoting learners.
-func (w *world) mayLose(lost ...*node) bool {
+// canLoseDisks reports whether the simulator may destroy the disks of the given nodes without exceeding what the
+// cluster tolerates: a majority of the voters must remain healthy and have all acknowledged entries. The same must hold
+// for each membership that the leader may choose next by promoting learners.
+func (w *world) canLoseDisks(lost ...*node) bool {
 	_, leader, ok := w.leader()
 	if !ok || leader.Changing {
 		return false
@@ -257,11 +269,11 @@ func (w *world) mayLose(lost ...*node) bool {
 	return true
 }
 
-// mayCompleteQuorum reports whether the node's last durable entry is uncommitted, and needs this node's copy for a
-// majority. The node's acknowledgement may still be in flight. Such an entry must not be corrupted, because recovery
-// can mistake the damage for a torn write and drop the entry: see docs/promises.md.
+// mayCompleteQuorum reports whether the leader may be about to commit this node's last synced entry, and needs this
+// node's copy for the majority. The simulator must not corrupt such an entry, because crash recovery can mistake the
+// corruption for a torn write and drop the entry: see docs/promises.md.
 func (n *node) mayCompleteQuorum() bool {
-	others := n.durableOn(storage.Position{Index: n.lastDurable, ChainHash: n.chains[n.lastDurable]}) - 1
+	others := n.durableCopies(storage.Position{Index: n.lastDurable, ChainHash: n.hashes[n.lastDurable]}) - 1
 	return n.lastDurable > n.lastCommitted && others <= len(n.nodes)/2
 }
 
@@ -275,6 +287,8 @@ func replaces(voters []core.PeerID, learner core.PeerID) bool {
 // package core. The leader may still count a node that has recently lost its disk, because its messages may be in
 // flight.
 func (w *world) nextVoters(leader *core.Status) (next [][]core.PeerID) {
+	// Count the voters that the leader may believe to be intact. It can take this long to learn of a lost disk: the
+	// longest message delay, two status reports, and a margin.
 	const longest = 3*time.Second + 2*reportTicks*tick + time.Second
 	believed := 0
 	for _, p := range leader.Voters {
@@ -283,9 +297,12 @@ func (w *world) nextVoters(leader *core.Status) (next [][]core.PeerID) {
 		}
 	}
 	size := len(leader.Voters)
+	// Ignore learners that only replace a voter on the same node.
 	learners := slices.DeleteFunc(slices.Clone(leader.Learners), func(p core.PeerID) bool {
 		return replaces(leader.Voters, p)
 	})
+	// The leader promotes learners in pairs, to keep the number of voters odd. It promotes a single one only if the
+	// number is even, the quorum needs more voters, or the leader is fixed.
 	for i, p := range learners {
 		if (size%2 == 0 || w.plan.quorum > size || w.plan.static) && believed >= min((size+1)/2+1, size) {
 			next = append(next, append(slices.Clone(leader.Voters), p))
@@ -302,36 +319,38 @@ func (w *world) nextVoters(leader *core.Status) (next [][]core.PeerID) {
 // healthy reports whether a node has all committed entries and no damaged ones.
 func (n *node) healthy() bool {
 	last := n.positions[n.lastCommitted]
-	return (last.Index <= n.cleanedEnd || n.chains[last.Index] == last.ChainHash) && (!n.damaged || n.checkRepaired())
+	return (last.Index <= n.cleanedEnd || n.hashes[last.Index] == last.ChainHash) && (!n.corrupted || n.checkRepaired())
 }
 
-// checkRepaired reports whether a node has no damaged entry, and then clears its damaged flag.
+// checkRepaired reports whether the node has recovered from an injected bit flip: it has restarted, its log is intact,
+// and it has all acknowledged entries. If so, checkRepaired clears n.corrupted.
 func (n *node) checkRepaired() bool {
 	if n.pid == n.flippedIn {
 		return false // the index in memory may hide the damage until the node restarts
 	}
-	if n.undamaged() && n.log.LastPosition().Index >= n.lastAcked.Index {
-		n.damaged = false
+	if n.logIsIntact() && n.log.LastPosition().Index >= n.lastAcked.Index {
+		n.corrupted = false
 	}
-	return !n.damaged
+	return !n.corrupted
 }
 
-// undamaged reports whether all entries of a node are undamaged.
-func (n *node) undamaged() bool {
+// logIsIntact verifies the node's whole log, and reports whether it is free of corruption.
+func (n *node) logIsIntact() bool {
 	report, err := n.log.Verify(context.Background(), nil)
 	return err == nil && len(report.Damage) == 0
 }
 
-// checkNode checks the role and the committed entries of a node, after each event.
+// checkNode checks Raft's safety properties after each event on a node: a term has one leader, the commit index never
+// goes back, and all nodes commit the same entries. It adds newly committed entries to the simulator's model.
 func (n *node) checkNode() {
 	s := n.core.Status()
 	if s.Role == core.RoleLeader {
 		if other, ok := n.leaders[s.Term]; !ok {
 			n.leaders[s.Term] = s.Self
 			n.stats.Elections++
-			n.note("%d: leads in term %d", n.id, s.Term)
+			n.tracef("%d: leads in term %d", n.id, s.Term)
 		} else if other != s.Self {
-			n.violated("%v and %v are both leaders in term %d", other, s.Self, s.Term)
+			n.failRun("%v and %v are both leaders in term %d", other, s.Self, s.Term)
 		}
 	}
 	n.checkMembers(&s)
@@ -339,26 +358,26 @@ func (n *node) checkNode() {
 		n.lastChecked = n.log.CleanedEnd().Index
 	}
 	if s.Committed < n.lastChecked && s.Committed != 0 && n.lastChecked > n.log.CleanedEnd().Index {
-		n.violated("node %d: the committed index went back from %d to %d", n.id, n.lastChecked, s.Committed)
+		n.failRun("node %d: the committed index went back from %d to %d", n.id, n.lastChecked, s.Committed)
 	}
 	checked := s.Committed
 	for i := max(n.lastChecked, n.log.CleanedEnd().Index) + 1; i <= s.Committed; i++ {
 		p, err := n.log.PositionAfter(i)
-		if _, known := n.positions[i]; err != nil && known && n.damaged {
-			// It is compared after its repair. The model must see the later entries now, because they may be cleaned by
-			// then.
+		if _, known := n.positions[i]; err != nil && known && n.corrupted {
+			// Compare this corrupt entry after its repair. Continue with the later entries now, because the cleaner may
+			// have removed them by then.
 			checked = min(checked, i-1)
 			continue
 		}
 		if err != nil {
-			if n.damaged || n.fault.powerOff {
+			if n.corrupted || n.fault.powerOff {
 				return
 			}
-			n.violated("node %d: read committed entry %d: %v", n.id, i, err)
+			n.failRun("node %d: read committed entry %d: %v", n.id, i, err)
 		}
 		if known, ok := n.positions[i]; ok {
 			if known != p {
-				n.violated("node %d has committed %+v, another node has committed %+v", n.id, p, known)
+				n.failRun("node %d has committed %+v, another node has committed %+v", n.id, p, known)
 			}
 		} else if !n.addCommitted(i, p) {
 			return // the entry is checked when another node shows it, or when it has been repaired
@@ -372,19 +391,20 @@ func (n *node) checkNode() {
 func (n *node) checkMembers(s *core.Status) {
 	staysOdd := n.plan.initialVoters%2 == 1 && n.plan.removals == 0 && n.plan.quorum == 0 && !n.plan.static
 	if staysOdd && len(s.Voters) > 0 && len(s.Voters)%2 == 0 {
-		n.violated("node %d has %d voters", n.id, len(s.Voters))
+		n.failRun("node %d has %d voters", n.id, len(s.Voters))
 	}
 	if s.Role != core.RoleLeader || s.Changing || s.Committed < s.Last {
 		return
 	}
 	for _, p := range slices.Concat(s.Voters, s.Learners) {
 		if !listed(n, p.Node()) {
-			n.violated("%v is a member, but the leader's list of nodes is %v", p, n.core.Nodes())
+			n.failRun("%v is a member, but the leader's list of nodes is %v", p, n.core.Nodes())
 		}
 	}
 }
 
-// majority returns the minimum number of nodes that must have a committed entry.
+// majority returns the minimum number of nodes that must have a committed entry. The membership changes over time, so
+// it uses the smallest set of voters under which the entry may have been committed.
 func (w *world) majority() int {
 	voters, known := len(w.nodes), false // some of them may have been removed
 	for _, n := range w.running() {
@@ -399,35 +419,39 @@ func (w *world) majority() int {
 		voters = min(voters, w.plan.initialVoters)
 	}
 	if w.stats.Removals > 0 || w.stats.Recovered > 0 {
-		voters -= 2 // a leader that has not applied the last change still uses the old membership
+		// One change affects up to two voters, and a leader that has not applied it still uses the old membership.
+		voters -= 2
 	}
 	return max(voters, 1)/2 + 1
 }
 
-// addCommitted records an entry that is seen as committed for the first time. It returns false if the entry is damaged.
+// addCommitted adds entry i, which ends at log position p, to the simulator's model when the first node commits it. It
+// checks that a majority has synced the entry. It returns false if this node's copy is too corrupt to read.
 func (n *node) addCommitted(i uint64, p storage.Position) bool {
-	if on := n.durableOn(p); on < n.majority() {
-		n.violated("node %d has committed entry %d, which is durable on only %d nodes; its voters are %v, before %v",
+	if on := n.durableCopies(p); on < n.majority() {
+		n.failRun("node %d has committed entry %d, which is durable on only %d nodes; its voters are %v, before %v",
 			n.id, i, on, n.core.Status().Voters, n.core.Status().Outgoing)
 	}
 	entries, lease, err := n.log.ReadEntries(nil, i, i, 1<<30)
 	if err != nil {
-		if n.damaged {
+		if n.corrupted {
 			return false
 		}
-		n.violated("node %d: read committed entry %d: %v", n.id, i, err)
+		n.failRun("node %d: read committed entry %d: %v", n.id, i, err)
 	}
 	defer lease.Release()
 	n.positions[i] = p
 	n.lastCommitted = max(n.lastCommitted, i)
+	// Forgotten advances if the entry drops the metadata of aborted transactions.
 	forgotten := n.catalog.Reader().Watermarks().Forgotten
 	if err := n.addEntry(&entries[0]); err != nil {
-		n.violated("node %d: committed entry %d: %v", n.id, i, err)
+		n.failRun("node %d: committed entry %d: %v", n.id, i, err)
 	}
 	if index := n.catalog.Reader().Watermarks().Forgotten; index > forgotten {
 		n.checkForgotten(index)
 	}
 	if n.now < n.plan.disaster {
+		// The run will destroy the cluster later, and then rebuild the model from these copies.
 		e := entries[0]
 		e.Body = bytes.Clone(e.Body)
 		n.entries = append(n.entries, e)
@@ -447,24 +471,27 @@ func (n *node) checkAppend(a *core.Append) {
 		return
 	}
 	if a.Index == 0 || a.Index <= n.log.CleanedEnd().Index {
-		return // all changes of topics were refused, or the batch is old, and a producer has sent it again
+		// There is no entry to check. Either the request had only topic changes that were all refused, or it repeated a
+		// batch whose entry has since been cleaned.
+		return
 	}
 	n.stats.Acknowledged++
-	var results []any // not the batches themselves: they have pointers, which differ between runs
+	// Trace only these fields. The batches contain pointers, which would make the trace differ between runs.
+	var results []any
 	for _, b := range a.Batches {
 		results = append(results, []any{b.Partition, b.Checksum, b.First, b.Duplicate, b.Err})
 	}
-	n.note("%d: acknowledges entry %d: %v", n.id, a.Index, results)
+	n.tracef("%d: acknowledges entry %d: %v", n.id, a.Index, results)
 	p, ok := n.positions[a.Index]
-	if !ok && n.damaged {
+	if !ok && n.corrupted {
 		n.unread[a.Index] = true
 		return // this node cannot read the entry
 	}
 	if !ok {
-		n.violated("node %d acknowledges entry %d, which is not committed", n.id, a.Index)
+		n.failRun("node %d acknowledges entry %d, which is not committed", n.id, a.Index)
 	}
-	if on, need := n.durableOn(p), max(n.plan.quorum, n.majority()); on < need || a.Copies < need {
-		n.violated("node %d acknowledges entry %d, which is durable on only %d nodes; the core counts %d copies",
+	if on, need := n.durableCopies(p), max(n.plan.quorum, n.majority()); on < need || a.Copies < need {
+		n.failRun("node %d acknowledges entry %d, which is durable on only %d nodes; the core counts %d copies",
 			n.id, a.Index, on, a.Copies)
 	}
 	if p.Index > n.lastAcked.Index {
@@ -478,7 +505,7 @@ func (w *world) checkEnd() {
 	for _, n := range w.nodes {
 		first, end := n.log.FirstOffset(), n.log.EndOffset()
 		if end != uint64(len(w.records)) {
-			w.violated("the log of node %d ends at %d, but %d records are committed", n.id, end, len(w.records))
+			w.failRun("the log of node %d ends at %d, but %d records are committed", n.id, end, len(w.records))
 		}
 		for o := first; o < end; o++ {
 			rec, lease, err := n.log.Read(o)
@@ -487,19 +514,20 @@ func (w *world) checkEnd() {
 				continue
 			}
 			if err != nil {
-				if n.damaged {
+				if n.corrupted {
 					break
 				}
-				w.violated("node %d: read offset %d: %v", n.id, o, err)
+				w.failRun("node %d: read offset %d: %v", n.id, o, err)
 			}
-			// Log.Read verifies a long entry only once after the log was opened.
-			if name(&rec) != r.name && !n.damaged {
-				w.violated("node %d has %q at %d, not %q", n.id, name(&rec), o, r.name)
+			// A corrupted node may return wrong data here, because Log.Read verifies a long entry's checksum only on
+			// the first read.
+			if name(&rec) != r.name && !n.corrupted {
+				w.failRun("node %d has %q at %d, not %q", n.id, name(&rec), o, r.name)
 			}
 			lease.Release()
 		}
 		if list := w.nodes[0].core.Nodes(); !slices.Equal(n.core.Nodes(), list) || len(list) != len(w.nodes) {
-			w.violated("node %d has the list of nodes %v, node 1 has %v", n.id, n.core.Nodes(), list)
+			w.failRun("node %d has the list of nodes %v, node 1 has %v", n.id, n.core.Nodes(), list)
 		}
 		n.checkTopics()
 	}

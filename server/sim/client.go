@@ -27,8 +27,8 @@ type client struct {
 
 	producer  int64 // producer id; -1: none yet
 	sequences map[*partition]int32
-	// gone says that the client belongs to a cluster that does not exist any more.
-	gone bool
+	// clusterLost says that the client belongs to a cluster that does not exist any more.
+	clusterLost bool
 	// afterRequest, if set, is called after a request instead of nextRequest.
 	afterRequest func()
 }
@@ -36,10 +36,10 @@ type client struct {
 // clientTimeout is how long a client waits for a response before it tries the next node.
 const clientTimeout = 4 * time.Second
 
-// nextRequest sends the next request, unless clients must stop.
+// nextRequest sends a request of a random kind, unless the run is ending or the client's cluster has been destroyed.
 func (c *client) nextRequest() {
 	c.waiting = false
-	if c.stopClients || c.gone {
+	if c.stopClients || c.clusterLost {
 		return
 	}
 	c.waiting = true
@@ -47,7 +47,7 @@ func (c *client) nextRequest() {
 	case k < 7:
 		c.append(false)
 	case k < 13:
-		c.idempotent()
+		c.appendIdempotent()
 	case k < 14 && c.rng.IntN(5) == 0:
 		c.trim()
 	case k < 14:
@@ -63,6 +63,7 @@ func (c *client) nextRequest() {
 
 // done ends a request and schedules the next one.
 func (c *client) done() {
+	// A new id makes the client ignore the old request's timeout and any late response.
 	c.requestID++
 	if c.afterRequest != nil {
 		c.afterRequest()
@@ -74,10 +75,11 @@ func (c *client) done() {
 // node returns the node that the client talks to.
 func (c *client) node() *node { return c.nodes[c.target%len(c.nodes)] }
 
-// ask simulates a request over a lossy network. do runs at the client's node, and passes respond a function that then
-// runs at the client. If no response arrives in time, ask calls timedOut.
-func (c *client) ask(do func(n *node, respond func(func())), timedOut func()) {
-	if c.gone {
+// ask simulates a request to the client's current node over a network that delays and loses messages. The callback
+// atNode runs when the request arrives. It replies by calling respond(f), and f runs when the response reaches the
+// client. If no response arrives in time, the client switches to the next node and calls timedOut.
+func (c *client) ask(atNode func(n *node, respond func(func())), timedOut func()) {
+	if c.clusterLost {
 		return
 	}
 	c.requestID++
@@ -89,17 +91,17 @@ func (c *client) ask(do func(n *node, respond func(func())), timedOut func()) {
 			timedOut()
 		}
 	})
-	rng := c.stream("network of clients")
-	if rng.chance(c.plan.loss) {
+	rng := c.random("network of clients")
+	if rng.faultOneIn(c.plan.loss) {
 		return
 	}
 	c.after(rng.between(0, c.plan.delay), func() {
-		if n.core == nil || c.gone {
+		if n.core == nil || c.clusterLost {
 			return
 		}
 		n.ifRunning(n.pid, func() {
-			do(n, func(f func()) {
-				if rng.chance(c.plan.loss) {
+			atNode(n, func(f func()) {
+				if rng.faultOneIn(c.plan.loss) {
 					return
 				}
 				c.after(rng.between(0, c.plan.delay), func() {
@@ -132,9 +134,10 @@ func (c *client) submit(a *core.Append, succeeded func()) {
 
 // request is a simulated produce request, with one batch for each of its partitions.
 type request struct {
-	batches       []requestBatch
-	idempotent    bool // sent by an idempotent producer, with retries
-	independent   bool // batches of unknown partitions are left out
+	batches    []requestBatch
+	idempotent bool // sent by an idempotent producer, with retries
+	// independent lets each batch succeed or fail on its own, as in Kafka.
+	independent   bool
 	singleRecords bool // the node builds the only batch, perhaps together with the records of other clients
 	keyed         bool // each record has a key, as the broker requires for compacted topics
 }
@@ -149,12 +152,13 @@ type requestBatch struct {
 	requiredEnd uint64
 	endBefore   uint64 // the partition's end offset when the request was sent
 	op          *history.Operation
-	// wasDropping is partition.dropping when the last attempt was sent. After a restore, a new topic can get the number
-	// of a lost partition, and so clear partition.dropping while a refusal is in flight.
+	// wasDropping says that the topic may already have been deleted when the last attempt was sent. It is a copy of
+	// partition.dropping, which can turn false again if a restored cluster reuses the partition's number.
 	wasDropping bool
 }
 
-// mayBeUnknown reports whether the partition may have been absent at some time since the last attempt was sent.
+// mayBeUnknown reports whether "unknown partition" is a legitimate response to the batch, because its topic may have
+// been deleted before or during the last attempt.
 func (b requestBatch) mayBeUnknown() bool { return b.wasDropping || b.partition.dropping }
 
 // add adds a batch of random new records for p to r, and notes the call in the history for the linearizability check.
@@ -163,6 +167,7 @@ func (c *client) add(r *request, p *partition) {
 	b := requestBatch{partition: p}
 	for i := range records {
 		c.sent++
+		// The value doubles as the unique name by which the checks recognize the record. Some are padded with zeros.
 		value := fmt.Sprintf("%d.%d", c.id, c.sent)
 		if c.rng.IntN(c.plan.large) == 0 {
 			value += fmt.Sprintf(":%0*d", c.rng.IntN(6000), 0)
@@ -180,17 +185,19 @@ func (c *client) add(r *request, p *partition) {
 	}
 	b.body = batch.Append(nil, records, 1+c.now.Milliseconds())
 	b.records = records
-	if c.plan.codec != batch.CodecNone && c.rng.IntN(2) == 0 { // the other batches fill the segments
+	// Compress only half of the batches, so that segments still fill up.
+	if c.plan.codec != batch.CodecNone && c.rng.IntN(2) == 0 {
 		var err error
 		if b.body, err = batch.Compress(nil, b.body, c.plan.codec); err != nil {
-			c.violated("%v", err)
+			c.failRun("%v", err)
 		}
 	}
 	b.op = c.recordCall(p, history.Append, b.values)
 	r.batches = append(r.batches, b)
 }
 
-// addSome adds batches for one or several partitions to a request.
+// addSome adds a batch for a random partition to r. One time in four, it tries to add a second one for another
+// partition.
 func (c *client) addSome(r *request) {
 	for range 1 + c.rng.IntN(8)/6 {
 		p := c.someWritable()
@@ -211,14 +218,16 @@ func (c *client) append(conditional bool) {
 		b.requiredEnd = b.endBefore - min(b.endBefore, c.rng.Uint64N(2))
 	}
 	if r.independent && c.rng.IntN(2) == 0 {
-		c.add(r, &partition{number: math.MaxUint32, dropping: true}) // it never exists
+		// Add a batch for a partition that never exists. Its failure must not affect the other batches.
+		c.add(r, &partition{number: math.MaxUint32, dropping: true})
 	}
 	r.singleRecords = !conditional && len(r.batches) == 1 && c.rng.IntN(2) == 0
 	c.tryAppend(r, r.recordFailure, c.done)
 }
 
-// tryAppend sends a request. If it fails, or may have failed, tryAppend calls failed and then after.
-func (c *client) tryAppend(r *request, failed func(error), after func()) {
+// tryAppend sends the produce request r once. On success, it checks the response and moves on to the client's next
+// request. After an error or a timeout, it calls onError and then afterError.
+func (c *client) tryAppend(r *request, onError func(error), afterError func()) {
 	c.stats.Appends++
 	for i := range r.batches {
 		b := &r.batches[i]
@@ -242,16 +251,17 @@ func (c *client) tryAppend(r *request, failed func(error), after func()) {
 				if a.Err != nil {
 					c.followLeader(a)
 					c.checkRefusal(r.batches, a.Err)
-					failed(a.Err)
-					after()
+					onError(a.Err)
+					afterError()
 					return
 				}
 				for i := range a.Batches {
-					c.acknowledged(r, i, a)
+					c.checkBatchResult(r, i, a)
 				}
 				c.done()
 			})
 		}
+		// This hint tells the node's batching when to expect the client's next request. Any value must be safe.
 		next := pick(c.rng, gather.NextUnknown, gather.NextWhenDone, gather.NextAtOnce)
 		if !r.singleRecords {
 			n.appendShared(&a, next, completed)
@@ -263,31 +273,32 @@ func (c *client) tryAppend(r *request, failed func(error), after func()) {
 			completed(&a)
 		})
 	}, func() {
-		failed(errNoResponse)
-		after()
+		onError(errNoResponse)
+		afterError()
 	})
 }
 
 // errNoResponse stands for a request that has timed out, so that its outcome is unknown.
 var errNoResponse = errors.New("no response")
 
-// checkRefusal checks that err is a legitimate reason to reject batches. For example, a conditional append must not
-// fail if each partition has had the required end offset ever since the request was sent. A single server is exempt
-// from that rule, because it may reject the append on account of records that it then loses.
+// checkRefusal fails the run if err is not a legitimate reason to reject the batches.
 func (c *client) checkRefusal(batches []requestBatch, err error) {
 	mayMismatch := func(b requestBatch) bool {
 		return b.requiredEnd != b.endBefore || b.requiredEnd != b.partition.end()
 	}
+	// A conditional append must not fail if each partition has had the required end offset ever since the request was
+	// sent. A single server is exempt, because it may count uncommitted records that it then loses.
 	if errors.Is(err, storage.ErrNotAtEnd) && c.plan.initialVoters > 1 && !slices.ContainsFunc(batches, mayMismatch) {
-		c.violated("client %d: %v, but the partitions end there: %v", c.id, err, batches)
+		c.failRun("client %d: %v, but the partitions end there: %v", c.id, err, batches)
 	}
+	// The simulated clients always use valid sequence numbers and producer ids.
 	badSequence := errors.Is(err, catalog.ErrGap) || errors.Is(err, catalog.ErrForgotten)
 	badProducer := errors.Is(err, catalog.ErrFenced) || errors.Is(err, catalog.ErrUnknownProducer)
 	if badSequence || badProducer {
-		c.violated("client %d: %v: %v", c.id, err, batches)
+		c.failRun("client %d: %v: %v", c.id, err, batches)
 	}
 	if errors.Is(err, catalog.ErrUnknown) && !slices.ContainsFunc(batches, requestBatch.mayBeUnknown) {
-		c.violated("client %d: %v, but no client has asked to delete a topic of %v", c.id, err, batches)
+		c.failRun("client %d: %v, but no client has asked to delete a topic of %v", c.id, err, batches)
 	}
 }
 
@@ -300,13 +311,16 @@ func (c *client) followLeader(a *core.Append) {
 	}
 }
 
-// acknowledged checks the response to batch i of a request.
-func (c *client) acknowledged(r *request, i int, a *core.Append) {
+// checkBatchResult checks the result of batch i of the produce request r against the model. a is the completed append.
+// It also updates the producer's sequence number and the history for the linearizability check.
+func (c *client) checkBatchResult(r *request, i int, a *core.Append) {
 	b, first := &r.batches[i], a.Batches[i].First
 	if err := a.Batches[i].Err; err != nil {
 		c.checkRefusal(r.batches[i:i+1], err)
-		b.op.Rejected = !r.idempotent                         // an earlier attempt may have succeeded
-		if r.idempotent && errors.Is(err, core.ErrDiskFull) { // and then the sequence numbers are unknown
+		// An idempotent batch is not definitely rejected, because an earlier attempt may have succeeded.
+		b.op.Rejected = !r.idempotent
+		// The next sequence number is now unknown, so ask for a new producer id.
+		if r.idempotent && errors.Is(err, core.ErrDiskFull) {
 			c.producer = -1
 		}
 		return
@@ -317,22 +331,24 @@ func (c *client) acknowledged(r *request, i int, a *core.Append) {
 	if r.idempotent {
 		c.sequences[b.partition] += int32(len(b.values))
 	}
-	unread := c.unread[a.Index] // no undamaged node has shown the entry
+	// The model does not have the records yet if the node's copy of the entry was corrupt.
+	unread := c.unread[a.Index]
 	for i, v := range b.values {
 		at, ok := b.partition.offsets[v]
 		if ok && at != first+uint64(i) || !ok && !unread {
-			c.violated("client %d got offset %d in partition %d for %q, which is at %d (%t)",
+			c.failRun("client %d got offset %d in partition %d for %q, which is at %d (%t)",
 				c.id, first+uint64(i), b.partition.number, v, at, ok)
 		}
 	}
 	if b.conditional && first != b.requiredEnd {
-		c.violated("client %d appended at offset %d, but required offset %d", c.id, first, b.requiredEnd)
+		c.failRun("client %d appended at offset %d, but required offset %d", c.id, first, b.requiredEnd)
 	}
 	b.op.Returned, b.op.Offset = c.now, first
 }
 
-// idempotent appends new batches as an idempotent producer, with retries until it succeeds.
-func (c *client) idempotent() {
+// appendIdempotent appends new batches as an idempotent producer, with retries. If the client has no producer id yet,
+// it only requests one, and checks that the id was never issued before.
+func (c *client) appendIdempotent() {
 	if c.producer < 0 {
 		c.ask(func(n *node, respond func(func())) {
 			n.append(core.NewControl(catalog.IssueProducerID()), func(a *core.Append) {
@@ -341,7 +357,7 @@ func (c *client) idempotent() {
 					if a.Err == nil {
 						c.producer, c.sequences = id, map[*partition]int32{}
 						if c.producers[id] {
-							c.violated("client %d got producer id %d, which was given before", c.id, id)
+							c.failRun("client %d got producer id %d, which was given before", c.id, id)
 						}
 						c.producers[id] = true
 					} else {
@@ -364,7 +380,7 @@ func (c *client) addNext(r *request) {
 	c.addSome(r)
 	for _, b := range r.batches[n:] {
 		if err := batch.SetProducer(b.body, c.producer, 0, c.sequences[b.partition]); err != nil {
-			c.violated("%v", err)
+			c.failRun("%v", err)
 		}
 	}
 }
@@ -388,6 +404,7 @@ func (c *client) retry(r *request) {
 // read reads a random offset of a partition from a random node, and checks the value.
 func (c *client) read() {
 	p := c.somePartition()
+	// The 3 extra choices are offsets at or beyond the partition's end.
 	offset := p.someOffset(c.rng.IntN(len(p.records) + 3))
 	c.target = c.rng.IntN(len(c.nodes))
 	op := c.recordCall(p, history.Read, nil)
@@ -396,8 +413,8 @@ func (c *client) read() {
 		known := err == nil && offset >= u.Start && offset < u.End
 		if known {
 			found, next, err := n.readPartition(p, u, offset, 1+c.rng.IntN(1000))
-			if err != nil && !n.damaged && !n.mayFail(err) {
-				c.violated("node %d: read offset %d of partition %d: %v", n.id, offset, p.number, err)
+			if err != nil && !n.corrupted && !n.isTolerable(err) {
+				c.failRun("node %d: read offset %d of partition %d: %v", n.id, offset, p.number, err)
 			}
 			if known = err == nil; known {
 				n.checkRead(p, offset, next, found)
@@ -418,6 +435,7 @@ func (c *client) readIndex() {
 	p := c.somePartition()
 	op := c.recordCall(p, history.ReadIndex, nil)
 	c.ask(func(n *node, respond func(func())) {
+		// Tag holds the callback that the simulated node calls when the Raft read index request completes.
 		n.core.ReadIndex(&core.ReadIndex{Tag: func(b *core.ReadIndex) {
 			u, err := n.core.Catalog().Usage(p.number)
 			respond(func() {
@@ -434,8 +452,9 @@ func (c *client) readIndex() {
 // probe tests whether the cluster has recovered from the faults. It starts a client that retries an append until it
 // succeeds, and then sets w.probed.
 func (w *world) probe() {
-	c := &client{world: w, rng: w.stream("probes"), id: len(w.clients), producer: -1}
-	if w.probed { // a second probe needs new names for its records
+	c := &client{world: w, rng: w.random("probes"), id: len(w.clients), producer: -1}
+	// Record values are numbered by c.sent and must be unique, so a second probe starts above all numbers used so far.
+	if w.probed {
 		c.sent, w.probed = len(w.sent), false
 	}
 	var try func()

@@ -23,23 +23,41 @@ type singleServer struct {
 	core *core.Core
 }
 
+// Term returns the server's current Raft term.
 func (c singleServer) Term() uint64             { return c.core.BasicStatus().Term }
 func (c singleServer) Catalog() *catalog.Reader { return c.core.Catalog() }
+
+// Partitions returns a reader of the partitions in the server's local log.
 func (c singleServer) Partitions() readpath.Reader {
 	return readpath.Reader{Log: c.log, Catalog: c.Catalog()}
 }
-func (c singleServer) ReadIndex(context.Context) (uint64, error)   { return c.log.EndOffset(), nil }
-func (singleServer) MayPruneBucket(context.Context) bool           { return true }
-func (singleServer) DiskTight() bool                               { return false }
-func (singleServer) Damaged(*storage.CorruptionError)              {}
-func (singleServer) SawClaim(context.Context, uint64)              {}
+
+// ReadIndex returns the log's end offset at once, because a single server has no other node to ask.
+func (c singleServer) ReadIndex(context.Context) (uint64, error) { return c.log.EndOffset(), nil }
+
+// MayPruneBucket always allows the uploader to delete old objects from the bucket.
+func (singleServer) MayPruneBucket(context.Context) bool { return true }
+
+// DiskTight reports whether disk space is low, which it never is for this server.
+func (singleServer) DiskTight() bool { return false }
+
+// Damaged ignores a report of corruption, because a single server has no other node to repair it from.
+func (singleServer) Damaged(*storage.CorruptionError) {}
+
+// SawClaim would tell the leader that this node sees its ownership marker in the bucket. A single server need not.
+func (singleServer) SawClaim(context.Context, uint64) {}
+
+// MajoritySawClaim reports whether a majority sees the leader's ownership marker in the bucket. A single server is its
+// own majority.
 func (singleServer) MajoritySawClaim(context.Context, uint64) bool { return true }
 
+// Clocks returns a lower and an upper bound for the current time, in Unix milliseconds.
 func (c singleServer) Clocks(context.Context) (low, high int64) {
 	low, high, _ = c.core.Clocks()
 	return low, high
 }
 
+// Append appends a to the log, and performs the disk writes before it returns.
 func (c singleServer) Append(_ context.Context, a *core.Append) error {
 	c.core.Append(a)
 	c.finishWrites()
@@ -59,7 +77,7 @@ func (c singleServer) finishWrites() {
 // must report the conflict, and may write nothing except claims, the small objects with which a writer announces
 // itself.
 func (b *bucketService) checkClone(c singleServer) {
-	ctx, rng := context.Background(), b.stream("clones")
+	ctx, rng := context.Background(), b.random("clones")
 	u := upload.New(upload.Options{
 		Config: upload.Config{Bucket: b.objects, Interval: b.interval, Keep: b.keep, Former: b.former},
 		Log:    c.log,
@@ -71,16 +89,17 @@ func (b *bucketService) checkClone(c singleServer) {
 		Tier:   upload.TierOptions{Leaving: func(int64) ([]catalog.Start, error) { return nil, nil }},
 	})
 	before := maps.Clone(b.objects)
+	// Run the backup upload, the bucket's maintenance, and tiered storage once each.
 	u.Ship(ctx, true)
 	u.Maintain(ctx)
 	u.Tier(ctx)
 	for _, key := range append(before.keys(), b.objects.keys()...) {
 		newClaim := before[key] == nil && strings.HasPrefix(key, "writer/")
 		if !newClaim && !bytes.Equal(before[key], b.objects[key]) {
-			b.violated("a copy changes %s, although two servers use the prefix", key)
+			b.failRun("a copy changes %s, although two servers use the prefix", key)
 		}
 	}
 	if err := u.Status().Err; !errors.Is(err, upload.ErrConflict) {
-		b.violated("a copy does not say that two servers use the prefix: %v", err)
+		b.failRun("a copy does not say that two servers use the prefix: %v", err)
 	}
 }

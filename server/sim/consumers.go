@@ -18,7 +18,8 @@ import (
 // classicGroupCount is the number of classic groups. Each has one static member, and an offset in the default topic.
 const classicGroupCount = 8
 
-// startConsumers schedules leader freezes in any run with groups, and starts the clients of classic consumer groups.
+// startConsumers starts the clients of classic consumer groups, if the run has them. In a run with any kind of group,
+// it also pauses the leader from time to time, so that deposed coordinators get requests.
 func (w *world) startConsumers() {
 	if w.plan.groups == noGroups {
 		return
@@ -40,7 +41,7 @@ func (w *world) freezeLeader(rng *stream) {
 			n.pausedUntil += clientTimeout // the workers must reach the next leader
 			n.fetchAfterPause()
 		}
-		w.note("%d: frozen until %v", n.id, n.pausedUntil)
+		w.tracef("%d: frozen until %v", n.id, n.pausedUntil)
 		for _, from := range w.nodes {
 			w.blocked[[2]core.NodeID{from.id, n.id}] = true
 		}
@@ -64,7 +65,9 @@ func (w *world) atEachLeader(rng *stream, start func(*client)) {
 // offsets. It stops at the first failure, so each commit that a group may accept is higher than all earlier ones.
 func (c *client) consume() {
 	if c.now < c.node().pausedUntil {
-		return // the join would fail when the node wakes up, and with it the fetches that test this moment
+		// The node is paused. A join would fail when it wakes up, and would also fail the offset fetches that test a
+		// deposed leader for stale reads.
+		return
 	}
 	group, member := c.someGroup(), groups.Sender{Instance: new("i")}
 	join := func(n *node, caller *broker.Caller) error {
@@ -86,7 +89,8 @@ func (c *client) consume() {
 	c.askCoordinator(join, func() { c.askCoordinator(sync, func() { c.commitOffsets(group, member) }) })
 }
 
-// someGroup returns the number of a random classic group. High numbers are rare, so these groups' commits grow old.
+// someGroup returns the number of a random classic consumer group. It favours low numbers, so that some groups commit
+// rarely and their offsets end up in old segments.
 func (c *client) someGroup() int { return c.rng.IntN(1 + c.rng.IntN(classicGroupCount)) }
 
 // defaultOffset builds the argument for committing or fetching an offset in partition 0 of the default topic.
@@ -106,6 +110,7 @@ func (n *node) committedOffset(caller *broker.Caller, group int) (uint64, error)
 
 // commitOffsets commits a random number of increasing offsets, each after the response to the previous commit.
 func (c *client) commitOffsets(group int, member groups.Sender) {
+	// The simulator's event counter is a convenient source of increasing offsets.
 	offset := c.eventCount
 	c.askCoordinator(func(n *node, caller *broker.Caller) error {
 		offsets := defaultOffset(offset)
@@ -113,7 +118,7 @@ func (c *client) commitOffsets(group int, member groups.Sender) {
 		err := n.coordinator.Commit(caller, strconv.Itoa(group), groups.CommitRequest{Sender: member}, offsets, true)
 		return cmp.Or(err, offsets[0].Err)
 	}, func() {
-		c.note("client %d: commits offset %d of group %d", c.id, offset, group)
+		c.tracef("client %d: commits offset %d of group %d", c.id, offset, group)
 		c.stats.Commits++
 		c.groupOffsets[group] = max(c.groupOffsets[group], offset)
 		if c.rng.IntN(6) > 0 {
@@ -134,7 +139,7 @@ func (c *client) fetchOffset() {
 	}, func() {
 		c.stats.Fetches++
 		if offset < before {
-			c.violated("the offset of group %d went back from %d to %d on node %d", group, before, offset, c.node().id)
+			c.failRun("the offset of group %d went back from %d to %d on node %d", group, before, offset, c.node().id)
 		}
 		c.groupOffsets[group] = max(c.groupOffsets[group], offset)
 	})

@@ -19,7 +19,7 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// Directories that hold a node's former log after a new cluster has been bootstrapped from it.
+// Directories to which the simulator moves a node's old log when it builds a new cluster from that log.
 const (
 	oldDir      = "old"                                  // the source of a restore
 	replacedDir = dir + "/" + rebuild.OldDir + "/before" // after a recovery
@@ -29,12 +29,14 @@ const (
 // lost.
 func (w *world) disaster() {
 	if w.plan.disaster == 0 {
-		return // it has happened earlier
+		// The disaster was triggered ahead of schedule, and happens only once.
+		return
 	}
 	w.plan.disaster = 0
 	for _, n := range w.nodes {
+		// By default, the new log must keep all tiered objects. tryRebuild may lower this index.
 		n.oldCommit = math.MaxUint64
-		n.off = true
+		n.keepDown = true
 		if n.core != nil {
 			n.crash()
 		}
@@ -43,15 +45,15 @@ func (w *world) disaster() {
 		w.restart(n)
 		return
 	}
-	rng := w.stream("disaster")
+	rng := w.random("disaster")
 	for _, i := range rng.Perm(len(w.nodes)) {
-		if n := w.nodes[i]; !n.damaged && n.rebuild() {
+		if n := w.nodes[i]; !n.corrupted && n.rebuild() {
 			w.restart(n)
 			return
 		}
 	}
 	for _, n := range w.nodes { // no node has a complete log, so the operator starts them again
-		n.off = false
+		n.keepDown = false
 		w.after(rng.between(0, time.Second), n.boot)
 	}
 }
@@ -62,7 +64,7 @@ func (w *world) disaster() {
 func (n *node) rebuild() bool {
 	n.fault = diskFault{}
 	n.disk.Inject(nil)
-	rng := n.stream("disaster")
+	rng := n.random("disaster")
 	o := rebuild.Options{
 		FS:           n.disk,
 		SegmentBytes: storage.MinSegmentBytes,
@@ -71,35 +73,39 @@ func (n *node) rebuild() bool {
 	o.Now = func() time.Time { return time.Unix(0, 0).Add(epoch + n.now + n.clockError) }
 	o.Executor = executor.NewManual(time.Unix(1, 0).Add(n.now))
 	from := dir
-	o.Copy = rng.IntN(2) == 0 || n.beforeLateCommit() > 0 && rng.IntN(2) == 0
+	// Copy selects a restore. Favour it if there is a risky point to restore to, just before a transaction's commit.
+	o.Copy = rng.IntN(2) == 0 || n.riskyRestoreOffset() > 0 && rng.IntN(2) == 0
 	if o.Copy {
 		from = oldDir
 		n.rename(dir, oldDir)
-		// A backup has all records that were acknowledged before it. Otherwise, it might not know how far it is
-		// compacted.
+		// Restore to an earlier offset only if the node has all committed entries, as a real backup does. A lagging
+		// node might not know how far its segments have been compacted.
 		if n.lastDurable >= n.lastCommitted && rng.IntN(4) > 0 {
-			o.Until.Before = cmp.Or(n.beforeLateCommit(), 1+rng.Uint64N(uint64(len(n.records)+1)))
+			o.Until.Before = cmp.Or(n.riskyRestoreOffset(), 1+rng.Uint64N(uint64(len(n.records)+1)))
 		}
 	}
 	for {
-		off, err := n.tryRebuild(from, o)
-		n.note("%d: new cluster from %s, until %d, power failure %t: %v", n.id, from, o.Until.Before, off, err)
+		powerFailed, err := n.tryRebuild(from, o)
+		n.tracef("%d: new cluster from %s, until %d, power failure %t: %v",
+			n.id, from, o.Until.Before, powerFailed, err)
 		switch {
-		case off:
+		case powerFailed:
 			n.disk = n.disk.Crash(rng.Rand)
 			o.FS = n.disk
 			if _, err := rebuild.Resume(n.disk, dir); err != nil && !errors.Is(err, rebuild.ErrInterrupted) {
-				n.violated("node %d: resume: %v", n.id, err)
+				n.failRun("node %d: resume: %v", n.id, err)
 			}
+			// The new log may have been installed despite the power failure. Otherwise, try again.
 			if n.hasDir(replacedDir) || o.Copy && rebuild.CheckVacant(n.disk, dir) != nil {
 				return true
 			}
 		case err == nil:
 			return true
 		case !errors.Is(err, rebuild.ErrIncomplete) && !errors.Is(err, fs.ErrNotExist):
-			n.violated("node %d: new cluster: %v", n.id, err)
+			n.failRun("node %d: new cluster: %v", n.id, err)
 		case o.Until.Before > 0:
-			o.Until.Before = 0 // the log cannot end there
+			// The log cannot be restored to that offset, so try again with the whole log.
+			o.Until.Before = 0
 		default:
 			if o.Copy && n.hasDir(oldDir) {
 				n.rename(oldDir, dir)
@@ -109,23 +115,26 @@ func (n *node) rebuild() bool {
 	}
 }
 
-// tryRebuild makes one attempt to build a new cluster's log from the log in directory from. off reports whether an
-// injected power failure has interrupted the attempt.
-func (n *node) tryRebuild(from string, o rebuild.Options) (off bool, err error) {
-	src, err := rebuild.Open(context.Background(), from, o)
+// tryRebuild makes one attempt to build a new cluster's log from the log in sourceDir. In half of the attempts, it
+// schedules a power failure, and powerFailed reports whether that has struck. It also sets n.oldTail and n.oldCommit,
+// against which the new log is checked later.
+func (n *node) tryRebuild(sourceDir string, o rebuild.Options) (powerFailed bool, err error) {
+	src, err := rebuild.Open(context.Background(), sourceDir, o)
 	if err != nil {
 		return false, err
 	}
-	if len(src.Doubtful) > 0 { // nothing is promised about their records
+	// Doubtful topics were deleted after the restore point and may be missing records, so they cannot be checked.
+	if len(src.Doubtful) > 0 {
 		return false, rebuild.ErrIncomplete
 	}
-	n.oldTail = n.readUncommitted(from) // a power failure can remove them from the old log after they were copied
+	// Save the uncommitted entries now. A power failure can remove them from the old log after they were copied.
+	n.oldTail = n.readUncommitted(sourceDir)
 	if !src.Alone {
 		n.oldCommit = max(src.Committed, src.Tiered)
 	}
-	rng := n.stream("disaster")
+	rng := n.random("disaster")
 	if rng.IntN(2) == 0 {
-		n.fault.countdown = 1 + rng.IntN(100)
+		n.fault.opsUntilFailure = 1 + rng.IntN(100)
 	}
 	n.disk.Inject(n.inject)
 	if o.Copy {
@@ -133,9 +142,9 @@ func (n *node) tryRebuild(from string, o rebuild.Options) (off bool, err error) 
 	} else {
 		_, err = src.Replace(context.Background(), dir, replacedDir)
 	}
-	off, n.fault = n.fault.powerOff, diskFault{}
+	powerFailed, n.fault = n.fault.powerOff, diskFault{}
 	n.disk.Inject(nil)
-	return off, err
+	return powerFailed, err
 }
 
 // hasDir reports whether the named directory exists on the node's disk.
@@ -150,7 +159,7 @@ func (n *node) rename(from, to string) {
 		return // the node has never booted
 	}
 	if err := errors.Join(n.disk.SyncDir(from), n.disk.Rename(from, to), n.disk.SyncDir(".")); err != nil {
-		n.violated("node %d: %v", n.id, err)
+		n.failRun("node %d: %v", n.id, err)
 	}
 }
 
@@ -159,11 +168,11 @@ func (n *node) rename(from, to string) {
 func (w *world) restart(n *node) {
 	log, err := storage.Open(dir, storage.Options{FS: n.disk, ReadOnly: true, ManualCommit: true})
 	if err != nil {
-		w.violated("node %d: open the new log: %v", n.id, err)
+		w.failRun("node %d: open the new log: %v", n.id, err)
 	}
 	end, rebuilt := log.CleanedEnd(), w.catalogOfNewLog(log)
 	if err := log.Close(); err != nil {
-		w.violated("node %d: %v", n.id, err)
+		w.failRun("node %d: %v", n.id, err)
 	}
 	old := w.checker
 	entries := n.oldEntries(end.Index)
@@ -171,34 +180,39 @@ func (w *world) restart(n *node) {
 	w.correctClocks()
 	w.newPrefix()
 	w.stats.LostEntries += max(0, int(old.lastCommitted)-int(end.Index))
+	// Build a new model by replaying the surviving entries.
 	w.checker = newChecker()
 	w.sent, w.created, w.topics.dropping, w.decisions = old.sent, old.created, old.topics.dropping, old.decisions
 	for _, p := range old.partitions {
-		w.modelOf(p.number).trimmed = math.MaxUint64 // the expired records were checked before
+		// Accept any log start offset during the replay, because retention was checked the first time.
+		w.modelOf(p.number).trimmed = math.MaxUint64
 	}
 	for i := range entries {
 		if err := w.addEntry(&entries[i]); err != nil {
-			w.violated("node %d: entry %d of the old log: %v", n.id, entries[i].Index, err)
+			w.failRun("node %d: entry %d of the old log: %v", n.id, entries[i].Index, err)
 		}
 	}
 	if uint64(len(w.records)) != end.Offset {
-		w.violated("node %d: the new log begins at offset %d, after %d records", n.id, end.Offset, len(w.records))
+		w.failRun("node %d: the new log begins at offset %d, after %d records", n.id, end.Offset, len(w.records))
 	}
-	w.unrecord(rebuilt, n.oldCommit)
+	w.dropLostObjects(rebuilt, n.oldCommit)
 	w.lastCommitted, w.positions[end.Index] = end.Index, end
 	w.fenceAll(end.Index)
+	// Lost entries may already have caused records to be removed, so carry these reasons over from the old model.
 	for i, p := range old.partitions {
 		now := w.partitions[i]
 		_, now.expired, _ = old.topics.catalog.Reader().Policy(p.number)
 		now.trimmed = p.trimmed
 		now.dropping = p.dropping || !slices.Contains(w.live, now) // the new log may end before the topic's creation
-		// The node may have copied segments that others had compacted because of later entries, which are lost.
+		// The node may have received segments that other nodes had compacted under settings that are now lost.
 		now.compacted, now.deleteRetention = now.compacted || p.compacted, min(now.deleteRetention, p.deleteRetention)
 		now.finishedAt = cmp.Or(p.finishedAt, now.finishedAt)
-		if p.deleted > n.lastDurable { // the same, for a deletion that the node has never received
+		// Such segments may also reflect a deletion of the topic that the node has never received.
+		if p.deleted > n.lastDurable {
 			now.expired = now.end()
 		}
 	}
+	// Begin each partition's linearizability history with one append of all surviving records.
 	for _, p := range w.partitions {
 		if len(p.records) > 0 {
 			names := make([]string, len(p.records))
@@ -214,29 +228,32 @@ func (w *world) restart(n *node) {
 			}}
 		}
 	}
-	if n.lastDurable < old.lastCommitted { // compaction may have removed the last record of a queue, as above
+	// Compaction may have removed a share group's state in favour of a record that is now lost, so switch to fresh
+	// groups.
+	if n.lastDurable < old.lastCommitted {
 		w.firstShareGroup = activeShareGroups
 	}
 	for _, c := range w.clients {
-		c.gone, c.waiting = true, false
+		c.clusterLost, c.waiting = true, false
 		c.requestID++
 	}
 	w.plan.initialVoters, w.plan.quorum, w.plan.static = 1, 0, false
 	for _, x := range w.nodes {
-		x.durableState, x.off, x.joins = newDurableState(), false, true
+		x.durableState, x.keepDown, x.joins = newDurableState(), false, true
+		// Tell the check of crash recovery that any entry may be present or missing.
 		x.truncatedFrom = 1
 		if x != n {
 			x.disk = vfs.NewMem()
 		}
-		w.after(w.stream("boots").between(0, 2*time.Second), x.boot)
+		w.after(w.random("boots").between(0, 2*time.Second), x.boot)
 	}
 	w.startClients()
 	w.restartTransactors()
 }
 
-// readUncommitted returns the entries of the log in directory from that the simulator has not seen committed.
-func (n *node) readUncommitted(from string) (own []storage.Entry) {
-	err := inspect.Walk(n.disk, from, inspect.Options{}, func(item inspect.Item) error {
+// readUncommitted returns those entries of the log in logDir that the simulator has not seen committed.
+func (n *node) readUncommitted(logDir string) (own []storage.Entry) {
+	err := inspect.Walk(n.disk, logDir, inspect.Options{}, func(item inspect.Item) error {
 		if e, ok := item.(*inspect.EntryItem); ok && n.positions[e.Entry.Index].ChainHash != e.Entry.ChainHash {
 			entry := e.Entry
 			entry.Body = bytes.Clone(entry.Body)
@@ -245,18 +262,19 @@ func (n *node) readUncommitted(from string) (own []storage.Entry) {
 		return nil
 	})
 	if err != nil {
-		n.violated("node %d: %v", n.id, err)
+		n.failRun("node %d: %v", n.id, err)
 	}
 	return own
 }
 
-// oldEntries returns the entries up to index last that the node had before the cluster was lost. The committed ones
-// come from the simulator's own copy, because the node may have cleaned them.
-func (n *node) oldEntries(last uint64) []storage.Entry {
-	own := slices.DeleteFunc(slices.Clone(n.oldTail), func(e storage.Entry) bool { return e.Index > last })
+// oldEntries returns the entries up to lastIndex that the node had before the cluster was lost. The committed ones come
+// from the simulator's own copy, because the node may have compacted them. The node's uncommitted entries (n.oldTail)
+// follow.
+func (n *node) oldEntries(lastIndex uint64) []storage.Entry {
+	own := slices.DeleteFunc(slices.Clone(n.oldTail), func(e storage.Entry) bool { return e.Index > lastIndex })
 	if len(own) > 0 {
-		last = own[0].Index - 1
+		lastIndex = own[0].Index - 1
 	}
-	committed := slices.DeleteFunc(slices.Clone(n.entries), func(e storage.Entry) bool { return e.Index > last })
+	committed := slices.DeleteFunc(slices.Clone(n.entries), func(e storage.Entry) bool { return e.Index > lastIndex })
 	return append(committed, own...)
 }

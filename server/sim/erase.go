@@ -20,6 +20,7 @@ const (
 // files within segment.ms or max.compaction.lag.ms. The cluster must then drop its metadata about aborted transactions,
 // and stop appending entries. It is called after the cluster has recovered from all faults.
 func (w *world) checkErased() {
+	// plan.bound is the run's default for both settings. 0 stands for a day, which is too long to wait.
 	if w.plan.bound == 0 || w.removalMayStall() {
 		return
 	}
@@ -31,21 +32,22 @@ func (w *world) checkErased() {
 			dead[r] = true
 		}
 	}
-	w.runUntil(w.now + max(w.plan.bound, 8*time.Second) + eraseSlack) // see someSettings
+	// Topics may override both settings with up to 8 seconds.
+	w.runUntil(w.now + max(w.plan.bound, 8*time.Second) + eraseSlack)
 	for _, n := range w.running() {
 		n.checkGone(dead)
 	}
 	w.stats.Erased += len(dead)
 	const timeout = 2 * time.Minute
 	deadline, last, since := w.now+timeout, w.lastCommitted, w.now
-	for w.now < since+idlePeriod || !w.agreed() || w.nodes[0].core.Catalog().Transactions().AbortedRanges() > 0 {
+	for w.now < since+idlePeriod || !w.converged() || w.nodes[0].core.Catalog().Transactions().AbortedRanges() > 0 {
 		w.runUntil(w.now + time.Second)
 		if w.lastCommitted != last {
 			last, since = w.lastCommitted, w.now
 		}
 		if w.now > deadline {
-			w.noteNodes()
-			w.violated("the log still gets entries, or has aborted ranges, %v after the last request; its last entry is from %v",
+			w.traceNodes()
+			w.failRun("the log still gets entries, or has aborted ranges, %v after the last request; its last entry is from %v",
 				timeout, since)
 		}
 	}
@@ -60,10 +62,11 @@ func (w *world) removalMayStall() bool {
 			wrongClocks++
 		}
 	}
-	return len(w.nodes) == 1 && w.nodes[0].damaged || 2*wrongClocks >= len(w.nodes[0].core.Status().Voters)
+	return len(w.nodes) == 1 && w.nodes[0].corrupted || 2*wrongClocks >= len(w.nodes[0].core.Status().Voters)
 }
 
-// checkGone checks that the node's segments contain none of the records in dead.
+// checkGone checks that the node's segment files contain none of the given records, which should have been erased by
+// now.
 func (n *node) checkGone(dead map[*record]bool) {
 	sealed, open := n.log.Segments()
 	for _, s := range append(sealed, open...) {
@@ -72,15 +75,15 @@ func (n *node) checkGone(dead map[*record]bool) {
 			records, err := p.decode(body, row.Offset)
 			for _, r := range records {
 				if dead[p.at(r.offset)] {
-					n.noteNodes()
-					n.violated("node %d still has %.20q at offset %d of partition %d, in entry %d; its delay is %+v",
+					n.traceNodes()
+					n.failRun("node %d still has %.20q at offset %d of partition %d, in entry %d; its delay is %+v",
 						n.id, r.name, r.offset, p.number, index, n.cleaner.Delay())
 				}
 			}
 			return err
 		})
-		if err != nil && !n.damaged {
-			n.violated("node %d: %v", n.id, err)
+		if err != nil && !n.corrupted {
+			n.failRun("node %d: %v", n.id, err)
 		}
 	}
 }

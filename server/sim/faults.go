@@ -119,13 +119,14 @@ func (w *world) running() []*node {
 // plan.
 func (w *world) scheduleFaults() {
 	p := w.plan
-	w.scheduleBackups(w.stream("backups"))
+	w.scheduleBackups(w.random("backups"))
 	w.everyRandomNode("crashes", p.crashes, func(n *node, rng *stream) {
 		if rng.IntN(2) == 0 {
 			n.crash()
 			return
 		}
-		n.fault.countdown, n.fault.once = 1+rng.IntN(40), false
+		// Cut the power in the middle of one of the next 40 disk operations.
+		n.fault.opsUntilFailure, n.fault.once = 1+rng.IntN(40), false
 	})
 	w.everyRandomNode("kills", p.kills, func(n *node, rng *stream) {
 		if rng.IntN(3) == 0 {
@@ -137,17 +138,17 @@ func (w *world) scheduleFaults() {
 	w.everyRandomNode("pauses", p.pauses, func(n *node, rng *stream) {
 		n.pausedUntil = w.now + rng.between(0, 5*time.Second)
 		w.stats.Pauses++
-		w.note("%d: paused until %v", n.id, n.pausedUntil)
+		w.tracef("%d: paused until %v", n.id, n.pausedUntil)
 	})
 	w.everyRandomNode("disk errors", p.diskErrors, func(n *node, rng *stream) {
-		n.fault.countdown, n.fault.once = 1+rng.IntN(40), true
+		n.fault.opsUntilFailure, n.fault.once = 1+rng.IntN(40), true
 	})
 	w.everyRandomNode("full disks", p.fullDisks, func(n *node, rng *stream) {
 		n.fault.full = true
 		w.after(rng.between(0, 5*time.Second), func() { n.fault.full = false })
 	})
 	w.every("wipes", p.wipes, func(rng *stream) {
-		if n := rng.node(); w.mayLose(n) {
+		if n := rng.node(); w.canLoseDisks(n) {
 			n.wipe()
 		}
 	})
@@ -155,7 +156,7 @@ func (w *world) scheduleFaults() {
 	w.everyRandomNode("transfers", p.transfers, func(n *node, rng *stream) {
 		if to, err := n.core.Transfer(core.NodeID(rng.IntN(len(w.nodes) + 1))); err == nil {
 			w.stats.Transfers++
-			w.note("%d: transfers leadership to %d", n.id, to)
+			w.tracef("%d: transfers leadership to %d", n.id, to)
 		}
 		n.handleReady()
 	})
@@ -164,9 +165,10 @@ func (w *world) scheduleFaults() {
 		if p.removals > 0 {
 			wrong = min(wrong, 1)
 		}
+		// Skip clusters that grow or were restored, where these nodes could be a majority of the voters.
 		if id := rng.IntN(len(w.nodes)); id < wrong && p.initialVoters == p.nodes && w.stats.Recovered == 0 {
 			w.nodes[id].clockError = time.Duration(rng.Int64N(int64(20*year))) - 10*year
-			w.note("%d: its clock is wrong by %v", id+1, w.nodes[id].clockError)
+			w.tracef("%d: its clock is wrong by %v", id+1, w.nodes[id].clockError)
 		}
 	})
 	w.every("removals", p.removals, w.removeNodes)
@@ -184,7 +186,7 @@ func (w *world) scheduleFaults() {
 
 // flipIfSpare flips a random bit on the node's disk, but only if the cluster could survive the loss of that disk.
 func (n *node) flipIfSpare() {
-	if n.mayLose(n) && !n.mayCompleteQuorum() {
+	if n.canLoseDisks(n) && !n.mayCompleteQuorum() {
 		n.flip()
 	}
 }
@@ -207,14 +209,14 @@ func (w *world) correctClocks() {
 	}
 }
 
-// removeNodes removes one or two random nodes from the cluster.
+// removeNodes asks the leader to remove one or two random nodes, provided that the cluster can do without their disks.
 func (w *world) removeNodes(rng *stream) {
 	gone := []*node{rng.node()}
 	if x := rng.node(); rng.IntN(2) == 0 && x != gone[0] {
 		gone = append(gone, x)
 	}
 	leader, _, ok := w.leader()
-	if !ok || w.now < leader.pausedUntil || !w.mayLose(gone...) {
+	if !ok || w.now < leader.pausedUntil || !w.canLoseDisks(gone...) {
 		return
 	}
 	var ids []core.NodeID
@@ -223,16 +225,17 @@ func (w *world) removeNodes(rng *stream) {
 	}
 	if leader.core.Remove(ids...) == nil {
 		w.stats.Removals++
-		w.note("%d: removes %v", leader.id, ids)
+		w.tracef("%d: removes %v", leader.id, ids)
 	}
 	leader.handleReady()
 }
 
-// replaceNode replaces a random machine with an empty one.
+// replaceNode simulates replacing a random follower's machine: the node keeps its id, but gets an empty disk and a new
+// address. It does nothing unless the cluster can do without the old disk.
 func (w *world) replaceNode(rng *stream) {
 	x := rng.node()
 	leader, _, ok := w.leader()
-	if !ok || leader == x || w.now < leader.pausedUntil || !w.mayLose(x) || !listed(leader, x.id) {
+	if !ok || leader == x || w.now < leader.pausedUntil || !w.canLoseDisks(x) || !listed(leader, x.id) {
 		return
 	}
 	x.address = fmt.Sprintf("node%d:%d", x.id, w.eventCount)
@@ -246,11 +249,12 @@ func listed(n *node, id core.NodeID) bool {
 	return slices.ContainsFunc(n.core.Nodes(), func(o core.Node) bool { return o.ID == id })
 }
 
-// add makes the leader add a node, or change its address.
+// add asks the leader to add the node x to the cluster or, if x is a member, to update its address.
 func (w *world) add(leader, x *node) {
+	// If the leader is still a single server, save its disk for a later test of a rollback.
 	leader.snapshotIfSolo()
 	err := leader.core.AddNode(core.Node{ID: x.id, Address: x.address}, leader.address)
-	w.note("%d: adds %d at %s: %v", leader.id, x.id, x.address, err)
+	w.tracef("%d: adds %d at %s: %v", leader.id, x.id, x.address, err)
 	if err == nil {
 		w.stats.Added++
 	}
@@ -265,9 +269,11 @@ func (w *world) grow() {
 	if !ok || s.Changing || w.now < leader.pausedUntil {
 		return
 	}
-	rng := w.stream("growth")
+	rng := w.random("growth")
 	for _, x := range w.nodes {
 		at := slices.IndexFunc(leader.core.Nodes(), func(o core.Node) bool { return o.ID == x.id })
+		// Skip nodes that are listed with their current address. While faults are injected, also skip two in three of
+		// the others.
 		if at >= 0 && leader.core.Nodes()[at].Address == x.address || !w.faultsOver && rng.IntN(3) > 0 {
 			continue
 		}
@@ -279,7 +285,8 @@ func (w *world) grow() {
 	}
 }
 
-// transferTo makes the leader transfer leadership to a node.
+// transferTo asks the leader to transfer leadership to the given node or, if id is 0, to the most up-to-date voter. It
+// simply asks every running node, because only a leader accepts.
 func (w *world) transferTo(id core.NodeID) {
 	for _, n := range w.nodes {
 		if n.core == nil || w.now < n.pausedUntil {
@@ -287,13 +294,14 @@ func (w *world) transferTo(id core.NodeID) {
 		}
 		if to, err := n.core.Transfer(id); err == nil {
 			w.stats.Transfers++
-			w.note("%d: transfers leadership to %d", n.id, to)
+			w.tracef("%d: transfers leadership to %d", n.id, to)
 			n.handleReady()
 		}
 	}
 }
 
-// partition splits the network into two sides for a while. Sometimes only one direction fails.
+// partition ends the current network partition and, two times in three, starts a new one of up to 10 seconds. Sometimes
+// only one direction fails.
 func (w *world) partition(rng *stream) {
 	w.stats.Partitions++
 	clear(w.blocked)
@@ -301,6 +309,7 @@ func (w *world) partition(rng *stream) {
 		return
 	}
 	oneWay := rng.IntN(3) == 0
+	// Bit i says on which side node i+1 is.
 	side := rng.IntN(1 << len(w.nodes))
 	// Often isolate the leader, so that its log gets entries that no other node has. Later it may lead again, with
 	// these entries truncated.
@@ -317,7 +326,7 @@ func (w *world) partition(rng *stream) {
 			}
 		}
 	}
-	w.note("partition: side %b, one way: %t", side, oneWay)
+	w.tracef("partition: side %b, one way: %t", side, oneWay)
 	w.after(rng.between(0, 10*time.Second), func() { clear(w.blocked) })
 }
 

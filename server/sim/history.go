@@ -29,7 +29,7 @@ func (w *world) checkHistory() {
 		}
 		confirmed, err := history.Check(p.operations, p.offsets, 30*time.Second)
 		if err != nil {
-			w.violated("partition %d: %v", p.number, err)
+			w.failRun("partition %d: %v", p.number, err)
 		}
 		if !confirmed {
 			w.stats.Unconfirmed++

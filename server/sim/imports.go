@@ -37,7 +37,7 @@ type sourceBatch struct {
 // changes, and survives the loss of the cluster.
 type importSource [][]sourceBatch
 
-// from returns the batches of partition i that begin at an offset or later.
+// from returns the batches of partition i whose base offset is at least the given offset.
 func (s importSource) from(i int, offset uint64) []sourceBatch {
 	if i >= len(s) { // a client has added the partition
 		return nil
@@ -51,25 +51,28 @@ func (s importSource) from(i int, offset uint64) []sourceBatch {
 // drawBatches generates one partition to import: random batches with offset gaps, as compaction leaves them. The unique
 // names of the records begin with prefix.
 func (w *world) drawBatches(prefix string) (batches []sourceBatch) {
-	rng := w.stream("imported records")
-	count, old, stamped := 1+rng.IntN(40), rng.IntN(30), rng.IntN(6) > 0
+	rng := w.random("imported records")
+	// The first oldBatches batches are older than any retention. One partition in six has no timestamps.
+	count, oldBatches, stamped := 1+rng.IntN(40), rng.IntN(30), rng.IntN(6) > 0
 	for end := uint64(0); len(batches) < count; {
 		offset := end + pick(rng, 0, 0, 0, 0, 0, 1, 2, rng.Uint64N(100))
 		if rng.IntN(30) == 0 || end == 0 && rng.IntN(3) == 0 {
+			// Test gaps that do not fit into 32 bits.
 			offset += 1e12
 		}
 		records, keep := make([]batch.Record, 1+rng.IntN(5)), []bool{}
 		for i := range records {
 			age := pick(rng, ancient, rng.between(0, 20*time.Second), -rng.between(0, 20*time.Second))
-			if len(batches) < old {
+			if len(batches) < oldBatches {
 				age = ancient
 			}
 			records[i] = w.drawRecord(fmt.Sprint(prefix, offset+uint64(i)), age, stamped)
 			keep = append(keep, rng.IntN(4) > 0)
 		}
+		// Drop about a quarter of the records, as compaction would.
 		body, err := batch.Retain(nil, batch.Append(nil, records, 1), keep)
 		if err != nil {
-			w.violated("%v", err)
+			w.failRun("%v", err)
 		}
 		end = offset + uint64(len(records))
 		if batch.IsEmpty(body) {
@@ -80,16 +83,16 @@ func (w *world) drawBatches(prefix string) (batches []sourceBatch) {
 	return batches
 }
 
-// drawRecord generates a record to import, with its unique name in a header. If stamped is set, its timestamp is age
-// ago.
-func (w *world) drawRecord(name string, age time.Duration, stamped bool) batch.Record {
-	rng := w.stream("imported records")
+// drawRecord generates a random record to import, with its unique name in a header, and registers it as sent now. The
+// record has a timestamp of the given age if hasTimestamp is set, and otherwise none (-1).
+func (w *world) drawRecord(name string, age time.Duration, hasTimestamp bool) batch.Record {
+	rng := w.random("imported records")
 	r := batch.Record{
 		Timestamp: -1,
 		Key:       fmt.Appendf(nil, "key %d", rng.IntN(30)),
 		Headers:   []batch.RecordHeader{{Key: []byte("name"), Value: []byte(name)}},
 	}
-	if stamped {
+	if hasTimestamp {
 		r.Timestamp = wallTime(w.now - age).UnixMilli()
 	}
 	if rng.IntN(5) > 0 { // otherwise it is a tombstone
@@ -103,11 +106,12 @@ func (w *world) drawRecord(name string, age time.Duration, stamped bool) batch.R
 // importer, it has no state: it asks a node where to continue.
 type importer struct{ *client }
 
+// startImporters starts one or two clients that copy topics from a simulated external system, if the run has imports.
 func (w *world) startImporters() {
 	if !w.hasImports() {
 		return
 	}
-	rng := w.stream("importers")
+	rng := w.random("importers")
 	for range 1 + rng.IntN(2) {
 		m := importer{&client{world: w, rng: rng, id: len(w.clients)}}
 		m.afterRequest = func() { w.after(rng.between(0, 300*time.Millisecond), m.step) }
@@ -118,7 +122,7 @@ func (w *world) startImporters() {
 
 // step looks up the unfinished imports on a node, whose metadata may be stale, and continues one or begins a new one.
 func (m importer) step() {
-	m.waiting = !m.stopClients && !m.gone
+	m.waiting = !m.stopClients && !m.clusterLost
 	if !m.waiting {
 		return
 	}
@@ -137,6 +141,7 @@ func (m importer) step() {
 		return
 	}
 	if len(topics) == 0 {
+		// There is nothing to import, so check the records of an earlier import instead.
 		n.readImported()
 		m.done()
 		return
@@ -153,7 +158,8 @@ func (m importer) begin() {
 	}
 	m.importSources[name] = s
 	settings := m.someSettings()
-	if m.rng.IntN(2) == 0 { // no run is so long, so only timestamps can expire the records
+	// No run lasts 10 minutes, so records can then expire only because of their original timestamps.
+	if m.rng.IntN(2) == 0 {
 		settings = []catalog.SettingValue{{Setting: catalog.RetentionMillis, Value: "600000"}}
 	}
 	if m.rng.IntN(4) == 0 {
@@ -181,12 +187,14 @@ func (m importer) begin() {
 	m.submit(a, func() { m.checkTopicChange(change, a.ChangeErrors[0]) })
 }
 
-// nextRequests returns the importer's next pipelined requests for t: either an advance of the log start offset, or up
-// to two appends, sometimes mixed with a request that finishes the import or deletes the topic.
+// nextRequests chooses the requests that the importer pipelines next for topic t. Usually these are one or two appends.
+// Sometimes it adds a request that finishes the import or deletes the topic. One time in twelve, it only advances a log
+// start offset.
 func (m importer) nextRequests(from *catalog.Reader, t catalog.Topic) (requests []*core.Append) {
 	ends := make([]uint64, len(t.Partitions))
 	for i, number := range t.Partitions {
-		u, _ := from.Usage(number) // the leader refuses a wrong end
+		// The error can be ignored, because the leader refuses an append with a wrong end offset.
+		u, _ := from.Usage(number)
 		ends[i] = u.End
 	}
 	i := m.rng.IntN(len(ends))
@@ -205,6 +213,7 @@ func (m importer) nextRequests(from *catalog.Reader, t catalog.Topic) (requests 
 	if len(requests) > 0 && m.rng.IntN(12) > 0 {
 		return requests
 	}
+	// Alter with Import finishes the import.
 	change := catalog.Change{Op: catalog.Alter, Name: t.Name, Import: true}
 	if m.rng.IntN(6) == 0 {
 		change.Op = catalog.Delete
@@ -237,7 +246,8 @@ func (m importer) nextAppend(t catalog.Topic, ends []uint64) *core.Append {
 	return &a
 }
 
-// send passes requests to a node at once, and continues when all have an outcome.
+// send pipelines the importer's requests to its node. When all have completed, it checks their results and schedules
+// the importer's next step.
 func (m importer) send(requests []*core.Append) {
 	m.ask(func(n *node, respond func(func())) {
 		pending := len(requests)
@@ -263,23 +273,23 @@ func (m importer) send(requests []*core.Append) {
 func (m importer) checkOutcomes(n *node, requests []*core.Append) {
 	var before *core.Append // an earlier append that has succeeded
 	for _, a := range requests {
-		m.note("importer %d: %d batches: %v %v", m.id, len(a.Batches), a.Err, a.ChangeErrors)
+		m.tracef("importer %d: %d batches: %v %v", m.id, len(a.Batches), a.Err, a.ChangeErrors)
 		if errors.Is(a.Err, core.ErrInvalidAppend) || errors.Is(a.Err, batch.ErrMalformed) {
-			m.violated("importer %d: %v", m.id, a.Err)
+			m.failRun("importer %d: %v", m.id, a.Err)
 		}
 		for _, b := range a.Batches {
 			follows := before != nil && slices.ContainsFunc(before.Batches, func(o core.Batch) bool {
 				return o.Partition == b.Partition
 			})
 			if follows && errors.Is(b.Err, storage.ErrNotAtEnd) {
-				m.violated("importer %d: %v, but the append before it has succeeded", m.id, b.Err)
+				m.failRun("importer %d: %v, but the append before it has succeeded", m.id, b.Err)
 			}
-			if a.Err != nil || !n.coveredByModel() {
+			if a.Err != nil || !n.modelIsCurrent() {
 				continue
 			}
 			r := m.modelOf(b.Partition).at(b.EndOffset + b.Gap)
 			if r == nil || r.index != a.Index || b.First != r.offset {
-				m.violated("importer %d got offset %d of partition %d in entry %d, but the log has %v",
+				m.failRun("importer %d got offset %d of partition %d in entry %d, but the log has %v",
 					m.id, b.First, b.Partition, a.Index, r)
 			}
 		}
@@ -291,6 +301,7 @@ func (m importer) checkOutcomes(n *node, requests []*core.Append) {
 
 // addImport updates the import status of p, the model of partition i of topic t, from the committed metadata.
 func (w *world) addImport(p *partition, t catalog.Topic, i int) {
+	// name is "" for a topic that was not created by an import. It stays set after the import has finished.
 	name, importing := w.catalog.Reader().ImportSource(t.Name)
 	if p.importing && !importing {
 		w.stats.FinishedImports++
@@ -301,9 +312,11 @@ func (w *world) addImport(p *partition, t catalog.Topic, i int) {
 	p.imported, p.importing, p.source = name != "", importing, w.importSources[name].from(i, p.end())
 }
 
-// checkNextBatch returns an error unless a committed batch correctly continues p. During an import, it must be the next
-// batch of the source, which is then consumed. Otherwise, it must be an ordinary batch at the end offset.
+// checkNextBatch returns an error unless a newly committed batch is the one that partition p should get next. While p
+// is being imported from an external system, that is the first batch in p.source, which checkNextBatch then removes.
+// Otherwise, it is any ordinary batch at p's end offset.
 func (w *world) checkNextBatch(p *partition, offset uint64, body []byte, records []*record) error {
+	// Only an import writes empty batches.
 	imported := len(records) == 0 || strings.HasPrefix(records[0].name, importedPrefix)
 	switch {
 	case imported && !p.importing:
@@ -320,8 +333,9 @@ func (w *world) checkNextBatch(p *partition, offset uint64, body []byte, records
 	return nil
 }
 
-// withHoles returns one element for each offset that a batch spans: the record, or a placeholder if the offset has
-// none.
+// withHoles returns one element for each offset of the batch that row describes. An imported batch may have been
+// compacted, so an offset without a record gets a placeholder, called a hole. If p is being imported, withHoles marks
+// all elements as imported.
 func (p *partition) withHoles(records []*record, row batch.Row) (all []*record) {
 	for offset := row.Offset; offset < row.Offset+uint64(row.Count); offset++ {
 		r := &record{partition: p, offset: offset, hole: true, millis: -1}
@@ -334,17 +348,18 @@ func (p *partition) withHoles(records []*record, row batch.Row) (all []*record) 
 	return all
 }
 
-// readImported checks all records of a random partition that is or was imported.
+// readImported picks a random partition that was created by an import, reads it from this node, and compares the
+// records with the simulator's model.
 func (n *node) readImported() {
 	imported := slices.DeleteFunc(slices.Clone(n.live), func(p *partition) bool { return !p.imported })
-	if len(imported) == 0 || !n.coveredByModel() || n.damaged || n.fault.powerOff {
+	if len(imported) == 0 || !n.modelIsCurrent() || n.corrupted || n.fault.powerOff {
 		return
 	}
-	p := pick(n.stream("reads of imports"), imported...)
+	p := pick(n.random("reads of imports"), imported...)
 	if u, err := n.core.Catalog().Usage(p.number); err == nil {
 		err := n.checkVisible(p, u, u.Start)
-		if err != nil && !errors.Is(err, catalog.ErrIncomplete) && !n.mayFail(err) {
-			n.violated("node %d: read imported partition %d: %v", n.id, p.number, err)
+		if err != nil && !errors.Is(err, catalog.ErrIncomplete) && !n.isTolerable(err) {
+			n.failRun("node %d: read imported partition %d: %v", n.id, p.number, err)
 		}
 	}
 }
@@ -365,10 +380,10 @@ func (w *world) checkImportsExpire() {
 	const timeout = time.Minute
 	deadline := w.now + timeout
 	for _, p := range slices.Clone(w.live) {
-		for p.imported && !p.importing && !w.removalMayStall() && w.beginsAncient(p) {
+		for p.imported && !p.importing && !w.removalMayStall() && w.hasOverdueRecords(p) {
 			if w.now > deadline {
-				w.noteNodes()
-				w.violated("the ancient records of partition %d have not expired %v after the last fault",
+				w.traceNodes()
+				w.failRun("the ancient records of partition %d have not expired %v after the last fault",
 					p.number, timeout)
 			}
 			w.runUntil(w.now + time.Second)
@@ -376,16 +391,17 @@ func (w *world) checkImportsExpire() {
 	}
 }
 
-// beginsAncient reports whether p begins with imported records that retention.ms should have removed: all records of
-// its first tiered object, or else of its first batch, are at least an hour old.
-func (w *world) beginsAncient(p *partition) bool {
+// hasOverdueRecords reports whether retention.ms should have advanced the log start offset of the imported partition p.
+// Retention removes a whole tiered object or, without tiering, a whole batch at a time. So all records of the first
+// such unit must be at least an hour old, which exceeds every retention in the simulator.
+func (w *world) hasOverdueRecords(p *partition) bool {
 	policy, start, _ := w.catalog.Reader().Policy(p.number)
 	kept := slices.DeleteFunc(slices.Clone(p.between(start, p.end())), func(r *record) bool { return r.hole })
 	if policy.RetentionMillis < 0 || len(kept) == 0 || w.mayBeRemoved(kept[0]) {
 		return false
 	}
-	// A trim can leave only holes of the first batch. That batch still expires by the timestamps of its trimmed
-	// records.
+	// Begin with the entry at the log start offset, even if all its records are before that offset. Their timestamps
+	// still decide when the batch expires.
 	firstIndex := p.between(start, p.end())[0].index
 	index := kept[0].index
 	if objects, _ := w.catalog.Reader().Objects().Live(p.number); len(objects) > 0 { // never fails for the model

@@ -15,7 +15,7 @@ import (
 
 // readCommitted checks a read_committed read of a random partition, or of the whole log, from a random offset.
 func (n *node) readCommitted(rng *stream) {
-	if !n.coveredByModel() || len(n.live) == 0 {
+	if !n.modelIsCurrent() || len(n.live) == 0 {
 		return
 	}
 	p := n.live[rng.IntN(len(n.live))]
@@ -25,8 +25,8 @@ func (n *node) readCommitted(rng *stream) {
 	} else if u, unknown := n.core.Catalog().Usage(p.number); unknown == nil {
 		err = n.checkVisible(p, u, max(u.Start, rng.Uint64N(u.End+1)))
 	}
-	if err != nil && !n.damaged && !errors.Is(err, catalog.ErrIncomplete) && !n.mayFail(err) {
-		n.violated("node %d: read committed records: %v", n.id, err)
+	if err != nil && !n.corrupted && !errors.Is(err, catalog.ErrIncomplete) && !n.isTolerable(err) {
+		n.failRun("node %d: read committed records: %v", n.id, err)
 	}
 }
 
@@ -37,51 +37,54 @@ func (n *node) checkCommitted() {
 		u, _ := n.core.Catalog().Usage(p.number) // checkTopics has checked it
 		err = errors.Join(err, n.checkVisible(p, u, u.Start))
 	}
-	if err != nil && !n.damaged {
-		n.violated("node %d: read committed records: %v", n.id, err)
+	if err != nil && !n.corrupted {
+		n.failRun("node %d: read committed records: %v", n.id, err)
 	}
+	// Also check that the aborted batches that the node claims to have removed are gone from its files.
 	n.checkPurged()
 }
 
 // recordSet is the set of records that a read has returned.
 type recordSet map[*record]bool
 
-// see adds the records of a batch to s, and checks that a read_committed consumer is allowed to see them.
-func (n *node) see(s recordSet, p *partition, offset uint64, body []byte) error {
+// addVisible decodes a batch that a read_committed read has returned, and adds its records to s. It fails the run if
+// one is wrong, is a control record, or belongs to an aborted or open transaction.
+func (n *node) addVisible(s recordSet, p *partition, offset uint64, body []byte) error {
 	records, err := p.decode(body, offset)
 	applied := n.core.Catalog().Applied()
 	for _, got := range records {
 		r := p.at(got.offset)
-		if got.name != r.name && !n.damaged || r.control || r.aborted() || r.openAt(applied) {
-			n.violated("a reader of committed records on node %d, at entry %d, gets %v", n.id, applied, r)
+		if got.name != r.name && !n.corrupted || r.control || r.aborted() || r.openAt(applied) {
+			n.failRun("a reader of committed records on node %d, at entry %d, gets %v", n.id, applied, r)
 		}
 		s[r] = true
 	}
 	return err
 }
 
-// checkSeen checks that a read, which has returned the records in s, has skipped none of the records in passed, except
-// for control records and those that may have been removed.
-func (n *node) checkSeen(s recordSet, passed []*record) {
+// checkSeen checks that a read_committed read has skipped no record. inRange has the model's records in the range that
+// was read, and s has those that the read returned. Only control records and records that may have been removed can be
+// missing.
+func (n *node) checkSeen(s recordSet, inRange []*record) {
 	n.stats.CommittedReads++
-	for _, r := range passed {
+	for _, r := range inRange {
 		if !s[r] && !r.control && !n.mayBeRemoved(r) {
-			n.violated("a reader of committed records on node %d lacks %v", n.id, r)
+			n.failRun("a reader of committed records on node %d lacks %v", n.id, r)
 		}
 	}
 }
 
-// checkVisible reads p with read_committed, beginning at offset from. It checks that the read returns exactly the
-// committed records, and stops at the last stable offset.
-func (n *node) checkVisible(p *partition, u catalog.Usage, from uint64) error {
-	s, offset := recordSet{}, from
+// checkVisible reads p with read_committed from startOffset to u.End. It checks that the read returns exactly the
+// committed records, and stops at the last stable offset. It returns read errors to the caller.
+func (n *node) checkVisible(p *partition, u catalog.Usage, startOffset uint64) error {
+	s, offset := recordSet{}, startOffset
 	for {
 		reader := n.reader().With(readpath.ReadCommitted)
 		batches, next, lease, err := reader.Visible(nil, p.number, offset, u.End, storage.Limit{Bytes: 8000})
 		for _, b := range batches {
-			err = errors.Join(err, n.see(s, p, b.Offset, b.Body))
-			if batch.IsEmpty(b.Body) && !n.damaged {
-				n.violated("a reader on node %d gets the empty batch at offset %d of partition %d",
+			err = errors.Join(err, n.addVisible(s, p, b.Offset, b.Body))
+			if batch.IsEmpty(b.Body) && !n.corrupted {
+				n.failRun("a reader on node %d gets the empty batch at offset %d of partition %d",
 					n.id, b.Offset, p.number)
 			}
 		}
@@ -94,38 +97,40 @@ func (n *node) checkVisible(p *partition, u catalog.Usage, from uint64) error {
 		}
 		offset = next
 	}
-	n.checkSeen(s, p.between(from, offset))
+	n.checkSeen(s, p.between(startOffset, offset))
 	stable, applied := u.End, n.core.Catalog().Applied()
 	if i := slices.IndexFunc(p.between(0, u.End), func(r *record) bool { return r.openAt(applied) }); i >= 0 {
 		stable = p.records[i].offset
 	}
-	if offset != max(from, stable) && n.core.Catalog().Complete() {
-		n.violated("a reader of partition %d on node %d stops at %d, but the last stable offset is %d at entry %d",
+	if offset != max(startOffset, stable) && n.core.Catalog().Complete() {
+		n.failRun("a reader of partition %d on node %d stops at %d, but the last stable offset is %d at entry %d",
 			p.number, n.id, offset, stable, applied)
 	}
 	return nil
 }
 
-// checkEntries reads all partitions in log order with read_committed, beginning at global offset from. It checks that
-// the read returns exactly the committed records, and stops early only at an open transaction.
-func (n *node) checkEntries(from uint64) error {
-	from = max(from, n.log.FirstOffset())
-	s, offset, end, view := recordSet{}, from, n.log.EndOffset(), n.core.Catalog().LogView()
-	if from >= end || end > uint64(len(n.records)) {
+// checkEntries reads the whole log, with all partitions interleaved, using read_committed. startOffset is a global
+// offset, which counts the records of all partitions. The read must return exactly the committed records, and may stop
+// early only at an open transaction.
+func (n *node) checkEntries(startOffset uint64) error {
+	startOffset = max(startOffset, n.log.FirstOffset())
+	s, offset, end, view := recordSet{}, startOffset, n.log.EndOffset(), n.core.Catalog().LogView()
+	if startOffset >= end || end > uint64(len(n.records)) {
 		return nil
 	}
 	for more := true; more; {
 		batches, next, lease, err := n.reader().LogBatches(view, offset, end, 20_000)
 		more = next > offset
 		for _, b := range batches {
-			err = errors.Join(err, n.see(s, n.world.modelOf(b.Partition), b.Offset, b.Body))
+			err = errors.Join(err, n.addVisible(s, n.world.modelOf(b.Partition), b.Offset, b.Body))
 			if r := n.records[b.GlobalOffset]; r.offset != b.Offset {
-				n.violated("a reader of the whole log on node %d gets offset %d at global offset %d, instead of %d",
+				n.failRun("a reader of the whole log on node %d gets offset %d at global offset %d, instead of %d",
 					n.id, b.Offset, b.GlobalOffset, r.offset)
 			}
 		}
 		lease.Release()
-		if end, _ := n.core.Catalog().Objects().End(); errors.Is(err, storage.ErrOutOfRange) && from < end {
+		// This kind of read cannot reach records in tiered storage, so start again after them.
+		if end, _ := n.core.Catalog().Objects().End(); errors.Is(err, storage.ErrOutOfRange) && startOffset < end {
 			return n.checkEntries(end)
 		}
 		if err != nil {
@@ -133,22 +138,23 @@ func (n *node) checkEntries(from uint64) error {
 		}
 		offset = next
 	}
-	n.checkSeen(s, n.records[from:offset])
+	n.checkSeen(s, n.records[startOffset:offset])
+	// Decided is the index up to which the node knows each transaction's outcome. At 0, the read may stop anywhere.
 	if offset == end || view.Decided == 0 {
 		return nil
 	}
 	index, applied := n.records[offset].index, n.core.Catalog().Applied()
 	blocksReader := func(r *record) bool { return r.index <= index && r.openAt(applied) }
 	if index <= applied && !slices.ContainsFunc(n.records, blocksReader) {
-		n.violated("a reader of the whole log on node %d stops at entry %d, but no transaction is open there",
+		n.failRun("a reader of the whole log on node %d stops at entry %d, but no transaction is open there",
 			n.id, index)
 	}
 	return nil
 }
 
-// uncommitted returns a record of an aborted or an open transaction that the node has in the entries from first to
-// last, or nil.
-func (n *node) uncommitted(first, last uint64) (found *record) {
+// findUncommitted searches the node's files for a record of an aborted or open transaction, in the entries with indexes
+// first through last. It returns nil if there is none.
+func (n *node) findUncommitted(first, last uint64) (found *record) {
 	sealed, open := n.log.Segments()
 	for _, s := range append(sealed, open...) {
 		if s.Last.Index < first || s.Before.Index >= last {
@@ -168,25 +174,26 @@ func (n *node) uncommitted(first, last uint64) (found *record) {
 	return found
 }
 
-// checkPurged checks that the node has no aborted or open batch up to the entry index to which it claims to have
-// removed aborted batches (its saved Purged watermark).
+// checkPurged verifies the node's Purged watermark, the entry index up to which it claims to have removed all aborted
+// batches. Up to that index, its files must have no batch of an aborted or open transaction.
 func (n *node) checkPurged() {
 	purged := n.core.Watermarks().Durable().Purged
-	if r := n.uncommitted(1, purged); r != nil {
-		n.violated("node %d is purged up to entry %d, but has %v", n.id, purged, r)
+	if r := n.findUncommitted(1, purged); r != nil {
+		n.failRun("node %d is purged up to entry %d, but has %v", n.id, purged, r)
 	}
 }
 
-// afterWrite checks that a disk write has left no aborted batch in the part of the log that the node declares free of
-// them. purged is the index at which that part ended before the write. If the part has grown, afterWrite sometimes
-// corrupts the log, so that the repair asks nodes that still have the aborted batches.
-func (n *node) afterWrite(w *core.Write, purged uint64) {
-	raised := n.core.Watermarks().Durable().Purged > purged
-	if first, _ := w.Span(); raised || first > 0 && first <= purged {
+// afterWrite checks that the disk write w has left no aborted batch below the node's Purged watermark, the entry index
+// up to which it claims to have removed them. oldPurged is the watermark before the write.
+func (n *node) afterWrite(w *core.Write, oldPurged uint64) {
+	raised := n.core.Watermarks().Durable().Purged > oldPurged
+	if first, _ := w.Span(); raised || first > 0 && first <= oldPurged {
 		n.checkPurged()
 	}
-	wantsDamage := raised && n.plan.bitFlips > 0 && n.stream("damage").chance(2)
-	if wantsDamage && !n.damaged && n.fault == (diskFault{}) && n.mayLose(n) {
+	// If the watermark has advanced, sometimes corrupt the log. The repair then fetches entries from nodes that still
+	// have the aborted batches, and must not bring these back.
+	wantsDamage := raised && n.plan.bitFlips > 0 && n.random("damage").faultOneIn(2)
+	if wantsDamage && !n.corrupted && n.fault == (diskFault{}) && n.canLoseDisks(n) {
 		n.damageEntries(nil)
 	}
 }
@@ -197,8 +204,8 @@ func (n *node) checkForgotten(index uint64) {
 	n.stats.Forgets++
 	voters := n.core.Status().Voters
 	for _, x := range n.running() {
-		if r := x.uncommitted(1, index); r != nil && slices.Contains(voters, x.core.Status().Self) {
-			n.violated("the ranges up to entry %d are forgotten, but node %d has %v", index, x.id, r)
+		if r := x.findUncommitted(1, index); r != nil && slices.Contains(voters, x.core.Status().Self) {
+			n.failRun("the ranges up to entry %d are forgotten, but node %d has %v", index, x.id, r)
 		}
 	}
 }

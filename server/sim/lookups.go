@@ -21,7 +21,7 @@ type partitionSpan struct {
 
 // tieredSpans returns the partitions that, according to the node's offsets, have readable records in tiered storage.
 func (n *node) tieredSpans() (spans []partitionSpan) {
-	if !n.coveredByModel() || n.fault.powerOff {
+	if !n.modelIsCurrent() || n.fault.powerOff {
 		return nil
 	}
 	for _, p := range n.live {
@@ -36,14 +36,17 @@ func (n *node) tieredSpans() (spans []partitionSpan) {
 // it has durably noted that they are in the bucket. If its catalog does not know their object yet, a read may fail, but
 // must not skip them.
 func (n *node) checkTieredGaps() {
-	if !n.hasTiering() || !n.coveredByModel() || n.damaged || n.fault.powerOff {
+	if !n.hasTiering() || !n.modelIsCurrent() || n.corrupted || n.fault.powerOff {
 		return
 	}
 	if n.started > 0 && n.writes[0].Reset() != nil {
-		return // the write has saved the state, and the catalog gets it afterwards
+		// The log is being emptied. The node's metadata does not reflect that until the write completes.
+		return
 	}
 	topics := n.core.Catalog()
 	for _, o := range slices.Backward(n.recordedObjects) {
+		// unsaved: the node has not noted on disk that the object exists. unknown: it has not applied the entry that
+		// registers the object. If neither holds, the same is true for all older objects.
 		r, unsaved, unknown := o.first, o.index > topics.Durable().Tiered, o.index > topics.Applied()
 		if !unsaved && !unknown {
 			return
@@ -52,14 +55,14 @@ func (n *node) checkTieredGaps() {
 			_, lease, err := n.log.Read(r.global)
 			lease.Release()
 			if errors.Is(err, storage.ErrNoRecord) || errors.Is(err, storage.ErrOutOfRange) {
-				n.violated("node %d has saved entry %d as tiered, but lacks %v, whose object is in entry %d",
+				n.failRun("node %d has saved entry %d as tiered, but lacks %v, whose object is in entry %d",
 					n.id, topics.Durable().Tiered, r, o.index)
 			}
 		}
 		u, err := topics.Usage(r.partition.number)
 		if unknown && err == nil && u.Start <= r.offset && r.offset < u.End {
-			if err := n.checkBatch(partitionSpan{r.partition, u}, r); err != nil && !n.mayFail(err) {
-				n.violated("node %d: read %v: %v", n.id, r, err)
+			if err := n.checkBatch(partitionSpan{r.partition, u}, r); err != nil && !n.isTolerable(err) {
+				n.failRun("node %d: read %v: %v", n.id, r, err)
 			}
 		}
 	}
@@ -67,6 +70,7 @@ func (n *node) checkTieredGaps() {
 
 // checkBatch reads the batch that contains r from the node, and compares it with the model.
 func (n *node) checkBatch(s partitionSpan, r *record) error {
+	// A limit of 1 byte returns just one batch.
 	found, next, err := n.readPartition(s.partition, s.Usage, r.offset, 1)
 	if err == nil {
 		n.checkRead(s.partition, r.offset, next, found)
@@ -76,31 +80,31 @@ func (n *node) checkBatch(s partitionSpan, r *record) error {
 
 // checkLookups picks a random record of a tiered partition, and checks one way of finding it, such as by timestamp.
 func (n *node) checkLookups() {
-	spans, rng := n.tieredSpans(), n.stream("lookups")
-	if len(spans) == 0 || n.damaged {
+	spans, rng := n.tieredSpans(), n.random("lookups")
+	if len(spans) == 0 || n.corrupted {
 		return
 	}
 	s := pick(rng, spans...)
 	records := s.between(s.Start, s.End)
 	r := records[rng.Uint64N(uint64(len(records)))]
 	check := pick(rng, n.checkBatch, n.checkGlobal, n.checkTime, n.checkTerm, n.checkMerged)
-	if err := check(s, r); err != nil && !n.mayFail(err) {
-		n.violated("node %d: search for %v: %v", n.id, r, err)
+	if err := check(s, r); err != nil && !n.isTolerable(err) {
+		n.failRun("node %d: search for %v: %v", n.id, r, err)
 	}
 	n.stats.Lookups++
 }
 
-// checkSkipped returns an error if one of the records that a search has passed over matches, and cannot have been
-// removed.
-func (n *node) checkSkipped(search string, passed []*record, matches func(*record) bool) error {
-	if i := slices.IndexFunc(passed, func(r *record) bool { return matches(r) && !n.mayBeRemoved(r) }); i >= 0 {
-		return fmt.Errorf("%s skips %v", search, passed[i])
+// checkSkipped returns an error if a lookup, such as a search by timestamp, has skipped a record that it should have
+// found. That is any skipped record that satisfies the predicate, unless retention or compaction may have removed it.
+func (n *node) checkSkipped(search string, skipped []*record, matches func(*record) bool) error {
+	if i := slices.IndexFunc(skipped, func(r *record) bool { return matches(r) && !n.mayBeRemoved(r) }); i >= 0 {
+		return fmt.Errorf("%s skips %v", search, skipped[i])
 	}
 	return nil
 }
 
-// checkFirst returns an error unless offset, the result of the named search, is that of the first remaining record of s
-// that matches, or the end offset if there is none.
+// checkFirst verifies the offset that a lookup in partition s has returned, such as a search by timestamp. It must be
+// the offset of the first remaining record that satisfies the predicate, or the end offset if there is none.
 func (n *node) checkFirst(search string, s partitionSpan, offset uint64, matches func(*record) bool) error {
 	if offset < s.Start || offset > s.End || offset < s.End && (s.at(offset) == nil || !matches(s.at(offset))) {
 		return fmt.Errorf("%s returns offset %d of %+v", search, offset, s.Usage)
@@ -115,6 +119,7 @@ func (n *node) checkGlobal(s partitionSpan, r *record) error {
 	if err != nil {
 		return err
 	}
+	// If r has been removed, the lookup may return a later offset.
 	if stored && global != r.global || !stored && (global < r.global || !n.mayBeRemoved(r)) {
 		return fmt.Errorf("GlobalOffset returns %d (stored: %t), not %d", global, stored, r.global)
 	}
@@ -130,6 +135,7 @@ func (n *node) checkGlobal(s partitionSpan, r *record) error {
 
 // checkTime checks the lookup of an offset by r's timestamp, as in Kafka's ListOffsets.
 func (n *node) checkTime(s partitionSpan, r *record) error {
+	// A record without a timestamp has -1.
 	millis := max(r.millis, 0)
 	offset, _, err := n.reader().OffsetForTime(context.Background(), s.number, millis, readpath.Unreserved)
 	if err != nil {
@@ -151,7 +157,7 @@ func (n *node) checkTerm(s partitionSpan, r *record) error {
 // arrive in the order in which they were appended, and none may be skipped.
 func (n *node) checkMerged(s partitionSpan, r *record) error {
 	ranges := []storage.PartitionRange{{Partition: s.number, Offset: r.offset, End: s.End}}
-	if other := pick(n.stream("lookups"), n.tieredSpans()...); other.partition != s.partition {
+	if other := pick(n.random("lookups"), n.tieredSpans()...); other.partition != s.partition {
 		ranges = append(ranges, storage.PartitionRange{Partition: other.number, Offset: other.Start, End: other.End})
 	}
 	runs, lease, err := n.reader().Merged(slices.Clone(ranges), storage.Limit{Bytes: 8000})

@@ -51,17 +51,18 @@ type memberGroup struct {
 // member is a simulated KIP-848 consumer. It heartbeats, commits offsets, and repeatedly leaves and rejoins its group.
 type member struct {
 	*client
-	group   *memberGroup
-	request groups.ConsumerRequest // has only its ids and its epoch
-	full    bool                   // the next heartbeat has all fields
-	pattern bool                   // it subscribes to the topics of all clients
+	group         *memberGroup
+	request       groups.ConsumerRequest // has only its ids and its epoch
+	sendAllFields bool                   // the next heartbeat has all fields
+	pattern       bool                   // it subscribes to the topics of all clients
 
 	owned    []assignor.Partition
-	reported bool                   // owned has been sent to the coordinator
-	idle     bool                   // its last heartbeat has left nothing to do
-	pending  [][]assignor.Partition // assignments that it has yet to apply
-	// liveUntil is the time until which the member cannot have timed out. It counts from its join or last idle
-	// heartbeat.
+	reported bool // owned has been sent to the coordinator
+	// idle says that the last heartbeat response left no assignment to apply or report.
+	idle    bool
+	pending [][]assignor.Partition // assignments that it has yet to apply
+	// liveUntil is the earliest time at which the coordinator may expire the member: one session timeout after its
+	// join, or after the last heartbeat that left it idle.
 	liveUntil time.Duration
 }
 
@@ -71,6 +72,7 @@ func (w *world) startMembers() {
 		return
 	}
 	for number, session := range sessionTimeouts {
+		// This deliberate bug is enabled only to test that the simulator detects it.
 		if planted.Bug("session too short") {
 			session = session * 2 / 3
 		}
@@ -81,12 +83,13 @@ func (w *world) startMembers() {
 	}
 }
 
+// start creates the consumer group's members and schedules their first requests. The first is a static member.
 func (g *memberGroup) start(w *world) {
 	for i := range groupSize {
 		m := &member{
-			client: &client{world: w, rng: w.stream("members"), id: len(w.clients), waiting: true},
-			group:  g,
-			full:   true,
+			client:        &client{world: w, rng: w.random("members"), id: len(w.clients), waiting: true},
+			group:         g,
+			sendAllFields: true,
 		}
 		m.request.Member = fmt.Sprint("m", i)
 		if i == 0 {
@@ -97,23 +100,25 @@ func (g *memberGroup) start(w *world) {
 	}
 }
 
-// next sends the member's next request, until the clients stop and all partitions have owners.
+// next performs a simulated consumer's next action. Usually it heartbeats or commits, but it may also hang, leave, or
+// change its subscription. It stops once the run is ending and all partitions have owners.
 func (m *member) next() {
 	changes := m.group.number != stableGroup
 	switch {
-	case m.gone || m.group.ended || m.stopClients && m.hasAllOwners():
+	case m.clusterLost || m.group.ended || m.stopClients && m.hasAllOwners():
 		m.waiting, m.group.ended = false, true
 		m.dropAll()
+	// After liveUntil, the session may have expired. The member then rejoins, or commits like a zombie.
 	case m.request.Epoch > 0 && m.now > m.liveUntil && (len(m.owned) == 0 || m.rng.IntN(3) == 0):
 		m.rejoin()
 	case len(m.owned) > 0 && (m.now > m.liveUntil || m.rng.IntN(4) == 0):
 		m.commit()
-	case changes && m.rng.chance(60):
+	case changes && m.rng.faultOneIn(60):
 		m.after(m.rng.between(0, 2*sessionTimeouts[m.group.number]), m.next) // it hangs
-	case changes && m.rng.chance(40):
+	case changes && m.rng.faultOneIn(40):
 		m.leave()
-	case changes && m.rng.chance(30):
-		m.pattern, m.full = !m.pattern, true
+	case changes && m.rng.faultOneIn(30):
+		m.pattern, m.sendAllFields = !m.pattern, true
 		m.heartbeat()
 	default:
 		m.heartbeat()
@@ -125,23 +130,24 @@ func (m *member) scheduleNext() { m.after(m.rng.between(0, 600*time.Millisecond)
 
 // retry tries the next node after a failed request. Like real clients, the member then sends all heartbeat fields.
 func (m *member) retry() {
-	m.full = true
+	m.sendAllFields = true
 	m.target++
 	m.after(m.rng.between(0, 200*time.Millisecond), m.next)
 }
 
-// dropAll makes the member give up all its partitions, including those of assignments that it has not applied yet.
+// dropAll makes the member give up all its partitions, including those of assignments that it has not applied yet. The
+// checks then allow the member to be fenced, and the group to rebalance.
 func (m *member) dropAll() { m.owned, m.pending, m.liveUntil, m.group.stable = nil, nil, 0, false }
 
 // rejoin gives up all partitions, and joins again with the same id.
 func (m *member) rejoin() {
-	m.note("member %s of group %d: joins again", m.request.Member, m.group.number)
+	m.tracef("member %s of group %d: joins again", m.request.Member, m.group.number)
 	m.dropAll()
-	m.request.Epoch, m.full = 0, true
+	m.request.Epoch, m.sendAllFields = 0, true
 	m.scheduleNext()
 }
 
-// leave replaces the member with a new one. The old one may fail to tell the leader.
+// leave makes the consumer leave its group, and then rejoin under a new member id. The leave request may be lost.
 func (m *member) leave() {
 	h := m.request
 	h.Epoch = groups.LeaveEpoch
@@ -152,7 +158,8 @@ func (m *member) leave() {
 	m.request.Member = fmt.Sprint("m", m.eventCount)
 	m.ask(func(n *node, respond func(func())) {
 		n.serve(nil, func(caller *broker.Caller) {
-			_, _ = n.coordinator.ConsumerHeartbeat(caller, m.group.name, &h) // otherwise its session ends
+			// If the request fails, the old member's session times out instead.
+			_, _ = n.coordinator.ConsumerHeartbeat(caller, m.group.name, &h)
 			respond(m.rejoin)
 		})
 	}, m.rejoin)
@@ -160,32 +167,35 @@ func (m *member) leave() {
 
 // heartbeat sends a ConsumerGroupHeartbeat request and handles the response.
 func (m *member) heartbeat() {
+	// id is the request id that ask will assign below.
 	h, sent, id := m.request, m.now, m.requestID+1
-	if m.full {
+	if m.sendAllFields {
 		h.Assignor = new([]string{"uniform", "uniform", "range"}[m.group.number])
 		h.Rebalance = &sessionTimeouts[m.group.number]
 		h.Topics, h.Pattern = []string{fixedTopic}, new("")
 	}
-	if m.full && m.pattern {
+	if m.sendAllFields && m.pattern {
 		h.Topics, h.Pattern = []string{}, new(fixedTopic+"|topic-.*")
 	}
+	// This deliberate bug is enabled only to test that the simulator detects it.
 	if planted.Bug("new leader rebalances") {
-		if m.full && m.group.stable {
+		if m.sendAllFields && m.group.stable {
 			h.Assignor = new("range")
 		}
 	}
-	if m.full || !m.reported {
+	if m.sendAllFields || !m.reported {
 		h.Owned, m.reported = append([]assignor.Partition{}, m.owned...), true
 	}
 	m.ask(func(n *node, respond func(func())) {
 		n.serve(nil, func(caller *broker.Caller) {
-			// Simulate a closed connection only for heartbeats that report owned partitions. A real server would also
-			// drop other heartbeats, but must be correct without that.
+			// Gone tells the coordinator that the client has given up and closed its connection. Report that only for
+			// heartbeats with owned partitions, because the coordinator must handle other late heartbeats correctly
+			// without it.
 			caller.Meter.Gone = func() bool { return h.Owned != nil && m.requestID != id }
 			a, err := n.coordinator.ConsumerHeartbeat(caller, m.group.name, &h)
 			current := n.leadsLatestTerm()
 			respond(func() {
-				m.note("member %s of group %d: epoch %d, %d partitions: %v",
+				m.tracef("member %s of group %d: epoch %d, %d partitions: %v",
 					h.Member, m.group.number, a.Epoch, len(a.Assignment), err)
 				if err != nil {
 					m.refused(err)
@@ -214,34 +224,37 @@ func (m *member) refused(err error) {
 	case transient(err) || errors.Is(err, errcode.InstanceInUse): // a static member waits for its predecessor
 		m.retry()
 	case m.now <= m.liveUntil:
-		m.violated("the live member %s of group %d is fenced: %v", m.request.Member, m.group.number, err)
+		m.failRun("the live member %s of group %d is fenced: %v", m.request.Member, m.group.number, err)
 	default:
 		m.stats.Fenced++
 		m.rejoin()
 	}
 }
 
-// accept handles a successful heartbeat response. sent is when the request was sent, and current says that the response
-// comes from the latest leader.
-func (m *member) accept(a groups.ConsumerResponse, sent time.Duration, current bool) {
+// accept handles a successful heartbeat response: it adopts the member epoch, queues any new assignment, and schedules
+// the next request. It fails the run if partitions move in a group that has settled.
+func (m *member) accept(a groups.ConsumerResponse, sentAt time.Duration, fromLatestLeader bool) {
 	last := m.owned
 	if len(m.pending) > 0 {
 		last = m.pending[len(m.pending)-1]
 	}
 	changed := a.Assignment != nil && !slices.Equal(a.Assignment, last)
 	if changed && m.group.stable && m.group.allLive() {
-		m.violated("the partitions of member %s of the stable group change from %v to %v",
+		m.failRun("the partitions of member %s of the stable group change from %v to %v",
 			m.request.Member, last, a.Assignment)
 	}
 	m.idle = !changed && len(m.pending) == 0 && m.reported && m.now <= m.liveUntil
-	if m.request.Epoch == 0 || m.idle && current {
-		m.liveUntil = sent + sessionTimeouts[m.group.number]
+	// The coordinator's timers have certainly restarted only after a join, or after a heartbeat to the latest leader
+	// with no rebalance in progress.
+	if m.request.Epoch == 0 || m.idle && fromLatestLeader {
+		m.liveUntil = sentAt + sessionTimeouts[m.group.number]
 	}
-	m.request.Epoch, m.full = a.Epoch, false
+	m.request.Epoch, m.sendAllFields = a.Epoch, false
 	if changed {
 		m.pending = append(m.pending, a.Assignment)
 		m.applyLater()
 	}
+	// The group with fixed members has settled once all of them are idle in the same epoch.
 	if g := m.group; m.group.number == stableGroup && !g.stable && g.allLive() && m.hasAllOwners() {
 		g.stable = !slices.ContainsFunc(g.members, func(o *member) bool {
 			return o.request.Epoch != a.Epoch || !o.idle
@@ -257,18 +270,18 @@ func (m *member) accept(a groups.ConsumerResponse, sent time.Duration, current b
 // checks that no other member still validly owns one of the partitions.
 func (m *member) applyLater() {
 	delay := m.rng.between(0, 50*time.Millisecond)
-	if m.rng.chance(4) {
+	if m.rng.faultOneIn(4) {
 		delay = m.rng.between(0, 5*time.Second)
 	}
 	m.after(delay, func() {
-		if len(m.pending) == 0 || m.now > m.liveUntil || m.gone {
+		if len(m.pending) == 0 || m.now > m.liveUntil || m.clusterLost {
 			return
 		}
 		m.owned, m.pending, m.reported = m.pending[0], m.pending[1:], false
 		for _, p := range m.owned {
 			o := m.group.takers[p]
 			if o != nil && o != m && o.now <= o.liveUntil && slices.Contains(o.owned, p) {
-				m.violated("partition %v has two owners in group %d: %s and %s",
+				m.failRun("partition %v has two owners in group %d: %s and %s",
 					p, m.group.number, o.request.Member, m.request.Member)
 			}
 			if o != nil && o != m {
@@ -289,8 +302,8 @@ func (m *member) commit() {
 			offsets := []coordinator.Offset{{Partition: broker.Identified(p.Topic, p.Index)}}
 			err := n.coordinator.Commit(caller, m.group.name, groups.CommitRequest{Sender: sender}, offsets, true)
 			err = cmp.Or(err, offsets[0].Err)
-			if err == nil && taken && !m.gone {
-				m.violated("member %s of group %d commits an offset of partition %v, which another one has taken",
+			if err == nil && taken && !m.clusterLost {
+				m.failRun("member %s of group %d commits an offset of partition %v, which another one has taken",
 					sender.ID, m.group.number, p)
 			}
 			respond(func() {
@@ -312,19 +325,21 @@ func (g *memberGroup) allLive() bool {
 	return !slices.ContainsFunc(g.members, func(m *member) bool { return m.now > m.liveUntil })
 }
 
-// hasAllOwners reports whether each partition of the subscriptions in the member's group has a live owner, and each
-// member has a partition.
+// hasAllOwners reports whether m's group is fully assigned: no member's session can have expired, each member owns a
+// partition, and each subscribed partition has an owner.
 func (m *member) hasAllOwners() bool {
 	g := m.group
 	ownsNothing := func(o *member) bool { return len(o.owned) == 0 }
 	if m.node().core == nil || !g.allLive() || slices.ContainsFunc(g.members, ownsNothing) {
 		return false
 	}
+	// counts has the number of unowned partitions, by topic id.
 	counts := map[[16]byte]int{}
 	for _, t := range listTopics(m.catalog.Reader()) {
 		usesPattern := func(o *member) bool { return o.pattern }
 		if t.Name == fixedTopic || strings.HasPrefix(t.Name, "topic-") && slices.ContainsFunc(g.members, usesPattern) {
-			counts[m.node().core.Catalog().TopicID(t)] = len(t.Partitions) // the model does not know the cluster id
+			// Ask a node for the topic id. It depends on the cluster id, which the model does not know.
+			counts[m.node().core.Catalog().TopicID(t)] = len(t.Partitions)
 		}
 	}
 	for _, o := range g.members {

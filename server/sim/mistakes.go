@@ -25,13 +25,14 @@ type mistakePlan struct {
 
 // mistakeState tracks the effects of simulated operator mistakes on one cluster's bucket.
 type mistakeState struct {
-	// cloned is set while a clone of the cluster has claimed the bucket, until the operator resolves that. everCloned
-	// stays set.
+	// cloned is set while a clone of the cluster has announced itself as a second writer of the bucket, until the
+	// operator resolves the conflict. everCloned stays set afterwards.
 	cloned, everCloned bool
-	// frozenAt is the time since which the leader must not delete objects or complete base backups, or 0.
+	// frozenAt is when the clone appeared, or 0. From then on, the leader must not delete objects or complete full
+	// backups.
 	frozenAt time.Duration
-	// operatorClaims makes the operator run "cluster claim-bucket" until it succeeds.
-	operatorClaims bool
+	// claimPending makes the operator run "cluster claim-bucket" until it succeeds.
+	claimPending bool
 	// fewestVoters has the least number of voters that the leader of each term has had while it tiered records.
 	fewestVoters map[uint64]int
 }
@@ -42,11 +43,13 @@ type mount struct {
 	unmountedAt time.Duration // when it has last seen the bucket
 }
 
-// strayKeys is the key prefix of the injected tiered objects that no log refers to. No partition has this number.
+// strayKeys is the key prefix of the fake tiered objects that the simulator puts into the bucket to test garbage
+// collection. 4294967295 (MaxUint32) is a partition number that never exists.
 const strayKeys = "tier/4294967295/"
 
+// drawMistakePlan enables each kind of operator mistake in one run of four, with a mean interval of 12 seconds.
 func (w *world) drawMistakePlan() mistakePlan {
-	r := w.stream("plan of the mistakes")
+	r := w.random("plan of the mistakes")
 	mean := func() time.Duration { return pick(r, 0, 0, 0, 12*time.Second) }
 	return mistakePlan{otherBuckets: mean(), unmounts: mean(), clones: mean(), strayObjects: mean()}
 }
@@ -55,11 +58,11 @@ func (w *world) drawMistakePlan() mistakePlan {
 func (b *bucketService) scheduleMistakes() {
 	b.every("other buckets", b.otherBuckets, func(rng *stream) {
 		spared, duration := rng.node(), rng.between(0, 15*time.Second)
-		if leader, _, ok := b.leader(); ok && rng.chance(2) {
+		if leader, _, ok := b.leader(); ok && rng.faultOneIn(2) {
 			spared = leader
 		}
 		for _, n := range b.nodes {
-			if n != spared && !rng.chance(4) {
+			if n != spared && !rng.faultOneIn(4) {
 				n.unmount(duration)
 			}
 		}
@@ -85,7 +88,7 @@ func (n *node) unmount(duration time.Duration) {
 	if n.mount.local != nil || !n.bucket.claimed() {
 		return
 	}
-	n.note("%d: does not see the bucket for %v", n.id, duration)
+	n.tracef("%d: does not see the bucket for %v", n.id, duration)
 	n.stats.Unmounts++
 	n.mount = mount{local: store{}, unmountedAt: n.now}
 	n.after(min(duration, n.opts.Duration-n.now), func() { n.mount = mount{} })
@@ -107,34 +110,38 @@ func (w *world) clusterID() repository.Cluster {
 // the claim object with which the clone's leader would announce itself.
 func (b *bucketService) cloneCluster(rng *stream) {
 	leader, _, ok := b.leader()
-	if !ok || !b.claimed() || leader.damaged {
+	if !ok || !b.claimed() || leader.corrupted {
 		return
 	}
 	prefix, cluster, version := b.prefix, b.clusterID(), b.catalog.Reader().BucketState().Version
 	start := func() {
+		// The in-memory store never fails.
 		_ = repository.WriteClaim(context.Background(), b.objects, cluster, repository.Claim{
 			Writer: rng.Uint64(),
 			Serial: version + 1,
 		})
 	}
 	if len(b.nodes) == 1 {
+		// Crash(nil) returns a copy of the synced data, and leaves the disk unchanged.
 		disk := leader.disk.Crash(nil)
 		start = func() { leader.runSingleServer(disk, b.checkClone) }
 	}
 	b.after(rng.between(0, 10*time.Second), func() {
-		// A copy that still knows all claims is as good as the original, and would take its place. The model has only
-		// one history.
+		// Start the clone only if the original has since written claims that the clone cannot know. Otherwise the clone
+		// would legitimately take over the bucket, which the simulator cannot model.
 		outdated := b.catalog.Reader().BucketState().Current.Serial > version+1
 		if b.prefix != prefix || b.cloned || b.faultsOver || !outdated {
 			return
 		}
-		b.note("a copy of the cluster starts")
+		b.tracef("a copy of the cluster starts")
 		b.stats.Clones++
 		start()
 		prefix.cloned, prefix.everCloned, prefix.frozenAt = true, true, b.now
+		// The operator first tries deleting the clone's claims, which must not help, and later runs "cluster
+		// claim-bucket".
 		b.after(rng.between(0, 4*time.Second), func() { b.deleteUnknownClaims(prefix, cluster) })
 		b.after(min(rng.between(4*time.Second, 15*time.Second), b.opts.Duration-b.now), func() {
-			prefix.frozenAt, prefix.operatorClaims = 0, true
+			prefix.frozenAt, prefix.claimPending = 0, true
 		})
 	})
 }
@@ -157,43 +164,45 @@ func (b *bucketService) deleteUnknownClaims(p *prefix, cluster repository.Cluste
 // claimIfAsked runs "cluster claim-bucket", which makes this cluster the bucket's writer again, if the simulated
 // operator is waiting to do so. It does nothing unless the node leads and has the bucket mounted.
 func (t *bucketTask) claimIfAsked(ctx context.Context, u *upload.Uploader) {
-	if !t.operatorClaims || t.term == 0 || t.local != nil {
+	if !t.claimPending || t.term == 0 || t.local != nil {
 		return
 	}
 	err := u.Claim(ctx, false)
-	t.note("%d: claim-bucket: %v", t.node.id, err)
+	t.tracef("%d: claim-bucket: %v", t.node.id, err)
 	switch {
 	case err == nil:
 		t.stats.ResolvedRefusals++
-		t.cloned, t.operatorClaims = false, false
+		t.cloned, t.claimPending = false, false
 	case errors.Is(err, upload.ErrConflict), errors.Is(err, upload.ErrLosesRecords):
-		t.violated("the operator cannot claim the bucket: %v", err)
+		t.failRun("the operator cannot claim the bucket: %v", err)
 	}
 }
 
-// checkChange checks that the uploader does not complete a base backup or delete an object after a cloned cluster has
-// announced itself in the bucket. A call of the uploader that began before that may finish.
-func (b *bucketService) checkChange(key string) {
+// checkNoConflict is called when the uploader completes a full backup or deletes an object. It fails the run if a
+// cloned cluster had already announced itself in the bucket (at b.frozenAt) when the uploader began this piece of work.
+func (b *bucketService) checkNoConflict(key string) {
 	t := b.runningTask()
 	if b.frozenAt > 0 && t.began > b.frozenAt {
-		b.violated("%s is changed, although two servers use the prefix", key)
+		b.failRun("%s is changed, although two servers use the prefix", key)
 	}
 }
 
 // checkDeletion checks that the uploader may delete an object: not while a second cluster uses the bucket, and not an
 // unknown object that is younger than the backup's retention period.
 func (b *bucketService) checkDeletion(key string) {
-	if key == b.runningTask().lastPut || strings.HasPrefix(key, "head/") { // its own upload has failed, or it withdraws
+	// The uploader may always clean up after its own failed upload, or withdraw its reservation of the bucket.
+	if key == b.runningTask().lastPut || strings.HasPrefix(key, "head/") {
 		return
 	}
-	b.checkChange(key)
+	b.checkNoConflict(key)
 	stray := strings.HasPrefix(key, strayKeys)
 	if age := b.now - b.modified[key]; stray && age < b.keep {
-		b.violated("the unknown object %s is deleted after %v", key, age)
+		b.failRun("the unknown object %s is deleted after %v", key, age)
 	}
 }
 
-// noteVoters tracks the smallest number of voters in the leader's term, from which checkWitnesses derives the majority.
+// noteVoters records the smallest number of voters seen in the node's current term. A later check uses it to decide
+// whether a majority could see the tiered objects that were uploaded in that term.
 func (n *node) noteVoters() {
 	s := n.core.Status()
 	if fewest, known := n.bucket.fewestVoters[s.Term]; !known || len(s.Voters) < fewest {
@@ -211,7 +220,7 @@ func (b *bucketService) checkWitnesses(o *catalog.Object) {
 		}
 	}
 	if voters := b.fewestVoters[o.Term]; voters > 1 && witnesses <= voters/2 {
-		b.violated("the object %s is recorded, although only %d of %d voters can have seen it",
+		b.failRun("the object %s is recorded, although only %d of %d voters can have seen it",
 			o.Key(), witnesses, voters)
 	}
 }

@@ -42,10 +42,10 @@ var errPowerOff = errors.New("power is off")
 
 // diskFault describes how a node's disk fails.
 type diskFault struct {
-	countdown int  // the number of operations until the disk fails; 0: it does not fail
-	once      bool // only one operation fails; otherwise the power fails
-	powerOff  bool // the power has failed
-	full      bool // operations that need space may fail
+	opsUntilFailure int  // the number of operations until the disk fails; 0: it does not fail
+	once            bool // only one operation fails; otherwise the power fails
+	powerOff        bool // the power has failed
+	full            bool // operations that need space may fail
 }
 
 // node is a simulated machine with a disk and a clock. Its server process is running while core is not nil.
@@ -62,34 +62,39 @@ type node struct {
 	joins       bool // waits until it is added to a cluster
 	address     string
 	peers       []core.Node // the nodes with which the process may exchange messages
-	off         bool        // must not boot
+	keepDown    bool        // must not boot
 	mount       mount
 	stalled     stalls
 	lagging     bool // cut off from Raft traffic: see droppedByLag
 
 	soloSnapshot *soloSnapshot // nil: none
 
-	oldTail   []storage.Entry // the uncommitted entries that the last rebuild has read
-	oldCommit uint64          // that rebuild must keep the tiered objects recorded up to this index
+	// When a new cluster is built from this node's log, oldTail has the old log's uncommitted entries.
+	oldTail []storage.Entry
+	// The new cluster must keep the tiered objects that were registered up to the entry index oldCommit.
+	oldCommit uint64
 
 	// State of the process. pid is its number, so that events of earlier processes can be ignored.
-	pid         uint64
-	ex          *executor.Manual
-	log         *storage.Log
-	core        *core.Core
-	cleaner     *cleaner.Cleaner
-	uploader    *upload.Uploader // nil without a bucket
-	cache       *readpath.Cache  // nil without tiering
-	feeds       map[core.NodeID]*feed
-	writes      []*core.Write
-	started     int    // number of writes that have started
-	unpaidSyncs int    // syncs of started writes whose time has not passed yet
+	pid      uint64
+	ex       *executor.Manual
+	log      *storage.Log
+	core     *core.Core
+	cleaner  *cleaner.Cleaner
+	uploader *upload.Uploader // nil without a bucket
+	cache    *readpath.Cache  // nil without tiering
+	feeds    map[core.NodeID]*feed
+	writes   []*core.Write
+	started  int // number of writes that have started
+	// unpaidSyncs counts the fsyncs that have run, but whose simulated latency has yet to pass.
+	unpaidSyncs int
 	report      func() // reports the oldest write to the core; nil unless that write is durable
 	*server
 
 	durableState
 }
 
+// newNode creates a machine with an empty disk, whose clock runs fast or slow by up to plan.drift per cent. It does not
+// boot the node.
 func (w *world) newNode(id core.NodeID) *node {
 	n := &node{
 		world:   w,
@@ -101,30 +106,33 @@ func (w *world) newNode(id core.NodeID) *node {
 	}
 	n.durableState = newDurableState()
 	if w.plan.drift > 0 {
-		n.rate += float64(w.stream("drift").IntN(2*w.plan.drift+1)-w.plan.drift) / 100
+		n.rate += float64(w.random("drift").IntN(2*w.plan.drift+1)-w.plan.drift) / 100
 	}
 	return n
 }
 
-// later calls do in the process when d has passed, or after the pause if the process is paused then. It does nothing if
-// the process has ended.
-func (n *node) later(d time.Duration, do func()) {
+// later schedules fn to run in the node's current process after the delay d. If the process is paused by then, fn waits
+// until it resumes. If the process has ended, fn never runs.
+func (n *node) later(d time.Duration, fn func()) {
 	pid := n.pid
-	n.after(d, func() { n.ifRunning(pid, do) })
+	n.after(d, func() { n.ifRunning(pid, fn) })
 }
 
-// ifRunning calls do unless the node's process with the given pid has ended. If the process is paused, do waits.
-func (n *node) ifRunning(pid uint64, do func()) {
+// ifRunning calls fn, unless the node's process with the given pid has ended. If the process is paused, the call is
+// postponed until it resumes.
+func (n *node) ifRunning(pid uint64, fn func()) {
 	switch {
 	case n.pid != pid || n.core == nil:
 	case n.now < n.pausedUntil:
-		n.after(n.pausedUntil-n.now, func() { n.ifRunning(pid, do) })
+		n.after(n.pausedUntil-n.now, func() { n.ifRunning(pid, fn) })
 	default:
-		do()
+		fn()
 	}
 }
 
-// inject decides whether an operation of the disk fails.
+// inject is the hook that the simulated disk calls before each operation. It returns the error that n.fault prescribes,
+// if any: one I/O error, a power failure, or a full disk. Reads never fail. It also counts fsyncs, so that their
+// latency can be simulated.
 func (n *node) inject(op vfs.Op, name string) error {
 	if op == vfs.OpRead {
 		return nil
@@ -133,11 +141,11 @@ func (n *node) inject(op vfs.Op, name string) error {
 		n.syncs++
 	}
 	f := &n.fault
-	if f.countdown > 0 {
-		f.countdown--
-		if f.countdown == 0 {
+	if f.opsUntilFailure > 0 {
+		f.opsUntilFailure--
+		if f.opsUntilFailure == 0 {
 			n.diskFailed = true
-			n.note("%d: disk fails at %s %s, power failure: %t", n.id, op, name, !f.once)
+			n.tracef("%d: disk fails at %s %s, power failure: %t", n.id, op, name, !f.once)
 			f.powerOff = !f.once
 			if f.once {
 				n.stats.DiskErrors++
@@ -149,7 +157,7 @@ func (n *node) inject(op vfs.Op, name string) error {
 		return errPowerOff
 	}
 	if f.full && (op == vfs.OpAllocate || op == vfs.OpCreate ||
-		op == vfs.OpWrite && n.stream("writes to full disks").IntN(2) == 0) {
+		op == vfs.OpWrite && n.random("writes to full disks").IntN(2) == 0) {
 		n.diskFailed = true
 		n.stats.FullDisks++
 		return syscall.ENOSPC
@@ -160,7 +168,7 @@ func (n *node) inject(op vfs.Op, name string) error {
 // boot starts the node's server process: it opens the log, checks crash recovery, and starts replication and the
 // background work.
 func (n *node) boot() {
-	if n.core != nil || n.off {
+	if n.core != nil || n.keepDown {
 		return
 	}
 	n.diskFailed = false
@@ -184,7 +192,7 @@ func (n *node) boot() {
 		return
 	}
 	n.pid++
-	n.note("%d: boots, %+v to %+v, %+v, status %+v",
+	n.tracef("%d: boots, %+v to %+v, %+v, status %+v",
 		n.id, log.CleanedEnd(), log.LastPosition(), log.Recovery(), n.core.Status())
 	n.lastChecked = 0
 	n.cleaner = cleaner.New(cleaner.Options{
@@ -200,14 +208,15 @@ func (n *node) boot() {
 	n.startUploader()
 	n.startServer()
 	n.later(n.period(), n.tick)
-	n.later(n.stream("cleaning").between(0, time.Second), n.clean)
+	n.later(n.random("cleaning").between(0, time.Second), n.clean)
 	if n.plan.bitFlips > 0 {
-		n.later(n.stream("scrubs").between(0, time.Second), n.scrub)
+		n.later(n.random("scrubs").between(0, time.Second), n.scrub)
 	}
 	if n.hasTransactions() {
 		n.core.SetFreeSpace(n.freeSpace)
 		n.later(0, n.checkTimeouts)
-		n.later(0, n.checkCompacted) // before later records hide what a restore has lost
+		// Check compacted topics at once, before new values hide a key that a restore has lost.
+		n.later(0, n.checkCompacted)
 	}
 	if n.hasShareGroups() {
 		n.later(0, n.redrive)
@@ -217,6 +226,8 @@ func (n *node) boot() {
 
 // coreConfig returns the replication settings for a new process of the node.
 func coreConfig(n *node) core.Config {
+	// A node that waits to be added knows only itself. The others start with the initial voters, and prefer node 1 as
+	// leader.
 	nodes, preferred := []core.Node{{ID: n.id, Address: n.address}}, n.id
 	if !n.joins {
 		nodes, preferred = nil, 1
@@ -238,7 +249,7 @@ func coreConfig(n *node) core.Config {
 		ReportTicks:     reportTicks,
 		TimeoutTicks:    timeoutTicks,
 		Log:             n.log,
-		Rand:            rand.New(rand.NewPCG(n.stream("cores").Uint64(), 2)),
+		Rand:            rand.New(rand.NewPCG(n.random("cores").Uint64(), 2)),
 		ReservedTopics:  []string{offsetsTopic},
 		Defaults:        n.plan.defaults(),
 		RetentionTicks:  10,
@@ -252,17 +263,17 @@ func coreConfig(n *node) core.Config {
 // bootFailed handles an error at startup, which an injected fault must explain. It schedules another boot, with an
 // empty disk if the log is corrupt.
 func (n *node) bootFailed(err error) {
-	n.note("%d: cannot boot: %v", n.id, err)
+	n.tracef("%d: cannot boot: %v", n.id, err)
 	n.stats.FailedBoots++
 	switch {
 	case n.fault.powerOff:
 		n.crash()
-	case errors.Is(err, storage.ErrCorrupt) && (n.damaged || n.diskFailed):
+	case errors.Is(err, storage.ErrCorrupt) && (n.corrupted || n.diskFailed):
 		n.wipe()
 	case n.diskFailed:
 		n.kill()
 	default:
-		n.violated("node %d cannot boot: %v", n.id, err)
+		n.failRun("node %d cannot boot: %v", n.id, err)
 	}
 }
 
@@ -280,12 +291,14 @@ func (n *node) period() time.Duration { return time.Duration(float64(tick) / n.r
 
 // tick advances the node's timers by one tick, runs the periodic checks, and schedules the next tick.
 func (n *node) tick() {
+	// n.ex runs the log's background jobs. Run one only now and then, so that they lag.
 	n.ex.Advance(tick)
-	if n.stream("background work").IntN(3) == 0 {
+	if n.random("background work").IntN(3) == 0 {
 		n.ex.Step()
 	}
-	n.checkTestimonies()
+	n.checkHandshakes()
 	n.tickCore()
+	// Cache the errors, if any, with which the broker must currently refuse appends.
 	n.refusal, n.refusalOfRecords = n.core.Refusal(), n.core.RefusalOfRecords()
 	n.later(n.period(), n.tick)
 	n.handleReady()
@@ -295,6 +308,8 @@ func (n *node) tick() {
 // outdated reports whether the node's log may still have aborted batches that the cluster no longer lists as aborted.
 // Such a node must discard its log and rejoin.
 func (n *node) outdated() bool {
+	// Up to the index Forgotten, the cluster has dropped its list of aborted transactions. Up to Purged, this node has
+	// removed their batches.
 	return n.core.Catalog().Watermarks().Forgotten > n.core.Watermarks().Durable().Purged
 }
 
@@ -307,8 +322,9 @@ func (n *node) tickCore() {
 	}
 	self := n.core.Status().Self
 	n.core.Tick()
+	// A node takes a new Raft identity when it discards its log.
 	if n.core.Status().Self != self {
-		n.note("%d: is outdated, and starts empty", n.id)
+		n.tracef("%d: is outdated, and starts empty", n.id)
 		n.stats.Outdated++
 	}
 }
@@ -318,7 +334,7 @@ func (n *node) tickCore() {
 func (n *node) handleReady() {
 	out := n.core.Ready()
 	if out.Diverged != nil {
-		n.violated("node %d refuses a legal leader: %v", n.id, out.Diverged)
+		n.failRun("node %d refuses a legal leader: %v", n.id, out.Diverged)
 	}
 	if out.Nodes != nil {
 		n.peers = out.Nodes
@@ -331,9 +347,10 @@ func (n *node) handleReady() {
 		n.feed(m)
 	}
 	n.writes = append(n.writes, out.Writes...)
+	// Tell the cleaner which entries repairs have replaced, because that can undo its progress.
 	n.cleaner.Replaced(out.Replaced)
 	for _, r := range out.Repairs {
-		d := n.stream("disk latency").between(0, n.plan.writeTime) + repairSyncs*n.plan.syncTime
+		d := n.random("disk latency").between(0, n.plan.writeTime) + repairSyncs*n.plan.syncTime
 		n.later(d, func() { n.repair(r) })
 	}
 	n.checkNode()
@@ -364,7 +381,8 @@ func (n *node) handleReady() {
 type feed struct {
 	queued int
 	until  time.Duration // when the last message leaves
-	lost   int           // number of losses; messages that were queued before the last one are dropped
+	// lost counts overflows and failed reads. Each of them drops all messages that are queued at the time.
+	lost int
 }
 
 // maxFeed is the most messages that may be queued for one lagging peer, as in package replication.
@@ -388,7 +406,8 @@ func (n *node) feed(m *core.Message) {
 		return
 	}
 	f.queued++
-	f.until = max(f.until, n.now) + n.stream("disk latency").between(0, n.plan.writeTime/10)
+	f.until = max(f.until, n.now) + n.random("disk latency").between(0, n.plan.writeTime/10)
+	// If f.lost changes while m waits, the queue has overflowed or a read has failed, and m is dropped too.
 	lost := f.lost
 	n.later(f.until-n.now, func() {
 		f.queued--
@@ -407,20 +426,23 @@ func (n *node) feed(m *core.Message) {
 func (n *node) load(m *core.Message) {
 	loaded, release, err := m.Load(n.log)
 	if loaded != nil {
+		// Encode and decode the message, so that it no longer points into the log's memory.
 		onWire, err := core.DecodeMessage(bytes.Join(loaded.Encode(0), nil))
 		if err != nil {
-			n.violated("node %d: message %+v: %v", n.id, loaded, err)
+			n.failRun("node %d: message %+v: %v", n.id, loaded, err)
 		}
 		release()
 		n.stats.Loaded++
-		if s := onWire.Stored; s != nil && n.hasTransactions() && n.uncommitted(m.FirstIndex, s.Through) != nil {
+		// For coverage statistics, count log copies that span aborted or open transactions.
+		if s := onWire.Stored; s != nil && n.hasTransactions() && n.findUncommitted(m.FirstIndex, s.Through) != nil {
 			n.stats.UnpurgedCopies++
 		}
 		n.send(onWire)
 	}
 	if err != nil {
-		n.note("%d: %v", n.id, err)
+		n.tracef("%d: %v", n.id, err)
 		n.stats.FailedLoads++
+		// This drops the messages that are queued behind m.
 		n.feeds[m.To].lost++
 		n.core.LoadFailed(m, err)
 		n.handleReady()
@@ -434,8 +456,9 @@ func (n *node) clean() {
 		n.later(time.Second, n.clean)
 		return
 	}
-	if rng := n.stream("crashes while cleaning"); rng.chance(10) && n.plan.crashes > 0 {
-		n.fault.countdown, n.fault.once = 1+rng.IntN(30), false
+	if rng := n.random("crashes while cleaning"); rng.faultOneIn(10) && n.plan.crashes > 0 {
+		// Cut the power during one of the next 30 disk operations.
+		n.fault.opsUntilFailure, n.fault.once = 1+rng.IntN(30), false
 	}
 	before, size := n.cleaner.Progress().Compacted, n.log.Metrics().EntryBytes
 	err := n.cleaner.Run()
@@ -445,24 +468,27 @@ func (n *node) clean() {
 		n.checkCompacted()
 	}
 	beforeDisaster := n.now < n.plan.disaster
-	if n.hasTransactions() && n.cleaner.Progress().Compacted != before && beforeDisaster && n.beforeLateCommit() > 0 {
-		n.after(0, n.disaster) // earlier than planned, because this moment is rare
+	if n.hasTransactions() && n.cleaner.Progress().Compacted != before && beforeDisaster && n.riskyRestoreOffset() > 0 {
+		// Compaction has just passed a recently committed transaction. That is a rare and risky moment for a restore,
+		// so destroy the cluster now instead of at the planned time.
+		n.after(0, n.disaster)
 	}
 	if err != nil {
-		n.note("%d: clean: %v", n.id, err)
+		n.tracef("%d: clean: %v", n.id, err)
 	}
-	if err != nil && !n.diskFailed && !n.damaged && !errors.Is(err, storage.ErrNotSealed) {
-		n.violated("node %d: clean: %v", n.id, err)
+	if err != nil && !n.diskFailed && !n.corrupted && !errors.Is(err, storage.ErrNotSealed) {
+		n.failRun("node %d: clean: %v", n.id, err)
 	}
 	needs := n.cleaner.Needs()
 	e := n.core.Clean(core.Cleaned{
 		Progress: n.cleaner.Progress(),
 		Needs:    core.Needs{FreeSpace: n.freeSpace, Wanted: needs.Wanted, Wake: needs.Wake},
 	})
+	// Only the leader gets a time with which to enforce retention.
 	if e.Now > 0 {
 		starts, err := n.cleaner.Expired(e.Now)
-		if err != nil && !n.diskFailed && !n.damaged && !n.mayFail(err) {
-			n.violated("node %d: find expired records: %v", n.id, err)
+		if err != nil && !n.diskFailed && !n.corrupted && !n.isTolerable(err) {
+			n.failRun("node %d: find expired records: %v", n.id, err)
 		}
 		starts = e.Permitted(n.core.Catalog(), starts)
 		if len(starts) > 0 {
@@ -470,11 +496,11 @@ func (n *node) clean() {
 		}
 	}
 	pause := 2 * time.Second
-	if n.hasTransactions() && n.stream("cleaning").chance(15) && n.now < n.opts.Duration-5*pause {
+	if n.hasTransactions() && n.random("cleaning").faultOneIn(15) && n.now < n.opts.Duration-5*pause {
 		pause *= 5 // so that the node keeps aborted batches longer than the others
 	}
 	n.checkTieredGaps()
-	n.later(n.stream("cleaning").between(0, pause), n.clean)
+	n.later(n.random("cleaning").between(0, pause), n.clean)
 	n.handleReady()
 }
 
@@ -490,11 +516,12 @@ func (n *node) repair(r *core.Repair) {
 	} else {
 		r.Do(n.log)
 	}
-	n.note("%d: repair of %v: %d entries, %v", n.id, r.Damage(), r.Replaced(), r.Err())
+	n.tracef("%d: repair of %v: %d entries, %v", n.id, r.Damage(), r.Replaced(), r.Err())
 	if r.Err() == nil {
 		n.stats.Repaired += r.Replaced()
 	}
 	if n.hasTransactions() && (r.Replaced() > 0 || n.log.Metrics().EntryBytes != size) {
+		// The new entries must not bring back aborted batches that the node had removed.
 		n.checkPurged()
 	}
 	n.core.Repaired(r)
@@ -510,7 +537,7 @@ func (n *node) scrub() {
 
 // scrubOnce verifies the log if a bit was flipped on the node's disk, and reports any damage so that it gets repaired.
 func (n *node) scrubOnce() {
-	if !n.damaged {
+	if !n.corrupted {
 		return
 	}
 	report, err := n.log.Verify(context.Background(), nil)
@@ -525,41 +552,45 @@ func (n *node) scrubOnce() {
 
 // failed ends the node's process after a fatal error. It fails the run unless an injected fault explains the error.
 func (n *node) failed(err error) {
-	n.note("%d: failed: %v", n.id, err)
+	n.tracef("%d: failed: %v", n.id, err)
 	switch {
-	case strings.HasPrefix(err.Error(), "raft: ") && !n.damaged:
-		n.violated("node %d failed: %v", n.id, err)
+	case strings.HasPrefix(err.Error(), "raft: ") && !n.corrupted:
+		n.failRun("node %d failed: %v", n.id, err)
 	case n.fault.powerOff:
 		n.crash()
-	case errors.Is(err, storage.ErrCorrupt) && n.damaged:
+	case errors.Is(err, storage.ErrCorrupt) && n.corrupted:
 		n.stats.Rebuilds++
 		n.wipe()
 	case n.diskFailed:
 		n.kill()
 	default:
-		n.violated("node %d failed: %v", n.id, err)
+		n.failRun("node %d failed: %v", n.id, err)
 	}
 }
 
-// startWrites starts all writes that may start now. The oldest one finishes first.
+// startWrites starts the queued disk writes in order. It stops at an exclusive write, such as a truncation, which must
+// wait until all earlier writes have finished.
 func (n *node) startWrites() {
-	rng := n.stream("crashes while truncating")
+	rng := n.random("crashes while truncating")
 	for n.started < len(n.writes) {
 		w := n.writes[n.started]
 		if w.Exclusive() && n.started > 0 {
 			return
 		}
 		n.writeStarted(w)
-		if w.Truncates() && n.plan.crashes > 0 && rng.chance(3) {
-			n.fault.countdown, n.fault.once = 1+rng.IntN(30), false
+		if w.Truncates() && n.plan.crashes > 0 && rng.faultOneIn(3) {
+			// Cut the power during one of the next 30 disk operations.
+			n.fault.opsUntilFailure, n.fault.once = 1+rng.IntN(30), false
 		}
 		syncs := n.syncs
 		if err := w.Begin(n.log); err != nil {
 			n.failed(err)
 			return
 		}
+		// The simulated latency of these fsyncs is added when the oldest write finishes.
 		n.unpaidSyncs += n.syncs - syncs
 		n.started++
+		// Writes finish in order, so only the oldest needs a timer.
 		if n.started == 1 {
 			n.scheduleFinish()
 		}
@@ -568,23 +599,25 @@ func (n *node) startWrites() {
 
 // scheduleFinish schedules the completion of the oldest disk write after a random latency, which is sometimes seconds.
 func (n *node) scheduleFinish() {
-	d := n.stream("disk latency").between(0, n.plan.writeTime)
+	d := n.random("disk latency").between(0, n.plan.writeTime)
+	// A write without changes only holds back messages, and takes no time.
 	if !n.writes[0].Changes() {
 		d = 0
 	}
-	if rng := n.stream("stalled writes"); rng.chance(n.plan.stall) {
+	if rng := n.random("stalled writes"); rng.faultOneIn(n.plan.stall) {
 		d = rng.between(0, 5*time.Second)
 		n.stats.Stalls++
 	}
 	n.later(d, n.finishWrite)
 }
 
-// finishWrite makes the oldest write durable, and reports it to the core when the time for its syncs has passed. Writes
-// that start in the meantime share the next sync, as on a real disk.
+// finishWrite syncs the oldest disk write. It reports the result to the replication core once the simulated latency of
+// the fsyncs has passed. Writes that start in the meantime share the next fsync, as on a real disk.
 func (n *node) finishWrite() {
 	w := n.writes[0]
 	before := n.syncs
 	err := w.Finish(n.log)
+	// A failed write is fatal, except on a single server.
 	if err != nil && !w.MayFail() {
 		n.failed(err)
 		return
@@ -594,15 +627,19 @@ func (n *node) finishWrite() {
 	}
 	syncs := n.unpaidSyncs + n.syncs - before
 	n.unpaidSyncs = 0
+	// Keep the callback, so that a graceful shutdown can call it early.
 	n.report = func() { n.reportWrite(w, err) }
 	n.afterSyncs(syncs, n.report)
 }
 
-// reportWrite tells the core that the oldest write has ended.
+// reportWrite removes w, the oldest disk write, from the queue, and tells the replication core its result. It then
+// schedules the completion of the next write.
 func (n *node) reportWrite(w *core.Write, err error) {
 	n.report = nil
 	n.writes = n.writes[1:]
 	n.started--
+	// The write may advance the index up to which the node claims to have no aborted batches. afterWrite verifies that
+	// claim.
 	purged := n.core.Watermarks().Durable().Purged
 	n.core.Written(w, err)
 	if n.hasTransactions() {
@@ -614,24 +651,26 @@ func (n *node) reportWrite(w *core.Write, err error) {
 	n.handleReady()
 }
 
-// endProcess ends the process and schedules the next boot.
+// endProcess discards the in-memory state of the node's server process, and schedules a reboot within 3 seconds.
 func (n *node) endProcess() {
 	n.stopTasks(n)
+	// A new pid cancels the events that the old process has scheduled.
 	n.pid++
 	n.core, n.log, n.cleaner, n.ex, n.writes, n.started = nil, nil, nil, nil, nil, 0
 	n.uploader = nil
 	n.report, n.unpaidSyncs = nil, 0
-	n.fault.countdown, n.fault.powerOff = 0, false
-	n.after(n.stream("boots").between(0, 3*time.Second), n.boot)
+	n.fault.opsUntilFailure, n.fault.powerOff = 0, false
+	n.after(n.random("boots").between(0, 3*time.Second), n.boot)
 }
 
 // shutDown stops the process gracefully.
 func (n *node) shutDown() {
-	n.note("%d: stops", n.id)
+	n.tracef("%d: stops", n.id)
 	n.stats.Stops++
 	n.stopTasks(n)
 	n.core.Close()
 	n.handleReady()
+	// Complete the disk writes in flight. n.report is set if the oldest is synced, but not yet reported.
 	for n.core != nil && n.started > 0 {
 		if n.report != nil {
 			n.report()
@@ -643,14 +682,14 @@ func (n *node) shutDown() {
 		return // its disk has failed
 	}
 	if err := n.log.Close(); err != nil && !n.diskFailed {
-		n.violated("node %d: close: %v", n.id, err)
+		n.failRun("node %d: close: %v", n.id, err)
 	}
 	n.endProcess()
 }
 
 // kill ends the process. Written data survives, because the machine keeps running.
 func (n *node) kill() {
-	n.note("%d: killed", n.id)
+	n.tracef("%d: killed", n.id)
 	n.stats.Kills++
 	n.disk.UnlockAll()
 	n.endProcess()
@@ -658,36 +697,40 @@ func (n *node) kill() {
 
 // crash is a power failure. Each sector that was not synced may be lost.
 func (n *node) crash() {
-	rng := n.stream("lost sectors").Rand
+	rng := n.random("lost sectors").Rand
 	if rng.IntN(4) == 0 {
 		rng = nil // all of them are lost
 	}
-	n.note("%d: power failure", n.id)
+	n.tracef("%d: power failure", n.id)
 	n.stats.Crashes++
 	n.disk = n.disk.Crash(rng)
 	n.endProcess()
 }
 
-// wipe replaces the disk with an empty one.
+// wipe ends the node's process and replaces its disk with an empty one. The node reboots soon afterwards.
 func (n *node) wipe() {
-	n.note("%d: loses its disk", n.id)
+	n.tracef("%d: loses its disk", n.id)
 	n.stats.Wipes++
+	// Use the occasion to check what happens if an operator starts the emptied node as a single server.
 	n.startByMistake()
 	n.disk = vfs.NewMem()
-	n.joins = n.joins || n.plan.initialVoters == 1 // otherwise it would bootstrap another cluster
+	// A node that began as the only voter must now wait to be added, or it would bootstrap a second cluster.
+	n.joins = n.joins || n.plan.initialVoters == 1
 	n.diskLost()
 	n.endProcess()
 }
 
-// flip flips a random bit in a random file of the log.
+// flip flips a random bit in a random file of the node's log, and one time in three also cuts the power. It does
+// nothing if the file is empty or cannot be opened.
 func (n *node) flip() {
 	names, err := n.disk.List(dir)
 	if err != nil || len(names) == 0 {
 		return
 	}
+	// Suspend the injection of disk faults.
 	n.disk.Inject(nil)
 	defer n.disk.Inject(n.inject)
-	rng := n.stream("flipped bits")
+	rng := n.random("flipped bits")
 	name := dir + "/" + names[rng.IntN(len(names))]
 	f, err := n.disk.Open(name, true)
 	if err != nil {
@@ -698,7 +741,8 @@ func (n *node) flip() {
 		return
 	}
 	at := rng.Int64N(size)
-	if rng.IntN(2) == 0 { // near the end of the data
+	// Half of the time, aim at the last 1000 bytes before the preallocated zeros.
+	if rng.IntN(2) == 0 {
 		b := make([]byte, size)
 		_, _ = f.ReadAt(b, 0)
 		used := len(bytes.TrimRight(b, "\x00"))
@@ -710,34 +754,35 @@ func (n *node) flip() {
 	}
 }
 
-// flipAt flips a random bit of a byte in a file, and closes the file.
-func (n *node) flipAt(f vfs.File, name string, at int64) {
+// flipAt flips a random bit of the byte at the given position in f, closes f, and marks the node as corrupted. It
+// ignores I/O errors, which at worst leave the file intact.
+func (n *node) flipAt(f vfs.File, name string, position int64) {
 	var b [1]byte
-	_, _ = f.ReadAt(b[:], at)
-	b[0] ^= 1 << n.stream("flipped bits").IntN(8)
-	_, _ = f.WriteAt(b[:], at)
+	_, _ = f.ReadAt(b[:], position)
+	b[0] ^= 1 << n.random("flipped bits").IntN(8)
+	_, _ = f.WriteAt(b[:], position)
 	_ = f.Sync()
 	_ = f.Close()
-	n.damaged, n.flippedIn = true, n.pid
+	n.corrupted, n.flippedIn = true, n.pid
 	n.stats.BitFlips++
-	n.note("%d: bit flip in %s at byte %d", n.id, name, at)
+	n.tracef("%d: bit flip in %s at byte %d", n.id, name, position)
 }
 
 // send sends a message, which may be lost, delayed or duplicated.
 func (w *world) send(m *core.Message) {
 	w.stats.Messages++
-	if w.stream("lost messages").chance(w.plan.loss) || w.blocked[[2]core.NodeID{m.From, m.To}] {
+	if w.random("lost messages").faultOneIn(w.plan.loss) || w.blocked[[2]core.NodeID{m.From, m.To}] {
 		w.stats.Lost++
 		return
 	}
 	n := 1
-	if w.stream("duplicate messages").chance(w.plan.double) {
+	if w.random("duplicate messages").faultOneIn(w.plan.double) {
 		n = 2
 		w.stats.Doubled++
 	}
 	for range n {
-		d := w.stream("network latency").between(0, w.plan.delay)
-		if rng := w.stream("late messages"); rng.chance(w.plan.late) {
+		d := w.random("network latency").between(0, w.plan.delay)
+		if rng := w.random("late messages"); rng.faultOneIn(w.plan.late) {
 			d = rng.between(0, 3*time.Second)
 			w.stats.Delayed++
 		}
@@ -754,7 +799,7 @@ func (w *world) deliver(m *core.Message) {
 	}
 	n.ifRunning(n.pid, func() {
 		if err := n.core.Step(m); err != nil {
-			w.violated("message %+v to node %d: %v", m, n.id, err)
+			w.failRun("message %+v to node %d: %v", m, n.id, err)
 		}
 		n.handleReady()
 	})
@@ -763,6 +808,7 @@ func (w *world) deliver(m *core.Message) {
 // append proposes a as a log entry of its own, after the appends that are already queued. It calls done with the
 // outcome.
 func (n *node) append(a *core.Append, done func(*core.Append)) {
-	_ = n.appends.AddEntry(gather.AnyTerm, a, done, n.clock()) // no term refuses it
+	// AddEntry fails only for a wrong term, which AnyTerm rules out.
+	_ = n.appends.AddEntry(gather.AnyTerm, a, done, n.clock())
 	n.propose()
 }

@@ -22,15 +22,15 @@ func (o observer) request() (*shareRequest, *shareDecision) {
 	return t.purpose.(*shareRequest), t.shareDecision
 }
 
-// NewMachine notes that the coordinator is about to load its state from the log into m. In a new term, the model
-// forgets the node's share group locks.
+// NewMachine is called when the coordinator is about to load its state from the log into the new state machine m. Share
+// group locks are tracked for one Raft term, so in a new term the simulator forgets them.
 func (o observer) NewMachine(m *txn.Machine) {
 	n := o.n
 	n.machine = m
 	if term := n.leadingTerm(); term != n.machineTerm {
 		n.machineTerm, n.elected, n.locks = term, n.now, map[job][]*lock{}
 	}
-	n.note("%d: loads a machine in term %d", n.id, n.machineTerm)
+	n.tracef("%d: loads a machine in term %d", n.id, n.machineTerm)
 	n.stats.Reloads++
 	if len(n.locks) > 0 {
 		n.stats.LockedReloads++
@@ -57,13 +57,14 @@ func (o observer) stateIsCompacted() bool {
 	return found < u.End
 }
 
-// Acknowledging notes which of a member's acknowledgements the coordinator will ignore, because they are before the
-// share partition's start offset. The returned function applies the others to the model.
+// Acknowledging is called before the coordinator applies a share group's acknowledgements. It saves each share
+// partition's start offset, because the coordinator ignores a Kafka consumer's acknowledgements below that offset. The
+// coordinator calls the returned function afterwards, which updates the simulator's model.
 func (o observer) Acknowledging(acks *share.AckRequest) (applied func()) {
 	r, v := o.request()
 	r.ignoredBefore = map[uint32]uint64{}
 	for _, a := range acks.Acks {
-		if progress, exists := o.n.machine.Shares.Progress(acks.Group, a.Partition, 0); exists && !r.receipts {
+		if progress, exists := o.n.machine.Shares.Progress(acks.Group, a.Partition, 0); exists && !r.viaHTTP {
 			r.ignoredBefore[a.Partition] = progress.Start
 		}
 	}
@@ -73,14 +74,14 @@ func (o observer) Acknowledging(acks *share.AckRequest) (applied func()) {
 // Acquired adds the record locks that the worker h has just been granted to the model.
 func (o observer) Acquired(h share.Holder, deliveries []share.Delivery) {
 	r, v := o.request()
-	o.n.note("%d: locks for %v in share group %d: %v", o.n.id, h, r.group, deliveries)
+	o.n.tracef("%d: locks for %v in share group %d: %v", o.n.id, h, r.group, deliveries)
 	o.n.addLocks(r, h, deliveries, v)
 }
 
 // Settled removes from the model the locks on offsets that were acquired, but will not be delivered.
 func (o observer) Settled(deliveries []share.Delivery) {
 	r, v := o.request()
-	o.n.note("%d: settles in share group %d: %v", o.n.id, r.group, deliveries)
+	o.n.tracef("%d: settles in share group %d: %v", o.n.id, r.group, deliveries)
 	o.n.settleLocks(r, deliveries, v)
 }
 
@@ -94,10 +95,11 @@ func (o observer) SessionEnded(h share.Holder) {
 // Redriven notes that failed records are being made available for delivery again.
 func (o observer) Redriven(partition uint32, failures []share.Failure) {
 	r, v := o.request()
-	o.n.note("%d: redrives partition %d in share group %d: %v", o.n.id, partition, r.group, failures)
+	o.n.tracef("%d: redrives partition %d in share group %d: %v", o.n.id, partition, r.group, failures)
 	for _, f := range failures {
 		for _, j := range jobsIn(r.group, partition, []share.Range{{First: f.First, End: f.End}}) {
 			v.redriven = append(v.redriven, redrivenJob{j, o.n.attempts[j]})
+			// An empty reservation clears any lock or retry delay of the record.
 			o.n.reserve(v, j, "", 0)
 		}
 	}

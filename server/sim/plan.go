@@ -42,7 +42,8 @@ type recordPlan struct {
 	codec batch.Codec // of half of the batches, and of single records
 }
 
-// workloads says what runs besides the ordinary clients, which append, read and change topics.
+// workloads says which features a run exercises in addition to its ordinary clients, which append, read and change
+// topics.
 type workloads struct {
 	groups       groupKind
 	transactions bool
@@ -84,8 +85,10 @@ type faults struct {
 	blackouts   time.Duration // all nodes lose power at once
 	freezes     time.Duration // the leader is paused and gets no messages; only in runs with groups
 
-	disaster time.Duration // when only one node's log survives; 0: never
-	absences int           // how often a node is away after the other faults: see checkAbsences
+	// disaster is the time at which the cluster is destroyed, and rebuilt from one node's log or the backup. 0 means
+	// never.
+	disaster time.Duration
+	absences int // how often a node is away after the other faults: see checkAbsences
 }
 
 // defaults returns the retention and compaction settings of topics that do not override them.
@@ -97,7 +100,8 @@ func (p *plan) defaults() catalog.Policy {
 	return policy
 }
 
-// drawPlan draws the plan, applies the profile, and then removes the combinations that the model cannot check.
+// drawPlan chooses the run's configuration at random, and applies the overrides of Options.Profile. It then removes the
+// combinations that the simulator cannot check.
 func (w *world) drawPlan() plan {
 	p := w.drawCluster()
 	p.workloads = w.drawWorkloads()
@@ -106,20 +110,23 @@ func (w *world) drawPlan() plan {
 	p.slowness = w.drawSlowness()
 	if w.opts.Profile != "" {
 		profiles[w.opts.Profile](&p)
-	} else if p.slowness != (slowness{}) && w.stream("plan of a steady run").IntN(5) == 0 {
+	} else if p.slowness != (slowness{}) && w.random("plan of a steady run").IntN(5) == 0 {
 		p.removeFaults()
 	}
 	if p.groups == shareGroups {
 		p.imports = false
 	}
 	if p.nodes == 1 && p.bitFlips > 0 {
-		p.disaster = 0 // the model does not know the entries that were damaged for good
+		// A single node cannot repair corrupt entries, so the simulator could not predict what a rebuilt cluster
+		// contains.
+		p.disaster = 0
 	}
 	if p.absences > 0 {
 		p.away = shortAwayTicks
 	}
 	if p.transactions {
-		p.clients = 1 + p.clients/5 // the transactors take their place
+		// Transactional producers replace most of the ordinary clients.
+		p.clients = 1 + p.clients/5
 	}
 	return p
 }
@@ -132,9 +139,10 @@ func (p *plan) removeFaults() {
 	p.bucket.mistakePlan = mistakePlan{}
 }
 
-// drawCluster returns a plan without workloads and faults.
+// drawCluster chooses the cluster's size, timing and settings at random. The returned plan has no workloads or faults
+// yet.
 func (w *world) drawCluster() plan {
-	r := w.stream("plan of the cluster")
+	r := w.random("plan of the cluster")
 	p := plan{
 		nodes:         cmp.Or(w.opts.Nodes, pick(r, 1, 2, 3, 3, 3, 3, 4, 5, 5, 7)),
 		clients:       1 + r.IntN(6),
@@ -150,7 +158,7 @@ func (w *world) drawCluster() plan {
 		checkpoint:    pick(r, 500, 5000, 50_000),
 		bound:         pick(r, 0, 0, minBound, 3*minBound),
 	}
-	p.codec = pick(w.stream("plan of the codec"), batch.CodecNone, batch.CodecNone, batch.CodecNone, batch.CodecLZ4)
+	p.codec = pick(w.random("plan of the codec"), batch.CodecNone, batch.CodecNone, batch.CodecNone, batch.CodecLZ4)
 	p.quorum = p.nodes/2 + 1
 	if r.IntN(5) == 0 {
 		p.quorum += r.IntN(p.nodes - p.quorum + 1)
@@ -160,6 +168,7 @@ func (w *world) drawCluster() plan {
 	}
 	p.initialVoters = p.nodes
 	if p.nodes > 1 && r.IntN(3) == 0 {
+		// Begin with one or three voters, and add the other nodes during the run.
 		p.initialVoters, p.quorum = min(1+2*r.IntN(2), p.nodes), 0
 	}
 	return p
@@ -169,7 +178,7 @@ func (w *world) drawCluster() plan {
 // consecutive seeds have the same mix of them.
 // Of 16 seeds, 5 have transactions: one with classic groups, one with share groups, and three without groups.
 func (w *world) drawWorkloads() workloads {
-	seed, r := w.opts.Seed, w.stream("plan of the workloads")
+	seed, r := w.opts.Seed, w.random("plan of the workloads")
 	return workloads{
 		groups:       []groupKind{classicGroups, consumerGroups, noGroups, shareGroups}[seed%4],
 		transactions: slices.Contains([]uint64{0, 2, 6, 10, 15}, seed%16),
@@ -179,9 +188,10 @@ func (w *world) drawWorkloads() workloads {
 	}
 }
 
-// drawFaults turns about half of the kinds of faults off, because one kind can hide the bugs that another would reveal.
+// drawFaults chooses a random frequency for each kind of fault. It turns about half of the kinds off (0), because one
+// kind can hide the bugs that another would reveal.
 func (w *world) drawFaults() faults {
-	r := w.stream("plan of the faults")
+	r := w.random("plan of the faults")
 	rate := func() int { return pick(r, 0, 3+r.IntN(200)) }
 	mean := func() time.Duration { return pick(r, 0, time.Duration(1+r.IntN(20))*time.Second) }
 	f := faults{

@@ -21,8 +21,9 @@ import (
 const (
 	// tableTopic is a compacted topic that gets half of the transactional batches. No client changes its settings.
 	tableTopic = "table"
-	// transactionalIDs is the number of transactional ids. Each id also names the group for which it commits offsets.
-	// The ids are numbered from classicGroupCount, so that no consumer uses their groups.
+	// transactionalIDs is the number of transactional ids. Each id is a number, and is also the name of the consumer
+	// group for which it commits offsets. The numbers begin at classicGroupCount, after those of the ordinary consumer
+	// groups.
 	transactionalIDs = 3
 )
 
@@ -72,6 +73,7 @@ func (r txnRequest) send(c *coordinator.Coordinator, caller *broker.Caller) (txn
 	case r.Op == opOffset:
 		offsets, outsider := defaultOffset(r.Offset), groups.Sender{Generation: -1}
 		err := c.AddOffsets(caller, h, h.ID, outsider, offsets)
+		// This deliberate bug is enabled only to test that the simulator detects it.
 		if planted.Bug("offsets before commit") {
 			_ = c.Commit(caller, h.ID, groups.CommitRequest{Sender: outsider}, offsets, true)
 		}
@@ -83,7 +85,8 @@ func (r txnRequest) send(c *coordinator.Coordinator, caller *broker.Caller) (txn
 	return r.Producer, cmp.Or(err, cmp.Or(refused...))
 }
 
-// sendBatch passes a batch for the request's partition to a node's coordinator, and returns its offset.
+// sendBatch produces a transactional batch to r's partition through n's coordinator, waits for the result, and returns
+// the batch's offset.
 func (r txnRequest) sendBatch(n *node, caller *broker.Caller, body []byte) (uint64, error) {
 	batches := []broker.Batch{{To: r.Partitions[0], Body: slices.Clone(body), Checksum: batch.Checksum(body)}}
 	done := make(chan error, 1)
@@ -92,6 +95,7 @@ func (r txnRequest) sendBatch(n *node, caller *broker.Caller, body []byte) (uint
 	})
 	err := n.await(done)
 	if errors.Is(err, catalog.ErrNoTransaction) {
+		// The transaction ended after the coordinator had admitted the batch.
 		n.stats.LateBatches++
 	}
 	return batches[0].First, err
@@ -112,13 +116,15 @@ func (w *world) startTransactions() {
 	if !w.hasTransactions() {
 		return
 	}
-	for i := range transactionalIDs + w.stream("transactors").IntN(3)/2 { // two clients may compete for an id
+	// One run in three has an extra producer, which competes with another for its transactional id.
+	for i := range transactionalIDs + w.random("transactors").IntN(3)/2 {
 		w.startTransactor(txnRequest{ID: classicGroupCount + i%transactionalIDs, Producer: txn.NoProducer})
 	}
 	w.every("table", 300*time.Millisecond, w.createTable)
 	w.every("output offsets", time.Second, func(rng *stream) { w.atEachLeader(rng, (*client).fetchOutputOffset) })
 	w.everyRandomNode("committed reads", 300*time.Millisecond, (*node).readCommitted)
 	w.every("low disk space", 2*w.plan.fullDisks, func(rng *stream) {
+		// Leave space either only for internal topics, or for nothing.
 		w.setFreeSpace(core.SpaceForReserved + core.FreeSpace(rng.IntN(2)))
 		w.after(rng.between(0, 3*time.Second), func() {
 			if !w.faultsOver {
@@ -130,9 +136,10 @@ func (w *world) startTransactions() {
 
 // setFreeSpace sets the level of free space that all simulated disks report.
 func (w *world) setFreeSpace(freeSpace core.FreeSpace) {
-	w.note("room %d", freeSpace)
+	w.tracef("room %d", freeSpace)
 	w.freeSpace = freeSpace
 	if w.bucket != nil && freeSpace != core.SpaceForAll {
+		// When space is low, the cleaner does not wait for the backup, which may therefore get a gap.
 		w.bucket.gapAllowed = true
 	}
 	for _, n := range w.running() {
@@ -145,6 +152,7 @@ func (w *world) createTable(rng *stream) {
 	if _, exists := w.catalog.Reader().Lookup(tableTopic); exists {
 		return
 	}
+	// Begin with the settings of an internal state topic, which is compacted.
 	table := statelog.Creation(tableTopic)
 	table.Settings = append(table.Settings,
 		catalog.SettingValue{
@@ -157,7 +165,7 @@ func (w *world) createTable(rng *stream) {
 
 // startTransactor starts a transactional producer with the transactional id, producer id and epoch in identity.
 func (w *world) startTransactor(identity txnRequest) {
-	c := &client{world: w, rng: w.stream("transactors"), id: len(w.clients), sequences: map[*partition]int32{}}
+	c := &client{world: w, rng: w.random("transactors"), id: len(w.clients), sequences: map[*partition]int32{}}
 	t := &transactor{client: c, identity: identity}
 	w.clients, w.transactors = append(w.clients, t.client), append(w.transactors, t)
 	w.after(t.rng.between(0, time.Second), t.step)
@@ -173,30 +181,34 @@ func (w *world) restartTransactors() {
 	}
 }
 
-// handler serves a request at a node.
+// handler is the server side of a transactional producer's request. It runs on the node n, and passes the result to
+// done.
 type handler func(n *node, done func(error))
 
-// call sends a request until it succeeds or is refused, and then calls next. The network may deliver a copy much later.
+// call sends a transactional producer's request, which the callback serve executes on the node. It retries after
+// timeouts and transient errors, and passes the final result to next. Sometimes a duplicate of the request arrives much
+// later. Once fault injection has ended, call does nothing, so the transaction is abandoned.
 func (t *transactor) call(op txnOp, serve handler, next func(error)) {
-	if t.faultsOver || t.gone {
+	if t.faultsOver || t.clusterLost {
 		return
 	}
 	if n, _, ok := t.leader(); ok && t.rng.IntN(4) > 0 {
 		t.target = int(n.id) - 1
 	}
 	copies := 1
-	if t.rng.chance(t.plan.double) || t.rng.chance(30) {
+	if t.rng.faultOneIn(t.plan.double) || t.rng.faultOneIn(30) {
 		copies++
 		t.sendLate(serve, 3*time.Second)
 	}
 	if op == opCommit || op == opAbort {
+		// Count the EndTxn requests in flight, because a late one may end the next transaction.
 		t.pendingEnds += copies
 	}
 	retry := func() { t.after(t.rng.between(0, 500*time.Millisecond), func() { t.call(op, serve, next) }) }
 	t.ask(func(n *node, respond func(func())) {
 		serve(n, func(err error) {
-			t.note("%d: answers %s of client %d: %v", n.id, op, t.id, err)
-			if !n.coveredByModel() || transient(err) {
+			t.tracef("%d: answers %s of client %d: %v", n.id, op, t.id, err)
+			if !n.modelIsCurrent() || transient(err) {
 				respond(retry)
 				return
 			}
@@ -205,10 +217,10 @@ func (t *transactor) call(op txnOp, serve handler, next func(error)) {
 	}, retry)
 }
 
-// sendLate sends a request that is delayed by up to longest, and whose response is lost.
-func (t *transactor) sendLate(serve handler, longest time.Duration) {
+// sendLate simulates a request that reaches the node up to maxDelay late, and whose response is lost.
+func (t *transactor) sendLate(serve handler, maxDelay time.Duration) {
 	n := t.node()
-	n.later(t.rng.between(0, t.rng.between(0, longest)), func() {
+	n.later(t.rng.between(0, t.rng.between(0, maxDelay)), func() {
 		if !t.faultsOver {
 			serve(n, func(error) {})
 			n.handleReady()
@@ -263,8 +275,8 @@ func (t *transactor) refused() {
 	}
 }
 
-// think pauses before the producer's next step, sometimes for longer than the transaction timeout, or than the nodes
-// need to clean a segment.
+// think schedules the transactional producer's next step after a pause, usually of up to 100 ms. If the transaction has
+// records, the pause sometimes lasts seconds, so that it may time out or its segment may be cleaned while it is open.
 func (t *transactor) think() {
 	switch k := t.rng.IntN(24); {
 	case k > 1 || len(t.acked) == 0:
@@ -279,7 +291,7 @@ func (t *transactor) think() {
 // step performs a random action of the producer: initialize, produce, commit an offset, or end the transaction.
 func (t *transactor) step() {
 	switch k := t.rng.IntN(20); {
-	case t.identity.Producer == txn.NoProducer || t.rng.chance(40):
+	case t.identity.Producer == txn.NoProducer || t.rng.faultOneIn(40):
 		t.init()
 	case k < 10 || len(t.acked) == 0 && k < 17:
 		t.produce()
@@ -321,7 +333,8 @@ func (t *transactor) sendOffset() {
 	t.register(t.request(opAdd), func() { t.coordinate(r, t.think) })
 }
 
-// produce appends a batch. Sometimes, the client aborts while the batch is on its way.
+// produce appends a batch to a random partition within the current transaction, and checks the returned offset.
+// Sometimes the producer aborts while the batch is still in flight.
 func (t *transactor) produce() {
 	p := t.someWritable()
 	if table, exists := t.catalog.Reader().Lookup(tableTopic); exists && t.rng.IntN(2) == 0 {
@@ -329,6 +342,7 @@ func (t *transactor) produce() {
 	}
 	sequence := t.sequences[p]
 	if sequence < 0 {
+		// An earlier batch was never acknowledged, so get a new epoch, which resets the sequence numbers.
 		t.init()
 		return
 	}
@@ -337,14 +351,14 @@ func (t *transactor) produce() {
 	t.add(batches, p)
 	b := batches.batches[0]
 	if err := batch.SetProducer(b.body, r.Producer.ID, r.Producer.Epoch, sequence); err != nil {
-		t.violated("%v", err)
+		t.failRun("%v", err)
 	}
 	batch.MarkTransactional(b.body)
 	serve := func(n *node, done func(error)) {
 		n.serve(r, func(caller *broker.Caller) {
 			offset, err := r.sendBatch(n, caller, b.body)
-			if at, ok := p.offsets[b.values[0]]; err == nil && n.coveredByModel() && (!ok || at != offset) {
-				t.violated("client %d got offset %d in partition %d for %.20q, which is at %d (%t)",
+			if at, ok := p.offsets[b.values[0]]; err == nil && n.modelIsCurrent() && (!ok || at != offset) {
+				t.failRun("client %d got offset %d in partition %d for %.20q, which is at %d (%t)",
 					t.id, offset, p.number, b.values[0], at, ok)
 			}
 			done(err)
@@ -372,11 +386,12 @@ func (t *transactor) produce() {
 // end commits or aborts the transaction. On success, it checks that the acknowledged batches have that outcome in the
 // log.
 func (t *transactor) end(op txnOp) {
+	// Before version 2 of the protocol (KIP-890), a delayed earlier EndTxn may have ended this transaction either way.
 	exact := t.identity.V2 || t.pendingEnds == 0
 	t.coordinate(t.request(op), func() {
 		for _, r := range t.acked {
 			if r.txn.ended == 0 || exact && r.txn.aborted != (op == opAbort) {
-				t.violated("the %s of client %d has succeeded, but the log has %v", op, t.id, r)
+				t.failRun("the %s of client %d has succeeded, but the log has %v", op, t.id, r)
 			}
 		}
 		t.acked, t.pendingEnds = nil, max(t.pendingEnds-1, 0)
@@ -388,16 +403,18 @@ func (t *transactor) end(op txnOp) {
 // checks that it comes from the last committed transaction.
 func (c *client) fetchOutputOffset() {
 	id := c.rng.IntN(transactionalIDs)
+	// Transactions may commit while the request is in flight, so accept the current offset or any later one.
 	oldest, got := c.ids[id].oldest, uint64(0)
 	c.askCoordinator(func(n *node, caller *broker.Caller) (err error) {
 		got, err = n.committedOffset(caller, classicGroupCount+id)
-		if !n.coveredByModel() {
+		if !n.modelIsCurrent() {
+			// The simulator cannot judge the response, so discard it.
 			return errNoResponse
 		}
 		return err
 	}, func() {
 		if want := c.ids[id].offsets[oldest:]; !slices.Contains(want, got) {
-			c.violated("the group of transactional id %d has offset %d, but the commits have %v",
+			c.failRun("the group of transactional id %d has offset %d, but the commits have %v",
 				classicGroupCount+id, got, want)
 		}
 	})

@@ -135,8 +135,8 @@ var profiles = map[string]func(*plan){
 // failovers are the faults that replace a leader while its process keeps running.
 var failovers = faults{freezes: 8 * time.Second, partitions: 8 * time.Second, transfers: 3 * time.Second, stall: 100}
 
-// focus restricts a plan to these workloads and faults, on a fast cluster with the default quorum whose nodes all start
-// together.
+// focus overrides a run's random configuration, so that it has only the given number of nodes, workloads and faults.
+// The hardware is fast, the quorum is a majority, and all nodes are voters from the start.
 func (p *plan) focus(nodes int, w workloads, f faults) {
 	p.nodes, p.initialVoters = nodes, nodes
 	p.quorum, p.static = 0, false
@@ -145,8 +145,8 @@ func (p *plan) focus(nodes int, w workloads, f faults) {
 	p.bucket.mistakePlan = mistakePlan{}
 }
 
-// loseChanges configures a run in which the group coordinator often loses uncommitted state: its records are batched
-// for longer than a read or a leadership transfer takes, and leadership moves often.
+// loseChanges configures a run in which the group coordinator often loses uncommitted state. Leadership moves about
+// every 300 ms over a fast network, while the coordinator's records linger in the append queue (sharedEntries).
 func (p *plan) loseChanges(kind groupKind) {
 	p.focus(3, workloads{groups: kind}, faults{transfers: 300 * time.Millisecond})
 	p.delay, p.writeTime, p.sharedEntries = 2*time.Millisecond, 2*time.Millisecond, true

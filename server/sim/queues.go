@@ -43,9 +43,12 @@ type jobState struct {
 	output  outputKind    // "": it has none
 	doneAt  uint64        // number of the first event that has shown that the job is done; 0: none
 
-	reservations    []reservation
-	redrivenAt      uint64 // number of the event that has shown its last redrive
-	earlierAttempts int    // before that redrive
+	// reservations are the record's committed locks and retry delays, oldest first.
+	reservations []reservation
+	// redrivenAt is the number of the event in which the failed record was last made available again (redriven).
+	redrivenAt uint64
+	// earlierAttempts counts the deliveries before that, which no longer count towards the delivery limit.
+	earlierAttempts int
 }
 
 // outputKind says what processing a share group's record has produced: a worker's result, or a dead letter.
@@ -56,7 +59,8 @@ const (
 	deadLetter outputKind = "dead letter"
 )
 
-// output describes a result or a dead letter that was written for a share group's record.
+// output describes a record that was written because a share group processed another record, the job. It is either the
+// worker's result or a dead letter.
 type output struct {
 	job  job
 	kind outputKind
@@ -65,7 +69,8 @@ type output struct {
 // resultFormat formats the value that a worker produces for a processed record: its share group, partition and offset.
 const resultFormat = "result %d %d %d"
 
-// parseOutput determines whether r is a worker's result or a dead letter, and which share group record it refers to.
+// parseOutput determines which share group record has caused r to be written. If r is a worker's result, its value says
+// so. Otherwise r is a dead letter, and its headers say so.
 func (n *node) parseOutput(r *batch.Record) output {
 	var j job
 	if _, err := fmt.Sscanf(string(r.Value), resultFormat, &j.group, &j.partition, &j.offset); err == nil {
@@ -78,15 +83,16 @@ func (n *node) parseOutput(r *batch.Record) output {
 	var index int32
 	id := headers["group"] + " " + headers["partition"] + " " + headers["offset"]
 	_, err := fmt.Sscanf(id, "q%d %d %d", &j.group, &index, &j.offset)
+	// Convert the topic and partition index to the cluster-wide partition number.
 	number := slices.IndexFunc(n.partitions, func(p *partition) bool {
 		return p.topic == headers["topic"] && p.index == index
 	})
-	// The model may lag behind a damaged node.
+	// Prefer the node's metadata, because the model may be missing entries that are corrupt on this node.
 	if t, _ := n.core.Catalog().Lookup(headers["topic"]); int(index) < len(t.Partitions) {
 		number = int(t.Partitions[index])
 	}
 	if err != nil || number < 0 {
-		n.violated("node %d writes a dead letter with the headers %v", n.id, headers)
+		n.failRun("node %d writes a dead letter with the headers %v", n.id, headers)
 	}
 	j.partition = uint32(number)
 	return output{j, deadLetter}
@@ -94,16 +100,17 @@ func (n *node) parseOutput(r *batch.Record) output {
 
 // shareRequest describes a share group request in progress, such as a fetch or an acknowledgement, for the checks.
 type shareRequest struct {
-	group    int
-	began    uint64 // number of the event in which the request reached the node
-	receipts bool   // as in the HTTP API, locks are durable, and acknowledgements succeed or fail together
-	acks     []heldJob
-	delay    *time.Duration // replaces the group's backoff
-	results  bool           // each accepted job has a result
+	group   int
+	began   uint64 // number of the event in which the request reached the node
+	viaHTTP bool   // as in the HTTP API, locks are durable, and acknowledgements succeed or fail together
+	acks    []heldJob
+	delay   *time.Duration // replaces the group's backoff
+	results bool           // each accepted job has a result
 
-	// ignoredBefore has the start offset of each share partition at the time of a member's acknowledgements.
+	// ignoredBefore has each share partition's start offset. The coordinator ignores acknowledgements below it.
 	ignoredBefore map[uint32]uint64
-	// The locks of the request's last attempt, with the time and the number of the last reservation when it took them.
+	// locks are the record locks that the request's last attempt has acquired, at the time lockedAt. lastReservation is
+	// the sequence number of the newest durable lock or retry delay that existed then.
 	locks           map[job]*lock
 	lockedAt        time.Duration
 	lastReservation int
@@ -117,8 +124,10 @@ func (f *shareRequest) ignores(j job) bool { return j.offset < f.ignoredBefore[j
 type shareDecision struct {
 	accepted, rejected []job
 	results            bool // each accepted job has a result record
-	reservations       []reservation
-	redriven           []redrivenJob
+	// reservations are new durable locks and retry delays.
+	reservations []reservation
+	// redriven are failed records that become available for delivery again.
+	redriven []redrivenJob
 }
 
 // queueHistory records what the coordinators have done for share groups, whether or not it was committed. Unlike the
@@ -145,7 +154,8 @@ type lock struct {
 	holder    share.Holder
 	until     time.Duration
 	delivered bool
-	rivals    []*lock // the locks that overlap with it
+	// rivals are other locks on the same record at the same time. At most one of two rivals may lead to a delivery.
+	rivals []*lock
 }
 
 // jobsIn expands offset ranges of a partition into one job for each offset, for the given share group.
@@ -167,10 +177,12 @@ func (n *node) addLocks(f *shareRequest, h share.Holder, deliveries []share.Deli
 	f.locks = map[job]*lock{}
 	for _, d := range deliveries {
 		if slices.ContainsFunc(d.Locked, func(r share.Range) bool { return r.Deliveries > settings.DeliveryLimit }) {
-			n.violated("share group %d exceeds its limit of deliveries in partition %d: %v",
+			n.failRun("share group %d exceeds its limit of deliveries in partition %d: %v",
 				f.group, d.Partition, d.Locked)
 		}
 		for _, j := range jobsIn(f.group, d.Partition, d.Locked) {
+			// Drop expired locks. The remaining ones are rivals of the new lock: only one of them may lead to a
+			// delivery.
 			n.endLocks(j, func(l *lock) bool { return n.now >= l.until })
 			l := &lock{holder: h, until: n.now + settings.Lock, rivals: slices.Clone(n.locks[j])}
 			for _, rival := range l.rivals {
@@ -178,7 +190,8 @@ func (n *node) addLocks(f *shareRequest, h share.Holder, deliveries []share.Deli
 			}
 			n.locks[j], f.locks[j] = append(n.locks[j], l), l
 			n.attempts[j]++
-			if f.receipts {
+			if f.viaHTTP {
+				// An HTTP worker's lock is stored in the log, and must survive a change of leader.
 				n.reserve(v, j, h.Name, l.until)
 			}
 		}
@@ -204,7 +217,9 @@ func (n *node) settleLocks(f *shareRequest, deliveries []share.Delivery, v *shar
 				continue
 			}
 			n.endLocks(j, func(o *lock) bool { return o == l })
-			if f.receipts { // the lock comes back if the change fails, so the attempt may still count
+			// An HTTP worker's lock is durable. It comes back if its release is not committed, so the delivery attempt
+			// may still count.
+			if f.viaHTTP {
 				n.reserve(v, j, l.holder.Name, 0)
 			} else {
 				n.attempts[j]--
@@ -225,14 +240,14 @@ func (n *node) deliver(f *shareRequest, partition uint32, locked []share.Range, 
 	n.checkDelivered(got, framed)
 	for _, j := range got {
 		if at := n.jobs[j].doneAt; at != 0 && at < f.began {
-			n.violated("node %d delivers %v, which was done before the request", n.id, j)
+			n.failRun("node %d delivers %v, which was done before the request", n.id, j)
 		}
 		l := f.locks[j]
 		if l == nil {
-			n.violated("node %d delivers %v without a lock", n.id, j)
+			n.failRun("node %d delivers %v without a lock", n.id, j)
 		}
 		if i := slices.IndexFunc(l.rivals, func(o *lock) bool { return o.delivered }); i >= 0 {
-			n.violated("%v has two holders on node %d: %v and %v", j, n.id, l.rivals[i].holder, l.holder)
+			n.failRun("%v has two holders on node %d: %v and %v", j, n.id, l.rivals[i].holder, l.holder)
 		}
 		l.delivered = true
 		n.checkUnreserved(f, j)
@@ -244,7 +259,7 @@ func (n *node) deliver(f *shareRequest, partition uint32, locked []share.Range, 
 // checkDelivered checks that the batches in a share fetch response contain the right record for each job, and that the
 // group's isolation level permits it.
 func (n *node) checkDelivered(jobs []job, framed []byte) {
-	if len(jobs) == 0 || !n.coveredByModel() {
+	if len(jobs) == 0 || !n.modelIsCurrent() {
 		return
 	}
 	p, names := n.world.modelOf(jobs[0].partition), map[uint64]string{}
@@ -252,7 +267,7 @@ func (n *node) checkDelivered(jobs []job, framed []byte) {
 		b, rest, err := batch.ParseFrame(framed)
 		records, malformed := p.decode(b.Body, b.Offset)
 		if err != nil || malformed != nil || b.Checksum != batch.Checksum(b.Body) {
-			n.violated("node %d delivers a damaged batch for %v: %v", n.id, jobs[0], cmp.Or(err, malformed))
+			n.failRun("node %d delivers a damaged batch for %v: %v", n.id, jobs[0], cmp.Or(err, malformed))
 		}
 		for _, r := range records {
 			names[r.offset] = r.name
@@ -263,14 +278,14 @@ func (n *node) checkDelivered(jobs []job, framed []byte) {
 		r := p.at(j.offset)
 		wrongRecord := r == nil || r.name != names[j.offset]
 		if wrongRecord || shareSettings[j.group].Committed && (r.aborted() || r.openAt(n.lastCommitted)) {
-			n.violated("node %d delivers %.20q as %v, which is %v", n.id, names[j.offset], j, r)
+			n.failRun("node %d delivers %.20q as %v, which is %v", n.id, names[j.offset], j, r)
 		}
 	}
 }
 
 // applyAcks mirrors in the model the share group acknowledgements that the coordinator has just applied.
 func (n *node) applyAcks(f *shareRequest, request *share.AckRequest, v *shareDecision) {
-	n.note("%d: acknowledges in share group %d: %v", n.id, f.group, f.acks)
+	n.tracef("%d: acknowledges in share group %d: %v", n.id, f.group, f.acks)
 	refused := map[uint32]bool{}
 	for _, a := range request.Acks {
 		if a.Err != nil {
@@ -278,7 +293,8 @@ func (n *node) applyAcks(f *shareRequest, request *share.AckRequest, v *shareDec
 		}
 	}
 	n.stats.RefusedAcks += len(refused)
-	if f.receipts && len(refused) > 0 {
+	if f.viaHTTP && len(refused) > 0 {
+		// An HTTP worker's acknowledgements succeed or fail together.
 		return
 	}
 	v.results = f.results
@@ -295,9 +311,10 @@ func (n *node) applyAck(f *shareRequest, a heldJob, v *shareDecision) {
 	j := a.job
 	own := func(l *lock) bool { return l.holder.Name == a.holder }
 	if !slices.ContainsFunc(n.locks[j], own) {
-		restored := f.receipts && (!n.coveredByModel() || n.hasReceipt(j, a.holder, n.core.BasicStatus().Term))
+		// An HTTP worker's lock is durable, so an earlier leader may have granted it.
+		restored := f.viaHTTP && (!n.modelIsCurrent() || n.hasReceipt(j, a.holder, n.core.BasicStatus().Term))
 		if !restored {
-			n.violated("node %d lets %s acknowledge %v without a lock", n.id, a.holder, j)
+			n.failRun("node %d lets %s acknowledge %v without a lock", n.id, a.holder, j)
 		}
 		n.stats.RestoredReceipts++
 	}
@@ -307,6 +324,7 @@ func (n *node) applyAck(f *shareRequest, a heldJob, v *shareDecision) {
 	case share.Reject:
 		v.rejected = append(v.rejected, j)
 	case share.Release, share.Postpone:
+		// No worker may get the record until its retry delay has passed.
 		n.reserve(v, j, "", n.now+f.leastDelay())
 		if f.leastDelay() > 0 {
 			n.stats.Delays++
@@ -329,15 +347,17 @@ func (n *node) renew(j job, matches func(*lock) bool) {
 	}
 }
 
-// checkAcknowledged checks that the log has the acknowledgements that a response confirms.
+// checkAcknowledged checks that the share group acceptances and rejections that a response has confirmed are committed.
+// It marks the accepted records as done, so that a later delivery fails the run.
 func (n *node) checkAcknowledged(f *shareRequest, confirmed []heldJob) {
 	for _, a := range confirmed {
 		s := n.jobs[a.job]
+		// Skip outcomes that are not final, and records that were made available again (redriven) during the request.
 		if s.redrivenAt >= f.began || a.outcome != share.Accept && a.outcome != share.Reject {
 			continue
 		}
-		if s.outcome == 0 && !f.ignores(a.job) && n.coveredByModel() {
-			n.violated("node %d confirms the acknowledgement of %v, which is not in the log", n.id, a.job)
+		if s.outcome == 0 && !f.ignores(a.job) && n.modelIsCurrent() {
+			n.failRun("node %d confirms the acknowledgement of %v, which is not in the log", n.id, a.job)
 		}
 		if a.outcome == share.Accept {
 			n.markDone(a.job, s)
@@ -345,7 +365,8 @@ func (n *node) checkAcknowledged(f *shareRequest, confirmed []heldJob) {
 	}
 }
 
-// markDone stores s as the state of j, and notes the event from which the share group must not deliver j again.
+// markDone stores s as the state of the share group record j, and marks the record as done as of the current event,
+// unless it was done before. No later request may get the record.
 func (w *world) markDone(j job, s jobState) {
 	if s.doneAt == 0 {
 		s.doneAt = w.eventCount
@@ -376,7 +397,7 @@ func (w *world) addJobs(records []*record) {
 		}
 		i := slices.Index(wanted, o.job)
 		if o.kind == result && i < 0 {
-			w.violated("entry %d has the result of %v without its acknowledgement", r.index, o.job)
+			w.failRun("entry %d has the result of %v without its acknowledgement", r.index, o.job)
 		}
 		if o.kind == result {
 			wanted = slices.Delete(wanted, i, i+1)
@@ -384,7 +405,7 @@ func (w *world) addJobs(records []*record) {
 		w.addOutput(o)
 	}
 	if len(wanted) > 0 {
-		w.violated("entry %d accepts %v without its result", records[0].index, wanted[0])
+		w.failRun("entry %d accepts %v without its result", records[0].index, wanted[0])
 	}
 }
 
@@ -393,40 +414,42 @@ func (w *world) addOutcomes(jobs []job, o share.Outcome) {
 	for _, j := range jobs {
 		s := w.jobs[j]
 		if s.outcome != 0 || s.output != "" {
-			w.violated("%v is acknowledged again after %+v", j, s)
+			w.failRun("%v is acknowledged again after %+v", j, s)
 		}
 		s.outcome = o
 		w.markDone(j, s)
 	}
 }
 
-// addOutput records a committed result or dead letter. A job may have only one, and a dead letter only if it has
-// failed.
+// addOutput records that a worker's result or a dead letter was committed for a share group record, which is then done.
+// A record may have only one such output. A dead letter requires that it was rejected or has reached the delivery
+// limit.
 func (w *world) addOutput(o output) {
 	s := w.jobs[o.job]
 	switch {
 	case s.output != "":
-		w.violated("%v has a %s after a %s", o.job, o.kind, s.output)
+		w.failRun("%v has a %s after a %s", o.job, o.kind, s.output)
 	case o.kind == result:
 		w.stats.Results++
 	case s.outcome == share.Reject || s.outcome == 0 && w.exhausted(o.job):
 		w.stats.DeadLetters++
 	default:
-		w.violated("%v has a dead letter without a reason: %+v, %d deliveries", o.job, s, w.attempts[o.job])
+		w.failRun("%v has a dead letter without a reason: %+v, %d deliveries", o.job, s, w.attempts[o.job])
 	}
 	s.output = o.kind
 	w.markDone(o.job, s)
 }
 
-// exhausted reports whether a job may have reached the limit of deliveries.
+// exhausted reports whether the record j may have reached its share group's delivery limit. Attempts from before an
+// operator last requeued the record do not count.
 func (w *world) exhausted(j job) bool {
 	return w.attempts[j]-w.jobs[j].earlierAttempts >= shareSettings[j.group].DeliveryLimit
 }
 
 // checkDrained checks a share partition that has no backlog: each remaining record must have been accepted or have
-// failed. A failed record must be in listed, the server's list of failures, and have a dead letter if the group writes
-// them.
-func (w *world) checkDrained(group int, q *coordinator.Queue, listed []api.JobRange) {
+// failed. A failed record must be in failedRanges, which the server has reported. It must also have a dead letter if
+// the group writes them.
+func (w *world) checkDrained(group int, q *coordinator.Queue, failedRanges []api.JobRange) {
 	for _, r := range w.modelOf(q.Partition.Number()).records[:q.End] {
 		j := job{group, q.Partition.Number(), r.offset}
 		s := w.jobs[j]
@@ -438,15 +461,15 @@ func (w *world) checkDrained(group int, q *coordinator.Queue, listed []api.JobRa
 				w.stats.SkippedAborts++
 			}
 		case !failed:
-			w.violated("%v is lost after %d deliveries: %v", j, w.attempts[j], r)
+			w.failRun("%v is lost after %d deliveries: %v", j, w.attempts[j], r)
 		case shareSettings[group].DeadLetters.Topic != "":
-			w.violated("%v is done without its dead letter", j)
+			w.failRun("%v is done without its dead letter", j)
 		}
-		isListed := slices.ContainsFunc(listed, func(l api.JobRange) bool {
+		isListed := slices.ContainsFunc(failedRanges, func(l api.JobRange) bool {
 			return l.First <= j.offset && j.offset <= l.Last
 		})
 		if s.outcome != share.Accept && !w.mayBeRemoved(r) && !isListed {
-			w.violated("%v is given up, but not listed as failed", j)
+			w.failRun("%v is given up, but not listed as failed", j)
 		}
 		if s.outcome == 0 && w.exhausted(j) {
 			w.stats.Exhausted++

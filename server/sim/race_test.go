@@ -44,8 +44,8 @@ func forEachOrder(t *testing.T, test func(r race)) {
 func (r race) run(requests ...func(*broker.Caller)) {
 	pending := len(requests)
 	for _, request := range requests {
-		r.serveAfter(r.stream("requests").between(0, 20*time.Millisecond), nil, func(caller *broker.Caller) {
-			r.tasks.running.purpose = &shareRequest{receipts: true}
+		r.serveAfter(r.random("requests").between(0, 20*time.Millisecond), nil, func(caller *broker.Caller) {
+			r.tasks.running.purpose = &shareRequest{viaHTTP: true}
 			request(caller)
 			pending--
 		})

@@ -28,26 +28,40 @@ type brokerNode struct {
 	n *node
 }
 
-func (b brokerNode) Term() uint64             { return b.n.leadingTerm() }
-func (b brokerNode) Err() error               { return nil }
-func (b brokerNode) Refusal() error           { return b.n.refusal }
-func (b brokerNode) RefusalOfRecords() error  { return b.n.refusalOfRecords }
+// Term returns the Raft term in which the node leads, or 0 if it is not the leader.
+func (b brokerNode) Term() uint64 { return b.n.leadingTerm() }
+
+// Err always returns nil, because the simulator ends a process as soon as it has a fatal error.
+func (b brokerNode) Err() error { return nil }
+
+// Refusal returns the error with which the node currently refuses appends even to internal topics, or nil.
+func (b brokerNode) Refusal() error { return b.n.refusal }
+
+// RefusalOfRecords returns the error with which the node currently refuses appends to users' topics, or nil.
+func (b brokerNode) RefusalOfRecords() error { return b.n.refusalOfRecords }
+
+// Catalog returns the node's topic metadata.
 func (b brokerNode) Catalog() *catalog.Reader { return b.n.core.Catalog() }
-func (b brokerNode) Damage() int              { return b.n.core.Damage() }
+
+// Damage returns the number of corruptions in the node's log that are waiting to be repaired.
+func (b brokerNode) Damage() int { return b.n.core.Damage() }
 
 // Damaged reports a corrupt entry to the replication core, which then repairs it.
 func (b brokerNode) Damaged(e *storage.CorruptionError) {
 	b.n.inCore(func() { b.n.core.Damaged(e) })
-	b.n.tasks.running.sleep(0) // so that Damage counts it
+	// Yield, so that the core has the report before the caller continues.
+	b.n.tasks.running.sleep(0)
 }
 
+// Clocks returns a lower and an upper bound for the current time, in Unix milliseconds.
 func (b brokerNode) Clocks(context.Context) (low, high int64) {
 	low, high, _ = b.n.core.Clocks()
 	return low, high
 }
 
-// Partitions returns a reader of the node's partitions. It first pauses the calling task, so that compaction can
-// overtake a coordinator that is loading its state and has just read its topic's end offset.
+// Partitions returns a reader of the node's partitions. It first pauses the calling task to provoke a race: a
+// coordinator that is loading its state has just read its topic's end offset, and compaction may now run before it
+// reads the records.
 func (b brokerNode) Partitions() readpath.Reader {
 	if t := b.n.tasks.running; t != nil {
 		t.sleep(t.schedulingDelay())
@@ -66,21 +80,24 @@ func (b brokerNode) Drain(context.Context) error {
 	return err
 }
 
-// readIndex submits a Raft read index request with start, and suspends the calling task until it completes.
-func (b brokerNode) readIndex(start func(*core.Core, *core.ReadIndex)) (end uint64, err error) {
+// readIndex passes a Raft read index request to the replication core through the method submit. It suspends the calling
+// task until the request completes, and returns the log's end offset.
+func (b brokerNode) readIndex(submit func(*core.Core, *core.ReadIndex)) (end uint64, err error) {
 	done := make(chan error, 1)
 	readIndex := &core.ReadIndex{Tag: func(readIndex *core.ReadIndex) { done <- readIndex.Err }}
-	b.n.inCore(func() { start(b.n.core, readIndex) })
+	b.n.inCore(func() { submit(b.n.core, readIndex) })
 	err = b.n.await(done)
 	return readIndex.End, err
 }
 
+// Append appends a as a log entry of its own, and suspends the calling task until the outcome is known.
 func (b brokerNode) Append(_ context.Context, a *core.Append) error {
 	done := make(chan error, 1)
 	b.n.appendAt(gather.AnyTerm, a, func(a *core.Append) { done <- a.Err })
 	return b.n.await(done)
 }
 
+// ChangeTopics creates, alters or deletes topics, and waits for the outcome. refused has the error of each change.
 func (b brokerNode) ChangeTopics(ctx context.Context, changes []catalog.Change) (refused []error, err error) {
 	a := core.NewChanges(changes...)
 	err = b.Append(ctx, a)
@@ -90,15 +107,16 @@ func (b brokerNode) ChangeTopics(ctx context.Context, changes []catalog.Change) 
 // AppendShared appends transactional batches. It sometimes delays them, so that the transaction can end after the
 // coordinator has admitted a batch and before the replication core checks it.
 func (b brokerNode) AppendShared(a *core.Append, next gather.Next, done func(*core.Append)) {
-	if rng := b.n.stream("late batches"); rng.IntN(3) == 0 {
+	if rng := b.n.random("late batches"); rng.IntN(3) == 0 {
 		t := b.n.tasks.running
 		t.sleep(rng.between(0, 200*time.Millisecond) + t.schedulingDelay())
 	}
 	b.n.appendShared(a, next, done)
 }
 
-// AppendRecordsAt appends the records of a change of the coordinator's state, and tells the model which request caused
-// them.
+// AppendRecordsAt appends records in which the coordinator stores a change of its state, provided that the node is
+// still in the given term. It first gives each record a unique name, and notes which request caused it, so that the
+// simulator can check the record once it is committed.
 func (b brokerNode) AppendRecordsAt(term uint64, r gather.Records, next gather.Next, done gather.Done) {
 	records := slices.Concat(r.Ordinary, r.Control)
 	names, decision := b.nameChange(records), b.n.currentDecision(r.Control)
@@ -113,11 +131,13 @@ func (b brokerNode) AppendRecordsAt(term uint64, r gather.Records, next gather.N
 	})
 }
 
-// AppendAt appends a change of the coordinator's state, which is the first batch, together with a share group's results
-// or dead letters. It registers all records with the model, and occasionally makes the append fail.
+// AppendAt appends a share group's entry, provided that the node is still in the given term. The first batch stores the
+// coordinator's new state, and the others have workers' results or dead letters. AppendAt re-encodes the batches with a
+// unique name in each record, so that the simulator can track them. It occasionally makes the append fail.
 func (b brokerNode) AppendAt(term uint64, a *core.Append, done func(*core.Append)) {
 	var bodies [][]byte
 	var ops []*history.Operation
+	// The batches follow the space that is reserved for the entry's header.
 	rest := a.Data[core.Headroom(len(a.Batches)):]
 	for i := range a.Batches {
 		row, name := &a.Batches[i], b.nameOutputs
@@ -130,7 +150,7 @@ func (b brokerNode) AppendAt(term uint64, a *core.Append, done func(*core.Append
 		bodies = append(bodies, body)
 		ops = append(ops, b.recordAppend(row.Partition, names))
 	}
-	if b.n.stream("refused results").chance(15) {
+	if b.n.random("refused results").faultOneIn(15) {
 		// As if the topic had been deleted: the core refuses the entry, and the coordinator reloads its state.
 		a.Batches[1].Partition = math.MaxUint32
 	}
@@ -144,8 +164,9 @@ func (b brokerNode) AppendAt(term uint64, a *core.Append, done func(*core.Append
 	})
 }
 
-// withNames decodes a batch, calls name to add an identifying header to each record, and returns the re-encoded batch.
-func (b brokerNode) withNames(body []byte, name func([]batch.Record) []string) (named []byte, names []string) {
+// withNames decodes a batch, lets addNames put an identifying header into each record, and returns the re-encoded batch
+// and the records' names.
+func (b brokerNode) withNames(body []byte, addNames func([]batch.Record) []string) (named []byte, names []string) {
 	var records []batch.Record
 	reader, err := batch.NewReader(body, 0)
 	for more := err == nil; more; {
@@ -156,9 +177,9 @@ func (b brokerNode) withNames(body []byte, name func([]batch.Record) []string) (
 		}
 	}
 	if err != nil {
-		b.n.violated("the coordinator of node %d appends a malformed batch: %v", b.n.id, err)
+		b.n.failRun("the coordinator of node %d appends a malformed batch: %v", b.n.id, err)
 	}
-	names = name(records)
+	names = addNames(records)
 	named = batch.Append(nil, records, b.n.clock().UnixMilli())
 	if batch.Control(body) {
 		batch.MarkControl(named)
@@ -171,6 +192,7 @@ func (b brokerNode) withNames(body []byte, name func([]batch.Record) []string) (
 func (b brokerNode) nameChange(records []batch.Record) (names []string) {
 	n := b.n
 	for i := range records {
+		// This does nothing unless a test of the simulator has enabled a deliberate bug.
 		plantLoss(&records[i], n.tasks.running)
 		names = append(names, b.giveName("state ", &records[i]))
 	}
@@ -200,6 +222,7 @@ func (b brokerNode) giveName(prefix string, r *batch.Record) string {
 
 // recordAppend adds an append by the coordinator to a partition's history for the linearizability check.
 func (b brokerNode) recordAppend(partition uint32, names []string) *history.Operation {
+	// A negative id distinguishes the coordinator from real clients.
 	c := &client{world: b.n.world, id: -int(b.n.id) - 1}
 	return c.recordCall(c.modelOf(partition), history.Append, names)
 }
@@ -215,12 +238,15 @@ func (b brokerNode) recordOutcome(op *history.Operation, offset uint64, err erro
 // plantLoss implements deliberate bugs that the simulator must detect. If one is enabled, it discards or truncates the
 // coordinator's record r, so that the next coordinator loads incomplete state.
 func plantLoss(r *batch.Record, writer *task) {
+	// The key's prefix gives the kind of record: "g" for consumer groups, "gp" for a member's partitions, "q" for share
+	// partitions, and "qs" for their snapshots.
 	lost := false
 	if planted.Bug("members not loaded") {
 		lost = bytes.HasPrefix(r.Key, []byte("g"))
 	}
 	if planted.Bug("partitions not loaded") {
-		const epochs = 9 // bytes
+		// Keep the version byte and the two epochs, and replace the partitions with two empty lists.
+		const epochs = 9
 		if bytes.HasPrefix(r.Key, []byte("gp")) && r.Value != nil {
 			r.Value = append(r.Value[:epochs:epochs], 0, 0)
 		}
@@ -238,6 +264,7 @@ func plantLoss(r *batch.Record, writer *task) {
 		lost = writer.shareDecision != nil && len(writer.shareDecision.redriven) > 0
 	}
 	if lost {
-		*r = batch.Record{Key: []byte{'q', 's', 0, 0, 0, 0, 0, 0}} // a tombstone of an unknown queue
+		// Write a harmless record instead: the tombstone of a share partition that does not exist.
+		*r = batch.Record{Key: []byte{'q', 's', 0, 0, 0, 0, 0, 0}}
 	}
 }

@@ -64,10 +64,11 @@ type restoreTarget struct {
 
 // someTarget returns a random point to restore to: a recent time, an offset, the latest topic deletion, or the end.
 func (b *bucketService) someTarget() (t restoreTarget) {
-	rng := b.stream("restores")
+	rng := b.random("restores")
 	switch rng.IntN(4) {
 	case 0:
 		t.Time = wallTime(b.now - rng.between(0, b.keep+b.interval)).Truncate(time.Millisecond)
+	// The greater of two random numbers favours recent offsets.
 	case 1:
 		t.Before = uint64(1 + max(rng.IntN(len(b.records)+1), rng.IntN(len(b.records)+1)))
 	case 2:
@@ -85,7 +86,8 @@ func (b *bucketService) someTarget() (t restoreTarget) {
 	return t
 }
 
-// restored is the result of a restore.
+// restored describes a restore from a backup: the log that was downloaded, the plan of which objects to use, the new
+// node's identity, and the bucket that was read.
 type restored struct {
 	*rebuild.Source // nil unless the log was verified
 	plan            *repository.Plan
@@ -93,18 +95,19 @@ type restored struct {
 	objects         store
 }
 
-// restore restores the backup in objects to disk, up to the point until.
-func (b *bucketService) restore(objects store, disk *vfs.Mem, until rebuild.Point) (r restored, err error) {
+// restore restores the backup in the given store onto a simulated disk. The restored log ends at the target or, if the
+// target is zero, at the end of the backup.
+func (b *bucketService) restore(objects store, disk *vfs.Mem, target rebuild.Point) (r restored, err error) {
 	ctx := context.Background()
 	r.objects = objects
-	if r.plan, err = rebuild.PlanFor(ctx, b.listContents(objects), "", until); err != nil {
+	if r.plan, err = rebuild.PlanFor(ctx, b.listContents(objects), "", target); err != nil {
 		return r, err
 	}
 	o := rebuild.Options{
-		Until:        until,
+		Until:        target,
 		FS:           disk,
 		SegmentBytes: storage.MinSegmentBytes,
-		Rand:         rand.New(rand.NewPCG(b.stream("cores").Uint64(), 3)),
+		Rand:         rand.New(rand.NewPCG(b.random("cores").Uint64(), 3)),
 		Now:          func() time.Time { return wallTime(b.now) },
 		Executor:     executor.NewManual(time.Unix(1, 0).Add(b.now)),
 	}
@@ -112,8 +115,8 @@ func (b *bucketService) restore(objects store, disk *vfs.Mem, until rebuild.Poin
 		r.Source = s
 		return nil
 	})
-	b.note("restore until %+v from %s and %d pieces: %v",
-		until, r.plan.BaseBackup.Name, len(r.plan.ArchivedSegments), err)
+	b.tracef("restore until %+v from %s and %d pieces: %v",
+		target, r.plan.BaseBackup.Name, len(r.plan.ArchivedSegments), err)
 	return r, err
 }
 
@@ -129,12 +132,13 @@ func (b *bucketService) checkSomeRestore() {
 func (b *bucketService) checkRestore(objects store, t restoreTarget) {
 	disk := vfs.NewMem()
 	r, err := b.restore(objects, disk, t.Point)
+	// Inside means that t may lie before the end of the chosen base (full) backup, so the backup need not cover t.
 	outside := r.plan != nil && r.plan.Inside
 	if t.DeletionOf != "" {
 		outside = !covers(b.listContents(objects).Ranges(), t.index, t.index+1)
 	}
-	// A late manifest can arrive after its segments were deleted. checkWindow notices if a complete base backup loses
-	// any.
+	// A delayed upload can bring back the manifest of an expired base backup whose segments are already deleted. A
+	// restore from it may fail.
 	late := errors.Is(err, repository.ErrMissing) && t.precedes(b.listContents(objects).Ranges())
 	if late || outside && (errors.Is(err, rebuild.ErrIncomplete) || errors.Is(err, rebuild.ErrNoDeletion)) {
 		b.stats.RefusedRestores++
@@ -144,7 +148,7 @@ func (b *bucketService) checkRestore(objects store, t restoreTarget) {
 		err = errors.Join(b.checkPoint(r, t), b.compare(disk, r))
 	}
 	if err != nil {
-		b.violated("restore until %+v: %v", t.Point, err)
+		b.failRun("restore until %+v: %v", t.Point, err)
 	}
 }
 
@@ -153,6 +157,7 @@ func (t restoreTarget) precedes(ranges []repository.Range) bool {
 	if len(ranges) == 0 {
 		return false
 	}
+	// Only one kind of target is set: a time, an offset (Before), or an entry index.
 	first := ranges[0].BaseBackups[0]
 	return !t.Time.IsZero() && t.Time.Before(first.Time) ||
 		t.Before > 0 && t.Before <= first.End.Offset ||
@@ -163,7 +168,8 @@ func (t restoreTarget) precedes(ranges []repository.Range) bool {
 func (b *bucketService) checkPoint(r restored, t restoreTarget) error {
 	early := false
 	switch end := r.End; {
-	case end.Index > b.lastCommitted: // only a damaged node has shown the entry
+	// The model cannot judge an entry that it has not read yet, because a node's copy was corrupt.
+	case end.Index > b.lastCommitted:
 	case t.DeletionOf != "":
 		b.stats.DeletionRestores++
 		if end.Index != t.index {
@@ -174,9 +180,12 @@ func (b *bucketService) checkPoint(r restored, t restoreTarget) error {
 		if end.Offset > t.Before {
 			return fmt.Errorf("it ends at offset %d", end.Offset)
 		}
+		// A restore keeps whole entries. It has stopped too early if the next entry also ends by the target offset.
 		nextEntryFits := end.Offset < r.plan.End.Offset && b.positions[b.records[end.Offset].index].Offset <= t.Before
 		early = nextEntryFits && b.stats.Recovered == 0
-	case !r.ClockTime.IsZero(): // otherwise timestamps decide, and the simulator's timestamps are from 1970
+	// Check a restore to a time only if it used the leader's clock readings in the log. Otherwise it used record
+	// timestamps, which in the simulator are from 1970.
+	case !r.ClockTime.IsZero():
 		b.stats.TimeRestores++
 		for _, record := range b.records[:end.Offset] {
 			if sent := b.sent[record.name]; wallTime(sent - b.clockTolerance()).After(t.Time) {
@@ -190,9 +199,11 @@ func (b *bucketService) checkPoint(r restored, t restoreTarget) error {
 	return nil
 }
 
-// compare checks the topics and the committed records of a restored log.
+// compare opens the restored log on disk. It returns an error unless the topics, offsets and committed records match
+// the simulator's model as of the log's last entry.
 func (b *bucketService) compare(disk *vfs.Mem, r restored) error {
 	if r.End.Index > b.lastCommitted {
+		// The model does not have that entry yet.
 		return nil
 	}
 	if p, known := b.positions[r.End.Index]; known && p != r.End {
@@ -242,7 +253,9 @@ func (b *bucketService) compare(disk *vfs.Mem, r restored) error {
 		}
 		found, err := readVisible(reader, p, e.start, end)
 		if errors.Is(err, repository.ErrMissing) && r.End.Index < b.windowStart {
-			continue // a late manifest has brought an expired base backup back
+			// The restore used an expired backup that a delayed upload has brought back, so its tiered objects may be
+			// gone.
+			continue
 		}
 		if err == nil {
 			err = b.compareRecords(r, p.between(e.start, end), found)
@@ -275,14 +288,16 @@ func readVisible(reader readpath.Reader, p *partition, offset, end uint64) (map[
 	}
 }
 
-// compareRecords compares found, the record names read from a restored partition by offset, with the expected records.
-// It allows for compaction, and for losses that the restore has warned about.
-func (b *bucketService) compareRecords(r restored, records []*record, found map[uint64]string) error {
+// compareRecords returns an error unless a restored partition has the expected records. namesByOffset has the unique
+// names of the records that a read_committed read has returned. A record may be missing if compaction can have removed
+// it, or if the restore has warned of losses.
+func (b *bucketService) compareRecords(r restored, records []*record, namesByOffset map[uint64]string) error {
 	warned := len(r.Expired) > 0 || len(r.Doubtful) > 0
 	latest := map[string]*record{}
+	// Go backwards, so that the newest record of each key is seen first.
 	for _, want := range slices.Backward(records) {
 		p, later := want.partition, latest[want.key]
-		got, has := found[want.offset]
+		got, has := namesByOffset[want.offset]
 		if want.control || want.hole || want.aborted() || want.openAt(r.End.Index) {
 			if has {
 				return fmt.Errorf("a reader gets %v", want)
@@ -291,31 +306,34 @@ func (b *bucketService) compareRecords(r restored, records []*record, found map[
 		}
 		latest[want.key] = cmp.Or(later, want)
 		overwritten := later != nil
-		compacted := p.compacted && want.key != "" && (overwritten || want.tombstone && b.isOld(want))
+		compacted := p.compacted && want.key != "" && (overwritten || want.tombstone && b.mayHaveAgedOut(want))
 		switch {
 		case has && got != want.name:
 			return fmt.Errorf("a reader gets %.20q instead of %v", got, want)
 		case warned || want.offset < p.expired:
 		case !has && !compacted:
 			return fmt.Errorf("a reader lacks %v", want)
-		case has && !want.tombstone && later != nil && later.tombstone && found[later.offset] == "":
+		case has && !want.tombstone && later != nil && later.tombstone && namesByOffset[later.offset] == "":
+			// A deleted key has reappeared.
 			return fmt.Errorf("a reader gets %v, but not its tombstone", want)
 		}
 	}
 	return nil
 }
 
-// checkDamagedCopy damages one object in a copy of the bucket, and restores from the copy. The restore must fail or be
-// complete. If the object is gone or there is a warning, it may omit final entries that no other object vouches for.
+// checkDamagedCopy tests that a restore does not lose data silently. It damages one object in a copy of the bucket, and
+// restores from the copy. The restore must either report the problem or return the right records.
 func (b *bucketService) checkDamagedCopy() {
-	least, _ := restorableEnd(b.checkContents())
-	if least == 0 {
+	minEndIndex, _ := restorableEnd(b.checkContents())
+	if minEndIndex == 0 {
 		return
 	}
 	objects, disk := maps.Clone(b.objects), vfs.NewMem()
 	key := b.damage(objects, true)
 	if _, exists := objects[key]; !exists || len(b.listContents(objects).Problems()) > 0 {
-		least = confirmedIn(objects, key)
+		// The object is gone, or the listing warns about it. The restore then need only reach the index that the other
+		// objects declare as uploaded.
+		minEndIndex = confirmedIn(objects, key)
 	}
 	b.stats.DamagedCopies++
 	r, err := b.restore(objects, disk, rebuild.Point{})
@@ -325,22 +343,24 @@ func (b *bucketService) checkDamagedCopy() {
 		errors.Is(err, repository.ErrEmpty):
 		b.stats.RefusedCopies++
 		return
-	case err == nil && r.End.Index < least:
-		err = fmt.Errorf("it silently ends after entry %d instead of %d", r.End.Index, least)
+	case err == nil && r.End.Index < minEndIndex:
+		err = fmt.Errorf("it silently ends after entry %d instead of %d", r.End.Index, minEndIndex)
 	case err == nil:
 		err = b.compare(disk, r)
 	}
+	// A damaged tiered object is noticed only when its records are read, which is acceptable.
 	if err != nil && !(isTiered(key) && errors.Is(err, readpath.ErrBucket)) {
-		b.violated("restore from a damaged bucket: %v", err)
+		b.failRun("restore from a damaged bucket: %v", err)
 	}
 }
 
-// confirmedIn returns the highest entry index that the bucket itself declares as uploaded, in the key of an archived
-// segment or in a "head/" object other than damaged. See storage/repository/FORMAT.md.
-func confirmedIn(objects store, damaged string) (index uint64) {
+// confirmedIn returns the highest entry index that the backup's own objects declare as uploaded. Such an index is in
+// the JSON of a "head/" object, and in the seventh field of each segment's key in "log/". A head object with damagedKey
+// is skipped, and anything unparsable counts as 0. See storage/repository/FORMAT.md.
+func confirmedIn(objects store, damagedKey string) (index uint64) {
 	for key, data := range objects {
 		var head struct{ Confirmed struct{ Index uint64 } }
-		if strings.HasPrefix(key, "head/") && key != damaged {
+		if strings.HasPrefix(key, "head/") && key != damagedKey {
 			_ = json.NewDecoder(bytes.NewReader(data)).Decode(&head)
 		}
 		if strings.HasPrefix(key, "log/") {
@@ -355,7 +375,7 @@ func confirmedIn(objects store, damaged string) (index uint64) {
 // the node with that disk, or nil if the new cluster must be built from a surviving disk instead.
 func (w *world) restoreCluster() *node {
 	b := w.bucket
-	rng := w.stream("disaster")
+	rng := w.random("disaster")
 	if b == nil || rng.IntN(4) == 0 {
 		return nil
 	}
@@ -365,12 +385,13 @@ func (w *world) restoreCluster() *node {
 	}
 	plan, err := rebuild.PlanFor(context.Background(), c, "", until)
 	if err != nil || plan.Inside || until.DeletionOf != "" {
+		// The random target may be unreachable, so restore everything.
 		until = rebuild.Point{}
 	}
 	machine := &node{world: w, disk: vfs.NewMem()}
 	var r restored
 	for done := false; !done; {
-		machine.fault = diskFault{countdown: pick(rng, 0, 1+rng.IntN(300))}
+		machine.fault = diskFault{opsUntilFailure: pick(rng, 0, 1+rng.IntN(300))}
 		machine.disk.Inject(machine.inject)
 		var err error
 		r, err = b.restore(b.objects, machine.disk, until)
@@ -380,15 +401,18 @@ func (w *world) restoreCluster() *node {
 			w.stats.InterruptedRestores++
 			machine.disk = machine.disk.Crash(rng.Rand)
 			_, err = rebuild.Resume(machine.disk, dir)
+			// If the directory is not vacant, the log was installed despite the power failure.
 			done = rebuild.CheckVacant(machine.disk, dir) != nil
 		}
 		if err != nil && !errors.Is(err, rebuild.ErrInterrupted) {
-			w.violated("restore after a disaster: %v", err)
+			w.failRun("restore after a disaster: %v", err)
 		}
 	}
 	w.stats.BucketRecoveries++
 	n := w.nodes[cmp.Or(r.Peer.Node(), 1)-1]
 	n.disk, n.fault, n.oldTail = machine.disk, diskFault{}, nil
-	n.lastDurable = w.lastCommitted // no entry after the restored ones was the reason for any cleaning
+	// Treat the node as fully caught up. Unlike a lagging node's log, a backup was never compacted on account of
+	// entries that it does not contain.
+	n.lastDurable = w.lastCommitted
 	return n
 }

@@ -16,39 +16,44 @@ import (
 //   - A redrive takes only failed jobs, and each dead letter once.
 //   - Each job that a group has given up is in its list of failed jobs.
 
-// reservation says until when a share group must not deliver a record, because of a durable lock (a receipt) or a retry
-// delay. It replaces the record's earlier reservations.
+// reservation is a period in which a share group must not deliver a record, because an HTTP worker holds a durable lock
+// on it, or because it waits for a retry. It replaces the record's earlier reservations.
 type reservation struct {
-	job    job
-	holder string        // of the receipt that is granted or given back; "": the job is released or redriven
+	job job
+	// holder is the worker whose lock is granted or returned. It is "" if the record was released or requeued.
+	holder string
 	until  time.Duration // 0: the job is free
 	number int           // the order in which coordinators have made the reservations
 	term   uint64        // of the leader that has made it
 }
 
-// reserve notes in v that j must not be delivered before until. The model enforces that once v is committed.
-func (n *node) reserve(v *shareDecision, j job, holder string, until time.Duration) {
+// reserve adds to the coordinator's decision that the share group record j must not be delivered before the given time.
+// holder is the owner of a durable lock, or "" for a retry delay. A time of 0 frees the record. The simulator enforces
+// this once the decision is committed.
+func (n *node) reserve(decision *shareDecision, j job, holder string, until time.Duration) {
 	n.lastReservation++
-	v.reservations = append(v.reservations, reservation{j, holder, until, n.lastReservation, n.machineTerm})
+	decision.reservations = append(decision.reservations,
+		reservation{j, holder, until, n.lastReservation, n.machineTerm})
 }
 
-// reservationUpTo returns the last committed durable lock or retry delay of j whose sequence number is at most number.
-func (w *world) reservationUpTo(j job, number int) reservation {
+// reservationUpTo returns the newest committed lock or retry delay of the share group record j, ignoring those with a
+// sequence number above maxNumber. It returns the zero value if there is none.
+func (w *world) reservationUpTo(j job, maxNumber int) reservation {
 	for _, r := range slices.Backward(w.jobs[j].reservations) {
-		if r.number <= number {
+		if r.number <= maxNumber {
 			return r
 		}
 	}
 	return reservation{}
 }
 
-// hasReceipt reports whether, according to the committed log, holder has a durable lock on j. It ignores releases of
-// unused locks, because a request also releases locks that never reached the log. It also ignores terms after term: a
-// deposed leader cannot know about them, and its own change can no longer be committed.
-func (w *world) hasReceipt(j job, holder string, term uint64) bool {
+// hasReceipt reports whether, according to the committed log, the given holder has a durable lock (a receipt) on the
+// share group record j. It ignores changes after leaderTerm, because a deposed leader cannot know about them.
+func (w *world) hasReceipt(j job, holder string, leaderTerm uint64) bool {
 	for _, r := range slices.Backward(w.jobs[j].reservations) {
+		// Skip the returns of unused locks, because a request also returns locks that never reached the log.
 		givenBack := r.holder != "" && r.until == 0
-		if !givenBack && r.term <= term {
+		if !givenBack && r.term <= leaderTerm {
 			return r.holder == holder
 		}
 	}
@@ -63,17 +68,17 @@ func (f *shareRequest) leastDelay() time.Duration {
 	return shareSettings[f.group].Backoff.First
 }
 
-// checkUnreserved checks that j was neither durably locked nor in a retry delay when the request f acquired it. All
-// earlier changes are committed by now.
+// checkUnreserved checks that the share group record j was neither durably locked nor waiting for a retry when the
+// request acquired it. It runs at delivery, when all earlier locks and delays have been committed.
 func (n *node) checkUnreserved(f *shareRequest, j job) {
 	r := n.reservationUpTo(j, f.lastReservation)
-	if f.lockedAt >= r.until || !n.coveredByModel() {
+	if f.lockedAt >= r.until || !n.modelIsCurrent() {
 		return
 	}
 	if r.holder != "" {
-		n.violated("node %d delivers %v, for which %s has a receipt", n.id, j, r.holder)
+		n.failRun("node %d delivers %v, for which %s has a receipt", n.id, j, r.holder)
 	}
-	n.violated("node %d delivers %v %v before the end of its delay", n.id, j, r.until-f.lockedAt)
+	n.failRun("node %d delivers %v %v before the end of its delay", n.id, j, r.until-f.lockedAt)
 }
 
 // redrivenJob is a failed share group record that was made available again, with its delivery attempts until then.
@@ -89,7 +94,7 @@ func (n *node) redrive() {
 		return
 	}
 	n.later(time.Second, n.redrive)
-	rng, sources := n.stream("redrives"), n.sources()
+	rng, sources := n.random("redrives"), n.sharePartitions()
 	if len(sources) == 0 || n.leadingTerm() == 0 {
 		return
 	}
@@ -115,8 +120,9 @@ func (w *world) addRetries(v *shareDecision) {
 			failed = s.output == deadLetter
 		}
 		if !failed {
-			w.violated("%v is redriven without a new failure: %+v", r.job, s)
+			w.failRun("%v is redriven without a new failure: %+v", r.job, s)
 		}
+		// The record starts afresh, with no outcome and a new delivery count.
 		w.jobs[r.job] = jobState{reservations: s.reservations, redrivenAt: w.eventCount, earlierAttempts: r.attempts}
 		w.stats.Redrives++
 	}

@@ -32,9 +32,10 @@ type server struct {
 	appends         gather.Queue
 	roundScheduled  bool
 	respondingIndex uint64 // index of the entry whose callers are getting their responses
-	// As in replication.Node, role is updated after each output of the core. The errors with which the leader currently
-	// refuses appends, to internal topics and to users' topics, are updated at each tick.
-	role                      core.BasicStatus
+	// role caches the node's Raft role and term. It is updated after each output of the replication core.
+	role core.BasicStatus
+	// These are the errors with which the leader currently refuses appends to internal topics (refusal) and to users'
+	// topics (refusalOfRecords). They are updated at each tick.
 	refusal, refusalOfRecords error
 
 	// The remaining fields are set only in runs with groups or transactions.
@@ -86,7 +87,7 @@ func (n *node) serve(purpose any, handle func(*broker.Caller)) { n.serveAfter(0,
 func (n *node) serveAfter(delay time.Duration, purpose any, handle func(*broker.Caller)) {
 	t := n.startTask(n, delay, func() {
 		caller := n.broker.System()
-		// Requests of one owner would wait for each other.
+		// Give each request its own memory quota, because requests that share one would wait for each other.
 		caller.Meter = n.broker.Limits.NewMeter(strconv.Itoa(n.tasks.running.id))
 		defer caller.Meter.Close()
 		handle(&caller)
@@ -94,12 +95,13 @@ func (n *node) serveAfter(delay time.Duration, purpose any, handle func(*broker.
 	t.purpose = purpose
 }
 
-// askCoordinator sends a request, which handle serves at the node. If it succeeds, the client continues with next.
-func (c *client) askCoordinator(handle func(*node, *broker.Caller) error, next func()) {
+// askCoordinator simulates a request to the coordinator of the client's node, where the callback atNode executes it. If
+// atNode returns nil, the client calls onSuccess when the response arrives.
+func (c *client) askCoordinator(atNode func(*node, *broker.Caller) error, onSuccess func()) {
 	c.ask(func(n *node, respond func(func())) {
 		n.serve(nil, func(caller *broker.Caller) {
-			if handle(n, caller) == nil { // otherwise the client times out
-				respond(next)
+			if atNode(n, caller) == nil { // otherwise the client times out
+				respond(onSuccess)
 			}
 		})
 	}, c.done)
@@ -130,7 +132,7 @@ func (w *world) setUpGroup(topic catalog.Change, group string, settings map[stri
 		n.inCore(func() { n.append(core.NewChanges(topic), func(*core.Append) {}) })
 		n.serve(nil, func(caller *broker.Caller) {
 			_, err := broker.Call(caller, api.AlterGroup, api.GroupChange{Group: group, Settings: settings})
-			w.note("%d: sets up group %s: %v", n.id, group, err)
+			w.tracef("%d: sets up group %s: %v", n.id, group, err)
 			if _, exists := w.catalog.Reader().Lookup(topic.Name); err == nil && exists && operator.waiting {
 				operator.waiting = false
 				start()
@@ -143,11 +145,11 @@ func (w *world) setUpGroup(topic catalog.Change, group string, settings map[stri
 // millis returns a duration as the value of a setting.
 func millis(d time.Duration) *string { return new(fmt.Sprint(d.Milliseconds())) }
 
-// inCore schedules do, which calls the node's replication core, as a new event, and then handles the core's output.
-// Tasks must use it, because running the core may end their own process.
-func (n *node) inCore(do func()) {
+// inCore lets a task (a simulated goroutine) call the node's replication core. It runs fn as a separate event, and then
+// handles the core's output. A direct call would be unsafe, because it may crash the node and so stop the calling task.
+func (n *node) inCore(fn func()) {
 	n.later(0, func() {
-		do()
+		fn()
 		n.handleReady()
 	})
 }
@@ -172,7 +174,7 @@ func (n *node) updateRole() {
 	}
 }
 
-// propose passes the appends that are due to the core.
+// propose takes the queued appends that have lingered long enough, and proposes them to the replication core.
 func (n *node) propose() { gather.Propose(n.core, n.appends.Take(n.clock()), n.plan.codec) }
 
 // scheduleRound schedules the next proposal of the queued appends. Appends normally linger for up to a millisecond to
@@ -185,14 +187,16 @@ func (n *node) scheduleRound() {
 	delay := n.appends.Delay(n.clock())
 	if n.plan.sharedEntries {
 		longest := 300 * time.Millisecond
-		if n.coordinator != nil { // its requests need several entries
+		// A request to the coordinator needs several entries in a row, so linger less.
+		if n.coordinator != nil {
 			longest /= 3
 		}
-		delay += n.stream("shared entries").between(0, longest)
+		delay += n.random("shared entries").between(0, longest)
 	}
 	n.later(delay, func() {
 		n.roundScheduled = false
-		if n.appends.Waiting() > 2 { // one may come from addInvalidBatch
+		// Count entries with at least two real requests. A third may be the invalid batch that the simulator injects.
+		if n.appends.Waiting() > 2 {
 			n.stats.Shared++
 		}
 		n.propose()
@@ -209,6 +213,7 @@ func (n *node) appendShared(a *core.Append, next gather.Next, done func(*core.Ap
 		n.appendAt(gather.AnyTerm, a, done)
 		return
 	}
+	// In some runs, put an invalid batch into the same entry. It must not affect this append.
 	n.addInvalidBatch(a.Batches[0].Partition)
 	n.appends.Share(a, next, done, n.clock())
 	n.scheduleRound()
@@ -228,6 +233,7 @@ func (n *node) appendAt(term uint64, a *core.Append, done func(*core.Append)) {
 // appendRecordsAt queues individual records, which the node combines into a batch. They fail unless the node is in the
 // given Raft term (or term is gather.AnyTerm). It mirrors replication.Node.AppendRecordsAt.
 func (n *node) appendRecordsAt(term uint64, r gather.Records, next gather.Next, done gather.Done) {
+	// In some runs, put an invalid batch into the same entry. It must not affect these records.
 	n.addInvalidBatch(r.Partition)
 	size, err := r.Check()
 	if err == nil {
@@ -246,8 +252,9 @@ func (n *node) addInvalidBatch(partition uint32) {
 		return
 	}
 	body := batch.Append(nil, []batch.Record{{Value: []byte("intruder")}}, 1)
+	// The producer id was never issued, and its first sequence number is 7 instead of 0.
 	if err := batch.SetProducer(body, catalog.OwnerOf("intruder").Bind(1), 0, 7); err != nil {
-		n.violated("%v", err)
+		n.failRun("%v", err)
 	}
 	partition = max(partition, 1)
 	if t, _ := n.core.Catalog().Lookup(offsetsTopic); slices.Contains(t.Partitions, partition) {
@@ -256,11 +263,11 @@ func (n *node) addInvalidBatch(partition uint32) {
 	a := core.NewAppend([]core.Batch{{Partition: partition, Checksum: batch.Checksum(body)}}, body)
 	a.Independent = true
 	if !gather.Shareable(&a) {
-		n.violated("the batch of the unknown producer cannot share an entry: %v", a.Check())
+		n.failRun("the batch of the unknown producer cannot share an entry: %v", a.Check())
 	}
 	n.appends.Share(&a, gather.NextUnknown, func(a *core.Append) {
 		if a.Err == nil && a.Batches[0].Err == nil {
-			n.violated("node %d has accepted the batch of an unknown producer", n.id)
+			n.failRun("node %d has accepted the batch of an unknown producer", n.id)
 		}
 	}, n.clock())
 }
@@ -272,16 +279,23 @@ type brokerCluster struct {
 }
 
 // Alone reports whether the node is a single server.
-func (c brokerCluster) Alone() bool                      { return c.n.appends.Solo }
-func (c brokerCluster) Leader() core.NodeID              { return c.n.role.Leader.Node() }
+func (c brokerCluster) Alone() bool { return c.n.appends.Solo }
+
+// Leader returns the node that this node believes to be the leader.
+func (c brokerCluster) Leader() core.NodeID { return c.n.role.Leader.Node() }
+
+// Observation returns an empty status of the cluster, because simulated brokers do not poll other nodes.
 func (c brokerCluster) Observation() cluster.Observation { return cluster.Observation{} }
-func (c brokerCluster) Tick() time.Duration              { return tick }
+
+// Tick returns the period of Raft's logical clock.
+func (c brokerCluster) Tick() time.Duration { return tick }
 
 // NotLeader returns an error that does not name the leader, so that the broker does not forward the request.
 func (c brokerCluster) NotLeader(core.NodeID) *errcode.Error {
 	return errcode.New(errcode.NotLeader, "this node is not the leader")
 }
 
+// CheckLeader returns an error unless this node is the leader.
 func (c brokerCluster) CheckLeader() error {
 	if c.n.leadingTerm() == 0 {
 		return c.NotLeader(0)

@@ -48,7 +48,7 @@ func TestStreamsAreIndependent(t *testing.T) {
 			times = append(times, w.now)
 			for range extraDraws {
 				rng.Uint64()
-				w.stream("lost messages").Uint64()
+				w.random("lost messages").Uint64()
 			}
 		})
 		w.runUntil(time.Minute)

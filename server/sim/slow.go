@@ -21,7 +21,7 @@ const (
 
 // drawSlowness gives one run in six slow disks, long links, or both.
 func (w *world) drawSlowness() slowness {
-	r := w.stream("plan of the hardware")
+	r := w.random("plan of the hardware")
 	if r.IntN(6) > 0 {
 		return slowness{}
 	}
@@ -31,14 +31,14 @@ func (w *world) drawSlowness() slowness {
 	}
 }
 
-// afterSyncs calls do after the simulated time that the given number of fsyncs takes.
-func (n *node) afterSyncs(syncs int, do func()) {
+// afterSyncs calls fn after the simulated time that the given number of fsyncs takes.
+func (n *node) afterSyncs(syncs int, fn func()) {
 	d := time.Duration(syncs) * n.plan.syncTime
 	if d == 0 {
-		do()
+		fn()
 		return
 	}
-	n.later(d, do)
+	n.later(d, fn)
 }
 
 // checkSteady checks that a cluster without faults has started, has kept its first leader, and has committed records.
@@ -48,10 +48,10 @@ func (w *world) checkSteady() {
 		return
 	}
 	if w.stats.Elections != 1 {
-		w.violated("no progress without faults: there were %d leaders instead of one", w.stats.Elections)
+		w.failRun("no progress without faults: there were %d leaders instead of one", w.stats.Elections)
 	}
 	if w.stats.Records == 0 {
-		w.violated("no progress without faults: no record was committed")
+		w.failRun("no progress without faults: no record was committed")
 	}
 }
 
@@ -61,21 +61,22 @@ func (w *world) checkFailover() {
 	if !ok || w.plan.slowness == (slowness{}) {
 		return
 	}
+	// Skip clusters that cannot continue without this node: the leader is fixed, or too few voters would remain.
 	needsLeader := w.plan.static || len(status.Voters) < 3 || w.plan.quorum >= len(status.Voters)
-	if needsLeader || !w.agreed() {
+	if needsLeader || !w.converged() {
 		return
 	}
-	leader.off = true
+	leader.keepDown = true
 	leader.kill()
 	began := w.now
 	for !w.commitsAfter(status.Term) {
 		if w.now > began+maxFailover {
-			w.noteNodes()
-			w.violated("no progress %v after the loss of the leader", maxFailover)
+			w.traceNodes()
+			w.failRun("no progress %v after the loss of the leader", maxFailover)
 		}
 		w.runUntil(w.now + tick)
 	}
-	w.note("the failover took %v", w.now-began)
+	w.tracef("the failover took %v", w.now-began)
 	w.stats.Failovers++
 	w.stats.FailoverTime += w.now - began
 }

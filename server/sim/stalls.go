@@ -16,7 +16,8 @@ type stalls struct {
 	waitingSteps []func()
 }
 
-// stallRepairsAfter lets this many steps of repairs and state transfers run. The later ones wait for resumeRepairs.
+// stallRepairsAfter lets the node run the given number of further steps of log repair or state transfer. Later steps
+// are held back until resumeRepairs is called.
 func (n *node) stallRepairsAfter(steps int) {
 	n.stalled.repairs = true
 	n.stalled.freeSteps = steps
@@ -33,7 +34,7 @@ func (n *node) defersRepair(r *core.Repair) bool {
 		s.freeSteps--
 		return false
 	}
-	n.note("%d: a step of a repair stalls", n.id)
+	n.tracef("%d: a step of a repair stalls", n.id)
 	pid := n.pid
 	s.waitingSteps = append(s.waitingSteps, func() {
 		n.ifRunning(pid, func() { n.repair(r) })
@@ -51,10 +52,11 @@ func (n *node) resumeRepairs() {
 	}
 }
 
-// stallReads delays the entries that the node reads from its log for another node.
-func (n *node) stallReads(to *node, d time.Duration) {
-	if f := n.feeds[to.id]; f != nil {
-		n.note("%d: its reads for %d stall for %v", n.id, to.id, d)
+// stallReads simulates slow disk reads on n. For the duration d, n sends the given peer no further entries that it must
+// first read from its log.
+func (n *node) stallReads(peer *node, d time.Duration) {
+	if f := n.feeds[peer.id]; f != nil {
+		n.tracef("%d: its reads for %d stall for %v", n.id, peer.id, d)
 		f.until = max(f.until, n.now+d)
 	}
 }

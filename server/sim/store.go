@@ -28,6 +28,7 @@ func (s store) Put(_ context.Context, key string, _ int64, write func(io.Writer)
 	return nil
 }
 
+// Get returns a byte range of an object. A negative length means up to the end.
 func (s store) Get(_ context.Context, key string, offset, length int64) (io.ReadCloser, error) {
 	data, found := s[key]
 	if !found {
@@ -39,9 +40,10 @@ func (s store) Get(_ context.Context, key string, offset, length int64) (io.Read
 	return io.NopCloser(io.NewSectionReader(bytes.NewReader(data), offset, length)), nil
 }
 
-func (s store) List(_ context.Context, dir, after string) (objects []bucket.Object, _ error) {
+// List returns the objects under dir whose keys sort after afterKey, in the order of their keys.
+func (s store) List(_ context.Context, dir, afterKey string) (objects []bucket.Object, _ error) {
 	for key, data := range s {
-		if strings.HasPrefix(key, dir+"/") && key > after {
+		if strings.HasPrefix(key, dir+"/") && key > afterKey {
 			objects = append(objects, bucket.Object{Key: key, Size: int64(len(data))})
 		}
 	}
@@ -69,30 +71,32 @@ type remote struct {
 	prefix *prefix
 }
 
-// request simulates one request to the object store, and suspends the running task until the response. effect applies
-// the request. It may be called even if the request fails, and even long after the error.
-func (r remote) request(what string, effect func()) error {
+// request simulates one request to the object store, and suspends the running task until the response. The callback
+// apply performs the operation in the store. Sometimes the sender's process is killed during the request.
+func (r remote) request(what string, apply func()) error {
 	t := r.runningTask()
 	r.stats.BucketRequests++
-	rng := r.stream("bucket errors")
-	fails := r.down() || rng.chance(r.errors)
+	rng := r.random("bucket errors")
+	fails := r.down() || rng.faultOneIn(r.errors)
 	delay, responseDelay := r.latency(), r.latency()
-	r.note("task %d: %s, fails: %t", t.id, what, fails)
-	if deaths := r.stream("uploader deaths"); t.node != nil && deaths.chance(r.deaths) {
+	r.tracef("task %d: %s, fails: %t", t.id, what, fails)
+	if deaths := r.random("uploader deaths"); t.node != nil && deaths.faultOneIn(r.deaths) {
 		r.after(deaths.between(0, delay+responseDelay), t.killNode)
 	}
 	responseDelay += delay
 	if fails {
 		r.stats.BucketErrors++
+		// Of the failed requests, a quarter take effect long after the error, a quarter take effect on time, and half
+		// never do.
 		switch k := rng.IntN(4); {
 		case k == 0:
 			delay = responseDelay + rng.between(0, 15*time.Second)
 			r.stats.LateRequests++
 		case k > 1:
-			effect = func() {}
+			apply = func() {}
 		}
 	}
-	r.after(delay, effect)
+	r.after(delay, apply)
 	t.sleep(responseDelay)
 	if fails {
 		return errBucket
@@ -105,8 +109,8 @@ const maxLatency = 4 * time.Second
 
 // latency returns a random one-way delay between a node and the object store.
 func (r remote) latency() time.Duration {
-	rng := r.stream("bucket latency")
-	if rng.chance(r.slow) {
+	rng := r.random("bucket latency")
+	if rng.faultOneIn(r.slow) {
 		return rng.between(0, maxLatency)
 	}
 	return rng.between(0, 10*time.Millisecond)
@@ -118,7 +122,8 @@ func (r remote) Put(ctx context.Context, key string, size int64, write func(io.W
 	if local := r.runningTask().localDir(); local != nil {
 		return local.Put(ctx, key, size, write)
 	}
-	if n := r.runningTask().node; n != nil && r.plan.bitFlips > 0 && r.stream("bit flips in uploads").chance(30) {
+	if n := r.runningTask().node; n != nil && r.plan.bitFlips > 0 && r.random("bit flips in uploads").faultOneIn(30) {
+		// Corrupt the node's log during the upload. The corruption must not reach the bucket.
 		r.after(0, n.flipIfSpare)
 	}
 	r.runningTask().sleep(r.latency()) // the log can change before write reads it
@@ -128,10 +133,11 @@ func (r remote) Put(ctx context.Context, key string, size int64, write func(io.W
 	}
 	r.checkObject(key, data.Bytes())
 	if isTiered(key) {
+		// A later check needs the number of voters, to verify that a majority could see the object.
 		r.runningTask().node.noteVoters()
 	}
 	return r.request("put "+key, func() {
-		r.note("bucket: stores %s", key)
+		r.tracef("bucket: stores %s", key)
 		r.prefix.put(key, data.Bytes(), r.now)
 		if isTiered(key) {
 			r.prefix.uploaded[key] = data.Bytes()
@@ -150,7 +156,7 @@ func (r remote) Get(ctx context.Context, key string, offset, length int64) (io.R
 	if err != nil {
 		return nil, err
 	}
-	if rng := r.stream("bucket errors"); missing == nil && rng.chance(r.errors) {
+	if rng := r.random("bucket errors"); missing == nil && rng.faultOneIn(r.errors) {
 		partial := io.LimitReader(body, rng.Int64N(200))
 		body = io.NopCloser(io.MultiReader(partial, iotest.ErrReader(io.ErrUnexpectedEOF)))
 	}
@@ -159,14 +165,14 @@ func (r remote) Get(ctx context.Context, key string, offset, length int64) (io.R
 
 // List lists objects. It remembers the cluster's Raft term, so that Delete can catch a deposed leader that acts on the
 // listing.
-func (r remote) List(ctx context.Context, dir, after string) ([]bucket.Object, error) {
+func (r remote) List(ctx context.Context, dir, afterKey string) ([]bucket.Object, error) {
 	if local := r.runningTask().localDir(); local != nil {
-		return local.List(ctx, dir, after)
+		return local.List(ctx, dir, afterKey)
 	}
 	var objects []bucket.Object
 	var term uint64
 	err := r.request("list "+dir, func() {
-		objects, _ = r.prefix.objects.List(ctx, dir, after)
+		objects, _ = r.prefix.objects.List(ctx, dir, afterKey)
 		for i, o := range objects {
 			objects[i].Modified = wallTime(r.prefix.modified[o.Key])
 		}
@@ -188,15 +194,16 @@ func (r remote) Delete(ctx context.Context, keys []string) error {
 		r.checkDeletion(key)
 	}
 	dir, _, _ := strings.Cut(keys[0], "/")
+	// A deposed leader must not delete backup objects based on a listing that may show its successor's uploads.
 	if t := r.runningTask(); t.listedTerm > t.term && slices.Contains([]string{"base", "segments", "log"}, dir) {
-		r.violated("the leader of term %d deletes %s after a listing in term %d", t.term, keys[0], t.listedTerm)
+		r.failRun("the leader of term %d deletes %s after a listing in term %d", t.term, keys[0], t.listedTerm)
 	}
-	if rng := r.stream("bucket errors"); rng.chance(r.errors) { // only some of the objects are deleted
+	if rng := r.random("bucket errors"); rng.faultOneIn(r.errors) { // only some of the objects are deleted
 		_ = r.Delete(ctx, keys[rng.IntN(len(keys)):])
 		return errBucket
 	}
 	return r.request("delete "+strings.Join(keys, " "), func() {
-		r.note("bucket: deletes %v", keys)
+		r.tracef("bucket: deletes %v", keys)
 		r.stats.Pruned += len(keys)
 		_ = r.prefix.objects.Delete(ctx, keys)
 		r.prefix.changedAt = r.now

@@ -14,8 +14,8 @@ type stream struct {
 	world *world
 }
 
-// stream returns the run's random number generator with the given name, and creates it on first use.
-func (w *world) stream(name string) *stream {
+// random returns the run's random number generator with the given name, and creates it on first use.
+func (w *world) random(name string) *stream {
 	s := w.streams[name]
 	if s == nil {
 		s = &stream{rand.New(newSource(w.opts.Seed, name)), w}
@@ -24,12 +24,13 @@ func (w *world) stream(name string) *stream {
 	return s
 }
 
+// newSource returns a deterministic random source that depends only on the seed and the name.
 func newSource(seed uint64, name string) *rand.ChaCha8 {
 	return rand.NewChaCha8(sha256.Sum256(fmt.Appendf(nil, "%d %s", seed, name)))
 }
 
-// chance returns true with probability 1/n. It always returns false if n is 0 or the fault phase has ended.
-func (s *stream) chance(n int) bool { return n > 0 && !s.world.faultsOver && s.IntN(n) == 0 }
+// faultOneIn returns true with probability 1/n. It always returns false if n is 0 or the fault phase has ended.
+func (s *stream) faultOneIn(n int) bool { return n > 0 && !s.world.faultsOver && s.IntN(n) == 0 }
 
 // between returns a random duration from a to b.
 func (s *stream) between(a, b time.Duration) time.Duration {
@@ -42,28 +43,28 @@ func pick[T any](s *stream, values ...T) T { return values[s.IntN(len(values))] 
 // node returns a random node, which may be down.
 func (s *stream) node() *node { return pick(s, s.world.nodes...) }
 
-// every calls do at random intervals with the given mean until the fault phase ends, or never if mean is 0. do gets the
-// random stream called name. The intervals use a separate stream, because the number of values that do draws depends on
-// the state of the cluster.
-func (w *world) every(name string, mean time.Duration, do func(*stream)) {
+// every calls fn at random intervals with the given mean, until fault injection ends. A mean of 0 means never. fn gets
+// the random number generator with the given name.
+func (w *world) every(name string, mean time.Duration, fn func(*stream)) {
 	if mean == 0 {
 		return
 	}
-	pause := w.stream("times of "+name).ExpFloat64() * float64(mean)
+	// The intervals have their own generator, so that they do not depend on how many numbers fn draws.
+	pause := w.random("times of "+name).ExpFloat64() * float64(mean)
 	w.after(time.Duration(pause), func() {
 		if !w.faultsOver {
-			do(w.stream(name))
-			w.every(name, mean, do)
+			fn(w.random(name))
+			w.every(name, mean, fn)
 		}
 	})
 }
 
-// everyRandomNode calls do with a random node at random intervals, like [world.every]. It skips the call if the node is
-// down.
-func (w *world) everyRandomNode(name string, mean time.Duration, do func(*node, *stream)) {
+// everyRandomNode calls fn with a random node, at random intervals with the given mean, until fault injection ends. It
+// skips the call if the node is down. name selects the random number generator.
+func (w *world) everyRandomNode(name string, mean time.Duration, fn func(*node, *stream)) {
 	w.every(name, mean, func(rng *stream) {
-		if n := w.stream("nodes of " + name).node(); n.core != nil {
-			do(n, rng)
+		if n := w.random("nodes of " + name).node(); n.core != nil {
+			fn(n, rng)
 		}
 	})
 }

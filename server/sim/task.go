@@ -17,6 +17,7 @@ type task struct {
 	owner *world
 	id    int
 	node  *node // whose process it belongs to, or nil
+	// next, stop and yield come from iter.Pull. They resume, end and suspend the coroutine.
 	next  func() (struct{}, bool)
 	stop  func()
 	yield func(struct{}) bool
@@ -42,12 +43,14 @@ type taskList struct {
 // taskEnded is the panic that unwinds a stopped task.
 type taskEnded struct{}
 
-// startTask starts a task after a delay.
+// startTask creates a task, a coroutine that stands in for a goroutine, and schedules it to call run after the delay.
+// The task ends with the process of node n, if n is not nil.
 func (w *world) startTask(n *node, delay time.Duration, run func()) *task {
 	w.tasks.started++
 	t := &task{owner: w, id: w.tasks.started, node: n}
 	t.next, t.stop = iter.Pull(func(yield func(struct{}) bool) {
 		defer func() {
+			// A stopped task unwinds with a taskEnded panic. Failed checks and real panics are passed on.
 			switch v := recover().(type) {
 			case nil, taskEnded:
 			case violation:
@@ -64,7 +67,7 @@ func (w *world) startTask(n *node, delay time.Duration, run func()) *task {
 	return t
 }
 
-// wakeAfter continues the task when d has passed, and its process is not paused.
+// wakeAfter schedules the task to resume after the delay d. If its node is paused by then, the task waits for the node.
 func (t *task) wakeAfter(d time.Duration) {
 	if t.node == nil {
 		t.owner.after(d, t.step)
@@ -82,16 +85,19 @@ func (t *task) step() {
 	if !suspended {
 		tasks.all = slices.DeleteFunc(tasks.all, func(o *task) bool { return o == t })
 	}
+	// The task may have produced results for which other tasks are waiting.
 	t.owner.wakeReady()
 }
 
-// suspend returns when the task is woken.
+// suspend hands control back to the simulator, and returns when the task is resumed. If the task is stopped instead,
+// suspend unwinds its stack with a panic, which startTask recovers.
 func (t *task) suspend() {
 	if !t.yield(struct{}{}) {
 		panic(taskEnded{})
 	}
 }
 
+// sleep suspends the task for the simulated duration d.
 func (t *task) sleep(d time.Duration) {
 	t.wakeAfter(d)
 	t.suspend()
@@ -101,13 +107,13 @@ func (t *task) sleep(d time.Duration) {
 // replication and cleaning continue. For a long stall, it may also move the leadership away and back.
 func (t *task) schedulingDelay() time.Duration {
 	n := t.node
-	rng := n.stream("goroutines")
-	if !rng.chance(n.plan.stall) {
+	rng := n.random("goroutines")
+	if !rng.faultOneIn(n.plan.stall) {
 		return rng.between(0, 10*time.Millisecond)
 	}
 	d := rng.between(0, 4*time.Second)
-	// Another node leads for a part of the stall. Background work stalls so often that it must not cause such
-	// transfers.
+	// Move the leadership to any other node (0), and back halfway through the stall. Background tasks are excluded,
+	// because they stall too often.
 	if _, background := t.purpose.(backgroundWork); n.plan.transfers > 0 && !background {
 		n.after(0, func() { n.transferTo(0) })
 		n.after(d/2, func() { n.transferTo(n.id) })
@@ -146,10 +152,14 @@ func (w *world) endTasks() {
 // because stopTasks ends the tasks together with their process.
 type taskScheduler struct{ n *node }
 
+// Now returns the simulated time.
 func (s taskScheduler) Now() time.Time { return s.n.clock() }
-func (s taskScheduler) IntN(n int) int { return s.n.stream("choices of servers").IntN(n) }
 
-// Go starts run as a task. Unless another task has started it, it counts as background work.
+// IntN returns a random number in [0, n) that is determined by the run's seed.
+func (s taskScheduler) IntN(n int) int { return s.n.random("choices of servers").IntN(n) }
+
+// Go is the simulator's go statement: it runs the function in a new task (a coroutine). If the caller is not itself a
+// task, the new one is marked as the server's background work, as opposed to a client's request.
 func (s taskScheduler) Go(_ *sync.WaitGroup, run func()) {
 	t := s.n.startTask(s.n, 0, run)
 	if s.n.tasks.running == nil {
@@ -157,19 +167,22 @@ func (s taskScheduler) Go(_ *sync.WaitGroup, run func()) {
 	}
 }
 
+// Sleep suspends the running task for the simulated duration d.
 func (s taskScheduler) Sleep(_ context.Context, d time.Duration) error {
 	s.n.tasks.running.sleep(d)
 	return nil
 }
 
+// Await suspends the running task until the buffered channel has a result, and returns that result.
 func (s taskScheduler) Await(_ context.Context, result <-chan error) error { return s.n.await(result) }
 
 // Yield is called before each access to the coordinator's state. On a leader, it suspends the task one time in four, so
 // that requests interleave.
 func (s taskScheduler) Yield() {
 	t := s.n.tasks.running
+	// A new state change begins, so forget what the task decided about share group records in the previous one.
 	t.shareDecision = nil
-	if s.n.leadingTerm() != 0 && s.n.stream("preemptions").IntN(4) == 0 {
+	if s.n.leadingTerm() != 0 && s.n.random("preemptions").IntN(4) == 0 {
 		t.sleep(t.schedulingDelay())
 	}
 }
@@ -182,5 +195,6 @@ func (w *world) await(result <-chan error) error {
 	return <-result
 }
 
-// clock returns the time that the coordinators see, and that records get as their timestamp, which must not be 0.
+// clock returns the simulated time for coordinators and record timestamps. It begins 1 ms after the Unix epoch, because
+// a timestamp must not be 0.
 func (w *world) clock() time.Time { return time.UnixMilli(1).Add(w.now) }

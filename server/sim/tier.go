@@ -34,7 +34,7 @@ func isTiered(key string) bool { return strings.HasPrefix(key, "tier/") }
 // startTiering draws the sizes for tiered storage, and schedules changes of the topics' tiering settings and checks of
 // reads.
 func (b *bucketService) startTiering() {
-	rng := b.stream("plan of tiering")
+	rng := b.random("plan of tiering")
 	b.tierPlan = tierPlan{pick(rng, 500, 4000, 20_000), pick(rng, 1, 1000, 8000), pick(rng, 1, 10_000, 100_000)}
 	b.every("tiering", 1500*time.Millisecond, b.alterTiering)
 	b.everyRandomNode("lookups", 200*time.Millisecond, func(n *node, _ *stream) {
@@ -52,6 +52,7 @@ func (b *bucketService) alterTiering(rng *stream) {
 	if !ok || len(topics) == 0 {
 		return
 	}
+	// Favour the first topic. As in Kafka, a local retention of -2 means the same as the total retention.
 	topic := pick(rng, topics[0], pick(rng, topics...))
 	values := map[catalog.Setting]string{
 		catalog.RemoteStorage: "true", catalog.RemoteCopyDisable: "false", catalog.CleanupPolicy: "delete",
@@ -76,7 +77,7 @@ func (b *bucketService) alterTiering(rng *stream) {
 	}
 	leader.later(0, func() {
 		leader.append(core.NewChanges(change), func(a *core.Append) {
-			b.note("tiering: %v: %v %v", change, a.Err, a.ChangeErrors)
+			b.tracef("tiering: %v: %v %v", change, a.Err, a.ChangeErrors)
 		})
 		leader.handleReady()
 	})
@@ -98,22 +99,24 @@ func (n *node) startTierer() {
 	const period = 100 * time.Millisecond
 	b, u := n.bucket, n.uploader
 	n.cache = b.newCache(nodeView{b.objects, b})
-	b.spawn(n, n.stream("uploaders").between(0, period), func(t *bucketTask) {
+	b.spawn(n, n.random("uploaders").between(0, period), func(t *bucketTask) {
 		t.tiering = true
 		for {
 			t.beginCall()
+			// Tier returns false when it has no more work for now.
 			if !u.Tier(context.Background()) {
 				t.sleep(period)
 			}
 		}
 	})
+	// Check that the restarted node has not removed tiered records from its disk too early.
 	n.later(0, n.checkTieredGaps)
 }
 
-// newCache returns a cache of tiered objects that reads from first, and falls back to the buckets from before a
-// restore. It has no goroutines, so it need not be closed.
-func (b *bucketService) newCache(first bucket.Bucket) *readpath.Cache {
-	from := repository.Either(append([]bucket.Bucket{first}, b.former...)...)
+// newCache returns a cache of tiered objects. It reads from the primary bucket, and falls back to the buckets that the
+// cluster used before it was restored. It has no goroutines, so it need not be closed.
+func (b *bucketService) newCache(primary bucket.Bucket) *readpath.Cache {
+	from := repository.Either(append([]bucket.Bucket{primary}, b.former...)...)
 	return readpath.NewCache(readpath.CacheOptions{
 		Bucket: from,
 		Bytes:  b.cacheBytes,
@@ -128,6 +131,7 @@ type nodeView struct {
 	service *bucketService
 }
 
+// Get reads a byte range of an object without delay. It fails during a simulated outage of the object store.
 func (v nodeView) Get(ctx context.Context, key string, offset, length int64) (io.ReadCloser, error) {
 	if v.service.down() {
 		return nil, errBucket
@@ -136,9 +140,9 @@ func (v nodeView) Get(ctx context.Context, key string, offset, length int64) (io
 	return v.store.Get(ctx, key, offset, length)
 }
 
-// mayFail reports whether err is an acceptable failure of a read of tiered records: the bucket is down, the node lags
-// and has asked for a deleted object, or its metadata is still incomplete.
-func (n *node) mayFail(err error) bool {
+// isTolerable reports whether err is an acceptable failure of a read of tiered records: the bucket is down, the node
+// lags and has asked for a deleted object, or its metadata is still incomplete.
+func (n *node) isTolerable(err error) bool {
 	topics := n.core.Catalog()
 	deleted := errors.Is(err, repository.ErrMissing) && topics.Applied() < n.lastCommitted
 	if errors.Is(err, errBucket) || deleted ||
@@ -151,7 +155,8 @@ func (n *node) mayFail(err error) bool {
 
 // liveObjects returns the tiered objects that end after their partition's log start offset, for all partitions.
 func liveObjects(c *catalog.Reader) catalog.Objects {
-	all, _ := c.Objects().AllLive() // without them, the caller's comparison fails
+	// After an error the list is empty, which the caller's comparison reports.
+	all, _ := c.Objects().AllLive()
 	return slices.Concat(all...)
 }
 
@@ -163,12 +168,12 @@ func (w *world) localLogStart(p *partition) uint64 {
 
 // recordedObject is the model of a tiered object (a remote log segment) that a committed entry has registered.
 type recordedObject struct {
-	id    repository.TieredID
-	key   string
-	first *record
-	end   uint64
-	index uint64 // index of the entry that registered the object
-	dead  uint64 // index of the entry that expired or deleted its last record, or 0
+	id           repository.TieredID
+	key          string
+	first        *record
+	end          uint64
+	index        uint64 // index of the entry that registered the object
+	expiredIndex uint64 // index of the entry that expired or deleted its last record, or 0
 }
 
 // addObjects updates the model's tiered objects after the committed metadata entry e: it marks those that have expired,
@@ -176,10 +181,11 @@ type recordedObject struct {
 func (w *world) addObjects(e *storage.Entry) {
 	for i, o := range w.recordedObjects {
 		_, start, exists := w.catalog.Reader().Policy(o.first.partition.number)
-		if o.dead == 0 && (!exists || start >= o.end) {
-			w.recordedObjects[i].dead = e.Index
+		if o.expiredIndex == 0 && (!exists || start >= o.end) {
+			w.recordedObjects[i].expiredIndex = e.Index
 		}
 	}
+	// Recorded is the index of the last entry that registered a tiered object.
 	if w.catalog.Reader().Watermarks().Recorded != e.Index {
 		return
 	}
@@ -198,11 +204,11 @@ func (w *world) addObjects(e *storage.Entry) {
 			})
 			w.bucket.checkWitnesses(&o)
 			if o.Term != e.Term {
-				w.violated("entry %d of term %d records the object %s of another term", e.Index, e.Term, o.Key())
+				w.failRun("entry %d of term %d records the object %s of another term", e.Index, e.Term, o.Key())
 			}
 		}
 	}
-	w.bucket.checkKept(math.MaxUint64)
+	w.bucket.checkTieredKept(math.MaxUint64)
 }
 
 // catalogOfNewLog loads the topic metadata from the checkpoint with which a restored or recovered log begins.
@@ -216,7 +222,7 @@ func (w *world) catalogOfNewLog(log *storage.Log) *catalog.Reader {
 		}
 		lease.Release()
 		if err != nil {
-			w.violated("the checkpoint of the new log: %v", err)
+			w.failRun("the checkpoint of the new log: %v", err)
 		}
 		c.Commit(e.Index)
 	}
@@ -229,23 +235,24 @@ func knowsObject(c *catalog.Reader, id repository.TieredID) bool {
 	return err == nil && len(unknown) == 0
 }
 
-// unrecord removes from the model the tiered objects that are missing from rebuilt, the metadata of a recovered log. It
-// checks that none of them was registered at or before the entry index committed.
-func (w *world) unrecord(rebuilt *catalog.Reader, committed uint64) {
-	kept := liveObjects(rebuilt)
+// dropLostObjects updates the model after a cluster was rebuilt from an old log. The new cluster's metadata,
+// newCatalog, may be missing the most recently registered tiered objects, so the model drops them too. It fails the run
+// if a missing object was registered at or before committedIndex.
+func (w *world) dropLostObjects(newCatalog *catalog.Reader, committedIndex uint64) {
+	kept := liveObjects(newCatalog)
 	first := slices.IndexFunc(w.recordedObjects, func(r recordedObject) bool {
-		if r.dead != 0 {
-			// The new cluster never logs the garbage collection of an object that it does not know, so the model would
-			// keep the object forever.
-			return r.index > committed && knowsObject(w.catalog.Reader(), r.id) && !knowsObject(rebuilt, r.id)
+		if r.expiredIndex != 0 {
+			// The object's records have expired. Drop it if the new cluster does not know it, because that cluster will
+			// never log its deletion, and the model would keep it forever.
+			return r.index > committedIndex && knowsObject(w.catalog.Reader(), r.id) && !knowsObject(newCatalog, r.id)
 		}
 		return !slices.ContainsFunc(kept, func(o catalog.Object) bool { return o.Key() == r.key })
 	})
 	if first < 0 {
 		return
 	}
-	if r := w.recordedObjects[first]; r.index <= committed {
-		w.violated("the new log lacks the object %s of entry %d", r.key, r.index)
+	if r := w.recordedObjects[first]; r.index <= committedIndex {
+		w.failRun("the new log lacks the object %s of entry %d", r.key, r.index)
 	}
 	w.catalog.Unrecord(w.recordedObjects[first].index - 1)
 	w.recordedObjects = w.recordedObjects[:first]
@@ -254,16 +261,17 @@ func (w *world) unrecord(rebuilt *catalog.Reader, committed uint64) {
 	}
 }
 
-// checkKept checks that the bucket, or the previous cluster's, still has each tiered object that is in use, or that a
-// restore to entry index or later would need.
-func (b *bucketService) checkKept(index uint64) {
+// checkTieredKept checks that no tiered object was deleted too early. An object must exist while its records are
+// readable, and also while a restore to restoreIndex or a later entry would need it. It may be in this cluster's
+// bucket, or in that of the cluster from which this one was restored.
+func (b *bucketService) checkTieredKept(restoreIndex uint64) {
 	for _, o := range b.recordedObjects {
 		switch {
 		case b.objects[o.key] != nil || b.inherited[o.key] != nil:
-		case o.dead == 0:
-			b.violated("the bucket lacks the live object %s", o.key)
-		case o.dead > index:
-			b.violated("the bucket lacks the object %s, which a restore before entry %d needs", o.key, o.dead)
+		case o.expiredIndex == 0:
+			b.failRun("the bucket lacks the live object %s", o.key)
+		case o.expiredIndex > restoreIndex:
+			b.failRun("the bucket lacks the object %s, which a restore before entry %d needs", o.key, o.expiredIndex)
 		}
 	}
 }
@@ -275,18 +283,18 @@ func (n *node) checkObjects() {
 	}
 	got, want := liveObjects(n.core.Catalog()), liveObjects(n.world.catalog.Reader())
 	if !slices.EqualFunc(got, want, func(a, b catalog.Object) bool { return a.Tiered == b.Tiered }) {
-		n.violated("node %d has the objects %v, not %v", n.id, got, want)
+		n.failRun("node %d has the objects %v, not %v", n.id, got, want)
 	}
 }
 
-// batchOverhead is the most bytes that a segment or a tiered object needs for a batch's framing and indexing, in
-// addition to its body.
+// batchOverhead is an upper bound on the bytes that a stored batch needs in addition to its body. In a tiered object,
+// 60 of them are the batch's header, and 44 are an index entry.
 const batchOverhead = 60 + 44 + 5
 
-// keepsBytes reports whether the records of p, beginning at offset from, may take up at least the given number of
-// bytes. If so, retention.bytes may remove the earlier ones.
-func (p *partition) keepsBytes(from uint64, bytes int64) bool {
-	for _, r := range p.between(from, p.end()) {
+// keepsBytes reports whether p's batches from startOffset on may occupy at least the given number of bytes, with
+// storage overhead. If so, retention.bytes was allowed to remove the earlier batches.
+func (p *partition) keepsBytes(startOffset uint64, bytes int64) bool {
+	for _, r := range p.between(startOffset, p.end()) {
 		if r.batchBytes > 0 {
 			bytes -= int64(r.batchBytes + batchOverhead)
 		}
@@ -309,6 +317,8 @@ func (b *bucketService) tierAtRest(c *repository.Contents, s upload.TierStatus) 
 			continue
 		}
 		limited := policy.RetentionBytes >= 0 && !policy.Importing // retention must wait until the import is finished
+		// Objects still have to go if tiering was turned off, or if the partition is clearly over its limit: by a
+		// factor of two, even without its oldest object.
 		if policy.DropsObjects() || limited && objects[1:].Bytes() > 2*policy.RetentionBytes {
 			return false
 		}

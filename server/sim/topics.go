@@ -79,7 +79,7 @@ func endOf(records []*record) uint64 {
 	return records[len(records)-1].offset + 1
 }
 
-// between returns the committed records from an offset up to end.
+// between returns the partition's committed records with offsets in [offset, end).
 func (p *partition) between(offset, end uint64) []*record {
 	find := func(offset uint64) int {
 		return sort.Search(len(p.records), func(i int) bool { return p.records[i].offset >= offset })
@@ -102,6 +102,7 @@ func (p *partition) someOffset(i int) uint64 {
 		return p.end() + uint64(i-len(p.records))
 	}
 	least := endOf(p.records[:i])
+	// Imported partitions can have a gap before a record. For odd i, choose the middle of that gap.
 	return least + (p.records[i].offset-least)/uint64(1+i%2)
 }
 
@@ -117,6 +118,7 @@ type topics struct {
 	recordedObjects []recordedObject
 }
 
+// newTopics returns the simulator's model of a new cluster's topics, with a partition limit that no run reaches.
 func newTopics() topics {
 	return topics{catalog: catalog.New(200_000, catalog.DefaultPolicy), dropping: map[string]bool{}}
 }
@@ -134,7 +136,7 @@ func (t *topics) modelOf(number uint32) *partition {
 	return t.partitions[number]
 }
 
-// listTopics returns all topics of a catalog.
+// listTopics returns all topics in the metadata c. No run reaches the limit of a million.
 func listTopics(c *catalog.Reader) (topics []catalog.Topic) { return c.List("", 1_000_000) }
 
 // addEntry applies the next committed entry to the model. It returns an error if the entry contradicts the earlier
@@ -144,6 +146,7 @@ func (w *world) addEntry(e *storage.Entry) error {
 		w.catalog.Reset(storage.Position{Index: e.Index - 1}) // entry 1 stands for the initial membership
 	}
 	if e.Kind == storage.KindControl {
+		// A metadata entry may advance log start offsets. Capture them now, and compare after the entry is applied.
 		defer w.checkExpiry(w.retentionStates())
 	}
 	if err := w.catalog.Add(e, e.Offset); err != nil {
@@ -183,6 +186,7 @@ func (w *world) addEntry(e *storage.Entry) error {
 		if err := w.checkNextBatch(p, row.Offset, body, records); err != nil {
 			return err
 		}
+		// Add placeholders for offsets without a record, which imported batches can have.
 		all := p.withHoles(records, row)
 		all[0].batchBytes = len(body)
 		for _, r := range all {
@@ -256,7 +260,8 @@ func (p *partition) decode(body []byte, offset uint64) (records []*record, err e
 	return records, err
 }
 
-// somePartition returns a random partition, mostly one that exists.
+// somePartition returns a random partition for a client's request. It favours partition number 0, the default topic's,
+// which always exists. Occasionally it returns a partition of a deleted topic.
 func (c *client) somePartition() *partition {
 	if len(c.live) == 0 || c.rng.IntN(3) == 0 {
 		return c.modelOf(0)
@@ -276,7 +281,8 @@ func (c *client) somePartition() *partition {
 // broker refuses ordinary batches for them.
 func (c *client) someWritable() *partition {
 	p := c.somePartition()
-	lost := p.deleted == 0 && !slices.Contains(c.live, p) // an import may get its number
+	// A partition that vanished in a restore is avoided too, because an imported topic may reuse its number.
+	lost := p.deleted == 0 && !slices.Contains(c.live, p)
 	if p.importing || lost && c.hasImports() {
 		return c.modelOf(0)
 	}
@@ -308,9 +314,11 @@ func (c *client) someSettings() (settings []catalog.SettingValue) {
 	return settings
 }
 
-// trim removes records before a random offset of a partition.
+// trim asks the cluster to delete the records before a random offset of a random partition, like Kafka's DeleteRecords.
+// On success, it checks that the log start offset has advanced.
 func (c *client) trim() {
 	p := c.somePartition()
+	// The 2 extra choices are offsets at or beyond the partition's end.
 	offset := p.someOffset(c.rng.IntN(len(p.records) + 2))
 	p.trimmed = max(p.trimmed, offset)
 	a := core.NewControl(catalog.MoveStarts(0, catalog.Start{Partition: p.number, Offset: offset}))
@@ -318,13 +326,14 @@ func (c *client) trim() {
 		u, err := c.world.catalog.Reader().Usage(p.number)
 		inModel := a.Index <= c.lastCommitted // otherwise, the entry is damaged on the node that responded
 		if err == nil && u.Start < offset && inModel {
-			c.violated("client %d has removed the records before offset %d of partition %d, which starts at %d",
+			c.failRun("client %d has removed the records before offset %d of partition %d, which starts at %d",
 				c.id, offset, p.number, u.Start)
 		}
 	})
 }
 
-// changeTopics creates, extends or deletes a topic.
+// changeTopics sends a random request that creates or deletes a topic, alters its settings, or adds a partition. It
+// leaves alone the topics on which other workloads depend.
 func (c *client) changeTopics() {
 	change := catalog.Change{Op: catalog.Create, Partitions: uint32(1 + c.rng.IntN(3)), Settings: c.someSettings()}
 	existing := slices.DeleteFunc(listTopics(c.world.catalog.Reader()), func(t catalog.Topic) bool {
@@ -350,7 +359,8 @@ func (c *client) changeTopics() {
 	c.submit(a, func() { c.checkTopicChange(change, a.ChangeErrors[0]) })
 }
 
-// willDrop records that a client asks to delete a topic.
+// willDrop records that a client is about to request the topic's deletion. From then on, the checks accept "unknown
+// partition" errors for it.
 func (c *client) willDrop(topic catalog.Topic) {
 	c.dropping[topic.Name] = true
 	for _, number := range topic.Partitions {
@@ -360,17 +370,17 @@ func (c *client) willDrop(topic catalog.Topic) {
 
 // checkTopicChange checks err, the result of a request to create, alter or delete a topic.
 func (c *client) checkTopicChange(change catalog.Change, err error) {
-	c.note("client %d: %v: %v", c.id, change, err)
+	c.tracef("client %d: %v: %v", c.id, change, err)
 	c.stats.TopicChanges++
 	_, exists := c.world.catalog.Reader().Lookup(change.Name)
 	switch {
 	case change.Op == catalog.Create && err != nil:
-		c.violated("client %d: create %s: %v", c.id, change.Name, err) // no other client uses this name
+		c.failRun("client %d: create %s: %v", c.id, change.Name, err) // no other client uses this name
 	case change.Op == catalog.Delete && err == nil && exists:
-		c.violated("client %d has deleted %s, which still exists", c.id, change.Name)
+		c.failRun("client %d has deleted %s, which still exists", c.id, change.Name)
 	case errors.Is(err, catalog.ErrSetting) && c.hasTiering(): // it contradicts the topic's tiering
 	case err != nil && !errors.Is(err, catalog.ErrUnknown) && !errors.Is(err, catalog.ErrInvalid):
-		c.violated("client %d: %v: %v", c.id, change, err)
+		c.failRun("client %d: %v: %v", c.id, change, err)
 	}
 }
 
@@ -390,14 +400,15 @@ func (w *world) retentionStates() map[*partition]retentionState {
 	return states
 }
 
-// clockTolerance is by how much records may expire too early: the leader knows the clocks of the others from their last
-// reports, and it may have been paused since.
+// clockTolerance is how much too early the checks allow a record to expire. The leader estimates the time from the
+// clock readings that the other nodes last reported, and these can be stale, for example after a pause.
 const clockTolerance = 12 * time.Second
 
-// checkExpiry checks that a metadata entry has advanced log start offsets only past records that were due for removal,
-// or that a client asked to delete. before is the state before the entry.
-func (w *world) checkExpiry(before map[*partition]retentionState) {
-	for p, old := range before {
+// checkExpiry runs after a metadata entry is committed. It checks that log start offsets have advanced only past
+// records that were due for removal, or that a client asked to delete. oldStates has the offsets and settings before
+// the entry.
+func (w *world) checkExpiry(oldStates map[*partition]retentionState) {
+	for p, old := range oldStates {
 		_, start, exists := w.catalog.Reader().Policy(p.number)
 		if !exists {
 			continue
@@ -406,27 +417,31 @@ func (w *world) checkExpiry(before map[*partition]retentionState) {
 			offset := r.offset
 			w.stats.Expired++
 			age, limit := w.age(r), time.Duration(old.policy.RetentionMillis)*time.Millisecond
+			// Turning tiered storage off may delete the tiered records.
 			dropped := offset < p.tiered && old.policy.DropsObjects()
 			cleaned := r.aborted() || p.compacted // the log start offset skips batches that the leader has removed
 			maxBytes := old.policy.RetentionBytes
+			// The size is verified only for tiered partitions from which the cleaner has removed nothing.
 			oversized := maxBytes >= 0 && (p.tiered == 0 || cleaned || p.keepsBytes(start, maxBytes))
 			due := !old.policy.Importing && (oversized || limit >= 0 && age >= limit-clockTolerance)
 			// Imported records expire by their timestamps. Retention cannot see the timestamp of one that compaction
 			// has removed.
 			gone := r.hole || r.imported && !old.policy.Importing && w.mayBeCompacted(r)
 			if offset >= p.trimmed && !dropped && !due && !gone {
-				w.violated("%.20q at offset %d of partition %d has expired after %v, but the policy is %+v",
+				w.failRun("%.20q at offset %d of partition %d has expired after %v, but the policy is %+v",
 					r.name, offset, p.number, age, old.policy)
 			}
 		}
 	}
 }
 
-// mayBeRemoved reports whether a committed record may legitimately be missing from a node: it is aborted, is before the
-// log start offset, or may have been compacted away. It consults the model, because a node that has received a copy of
-// the log may not know yet that the record has expired.
+// mayBeRemoved reports whether a committed record may legitimately be missing from a node: its topic is deleted, it is
+// before the log start offset, it is aborted, or compaction may have removed it. A hole, the placeholder for an unused
+// offset, is always missing.
 func (w *world) mayBeRemoved(r *record) bool {
 	p := r.partition
+	// Use the simulator's own metadata. A node that has copied another's log may not know yet that the record has
+	// expired.
 	_, start, exists := w.catalog.Reader().Policy(p.number)
 	if !exists || r.offset < max(start, p.expired) || r.aborted() || r.hole {
 		return true
@@ -436,13 +451,13 @@ func (w *world) mayBeRemoved(r *record) bool {
 
 // mayBeCompacted reports whether compaction may have removed a record.
 func (w *world) mayBeCompacted(r *record) bool {
-	p, old := r.partition, r.tombstone && w.isOld(r)
+	p, old := r.partition, r.tombstone && w.mayHaveAgedOut(r)
 	return p.compacted && r.key != "" && (old || p.latest[r.key] > r.offset)
 }
 
-// isOld reports whether a tombstone may have reached delete.retention.ms. In a transaction, its age counts from the
-// commit, and in an import, from the finish.
-func (w *world) isOld(r *record) bool {
+// mayHaveAgedOut reports whether the tombstone r may be older than delete.retention.ms, allowing for clock errors. Its
+// age counts from when it was sent, when its transaction committed, or when its import finished.
+func (w *world) mayHaveAgedOut(r *record) bool {
 	if p := r.partition; r.imported {
 		return p.finishedAt > 0 && w.now-p.finishedAt > p.deleteRetention-w.clockTolerance()
 	}
@@ -452,7 +467,8 @@ func (w *world) isOld(r *record) bool {
 	return r.txn.ended > 0 && w.now-r.txn.endedAt > r.partition.deleteRetention-w.clockTolerance()
 }
 
-// clockTolerance returns by how much the leader's time may be wrong in this run.
+// clockTolerance returns how far off the leader's estimate of the time may be in this run. The estimate uses other
+// nodes' reports, so it is precise unless a cluster has pauses, late messages or wrong clocks.
 func (w *world) clockTolerance() time.Duration {
 	if p := &w.plan; p.nodes == 1 || p.pauses == 0 && p.late == 0 && p.wrongClocks == 0 {
 		return 200 * time.Millisecond
@@ -478,7 +494,8 @@ func (n *node) readPartition(
 	return p.decodeFrom(batches, offset)
 }
 
-// decodeFrom returns the records of batches from an offset on, and the offset after them.
+// decodeFrom decodes the batches that a read has returned, and drops the records before the given offset. next is the
+// offset after the last batch. Overlapping batches are an error.
 func (p *partition) decodeFrom(
 	batches []storage.PartitionBatch, offset uint64,
 ) (found []*record, next uint64, err error) {
@@ -498,25 +515,26 @@ func (p *partition) decodeFrom(
 	return found, next, nil
 }
 
-// checkRead compares found, the records that a read of p has returned for the offsets [offset, next), with the model.
+// checkRead compares the records that a read of p has returned for the offsets [offset, next) with the simulator's
+// model. Each must match, and a record may be missing only if it can legitimately have been removed.
 func (n *node) checkRead(p *partition, offset, next uint64, found []*record) {
 	for _, r := range p.between(offset, next) {
 		offset := r.offset
 		switch {
 		case len(found) > 0 && found[0].offset == offset:
 			if found[0].name != r.name {
-				n.violated("node %d has %q at offset %d of partition %d, not %q",
+				n.failRun("node %d has %q at offset %d of partition %d, not %q",
 					n.id, found[0].name, offset, p.number, r.name)
 			}
 			found = found[1:]
 		case n.mayBeRemoved(r):
 			n.stats.Missing++
 		default:
-			n.violated("node %d lacks %v", n.id, r)
+			n.failRun("node %d lacks %v", n.id, r)
 		}
 	}
 	if len(found) > 0 && found[0].offset < p.end() {
-		n.violated("node %d has %v, which is in a gap", n.id, found[0])
+		n.failRun("node %d has %v, which is in a gap", n.id, found[0])
 	}
 }
 
@@ -526,7 +544,7 @@ func (n *node) checkTopics() {
 	got, want := listTopics(topics), listTopics(n.world.catalog.Reader())
 	same := func(a, b catalog.Topic) bool { return a.Name == b.Name && slices.Equal(a.Partitions, b.Partitions) }
 	if !topics.Complete() || !slices.EqualFunc(got, want, same) {
-		n.violated("node %d has the topics %v, not %v", n.id, got, want)
+		n.failRun("node %d has the topics %v, not %v", n.id, got, want)
 	}
 	n.checkObjects()
 	for _, p := range n.live {
@@ -536,7 +554,7 @@ func (n *node) checkTopics() {
 			got.Bytes = want.Bytes // the node does not know the length of a damaged entry
 		}
 		if err != nil || got != want {
-			n.violated("node %d has %+v in partition %d, not %+v: %v", n.id, got, p.number, want, err)
+			n.failRun("node %d has %+v in partition %d, not %+v: %v", n.id, got, p.number, want, err)
 		}
 		n.checkPartition(p, got)
 	}
@@ -545,8 +563,8 @@ func (n *node) checkTopics() {
 	}
 }
 
-// checkPartition checks all records of a partition, and that the last record of each key is the right one, or a
-// tombstone has removed it.
+// checkPartition reads all of p from the node, and compares it with the simulator's model. It also checks what
+// compaction must preserve: a consumer ends up with the latest value of each key, and with no value for a deleted key.
 func (n *node) checkPartition(p *partition, u catalog.Usage) {
 	last, ok := n.checkRecords(p, u)
 	if !ok {
@@ -558,23 +576,24 @@ func (n *node) checkPartition(p *partition, u catalog.Usage) {
 			continue
 		}
 		if got := last[key]; want.tombstone && got != "" || !want.tombstone && got != want.name {
-			n.violated("a reader of partition %d on node %d gets %q for key %s, not %q (tombstone: %t)",
+			n.failRun("a reader of partition %d on node %d gets %q for key %s, not %q (tombstone: %t)",
 				p.number, n.id, got, key, want.name, want.tombstone)
 		}
 	}
 }
 
-// checkRecords checks all records of a partition, and returns the name of the last one of each key. It returns false if
-// it could not read all of them.
+// checkRecords reads p from u.Start to u.End, and compares the records with the simulator's model. It returns the
+// unique name of each key's last record, leaving out aborted records and deleted keys. ok is false if an injected fault
+// prevented the read.
 func (n *node) checkRecords(p *partition, u catalog.Usage) (last map[string]string, ok bool) {
 	last = map[string]string{}
 	for offset := u.Start; offset < u.End; {
 		found, next, err := n.readPartition(p, u, offset, 1<<20)
-		if err != nil && (n.damaged || n.mayFail(err)) {
+		if err != nil && (n.corrupted || n.isTolerable(err)) {
 			return nil, false
 		}
 		if err != nil {
-			n.violated("node %d: read offset %d of partition %d: %v", n.id, offset, p.number, err)
+			n.failRun("node %d: read offset %d of partition %d: %v", n.id, offset, p.number, err)
 		}
 		n.checkRead(p, offset, next, found)
 		for _, r := range found {
@@ -594,7 +613,7 @@ func (n *node) checkRecords(p *partition, u catalog.Usage) (last map[string]stri
 
 // checkCompacted checks the records of all compacted partitions.
 func (n *node) checkCompacted() {
-	if !n.coveredByModel() {
+	if !n.modelIsCurrent() {
 		return
 	}
 	for _, p := range n.live {

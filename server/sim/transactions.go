@@ -32,7 +32,8 @@ type transaction struct {
 // rounding is the tolerance in checks of transaction timeouts, because the coordinator stores times in milliseconds.
 const rounding = 2 * time.Millisecond
 
-// deadline returns when an open transaction times out, under a leader that was elected at this time.
+// deadline returns when the open transaction times out. A new leader restarts the timeout, so it counts from the later
+// of the transaction's beginning and the leader's election.
 func (t *transaction) deadline(elected time.Duration) time.Duration {
 	return max(t.begunAt, elected) + t.id.timeout
 }
@@ -43,8 +44,10 @@ type transactionalID struct {
 	// The client that owns the id has had the producer epochs from first to current. All others are fenced.
 	first, current txn.Producer
 	timeout        time.Duration
-	offsets        []uint64 // 0, and then the offset of each commit
-	oldest         int      // position of the oldest offset that the group may have
+	// offsets has the consumer offset of each committed transaction, after an initial 0.
+	offsets []uint64
+	// oldest is the position in offsets of the oldest value that an offset fetch may still return.
+	oldest int
 }
 
 // permits reports whether the coordinator may accept r, that is, whether r comes from a producer that is not fenced.
@@ -52,6 +55,7 @@ func (id *transactionalID) permits(r *txnRequest) bool {
 	if r.Op != opInit {
 		return r.Producer == id.current
 	}
+	// InitProducerId is also allowed for a new id, for a new client, and for any earlier epoch of the current client.
 	sameClient := r.Producer.ID == id.first.ID && r.Producer.Epoch >= id.first.Epoch
 	return !id.exists || r.Producer == txn.NoProducer || sameClient
 }
@@ -74,7 +78,8 @@ func (n *node) currentDecision(control []batch.Record) *txnDecision {
 	d := &txnDecision{at: n.now, elected: n.elected}
 	switch purpose := n.tasks.running.purpose.(type) {
 	case txnRequest:
-		state, _ := n.machine.Transaction(n.clock(), strconv.Itoa(purpose.ID)) // the change has created the id
+		// The lookup succeeds, because the request has created the transactional id if necessary.
+		state, _ := n.machine.Transaction(n.clock(), strconv.Itoa(purpose.ID))
 		d.txnRequest, d.next = purpose, state.Producer
 	case backgroundWork:
 		d.Op = opTimeout
@@ -87,8 +92,9 @@ func (n *node) currentDecision(control []batch.Record) *txnDecision {
 	return d
 }
 
-// checkTimeouts periodically checks that the leader regards each transaction as overdue once its timeout has passed. It
-// does not require the abort itself, because the task that aborts may be stalled; [world.awaitTimeouts] does.
+// checkTimeouts runs every 250 ms. If a transaction is past its timeout, it checks that the leader's coordinator lists
+// it as overdue or has ended it. It does not require an abort yet, because the simulator may be stalling the task that
+// aborts.
 func (n *node) checkTimeouts() {
 	n.later(250*time.Millisecond, n.checkTimeouts)
 	i := slices.IndexFunc(n.open, func(t *transaction) bool { return n.now > t.deadline(n.elected)+rounding })
@@ -96,6 +102,7 @@ func (n *node) checkTimeouts() {
 		return
 	}
 	t, machine := n.open[i], n.machine
+	// Transactional ids are numbers that begin at classicGroupCount.
 	id := strconv.Itoa(classicGroupCount + slices.Index(n.ids[:], t.id))
 	n.serve(nil, func(caller *broker.Caller) {
 		loaded := n.coordinator.TransactionStats().IDs > 0 && n.machine == machine
@@ -104,8 +111,8 @@ func (n *node) checkTimeouts() {
 		}
 		// The machine may have ended the transaction already. A read waits until that is committed.
 		err := n.coordinator.DescribeTransactions(caller, []string{id})[0].Err
-		if err == nil && n.machine == machine && n.coveredByModel() && t.ended == 0 {
-			n.violated("node %d leaves the transaction of %v open after its timeout", n.id, t.producer)
+		if err == nil && n.machine == machine && n.modelIsCurrent() && t.ended == 0 {
+			n.failRun("node %d leaves the transaction of %v open after its timeout", n.id, t.producer)
 		}
 	})
 }
@@ -117,6 +124,7 @@ type transactions struct {
 	decisions map[string]*txnDecision // by the names of their records
 }
 
+// newTransactions returns a model in which no transactional id has a producer or has committed an offset yet.
 func newTransactions() transactions {
 	t := transactions{decisions: map[string]*txnDecision{}}
 	for i := range t.ids {
@@ -125,22 +133,25 @@ func newTransactions() transactions {
 	return t
 }
 
-// coveredByModel reports whether the node is running and the simulator's model has all entries that the node has
-// applied. The model falls behind if an entry is committed only on nodes that cannot read it because of damage.
-func (n *node) coveredByModel() bool {
+// modelIsCurrent reports whether the node can be checked against the simulator's model of the log: the node is running,
+// and the model has every entry that the node has applied. The model reads its entries from the nodes, so it falls
+// behind if all committed copies of an entry are corrupt.
+func (n *node) modelIsCurrent() bool {
 	return n.core != nil && n.core.Catalog().Applied() <= n.lastCommitted
 }
 
-// openOf returns the open transaction of p, to which the entry at index belongs. It fails the run if there is none.
+// openOf returns the open transaction of the producer p, and fails the run if there is none. index is the log entry
+// that needs the transaction, and is used only in the failure message.
 func (w *world) openOf(p txn.Producer, index uint64) *transaction {
 	i := slices.IndexFunc(w.open, func(t *transaction) bool { return t.producer == p })
 	if i < 0 {
-		w.violated("entry %d is outside of a transaction of producer %v", index, p)
+		w.failRun("entry %d is outside of a transaction of producer %v", index, p)
 	}
 	return w.open[i]
 }
 
-// addTransactional records a committed batch of a transaction.
+// addTransactional adds the records of a replicated batch to the open transaction of producer p in the simulator's
+// model.
 func (w *world) addTransactional(p txn.Producer, records []*record) {
 	t := w.openOf(p, records[0].index)
 	t.records = append(t.records, records...)
@@ -148,6 +159,7 @@ func (w *world) addTransactional(p txn.Producer, records []*record) {
 		r.txn = t
 	}
 	if t.begun == records[0].index {
+		// For coverage statistics: the batch is in the same log entry as the marker that begins its transaction.
 		w.stats.SharedMarkers++
 	}
 }
@@ -155,7 +167,7 @@ func (w *world) addTransactional(p txn.Producer, records []*record) {
 // addControl applies a committed decision of the transaction coordinator to the model, and checks that the producer was
 // not fenced. r is the decision's first control record.
 func (w *world) addControl(r *record, d *txnDecision) {
-	w.note("entry %d: %+v", r.index, *d)
+	w.tracef("entry %d: %+v", r.index, *d)
 	if d.Op == opTimeout {
 		for _, m := range d.markers {
 			w.addTimeout(w.openOf(txn.Producer{ID: m.Producer, Epoch: m.Epoch}, r.index), r.index, d)
@@ -164,10 +176,11 @@ func (w *world) addControl(r *record, d *txnDecision) {
 	}
 	id := w.ids[d.ID-classicGroupCount]
 	if !id.permits(&d.txnRequest) {
-		w.violated("a fenced producer has caused entry %d with %+v; the producer is %v",
+		w.failRun("a fenced producer has caused entry %d with %+v; the producer is %v",
 			r.index, d.txnRequest, id.current)
 	}
-	// The request decides the outcome. If the markers say something else, readers differ from the model.
+	// Derive the outcome from the request rather than from the markers. Wrong markers then show up as reads that differ
+	// from the model.
 	i := slices.IndexFunc(w.open, func(t *transaction) bool { return t.id == id })
 	switch adds := d.Op == opAdd || d.Op == opOffset; {
 	case adds && i < 0:
@@ -183,13 +196,14 @@ func (w *world) addControl(r *record, d *txnDecision) {
 	case d.Op == opCommit:
 		w.addCommit(w.openOf(d.Producer, r.index), r, d)
 	case !adds && i >= 0:
+		// Both an abort and InitProducerId abort the open transaction.
 		w.stats.TxnAborts++
 		w.endTransaction(w.open[i], r.index, true)
 	}
 	if d.Op == opInit {
 		if d.Producer == txn.NoProducer || !id.exists {
 			if d.next.ID == id.current.ID && d.next.Epoch <= id.current.Epoch {
-				w.violated("entry %d gives a new client the producer %v, which does not fence %v",
+				w.failRun("entry %d gives a new client the producer %v, which does not fence %v",
 					r.index, d.next, id.current)
 			}
 			id.first = d.next
@@ -202,12 +216,13 @@ func (w *world) addControl(r *record, d *txnDecision) {
 // addTimeout records that the entry at index aborts t because of its timeout, and checks that the timeout had passed.
 func (w *world) addTimeout(t *transaction, index uint64, d *txnDecision) {
 	if deadline := t.deadline(d.elected); d.at < deadline-rounding {
-		w.violated("the transaction of %v is aborted at %v, before its timeout at %v", t.producer, d.at, deadline)
+		w.failRun("the transaction of %v is aborted at %v, before its timeout at %v", t.producer, d.at, deadline)
 	}
 	w.stats.TxnTimeouts++
 	if w.freeSpace == core.SpaceForNone {
 		w.stats.FullTimeouts++
 	}
+	// A timeout fences the producer.
 	t.id.current.Epoch++
 	w.endTransaction(t, index, true)
 }
@@ -217,19 +232,22 @@ func (w *world) addCommit(t *transaction, marker *record, d *txnDecision) {
 	w.stats.TxnCommits++
 	t.endedAt = d.at
 	w.endTransaction(t, marker.index, false)
+	// Only now do the records count as their keys' latest values for compaction.
 	for _, r := range t.records {
 		r.partition.latest[r.key] = max(r.partition.latest[r.key], r.offset)
 	}
 	if t.offset == 0 {
 		return
 	}
+	// The record with the consumer offset must directly precede the marker.
 	if before := marker.partition.at(marker.offset - 1); before.index != marker.index || w.decisions[before.name] != d {
-		w.violated("entry %d commits the transaction of %v without its offset", marker.index, t.producer)
+		w.failRun("entry %d commits the transaction of %v without its offset", marker.index, t.producer)
 	}
 	w.stats.TxnOffsets++
 	t.id.oldest, t.id.offsets = len(t.id.offsets), append(t.id.offsets, t.offset)
 }
 
+// endTransaction records in the model that the log entry at index has committed or aborted t.
 func (w *world) endTransaction(t *transaction, index uint64, aborted bool) {
 	t.ended, t.aborted = index, aborted
 	w.open = slices.DeleteFunc(w.open, func(o *transaction) bool { return o == t })
@@ -247,11 +265,13 @@ func (w *world) fenceAll(index uint64) {
 	}
 }
 
-// beforeLateCommit finds a dangerous point to restore to: the global offset just before a transaction's commit, when
-// the node may already have compacted away the values that the transaction overwrote. It returns 0 if there is none.
-func (n *node) beforeLateCommit() uint64 {
+// riskyRestoreOffset finds a point to which a restore is likely to lose data if there is a bug. The point is just
+// before a transaction's commit, so the restore aborts the transaction, but the node may already have compacted away
+// the values that the transaction overwrote. The result is an offset in the whole log, or 0 if there is no such point.
+func (n *node) riskyRestoreOffset() uint64 {
 	last, clean := uint64(0), max(n.cleanedEnd, n.catalog.Reader().Watermarks().Clean)
 	for _, r := range n.records {
+		// Look for a record in the cleaned part of the log whose transaction committed after that part.
 		if r.index <= n.cleanedEnd && r.partition.compacted && r.txn != nil && !r.txn.aborted && r.txn.ended > clean {
 			last = max(last, n.positions[r.txn.ended-1].Offset)
 		}

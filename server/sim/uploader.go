@@ -25,9 +25,11 @@ type bucketTask struct {
 	// term when the task last listed the bucket.
 	term, listedTerm uint64
 	began            time.Duration // when the present call began
-	local            store         // the node's mount.local at that time
-	tiering          bool          // the task calls Tier
-	lastPut          string        // the key of the task's last upload
+	// local is the directory that the node saw instead of the bucket at that time, or nil if the bucket was mounted.
+	local store
+	// tiering says that the task works for tiered storage rather than for the backup.
+	tiering bool
+	lastPut string // the key of the task's last upload
 }
 
 // beginCall notes the node's term, the time, and whether the bucket is mounted. It runs before each call of the
@@ -36,21 +38,24 @@ func (t *bucketTask) beginCall() {
 	t.term, t.began, t.local = uploadNode{t.node}.Term(), t.now, t.node.mount.local
 }
 
-// localDir returns the directory that the task sees while the bucket is unmounted, or nil. For tiered storage, the
-// result can change between any two requests. For the backup it is fixed during a call, because the backup is not the
-// only copy, and verifies the bucket only before an upload. An unmount during the upload would act like a deleted
-// object, which bucketService.damage covers.
+// localDir simulates a bucket on a network file system that is not mounted. It returns the local directory that the
+// task sees instead, or nil if the bucket is mounted.
 func (t *bucketTask) localDir() store {
 	if t.tiering {
+		// Tiered objects are the only copy of their records, so tiering must survive an unmount between any two
+		// requests.
 		return t.node.mount.local
 	}
+	// The backup verifies the bucket only before an upload, so it keeps the state from the start of its current call.
+	// An unmount during the upload would act like a deleted object, which is tested separately.
 	return t.local
 }
 
-// spawn starts a task after a delay.
+// spawn starts a coroutine that accesses the object store, after a delay. n is its node, or nil for a rival cluster.
 func (b *bucketService) spawn(n *node, delay time.Duration, run func(*bucketTask)) {
 	t := &bucketTask{bucketService: b}
 	t.task = b.startTask(n, delay, func() { run(t) })
+	// This lets runningTask find t from the plain task.
 	t.purpose = t
 }
 
@@ -63,7 +68,7 @@ func (t *bucketTask) killNode() {
 		return
 	}
 	t.stats.UploaderDeaths++
-	if t.stream("uploader deaths").IntN(2) == 0 {
+	if t.random("uploader deaths").IntN(2) == 0 {
 		t.node.kill()
 	} else {
 		t.node.crash()
@@ -73,9 +78,14 @@ func (t *bucketTask) killNode() {
 // uploadNode adapts a simulated node to upload.Node, the interface that the backup and tiering uploader needs.
 type uploadNode struct{ *node }
 
-func (n uploadNode) Term() uint64             { return n.leadingTerm() }
+// Term returns the Raft term in which the node leads, or 0 if it is not the leader.
+func (n uploadNode) Term() uint64 { return n.leadingTerm() }
+
+// Catalog returns the node's topic metadata.
 func (n uploadNode) Catalog() *catalog.Reader { return n.core.Catalog() }
-func (n uploadNode) DiskTight() bool          { return n.freeSpace != core.SpaceForAll }
+
+// DiskTight reports whether the disk is too full to accept all kinds of appends.
+func (n uploadNode) DiskTight() bool { return n.freeSpace != core.SpaceForAll }
 
 // MayPruneBucket reports whether the node may delete old objects from the bucket.
 func (n uploadNode) MayPruneBucket(context.Context) bool { return n.core.MayPruneBucket() }
@@ -103,18 +113,20 @@ func (n uploadNode) SawClaim(_ context.Context, serial uint64) {
 // MajoritySawClaim reports whether a majority of the voters has found the leader's claim (its ownership marker) with
 // this serial number, which shows that they see the same bucket.
 func (n uploadNode) MajoritySawClaim(_ context.Context, serial uint64) bool {
+	// Record the number of voters, so that the simulator can verify this majority later.
 	n.noteVoters()
 	return n.core.MajoritySawClaim(serial)
 }
 
+// Partitions returns a reader of the node's partitions, including their tiered records.
 func (n uploadNode) Partitions() readpath.Reader { return n.reader() }
 
 // Append appends an entry for the uploader and waits for the outcome. It sometimes delays the entry by seconds.
 func (n uploadNode) Append(_ context.Context, a *core.Append) error {
 	t := n.bucket.runningTask()
 	var delay time.Duration
-	rng := n.stream("late objects")
-	if rng.chance(10) { // other nodes may lead in the meantime
+	rng := n.random("late objects")
+	if rng.faultOneIn(10) { // other nodes may lead in the meantime
 		delay = rng.between(0, 4*time.Second)
 	}
 	n.later(delay, func() {
@@ -127,7 +139,7 @@ func (n uploadNode) Append(_ context.Context, a *core.Append) error {
 
 // Clocks returns the bounds on the cluster's time from [core.Core.Clocks], after a short random delay.
 func (n uploadNode) Clocks(context.Context) (low, high int64) {
-	n.bucket.runningTask().sleep(n.stream("uploaders").between(0, 10*time.Millisecond))
+	n.bucket.runningTask().sleep(n.random("uploaders").between(0, 10*time.Millisecond))
 	low, high, _ = n.core.Clocks()
 	return low, high
 }
@@ -136,7 +148,8 @@ func (n uploadNode) Clocks(context.Context) (low, high int64) {
 // out.
 const scrubInterval = 20 * time.Second
 
-// startUploader starts the uploader of a new process, if the run has a bucket.
+// startUploader starts the background tasks with which a newly booted node uploads, prunes and verifies the backup, and
+// tiers records. It does nothing if the run has no bucket.
 func (n *node) startUploader() {
 	b := n.bucket
 	if b == nil {
@@ -153,7 +166,7 @@ func (n *node) startUploader() {
 		Log:    n.log,
 		Node:   uploadNode{n},
 		Tier:   n.tierOptions(),
-		Random: n.stream("writer ids").Uint64,
+		Random: n.random("writer ids").Uint64,
 		// This clock advances with each event, so a lag of 0 means that nothing waits to be uploaded.
 		Now:                  func() time.Duration { return n.now + time.Duration(n.eventCount) },
 		Parallel:             b.parallel,
@@ -162,9 +175,10 @@ func (n *node) startUploader() {
 		Logger:               slog.New(slog.DiscardHandler),
 	})
 	n.uploader = u
-	rng := n.stream("uploaders")
+	rng := n.random("uploaders")
 	ship := func(ctx context.Context) {
-		u.Ship(ctx, rng.chance(100))
+		// Occasionally flush everything, as at shutdown.
+		u.Ship(ctx, rng.faultOneIn(100))
 		b.runningTask().claimIfAsked(ctx, u)
 	}
 	for _, work := range []func(context.Context){ship, u.Maintain, u.Scrub} {
@@ -184,8 +198,8 @@ func (n *node) startUploader() {
 	}
 }
 
-// hold returns the callback that keeps the cleaner away from entries that are not backed up yet (core.Config.Hold), or
-// nil without a backup. If an overdue upload lifts that limit, the callback notes that the backup may now have a gap.
+// hold returns the callback for core.Config.Hold, or nil if the run has no backup. The callback returns the entry index
+// up to which the log may be cleaned, so that entries are not removed before they are backed up.
 func (n *node) hold() func() uint64 {
 	b := n.bucket
 	if b == nil {
@@ -193,11 +207,14 @@ func (n *node) hold() func() uint64 {
 	}
 	return func() uint64 {
 		index := n.uploader.Hold()
+		// This deliberate bug is enabled only to test that the simulator detects it.
 		if planted.Bug("cleaning ignores upload") {
 			index = math.MaxUint64
 		}
+		// MaxUint64 means no limit. If the uploader has lifted the limit because it is too far behind, the backup may
+		// get a gap.
 		if index == math.MaxUint64 && !b.gapAllowed && n.uploader.Status().Lag > b.keep {
-			n.note("%d: its hold has expired", n.id)
+			n.tracef("%d: its hold has expired", n.id)
 			n.stats.ExpiredHolds++
 			b.gapAllowed = true
 		}
@@ -217,19 +234,19 @@ func (t *bucketTask) runRival() {
 		t.sleep(10 * time.Millisecond)
 		err = repository.Acquire(context.Background(), r, otherCluster)
 	}
-	t.note("another cluster claims the prefix: %v", err)
+	t.tracef("another cluster claims the prefix: %v", err)
 	t.stats.Claims++
 	if err != nil {
 		return
 	}
 	t.stats.WonClaims++
-	t.foreign = true
+	t.ownedByRival = true
 	t.sleep(2 * time.Second)
-	t.evict()
+	t.evictRival()
 }
 
-// evict deletes the object with which a rival cluster has reserved this bucket location.
-func (p *prefix) evict() {
-	p.foreign = false
+// evictRival deletes the object with which a rival cluster has reserved this bucket location.
+func (p *prefix) evictRival() {
+	p.ownedByRival = false
 	delete(p.objects, "head/"+otherCluster.String())
 }

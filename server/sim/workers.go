@@ -22,15 +22,16 @@ const (
 	// activeShareGroups is the number of share groups that have workers at one time.
 	activeShareGroups = 2
 	workersPerGroup   = 2
-	// poisonInterval selects poison records: during the fault phase, all workers release offsets that are multiples of
-	// it.
+	// poisonInterval simulates records that no worker can process. While faults are injected, workers always release a
+	// record whose offset is a multiple of this number.
 	poisonInterval = 40
 	// outputTopic gets the results and the dead letters. The share groups read all other topics of the clients.
 	outputTopic = "outputs"
 )
 
-// shareSettings has the settings of each share group, by number. The workers move to the second pair of groups if the
-// loss of the cluster may have damaged the state of the first pair.
+// shareSettings has the settings of the four simulated share groups, by group number. Groups 2 and 3 repeat the
+// settings of 0 and 1. The workers switch to them if rebuilding a lost cluster may have damaged the state of groups 0
+// and 1.
 var shareSettings = slices.Repeat([]share.Settings{
 	{
 		Lock:          2 * time.Second,
@@ -45,7 +46,7 @@ var shareSettings = slices.Repeat([]share.Settings{
 
 func shareGroupName(number int) string { return "q" + strconv.Itoa(number) }
 
-// settingValues returns the settings of a share group as an operator gives them.
+// settingValues converts a share group's settings to the config names and values that an operator would set.
 func settingValues(s share.Settings) map[string]*string {
 	values := map[string]*string{
 		"share.auto.offset.reset":          new("earliest"),
@@ -111,11 +112,12 @@ func (g *shareGroup) start(w *world) {
 	}
 	auditor := w.addWaitingClient()
 	auditor.afterRequest = func() { w.after(300*time.Millisecond, func() { auditor.audit(g) }) }
+	// done calls afterRequest, which schedules the first audit.
 	auditor.done()
 }
 
-// sources returns the partitions that the share groups read.
-func (n *node) sources() (sources []broker.PartitionRef) {
+// sharePartitions returns the partitions that the share groups read.
+func (n *node) sharePartitions() (sources []broker.PartitionRef) {
 	for _, t := range listTopics(n.core.Catalog()) {
 		if t.Name == offsetsTopic || t.Name == outputTopic {
 			continue
@@ -129,19 +131,20 @@ func (n *node) sources() (sources []broker.PartitionRef) {
 
 // addWaitingClient adds a client that counts as busy, so that the run cannot end until its waiting flag is cleared.
 func (w *world) addWaitingClient() *client {
-	c := &client{world: w, rng: w.stream("workers"), id: len(w.clients), waiting: true}
+	c := &client{world: w, rng: w.random("workers"), id: len(w.clients), waiting: true}
 	w.clients = append(w.clients, c)
 	return c
 }
 
-// fetchAfterPause schedules a share fetch for each group as the first event after a paused leader wakes up, to test
-// that a deposed leader delivers no stale records. After any append by that leader, the fetch would fail even without a
-// read index. The fetched records are never acknowledged.
+// fetchAfterPause tests that a deposed leader delivers no stale share group records. It schedules a fetch for each
+// group at the moment when the paused node wakes up. The fetch must come first, because after a failed append it would
+// fail even if the server forgot to confirm its leadership.
 func (n *node) fetchAfterPause() {
 	for _, g := range n.shareGroups {
 		r := &shareRequest{group: g.number}
 		n.serveAfter(n.pausedUntil-n.now, r, func(caller *broker.Caller) {
 			r.began = n.eventCount
+			// shareFetch checks the response itself. The records are never acknowledged.
 			_, _ = n.shareFetch(caller, r, share.Holder{Name: fmt.Sprint("w", n.eventCount)}, 5)
 		})
 	}
@@ -155,9 +158,10 @@ func (c *client) findLeader() {
 	}
 }
 
-// audit waits until the clients stop and the group has no backlog, and then checks all its records.
+// audit makes one attempt at the final check that the share group g has lost no record. That requires that the clients
+// have stopped, no transaction is open, and the group has no backlog. Until then, c.done schedules another attempt.
 func (c *client) audit(g *shareGroup) {
-	if g.drained || c.gone {
+	if g.drained || c.clusterLost {
 		c.waiting = false
 		return
 	}
@@ -179,7 +183,7 @@ func (c *client) audit(g *shareGroup) {
 func (n *node) auditQueues(caller *broker.Caller, g *shareGroup) {
 	var queues []coordinator.Queue
 	ends := map[uint32]uint64{} // before the request
-	for _, p := range n.sources() {
+	for _, p := range n.sharePartitions() {
 		queues = append(queues, coordinator.Queue{Partition: p})
 		view, _ := n.core.Catalog().View(p.Number()) // empty after an error
 		ends[p.Number()] = view.Stable
@@ -187,17 +191,18 @@ func (n *node) auditQueues(caller *broker.Caller, g *shareGroup) {
 	name, redrives := shareGroupName(g.number), n.stats.Redrives
 	err := n.coordinator.Queues(caller, name, queues)
 	busy := func(q coordinator.Queue) bool { return !q.Exists || q.Backlog > 0 }
-	if err != nil || len(queues) == 0 || len(queues) != len(n.sources()) || slices.ContainsFunc(queues, busy) {
+	if err != nil || len(queues) == 0 || len(queues) != len(n.sharePartitions()) || slices.ContainsFunc(queues, busy) {
 		return
 	}
 	failed, err := broker.Call(caller, api.ListFailedJobs, api.JobQuery{Group: name})
-	if err != nil || n.stats.Redrives != redrives || !n.coveredByModel() {
+	// If failed records were requeued (redriven) in the meantime, the group has a backlog again.
+	if err != nil || n.stats.Redrives != redrives || !n.modelIsCurrent() {
 		return
 	}
 	g.drained = true
 	for _, q := range queues {
 		if end := ends[q.Partition.Number()]; q.End < end {
-			n.violated("share group %d stops at offset %d of partition %d, which ends at %d",
+			n.failRun("share group %d stops at offset %d of partition %d, which ends at %d",
 				g.number, q.End, q.Partition.Number(), end)
 		}
 		var listed []api.JobRange
@@ -212,6 +217,7 @@ func (n *node) auditQueues(caller *broker.Caller, g *shareGroup) {
 
 // restart makes the worker forget its records and continue under a new name, like a restarted process.
 func (k *worker) restart() {
+	// Receipts selects the HTTP API instead of Kafka's protocol.
 	k.holder, k.held = share.Holder{Name: fmt.Sprint("w", k.id, ".", k.eventCount), Receipts: k.rng.IntN(2) == 0}, nil
 	k.next()
 }
@@ -219,14 +225,16 @@ func (k *worker) restart() {
 // next performs the worker's next action. Usually it fetches, but sometimes it dies or hangs.
 func (k *worker) next() {
 	switch {
-	case k.gone || k.group.drained:
+	case k.clusterLost || k.group.drained:
 		k.waiting = false
-	case k.faultsOver && k.holder.Receipts && len(k.held) == 0: // a member drains all topics at once
+	// To finish sooner, restart until the worker uses Kafka's protocol, which fetches from all topics at once. The HTTP
+	// API (Receipts) reads only one.
+	case k.faultsOver && k.holder.Receipts && len(k.held) == 0:
 		k.restart()
-	case k.rng.chance(40): // it dies
+	case k.rng.faultOneIn(40): // it dies
 		k.endSession()
 		k.after(k.rng.between(0, time.Second), k.restart)
-	case k.rng.chance(40): // it hangs
+	case k.rng.faultOneIn(40): // it hangs
 		k.after(k.rng.between(0, 3*shareSettings[k.group.number].Lock/2), k.fetch)
 	default:
 		k.fetch()
@@ -252,15 +260,15 @@ func (k *worker) retry() {
 	k.after(k.rng.between(0, 300*time.Millisecond), k.next)
 }
 
-// fetch acknowledges the records that the worker holds, and asks for more. With receipts, a request does only one of
-// the two.
+// fetch sends a share group worker's next request. With Kafka's protocol, one request acknowledges the held records and
+// fetches more. With the HTTP API (holder.Receipts), a request does only one of the two.
 func (k *worker) fetch() {
 	holder := k.holder
 	r := &shareRequest{
-		group:    k.group.number,
-		receipts: holder.Receipts,
-		acks:     k.decide(),
-		results:  holder.Receipts && k.rng.IntN(3) > 0,
+		group:   k.group.number,
+		viaHTTP: holder.Receipts,
+		acks:    k.decide(),
+		results: holder.Receipts && k.rng.IntN(3) > 0,
 	}
 	if holder.Receipts && k.rng.IntN(3) == 0 {
 		r.delay = new(k.rng.between(0, 3*time.Second))
@@ -285,7 +293,7 @@ func (k *worker) fetch() {
 			default:
 				held, err = n.receive(caller, r, maxRecords)
 			}
-			k.note("%d: answers %v of share group %d: %d jobs, %v", n.id, holder, r.group, len(held), err)
+			k.tracef("%d: answers %v of share group %d: %d jobs, %v", n.id, holder, r.group, len(held), err)
 			if err != nil {
 				respond(k.retry)
 				return
@@ -310,11 +318,11 @@ func (n *node) shareFetch(
 		MaxRecords: maxRecords,
 		MaxBytes:   1 << 20,
 	}
-	if rng := n.stream("short fetches"); rng.chance(5) {
+	if rng := n.random("short fetches"); rng.faultOneIn(5) {
 		f.MaxBytes = 1 + rng.IntN(500)
 	}
-	sources := n.sources()
-	for _, i := range n.stream("order of fetches").Perm(len(sources)) {
+	sources := n.sharePartitions()
+	for _, i := range n.random("order of fetches").Perm(len(sources)) {
 		f.Partitions = append(f.Partitions, coordinator.SharePartition{Ref: sources[i]})
 	}
 	err = n.coordinator.ShareFetch(caller, &f)
@@ -351,7 +359,7 @@ func ackRanges(jobs []heldJob) (all []coordinator.ShareAcks) {
 	return all
 }
 
-// renewed returns the jobs that a worker still holds after these acknowledgements.
+// renewed returns the share group records whose acknowledgement renews their lock, so that the worker still holds them.
 func renewed(acks []heldJob) []heldJob {
 	return slices.DeleteFunc(slices.Clone(acks), func(a heldJob) bool { return a.outcome != share.Renew })
 }
@@ -360,7 +368,7 @@ func renewed(acks []heldJob) []heldJob {
 // records.
 func (n *node) receive(caller *broker.Caller, r *shareRequest, maxRecords int) (held []heldJob, err error) {
 	topic := catalog.Default // it has the most records
-	if rng, sources := n.stream("order of fetches"), n.sources(); len(sources) > 0 && rng.IntN(2) == 0 {
+	if rng, sources := n.random("order of fetches"), n.sharePartitions(); len(sources) > 0 && rng.IntN(2) == 0 {
 		topic = sources[rng.IntN(len(sources))].Topic()
 	}
 	got, err := n.coordinator.Receive(caller, coordinator.Receive{
@@ -392,9 +400,10 @@ func (n *node) acknowledgeReceipts(caller *broker.Caller, r *shareRequest) (held
 	if len(results) > 0 {
 		outputs, _ := n.catalog.Reader().Lookup(outputTopic) // it is created before the workers start
 		body := batch.Append(nil, results, n.clock().UnixMilli())
-		partition := pick(n.stream("results"), outputs.Partitions...)
+		partition := pick(n.random("results"), outputs.Partitions...)
 		request.Appends = []coordinator.Batch{{Partition: partition, Body: body, Checksum: batch.Checksum(body)}}
 	}
+	// These deliberate bugs are enabled only to test that the simulator detects them.
 	if planted.Bug("delay ignored") {
 		request.Delay = nil
 	}
@@ -403,13 +412,15 @@ func (n *node) acknowledgeReceipts(caller *broker.Caller, r *shareRequest) (held
 	}
 	response, err := n.coordinator.Acknowledge(caller, request)
 	if err != nil || len(response.Invalid) > 0 {
+		// If any lock was no longer valid, nothing was acknowledged, and the worker drops its records.
 		return nil, err
 	}
 	n.checkAcknowledged(r, r.acks)
 	return renewed(r.acks), nil
 }
 
-// decide returns the acknowledgements for the worker's records. It leaves out a few, whose locks then expire.
+// decide chooses a random acknowledgement, usually Accept, for each record that the worker holds. The result is sorted
+// by partition and offset. It leaves out a few records, whose locks then expire.
 func (k *worker) decide() (acks []heldJob) {
 	slices.SortFunc(k.held, func(a, b heldJob) int {
 		return cmp.Or(cmp.Compare(a.job.partition, b.job.partition), cmp.Compare(a.job.offset, b.job.offset))
@@ -417,15 +428,16 @@ func (k *worker) decide() (acks []heldJob) {
 	k.held = slices.CompactFunc(k.held, func(a, b heldJob) bool { return a.job == b.job })
 	for _, a := range k.held {
 		switch {
-		case k.rng.chance(60):
+		case k.rng.faultOneIn(60):
 			continue
-		case a.job.offset%poisonInterval == 0 && !k.faultsOver || k.rng.chance(15):
+		// Some offsets are poison records: all workers release them, so that they reach the delivery limit.
+		case a.job.offset%poisonInterval == 0 && !k.faultsOver || k.rng.faultOneIn(15):
 			a.outcome = share.Release
-		case k.rng.chance(20):
+		case k.rng.faultOneIn(20):
 			a.outcome = share.Reject
-		case k.rng.chance(10):
+		case k.rng.faultOneIn(10):
 			a.outcome = share.Renew
-		case k.holder.Receipts && k.rng.chance(30):
+		case k.holder.Receipts && k.rng.faultOneIn(30):
 			a.outcome = share.Postpone
 		default:
 			a.outcome = share.Accept

@@ -81,16 +81,17 @@ type event struct {
 	do func()
 }
 
-// after calls do when d has passed. Events at the same time happen in the order of the calls.
-func (w *world) after(d time.Duration, do func()) {
+// after schedules fn to run when the simulated duration d has passed. Events with the same time run in the order in
+// which they were scheduled.
+func (w *world) after(d time.Duration, fn func()) {
 	at := w.now + max(d, 0)
 	i := sort.Search(len(w.queue), func(i int) bool { return w.queue[i].at > at })
-	w.queue = slices.Insert(w.queue, i, event{at, do})
+	w.queue = slices.Insert(w.queue, i, event{at, fn})
 }
 
-// note adds a line to the run's trace: it updates the hash that identifies the run, and prints the line if there is a
+// tracef adds a line to the run's trace: it updates the hash that identifies the run, and prints the line if there is a
 // log.
-func (w *world) note(format string, args ...any) {
+func (w *world) tracef(format string, args ...any) {
 	h := fnv.New64a()
 	fmt.Fprintf(h, "%x %d ", w.trace, w.now)
 	fmt.Fprintf(h, format, args...)
@@ -100,8 +101,8 @@ func (w *world) note(format string, args ...any) {
 	}
 }
 
-// violated ends the run because a check has failed. It does not return.
-func (w *world) violated(format string, args ...any) {
+// failRun ends the run because a check has failed. It does not return.
+func (w *world) failRun(format string, args ...any) {
 	message := fmt.Sprintf(format, args...)
 	panic(violation{fmt.Errorf("seed %d, event %d, at %v: %s", w.opts.Seed, w.eventCount, w.now, message)})
 }
@@ -137,13 +138,13 @@ func Run(o Options) (r Result, err error) {
 // run starts the nodes and clients, injects faults for Options.Duration, and checks that the cluster recovers.
 func (w *world) run() {
 	w.plan = w.drawPlan()
-	w.note("plan %+v", w.plan)
+	w.tracef("plan %+v", w.plan)
 	w.startBucket()
 	for id := range w.plan.nodes {
 		w.nodes = append(w.nodes, w.newNode(core.NodeID(id+1)))
 	}
 	for _, n := range w.nodes {
-		w.after(w.stream("boots").between(0, w.plan.startWithin), n.boot)
+		w.after(w.random("boots").between(0, w.plan.startWithin), n.boot)
 	}
 	w.startClients()
 	w.startConsumers()
@@ -161,7 +162,7 @@ func (w *world) run() {
 // startClients starts the ordinary clients, and any group members, share group workers and importers of the run.
 func (w *world) startClients() {
 	for range w.plan.clients {
-		c := &client{world: w, rng: w.stream("clients"), id: len(w.clients), producer: -1}
+		c := &client{world: w, rng: w.random("clients"), id: len(w.clients), producer: -1}
 		w.clients = append(w.clients, c)
 		w.after(c.rng.between(0, time.Second), c.nextRequest)
 	}
@@ -180,7 +181,7 @@ func (w *world) runUntil(t time.Duration) {
 		w.queue, w.now = w.queue[1:], e.at
 		w.eventCount++
 		if w.eventCount > maxEvents {
-			w.violated("the nodes exchange messages without end")
+			w.failRun("the nodes exchange messages without end")
 		}
 		e.do()
 	}
@@ -190,7 +191,7 @@ func (w *world) runUntil(t time.Duration) {
 // converge ends all faults, and waits until an append succeeds, no client is waiting, and all nodes have the same log.
 // It then runs the final checks.
 func (w *world) converge() {
-	w.note("the faults are over")
+	w.tracef("the faults are over")
 	w.faultsOver = true
 	clear(w.blocked)
 	for _, n := range w.nodes {
@@ -201,17 +202,17 @@ func (w *world) converge() {
 	deadline := w.now + timeout
 	w.awaitTimeouts(deadline)
 	w.probe()
-	// Almost every run wipes one disk here, to test a state transfer. That is impossible if too many others may be
-	// damaged.
-	copied := len(w.nodes) < 3
+	// With three or more nodes, wipe one disk to test that an empty node can copy the log. Give up on that after a
+	// quarter of the timeout, because other nodes may be too corrupt to spare a disk.
+	wipeDone := len(w.nodes) < 3
 	for w.now < deadline {
 		w.runUntil(w.now + 100*time.Millisecond)
-		if x := w.stream("last wipe").node(); !copied && w.probed && w.mayLose(x) {
+		if x := w.random("last wipe").node(); !wipeDone && w.probed && w.canLoseDisks(x) {
 			x.wipe()
-			copied = true
+			wipeDone = true
 		}
-		copied = copied || w.now > deadline-timeout*3/4
-		if copied && w.stopClients && w.idle() && len(w.open) == 0 && w.agreed() {
+		wipeDone = wipeDone || w.now > deadline-timeout*3/4
+		if wipeDone && w.stopClients && w.idle() && len(w.open) == 0 && w.converged() {
 			w.stats.Settled += w.now - (deadline - timeout)
 			w.stats.Simulated += w.now
 			w.checkEnd()
@@ -226,8 +227,8 @@ func (w *world) converge() {
 		}
 		w.stopClients = w.stopClients || w.probed
 	}
-	w.noteNodes()
-	w.violated("the cluster has not recovered %v after the last fault (append succeeded: %t, clients idle: %t)",
+	w.traceNodes()
+	w.failRun("the cluster has not recovered %v after the last fault (append succeeded: %t, clients idle: %t)",
 		timeout, w.probed, w.idle())
 }
 
@@ -239,22 +240,22 @@ func (w *world) awaitTimeouts(deadline time.Duration) {
 	w.setFreeSpace(core.SpaceForNone)
 	for len(w.open) > 0 {
 		if w.now > deadline {
-			w.noteNodes()
-			w.violated("the transaction of %v does not time out on full disks", w.open[0].producer)
+			w.traceNodes()
+			w.failRun("the transaction of %v does not time out on full disks", w.open[0].producer)
 		}
 		w.runUntil(w.now + 100*time.Millisecond)
 	}
 	w.setFreeSpace(core.SpaceForAll)
 }
 
-// noteNodes adds the state of each node to the trace.
-func (w *world) noteNodes() {
+// traceNodes adds the state of each node to the trace.
+func (w *world) traceNodes() {
 	for _, n := range w.nodes {
 		if n.core == nil {
-			w.note("node %d is down", n.id)
+			w.tracef("node %d is down", n.id)
 			continue
 		}
-		w.note("node %d: %+v, log %+v to %+v, %+v, %+v",
+		w.tracef("node %d: %+v, log %+v to %+v, %+v, %+v",
 			n.id, n.core.Status(), n.log.CleanedEnd(), n.log.LastPosition(),
 			*n.core.Watermarks(), n.core.Catalog().Watermarks())
 	}
@@ -265,9 +266,9 @@ func (w *world) idle() bool {
 	return !slices.ContainsFunc(w.clients, func(c *client) bool { return c.waiting })
 }
 
-// agreed reports whether all nodes are running, are voters, and have committed and applied the same log. One node may
-// be a learner, so that the number of voters is odd.
-func (w *world) agreed() bool {
+// converged reports whether all nodes are running, are voters, and have committed and applied the same log. One node
+// may be a learner, so that the number of voters is odd.
+func (w *world) converged() bool {
 	var last storage.Position
 	leaders, learners := 0, 0
 	for _, n := range w.nodes {
@@ -288,7 +289,7 @@ func (w *world) agreed() bool {
 		if s.Changing || s.Committed != p.Index || len(n.writes) > 0 {
 			return false
 		}
-		if n.damaged && !n.undamaged() {
+		if n.corrupted && !n.logIsIntact() {
 			return false // the damage must be repaired from another node
 		}
 		if n.core.Catalog().Applied() < p.Index {

@@ -102,6 +102,7 @@ func (c *config) warnHosts() {
 // listenHost returns the address on which the server listens without --listen: the host at which other nodes reach it,
 // or 127.0.0.1 if it is a single server.
 func (c *config) listenHost(ctx context.Context) (string, error) {
+	// If there is a cluster.conf or --peers, use this node's host in it.
 	if c.confOrigin != "" {
 		var hosts []string
 		for _, n := range c.member.Conf.Nodes {
@@ -111,6 +112,7 @@ func (c *config) listenHost(ctx context.Context) (string, error) {
 		what := fmt.Sprintf("host %s of node %d in %s", node.Host, node.ID, c.confOrigin)
 		return ownAddress(ctx, what, node.Host, hosts)
 	}
+	// Otherwise use --advertise, or the address that is stored in the data directory.
 	address, what := c.member.Advertise, "--advertise "+c.member.Advertise
 	if address == "" {
 		if address = server.Address(c.member.Dir); address == "" {
@@ -126,8 +128,9 @@ func (c *config) listenHost(ctx context.Context) (string, error) {
 }
 
 // ownAddress resolves host to an IP address of this machine, on which the server can listen. It fails if there is none,
-// because clients and other nodes would not find the node. description names the host in errors. A name other than
-// localhost may resolve to loopback only if the hosts of all nodes, allHosts, do.
+// because clients and other nodes would not find the node. description names the host in errors. allHosts holds the
+// hosts of all nodes: a name that resolves only to loopback is accepted if it is "localhost", or if the whole cluster
+// runs on loopback.
 func ownAddress(ctx context.Context, description, host string, allHosts []string) (string, error) {
 	const listenAll = "--listen 0.0.0.0 listens on all addresses"
 	ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)

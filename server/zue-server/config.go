@@ -306,8 +306,8 @@ func flagError(_ *cobra.Command, err error) error {
 		describeInvalid(flag, value.Unwrap()))}
 }
 
-// checker records an error message about a flag's value if ok is false. Collecting the errors lets the server report
-// all invalid flags at once.
+// checker is a function that records an error about a flag unless its argument ok is true. Collecting the errors lets
+// the server report all invalid flags at once.
 type checker func(ok bool, flag, format string, args ...any)
 
 // read sets c from the arguments, the flags and the environment. The error has a line for each invalid value.
@@ -379,6 +379,7 @@ func (c *config) readArguments(args []string, peers string) error {
 	if c.member.Dir == "" {
 		errs = append(errs, errors.New("data directory \"\": must not be empty"))
 	}
+	// Under "bazel run", resolve a relative path against the user's directory.
 	c.member.Dir = program.FromCaller(c.member.Dir)
 	var err error
 	switch {
@@ -387,6 +388,7 @@ func (c *config) readArguments(args []string, peers string) error {
 	case c.peers != "":
 		err = c.readPeers(peers)
 	}
+	// If a cluster configuration was given, it must list this node.
 	if err == nil && c.confOrigin != "" {
 		err = c.checkOwnNode()
 	}
@@ -428,7 +430,7 @@ func (c *config) externalAddress() (host string, port uint16, err error) {
 	return host, uint16(n), err
 }
 
-// readTLS checks the flags for TLS.
+// readTLS validates the TLS flags, and completes c.member.TLS from them.
 func (c *config) readTLS(check checker, flags *pflag.FlagSet) {
 	o, inCluster := &c.member.TLS, len(c.member.Conf.Nodes) > 1 || c.join != 0
 	// ZUE_TLS_CA may have been set for zue-client. Ignore it unless the server can use it to connect to other nodes.
@@ -445,13 +447,14 @@ func (c *config) readTLS(check checker, flags *pflag.FlagSet) {
 	check(o.CertFile == "" || o.KeyFile != "", "tls-cert", "needs --tls-key")
 	check(o.CertFile == "" || o.CAFile != "" || !inCluster, "tls-cert",
 		"needs --tls-ca in a cluster, to check the certificates of other nodes")
+	// Under "bazel run", resolve relative paths against the user's directory.
 	o.CertFile = program.FromCaller(o.CertFile)
 	o.KeyFile = program.FromCaller(o.KeyFile)
 	o.CAFile = program.FromCaller(o.CAFile)
 	o.Optional = c.tlsMode == "optional"
 }
 
-// readHTTP checks the flags for HTTP.
+// readHTTP validates the HTTP flags, and completes c.member.HTTP from them.
 func (c *config) readHTTP(check checker) {
 	o := &c.member.HTTP
 	o.Off, o.ReadOnly = !slices.Contains(c.protocols, "http"), c.console == "read-only"
@@ -526,7 +529,8 @@ func isNodeCertificate(certFile, keyFile string) bool {
 	return err == nil && pki.IsNode(pair.Leaf)
 }
 
-// readNumbers checks the numeric flags. For sizes and counts, 0 selects the default.
+// readNumbers validates the numeric flags, and fills in the default of --max-memory. For sizes and counts, 0 selects
+// the default.
 func (c *config) readNumbers(check checker) {
 	within := func(n, least, most int64) bool { return n == 0 || least <= n && n <= most }
 	check(within(c.member.Storage.SegmentBytes, storage.MinSegmentBytes, storage.MaxSegmentBytes),
@@ -555,6 +559,7 @@ func (c *config) readNumbers(check checker) {
 	if c.member.Server.MaxMemory == 0 {
 		c.member.Server.MaxMemory = defaultMemory(os.DirFS("/"))
 	}
+	// The flag uses 0 for "never", but the server's options use -1.
 	if c.member.Server.ScrubInterval == 0 {
 		c.member.Server.ScrubInterval = -1 // never
 	}

@@ -100,7 +100,8 @@ cluster is ready, and ends when the process that has started it ends. See docs/s
 	return cmd
 }
 
-// read checks the flags. The error has a line for each invalid value.
+// read validates the flags of "zue-server dev", and sets the sync policy and the logger. The error has a line for each
+// invalid value.
 func (d *dev) read(stderr io.Writer) error {
 	var errs []error
 	if d.options.Nodes < 1 || d.options.Nodes > local.MaxNodes {
@@ -133,7 +134,8 @@ func isHost(value string) bool {
 	return net.ParseIP(value) != nil || !strings.ContainsAny(value, ":/ ")
 }
 
-// run runs the cluster until ctx ends.
+// run starts the development cluster, prints how to reach it, and stops it when ctx ends. With --port 0, which is for
+// tests, it also stops when the parent process exits.
 func (d *dev) run(ctx context.Context) (err error) {
 	signal.Ignore(syscall.SIGPIPE) // if the reader of the output has ended, the signal would leave the directory behind
 	forTests := d.options.Port == 0
@@ -217,9 +219,11 @@ func (d *dev) start(ctx context.Context) error {
 		return fmt.Errorf("--nodes %d: %s has %s: omit --nodes, or choose another --dir",
 			d.options.Nodes, filepath.Join(d.options.Dir, "cluster.conf"), units.Count(n, "node"))
 	}
+	// Routes maps an advertised address to the local address at which that node listens.
 	d.client.Dial = func(ctx context.Context, address string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "tcp", cmp.Or(d.cluster.Routes[address], address))
 	}
+	// The cluster secret authenticates the client as an administrator.
 	d.client.User, d.client.Password = api.KeyUser(d.cluster.Secret), d.cluster.Secret
 	if d.useTLS {
 		if err := d.writeCertificates(); err != nil {
@@ -239,8 +243,7 @@ func (d *dev) start(ctx context.Context) error {
 }
 
 // printJSON prints the nodes' addresses and directory as one line of JSON, for the test that has started this process
-// (see docs/start/testing.md). If that parent process ended before whileParentRuns began to watch it, the write fails,
-// because nothing reads the pipe.
+// (see docs/start/testing.md). If the test has already exited, the write fails, and that error stops the cluster.
 func (d *dev) printJSON() error {
 	addresses := d.cluster.Addresses()
 	return json.NewEncoder(d.stdout).Encode(map[string]any{

@@ -35,6 +35,7 @@ func healthCommand() *cobra.Command {
 		Long: `health requests /readyz from the server that the ZUE_ environment variables configure, and fails
 unless the server is ready. It is the health check of the container image, and needs no authentication.`,
 		Args: func(_ *cobra.Command, args []string) error {
+			// Allow one optional argument, the port.
 			return program.CheckArgs(args[min(len(args), 1):])
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -38,8 +38,9 @@ func (r *rebuilder) addConsentFlags(cmd *cobra.Command) {
 	}
 }
 
-// checkLosses returns an error if rebuilding the log from src may lose track of intact tiered objects, or bring back
-// revoked credentials or deleted records, unless the operator has accepted each such loss with --accept-loss.
+// checkLosses keeps recover and salvage from silently losing more than the damaged records. A log rebuilt from src may
+// also lose track of records in tiered storage, or bring back revoked credentials or deleted records. checkLosses
+// prints advice, and returns an error unless the operator has accepted each such risk with --accept-loss.
 func (r *rebuilder) checkLosses(ctx context.Context, src *rebuild.Source) error {
 	usersLost, err := r.salvageUsers(ctx, src)
 	if err != nil {
@@ -61,6 +62,7 @@ It changes neither the bucket nor this log. If it ends at a lower global offset 
 		losses = append(losses, lossOfUsers)
 		effects = append(effects, "undo changes of users")
 	}
+	// Mixed means that the files may be from different moments, as in a copy of a running server's directory.
 	if src.Mixed || src.CatchingUp {
 		losses = append(losses, lossOfConsistency)
 	}
@@ -101,7 +103,7 @@ func (r *rebuilder) printDamage(src *rebuild.Source) {
 	case src.Mixed:
 		fmt.Fprintln(r.out, "- if the files were copied from a running server: any that it overwrote, "+
 			"tiered or removed in the meantime")
-	case len(src.Lost) > 0 || src.LostEnd != nil || len(src.Holes) > 0:
+	case len(src.Lost) > 0 || src.LostEnd != nil || len(src.Holes) > 0: // listed separately
 	case src.UnknownChanges:
 		fmt.Fprintln(r.out,
 			"- the damaged entries had no records themselves, but they may have decided which records are kept")
@@ -118,6 +120,7 @@ func (r *rebuilder) printDamage(src *rebuild.Source) {
 			"and remove records. Start the server with --clean-interval 24h at first, " +
 			"and check the topics and their settings")
 	}
+	// Peer is 0 if the log does not say to which node it belonged.
 	if src.Mixed && src.Peer == 0 {
 		fmt.Fprintln(r.out)
 		r.warn("without its state file, the log does not say whether it belongs to a cluster. " +

@@ -64,6 +64,7 @@ func parsePeers(peers string) (conf.Conf, error) {
 // findSelf returns the node whose host is the name of this machine. Either name may be short: zue-1 matches
 // zue-1.zue.svc. If several nodes match, the port decides.
 func findSelf(nodes []conf.Node, hostname string, port uint16) (core.NodeID, error) {
+	// The trailing dots make the prefix tests compare whole labels, so that zue-1 does not match zue-10.
 	own := strings.ToLower(hostname) + "."
 	found := slices.DeleteFunc(slices.Clone(nodes), func(n conf.Node) bool {
 		host := strings.ToLower(strings.TrimSuffix(n.Host, ".")) + "."

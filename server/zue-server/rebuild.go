@@ -83,6 +83,7 @@ type abortedTransaction struct {
 // abortedIn returns the transactions that will be aborted when a new log is built from src.
 func abortedIn(src *rebuild.Source) (all []abortedTransaction) {
 	for _, t := range src.Aborted() {
+		// The transactional id comes from the key of the record that began the transaction.
 		aborted := abortedTransaction{ID: txn.IDOf(src.MarkerKey(t.Producer)), Producer: t.Producer, From: []string{}}
 		for _, s := range t.Starts {
 			from := fmt.Sprintf("%s, from offset %d", src.PartitionName(s.Partition), s.Offset)
@@ -93,12 +94,13 @@ func abortedIn(src *rebuild.Source) (all []abortedTransaction) {
 	return all
 }
 
-// build calls do, which builds a new log from src, and shows its progress.
-func (r *rebuilder) build(src *rebuild.Source, do func() (core.Identity, error)) (core.Identity, error) {
+// build calls writeLog, which builds a new log from src, while it shows a progress bar. On success, it reports the new
+// log and the open transactions that had to be aborted.
+func (r *rebuilder) build(src *rebuild.Source, writeLog func() (core.Identity, error)) (core.Identity, error) {
 	aborted := abortedIn(src)
 	r.bytesRead.Store(0)
 	stopProgress := progress.Start(r.stderr, "writing", "", r.size, r.bytesRead.Load)
-	id, err := do()
+	id, err := writeLog()
 	stopProgress()
 	if err == nil {
 		r.reportBuilt(src, id, aborted)
@@ -129,15 +131,16 @@ func (r *rebuilder) reportBuilt(src *rebuild.Source, id core.Identity, aborted [
 	r.result.Changed, r.result.newLog = true, log
 }
 
-// dirCommand returns a subcommand whose arguments, named by args, are directories, together with the rebuilder that it
-// passes to run. Only an argument named "backup" may also be a URL. The command has a --json flag.
+// dirCommand returns a subcommand that works on directories, such as restore or verify, and the state that its flags
+// and its run function share. argNames names the positional arguments. Each must be a directory, except that "backup"
+// may also be a URL. The command has a --json flag.
 func dirCommand(
-	use, short, long, example string, args []string, run func(r *rebuilder, ctx context.Context, dirs []string) error,
+	use, short, long, example string, argNames []string, run func(r *rebuilder, ctx context.Context, dirs []string) error,
 ) (*cobra.Command, *rebuilder) {
 	r := &rebuilder{}
 	cmd := &cobra.Command{
 		Use: use, Short: short, Long: long, Example: example,
-		Args: func(_ *cobra.Command, given []string) error { return program.CheckArgs(given, args...) },
+		Args: func(_ *cobra.Command, given []string) error { return program.CheckArgs(given, argNames...) },
 		RunE: func(cmd *cobra.Command, given []string) error {
 			r.out, r.stderr, r.in = cmd.OutOrStdout(), cmd.ErrOrStderr(), cmd.InOrStdin()
 			if r.json {
@@ -148,12 +151,13 @@ func dirCommand(
 				dirs[i] = dir
 				if !location.IsURL(dir) {
 					dirs[i] = filepath.Clean(program.FromCaller(dir))
-				} else if args[i] != "backup" {
-					return program.Usagef("<%s>: must be a directory", args[i])
+				} else if argNames[i] != "backup" {
+					return program.Usagef("<%s>: must be a directory", argNames[i])
 				}
 			}
 			r.result.Dir, r.report = dirs[len(dirs)-1], &r.result
 			err := run(r, cmd.Context(), dirs)
+			// If verify has found damage (errProblems), the report is still printed.
 			if r.json && (err == nil || errors.Is(err, errProblems)) {
 				err = cmp.Or(json.NewEncoder(cmd.OutOrStdout()).Encode(r.report), err)
 			}
@@ -202,6 +206,7 @@ func (r *rebuilder) count(bytes int) { r.bytesRead.Add(int64(bytes)) }
 func (r *rebuilder) open(ctx context.Context, dir string, o rebuild.Options) (*rebuild.Source, error) {
 	fmt.Fprintf(r.out, "Reading %s ...\n", dir)
 	r.size = sizeOf(dir)
+	// Remember the location of the cluster's bucket, which a server records in its data directory.
 	name, _ := os.ReadFile(filepath.Join(dir, server.BucketFile)) // only a data directory has it
 	r.bucket = string(name)
 	o.Progress = r.count
@@ -211,6 +216,7 @@ func (r *rebuilder) open(ctx context.Context, dir string, o rebuild.Options) (*r
 	if err != nil {
 		return nil, err
 	}
+	// If the old cluster required authentication, the new one must too.
 	if _, err := os.Stat(filepath.Join(dir, server.AuthRequiredFile)); err == nil {
 		requireAuthentication(src)
 	}
@@ -298,24 +304,25 @@ func (r *rebuilder) confirm(ctx context.Context) error {
 	return errors.New("nothing was changed")
 }
 
-// replace implements recover and salvage. After confirmation, it builds a new log from the one in the directory from,
-// and installs it in dir. The previous log moves to a subdirectory whose name begins with why.
+// replace implements recover and salvage. After confirmation, it builds a new log from the one in sourceDir, and
+// installs it in dir. The previous log moves to a subdirectory whose name begins with oldDirPrefix.
 //
 // explain is called first, with the path of that subdirectory, to print the consequences. If it returns false, replace
 // changes nothing.
 func (r *rebuilder) replace(
-	ctx context.Context, from, dir, why string, explain func(src *rebuild.Source, old string) (bool, error),
+	ctx context.Context, sourceDir, dir, oldDirPrefix string, explain func(src *rebuild.Source, old string) (bool, error),
 ) error {
+	// If an earlier run was interrupted after building the new log, only finish that run.
 	if resumed, err := r.resume(dir); resumed || err != nil {
 		return err
 	}
-	src, err := r.open(ctx, from, rebuild.Options{Salvage: true})
+	src, err := r.open(ctx, sourceDir, rebuild.Options{Salvage: true})
 	if err != nil {
 		return err
 	}
 	defer src.Close()
 	r.printSource(src)
-	old := rebuild.OldPath(vfs.OS{}, dir, why, time.Now())
+	old := rebuild.OldPath(vfs.OS{}, dir, oldDirPrefix, time.Now())
 	if replace, err := explain(src, old); !replace || err != nil {
 		return err
 	}
@@ -348,6 +355,7 @@ func (r *rebuilder) recover(ctx context.Context, from, dir string) error {
 		switch {
 		case src.Backup:
 			return false, fmt.Errorf("%s is a backup: run \"zue-server restore %s <data_dir>\"", from, from)
+		// Peer is 0 if the log does not say to which node it belonged.
 		case src.Peer == 0 && src.Mixed:
 			return false, fmt.Errorf("without its state file, the log does not name the other nodes: "+
 				"use another node's log, or run \"zue-server salvage %s\"", from)
@@ -360,6 +368,7 @@ func (r *rebuilder) recover(ctx context.Context, from, dir string) error {
 		}
 		others := slices.DeleteFunc(slices.Clone(src.Voters), func(p core.PeerID) bool { return p == src.Peer })
 		running := r.runningNodes(ctx, src, others)
+		// Count this node, if it was a voter, and the other voters that still run.
 		if left := len(src.Voters) - len(others) + len(running); left > len(src.Voters)/2 {
 			return false, fmt.Errorf("nothing was changed, because nothing is lost: %d of %s are a majority, "+
 				"and these still run: %s. Start this node again with %s",
@@ -396,6 +405,7 @@ func (r *rebuilder) runningNodes(
 				"If it has lost its disk, stop it.\n", n.ID, n.Address)
 		}
 		sameCluster := err == nil && st.Cluster != nil && st.Cluster.ID == fmt.Sprintf("%016x", src.Cluster)
+		// A node that has lost its data takes a new incarnation id, so an unchanged id shows that it still has its log.
 		if sameCluster && st.Cluster.Incarnation == fmt.Sprintf("%012x", nodes[i].Incarnation()) {
 			running = append(running, nodes[i])
 			fmt.Fprintf(r.out, "Node %d runs at %s. It has all records before global offset %d.\n",

@@ -21,25 +21,27 @@ import (
 // parallelDownloads is the number of objects that restore reads at a time.
 const parallelDownloads = 16
 
+// addHistoryFlag adds --history, which selects one of several diverging logs in a backup location.
 func (r *rebuilder) addHistoryFlag(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&r.history, "history", "",
 		"if copies of a data directory have uploaded diverging logs to the prefix, use the one with this `id`")
 }
 
-// isRepository reports whether from names a backup repository (a bucket, or a directory with the same layout) or one
+// isRepository reports whether source names a backup repository (a bucket, or a directory with the same layout) or one
 // base backup in it, as opposed to a tar archive or a data directory.
-func isRepository(from string) bool {
-	_, base := repository.SplitLocation(from)
-	return base != "" || location.IsURL(from) || repository.IsIn(from)
+func isRepository(source string) bool {
+	_, base := repository.SplitLocation(source)
+	return base != "" || location.IsURL(source) || repository.IsIn(source)
 }
 
-// plan lists the backup repository at from, and chooses the base backup and the archived segments that are needed to
-// restore to point. It prints a warning for each problem that does not prevent the restore.
-func (r *rebuilder) plan(ctx context.Context, from string, point rebuild.Point) (
+// plan lists the backup repository at source, and chooses what is needed to restore to the given point: a base backup,
+// which is a full copy of the log, and the archived segments that continue it. It prints a warning for each problem
+// that does not prevent the restore.
+func (r *rebuilder) plan(ctx context.Context, source string, point rebuild.Point) (
 	plan *repository.Plan, contents *repository.Contents, err error,
 ) {
-	from, base := repository.SplitLocation(from)
-	b, err := openLocation(ctx, "<backup>", from)
+	source, base := repository.SplitLocation(source)
+	b, err := openLocation(ctx, "<backup>", source)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -49,6 +51,7 @@ func (r *rebuilder) plan(ctx context.Context, from string, point rebuild.Point) 
 	if err != nil {
 		return nil, nil, err
 	}
+	// If cloned servers have uploaded diverging logs, --history selects one.
 	if err := contents.ChooseHistory(ctx, r.history, transfer); err != nil {
 		return nil, nil, explainRepository(err)
 	}
@@ -56,6 +59,8 @@ func (r *rebuilder) plan(ctx context.Context, from string, point rebuild.Point) 
 		return nil, nil, explainRepository(err)
 	}
 	r.size = plan.Size()
+	// Cluster is set in a server's continuous backup, whose bucket also holds its tiered records. It is 0 in a backup
+	// made with zue-client.
 	if plan.BaseBackup.Cluster != 0 {
 		r.bucket, r.listings = b.String(), []repository.TieredSizes{contents.Tiered()}
 	}
@@ -68,6 +73,7 @@ func (r *rebuilder) plan(ctx context.Context, from string, point rebuild.Point) 
 	if plan.BaseBackup.Cluster == 0 && base == "" && contents.Interrupted() {
 		r.warn("a later backup is running or was interrupted, or its manifest is missing")
 	}
+	// Each range is a period that can be restored without gaps. The last one is the newest.
 	ranges := contents.Ranges()
 	if last := ranges[len(ranges)-1].Until; point.Time.After(last) {
 		fmt.Fprintf(r.out, "The backup was last written at %s, before the time that you gave.\n",
@@ -124,12 +130,12 @@ func explainPoint(plan *repository.Plan, point rebuild.Point, err error) error {
 	return err
 }
 
-// restoreRepository restores the backup repository at from (a bucket, or a directory with the same layout) into the
-// data directory dir, up to point. node is the value of --node-id.
+// restoreRepository restores the backup repository at source (a bucket, or a directory with the same layout) into the
+// data directory dir, up to the given point. node is the value of --node-id.
 func (r *rebuilder) restoreRepository(
-	ctx context.Context, from, dir string, point rebuild.Point, node core.NodeID,
+	ctx context.Context, source, dir string, point rebuild.Point, node core.NodeID,
 ) (*rebuild.Source, core.Identity, error) {
-	plan, contents, err := r.plan(ctx, from, point)
+	plan, contents, err := r.plan(ctx, source, point)
 	if err != nil {
 		return nil, core.Identity{}, err
 	}
@@ -137,12 +143,14 @@ func (r *rebuilder) restoreRepository(
 		return nil, core.Identity{}, fmt.Errorf(
 			"%s is inside the bucket, and would be deleted with it: choose another directory", dir)
 	}
+	// The progress bar counts each byte once for the download, and once for each scan of the log.
 	stopProgress := progress.Start(r.stderr, "restoring", "", (1+passes(point))*r.size, r.bytesRead.Load)
 	var src *rebuild.Source
 	var aborted []abortedTransaction
 	transfer := repository.Transfer{Parallel: parallelDownloads, Progress: r.count}
 	options := rebuild.Options{Until: point, Progress: r.count}
 	id, err := rebuild.Restore(ctx, plan, transfer, dir, options, func(s *rebuild.Source) error {
+		// The backup has been read, and the new log is about to be written. Choose its node id and its users.
 		stopProgress()
 		src = s
 		aborted = abortedIn(s)
@@ -155,6 +163,7 @@ func (r *rebuilder) restoreRepository(
 	})
 	stopProgress()
 	pointUnreachable := errors.Is(err, rebuild.ErrNoDeletion) || errors.Is(err, rebuild.ErrIncomplete)
+	// Cluster is set in a server's continuous backup, and 0 in a backup made with zue-client.
 	if plan.BaseBackup.Cluster != 0 && pointUnreachable {
 		return nil, id, explainPoint(plan, point, err)
 	}

@@ -48,6 +48,7 @@ an earlier point, so that nothing that was revoked becomes valid again. After an
 				return valueError{err}
 			}
 			// The log may contain credentials, so other accounts must not be able to read the new files.
+			// The first call only serves to read the current mask.
 			previousMask := syscall.Umask(0o077)
 			syscall.Umask(previousMask | 0o007)
 			return r.restore(ctx, dirs[0], dirs[1], point, core.NodeID(node))
@@ -83,9 +84,11 @@ func parsePoint(until, topic string) (rebuild.Point, error) {
 	return rebuild.Point{Time: at}, nil
 }
 
-// restore implements "zue-server restore": it builds the data directory dir from the backup at from, up to point, and
-// reports what may be missing. node is the value of --node-id.
-func (r *rebuilder) restore(ctx context.Context, from, dir string, point rebuild.Point, node core.NodeID) error {
+// restore implements "zue-server restore": it builds the data directory dir from the backup at source, up to the given
+// point, and reports what may be missing. node is the value of --node-id.
+func (r *rebuilder) restore(ctx context.Context, source, dir string, point rebuild.Point, node core.NodeID) error {
+	// If an interrupted run had already built the new log, only finish that run. If it had not (ErrInterrupted), start
+	// again.
 	resumed, err := r.resume(dir)
 	if resumed || err != nil && !errors.Is(err, rebuild.ErrInterrupted) {
 		return err
@@ -94,10 +97,10 @@ func (r *rebuilder) restore(ctx context.Context, from, dir string, point rebuild
 		return err
 	}
 	restore := r.restoreFiles
-	if isRepository(from) {
+	if isRepository(source) {
 		restore = r.restoreRepository
 	}
-	src, id, err := restore(ctx, from, dir, point, node)
+	src, id, err := restore(ctx, source, dir, point, node)
 	if err != nil {
 		return err
 	}
@@ -130,9 +133,9 @@ func (r *rebuilder) restore(ctx context.Context, from, dir string, point rebuild
 
 // restoreFiles builds the data directory dir from a tar archive or another data directory, up to point.
 func (r *rebuilder) restoreFiles(
-	ctx context.Context, from, dir string, point rebuild.Point, node core.NodeID,
+	ctx context.Context, source, dir string, point rebuild.Point, node core.NodeID,
 ) (*rebuild.Source, core.Identity, error) {
-	src, err := r.open(ctx, from, rebuild.Options{Copy: true, Until: point})
+	src, err := r.open(ctx, source, rebuild.Options{Copy: true, Until: point})
 	if err != nil {
 		return nil, core.Identity{}, err
 	}
@@ -147,6 +150,7 @@ func (r *rebuilder) restoreFiles(
 	if err := r.restoreUsers(ctx, src, nil); err != nil {
 		return nil, core.Identity{}, err
 	}
+	// Next is the node's id in the new cluster.
 	src.Next = node
 	id, err := r.build(src, func() (core.Identity, error) { return src.Install(ctx, dir) })
 	return src, id, err
@@ -166,6 +170,8 @@ type untilReport struct {
 
 // reportTime prints how precisely the restored log ends at the requested time, and adds the same to r.result.
 func (r *rebuilder) reportTime(src *rebuild.Source, until time.Time) {
+	// Undecided is the range of offsets that may have been appended just before or just after the requested time.
+	// ClockTime is the server time at which the restored log ends, or zero if the log records none.
 	undecided := src.Undecided.End - src.Undecided.First
 	report := &untilReport{Exact: !src.ClockTime.IsZero() && undecided == 0}
 	r.result.Until = report

@@ -22,6 +22,7 @@ const (
 	restoredUsers = "restored"
 )
 
+// noUsersAdvice is printed if a rebuilt log requires authentication but has no users.
 const noUsersAdvice = "The new cluster has no users, but clients must still authenticate. Add the first user with: " +
 	"zue-client user add <name> --key-file <data_dir>/" + server.AdminKeyFile
 
@@ -32,8 +33,8 @@ type usersReport struct {
 }
 
 // requireAuthentication makes the cluster that is built from src refuse unauthenticated clients, even if it has no
-// users. Besides a marker file, the new log gets the internal users topic, which has the same effect on nodes that join
-// later and on backups of the new cluster.
+// users. It sets src.Carry, the additions to the new log: a marker file for this node, and the internal users topic,
+// which passes the requirement on to new nodes and to backups.
 func requireAuthentication(src *rebuild.Source) {
 	src.Carry = &rebuild.Carry{Topic: statelog.Creation(wire.UsersTopic), Marker: server.AuthRequiredFile}
 }
@@ -50,6 +51,7 @@ func parseUsers(state rebuild.State) (*auth.Table, error) {
 // restoreUsers gives the new cluster the users that --users selects, and prints how the users have changed since the
 // restored point. contents is the listing of the backup repository, or nil for a tar archive or a data directory.
 func (r *rebuilder) restoreUsers(ctx context.Context, src *rebuild.Source, contents *repository.Contents) error {
+	// The last record of the users topic holds all users. Read it at the restored point, and at the end of the backup.
 	restored, err := src.State(ctx, wire.UsersTopic)
 	if err != nil {
 		return err
@@ -62,6 +64,7 @@ func (r *rebuilder) restoreUsers(ctx context.Context, src *rebuild.Source, conte
 		r.warn("a part of the backup after the restored point is missing or damaged, " +
 			"and may have had later changes of users")
 	}
+	// src.Carry is already set if the old data directory required authentication.
 	if !newest.Exists && src.Carry == nil {
 		return nil
 	}
@@ -77,6 +80,7 @@ func (r *rebuilder) restoreUsers(ctx context.Context, src *rebuild.Source, conte
 	kept := restored
 	if r.users == newestUsers && !bytes.Equal(newest.Value, restored.Value) {
 		kept = newest
+		// Append the newest users to the new log, where they supersede the restored ones.
 		src.Carry.Records = []batch.Record{{Key: newest.Key, Value: newest.Value}}
 	}
 	r.reportUsers(after.ChangesSince(before))
@@ -106,7 +110,7 @@ func (r *rebuilder) reportUsers(changes []string) {
 }
 
 // salvageUsers reports whether damage to the log may have destroyed the latest changes to users. If so, it prints which
-// users remain.
+// users remain. If the old cluster had users, it also makes the new one require authentication.
 func (r *rebuilder) salvageUsers(ctx context.Context, src *rebuild.Source) (lost bool, err error) {
 	state, err := src.State(ctx, wire.UsersTopic)
 	if err != nil {
@@ -117,6 +121,7 @@ func (r *rebuilder) salvageUsers(ctx context.Context, src *rebuild.Source) (lost
 	} else if err := r.findUnnamedUsers(ctx, src); err != nil {
 		return false, err
 	}
+	// src.Carry is set if the old cluster required authentication, so a missing users topic was probably destroyed.
 	topicLost := !state.Exists && src.Carry != nil && len(src.Damage) > 0
 	if !state.MayBeOutdated && !topicLost {
 		return false, nil

@@ -135,6 +135,7 @@ func (r *rebuilder) verifyFiles(ctx context.Context, v *rebuild.Verifier, path s
 		return nil, err
 	}
 	defer src.Close() // only read, so the error does not matter
+	// Records in tiered storage are checked too. Without --bucket, use the bucket that the data directory names.
 	objects, bytes, _ := src.Objects()
 	if objects > 0 && v.Bucket == nil && r.bucket != "" {
 		if v.Bucket, err = location.Open(ctx, r.bucket, false); err != nil {

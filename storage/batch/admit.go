@@ -50,6 +50,7 @@ func (f *Framed) Admit(rules Rules) (maxTimestamp int64, err error) {
 	if err != nil {
 		return 0, err
 	}
+	// h becomes the corrected header. A producer must not claim LogAppendTime where the server sets the time.
 	h, c := sent, checker{Rules: rules}
 	c.prestamped = sent.Attributes&attrLogAppendTime != 0 && rules.AppendTime != 0
 	if rules.Lenient {
@@ -75,6 +76,7 @@ func (f *Framed) Admit(rules Rules) (maxTimestamp int64, err error) {
 		h.MaxTimestamp = c.latest
 	}
 	if h != sent {
+		// Overwrite the header in place.
 		appendHeader(f.Body[:0], h)
 		f.Checksum = Checksum(f.Body)
 	}
@@ -99,9 +101,9 @@ type RecordsError struct {
 	Records []RefusedRecord // the first invalid records, up to Rules.MaxListed
 	Count   int             // the total number of invalid records
 
-	earliest, latest int64
-	prestamped       bool
-	example          RefusedRecord
+	earliest, latest int64         // the allowed timestamps
+	prestamped       bool          // the producer has set LogAppendTime itself
+	example          RefusedRecord // the record that the error's text describes
 }
 
 // RefusedRecord identifies a record that was rejected because it has no key or because its timestamp is not allowed.

@@ -31,7 +31,7 @@ const MaxRecords = math.MaxInt32
 const MaxHeaders = 10_000
 
 // MaxRecordBytes is the maximum combined length of a record's key and value. It is the most that a read response in
-// Zue's native protocol can carry.
+// Zue's native protocol can carry: 10 MiB, less the response's other fields.
 const MaxRecordBytes = 10<<20 - 9
 
 // MaxInFlight is the number of batches that an idempotent producer may have in flight to a partition, as in Kafka. A
@@ -143,7 +143,8 @@ func Empty() []byte {
 	})
 }
 
-// IsEmpty reports whether an encoded batch has no records. body must have at least HeaderSize bytes.
+// IsEmpty reports whether the record count of an encoded batch, at byte 36, is 0. body must have at least HeaderSize
+// bytes.
 func IsEmpty(body []byte) bool { return binary.BigEndian.Uint32(body[36:]) == 0 }
 
 // Builder encodes a batch whose records are added in several steps.
@@ -166,6 +167,7 @@ func (b *Builder) Add(records []Record, now int64) {
 	if count == 0 {
 		base = records[0].time(now)
 		last = base
+		// Leave space for the header, which Body fills in.
 		dst = append(dst, make([]byte, HeaderSize)...)
 	}
 	for i := range records {
@@ -200,6 +202,7 @@ func (b *Builder) Size() int { return len(b.buf) - b.start }
 // uncompressed and has no producer id. If no record was added, the slice is returned unchanged.
 func (b *Builder) Body() []byte {
 	if b.count > 0 {
+		// This overwrites the space that Add has left for the header.
 		appendHeader(b.buf[:b.start], Header{
 			LastOffsetDelta: int32(b.count - 1),
 			BaseTimestamp:   b.base,
@@ -287,6 +290,7 @@ func SetLastOffsetDelta(body []byte, delta int32) {
 
 // recordSize returns the length of a record without its length prefix.
 func recordSize(r *Record, timestampDelta int64, offsetDelta int) int {
+	// The attributes take one byte, and so does a header count of 0.
 	n := 1 + varintSize(timestampDelta) + varintSize(int64(offsetDelta)) +
 		bytesSize(r.Key) + bytesSize(r.Value)
 	if len(r.Headers) == 0 {

@@ -40,6 +40,7 @@ type checker struct {
 // checkBody validates an encoded batch and its parsed header h, decompressing the records if necessary.
 func (c *checker) checkBody(body []byte, h Header) (err error) {
 	if c.Transactional && h.ProducerID >= 0 {
+		// The flag is allowed, so hide it from h.check, which rejects every attribute except the codec.
 		h.Attributes &^= attrTransactional
 	}
 	if err := h.check(c.MaxBytes, c.Imported); err != nil {
@@ -76,6 +77,7 @@ func (c *checker) checkBody(body []byte, h Header) (err error) {
 // batch that is imported from another log may have gaps in its offsets, or be empty.
 func (h Header) check(limit int, imported bool) error {
 	dense := h.Count-1 == h.LastOffsetDelta
+	// An imported batch without records must occupy exactly one offset.
 	sparse := h.Count > 0 || h.LastOffsetDelta == 0
 	switch {
 	case h.Attributes&^attrCodecMask != 0:
@@ -100,7 +102,8 @@ func (h Header) withoutProducer() bool {
 		(h.BaseSequence == -1 || h.BaseSequence == 0)
 }
 
-// checkRecords checks the decompressed records against the header and the rules, and sets c.latest and c.refused.
+// checkRecords checks the decompressed records against the header and the rules, and stores their largest timestamp in
+// c.latest. A missing key or a forbidden timestamp is not returned as an error, but collected in c.refused.
 func (c *checker) checkRecords(section []byte, h Header) error {
 	at, latest, longest := 0, int64(math.MinInt64), math.MaxInt
 	if h.Codec() != CodecNone {
@@ -110,6 +113,7 @@ func (c *checker) checkRecords(section []byte, h Header) error {
 	for i := range int64(h.Count) {
 		r := checkSimple(section, at)
 		if r.end < 0 {
+			// The fast path cannot handle this record.
 			var err error
 			if r, err = checkRecord(section, at, c.Lenient); err != nil {
 				return fmt.Errorf("%w: record %d, at byte %d of the records", err, i, at)
@@ -179,9 +183,12 @@ func checkRecord(b []byte, at int, lenient bool) (r checkedRecord, err error) {
 	}
 	r.timestampDelta, at = varint(b, at+1)
 	r.offsetDelta, at = varint32(b, at)
+	// The last argument is the smallest valid length: -1 allows null. An error makes the position negative from then
+	// on.
 	keyLength, at := checkField(b, at, -1)
 	valueLength, at := checkField(b, at, -1)
 	count, at := varint32(b, at)
+	// Each record header takes at least two bytes.
 	if at < 0 || count < 0 || count > int64(r.end-at)/2 {
 		return r, ErrMalformed
 	}
@@ -204,10 +211,10 @@ func checkRecord(b []byte, at int, lenient bool) (r checkedRecord, err error) {
 }
 
 // checkField returns the length of the length-prefixed field at b[at:] and the position after it, which is -1 if the
-// field is invalid. least is the smallest valid length: 0, or -1 if the field may be null.
-func checkField(b []byte, at int, least int64) (length, next int) {
+// field is invalid. minLength is 0, or -1 if the field may be null.
+func checkField(b []byte, at int, minLength int64) (length, next int) {
 	n, at := varint32(b, at)
-	if at < 0 || n < least || n > int64(len(b)-at) {
+	if at < 0 || n < minLength || n > int64(len(b)-at) {
 		return 0, -1
 	}
 	return int(n), at + max(int(n), 0)

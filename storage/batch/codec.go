@@ -76,6 +76,7 @@ func Compress(dst, body []byte, codec Codec) ([]byte, error) {
 	if len(out)-start-HeaderSize >= len(plain) {
 		return append(out[:start+HeaderSize], plain...), nil
 	}
+	// The codec is in the second byte of the batch's attributes.
 	out[start+1] |= byte(codec)
 	return out, nil
 }
@@ -102,6 +103,7 @@ func Decompress(dst, body []byte, limit int) ([]byte, error) {
 	if out, err = decompress(out, body[HeaderSize:], h.Codec(), limit); err != nil {
 		return dst, err
 	}
+	// Clear the codec in the copy's attributes.
 	out[start+1] &^= attrCodecMask
 	return out, nil
 }
@@ -147,8 +149,8 @@ func compress(dst, src []byte, codec Codec) ([]byte, error) {
 
 // decompress appends the decompressed form of src to dst, at most limit bytes.
 //
-// For each codec, src must be exactly one member or frame. Kafka's clients write only one, and some of them read only
-// one. So the decompressed size is known or bounded in advance, and dst grows once.
+// src must be exactly one gzip member, or one LZ4 or Zstandard frame, because some Kafka clients read no more than one.
+// The decompressed size is therefore known or bounded in advance, and dst grows only once.
 func decompress(dst, src []byte, codec Codec, limit int) ([]byte, error) {
 	limit = min(max(limit, 0), maxSection)
 	switch codec {
@@ -183,6 +185,7 @@ var scratches = sync.Pool{New: func() any { return new(scratch) }}
 
 func getScratch() *scratch { return scratches.Get().(*scratch) }
 
+// put returns the buffer to the pool, unless it has grown too large to keep.
 func (s *scratch) put() {
 	if cap(s.b) <= maxScratch {
 		scratches.Put(s)

@@ -12,7 +12,8 @@ const FrameSize = 21
 // magic is the version of the record batch format.
 const magic = 2
 
-// afterLength is the length of the part of the header that the batch length field counts: leader epoch, magic and crc.
+// afterLength is the size of the leader epoch, magic and CRC of a Kafka record batch. The batch length field counts
+// them in addition to the body.
 const afterLength = 4 + 1 + 4
 
 // Framed is a complete Kafka record batch: the checksummed body, and the fields that precede it on the wire.
@@ -45,6 +46,7 @@ func ParseFrame(b []byte) (f Framed, rest []byte, err error) {
 		return Framed{}, nil, fmt.Errorf("%w: %d bytes, less than the %d in front of a body",
 			ErrMalformed, len(b), FrameSize)
 	}
+	// The base offset is at byte 0, the length at 8, the leader epoch at 12, magic at 16, and the CRC at 17.
 	be := binary.BigEndian
 	if b[16] != magic {
 		return Framed{}, nil, fmt.Errorf("%w: magic %d", ErrUnsupported, b[16])

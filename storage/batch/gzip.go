@@ -10,17 +10,17 @@ import (
 	"github.com/klauspost/compress/gzip"
 )
 
-// gzipWriter is an encoder and its output.
+// gzipWriter is a gzip encoder with its output buffer. They are pooled together to avoid allocations.
 type gzipWriter struct {
 	z   *gzip.Writer
 	out bytes.Buffer
 }
 
-// gzipReader is a decoder and its input.
+// gzipReader is a gzip decoder with its input. They are pooled together to avoid allocations.
 type gzipReader struct {
 	z    gzip.Reader
 	src  bytes.Reader
-	more [1]byte // buffer for the read at the end
+	more [1]byte // for reading past the end, which verifies the checksum
 }
 
 var (
@@ -28,6 +28,7 @@ var (
 	gzipReaders = sync.Pool{New: func() any { return new(gzipReader) }}
 )
 
+// appendGzip compresses src with gzip, and appends the result to dst.
 func appendGzip(dst, src []byte) ([]byte, error) {
 	w := gzipWriters.Get().(*gzipWriter)
 	defer gzipWriters.Put(w)
@@ -38,6 +39,7 @@ func appendGzip(dst, src []byte) ([]byte, error) {
 		err = w.z.Close()
 	}
 	out := w.out.Bytes()
+	// The pooled writer must not keep the caller's buffer.
 	w.out = bytes.Buffer{}
 	return out, err
 }

@@ -30,6 +30,8 @@ const (
 // of up to 64 KiB, no checksums.
 const lz4Header = "\x04\x22\x4d\x18" + "\x60\x40" + "\x82"
 
+// appendLZ4 compresses src as one LZ4 frame, and appends it to dst. Each block is preceded by its 4-byte length, and a
+// length of 0 ends the frame.
 func appendLZ4(dst, src []byte) ([]byte, error) {
 	le := binary.LittleEndian
 	dst = append(dst, lz4Header...)
@@ -44,6 +46,7 @@ func appendLZ4(dst, src []byte) ([]byte, error) {
 			return nil, err
 		}
 		if n == 0 || n >= len(block) {
+			// Store the block uncompressed.
 			n = copy(dst[at:], block)
 			le.PutUint32(dst[at-4:], uint32(n)|lz4Stored)
 		} else {
@@ -62,12 +65,13 @@ type lz4Frame struct {
 	size       int64 // of the content; -1 if unknown
 }
 
-// parseLZ4 decodes the header of a frame. It returns the rest of src, too.
+// parseLZ4 decodes the header of an LZ4 frame, and returns the bytes after it.
 func parseLZ4(src []byte) (f lz4Frame, rest []byte, err error) {
 	le := binary.LittleEndian
 	if len(src) < len(lz4Header) {
 		return f, nil, badData(CodecLZ4, io.ErrUnexpectedEOF)
 	}
+	// The size codes 4 to 7 stand for maximum block sizes of 64 KiB, 256 KiB, 1 MiB and 4 MiB.
 	flags, size := src[4], src[5]>>4
 	// Kafka's clients cannot read frames with reserved bits, a dictionary, other block sizes, or blocks that refer to
 	// earlier ones.
@@ -81,6 +85,7 @@ func parseLZ4(src []byte) (f lz4Frame, rest []byte, err error) {
 		contentSum: flags&lz4ContentSum != 0,
 		size:       -1,
 	}
+	// The magic number and the flags take 6 bytes. An optional content size and a one-byte checksum follow.
 	end := 6
 	if flags&lz4ContentSize != 0 {
 		end += 8
@@ -97,7 +102,8 @@ func parseLZ4(src []byte) (f lz4Frame, rest []byte, err error) {
 	return f, src[end+1:], nil
 }
 
-// next returns the first block of b, and the bytes after it. An empty block marks the end of the blocks.
+// next returns the first LZ4 block of b, and the bytes after it. stored is true if the block is not compressed. An
+// empty block marks the end of the blocks.
 func (f *lz4Frame) next(b []byte) (block []byte, stored bool, rest []byte, err error) {
 	le := binary.LittleEndian
 	if len(b) < 4 {
@@ -183,6 +189,7 @@ func readLZ4(dst, src []byte, limit int) ([]byte, error) {
 		n, ok := readLZ4Block(to, block, stored)
 		switch {
 		case !ok && len(to) < f.blockMax && maxSize > int64(limit):
+			// The limit has shortened the output buffer, so assume that the block did not fit.
 			return nil, tooLarge(CodecLZ4, limit)
 		case !ok:
 			return nil, badData(CodecLZ4, "bad block")
@@ -201,6 +208,7 @@ func readLZ4(dst, src []byte, limit int) ([]byte, error) {
 // readLZ4Block decompresses a block into dst and returns its size, or false if the block is invalid or does not fit.
 func readLZ4Block(dst, block []byte, stored bool) (int, bool) {
 	if stored {
+		// The block is not compressed.
 		return copy(dst, block), len(block) <= len(dst)
 	}
 	n, err := lz4.UncompressBlock(block, dst)

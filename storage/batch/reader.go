@@ -19,9 +19,9 @@ type Reader struct {
 	base, mask int64
 }
 
-// NewReader returns a Reader for the encoded batch body, whose base offset is first. The error wraps ErrCompressed if
-// the batch is compressed; see Decompress.
-func NewReader(body []byte, first uint64) (Reader, error) {
+// NewReader returns a Reader for the records of an encoded batch. The error wraps ErrCompressed if the batch is
+// compressed; see Decompress.
+func NewReader(body []byte, baseOffset uint64) (Reader, error) {
 	h, err := ParseHeader(body)
 	if err != nil {
 		return Reader{}, err
@@ -29,7 +29,9 @@ func NewReader(body []byte, first uint64) (Reader, error) {
 	if c := h.Codec(); c != CodecNone {
 		return Reader{}, fmt.Errorf("%w: %v", ErrCompressed, c)
 	}
-	r := Reader{body: body, at: HeaderSize, header: h, first: first, left: h.Count, base: h.BaseTimestamp, mask: -1}
+	// A record's timestamp is base + delta&mask. With LogAppendTime, the mask 0 gives all records the batch's
+	// timestamp.
+	r := Reader{body: body, at: HeaderSize, header: h, first: baseOffset, left: h.Count, base: h.BaseTimestamp, mask: -1}
 	if h.Attributes&attrLogAppendTime != 0 {
 		r.base, r.mask = h.MaxTimestamp, 0
 	}
@@ -38,15 +40,15 @@ func NewReader(body []byte, first uint64) (Reader, error) {
 
 // Open is like NewReader, but decompresses the body if necessary. The error wraps ErrTooLarge if the decompressed
 // records take more than limit bytes.
-func Open(body []byte, first uint64, limit int) (Reader, error) {
-	r, err := NewReader(body, first)
+func Open(body []byte, baseOffset uint64, limit int) (Reader, error) {
+	r, err := NewReader(body, baseOffset)
 	if !errors.Is(err, ErrCompressed) {
 		return r, err
 	}
 	if body, err = Decompress(nil, body, limit); err != nil {
 		return Reader{}, err
 	}
-	return NewReader(body, first)
+	return NewReader(body, baseOffset)
 }
 
 // Header returns the header of the batch.
@@ -62,6 +64,7 @@ func (r *Reader) Seek(position int) error {
 		return fmt.Errorf("%w: no record at byte %d of %d", ErrMalformed, position, len(r.body))
 	}
 	if position != r.at {
+		// -1 means that the number of remaining records is unknown.
 		r.at, r.left = position, -1
 	}
 	return nil
@@ -86,9 +89,10 @@ func (r *Reader) Next(rec *Record) (bool, error) {
 	if at = simpleValue(b, at); at < 0 {
 		return r.nextSlow(rec)
 	}
+	// The record's last byte is its header count, 0.
 	rec.Value = b[at : end-1 : end-1]
 	rec.Headers = nil
-	rec.Timestamp = r.base + stamp&r.mask
+	rec.Timestamp = r.base + stamp&r.mask // the mask drops the delta for LogAppendTime
 	rec.Offset = r.first + uint64(delta)
 	r.advance(end)
 	return true, nil
@@ -113,7 +117,7 @@ func (r *Reader) nextSlow(rec *Record) (bool, error) {
 	if at != end || uint64(delta) > uint64(r.header.LastOffsetDelta) {
 		return false, r.malformed()
 	}
-	rec.Timestamp = r.base + stamp&r.mask
+	rec.Timestamp = r.base + stamp&r.mask // the mask drops the delta for LogAppendTime
 	rec.Offset = r.first + uint64(delta)
 	r.advance(end)
 	return true, nil
@@ -125,18 +129,21 @@ func (r *Reader) Skip() (offset uint64, ok bool, err error) {
 	return offset, ok, err
 }
 
-// SkipTime is like Skip, and returns the record's timestamp, too.
+// SkipTime skips the next record, and returns its offset and timestamp. ok is false at the end of the batch.
 func (r *Reader) SkipTime() (offset uint64, timestamp int64, ok bool, err error) {
 	if r.left == 0 || len(r.body)-r.at < 8 {
 		return r.skipSlow()
 	}
-	// Fast path: in most records, all fields before the key fit in one 64-bit word.
+	// Fast path: in most records, all fields before the key fit in one 64-bit word. They are the length (n), a byte of
+	// attributes, the timestamp delta (ts) and the offset delta (d). k, k1 and k2 are the widths of the three varints
+	// in bits. In their zigzag encoding, x&1 is the sign, and x>>1 is the value if it is not negative.
 	w := binary.LittleEndian.Uint64(r.body[r.at:])
 	n, k := shortVarint(w)
 	end := r.at + int(k>>3) + int(n>>1)
 	w >>= (k + 8) & 63
 	ts, k1 := shortVarint(w)
 	d, k2 := shortVarint(w >> (k1 & 63))
+	// Use the slow path for a varint of more than two bytes, or for an invalid length or offset delta.
 	if k+k1+k2 >= notShort || n&1 != 0 || end > len(r.body) || n>>1 < uint64(8+k1+k2)>>3 ||
 		d&1 != 0 || d>>1 > uint64(r.header.LastOffsetDelta) {
 		return r.skipSlow()
@@ -151,16 +158,18 @@ func (r *Reader) skipSlow() (offset uint64, timestamp int64, ok bool, err error)
 		return 0, 0, false, nil
 	}
 	b, at := r.frame()
-	stamp, at := varint(b, at+1)
+	stamp, at := varint(b, at+1) // skips the attributes byte
 	delta, at := varint(b, at)
 	if at < 0 || uint64(delta) > uint64(r.header.LastOffsetDelta) {
 		return 0, 0, false, r.malformed()
 	}
 	r.advance(len(b))
+	// The mask drops the timestamp delta for LogAppendTime.
 	return r.first + uint64(delta), r.base + stamp&r.mask, true, nil
 }
 
-// done reports whether all records were read. After Seek their number is unknown, and the end of the body decides.
+// done reports whether all records were read. After Seek, r.left is -1 because their number is unknown, so the end of
+// the body decides.
 func (r *Reader) done() bool { return r.left == 0 || r.left < 0 && r.at == len(r.body) }
 
 // frame reads the next record's length prefix. It returns the batch cut off at the end of that record, so that no field
@@ -174,7 +183,8 @@ func (r *Reader) frame() ([]byte, int) {
 	return r.body[:end:end], at
 }
 
-// advance moves to the next record, which starts at position at.
+// advance moves to the next record, which starts at the given byte position. It counts down r.left, unless that is -1
+// for unknown.
 func (r *Reader) advance(at int) {
 	r.at = at
 	if r.left > 0 {
@@ -219,6 +229,9 @@ func parseHead(b []byte, at int) (stamp, delta int64, key, keyLength, end int) {
 	if len(b)-at < 8 {
 		return 0, 0, 0, 0, -1
 	}
+	// The fields are the length (n), a byte of attributes, the timestamp delta (ts), the offset delta (d) and the key
+	// length. k, k1 and k2 are the widths of n, ts and d in bits. n is zigzag-encoded, so n&1 is its sign and n>>1 its
+	// value.
 	w := binary.LittleEndian.Uint64(b[at:])
 	n, k := shortVarint(w)
 	w >>= k & 63
@@ -227,6 +240,7 @@ func parseHead(b []byte, at int) (stamp, delta int64, key, keyLength, end int) {
 	rest := w >> ((8 + k1 + k2) & 63)
 	end = at + int(k>>3) + int(n>>1)
 	key = at + int((8+k+k1+k2)>>3) + 1
+	// Give up on a long varint, a negative length, attributes, a long key length, or a record that does not fit.
 	if k+k1+k2 >= notShort || n&1 != 0 || w&0xff != 0 || rest&0x80 != 0 || key > end || end > len(b) {
 		return 0, 0, 0, 0, -1
 	}
@@ -240,8 +254,10 @@ func simpleValue(b []byte, at int) int {
 	if len(b)-at < 3 {
 		return -1
 	}
+	// u is the value's zigzag-encoded length, and the second result is the width of that varint in bits.
 	u, length := shortVarint(uint64(b[at]) | uint64(b[at+1])<<8)
 	at += int(length >> 3)
+	// The value must reach exactly to the record's last byte, which must be a header count of 0.
 	last := len(b) - 1
 	if length == notShort || at > last || u != uint64(last-at)<<1 || b[last] != 0 {
 		return -1

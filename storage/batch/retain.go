@@ -30,7 +30,7 @@ func (r *Reader) NextKey(rec *Record) (bool, error) {
 		rec.Value = r.body[at:at:at]
 	}
 	rec.Headers = nil
-	rec.Timestamp = r.base + stamp&r.mask
+	rec.Timestamp = r.base + stamp&r.mask // the mask drops the delta for LogAppendTime
 	rec.Offset = r.first + uint64(delta)
 	r.advance(end)
 	return true, nil
@@ -69,6 +69,7 @@ func Retain(dst, body []byte, keep []bool) ([]byte, error) {
 		return dst, r.malformed()
 	}
 	out = append(out, body[from:]...)
+	// Update the header's maximum timestamp, at byte 14, and its record count, at byte 36.
 	h := out[len(dst):]
 	if count > 0 {
 		binary.BigEndian.PutUint64(h[14:], uint64(latest))

@@ -25,7 +25,8 @@ func appendSnappy(dst, src []byte) []byte {
 	return dst[:start+len(block)]
 }
 
-// eachSnappyBlock calls visit for each block of src, until it returns an error.
+// eachSnappyBlock calls visit for each snappy block of src, and stops at the first error. src is either a single block,
+// or in the Java client's "xerial" format: a header, and then blocks that each follow their 4-byte length.
 func eachSnappyBlock(src []byte, visit func(block []byte) error) error {
 	if !bytes.HasPrefix(src, []byte(xerialMagic)) {
 		return visit(src)

@@ -63,8 +63,9 @@ func ParseTable(body []byte) (Table, error) { return parseTable(body, false) }
 // placeholder rows (see [Row.IsGap]). At least one batch must remain, and no two placeholders may be adjacent.
 func ParseCleaned(body []byte) (Table, error) { return parseTable(body, true) }
 
-// parseTable validates and returns the table of contents of a log entry. gaps allows placeholders for removed batches.
-func parseTable(body []byte, gaps bool) (Table, error) {
+// parseTable validates and returns the table of contents of a log entry, which has a row for each batch. With
+// allowGaps, it also accepts the placeholder rows that the log cleaner leaves for removed batches.
+func parseTable(body []byte, allowGaps bool) (Table, error) {
 	if len(body) < TableBytes(1) {
 		return nil, fmt.Errorf("%w: %d bytes are too few for a table", ErrMalformed, len(body))
 	}
@@ -73,14 +74,15 @@ func parseTable(body []byte, gaps bool) (Table, error) {
 		return nil, fmt.Errorf("%w: a table of %d rows in %d bytes", ErrMalformed, n, len(body))
 	}
 	t := Table(body[:TableBytes(n):TableBytes(n)])
-	size, span, gap := int64(len(t)), uint64(0), false
+	size, span, afterGap := int64(len(t)), uint64(0), false
 	for i := range n {
 		r := t.Row(i)
-		if gaps && !gap && r.Count > 0 && r == (Row{Partition: GapPartition, Count: r.Count}) {
-			span, gap = span+uint64(r.Count), true
+		// A placeholder has only a count of offsets, and must not follow another one.
+		if allowGaps && !afterGap && r.Count > 0 && r == (Row{Partition: GapPartition, Count: r.Count}) {
+			span, afterGap = span+uint64(r.Count), true
 			continue
 		}
-		gap = false
+		afterGap = false
 		if r.Count == 0 || r.Offset > maxOffset || r.Length < HeaderSize || r.IsGap() {
 			return nil, fmt.Errorf("%w: row %d of the table: %d bytes with %d offsets from %d on",
 				ErrMalformed, i, r.Length, r.Count, r.Offset)
@@ -88,6 +90,7 @@ func parseTable(body []byte, gaps bool) (Table, error) {
 		size += int64(r.Length)
 		span += uint64(r.Count)
 	}
+	// The table and its batches must fill the body exactly, and there must be at least one real batch.
 	if size != int64(len(body)) || span > MaxRecords || size == int64(len(t)) {
 		return nil, fmt.Errorf("%w: a table of %d bytes with %d offsets, for a body of %d bytes",
 			ErrMalformed, size, span, len(body))
@@ -95,7 +98,7 @@ func parseTable(body []byte, gaps bool) (Table, error) {
 	return t, nil
 }
 
-// Len returns the number of rows.
+// Len returns the number of rows, one for each batch. The division discards the table's 4-byte row count.
 func (t Table) Len() int { return len(t) / rowBytes }
 
 // Row decodes the i-th row, which describes one batch of the entry.

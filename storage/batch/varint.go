@@ -45,12 +45,13 @@ func shortVarint(w uint64) (u uint64, length uint) {
 	return 0, notShort
 }
 
+// unzigzag decodes a zigzag-encoded integer: 0, 1, 2, 3 become 0, -1, 1, -2.
 func unzigzag(u uint64) int64 { return int64(u>>1) ^ -int64(u&1) }
 
-// varintSize returns the encoded length of v: its significant bits divided by 7, rounded up, computed without a
-// division.
+// varintSize returns the length in bytes of v as a zigzag varint, which stores 7 bits in each byte.
 func varintSize(v int64) int {
 	u := uint64(v)<<1 ^ uint64(v>>63)
+	// For 1 to 64 bits, (bits*9 + 64) / 64 equals bits/7 rounded up, and needs no division.
 	return (bits.Len64(u|1)*9 + 64) >> 6
 }
 

@@ -45,6 +45,8 @@ func newZstdWriter(window int, level zstd.EncoderLevel) *zstd.Encoder {
 	return z
 }
 
+// appendZstd compresses src with Zstandard, and appends the result to dst. Large input gets a longer window, so that
+// distant repetitions still compress.
 func appendZstd(dst, src []byte) []byte {
 	writers := &zstdWriters
 	if len(src) > 2*zstdWindow {
@@ -92,8 +94,8 @@ func decodeZstd(dst, src []byte, maxSize, limit int) ([]byte, error) {
 	z := zstdReaders.Get().(*zstd.Decoder)
 	defer zstdReaders.Put(z)
 	out, err := z.DecodeAll(src, dst[:0:maxSize+zstdSlack])
-	// The decoder returns the same errors for a block that does not fit and for an invalid one. out has the blocks
-	// before it.
+	// The decoder returns the same errors for a block that does not fit and for an invalid one. If the output so far is
+	// within one block of the limit, assume that the next block did not fit.
 	full := err != nil && maxSize == limit && len(out) > maxSize-zstdBlock
 	switch {
 	case full, err == nil && len(out) > limit:
@@ -123,6 +125,7 @@ func zstdSize(src []byte) (least, most int64, err error) {
 		if len(rest) < 3 {
 			return 0, 0, badData(CodecZstd, io.ErrUnexpectedEOF)
 		}
+		// A block's 3-byte header has a last-block flag in bit 0, the type in bits 1 and 2, and then the size.
 		header := int64(rest[0]) | int64(rest[1])<<8 | int64(rest[2])<<16
 		last = header&1 != 0
 		n := header >> 3
@@ -147,6 +150,7 @@ func zstdSize(src []byte) (least, most int64, err error) {
 		return 0, 0, badData(CodecZstd, "bytes after the end")
 	}
 	if h.HasFCS {
+		// The frame states its content size.
 		if h.FrameContentSize > uint64(most) {
 			return 0, 0, badData(CodecZstd, "claims more bytes than it can contain")
 		}

@@ -36,6 +36,7 @@ func (f Flaw) String() string {
 // on demand. A nil diagnosis reports nothing.
 type diagnosis func() []Flaw
 
+// flaws runs the analysis, if there is one, and returns the fields that are wrong.
 func (c diagnosis) flaws() []Flaw {
 	if c == nil {
 		return nil
@@ -53,7 +54,7 @@ type structure struct {
 	sum    func(b []byte) uint32
 }
 
-// show formats the value of field f in b.
+// show formats the value of field f, a little-endian integer in the encoded header b.
 func show(f layout.Field, b []byte) string {
 	var v [8]byte
 	copy(v[:], b[f.At:][:f.Size])
@@ -64,12 +65,13 @@ func show(f layout.Field, b []byte) string {
 	return fmt.Sprint(n)
 }
 
-// flaw reports that field f of this header or footer is wrong, and should have the value want.
+// flaw describes field f of this header or footer as wrong, with its actual value and the given expected one.
 func (s *structure) flaw(f layout.Field, want string) Flaw {
 	return Flaw{s.name + " " + f.Name, s.pos + int64(f.At), show(f, s.b), want}
 }
 
-// differs encodes the struct want, and returns a Flaw for each field of s that differs from it, except the checksum.
+// differs compares the encoded header or footer s with a struct of expected values. It returns a Flaw for each field
+// that differs, except the first one, which is the checksum.
 func (s *structure) differs(want any) (flaws []Flaw) {
 	b := make([]byte, len(s.b))
 	_, _ = binary.Encode(b, binary.LittleEndian, want) // cannot fail: b has the right length
@@ -81,9 +83,9 @@ func (s *structure) differs(want any) (flaws []Flaw) {
 	return flaws
 }
 
-// checksum verifies the checksum of s. On a mismatch, it searches for a single-byte change that would fix it. If there
-// is one, it reports that byte and sets explained. (Each candidate matches by chance with a probability of about
-// 2^-32.) Otherwise it reports the computed and the stored checksum.
+// checksum verifies the checksum in the first 4 bytes of the header or footer s. On a mismatch, it searches for a
+// single-byte change that would fix it. If there is one, it reports that byte and returns true. (Each candidate matches
+// by chance with a probability of about 2^-32.) Otherwise it reports the computed and the stored checksum.
 func (s *structure) checksum() (flaws []Flaw, explained bool) {
 	le := binary.LittleEndian
 	want := s.sum(s.b[4:])
@@ -105,6 +107,7 @@ func (s *structure) checksum() (flaws []Flaw, explained bool) {
 				}
 			}
 		}
+		// The 256th increment restores the byte.
 		fixed[i]++
 	}
 	computed, stored := fmt.Sprintf("0x%08x", want), fmt.Sprintf("0x%08x", le.Uint32(s.b))
@@ -130,34 +133,36 @@ func headerDiagnosis(name string, pos int64, b []byte, want any) diagnosis {
 	}
 }
 
-// segmentDiagnosis returns a function that lists the wrong fields of the segment header b. If known is true, the
-// segment is expected to start at the log position at.
-func segmentDiagnosis(b []byte, at storage.Position, known bool) diagnosis {
+// segmentDiagnosis returns a function that lists the wrong fields of the damaged segment header b. If startKnown is
+// true, wantStart is the log position at which the segment should start.
+func segmentDiagnosis(b []byte, wantStart storage.Position, startKnown bool) diagnosis {
 	want, _ := layout.ParseSegmentHeader(b) // errors do not matter here
 	want.Magic, want.Version = layout.SegmentMagic, layout.Version
-	if known {
-		want.Before = at
+	if startKnown {
+		want.Before = wantStart
 	}
 	return headerDiagnosis("segment header", 0, b, want)
 }
 
-// footerDiagnosis returns a function that lists the wrong fields of the segment footer b, at file position pos. If
-// known is true, last is the log position after the segment's last entry.
-func footerDiagnosis(b []byte, pos int64, last storage.Position, known bool) diagnosis {
+// footerDiagnosis returns a function that lists the wrong fields of the damaged segment footer b, at file position pos.
+// If endKnown is true, wantEnd is the log position after the segment's last entry.
+func footerDiagnosis(b []byte, pos int64, wantEnd storage.Position, endKnown bool) diagnosis {
 	want, _ := layout.ParseFooter(b, pos) // errors do not matter here
 	want.Magic, want.Version = layout.FooterMagic, layout.Version
-	if known {
-		want.Last = last
+	if endKnown {
+		want.Last = wantEnd
 	}
 	return headerDiagnosis("footer", pos, b, want)
 }
 
-// entryDiagnosis returns a function that lists the wrong fields of the entry at file position pos, which the segment
-// scan w has just rejected with the error bad.
-func entryDiagnosis(w *layout.Walk, pos int64, bad error) diagnosis {
+// entryDiagnosis returns a function that lists the wrong fields of the entry at file position pos. The segment scan w
+// has just rejected that entry with scanErr.
+func entryDiagnosis(w *layout.Walk, pos int64, scanErr error) diagnosis {
+	// The entry's index and offset can be predicted only if the scan knows where it is, and the cleaner has removed no
+	// entries.
 	at, known := w.At, w.Known && !w.Gaps
 	return func() []Flaw {
-		if unreadable, ok := errors.AsType[*layout.UnreadableError](bad); ok {
+		if unreadable, ok := errors.AsType[*layout.UnreadableError](scanErr); ok {
 			return []Flaw{{Field: "block", Position: unreadable.From, Found: "unreadable: " + unreadable.Err.Error()}}
 		}
 		b, err := w.Source.Read(pos, min(layout.EntryHeaderSize, w.Limit-pos))
@@ -187,38 +192,41 @@ func entryDiagnosis(w *layout.Walk, pos int64, bad error) diagnosis {
 			flaws = append(flaws, s.entryFields(at, known, w.Limit-pos)...)
 		}
 		if flaws == nil {
-			return bodyFlaws(w.Source, pos, layout.DecodeEntryHeader(s.b), bad)
+			return bodyFlaws(w.Source, pos, layout.DecodeEntryHeader(s.b), scanErr)
 		}
 		return flaws
 	}
 }
 
-// entryFields returns a Flaw for each impossible value in an entry header. The entry must come after the log position
-// at, and directly after it if known is true. available is the number of bytes left for the entry in the segment.
-func (s *structure) entryFields(at storage.Position, known bool, available int64) []Flaw {
+// entryFields returns a Flaw for each impossible value in the entry header s. The entry must come after the log
+// position prevEnd, and directly after it if isAdjacent is true. bytesLeft is the space that the segment has for the
+// entry.
+func (s *structure) entryFields(prevEnd storage.Position, isAdjacent bool, bytesLeft int64) []Flaw {
 	h := layout.DecodeEntryHeader(s.b)
 	want := h
 	want.Zeros = [3]byte{}
-	if known {
-		want.Index, want.Offset, want.ChainHash = at.Index+1, at.Offset, h.Link(at.ChainHash)
+	if isAdjacent {
+		want.Index, want.Offset, want.ChainHash = prevEnd.Index+1, prevEnd.Offset, h.Link(prevEnd.ChainHash)
 	}
 	flaws := s.differs(want)
 	bad := func(name, want string, args ...any) {
 		i := slices.IndexFunc(s.fields, func(f layout.Field) bool { return f.Name == name })
 		flaws = append(flaws, s.flaw(s.fields[i], fmt.Sprintf(want, args...)))
 	}
-	if known && h.Term < at.Term {
-		bad("term", "at least %d", at.Term)
+	if isAdjacent && h.Term < prevEnd.Term {
+		bad("term", "at least %d", prevEnd.Term)
 	}
-	if !known && h.Index <= at.Index {
-		bad("index", "more than %d", at.Index)
+	if !isAdjacent && h.Index <= prevEnd.Index {
+		bad("index", "more than %d", prevEnd.Index)
 	}
+	// A header records how far the log was synced when the entry was written, which cannot include the entry itself.
 	if h.DurableIndex >= h.Index {
 		bad("durable index", "less than the index, %d", h.Index)
 	}
-	if most := min(layout.MaxEntryBytes, available-layout.EntryHeaderSize); int64(h.BodyLen) > most {
+	if most := min(layout.MaxEntryBytes, bytesLeft-layout.EntryHeaderSize); int64(h.BodyLen) > most {
 		bad("body length", "at most %d", most)
 	}
+	// Span is the number of offsets in the entry. A control entry holds metadata instead of records.
 	switch {
 	case h.Kind < layout.KindData || h.Kind > layout.KindBatches:
 		bad("kind", "1, 2 or 3")
@@ -231,11 +239,12 @@ func (s *structure) entryFields(at storage.Position, known bool, available int64
 	return flaws
 }
 
-// bodyFlaws locates the damage in the body of the entry at file position pos, whose header h is valid. bad is the error
-// with which the entry was rejected.
-func bodyFlaws(src *layout.Source, pos int64, h layout.EntryHeader, bad error) []Flaw {
-	if errors.Is(bad, batch.ErrMalformed) || errors.Is(bad, batch.ErrUnsupported) || errors.Is(bad, batch.ErrTooLarge) {
-		return []Flaw{{"entry body", pos + layout.EntryHeaderSize, bad.Error(), "a record batch"}}
+// bodyFlaws locates the damage in the body of the entry at file position pos, whose header h is valid. scanErr is the
+// error with which the entry was rejected.
+func bodyFlaws(src *layout.Source, pos int64, h layout.EntryHeader, scanErr error) []Flaw {
+	if errors.Is(scanErr, batch.ErrMalformed) || errors.Is(scanErr, batch.ErrUnsupported) ||
+		errors.Is(scanErr, batch.ErrTooLarge) {
+		return []Flaw{{"entry body", pos + layout.EntryHeaderSize, scanErr.Error(), "a record batch"}}
 	}
 	size := layout.EntrySize(h.BodyLen)
 	b, err := src.Read(pos, size)
@@ -251,6 +260,7 @@ func bodyFlaws(src *layout.Source, pos int64, h layout.EntryHeader, bad error) [
 	if h.Kind != layout.KindBatches {
 		return checksumFlaws("entry body", start, body, h.BodyCRC)
 	}
+	// The body begins with a table that lists its batches. h.BodyCRC covers only that table.
 	t, err := batch.ParseCleaned(body)
 	if err != nil {
 		return []Flaw{{"entry table", start, err.Error(), "a table of the batches"}}
@@ -268,19 +278,20 @@ func bodyFlaws(src *layout.Source, pos int64, h layout.EntryHeader, bad error) [
 	return flaws
 }
 
-// checksumFlaws returns nil if b, which starts at file position start, has the checksum want. Otherwise it reports the
-// mismatch and, if it can find one, the likely cause: a single changed byte or a zeroed sector.
-func checksumFlaws(name string, start int64, b []byte, want uint32) []Flaw {
+// checksumFlaws returns nil if the checksum of b is wantCRC. Otherwise it reports the mismatch and, if it can find one,
+// the likely cause: a single changed byte or a zeroed sector. filePos is where b begins in its file.
+func checksumFlaws(name string, filePos int64, b []byte, wantCRC uint32) []Flaw {
 	sum := batch.Checksum(b)
-	if sum == want {
+	if sum == wantCRC {
 		return nil
 	}
-	flaws := []Flaw{{name + " checksum", start, fmt.Sprintf("0x%08x", sum), fmt.Sprintf("0x%08x", want)}}
-	if i, by, ok := changedByte(b, sum^want); ok {
-		return append(flaws, Flaw{name, start + int64(i), fmt.Sprintf("0x%02x", b[i]), fmt.Sprintf("0x%02x", b[i]^by)})
+	flaws := []Flaw{{name + " checksum", filePos, fmt.Sprintf("0x%08x", sum), fmt.Sprintf("0x%08x", wantCRC)}}
+	if i, by, ok := changedByte(b, sum^wantCRC); ok {
+		return append(flaws, Flaw{name, filePos + int64(i), fmt.Sprintf("0x%02x", b[i]), fmt.Sprintf("0x%02x", b[i]^by)})
 	}
-	for at := layout.FooterAt(start); at+layout.FooterSize <= start+int64(len(b)); at += layout.FooterSize {
-		if layout.IsZero(b[at-start:][:layout.FooterSize]) {
+	// Check each whole disk sector in b. A segment footer is one aligned sector, so its size and rounding are reused.
+	for at := layout.FooterAt(filePos); at+layout.FooterSize <= filePos+int64(len(b)); at += layout.FooterSize {
+		if layout.IsZero(b[at-filePos:][:layout.FooterSize]) {
 			const found = "512 zeros, a whole sector: a write probably did not reach the disk"
 			return append(flaws, Flaw{Field: name, Position: at, Found: found})
 		}
@@ -288,29 +299,30 @@ func checksumFlaws(name string, start int64, b []byte, want uint32) []Flaw {
 	return flaws
 }
 
-// maxSearched is the maximum length of data in which a CRC mismatch is attributed to one changed byte, unless only a
-// single bit differs. In longer data, such a match occurs by chance too often.
+// maxSearched limits the length of data in which a CRC mismatch is blamed on one changed byte. In longer data, some
+// byte explains the mismatch by chance too often. The limit does not apply to a single flipped bit.
 const maxSearched = 64 << 10
 
-// changedByte searches for a single corrupted byte that explains a CRC mismatch. difference is the XOR of the computed
-// and the stored CRC of b. If ok is true, b[at] ^= by repairs b. A single flipped bit is unambiguous and is always
+// changedByte searches for a single corrupted byte that explains a CRC mismatch. crcXOR is the XOR of the computed and
+// the stored CRC of b. If ok is true, b[at] ^= mask repairs b. A single flipped bit is unambiguous and is always
 // accepted. Any other change is accepted only if it is the sole candidate and b has at most maxSearched bytes.
-func changedByte(b []byte, difference uint32) (at int, by byte, ok bool) {
+func changedByte(b []byte, crcXOR uint32) (at int, mask byte, ok bool) {
 	undo := undoTable()
 	found := 0
 	for i := len(b) - 1; i >= 0; i-- {
-		// difference is now the one that a change to b[i] causes if b ends there.
-		k := undo[difference>>24]
-		if castagnoli[k] == difference {
-			at, by = i, k
-			if k&(k-1) == 0 {
-				return at, by, true
+		// XORing the last byte with k changes a CRC by castagnoli[k]. Each iteration runs the CRC backwards by one
+		// byte, so that b[i] counts as the last one.
+		k := undo[crcXOR>>24]
+		if castagnoli[k] == crcXOR {
+			at, mask = i, k
+			if k&(k-1) == 0 { // a single bit
+				return at, mask, true
 			}
 			found++
 		}
-		difference = (difference^castagnoli[k])<<8 | uint32(k)
+		crcXOR = (crcXOR^castagnoli[k])<<8 | uint32(k)
 	}
-	return at, by, found == 1 && len(b) <= maxSearched
+	return at, mask, found == 1 && len(b) <= maxSearched
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)

@@ -7,13 +7,15 @@ import "github.com/zue-log/zue/storage/internal/layout"
 // header has been lost.
 var ErrMixed = layout.ErrMixed
 
-// checkFingerprint compares a hash of the cleaned (rewritten) segments that the walk has seen with the log's state
-// file, and reports [ErrMixed] if they differ. It reports nothing if the files were changing during the walk.
+// checkFingerprint detects a data directory whose files were copied at different times. The log's state file stores a
+// hash (fingerprint) of the segments that the cleaner has rewritten. If the segments that were read have another hash,
+// the visitor gets [ErrMixed]. Nothing is reported if the files were changing in the meantime.
 func (d *dirWalk) checkFingerprint() error {
 	if d.vanished || d.state.fingerprints.Accept(layout.EmptyFingerprint+d.fingerprint) {
 		return nil
 	}
-	// A process that has rewritten a segment during the walk has saved its state before that.
+	// A running server saves the state file before it replaces a segment. So a new version of that file explains the
+	// mismatch.
 	now, err := readState(d.fs, d.state.Path)
 	if err != nil || now.Sequence != d.state.Sequence {
 		return err

@@ -28,6 +28,7 @@ type indexCheck struct {
 func (d *dirWalk) openIndex(s *walkedSegment) *indexCheck {
 	base := s.header.Before
 	if s.err != nil {
+		// The header is damaged, so take the segment's start from the previous segment and from the file name.
 		base = d.at
 		if first, ok := s.first(); ok {
 			base.Index = first - 1
@@ -42,7 +43,8 @@ func (d *dirWalk) openIndex(s *walkedSegment) *indexCheck {
 		}
 	}
 	if x.item.Health == IndexGood && s.err == nil && x.header.Seed != s.header.Seed {
-		// A crash has interrupted Clean between two renames.
+		// The index belongs to another version of the segment: a crash has interrupted the cleaner between renaming the
+		// two files. That counts as unfinished, not as damage.
 		x.item.Health = IndexOpen
 	}
 	if x.item.Health == IndexGood && s.sealed && (x.header.End != s.footer.End || x.header.Last != s.footer.Last) {
@@ -75,7 +77,8 @@ func (x *indexCheck) read(fsys vfs.FS, segmentSize int64) {
 		x.markWrong("%w", err)
 		return
 	}
-	// Bound the number of points by the size of the segment, because the header may be damaged.
+	// Read the header, and then the index records (points) that it announces. The header may be damaged, so read no
+	// more points than a segment of this size can have.
 	b, _ := layout.ReadUpTo(f, 0, min(x.size, layout.IndexHeaderSize)) // ParseIndex rejects missing bytes
 	if _, err := binary.Decode(b, binary.LittleEndian, &x.header); err == nil {
 		count := min(int64(x.header.Count), segmentSize/storage.MinIndexInterval+2)
@@ -93,8 +96,8 @@ func (x *indexCheck) read(fsys vfs.FS, segmentSize int64) {
 	x.item.Count, x.item.End, x.item.Last, x.item.b = int(x.header.Count), x.header.End, x.header.Last, b
 }
 
-// entry checks the index points up to and including those that refer to the log entry e. maxTime is the largest
-// timestamp before e in the segment.
+// entry compares the segment's sparse index with the log entry e. It checks the index records (points) up to those that
+// refer to e, and marks the index as wrong on a mismatch. maxTime is the largest timestamp before e in the segment.
 func (x *indexCheck) entry(e *EntryItem, maxTime int64) {
 	if x.item.Health != IndexGood || x.unverifiable || e.Position >= x.header.End {
 		return
@@ -106,9 +109,11 @@ func (x *indexCheck) entry(e *EntryItem, maxTime int64) {
 			x.checkEnd(e)
 			return
 		case p.Position < e.Position:
+			// In a damaged segment, the point may refer to an entry that was lost.
 			if !x.damaged {
 				x.markWrong("point %d refers to position %d, where no entry starts", x.at, p.Position)
 			}
+			// p.Before is the largest earlier timestamp, and p.Record is the record's byte position in the entry.
 		case p.Index != e.Entry.Index,
 			p.Offset < e.Entry.Offset,
 			p.Before < maxTime && !x.damaged,
@@ -121,8 +126,9 @@ func (x *indexCheck) entry(e *EntryItem, maxTime int64) {
 	x.checkEnd(e)
 }
 
-// checkEnd marks the index file as invalid if the range that it claims to cover ends inside the log entry e, or ends
-// with e but at a log position that does not fit.
+// checkEnd verifies the index file's claim about how much of the segment it covers. The covered bytes must not end in
+// the middle of the log entry e. If they end exactly with e, the index's last log position must fit e. Otherwise the
+// index is marked as wrong.
 func (x *indexCheck) checkEnd(e *EntryItem) {
 	stop := e.Position + e.Size
 	last := storage.Position{
@@ -136,11 +142,11 @@ func (x *indexCheck) checkEnd(e *EntryItem) {
 	}
 }
 
-// finishIndex reports the index file of segment s, whose entries end at file position stop, to the visitor. It also
-// reports damage if the index is invalid and a crash cannot explain that.
-func (d *dirWalk) finishIndex(s *walkedSegment, stop int64) error {
+// finishIndex reports the index file of segment s to the visitor. It also reports damage if the index is invalid and a
+// crash cannot explain that. entriesEnd is the file position after the segment's last entry.
+func (d *dirWalk) finishIndex(s *walkedSegment, entriesEnd int64) error {
 	x := d.index
-	if x.header.End > stop && !x.damaged {
+	if x.header.End > entriesEnd && !x.damaged {
 		x.markWrong("it ends at position %d, after the segment's last entry", x.header.End)
 	}
 	if err := d.visitor(&x.item); err != nil {

@@ -26,8 +26,8 @@ func (*IndexItem) item()   {}
 type StateItem struct {
 	Path    string
 	Missing bool // the file does not exist, or was never written
-	// Copies has an error for each of the two copies that is damaged. A crash may damage one of them; nothing is lost
-	// then.
+	// The file stores the state twice. Copies has an error for each damaged copy. A crash may damage one of them, which
+	// loses nothing.
 	Copies          [2]error
 	Sequence        uint64           // version of the copy in use; each change increments it
 	Origin          storage.Position // the log position before the first entry
@@ -51,8 +51,9 @@ type SegmentItem struct {
 	// Void is true for an obsolete segment: the state file excludes it from the log, or a cleaned segment has replaced
 	// it. It will be deleted when the log is next opened. A walk does not visit its entries.
 	Void bool
-	// Beyond is true if the log ends before this segment, which is not known to have been synced. It will be moved to a
-	// cut-*.saved file when the log is next opened. A walk does not visit its entries.
+	// Beyond is true if the log ends before this segment, for example at a write that a crash interrupted. Nothing
+	// proves that the segment was synced, so it will be set aside as a cut-*.saved file when the log is next opened. A
+	// walk does not visit its entries.
 	Beyond bool
 	Err    error // why its header is invalid; a *DamageItem follows
 }
@@ -76,7 +77,7 @@ type DamageItem struct {
 	Index    uint64 // the entry that should be here; 0: none, or unknown
 	Offset   uint64 // its first offset, if Index is not 0
 	Err      error  // the reason
-	// DurableIndex proves that these bytes were durable. It is zero if their position proves it, as in a sealed
+	// DurableIndex is the evidence that these bytes had been synced. It is zero if none is needed, as in a completed
 	// segment.
 	DurableIndex DurableIndex
 	// Entry is set if the range is exactly one entry in which only the batches are damaged, while its header and its
@@ -180,12 +181,12 @@ type IndexItem struct {
 	Path   string
 	Health IndexHealth
 	Err    error            // why it is wrong or cannot be read
-	Count  int              // number of points
+	Count  int              // number of index records; see Points
 	End    int64            // position in the segment up to which it covers the entries
 	Last   storage.Position // the log position at End
 
-	base storage.Position
-	b    []byte
+	base storage.Position // where the segment starts; the index records are relative to it
+	b    []byte           // the contents of the file
 }
 
 // IndexPoint is one element of a segment's sparse index. It maps a record's offset to its location in the segment.

@@ -16,6 +16,7 @@ const tailBytes = 2*layout.FooterSize - 1
 // CheckSegment reads r to its end, and verifies that it is a complete, undamaged segment file with the given name and
 // size. It returns the error from reading r, or a [*storage.CorruptionError].
 func CheckSegment(name string, size int64, r io.Reader) error {
+	// The buffer must hold the largest entry, or the whole file and one more byte to detect a file that is too long.
 	buffer := min(size+1, layout.EntrySize(layout.MaxEntryBytes))
 	c := &segmentCheck{r: bufio.NewReaderSize(r, int(buffer)), maxTime: layout.NoTime}
 	err := c.segment(name, size)
@@ -37,7 +38,7 @@ type segmentCheck struct {
 	readErr error
 	pos     int64 // of r in the file
 
-	seed    layout.Seed
+	seed    layout.Seed      // the initial CRC value for the segment's entry headers
 	gaps    bool             // the segment has been cleaned, so entries may be missing
 	at      storage.Position // after the last entry so far
 	maxTime int64
@@ -69,10 +70,12 @@ func (c *segmentCheck) segment(name string, size int64) error {
 		return fmt.Errorf("the segment follows entry %d, which its name does not say", h.Before.Index)
 	}
 	c.skip(layout.SegmentHeaderSize)
+	// Everything before the last tailBytes is certainly entries.
 	if err := c.entries(size - tailBytes); err != nil {
 		return err
 	}
-	// Only the footer says whether the tail begins with more entries.
+	// The rest holds padding, the footer and perhaps more entries, so read the footer first. The extra byte detects a
+	// file that is too long.
 	tail := c.peek(max(size-c.pos, 0) + 1)
 	switch {
 	case c.pos+int64(len(tail)) != size:
@@ -93,9 +96,10 @@ func (c *segmentCheck) segment(name string, size int64) error {
 	return nil
 }
 
-// entries checks the entries that begin before position end.
-func (c *segmentCheck) entries(end int64) error {
-	for c.pos < end {
+// entries reads and verifies the log entries that begin before the file position endPos. Each must have valid
+// checksums, and continue the one before it.
+func (c *segmentCheck) entries(endPos int64) error {
+	for c.pos < endPos {
 		h, err := layout.ParseEntryHeader(c.peek(layout.EntryHeaderSize), c.seed)
 		if err != nil {
 			return err

@@ -14,30 +14,34 @@ type tailWalk struct {
 	s *walkedSegment
 	w *layout.Walk
 
-	scanned bool           // the rest of the file has been searched for entry headers
-	used    int64          // position after the last byte that is not zero
-	footer  *layout.Footer // the footer, if the file still has free space after it
-	broken  bool           // the file ends with a damaged footer
+	scanned       bool           // the rest of the file has been searched for entry headers
+	used          int64          // position after the last byte that is not zero
+	footer        *layout.Footer // the footer, if the file still has free space after it
+	footerDamaged bool           // the file ends with a damaged footer
 }
 
-// mayEnd is called when there is no valid entry at file position pos, for the reason why. It reports whether this is a
+// mayEnd is called when there is no valid entry at file position pos; scanErr says why. It reports whether this is a
 // legitimate end of the segment rather than damage. As in crash recovery, it is legitimate if a footer follows, or if
 // nothing proves that further entries had been synced.
-func (t *tailWalk) mayEnd(pos int64, why error) (bool, error) {
+func (t *tailWalk) mayEnd(pos int64, scanErr error) (bool, error) {
 	w := t.w
 	if t.findFooter(pos) {
 		return true, nil
 	}
-	t.broken = t.endsBroken(pos)
-	if t.broken {
+	// A damaged footer ends the entries too. It is reported later.
+	t.footerDamaged = t.endsBroken(pos)
+	if t.footerDamaged {
 		return true, nil
 	}
 	next := t.d.next()
-	if errors.Is(why, errTruncated) || next != nil && next.err == nil && w.Known && next.header.Before == w.At {
-		// If truncated entries follow, the segment had a footer.
-		t.broken = !errors.Is(why, layout.ErrNoEntry) && len(t.s.foot) == layout.FooterSize
+	if errors.Is(scanErr, errTruncated) || next != nil && next.err == nil && w.Known && next.header.Before == w.At {
+		// The log continues in the next segment. Any leftover bytes here mean that this segment had a footer, which is
+		// now damaged.
+		t.footerDamaged = !errors.Is(scanErr, layout.ErrNoEntry) && len(t.s.foot) == layout.FooterSize
 		return true, nil
 	}
+	// Each entry header records how far the log had been synced. Search the rest of this file and the later segments
+	// for such headers, which raise t.d.durable.
 	if !t.scanned {
 		t.scanned = true
 		t.used = t.d.lookBeyond(w, t.s.path, pos)
@@ -53,12 +57,14 @@ func (t *tailWalk) mayEnd(pos int64, why error) (bool, error) {
 		}
 		t.d.durable.Index = min(t.d.durable.Index, now.DurableIndex)
 	}
-	// A segment's file gets its name when the first entry is durable, so a segment cannot be empty.
+	// Two kinds of segment cannot end here: an empty one, because a file gets its name only when its first entry is
+	// synced, and one that the cleaner has rewritten (w.Gaps), which always has a footer.
 	return t.d.durable.Index <= w.At.Index && pos > layout.SegmentHeaderSize && !w.Gaps, nil
 }
 
 // findFooter reports whether a valid footer follows the entries that end at file position pos, and sets t.footer.
 func (t *tailWalk) findFooter(pos int64) bool {
+	// Zeros pad the entries up to the next sector, where the footer begins.
 	at := layout.FooterAt(pos)
 	b, err := t.w.Source.Read(pos, at-pos+layout.FooterUsed)
 	if err != nil || int64(len(b)) < at-pos+layout.FooterUsed || !layout.IsZero(b[:at-pos]) {
@@ -91,21 +97,21 @@ func (d *dirWalk) next() *walkedSegment {
 	return &d.segments[d.current+1]
 }
 
-// lookBeyond searches the file at path, from pos on, for the headers of entries after w.At. Each header records how far
-// the log had been synced, which may prove that earlier invalid bytes are damage, so it is used to raise d.durable.
-// lookBeyond returns the file position after the last non-zero byte.
+// lookBeyond searches the rest of a segment file, from pos on, for the headers of later entries. Each header records
+// how far the log had been synced, and d.durable keeps the highest such index. It may prove that earlier invalid bytes
+// are damage rather than an interrupted write. lookBeyond returns the file position after the last non-zero byte.
 func (d *dirWalk) lookBeyond(w *layout.Walk, path string, pos int64) (used int64) {
 	return w.Beyond(pos, func(at int64, durable uint64) {
 		d.raiseDurable(DurableIndex{Index: durable, Source: SourceEntry, Path: path, Position: at})
 	})
 }
 
-// lookAhead searches the entry headers of all later unsealed segments for evidence of how far the log had been synced,
-// and raises d.durable accordingly. Each segment is searched only once.
+// lookAhead searches the later segments that have no footer for evidence of how far the log had been synced. Each entry
+// header records such an index, and d.durable keeps the highest one. Each segment is searched only once.
 func (d *dirWalk) lookAhead(w *layout.Walk) error {
 	for i := d.current + 1; i < len(d.segments); i++ {
 		s := &d.segments[i]
-		if s.read || s.sealed || s.err != nil || d.void(s) {
+		if s.read || s.sealed || s.err != nil || d.isObsolete(s) {
 			continue
 		}
 		s.read = true
@@ -128,33 +134,34 @@ func (d *dirWalk) lookAhead(w *layout.Walk) error {
 }
 
 // finish reports what follows a segment's last entry: a footer, a damaged footer, or free space that may contain a torn
-// write. stop is the file position after that entry, and why is the error, if any, that ended the scan.
-func (t *tailWalk) finish(stop int64, why error) error {
+// write. entriesEnd is the file position after that entry, and scanErr is the error, if any, that ended the scan.
+func (t *tailWalk) finish(entriesEnd int64, scanErr error) error {
 	d, s, w := t.d, t.s, t.w
-	d.at, d.known, d.ended, d.lost = w.At, w.Known, false, false
+	// The next segment must continue at the log position that this scan has reached.
+	d.at, d.positionKnown, d.ended, d.lost = w.At, w.Known, false, false
 	switch {
 	case s.sealed:
 		return t.finishFooter(&s.footer, s.size-layout.FooterSize)
 	case t.footer != nil:
 		return t.finishFooter(t.footer, layout.FooterAt(t.footer.End))
-	case t.broken:
-		d.known = d.known && !w.Gaps // in a cleaned segment, only the footer has the final log position
+	case t.footerDamaged:
+		d.positionKnown = d.positionKnown && !w.Gaps // in a cleaned segment, only the footer has the final log position
 		at := s.size - layout.FooterSize
 		return d.visitor(&DamageItem{Path: s.path, From: at, To: s.size, Err: errFooter,
 			diagnosis: footerDiagnosis(s.foot[:layout.FooterUsed], at, w.At, w.Known)})
-	case why == nil && !w.Known:
+	case scanErr == nil && !w.Known:
 		// The damage extends to the end.
 		d.lost = true
 		return nil
 	}
 	d.ended = true
-	item := SpaceItem{Path: s.path, From: stop, To: max(s.size, stop), Next: w.At, DurableIndex: d.durable}
-	if item.Used = max(t.used-stop, 0); item.Used > 0 {
-		item.Err = why
-		item.diagnosis = entryDiagnosis(w, stop, why)
+	item := SpaceItem{Path: s.path, From: entriesEnd, To: max(s.size, entriesEnd), Next: w.At, DurableIndex: d.durable}
+	if item.Used = max(t.used-entriesEnd, 0); item.Used > 0 {
+		item.Err = scanErr
+		item.diagnosis = entryDiagnosis(w, entriesEnd, scanErr)
 	}
-	// Recovery cuts off bytes that are not zeros, and removes all later segments.
-	d.beyond = why != nil && !errors.Is(why, layout.ErrNoEntry)
+	// After a torn write, crash recovery removes all later segments, so they are not part of the log.
+	d.beyond = scanErr != nil && !errors.Is(scanErr, layout.ErrNoEntry)
 	return d.visitor(&item)
 }
 
@@ -164,17 +171,18 @@ var (
 	errFooterLast = errors.New("the segment's footer does not match its entries")
 )
 
-// finishFooter visits a segment's footer, which is at position at. It reports damage if the footer does not match the
-// entries.
-func (t *tailWalk) finishFooter(f *layout.Footer, at int64) error {
+// finishFooter reports the segment's footer, at file position pos, to the visitor. It first reports damage if the
+// footer's last log position or largest timestamp does not match the entries.
+func (t *tailWalk) finishFooter(f *layout.Footer, pos int64) error {
 	d, w := t.d, t.w
 	wrong := w.Known && (layout.CanEnd(w.At, f.Last, w.Gaps) != nil || !d.index.damaged && d.maxTime != f.MaxTime)
 	found := w.At
-	d.at, d.known = f.Last, true
+	// Either way, the next segment must continue where the footer says.
+	d.at, d.positionKnown = f.Last, true
 	if wrong {
-		bad := DamageItem{Path: t.s.path, From: at, To: at + layout.FooterSize, Err: errFooterLast}
-		if b, err := w.Source.Read(at, layout.FooterUsed); err == nil && len(b) == layout.FooterUsed {
-			bad.diagnosis = footerDiagnosis(b, at, found, true)
+		bad := DamageItem{Path: t.s.path, From: pos, To: pos + layout.FooterSize, Err: errFooterLast}
+		if b, err := w.Source.Read(pos, layout.FooterUsed); err == nil && len(b) == layout.FooterUsed {
+			bad.diagnosis = footerDiagnosis(b, pos, found, true)
 		}
 		if err := d.visitor(&bad); err != nil {
 			return err
@@ -182,7 +190,7 @@ func (t *tailWalk) finishFooter(f *layout.Footer, at int64) error {
 	}
 	return d.visitor(&FooterItem{
 		Path:     t.s.path,
-		Position: at,
+		Position: pos,
 		End:      f.End,
 		Last:     f.Last,
 		MaxTime:  f.MaxTime,

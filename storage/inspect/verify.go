@@ -24,6 +24,7 @@ func (r *Report) Add(item Item) {
 	case *SegmentItem:
 		switch {
 		case item.Beyond || item.Void:
+			// The segment is not part of the log: it lies after the log's end, or is obsolete.
 			r.Beyond++
 		case item.Sealed:
 			r.Sealed++

@@ -96,6 +96,7 @@ func WalkSegment(fsys vfs.FS, path string, o Options, visit func(Item) error) er
 	if err := d.segment(); err != nil {
 		return err
 	}
+	// The file was deleted after its header was read.
 	if d.vanished {
 		return fmt.Errorf("walk %s: %w", path, fs.ErrNotExist)
 	}
@@ -111,15 +112,16 @@ type dirWalk struct {
 	singleFile bool // walks a single file
 
 	state       StateItem
-	fingerprint uint64 // sum of the fingerprints of the segments so far; see checkFingerprint
+	fingerprint uint64 // a hash of the rewritten segments so far, to compare with the state file
 	segments    []walkedSegment
 	current     int // position in segments of the current segment
 
-	// at is the log position that the walk has reached. If known is false, at is only a lower bound.
-	at      storage.Position
-	known   bool
-	durable DurableIndex // the highest entry index that the files read so far prove to have been synced
-	// cleanedEnd is the last entry index of the newest cleaned segment so far, which replaces all others up to there.
+	// at is the log position that the walk has reached. If positionKnown is false, it is only a lower bound.
+	at            storage.Position
+	positionKnown bool
+	durable       DurableIndex // the highest entry index that the files read so far prove to have been synced
+	// cleanedEnd is the last entry index of the newest segment that the cleaner has rewritten. Later files that begin
+	// at or before it are obsolete.
 	cleanedEnd uint64
 
 	ended    bool // the log may end at the current position
@@ -139,11 +141,11 @@ type walkedSegment struct {
 	size   int64
 	head   []byte // its header, or less if the file is shorter
 	header layout.SegmentHeader
-	err    error  // why the header is invalid
-	foot   []byte // the last bytes of the file, if a footer fits
-	sealed bool
+	err    error         // why the header is invalid
+	foot   []byte        // the last bytes of the file, if a footer fits
+	sealed bool          // the segment is complete, and ends with a valid footer
 	footer layout.Footer // valid if sealed
-	read   bool          // lookAhead has read its headers
+	read   bool          // its entry headers have been searched for how far the log was synced
 }
 
 // cleaned reports whether the log cleaner has rewritten the segment, so that entries may be missing from it.
@@ -182,6 +184,7 @@ func (d *dirWalk) readState() error {
 			break
 		}
 	}
+	// The file also records how far the log had been synced.
 	d.raiseDurable(DurableIndex{
 		Index:    d.state.DurableIndex,
 		Source:   SourceState,
@@ -189,12 +192,14 @@ func (d *dirWalk) readState() error {
 		Position: layout.DurableIndexAt,
 	})
 	if d.state.Reset {
+		// The log was being emptied, so no entries are expected after its new start.
 		d.durable.Index = min(d.durable.Index, d.state.Origin.Index)
 	}
 	return nil
 }
 
-// readState reads the state file at path once.
+// readState reads the state file at path, which holds the log's metadata. A file with neither a valid nor a damaged
+// copy of the state counts as missing.
 func readState(fsys vfs.FS, path string) (StateItem, error) {
 	s, err := layout.ReadState(fsys, path)
 	return StateItem{
@@ -229,7 +234,8 @@ func (d *dirWalk) list() error {
 			return err
 		}
 		d.segments = append(d.segments, s)
-		if !d.void(&s) {
+		// A footer proves that the log was synced up to there, unless the segment is obsolete.
+		if !d.isObsolete(&s) {
 			d.raiseDurable(s.footerDurableIndex())
 		}
 	}
@@ -272,6 +278,7 @@ func (s *walkedSegment) readEnds(f vfs.File) (err error) {
 	s.footer, err = layout.ParseFooter(s.foot, at)
 	s.sealed = err == nil
 	if errors.Is(err, storage.ErrVersion) && s.err == nil {
+		// A footer of an unknown format version makes the whole segment unreadable.
 		s.err = err
 	}
 	return nil
@@ -283,9 +290,10 @@ func (s *walkedSegment) first() (uint64, bool) {
 	return first, ok
 }
 
-// void reports whether the segment does not belong to the log: the state file says so, or a cleaned segment has
-// replaced it.
-func (d *dirWalk) void(s *walkedSegment) bool {
+// isObsolete reports whether a segment file is left over, and no longer belongs to the log. That is the case if the
+// whole log was being reset, if the segment precedes the log's start, or if the cleaner has merged it into an earlier
+// segment. A walk through a single file cannot tell, and returns false.
+func (d *dirWalk) isObsolete(s *walkedSegment) bool {
 	first, _ := s.first()
 	return !d.singleFile &&
 		(d.state.Reset || d.state.Sequence > 0 && first <= d.state.Origin.Index || first <= d.cleanedEnd)
@@ -297,12 +305,13 @@ func (d *dirWalk) begin() error {
 	if err := d.visitor(&d.state); err != nil {
 		return err
 	}
-	d.known = d.state.Sequence > 0
+	// Sequence is 0 if no state could be read. Copies holds the error of each copy.
+	d.positionKnown = d.state.Sequence > 0
 	d.at = d.state.Origin
 	if d.state.Copies[0] == nil || d.state.Copies[1] == nil {
 		return nil
 	}
-	d.known = false
+	d.positionKnown = false
 	bad := d.state.Copies[0]
 	if !errors.Is(bad, storage.ErrVersion) {
 		bad = errors.New("both copies of the state are damaged")
@@ -328,11 +337,14 @@ func (d *dirWalk) segment() error {
 	if passed, err := d.removed(s); passed || err != nil {
 		return err
 	}
-	item := SegmentItem{Path: s.path, Size: s.size, Sealed: s.sealed, Cleaned: s.cleaned(), Err: s.err, Void: d.void(s)}
+	item := SegmentItem{
+		Path: s.path, Size: s.size, Sealed: s.sealed, Cleaned: s.cleaned(), Err: s.err, Void: d.isObsolete(s),
+	}
 	if s.err == nil {
 		item.Before, item.Created = s.header.Before, time.UnixMilli(s.header.Created).UTC()
 	}
 	if !item.Void {
+		// If the previous segment was unfinished and this one does not continue it, the log has ended there.
 		d.beyond = d.beyond || d.ended && !d.continues(s)
 		item.Beyond = d.beyond
 	}
@@ -346,7 +358,7 @@ func (d *dirWalk) segment() error {
 // skip handles a segment that was deleted after the directory was listed. It rereads the log's start position, which
 // has advanced if the earlier segments were deleted too.
 func (d *dirWalk) skip() error {
-	d.vanished, d.known = true, false
+	d.vanished, d.positionKnown = true, false
 	if d.singleFile {
 		return nil
 	}
@@ -358,27 +370,29 @@ func (d *dirWalk) readOrigin() error {
 	now, err := readState(d.fs, d.state.Path)
 	if err == nil && now.Sequence > 0 && now.Origin.Index >= d.at.Index {
 		d.state.Origin = now.Origin
-		d.at, d.known = now.Origin, true
+		d.at, d.positionKnown = now.Origin, true
 	}
 	return err
 }
 
-// removed reports whether another process is deleting segment s from the start of the log. If there is a gap before s,
-// it rereads the log's start position to find out. If the log now starts exactly at s, the walk continues there.
+// removed reports whether the log's start has moved past segment s during the walk, because a running server is
+// deleting old segments. It rereads the state file only if there is a gap before s. As a side effect, the walk may move
+// forward to the log's new start.
 func (d *dirWalk) removed(s *walkedSegment) (bool, error) {
-	if d.singleFile || d.void(s) || d.continues(s) || s.err != nil {
+	if d.singleFile || d.isObsolete(s) || d.continues(s) || s.err != nil {
 		return false, nil
 	}
 	was := d.state.Origin
 	if err := d.readOrigin(); err != nil {
 		return false, fmt.Errorf("walk %s: %w", s.path, err)
 	}
-	return d.state.Origin != was && d.void(s), nil
+	return d.state.Origin != was && d.isObsolete(s), nil
 }
 
-// continues reports whether segment s starts at the log position that the walk has reached, as far as that is known.
+// continues reports whether segment s has a valid header, and starts at the log position that the walk has reached. If
+// that position is unknown, any start is accepted.
 func (d *dirWalk) continues(s *walkedSegment) bool {
-	return s.err == nil && (!d.known || s.header.Before == d.at)
+	return s.err == nil && (!d.positionKnown || s.header.Before == d.at)
 }
 
 // walkEntries walks through the entries of s, whose file is f, and visits the space after them, the footer and the
@@ -391,6 +405,7 @@ func (d *dirWalk) walkEntries(s *walkedSegment, f vfs.File) error {
 		w.Limit = s.footer.End
 	}
 	if s.sealed && s.cleaned() {
+		// This segment is the cleaner's output, so it replaces any later files that begin within its range.
 		defer func() { d.cleanedEnd = s.footer.Last.Index }()
 	}
 	w.Check = func(h layout.EntryHeader, body []byte) error {
@@ -410,6 +425,7 @@ func (d *dirWalk) walkEntries(s *walkedSegment, f vfs.File) error {
 	d.maxTime = layout.NoTime
 	t := &tailWalk{d: d, s: s, w: w}
 	if !s.sealed {
+		// Without a footer, an invalid entry may be the end of the log rather than damage.
 		w.MayEnd = t.mayEnd
 	}
 	stop, why, err := w.Run(layout.SegmentHeaderSize)
@@ -433,23 +449,24 @@ func (d *dirWalk) truncated(index uint64) bool {
 	return ok && index >= first
 }
 
-// header checks the header of segment s, and gives the entry scan w its checksum seed and start position. If the header
-// is damaged, it tries to derive the seed from the entries. Failing that, it reports the whole segment as damaged and
-// returns false.
+// header checks the header of segment s, reports any damage or gap to the visitor, and returns whether the entries can
+// be read. It gives the entry scan w its start position and its seed, the initial CRC value of the entry headers.
 func (d *dirWalk) header(s *walkedSegment, w *layout.Walk) (bool, error) {
 	damage := DamageItem{Path: s.path, To: min(layout.SegmentHeaderSize, s.size), Err: s.err,
-		diagnosis: segmentDiagnosis(s.head, d.at, d.known)}
-	if d.known {
+		diagnosis: segmentDiagnosis(s.head, d.at, d.positionKnown)}
+	if d.positionKnown {
 		damage.Index, damage.Offset = d.at.Index+1, d.at.Offset
 	}
 	if s.err != nil {
-		w.At, w.Known = d.at, d.known
+		// Try to derive the seed from the entries. Without it, the whole segment counts as damaged.
+		w.At, w.Known = d.at, d.positionKnown
 		ok := !errors.Is(s.err, storage.ErrVersion) && s.size <= math.MaxUint32 && findSeed(w, s)
 		if !ok {
 			damage.To = s.size
-			d.known, d.ended, d.lost = false, false, true
+			d.positionKnown, d.ended, d.lost = false, false, true
 			if s.sealed {
-				d.at, d.known, d.lost = s.footer.Last, true, false
+				// The footer still says where the next segment must start.
+				d.at, d.positionKnown, d.lost = s.footer.Last, true, false
 			}
 		}
 		return ok, d.visitor(&damage)
@@ -458,13 +475,14 @@ func (d *dirWalk) header(s *walkedSegment, w *layout.Walk) (bool, error) {
 	if first, ok := s.first(); ok && !d.singleFile && first != s.header.Before.Index+1 {
 		damage.Err = errors.New("the file name does not match the index of the segment's first entry")
 		damage.diagnosis = func() []Flaw {
+			// 16 is the byte position of that field in the header.
 			return []Flaw{{"segment header index before", 16, fmt.Sprint(s.header.Before.Index), fmt.Sprint(first - 1)}}
 		}
 		if err := d.visitor(&damage); err != nil {
 			return false, err
 		}
 	}
-	if !d.singleFile && d.known && s.header.Before != d.at {
+	if !d.singleFile && d.positionKnown && s.header.Before != d.at {
 		g := GapItem{Path: s.path, Want: d.at, Found: s.header.Before}
 		return true, d.visitor(&g)
 	}
@@ -479,31 +497,33 @@ func findSeed(w *layout.Walk, s *walkedSegment) bool {
 	if err != nil || len(b) < layout.EntryHeaderSize || layout.IsZero(b) {
 		return false
 	}
-	made := recoverSeed(b[4:], layout.DecodeEntryHeader(b).CRC)
-	stored := made
+	// An entry header's first 4 bytes are the CRC of its other bytes.
+	derived := recoverSeed(b[4:], layout.DecodeEntryHeader(b).CRC)
+	stored := derived
 	if len(s.head) == layout.SegmentHeaderSize {
 		stored = layout.NewSeed(s.header.Seed)
 	}
-	first := layout.Walk{Source: w.Source, Limit: w.Limit, Seed: made}
+	first := layout.Walk{Source: w.Source, Limit: w.Limit, Seed: derived}
 	h, _, err := first.EntryAt(layout.SegmentHeaderSize)
 	if err != nil {
 		return false
 	}
-	w.Seed = made
-	if made == stored || w.Known && h.Follows(w.At) == nil || s.sealed && h.After() == s.footer.Last {
+	w.Seed = derived
+	if derived == stored || w.Known && h.Follows(w.At) == nil || s.sealed && h.After() == s.footer.Last {
 		return true
 	}
 	b, err = w.Source.Read(layout.SegmentHeaderSize+layout.EntrySize(h.BodyLen), layout.EntryHeaderSize)
 	if err != nil {
 		return false
 	}
-	next, err := layout.ParseEntryHeader(b, made)
+	next, err := layout.ParseEntryHeader(b, derived)
 	return err == nil && next.Follows(h.After()) == nil
 }
 
 // entry checks the valid entry at file position pos against the index file, and reports it to the visitor.
 func (d *dirWalk) entry(pos int64, h layout.EntryHeader, body []byte) error {
 	path := d.segments[d.current].path
+	// Each entry header records how far the log had been synced.
 	d.raiseDurable(DurableIndex{Index: h.DurableIndex, Source: SourceEntry, Path: path, Position: pos})
 	d.item = EntryItem{
 		Path:     path,
@@ -528,8 +548,9 @@ func (d *dirWalk) entry(pos int64, h layout.EntryHeader, body []byte) error {
 	return d.visitor(&d.item)
 }
 
-// damage visits a damaged range among the entries of the current segment.
+// damage reports a damaged range among the entries of the current segment to the visitor.
 func (d *dirWalk) damage(bad layout.Damage) error {
+	// The index file may now refer to entries that cannot be read, which is not its fault.
 	d.index.damaged = true
 	item := DamageItem{
 		Path:      d.segments[d.current].path,
@@ -541,7 +562,8 @@ func (d *dirWalk) damage(bad layout.Damage) error {
 		Entry:     d.damagedEntry(&bad),
 		diagnosis: entryDiagnosis(d.walk, bad.From, bad.Err),
 	}
-	if d.durable.Index > d.walk.At.Index { // otherwise the durable index says nothing about these bytes
+	// Attach the evidence that these bytes had been synced, if it reaches this far.
+	if d.durable.Index > d.walk.At.Index {
 		item.DurableIndex = d.durable
 	}
 	return d.visitor(&item)
@@ -583,7 +605,8 @@ func checkRecords(h layout.EntryHeader, body []byte) error {
 	}
 }
 
-// end reports entries that are missing after the last segment.
+// end reports a gap to the visitor if the last segment ends before entries that are known to have been synced. It
+// reports nothing if damage or a torn write has already ended the log.
 func (d *dirWalk) end() error {
 	if d.durable.Index <= d.at.Index || d.lost || d.beyond {
 		return nil

@@ -15,15 +15,16 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
-// minRecordBytes and minHeaderBytes are the smallest sizes of a record and of a header in a batch. They bound the
-// counts that are accepted before the records are read.
+// minRecordBytes and minHeaderBytes are the smallest encoded sizes of a record and of a record header. They are used to
+// reject a C array with more elements than could fit into a batch, before its elements are read.
 const (
 	minRecordBytes = 7
 	minHeaderBytes = 2
 )
 
-// tooLarge is a rough upper limit for the size of a key or value. Comparing keySize|valueSize with it checks both sizes
-// at once. The storage engine checks the exact limit.
+// tooLarge is a rough upper limit for the size of a key or value; the storage engine checks the exact limit. Callers
+// test keySize|valueSize >= tooLarge to check both sizes at once. The factor 2 ensures that the bitwise OR of two valid
+// sizes stays below the limit.
 const tooLarge = 2 * C.ZUE_MAX_BYTES
 
 // keptRecords and keptHeaders are the largest capacities of record and header slices that are pooled for reuse.
@@ -39,6 +40,7 @@ func zueGoAppend(
 	handle C.zue_log, key unsafe.Pointer, keySize C.size_t, value unsafe.Pointer, valueSize C.size_t, offset *C.zue_u64,
 ) C.int {
 	return withLog(handle, func(l *openLog) C.int {
+		// Reject a huge size (the bitwise OR tests both at once), and a NULL pointer with a nonzero size.
 		if keySize|valueSize >= tooLarge || key == nil && keySize != 0 || value == nil && valueSize != 0 {
 			return badField(0, key, keySize, value, valueSize)
 		}
@@ -66,6 +68,7 @@ type records struct {
 	size    uint64                 // the least number of bytes that the records take in a batch
 }
 
+// lists pools the buffers in which an append converts the C program's records to Go values.
 var lists = sync.Pool{New: func() any { return new(records) }}
 
 // recycle clears r and returns it to the pool. A pooled value must not point to the C program's memory, because the
@@ -96,6 +99,7 @@ func (r *records) fill(first *C.zue_record, count C.size_t) C.int {
 	headers := 0
 	for i := range views {
 		v, rec := &views[i], &list[i]
+		// Reject a huge size (the bitwise OR tests both at once), and a NULL pointer with a nonzero size.
 		if uint64(v.key_size|v.value_size) >= tooLarge ||
 			v.key == nil && v.key_size != 0 ||
 			v.value == nil && v.value_size != 0 {
@@ -117,8 +121,8 @@ func (r *records) fill(first *C.zue_record, count C.size_t) C.int {
 	if headers == 0 {
 		return C.ZUE_OK
 	}
-	// A view takes more memory than the header in the batch, so views are created only after the counts have been
-	// checked.
+	// Convert the headers in a second pass, now that their total count is known to be reasonable. An unchecked count
+	// could cause a huge allocation.
 	r.headers = slices.Grow(r.headers, headers)
 	for i := range views {
 		if code := r.fillHeaders(i, &views[i]); code != C.ZUE_OK {
@@ -148,6 +152,7 @@ func (r *records) countHeaders(n int, v *C.zue_record) C.int {
 }
 
 // fillHeaders validates the headers of v, the n-th record, and sets r.list[n].Headers without copying their bytes.
+// It also adds their sizes to the batch's total, r.size.
 func (r *records) fillHeaders(n int, v *C.zue_record) C.int {
 	if v.header_count == 0 {
 		return C.ZUE_OK
@@ -192,7 +197,7 @@ type pending struct {
 	storage.Pending
 }
 
-// pendings maps zue_pending handles to asynchronous appends.
+// pendings maps the C API's zue_pending handles to asynchronous appends. 3 is the type tag in these handles.
 var pendings = newTable[pending](3, maxHandles)
 
 // zueGoAppendAsync implements zue_append_async: it starts an append, and stores a handle for awaiting it in *out.
@@ -205,7 +210,7 @@ func zueGoAppendAsync(handle C.zue_log, first *C.zue_record, count C.size_t, out
 		if code := r.fill(first, count); code != C.ZUE_OK {
 			return code
 		}
-		// Create the handle first, because an append without one could not be undone.
+		// Reserve the handle first, because the append cannot be undone if it then turns out that no handle is left.
 		h, ok := pendings.put(pending{log: l})
 		if !ok {
 			return failCode(C.ZUE_ELIMIT)
@@ -215,8 +220,8 @@ func zueGoAppendAsync(handle C.zue_log, first *C.zue_record, count C.size_t, out
 			pendings.take(h)
 			return fail(err)
 		}
-		// If the log was closed in the meantime, the handle is no longer valid, as if the log had been closed a moment
-		// later.
+		// Attach the append to the reserved handle. This does nothing if zue_close has released the handle in the
+		// meantime. To the caller, that looks as if the log had been closed just after this call.
 		pendings.replace(h, pending{l, p})
 		*out = C.zue_pending(h)
 		return C.ZUE_OK

@@ -44,7 +44,8 @@ var codes = []struct {
 	{vfs.ErrLocked, C.ZUE_ELOCKED},
 }
 
-// openCodes has further codes that only zue_open returns. Later calls return ZUE_EIO for these errors.
+// openCodes maps operating system errors to the specific C error codes that zue_open returns for them. All other
+// functions of the C API report these errors as ZUE_EIO.
 var openCodes = []struct {
 	err  error
 	code C.int
@@ -70,7 +71,8 @@ func deliver(out *C.zue_u64, offset uint64, err error) C.int {
 	return fail(err)
 }
 
-// failOpen stores the text of an error of zue_open for zue_last_error, and returns its code, also consulting openCodes.
+// failOpen returns the C error code for a failure of zue_open, and stores its text for zue_last_error. Where possible,
+// it replaces the generic ZUE_EIO with a specific code, such as ZUE_ENOENT.
 func failOpen(err error) C.int {
 	code := codeOf(err)
 	for i := range openCodes {
@@ -81,6 +83,7 @@ func failOpen(err error) C.int {
 	return failText(code, err.Error())
 }
 
+// codeOf returns the C API's error code for err. The default is ZUE_EIO.
 func codeOf(err error) C.int {
 	if storage.IsFull(err) {
 		return C.ZUE_EFULL

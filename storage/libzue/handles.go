@@ -15,6 +15,7 @@ const (
 	generationBits = 36
 	maxGeneration  = 1<<generationBits - 1
 
+	// A table allocates its slots in chunks, as they are needed.
 	chunkSize = 1 << 8
 	maxChunks = 1 << 12
 
@@ -24,22 +25,23 @@ const (
 // table maps the numeric handles that a C program holds to Go objects of one kind, such as open logs. Its methods may
 // be called concurrently, and get takes no lock.
 type table[T any] struct {
-	kind   uint64
+	kind   uint64 // type tag in the top bits of each handle
 	limit  uint32 // maximum number of slots
 	chunks [maxChunks]atomic.Pointer[chunk[T]]
 
 	mu   sync.Mutex
-	used uint32 // number of slots that were ever used
-	free []uint32
+	used uint32   // number of slots that were ever used
+	free []uint32 // indexes of released slots, for reuse
 }
 
 // chunk is the unit in which a handle table allocates its slots.
 type chunk[T any] [chunkSize]slot[T]
 
-// slot holds the object of one handle, and is reused once that handle has been released.
+// slot is an element of the table that maps a C program's handles to Go objects. It is reused once its handle has been
+// released.
 type slot[T any] struct {
 	entry      atomic.Pointer[entry[T]]
-	generation uint64 // of the last handle; guarded by the table's mutex
+	generation uint64 // counts the uses, so that each gets a different handle; guarded by the table's mutex
 }
 
 // entry pairs a value with its handle, so that one atomic load both returns the value and shows whether a caller's
@@ -56,6 +58,8 @@ func newTable[T any](kind uint64, limit uint32) *table[T] {
 
 // slot returns the slot of a handle, or nil if the handle cannot belong to the table.
 func (t *table[T]) slot(handle uint64) *slot[T] {
+	// From its high bits to its low bits, a handle consists of the table's type tag, a reuse counter and the slot's
+	// index.
 	n := handle & (1<<slotBits - 1)
 	if n >= maxHandles || handle>>(slotBits+generationBits) != t.kind {
 		return nil
@@ -77,10 +81,12 @@ func (t *table[T]) get(handle uint64) (value T, ok bool) {
 	return value, false
 }
 
-// put returns a new handle for value, or false if there are too many.
+// put stores value in the table, and returns a new handle by which a C program can refer to it. It returns false if
+// the table is full.
 func (t *table[T]) put(value T) (handle uint64, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	// Choose slot n: a released one if possible, and otherwise the next unused one.
 	n := t.used
 	if last := len(t.free) - 1; last >= 0 {
 		n, t.free = t.free[last], t.free[:last]
@@ -93,6 +99,7 @@ func (t *table[T]) put(value T) (handle uint64, ok bool) {
 		t.chunks[n/chunkSize].Store(new(chunk[T]))
 	}
 	s := &t.chunks[n/chunkSize].Load()[n%chunkSize]
+	// The generation makes this handle differ from all earlier handles of the same slot.
 	s.generation++
 	handle = t.kind<<(slotBits+generationBits) | s.generation<<slotBits | uint64(n)
 	s.entry.Store(&entry[T]{handle, value})
@@ -108,12 +115,14 @@ func (t *table[T]) replace(handle uint64, value T) {
 	}
 }
 
-// take is like get, and invalidates the handle. If several calls take the same handle, one of them gets the value.
+// take removes a handle from the table and returns its value, or false if the handle is invalid. If several calls race
+// for the same handle, only one of them gets the value.
 func (t *table[T]) take(handle uint64) (value T, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	value, ok = t.get(handle)
 	if ok {
+		// The low bits of a handle are the index of its slot.
 		t.release(t.slot(handle), uint32(handle&(1<<slotBits-1)))
 	}
 	return value, ok

@@ -36,13 +36,14 @@ type iterator struct {
 	size   uintptr
 }
 
-// maxIterators is lower than the limit for other handles, because each iterator may allocate memory for records.
+// maxIterators is how many iterators a C program may have open. It is lower than the limit for other kinds of handles,
+// because each iterator may allocate a buffer for records.
 const maxIterators = 1 << 16
 
-// iterators maps zue_iter handles to iterators.
+// iterators maps the C API's zue_iter handles to iterators. 2 is the type tag in these handles.
 var iterators = newTable[*iterator](2, maxIterators)
 
-// zueGoIterOpen implements zue_iter_open: it creates an iterator at offset from, and stores its handle in *out.
+// zueGoIterOpen implements zue_iter_open: it creates an iterator at the given offset, and stores its handle in *out.
 //
 //export zueGoIterOpen
 func zueGoIterOpen(handle C.zue_log, from C.zue_u64, out *C.zue_iter) C.int {
@@ -113,8 +114,8 @@ func zueGoIterClose(handle C.zue_iter) C.int {
 //export zueGoIterNext
 func zueGoIterNext(handle C.zue_iter, out *C.zue_record, capacity C.size_t, count *C.size_t) C.int {
 	return withIterator(handle, func(i *iterator) C.int {
-		// Almost all records have at least one byte, so one call returns at most about iteratorBytes records. The
-		// minimum avoids a slice that is too long for Go.
+		// Cap the length, because a huge capacity would make unsafe.Slice panic. The cap, the initial size of the
+		// iterator's buffer in bytes, is more records than normally fit into that buffer.
 		views := unsafe.Slice((*C.zue_internal_record)(unsafe.Pointer(out)), int(min(capacity, iteratorBytes)))
 		n, code := i.next(views)
 		*count = C.size_t(n)
@@ -122,22 +123,22 @@ func zueGoIterNext(handle C.zue_iter, out *C.zue_record, capacity C.size_t, coun
 	})
 }
 
-// next fills views with as many of the next records as are available and fit into the iterator's buffer. It returns
-// their number, or 0 and an error code.
+// next copies as many records as are available and fit into the iterator's buffer, and points the C structs in views
+// at the copies. It returns the number of records, or 0 and an error code.
 func (i *iterator) next(views []C.zue_internal_record) (int, C.int) {
 	for {
 		n, fault := i.copyOut(views)
 		switch {
 		case n > 0:
 			return n, C.ZUE_OK // the next call returns the error, if there was one
-		case fault:
+		case fault: // a memory-mapped segment could not be read
 			return 0, failCode(C.ZUE_EFAULT)
-		case !i.unreturned && i.it.Err() == nil:
+		case !i.unreturned && i.it.Err() == nil: // no record is left over, so this is the end of the log
 			return 0, failCode(C.ZUE_EEND)
 		case !i.unreturned:
 			return 0, fail(i.it.Err())
 		}
-		// The memory is not allocated yet, or too small for the record.
+		// A record was read but not copied, because the buffer is missing or too small. Enlarge it, and try again.
 		rec := i.it.Record()
 		if size := packedSize(rec); !i.grow(size) {
 			return 0, failText(C.ZUE_ENOMEM, fmt.Sprintf("cannot allocate %d bytes for record %d", size, rec.Offset))
@@ -145,8 +146,9 @@ func (i *iterator) next(views []C.zue_internal_record) (int, C.int) {
 	}
 }
 
-// copyOut copies the next records into the iterator's C buffer, points views at them, and returns their number. It
-// stops at a record that does not fit or whose mapped file causes a memory fault, and keeps it for the next call.
+// copyOut copies the next records into the iterator's C buffer, and points the C structs in views at the copies. It
+// returns the number of records. It stops early if a record does not fit, or if reading its memory-mapped segment
+// causes a fault. In both cases i.unreturned stays set, so that the next call begins with that record.
 func (i *iterator) copyOut(views []C.zue_internal_record) (n int, fault bool) {
 	defer catchFault(&fault, debug.SetPanicOnFault(true))
 	used := uintptr(0)
@@ -188,7 +190,7 @@ func (i *iterator) grow(size uintptr) bool {
 func zueGoIterWait(handle C.zue_iter, timeout C.zue_i64) C.int {
 	return withIterator(handle, func(i *iterator) C.int {
 		if i.unreturned {
-			return C.ZUE_OK
+			return C.ZUE_OK // a record is left over from the last zue_iter_next
 		}
 		ctx := i.ctx
 		if timeout >= 0 && uint64(timeout) <= maxMilliseconds {
@@ -207,6 +209,7 @@ func zueGoIterOffset(handle C.zue_iter, offset *C.zue_u64) C.int {
 	return withIterator(handle, func(i *iterator) C.int {
 		*offset = C.zue_u64(i.it.Offset())
 		if i.unreturned {
+			// The Go iterator is one record ahead: it has read a record that the C program has not received yet.
 			*offset = C.zue_u64(i.it.Record().Offset)
 		}
 		return C.ZUE_OK

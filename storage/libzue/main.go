@@ -28,7 +28,8 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// This does not compile if the version in zue.h differs from the engine's.
+// This is a compile-time assertion that zue.h has the same version as the storage engine. If the versions differ, the
+// map has the key false twice, which does not compile.
 var _ = map[bool]struct{}{false: {}, C.ZUE_VERSION == storage.Version: {}}
 
 // main is required, but never called in a library.
@@ -40,13 +41,14 @@ type openLog struct {
 	closed atomic.Bool // set before the log's iterators and pending appends are closed
 }
 
-// logs maps zue_log handles to open logs.
+// logs maps the C API's zue_log handles to open logs. 1 is the type tag in these handles.
 var logs = newTable[*openLog](1, maxHandles)
 
-// empty is used for all slices that are empty, but not nil.
+// empty represents a key or value of length zero. A nil slice would mean null instead.
 var empty = []byte{}
 
-// withLog returns the result of call for the log of a handle, or ZUE_EBADF if the handle is invalid.
+// withLog looks up the open log for a C program's handle, and runs the callback on it. It returns the callback's result
+// code, or ZUE_EBADF if the handle is invalid.
 func withLog(handle C.zue_log, call func(*openLog) C.int) C.int {
 	l, ok := logs.get(uint64(handle))
 	if !ok {
@@ -77,8 +79,8 @@ func zueGoOpen(dir *C.char, size C.size_t, in *C.zue_options, handle *C.zue_log)
 	return C.ZUE_OK
 }
 
-// goOptions converts the options of zue_open. It checks only what storage.Options.Validate cannot check after the
-// conversion.
+// goOptions converts the C options of zue_open to those of the storage engine, and validates them. Its second result
+// is ZUE_OK or an error code.
 func goOptions(in *C.zue_options) (storage.Options, C.int) {
 	opts := storage.Options{
 		ReadOnly:      in.flags&C.ZUE_READ_ONLY != 0,
@@ -132,7 +134,8 @@ func goOptions(in *C.zue_options) (storage.Options, C.int) {
 // even if the process ignores SIGPIPE.
 type standardError struct{}
 
-// Write ignores errors, because they must not affect the log.
+// Write writes text to the C program's standard error. It ignores errors, because a lost diagnostic message must not
+// make a storage operation fail.
 func (standardError) Write(text []byte) (int, error) {
 	C.zue_internal_write_stderr((*C.char)(unsafe.Pointer(unsafe.SliceData(text))), C.size_t(len(text)))
 	return len(text), nil
@@ -163,16 +166,21 @@ func zueGoClose(handle C.zue_log) C.int {
 	return fail(err)
 }
 
+// zueGoRange implements zue_range: it stores the log's first offset and its end offset.
+//
 //export zueGoRange
 func zueGoRange(handle C.zue_log, first, end *C.zue_u64) C.int {
 	return withLog(handle, func(l *openLog) C.int {
-		// Load the end last: the first offset is never larger than the end at a later time.
+		// Read the offsets in this order, so that *first <= *end even if both advance in between.
 		*first = C.zue_u64(l.FirstOffset())
 		*end = C.zue_u64(l.EndOffset())
 		return C.ZUE_OK
 	})
 }
 
+// zueGoOffsetForTime implements zue_offset_for_time: it stores in *out the first offset whose record has at least the
+// given timestamp, or the end offset if there is none.
+//
 //export zueGoOffsetForTime
 func zueGoOffsetForTime(handle C.zue_log, timestamp C.zue_i64, out *C.zue_u64) C.int {
 	return withLog(handle, func(l *openLog) C.int {
@@ -193,6 +201,8 @@ func zueGoSync(handle C.zue_log) C.int {
 //export zueGoTruncatePrefix
 func zueGoTruncatePrefix(handle C.zue_log, offset C.zue_u64) C.int {
 	return withLog(handle, func(l *openLog) C.int {
+		// The engine truncates by entry index, not by record offset, so find the index of the first entry to keep.
+		// s.Last.Offset is the offset after the segment's last record.
 		index := uint64(0)
 		sealed, open := l.Segments()
 		for _, s := range append(sealed, open...) {
@@ -204,6 +214,8 @@ func zueGoTruncatePrefix(handle C.zue_log, offset C.zue_u64) C.int {
 	})
 }
 
+// zueGoMetrics copies the log's counters to the C struct *out, whose fields zue.h documents.
+//
 //export zueGoMetrics
 func zueGoMetrics(handle C.zue_log, out *C.zue_metrics) C.int {
 	return withLog(handle, func(l *openLog) C.int {
@@ -232,8 +244,8 @@ func zueGoMetrics(handle C.zue_log, out *C.zue_metrics) C.int {
 	})
 }
 
-// zueGoNothing does nothing. It is the first Go function that a thread calls. The benchmark uses it to measure the cost
-// of a call.
+// zueGoNothing does nothing. zue.c calls it once on each thread, so that the Go runtime sets the thread up before the
+// first real call. The benchmark uses it to measure the cost of calling Go from C.
 //
 //export zueGoNothing
 func zueGoNothing() C.int { return C.ZUE_OK }

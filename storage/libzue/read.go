@@ -14,6 +14,7 @@ import (
 )
 
 const (
+	// headerSize is the size of the C struct for one record header.
 	headerSize = unsafe.Sizeof(C.zue_internal_header{})
 	// headerSlack is the maximum number of bytes that are lost to align the headers in a buffer.
 	headerSlack = uintptr(unsafe.Alignof(C.zue_internal_header{}) - 1)
@@ -33,11 +34,11 @@ func zueGoRead(
 		if err != nil {
 			return fail(err)
 		}
-		defer lease.Release()
+		defer lease.Release() // until then, the segment that rec points into stays mapped
 		size := packedSize(&rec)
 		if C.size_t(size) > capacity {
 			*needed = C.size_t(size)
-			describe(&rec, out)
+			describe(&rec, out) // only the offset, the timestamp and the sizes
 			return failCode(C.ZUE_ESMALL)
 		}
 		if faulted := packOne(&rec, buffer, out); faulted {
@@ -74,9 +75,10 @@ func headersSize(headers []storage.RecordHeader) uintptr {
 	return size
 }
 
-// pack copies rec to buffer, which must be large enough, and sets *out to a view of the copy. Reading rec can cause a
-// fault if a mapped file has unreadable bytes. The caller must catch it, because it would end the process. pack then
-// has not changed *out.
+// pack copies the key, value and headers of rec to a C buffer, which must be large enough, and points *out at the copy.
+//
+// rec may point into a memory-mapped file, so a disk error can cause a memory fault. The caller must recover from that
+// fault. *out is written last, so it is unchanged in that case.
 func pack(rec *storage.Record, buffer unsafe.Pointer, out *C.zue_internal_record) {
 	p := packer{memory: buffer}
 	var headers C.uintptr_t
@@ -106,6 +108,7 @@ type packer struct {
 // headers writes one or more record headers to the buffer, as an aligned array of C structs followed by the keys and
 // values. It returns the address of the array.
 func (p *packer) headers(list []storage.RecordHeader) C.uintptr_t {
+	// Skip ahead to the next aligned address. headerSlack is the alignment minus 1.
 	p.used += -(uintptr(p.memory) + p.used) & headerSlack
 	at := unsafe.Add(p.memory, p.used)
 	headers := unsafe.Slice((*C.zue_internal_header)(at), len(list))
@@ -118,7 +121,8 @@ func (p *packer) headers(list []storage.RecordHeader) C.uintptr_t {
 	return C.uintptr_t(uintptr(at))
 }
 
-// bytes copies b and returns the address of the copy, or null if b is nil.
+// bytes appends b to the C buffer, and returns the address of the copy. It returns NULL for a nil slice, and a static
+// address for an empty one, so that the C program can tell null from empty.
 func (p *packer) bytes(b []byte) C.uintptr_t {
 	if len(b) == 0 {
 		if b == nil {
@@ -132,8 +136,10 @@ func (p *packer) bytes(b []byte) C.uintptr_t {
 	return C.uintptr_t(uintptr(at))
 }
 
-// catchFault recovers from a fault in a mapped file, and sets *fault. It must be deferred; other panics continue. old
-// is the previous setting of SetPanicOnFault, which it restores.
+// catchFault recovers from the panic that an unreadable memory-mapped file causes, and sets *fault. Other panics
+// continue. It also restores the previous setting of SetPanicOnFault, so use it like this:
+//
+//	defer catchFault(&fault, debug.SetPanicOnFault(true))
 func catchFault(fault *bool, old bool) {
 	debug.SetPanicOnFault(old)
 	r := recover()

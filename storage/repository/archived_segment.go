@@ -59,9 +59,10 @@ func parseArchivedSegment(o bucket.Object) (p ArchivedSegment, ok bool) {
 // validSize reports whether a segment can have this many bytes.
 func validSize(size int64) bool { return size > 0 && size <= 4<<30 }
 
+// checkSize returns an error unless the listed object has size bytes of contents, plus the checksum at its end.
 func checkSize(o bucket.Object, size int64) error {
 	if o.Size != size+trailerBytes {
-		return changed(o.Key, fmt.Sprintf("it has %d bytes instead of %d", o.Size, size+trailerBytes))
+		return damagedError(o.Key, fmt.Sprintf("it has %d bytes instead of %d", o.Size, size+trailerBytes))
 	}
 	return nil
 }
@@ -86,6 +87,7 @@ func WriteArchivedSegments(ctx context.Context, b bucket.Bucket, uploads []Uploa
 	err = t.each(ctx, len(uploads), func(ctx context.Context, i int) error {
 		entries := uploads[i].Entries
 		errs[i] = t.put(ctx, b, uploads[i].Key(), entries.Size(), entries.Write)
+		// Return no error, because that would cancel the other uploads.
 		done[i] = errs[i] == nil
 		return nil
 	})
@@ -102,10 +104,11 @@ func (all archivedSegments) sort() {
 	slices.SortStableFunc(all, func(a, b ArchivedSegment) int { return cmp.Compare(a.Before, b.Before) })
 }
 
-// follow returns a gapless sequence of undamaged archived segments that continues the log as far as possible after
-// from, and the position at which it ends.
-func (all archivedSegments) follow(from storage.Position) (run []*ArchivedSegment, end storage.Position) {
-	for end = from; ; {
+// follow returns the undamaged archived segments that continue the log after start, as far as they have no gap. It also
+// returns the position at which they end, which is start if there are none.
+func (all archivedSegments) follow(start storage.Position) (run []*ArchivedSegment, end storage.Position) {
+	for end = start; ; {
+		// Segments may overlap. Of those that connect, take the one that reaches furthest.
 		var longest *ArchivedSegment
 		for ; len(all) > 0 && all[0].Before <= end.Index; all = all[1:] {
 			p := &all[0]
@@ -121,9 +124,10 @@ func (all archivedSegments) follow(from storage.Position) (run []*ArchivedSegmen
 	}
 }
 
-// Tail returns the log position up to which a cluster's backup can be restored. It starts at the position saved in the
-// head object and lists only the later archived segments, so it needs few requests but does not notice the loss of
-// other objects. The result is zero if the head is missing, is damaged or has no position.
+// Tail returns the log position up to which a cluster's backup can be restored. It starts at the position that the
+// leader last saved in the small "head" object, and lists only the later archived segments. It therefore needs few
+// requests, but does not notice the loss of earlier objects. The result is zero if the head is missing, is damaged or
+// has no position.
 func Tail(ctx context.Context, b bucket.Bucket, c Cluster) (storage.Position, error) {
 	var h head
 	err := getJSON(ctx, b, headKey(c), &h)
@@ -133,6 +137,7 @@ func Tail(ctx context.Context, b bucket.Bucket, c Cluster) (storage.Position, er
 	if err != nil {
 		return storage.Position{}, err
 	}
+	// A segment's name begins with its last entry index and a "-", so the listing can start at that prefix.
 	first := ArchivedSegment{Cluster: c, Last: storage.Position{Index: h.Confirmed.Index}}
 	after, _, _ := strings.Cut(first.Key(), "-")
 	objects, err := b.List(ctx, logDir+"/"+c.String(), after)
@@ -147,12 +152,12 @@ func Tail(ctx context.Context, b bucket.Bucket, c Cluster) (storage.Position, er
 	return end, err
 }
 
-// excerpt downloads the archived segment, and returns its entries that follow the position after, or all entries if
-// after is zero.
+// excerpt downloads the archived segment, and returns its entries after the log position start. If start is zero, it
+// returns all entries.
 func (p *ArchivedSegment) excerpt(
-	ctx context.Context, b bucket.Bucket, after storage.Position, t Transfer,
+	ctx context.Context, b bucket.Bucket, start storage.Position, t Transfer,
 ) (*storage.Excerpt, error) {
-	if p.Err != nil { // load would allocate the size in the key
+	if p.Err != nil { // p.Size may be wrong, and load would allocate that many bytes
 		return nil, p.Err
 	}
 	data, err := t.load(ctx, b, p.Key(), p.Size)
@@ -164,7 +169,7 @@ func (p *ArchivedSegment) excerpt(
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", p.Key(), err)
 	}
-	entries, err := storage.ExcerptOf(file, p.Size, 0, cmp.Or(after, segment.Before))
+	entries, err := storage.ExcerptOf(file, p.Size, 0, cmp.Or(start, segment.Before))
 	if err != nil {
 		return nil, fmt.Errorf("%s does not continue the log: %w", p.Key(), err)
 	}

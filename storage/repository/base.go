@@ -55,13 +55,13 @@ type BaseBackup struct {
 // it is complete. FORMAT.md describes the fields.
 type manifest struct {
 	document
-	Cluster   Cluster       `json:"cluster"`
-	Origin    Cluster       `json:"origin,omitzero"`
-	End       jsonPosition  `json:"end"`
-	Confirmed uint64        `json:"confirmed"`
+	Cluster   Cluster       `json:"cluster"`         // the uploading cluster; 0 for "zue-client backup"
+	Origin    Cluster       `json:"origin,omitzero"` // the cluster that zue-client has backed up
+	End       jsonPosition  `json:"end"`             // after the last entry
+	Confirmed uint64        `json:"confirmed"`       // entries up to this index were restorable before this backup
 	Files     []file        `json:"files"`
 	Open      activeSegment `json:"open,omitzero"`
-	State     []byte        `json:"state"`
+	State     []byte        `json:"state"` // the contents of the log's state file
 }
 
 // file refers to an object in the bucket that holds a log segment.
@@ -70,14 +70,15 @@ type file struct {
 	Size int64  `json:"size"`
 }
 
-// name returns the name of the segment in a data directory.
+// name returns the segment's file name in a data directory. For the key
+// "segments/<backup>/00000000000000000001.log-<id>", that is "00000000000000000001.log".
 func (f file) name() string { return segmentKey.FindStringSubmatch(f.Key)[2] }
 
 // activeSegment describes how a base backup stores the segment that was still receiving appends, so that the next
 // backup can upload only the new entries. It is zero if the cleaner has rewritten the last segment.
 type activeSegment struct {
-	Parts int   `json:"parts"` // it consists of the last Parts files
-	Bytes int64 `json:"bytes"` // of its entries
+	Parts int   `json:"parts"` // how many of the manifest's last files make up the segment
+	Bytes int64 `json:"bytes"` // the total size of the segment's entries
 }
 
 // Key returns the key of the manifest.
@@ -95,13 +96,15 @@ func (b *BaseBackup) Size() (bytes int64) {
 // or if the manifest is damaged.
 func (b *BaseBackup) Origin() Cluster { return b.manifest.Origin }
 
-// readable reports whether the manifest was read and is intact.
+// readable reports whether the backup's manifest, its list of files, was read and is intact. Otherwise b.manifest is
+// zero.
 func (b *BaseBackup) readable() bool { return b.manifest.Version != 0 }
 
 // SplitLocation splits a location of the form <repository>/base/<name> into the repository and the name of the base
 // backup. Any other location is returned unchanged, with an empty name.
 func SplitLocation(location string) (repository, name string) {
 	dir, name := path.Split(location)
+	// The leading "/" lets the relative path "base/<name>" match too. It is removed again below.
 	repository, found := strings.CutSuffix("/"+dir, "/"+baseDir+"/")
 	if !found || !baseName.MatchString(name) {
 		return location, ""
@@ -125,9 +128,9 @@ func parseBaseKey(key string) (*BaseBackup, bool) {
 	return &BaseBackup{Name: name, Time: at, number: number}, err == nil
 }
 
-// senderOf returns the base backup that first uploaded the segment with this key, without reading its manifest. It
-// returns false if the key is not a segment's.
-func senderOf(key string) (*BaseBackup, bool) {
+// uploadingBackupOf returns the base backup that first uploaded the segment with this key, without reading its
+// manifest. It returns false if the key is not a segment's.
+func uploadingBackupOf(key string) (*BaseBackup, bool) {
 	match := segmentKey.FindStringSubmatch(key)
 	if match == nil {
 		return nil, false
@@ -135,13 +138,14 @@ func senderOf(key string) (*BaseBackup, bool) {
 	return parseBaseKey(baseDir + "/" + match[1])
 }
 
-// read reads the manifest. It records damage in b.Err.
+// read downloads the backup's manifest, its list of files, into b. If the manifest is missing or damaged, read sets
+// b.Err and returns nil.
 func (b *BaseBackup) read(ctx context.Context, from bucket.Bucket) error {
 	var m manifest
 	err := getJSON(ctx, from, b.Key(), &m)
 	invalid := func(f file) bool { return !segmentKey.MatchString(f.Key) || !fs.ValidPath(f.Key) || !validSize(f.Size) }
 	if err == nil && (slices.ContainsFunc(m.Files, invalid) || m.Open.Parts < 0 || m.Open.Parts > len(m.Files)) {
-		err = changed(b.Key(), "its list of files is invalid")
+		err = damagedError(b.Key(), "its list of files is invalid")
 	}
 	if isDamage(err) {
 		b.Err = err
@@ -159,13 +163,13 @@ type Source struct {
 	ReadAt func(file int, p []byte, offset int64) error
 }
 
-// sourceFile is a file of a Source.
+// sourceFile is an io.ReaderAt for one file of the log snapshot that is being backed up.
 type sourceFile struct {
 	source   *Source
-	position int
+	position int // the file's index in source.Files
 }
 
-// ReadAt implements io.ReaderAt, within the file.
+// ReadAt implements io.ReaderAt. The range must lie within the file.
 func (f sourceFile) ReadAt(p []byte, offset int64) (int, error) {
 	if err := f.source.ReadAt(f.position, p, offset); err != nil {
 		return 0, err
@@ -197,8 +201,8 @@ func (s *Source) Check() error {
 	return nil
 }
 
-// Copy writes a file to w, by its position in Files. If the file is a damaged segment, the error is a
-// [*storage.CorruptionError].
+// Copy writes the file s.Files[i] to w. It verifies a segment while copying it, and returns a
+// [*storage.CorruptionError] for a damaged one.
 func (s *Source) Copy(w io.Writer, i int) error {
 	if f := s.Files[i]; isSegment(f.Name) {
 		return inspect.CheckSegment(f.Name, f.Size, io.TeeReader(s.open(i), smallWrites{w}))
@@ -207,7 +211,8 @@ func (s *Source) Copy(w io.Writer, i int) error {
 	return err
 }
 
-// smallWrites writes at most copyBytes at a time.
+// smallWrites splits each write into chunks of at most copyBytes, because large writes to a file can be much slower on
+// Linux.
 type smallWrites struct{ to io.Writer }
 
 // Write implements io.Writer.
@@ -297,9 +302,9 @@ func (c *Contents) WriteBaseBackup(
 	return base, sent, nil
 }
 
-// reusable returns the uploaded segments that a new base backup may refer to, by the last element of their keys. Only
-// those of the newest base backup and of later, interrupted ones qualify, because a deletion could be under way for any
-// other.
+// reusable returns the segments in the bucket that a new base backup need not upload again. The map's keys are the
+// object names without their directories. Only undamaged segments of the newest base backup, and of later interrupted
+// ones, qualify. Any other segment may be about to be deleted.
 func (c *Contents) reusable() map[string]file {
 	found := map[string]file{}
 	for _, key := range c.interrupted() {
@@ -363,6 +368,7 @@ func (w *baseWriter) addWhole(i int) {
 }
 
 // add adds a segment to the manifest, and queues it for upload unless the repository already has it.
+// The object's name includes the file's id, to tell different contents with the same file name apart.
 func (w *baseWriter) add(name string, id uint64, size int64, write func(io.Writer) error) {
 	name = fmt.Sprintf("%s-%016x", name, id)
 	f, found := w.reusable[name]
@@ -395,14 +401,17 @@ func (w *baseWriter) addLast(i int) error {
 		w.add(rest.Name(), f.ID, rest.Size(), rest.Write)
 	}
 	if !segment.Cleaned {
+		// Record how the segment is stored, so that the next backup can add to it.
 		m.Open = activeSegment{Parts: len(m.Files) - before, Bytes: segment.Bytes}
 	}
 	return nil
 }
 
-// split divides the snapshot's last segment into parts, the objects that the previous base backup already has, and
-// rest, the entries appended since. parts is nil if the segment must be uploaded whole, and rest is nil if there is
-// nothing to add to parts.
+// split lets a base backup upload only the new end of the log's last segment, which is file i of the snapshot. It
+// returns:
+//   - parts: the objects of the previous base backup that hold the segment's beginning. If nil, the whole segment must
+//     be uploaded.
+//   - rest: the entries that were appended since, or nil if there are none.
 func (w *baseWriter) split(i int, segment storage.Segment) (parts []file, rest *storage.Excerpt, err error) {
 	newest, f := w.contents.newest(), w.source.Files[i]
 	if newest == nil || newest.Err != nil || newest.manifest.Open.Parts == 0 || segment.Cleaned {
@@ -412,6 +421,7 @@ func (w *baseWriter) split(i int, segment storage.Segment) (parts []file, rest *
 	parts = m.Files[len(m.Files)-m.Open.Parts:]
 	switch {
 	case parts[0].name() != f.Name:
+		// The log has moved on to another segment.
 		return nil, nil, nil
 	case segment.Last == newest.End:
 		return parts, nil, nil
@@ -419,7 +429,8 @@ func (w *baseWriter) split(i int, segment storage.Segment) (parts []file, rest *
 		return nil, nil, nil
 	}
 	rest, err = storage.ExcerptOf(w.source.open(i), f.Size, m.Open.Bytes, newest.End)
-	if errors.Is(err, storage.ErrCorrupt) { // it is another log, or damage that the copy of the whole segment reports
+	// The entries do not continue the previous backup. If the reason is damage, uploading the whole segment reports it.
+	if errors.Is(err, storage.ErrCorrupt) {
 		return nil, nil, nil
 	}
 	return parts, rest, err

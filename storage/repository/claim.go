@@ -10,7 +10,8 @@ import (
 	"github.com/zue-log/zue/storage/bucket"
 )
 
-// claimFormat is the key of a claim, with the cluster, the serial and the writer.
+// claimFormat is the format of the key of a [Claim], a leader's ownership marker in the bucket. Its arguments are the
+// cluster id, the claim's serial number and the leader's random id.
 const claimFormat = writerDir + "/%016x/%020d-%016x"
 
 // Claim names an empty object with which a leader marks a repository as its own. Copies of a data directory have the
@@ -19,11 +20,11 @@ const claimFormat = writerDir + "/%016x/%020d-%016x"
 type Claim struct {
 	// Writer is the random id that a leader draws for its term.
 	Writer uint64
-	// Serial grows with each claim of a history, and is never 0.
+	// Serial grows with each claim that the cluster writes, and is never 0.
 	Serial uint64
 }
 
-// Key returns the key of the claim in the repository of a cluster.
+// Key returns the object key of this ownership marker in the given cluster's repository.
 func (c Claim) Key(cluster Cluster) string {
 	return fmt.Sprintf(claimFormat, uint64(cluster), c.Serial, c.Writer)
 }
@@ -73,7 +74,8 @@ func Exists(ctx context.Context, b bucket.Bucket, key string) (bool, error) {
 	return err == nil, err
 }
 
-// putEmpty stores an object that has only its checksum, because its key says everything.
+// putEmpty stores a marker object, whose meaning is all in its key. It contains nothing but the checksum with which
+// every object ends.
 func putEmpty(ctx context.Context, b bucket.Bucket, key string) error {
 	return Transfer{}.put(ctx, b, key, 0, func(io.Writer) error { return nil })
 }

@@ -22,9 +22,10 @@ import (
 // and may be deleted.
 const StrayAge = time.Hour
 
+// checkKey matches the keys of the temporary objects that [CheckAccess] writes. Their names come from crypto/rand.Text.
 var checkKey = regexp.MustCompile(`^` + checkDir + `/[A-Z2-7]{26}$`)
 
-// IsIn reports whether a directory looks like a repository.
+// IsIn reports whether dir looks like a backup repository, because it has one of the usual subdirectories.
 func IsIn(dir string) bool {
 	return slices.ContainsFunc([]string{headDir, baseDir, segmentDir}, func(name string) bool {
 		info, err := os.Stat(filepath.Join(dir, name))
@@ -38,13 +39,13 @@ type Contents struct {
 	BaseBackups []*BaseBackup
 
 	bucket     bucket.Bucket
-	heads      []Cluster        // the clusters that have a head object
+	heads      []Cluster        // the clusters that have reserved the repository with a head object
 	head       storage.Position // the restorable position according to the owner's head object
 	headErr    error            // why head is unknown
 	archived   archivedSegments // of the owning cluster
 	segments   map[string]bucket.Object
 	tiered     TieredSizes
-	markers    DamageMarkers   // see AvoidDamaged
+	markers    DamageMarkers   // the keys of objects that are known to be damaged
 	lastNumber int64           // the highest number of any base backup, including interrupted ones
 	foreign    []string        // keys of the heads of other clusters
 	strays     []bucket.Object // unfinished files, and objects of CheckAccess
@@ -61,7 +62,8 @@ func List(ctx context.Context, b bucket.Bucket, t Transfer) (*Contents, error) {
 	return c, err
 }
 
-// listOnce makes one attempt to do the work of [List].
+// listOnce lists all objects of a backup repository. It also reads the manifests of the base backups, and the head
+// objects, which record how far each cluster's backup reaches.
 func listOnce(ctx context.Context, b bucket.Bucket, t Transfer) (*Contents, error) {
 	c := &Contents{bucket: b, segments: map[string]bucket.Object{}}
 	heads, err := c.list(ctx, headDir)
@@ -97,6 +99,7 @@ func listOnce(ctx context.Context, b bucket.Bucket, t Transfer) (*Contents, erro
 		return nil, err
 	}
 	c.tiered = tieredIn(tiered)
+	// This listing only adds leftover temporary objects to c.strays.
 	_, err = c.list(ctx, checkDir)
 	return c, err
 }
@@ -113,6 +116,7 @@ func (c *Contents) list(ctx context.Context, dir string) ([]bucket.Object, error
 	}), err
 }
 
+// readBaseBackups reads the manifests of all base backups into c.BaseBackups, oldest first.
 func (c *Contents) readBaseBackups(ctx context.Context, t Transfer) error {
 	manifests, err := c.list(ctx, baseDir)
 	if err != nil {
@@ -133,10 +137,11 @@ func (c *Contents) readBaseBackups(ctx context.Context, t Transfer) error {
 	return err
 }
 
-// listArchivedSegments lists the archived segments of the owning cluster, and notes the head objects of other clusters
-// for deletion.
+// listArchivedSegments fills c.archived with the segments of the cluster that owns the repository.
 func (c *Contents) listArchivedSegments(ctx context.Context) error {
 	owner := c.Owner()
+	// Other clusters may have tried to reserve the repository with a head object. Note those objects for Prune to
+	// delete.
 	for _, cluster := range c.heads {
 		if cluster != owner {
 			c.foreign = append(c.foreign, headKey(cluster))
@@ -156,7 +161,8 @@ func (c *Contents) listArchivedSegments(ctx context.Context) error {
 func (c *Contents) listSegments(ctx context.Context) error {
 	objects, err := c.list(ctx, segmentDir)
 	for _, o := range objects {
-		if sender, ok := senderOf(o.Key); ok {
+		// The key names the backup that uploaded the segment. Its number counts as used, even if it was interrupted.
+		if sender, ok := uploadingBackupOf(o.Key); ok {
 			c.segments[o.Key], c.lastNumber = o, max(c.lastNumber, sender.number)
 		}
 	}
@@ -194,7 +200,8 @@ func (c *Contents) newest() *BaseBackup {
 	return nil
 }
 
-// Owner returns the cluster that uploads to the repository, or 0.
+// Owner returns the cluster that uploads to the repository: the one that wrote the newest base backup. Before the first
+// backup, it is the only cluster that has reserved the repository. If there is no such cluster, Owner returns 0.
 func (c *Contents) Owner() Cluster {
 	if newest := c.newest(); newest != nil {
 		return newest.Cluster
@@ -215,7 +222,7 @@ func (c *Contents) CheckOwner(cluster Cluster) error {
 func (c *Contents) interrupted() []string {
 	newest := c.newest()
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(c.segments)), func(key string) bool {
-		sender, _ := senderOf(key)
+		sender, _ := uploadingBackupOf(key)
 		return newest != nil && sender.number <= newest.number
 	})
 }
@@ -249,13 +256,15 @@ type Range struct {
 	Until time.Time
 }
 
-// Ranges returns the restore windows, oldest first, judging by the listing alone. A base backup without archived
-// segments is a window of its own.
+// Ranges returns the periods to which the backup can be restored, oldest first, judging by the listing alone. Each
+// begins with a base backup, and lasts as long as archived segments follow without a gap.
 func (c *Contents) Ranges() (ranges []Range) {
 	for _, base := range c.BaseBackups {
 		if base.Err != nil {
 			continue
 		}
+		// Begin a new range if the previous one does not reach this backup. Backups by zue-client (cluster 0) always
+		// stand alone.
 		if n := len(ranges); n == 0 || base.Cluster == 0 || base.End.Index > ranges[n-1].End.Index {
 			run, end := c.archived.follow(base.End)
 			ranges = append(ranges, Range{End: end})
@@ -284,6 +293,7 @@ func (c *Contents) Problems() (problems []error) {
 		if base.Err != nil && !slices.ContainsFunc(problems, sameError) {
 			problems = append(problems, base.Err)
 		}
+		// Look for lost archived segments after this backup, unless the check for an earlier backup has covered them.
 		if base.readable() && (i == 0 || base.End.Index > reached) {
 			_, end := c.archived.follow(base.End)
 			if err := c.checkForLoss(i, end); err != nil {
@@ -292,6 +302,7 @@ func (c *Contents) Problems() (problems []error) {
 			reached = end.Index
 		}
 	}
+	// The head object says that something was once restorable.
 	if len(c.BaseBackups) == 0 && c.head.Index > 0 {
 		problems = append(problems, fmt.Errorf("%w: all base backups are gone", ErrMissing))
 	}
@@ -303,7 +314,7 @@ func (c *Contents) Problems() (problems []error) {
 	return problems
 }
 
-// nextBaseBackup returns the first base backup after c.BaseBackups[i] that extends beyond end, or nil.
+// nextBaseBackup returns the first base backup after c.BaseBackups[i] that ends after the given log position, or nil.
 func (c *Contents) nextBaseBackup(i int, end storage.Position) *BaseBackup {
 	for _, base := range c.BaseBackups[i+1:] {
 		if base.End.Index > end.Index {
@@ -313,21 +324,25 @@ func (c *Contents) nextBaseBackup(i int, end storage.Position) *BaseBackup {
 	return nil
 }
 
-// checkForLoss returns a [*GapError] if an archived segment after end has been lost. end is the last position that can
-// be restored from c.BaseBackups[i]. Interrupted uploads leave harmless gaps, so a gap counts as a loss only if another
-// object records that later entries were once restorable, or the next segment is damaged.
-func (c *Contents) checkForLoss(i int, end storage.Position) error {
-	next := c.nextBaseBackup(i, end)
+// checkForLoss returns a [*GapError] if the archived segment after restorableEnd has been lost. restorableEnd is the
+// last position that can be restored from c.BaseBackups[i].
+//
+// Interrupted uploads leave harmless gaps. A gap therefore counts as a loss only if the next segment is damaged, or if
+// another object records that later entries were once restorable ("confirmed").
+func (c *Contents) checkForLoss(i int, restorableEnd storage.Position) error {
+	next := c.nextBaseBackup(i, restorableEnd)
+	// An index that the next base backup has made restorable proves nothing about this gap.
 	beyond := func(confirmed uint64) bool {
-		return confirmed > end.Index && (next == nil || confirmed < next.End.Index)
+		return confirmed > restorableEnd.Index && (next == nil || confirmed < next.End.Index)
 	}
-	lost := beyond(c.head.Index) || next != nil && next.manifest.Confirmed > end.Index
+	lost := beyond(c.head.Index) || next != nil && next.manifest.Confirmed > restorableEnd.Index
 	for k := range c.archived {
 		p := &c.archived[k]
-		lost = lost || beyond(p.Confirmed) || p.Err != nil && p.Before <= end.Index && p.Last.Index > end.Index
+		lost = lost || beyond(p.Confirmed) ||
+			p.Err != nil && p.Before <= restorableEnd.Index && p.Last.Index > restorableEnd.Index
 	}
 	if lost {
-		return &GapError{end}
+		return &GapError{restorableEnd}
 	}
 	return nil
 }
@@ -344,38 +359,40 @@ func (e *GapError) Error() string {
 // Unwrap returns ErrMissing.
 func (e *GapError) Unwrap() error { return ErrMissing }
 
-// Prune deletes c.BaseBackups[:first], and all backup objects that the remaining base backups do not need. Unless first
-// is 0, c.BaseBackups[first] must be undamaged. The listing must not include a base backup that is still being written.
-// Prune also deletes temporary objects that are at least [StrayAge] old at now.
-func (c *Contents) Prune(ctx context.Context, first int, now time.Time) error {
+// Prune deletes c.BaseBackups[:firstKept], and all backup objects that the remaining base backups do not need. Unless
+// firstKept is 0, c.BaseBackups[firstKept] must be undamaged. The listing must not include a base backup that is still
+// being written. Prune also deletes temporary objects that are at least [StrayAge] old.
+func (c *Contents) Prune(ctx context.Context, firstKept int, now time.Time) error {
 	if len(c.BaseBackups) == 0 {
 		return nil
 	}
 	var manifests []string
-	for _, base := range c.BaseBackups[:first] {
+	for _, base := range c.BaseBackups[:firstKept] {
 		manifests = append(manifests, base.Key())
 	}
 	// Delete the manifests first, so that no base backup is ever incomplete.
 	if err := deleteKeys(ctx, c.bucket, manifests); err != nil {
 		return err
 	}
-	c.BaseBackups = slices.Clone(c.BaseBackups[first:])
+	c.BaseBackups = slices.Clone(c.BaseBackups[firstKept:])
 	unneeded := maps.Clone(c.segments)
 	for _, base := range c.BaseBackups {
 		for _, f := range base.manifest.Files {
 			delete(unneeded, f.Key)
 		}
 	}
+	// Keep the segments of an interrupted base backup, because the next attempt reuses them.
 	for _, key := range c.interrupted() {
 		delete(unneeded, key)
 	}
 	// A later base backup whose manifest is damaged or missing keeps its segments for as long as an intact one would.
 	if c.Owner() != 0 {
 		maps.DeleteFunc(unneeded, func(key string, _ bucket.Object) bool {
-			sender, _ := senderOf(key)
+			sender, _ := uploadingBackupOf(key)
 			return sender.number > c.BaseBackups[0].number
 		})
 	}
+	// c.foreign has the objects with which other clusters have tried to reserve the repository.
 	keys := append(slices.Sorted(maps.Keys(unneeded)), c.foreign...)
 	maps.DeleteFunc(c.segments, func(key string, _ bucket.Object) bool { return unneeded[key].Key != "" })
 	c.archived = slices.DeleteFunc(c.archived, func(p ArchivedSegment) bool {
@@ -396,6 +413,7 @@ func (c *Contents) Prune(ctx context.Context, first int, now time.Time) error {
 
 // errEmpty returns the error for a repository without a base backup.
 func (c *Contents) errEmpty() error {
+	// A cluster has reserved the repository, but has not recorded any restorable position yet.
 	if len(c.heads) > 0 && c.head.Index == 0 {
 		return fmt.Errorf("%w in %s: the cluster has not finished its first base backup", ErrEmpty, c.bucket)
 	}

@@ -15,7 +15,7 @@ import (
 // a reader that remembers one frame can continue in either direction, without the index and without downloading a whole
 // block.
 type Frame struct {
-	Offset, Global uint64 // of the batch's first record
+	Offset, Global uint64 // the first record's offset in its partition, and across all partitions
 	// PreviousEnd and PreviousGlobalEnd are the offsets after the previous batch of the object, or 0 for the first
 	// batch.
 	PreviousEnd, PreviousGlobalEnd uint64
@@ -30,13 +30,14 @@ type Frame struct {
 // End returns the offset after the batch.
 func (f *Frame) End() uint64 { return f.Offset + uint64(f.span) }
 
-// GlobalEnd returns the global offset after the batch.
+// GlobalEnd returns the log-wide offset, counted across all partitions, after the batch's last record.
 func (f *Frame) GlobalEnd() uint64 { return f.Global + uint64(f.span) }
 
-// BatchBytes returns the length of the batch without its frame.
+// BatchBytes returns the length of the batch without f, the header that precedes it in a tiered object.
 func (f *Frame) BatchBytes() int { return f.Bytes - tieredFrameBytes }
 
-// next returns the frame for a batch that follows f. The zero Frame precedes the first batch.
+// next returns the header (frame) for b, the batch that follows the one with header f in a tiered object. For the first
+// batch, f is zero.
 func (f *Frame) next(b *TieredBatch) Frame {
 	return Frame{
 		Offset: b.Offset, Global: b.Global, PreviousEnd: f.End(), PreviousGlobalEnd: f.GlobalEnd(),
@@ -45,6 +46,7 @@ func (f *Frame) next(b *TieredBatch) Frame {
 	}
 }
 
+// appendTo encodes the header of a tiered batch, followed by the header's own CRC, and appends it to dst.
 func (f *Frame) appendTo(dst []byte) []byte {
 	start, le := len(dst), binary.LittleEndian
 	for _, field := range []uint64{f.Offset, f.Global, f.term, f.PreviousEnd, f.PreviousGlobalEnd} {
@@ -56,13 +58,14 @@ func (f *Frame) appendTo(dst []byte) []byte {
 	return le.AppendUint32(dst, crc32.Checksum(dst[start:], castagnoli))
 }
 
-// Extent has consecutive, verified batches of a tiered object: a block, or the result of [Tiered.ReadAround].
+// Extent is a downloaded range of a tiered object, with the consecutive, verified batches in it. It is one block, or
+// the result of [Tiered.ReadAround].
 type Extent struct {
 	Batches []TieredBatch
 
 	data     []byte
-	position int     // of data in the object
-	starts   []int32 // of the frames in data
+	position int     // where data begins in the object
+	starts   []int32 // where each batch's header begins in data
 }
 
 // Bytes returns how many bytes were read for the extent.
@@ -72,9 +75,10 @@ func (e *Extent) Bytes() int { return len(e.data) }
 // a header whose batch is incomplete.
 func (e *Extent) Frames() int { return len(e.starts) }
 
-// Frame returns the frame of batch i, which must be less than [Extent.Frames].
+// Frame returns the header that precedes batch i in the tiered object. i must be less than [Extent.Frames].
 func (e *Extent) Frame(i int) Frame { return e.decodeFrame(int(e.starts[i])) }
 
+// decodeFrame decodes the batch header at e.data[at:], without verifying it.
 func (e *Extent) decodeFrame(at int) Frame {
 	b, le := e.data[at:], binary.LittleEndian
 	return Frame{
@@ -91,7 +95,8 @@ func (e *Extent) decodeFrame(at int) Frame {
 	}
 }
 
-// verifyFrame returns the frame that begins at e.data[at], and whether it is valid.
+// verifyFrame decodes the batch header at e.data[at:], and reports whether it has the right checksum and plausible
+// values.
 func (e *Extent) verifyFrame(at int) (f Frame, valid bool) {
 	const checked = tieredFrameBytes - crc32.Size
 	f = e.decodeFrame(at)
@@ -100,12 +105,13 @@ func (e *Extent) verifyFrame(at int) (f Frame, valid bool) {
 	return f, intact && ordered && f.Bytes > tieredFrameBytes
 }
 
-// parse adds the frames and batches from e.data[at] on, as far as they are complete. It reports whether all of them are
-// valid.
+// parse decodes the downloaded bytes e.data[at:] into e.Batches. The last batch may be cut off, and then only its
+// header is noted. parse returns false if anything is invalid, or if there is no complete batch.
 func (e *Extent) parse(at int) (valid bool) {
 	var previous Frame
 	for at+tieredFrameBytes <= len(e.data) {
 		f, valid := e.verifyFrame(at)
+		// Each header also describes the batch before it.
 		linked := f.PreviousEnd == previous.End() &&
 			f.PreviousGlobalEnd == previous.GlobalEnd() &&
 			f.PreviousBytes == previous.Bytes
@@ -128,16 +134,19 @@ func (e *Extent) parse(at int) (valid bool) {
 	return len(e.Batches) > 0
 }
 
-// ReadAround downloads the batch header f, known from an earlier read, with the given numbers of bytes before and after
-// it. It returns the complete batches in that range, of which there must be at least one. For example, if after is
-// f.Bytes, the result has the batch of f and the next header. Errors: [ErrMissing], [ErrChanged].
-func (o *Tiered) ReadAround(ctx context.Context, b bucket.Bucket, f Frame, before, after int) (Extent, error) {
-	e := Extent{position: max(f.Position-before, 0)}
-	end := min(f.Position+tieredFrameBytes+after, int(o.Size-o.IndexBytes()))
+// ReadAround downloads a few batches of a tiered object instead of a whole block. It reads the batch header f, known
+// from an earlier read, with bytesBefore and bytesAfter on its two sides. It returns the complete batches in that
+// range, of which there must be at least one. For example, if bytesAfter is f.Bytes, the result has the batch of f and
+// the next header. Errors: [ErrMissing], [ErrChanged].
+func (o *Tiered) ReadAround(
+	ctx context.Context, b bucket.Bucket, f Frame, bytesBefore, bytesAfter int,
+) (Extent, error) {
+	e := Extent{position: max(f.Position-bytesBefore, 0)}
+	end := min(f.Position+tieredFrameBytes+bytesAfter, int(o.Size-o.IndexBytes()))
 	err := o.readRange(ctx, b, int64(e.position), []int{end - e.position}, func(_ int, data []byte) error {
 		e.data = data
 		if !e.parseAround(f) {
-			return changed(o.Key(), fmt.Sprintf("a batch near offset %d is wrong", f.Offset))
+			return damagedError(o.Key(), fmt.Sprintf("a batch near offset %d is wrong", f.Offset))
 		}
 		return nil
 	})

@@ -28,11 +28,11 @@ type History struct {
 	End     storage.Position
 	Written time.Time
 
-	ends map[storage.Position]bool // of its objects, from the fork on
+	ends map[storage.Position]bool // where its backup objects end, from the point of divergence on
 }
 
-// historyID returns the id, derived from the chain hash at p, with which an operator selects one of several diverging
-// logs.
+// historyID returns the id with which an operator selects one of several diverging logs in a backup. It is the hash of
+// all entries up to p.
 func historyID(p storage.Position) string { return fmt.Sprintf("%016x", p.ChainHash) }
 
 // ForkError means that copies of a data directory have uploaded diverging logs to one repository, and the caller has
@@ -50,15 +50,18 @@ func (e *ForkError) Error() string {
 		len(each), strings.Join(each, "; "))
 }
 
-// ChooseHistory checks that all base backups and archived segments belong to one log, for which it downloads those
-// archived segments that overlap other objects. If they diverge, it returns a [*ForkError], unless id names one of the
-// histories in that error's text. Then c ignores the objects of the other histories, so it must no longer be used to
-// write or to prune.
+// ChooseHistory checks that all objects of the backup belong to one log. They may not, if copies of a data directory
+// have uploaded diverging logs ("histories") to the same place. The check downloads the archived segments that overlap
+// other objects.
+//
+// If the logs diverge, ChooseHistory returns a [*ForkError], whose text lists their ids. If id is one of those, it
+// instead removes the other logs' objects from c. c must then no longer be used to write or to prune.
 func (c *Contents) ChooseHistory(ctx context.Context, id string, t Transfer) error {
 	if c.Owner() == 0 { // each backup of zue-client stands alone
 		return nil
 	}
 	l := newLineage(c)
+	// l.common is the entry index up to which the logs agree. It stays at MaxUint64 if they never diverge.
 	if err := l.compareOverlaps(ctx, t); err != nil || l.common == math.MaxUint64 {
 		return err
 	}
@@ -91,12 +94,14 @@ func (c *Contents) ChooseHistory(ctx context.Context, id string, t Transfer) err
 // logs apart.
 type lineage struct {
 	*Contents
-	written   map[storage.Position]time.Time // by the end of each object
+	written   map[storage.Position]time.Time // each object's upload time, by its end position
 	ends      []storage.Position             // the keys of written, sorted by index
 	ancestors [][]storage.Position           // for each archived segment, earlier positions on its hash chain
 	common    uint64                         // no objects disagree up to this index
 }
 
+// newLineage prepares a search for diverging logs in c, by collecting the positions at which its backup objects end. No
+// divergence is known yet, so the logs count as equal up to index MaxUint64.
 func newLineage(c *Contents) *lineage {
 	l := &lineage{
 		Contents:  c,
@@ -123,8 +128,9 @@ func (l *lineage) endsAfter(index uint64) []storage.Position {
 	return l.ends[sort.Search(len(l.ends), func(i int) bool { return l.ends[i].Index > index }):]
 }
 
-// compareOverlaps compares the hash chain of each archived segment with the objects that end inside it. If any
-// disagree, it sets l.common to the entry index before the first such segment.
+// compareOverlaps detects diverging logs in a backup. Wherever one object ends inside an archived segment, both must
+// have the same hash of the log up to that entry. If they do, that position is added to the segment's l.ancestors. If
+// not, l.common is set to the entry index before the first such segment.
 func (l *lineage) compareOverlaps(ctx context.Context, t Transfer) error {
 	diverges := make([]bool, len(l.archived))
 	err := t.each(ctx, len(l.archived), func(ctx context.Context, i int) error {
@@ -154,8 +160,8 @@ func (l *lineage) compareOverlaps(ctx context.Context, t Transfer) error {
 	return err
 }
 
-// readStarts downloads the header of each archived segment after the logs diverge, to learn which position it
-// continues.
+// readStarts helps to assign archived segments to diverging logs. For each segment after the point of divergence, it
+// downloads the header, which says which log position the segment continues. It adds that position to l.ancestors.
 func (l *lineage) readStarts(ctx context.Context, t Transfer) error {
 	return t.each(ctx, len(l.archived), func(ctx context.Context, i int) error {
 		if l.archived[i].Before <= l.common {
@@ -173,7 +179,8 @@ func (l *lineage) readStarts(ctx context.Context, t Transfer) error {
 	})
 }
 
-// histories returns the diverging logs. Each ends with an object after the fork that no other object continues.
+// histories groups the backup objects after the point of divergence into separate logs. It takes the latest object that
+// belongs to no log yet, adds all objects that lead up to it, and repeats.
 func (l *lineage) histories() (all []History) {
 	earlier := map[storage.Position][]storage.Position{}
 	for i, p := range l.archived {

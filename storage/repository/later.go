@@ -13,9 +13,10 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// VisitLater visits the undamaged entries after index in the newest base backup and the archived segments that follow
-// it. Unlike a restore, it continues past gaps and damage, and then also reads older base backups, so entries may come
-// in any order and more than once. complete is false if entries may be missing for a reason other than log cleaning.
+// VisitLater calls visit for the undamaged entries after the given index, so that a restore can see what happened after
+// its target. It reads the newest base backup and the archived segments that follow it. If those have gaps or damage,
+// it also reads older base backups, so entries may come in any order and more than once. It returns false if entries
+// may be missing for a reason other than log cleaning.
 func (c *Contents) VisitLater(
 	ctx context.Context, index uint64, visit func(*storage.Entry),
 ) (complete bool, err error) {
@@ -30,6 +31,7 @@ func (c *Contents) VisitLater(
 			continue
 		}
 		_, end := c.archived.follow(base.End)
+		// Backups by zue-client (cluster 0) have no archived segments, so only the last one can be up to date.
 		complete = end.Index >= newest && (base.Cluster != 0 || i == len(c.BaseBackups)-1)
 		for _, f := range c.filesAfter(base, index) {
 			if _, read := intact[f.Key]; !read {
@@ -51,7 +53,9 @@ func (c *Contents) VisitLater(
 func (c *Contents) filesAfter(base *BaseBackup, index uint64) (files []planFile) {
 	if base.End.Index > index {
 		for _, f := range base.manifest.Files {
-			if f.name() <= layout.SegmentName(index+1) { // so all earlier segments end before
+			// Segments are named after their first entry. If this one begins early enough, the earlier ones are not
+			// needed.
+			if f.name() <= layout.SegmentName(index+1) {
 				files = nil
 			}
 			files = append(files, planFile{name: f.name(), file: f})
@@ -65,14 +69,14 @@ func (c *Contents) filesAfter(base *BaseBackup, index uint64) (files []planFile)
 	return files
 }
 
-// visitFile visits the entries after an index in one object. If the object is damaged, it relies on the checksum of
-// each entry.
+// visitFile downloads a segment, and calls visit for its entries after the given index. A missing or damaged object is
+// no error: visitFile still visits the entries whose own checksums are valid, and returns false.
 func (c *Contents) visitFile(
 	ctx context.Context, f planFile, index uint64, visit func(*storage.Entry),
 ) (intact bool, err error) {
 	var data []byte
 	damage := Transfer{}.get(ctx, c.bucket, f.Key, f.Size, func(r io.Reader) (err error) {
-		data, err = io.ReadAll(r) // f.Size may be far too large
+		data, err = io.ReadAll(r) // do not preallocate f.Size, which may be wrong
 		return err
 	})
 	if damage != nil && !isDamage(damage) {

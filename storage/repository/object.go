@@ -47,7 +47,7 @@ const (
 const (
 	// version is the version of manifests, heads and tiered objects.
 	version = 1
-	// trailerBytes is the length of the checksum at the end of each object.
+	// trailerBytes is the length of the checksum at the end of each object: 8 hexadecimal digits and a newline.
 	trailerBytes = 9
 	// maxDocumentBytes bounds a manifest. It suffices for a million segments.
 	maxDocumentBytes = 256 << 20
@@ -94,13 +94,16 @@ func (t Transfer) each(ctx context.Context, n int, do func(ctx context.Context, 
 	return context.Cause(ctx)
 }
 
-// checksum computes the trailer of an object, and reports progress.
+// checksum is an io.Writer that computes the CRC with which each object ends. It also counts the bytes, and reports
+// them as progress.
 type checksum struct {
 	crc      hash.Hash32
 	bytes    int64
 	progress func(int) // may be nil
 }
 
+// newChecksum starts the checksum of an object. It includes the key, so that contents under the wrong key count as
+// damaged.
 func (t Transfer) newChecksum(key string) *checksum {
 	c := &checksum{crc: crc32.New(castagnoli), progress: t.Progress}
 	c.crc.Write([]byte(key))
@@ -116,9 +119,10 @@ func (c *checksum) Write(p []byte) (int, error) {
 	return c.crc.Write(p)
 }
 
+// trailer returns the checksum in the form in which it ends an object.
 func (c *checksum) trailer() []byte { return fmt.Appendf(nil, "%08x\n", c.crc.Sum32()) }
 
-// put stores the size bytes that write writes, and their checksum.
+// put uploads an object, and appends a checksum. The write callback must produce exactly size bytes of contents.
 func (t Transfer) put(ctx context.Context, b bucket.Bucket, key string, size int64, write func(io.Writer) error) error {
 	return b.Put(ctx, key, size+trailerBytes, func(w io.Writer) error {
 		sum := t.newChecksum(key)
@@ -133,8 +137,9 @@ func (t Transfer) put(ctx context.Context, b bucket.Bucket, key string, size int
 	})
 }
 
-// get passes the contents of an object to read, which must read all of them, and then verifies the checksum. The error
-// wraps ErrMissing or ErrChanged.
+// get downloads an object with size bytes of contents, and streams them to the read callback, which must consume them
+// all. It then verifies the checksum at the object's end. The error wraps ErrMissing or ErrChanged if the object is
+// missing or damaged.
 func (t Transfer) get(ctx context.Context, b bucket.Bucket, key string, size int64, read func(io.Reader) error) error {
 	body, err := b.Get(ctx, key, 0, size+trailerBytes)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -147,14 +152,14 @@ func (t Transfer) get(ctx context.Context, b bucket.Bucket, key string, size int
 	sum := t.newChecksum(key)
 	err = read(io.TeeReader(io.LimitReader(body, size), sum))
 	if damage := storage.DamageIn(err); damage != nil {
-		return changed(key, damage.Reason)
+		return damagedError(key, damage.Reason)
 	}
 	if err != nil {
 		return err
 	}
 	trailer, err := io.ReadAll(body)
 	if err == nil && !bytes.Equal(trailer, sum.trailer()) {
-		return changed(key, "its checksum is wrong")
+		return damagedError(key, "its checksum is wrong")
 	}
 	return err
 }
@@ -170,8 +175,8 @@ func (t Transfer) load(ctx context.Context, b bucket.Bucket, key string, size in
 	return data.Bytes(), err
 }
 
-func missing(key string) error         { return fmt.Errorf("%w: %s", ErrMissing, key) }
-func changed(key, reason string) error { return fmt.Errorf("%w: %s: %s", ErrChanged, key, reason) }
+func missing(key string) error              { return fmt.Errorf("%w: %s", ErrMissing, key) }
+func damagedError(key, reason string) error { return fmt.Errorf("%w: %s: %s", ErrChanged, key, reason) }
 
 // isDamage reports whether an error is about the contents of the repository, and not about reaching it.
 func isDamage(err error) bool { return errors.Is(err, ErrMissing) || errors.Is(err, ErrChanged) }
@@ -199,7 +204,7 @@ func putJSON(ctx context.Context, b bucket.Bucket, key string, v any) error {
 // getJSON reads a JSON object into v, and verifies its checksum and version. The error wraps ErrMissing, ErrChanged or
 // storage.ErrVersion.
 func getJSON(ctx context.Context, b bucket.Bucket, key string, v interface{ formatVersion() int }) error {
-	body, err := b.Get(ctx, key, 0, -1) // a head can change its size at any time
+	body, err := b.Get(ctx, key, 0, -1) // read to the end, because the object may be rewritten with another size
 	if errors.Is(err, fs.ErrNotExist) {
 		return missing(key)
 	}
@@ -214,17 +219,18 @@ func getJSON(ctx context.Context, b bucket.Bucket, key string, v interface{ form
 	end, sum := max(len(data)-trailerBytes, 0), Transfer{}.newChecksum(key)
 	sum.Write(data[:end])
 	if !bytes.Equal(data[end:], sum.trailer()) {
-		return changed(key, "its checksum is wrong")
+		return damagedError(key, "its checksum is wrong")
 	}
 	err = json.Unmarshal(data[:end], v)
 	if err == nil && v.formatVersion() == version {
 		return nil
 	}
-	var d document // another version may have other types of fields, which can stop the decoder early
+	// Decode the version alone, because the fields of another version may have made the decoder stop early.
+	var d document
 	if json.Unmarshal(data[:end], &d) == nil && d.Version != version {
 		return fmt.Errorf("%s: %w %d: upgrade this program", key, storage.ErrVersion, d.Version)
 	}
-	return changed(key, fmt.Sprint(err))
+	return damagedError(key, fmt.Sprint(err))
 }
 
 // jsonPosition is the JSON form of a storage.Position. The chain hash is a string, because many JSON parsers round
@@ -236,8 +242,7 @@ type jsonPosition struct {
 	ChainHash uint64 `json:"chain,string"`
 }
 
-// Cluster is the id of a cluster. It is 0 in base backups made by "zue-client backup", which no archived segments
-// follow.
+// Cluster is the id of a cluster. It is 0 in the standalone backups that "zue-client backup" makes.
 type Cluster uint64
 
 // String returns 16 hexadecimal digits.

@@ -26,10 +26,12 @@ type head struct {
 	Confirmed jsonPosition `json:"confirmed"`
 }
 
+// headKey returns the key of the object with which cluster c reserves a repository and records how far its backup
+// reaches.
 func headKey(c Cluster) string { return headDir + "/" + c.String() }
 
 // WriteHead writes the head object, which reserves the repository for cluster c and records that it can be restored up
-// to confirmed. That position may be zero.
+// to the given position. That position may be zero.
 func WriteHead(ctx context.Context, b bucket.Bucket, c Cluster, confirmed storage.Position) error {
 	return putJSON(ctx, b, headKey(c), head{document{version}, jsonPosition(confirmed)})
 }
@@ -54,6 +56,7 @@ type ownership struct {
 
 // check returns an error unless the repository belongs to c, or to no cluster.
 func (o ownership) check(c Cluster) error {
+	// The newest base backup decides. Before the first one, every cluster that has reserved the repository counts.
 	owners := o.heads
 	if o.newest != nil {
 		owners = []Cluster{o.newest.Cluster}
@@ -84,6 +87,7 @@ func readOwnership(ctx context.Context, b bucket.Bucket) (o ownership, err error
 		if !ok {
 			continue
 		}
+		// Use the newest base backup whose manifest is intact.
 		if err := base.read(ctx, b); err != nil || base.Err == nil {
 			return ownership{base, o.heads}, err
 		}
@@ -102,7 +106,7 @@ func CheckOwner(ctx context.Context, b bucket.Bucket, c Cluster) error {
 		return errClientBackups
 	}
 	if o.newest == nil && slices.Contains(o.heads, c) {
-		return nil // Acquire decides between several heads
+		return nil // c has reserved the repository; if other clusters have too, Acquire decides between them
 	}
 	return o.check(c)
 }
@@ -111,6 +115,7 @@ func CheckOwner(ctx context.Context, b bucket.Bucket, c Cluster) error {
 // The others get an error that wraps [ErrForeign].
 func Acquire(ctx context.Context, b bucket.Bucket, c Cluster) error {
 	o, err := readOwnership(ctx, b)
+	// Reserve the repository by writing a head object, and read again to see whether another cluster did the same.
 	if err == nil && o.check(c) == nil && !slices.Contains(o.heads, c) {
 		if err = WriteHead(ctx, b, c, storage.Position{}); err == nil {
 			o, err = readOwnership(ctx, b)
@@ -121,6 +126,7 @@ func Acquire(ctx context.Context, b bucket.Bucket, c Cluster) error {
 	}
 	refusal := o.check(c)
 	if refusal != nil && slices.Contains(o.heads, c) {
+		// Withdraw the reservation.
 		return cmp.Or(b.Delete(ctx, []string{headKey(c)}), refusal)
 	}
 	return refusal

@@ -18,8 +18,8 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// copyBytes is how much is written to a file at a time. For longer writes, Linux looks for large pages, which can take
-// five times as long.
+// copyBytes is how much is written to a file at a time. A larger write makes Linux look for large memory pages, which
+// can make writing five times slower.
 const copyBytes = 128 << 10
 
 // Point is the target of a restore. The zero Point is the end of the backup. At most one of Time, Offset and Index may
@@ -29,7 +29,7 @@ type Point struct {
 	BaseBackup string
 	// Time is a time by the clocks of the cluster.
 	Time time.Time
-	// Offset is the global offset of the first record after the point.
+	// Offset is the log-wide offset, counted across all partitions, of the first record after the point.
 	Offset uint64
 	// Index is the index of the first entry after the point.
 	Index uint64
@@ -61,8 +61,9 @@ type Plan struct {
 	End storage.Position
 	// Inside means that the target may lie before the end of BaseBackup, because no earlier backup leads to it.
 	Inside bool
-	// Unreachable is the global offset at which later archived segments end, if a gap keeps the plan from reaching the
-	// target; otherwise 0. The cluster has then not finished its uploads, or the base backup after the gap.
+	// Unreachable is nonzero if a gap in the archived segments keeps the plan from reaching the target. It is then the
+	// log-wide offset at which the segments after the gap end. Such a gap means that the cluster has not finished its
+	// uploads, or the base backup that would bridge it.
 	Unreachable uint64
 
 	bucket bucket.Bucket
@@ -74,6 +75,7 @@ func (c *Contents) Plan(p Point) (*Plan, error) {
 	if len(c.BaseBackups) == 0 {
 		return nil, c.errEmpty()
 	}
+	// Start from the newest base backup that precedes the target.
 	wanted := len(c.BaseBackups) - 1
 	for wanted > 0 && !p.after(c.BaseBackups[wanted]) {
 		wanted--
@@ -87,6 +89,7 @@ func (c *Contents) Plan(p Point) (*Plan, error) {
 	if !p.after(c.BaseBackups[wanted]) {
 		return c.planInside(c.BaseBackups[wanted])
 	}
+	// If that backup is damaged, fall back to an earlier one. The archived segments must then bridge the difference.
 	used := wanted
 	for used > 0 && c.BaseBackups[used].Err != nil && c.Owner() != 0 && p.BaseBackup == "" {
 		used--
@@ -96,6 +99,7 @@ func (c *Contents) Plan(p Point) (*Plan, error) {
 	if plan.BaseBackup.Err != nil || plan.End.Index < c.BaseBackups[wanted].End.Index {
 		return nil, c.BaseBackups[wanted].Err
 	}
+	// Stop at the first archived segment that reaches the target.
 	if last := slices.IndexFunc(plan.ArchivedSegments, p.within); last >= 0 {
 		plan.ArchivedSegments, plan.End = plan.ArchivedSegments[:last+1], plan.ArchivedSegments[last].Last
 		return plan, nil
@@ -103,6 +107,7 @@ func (c *Contents) Plan(p Point) (*Plan, error) {
 	if p.Offset > 0 && p.Offset <= plan.End.Offset {
 		return plan, nil
 	}
+	// The segments may end before the target. Unless objects were lost, try the next base backup, which may contain it.
 	if err := c.checkForLoss(used, plan.End); err != nil {
 		return nil, err
 	}
@@ -125,8 +130,8 @@ func (c *Contents) PlanRange(r Range) *Plan {
 	return plan
 }
 
-// planInside returns the plan for a restore whose target lies before the end of base, and so needs no archived
-// segments.
+// planInside returns the plan for a restore whose target lies within the given base backup, so that no archived
+// segments are needed.
 func (c *Contents) planInside(base *BaseBackup) (*Plan, error) {
 	if base.Err != nil {
 		return nil, base.Err
@@ -134,8 +139,9 @@ func (c *Contents) planInside(base *BaseBackup) (*Plan, error) {
 	return &Plan{BaseBackup: base, End: base.End, Inside: true, bucket: c.bucket}, nil
 }
 
-// FindDeletion returns the index of the last archived control entry whose body satisfies matches, or 0. It downloads
-// only the archived segments whose keys say that they delete a topic.
+// FindDeletion searches the archived segments for the last deletion of a topic, and returns its entry index, or 0. The
+// matches callback gets the body of each metadata entry, and recognizes the wanted one. Only the segments whose keys
+// say that they delete a topic are downloaded.
 func (c *Contents) FindDeletion(ctx context.Context, matches func(body []byte) bool) (index uint64, err error) {
 	newestFirst := slices.SortedFunc(slices.Values(c.archived), func(a, b ArchivedSegment) int {
 		return cmp.Compare(b.Last.Index, a.Last.Index)
@@ -173,10 +179,10 @@ func (p *Plan) Size() int64 {
 type planFile struct {
 	name string
 	file
-	// overlap is set if the object is an archived segment that overlaps the previous file. Only its entries that follow
-	// the position after are then needed.
-	overlap *ArchivedSegment
-	after   storage.Position
+	// overlap is set if the object is an archived segment that overlaps the previous file. Only its entries after
+	// previousEnd are then needed.
+	overlap     *ArchivedSegment
+	previousEnd storage.Position
 }
 
 // files returns the segment files of the restored log, in order.
@@ -188,7 +194,7 @@ func (p *Plan) files() (files []planFile) {
 	for _, segment := range p.ArchivedSegments {
 		f := planFile{name: layout.SegmentName(at.Index + 1), file: file{segment.Key(), segment.Size}}
 		if segment.Before < at.Index {
-			f.overlap, f.after = segment, at
+			f.overlap, f.previousEnd = segment, at
 		}
 		files, at = append(files, f), segment.Last
 	}
@@ -198,7 +204,8 @@ func (p *Plan) files() (files []planFile) {
 // copy downloads f to w. The checksum is verified only at the end, so w may have received damaged bytes if copy fails.
 func (p *Plan) copy(ctx context.Context, w io.Writer, f *planFile, t Transfer) error {
 	if f.overlap != nil {
-		entries, err := f.overlap.excerpt(ctx, p.bucket, f.after, t)
+		// The object overlaps the previous file, so write only the entries that follow that file.
+		entries, err := f.overlap.excerpt(ctx, p.bucket, f.previousEnd, t)
 		if err != nil {
 			return err
 		}
@@ -296,9 +303,9 @@ func peekStart(segment *bufio.Reader) storage.Position {
 	return header.Before
 }
 
-// findForks finds, after each base backup, the first archived segment whose hash chain belongs to a diverged copy of
-// the log. It marks these segments as damaged and returns their errors. startOf maps each segment's key to its start
-// position.
+// findForks finds archived segments that a diverged copy of the cluster has uploaded. After each base backup, it looks
+// for the first segment that does not start at the position, including the hash, at which the log so far ends. It marks
+// these segments as damaged and returns their errors. startOf maps each segment's key to its start position.
 func (c *Contents) findForks(ctx context.Context, startOf map[string]storage.Position) (forks []error, err error) {
 	checked := map[storage.Position]bool{}
 	for _, base := range c.BaseBackups {
@@ -311,6 +318,7 @@ func (c *Contents) findForks(ctx context.Context, startOf map[string]storage.Pos
 			p := run[0]
 			continues := startOf[p.Key()] == at
 			if p.Before < at.Index {
+				// The segment overlaps the previous object, so download it to compare the hash in its middle.
 				_, err := p.excerpt(ctx, c.bucket, at, Transfer{})
 				if isDamage(err) { // it has expired since it was read
 					return append(forks, err), nil
@@ -321,7 +329,7 @@ func (c *Contents) findForks(ctx context.Context, startOf map[string]storage.Pos
 				continues = err == nil
 			}
 			if !continues {
-				p.Err = changed(p.Key(), "it does not continue the log; if two copies of a data directory have used this prefix, choose another one, with this one in --former-bucket if topics are tiered")
+				p.Err = damagedError(p.Key(), "it does not continue the log; if two copies of a data directory have used this prefix, choose another one, with this one in --former-bucket if topics are tiered")
 				forks = append(forks, p.Err)
 				break
 			}

@@ -13,7 +13,8 @@ import (
 // A listing does not show changed bytes, so the leader scrubs the repository: it reads each object from time to time.
 // It leaves a marker for each damaged one, so that later leaders know of the damage without reading the object.
 
-// DamageMarkers has the keys of the objects in which a scrub has found damage.
+// DamageMarkers is the set of keys of the objects in which the leader's background check (scrub) has found a wrong
+// checksum.
 type DamageMarkers map[string]bool
 
 // ListDamageMarkers returns the keys of the objects that a scrub has marked as damaged.
@@ -39,7 +40,7 @@ func SetDamageMarker(ctx context.Context, b bucket.Bucket, key string, damaged b
 // Check returns an error that wraps [ErrChanged] if the object with this key is marked as damaged.
 func (m DamageMarkers) Check(key string) error {
 	if m[key] {
-		return changed(key, "the scrub has found a wrong checksum")
+		return damagedError(key, "the scrub has found a wrong checksum")
 	}
 	return nil
 }

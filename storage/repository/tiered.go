@@ -22,9 +22,9 @@ import (
 
 // Lengths of the parts of a tiered object, in bytes: see FORMAT.md.
 const (
-	tieredFrameBytes = 60
-	blockRowBytes    = 44
-	indexEndBytes    = 5
+	tieredFrameBytes = 60 // the header before each batch
+	blockRowBytes    = 44 // the index entry for each block of batches
+	indexEndBytes    = 5  // the block count and the version, which end the index
 )
 
 // MaxTieredBytes bounds the size of a tiered object.
@@ -37,7 +37,7 @@ var ErrNoBatch = errors.New("there is no batch")
 // uploaded it, and Serial is random, to keep keys unique.
 type TieredID struct {
 	Partition    uint32
-	First        uint64 // offset from which on the object has the partition's records
+	First        uint64 // the first offset that the object covers
 	Term, Serial uint64
 }
 
@@ -63,12 +63,13 @@ func parseTieredKey(key string) (id TieredID, ok bool) {
 
 // Reach summarizes consecutive batches of a partition, so that a search can skip them.
 type Reach struct {
-	End, GlobalEnd uint64 // after the last batch
+	End, GlobalEnd uint64 // the offset after the last batch, in its partition and across all partitions
 	LastTerm       uint64
 	MaxTime        int64 // the greatest timestamp
 }
 
-// then combines r with the summary of the batches that follow it. The zero Reach stands for no batches.
+// then returns the summary of r's batches followed by next's batches. It ends where next ends, and has the greater of
+// the two timestamps. A zero r stands for no batches.
 func (r Reach) then(next Reach) Reach {
 	if r.End > 0 {
 		next.MaxTime = max(next.MaxTime, r.MaxTime)
@@ -80,16 +81,17 @@ func (r Reach) then(next Reach) Reach {
 type Tiered struct {
 	TieredID
 	Reach
-	FirstTerm uint64 // of its first batch
-	Size      int64  // of its contents
-	Blocks    uint32 // their number
-	Checksum  uint32 // of its index
+	FirstTerm uint64 // the Raft term of its first batch
+	Size      int64  // in bytes, without the checksum at its end
+	Blocks    uint32 // the number of blocks, the units in which it is downloaded
+	Checksum  uint32 // the CRC of its index of blocks
 }
 
-// IndexBytes returns the length of the index.
+// IndexBytes returns the length of the index at the end of the tiered object, which has one row for each block of
+// batches.
 func (o *Tiered) IndexBytes() int64 { return int64(o.Blocks)*blockRowBytes + indexEndBytes }
 
-// Valid reports whether an object can have this description.
+// Valid reports whether the offsets and sizes in o are possible for a tiered object.
 func (o *Tiered) Valid() bool {
 	return o.First < o.End && o.Blocks > 0 && o.IndexBytes() < o.Size && o.Size <= MaxTieredBytes
 }
@@ -104,7 +106,8 @@ type Block struct {
 	checksum uint32
 }
 
-// TieredBatch is a batch with the global offset of its first record.
+// TieredBatch is a record batch in a tiered object. Global is the log-wide offset of its first record, counted across
+// all partitions.
 type TieredBatch struct {
 	batch.Framed
 	Global uint64
@@ -162,14 +165,16 @@ func (t Transfer) putVerified(ctx context.Context, b bucket.Bucket, o *Tiered, w
 	return Transfer{}.get(ctx, b, o.Key(), o.Size, discard)
 }
 
+// discard reads r to its end.
 func discard(r io.Reader) error {
-	_, err := io.Copy(struct{ io.Writer }{io.Discard}, r) // io.Discard itself would read 8 KiB at a time
+	_, err := io.Copy(struct{ io.Writer }{io.Discard}, r) // hides Discard's ReadFrom, which reads only 8 KiB at a time
 	return err
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// encode writes the contents of the object.
+// encode writes a tiered object to w, and returns its description. The object consists of the batches, each with a
+// header, and then an index. The index groups the batches into blocks of about s.BlockBytes.
 func (s *TieredSource) encode(w io.Writer) (Tiered, error) {
 	o := Tiered{TieredID: s.TieredID}
 	var header Frame
@@ -190,6 +195,7 @@ func (s *TieredSource) encode(w io.Writer) (Tiered, error) {
 		if _, err := w.Write(frame); err != nil {
 			return o, err
 		}
+		// Add the batch to the summaries (end offsets, term, greatest timestamp) of its block and of the whole object.
 		k, reach := &blocks[len(blocks)-1], b.Reach()
 		k.Reach = k.then(reach)
 		k.Bytes += len(frame)
@@ -212,6 +218,8 @@ func (s *TieredSource) encode(w io.Writer) (Tiered, error) {
 	return o, err
 }
 
+// encodeIndex encodes the index of a tiered object: a row for each block of batches, the number of blocks, and the
+// format version.
 func encodeIndex(blocks []Block) (index []byte) {
 	le := binary.LittleEndian
 	for _, k := range blocks {
@@ -226,7 +234,8 @@ func encodeIndex(blocks []Block) (index []byte) {
 	return append(le.AppendUint32(index, uint32(len(blocks))), version)
 }
 
-// readRange passes the bytes of a range to visit, in parts of the given lengths. visit may keep them.
+// readRange downloads consecutive chunks of the object with one request. The chunks begin at the given byte position,
+// and have the given lengths. Each is passed to visit, which may keep it.
 func (o *Tiered) readRange(
 	ctx context.Context, b bucket.Bucket, position int64, lengths []int, visit func(i int, data []byte) error,
 ) error {
@@ -245,7 +254,7 @@ func (o *Tiered) readRange(
 	for i, n := range lengths {
 		data := make([]byte, n)
 		if _, err = io.ReadFull(body, data); err == io.EOF || err == io.ErrUnexpectedEOF {
-			return changed(o.Key(), "it is too short")
+			return damagedError(o.Key(), "it is too short")
 		}
 		if err != nil {
 			return err
@@ -262,7 +271,7 @@ func (o *Tiered) readRange(
 func (o *Tiered) ReadIndex(ctx context.Context, b bucket.Bucket) (blocks []Block, err error) {
 	err = o.readRange(ctx, b, o.Size-o.IndexBytes(), []int{int(o.IndexBytes())}, func(_ int, data []byte) error {
 		if blocks = o.parseIndex(data); blocks == nil {
-			return changed(o.Key(), "its index is wrong")
+			return damagedError(o.Key(), "its index is wrong")
 		}
 		return nil
 	})
@@ -309,7 +318,7 @@ func (o *Tiered) ReadBlocks(ctx context.Context, b bucket.Bucket, blocks []Block
 	return o.readRange(ctx, b, blocks[0].position, lengths, func(i int, data []byte) error {
 		e := blocks[i].parse(data)
 		if e == nil {
-			return changed(o.Key(), fmt.Sprintf("the block before offset %d is wrong", blocks[i].End))
+			return damagedError(o.Key(), fmt.Sprintf("the block before offset %d is wrong", blocks[i].End))
 		}
 		visit(*e)
 		return nil
@@ -328,6 +337,7 @@ func (k *Block) parse(data []byte) *Extent {
 	if crc32.Checksum(data, castagnoli) != k.checksum || !e.parse(0) || len(e.Batches) != k.Batches {
 		return nil
 	}
+	// The batches must add up to the offsets, term and timestamp in the index, and must fill the block exactly.
 	var all Reach
 	for i := range e.Batches {
 		all = all.then(e.Batches[i].Reach())
@@ -410,7 +420,7 @@ func (s TieredSizes) Check(o *Tiered) error {
 	case !found:
 		return missing(o.Key())
 	case size != o.Size:
-		return changed(o.Key(), fmt.Sprintf("it has %d bytes instead of %d", size, o.Size))
+		return damagedError(o.Key(), fmt.Sprintf("it has %d bytes instead of %d", size, o.Size))
 	}
 	return nil
 }

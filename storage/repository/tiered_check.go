@@ -11,8 +11,8 @@ import (
 	"github.com/zue-log/zue/storage/bucket"
 )
 
-// CheckTiered reads each byte of objects, and compares it with the checksums that the log has recorded. For each
-// object, it returns nil, or an error that wraps [ErrMissing] or [ErrChanged].
+// CheckTiered downloads the given tiered objects, and verifies them against the checksums that the log has recorded.
+// damage[i] is nil if objects[i] is intact, and otherwise wraps [ErrMissing] or [ErrChanged].
 func CheckTiered(ctx context.Context, b bucket.Bucket, objects []Tiered, t Transfer) (damage []error, err error) {
 	return t.findDamage(ctx, len(objects), func(ctx context.Context, i int) error {
 		o := &objects[i]
@@ -27,7 +27,7 @@ func CheckTiered(ctx context.Context, b bucket.Bucket, objects []Tiered, t Trans
 					return fmt.Errorf("read %s: %w", o.Key(), err)
 				}
 				if block.parse(data) == nil {
-					return changed(o.Key(), fmt.Sprintf("the block before offset %d is wrong", block.End))
+					return damagedError(o.Key(), fmt.Sprintf("the block before offset %d is wrong", block.End))
 				}
 			}
 			return discard(r)

@@ -19,7 +19,7 @@ import (
 // copying them to disk. It ignores the directory part of paths, supports only List, Lock and Open, and must not be used
 // concurrently. An open file is held in memory.
 type View struct {
-	vfs.FS // nil
+	vfs.FS // always nil; embedded only to satisfy the interface
 
 	ctx   context.Context
 	plan  *Plan
@@ -45,7 +45,7 @@ func (v *View) List(string) ([]string, error) {
 	return append(slices.Sorted(maps.Keys(v.files)), layout.StateName), nil
 }
 
-// Lock implements [vfs.FS]. The log has no lock file.
+// Lock implements [vfs.FS]. It always returns fs.ErrNotExist, because a backup has no lock file.
 func (v *View) Lock(name string, _ bool) (io.Closer, error) {
 	return nil, &fs.PathError{Op: "lock", Path: name, Err: fs.ErrNotExist}
 }
@@ -60,21 +60,24 @@ func (v *View) Open(name string, _ bool) (vfs.File, error) {
 		return nil, &fs.PathError{Op: "open", Path: name, Err: fs.ErrNotExist}
 	}
 	f := &viewFile{view: v, source: source}
+	// Download a small file at once. Do the same if the object overlaps the previous file, because its size is known
+	// only after the overlap is cut off.
 	if source.overlap != nil || source.Size <= copyBytes {
 		return f, f.load()
 	}
 	return f, nil
 }
 
-// viewFile is an open file of a View.
+// viewFile is an open, read-only file of a backup, which is downloaded from the bucket on demand.
 type viewFile struct {
-	vfs.File // nil
+	vfs.File // always nil; embedded only to satisfy the interface
 
 	view   *View
 	source *planFile
 	data   *bytes.Reader // nil until it is loaded
 }
 
+// load downloads the whole file into memory. The view keeps the first error, so that all later reads fail too.
 func (f *viewFile) load() error {
 	data := bytes.NewBuffer(make([]byte, 0, f.source.Size))
 	f.view.err = cmp.Or(f.view.err, f.view.plan.copy(f.view.ctx, data, f.source, Transfer{}))
@@ -82,7 +85,8 @@ func (f *viewFile) load() error {
 	return f.view.err
 }
 
-// ReadAt implements io.ReaderAt. It loads the file, unless only its header or its footer is wanted.
+// ReadAt implements io.ReaderAt. The first large read downloads the whole file. Until then, a small read, such as of a
+// segment's header or footer, downloads only its own bytes.
 func (f *viewFile) ReadAt(p []byte, offset int64) (int, error) {
 	switch {
 	case f.view.err != nil:

@@ -52,8 +52,8 @@ const sectorSize = 512
 // cannot grow while it is mapped. The methods of a Mem and of its files may be called concurrently.
 type Mem struct {
 	mu     sync.Mutex
-	names  tree
-	synced tree
+	names  tree           // the files and directories as programs see them
+	synced tree           // the same, with only the changes that are durable
 	ops    []nameOp       // changes of names since the last SyncDir, oldest first
 	locked map[string]int // number of shared locks; -1: an exclusive lock
 	inUse  int            // number of open files and mapped regions
@@ -150,6 +150,7 @@ func (n *inode) crash(rng *rand.Rand) []byte {
 // apply performs the create, link, rename or removal on the directory tree names.
 func (op nameOp) apply(names tree) {
 	if op.dir {
+		// Rename or remove the directory and every path below it.
 		for _, name := range slices.Collect(maps.Keys(names)) {
 			if rest, in := strings.CutPrefix(name, op.oldName); in && (rest == "" || rest[0] == filepath.Separator) {
 				n := names[name]
@@ -164,6 +165,7 @@ func (op nameOp) apply(names tree) {
 	if op.oldName != "" {
 		delete(names, op.oldName)
 	}
+	// A simulated crash may have lost the parent directory.
 	if _, exists := names[filepath.Dir(op.newName)]; exists && op.file != nil {
 		names[op.newName] = op.file
 	}
@@ -206,7 +208,7 @@ func (m *Mem) check(op Op, name string) error {
 	return nil
 }
 
-// MkdirAll implements [FS].
+// MkdirAll implements [FS]. The directories, which have nil inodes, are durable at once.
 func (m *Mem) MkdirAll(dir string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -301,6 +303,8 @@ func (m *Mem) Rename(oldName, newName string) error {
 	oldName, newName = filepath.Clean(oldName), filepath.Clean(newName)
 	n, exists := m.names[oldName]
 	_, taken := m.names[newName]
+	// A nil inode is a directory. The simulation renames one only within its parent, and only if its contents are
+	// synced.
 	switch {
 	case !exists:
 		return &fs.PathError{Op: "rename", Path: oldName, Err: fs.ErrNotExist}
@@ -329,6 +333,7 @@ func (m *Mem) Remove(name string) error {
 	if !exists {
 		return &fs.PathError{Op: "remove", Path: name, Err: fs.ErrNotExist}
 	}
+	// A nil inode is a directory, which must be empty.
 	for other := range m.names {
 		if n == nil && filepath.Dir(other) == name && other != name {
 			return &fs.PathError{Op: "remove", Path: name, Err: syscall.ENOTEMPTY}
@@ -338,7 +343,8 @@ func (m *Mem) Remove(name string) error {
 	return nil
 }
 
-// SyncDir implements [FS].
+// SyncDir implements [FS]. It moves the pending changes in dir to the tree that survives a crash. It fails if dir
+// itself has an unsynced rename, which the simulation does not support.
 func (m *Mem) SyncDir(dir string) error {
 	if err := m.begin(OpSyncDir, dir); err != nil {
 		return err
@@ -365,6 +371,7 @@ func (m *Mem) Lock(name string, shared bool) (io.Closer, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	name = filepath.Clean(name)
+	// m.locked holds the number of shared locks, or -1 for an exclusive lock.
 	if n := m.locked[name]; n < 0 || n > 0 && !shared {
 		return nil, fmt.Errorf("%s: %w", name, ErrLocked)
 	}
@@ -397,11 +404,13 @@ func (m *Mem) UnlockAll() {
 	clear(m.locked)
 }
 
+// memLock is a held file lock of the in-memory file system.
 type memLock struct {
 	fs   *Mem
 	name string
 }
 
+// Close releases an exclusive lock, or one holder's part of a shared lock.
 func (l memLock) Close() error {
 	l.fs.mu.Lock()
 	defer l.fs.mu.Unlock()
@@ -413,6 +422,7 @@ func (l memLock) Close() error {
 	return nil
 }
 
+// memFile is an open file of the in-memory file system.
 type memFile struct {
 	fs       *Mem
 	inode    *inode
@@ -422,7 +432,8 @@ type memFile struct {
 
 var errReadOnly = errors.New("file is open read-only")
 
-// change calls do with the inode locked, unless a fault is injected for op or the file is read-only.
+// change runs the given modification with the file's inode locked. It fails instead if a test injects a fault for op,
+// or the file is read-only.
 func (f *memFile) change(op Op, do func(n *inode) error) error {
 	if err := f.fs.check(op, f.name); err != nil {
 		return err
@@ -462,6 +473,7 @@ func (f *memFile) WriteAt(p []byte, off int64) (int, error) {
 		return 0, &fs.PathError{Op: string(OpWrite), Path: f.name, Err: errReadOnly}
 	}
 	if err != nil {
+		// An injected fault simulates a partial write.
 		p = p[:len(p)/2]
 	}
 	f.inode.mu.Lock()
@@ -469,12 +481,13 @@ func (f *memFile) WriteAt(p []byte, off int64) (int, error) {
 	return len(p), errors.Join(err, f.inode.write(p, int(off)))
 }
 
-// write writes p at position at. n.mu must be held.
+// write copies p to the given position in the file, which grows if necessary. n.mu must be held.
 func (n *inode) write(p []byte, at int) error {
 	if err := n.grow(at + len(p)); err != nil {
 		return err
 	}
 	copy(n.data[at:], p)
+	// Sectors that a failed sync has marked as clean are dirty again, so the next sync includes them.
 	for i := at / sectorSize; i <= (at+len(p)-1)/sectorSize; i++ {
 		delete(n.stuck, i)
 	}
@@ -505,6 +518,7 @@ func (f *memFile) Allocate(size int64) error {
 
 func (f *memFile) Sync() error { return f.sync((*inode).sync) }
 
+// WriteSync implements [File]. It makes only the written sectors durable, so a crash can still lose other writes.
 func (f *memFile) WriteSync(p []byte, off int64) error {
 	if _, err := f.WriteAt(p, off); err != nil {
 		return err
@@ -517,7 +531,7 @@ func (f *memFile) WriteSync(p []byte, off int64) error {
 	})
 }
 
-// sync calls makeDurable with n.mu held, unless the injected fault makes the sync fail.
+// sync calls makeDurable with the inode locked. If a test injects a fault, it simulates a failed fsync instead.
 func (f *memFile) sync(makeDurable func(n *inode)) error {
 	fault := f.fs.check(OpSync, f.name)
 	f.inode.mu.Lock()
@@ -544,6 +558,7 @@ func (n *inode) sync() {
 		if at < len(n.data) && string(n.data[at:min(at+sectorSize, len(n.data))]) != was {
 			delete(n.stuck, i) // written again, through a mapping
 		} else if at < len(n.data) {
+			// The disk keeps the sector's previous contents, or zeros if it had none.
 			clear(n.synced[at:min(at+sectorSize, len(n.data))])
 			if at < len(before) {
 				copy(n.synced[at:min(at+sectorSize, len(n.data))], before[at:])
@@ -585,6 +600,7 @@ func (f *memFile) Close() error {
 	return nil
 }
 
+// memMapping simulates a memory mapping by sharing the bytes of an in-memory file.
 type memMapping struct {
 	fs    *Mem
 	inode *inode

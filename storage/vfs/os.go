@@ -73,6 +73,7 @@ func openOS(name string, flag int) (File, error) {
 	if err != nil {
 		return nil, err
 	}
+	// Only on Linux does syncing a file also flush its memory mappings. Elsewhere, msyncFile does that.
 	if runtime.GOOS != "linux" {
 		return &msyncFile{File: osFile{f}}, nil
 	}
@@ -87,7 +88,7 @@ func openFile(name string, flag int) (*os.File, error) {
 	if err != nil || f.Fd() > 2 {
 		return f, err
 	}
-	defer f.Close() // f has another descriptor, so the error does not matter
+	defer f.Close() // the duplicate stays open, so the error does not matter
 	fd, err := unix.FcntlInt(f.Fd(), unix.F_DUPFD_CLOEXEC, 3)
 	if err != nil {
 		return nil, &os.PathError{Op: "dup", Path: name, Err: err}
@@ -145,15 +146,17 @@ func (OS) Lock(name string, shared bool) (io.Closer, error) {
 
 type lockedFile struct{ *os.File }
 
-// Close releases the lock explicitly, because a child process that another goroutine is starting shares it until its
-// exec.
+// Close unlocks and closes the file. Closing alone is not enough: a child process that another goroutine has just
+// forked shares the descriptor, and would keep the lock until its exec.
 func (f lockedFile) Close() error {
-	_ = unix.Flock(int(f.Fd()), unix.LOCK_UN) // otherwise, closing the last descriptor releases it
+	_ = unix.Flock(int(f.Fd()), unix.LOCK_UN) // if this fails, closing the last descriptor releases the lock
 	return f.File.Close()
 }
 
-// holder describes the process that holds the lock on f.
+// holder describes the process that holds the lock on f, as a suffix for an error message. It returns "" if that
+// process is unknown.
 func holder(f *os.File) string {
+	// If a shared lock succeeds, no process has the exclusive one. An exclusive holder writes its id into the file.
 	if retryEINTR(func() error { return unix.Flock(int(f.Fd()), unix.LOCK_SH|unix.LOCK_NB) }) == nil {
 		return ", which has opened it read-only" // readers do not write their ids
 	}
@@ -230,6 +233,8 @@ const prefetchChunk = 128 << 10
 
 func (m *osMapping) Resident(off, n int64) bool { return resident(m.pages(off, n)) }
 
+// Prefetch implements [Mapping]. It is only a hint, so it ignores errors. It works in chunks, because Linux reads only
+// the beginning of a large range.
 func (m *osMapping) Prefetch(off, n int64) {
 	for chunk := range slices.Chunk(m.pages(off, n), prefetchChunk) {
 		_ = unix.Madvise(chunk, unix.MADV_WILLNEED)

@@ -32,18 +32,19 @@ func writeSync(f *os.File, p []byte, off int64) error {
 	return nil
 }
 
-// allocate allocates disk space for the first size bytes of f, whose length is have. Some file systems (NFS, older
-// overlay and FUSE) have no fallocate. There it writes zeros after the end of the file.
-func allocate(f *os.File, have, size int64) error {
+// allocate allocates disk space for the first size bytes of f. Some file systems (NFS, older overlay and FUSE) have no
+// fallocate. There it writes zeros from currentSize on.
+func allocate(f *os.File, currentSize, size int64) error {
 	err := retryEINTR(func() error { return unix.Fallocate(int(f.Fd()), 0, 0, size) })
 	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.ENOSYS) {
-		return writeZeros(f, have, max(size-have, 0))
+		return writeZeros(f, currentSize, max(size-currentSize, 0))
 	}
 	return err
 }
 
 // resident reports whether all pages of b are in memory. It returns false if mincore fails, for example under seccomp.
 func resident(b []byte) bool {
+	// mincore returns one byte for each page, whose lowest bit is set if the page is in memory.
 	var status [256]byte
 	size := os.Getpagesize()
 	for chunk := range slices.Chunk(b, len(status)*size) {

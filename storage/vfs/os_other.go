@@ -10,7 +10,9 @@ func datasync(f *os.File) error { return f.Sync() }
 
 func writeSync(f *os.File, p []byte, off int64) error { return writeThenSync(f, p, off) }
 
-func allocate(f *os.File, have, size int64) error { return writeZeros(f, have, max(size-have, 0)) }
+func allocate(f *os.File, currentSize, size int64) error {
+	return writeZeros(f, currentSize, max(size-currentSize, 0))
+}
 
 // resident treats all mapped pages as being in memory, because they are only preloaded on Linux.
 func resident([]byte) bool { return true }

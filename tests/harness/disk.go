@@ -15,7 +15,7 @@ import (
 // withDisk returns a command prefix that runs a program with an empty tmpfs of the given size mounted at dir. The mount
 // is in a private namespace, so other processes do not see it.
 func withDisk(size, dir string) []string {
-	namespaces := "-rm"
+	namespaces := "-rm" // a mount namespace, inside a user namespace in which the caller is root
 	if os.Geteuid() == 0 {
 		namespaces = "-m" // in a user namespace, root would lose its privileges on the machine
 	}
@@ -61,15 +61,16 @@ func (n *Node) StartOnDisk(size string, wrapper ...string) {
 	n.Start(append(withDisk(size, n.Dir), wrapper...)...)
 }
 
-// FillDisk fills the disk of a node started by [Node.StartOnDisk] with a file, so that only leave bytes remain free.
+// FillDisk fills the disk of a node started by [Node.StartOnDisk] with a file, so that only freeBytes remain.
 // The node must have responded to a request, which shows that the disk is mounted. free deletes the file.
-func (n *Node) FillDisk(leave int64) (free func()) {
+func (n *Node) FillDisk(freeBytes int64) (free func()) {
 	n.t.Helper()
+	// The disk is mounted in the node's private namespace, which other processes can reach only through /proc.
 	dir := fmt.Sprintf("/proc/%d/root%s", n.Cmd.Process.Pid, n.Dir)
 	var disk syscall.Statfs_t
 	require.NoError(n.t, syscall.Statfs(dir, &disk))
 	path := filepath.Join(dir, "ballast")
-	if err := os.WriteFile(path, make([]byte, int64(disk.Bavail)*int64(disk.Bsize)-leave), 0o600); err != nil {
+	if err := os.WriteFile(path, make([]byte, int64(disk.Bavail)*int64(disk.Bsize)-freeBytes), 0o600); err != nil {
 		require.ErrorIs(n.t, err, syscall.ENOSPC) // the node has taken some in the meantime
 	}
 	return func() { require.NoError(n.t, os.Remove(path)) }

@@ -19,7 +19,7 @@ const namespacesVariable = "TEST_NAMESPACES"
 // with variables added to its environment. If namespaces are unavailable, [NewBridge] skips the tests.
 func InNamespaces(m *testing.M, variables ...string) int {
 	if os.Getenv(namespacesVariable) != "" {
-		return m.Run()
+		return m.Run() // this is the child
 	}
 	tests := exec.Command("/proc/self/exe", os.Args[1:]...)
 	tests.Stdin, tests.Stdout, tests.Stderr = os.Stdin, os.Stdout, os.Stderr
@@ -31,6 +31,7 @@ func InNamespaces(m *testing.M, variables ...string) int {
 	runtime.LockOSThread() // the kernel sends Pdeathsig when the thread ends
 	defer runtime.UnlockOSThread()
 	if err := tests.Start(); err != nil {
+		// Run the tests without namespaces, and leave the reason for NewBridge to report.
 		os.Setenv(namespacesVariable, err.Error())
 		return m.Run()
 	}
@@ -50,6 +51,7 @@ func NewBridge(t testing.TB, name, address string) {
 	if _, err := exec.LookPath("ip"); err != nil {
 		Missing(t, "needs iproute2: %v", err)
 	}
+	// Mount a /proc that matches the test's PID namespace, without letting the mount propagate to the host.
 	require.NoError(t, syscall.Mount("", "/", "", syscall.MS_REC|syscall.MS_PRIVATE, ""))
 	require.NoError(t, syscall.Mount("proc", "/proc", "proc", 0, ""))
 	Command(t, "ip", "link", "set", "lo", "up")

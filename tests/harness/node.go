@@ -112,7 +112,7 @@ func (n *Node) CheckErased(text string) error {
 		return err
 	}
 	for _, f := range files {
-		if f.IsDir() { // former logs
+		if f.IsDir() { // subdirectories hold old logs that the node has replaced
 			continue
 		}
 		b, err := os.ReadFile(filepath.Join(n.Dir, f.Name()))

@@ -26,13 +26,14 @@ func FreePorts(t testing.TB, n int) (ports []int) {
 	return ports
 }
 
-// used are the ports that this process has listened on so far.
+// used records the ports that this process has given to tests, so that it gives out no port twice.
 var (
 	usedMu sync.Mutex
 	used   = map[int]bool{}
 )
 
-// listenConsecutive listens on n consecutive ports.
+// listenConsecutive listens on n consecutive ports that this process has not used before. It tries random first ports
+// from 10,000 to 29,999, which is below Linux's default range of ephemeral ports.
 func listenConsecutive(t testing.TB, n int) []net.Listener {
 	t.Helper()
 	usedMu.Lock()

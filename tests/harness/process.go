@@ -20,28 +20,29 @@ import (
 // Timeout is how long tests wait for a condition.
 const Timeout = time.Minute
 
-// Eventually waits until holds returns nil. what names the condition in the error. To wait for an amount of work, such
-// as a number of appends, use [AwaitCount].
-func Eventually(t testing.TB, what string, holds func() error) {
+// Eventually polls condition until it returns nil, and fails the test after [Timeout]. description appears in the
+// failure message. To wait for an amount of work, such as a number of appends, use [AwaitCount].
+func Eventually(t testing.TB, description string, condition func() error) {
 	t.Helper()
 	deadline := time.Now().Add(Timeout)
-	for err := holds(); err != nil; err = holds() {
+	for err := condition(); err != nil; err = condition() {
 		if time.Now().After(deadline) {
-			t.Fatalf("timed out after %v waiting for %s: %v", Timeout, what, err)
+			t.Fatalf("timed out after %v waiting for %s: %v", Timeout, description, err)
 		}
 		<-time.After(20 * time.Millisecond)
 	}
 }
 
-// AwaitCount waits until count returns at least want. It fails only if the count has not risen for [Timeout], so the
-// speed of the machine does not matter. what names the counted things in the error, for example "acknowledged appends".
-func AwaitCount[N int | int64 | uint64](t testing.TB, what string, want N, count func() N) {
+// AwaitCount polls count until it reaches target. It fails the test only if the count has not risen for [Timeout], so
+// the speed of the machine does not matter. description, such as "acknowledged appends", appears in the failure
+// message.
+func AwaitCount[N int | int64 | uint64](t testing.TB, description string, target N, count func() N) {
 	t.Helper()
-	for reached := count(); reached < want; {
-		Eventually(t, "more "+what, func() error {
+	for reached := count(); reached < target; {
+		Eventually(t, "more "+description, func() error {
 			now := count()
 			if now <= reached {
-				return fmt.Errorf("the count has stopped at %d of %d", now, want)
+				return fmt.Errorf("the count has stopped at %d of %d", now, target)
 			}
 			reached = now
 			return nil
@@ -107,8 +108,8 @@ func (p *Process) Signal(sig syscall.Signal) {
 // End sends a signal, waits until the program has exited, and returns the result of [exec.Cmd.Wait].
 func (p *Process) End(sig syscall.Signal) error {
 	p.t.Helper()
-	_ = p.Cmd.Process.Signal(sig) // it may have exited
-	_ = p.Cmd.Process.Signal(syscall.SIGCONT)
+	_ = p.Cmd.Process.Signal(sig)             // it may have exited
+	_ = p.Cmd.Process.Signal(syscall.SIGCONT) // in case the test has paused the program
 	select {
 	case <-p.Done:
 	case <-time.After(Timeout):
@@ -124,7 +125,8 @@ type Result struct {
 	Stdout, Stderr string
 }
 
-// RunClient runs zue-client. stdin may be nil.
+// RunClient runs zue-client, and returns its exit code and output. A nonzero code does not fail the test. stdin may be
+// nil.
 func RunClient(t testing.TB, stdin io.Reader, args ...string) Result {
 	t.Helper()
 	var stdout, stderr bytes.Buffer
@@ -139,6 +141,7 @@ func RunClient(t testing.TB, stdin io.Reader, args ...string) Result {
 // ClientArgs returns the arguments of zue-client for a command, such as "topic list", on the node at an address.
 func ClientArgs(command, address string, args ...string) []string {
 	if command == "append" || command == "read" {
+		// These two commands take the host and the port as positional arguments.
 		host, port, _ := net.SplitHostPort(address)
 		return append([]string{command, host, port}, args...)
 	}

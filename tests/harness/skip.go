@@ -18,7 +18,7 @@ func SkipUnlessMeasuring(t testing.TB) {
 	}
 }
 
-// Missing skips a test of a slow suite because the machine does not have a program or a permission that the test needs.
+// Missing skips the test because the machine does not have a program or a permission that the test needs.
 // If TEST_NO_SKIPS is set, as in .ci/run, the test fails instead.
 func Missing(t testing.TB, format string, args ...any) {
 	t.Helper()

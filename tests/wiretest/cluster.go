@@ -26,13 +26,15 @@ type Cluster struct {
 	gone   map[int]bool // nodes that were removed
 }
 
-// StartCluster starts a cluster of this size; node 1 leads. It is closed when the test ends.
+// StartCluster starts a fake cluster, whose nodes are proxies in front of one real server. Node 1 poses as the leader,
+// in an arbitrary term. The cluster is closed when the test ends.
 func StartCluster(t testing.TB, nodes int) *Cluster {
 	t.Helper()
 	c := &Cluster{Member: StartMember(t), leader: 1, term: 3, gone: map[int]bool{}}
 	c.mu.Lock() // until all nodes have started
 	defer c.mu.Unlock()
 	for i := range nodes {
+		// c.act decides whether this proxy responds to a request itself, or forwards it.
 		act := func(f wire.Frame) *Action { return c.act(i+1, f) }
 		c.Nodes = append(c.Nodes, Start(t, Options{
 			Member: c.Member,
@@ -59,8 +61,8 @@ func (c *Cluster) Lead(node int) {
 	c.term++
 }
 
-// Hook sets a function that may replace the response to each request; nil means the normal response. The calls are not
-// concurrent. The function must not call methods of the cluster.
+// Hook sets a function that sees each request to a fake node, and may override how it is handled. If the function
+// returns nil, the request is handled normally. The calls are not concurrent, and must not use methods of the cluster.
 func (c *Cluster) Hook(hook func(node int, f wire.Frame) *Action) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -119,7 +121,7 @@ func (c *Cluster) transfer(f wire.Frame) *Action {
 	if err != nil || int(m.Node) > len(c.Nodes) {
 		return Refuse(wire.CodeChangeRefused, fmt.Sprintf("node %d is no voter that is in sync", m.Node))
 	}
-	if m.Node == 0 {
+	if m.Node == 0 { // 0 means any node, so take the next one
 		m.Node = uint16(c.leader%len(c.Nodes) + 1)
 	}
 	c.leader = int(m.Node)

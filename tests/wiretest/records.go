@@ -36,6 +36,8 @@ func (s *Server) RecordsOf(topic string, partition int) (records []Record) {
 	found, err := api.LookUpTopics.Result(payload)
 	require.NoError(s.t, err)
 	p := found.Topics[0].Partitions[partition]
+	// Pipeline one read request for each offset. A goroutine sends them, so that unread responses cannot block the
+	// write.
 	var reads []byte
 	for offset := p.LogStartOffset; offset < p.LastStableOffset; offset++ {
 		reads = wire.PartitionReadRequest{Partition: p.Number, Offset: offset}.AppendTo(reads)

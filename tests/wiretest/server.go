@@ -119,9 +119,11 @@ func Start(t testing.TB, opts Options) *Server {
 	return s
 }
 
-// StartPiped starts a proxy for m that has no listener, and serves only the connections given to [Server.Serve]. It can
-// run in a synctest bubble if m was started outside the bubble; the fake clock then stands still while m handles a
-// request. The proxy is closed when the test ends.
+// StartPiped starts a proxy for the server m without opening a port. The test passes it connections, such as one end of
+// a net.Pipe, with [Server.Serve]. The proxy is closed when the test ends.
+//
+// This lets the proxy run under testing/synctest, provided that m was started outside the bubble. The fake clock then
+// stands still while m handles a request.
 func StartPiped(t testing.TB, m *server.Member, opts Options) *Server {
 	opts.Member = m
 	s := &Server{t: t, opts: opts, conns: map[net.Conn]net.Conn{}}
@@ -156,7 +158,7 @@ func (s *Server) dial() net.Conn {
 	return conn
 }
 
-// Serve serves a connection in its own goroutine, and closes it.
+// Serve proxies a client's connection to the real server in a new goroutine, and closes the connection afterwards.
 func (s *Server) Serve(conn net.Conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -167,6 +169,7 @@ func (s *Server) Serve(conn net.Conn) {
 	upstream := s.dial()
 	s.conns[conn] = upstream
 	s.tasks.Go(func() {
+		// A TCP proxy with no faults to inject just copies bytes. Any other proxy handles one request at a time.
 		if s.listener != nil && s.opts.Script == nil && s.opts.Status == nil && s.opts.ReplyChunk == 0 {
 			s.relay(conn, upstream)
 		} else {
@@ -205,8 +208,9 @@ func (s *Server) serve(conn, upstream net.Conn) {
 			_, err = forward(upstream, f)
 		}
 		if err != nil || a.Hang || a.ApplyAndHang {
-			return
+			return // "hang" means to hang up: the caller closes the connection
 		}
+		// Responses must be in order, so once a request gets no response, no later one does.
 		silent = silent || a.Ignore
 		if !silent && s.write(conn, a.Reply) != nil {
 			return
@@ -247,6 +251,7 @@ func forward(upstream net.Conn, request wire.Frame) ([]byte, error) {
 	return encode(response), err
 }
 
+// encode returns a frame of Zue's native protocol as bytes: its length, its type and its payload.
 func encode(f wire.Frame) []byte {
 	length := binary.LittleEndian.AppendUint32(nil, uint32(1+len(f.Payload)))
 	return slices.Concat(length, []byte{byte(f.Type)}, f.Payload)

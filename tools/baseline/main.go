@@ -137,6 +137,7 @@ func start(program string) (*server, error) {
 		return nil, errors.Join(err, os.Remove(s.dir))
 	}
 	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(50 * time.Millisecond) {
+		// With a deadline that has already passed, runClient appends exactly one record.
 		if s.records, err = (workload{window: 1}).runClient(s, time.Now()); err == nil {
 			return s, nil
 		}
@@ -151,12 +152,12 @@ func (s *server) stop() {
 	_ = os.RemoveAll(s.dir)
 }
 
-// cpuTimeWhenIdle waits until the server is idle, and returns the processor time that it has used. So background work,
-// such as preparing the next segment, counts for the workload that has caused it, and does not slow down the next
-// server.
+// cpuTimeWhenIdle waits until the server uses less than 5% of a core, and returns its total CPU time. Because of the
+// wait, background work such as preparing the next segment counts for the workload that caused it, and does not disturb
+// the next measurement.
 func (s *server) cpuTimeWhenIdle() (time.Duration, error) {
 	const interval = 50 * time.Millisecond
-	clock := int32(^s.cmd.Process.Pid<<3 | 2) // as from clock_getcpuclockid(3)
+	clock := int32(^s.cmd.Process.Pid<<3 | 2) // Linux's id for the process's CPU clock: see clock_getcpuclockid(3)
 	for previous := time.Duration(0); ; time.Sleep(interval) {
 		var t unix.Timespec
 		err := unix.ClockGettime(clock, &t)

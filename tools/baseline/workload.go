@@ -24,6 +24,8 @@ type workload struct {
 	reads   bool // it reads random records instead of appending
 }
 
+// workloads lists the benchmark scenarios. The columns are the name, the number of clients, the requests in flight per
+// client, and whether the clients read instead of appending.
 var workloads = []workload{
 	{"append, 1 client", 1, 1, false},
 	{"append, 64 clients", 64, 1, false},
@@ -59,9 +61,9 @@ func (w workload) measure(s *server) (result, error) {
 	return result{rate: records / elapsed.Seconds(), cpu: float64((after - before).Microseconds()) / records}, err
 }
 
-// runClient opens a connection and keeps up to w.window requests in flight until the time end. It sends at least one
-// request, even if end has passed, and returns the number of responses.
-func (w workload) runClient(s *server, end time.Time) (responses uint64, err error) {
+// runClient opens a connection and keeps up to w.window requests in flight until the deadline. It sends at least one
+// request, even if the deadline has passed, and returns the number of responses.
+func (w workload) runClient(s *server, deadline time.Time) (responses uint64, err error) {
 	conn, err := net.Dial("tcp", s.address)
 	if err != nil {
 		return 0, err
@@ -70,7 +72,8 @@ func (w workload) runClient(s *server, end time.Time) (responses uint64, err err
 	in, value := bufio.NewReaderSize(conn, 64<<10), make([]byte, *size)
 	var requests, response []byte
 	for inFlight := 0; ; inFlight-- {
-		if responses == 0 || in.Buffered() == 0 && time.Now().Before(end) {
+		// Refill the window only when all buffered responses have been read, so that one write carries many requests.
+		if responses == 0 || in.Buffered() == 0 && time.Now().Before(deadline) {
 			for requests = requests[:0]; inFlight < w.window; inFlight++ {
 				if requests, err = w.appendRequest(requests, s, value); err != nil {
 					return responses, err

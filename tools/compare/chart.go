@@ -23,14 +23,16 @@ var titles = map[string]string{
 	"consume":     "Consume from memory",
 }
 
-// bar is one bar of the chart. It compares Zue's and Kafka's medians for the main figure of a workload.
+// bar is one bar of the benchmark chart. It compares Zue's and Kafka's median results for one workload, such as their
+// throughput.
 type bar struct {
 	workload, unit string
 	zue, kafka     float64
 	lead           float64 // log2 of the factor by which Zue is ahead; negative if Kafka is ahead
 }
 
-// bars returns a bar for each workload that both systems have completed.
+// bars returns the bars of the benchmark chart: one for the main result of each workload that both Zue and Kafka have
+// completed.
 func (t *table) bars() (bars []bar) {
 	for _, r := range t.rows {
 		if r.figure != t.mainFigure(r.workload) {
@@ -38,6 +40,7 @@ func (t *table) bars() (bars []bar) {
 		}
 		unit, isRate := strings.CutPrefix(r.figure, "rate, ")
 		b := bar{workload: r.workload, unit: unit, zue: median(r.values["zue"]), kafka: median(r.values["kafka"])}
+		// lead is positive if Zue is better. For a time, lower is better; for a rate, higher is.
 		b.lead = math.Log2(b.kafka / b.zue)
 		if isRate {
 			b.lead = -b.lead
@@ -80,6 +83,7 @@ svg { fill: #f0f6fc } .page { fill: #0d1117 } .note { fill: #9198a1 } .zue { fil
 // chart draws the results as an SVG bar chart. The scale is logarithmic, so that a factor of two has the same length
 // whichever system is ahead.
 func (t *table) chart(caption string) ([]byte, error) {
+	// The x of the centre line, the length of the longest bar, the y of the first row, and the height of a row.
 	const axis, longest, top, rowHeight = 430, 100, 40, 42 // pixels
 	bars := t.bars()
 	if len(bars) == 0 {
@@ -104,6 +108,7 @@ func (t *table) chart(caption string) ([]byte, error) {
 			text("", "start", 16, y+18, name)
 		}
 		text("note", "start", 16, y+33, map[string]string{"1": "1 node: ", "3": "3 nodes: "}[nodes]+b.workload)
+		// b.lead is log2 of the factor by which Zue wins. The bar points right if Zue wins, and left if Kafka does.
 		length := int(math.Round(math.Abs(b.lead) / widest * longest))
 		factor := fmt.Sprintf("%.3g×", math.Exp2(math.Abs(b.lead)))
 		winner, left := "zue", axis

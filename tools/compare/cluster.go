@@ -46,6 +46,7 @@ type node struct {
 // startCluster starts a cluster without data. The caller must close it.
 func (c *comparison) startCluster(ctx context.Context, sys system, nodes int) (*cluster, error) {
 	var addresses []string // the second half is for Kafka's controllers
+	// Check that all ports are free.
 	for i := range 2 * nodes {
 		l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", c.port+i))
 		if err != nil {
@@ -84,7 +85,7 @@ func (cl *cluster) configureZue(server string, addresses []string) error {
 		if len(addresses) > 1 {
 			args = append(args, conf, id)
 		}
-		if cl.system.oppositeSync {
+		if cl.system.invertFsync {
 			args = append(args, "--sync", "never")
 		}
 		cl.nodes = append(cl.nodes, &node{address: address, args: args})
@@ -123,6 +124,7 @@ func (cl *cluster) configureKafka(ctx context.Context, classpath string, address
 		if err := os.WriteFile(file, properties, 0o600); err != nil {
 			return err
 		}
+		// -t is the cluster id, which is arbitrary.
 		format := slices.Concat(java,
 			[]string{"kafka.tools.StorageTool", "format", "-t", "emJlbmNoLWthZmthLTAwMQ", "-c", file})
 		if out, err := command(ctx, format...).CombinedOutput(); err != nil {
@@ -134,6 +136,7 @@ func (cl *cluster) configureKafka(ctx context.Context, classpath string, address
 }
 
 // start starts all nodes, and waits until they respond to requests. They are killed when ctx ends.
+// It records the startup time, and forgets earlier JVM warm-ups, which new processes must repeat.
 func (cl *cluster) start(ctx context.Context) error {
 	began := time.Now()
 	for _, n := range cl.nodes {
@@ -183,9 +186,9 @@ func responds(address string) bool {
 	return err == nil && binary.BigEndian.Uint32(response[8:]) > 0
 }
 
-// restart stops the nodes gracefully and starts them again. It then pauses for settle, so that the background tasks
+// restart stops the nodes gracefully and starts them again. It then pauses for settleTime, so that the background tasks
 // that follow a start can finish.
-func (cl *cluster) restart(ctx context.Context, settle time.Duration) error {
+func (cl *cluster) restart(ctx context.Context, settleTime time.Duration) error {
 	for _, n := range cl.nodes {
 		_ = n.cmd.Process.Signal(syscall.SIGTERM) // it may have exited
 		select {
@@ -199,7 +202,7 @@ func (cl *cluster) restart(ctx context.Context, settle time.Duration) error {
 	}
 	select {
 	case <-ctx.Done():
-	case <-time.After(settle):
+	case <-time.After(settleTime):
 	}
 	return ctx.Err()
 }

@@ -14,13 +14,14 @@ import (
 	"time"
 )
 
-// jobVariable is the environment variable that makes this program run a job. Its value is the job as JSON.
+// jobVariable is the environment variable that makes this program act as the load generator of a benchmark, in a child
+// process. Its value describes the load, as JSON.
 const jobVariable = "ZUE_COMPARE_JOB"
 
 // job describes the load that clients put on the brokers during a benchmark. Each job runs in a new process, so that it
 // inherits neither a heap nor connections. That process exits at its first error, and its clients end with it.
 type job struct {
-	Kind       string // a key of kinds
+	Kind       string // the type of load, such as "stream" or "consume": see kinds
 	Topic      string // "": a new topic
 	ColdTopic  string // for "disturb": the topic that is read from disk while the producers run
 	Partitions int
@@ -44,7 +45,7 @@ type figure struct {
 	Value float64
 }
 
-// run runs the job in a new process, and returns its figures.
+// run generates the job's load in a child process of this same program, and returns the values that it has measured.
 func (j job) run(ctx context.Context) ([]figure, error) {
 	self, err := os.Executable()
 	if err != nil {
@@ -54,6 +55,7 @@ func (j job) run(ctx context.Context) ([]figure, error) {
 	if err != nil {
 		return nil, err
 	}
+	// The timeout is generous, because it only has to catch a job that hangs.
 	const slowest = 5 << 20 // bytes per second
 	timeout := 5*time.Minute + 5*j.Duration + time.Duration(j.Bytes/slowest)*time.Second
 	ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -73,7 +75,8 @@ func (j job) run(ctx context.Context) ([]figure, error) {
 	return figures, err
 }
 
-// runJob is the main function of a job's process.
+// runJob is the main function of the child process that generates a benchmark's load. It decodes the job from JSON,
+// runs it, and prints the measured values as JSON for the parent.
 func runJob(encoded string) {
 	var j job
 	check(json.Unmarshal([]byte(encoded), &j))
@@ -99,12 +102,11 @@ func must[T any](v T, err error) T {
 // report adds a measured value to the job's results.
 func (j *job) report(name string, value float64) { j.figures = append(j.figures, figure{name, value}) }
 
-// reportRate reports the throughput since start, the brokers' CPU time per record, and their current memory. before
-// is the brokers' resource usage at start.
-func (j *job) reportRate(records int64, start time.Time, before usage) {
+// reportRate reports the throughput since the time start, the brokers' CPU time per record, and their current memory.
+func (j *job) reportRate(records int64, start time.Time, usageAtStart usage) {
 	j.report("rate, records/s", float64(records)/time.Since(start).Seconds())
 	after := j.brokerUsage()
-	j.report("processor, us/record", (after.processor-before.processor)/float64(records)*1e6)
+	j.report("processor, us/record", (after.processor-usageAtStart.processor)/float64(records)*1e6)
 	j.report("memory, MiB", after.memory/(1<<20))
 }
 
@@ -153,6 +155,7 @@ func usageOf(pids ...int) (u usage, err error) {
 		}
 		// If the label is missing, this reads the first word, the process state, which fails to parse as a number.
 		after := func(label string) float64 { return number(slices.Index(words, label) + 1) }
+		// Words 11 and 12 are utime and stime from the file stat, in ticks of 1/100 s.
 		u.processor += (number(11) + number(12)) / 100 // ticks in user mode and in the kernel
 		u.read += after("read_bytes:")
 		u.written += after("write_bytes:")

@@ -41,13 +41,13 @@ var kinds = map[string]func(*job){
 // forever is the context of all requests. It needs no deadline, because the parent process kills a job that hangs.
 var forever = context.Background()
 
-// connect returns a new Kafka client with the options that all benchmarks share, followed by more.
-func (j *job) connect(more ...kgo.Opt) *kgo.Client {
+// connect returns a new Kafka client with the options that all benchmarks share. extraOptions can override them.
+func (j *job) connect(extraOptions ...kgo.Opt) *kgo.Client {
 	return must(kgo.NewClient(append([]kgo.Opt{
 		kgo.SeedBrokers(j.Brokers...), kgo.DefaultProduceTopic(j.Topic), kgo.DisableClientMetrics(),
 		kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.RecordPartitioner(kgo.ManualPartitioner()),
 		kgo.MetadataMinAge(100 * time.Millisecond), kgo.ProducerLinger(0),
-	}, more...)...))
+	}, extraOptions...)...))
 }
 
 // createTopic creates the topic with a replica on each broker, and returns when each partition has accepted a record.
@@ -116,6 +116,7 @@ func (j *job) stream() {
 	j.createTopic()
 	c := j.connect(kgo.ProducerLinger(5*time.Millisecond), kgo.MaxBufferedRecords(1<<20), kgo.MaxBufferedBytes(16<<20))
 	value, before, start, n := j.randomValue(), j.brokerUsage(), time.Now(), int64(0)
+	// Read the clock only once per 256 records, to keep the loop cheap.
 	for ; n == 0 || n%256 != 0 || time.Since(start) < j.Duration; n++ {
 		c.Produce(forever, &kgo.Record{Value: value, Partition: int32(n % int64(j.Partitions))}, checkProduced)
 	}
@@ -159,8 +160,9 @@ func repeatFor(d time.Duration, steps []func()) []span {
 	return repeat(ctx, steps)
 }
 
-// producers creates the topic and calls newStep once per client. Each call returns a step: a function that produces
-// once and waits for the acknowledgement. producers runs each step once, to connect its client, and returns the steps.
+// producers creates the topic and j.Clients producers. newStep must create one client, and return a function that
+// produces once and waits for the acknowledgement. The result has these functions, each of which has already run once,
+// so that connecting is not part of the measurement.
 func (j *job) producers(newStep func() func()) []func() {
 	j.createTopic()
 	steps := make([]func(), j.Clients)
@@ -232,6 +234,7 @@ func (j *job) latency() {
 			due := time.Duration(i) * time.Second / time.Duration(j.Rate)
 			time.Sleep(due - time.Since(start))
 			value := make([]byte, j.Size)
+			// The record carries its scheduled send time, from which the consumer computes the latency.
 			binary.BigEndian.PutUint64(value, uint64(due))
 			producer.Produce(forever, &kgo.Record{Value: value, Partition: j.randomPartition()}, checkProduced)
 		}
@@ -252,7 +255,7 @@ func (j *job) idle() {
 	for range j.Clients {
 		go j.consumerAtEnd().PollFetches(forever)
 	}
-	time.Sleep(j.Duration / 2)
+	time.Sleep(j.Duration / 2) // let the brokers settle
 	before := j.brokerUsage()
 	time.Sleep(j.Duration)
 	after := j.brokerUsage()
@@ -308,10 +311,10 @@ func (j *job) read(ends map[int32]kadm.ListedOffset) {
 	j.report("bytes from disk/byte", (j.brokerUsage().read-before.read)/float64(bytes))
 }
 
-// consume reads all partitions of an existing topic.
+// consume measures how fast a consumer reads all partitions of an existing topic.
 func (j *job) consume() { j.read(j.endOffsets()) }
 
-// replay reads one partition of an existing topic.
+// replay measures how fast a consumer reads a single partition, the middle one, of an existing topic.
 func (j *job) replay() {
 	ends := j.endOffsets()
 	p := int32(len(ends) / 2)
@@ -420,6 +423,7 @@ func (j *job) failover() {
 		defer cancel()
 		time.Sleep(2 * j.Duration)
 		check(syscall.Kill(j.Pids[0], syscall.SIGKILL))
+		// Keep producing while the cluster recovers.
 		time.Sleep(3 * j.Duration)
 	}()
 	j.report("longest wait, s", (slices.Max(latenciesOf(repeat(ctx, steps))) - pause).Seconds())

@@ -115,7 +115,7 @@ func parseFlags(args []string) (o options, err error) {
 	return o, nil
 }
 
-// comparison is one run of the command.
+// comparison holds the state of one run of the benchmarks that compare Zue with Kafka.
 type comparison struct {
 	options
 	dir       string // the temporary directory for all files of the run
@@ -218,11 +218,11 @@ func (c *comparison) runSession(ctx context.Context, s session) error {
 
 // runWorkload prepares the cluster for a workload, and measures it.
 func (c *comparison) runWorkload(ctx context.Context, cl *cluster, w workload) ([]figure, error) {
-	if w.job.Kind == "" {
+	if w.job.Kind == "" { // a workload without clients measures the cluster's startup time
 		return []figure{{"time, s", cl.startTime.Seconds()}}, nil
 	}
 	if w.cold {
-		// The kernel keeps pages that are mapped, so the server restarts before its files leave the page cache.
+		// The workload needs an empty page cache. The kernel does not evict mapped pages, so restart the brokers first.
 		if err := cl.restart(ctx, c.duration*3/4); err != nil {
 			return nil, err
 		}
@@ -230,7 +230,7 @@ func (c *comparison) runWorkload(ctx context.Context, cl *cluster, w workload) (
 	if err := c.warmUp(ctx, cl, w.warmUps); err != nil {
 		return nil, err
 	}
-	for _, j := range w.before {
+	for _, j := range w.before { // unmeasured setup, such as filling a topic
 		if _, err := c.jobFor(cl, j).run(ctx); err != nil {
 			return nil, err
 		}
@@ -241,7 +241,7 @@ func (c *comparison) runWorkload(ctx context.Context, cl *cluster, w workload) (
 		}
 	}
 	j := c.jobFor(cl, w.job)
-	j.Flush = cl.system.kafka && cl.system.oppositeSync
+	j.Flush = cl.system.kafka && cl.system.invertFsync
 	return j.run(ctx)
 }
 

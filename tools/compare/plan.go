@@ -7,17 +7,17 @@ import (
 
 // system is a configuration of Zue or Kafka that is benchmarked. Each one gets a column in the table of results.
 type system struct {
-	name         string
-	kafka        bool
-	oppositeSync bool // the opposite of the default: Kafka syncs before it responds, or Zue does not
+	name        string
+	kafka       bool
+	invertFsync bool // inverts the default: Kafka fsyncs before it responds, or Zue does not fsync
 }
 
 // systems lists the values of -systems. The two default configurations must come first.
 var systems = []system{
 	{name: "zue"},
 	{name: "kafka", kafka: true},
-	{name: "zue-nosync", oppositeSync: true},
-	{name: "kafka-sync", kafka: true, oppositeSync: true},
+	{name: "zue-nosync", invertFsync: true},
+	{name: "kafka-sync", kafka: true, invertFsync: true},
 }
 
 // workload is one benchmark scenario: the client job that is measured, and the preparation that it needs.
@@ -36,13 +36,13 @@ func (w workload) nameWith(nodes int) string { return fmt.Sprintf("%s/%d", w.nam
 
 // suite is a list of workloads that share a cluster.
 type suite struct {
-	nodes      int  // 0: any number
+	nodes      int  // the cluster size that the suite requires; 0 means any
 	needsFirst bool // the first workload writes the topic that the others read
 	workloads  []workload
 }
 
-// The jobs that warm up Kafka's JVM, and the lists of them for each kind of workload. Every list includes warmRequests,
-// which gets the code that all requests share compiled.
+// The client loads that warm up Kafka's JVM before a measurement, followed by the list of them that each kind of
+// workload needs. Every list includes warmRequests, so that the JIT compiles Kafka's common request path.
 var (
 	warmStream   = &job{Kind: "stream", Partitions: 8, Size: 100}
 	warmRequests = &job{Kind: "single", Clients: 8, Partitions: 8, Size: 100}
@@ -102,6 +102,7 @@ var suites = []suite{
 		{name: "idle", warmUps: forConsumers, job: job{Kind: "idle", Clients: 10, Partitions: 500}},
 	}},
 	{nodes: 3, workloads: []workload{{name: "failover", job: job{Kind: "failover", Partitions: 12, Size: 100}}}},
+	// Reads from disk: 1,000 partitions with 1 record per batch, and 100 partitions with 16.
 	coldSuite(1000, 1),
 	coldSuite(100, 16),
 }
@@ -155,7 +156,8 @@ func (o options) selectWorkloads(s suite, sys system, nodes int) []workload {
 	}
 	workloads := slices.DeleteFunc(slices.Clone(s.workloads), func(w workload) bool {
 		impossible := sys.kafka && w.job.Kind == "native"
-		sameAsDefault := sys.oppositeSync && !w.writes
+		// Changing the fsync setting makes no difference to a workload that does not measure writes.
+		sameAsDefault := sys.invertFsync && !w.writes
 		return impossible || sameAsDefault || !o.workloads.MatchString(w.nameWith(nodes))
 	})
 	if s.needsFirst && len(workloads) > 0 && workloads[0].name != s.workloads[0].name {

@@ -18,7 +18,7 @@ func (j *job) queue() {
 	producer := j.connect()
 	j.setGroup(producer, "share.auto.offset.reset", "earliest")
 	var joined, accepted atomic.Int64
-	var paused sync.RWMutex
+	var paused sync.RWMutex // write-locked to hold the consumers back while the topic is filled
 	running, stop := context.WithCancel(forever)
 	defer stop()
 	var records int64 // the number of records to consume in the measurement; guarded by paused
@@ -42,6 +42,7 @@ func (j *job) queue() {
 			}
 		}()
 	}
+	// Produce dummy records until each consumer has received one, which shows that it has joined the group.
 	for joined.Load() < int64(j.Clients) { // Kafka assigns the partition with a later heartbeat
 		few := make([]*kgo.Record, 2*j.Clients)
 		for i := range few {
@@ -50,6 +51,7 @@ func (j *job) queue() {
 		check(producer.ProduceSync(forever, few...).FirstErr())
 		time.Sleep(20 * time.Millisecond)
 	}
+	// Fill the topic, and then release the consumers and start the measurement.
 	paused.Lock()
 	records = j.write()
 	accepted.Store(0)

@@ -25,7 +25,7 @@ func checkMachine(o options) error {
 	if disk.Type == unix.TMPFS_MAGIC {
 		return fmt.Errorf("%s is in memory: set TMPDIR to a directory on a disk", dir)
 	}
-	// An estimate: how much the streams write depends on the machine.
+	// A rough estimate: twice the size of a test topic, plus 1 GiB for each second of producing at full speed.
 	need := 2*uint64(o.bytes) + uint64(o.duration.Seconds()*(1<<30))
 	if free := disk.Bavail * uint64(disk.Bsize); free < need {
 		return fmt.Errorf("%s has %s free, and the workloads need about %s: set TMPDIR to another disk, or lower -bytes and -duration",

@@ -19,7 +19,7 @@ type code struct {
 	mutants  []mutant
 }
 
-// load reads the packages in the directories, and finds their mutants.
+// load reads the Go packages in dirs, and lists all mutants (small deliberate code changes) that can be made in them.
 func load(dirs []string) (*code, error) {
 	c := &code{sources: map[string][]byte{}}
 	for _, dir := range dirs {
@@ -47,8 +47,8 @@ func load(dirs []string) (*code, error) {
 	return c, nil
 }
 
-// writeOverlay writes copies of the files that contain the mutants, and returns the flag with which Go compiles these
-// copies.
+// writeOverlay writes mutated copies of the source files to the directory scratch. It returns the -overlay flag that
+// makes the go command compile the copies instead of the originals.
 func (c *code) writeOverlay(scratch string, mutants []mutant) (flag string, err error) {
 	edits := map[string][]edit{}
 	for _, m := range mutants {
@@ -58,6 +58,7 @@ func (c *code) writeOverlay(scratch string, mutants []mutant) (flag string, err 
 	for path := range edits {
 		files[path] = applyEdits(c.sources[path], edits[path])
 	}
+	// Add the helper functions with which each package activates one mutant at run time.
 	for _, p := range c.packages {
 		files[filepath.Join(p.Dir, "mutant_switch.go")] = []byte("package " + p.Name + switchSource)
 	}
@@ -76,8 +77,9 @@ func (c *code) writeOverlay(scratch string, mutants []mutant) (flag string, err 
 	return "-overlay=" + path, os.WriteFile(path, overlay, 0o600)
 }
 
-// build compiles the packages' tests and the simulator with the mutants, and returns a check for each test and each
-// seed.
+// build compiles the packages' tests and the cluster simulator, with all mutants included but inactive. It returns the
+// commands that may detect a mutant: one for each test function, followed by one for each simulator seed from 1 to
+// seeds.
 func (c *code) build(ctx context.Context, scratch string, mutants []mutant, seeds int) ([]*check, error) {
 	overlay, err := c.writeOverlay(scratch, mutants)
 	if err != nil {

@@ -32,8 +32,8 @@ type check struct {
 	reaches  map[string]bool // the IDs of the mutants that can change the check's outcome
 }
 
-// calibrate runs the check without a mutant, to learn how long it takes and which mutants it reaches. The check must
-// pass, or else it would seem to kill every mutant.
+// calibrate runs a test or a simulator seed with no mutant active, to learn how long it takes and which mutated code it
+// executes. The run must pass, or else it would seem to detect every mutant.
 func (c *check) calibrate(ctx context.Context, scratch string) error {
 	dir, err := os.MkdirTemp(scratch, "")
 	if err != nil {
@@ -44,6 +44,7 @@ func (c *check) calibrate(ctx context.Context, scratch string) error {
 		return fmt.Errorf("without a mutant: %w", err)
 	}
 	c.duration = time.Since(began)
+	// The run has created one file for each mutant that it reached, named after the mutant's ID.
 	files, err := os.ReadDir(dir)
 	if err != nil {
 		return err
@@ -55,7 +56,8 @@ func (c *check) calibrate(ctx context.Context, scratch string) error {
 	return nil
 }
 
-// run runs the check with one more environment variable. If the check does not pass, the error is errFailed or
+// run executes the command of a test or a simulator seed, with limits on its time and memory. variable, such as
+// "ZUE_MUTANT=<id>", is added to its environment. If the command does not pass, the error wraps errFailed or
 // errTimedOut.
 func (c *check) run(ctx context.Context, scratch, variable string, timeout time.Duration) error {
 	temp, err := os.MkdirTemp(scratch, "") // a test that crashes does not remove its files
@@ -70,8 +72,9 @@ func (c *check) run(ctx context.Context, scratch, variable string, timeout time.
 	cmd.Dir = c.dir
 	cmd.Env = append(cmd.Environ(), variable, "TMPDIR="+temp)
 	if c.simulated {
-		cmd.Env = append(cmd.Env, "GOGC=800") // as in the simulator's own workers
+		cmd.Env = append(cmd.Env, "GOGC=800") // the simulator is faster with fewer garbage collections
 	}
+	// Use a process group, so that a timeout also kills the command's children.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	err = cmd.Run()
@@ -89,6 +92,7 @@ func (c *check) run(ctx context.Context, scratch, variable string, timeout time.
 // outcome is the result of testing a mutant. A mutant is killed if it makes a test or a simulator run fail.
 type outcome string
 
+// The outcomes of mutation testing for one mutant. "Not reached" means that no test or simulator run exercises it.
 const (
 	killedByTest outcome = "killed by a test"
 	killedBySeed outcome = "killed by the simulator"
@@ -96,7 +100,8 @@ const (
 	notReached   outcome = "not reached"
 )
 
-// try runs the checks that reach a mutant, in their order, until one of them does not pass. detail names that check.
+// try tests whether the mutant (a deliberate code change) with the given id is detected. It runs the tests and
+// simulator seeds that execute the changed code, until one of them fails or times out. detail then names that run.
 func try(ctx context.Context, scratch, id string, checks []*check) (result outcome, detail string, err error) {
 	passed := 0
 	for _, c := range checks {

@@ -26,12 +26,12 @@ func main() {
 	os.Exit(run(program.SignalContext(), os.Args[1:], os.Stdout, os.Stderr))
 }
 
-// options are the flags.
+// options holds the command-line flags of the mutation tester.
 type options struct {
-	mutants int
-	sample  uint64
-	only    []string
-	seeds   int
+	mutants int      // size of the random sample of mutants
+	sample  uint64   // random seed for drawing the sample
+	only    []string // IDs of mutants to run instead of a sample
+	seeds   int      // number of simulator runs for a mutant that survives the tests
 }
 
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
@@ -98,6 +98,7 @@ func (o *options) measure(ctx context.Context, dirs []string, stdout, stderr io.
 	if err != nil {
 		return err
 	}
+	// Run the fastest tests first. The simulator's seeds stay at the end of checks.
 	tests := checks[:len(checks)-o.seeds]
 	slices.SortFunc(tests, func(a, b *check) int { return cmp.Compare(a.duration, b.duration) })
 	return tryAll(ctx, scratch, mutants, checks, stdout)

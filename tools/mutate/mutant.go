@@ -21,14 +21,14 @@ type mutant struct {
 	file   string
 	line   int
 	change string // for example "negate: n > 0"
-	edits  []edit // put the change into the file, behind a switch
+	edits  []edit // insert the change into the source, in a form that can be activated at run time
 }
 
 // edit replaces the bytes of a file from start to end with text.
 type edit struct {
 	start, end int
 	text       string
-	order      int // sorts the edits that have the same start, so that their brackets nest
+	order      int // orders insertions at the same position, so that the brackets they add nest correctly
 }
 
 // offByOne maps each comparison to the one that differs from it only if both sides are equal.
@@ -39,7 +39,7 @@ var offByOne = map[token.Token]token.Token{
 	token.GEQ: token.GTR,
 }
 
-// finder collects the mutants of one file.
+// finder walks the syntax tree of one Go file, and collects the mutants (small deliberate changes) that it allows.
 type finder struct {
 	file     *token.File
 	source   []byte
@@ -69,7 +69,7 @@ func findMutants(name string, source []byte) ([]mutant, error) {
 func (f *finder) visit(node ast.Node) bool {
 	switch n := node.(type) {
 	case *ast.GenDecl:
-		return n.Tok != token.CONST // a constant cannot depend on a switch
+		return n.Tok != token.CONST // mutants are activated at run time, so constants cannot have any
 	case *ast.ExprStmt:
 		return !isIgnored(n)
 	case *ast.IfStmt:
@@ -94,6 +94,7 @@ func (f *finder) visit(node ast.Node) bool {
 	case *ast.CommClause:
 		f.dropEach(n.Body)
 	case *ast.CaseClause:
+		// Skip a case that exists only to inject a bug in test builds.
 		if slices.ContainsFunc(n.List, needsPlantedBug) {
 			return false
 		}
@@ -120,12 +121,14 @@ func (f *finder) visitIf(n *ast.IfStmt) bool {
 	return true
 }
 
-// negate adds a mutant that inverts a condition.
+// negate adds a mutant that inverts a condition. It rewrites x to mutantActive(id) != (x), which equals x unless the
+// mutant is active.
 func (f *finder) negate(condition ast.Expr) {
 	f.add("negate", condition, "mutantActive(%q) != (", ")")
 }
 
 // moveBound adds an off-by-one mutant, such as <= instead of <, if n is an ordering comparison.
+// It rewrites a < b to mutantCompare(id, a, "<", b), which chooses the operator at run time.
 func (f *finder) moveBound(n *ast.BinaryExpr) {
 	moved, ok := offByOne[n.Op]
 	if !ok {
@@ -141,7 +144,8 @@ func (f *finder) drop(statement ast.Stmt) {
 	f.add("drop", statement, "if !mutantActive(%q) { ", " }")
 }
 
-// dropEach adds a mutant for each simple statement without which the function still compiles.
+// dropEach adds a mutant that skips the statement, for each of the simple statements in a block. It leaves out those
+// that the code may need in order to compile, such as declarations and panics.
 func (f *finder) dropEach(statements []ast.Stmt) {
 	for _, statement := range statements {
 		optional := false
@@ -161,16 +165,18 @@ func (f *finder) dropEach(statements []ast.Stmt) {
 	}
 }
 
-// add adds a mutant that puts text before and after a node. before is a format, whose argument is the mutant's ID.
-func (f *finder) add(kind string, n ast.Node, before, after string) *mutant {
+// add records a mutant that wraps the source of n in a prefix and a suffix, such as "if !mutantActive(%q) { " and " }".
+// The %q in prefixFormat receives the mutant's ID.
+func (f *finder) add(kind string, n ast.Node, prefixFormat, suffix string) *mutant {
 	start, end := f.file.Offset(n.Pos()), f.file.Offset(n.End())
 	firstLine, _, _ := strings.Cut(string(f.source[start:end]), "\n")
 	change := kind + ": " + firstLine
+	// Count identical changes within the function, so that each gets its own ID.
 	f.repeats[f.function+change]++
 	id := hash(f.file.Name(), f.function, change, f.repeats[f.function+change])
 	// An outer node is added before the nodes in it, so its bracket opens first and closes last.
 	order := len(f.mutants) + 1
-	edits := []edit{{start, start, fmt.Sprintf(before, id), order}, {end, end, after, -order}}
+	edits := []edit{{start, start, fmt.Sprintf(prefixFormat, id), order}, {end, end, suffix, -order}}
 	f.mutants = append(f.mutants, mutant{
 		id:     id,
 		file:   f.file.Name(),
@@ -220,12 +226,12 @@ func sample(mutants []mutant, n int, seed uint64) []mutant {
 	if n >= len(mutants) {
 		return mutants
 	}
-	lots := map[string]string{}
+	hashes := map[string]string{}
 	for _, m := range mutants {
-		lots[m.id] = hash(seed, m.id)
+		hashes[m.id] = hash(seed, m.id)
 	}
-	firstLoser := slices.Sorted(maps.Values(lots))[n]
-	return slices.DeleteFunc(slices.Clone(mutants), func(m mutant) bool { return lots[m.id] >= firstLoser })
+	cutoff := slices.Sorted(maps.Values(hashes))[n]
+	return slices.DeleteFunc(slices.Clone(mutants), func(m mutant) bool { return hashes[m.id] >= cutoff })
 }
 
 // applyEdits returns the source with the edits. No edit adds a line, so stack traces keep their line numbers.

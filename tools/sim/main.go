@@ -97,8 +97,8 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	return program.Report(cmd, err, cmd.UsageString())
 }
 
-// simulate runs a seed. log may be nil. After the timeout, it prints the stacks and exits, because a simulation cannot
-// be interrupted.
+// simulate runs one cluster simulation with the given random seed, and writes its events to log unless that is nil. A
+// simulation cannot be interrupted, so if it exceeds --timeout, the process prints all goroutine stacks and exits.
 func (o *options) simulate(seed uint64, log io.Writer) (sim.Result, error) {
 	timer := time.AfterFunc(o.timeout, func() {
 		stacks := make([]byte, 1<<20)
@@ -112,7 +112,8 @@ func (o *options) simulate(seed uint64, log io.Writer) (sim.Result, error) {
 	return sim.Run(sim.Options{Seed: seed, Profile: o.profile, Nodes: o.nodes, Duration: o.duration, Log: log})
 }
 
-// runOne runs one seed in this process, and prints its result, trace hash and counters.
+// runOne runs a single simulation in this process. It prints any violated invariant, the counters, and a hash of the
+// run's events, which shows whether two runs were identical.
 func (o *options) runOne(stdout io.Writer) error {
 	w := bufio.NewWriter(stdout)
 	var log io.Writer
@@ -136,13 +137,15 @@ func (o *options) runOne(stdout io.Writer) error {
 	return nil
 }
 
-// outcome is the result of one seed, which a worker process reports to its parent as JSON.
+// outcome is the result of one simulation, which a worker process reports to its parent as JSON. Violation describes
+// the invariant that was broken, if any.
 type outcome struct {
 	Violation string `json:",omitempty"`
 	Stats     sim.Stats
 }
 
-// runShare runs this worker's share of the seeds and prints their outcomes.
+// runShare is the main loop of a worker process. It runs a simulation for each seed in the worker's share (o.seed,
+// o.seed+o.every and so on), and prints each outcome as JSON for the parent process.
 func (o *options) runShare(ctx context.Context, stdout io.Writer) error {
 	debug.SetGCPercent(800) // the heap is small: this doubles the speed
 	e := json.NewEncoder(stdout)
@@ -202,10 +205,10 @@ func (o *options) runAll(ctx context.Context, stdout, stderr io.Writer) error {
 	return nil
 }
 
-// runWorker runs the executable self as worker process number i, and forwards the result of each of its seeds to
-// outcomes.
-func (o *options) runWorker(ctx context.Context, self string, i uint64, outcomes chan<- outcome) error {
-	cmd := exec.CommandContext(ctx, self, "--worker",
+// runWorker starts this program's executable as worker process number i, and forwards the result of each simulation to
+// outcomes. The workers take turns at the seeds: with 4 workers, worker 0 runs the 1st, 5th and 9th seed, and so on.
+func (o *options) runWorker(ctx context.Context, executable string, i uint64, outcomes chan<- outcome) error {
+	cmd := exec.CommandContext(ctx, executable, "--worker",
 		"--seed", strconv.FormatUint(o.seed+i, 10),
 		"--seeds", strconv.FormatUint(o.seeds-i, 10),
 		"--every", strconv.Itoa(o.workers),

@@ -27,9 +27,9 @@ type dumper struct {
 	report     inspect.Report
 
 	path      string // of the current segment
-	sealed    bool
-	heading   bool // the column headings must still be printed
-	explained bool // the first problem has been explained; later ones are only listed
+	sealed    bool   // the current segment is complete, and receives no more appends
+	heading   bool   // the column headings must still be printed
+	explained bool   // the first problem has been explained; later ones are only listed
 }
 
 // visit is the callback for inspect.Walk. It adds item to the summary, and prints it if the flags select it.
@@ -49,7 +49,7 @@ func (d *dumper) visit(item inspect.Item) error {
 	} else {
 		d.text(item)
 	}
-	_, err := d.out.Write(nil) // the buffer keeps its first error
+	_, err := d.out.Write(nil) // an empty write returns any earlier error of the buffered output
 	return err
 }
 
@@ -63,19 +63,21 @@ func (d *dumper) wanted(item inspect.Item) bool {
 		return c.entries()
 	case *inspect.IndexItem:
 		if d.singleFile && !c.index && item.Health == inspect.IndexMissing {
-			return false
+			return false // a segment that is dumped by itself need not have its index file next to it
 		}
 		return c.index || c.entries()
 	case *inspect.EntryItem:
 		e := &item.Entry
+		// Print the entry if its e.Span offsets overlap the range from --from to --to.
 		return c.entries() && e.Offset <= c.to && (e.Offset >= c.from || e.Offset+uint64(e.Span) > c.from)
 	case *inspect.SpaceItem:
+		// Used bytes in the space after the last entry are a torn write, which is always printed.
 		return c.entries() || item.Used > 0
 	}
 	return true
 }
 
-// text prints an item as text.
+// text prints one part of a log's files, such as a segment header, an entry or a damaged range, in readable form.
 func (d *dumper) text(item inspect.Item) {
 	switch item := item.(type) {
 	case *inspect.StateItem:
@@ -98,10 +100,11 @@ func (d *dumper) text(item inspect.Item) {
 	}
 }
 
-// printf writes to the output buffer. It can ignore errors, because the buffer keeps them for visit and finish.
+// printf writes to the buffered output. It can ignore errors, because bufio.Writer returns them again at Flush.
 func (d *dumper) printf(format string, args ...any) { _, _ = fmt.Fprintf(d.out, format, args...) }
 
-// start describes the start of a log or segment, which is at p.
+// start returns a phrase that says where a log or segment begins. p describes the entry before its first one, and is
+// zero if there is none. The chain hash in the phrase is a hash of all entries up to that point.
 func start(p storage.Position) string {
 	if p == (storage.Position{}) {
 		return "starts with entry 1"
@@ -118,7 +121,8 @@ func stamp(ms int64, ok bool) string {
 	return time.UnixMilli(ms).UTC().Format("2006-01-02T15:04:05.000Z")
 }
 
-// state prints the contents of the log's state file, and any problems with it.
+// state prints the log's state file, and any problems with it. The file records where the log begins and up to which
+// entry it is known to be synced (the durable index). It holds two copies of the state, so that one survives a crash.
 func (d *dumper) state(s *inspect.StateItem) {
 	if s.Missing {
 		d.printf("%s: missing, or never written\n", s.Path)
@@ -179,6 +183,7 @@ func (d *dumper) entry(item *inspect.EntryItem) {
 			"position", "index", "term", "global offsets", "kind", "bytes", "codec", "chain hash", "timestamps")
 	}
 	e := &item.Entry
+	// A KindData entry is a single record batch. A KindBatches entry can have batches of several partitions.
 	codec, times := "-", "-"
 	if e.Kind == storage.KindData {
 		codec, times = describe(e.Body)
@@ -234,7 +239,8 @@ func describe(body []byte) (codec, times string) {
 	return h.Codec().String(), times
 }
 
-// table prints a line for each batch of an entry.
+// table prints a line for each record batch of a log entry, with two ranges of offsets: in the whole log, and in the
+// batch's partition. Batches that the log cleaner has removed appear as "removed".
 func (d *dumper) table(item *inspect.EntryItem) {
 	for b := range batches(item) {
 		if b.IsGap() {
@@ -249,19 +255,21 @@ func (d *dumper) table(item *inspect.EntryItem) {
 
 // batchItem is one record batch of a log entry, with its location in the file and in the log.
 type batchItem struct {
-	batch.Row
-	body     []byte
-	position int64  // in the file
-	first    uint64 // global offset of the first record
+	batch.Row // the batch's partition, offset in that partition, count and length
+	body      []byte
+	position  int64  // in the file
+	first     uint64 // global offset of the first record
 }
 
 // batches iterates over the record batches of a log entry, including the placeholders for removed batches.
 func batches(item *inspect.EntryItem) iter.Seq[batchItem] {
 	return func(yield func(batchItem) bool) {
 		e := &item.Entry
-		header := (item.Size - int64(len(e.Body))) &^ 7 // without the padding
+		// An entry is a header, a body, and padding to a multiple of 8 bytes. Rounding down leaves the header's size.
+		header := (item.Size - int64(len(e.Body))) &^ 7
 		b := batchItem{position: item.Position + header, first: e.Offset}
 		if e.Kind == storage.KindBatches {
+			// The body begins with a table of its batches, which the first batch follows.
 			t, _ := batch.ParseCleaned(e.Body) // cannot fail, since the entry is not damaged
 			b.position += int64(len(t))
 		}
@@ -280,8 +288,10 @@ func batches(item *inspect.EntryItem) iter.Seq[batchItem] {
 func (d *dumper) eachRecord(item *inspect.EntryItem, print func(partition uint32, offset uint64, r *storage.Record)) {
 	for b := range batches(item) {
 		if b.IsGap() {
-			continue
+			continue // the log cleaner has removed these batches
 		}
+		// Wrap the batch in an entry of its own to decode it. rec.Offset then counts the records of the whole log, and
+		// is converted to an offset in the partition below.
 		one := storage.Entry{Kind: storage.KindData, Offset: b.first, Span: b.Count, Body: b.body}
 		r, err := one.Records()
 		var rec storage.Record
@@ -300,7 +310,7 @@ func (d *dumper) eachRecord(item *inspect.EntryItem, print func(partition uint32
 	}
 }
 
-// quote formats bytes as one line of text.
+// quote formats a key or value as a quoted string on one line. It truncates a long one, unless full is true.
 func quote(b []byte, full bool) string {
 	if b == nil {
 		return "null"
@@ -312,6 +322,7 @@ func quote(b []byte, full bool) string {
 }
 
 // index prints the condition of a segment's index file and, with --index, its contents.
+// A point is one element of the index: it maps an offset to a position in the segment file.
 func (d *dumper) index(x *inspect.IndexItem) {
 	d.printf("%12s  %s: %s", "index", x.Path, x.Health)
 	switch x.Health {

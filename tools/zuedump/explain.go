@@ -17,13 +17,14 @@ type explanation struct {
 	advice  string
 }
 
-// printFlaws prints the position of the first wrong byte, as precisely as it is known, and each wrong field.
+// printFlaws prints the invalid fields of a damaged part of a file, preceded by the position of the first wrong byte.
 func (d *dumper) printFlaws(flaws []inspect.Flaw) {
-	first, summed := int64(-1), int64(-1)
+	// A wrong checksum does not tell which byte has changed, so prefer the position of any other field. -1 means none.
+	first, checksumAt := int64(-1), int64(-1)
 	for _, f := range flaws {
 		switch {
 		case strings.HasSuffix(f.Field, " checksum"):
-			summed = f.Position
+			checksumAt = f.Position
 		case first < 0 || f.Position < first:
 			first = f.Position
 		}
@@ -31,8 +32,8 @@ func (d *dumper) printFlaws(flaws []inspect.Flaw) {
 	switch {
 	case first >= 0:
 		d.printf("  first wrong byte: position %d\n", first)
-	case summed >= 0:
-		d.printf("  first wrong byte: at or after position %d; the checksum does not tell where\n", summed)
+	case checksumAt >= 0:
+		d.printf("  first wrong byte: at or after position %d; the checksum does not tell where\n", checksumAt)
 	}
 	for _, f := range flaws {
 		d.printf("  what:  %s\n", f)
@@ -58,6 +59,7 @@ func expected(index, offset uint64) string {
 }
 
 // explainFirst prints the wrong fields and the explanation e, but only for the first problem found in the log.
+// Later problems get only their one-line summary.
 func (d *dumper) explainFirst(flaws func() []inspect.Flaw, e explanation) {
 	if d.explained {
 		return
@@ -110,6 +112,7 @@ func (d *dumper) explainDamage(x *inspect.DamageItem) explanation {
 				"and run zuedump --records on the copy. See docs/guides/cut-log.md.",
 		}
 	}
+	// The damage is in a segment. Say how we know that the bytes had been synced, which rules out a torn write.
 	meaning := "Damaged: "
 	switch {
 	case x.DurableIndex.Source != inspect.SourceNone:
@@ -123,7 +126,7 @@ func (d *dumper) explainDamage(x *inspect.DamageItem) explanation {
 		meaning += "these bytes were durable before the bytes after them were written, and have changed since."
 	}
 	switch {
-	case x.Index == 0 && x.From > 0:
+	case x.Index == 0 && x.From > 0: // neither an entry nor the header, so the footer
 		return explanation{meaning, "Nothing, if there is no other damage. No record is lost, " +
 			"and the log will check the segment and write its footer again when it is opened next. " + disk}
 	case d.sealed && x.From > 0:
@@ -142,6 +145,7 @@ func (d *dumper) gap(g *inspect.GapItem) {
 
 // explainGap returns the likely reason for missing entries, and what the operator should do.
 func explainGap(g *inspect.GapItem) explanation {
+	// A segment file is named after the index of its first entry. g.Want is the last entry before the gap.
 	missing := fmt.Sprintf("%020d.log", g.Want.Index+1)
 	switch {
 	case g.AtEnd:
@@ -177,6 +181,7 @@ func (d *dumper) space(s *inspect.SpaceItem) {
 }
 
 // explainSpace returns the explanation of a torn write at the end of the log.
+// The "cut file" in the advice is where crash recovery saves the bytes that it truncates.
 func (d *dumper) explainSpace(s *inspect.SpaceItem) explanation {
 	e := explanation{
 		fmt.Sprintf("Probably no damage: nothing proves that entry %d was ever durable (%s). "+

@@ -13,13 +13,14 @@ import (
 // object is a JSON object. README.md documents the names of its fields, which never change.
 type object map[string]any
 
-// write prints o, which has at least one field, as one line that starts with its type.
+// write prints o as one line of JSON, with "type": kind inserted as the first field. o must not be empty.
 func (d *dumper) write(kind string, o object) {
 	text, _ := json.Marshal(o) // sorts the keys; cannot fail, because o contains only strings, numbers and objects
 	d.printf("{\"type\":%q,%s\n", kind, text[1:])
 }
 
-// json prints an item as JSON, and the records of an entry if they were requested.
+// json prints one part of a log's files, such as a segment header, an entry or a damaged range, as a line of JSON. An
+// entry is followed by lines for its batches and, with --records, its records. README.md documents the fields.
 func (d *dumper) json(item inspect.Item) {
 	switch item := item.(type) {
 	case *inspect.StateItem:
@@ -143,11 +144,14 @@ func putBytes(o object, name string, b []byte) {
 	}
 }
 
+// positionObject returns the JSON form of a point between two log entries: the index and term of the entry before it,
+// the next record offset, and the hash of all entries so far.
 func positionObject(p storage.Position) object {
 	return object{"index": p.Index, "term": p.Term, "offset": p.Offset, "chain_hash": fmt.Sprintf("%016x", p.ChainHash)}
 }
 
-// durableIndexObject returns the JSON form of the evidence of how far the log was synced, or nil if there is none.
+// durableIndexObject returns the JSON form of m: the entry index up to which the log is known to have been synced, and
+// the place in the files that says so. It returns nil if no such index was found.
 func durableIndexObject(m inspect.DurableIndex) any {
 	source := map[inspect.DurableIndexSource]string{
 		inspect.SourceState:  "state",
@@ -169,7 +173,8 @@ func flawObjects(flaws []inspect.Flaw) []object {
 	return out
 }
 
-// stateObject returns the JSON form of a log's state file.
+// stateObject returns the JSON form of a log's state file, which records where the log begins ("origin") and up to
+// which entry it was synced ("durable_index"). README.md documents all fields.
 func stateObject(s *inspect.StateItem) object {
 	o := object{
 		"path":                s.Path,
@@ -187,6 +192,7 @@ func stateObject(s *inspect.StateItem) object {
 	return o
 }
 
+// entryObject returns the JSON form of a log entry, without its records. README.md documents the fields.
 func entryObject(item *inspect.EntryItem) object {
 	e := &item.Entry
 	o := object{
@@ -208,7 +214,7 @@ func entryObject(item *inspect.EntryItem) object {
 		"base_timestamp": nil,
 		"max_timestamp":  nil,
 	}
-	if e.Kind == storage.KindData {
+	if e.Kind == storage.KindData { // the body is a single record batch
 		describeBatch(o, e.Body)
 	} else if r, err := e.Records(); err == nil {
 		o["records"] = r.Count()
@@ -230,6 +236,8 @@ func describeBatch(o object, body []byte) {
 	}
 }
 
+// batchObject returns the JSON form of a record batch. "offset" counts the records of the whole log, and
+// "partition_offset" those of the batch's partition. "span" is the number of offsets that the batch covers.
 func batchObject(b *batchItem) object {
 	o := object{
 		"position":         b.position,
@@ -244,8 +252,9 @@ func batchObject(b *batchItem) object {
 	return o
 }
 
-func recordObject(partition uint32, offset uint64, r *storage.Record) object {
-	o := object{"offset": r.Offset, "partition": partition, "partition_offset": offset, "timestamp": r.Timestamp}
+// recordObject returns the JSON form of a record. r.Offset is its number in the whole log, across all partitions.
+func recordObject(partition uint32, partitionOffset uint64, r *storage.Record) object {
+	o := object{"offset": r.Offset, "partition": partition, "partition_offset": partitionOffset, "timestamp": r.Timestamp}
 	putBytes(o, "key", r.Key)
 	putBytes(o, "value", r.Value)
 	headers := []object{}

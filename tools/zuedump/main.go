@@ -53,7 +53,7 @@ type config struct {
 	from, to uint64 // the first and the last offset to print
 }
 
-// entries reports whether entries are printed.
+// entries reports whether zuedump lists the log's entries, which it does unless a flag selects another output.
 func (c *config) entries() bool { return !c.check && !c.index && !c.state }
 
 // inRange reports whether offset lies between --from and --to, inclusive.
@@ -105,6 +105,7 @@ func command() *cobra.Command {
 	return cmd
 }
 
+// validate rejects flags that contradict each other. It also makes --full imply --records.
 func (c *config) validate() error {
 	c.records = c.records || c.full
 	var errs []error

@@ -38,24 +38,26 @@ func (a *acl) covers(name string) bool {
 	return name == prefix || !whole && strings.HasPrefix(name, prefix)
 }
 
-// limits reports whether a is a DENY rule that may override part of what allow permits.
-func (a *acl) limits(allow *acl) bool {
+// limits reports whether the receiver is a DENY rule that may take away part of what the ALLOW rule allowRule permits.
+func (a *acl) limits(allowRule *acl) bool {
 	const everyone = "User:*"
 	own, _ := a.prefix()
-	other, _ := allow.prefix()
+	other, _ := allowRule.prefix()
 	implied := a.Operation == kmsg.ACLOperationDescribe || a.Operation == kmsg.ACLOperationDescribeConfigs
-	resourcesOverlap := a.ResourceType == allow.ResourceType && (a.covers(other) || allow.covers(own))
-	principalsOverlap := a.Principal == allow.Principal || a.Principal == everyone || allow.Principal == everyone
-	operationsOverlap := a.Operation == allow.Operation ||
+	resourcesOverlap := a.ResourceType == allowRule.ResourceType && (a.covers(other) || allowRule.covers(own))
+	principalsOverlap := a.Principal == allowRule.Principal ||
+		a.Principal == everyone ||
+		allowRule.Principal == everyone
+	operationsOverlap := a.Operation == allowRule.Operation ||
 		a.Operation == kmsg.ACLOperationAll ||
-		allow.Operation == kmsg.ACLOperationAll ||
+		allowRule.Operation == kmsg.ACLOperationAll ||
 		implied // other operations include Describe and DescribeConfigs
 	return a.PermissionType == kmsg.ACLPermissionTypeDeny && resourcesOverlap && principalsOverlap && operationsOverlap
 }
 
-// obstacle returns the reason why the ACL cannot be copied to Zue, or "" if it can. all holds every ACL of the source.
-// Zue has no DENY rules, so an ACL that one of them restricts is not copied: no user may gain a permission.
-func (a *acl) obstacle(all []acl) string {
+// obstacle returns the reason why a Kafka ACL cannot be copied to Zue, or "" if it can. Zue has no DENY rules, so an
+// ACL that is restricted by a DENY rule in sourceACLs is not copied either: no user may gain a permission.
+func (a *acl) obstacle(sourceACLs []acl) string {
 	resources := []kmsg.ACLResourceType{
 		kmsg.ACLResourceTypeTopic,
 		kmsg.ACLResourceTypeGroup,
@@ -75,8 +77,8 @@ func (a *acl) obstacle(all []acl) string {
 	case strings.Contains(prefix, "*"):
 		return `in Zue, "*" in a name is a wildcard`
 	}
-	if i := slices.IndexFunc(all, func(deny acl) bool { return deny.limits(a) }); i >= 0 {
-		return fmt.Sprintf("it would allow too much without the %s", &all[i])
+	if i := slices.IndexFunc(sourceACLs, func(deny acl) bool { return deny.limits(a) }); i >= 0 {
+		return fmt.Sprintf("it would allow too much without the %s", &sourceACLs[i])
 	}
 	return ""
 }

@@ -23,12 +23,14 @@ const (
 
 var decompressor = kgo.DefaultDecompressor()
 
-// committedBatches extracts the batches with committed records at or after the offset from out of a fetch response.
-// next is the offset at which to fetch next. Batches that need no re-encoding share memory with the response.
-func committedBatches(response *fetched, from int64) (batches []batch.Framed, next int64, err error) {
-	next = from
+// committedBatches returns the batches of a Kafka fetch response, without aborted records, transaction markers and
+// records before fromOffset. It also returns the offset for the next fetch. The batches may share memory with the
+// response.
+func committedBatches(response *fetched, fromOffset int64) (batches []batch.Framed, next int64, err error) {
+	next = fromOffset
 	transactions := newAborts(response.AbortedTransactions)
 	for rest := response.RecordBatches; len(rest) > magicAt; {
+		// A batch begins with its offset (8 bytes) and the length of the rest (4 bytes).
 		size := lengthEnd + int(binary.BigEndian.Uint32(rest[lengthEnd-4:]))
 		if size > len(rest) { // the limit of the fetch has cut it off
 			break
@@ -47,11 +49,12 @@ func committedBatches(response *fetched, from int64) (batches []batch.Framed, ne
 	return batches, next, nil
 }
 
-// convert turns one Kafka batch into the batches to append to Zue, without any records before the offset from. Usually
-// that is the batch itself; aborted, control and empty batches yield nothing. end is the offset after the batch.
-func convert(raw []byte, from int64, transactions *aborts) (batches []batch.Framed, end int64, err error) {
+// convert turns one Kafka batch into the batches to append to Zue, and also returns the offset after the batch.
+// Most batches are returned unchanged. Aborted, control and empty batches yield nothing. A batch is re-encoded if it
+// has an old format, is too large, or has records before fromOffset, which are dropped.
+func convert(raw []byte, fromOffset int64, transactions *aborts) (batches []batch.Framed, end int64, err error) {
 	if raw[magicAt] < 2 { // from before Kafka 0.11
-		return rebuild(raw, from)
+		return rebuild(raw, fromOffset)
 	}
 	b, _, err := batch.ParseFrame(raw)
 	if err != nil {
@@ -66,10 +69,10 @@ func convert(raw []byte, from int64, transactions *aborts) (batches []batch.Fram
 	}
 	end = int64(b.Offset) + int64(h.LastOffsetDelta) + 1
 	switch {
-	case transactions.hide(&h, batch.Control(b.Body), end), h.Count == 0, end <= from:
+	case transactions.hide(&h, batch.Control(b.Body), end), h.Count == 0, end <= fromOffset:
 		return nil, end, nil
-	case int64(b.Offset) < from || len(b.Body) > wire.MaxBatchBody:
-		batches, _, err = rebuild(raw, from)
+	case int64(b.Offset) < fromOffset || len(b.Body) > wire.MaxBatchBody:
+		batches, _, err = rebuild(raw, fromOffset)
 		return batches, end, err
 	}
 	return []batch.Framed{b}, end, nil
@@ -101,10 +104,11 @@ func (a *aborts) hide(h *batch.Header, marker bool, end int64) bool {
 	return marker || h.Transactional() && a.open[h.ProducerID]
 }
 
-// rebuild re-encodes a batch that Zue cannot store as it is, because it has an old format, is too large, or begins
-// before the offset from. Each new batch has the original codec and consecutive offsets. end is the offset after raw.
-func rebuild(raw []byte, from int64) (batches []batch.Framed, end int64, err error) {
-	options := kgo.ProcessFetchPartitionOpts{Offset: from}
+// rebuild re-encodes a Kafka batch that Zue cannot store as it is, because it has an old format, is too large, or
+// begins before fromOffset. It starts a new batch at each gap in the offsets and after about rebuiltBytes, and keeps
+// the compression codec. It also returns the offset after the original batch.
+func rebuild(raw []byte, fromOffset int64) (batches []batch.Framed, end int64, err error) {
+	options := kgo.ProcessFetchPartitionOpts{Offset: fromOffset}
 	decoded, end := kgo.ProcessFetchPartition(options, &fetched{RecordBatches: raw}, decompressor, nil)
 	if decoded.Err != nil {
 		return nil, 0, decoded.Err

@@ -122,6 +122,8 @@ func (im *Importer) compareEnd(ctx context.Context, p *partition) error {
 		return unusableCopy(p.topic.name, "the source has truncated partition %d to offset %d, "+
 			"but Zue has copied it up to %d", p.index, p.end, p.zueEnd)
 	}
+	// Find the offset of the copy's last record (-1: none). The final offsets may have no records, for example because
+	// they were transaction markers, so search backwards in growing steps.
 	first, last := max(p.start, p.zueStart), int64(-1)
 	for distance, end := int64(1), p.zueEnd; last < 0 && end > first; distance *= 4 {
 		from := max(end-distance, first)
@@ -134,7 +136,7 @@ func (im *Importer) compareEnd(ctx context.Context, p *partition) error {
 		}
 		end = from
 	}
-	return im.compare(ctx, p, max(last, first), true)
+	return im.compare(ctx, p, max(last, first), true) // true: the source may have records that are not copied yet
 }
 
 // compare compares Zue's copy of p with the source, from an offset to the end of the copy, and returns a *conflict if
@@ -175,6 +177,7 @@ type comparison struct {
 // has too many keys to keep in memory, run reads it several times, and checks a subset of the keys in each pass.
 func (c *comparison) run(source, zue reader) (difference string, err error) {
 	seed := maphash.MakeSeed()
+	// The first pass begins with all keys. If it exceeds maxKeys, it postpones subsets of them to later passes.
 	for shares := []keyShare{{}}; len(shares) > 0 && c.difference == ""; {
 		c.keys = lastRecords{keyShare: shares[0], seed: seed, limit: c.maxKeys}
 		if err := c.pass(source, zue); err != nil {
@@ -215,6 +218,7 @@ func (c *comparison) pass(source, zue reader) error {
 	return nil
 }
 
+// offsetOf returns the offset of r. A nil record, which marks the end of a reader, sorts after all others.
 func offsetOf(r *batch.Record) uint64 {
 	if r == nil {
 		return math.MaxUint64
@@ -232,6 +236,7 @@ func (c *comparison) add(offset uint64, original, copied *batch.Record) {
 	case original == nil && !c.compacted:
 		c.difference = fmt.Sprintf("the source is missing the record at offset %d", offset)
 	case c.compacted:
+		// Compaction may have removed the record on either side, so only each key's newest record is checked, later.
 		c.keys.add(original, copied)
 	}
 }
@@ -246,17 +251,18 @@ func equal(a, b *batch.Record) bool {
 // maxKeys limits the keys that are kept in memory while a compacted partition is compared. They take about 20 MiB.
 const maxKeys = 400_000
 
-// keyShare selects the subset of record keys for which hash&mask == value. The zero value selects all keys.
+// keyShare selects a subset of record keys, so that a compacted partition with too many keys for memory can be verified
+// in several passes. A key is in the subset if its hash&mask == value. The zero value selects all keys.
 type keyShare struct{ mask, value uint64 }
 
-// lastRecords tracks the offset of each key's newest record in the source and in Zue, for a subset of the keys. When it
-// holds more than limit keys, it halves the subset, and adds the other half to postponed for a later pass.
+// lastRecords is used to verify the copy of a compacted partition. It tracks the offset of each key's newest record, in
+// the source and in Zue. To bound its memory, it covers only a subset of the keys.
 type lastRecords struct {
-	keyShare
+	keyShare  // the subset
 	seed      maphash.Seed
-	limit     int
+	limit     int                    // with more keys than this, the subset is halved
 	offsets   map[uint64]lastOffsets // by the hash of the key
-	postponed []keyShare
+	postponed []keyShare             // the halves that were given up, and need another pass
 }
 
 // lastOffsets holds 1 + the offset of a key's newest record in the source and in Zue. 0 means that the key has no
@@ -268,7 +274,7 @@ func (l *lastRecords) add(original, copied *batch.Record) {
 	key := cmp.Or(original, copied).Key
 	hash := maphash.Bytes(l.seed, key)
 	if key == nil || hash&l.mask != l.value {
-		return
+		return // this pass does not track the key
 	}
 	if l.offsets == nil {
 		l.offsets = map[uint64]lastOffsets{}
@@ -276,6 +282,7 @@ func (l *lastRecords) add(original, copied *batch.Record) {
 	last := l.offsets[hash]
 	l.offsets[hash] = lastOffsets{latest(last.original, original), latest(last.copied, copied)}
 	if len(l.offsets) > l.limit {
+		// Too many keys are in memory. Split them by one more bit of the hash, and leave one half for a later pass.
 		bit := l.mask + 1
 		l.mask |= bit
 		l.postponed = append(l.postponed, keyShare{l.mask, l.value | bit})
@@ -283,12 +290,12 @@ func (l *lastRecords) add(original, copied *batch.Record) {
 	}
 }
 
-// latest returns the updated value of a lastOffsets field after seeing r: 1 + r's offset, or 0 if r is a tombstone.
-// If r is nil, the value stays as before.
-func latest(before uint64, r *batch.Record) uint64 {
+// latest updates the marker of a key's newest record after r has been read. The marker is the record's offset plus 1,
+// or 0 if the record is a tombstone. If r is nil, latest returns oldMarker.
+func latest(oldMarker uint64, r *batch.Record) uint64 {
 	switch {
 	case r == nil:
-		return before
+		return oldMarker
 	case r.Value == nil:
 		return 0
 	}
@@ -299,6 +306,7 @@ func latest(before uint64, r *batch.Record) uint64 {
 // record that only Zue has is tolerated, because the source may have a newer one after the compared range.
 func (l *lastRecords) difference(partial bool) string {
 	for _, last := range l.offsets {
+		// Both fields hold an offset plus 1, or 0 if the key has no value on that side.
 		switch {
 		case last.original > last.copied:
 			return fmt.Sprintf("Zue is missing the record at offset %d, which is the last one of its key",

@@ -28,7 +28,8 @@ func (im *Importer) CopyPartition(ctx context.Context, from, to *client.Partitio
 	}
 	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
 	defer cancel()
-	end, err := to.EndOffset(ctx) // a repeated request may have been refused for an attempt that was never committed
+	// Check the result: a retried append can count as a success because of a first attempt that was never committed.
+	end, err := to.EndOffset(ctx)
 	if err != nil {
 		return err
 	}
@@ -41,7 +42,8 @@ func (im *Importer) CopyPartition(ctx context.Context, from, to *client.Partitio
 	return err
 }
 
-// fetchZue fetches the next batches to copy from a source partition in a Zue cluster. next is the offset after them.
+// fetchZue fetches the next batches to copy from a source partition in a Zue cluster, and also returns the offset after
+// them. p tracks the progress of the copy, which stops at the offset p.stable.
 func (im *Importer) fetchZue(
 	ctx context.Context, from *client.Partition, p *partition,
 ) (batches []batch.Framed, next int64, err error) {
@@ -62,15 +64,16 @@ func (im *Importer) fetchZue(
 	return batches, min(int64(f.Next()), p.stable), nil
 }
 
-// appendCopied appends batches to Zue's copy of p, and then advances its end offset to next if there is a gap.
-func (im *Importer) appendCopied(ctx context.Context, p *partition, batches []batch.Framed, next int64) error {
+// appendCopied appends batches to Zue's copy of p. If they end before nextOffset, it then advances the copy's end
+// offset to nextOffset.
+func (im *Importer) appendCopied(ctx context.Context, p *partition, batches []batch.Framed, nextOffset int64) error {
 	a := appender{Importer: im, soleWriter: true}
 	for _, b := range batches {
 		if err := a.add(ctx, p, b); err != nil {
 			return err
 		}
 	}
-	if err := a.skipTo(ctx, p, next); err != nil {
+	if err := a.skipTo(ctx, p, nextOffset); err != nil {
 		return err
 	}
 	return a.flush(ctx)

@@ -59,12 +59,14 @@ func (im *Importer) Finish(ctx context.Context, o FinishOptions) (*Finished, err
 		return nil, errors.New(`no selected topic is being imported from this source: begin with "import run"`)
 	}
 	if len(first.topics) == 0 {
+		// An earlier call has finished all topics. Only check that nobody has written to the source since.
 		im.warnOfGrowth(ctx, first.finished)
 		return &Finished{Others: first.others}, nil
 	}
 	if err := im.Run(ctx, false); err != nil {
 		return nil, err
 	}
+	// Wait out o.Quiet, so that a producer that is still running shows up in the source's end offsets.
 	if err := pause(ctx, time.Until(quiet)); err != nil {
 		return nil, err
 	}
@@ -82,7 +84,7 @@ func (im *Importer) Finish(ctx context.Context, o FinishOptions) (*Finished, err
 			return nil, err
 		}
 	}
-	done, err := im.handOver(ctx, s, groups)
+	done, err := im.handOver(ctx, s, groups) // copies settings, committed offsets and ACLs
 	if err != nil {
 		return nil, err
 	}
@@ -100,6 +102,7 @@ func (im *Importer) inheritSelection(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	// Zue stores the origin of each imported topic. It ends in allSuffix if the import was started for all topics.
 	im.begunOnly = !slices.ContainsFunc(s.topics, func(t *topic) bool {
 		return strings.HasSuffix(t.zue.Source, allSuffix)
 	})
@@ -113,6 +116,7 @@ func (im *Importer) checkNoTransaction(ctx context.Context, s *snapshot) error {
 	if err := s.unavailable(); err != nil {
 		return err
 	}
+	// Comparing a snapshot with itself checks only for open transactions.
 	if s.checkUnchanged(s) == nil {
 		return nil
 	}
@@ -152,12 +156,15 @@ func (s *snapshot) checkUnchanged(earlier *snapshot) error {
 	return nil
 }
 
-// finalState checks that the import can be finished: the source has not changed since the snapshot first, Zue has all
-// records and, unless o allows it, no group would skip or repeat records. It returns a new snapshot and the source's
-// groups.
-func (im *Importer) finalState(ctx context.Context, first *snapshot, o FinishOptions) (*snapshot, []group, error) {
+// finalState checks that the import can be finished, and returns the current topics, offsets and groups. It requires:
+//   - The source has not changed since firstSnapshot was taken.
+//   - Zue has all records.
+//   - No group would skip or repeat records after moving to Zue, unless the options allow that.
+func (im *Importer) finalState(
+	ctx context.Context, firstSnapshot *snapshot, o FinishOptions,
+) (*snapshot, []group, error) {
 	// Fetch the groups before the end offsets, so that no committed offset is beyond the end of its partition.
-	groups, err := im.groups(ctx, first, o.SkipGroups)
+	groups, err := im.groups(ctx, firstSnapshot, o.SkipGroups)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -165,10 +172,10 @@ func (im *Importer) finalState(ctx context.Context, first *snapshot, o FinishOpt
 	if err != nil {
 		return nil, nil, err
 	}
-	if err := cmp.Or(im.reportConflicts(s), s.checkUnchanged(first)); err != nil {
+	if err := cmp.Or(im.reportConflicts(s), s.checkUnchanged(firstSnapshot)); err != nil {
 		return nil, nil, err
 	}
-	if len(s.topics) != len(first.topics) {
+	if len(s.topics) != len(firstSnapshot.topics) {
 		return nil, nil, errors.New("another command has finished topics of this import; run the command again")
 	}
 	for _, t := range s.topics {
@@ -236,7 +243,7 @@ func (im *Importer) warnOfGrowth(ctx context.Context, finished []*topic) {
 
 // handOver copies the latest settings of the topics, the offsets of groups, and the ACLs.
 func (im *Importer) handOver(ctx context.Context, s *snapshot, groups []group) (*Finished, error) {
-	clear(im.configured)
+	clear(im.configured) // makes adjust copy the settings of every topic again
 	_, err := im.adjust(ctx, s)
 	if err := cmp.Or(err, im.reportConflicts(s)); err != nil {
 		return nil, err

@@ -129,13 +129,13 @@ func (im *Importer) commit(ctx context.Context, g *group, topics []string) error
 	return nil
 }
 
-// replaceOffsets deletes the offsets that the group has in Zue for the partitions in old, and then commits g.offsets.
-func (im *Importer) replaceOffsets(ctx context.Context, g *group, old kadm.TopicsSet) error {
+// replaceOffsets deletes the group's committed offsets for oldPartitions in Zue, and then commits g.offsets there.
+func (im *Importer) replaceOffsets(ctx context.Context, g *group, oldPartitions kadm.TopicsSet) error {
 	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
 	defer cancel()
 	zue := kadm.NewClient(im.o.ZueKafka)
-	if len(old) > 0 {
-		if err := deleteOffsets(ctx, zue, g, old); err != nil {
+	if len(oldPartitions) > 0 {
+		if err := deleteOffsets(ctx, zue, g, oldPartitions); err != nil {
 			return err
 		}
 	}

@@ -62,6 +62,7 @@ type Importer struct {
 	verified   map[uint32]int32 // the source's leader epoch at the last successful check for truncation
 	starts     map[uint32]int64 // the source's log start offset in the previous round
 
+	// The counters that Progress reports.
 	records, bytes, lag, refused, compared atomic.Int64
 	lagKnown                               atomic.Bool
 

@@ -88,7 +88,8 @@ var neverCopied = []string{
 	"ids of producers, and transactional ids: restart the producers, which get new ones",
 }
 
-// planTopics adds the topics that Zue would accept to the plan, and moves the others to s.conflicts.
+// planTopics adds the topics that Zue would accept to the import plan, with a note in plan.Left for each setting that
+// Zue cannot honor. It moves the topics that Zue would refuse to s.conflicts.
 func (im *Importer) planTopics(ctx context.Context, s *snapshot, plan *Plan) error {
 	settings, err := im.settingsOf(ctx, s.topics)
 	if err != nil {
@@ -97,10 +98,11 @@ func (im *Importer) planTopics(ctx context.Context, s *snapshot, plan *Plan) err
 	sizes := im.sizes(ctx)
 	for _, t := range slices.Clone(s.topics) {
 		wanted := settings[t.name]
-		if !t.begun() {
+		if !t.begun() { // the topic does not exist in Zue yet
 			_, err := im.settings.validate(ctx, t.name, len(t.partitions), wanted.accepted)
 			if refused, ok := errors.AsType[*refusal](err); ok {
-				_ = s.skipTopic(&conflict{t.name, "Zue refuses it: " + refused.message}) // it is a conflict
+				// skipTopic cannot fail for a *conflict.
+				_ = s.skipTopic(&conflict{t.name, "Zue refuses it: " + refused.message})
 				continue
 			}
 			if err != nil {

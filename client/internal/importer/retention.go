@@ -64,7 +64,8 @@ func (im *Importer) expiring(ctx context.Context, s *snapshot, groups []group) (
 	return lines, nil
 }
 
-// retainedFrom estimates the first offset within the retention, for each partition of a topic.
+// retainedFrom estimates, for each partition of a topic, the first offset that Zue will keep once it applies
+// retention.ms and retention.bytes. sizes holds the size in bytes of each source partition.
 func (im *Importer) retainedFrom(
 	ctx context.Context, t *topic, settings topicSettings, sizes map[partitionKey]int64,
 ) ([]int64, error) {
@@ -82,10 +83,11 @@ func (im *Importer) retainedFrom(
 			return nil, err
 		}
 	}
-	limit, _ := strconv.ParseInt(value("retention.bytes"), 10, 64) // Zue has accepted it
+	limit, _ := strconv.ParseInt(value("retention.bytes"), 10, 64) // Zue has already validated the value
 	for i, p := range t.partitions {
 		starts[i] = young[t.name][p.index].Offset
 		if size := sizes[partitionKey{t.name, p.index}]; limit >= 0 && size > limit {
+			// Assume that all records have the same size, so that the newest limit/size of the offsets are kept.
 			starts[i] = max(starts[i], p.end-int64(float64(p.end-p.start)*float64(limit)/float64(size)))
 		}
 	}

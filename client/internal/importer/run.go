@@ -27,7 +27,8 @@ const (
 	roundTime = 30 * time.Second
 	// roundPause is how long the importer waits after a failure, or after it has caught up, before it tries again.
 	roundPause = time.Second
-	// settingsTime is the time after which the settings of topics are copied again, and stopped topics are tried again.
+	// settingsTime is how often the importer copies the topics' settings again, and retries topics that it has
+	// suspended.
 	settingsTime = time.Minute
 )
 
@@ -40,9 +41,10 @@ func (im *Importer) Run(ctx context.Context, follow bool) error {
 	progressed, configured := time.Now(), time.Now()
 	for {
 		if time.Since(configured) > settingsTime {
+			// Make the next round copy the topics' settings again, and retry the suspended topics.
 			configured = time.Now()
 			clear(im.configured)
-			clear(im.stopped) // no lane is running
+			clear(im.stopped) // needs no lock, because no goroutine is copying between rounds
 		}
 		copied := im.bytes.Load()
 		s, complete, err := im.round(ctx)
@@ -99,6 +101,8 @@ func (im *Importer) round(ctx context.Context) (s *snapshot, complete bool, err 
 		im.lagKnown.Store(false)
 		return nil, false, err
 	}
+	// Check that the source has not truncated records that were already copied. A partition is copied further only if
+	// it has passed this check in its current leader epoch.
 	unverified := im.verify(ctx, s)
 	_ = im.reportConflicts(s) // Run returns the error at its end
 	var behind []*partition
@@ -135,7 +139,8 @@ func (im *Importer) prepare(ctx context.Context) (*snapshot, error) {
 func (p *partition) behind() bool { return p.zueEnd < p.stable || p.zueStart < p.start }
 
 // verify checks that the source has not truncated records that Zue has already copied, and excludes the affected topics
-// from s. It checks a partition when it first sees it, when its leader epoch changes, and when the copy is longer.
+// from s. A partition is checked if it is new to the importer, if its leader epoch has changed, or if Zue's copy is
+// longer than the source partition. The returned error means that a check could not be carried out.
 func (im *Importer) verify(ctx context.Context, s *snapshot) (failure error) {
 	pairs := slices.DeleteFunc(s.pairs(), func(p *partition) bool { return p.err != nil })
 	errs := make([]error, len(pairs))
@@ -143,7 +148,7 @@ func (im *Importer) verify(ctx context.Context, s *snapshot) (failure error) {
 	checks.SetLimit(lanes)
 	for i, p := range pairs {
 		epoch, known := im.verified[p.number]
-		im.checkStart(p)
+		im.checkStart(p) // warns if the log start offsets show that records were lost
 		if !known || epoch != p.epoch || p.zueEnd > p.end {
 			checks.Go(func() error {
 				errs[i] = im.compareEnd(ctx, p)
@@ -162,12 +167,13 @@ func (im *Importer) verify(ctx context.Context, s *snapshot) (failure error) {
 	return failure
 }
 
-// checkStart warns of records that the source has removed before they were copied, and of records that only Zue has
-// removed.
+// checkStart compares the log start offset of a source partition with Zue's copy. It warns if the source has removed
+// records before they were copied, or if Zue has removed records that the source still has.
 func (im *Importer) checkStart(p *partition) {
-	before, seen := im.starts[p.number]
+	previousStart, seen := im.starts[p.number]
 	im.starts[p.number] = p.start
-	if first := max(before, p.zueEnd); first < p.start && (seen || p.zueEnd > 0) {
+	// Records that were already gone when the import began need no warning.
+	if first := max(previousStart, p.zueEnd); first < p.start && (seen || p.zueEnd > 0) {
 		im.warn(fmt.Sprintf("the source has removed the offsets %d to %d of %s before they were copied",
 			first, p.start-1, p))
 	}
@@ -195,8 +201,8 @@ func (im *Importer) copyAll(ctx context.Context, partitions []*partition) error 
 	return copies.Wait()
 }
 
-// copyLane copies partitions that have the same leader in the source, until they have caught up or the deadline has
-// passed. It runs at least one step even after the deadline, so that no partition starves.
+// copyLane copies a lane, which is a set of partitions with the same leader in the source, until they have caught up or
+// the deadline has passed. It fetches at least once even after the deadline, so that no partition starves.
 func (im *Importer) copyLane(ctx context.Context, lane []*partition, until time.Time) error {
 	for len(lane) > 0 {
 		if err := im.step(ctx, lane); err != nil {
@@ -211,12 +217,13 @@ func (im *Importer) copyLane(ctx context.Context, lane []*partition, until time.
 }
 
 // step fetches once from the given source partitions, appends the records to Zue, and advances Zue's log start offsets
-// to those of the source. After an error, the offsets in lane may no longer match Zue's.
-func (im *Importer) step(ctx context.Context, lane []*partition) error {
+// to those of the source. After an error, the partitions' zueStart and zueEnd may no longer match Zue's offsets.
+func (im *Importer) step(ctx context.Context, partitions []*partition) error {
 	a := appender{Importer: im}
 	var from []position
 	var reading []*partition
-	for _, p := range lane {
+	for _, p := range partitions {
+		// A partition with nothing to fetch may still need its copy's end advanced to the source's log start offset.
 		if p.next() < p.stable {
 			from = append(from, position{p.sourcePartition, p.next()})
 			reading = append(reading, p)
@@ -238,7 +245,7 @@ func (im *Importer) step(ctx context.Context, lane []*partition) error {
 	if err := a.flush(ctx); err != nil {
 		return err
 	}
-	for _, p := range lane {
+	for _, p := range partitions {
 		if p.zueStart < p.start && p.start <= p.zueEnd {
 			if err := im.trim(ctx, p); err != nil {
 				return err
@@ -295,14 +302,14 @@ func (a *appender) addResponse(ctx context.Context, p *partition, response *fetc
 	return a.skipTo(ctx, p, next)
 }
 
-// skipTo advances the end offset of Zue's copy of p to end by queuing an empty batch. It is used for offsets without
-// records, such as transaction markers, and does nothing if the copy has already reached end.
-func (a *appender) skipTo(ctx context.Context, p *partition, end int64) error {
-	if end <= p.zueEnd {
+// skipTo advances the end offset of Zue's copy of p to newEnd, by queuing an empty batch at the offset before it. This
+// skips offsets without records, such as transaction markers. It does nothing if the copy has already reached newEnd.
+func (a *appender) skipTo(ctx context.Context, p *partition, newEnd int64) error {
+	if newEnd <= p.zueEnd {
 		return nil
 	}
 	body := batch.Empty()
-	return a.add(ctx, p, batch.Framed{Offset: uint64(end - 1), Checksum: batch.Checksum(body), Body: body})
+	return a.add(ctx, p, batch.Framed{Offset: uint64(newEnd - 1), Checksum: batch.Checksum(body), Body: body})
 }
 
 // add queues a valid batch for p, and advances p.zueEnd past it. It flushes first if the request is full.
@@ -312,7 +319,7 @@ func (a *appender) add(ctx context.Context, p *partition, b batch.Framed) error 
 			return err
 		}
 	}
-	h, _ := batch.ParseHeader(b.Body) // convert has checked it
+	h, _ := batch.ParseHeader(b.Body) // cannot fail for a valid batch
 	a.batches = append(a.batches, wire.ImportBatch{
 		Partition: p.number,
 		EndOffset: uint64(p.zueEnd),
@@ -337,13 +344,14 @@ func (a *appender) flush(ctx context.Context) error {
 	defer cancel()
 	err := a.o.Zue.Import(ctx, a.batches...)
 	if a.soleWriter && errors.Is(err, client.ErrMaybeApplied) {
+		// A retry cannot duplicate records, because each batch states the end offset that it expects.
 		err = a.o.Zue.Import(ctx, a.batches...)
 		if refusedWith(err, wire.CodeOffsetMismatch) { // the first attempt has moved the end
 			err = nil
 		}
 	}
 	if refusedWith(err, wire.CodeOffsetMismatch) {
-		return errOvertaken
+		return errOvertaken // usually, a second importer has appended first
 	}
 	if err != nil {
 		return err

@@ -17,8 +17,8 @@ import (
 	"github.com/zue-log/zue/net/wire"
 )
 
-// allSuffix is appended to the origin that Zue stores for an imported topic if the user is importing all topics. It
-// tells Finish to include topics that have been created in the source since.
+// allSuffix marks topics that were imported without a topic filter. Zue stores where each imported topic came from, in
+// that case as "<cluster id>/<topic id>/all". Finish then also imports topics that were created in the source later.
 const allSuffix = "/all"
 
 // topic pairs a topic of the source cluster with the topic of the same name in Zue.
@@ -69,6 +69,7 @@ func (im *Importer) zueTopics(ctx context.Context) (map[string]api.Topic, error)
 
 // ZueTopics describes all topics of Zue, with all changes that were acknowledged before the call.
 func ZueTopics(ctx context.Context, zue *client.Client) (map[string]api.Topic, error) {
+	// Asking for an end offset makes a follower catch up with the leader. The offset itself is not needed.
 	_, err := zue.EndOffset(ctx)
 	if refusedWith(err, wire.CodeForbidden) {
 		return nil, fmt.Errorf("an import needs an administrator: %w", err)
@@ -102,6 +103,7 @@ func (im *Importer) takeSnapshot(ctx context.Context) (*snapshot, error) {
 	for _, original := range originals {
 		t := &topic{original, copies[original.name]}
 		delete(copies, t.name)
+		// t.zue.Source begins with the source's cluster id if Zue's topic was imported from that cluster.
 		switch problem := cmp.Or(t.conflict(cluster), im.stopReason(t.name)); {
 		case !im.o.Selection.Has(t.name), im.begunOnly && !strings.HasPrefix(t.zue.Source, cluster):
 			s.others = append(s.others, t.name)
@@ -114,6 +116,7 @@ func (im *Importer) takeSnapshot(ctx context.Context) (*snapshot, error) {
 			partitions = append(partitions, t.partitions...)
 		}
 	}
+	// The remaining topics exist only in Zue.
 	for _, name := range slices.Sorted(maps.Keys(copies)) {
 		if t := copies[name]; t.Importing && strings.HasPrefix(t.Source, cluster) && im.o.Selection.Has(name) {
 			s.conflicts = append(s.conflicts, unusableCopy(name, "the source has deleted it, "+
@@ -224,7 +227,8 @@ func (im *Importer) stopReason(topic string) *conflict {
 	return im.stopped[topic]
 }
 
-// checkSelection returns an error if a selection matches no topic, which is mostly a mistake.
+// checkSelection returns an error if the user has given a topic filter that matches no topic, which is usually a
+// mistake.
 func (im *Importer) checkSelection(s *snapshot) error {
 	if im.o.Selection == (Selection{}) || len(s.topics)+len(s.finished)+len(s.conflicts) > 0 {
 		return nil

@@ -93,6 +93,7 @@ func (c *settingsCheck) check(ctx context.Context, configs []kadm.Config) (topic
 	if result, found := c.known[key]; found {
 		return result, nil
 	}
+	// Zue refuses a topic as a whole, so add the settings one at a time to learn which ones it refuses.
 	result := topicSettings{accepted: client.Settings{}}
 	for _, name := range slices.Sorted(maps.Keys(wanted)) {
 		result.accepted[name] = wanted[name]
@@ -108,7 +109,8 @@ func (c *settingsCheck) check(ctx context.Context, configs []kadm.Config) (topic
 	return result, nil
 }
 
-// learnDefaults fetches Zue's default topic settings, unless they are already known.
+// learnDefaults fetches Zue's default topic settings, unless they are already known. It reads them from the response
+// to a validate-only CreateTopics request without any settings.
 func (c *settingsCheck) learnDefaults(ctx context.Context) error {
 	if c.defaults != nil {
 		return nil
@@ -151,8 +153,9 @@ func (c *settingsCheck) validate(
 	return response, err
 }
 
-// adjust creates the topics and partitions that are missing in Zue, and copies the settings of each topic for which
-// that has not been done recently. changed reports that Zue may have been modified, so that s is out of date.
+// adjust brings Zue's topics in line with the source: it creates missing topics and partitions, and copies the settings
+// of each topic that is not in im.configured yet. It moves topics that cannot be imported to s.conflicts. It returns
+// true if Zue may have been modified, in which case s is out of date.
 func (im *Importer) adjust(ctx context.Context, s *snapshot) (changed bool, err error) {
 	stale := slices.DeleteFunc(slices.Clone(s.topics), func(t *topic) bool {
 		return len(t.zue.Partitions) == len(t.partitions) && im.configured[t.zue.Partitions[0].Number]
@@ -181,10 +184,10 @@ func (im *Importer) adjust(ctx context.Context, s *snapshot) (changed bool, err 
 func (im *Importer) adjustTopic(ctx context.Context, t *topic, settings client.Settings) error {
 	ctx, cancel := context.WithTimeout(ctx, im.o.Timeout)
 	defer cancel()
-	if !t.begun() {
+	if !t.begun() { // the topic does not exist in Zue yet
 		source := t.identity
 		if im.o.Selection == (Selection{}) {
-			source += allSuffix
+			source += allSuffix // records that the user is importing all topics
 		}
 		err := im.o.Zue.BeginImport(ctx, t.name, source, len(t.partitions), settings)
 		if refusedWith(err, wire.CodeTopicExists) {
@@ -211,35 +214,39 @@ func (im *Importer) adjustTopic(ctx context.Context, t *topic, settings client.S
 	return nil
 }
 
-// changesFor returns the changes that give Zue's copy of the topic exactly the given overrides. It leaves the settings
-// for tiered storage alone, except that it lowers a local retention that would exceed the new total retention.
+// changesFor returns the argument for AlterTopics that makes the configs of Zue's copy of the topic match the given
+// settings, which come from Kafka.
 func (t *topic) changesFor(settings client.Settings) client.Settings {
 	changes := maps.Clone(settings)
 	for _, s := range t.zue.Settings {
 		switch wanted, found := settings[s.Name]; {
 		case s.Overridden && !found:
-			changes[s.Name] = ""
+			changes[s.Name] = "" // resets the setting to its default
 		case s.Overridden && strings.TrimSpace(wanted) == s.Value:
-			delete(changes, s.Name)
+			delete(changes, s.Name) // the copy already has this value
 		}
 	}
+	// The user may configure tiered storage differently in Zue, so do not overwrite those settings.
 	maps.DeleteFunc(changes, func(name, _ string) bool { return isTieringSetting(name) })
+	// Zue refuses a retention.ms below local.retention.ms, and likewise for bytes. In that case, lower the local one
+	// too.
 	for _, s := range t.zue.Settings {
-		total, isLocal := strings.CutPrefix(s.Name, "local.")
-		if isLocal && exceedsRetention(s.Value, changes[total]) { // Zue would refuse the new retention
-			changes[s.Name] = changes[total]
+		retentionName, isLocal := strings.CutPrefix(s.Name, "local.")
+		if isLocal && exceedsRetention(s.Value, changes[retentionName]) {
+			changes[s.Name] = changes[retentionName]
 		}
 	}
 	return changes
 }
 
-// exceedsRetention reports whether the value of a local.retention setting is greater than the new value of the matching
-// retention setting. -1 means no limit. It returns false if total is empty.
-func exceedsRetention(local, total string) bool {
-	limit, err := strconv.ParseInt(total, 10, 64)
+// exceedsRetention reports whether localLimit, the value of a setting such as local.retention.ms, is greater than
+// totalLimit, the value of the matching setting such as retention.ms. -1 means no limit. If totalLimit is empty, the
+// result is false.
+func exceedsRetention(localLimit, totalLimit string) bool {
+	limit, err := strconv.ParseInt(totalLimit, 10, 64)
 	if err != nil || limit < 0 {
 		return false
 	}
-	kept, _ := strconv.ParseInt(local, 10, 64) // Zue has accepted it
+	kept, _ := strconv.ParseInt(localLimit, 10, 64) // Zue has already validated the value
 	return kept == -1 || kept > limit
 }

@@ -64,7 +64,8 @@ type Group struct {
 // one member that subscribes to it.
 type Assignor func(Group) [][]Partition
 
-// subscribedTopic is a topic with the ascending indexes of the elements of [Group.Subscriptions] that include it.
+// subscribedTopic is a topic together with the subscriptions that include it. They are given as ascending indexes into
+// [Group.Subscriptions].
 type subscribedTopic struct {
 	Topic
 	subscriptions []int

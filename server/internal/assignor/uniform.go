@@ -6,8 +6,8 @@ import (
 	"slices"
 )
 
-// maxPasses limits the balancing passes of the uniform assignor, of which long chains of overlapping subscriptions need
-// many. If all members have the same subscription, one pass is enough.
+// maxPasses limits the balancing passes of the uniform assignor. One pass is enough if all members have the same
+// subscription. Long chains of overlapping subscriptions can need many.
 const maxPasses = 32
 
 // Uniform is an [Assignor] that balances the members' partition counts as far as their subscriptions allow: a partition
@@ -92,6 +92,8 @@ type balancer struct {
 	donors    loadHeap   // the members that may give up partitions in this pass
 }
 
+// newBalancer returns the uniform assignor's initial state, in which no member has partitions or is in a heap (position
+// -1).
 func newBalancer(g Group) *balancer {
 	b := &balancer{
 		topics:    g.topics(),
@@ -126,6 +128,7 @@ func (b *balancer) keepTargets(g Group) (taken [][]bool) {
 		// A donor gives up its last slots first. Sorting by index interleaves the topics, so that it gives up a part of
 		// each, and a busy topic does not stay with one member.
 		slices.SortStableFunc(m.slots, func(a, b slot) int { return cmp.Compare(a.index, b.index) })
+		// Add the member to the heap from which the least loaded member of its subscription is picked.
 		heap.Push(&b.receivers[m.subscription], m)
 	}
 	return taken
@@ -153,6 +156,7 @@ func (b *balancer) assignFree(taken [][]bool) {
 // receiver returns the member with the fewest partitions among those that subscribe to the topic of partition s.
 func (b *balancer) receiver(s slot) (least *load) {
 	for _, subscription := range b.topics[s.topic].subscriptions {
+		// Each subscription has a heap with its least loaded member on top.
 		if top := b.receivers[subscription].loads[0]; least == nil || compareLoads(top, least) < 0 {
 			least = top
 		}

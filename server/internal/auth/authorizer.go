@@ -69,12 +69,15 @@ func (id *Identity) Author() Identity {
 // client that claims this name. Mechanism 0 selects the user's first credential. The error is an [errcode.Error].
 func (s *Store) Claim(ctx context.Context, name string, m scram.Mechanism) (Identity, error) {
 	if strings.HasPrefix(name, "@") {
+		// Names that begin with @ stand for admin keys. An unknown one gets a decoy credential that no password
+		// matches.
 		if key := s.keys.secrets.Load().keys[name]; key != nil {
 			return Identity{Name: name, Credential: *key().Credential(m), Exists: true}, nil
 		}
 		return noUsers.claim(name, m), nil
 	}
-	// Clients do not retry after "no users", so the node must be sure that it has not missed the first one.
+	// Clients do not retry after the error "no users" below. So a node that has seen no users first catches up with the
+	// leader, in case the first user was just added.
 	if s.mayHaveUsers() && !s.AuthRequired() {
 		if _, err := s.Table(ctx, CatchUpWait); err != nil { // a joining node refuses without the longer wait
 			return Identity{}, err
@@ -140,6 +143,7 @@ func deny(err error) Authorizer { return Authorizer{Err: err, user: Observer.use
 
 // Authorize returns the current permissions of an identity. It allocates only if the users have changed.
 func (s *Store) Authorize(ctx context.Context, id *Identity) Authorizer {
+	// An empty name is an anonymous client. A key is an admin key: the file admin.key or a cluster secret.
 	switch {
 	case id.Name == "" && s.authRequired.Load():
 		return deny(id.noAuth())
@@ -151,6 +155,7 @@ func (s *Store) Authorize(ctx context.Context, id *Identity) Authorizer {
 	case err != nil:
 		return deny(err)
 	case !s.authRequired.Load() && !id.isKey():
+		// The cluster has no users, so everyone may do everything.
 		return All
 	case id.Name == "":
 		return deny(id.noAuth())
@@ -166,6 +171,7 @@ func (t *Table) permissions(id *Identity) Authorizer {
 	}
 	if u := t.users[id.Name]; u != nil {
 		c := u.Credential(id.Credential.Mechanism)
+		// A client that has authenticated with a certificate does not depend on the password.
 		if id.Certified || c != nil && bytes.Equal(c.StoredKey, id.Credential.StoredKey) {
 			return Authorizer{user: u, table: t}
 		}
@@ -183,6 +189,7 @@ func includes(g api.Grant, wanted api.Permission) bool {
 		return g.Permission == api.PermissionRead || g.Permission == api.PermissionWrite ||
 			g.Permission == api.PermissionDelete || g.Permission == api.PermissionAlter
 	case wanted == api.PermissionDescribeConfigs:
+		// Each of Zue's own grants, as opposed to a Kafka ACL, also allows reading the settings.
 		return g.Permission == api.PermissionAlterConfigs || !g.ACL
 	}
 	return false
@@ -259,13 +266,14 @@ func verb(permission api.Permission) string {
 	return permission.String()
 }
 
-// remedy returns a suffix for an error message that says how to obtain a topic permission which only a Kafka ACL can
-// grant on its own. For other permissions, it returns "".
+// remedy returns advice to append to an authorization error, for permissions that Zue's own grants cannot name, such
+// as alter-configs. A user needs either a broader grant or a Kafka ACL for them. For other permissions, it returns "".
 func remedy(permission api.Permission) string {
 	switch {
 	case permission == api.PermissionDescribeConfigs:
 		return ": grant describe, or add an ACL for describe-configs"
 	case permission > api.PermissionAdmin:
+		// The permissions that exist only in ACLs are numbered after PermissionAdmin.
 		return ": grant admin, or add an ACL for " + permission.String()
 	}
 	return ""
@@ -280,11 +288,11 @@ func (r Authorizer) MayUseGroup(permission api.Permission, group string) bool {
 		return true
 	}
 	name := api.GroupPrefix + group
-	free := !slices.ContainsFunc(r.table.reserved, func(pattern string) bool { return Matches(pattern, name) })
+	unrestricted := !slices.ContainsFunc(r.table.restrictedGroups, func(pattern string) bool { return Matches(pattern, name) })
 	return r.has(func(g api.Grant) bool {
 		readImpliesDelete := !g.ACL && g.Permission == api.PermissionRead && permission == api.PermissionDelete
 		included := includes(g, permission) || readImpliesDelete
-		return included && (onGroups(g) && Matches(g.Pattern, name) || !g.ACL && onTopics(g) && free)
+		return included && (onGroups(g) && Matches(g.Pattern, name) || !g.ACL && onTopics(g) && unrestricted)
 	})
 }
 
@@ -365,6 +373,7 @@ func (r Authorizer) CheckChange(m UserChange, id *Identity) error {
 	case r.Err != nil:
 		return r.Err
 	case id.Name == "":
+		// An anonymous client gets this far only if the cluster has no users.
 		return errcode.New(errcode.Unauthenticated,
 			"there are no users yet: add the first one on a server's machine, with --key-file <data_dir>/%s",
 			AdminKeyFile)
@@ -379,6 +388,7 @@ func (r Authorizer) CheckChange(m UserChange, id *Identity) error {
 	case m.Op == UserCreateToken || m.Op == UserRevokeToken:
 		return r.CheckAdministrator()
 	case m.Op == UserSetCredentials || m.Op == UserDeleteCredential || m.Grant.ACL:
+		// These changes come from Kafka's admin API, so they need the same permission as in Kafka.
 		return r.CheckCluster(api.PermissionAlter)
 	}
 	return r.CheckAdministrator()

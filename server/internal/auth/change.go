@@ -53,18 +53,18 @@ type UserChange struct {
 	TokenHash api.TokenHash `json:",omitzero"` // only for UserCreateToken
 }
 
-// Change applies changes on behalf of by to a copy of the user table, and returns the copy encoded. It fails if any
-// change is invalid or not allowed. The first user becomes an administrator. Adding the same user or token again
-// succeeds, so that clients can retry.
-func (t *Table) Change(changes []UserChange, by Identity) ([]byte, error) {
+// Change applies changes to a copy of the user table, and returns the copy encoded. author is the client that has
+// requested them. Change fails if any change is invalid or not allowed. The first user becomes an administrator. Adding
+// the same user or token again succeeds, so that clients can retry.
+func (t *Table) Change(changes []UserChange, author Identity) ([]byte, error) {
 	permissions := All
-	if by.IsUser() { // checked again, or a waiting change could undo the lockout of its author
-		permissions = t.permissions(&by)
+	if author.IsUser() { // checked again, or a waiting change could undo the lockout of its author
+		permissions = t.permissions(&author)
 	}
 	next := &Table{seed: t.seed, users: map[string]*User{}}
 	maps.Copy(next.users, t.users)
 	for _, m := range changes {
-		if err := cmp.Or(permissions.CheckChange(m, &by), Validate(m)); err != nil {
+		if err := cmp.Or(permissions.CheckChange(m, &author), Validate(m)); err != nil {
 			return nil, err
 		}
 		first := len(next.users) == 0
@@ -76,6 +76,7 @@ func (t *Table) Change(changes []UserChange, by Identity) ([]byte, error) {
 		}
 		u := next.users[m.Name]
 		if first {
+			// The seed is for the decoy salts that hide which user names exist.
 			_, _ = rand.Read(next.seed[:]) // never fails
 			u.Grants = []api.Grant{Everything}
 		} else if len(u.Credentials) == 0 && len(u.Grants) == 0 {
@@ -100,7 +101,8 @@ func (t *Table) Change(changes []UserChange, by Identity) ([]byte, error) {
 	return b, nil
 }
 
-// applyRequest applies a client's change. A new token must pass more checks than a stored one, which may have expired.
+// applyRequest applies a change that a client has requested. Unlike apply, which also loads stored users, it checks
+// that a new token is unique and has not expired.
 func (t *Table) applyRequest(m UserChange) error {
 	if m.Op == UserCreateToken {
 		return t.createToken(m, time.Now())
@@ -202,6 +204,7 @@ func checkGrant(g api.Grant) error {
 	case g.ACL:
 		return nil
 	case g.Permission > api.PermissionAdmin || onCluster(g):
+		// The permissions that exist only in ACLs are numbered after PermissionAdmin.
 		return errcode.New(errcode.InvalidUser, "only an ACL can allow %s on %s: use kafka-acls",
 			g.Permission, g.Pattern)
 	case onGroups(g) && g.Permission == api.PermissionWrite:
@@ -210,9 +213,10 @@ func checkGrant(g api.Grant) error {
 	return nil
 }
 
-// apply makes a change that has passed checkFields. It modifies t, which must not be shared yet. A deleted user remains
-// as an empty entry, for the caller to remove.
+// apply makes one validated change to a user. It modifies t, which must not be shared yet. A deleted user remains as an
+// empty entry, for the caller to remove.
 func (t *Table) apply(m UserChange) error {
+	// Work on a copy, because older tables share the user. As in Kafka, an ACL may name a user that does not exist yet.
 	u := &User{User: api.User{Name: m.Name}}
 	if old := t.users[m.Name]; old != nil {
 		*u = *old
@@ -222,6 +226,7 @@ func (t *Table) apply(m UserChange) error {
 	t.users[m.Name] = u
 	switch m.Op {
 	case UserAdd:
+		// Adding a user again with the same credentials succeeds, so that clients can retry.
 		same := func(a, b scram.Credential) bool { return bytes.Equal(a.StoredKey, b.StoredKey) }
 		if len(u.Credentials) > 0 && !slices.EqualFunc(u.Credentials, m.Credentials, same) {
 			return errcode.New(errcode.InvalidUser, "user %s already exists", m.Name)
@@ -264,6 +269,7 @@ func (u *User) credentialsWithout(m scram.Mechanism) []scram.Credential {
 	return slices.DeleteFunc(slices.Clone(u.Credentials), func(c scram.Credential) bool { return c.Mechanism == m })
 }
 
+// grant gives the user a permission, unless the user already has it.
 func (u *User) grant(g api.Grant) error {
 	switch {
 	case slices.Contains(u.Grants, g):
@@ -271,6 +277,7 @@ func (u *User) grant(g api.Grant) error {
 		return errcode.New(errcode.InvalidUser, "user %s has the maximum of %d grants: replace some with a prefix",
 			u.Name, api.MaxGrants)
 	default:
+		// Clip forces a copy, because older versions of the user table share the slice.
 		u.Grants = append(slices.Clip(u.Grants), g)
 	}
 	return nil

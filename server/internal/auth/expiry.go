@@ -60,8 +60,8 @@ func (c *certificates) describeExpiry(st *api.Status) {
 				cert.Subject.CommonName, until, cert.path)
 		}
 		st.Security.Expiring = append(st.Security.Expiring, text)
-		// Tools renew short-lived certificates after two thirds of their lifetime, so the expiry is urgent only after
-		// that.
+		// Tools renew short-lived certificates after two thirds of their lifetime. So warn only in the last quarter,
+		// when the renewal is overdue.
 		if left < cert.NotAfter.Sub(cert.NotBefore)/4 {
 			st.Warnings = append(st.Warnings, text)
 		}

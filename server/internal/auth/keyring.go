@@ -94,6 +94,8 @@ func (k *Keyring) loadSecrets() (err error) {
 	case old.strong && !s.strong:
 		return fmt.Errorf("%s: each secret must have at least %d characters", k.secretFile, minSecret)
 	}
+	// The admin key and each long enough secret also work as an administrator's password. Deriving their SCRAM
+	// credentials is slow, so it happens on first use.
 	for _, key := range append([]string{k.adminKey}, s.all...) {
 		if len(key) >= minSecret {
 			s.keys[api.KeyUser(key)] = sync.OnceValue(func() *User {
@@ -194,6 +196,8 @@ func (k *Keyring) IsNodeToken(header string) bool {
 	return s.strong && slices.ContainsFunc(s.all, matches)
 }
 
+// nodeToken derives from a cluster secret the HTTP Authorization header with which nodes request each other's status.
+// The token is the HMAC of a fixed label, so it does not reveal the secret.
 func nodeToken(secret string) string {
 	h := hmac.New(sha256.New, []byte(secret))
 	h.Write([]byte("zue page"))

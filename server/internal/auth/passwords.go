@@ -48,7 +48,8 @@ func newPasswordCache() *passwordCache {
 	return &passwordCache{key: []byte(rand.Text()), digests: map[string][]byte{}, rejections: map[string]Fingerprint{}}
 }
 
-// check implements [Store.CheckPassword]. It runs PBKDF2 only if the password is not in the cache.
+// check verifies a password against the credential of id. For a wrong password, it returns a fingerprint by which
+// repeats can be recognized. It runs the slow PBKDF2 only if the password is not cached as correct or as wrong.
 func (p *passwordCache) check(id *Identity, password string) (wrong Fingerprint, ok bool) {
 	digest := p.digest(&id.Credential, password)
 	p.mu.Lock()
@@ -63,8 +64,8 @@ func (p *passwordCache) check(id *Identity, password string) (wrong Fingerprint,
 	}
 	storedKey := id.Credential.StoredKeyOf(password)
 	if !hmac.Equal(storedKey, id.Credential.StoredKey) {
-		// The digest includes the credential, so the same password is a new guess after a change, even if the salt
-		// stays.
+		// Derive the fingerprint from the PBKDF2 result, so that it is slow to crack. It also covers the credential, so
+		// the same wrong password counts as a new guess after the user's password has changed.
 		wrong = Fingerprint(p.digest(&id.Credential, string(storedKey)))
 		p.reject(string(digest), wrong)
 		return wrong, false
@@ -96,7 +97,7 @@ func (p *passwordCache) digest(c *scram.Credential, password string) []byte {
 	b := binary.LittleEndian.AppendUint32([]byte{byte(c.Mechanism)}, c.Iterations)
 	b = binary.LittleEndian.AppendUint32(b, uint32(len(c.Salt)))
 	h := hmac.New(sha256.New, p.key)
-	// The mechanism fixes the length of the key.
+	// StoredKey needs no length prefix, because the mechanism determines its length.
 	for _, part := range [][]byte{b, c.Salt, c.StoredKey, []byte(password)} {
 		h.Write(part)
 	}

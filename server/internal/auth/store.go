@@ -70,15 +70,19 @@ type Store struct {
 	encoded []byte // the last record that the follower has applied, until it is parsed; loading guards it
 }
 
-// NewStore returns the store of a node with its data directory. It must be called before the node accepts connections
-// from other nodes.
+// NewStore returns a store that reads the users from the log of node. dir is the node's data directory. NewStore must
+// be called before the node accepts connections from other nodes.
 func NewStore(node *replication.Node, dir string, keys *Keyring, logger *slog.Logger) *Store {
 	s := &Store{keys: keys, dir: dir, logger: logger, node: node, passwords: newPasswordCache()}
+	// A joining node may be missing users, so it must catch up with the leader before it checks permissions.
 	s.needsReadIndex.Store(s.joining(context.Background()))
 	s.follower = statelog.NewFollower(node, wire.UsersTopic, func(r *storage.Record) error {
+		// Each record holds the whole user table, so only the last one matters.
 		s.encoded = append(s.encoded[:0], r.Value...)
 		return nil
 	})
+	// The file shows that this node has seen users before. Clients must then authenticate, even if the log has lost
+	// them.
 	if b, err := os.ReadFile(filepath.Join(dir, AuthRequiredFile)); !errors.Is(err, fs.ErrNotExist) {
 		version, _ := strconv.ParseUint(strings.TrimSpace(string(b)), 10, 64) // the file may be empty
 		s.savedVersion.Store(max(version, 1))
@@ -116,7 +120,8 @@ func (s *Store) CheckSecret() error {
 // since joining or has seen a newer version before, Table first waits up to timeout to catch up with the leader. The
 // error is an [errcode.Error].
 func (s *Store) Table(ctx context.Context, timeout time.Duration) (*Table, error) {
-	// This comes first, because the node may have loaded an empty table before it got the cluster's secret.
+	// A node that started out as joining must catch up once. Check this before using the cached table, which may be an
+	// empty one from a time when the node had no reason to expect users.
 	if s.needsReadIndex.Load() && s.mayHaveUsers() {
 		if err := s.catchUp(ctx, timeout); err != nil {
 			return nil, err
@@ -130,6 +135,7 @@ func (s *Store) Table(ctx context.Context, timeout time.Duration) (*Table, error
 	if loaded != nil && loaded.version == version {
 		return loaded, nil
 	}
+	// savedVersion is the version recorded in the data directory. A lower one means that the log has lost changes.
 	mayMissUsers := loaded == nil && s.mayHaveUsers() && s.joining(ctx)
 	if mayMissUsers || version < s.savedVersion.Load() {
 		if err := s.catchUp(ctx, timeout); err != nil {
@@ -157,7 +163,9 @@ func (s *Store) Version() uint64 {
 	return version
 }
 
-// version returns the version of the users in the node's log: see [statelog.Follower.Version].
+// version returns a number that changes with the user table in this node's log, and is 0 if the log has no such table.
+// As soon as it finds a table, it makes authentication mandatory. It fails if the node's metadata is too incomplete to
+// tell.
 func (s *Store) version() (uint64, error) {
 	if s.mayHaveUsers() && !s.node.Catalog().Complete() {
 		return 0, errUsersUnknown
@@ -172,7 +180,8 @@ func (s *Store) version() (uint64, error) {
 	return version, nil
 }
 
-// mayHaveUsers reports whether the cluster may have users that this node has not seen.
+// mayHaveUsers reports whether the cluster may have users that this node has not seen. A cluster with users needs a
+// strong cluster secret, so a node without one can rule them out.
 func (s *Store) mayHaveUsers() bool { return s.authRequired.Load() || s.keys.anyStrong() }
 
 // joining reports whether the node may still be joining its cluster, so that its log may be incomplete.
@@ -181,13 +190,15 @@ func (s *Store) joining(ctx context.Context) bool {
 	return err != nil || st.Role == core.RoleWaiting || st.Role == core.RoleJoining
 }
 
-// load reads the users from the log.
+// load reads the newest user table from the log, and caches it. If there are users, it makes authentication mandatory,
+// and records that in the data directory.
 func (s *Store) load() (*Table, error) {
 	s.loading.Lock()
 	defer s.loading.Unlock()
 	if _, err := s.version(); err != nil {
 		return nil, err
 	}
+	// CatchUp reads the new records of the users' topic. It leaves the last one, if there is any, in s.encoded.
 	version, err := s.follower.CatchUp(context.Background())
 	if err != nil {
 		return nil, errUnreadable
@@ -210,6 +221,7 @@ func (s *Store) load() (*Table, error) {
 			s.logger.Warn("cannot record in the data directory that clients must authenticate", "err", err)
 		}
 	}
+	// Forget the cached passwords of deleted users.
 	s.passwords.prune(t)
 	s.loaded.Store(t)
 	return t, nil
@@ -236,13 +248,15 @@ func (s *Store) saveAuthRequired(version uint64) error {
 
 // Change commits changes to users atomically. This node must be the leader. The error is an [errcode.Error], or comes
 // from [statelog.Follower.Write].
-func (s *Store) Change(ctx context.Context, changes []UserChange, by Identity) error {
+func (s *Store) Change(ctx context.Context, changes []UserChange, author Identity) error {
+	// The whole new table is appended as one record, on condition that the log still has the version that it is based
+	// on.
 	return s.follower.Write(ctx, func() (version uint64, records []batch.Record, err error) {
 		t, err := s.load()
 		if err != nil {
 			return 0, nil, err
 		}
-		table, err := t.Change(changes, by)
+		table, err := t.Change(changes, author)
 		return t.version, []batch.Record{{Key: []byte("users"), Value: table}}, err
 	})
 }

@@ -174,6 +174,7 @@ func CheckNode(conn net.Conn) error {
 	}
 	state := secure.ConnectionState()
 	if state.NegotiatedProtocol != nodeProtocol { // the CA for users may have signed the certificate
+		// Treat the client as if it had no certificate, which always fails.
 		return checkNode(nil)
 	}
 	return checkNode(state.PeerCertificates)

@@ -118,12 +118,14 @@ func (u *User) findToken(id string) int {
 	return slices.IndexFunc(u.Tokens, func(token api.Token) bool { return token.ID == id })
 }
 
+// addToken adds an access token to the user. The token's id is derived from its hash.
 func (u *User) addToken(token api.Token, hash api.TokenHash) error {
 	if len(u.Tokens) == api.MaxTokens {
 		return errcode.New(errcode.InvalidUser, "user %s has the maximum of %d tokens: revoke some",
 			u.Name, api.MaxTokens)
 	}
 	token.ID = hash.ID()
+	// Clip forces copies, because older versions of the user table share the slices.
 	u.Tokens, u.hashes = append(slices.Clip(u.Tokens), token), append(slices.Clip(u.hashes), hash)
 	return nil
 }

@@ -59,12 +59,16 @@ var Everything = api.Grant{Permission: api.PermissionAdmin, Pattern: "*"}
 
 func (u *User) administrator() bool { return slices.Contains(u.Grants, Everything) }
 
+// onGroups reports whether a grant applies to consumer groups.
 func onGroups(g api.Grant) bool { return strings.HasPrefix(g.Pattern, api.GroupPrefix) }
 
+// onTransactions reports whether a grant applies to transactional ids.
 func onTransactions(g api.Grant) bool { return strings.HasPrefix(g.Pattern, api.TransactionPrefix) }
 
+// onCluster reports whether a grant applies to the cluster itself.
 func onCluster(g api.Grant) bool { return strings.HasPrefix(g.Pattern, api.ClusterPrefix) }
 
+// onTopics reports whether a grant applies to topics, whose patterns have no prefix such as "group:".
 func onTopics(g api.Grant) bool { return !onGroups(g) && !onTransactions(g) && !onCluster(g) }
 
 // Matches reports whether the pattern of a grant covers a name.
@@ -75,12 +79,13 @@ func Matches(pattern, name string) bool {
 
 // Table is a set of users. The zero value has none.
 type Table struct {
-	seed     [32]byte
-	users    map[string]*User
-	tokens   map[api.TokenHash]ownedToken
-	everyone []api.Grant // the ACLs for all users
-	reserved []string    // patterns of the groups on which some user has been granted read or admin
-	version  uint64      // in the log: see [statelog.Follower.Version]
+	// seed is a random key for the decoy salts of unknown users, which hide which users exist.
+	seed             [32]byte
+	users            map[string]*User
+	tokens           map[api.TokenHash]ownedToken
+	everyone         []api.Grant // the ACLs for all users
+	restrictedGroups []string    // patterns of the groups on which some user has been granted read or admin
+	version          uint64      // in the log: see [statelog.Follower.Version]
 }
 
 // List returns all users, sorted by name. The caller must not modify them.
@@ -109,6 +114,7 @@ type storedTable struct {
 	Users   []storedUser `json:"users"` // sorted by name
 }
 
+// storedUser is the JSON form of a user in the log.
 type storedUser struct {
 	Name        string             `json:"name"`
 	Credentials []scram.Credential `json:"credentials,omitempty"`
@@ -116,6 +122,7 @@ type storedUser struct {
 	Tokens      []storedToken      `json:"tokens,omitempty"`
 }
 
+// storedToken is the JSON form of an access token in the log. Only the token's hash is stored.
 type storedToken struct {
 	Hash    api.TokenHash `json:"hash"`
 	Label   string        `json:"label,omitempty"`
@@ -123,6 +130,7 @@ type storedToken struct {
 	Expires *time.Time    `json:"expires,omitempty"`
 }
 
+// encode returns the JSON in which the user table is stored in the log.
 func (t *Table) encode() []byte {
 	stored := storedTable{Version: version, Seed: t.seed[:]}
 	for _, u := range t.List() {
@@ -133,6 +141,7 @@ func (t *Table) encode() []byte {
 		stored.Users = append(stored.Users, s)
 	}
 	b, err := json.Marshal(stored)
+	// Only a token's time outside the years 0 to 9999 can make Marshal fail.
 	if err != nil { // checkToken has refused such times. Writing an empty table instead would lock out all users
 		panic(err)
 	}
@@ -194,8 +203,10 @@ func (t *Table) index() {
 			t.everyone = u.Grants
 		}
 		for _, g := range u.Grants {
+			// Once any user has an explicit read grant on a group, grants on topics no longer give access to that
+			// group.
 			if onGroups(g) && includes(g, api.PermissionRead) {
-				t.reserved = append(t.reserved, g.Pattern)
+				t.restrictedGroups = append(t.restrictedGroups, g.Pattern)
 			}
 		}
 	}

@@ -32,8 +32,8 @@ type batchChecks struct {
 	listed int
 }
 
-// admit validates batch b of append a. If the batch is invalid, admit sets b.Err. If the append is atomic rather than
-// Independent, it also fails the whole append by setting a.Err.
+// admit validates one batch of a produce request, and sets b.Err if the batch is invalid. In an atomic request, an
+// invalid batch also fails the whole request, through a.Err. If a.Independent is set, the other batches continue.
 func (c *Caller) admit(a *Append, b *Batch, earlier *batchChecks) {
 	if b.Err == nil {
 		b.Err = c.checkBatch(a, b, maxListed-earlier.listed)
@@ -50,11 +50,13 @@ func (c *Caller) admit(a *Append, b *Batch, earlier *batchChecks) {
 	if b.Err == nil {
 		return
 	}
+	// Count the failure for the metrics, and log it.
 	c.broker.noteRefusal(c.Meter.Owner(), &b.To, b.Err)
 	if !a.Independent {
 		a.Err = b.Err
 		return
 	}
+	// The batch is dropped, but its error needs memory until the response is sent.
 	b.Body = nil
 	a.ResponseBytes += AppendOverhead + errcode.MaxMessage
 	if refused, ok := errors.AsType[*batch.RecordsError](b.Err); ok {
@@ -66,8 +68,8 @@ func (c *Caller) admit(a *Append, b *Batch, earlier *batchChecks) {
 var errTwoBatches = errcode.New(errcode.InvalidRequest, "the request has two batches for this partition")
 
 // checkBatch checks that the caller may write a batch, and validates it against the settings of its topic. The error
-// lists at most listed invalid records.
-func (c *Caller) checkBatch(a *Append, b *Batch, listed int) error {
+// lists at most maxInvalid invalid records. checkBatch also fills in the fields of b that the response needs.
+func (c *Caller) checkBatch(a *Append, b *Batch, maxInvalid int) error {
 	if a.Imported && !c.Administrator() {
 		return c.CheckAdministrator()
 	}
@@ -83,6 +85,7 @@ func (c *Caller) checkBatch(a *Append, b *Batch, listed int) error {
 	case a.Imported && b.EndOffset+b.Gap > catalog.MaxImportOffset:
 		return errImportOffset
 	case a.Imported:
+		// A batch that is imported from Kafka may predate the topic's settings, so it gets more lenient ones.
 		policy = importPolicy
 	case policy.Importing:
 		return errImporting
@@ -93,6 +96,7 @@ func (c *Caller) checkBatch(a *Append, b *Batch, listed int) error {
 	if got := batch.Checksum(b.Body); got != b.Checksum {
 		return errcode.New(errcode.Checksum, "append batch: checksum is %#x, not %#x", got, b.Checksum)
 	}
+	// Validation decompresses the batch, so reserve the memory for that first.
 	if err := c.Meter.ReserveBatch(batch.DecompressedSize(b.Body, storage.MaxDecompressedBytes)); err != nil {
 		return err
 	}
@@ -100,7 +104,8 @@ func (c *Caller) checkBatch(a *Append, b *Batch, listed int) error {
 	rules.Lenient = a.Lenient || a.Imported
 	rules.Imported = a.Imported
 	rules.Transactional = a.transactional
-	rules.MaxListed = listed
+	rules.MaxListed = maxInvalid
+	// Admit validates the records. It may rewrite the batch's header, and then updates the checksum.
 	f := batch.Framed{Body: b.Body, Checksum: b.Checksum}
 	if b.MaxTimestamp, err = f.Admit(rules); err != nil {
 		return c.broker.Error(fmt.Errorf("append batch: %w", err))
@@ -151,7 +156,8 @@ func (r *Run) checkRecord(rec *batch.Record, size int) error {
 	if r.keyRequired && rec.Key == nil {
 		return errNoKey
 	}
-	// At the largest possible limit, the node checks the record's size itself.
+	// Computing the exact batch size is unnecessary if the record is clearly small enough, or if the topic has the
+	// largest possible limit, which the replication layer enforces anyway.
 	if r.maxMessage >= LargestBatch || int64(size+maxRecordOverhead) <= r.maxMessage {
 		return nil
 	}

@@ -19,7 +19,7 @@ import (
 const (
 	// AppendOverhead is the memory, in bytes, that the server needs to track an append, and each further batch in it.
 	AppendOverhead = 256
-	// maxEntry is the size, in bytes, at which a [Run] is full, so that further records go into the next log entry.
+	// maxEntry is the maximum size, in bytes, of the single-record appends that a [Run] combines into one log entry.
 	maxEntry = 4 << 20
 	// maxStreamedEntry is the size, in bytes, at which the independent batches of a request continue in the next log
 	// entry. It leaves space for the entry's table of batches in a pooled buffer.
@@ -33,7 +33,7 @@ const (
 // Append is a produce request together with its result. The broker owns the struct until it calls Done.
 type Append struct {
 	// Batches are appended atomically, unless Independent lets each succeed or fail on its own, as in Kafka. Batches is
-	// unused for a [Run].
+	// unused if the request consists of single records, which a [Run] holds instead.
 	Batches     []Batch
 	Independent bool
 	// Lenient accepts and corrects the headers that Kafka accepts: see [batch.Rules].
@@ -97,6 +97,7 @@ type Batch struct {
 // topics. It returns once the order of the batches among other appends is fixed, and blocks only while too many bytes
 // are in flight for all clients together.
 func (c *Caller) Append(a *Append) {
+	// The extra count keeps Done from being called before all log entries of the request are submitted.
 	a.pending.Store(1)
 	c.submitAll(a)
 	a.finish()
@@ -110,13 +111,16 @@ func (b *Broker) AppendTransactional(c *Caller, a *Append) {
 	c.Append(a)
 }
 
-// submitAll checks the batches of an append, and passes the valid ones to the node.
+// submitAll validates the batches of a produce request, and passes the valid ones to the replication layer, in one or
+// more log entries.
 func (c *Caller) submitAll(a *Append) {
 	checks := batchChecks{seen: map[uint32]bool{}}
+	// The next entry begins with a.Batches[from], and has size bytes so far.
 	from, size := 0, 0
 	for i := range a.Batches {
 		b := &a.Batches[i]
 		c.admit(a, b, &checks)
+		// Release the memory that validation has reserved for decompressing the batch.
 		c.Meter.FreeBatch()
 		if a.Err != nil {
 			return
@@ -141,7 +145,7 @@ func (c *Caller) submitAll(a *Append) {
 func (c *Caller) submit(a *Append, batches []Batch, size int) {
 	e := c.newEntry(a, size, nil)
 	e.fill(batches, c.sender())
-	c.broker.Node.AppendShared(&e.append, a.next(), e.onBatches)
+	c.broker.Node.AppendShared(&e.append, a.predictNextAppend(), e.onBatches)
 }
 
 // fill builds the request for the replication layer, e.append, by copying the valid batches into one buffer.
@@ -152,6 +156,7 @@ func (e *entry) fill(batches []Batch, sender catalog.Owner) {
 			valid, size = valid+1, size+len(b.Body)
 		}
 	}
+	// The buffer begins with free space for the entry's header, so that the replication layer need not copy it again.
 	headroom := core.Headroom(valid)
 	rows, data := make([]core.Batch, 0, valid), limit.GetBuffer(headroom + size)[:headroom]
 	for i := range batches {
@@ -167,15 +172,17 @@ func (e *entry) fill(batches []Batch, sender catalog.Owner) {
 	e.append = core.Append{Data: data, Batches: rows, Independent: e.parent.Independent, Imported: e.parent.Imported}
 }
 
-// next predicts when the client will send its next append. The node uses this hint to decide how long to wait for more
-// records before it writes a log entry.
-func (a *Append) next() gather.Next {
+// predictNextAppend predicts when the client will send its next append. The node uses this hint to decide how long to
+// wait for more records before it writes a log entry.
+func (a *Append) predictNextAppend() gather.Next {
 	switch {
 	case a.Last && a.Alone:
+		// The client has sent nothing else, so it is probably waiting for this response.
 		return gather.NextWhenDone
 	case a.Last:
 		return gather.NextUnknown
 	}
+	// The client's next request has already arrived.
 	return gather.NextAtOnce
 }
 
@@ -209,10 +216,11 @@ type entry struct {
 	onRecords gather.Done
 }
 
+// entries recycles the *entry values that track appends in flight.
 var entries sync.Pool
 
-// newEntry returns a tracker for one log entry of append a, after waiting until size more bytes may be in flight. If it
-// has to wait, it first releases the pooled buffers of the connection and of r, which may be nil.
+// newEntry returns a tracker for one log entry of the produce request a. It applies backpressure: it blocks until the
+// server may have size more bytes of appends in flight. r holds the request's single records, or is nil for batches.
 func (c *Caller) newEntry(a *Append, size int, r *Run) *entry {
 	e, _ := entries.Get().(*entry)
 	if e == nil {
@@ -221,6 +229,7 @@ func (c *Caller) newEntry(a *Append, size int, r *Run) *entry {
 	}
 	e.broker, e.parent, e.client = c.broker, a, c.Meter.Owner()
 	e.reserved = c.broker.Limits.Appends.Take(c.broker.Limits.Aborted, size, func() {
+		// This runs only before blocking. Return the large pooled buffers, so that waiting clients do not hold them.
 		_ = c.Meter.BeforeWait() // the connection's next write fails, too
 		if r != nil {
 			r.releaseBuffer(slices.Clone(r.records))
@@ -236,10 +245,12 @@ func (e *entry) batchesDone(done *core.Append) {
 	err := e.broker.clientError(done.Err, done.Leader)
 	if !a.Independent {
 		a.Err, a.Term = err, done.Term
+		// Copies counts the disks that have the entry, which is known only if each append is synced.
 		if e.broker.Sync == storage.SyncAlways() {
 			a.Copies = done.Copies
 		}
 	}
+	// rows has one result for each valid batch, in order. Invalid batches were never submitted.
 	for i := range e.batches {
 		b := &e.batches[i]
 		if b.Err != nil {
@@ -259,9 +270,10 @@ func (e *entry) batchesDone(done *core.Append) {
 	e.finish()
 }
 
-// recordsDone is called by the node when the records of a [Run] are committed or have failed. It stores the result.
-func (e *entry) recordsDone(first uint64, leader core.NodeID, err error) {
-	e.parent.First, e.parent.Err = first, e.broker.clientError(err, leader)
+// recordsDone is called by the replication layer when a group of single-record appends is committed or has failed.
+// It stores the offset of the first record, or the error, in the request. leader is where to redirect the client.
+func (e *entry) recordsDone(firstOffset uint64, leader core.NodeID, err error) {
+	e.parent.First, e.parent.Err = firstOffset, e.broker.clientError(err, leader)
 	if err != nil {
 		e.broker.noteFailure(errcode.Of(e.parent.Err))
 	}
@@ -289,16 +301,17 @@ type Run struct {
 	pooled      *[]batch.Record // owns records, unless it is nil
 }
 
+// runBuffers recycles the slices in which a [Run] collects single-record appends.
 var runBuffers = sync.Pool{New: func() any { return new([]batch.Record) }}
 
-// Len returns the number of records in the run.
+// Len returns the number of records that are buffered for the next append.
 func (r *Run) Len() int { return len(r.records) }
 
-// Bytes returns the memory that the run needs while it is in flight.
+// Bytes returns the memory that the buffered records need while their append is in flight.
 func (r *Run) Bytes() int { return r.bytes + AppendOverhead }
 
-// Fits reports whether a record of size bytes for a partition can be added to the run. If not, the caller must first
-// flush the run with [Caller.AppendRun].
+// Fits reports whether another record, of size bytes, can be appended together with the records that r has buffered.
+// If not, the caller must first submit those with [Caller.AppendRun].
 func (r *Run) Fits(partition uint32, size int) bool {
 	return len(r.records) == 0 || partition == r.partition && len(r.records) < maxRun && r.bytes+size <= maxEntry
 }
@@ -308,6 +321,7 @@ func (r *Run) Fits(partition uint32, size int) bool {
 // max.message.bytes applies as if the record were a batch of its own.
 func (c *Caller) AddRecord(r *Run, partition uint32, key, value []byte, size int) error {
 	if len(r.records) == 0 {
+		// All records in r go to one partition, so check the permission and read the settings only for the first.
 		_, err := c.ResolveOnLeader(api.PermissionWrite, &PartitionRef{number: partition})
 		policy, _ := c.broker.policy(partition)
 		if err == nil && policy.Importing {
@@ -328,7 +342,8 @@ func (c *Caller) AddRecord(r *Run, partition uint32, key, value []byte, size int
 	return nil
 }
 
-// add buffers a record. The first record is stored inline, and the second moves the run to a pooled buffer.
+// add buffers a record for a later append. A single record is stored in r itself, so that it needs no allocation.
+// When the second one arrives, both move to a pooled slice.
 func (r *Run) add(key, value []byte) {
 	switch len(r.records) {
 	case 0:
@@ -343,21 +358,22 @@ func (r *Run) add(key, value []byte) {
 	last.Key, last.Value = key, value
 }
 
-// releaseBuffer returns the run's buffer to the pool, and replaces the run's contents with records.
-func (r *Run) releaseBuffer(records []batch.Record) {
+// releaseBuffer returns the slice that holds r's buffered records to its pool. r then holds replacement instead, which
+// is a copy of the records, or nil to empty r.
+func (r *Run) releaseBuffer(replacement []batch.Record) {
 	if r.pooled != nil {
 		clear(r.records) // they point into requests
 		*r.pooled = r.records
 		runBuffers.Put(r.pooled)
 	}
 	clear(r.first[:])
-	r.records, r.pooled = records, nil
+	r.records, r.pooled = replacement, nil
 }
 
 // AppendRun is like [Caller.Append], but appends the single records that r has collected. It leaves r empty.
 func (c *Caller) AppendRun(r *Run, a *Append) {
 	e := c.newEntry(a, r.Bytes(), r)
-	c.broker.Node.AppendRecords(r.partition, r.records, a.next(), e.onRecords)
+	c.broker.Node.AppendRecords(r.partition, r.records, a.predictNextAppend(), e.onRecords)
 	r.releaseBuffer(nil)
 	r.bytes = 0
 }
@@ -385,8 +401,9 @@ func (c *Caller) NewProducerID() (int64, error) {
 	return c.broker.NewProducerID(c)
 }
 
-// NewProducerID is like [Caller.NewProducerID], but checks no permissions.
+// NewProducerID asks the leader for a new producer id, and embeds a hash of c's user name in it, so that only this
+// user can use the id. Unlike [Caller.NewProducerID], it checks no permissions.
 func (b *Broker) NewProducerID(c *Caller) (int64, error) {
-	id, _, err := attempt(c, newProducerID, struct{}{})
+	id, _, err := callOnce(c, newProducerID, struct{}{})
 	return c.sender().Bind(id), err
 }

@@ -27,7 +27,7 @@ func (c *Caller) AppendAndWait(batches []Batch) error {
 		if c.Leads() {
 			outcome, err = c.appendLocally(batches)
 		} else {
-			outcome, _, err = attempt(c, forwardAppend, batches)
+			outcome, _, err = callOnce(c, forwardAppend, batches)
 		}
 		return err
 	})
@@ -41,6 +41,7 @@ func (c *Caller) AppendAndWait(batches []Batch) error {
 		return errcode.New(errcode.IO, "the leader returned results for %d of %s",
 			len(outcome.Offsets), units.Count(len(batches), "batch"))
 	}
+	// Each offset is the batch's base offset after a success, and the partition's end offset after NotAtEnd.
 	for i, offset := range outcome.Offsets {
 		batches[i].First, batches[i].End = offset, offset
 	}
@@ -146,6 +147,7 @@ func (f forwardedBatches) AppendBinary(dst []byte) ([]byte, error) {
 
 // UnmarshalBinary implements encoding.BinaryUnmarshaler. The batches point into the frame.
 func (f *forwardedBatches) UnmarshalBinary(frame []byte) error {
+	// Skip the frame's header and its type byte.
 	m, err := wire.Parse[wire.BatchAppendRequest](frame[min(wire.HeaderSize+1, len(frame)):])
 	*f = BatchesOf(nil, m)
 	return err

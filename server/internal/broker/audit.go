@@ -18,7 +18,8 @@ type Origin struct {
 	Address string // host:port
 }
 
-// Origin returns the user and the address of the caller.
+// Origin returns the user and the address of the client, for the audit log. For a forwarded request, these belong to
+// the original client. The server's own work appears as the user "@server".
 func (c *Caller) Origin() Origin {
 	if c.origin != nil {
 		return *c.origin
@@ -48,8 +49,9 @@ func (b *Broker) logChangeAt(offset uint64, origin Origin, err error, event stri
 	}
 }
 
-// offsetOf returns the position of metadata change a for its audit line: the global (log-wide) offset of the first
-// record after it. err is the result of the append. If the position is unknown, offsetOf returns the log's end offset.
+// offsetOf returns where in the log a metadata change was appended, for the audit log. The result is the global offset
+// (counted across all partitions) of the first record after the change. If the append has failed with err, or its
+// position is unknown, offsetOf returns the log's end offset.
 func (b *Broker) offsetOf(a *core.Append, err error) uint64 {
 	if err == nil && a.Index > 0 { // after an error, the node may still use a
 		if position, err := b.Log.PositionAfter(a.Index); err == nil {
@@ -68,6 +70,8 @@ var topicEvents = map[catalog.Op]string{
 // importSteps names, for audit lines, the step of a topic import that each kind of change performs.
 var importSteps = map[catalog.Op]string{catalog.Create: "begun", catalog.Alter: "finished", catalog.Delete: "aborted"}
 
+// settingOperators has the symbol with which the audit log shows each kind of config change, as in
+// "cleanup.policy+=compact". A reset to the default appears as "=" without a value.
 var settingOperators = map[SettingOp]string{
 	SetSetting:     "=",
 	UnsetSetting:   "=",

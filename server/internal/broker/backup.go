@@ -52,6 +52,7 @@ func (c *Caller) StartBackup() (*Backup, error) {
 		return nil, errcode.New(errcode.DiskFull,
 			"the disk of this node is almost full: back up another node, or free some space")
 	}
+	// A snapshot cannot be restored unless the metadata accounts for all aborted and tiered batches in the log.
 	if !b.catalog.CoversLog() {
 		return nil, b.Error(catalog.ErrIncomplete)
 	}
@@ -65,6 +66,8 @@ func (c *Caller) StartBackup() (*Backup, error) {
 	if errors.Is(err, core.ErrState) { // the node is still copying the log
 		err = errcode.New(errcode.Overloaded, "%w", err)
 	}
+	// Segments copied from another node may have been compacted because of entries up to the index CleanedAsOf. A
+	// snapshot that ends earlier may have neither the old nor the new value of a key.
 	if err == nil && snap.LastIndex() < b.catalog.Durable().CleanedAsOf {
 		snap.Release()
 		err = errcode.New(errcode.ChangeRefused, "this node is still catching up, so its compacted topics "+
@@ -150,8 +153,10 @@ func (c *Caller) ReadBackup(b *Backup, file int, offset, length int64) (BackupCh
 	if err != nil {
 		return BackupChunk{}, errcode.New(errcode.InvalidRequest, "%w", err)
 	}
+	// Suspend the backup's idle timeout until the chunk is released.
 	b.lastReadAt.Store(math.MaxInt64)
 	p := BackupChunk{Mapped: mapped, Rest: rest, backup: b, lease: lease}
+	// Prefer sending straight from the file. If that is not possible, the chunk's mapped bytes are sent.
 	if f := b.open(file); f != nil {
 		if _, err := f.Seek(offset, io.SeekStart); err == nil {
 			p.File = f

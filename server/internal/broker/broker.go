@@ -141,7 +141,7 @@ type Access func(id *auth.Identity, m *limit.Meter) Caller
 // see the server's status ([auth.Observer]). As does not allocate.
 func (b *Broker) As(id *auth.Identity, m *limit.Meter) Caller {
 	c := Caller{Authorizer: auth.Observer, Meter: m, broker: b, id: id}
-	c.refresh()
+	c.refreshPermissions()
 	return c
 }
 
@@ -151,8 +151,8 @@ func (b *Broker) System() Caller {
 	return Caller{Authorizer: auth.All, Meter: b.Limits.NewMeter("@server"), broker: b}
 }
 
-// refresh reloads the caller's permissions, which may have changed while the request was waiting.
-func (c *Caller) refresh() {
+// refreshPermissions reloads the caller's permissions, which may have changed while the request was waiting.
+func (c *Caller) refreshPermissions() {
 	if c.id != nil {
 		c.Authorizer = c.broker.Users.Authorize(c.broker.Limits.Stopping, c.id)
 	}
@@ -176,10 +176,10 @@ func (c *Caller) ReadReplica(rack string) uint16 { return uint16(c.broker.Cluste
 // CheckMember returns an error if this node was removed from its cluster.
 func (c *Caller) CheckMember() error { return c.broker.Cluster.CheckMember() }
 
-// checkObserver returns an error unless the caller may see the server's status, as every authenticated user may. Until
-// the node knows of any users, all clients may, even if their permissions cannot be determined, because operators need
-// the status of a node that cannot catch up.
-func (c *Caller) checkObserver() error {
+// checkMaySeeStatus returns an error unless the caller may see the server's status. Every authenticated user may.
+func (c *Caller) checkMaySeeStatus() error {
+	// c.Err is also set if the node is too far behind to determine permissions. Operators need the status of such a
+	// node, so the error counts only once the node knows that the cluster has users.
 	if c.Err != nil && c.broker.Users.AuthRequired() {
 		return c.Err
 	}
@@ -190,9 +190,10 @@ func (c *Caller) checkObserver() error {
 // and users that were acknowledged before the call. It returns the global (log-wide) offset after those records. With a
 // timeout of 0, it waits until the node itself gives up.
 func (c *Caller) ReadIndex(timeout time.Duration) (end uint64, err error) {
-	if err := c.checkObserver(); err != nil {
+	if err := c.checkMaySeeStatus(); err != nil {
 		return 0, err
 	}
+	// Send the responses to earlier requests before blocking.
 	if err := c.Meter.BeforeWait(); err != nil {
 		return 0, err
 	}
@@ -204,7 +205,7 @@ func (c *Caller) ReadIndex(timeout time.Duration) (end uint64, err error) {
 	}
 	end, err = c.broker.readIndex(ctx)
 	c.caughtUp = err == nil
-	c.refresh()
+	c.refreshPermissions()
 	return end, err
 }
 
@@ -222,6 +223,7 @@ func (c *Caller) CatchUp() bool {
 // not wait.
 func (c *Caller) CheckConnected() error {
 	st := c.broker.Cluster.Observation()
+	// At is when the cached Raft status was read, and Led is when the node last had a leader.
 	if !c.Alone() && st.At.Sub(st.Led) > leaderlessAfter {
 		return errNotCurrent
 	}
@@ -238,7 +240,8 @@ func (c *Caller) AwaitCurrent() error {
 		_, err := c.ReadIndex(leaderlessAfter)
 		return err
 	})
-	if err != nil && c.checkObserver() == nil {
+	// Keep an authentication error, and report any other failure as stale data.
+	if err != nil && c.checkMaySeeStatus() == nil {
 		return errNotCurrent
 	}
 	return err
@@ -257,6 +260,7 @@ const leaderPoll = 20 * time.Millisecond
 // notice an election. Retrying is safe because this error means that nothing was changed.
 func (c *Caller) AwaitLeader(do func() error) error {
 	taken, clock := c.Meter.Taken(), c.broker.Scheduler
+	// Before each retry, Keep releases the memory that the failed attempt has reserved.
 	for began := clock.Now(); ; c.Meter.Keep(taken) {
 		err := do()
 		if !errors.Is(err, errcode.NotLeader) {
@@ -367,6 +371,7 @@ func (b *Broker) clientError(err error, leader core.NodeID) error {
 	}
 	switch notLeader := errors.Is(err, core.ErrNotLeader); {
 	case b.Cluster.Alone() && (notLeader || errors.Is(err, core.ErrStopped)):
+		// A single server has no other leader to redirect to. It has either failed, or is shutting down.
 		if failed := b.Node.Err(); failed != nil && !errors.Is(failed, replication.ErrStopped) {
 			err = failed
 		} else if notLeader {
@@ -378,6 +383,7 @@ func (b *Broker) clientError(err error, leader core.NodeID) error {
 		return b.Cluster.NotLeader(cmp.Or(leader, b.Cluster.Leader()))
 	}
 	kind := errcode.IO
+	// A Kind is itself an error, so err may already wrap one.
 	errors.As(err, &kind)
 	if i := slices.IndexFunc(errorMappings, func(k errorMapping) bool { return errors.Is(err, k.err) }); i >= 0 {
 		kind = errorMappings[i].kind

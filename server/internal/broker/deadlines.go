@@ -23,10 +23,11 @@ func newDeadlines(parent context.Context) *deadlines {
 	return &deadlines{parent: parent, start: time.Now(), pending: map[time.Duration]context.Context{}}
 }
 
-// after returns a context that ends with the parent, or after about wait: up to 10% earlier, or 1 ms later.
-func (d *deadlines) after(wait time.Duration) context.Context {
-	end := (time.Since(d.start) + wait + time.Millisecond).Truncate(time.Millisecond)
-	if wait >= 10*deadlineStep {
+// after returns a context for a long poll, which ends after about timeout, or when the server stops. The deadline is
+// rounded (up to 10% earlier, or 1 ms later), so that polls with similar deadlines share one context and one timer.
+func (d *deadlines) after(timeout time.Duration) context.Context {
+	end := (time.Since(d.start) + timeout + time.Millisecond).Truncate(time.Millisecond)
+	if timeout >= 10*deadlineStep {
 		end = end.Truncate(deadlineStep)
 	}
 	d.mu.Lock()

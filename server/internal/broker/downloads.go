@@ -19,11 +19,13 @@ type downloads struct {
 
 // uncommitted returns a read_uncommitted partition reader for this request: it includes open and aborted transactions.
 func (c *Caller) uncommitted() partition.Reader {
+	// Inside EachPartition, use that call's reader, which runs downloads from tiered storage in parallel.
 	if r := c.downloads.overlapped; r != nil {
 		return *r
 	}
 	r := c.broker.partitions.WithWaiter((*downloadWaiter)(c))
 	if c.downloads.hurried {
+		// This request has other records to deliver, so it waits only briefly for a download.
 		return r.Hurried()
 	}
 	return r
@@ -38,6 +40,7 @@ func (c *Caller) committed() partition.Reader { return c.uncommitted().With(part
 // The calls themselves are sequential, but in any order. A call that fails because its download is not ready is
 // repeated later, so do must overwrite its earlier result for the same i.
 func (c *Caller) EachPartition(n int, do func(i int) error) error {
+	// Reads through c use the reader in c.downloads.overlapped. Restore it afterwards, because calls can be nested.
 	outer := c.downloads.overlapped
 	defer func() { c.downloads.overlapped = outer }()
 	return c.uncommitted().Each(n, func(r partition.Reader, i int) error {
@@ -50,11 +53,13 @@ func (c *Caller) EachPartition(n int, do func(i int) error) error {
 // when the client disconnects.
 type downloadWaiter Caller
 
-// AwaitDownload implements [partition.Waiter]. While it waits, the request gives up its slot among the user's slow
-// requests ([limit.MaxScans]). A slow bucket would otherwise block the user's other ones, such as status requests.
+// AwaitDownload waits until a download from tiered storage is done, or the timeout passes. It implements
+// [partition.Waiter].
 func (w *downloadWaiter) AwaitDownload(done <-chan struct{}, timeout time.Duration) (err error) {
 	began := time.Now()
 	defer func() { w.downloads.waited += time.Since(began) }()
+	// Each user may run only a few slow requests ("scans") at a time. Give up this request's slot during the wait, and
+	// take one again afterwards, so that a slow bucket does not block the user's other requests.
 	scanning := w.downloads.endScan()
 	if err := w.await(done, timeout); err != nil || !scanning {
 		return err

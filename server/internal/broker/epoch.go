@@ -65,11 +65,12 @@ func (c *Caller) EndOfEpoch(p PartitionRef, epoch int32) (int64, error) {
 	case epoch == current:
 		return int64(bounds.End), nil
 	}
+	// Convert the epoch to its Raft term. A negative epoch becomes term 0, which precedes all records.
 	var end, term uint64
 	if epoch >= 0 {
 		term = uint64(epoch) + firstTerm
 	}
-	err = c.scan(func() (err error) {
+	err = c.runSlowRead(func() (err error) {
 		end, err = c.uncommitted().EndOfTerm(p.number, term)
 		return err
 	})

@@ -112,6 +112,7 @@ type Fetch struct {
 	prepaid  bool               // the request has already reserved basicMemory for the result
 }
 
+// fetches recycles *Fetch values between requests.
 var fetches = sync.Pool{New: func() any { return new(Fetch) }}
 
 // NewFetch returns an empty fetch with capacity for n partitions. The caller must release it.
@@ -120,7 +121,8 @@ func (c *Caller) NewFetch(n int, o FetchOptions) *Fetch {
 	o.MaxBytes = max(o.MaxBytes, 1)
 	o.MinBytes, o.Wait = min(o.MinBytes, o.MaxBytes), min(o.Wait, maxWait)
 	f.caller, f.options = *c, o
-	// The bucket must not hold back the partitions with local records.
+	// If the response lists all partitions, wait only briefly for tiered storage, so that a slow download does not
+	// delay the partitions whose records are local.
 	f.caller.downloads.hurried = o.AllPartitions
 	if cap(f.Partitions) < n || cap(f.Partitions) > 2*n { // a waiting fetch reserves memory only for n
 		f.Partitions, f.next = make([]FetchPartition, 0, n), make([]catalog.Position, 0, n)
@@ -131,6 +133,7 @@ func (c *Caller) NewFetch(n int, o FetchOptions) *Fetch {
 // Read fills the response with the records that are available now, without waiting for new ones.
 func (f *Fetch) Read() error {
 	m := f.caller.Meter
+	// Reserve memory for the state of each partition, minus what the request has reserved already.
 	if err := m.Take(max(len(f.Partitions)*waitingMemory+f.responseMemory()-m.Taken(), 0)); err != nil {
 		return err
 	}
@@ -139,14 +142,14 @@ func (f *Fetch) Read() error {
 	if !slices.ContainsFunc(f.Response, beyondEnd) {
 		return nil
 	}
-	// Another node may have committed more than this one knows. If the client got OutOfRange, it would reset its
-	// offset.
+	// The client is ahead of this node, perhaps because this node lags. OutOfRange would make the client reset its
+	// offset, so catch up with the leader and read again. If catching up fails, report that error instead.
 	f.dropResult()
-	_, stale := f.caller.ReadIndex(0)
+	_, catchUpErr := f.caller.ReadIndex(0)
 	f.read()
 	for i := range f.Response {
-		if stale != nil && beyondEnd(f.Response[i]) && !f.caller.Alone() {
-			f.Response[i].Err = stale
+		if catchUpErr != nil && beyondEnd(f.Response[i]) && !f.caller.Alone() {
+			f.Response[i].Err = catchUpErr
 		}
 	}
 	return nil
@@ -198,10 +201,12 @@ func (f *Fetch) responseMemory() int {
 	if f.options.AllPartitions || f.options.InOrder {
 		return len(f.Partitions) * fetchedPartitionMemory
 	}
+	// The response omits partitions without records, so memory is reserved as each partition is added.
 	return 0
 }
 
-// waitingMemory returns the bytes that the fetch keeps while it waits.
+// waitingMemory returns the memory, in bytes, that the fetch holds during a long poll: a fixed amount for each
+// partition, plus each topic's name. Consecutive partitions of a topic share the name.
 func (f *Fetch) waitingMemory() (n int) {
 	topic := ""
 	for i := range f.Partitions {
@@ -223,26 +228,32 @@ func (f *Fetch) waitTime() time.Duration {
 	return f.options.Wait
 }
 
-// await waits until there are enough records, or the time is up. It ends early if the client has gone, or other
-// requests need the memory.
+// await is the long poll of a fetch. It rereads the partitions whenever records arrive, until there are enough or the
+// time is up. It ends early if the client disconnects, or other requests need the memory.
 func (f *Fetch) await() error {
 	m, keep := f.caller.Meter, f.waitingMemory()
 	ctx, cancel := f.caller.broker.deadlines.after(f.waitTime()), context.CancelFunc(nil)
+	// Release all memory that the wait does not need.
 	m.Keep(keep)
+	// Watching for a disconnect costs a timer, so do it only if the fetch holds shared memory or may wait long.
 	if m.Account.Charged() || f.options.Wait > shortWait {
 		ctx, cancel = m.Watch(ctx)
 		defer cancel()
 	}
 	for closed := false; !f.enough() && ctx.Err() == nil && !closed; {
+		// If there are some records but too few, let more accumulate before reading again.
 		gather := f.recordBytes > 0
 		f.dropResult()
 		m.Keep(keep)
+		// Skip the wait if this fetch keeps other requests from getting memory.
 		if m.Account.InTheWay() && cancel != nil {
 			cancel()
 		}
+		// Until Resume, the memory budget may call cancel to reclaim this fetch's memory.
 		m.Account.AwaitClient(cancel)
 		closed = errors.Is(f.awaitRecords(ctx, gather), storage.ErrClosed)
 		m.Account.Resume(0)
+		// Let other connections run first, if this one has used up its processor time.
 		idle := ctx.Err() != nil && !gather // it will read no records
 		if !idle && !m.Account.Charged() {  // otherwise other requests may be waiting for its memory
 			m.TakeTimeSlice()
@@ -250,7 +261,7 @@ func (f *Fetch) await() error {
 		if err := m.Take(f.responseMemory()); err != nil {
 			return err
 		}
-		f.caller.refresh()
+		f.caller.refreshPermissions()
 		f.read() // the response has all other errors
 	}
 	return nil
@@ -264,6 +275,8 @@ func (f *Fetch) awaitRecords(ctx context.Context, gather bool) error {
 			return err
 		}
 	}
+	// A fetch of the whole log (all partitions together) waits for the log to grow. If an open transaction holds it
+	// back (Stable), it waits for a metadata update instead, as fetches of partitions do.
 	if f.Partitions[0].Ref.wholeLog() && !f.next[0].Stable {
 		return f.caller.broker.Log.WaitFor(ctx, f.next[0].Offset)
 	}
@@ -273,11 +286,13 @@ func (f *Fetch) awaitRecords(ctx context.Context, gather bool) error {
 // reserveForResponse reserves the memory that the response occupies while a slow client reads it. If it has to wait for
 // that memory, it drops the records and reads them again afterwards.
 func (f *Fetch) reserveForResponse() error {
+	// The response needs the connection's output buffer, and the part of the result that is not reserved yet.
 	const buffer = limit.FlushBytes + limit.MaxCopy
 	if f.caller.Meter.TryTake(min(f.size, buffer) + max(f.memory-f.reserved, 0)) {
 		return nil
 	}
-	// A result exceeds its memory by one read at most. If that is from the bucket, its batches are on the heap.
+	// Reserve enough for the second read: the buffer, a basic result, and the one read by which a result can exceed its
+	// reservation. Batches from tiered storage are on the heap, so add their size, up to the limit for one request.
 	const least = buffer + 2*basicMemory
 	heap := min(f.heap, f.memory-f.reserved)
 	f.dropResult()

@@ -51,8 +51,10 @@ func (a *Prepared) Read() {
 	}
 	f.next = f.next[:len(f.Partitions)]
 	f.read()
+	// Add the reservation above to the result, so that both are released together.
 	f.reserved, f.memory = f.reserved+memory, f.memory+memory
 	if f.reserved < f.memory {
+		// The read could not reserve all the memory that its batches need.
 		f.dropResult()
 		return
 	}
@@ -64,16 +66,16 @@ func (a *Prepared) Read() {
 	}
 }
 
-// Release releases the batches and their memory. It does nothing if a is nil.
+// Release releases the prefetched batches and their memory. It does nothing on a nil receiver.
 func (a *Prepared) Release() {
 	if a != nil {
 		a.fetch.Release()
 	}
 }
 
-// Use lets Read take prefetched batches from a, which may be nil, instead of reading the log. Read still checks
-// permissions, epochs and offsets. The fetch takes ownership of a, and releases it.
-func (f *Fetch) Use(a *Prepared) { f.prepared = a }
+// Use lets Read take its batches from prefetched, which may be nil, instead of reading the log. Read still checks
+// permissions, epochs and offsets. The fetch takes ownership of prefetched, and releases it.
+func (f *Fetch) Use(prefetched *Prepared) { f.prepared = prefetched }
 
 // takePrepared fills p, which has no batches yet, with prefetched batches if they begin at the requested offset and fit
 // into the response. It reports whether it did.
@@ -86,6 +88,6 @@ func (f *Fetch) takePrepared(p *Fetched) bool {
 		return false
 	}
 	p.Batches, p.Next, p.records = slices.Clip(q.Batches), q.Next, q.records
-	f.count(p, q.Bytes)
+	f.addRecordBytes(p, q.Bytes)
 	return true
 }

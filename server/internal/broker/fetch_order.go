@@ -13,27 +13,30 @@ import (
 // user's slow requests ([limit.MaxScans]). A merge has to search each partition that has records.
 const maxCheapMerge = 100
 
-// readInOrder fills the response with batches in the order of the log. "Fetches in order" in net/PROTOCOL.md says why
-// no batch is missed.
+// readInOrder fills the response with the batches of all requested partitions, merged in the order in which they were
+// appended. If any partition has an error, the response has only the errors. "Fetches in order" in net/PROTOCOL.md
+// explains why no batch is missed.
 func (f *Fetch) readInOrder() {
 	all := f.readBounds()
 	var ranges []storage.PartitionRange
-	var ranged []*Fetched // the partition of each range
+	var partitions []*Fetched // the partition of each range
 	for i := range all {
 		p := &all[i]
 		if p.Err != nil {
 			f.addToResponse(*p)
 			continue
 		}
-		// A partition that has got records since readBounds may end the merge. So may one that was just deleted.
+		// Skip partitions without unread records. Look up the end offset again, because the merge must not pass a
+		// record that has arrived since readBounds. It must also notice a partition that was just deleted.
 		if u, err := f.caller.broker.catalog.Usage(p.Ref.number); err != nil || u.End > p.Offset {
 			ranges = append(ranges, storage.PartitionRange{Partition: p.Ref.number, Offset: p.Offset, End: p.Until})
-			ranged = append(ranged, p)
+			partitions = append(partitions, p)
 		}
 	}
 	if len(f.Response) == 0 && len(ranges) > 0 {
-		f.readRuns(ranges, ranged)
+		f.readMerged(ranges, partitions)
 	}
+	// A fetch with records or errors responds without waiting. An otherwise empty response lists the first partition.
 	f.final = len(f.Response) > 0
 	if !f.final && len(all) > 0 {
 		first := all[0]
@@ -56,24 +59,26 @@ func (f *Fetch) readBounds() []Fetched {
 		if err == nil && (p.Offset < p.Start || p.Offset > p.End) {
 			err = &storage.OffsetError{Offset: p.Offset, First: p.Start, End: p.End}
 		}
-		p.Err, f.next[i] = f.caller.broker.Error(err), f.awaited(p)
+		// f.next records the position at which new records will wake up a long poll.
+		p.Err, f.next[i] = f.caller.broker.Error(err), f.wakePosition(p)
 	}
 	return all
 }
 
-// readRuns adds the next batches of several partitions to the response, in the order in which they were appended.
-// ranged[i] is the partition whose offsets ranges[i] selects.
-func (f *Fetch) readRuns(ranges []storage.PartitionRange, ranged []*Fetched) {
+// readMerged adds the next batches of several partitions to the response, in the order in which they were appended.
+// ranges[i] has the offsets to read from partitions[i].
+func (f *Fetch) readMerged(ranges []storage.PartitionRange, partitions []*Fetched) {
 	b := f.caller.broker
 	runs, onHeap, err := f.merge(ranges)
 	if err != nil {
-		p := ranged[max(0, slices.IndexFunc(ranges, func(r storage.PartitionRange) bool { return r.Failed }))]
+		// Report the error on the partition that caused it, or else on the first one.
+		p := partitions[max(0, slices.IndexFunc(ranges, func(r storage.PartitionRange) bool { return r.Failed }))]
 		p.Err = b.Error(err)
 		f.addToResponse(*p)
 		return
 	}
 	// If retention has removed records in the meantime, the client must learn of it.
-	for _, p := range ranged {
+	for _, p := range partitions {
 		if u, err := b.catalog.Usage(p.Ref.number); err == nil && u.Start > p.Offset {
 			p.Start, p.Err = u.Start, b.Error(&storage.OffsetError{Offset: p.Offset, First: u.Start, End: u.End})
 			f.addToResponse(*p)
@@ -82,8 +87,9 @@ func (f *Fetch) readRuns(ranges []storage.PartitionRange, ranged []*Fetched) {
 	if len(f.Response) > 0 {
 		return
 	}
+	// Each run consists of consecutive batches from one partition.
 	for _, run := range runs {
-		p := *ranged[run.Range]
+		p := *partitions[run.Range]
 		p.Batches, p.Next = run.Batches, run.Next
 		if onHeap && !f.full {
 			f.countHeap(p.Batches)
@@ -98,13 +104,15 @@ func (f *Fetch) merge(ranges []storage.PartitionRange) (runs []partition.Run, on
 	read := func() error {
 		var lease storage.Lease
 		runs, lease, err = f.caller.committed().Merged(ranges, storage.Limit{Bytes: f.options.MaxBytes})
-		f.hold(lease)
+		// The lease keeps a segment mapped. Batches from tiered storage have none.
+		f.holdLease(lease)
 		onHeap = lease == storage.Lease{}
 		return err
 	}
+	// A large merge counts as one of the user's slow requests. Both branches retry once after repairing corrupt data.
 	if len(ranges) > maxCheapMerge {
-		err = f.caller.scan(read)
-	} else if f.caller.retry(read()) {
+		err = f.caller.runSlowRead(read)
+	} else if f.caller.shouldRetryAfterRepair(read()) {
 		err = read()
 	}
 	return runs, onHeap, err

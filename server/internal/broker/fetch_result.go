@@ -24,14 +24,15 @@ const (
 	// basicLeases is the number of segments that a fetch result may always keep memory-mapped. It gets more only while
 	// the log has mappings to spare.
 	basicLeases = 4
-	// maxMisfits is the number of partitions whose next batch did not fit at which a fetch response counts as full.
+	// maxMisfits ends the search for batches that fit into a nearly full fetch response. Once the next batches of this
+	// many partitions were too large, the response counts as full.
 	maxMisfits = 8
 	// longResponse is the size of a fetch response, in bytes of records, from which the fetch yields the processor to
 	// other connections between its reads.
 	longResponse = 256 << 10
 )
 
-// fetchResult is what a [Fetch] has read.
+// fetchResult holds the records that a [Fetch] has read, and tracks the size and the memory of the response.
 type fetchResult struct {
 	Response []Fetched
 	// LogBatches has the records in the response to a fetch of the whole log, which is the only partition then.
@@ -53,6 +54,7 @@ type fetchResult struct {
 	final       bool // waiting is useless: there is an error, or there are records that do not fit
 }
 
+// fetchResults recycles *fetchResult values between fetches.
 var fetchResults = sync.Pool{New: func() any { return &fetchResult{leases: map[storage.Lease]struct{}{}} }}
 
 // dropResult releases the records and their memory, if the fetch has a result.
@@ -100,6 +102,7 @@ func (f *Fetch) readInRounds() {
 		}
 		unfinished = next
 	}
+	// Decide whether the response is final, that is, whether waiting for more records would be useless.
 	for i := range f.Response {
 		p := &f.Response[i]
 		if f.options.TrimTail {
@@ -120,8 +123,11 @@ func (f *Fetch) firstRound() (unfinished []int) {
 		if i == 0 {
 			first = p
 		}
-		f.next[i] = f.awaited(&p)
+		// Remember the position at which new records will wake up a long poll.
+		f.next[i] = f.wakePosition(&p)
 		if !f.options.AllPartitions {
+			// In this mode, the response omits partitions with nothing to report, and each header counts towards
+			// MaxBytes.
 			if p.Err == nil && p.Offset >= p.Until {
 				continue
 			}
@@ -132,6 +138,7 @@ func (f *Fetch) firstRound() (unfinished []int) {
 			}
 			f.size, f.memory = f.size+size, f.memory+fetchedPartitionMemory
 		}
+		// The partition needs another round if this read has made progress, but has not reached the end.
 		if !p.Ref.wholeLog() && p.Offset < p.Next && p.Next < p.Until {
 			unfinished = append(unfinished, len(f.Response))
 		}
@@ -140,20 +147,24 @@ func (f *Fetch) firstRound() (unfinished []int) {
 			f.checkLimits()
 		}
 	}
+	// An otherwise empty response lists the first partition.
 	if len(f.Response) == 0 && len(f.Partitions) > 0 {
 		f.Response = append(f.Response, first)
 	}
 	return unfinished
 }
 
-// awaited returns the position in a partition at which new records should wake up the waiting fetch.
-func (f *Fetch) awaited(p *Fetched) catalog.Position {
+// wakePosition returns the position at which new records for p should wake up a long poll. p is either one partition
+// or the whole log, that is, all partitions together.
+func (f *Fetch) wakePosition(p *Fetched) catalog.Position {
 	switch {
 	case !p.Ref.wholeLog():
 		return catalog.Position{Partition: p.Ref.number, Offset: max(p.Next, p.Until), Stable: !f.options.Uncommitted}
 	case p.Until < p.End:
+		// An open transaction holds back the read of the whole log. Any new log entry may end that transaction.
 		return catalog.Position{Partition: catalog.AnyEntry, Offset: f.applied, Stable: true}
 	}
+	// The whole log was read to its end, so wait for the next record.
 	return catalog.Position{Offset: max(p.Next, p.End)}
 }
 
@@ -173,8 +184,8 @@ func (f *Fetch) checkLimits() {
 	if f.began.IsZero() {
 		f.began = time.Now()
 	}
-	crowded := len(f.leases) >= basicLeases && !f.caller.broker.Log.CanSpareLeases()
-	f.full = f.full || !f.tryReserve() || crowded ||
+	mappingsScarce := len(f.leases) >= basicLeases && !f.caller.broker.Log.CanSpareLeases()
+	f.full = f.full || !f.tryReserve() || mappingsScarce ||
 		f.size >= f.options.MaxBytes ||
 		time.Since(f.began) > f.caller.broker.Limits.Timeouts.Fetch
 	if !f.full && f.recordBytes >= longResponse {
@@ -184,11 +195,13 @@ func (f *Fetch) checkLimits() {
 
 // tryReserve reserves the memory that the fetch result still needs, without waiting, and reports whether it succeeded.
 func (f *Fetch) tryReserve() bool {
-	account, due := f.caller.Meter.Account, int64(f.memory-f.reserved)
+	account, missing := f.caller.Meter.Account, int64(f.memory-f.reserved)
+	// A result of up to basicMemory bytes may use any free memory, or may have reserved it in advance (prepaid).
+	// A larger result gets memory only while the server has plenty to spare.
 	if f.memory <= basicMemory && f.prepaid {
 		return true
 	}
-	if f.memory <= basicMemory && account.TryTake(due) || account.TryTakeSpare(due) {
+	if f.memory <= basicMemory && account.TryTake(missing) || account.TryTakeSpare(missing) {
 		f.reserved = f.memory
 	}
 	return f.reserved == f.memory
@@ -203,6 +216,7 @@ func (f *Fetch) readPartition(topics *resolver, i int) (p Fetched, fits bool) {
 		f.applied = f.caller.broker.catalog.Applied()
 	}
 	bounds, err := topics.bounds(&p.Ref)
+	// Until is where the fetch must stop: the last stable offset, or the high watermark for read_uncommitted.
 	p.Start, p.Stable, p.End, p.Until = bounds.Start, bounds.Stable, bounds.End, bounds.Stable
 	if f.options.Uncommitted {
 		p.Until = p.End
@@ -211,7 +225,7 @@ func (f *Fetch) readPartition(topics *resolver, i int) (p Fetched, fits bool) {
 		err = f.checkEpochs(&p)
 	}
 	if err == nil && p.Offset != p.End && !p.Diverged {
-		if err = f.readRecords(&p); err != nil && !errors.Is(err, storage.ErrBeyondLimit) && f.caller.retry(err) {
+		if err = f.readRecords(&p); err != nil && !errors.Is(err, storage.ErrBeyondLimit) && f.caller.shouldRetryAfterRepair(err) {
 			err = f.readRecords(&p)
 		}
 	}
@@ -244,10 +258,12 @@ func (f *Fetch) readRecords(p *Fetched) error {
 	case p.Offset < p.Start || p.Offset > p.End:
 		return &storage.OffsetError{Offset: p.Offset, First: p.Start, End: p.End}
 	case p.Offset >= p.Until:
+		// The remaining records are beyond the last stable offset.
 		return nil
 	case f.full:
 		return storage.ErrBeyondLimit
 	case f.takePrepared(p):
+		// The batches were prefetched.
 		return nil
 	case p.Ref.wholeLog():
 		return f.readLog(p)
@@ -267,32 +283,34 @@ func (f *Fetch) readLog(p *Fetched) error {
 	if next == p.Offset {
 		p.Until = next // the catalog lags behind the log, and does not know the outcome of the next batch yet
 	}
-	f.hold(lease)
+	f.holdLease(lease)
 	f.memory += cap(batches) * logBatchMemory
 	f.LogBatches, p.Next, p.records = batches, next, next-p.Offset
 	for i := range batches {
-		f.count(p, wire.BatchPositionSize+batch.FrameSize+len(batches[i].Body))
+		f.addRecordBytes(p, wire.BatchPositionSize+batch.FrameSize+len(batches[i].Body))
 	}
 	return nil
 }
 
 // readBatches adds to p as many of the partition's next batches as fit, all from one segment. On error it adds none.
 func (f *Fetch) readBatches(p *Fetched) error {
-	b, had := f.caller.broker, len(p.Batches)
+	b, oldCount := f.caller.broker, len(p.Batches)
 	reader := f.caller.committed()
 	if f.options.Uncommitted {
 		reader = f.caller.uncommitted()
 	}
 	if f.stalled {
+		// A read from tiered storage has already failed in this fetch, so do not wait for further downloads.
 		reader = reader.Impatient()
 	}
 	batches, next, lease, err := reader.Visible(p.Batches, p.Ref.number, p.Next, p.Until, f.remainingLimit(p))
 	f.stalled = f.stalled || errors.Is(err, partition.ErrBucket)
-	if err == nil && (len(batches) == had || batches[had].Offset > p.Next) {
+	if err == nil && (len(batches) == oldCount || batches[oldCount].Offset > p.Next) {
 		// Compaction may have made this gap. But if retention has, in the meantime, the client must learn of it.
 		_, err = b.partitions.Check(p.Ref.number, p.Next)
 	}
 	if errors.Is(err, storage.ErrBeyondLimit) && f.options.MaxBytes-f.size < p.MaxBytes-p.Bytes {
+		// The batch did not fit into what is left of the response. After several such batches, stop trying.
 		f.misfits++
 		f.full = f.misfits == maxMisfits
 	}
@@ -300,19 +318,20 @@ func (f *Fetch) readBatches(p *Fetched) error {
 		lease.Release()
 		return err
 	}
-	if len(batches) == had {
+	if len(batches) == oldCount {
 		lease.Release()
 		p.Next = next // the records were removed, or are hidden
 		return nil
 	}
+	// A lease keeps a local segment mapped. Without one, the batches come from tiered storage and are on the heap.
 	if lease == (storage.Lease{}) {
-		f.countHeap(batches[had:])
+		f.countHeap(batches[oldCount:])
 	} else {
-		f.hold(lease)
+		f.holdLease(lease)
 	}
 	f.memory += (cap(batches) - cap(p.Batches)) * batchMemory
 	p.Batches, p.Next = batches, next
-	f.countBatches(p, batches[had:])
+	f.countBatches(p, batches[oldCount:])
 	return nil
 }
 
@@ -321,7 +340,7 @@ func (f *Fetch) countBatches(p *Fetched, batches []storage.PartitionBatch) {
 	for i := range batches {
 		h, _ := batch.ParseHeader(batches[i].Body) // the log has verified the batch
 		p.records += uint64(h.Count)
-		f.count(p, batch.FrameSize+len(batches[i].Body))
+		f.addRecordBytes(p, batch.FrameSize+len(batches[i].Body))
 	}
 }
 
@@ -333,13 +352,14 @@ func (f *Fetch) remainingLimit(p *Fetched) storage.Limit {
 		remaining.Bytes = min(remaining.Bytes, p.MaxBytes-p.Bytes)
 	}
 	if !f.options.AllPartitions && p.Bytes == 0 && len(f.Response) > 0 {
+		// The partition is not in the response yet, and in this mode its header counts towards the limit too.
 		remaining = storage.Limit{Bytes: remaining.Bytes - headerSize(p), Strict: true}
 	}
 	return remaining
 }
 
-// count adds n bytes of records to the sizes of p and of the response.
-func (f *Fetch) count(p *Fetched, n int) {
+// addRecordBytes adds n bytes of records to the sizes of p and of the response.
+func (f *Fetch) addRecordBytes(p *Fetched, n int) {
 	p.Bytes, f.size, f.recordBytes = p.Bytes+n, f.size+n, f.recordBytes+n
 }
 
@@ -351,12 +371,14 @@ func (f *Fetch) countHeap(batches []storage.PartitionBatch) {
 	}
 }
 
-// hold takes ownership of a lease, which keeps a segment memory-mapped until the fetch result is dropped.
-func (f *Fetch) hold(lease storage.Lease) {
+// holdLease takes ownership of a lease, which keeps a segment memory-mapped until the fetch result is dropped.
+func (f *Fetch) holdLease(lease storage.Lease) {
 	if _, held := f.leases[lease]; held {
+		// One lease for each segment is enough.
 		lease.Release()
 		return
 	}
+	// Only segments after the first count towards the result's memory.
 	if len(f.leases) > 0 {
 		f.memory += segmentMemory
 	}

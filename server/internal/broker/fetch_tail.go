@@ -24,12 +24,14 @@ func (f *Fetch) trimTail(p *Fetched) {
 		return
 	}
 	if last < p.Offset { // so it is the only batch
-		f.count(p, -p.Bytes)
+		// The client has already read all records that remain in the batch, so remove it from the response.
+		f.addRecordBytes(p, -p.Bytes)
 		p.Batches = nil
 		p.records = 0
 		return
 	}
-	// A client that would have to wait at the gap passes it sooner with the whole batch.
+	// Make the batch end at its last remaining record. With WaitAtGap, leave it unchanged, because the next fetch
+	// would wait at the removed offsets, whereas the original header lets the client skip them at once.
 	delta := int32(last - tail.Offset)
 	if delta < header.LastOffsetDelta && !f.options.WaitAtGap {
 		f.shorten(tail, delta)

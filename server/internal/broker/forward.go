@@ -39,6 +39,7 @@ func (c *Caller) forward(ctx context.Context, node core.NodeID, name string, arg
 	if err != nil {
 		return err
 	}
+	// Wait for one of the user's slots for forwarded requests.
 	limits := c.broker.Limits
 	queued, cancel := context.WithTimeout(limits.Stopping, limits.Timeouts.Frame)
 	defer cancel()
@@ -64,11 +65,14 @@ func (c *Caller) forward(ctx context.Context, node core.NodeID, name string, arg
 // encodeRequest encodes an operation for forwarding, together with the client's identity.
 func (c *Caller) encodeRequest(name string, argument any) (encoded []byte, err error) {
 	request := forwardedRequest{Operation: name, Owner: c.Meter.Owner(), Origin: c.Origin()}
+	// Users and anonymous clients (no name) are identified to the other node. The server's own work and clients with
+	// an admin key are sent without an identity.
 	if c.id != nil && (c.id.IsUser() || c.id.Name == "") {
 		request.By = new(c.id.Author())
 	} else if err := c.CheckAdministrator(); err != nil { // without an identity, the other node allows everything
 		return nil, err
 	}
+	// An argument with a binary encoding follows the JSON, after a line feed.
 	if binary, ok := argument.(encoding.BinaryAppender); ok {
 		encoded, err = encode(request)
 		if err != nil {
@@ -110,6 +114,7 @@ func (b *Broker) runForwarded(encoded []byte) (result any, err error) {
 		}
 	}()
 	var request forwardedRequest
+	// A binary argument follows the JSON, after a line feed. Any other argument is inside the JSON.
 	encoded, argument, binary := bytes.Cut(encoded, []byte("\n"))
 	if err := decode(encoded, &request); err != nil {
 		return nil, err
@@ -122,11 +127,14 @@ func (b *Broker) runForwarded(encoded []byte) (result any, err error) {
 		return nil, errcode.New(errcode.InvalidRequest, "the leader does not know the operation %q: upgrade all nodes",
 			request.Operation)
 	}
+	// Only operations about this node itself, such as its status, may run on a follower.
 	if !op.AboutNode {
 		if err := b.Cluster.CheckLeader(); err != nil {
 			return nil, err
 		}
 	}
+	// A request without an identity comes from an administrator or the other server, and keeps all permissions.
+	// Otherwise, refreshPermissions replaces them with the client's.
 	c := Caller{
 		Authorizer: auth.All,
 		Meter:      b.Limits.NewMeter(request.Owner),
@@ -135,7 +143,7 @@ func (b *Broker) runForwarded(encoded []byte) (result any, err error) {
 		origin:     &request.Origin,
 	}
 	defer c.Meter.Close()
-	c.refresh()
+	c.refreshPermissions()
 	if c.Err != nil {
 		return nil, c.Err
 	}

@@ -43,6 +43,7 @@ func (b *Broker) importingTopics() int {
 		return last.topics
 	}
 	count, counted := 0, map[uint32]bool{}
+	// Imported lists partitions, so mark all partitions of a topic when the topic is counted.
 	for _, number := range b.catalog.Imported() {
 		if policy, _ := b.policy(number); !policy.Importing || counted[number] {
 			continue

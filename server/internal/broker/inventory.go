@@ -29,7 +29,7 @@ func (c *Caller) Inventory(permission api.Permission) (*Inventory, error) {
 	return &Inventory{c.broker, c.Meter, large}, c.CheckCatalog()
 }
 
-// Topic returns a topic, and whether it exists.
+// Topic returns a topic, and whether it exists. It hides the internal topic that stores the users.
 func (v *Inventory) Topic(name string) (Topic, bool) {
 	if name == wire.UsersTopic {
 		return Topic{}, false
@@ -60,14 +60,18 @@ func (v *Inventory) Size(t Topic, index int) (bytes int64, err error) {
 	b, number := v.broker, t.Partitions[index]
 	u, err := b.catalog.Usage(number)
 	policy, _, _ := b.catalog.Policy(number)
+	// Leave out the records that have moved to tiered storage.
 	u.Start = min(max(u.Start, b.localLogStart(number)), u.End)
 	switch {
 	case err != nil:
 	case u.Start == 0 && !policy.Compact:
+		// Nothing has been removed, so the total of all appended bytes is exact.
 		bytes = int64(u.Bytes)
 	case v.large():
+		// The log has too many segments to measure, so estimate.
 		bytes = int64(b.Node.Size(number, u))
-	// Reading all indexes can take minutes.
+		// Reading all indexes can take minutes, so give up if the client has disconnected, other requests need this
+		// one's memory, or the server is stopping.
 	case v.meter.Gone() || v.meter.Account.Err() != nil || b.Limits.Stopping.Err() != nil:
 		err = errcode.New(errcode.Overloaded, "the server has stopped measuring partitions: retry with fewer ones")
 	default:
@@ -104,9 +108,11 @@ type Quorum struct {
 // describeQuorum is the internal operation that asks the leader for the replication state of all members.
 var describeQuorum = api.Op[api.None, Quorum]{Name: "cluster.quorum", OnLeader: true}
 
+// describeQuorum runs on the leader, and returns the replication state of all members.
 func (c *Caller) describeQuorum(api.None) (Quorum, error) {
 	b := c.broker
 	var st api.Status
+	// The log's readable end is the committed offset. The status has the end including uncommitted records.
 	committed := b.Log.EndOffset()
 	b.Cluster.Describe(&st, b.Sync)
 	return Quorum{*st.Cluster, committed, max(st.EndOffset, committed)}, nil
@@ -117,6 +123,6 @@ func (c *Caller) Quorum() (Quorum, error) {
 	if err := c.CheckCluster(api.PermissionDescribe); err != nil {
 		return Quorum{}, err
 	}
-	q, _, err := attempt(c, describeQuorum, struct{}{})
+	q, _, err := callOnce(c, describeQuorum, struct{}{})
 	return q, err
 }

@@ -85,6 +85,7 @@ func (c *Caller) Operation(name string) (*Operation, error) {
 // Invoke validates and decodes a client's JSON argument, runs the operation like [Call], and returns the result as
 // JSON. It charges the memory for decoding to the caller.
 func (op *Operation) Invoke(c *Caller, encoded []byte) ([]byte, error) {
+	// A node that was removed from the cluster, or cannot check permissions, serves only operations about itself.
 	if !op.AboutNode {
 		if err := cmp.Or(c.CheckMember(), c.Err); err != nil {
 			return nil, err
@@ -110,12 +111,12 @@ func (op *Operation) Invoke(c *Caller, encoded []byte) ([]byte, error) {
 // like [Caller.AwaitLeader], and never repeats an attempt that may have been applied.
 func Call[A, R any](c *Caller, op api.Op[A, R], a A) (result R, err error) {
 	if op.AboutNode {
-		result, _, err = attempt(c, op, a)
+		result, _, err = callOnce(c, op, a)
 		return result, err
 	}
 	var forwarded bool
 	err = c.AwaitLeader(func() (err error) {
-		result, forwarded, err = attempt(c, op, a)
+		result, forwarded, err = callOnce(c, op, a)
 		return err
 	})
 	if err == nil && forwarded && api.Spec(op).Changes() {
@@ -126,9 +127,9 @@ func Call[A, R any](c *Caller, op api.Op[A, R], a A) (result R, err error) {
 	return result, err
 }
 
-// attempt runs an operation once, on the leader if the operation requires it. Unlike [Call], it does not retry during
+// callOnce runs an operation once, on the leader if the operation requires it. Unlike [Call], it does not retry during
 // an election. If forwarded is true, the operation was sent to another node, and this node may not see its effects yet.
-func attempt[A, R any](c *Caller, op api.Op[A, R], a A) (result R, forwarded bool, err error) {
+func callOnce[A, R any](c *Caller, op api.Op[A, R], a A) (result R, forwarded bool, err error) {
 	b := c.broker
 	if op.OnLeader {
 		err = cmp.Or(c.Err, c.CheckLeader())
@@ -137,6 +138,7 @@ func attempt[A, R any](c *Caller, op api.Op[A, R], a A) (result R, forwarded boo
 	case err == nil:
 		result, err = b.operations[op.Name].handler.(func(*Caller, A) (R, error))(c, a)
 	case errcode.Of(err).Leader != "":
+		// The error names another node as the leader.
 		forwarded = true
 		err = c.forward(b.Limits.Aborted, b.Cluster.Leader(), op.Name, a, &result)
 	}

@@ -28,7 +28,9 @@ func (b *Broker) handleCluster() {
 	Handle(b, api.ClaimBucket, claimBucket)
 }
 
+// getStatus returns this node's status. A client of the external listener sees the nodes' external addresses.
 func getStatus(c *Caller, _ api.None) (api.Status, error) {
+	// The status visits all topics, so it needs one of the user's slots for slow requests.
 	leave, err := c.Meter.EnterScan()
 	if err != nil {
 		return api.Status{}, err
@@ -49,6 +51,7 @@ var errNotCaughtUp = errors.New("it has not caught up with the leader")
 // pollNodes asks every node for its status, and returns the results in the order of the member list. It fails unless
 // this node is the leader.
 func (c *Caller) pollNodes() (health.Cluster, error) {
+	// The status visits all topics, so it needs one of the user's slots for slow requests.
 	leave, err := c.Meter.EnterScan()
 	if err != nil {
 		return health.Cluster{}, err
@@ -152,6 +155,7 @@ func transfer(c *Caller, m api.NodeID) (api.NodeID, error) {
 	return api.NodeID{Node: uint16(next)}, err
 }
 
+// removeNodes removes nodes from the cluster, unless the statuses of all nodes show that this would be unsafe.
 func removeNodes(c *Caller, m api.NodeIDs) (api.None, error) {
 	objection := func(nodes *health.Cluster) string { return nodes.AgainstRemoving(m.Nodes) }
 	if err := c.checkMembership(objection); err != nil {
@@ -166,6 +170,8 @@ func removeNodes(c *Caller, m api.NodeIDs) (api.None, error) {
 	return api.None{}, err
 }
 
+// addNode adds a node to the cluster or changes its address, unless the statuses of all nodes show that this would be
+// unsafe. m.Leader is the address at which the client has reached this server.
 func addNode(c *Caller, m api.NewNode) (api.None, error) {
 	if err := c.checkMembership(func(nodes *health.Cluster) string { return nodes.AgainstAdding(m) }); err != nil {
 		return api.None{}, err
@@ -184,6 +190,7 @@ const claimTimeout = 10 * time.Minute
 func claimBucket(c *Caller, m api.BucketClaim) (api.None, error) {
 	ctx, cancel := context.WithTimeout(c.broker.Limits.Stopping, claimTimeout)
 	defer cancel()
+	// Ignore the context of changeCluster, whose timeout is too short for listing a bucket.
 	err := c.changeCluster(func(context.Context) error { return c.broker.Node.ClaimBucket(ctx, m.AcceptLoss) })
 	c.broker.LogChange(c.Origin(), err, "bucket claimed", "accept_loss", m.AcceptLoss)
 	return api.None{}, err
@@ -205,7 +212,7 @@ func getChainHash(c *Caller, m api.GlobalOffset) (api.LogHash, error) {
 		return api.LogHash{}, err
 	}
 	hash, err := c.broker.chainHashAt(m.Offset)
-	if c.retry(err) {
+	if c.shouldRetryAfterRepair(err) {
 		hash, err = c.broker.chainHashAt(m.Offset)
 	}
 	return hash, c.broker.Error(err)

@@ -19,9 +19,10 @@ func (b *Broker) handleTopicChanges() {
 	Handle(b, commitTopics, (*Caller).commitTopics)
 }
 
+// addTopic creates a topic. It drops settings with a null value, because a new topic has the defaults anyway.
 func addTopic(c *Caller, in api.NewTopic) (api.None, error) {
-	own := slices.DeleteFunc(settingChanges(in.Settings), func(s SettingChange) bool { return s.Op == UnsetSetting })
-	change := Change{Op: api.CreateTopic, Name: in.Name, Partitions: in.Partitions, Settings: own}
+	overrides := slices.DeleteFunc(settingChanges(in.Settings), func(s SettingChange) bool { return s.Op == UnsetSetting })
+	change := Change{Op: api.CreateTopic, Name: in.Name, Partitions: in.Partitions, Settings: overrides}
 	return api.None{}, c.changeTopic(change, false)
 }
 
@@ -58,6 +59,7 @@ func updateTopic(c *Caller, in api.TopicUpdate) (done api.None, err error) {
 		}
 	}
 	for i, change := range changes {
+		// If only the second change fails, use an error kind that does not promise that nothing was changed.
 		if err := c.changeTopic(change, false); err != nil && i > 0 {
 			return done, errcode.New(errcode.QuorumFailed,
 				"the partitions were added, but the change of the settings has failed: %w", err)
@@ -158,6 +160,7 @@ func trimPartition(c *Caller, in api.Trim) (api.Trimmed, error) {
 	if err != nil {
 		return api.Trimmed{}, err
 	}
+	// The client may send the partition's cluster-wide number, which differs if the topic was recreated.
 	if in.Number != nil && *in.Number != number {
 		return api.Trimmed{}, errcode.New(errcode.UnknownTopic,
 			"topic %q was deleted and created again: look it up again", in.Topic)

@@ -97,11 +97,14 @@ func listTopics(c *Caller, q api.TopicQuery) (list api.TopicList, err error) {
 	if err := c.CheckCatalog(); err != nil {
 		return list, err
 	}
+	// Visiting all topics needs one of the user's slots for slow requests.
 	leave, err := c.Meter.EnterScan()
 	if err != nil {
 		return list, err
 	}
 	defer leave()
+	// Only the topics up to the end of the page are wanted. To bound the memory, collect topics in a buffer of fixed
+	// capacity, and sort and truncate it whenever it fills up.
 	wanted := min(q.Skip+q.Limit, c.TopicCount())
 	capacity := min(2*wanted+ratedTopics, c.TopicCount()+1) // when it is full, only the wanted topics stay
 	if err := c.Meter.Take(capacity*sortedMemory + q.Limit*shownMemory); err != nil {
@@ -128,6 +131,7 @@ func listTopics(c *Caller, q api.TopicQuery) (list api.TopicList, err error) {
 	return list, nil
 }
 
+// describeTopic returns a topic's size, append rates, partitions and settings, and the caller's permissions on it.
 func describeTopic(c *Caller, in api.TopicName) (out api.TopicDetails, err error) {
 	t, err := c.FindTopic(in.Topic)
 	if err != nil {
@@ -168,6 +172,7 @@ func describeTopic(c *Caller, in api.TopicName) (out api.TopicDetails, err error
 	}
 	all, err := c.Settings(t.Name)
 	for _, s := range all {
+		// Omit the settings that have no effect in Zue, unless the topic sets them.
 		if s.Effective || s.Overridden {
 			out.Settings = append(out.Settings, api.SettingDetails{
 				Name:       s.Name,
@@ -182,31 +187,33 @@ func describeTopic(c *Caller, in api.TopicName) (out api.TopicDetails, err error
 
 // lookUpTopics describes the topics in m.Names. Without names, it returns the page of topics after m.After that the
 // caller may describe.
-func lookUpTopics(c *Caller, m api.TopicLookup) (a api.FoundTopics, err error) {
+func lookUpTopics(c *Caller, m api.TopicLookup) (out api.FoundTopics, err error) {
 	if err := c.CheckCatalog(); err != nil {
-		return a, err
+		return out, err
 	}
 	names := m.Names
 	if len(names) > 0 && m.After != "" {
-		return a, errcode.New(errcode.Contradiction, "both names and after select topics: omit one of them")
+		return out, errcode.New(errcode.Contradiction, "both names and after select topics: omit one of them")
 	}
 	if len(names) == 0 {
+		// Visiting all topics needs one of the user's slots for slow requests.
 		leave, err := c.Meter.EnterScan()
 		if err != nil {
-			return a, err
+			return out, err
 		}
 		defer leave()
 		if err := c.Meter.Take(min(c.TopicCount(), maxFoundTopics) * foundMemory); err != nil {
-			return a, err
+			return out, err
 		}
 		for t := range c.Topics(m.After) {
 			names = append(names, t.Name)
 			if len(names) == maxFoundTopics {
-				a.More = true
+				out.More = true
 				break
 			}
 		}
 	}
+	// Estimate the memory for the response, and end the page early if it would be too large.
 	size := 0
 	for i, name := range names {
 		t, _ := c.Topic(name) // lookUpTopic returns the error
@@ -215,25 +222,26 @@ func lookUpTopics(c *Caller, m api.TopicLookup) (a api.FoundTopics, err error) {
 			size += settingsMemory + len(t.Partitions)*usageMemory
 		}
 		if i > 0 && size > topicsBytes {
-			names, a.More = names[:i], true
+			names, out.More = names[:i], true
 			break
 		}
 	}
 	if err := c.Meter.Take(size); err != nil {
-		return a, err
+		return out, err
 	}
-	a.Topics = []api.Topic{}
+	out.Topics = []api.Topic{}
 	for _, name := range names {
 		t, err := lookUpTopic(c, name, m.Usage)
 		if errors.Is(err, errcode.UnknownTopic) {
+			// An unknown topic appears in the response without partitions.
 			t, err = api.Topic{Name: name}, nil
 		}
 		if err != nil {
-			return a, err
+			return out, err
 		}
-		a.Topics = append(a.Topics, t)
+		out.Topics = append(out.Topics, t)
 	}
-	return a, nil
+	return out, nil
 }
 
 // lookUpTopic returns the partitions of a topic. If usage is set, it includes their offsets and sizes, and the topic's
@@ -270,6 +278,7 @@ func lookUpTopic(c *Caller, name string, usage bool) (out api.Topic, err error) 
 	}
 	all, err := c.Settings(name)
 	for _, s := range all {
+		// Omit the settings that have no effect in Zue, unless the topic sets them.
 		if s.Effective || s.Overridden {
 			out.Settings = append(out.Settings, s.Setting)
 		}

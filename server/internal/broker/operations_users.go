@@ -38,7 +38,8 @@ func listUsers(c *Caller, _ api.None) (list api.UserList, err error) {
 	for _, u := range all {
 		rows += len(u.Grants) + len(u.Tokens)
 	}
-	// The JSON is no longer than the stored table.
+	// Reserve memory for the response. Its JSON is no longer than the stored user table (auth.MaxBytes), so cap the
+	// estimate at a few copies of that.
 	if err := c.Meter.Take(min(rows*shownMemory, 4*auth.MaxBytes)); err != nil {
 		return list, err
 	}
@@ -64,6 +65,7 @@ func setPassword(op auth.UserOp) func(*Caller, api.Password) (api.None, error) {
 			return done, errcode.New(errcode.InvalidUser, "user %.100q needs either a password or credentials", in.User)
 		}
 		if in.Password != "" {
+			// Hashing a password is slow, so it takes one of the user's few slots for changes.
 			leave, err := c.Meter.EnterChange()
 			if err != nil {
 				return done, err
@@ -133,7 +135,7 @@ var commitUsers = api.Op[[]auth.UserChange, api.None]{Name: "user.commit", OnLea
 // [auth.Store.Change] does so against the same version of the user table that it modifies.
 func (c *Caller) commitUsers(changes []auth.UserChange) (done api.None, err error) {
 	b := c.broker
-	// The leader checks this, because any host can pose as a node without a secret.
+	// A cluster with users needs a strong cluster secret. Without one, any host could pose as a node.
 	if err := b.Keys.CheckStrong(); err != nil && !b.Cluster.Alone() {
 		return done, err
 	}
@@ -142,6 +144,7 @@ func (c *Caller) commitUsers(changes []auth.UserChange) (done api.None, err erro
 		b.LogChange(c.Origin(), err, userEvents[m.Op], userAttrs(m)...)
 	}
 	switch {
+	// The new user table is appended only if no other change has been appended since the old one was read.
 	case errors.Is(err, storage.ErrNotAtEnd):
 		return done, errcode.New(errcode.Overloaded, "the users have changed in the meantime: retry")
 	case err != nil:
@@ -168,16 +171,18 @@ func (c *Caller) ChangeUsers(changes ...auth.UserChange) error {
 		return errcode.New(errcode.InvalidUser, "%s of users and grants: a request can make at most %d",
 			units.Count(len(changes), "change"), maxUserChanges)
 	}
+	// Each user may have only a few changes in progress.
 	leave, err := c.Meter.EnterChange()
 	if err != nil {
 		return err
 	}
 	defer leave()
-	_, forwarded, err := attempt(c, commitUsers, changes)
+	_, forwarded, err := callOnce(c, commitUsers, changes)
 	if err != nil {
 		return err
 	}
 	if forwarded {
+		// Catch up and reload the users, so that the client's next request to this node sees the change.
 		_, _ = b.readIndex(b.Limits.Stopping) // the change is committed even if this fails
 		_, _ = b.Users.Table(b.Limits.Stopping, auth.CatchUpWait)
 	}

@@ -40,6 +40,7 @@ const (
 // outageReason is a server-side cause of failing appends.
 type outageReason int
 
+// The server-side causes of failing appends. numReasons is their count.
 const (
 	diskFull outageReason = iota
 	diskStuck
@@ -89,6 +90,7 @@ func (b *Broker) reasonOf(f *errcode.Error) (r outageReason, ok bool) {
 	case errcode.NotLeader, errcode.QuorumFailed:
 		return noLeader, true
 	case errcode.NotEnoughReplicas:
+		// A batch without an open transaction gets this kind too, only so that the client retries.
 		return notInSync, !errors.Is(f, catalog.ErrNoTransaction)
 	case errcode.Timeout:
 		return timedOut, true
@@ -106,6 +108,8 @@ func (b *Broker) noteFailure(f *errcode.Error) {
 	}
 	b.outages.mu.Lock()
 	defer b.outages.mu.Unlock()
+	// NotLeader is normally just a redirect. It counts as a failure only if the node has recently been without a
+	// leader.
 	switch o := &b.outages.byReason[r]; {
 	case r != noLeader:
 		o.failures, o.last, o.failedAt = o.failures+1, f, time.Now()
@@ -130,9 +134,11 @@ func (b *Broker) obstacles() (found [numReasons]string) {
 		return found
 	}
 	st := b.Cluster.Observation()
+	// The cached status ages while the node is blocked. Writing is how many ticks its oldest write had already waited.
 	if b.Node.Err() == nil && time.Since(st.At)+time.Duration(st.Writing)*b.Cluster.Tick() > stuckAfter {
 		found[diskStuck] = fmt.Sprintf("the node has waited for more than %v", stuckAfter)
 	}
+	// Led is when the node last had a leader, and Refusal is the error that an append would get now.
 	switch {
 	case st.At.Sub(st.Led) > leaderlessAfter:
 		found[noLeader] = "no leader is known, or it cannot be reached"
@@ -165,9 +171,11 @@ func (b *Broker) refusalStatus() []api.RefusalStatus {
 		all[r] = api.RefusalStatus{Reason: reasons[r].label, Count: o.failures}
 		switch {
 		case cause != "":
+			// The node's state shows the problem now.
 			o.shownAt = time.Now()
 			all[r].Problem = fmt.Sprintf("appends are refused (%s): %s", cause, reasons[r].remedy)
 		case time.Since(o.failedAt) < failureLasts && o.failedAt.Sub(o.shownAt) > stateLag:
+			// An append has failed recently, although the node's state showed no such problem at the time.
 			message := strings.TrimSuffix(o.last.Message, ": "+diskFullAdvice)
 			all[r].Problem = fmt.Sprintf("appends have just failed (%s): %s", message, reasons[r].remedy)
 		}

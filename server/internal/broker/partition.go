@@ -85,8 +85,10 @@ func (p *PartitionRef) topicKey() PartitionRef {
 func (r *resolver) resolve(p *PartitionRef) (uint32, error) {
 	c := r.caller
 	if !p.named && !p.byID {
+		// The client has given the number itself.
 		return p.number, c.checkNumber(r.permission, p.number)
 	}
+	// Look up and authorize the topic only if it differs from that of the previous partition.
 	if key := p.topicKey(); key != r.key {
 		t, err := c.topicOf(r.permission, p)
 		if err != nil {
@@ -102,6 +104,7 @@ func (r *resolver) resolve(p *PartitionRef) (uint32, error) {
 		p.number, p.numbered = r.topic.Partitions[p.index], true
 		return p.number, nil
 	case !c.broker.catalog.Complete():
+		// This node is still loading its metadata, so the partition may exist.
 		return 0, c.broker.Error(catalog.ErrIncomplete)
 	}
 	return 0, errcode.New(errcode.UnknownTopic, "%v: partition %d of %q", errcode.UnknownTopic, p.index, p.topic)
@@ -129,6 +132,8 @@ func (c *Caller) topicOf(permission api.Permission, p *PartitionRef) (t Topic, e
 // checkNumber checks that a partition exists, and that the caller has a permission on its topic.
 func (c *Caller) checkNumber(permission api.Permission, number uint32) error {
 	b := c.broker
+	// Only administrators may read all partitions at once (WholeLog). CheckAdministrator also returns c.Err, the
+	// client's authentication error.
 	if c.Err != nil || number == wire.WholeLog {
 		return c.CheckAdministrator()
 	}
@@ -163,7 +168,7 @@ func (c *Caller) ResolveOnLeader(permission api.Permission, p *PartitionRef) (ui
 		return 0, err
 	}
 	c.caughtUp = true
-	c.refresh()
+	c.refreshPermissions()
 	return c.Resolve(permission, p)
 }
 
@@ -292,10 +297,12 @@ func (r *reservedNames) add(t catalog.Topic) {
 func (n *topicNames) reserved(topics *catalog.Reader, number uint32) (name string, reserved bool) {
 	known := n.internal.Load()
 	if known == nil || number > known.highest {
+		// The cache does not cover this partition, so rebuild it from the internal topics.
 		complete := topics.Complete() // otherwise, partitions with lower numbers may still be missing
 		known = &reservedNames{map[uint32]string{}, number}
 		offsets, _ := topics.Lookup(wire.OffsetsTopic) // the only internal topic without the prefix
 		known.add(offsets)
+		// List returns the next topic in name order, so this visits the topics whose names have the reserved prefix.
 		for next := topics.List(wire.ReservedPrefix, 1); len(next) > 0 && wire.ReservedTopic(next[0].Name); {
 			known.add(next[0])
 			next = topics.List(next[0].Name, 1)

@@ -30,6 +30,7 @@ func (c *Caller) Producers(partitions []PartitionRef) ([]PartitionProducers, err
 	for i := range partitions {
 		numbers[i], result[i].Err = c.Resolve(api.PermissionRead, &partitions[i])
 	}
+	// The lookup needs one of the user's slots for slow requests.
 	leave, err := c.Meter.EnterScan()
 	if err != nil {
 		return nil, err
@@ -64,6 +65,7 @@ func (b *Broker) batchTime(partition uint32, offset uint64) int64 {
 	if offset < b.localLogStart(partition) { // a download for each producer would take too long
 		return NoTime
 	}
+	// After an error there are no batches, so the result is NoTime. The zero Limit reads a single batch.
 	u, _ := b.catalog.Usage(partition)
 	batches, lease, _ := b.partitions.Batches(nil, partition, offset, u.End, storage.Limit{})
 	defer lease.Release()

@@ -20,6 +20,7 @@ func (b *Broker) AsUser(name string) Caller {
 	if name == "" {
 		return b.System()
 	}
+	// Certified makes the identity valid without a password.
 	return b.As(&auth.Identity{Name: name, Certified: true}, b.Limits.NewMeter(name))
 }
 
@@ -43,9 +44,8 @@ type Span struct {
 	Bytes int
 }
 
-// Batches reads batches from the start of the offset range s, and passes them to visit. They are valid only during that
-// call. It returns the offset at which to continue: visit has seen all records before it. It requires the read
-// permission.
+// Batches reads the first batches in a partition's offset range, and passes them to the callback visit. They are valid
+// only during that call. Batches returns the offset at which to continue. It requires the read permission.
 func (c *Caller) Batches(s Span, visit func([]storage.PartitionBatch)) (next uint64, err error) {
 	bounds, err := c.bounds(api.PermissionRead, &s.Partition)
 	if err != nil {
@@ -53,6 +53,7 @@ func (c *Caller) Batches(s Span, visit func([]storage.PartitionBatch)) (next uin
 	}
 	s.End = min(s.End, bounds.End)
 	if s.From < bounds.Start {
+		// These records were deleted, so skip to the log start offset.
 		return min(bounds.Start, s.End), nil
 	}
 	reader := c.uncommitted()
@@ -70,7 +71,7 @@ func (c *Caller) Batches(s Span, visit func([]storage.PartitionBatch)) (next uin
 		next = after
 		return nil
 	}
-	if err = read(); c.retry(err) {
+	if err = read(); c.shouldRetryAfterRepair(err) {
 		err = read()
 	}
 	if err != nil {
@@ -102,23 +103,25 @@ func (c *Caller) OpenBatch(b *batch.Framed) (batch.Reader, error) {
 // CountSent adds to the metric of records sent to clients.
 func (c *Caller) CountSent(records int) { c.broker.sentRecords.Add(uint64(records)) }
 
-// Await blocks until a record arrives at one of the positions, ctx ends, or about wait has passed. It returns early if
-// other requests need this request's memory. It reports whether the request should continue: it has time left, its
-// client is still connected, and the server is not stopping.
-func (c *Caller) Await(ctx context.Context, wait time.Duration, positions []catalog.Position) bool {
+// Await is a long poll. It blocks until a record arrives at one of the positions, ctx ends, or timeout has passed. It
+// returns early if other requests need this request's memory. It reports whether the request should continue: it has
+// time left, its client is still connected, and the server is not stopping.
+func (c *Caller) Await(ctx context.Context, timeout time.Duration, positions []catalog.Position) bool {
 	m := c.Meter
-	if wait <= 0 || m.Account.InTheWay() || m.BeforeWait() != nil {
+	if timeout <= 0 || m.Account.InTheWay() || m.BeforeWait() != nil {
 		return false
 	}
-	watched, cancel := m.Watch(c.broker.deadlines.after(min(wait, maxWait)))
+	// The end of the context "watched" ends the request. The end of ctx only wakes it, through the context "waiting".
+	watched, cancel := m.Watch(c.broker.deadlines.after(min(timeout, maxWait)))
 	defer cancel()
 	waiting, wake := context.WithCancel(watched)
 	defer wake()
 	defer context.AfterFunc(ctx, wake)()
+	// Until Resume, the memory budget may call cancel to reclaim this request's memory.
 	m.Account.AwaitClient(cancel)
 	_ = c.broker.catalog.Wait(waiting, positions...) // it fails only when waiting ends
 	m.Account.Resume(0)
-	c.refresh()
+	c.refreshPermissions()
 	return watched.Err() == nil && !m.Gone()
 }
 
@@ -131,8 +134,9 @@ func (c *Caller) CheckBatch(b *Batch) error {
 	return cmp.Or(a.Err, c.broker.Error(c.broker.Node.RefusalOfRecords()))
 }
 
-// CheckRecord returns an error unless the caller may append a record without a timestamp to a partition. It returns the
-// length of the longest batch that the partition accepts, without its frame.
+// CheckRecord returns an error unless the caller may append rec to a partition. It checks the permission, the size and,
+// for a compacted topic, the key, but not the timestamp. maxBody is the topic's max.message.bytes, minus the bytes that
+// precede a batch's body.
 func (c *Caller) CheckRecord(p PartitionRef, rec *batch.Record) (maxBody int, err error) {
 	number, err := c.Resolve(api.PermissionWrite, &p)
 	if err != nil {

@@ -13,7 +13,8 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// Each read that finds corrupt data reports it, waits for the repair, and tries again: see Caller.retry.
+// Each read that finds corrupt data reports it, waits for the repair, and tries again: see
+// Caller.shouldRetryAfterRepair.
 
 // NoTime is the timestamp that [Caller.OffsetForTime] returns if it finds no record.
 const NoTime = partition.NoTime
@@ -26,7 +27,7 @@ func (c *Caller) Record(p PartitionRef, offset uint64) (batch.Record, storage.Le
 		return batch.Record{}, storage.Lease{}, err
 	}
 	rec, lease, err := c.committed().Record(number, offset, c.Meter.ReserveBatch)
-	if err != nil && c.retry(err) {
+	if err != nil && c.shouldRetryAfterRepair(err) {
 		rec, lease, err = c.committed().Record(number, offset, c.Meter.ReserveBatch)
 	}
 	if err != nil {
@@ -42,7 +43,7 @@ func (c *Caller) OffsetForTime(p PartitionRef, ms int64) (offset uint64, at int6
 	if _, err := c.Resolve(api.PermissionDescribe, &p); err != nil {
 		return 0, NoTime, err
 	}
-	err = c.timedScan(func() (err error) {
+	err = c.runTimedRead(func() (err error) {
 		offset, at, err = c.search(&p, ms)
 		return err
 	})
@@ -60,14 +61,14 @@ func searchError(err error, ms int64, offset uint64) error {
 	return err
 }
 
-// LatestRecord returns the offset and the timestamp of a partition's first record with the greatest timestamp.
-// Otherwise, it is like OffsetForTime.
+// LatestRecord returns the offset and the timestamp of a partition's first record with the greatest timestamp, like
+// ListOffsets with MAX_TIMESTAMP in Kafka. It requires the describe permission.
 func (c *Caller) LatestRecord(p PartitionRef) (offset uint64, at int64, err error) {
 	number, err := c.Resolve(api.PermissionDescribe, &p)
 	if err != nil {
 		return 0, NoTime, err
 	}
-	err = c.timedScan(func() (err error) {
+	err = c.runTimedRead(func() (err error) {
 		ctx, cancel := context.WithTimeout(c.broker.Limits.Stopping, c.broker.Limits.Timeouts.Search)
 		defer cancel()
 		offset, at, err = c.uncommitted().LatestRecord(ctx, number, c.Meter.ReserveBatch)
@@ -79,23 +80,25 @@ func (c *Caller) LatestRecord(p PartitionRef) (offset uint64, at int64, err erro
 	return offset, at, err
 }
 
-// timedScan is like [Caller.scan], for a read that has its own timeout. The read restarts after each download from
-// tiered storage, so that waiting for a slow bucket does not count towards the timeout.
-func (c *Caller) timedScan(read func() error) error {
-	return c.EachPartition(1, func(int) error { return c.scan(read) })
+// runTimedRead is like [Caller.runSlowRead], for a read that has its own timeout. The read restarts after each download
+// from tiered storage, so that waiting for a slow bucket does not count towards the timeout.
+func (c *Caller) runTimedRead(read func() error) error {
+	// EachPartition is used only because it repeats a call once its download is ready.
+	return c.EachPartition(1, func(int) error { return c.runSlowRead(read) })
 }
 
-// scan runs a potentially slow read, after waiting for one of the user's [limit.MaxScans] slots. If the read finds
-// corrupt data, scan retries it once after the repair.
-func (c *Caller) scan(read func() error) error {
+// runSlowRead runs a potentially slow read, such as a search by time. Each user may run only [limit.MaxScans] of these
+// at a time, so it first waits for a slot. If the read finds corrupt data, it is retried once after the repair.
+func (c *Caller) runSlowRead(read func() error) error {
 	leave, err := c.Meter.EnterScan()
 	if err != nil {
 		return err
 	}
+	// Store the release function, so that the read can give up the slot while it waits for tiered storage.
 	c.downloads.leaveScan = leave
 	defer c.downloads.endScan()
 	defer c.Meter.FreeBatch() // so that the request does not hold this memory while its next search waits
-	if err = read(); c.retry(err) {
+	if err = read(); c.shouldRetryAfterRepair(err) {
 		err = read()
 	}
 	if errors.Is(err, context.Canceled) {

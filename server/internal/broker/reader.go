@@ -55,6 +55,7 @@ type Reader struct {
 	lost   error
 }
 
+// readerTopic is one of the topics that a [Reader] reads.
 type readerTopic struct {
 	Topic
 	compacted bool // when the reader was created
@@ -81,6 +82,9 @@ func (c *Caller) NewReader(topics []string, partition int) (*Reader, error) {
 		return nil, errBehind
 	}
 	r := &Reader{caller: c, partition: partition}
+	// The reader's cursors carry two checksums. One covers identity (the cluster and the partitions), so that a cursor
+	// from another reader is rejected. The other covers summed, the non-compacted topics, whose offsets the cursor adds
+	// up to detect deleted records.
 	identity := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, cluster), uint64(partition))
 	var summed []byte
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(topics))) {
@@ -127,9 +131,10 @@ func (r *Reader) Memory() (n int) {
 	return n + len(r.positions)*readPositionMemory
 }
 
-// addPositions starts tracking the selected partitions of r.topics[topic], beginning with the partition index from.
-func (r *Reader) addPositions(topic, from int) error {
-	for index := from; index < len(r.topics[topic].Partitions); index++ {
+// addPositions starts tracking the partitions of r.topics[topic] whose index is firstIndex or higher. If the reader
+// was created for one partition index, it skips all others.
+func (r *Reader) addPositions(topic, firstIndex int) error {
+	for index := firstIndex; index < len(r.topics[topic].Partitions); index++ {
 		if r.partition == AllPartitions || r.partition == index {
 			r.positions = append(r.positions, readPosition{topic: int32(topic), index: int32(index)})
 		}
@@ -147,6 +152,7 @@ func (r *Reader) addNewPartitions() (added bool, err error) {
 	before := len(r.positions)
 	for i, old := range r.topics {
 		t, err := r.caller.Topic(old.Name)
+		// Partition numbers are never reused, so a different number means that the topic was deleted and recreated.
 		if errors.Is(err, errcode.UnknownTopic) || err == nil && t.Partitions[0] != old.Partitions[0] {
 			return false, errcode.New(errcode.UnknownTopic, "topic %q was deleted", old.Name)
 		}
@@ -184,10 +190,11 @@ func (r *Reader) Remaining() (before, after uint64) {
 // tiered storage or the repair of corrupt data.
 func (r *Reader) eachPosition(do func(p *readPosition, number uint32, b Bounds) error) error {
 	c := r.caller
-	return c.scan(func() error {
+	return c.runSlowRead(func() error {
 		began, topics := time.Now(), resolver{caller: c, permission: api.PermissionRead}
 		c.downloads.waited = 0
 		return c.EachPartition(len(r.positions), func(i int) error {
+			// The time spent waiting for tiered storage does not count towards the timeout.
 			if time.Since(began)-c.downloads.waited > c.broker.Limits.Timeouts.Frame {
 				return errcode.New(errcode.SearchTooLong, "the search in %s has taken too long: retry, or read fewer",
 					units.Count(len(r.positions), "partition"))
@@ -202,7 +209,8 @@ func (r *Reader) eachPosition(do func(p *readPosition, number uint32, b Bounds) 
 	})
 }
 
-// move sets the reader's offset in one partition, and keeps the sum of the offsets up to date.
+// move sets the reader's offset in one partition. It also updates r.sum, the sum of the offsets in non-compacted
+// partitions, with which a resumed read detects that unread records were deleted.
 func (r *Reader) move(p *readPosition, to uint64) {
 	if !r.topics[p.topic].compacted {
 		r.sum += to - p.offset
@@ -244,6 +252,7 @@ func (r *Reader) SeekTime(ms int64) error {
 // seekFirst calls choose to pick an offset in each partition, and moves the reader before whichever of those records
 // was appended first.
 func (r *Reader) seekFirst(choose func(*readPosition, Bounds) (uint64, error)) error {
+	// Find the lowest global (log-wide) offset among the chosen records. If there are none, seek to the end of the log.
 	first := r.caller.broker.appliedEnd()
 	err := r.eachPosition(func(p *readPosition, number uint32, b Bounds) error {
 		offset, err := choose(p, b)
@@ -277,6 +286,8 @@ func (r *Reader) SeekOffset(offset uint64) error {
 		return errcode.New(errcode.OutOfRange, "offset %d: name one of the %s, which have their own offsets",
 			offset, units.Count(len(r.positions), "partition"))
 	}
+	// The client has named an exact offset, so deleting unread records must cause an error from now on (pinned).
+	// The cursor becomes the lowest global (log-wide) offset found below.
 	r.pinned, r.cursor.Global = true, math.MaxUint64
 	return r.eachPosition(func(p *readPosition, number uint32, b Bounds) error {
 		if offset > b.End && !r.caller.caughtUp {
@@ -296,6 +307,8 @@ func (r *Reader) SeekOffset(offset uint64) error {
 
 // SeekCursor resumes reading at a cursor, which must come from a reader of the same partitions.
 func (r *Reader) SeekCursor(c Cursor) error {
+	// Check identifies the cluster and the partitions. If it differs, or the cursor is beyond the log's end, either
+	// this node lags or the cursor is invalid.
 	ahead := c.Global > r.caller.broker.Log.EndOffset()
 	if c.Check != r.cursor.Check || ahead {
 		if !r.caller.caughtUp {
@@ -307,6 +320,8 @@ func (r *Reader) SeekCursor(c Cursor) error {
 	if err := r.seek(c.Global); err != nil {
 		return err
 	}
+	// From now on, deleting unread records causes an error. To detect earlier deletions, compare the sums of the
+	// partitions' offsets, which is possible only if both sums cover the same partitions (Summed).
 	r.pinned = true
 	if c.Summed != r.cursor.Summed { // cleanup.policy has changed
 		return nil
@@ -322,7 +337,8 @@ func (r *Reader) checkRemoved(cursorSum uint64) error {
 		return nil
 	}
 	removalReachesCursor := slices.ContainsFunc(r.positions, r.atRaisedStart)
-	// The cursor may be from a node that has already cleaned aborted records away, and so has not counted them.
+	// A larger sum can also be harmless: the cursor may come from a node that had already removed aborted batches,
+	// so that its offsets lie before them. Move back over aborted batches, which lowers r.sum, and compare again.
 	if err := r.eachPosition(r.backOverAborted); err != nil {
 		return err
 	}
@@ -335,8 +351,8 @@ func (r *Reader) checkRemoved(cursorSum uint64) error {
 	return nil
 }
 
-// atRaisedStart reports whether retention or a trim has removed all of a partition's records before the cursor. Only
-// then can it have removed unread records, too.
+// atRaisedStart reports whether a partition's log start offset has advanced up to the reader's offset. Only then can
+// retention or a trim have deleted unread records. Compacted topics never count, because their readers expect gaps.
 func (r *Reader) atRaisedStart(p readPosition) bool {
 	if r.topics[p.topic].compacted {
 		return false
@@ -349,20 +365,22 @@ var errRemoved = errcode.New(errcode.OutOfRange,
 	"retention or a trim has removed records that were not read yet: begin again at the start")
 
 // Forward calls visit for the next records after the cursor, as many as one fetch returns. If there are none, it blocks
-// for at most wait. moved reports that the reader has advanced, or that the caller should call again at once. The error
-// may be a write error of the connection.
-func (r *Reader) Forward(wait time.Duration, visit Visit) (moved bool, err error) {
+// until timeout. The result moved is true if the reader has advanced, or if the caller should call again at once. The
+// error may be a write error of the connection.
+func (r *Reader) Forward(timeout time.Duration, visit Visit) (moved bool, err error) {
 	if r.lost != nil {
+		// The seek has found that unread records were deleted.
 		return false, r.lost
 	}
 	c := r.caller
-	c.refresh()
+	c.refreshPermissions()
+	// On return, release the memory that this call has reserved.
 	defer c.Meter.Keep(c.Meter.Taken())
 	// Reserve the memory now, because the fetch would do so only after allocating its partitions.
 	if err := c.Meter.Take(len(r.positions) * (waitingMemory + fetchedPartitionMemory)); err != nil {
 		return false, err
 	}
-	f := c.NewFetch(len(r.positions), FetchOptions{MaxBytes: longResponse, MinBytes: 1, Wait: wait, InOrder: true})
+	f := c.NewFetch(len(r.positions), FetchOptions{MaxBytes: longResponse, MinBytes: 1, Wait: timeout, InOrder: true})
 	defer f.Release()
 	for i := range r.positions {
 		f.Partitions = append(f.Partitions, FetchPartition{Ref: r.ref(&r.positions[i]), Offset: r.positions[i].offset})
@@ -386,34 +404,38 @@ func (r *Reader) Forward(wait time.Duration, visit Visit) (moved bool, err error
 	for i := 0; i < len(f.Response) && more && err == nil; i++ {
 		p := &r.positions[f.Response[i].Position]
 		before := p.offset
-		more, err = r.visitRun(p, &f.Response[i], visit)
+		more, err = r.visitFetched(p, &f.Response[i], visit)
 		moved = moved || p.offset != before
 	}
 	return moved || !more, c.broker.Error(err)
 }
 
-// visitRun calls visit for the records that a fetch has returned for one partition, and advances the reader past them.
-func (r *Reader) visitRun(p *readPosition, run *Fetched, visit Visit) (more bool, err error) {
-	removed := errors.Is(run.Err, errcode.OutOfRange) && p.offset < run.Start
+// visitFetched calls visit for the records that a fetch has returned for one partition, and advances the reader past
+// them.
+func (r *Reader) visitFetched(p *readPosition, fetched *Fetched, visit Visit) (more bool, err error) {
+	removed := errors.Is(fetched.Err, errcode.OutOfRange) && p.offset < fetched.Start
 	switch {
 	case removed && r.pinned && !r.topics[p.topic].compacted:
+		// Unread records were deleted, and the client expects every record after its cursor.
 		return false, errRemoved
 	case removed:
-		r.advance(p, run.Start, 0)
+		// Skip to the log start offset. The global offset 0 leaves the cursor where it is.
+		r.advance(p, fetched.Start, 0)
 		return true, nil
-	case run.Err != nil:
-		return false, run.Err
+	case fetched.Err != nil:
+		return false, fetched.Err
 	}
-	for i := range run.Batches {
-		if more, err := r.visitBatch(p, &run.Batches[i], visit); !more {
+	for i := range fetched.Batches {
+		if more, err := r.visitBatch(p, &fetched.Batches[i], visit); !more {
 			return false, err
 		}
 	}
-	if run.Next <= p.offset {
+	if fetched.Next <= p.offset {
 		return true, nil
 	}
-	// The last records of the run are hidden or were removed, so the cursor has yet to pass them.
-	global, stored, err := r.globalOffset(r.caller.committed(), run.Ref.number, run.Next-1)
+	// The fetch has skipped aborted or removed records after its last batch. Move the cursor past them too, if the last
+	// of them is still stored and so has a global (log-wide) offset.
+	global, stored, err := r.globalOffset(r.caller.committed(), fetched.Ref.number, fetched.Next-1)
 	if err != nil {
 		return false, err
 	}
@@ -421,15 +443,15 @@ func (r *Reader) visitRun(p *readPosition, run *Fetched, visit Visit) (more bool
 	if stored {
 		after = global + 1
 	}
-	r.advance(p, run.Next, after)
+	r.advance(p, fetched.Next, after)
 	return true, nil
 }
 
-// advance moves one partition to offset, and the cursor to the log-wide offset global. The cursor never moves
-// backwards.
-func (r *Reader) advance(p *readPosition, offset, global uint64) {
+// advance moves the reader to an offset in one partition, and its cursor to globalOffset, which counts the records of
+// all partitions. The cursor never moves backwards.
+func (r *Reader) advance(p *readPosition, offset, globalOffset uint64) {
 	r.move(p, offset)
-	r.cursor.Global, r.cursor.Sum = max(r.cursor.Global, global), max(r.cursor.Sum, r.sum)
+	r.cursor.Global, r.cursor.Sum = max(r.cursor.Global, globalOffset), max(r.cursor.Sum, r.sum)
 }
 
 // visitBatch calls visit for each unread record of a batch, and advances the reader past it.
@@ -454,6 +476,7 @@ func (r *Reader) visitBatch(p *readPosition, b *storage.PartitionBatch, visit Vi
 		global := first + rec.Offset - b.Offset
 		unread := global >= r.cursor.Global // otherwise this node was behind the cursor at the seek
 		r.advance(p, rec.Offset+1, global+1)
+		// The client has now seen a record, so deleting the following ones before it reads them must cause an error.
 		r.pinned = true
 		if unread && !visit(ref.topic, int(ref.index), rec) {
 			return false, nil
@@ -466,7 +489,7 @@ func (r *Reader) visitBatch(p *readPosition, b *storage.PartitionBatch, visit Vi
 func (r *Reader) globalOffset(
 	committed partition.Reader, number uint32, offset uint64,
 ) (global uint64, stored bool, err error) {
-	if global, stored, err = committed.GlobalOffset(number, offset); r.caller.retry(err) {
+	if global, stored, err = committed.GlobalOffset(number, offset); r.caller.shouldRetryAfterRepair(err) {
 		return committed.GlobalOffset(number, offset)
 	}
 	return global, stored, err

@@ -34,6 +34,7 @@ func (r *Reader) Backward(deadline time.Time, visit Visit) error {
 	if err := c.Meter.Take(len(r.positions) * lastRecordMemory); err != nil {
 		return err
 	}
+	// Find each partition's last record before the cursor.
 	lastOf := map[*readPosition]lastRecord{}
 	err := r.eachPosition(func(p *readPosition, _ uint32, _ Bounds) error {
 		last, found, err := r.findLast(p)
@@ -42,12 +43,13 @@ func (r *Reader) Backward(deadline time.Time, visit Visit) error {
 		}
 		return err
 	})
+	// Merge the partitions: visit the batch of the newest candidate, and replace it with its partition's next one.
 	lasts := slices.SortedFunc(maps.Values(lastOf), compareGlobal)
 	for more := true; err == nil && more && len(lasts) > 0; more = more && time.Now().Before(deadline) {
 		c.Meter.Yield()
 		last, found := lasts[len(lasts)-1], false
 		lasts = lasts[:len(lasts)-1]
-		if more, err = r.visitBackward(last, visit); c.retry(err) {
+		if more, err = r.visitBackward(last, visit); c.shouldRetryAfterRepair(err) {
 			more, err = r.visitBackward(last, visit)
 		}
 		if err == nil {
@@ -74,6 +76,7 @@ func (r *Reader) findLast(p *readPosition) (last lastRecord, found bool, err err
 		if err != nil {
 			return last, false, err
 		}
+		// end is the offset after the partition's last stored record that precedes the cursor.
 		end, err := r.backward().OffsetAt(number, r.cursor.Global, bounds.Start, min(p.offset, bounds.Stable))
 		if err != nil {
 			return last, false, err
@@ -89,23 +92,24 @@ func (r *Reader) findLast(p *readPosition) (last lastRecord, found bool, err err
 	}
 }
 
-// visitBackward visits the records of the batch that contains last, from last down to the batch's first record or the
-// log start offset.
-func (r *Reader) visitBackward(last lastRecord, visit Visit) (more bool, err error) {
-	c, ref := r.caller, r.ref(last.position)
-	b, hidden, lease, err := r.batchAt(ref.number, last.offset)
+// visitBackward calls visit for the records of one batch, newest first, and moves the cursor along. It begins with the
+// record at start, and ends at the batch's first record or the log start offset. It skips an aborted batch.
+func (r *Reader) visitBackward(start lastRecord, visit Visit) (more bool, err error) {
+	c, ref := r.caller, r.ref(start.position)
+	b, hidden, lease, err := r.batchAt(ref.number, start.offset)
 	defer lease.Release()
-	usage, unknown := c.broker.catalog.Usage(ref.number)
-	if err = cmp.Or(err, unknown); err != nil || b == nil || last.offset < usage.Start { // it was just removed
+	usage, usageErr := c.broker.catalog.Usage(ref.number)
+	if err = cmp.Or(err, usageErr); err != nil || b == nil || start.offset < usage.Start { // it was just removed
 		return true, err
 	}
 	moveTo := func(offset uint64) {
-		r.move(last.position, offset)
-		r.cursor.Global = last.global - (last.offset - offset)
+		r.move(start.position, offset)
+		// Within a batch, the global (log-wide) offsets are consecutive like the partition's offsets.
+		r.cursor.Global = start.global - (start.offset - offset)
 	}
 	from, more := max(b.Offset, usage.Start), true
 	if !hidden {
-		more, err = r.eachBackward(b, from, last.offset, func(rec *batch.Record) bool {
+		more, err = r.eachBackward(b, from, start.offset, func(rec *batch.Record) bool {
 			moveTo(rec.Offset)
 			c.broker.sentRecords.Add(1)
 			return visit(ref.topic, int(ref.index), rec)
@@ -125,6 +129,7 @@ func (r *Reader) batchAt(
 	batches, _, lease, err := r.backward().Visible(nil, number, offset, offset+1, storage.Limit{})
 	hidden = len(batches) == 0 && err == nil
 	if hidden {
+		// Read again, this time including aborted batches.
 		lease.Release()
 		batches, lease, err = r.backward().Batches(nil, number, offset, offset+1, storage.Limit{})
 	}
@@ -142,6 +147,7 @@ func (r *Reader) backOverAborted(p *readPosition, number uint32, bounds Bounds) 
 		if !hidden {
 			return err
 		}
+		// Move to just after the last stored record that precedes this batch.
 		offset, err := r.caller.committed().OffsetAt(number, r.cursor.Global, bounds.Start, b.Offset)
 		if err != nil {
 			return err
@@ -151,11 +157,12 @@ func (r *Reader) backOverAborted(p *readPosition, number uint32, bounds Bounds) 
 	return nil
 }
 
-// eachBackward calls do with the records of a batch from the offset last down to first, as long as it returns true.
+// eachBackward calls do for the records of a batch, from lastOffset down to firstOffset, until do returns false.
 func (r *Reader) eachBackward(
-	b *storage.PartitionBatch, first, last uint64, do func(*batch.Record) bool,
+	b *storage.PartitionBatch, firstOffset, lastOffset uint64, do func(*batch.Record) bool,
 ) (more bool, err error) {
 	m := r.caller.Meter
+	// On return, release the memory that this call has reserved.
 	defer m.Keep(m.Taken())
 	defer m.FreeBatch()
 	records, err := r.open(b)
@@ -166,6 +173,7 @@ func (r *Reader) eachBackward(
 	if err := m.Take(count * positionMemory); err != nil {
 		return false, err
 	}
+	// Records can only be decoded forwards, so first collect their byte positions, and then visit those in reverse.
 	positions := make([]int32, 0, count)
 	for {
 		at := records.Position()
@@ -173,10 +181,10 @@ func (r *Reader) eachBackward(
 		if err != nil {
 			return false, err
 		}
-		if !ok || offset > last {
+		if !ok || offset > lastOffset {
 			break
 		}
-		if offset >= first {
+		if offset >= firstOffset {
 			positions = append(positions, int32(at))
 		}
 	}

@@ -28,16 +28,17 @@ var scrubStart = rand.Float64()
 func (b *Broker) foundDamage(e *storage.CorruptionError) (needsCopy bool) {
 	needsCopy = strings.HasSuffix(e.Path, ".log")
 	if needsCopy {
+		// Make the status report damage, without overwriting the count from the last full check of the log.
 		b.damageCount.CompareAndSwap(0, 1)
 	}
 	b.Node.Damaged(e)
 	return needsCopy
 }
 
-// retry reports whether a read that failed with err should be repeated. If err indicates corrupt data, retry asks the
-// node to repair it. The first time in a request, it then waits up to repairTimeout for all pending repairs, and
-// returns true.
-func (c *Caller) retry(err error) bool {
+// shouldRetryAfterRepair reports whether a read that failed with err should be repeated. If err indicates corrupt data,
+// it asks the node to repair the data, waits up to repairTimeout, and returns true. A request waits only once, so for
+// further corruption it requests the repair and returns false.
+func (c *Caller) shouldRetryAfterRepair(err error) bool {
 	damage := storage.DamageIn(err)
 	if damage == nil {
 		return false

@@ -83,9 +83,11 @@ func (c *Caller) settingDefaults() *settingDefaults {
 	all, defaults, nodes := make([]Setting, catalog.NumSettings), c.broker.catalog.Defaults(), c.Nodes()
 	quorum := max(nodes.Quorum, 1)
 	for i := range all {
+		// Settings are numbered from 1.
 		s := catalog.Setting(i + 1)
 		value := defaults.Default(s)
 		if s == catalog.MinInSyncReplicas {
+			// The cluster's quorum takes the place of min.insync.replicas.
 			value = strconv.Itoa(quorum)
 		}
 		all[i] = Setting{
@@ -115,6 +117,7 @@ func (c *Caller) Settings(name string) ([]Setting, error) {
 	}
 	all := c.DefaultSettings()
 	for _, v := range own {
+		// Settings are numbered from 1.
 		all[v.Setting-1].Value, all[v.Setting-1].Overridden = v.Value, true
 	}
 	return all, nil

@@ -24,7 +24,7 @@ const (
 // Status returns the status of the server, which all users may see. It visits all topics, so a client's request should
 // hold a slot from [limit.Meter.EnterScan].
 func (c *Caller) Status() (api.Status, error) {
-	if err := c.checkObserver(); err != nil {
+	if err := c.checkMaySeeStatus(); err != nil {
 		return api.Status{}, err
 	}
 	b, m := c.broker, c.broker.Log.Metrics()
@@ -76,6 +76,7 @@ func (c *Caller) Status() (api.Status, error) {
 	b.Describe(&st)
 	st.Transactions.AbortedRanges = b.catalog.Transactions().AbortedRanges()
 	st.Transactions.MaxAbortedRanges = catalog.MaxAborted
+	// Hide a transactional id that the caller may not describe.
 	if oldest := st.Transactions.Oldest; oldest != nil && !c.MayUseTransactionalID(api.PermissionDescribe, oldest.ID) {
 		oldest.ID = ""
 	}
@@ -97,6 +98,7 @@ func (b *Broker) erasureStatus() api.ErasureStatus {
 	if delay.Err != nil {
 		st.CleanerError = delay.Err.Error()
 	}
+	// A backup in progress keeps the segments of its snapshot on the disk, even after they were removed from the log.
 	b.snapshots.Range(func(snap, _ any) bool {
 		st.BackupHolds = b.Log.HoldsRemoved(snap.(*storage.Snapshot))
 		return !st.BackupHolds
@@ -239,6 +241,7 @@ func (b *Broker) Health(ready bool) []Check {
 	if errors.Is(err, context.DeadlineExceeded) {
 		err = fmt.Errorf("the node has not responded for %v: its disk may be stuck", healthTimeout)
 	}
+	// Writing is the age of the oldest unfinished disk write, in Raft ticks.
 	if waited := time.Duration(st.Writing) * b.Cluster.Tick(); err == nil && waited > b.Limits.Timeouts.StuckWrite {
 		err = fmt.Errorf("a write has waited for the disk for %v", waited.Round(time.Second))
 	}

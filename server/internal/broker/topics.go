@@ -186,6 +186,7 @@ var (
 		limit.PartitionsPerSecond)
 )
 
+// catalogOps maps each kind of topic change from its form in the API to its form in the replicated metadata.
 var catalogOps = map[api.TopicOp]catalog.Op{
 	api.CreateTopic: catalog.Create,
 	api.DeleteTopic: catalog.Delete,
@@ -267,14 +268,18 @@ func (c *Caller) checkChange(ch *Change) (checked catalog.Change, err error) {
 		checked.Op = catalog.Replace
 	}
 	if ch.Import && (ch.Op == api.AlterTopic || ch.First != 0) {
+		// An import names its topic by the number of the first partition. Derive the topic id from that number, so that
+		// the change cannot apply to a recreated topic of the same name.
 		checked.ID = c.broker.catalog.TopicID(catalog.Topic{Partitions: []uint32{ch.First}})
 	}
+	// unsupported is the error for a value that is valid in Kafka, but that this cluster cannot honour.
 	settings, unsupported, err := c.parseSettings(ch.Settings)
 	checked.Settings = settings
 	_, exists := c.broker.catalog.Lookup(ch.Name)
 	if unsupported != nil && ch.Op == api.AlterTopic && !exists {
 		unsupported = c.missingTopic(ch.Name) // as Kafka responds
 	}
+	// Objection is an error that the protocol has found in the request. It has the lowest precedence.
 	err = cmp.Or(err, unsupported, ch.Objection)
 	switch {
 	case ch.Op != api.CreateTopic:
@@ -326,7 +331,7 @@ func (c *Caller) changeWithinLimits(request topicChanges) (refused []*errcode.Er
 		limits.Reached.Partitions.Add()
 		return nil, errPartitionRate
 	}
-	refused, forwarded, err := attempt(c, commitTopics, request)
+	refused, forwarded, err := callOnce(c, commitTopics, request)
 	if err == nil && len(refused) != len(request.Changes) {
 		err = errcode.New(errcode.IO, "the leader returned results for %d of %s",
 			len(refused), units.Count(len(request.Changes), "change"))
@@ -375,6 +380,8 @@ func (c *Caller) commitTopics(request topicChanges) (refused []*errcode.Error, e
 	}
 	b := c.broker
 	grows := slices.ContainsFunc(request.Changes, func(ch catalog.Change) bool { return ch.Partitions > 0 })
+	// On a full disk, only administrators may change topics, and nobody may add partitions. A dry run appends nothing,
+	// so it must check the latter here.
 	if !request.Administrator || request.DryRun && grows { // the node itself refuses new partitions
 		if err := b.checkFreeSpace(); err != nil {
 			return nil, err
@@ -402,6 +409,7 @@ func (c *Caller) commitTopics(request topicChanges) (refused []*errcode.Error, e
 // returns nil or an error for each change.
 func (b *Broker) appendChanges(origin Origin, changes []catalog.Change) (refused []error, err error) {
 	if slices.ContainsFunc(changes, func(ch catalog.Change) bool { return ch.Op == catalog.Delete }) {
+		// Wait for requests that rely on their partitions not being deleted: see KeepTopics.
 		b.deleting.Lock()
 		defer b.deleting.Unlock()
 	}

@@ -42,7 +42,8 @@ func (c *Caller) Trim(trims ...*Trim) {
 	}
 }
 
-// checkTrim resolves the partition of a trim, and returns an error if the caller may not trim it now.
+// checkTrim validates a request to delete a partition's oldest records, and stores the partition's number in t. The
+// caller needs the delete permission. While the disks are full, it must also be an administrator.
 func (c *Caller) checkTrim(t *Trim) (err error) {
 	b, p := c.broker, &t.Partition
 	t.number, err = c.ResolveOnLeader(api.PermissionDelete, p)
@@ -69,6 +70,7 @@ func (c *Caller) commitTrims(trims []*Trim) {
 	for i, t := range trims {
 		starts[i] = catalog.Start{Partition: t.number, Offset: t.Before}
 	}
+	// The settings version 0 makes the entry apply even if topic settings change in the meantime.
 	a := core.NewControl(catalog.MoveStarts(0, starts...))
 	err := b.Node.Append(b.Limits.Aborted, a)
 	oneIsInvalid := errors.As(err, new(*storage.OffsetError)) || errors.Is(b.Error(err), errcode.UnknownTopic)
@@ -81,8 +83,8 @@ func (c *Caller) commitTrims(trims []*Trim) {
 	for _, t := range trims {
 		b.logChangeAt(offset, c.Origin(), err, "partition trimmed",
 			"topic", t.Partition.topic, "partition", t.Partition.index, "before", t.Before)
-		bounds, unknown := b.catalog.Usage(t.number)
+		bounds, usageErr := b.catalog.Usage(t.number)
 		t.Start = bounds.Start
-		t.Err = b.Error(cmp.Or(err, unknown))
+		t.Err = b.Error(cmp.Or(err, usageErr))
 	}
 }

@@ -98,6 +98,7 @@ func (c *Cluster) followersByRack(st *core.Status) map[string]core.NodeID {
 			followers[c.announcement(id).Rack] = id
 		}
 	}
+	// Consumers without a rack, or in the leader's rack, stay with the leader.
 	delete(followers, "")
 	delete(followers, c.o.Announcement.Rack)
 	return followers

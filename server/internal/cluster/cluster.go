@@ -88,6 +88,7 @@ type Cluster struct {
 func New(o Options) (_ *Cluster, err error) {
 	c := &Cluster{o: o, started: make(chan struct{}), downSince: map[uint16]time.Time{}}
 	c.racks.Store(new(map[string]core.NodeID))
+	// The node is alone if its log says so, or if it is new and about to form a cluster by itself.
 	c.alone.Store(o.Identity.Alone || !o.Identity.Member && !o.Join && len(o.Conf.Nodes) == 1)
 	if o.Identity.Member {
 		c.id = o.Identity.Cluster
@@ -95,7 +96,7 @@ func New(o Options) (_ *Cluster, err error) {
 	c.witness = witness{seen: ReadSeen(o.Dir), listIndex: o.Identity.ListIndex(), superseded: make(chan error, 1)}
 	c.peers, err = transport.New(transport.Options{
 		Self: uint16(o.Self), Logger: o.Logger, Dial: o.Keys.DialNode, Secrets: o.Keys.Secrets,
-		Admit: c.admit, FillHello: c.testify, CheckHello: c.judge, Receive: c.receive, Unreachable: c.unreachable,
+		Admit: c.admit, FillHello: c.fillHello, CheckHello: c.checkHello, Receive: c.receive, Unreachable: c.unreachable,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("connect to other nodes: %w", err)
@@ -108,6 +109,7 @@ func New(o Options) (_ *Cluster, err error) {
 // itself calls may be used.
 func (c *Cluster) Start(node *replication.Node) {
 	c.node = node
+	// Start the clock that measures how long the node has been without a leader.
 	c.last.At, c.last.Led = time.Now(), time.Now() // nothing reads them yet
 	close(c.started)
 	c.tasks.Go(c.monitor)
@@ -209,7 +211,8 @@ func (c *Cluster) observe(st *core.Status) {
 	}
 }
 
-// connect tells the transport about the other nodes. The caller holds c.mu.
+// connect gives the transport the cluster id and the addresses of the other nodes, so that it connects to them. A
+// node's address in cluster.conf is added if it differs from the one in the member list. The caller holds c.mu.
 func (c *Cluster) connect() {
 	view := transport.Cluster{ID: c.id, Announcement: c.lookup(c.o.Self), Peers: map[uint16][]string{}}
 	for _, n := range c.nodes {

@@ -69,8 +69,9 @@ func (c *Cluster) Forward(ctx context.Context, leader core.NodeID, request []byt
 	return nil, errNoResponse
 }
 
-// sendForward sends a request or a response to another node.
+// sendForward sends a forwarded client request, or the response to one, to the node id.node.
 func (c *Cluster) sendForward(t wire.Type, id forwardID, payload []byte) error {
+	// The frame consists of a header that SealPeerFrame fills in, the correlation id, and the payload.
 	frame := [][]byte{binary.LittleEndian.AppendUint64(make([]byte, wire.PeerHeaderSize), id.number), payload}
 	if err := wire.SealPeerFrame(t, frame); err != nil {
 		return errcode.New(errcode.TooLarge, "pass the request to the leader: %w", err)
@@ -81,7 +82,8 @@ func (c *Cluster) sendForward(t wire.Type, id forwardID, payload []byte) error {
 	return nil
 }
 
-// receiveForward handles a request or a response of another node.
+// receiveForward handles a client request that another node has forwarded, or the response to one that this node has
+// forwarded. It serves each request in a new goroutine.
 func (c *Cluster) receiveForward(from uint16, f wire.Frame) error {
 	if len(f.Payload) <= idSize {
 		return fmt.Errorf("%s of %d bytes: %w", f.Type, len(f.Payload), core.ErrMessage)
@@ -95,6 +97,7 @@ func (c *Cluster) receiveForward(from uint16, f wire.Frame) error {
 		return nil
 	}
 	if c.forwards.serving.Add(1) > maxServing {
+		// Too many requests are in progress. Drop this one, so that it times out on the sender.
 		c.forwards.serving.Add(-1)
 		return nil
 	}

@@ -30,6 +30,7 @@ func (c *Cluster) Change(ctx context.Context, do func(context.Context) error) er
 	case err == nil:
 		return nil
 	case errors.Is(err, core.ErrNotLeader):
+		// Redirect to the new leader. If this node still leads, the error says that it is transferring the leadership.
 		return cmp.Or(c.CheckLeader(), error(c.NotLeader(c.o.Self)))
 		// Report the reason for these refusals even if the timeout has passed in the meantime.
 	case errors.Is(err, core.ErrChanging), errors.Is(err, replication.ErrClaimRefused):
@@ -42,15 +43,15 @@ func (c *Cluster) Change(ctx context.Context, do func(context.Context) error) er
 	}
 }
 
-// Transfer makes another node the leader, and returns its number. If to is 0, the node chooses.
-func (c *Cluster) Transfer(ctx context.Context, to core.NodeID) (core.NodeID, error) {
-	if to != 0 && to != c.o.Self && !c.knows(to) {
-		return 0, fmt.Errorf("node %d is not in the cluster", to)
+// Transfer makes the node target the leader, or any suitable node if target is 0. It returns the id of that node.
+func (c *Cluster) Transfer(ctx context.Context, target core.NodeID) (core.NodeID, error) {
+	if target != 0 && target != c.o.Self && !c.knows(target) {
+		return 0, fmt.Errorf("node %d is not in the cluster", target)
 	}
-	if l := c.links()[to]; l.lastError != "" {
-		return 0, fmt.Errorf("node %d cannot become the leader: there is no connection to it: %s", to, l.lastError)
+	if l := c.links()[target]; l.lastError != "" {
+		return 0, fmt.Errorf("node %d cannot become the leader: there is no connection to it: %s", target, l.lastError)
 	}
-	return c.node.Transfer(ctx, to)
+	return c.node.Transfer(ctx, target)
 }
 
 // Remove removes nodes from the cluster.
@@ -58,14 +59,14 @@ func (c *Cluster) Remove(ctx context.Context, ids []core.NodeID) error {
 	return whenStable(ctx, func() error { return c.node.Remove(ctx, ids...) })
 }
 
-// Add lets a new node join, or changes the address of a node. reached is the address at which the client reached this
-// server.
-func (c *Cluster) Add(ctx context.Context, n core.Node, reached string) error {
-	own, err := c.checkNew(n, reached)
+// Add lets a new node join, or changes the address of a node. dialedAddress is the address at which the client has
+// reached this server. Add fails if the cluster has users, but no strong secret with which to authenticate nodes.
+func (c *Cluster) Add(ctx context.Context, n core.Node, dialedAddress string) error {
+	ownAddress, err := c.checkNew(n, dialedAddress)
 	if err = cmp.Or(err, c.o.Trust()); err != nil {
 		return err
 	}
-	return whenStable(ctx, func() error { return c.node.AddNode(ctx, n, own) })
+	return whenStable(ctx, func() error { return c.node.AddNode(ctx, n, ownAddress) })
 }
 
 // changePoll is the time between two attempts to change the nodes while another change is in progress.
@@ -86,22 +87,24 @@ func whenStable(ctx context.Context, change func() error) error {
 	}
 }
 
-// checkNew validates the address of a node that is being added. reached is the address that the client used for this
-// server.
+// checkNew validates the address of a node that is being added, and checks that it and this server do not mix loopback
+// and other addresses. dialedAddress is the address at which the client has reached this server.
 //
-// It returns the address at which the new node should reach this one, or "" for this node's address in the member list.
-// That address is left to the replication core, which alone knows whether it is being changed.
-func (c *Cluster) checkNew(n core.Node, reached string) (own string, err error) {
+// It returns the address at which the new node should reach this server. The result "" tells the replication layer to
+// use the address in the member list, because only that layer knows whether the address is being changed.
+func (c *Cluster) checkNew(n core.Node, dialedAddress string) (ownAddress string, err error) {
 	loopback, err := CheckAddress(n.Address)
 	if err != nil {
 		return "", fmt.Errorf("address %q of node %d: %w", n.Address, n.ID, err)
 	}
 	if n.ID == c.o.Self {
+		// The request changes this server's own address.
 		return n.Address, nil
 	}
-	own, address := c.o.Announcement.Address, c.address(c.o.Self)
-	if own == "" && (address == "" || c.Alone()) {
-		own, address = reached, reached
+	ownAddress, address := c.o.Announcement.Address, c.address(c.o.Self)
+	if ownAddress == "" && (address == "" || c.Alone()) {
+		// This server advertises no address, so use the one that has worked for the client.
+		ownAddress, address = dialedAddress, dialedAddress
 	}
 	ownLoopback, err := CheckAddress(address)
 	switch {
@@ -109,10 +112,10 @@ func (c *Cluster) checkNew(n core.Node, reached string) (own string, err error) 
 		return "", fmt.Errorf(
 			"the address of this server, %q: %w; restart it with --advertise <host:port>, or pass leader_address",
 			address, err)
-	case own == n.Address:
+	case ownAddress == n.Address:
 		return "", fmt.Errorf(
 			"%s is the address of node %d, which is this server: each node needs a different address and a different number",
-			own, c.o.Self)
+			ownAddress, c.o.Self)
 	case ownLoopback && !loopback:
 		return "", fmt.Errorf("node %d at %s cannot reach this server at %s: name this server by an address that other machines can reach. "+
 			"If it accepts only local connections, restart it with --listen 0.0.0.0. If its address is another one for other machines, set --advertise",
@@ -122,7 +125,7 @@ func (c *Cluster) checkNew(n core.Node, reached string) (own string, err error) 
 			"other machines cannot reach node %d at %s: use an address that all nodes and clients can reach",
 			n.ID, n.Address)
 	}
-	return own, nil
+	return ownAddress, nil
 }
 
 // CheckAddress returns an error if s is not an address at which a node can be reached. loopback reports whether only
@@ -142,8 +145,8 @@ func CheckAddress(s string) (loopback bool, err error) {
 	return strings.EqualFold(host, "localhost") || ip != nil && ip.IsLoopback(), nil
 }
 
-// Resign makes another node the leader, if this node leads. It waits for the new leader, but no longer than
-// the core tries to transfer its leadership.
+// Resign hands the leadership to another node before a shutdown, and waits a few election timeouts for the new leader.
+// It does nothing on a follower, on the only voter, or if cluster.conf fixes the leader. Failures are only logged.
 func (c *Cluster) Resign(ctx context.Context) {
 	conf := c.o.Conf
 	ctx, cancel := context.WithTimeout(ctx, core.SlowStepTimeouts*conf.ElectionTimeout)

@@ -15,8 +15,8 @@ const maxMonitorInterval = 250 * time.Millisecond
 type Observation struct {
 	core.Status
 	At time.Time
-	// Led is the last time at which the node took appends as the leader, was connected to the leader, or was no member
-	// of a cluster.
+	// Led is the last time at which the node had a working leader: it accepted appends itself, or was connected to the
+	// leader. Led also advances while the node is in no cluster, because it then needs no leader.
 	Led time.Time
 }
 
@@ -28,11 +28,13 @@ func (c *Cluster) Observation() Observation {
 	return c.last
 }
 
-// setObservation stores the node's latest status.
+// setObservation caches the node's latest Raft status. If the node has a working leader, or needs none, it also
+// advances c.last.Led, from which the server measures how long it has been without a leader.
 func (c *Cluster) setObservation(st *core.Status, links map[core.NodeID]peerLink) {
-	// With static elections, followers keep naming a leader that is down.
+	// Check the connection, because followers keep naming a leader that is down if cluster.conf fixes the leader.
 	follows := links[st.Leader.Node()].up
 	leads := st.Role == core.RoleLeader && !errors.Is(st.Refusal, core.ErrNotLeader)
+	// A node needs no leader if it was removed, or is waiting to be added to a cluster.
 	outside := st.Role == core.RoleRemoved || st.Role == core.RoleWaiting && len(st.Missing) == 0 && c.MayBootstrap()
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -42,8 +44,8 @@ func (c *Cluster) setObservation(st *core.Status, links map[core.NodeID]peerLink
 	}
 }
 
-// monitor reads the status of the node at least four times per election timeout, and logs what operators should know,
-// until the node or the cluster stops.
+// monitor polls the Raft node's status about four times per election timeout, until the node or the cluster stops. It
+// caches the status, records the connected peers on disk, and logs changes that operators should know about.
 func (c *Cluster) monitor() {
 	var inSync map[core.PeerID]bool
 	var missing []core.NodeID
@@ -80,29 +82,29 @@ func (c *Cluster) Refresh() {
 
 // logInSync logs and counts the replicas that got in sync or fell out of sync, and returns those in sync now. It
 // returns nil unless the node leads.
-func (c *Cluster) logInSync(st *core.Status, before map[core.PeerID]bool) map[core.PeerID]bool {
+func (c *Cluster) logInSync(st *core.Status, wasInSync map[core.PeerID]bool) map[core.PeerID]bool {
 	if st.Role != core.RoleLeader {
 		return nil
 	}
-	now := map[core.PeerID]bool{}
+	inSync := map[core.PeerID]bool{}
 	for i := range st.Replicas {
 		r := &st.Replicas[i]
 		if r.InSync {
-			now[r.Peer] = true
+			inSync[r.Peer] = true
 		}
-		if r.InSync && !before[r.Peer] {
+		if r.InSync && !wasInSync[r.Peer] {
 			c.o.Logger.Info("replica is in sync", "node", c.o.Self, "replica", r.Peer.String(), "lag", r.Lag)
 			c.o.InSyncChanges.Add(1)
 		}
 	}
-	for peer := range before {
-		if !now[peer] {
+	for peer := range wasInSync {
+		if !inSync[peer] {
 			c.o.Logger.Warn("replica is no longer in sync",
 				"node", c.o.Self, "replica", peer.String(), "reason", c.outOfSyncReason(st, peer))
 			c.o.InSyncChanges.Add(1)
 		}
 	}
-	return now
+	return inSync
 }
 
 // outOfSyncReason explains, for a log line, why a replica is not in sync.

@@ -62,6 +62,7 @@ func (c *Cluster) unreachable(to uint16) {
 	select {
 	case <-c.started:
 		_ = c.node.Unreachable(c.ctx, core.NodeID(to)) // it fails only if the node has stopped
+		// The Raft node has not started yet.
 	default:
 	}
 }
@@ -74,8 +75,9 @@ var frameTypes = [...]wire.Type{
 	core.ClassHeartbeatResponse: wire.TypeHeartbeatResponse,
 }
 
-// Send implements replication.Transport. It drops messages if the transport's queue is full; the transport then reports
-// the node as unreachable.
+// Send queues Raft messages for other nodes, and implements replication.Transport. done, if not nil, is called once
+// for each message, even for a dropped one. Messages are dropped if the transport's queue is full; the transport then
+// reports the node as unreachable.
 func (c *Cluster) Send(messages []*core.Message, done func()) {
 	for _, m := range messages {
 		if !c.send(m, done) && done != nil {
@@ -84,7 +86,8 @@ func (c *Cluster) Send(messages []*core.Message, done func()) {
 	}
 }
 
-// send sends one message, and reports whether it will call done.
+// send queues one Raft message for another node. If it returns true, the transport will call done. Otherwise the
+// message was dropped.
 func (c *Cluster) send(m *core.Message, done func()) bool {
 	frame := m.Encode(wire.PeerHeaderSize)
 	if err := wire.SealPeerFrame(frameTypes[m.Class()], frame); err != nil {

@@ -116,11 +116,13 @@ func (c *Cluster) changeSeen(change func(*Seen) bool) {
 	w.unsaved = err != nil
 }
 
-// rememberPeers records the node's cluster, and the addresses at which it is connected to other nodes.
+// rememberPeers records on disk since when this node has been in its cluster, and since when it has known each peer
+// at its current address. Handshakes use these times to detect a node that has lost its data directory.
 func (c *Cluster) rememberPeers(st *core.Status) {
 	if st.Role == core.RoleWaiting || st.Cluster == 0 {
 		return
 	}
+	// Handshakes also compare the log index of the member list, which is kept only in memory.
 	c.witness.mu.Lock()
 	c.witness.listIndex = st.ListIndex
 	c.witness.mu.Unlock()
@@ -136,7 +138,8 @@ func (c *Cluster) rememberPeers(st *core.Status) {
 			if link.Urgent.Connected && peer.Address != link.Address {
 				peer = SeenPeer{Address: link.Address, Since: now}
 			}
-			// The list of a removed node no longer changes, so its addresses may belong to other servers by now.
+			// Keep only current members to which this node has ever been connected. A removed node keeps none, because
+			// its member list no longer changes, so the addresses may belong to other servers by now.
 			if peer.Since != 0 && st.Role != core.RoleRemoved && c.knows(core.NodeID(link.Node)) {
 				peers[link.Node] = peer
 			}

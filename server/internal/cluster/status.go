@@ -30,6 +30,7 @@ func (c *Cluster) Describe(st *api.Status, sync storage.SyncPolicy) {
 		c.setObservation(&s, links)
 		st.EndOffset = s.End
 	case c.Alone():
+		// A single server's Raft node is stuck or has failed, so use its last cached status.
 		if ctx.Err() != nil { // any other reason is in st.Failed
 			st.Warnings = append(st.Warnings, fmt.Sprintf("the server has been stuck for %v or longer: check its disk",
 				statusTimeout))
@@ -68,6 +69,7 @@ func (c *Cluster) Describe(st *api.Status, sync storage.SyncPolicy) {
 			LastError: l.lastError,
 		})
 	}
+	// Writing is the age of the oldest unfinished disk write, in Raft ticks.
 	if waited := time.Duration(s.Writing) * c.Tick(); waited > statusTimeout {
 		st.Warnings = append(st.Warnings, fmt.Sprintf("the server has waited %v for a write: check its disk",
 			waited.Round(time.Second)))
@@ -97,6 +99,7 @@ func (c *Cluster) fillReplicas(out *api.ClusterStatus, s *core.Status) {
 	if s.Role != core.RoleLeader {
 		return
 	}
+	// The leader counts as in sync.
 	out.InSync = 1
 	for i := range s.Replicas {
 		r := &s.Replicas[i]

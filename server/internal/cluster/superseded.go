@@ -82,13 +82,14 @@ func CheckSuperseded(dir string) error {
 	return r.explain(dir)
 }
 
-// Superseded returns a channel that gets an error when the node must stop serving at once.
+// Superseded returns a channel that receives an error if this node's log turns out to conflict with the history of its
+// cluster, for example after the disk was replaced. The node must then stop serving at once.
 func (c *Cluster) Superseded() <-chan error { return c.witness.superseded }
 
-// testify adds to an outgoing handshake the log index of this node's member list, and since when this node has known
+// fillHello adds to an outgoing handshake the log index of this node's member list, and since when this node has known
 // the peer at address. The peer uses both to detect that it has lost its log. It implements
 // transport.Options.FillHello.
-func (c *Cluster) testify(hello *wire.PeerHello, address string) {
+func (c *Cluster) fillHello(hello *wire.PeerHello, address string) {
 	seen, listIndex := c.witness.load()
 	hello.ListIndex = listIndex
 	if peer := seen.Peers[hello.To]; seen.Cluster == hello.Cluster && peer.Address == address {
@@ -96,25 +97,30 @@ func (c *Cluster) testify(hello *wire.PeerHello, address string) {
 	}
 }
 
-// judge checks whether another node's handshake shows that this node's data directory was emptied or rolled back. If
-// so, it rejects the connection, and stops this server if the other node has known it as a member. It implements
+// checkHello checks whether another node's handshake shows that this node's data directory was emptied or rolled back.
+// If so, it rejects the connection, and stops this server if the other node has known it as a member. It implements
 // transport.Options.CheckHello.
-func (c *Cluster) judge(hello wire.PeerHello) error {
+func (c *Cluster) checkHello(hello wire.PeerHello) error {
 	seen, listIndex := c.witness.load()
-	// The usual handshake must not wait for the core, which may be busy.
+	// Usually the other node is in no cluster yet, or is in this one and has no newer member list. Accept such a
+	// handshake without asking the Raft node, which may be busy.
 	usual := hello.Cluster == 0 || hello.Cluster == seen.Cluster && hello.ListIndex <= listIndex
 	if usual || c.o.Trust() != nil { // admit refuses the dialer if it cannot be trusted
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, nodeTimeout)
 	defer cancel()
-	verdict, own, err := c.node.Judge(ctx, core.Testimony{Cluster: hello.Cluster, ListIndex: hello.ListIndex})
+	// VerdictRolledBack: this node runs alone on a copy of the log from before the cluster grew.
+	// VerdictBootstrapped: this node has formed its own cluster only because its directory was empty.
+	verdict, ownCluster, err := c.node.Judge(ctx, core.Testimony{Cluster: hello.Cluster, ListIndex: hello.ListIndex})
 	if err != nil || verdict == core.VerdictUndecided {
 		return fmt.Errorf("node %d is starting, stopping or busy", c.o.Self)
 	}
+	// The other node has known a member of its cluster at this server's address.
 	wasMember := hello.KnownSince != 0 && hello.To != 0 && hello.To <= core.MaxNodeID
-	// If seen is from another cluster, the node has bootstrapped a moment ago.
-	keepsAddress := seen.Cluster == own && (seen.Separate || seen.Since < hello.KnownSince)
+	// This node's cluster may keep the address if an operator has said so, or if it had the address first. If seen
+	// names another cluster, this node has formed its cluster only a moment ago.
+	keepsAddress := seen.Cluster == ownCluster && (seen.Separate || seen.Since < hello.KnownSince)
 	switch {
 	case verdict == core.VerdictRolledBack && !wasMember:
 		return fmt.Errorf("node %d runs alone with a copy of this cluster's log: check the addresses of the nodes",
@@ -137,6 +143,7 @@ func (c *Cluster) judge(hello wire.PeerHello) error {
 // restart either. It returns an error with instructions for the operator.
 func (c *Cluster) RefuseDiverged(cause *core.DivergedError) error {
 	c.refuse(&Refusal{Cluster: cause.Cluster, Node: c.o.Self, Witness: cause.Leader.Node(), DivergedAt: &cause.Offset})
+	// refuse has put the error into this buffered channel.
 	return <-c.witness.superseded
 }
 

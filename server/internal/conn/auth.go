@@ -63,6 +63,7 @@ func (c *Conn) AuthPlain(name, password string) error {
 // message. With mechanism 0, the server chooses one that the user has. The error is an [errcode.Error].
 func (c *Conn) AuthSCRAM(mechanism scram.Mechanism, message string) (response string, more bool, err error) {
 	if l := c.scram; l != nil {
+		// This is the client's final message, which proves that it knows the password.
 		c.scram = nil
 		err = c.finishAuth(l.claimed, func() (auth.Fingerprint, bool) {
 			var wrong error
@@ -73,6 +74,7 @@ func (c *Conn) AuthSCRAM(mechanism scram.Mechanism, message string) (response st
 		})
 		return response, false, err
 	}
+	// This is the client's first message, which names the user.
 	l := &scramAuth{}
 	if l.Server, err = scram.NewServer(message); err != nil {
 		return "", false, errcode.New(errcode.Unauthenticated, "%w", err)
@@ -95,6 +97,7 @@ func (c *Conn) AuthCertificate() error {
 	if err != nil {
 		c.Warn("certificate authentication failed", "err", err)
 		if errors.Is(err, errcode.Unauthenticated) {
+			// The client may still use a password. If it does not, its requests fail with this error.
 			c.Identity.CertificateErr = err
 		}
 		return err
@@ -105,6 +108,7 @@ func (c *Conn) AuthCertificate() error {
 // AuthToken authenticates with the text of a token. The error is an [errcode.Error], of kind Unauthenticated if the
 // token is unknown, revoked or expired. A failure is not delayed, because 256 random bits cannot be guessed.
 func (c *Conn) AuthToken(token string) error {
+	// Discard any earlier authentication, and apply the limits for unauthenticated connections again.
 	c.ClearIdentity()
 	c.Restrict()
 	id, err := c.server.Users.IdentifyToken(c.server.Limits.Stopping, token)
@@ -156,6 +160,7 @@ func (c *Conn) ClearIdentity() {
 		c.server.Limits.UserConnections.Add(c.Identity.Name, -1)
 	}
 	if c.Identity.Name != "" {
+		// From now on, the connection's memory is charged to the client's address instead of the user.
 		c.setIdentity(auth.Identity{}, c.Origin().String())
 	}
 }

@@ -48,16 +48,16 @@ type Conn struct {
 	// authentication methods change it.
 	Identity auth.Identity
 
-	server    *Server
-	socket    net.Conn                  // as it was accepted
-	stream    net.Conn                  // the socket, or TLS over it
-	try       func([]byte) (int, error) // writes without blocking; may be nil
-	hangUp    func()                    // HangUp, allocated once
-	start     []byte                    // the first bytes, until the protocol has read them
-	pooled    *[]byte                   // owns Out; nil while the connection is idle
-	long      []uncopied                // large slices to send between the bytes of Out
-	stopBy    atomic.Int64              // set by stop: the Unix time, in ns, at which the connection must end
-	responses responseQueue
+	server      *Server
+	socket      net.Conn                  // as it was accepted
+	stream      net.Conn                  // the socket, or TLS over it
+	try         func([]byte) (int, error) // writes without blocking; may be nil
+	hangUp      func()                    // HangUp, allocated once
+	start       []byte                    // the first bytes, until the protocol has read them
+	pooled      *[]byte                   // owns Out; nil while the connection is idle
+	largeSlices []uncopied                // large slices to send between the bytes of Out
+	stopBy      atomic.Int64              // set by stop: the Unix time, in ns, at which the connection must end
+	responses   responseQueue
 
 	external bool
 	extra    bool // see Extra
@@ -68,6 +68,7 @@ type Conn struct {
 	scram                   *scramAuth
 }
 
+// newConn wraps an accepted socket. Until the client authenticates, its memory is charged to its network address.
 func newConn(s *Server, socket net.Conn) *Conn {
 	c := &Conn{
 		server: s,
@@ -89,6 +90,7 @@ func (c *Conn) run() {
 	p, err := c.detectProtocol()
 	switch {
 	case c.extra && (err != nil || !p.Unlimited):
+		// The server is at its connection limit, and this protocol is not exempt from it.
 		c.refuseConnection(p)
 		c.Close()
 	case errors.Is(err, errcode.TLSRequired):
@@ -108,6 +110,7 @@ func (c *Conn) run() {
 // protocol that the client speaks. Even on error it returns the most likely protocol, in which to report the error.
 func (c *Conn) detectProtocol() (*Protocol, error) {
 	protocols := c.server.Protocols
+	// The last protocol is the fallback for connections that no other one recognizes.
 	last := &protocols[len(protocols)-1]
 	config, required := c.server.Keys.Accepting()
 	err := c.readStart()
@@ -122,6 +125,7 @@ func (c *Conn) detectProtocol() (*Protocol, error) {
 	if required && !c.Encrypted() {
 		err = errPlain
 	} else if c.authCtx != nil && !c.server.Users.AuthRequired() {
+		// The server has no users, so lift the limits for unauthenticated connections.
 		c.Admit()
 	}
 	if i := slices.IndexFunc(protocols[:len(protocols)-1], func(p Protocol) bool { return p.Starts(c.start) }); i >= 0 {
@@ -143,17 +147,19 @@ func (c *Conn) readStart() error {
 	if err := c.peek(4); err != nil {
 		return err
 	}
-	// A frame of Zue and a request of Kafka begin with a length, and a byte that tells them apart.
+	// Kafka's requests begin with a big-endian length, and Zue's frames with a little-endian one. If the four bytes
+	// can be either kind of length, read the fifth byte, which tells the protocols apart.
 	if c.start[0] == 0 || binary.LittleEndian.Uint32(c.start) <= wire.MaxLargeFrame {
 		return c.peek(5)
 	}
 	return nil
 }
 
-// peek reads until c.start has n bytes.
+// peek reads until c.start holds at least the first n bytes of the connection. A later Read returns them again.
 func (c *Conn) peek(n int) error {
 	for len(c.start) < n {
 		c.start = slices.Grow(c.start, n)
+		// Ask for at least five bytes, which is what detecting the protocol usually needs.
 		read, err := c.receive(c.start[len(c.start):max(n, 5)])
 		c.start = c.start[:len(c.start)+read]
 		if err != nil && len(c.start) < n {
@@ -163,13 +169,14 @@ func (c *Conn) peek(n int) error {
 	return nil
 }
 
-// startsTLS reports whether the client's first bytes begin a TLS handshake. If the fourth byte is 0, they could also
-// begin a frame of Zue's protocol with the length 0x..0316. In that case, bytes 5 to 8 must be the type and the length
-// of a ClientHello.
+// startsTLS reports whether the client's first bytes begin a TLS handshake.
 func (c *Conn) startsTLS() bool {
+	// A TLS handshake record begins with 0x16 0x03, a minor version, and a two-byte length.
 	if c.start[0] != 0x16 || c.start[1] != 0x03 || c.peek(9) != nil {
 		return false
 	}
+	// If the fourth byte is 0, the bytes could also be the little-endian length of a frame in Zue's protocol. In that
+	// case, require a ClientHello header too: the type 1, and a three-byte length that is 4 less than the record's.
 	return c.start[3] != 0 || binary.BigEndian.Uint32(c.start[5:]) == 1<<24+uint32(c.start[4])-4
 }
 
@@ -183,6 +190,8 @@ func (c *Conn) handshake(config *tls.Config) error {
 	}
 	c.stream, c.try, c.start = secure, transport.TryWriter(secure), nil
 	if !c.server.Users.AuthRequired() {
+		// There are no users to match the certificate against. Note that, so that the client is told to reconnect if
+		// users are added later.
 		c.Identity.Unchecked = auth.UserCertificate(secure) != nil
 		c.Admit()
 		return nil
@@ -230,7 +239,8 @@ func (c *Conn) Read(b []byte) (int, error) {
 // to send, or drainTime has passed.
 func (c *Conn) receive(b []byte) (int, error) {
 	for {
-		// The deadline of stop may have been replaced, or have passed while requests were being served.
+		// During a shutdown, set the short read deadline again. The one that Conn.stop has set may have been replaced,
+		// or may have passed while requests were being served.
 		if stopBy := c.stopBy.Load(); stopBy != 0 {
 			if time.Now().UnixNano() > stopBy {
 				return 0, os.ErrDeadlineExceeded
@@ -239,14 +249,16 @@ func (c *Conn) receive(b []byte) (int, error) {
 				return 0, err
 			}
 		}
+		// Until Resume, the memory budget may close the connection if the client stalls while others need its memory.
 		c.Meter.Account.AwaitClient(c.hangUp)
 		n, err := c.stream.Read(b)
 		c.Meter.Account.Resume(n)
 		if n > 0 || !c.Stopped(err) {
 			return n, err
 		}
-		// The client may send more requests once it has its responses. On a busy machine, the deadline can pass before
-		// requests that arrived in time are read.
+		// The read has timed out during a shutdown. Try again if responses were still outstanding (awaitWindow waits
+		// for them), because the client may then send more requests. Also try again if input has arrived but was not
+		// read yet.
 		if !c.awaitWindow(0) && !c.HasInput() {
 			return 0, err
 		}
@@ -313,7 +325,8 @@ func (c *Conn) Lost(err error) {
 	}
 }
 
-// Linger writes the last responses, closes the sending half of the connection, and gives the client time to read them.
+// Linger prepares a graceful close: it writes the last responses, closes the sending half of the connection, and then
+// discards input for a short time. Closing with unread input would reset the connection, and could lose the responses.
 func (c *Conn) Linger() {
 	half, ok := c.stream.(interface{ CloseWrite() error })
 	if c.Flush() != nil || !ok || half.CloseWrite() != nil {
@@ -355,10 +368,11 @@ func (c *Conn) leave() {
 	c.server.forget(c)
 }
 
-// Detach hands the connection over to the protocol between nodes. The caller must read from in, and close stream. From
-// then on, the connection has no deadline, does not count as a client, and stays open at Shutdown. The limits for
-// unauthenticated connections still apply until [Server.Admit].
-func (c *Conn) Detach() (stream net.Conn, in io.Reader) {
+// Detach hands the connection over to the protocol between nodes. The caller must close stream, and must read from
+// input, which begins with the bytes that were read to detect the protocol. From then on, the connection has no
+// deadline, does not count as a client, and stays open at Shutdown. The limits for unauthenticated connections still
+// apply until [Server.Admit].
+func (c *Conn) Detach() (stream net.Conn, input io.Reader) {
 	c.leave()
 	_ = c.stream.SetDeadline(time.Time{}) // if it fails, so does the next read
 	return c.stream, io.MultiReader(bytes.NewReader(c.start), c.stream)

@@ -10,8 +10,8 @@ import (
 // throttled like a new guess.
 const maxGuesses = 4096
 
-// passwordCheck reports whether a client knows its password. If not, it returns the fingerprint of the client's
-// password, or zero.
+// passwordCheck verifies a client's password. For a wrong password, it returns a hash by which repeats can be
+// recognized. The hash is zero if the server never sees the password, as with SCRAM.
 type passwordCheck func() (wrong auth.Fingerprint, ok bool)
 
 // guess is a wrong password that a client has tried. client consists of the source address and the user name, so that a
@@ -27,9 +27,10 @@ type guesses struct {
 	seen map[guess]bool
 }
 
-// add remembers a guess, and reports whether it repeats an earlier one.
+// add remembers a wrong password, and reports whether the same client has tried it before.
 func (s *guesses) add(g guess) (repeated bool) {
 	if g.password == (auth.Fingerprint{}) {
+		// With SCRAM the server never sees the password, so it cannot recognize a repeat.
 		return false
 	}
 	s.mu.Lock()
@@ -37,6 +38,7 @@ func (s *guesses) add(g guess) (repeated bool) {
 	if s.seen[g] {
 		return true
 	}
+	// To bound the memory, forget all passwords when the set is full.
 	if s.seen == nil || len(s.seen) == maxGuesses {
 		s.seen = map[guess]bool{}
 	}

@@ -67,12 +67,14 @@ const (
 	overlapBytes   = 4 << 20
 )
 
-// belowWindow reports whether the connection may continue with its next request: the queue is idle, or the client is
-// reading its responses and the appends in flight are few or smaller than window bytes. The caller holds q.mu.
-func (q *responseQueue) belowWindow(window int) bool {
+// belowWindow reports whether the connection may continue with its next request, given a limit of windowBytes for its
+// appends in flight. With a limit of 0, all responses must have been written. The caller holds q.mu.
+func (q *responseQueue) belowWindow(windowBytes int) bool {
 	idle := !q.writing && (q.first == nil || q.err != nil)
-	overlaps := window > 0 && q.count < overlapAppends && q.inFlight < overlapBytes
-	return idle || !q.slow && (q.inFlight < window || overlaps)
+	// A few large appends may exceed the limit, so that one can be validated while the disk writes another.
+	overlaps := windowBytes > 0 && q.count < overlapAppends && q.inFlight < overlapBytes
+	// A slow client must first read the responses that are ready.
+	return idle || !q.slow && (q.inFlight < windowBytes || overlaps)
 }
 
 // WriteError returns the first error of a write, or nil.
@@ -82,8 +84,8 @@ func (c *Conn) WriteError() error {
 	return c.responses.err
 }
 
-// Defer queues a response behind all earlier ones, to be sent after [Slot.Complete] is called on s. size is the size of
-// its append in bytes. alone reports that no other append is in flight.
+// Defer queues the response to an append behind all earlier responses. It is sent after [Slot.Complete] is called on s.
+// size is the size of the append in bytes. Defer returns true if the connection has no other append in flight.
 func (c *Conn) Defer(s *Slot, a Response, size int) (alone bool) {
 	_ = c.Flush() // the responses to earlier requests; WriteError has the error
 	*s = Slot{conn: c, response: a, size: size}
@@ -128,6 +130,7 @@ func (c *Conn) writeCompleted() {
 		if err != nil {
 			_ = c.responses.fail(err)
 		} else if n < len(*b) {
+			// The socket's buffer is full. Another goroutine takes over, and keeps b.
 			c.writeToSlowClient((*b)[n:])
 			return
 		}
@@ -154,9 +157,11 @@ func (c *Conn) encodeCompleted(out []byte) []byte {
 		q.last = nil
 	}
 	if q.err != nil {
+		// After a write error, responses are discarded.
 		out = out[:0]
 	}
 	q.writing = len(out) > 0
+	// Wake the connection's goroutine if it is waiting for fewer appends to be in flight.
 	if q.awaited && q.belowWindow(c.window()) {
 		q.awaited = false
 		select {
@@ -177,8 +182,8 @@ func (c *Conn) writeToSlowClient(rest []byte) {
 		return // Shutdown has closed the connection
 	}
 	q.slow = true
-	// The size always exceeds the allowance, so that the client can be evicted, and with it the request that waits for
-	// it.
+	// Charge the bytes to a separate memory account. Adding maxPooled puts it above the amount that is free of charge,
+	// so that the budget can disconnect a stalled client when other requests need the memory.
 	memory, size := limits.Requests.Open(q.owner), maxPooled+len(rest)+q.inFlight
 	c.server.running.Go(func() {
 		if memory.TryTake(int64(size)) {
@@ -220,13 +225,13 @@ func (c *Conn) AwaitResponses() error {
 	return c.WriteError()
 }
 
-// awaitWindow waits until less than window bytes of appends are in flight, or none. It returns early after a write
-// error, and when Shutdown closes the connections, which sets one. It reports whether it had to wait.
-func (c *Conn) awaitWindow(window int) (waited bool) {
+// awaitWindow blocks until the connection's appends in flight are below windowBytes. With 0, it blocks until all their
+// responses are written. It returns early after a write error or a forced shutdown. It reports whether it had to wait.
+func (c *Conn) awaitWindow(windowBytes int) (waited bool) {
 	q := &c.responses
 	for ; ; waited = true {
 		q.mu.Lock()
-		if q.belowWindow(window) {
+		if q.belowWindow(windowBytes) {
 			q.mu.Unlock()
 			return waited
 		}

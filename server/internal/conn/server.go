@@ -137,6 +137,7 @@ func (s *Server) accept(l Listener) error {
 func (s *Server) StopAccepting() {
 	s.draining.Store(true)
 	for _, l := range s.listeners {
+		// A deadline in the past interrupts Accept without closing the listener.
 		if l.SetDeadline(time.Unix(1, 0)) != nil {
 			_ = l.Close() // the only other way to end Accept
 		}
@@ -189,18 +190,22 @@ func (s *Server) acceptWaiting(l Listener, end time.Time) {
 	}
 }
 
-// open starts the goroutine of a new connection.
+// open registers an accepted connection and starts its goroutine, or refuses it if the server has too many.
 func (s *Server) open(socket net.Conn, from Listener) {
 	c := newConn(s, socket)
 	c.external = len(s.listeners) > 1 && from == s.listeners[1]
+	// A few extra connections are accepted beyond the limit, in case they come from other nodes or ask for metrics.
+	// They must show their protocol within extraTime.
 	excess := s.count() - s.Limits.Plan.Connections
 	c.extra = excess >= 0
-	overLimit := excess >= extraConnections || s.takesReserve(socket)
+	overLimit := excess >= extraConnections || s.usesReservedDescriptor(socket)
 	if overLimit || c.extra && socket.SetReadDeadline(time.Now().Add(extraTime)) != nil {
+		// The client's protocol is unknown, so the refusal uses the fallback, which is the last one.
 		c.refuseConnection(&s.Protocols[len(s.Protocols)-1])
 		return
 	}
 	if config, _ := s.Keys.Accepting(); config != nil || s.Users.AuthRequired() {
+		// The limits for unauthenticated connections apply until the TLS handshake and authentication are done.
 		c.Restrict()
 	}
 	s.mu.Lock()
@@ -210,8 +215,9 @@ func (s *Server) open(socket net.Conn, from Listener) {
 	go c.run()
 }
 
-// takesReserve reports whether a socket's file descriptor is in the range that is reserved for the rest of the process.
-func (s *Server) takesReserve(socket net.Conn) (takes bool) {
+// usesReservedDescriptor reports whether a socket's file descriptor is in the range that is reserved for the rest of
+// the process.
+func (s *Server) usesReservedDescriptor(socket net.Conn) (takes bool) {
 	control(socket, func(fd int) { takes = fd >= s.Descriptors })
 	return takes
 }

@@ -57,6 +57,8 @@ type unauthenticatedConn struct {
 	share  chan struct{} // semaphore for all connections from one address: see throttle
 }
 
+// newUnauthenticatedConns returns an empty set. Unauthenticated clients may use at most half of the server's
+// connections, and half of its processors.
 func newUnauthenticatedConns(limits *limit.Limits, logger *slog.Logger) *unauthenticatedConns {
 	return &unauthenticatedConns{
 		logger: logger, limit: min(maxUnauthenticatedConns, (limits.Plan.Connections+1)/2), timeouts: &limits.Timeouts,
@@ -85,6 +87,7 @@ func (g *unauthenticatedConns) enter(ctx context.Context, socket net.Conn) conte
 		g.remove(victim)
 	}
 	g.count++
+	// All connections from one address share a semaphore for TLS handshakes and password checks.
 	share := make(chan struct{}, cap(g.processors))
 	if others := g.byOrigin[origin]; len(others) > 0 {
 		share = others[0].share
@@ -185,6 +188,7 @@ var errAuthBusy = errcode.New(errcode.Overloaded, "the server is too busy to che
 func (g *unauthenticatedConns) checkPassword(
 	ctx context.Context, conn net.Conn, name string, check passwordCheck,
 ) error {
+	// Bound the size of the lock's key. The extra byte keeps an overlong name distinct from all valid ones.
 	name = name[:min(len(name), api.MaxUserName+1)]
 	client := originOf(conn).String() + " " + name
 	unlock, err := g.passwords.Enter(ctx, client)

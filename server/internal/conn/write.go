@@ -39,6 +39,7 @@ type uncopied struct {
 	bytes []byte
 }
 
+// buffers recycles the buffers in which connections encode their responses.
 var buffers = sync.Pool{New: func() any { return new([]byte) }}
 
 // TakeBuffer gives Out a buffer from a pool, unless it has one.
@@ -63,6 +64,7 @@ func (c *Conn) parkBuffer() {
 		return
 	}
 	if cap(out) > maxPooled {
+		// The buffer has grown too large for the pool.
 		out = nil
 	}
 	*c.pooled = out
@@ -81,11 +83,11 @@ func (c *Conn) Pause() error {
 // Flush writes the buffered responses. After an error, it is unknown how much was written. So all later writes do
 // nothing, and return the same error.
 func (c *Conn) Flush() error {
-	if len(c.Out) == 0 && len(c.long) == 0 {
+	if len(c.Out) == 0 && len(c.largeSlices) == 0 {
 		return nil
 	}
 	err := c.write()
-	c.Out, c.long = c.Out[:0], nil
+	c.Out, c.largeSlices = c.Out[:0], nil
 	if cap(c.Out) > maxPooled {
 		c.Out = nil // do not keep the buffer of a large response
 	}
@@ -94,7 +96,7 @@ func (c *Conn) Flush() error {
 
 // FlushIfFull is like Flush, if there are enough responses for an efficient write.
 func (c *Conn) FlushIfFull() error {
-	if len(c.Out) < limit.FlushBytes && len(c.long) < maxUncopied {
+	if len(c.Out) < limit.FlushBytes && len(c.largeSlices) < maxUncopied {
 		return nil
 	}
 	return c.Flush()
@@ -107,17 +109,17 @@ func (c *Conn) gather(b []byte) {
 		c.Out = append(c.Out, b...)
 		return
 	}
-	if c.long == nil {
-		c.long = make([]uncopied, 0, maxUncopied/2)
+	if c.largeSlices == nil {
+		c.largeSlices = make([]uncopied, 0, maxUncopied/2)
 	}
-	c.long = append(c.long, uncopied{len(c.Out), b})
+	c.largeSlices = append(c.largeSlices, uncopied{len(c.Out), b})
 }
 
 // Send queues b behind the bytes in c.Out, and flushes if any queued data was too large to copy. After it returns, the
 // connection no longer refers to b, or to the bodies passed to SendBatch.
 func (c *Conn) Send(b []byte) error {
 	c.gather(b)
-	if len(c.long) == 0 {
+	if len(c.largeSlices) == 0 {
 		return nil
 	}
 	return c.Flush()
@@ -152,6 +154,7 @@ func (c *Conn) SendFile(f *os.File, n int64) (unreadable bool, err error) {
 		n -= sent
 	}
 	if err == io.EOF || errors.Is(err, syscall.EIO) {
+		// The client expects n more bytes, so send zeros in place of the unreadable ones.
 		unreadable, err = true, nil
 		for ; n > 0 && err == nil; n -= limit.FlushBytes {
 			err = c.Send(make([]byte, min(n, limit.FlushBytes)))
@@ -191,10 +194,12 @@ func (c *Conn) write() error {
 		return err
 	}
 	written, reserved := 0, c.Meter.Taken()
-	if len(c.long) == 0 || len(c.Out) > max(reserved, smallResponse) {
+	// First try a non-blocking write of the bytes before the first large slice. Skip it if large slices follow anyway,
+	// unless it could spare reserving memory for c.Out.
+	if len(c.largeSlices) == 0 || len(c.Out) > max(reserved, smallResponse) {
 		first := c.Out
-		if len(c.long) > 0 {
-			first = first[:c.long[0].at]
+		if len(c.largeSlices) > 0 {
+			first = first[:c.largeSlices[0].at]
 		}
 		var err error
 		if written, err = c.tryWrite(first); err != nil {
@@ -204,7 +209,7 @@ func (c *Conn) write() error {
 	if written == len(c.Out) {
 		c.Out, written = c.Out[:0], 0
 	}
-	if len(c.Out)+len(c.long) == 0 {
+	if len(c.Out)+len(c.largeSlices) == 0 {
 		return nil
 	}
 	// The write may block. Responses to small requests were buffered without reserving memory, so reserve it now.
@@ -216,10 +221,12 @@ func (c *Conn) write() error {
 		defer c.Meter.Account.GiveBack(int64(unreserved))
 	}
 	if cap(c.Out) > reserved {
+		// Do not hold a large pooled buffer while blocked: keep only a copy of its contents.
 		c.parkBuffer()
 	}
-	parts := make(net.Buffers, 0, 2*len(c.long)+1)
-	for _, l := range c.long {
+	// Insert each large slice at its position in c.Out.
+	parts := make(net.Buffers, 0, 2*len(c.largeSlices)+1)
+	for _, l := range c.largeSlices {
 		at := min(l.at, len(c.Out)) // Out may be written
 		parts, written = append(parts, c.Out[written:at], l.bytes), at
 	}
@@ -234,6 +241,8 @@ func (c *Conn) writeBlocking(memory *limit.Account, parts net.Buffers) error {
 		if err := c.stream.SetWriteDeadline(time.Now().Add(c.server.Limits.Timeouts.Write)); err != nil {
 			return c.responses.fail(err)
 		}
+		// Take the next writeChunk bytes, splitting a part if necessary. Each chunk has its own deadline, so that a
+		// client that reads slowly but steadily is not disconnected.
 		last, remaining := 0, writeChunk
 		for ; last < len(parts)-1 && len(parts[last]) < remaining; last++ {
 			remaining -= len(parts[last])

@@ -44,12 +44,12 @@ func TestSendKeepsOrder(t *testing.T) {
 				body = data[i:][:limit.MaxCopy+1]
 			}
 			require.NoError(t, c.SendBatch(uint64(i), -1, 7, body))
-			require.Less(t, len(c.long), maxUncopied)
+			require.Less(t, len(c.largeSlices), maxUncopied)
 			want = append(batch.AppendFrame(want, uint64(i), 7, len(body)), body...)
 		}
 		last := data[:sizes[round%len(sizes)]]
 		require.NoError(t, c.Send(last))
-		require.Empty(t, c.long, "the caller releases the bodies now")
+		require.Empty(t, c.largeSlices, "the caller releases the bodies now")
 		require.NoError(t, c.Flush())
 		c.HangUp()
 		require.True(t, string(append(want, last...)) == string(<-received), "round %d", round)

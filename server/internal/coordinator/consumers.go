@@ -24,8 +24,9 @@ const patternSteps = 500_000_000
 var errClientGone = errcode.New(errcode.NotCoordinator, "the client has closed the connection")
 
 // ConsumerHeartbeat serves ConsumerGroupHeartbeat (KIP-848). It requires read permission on the group and describe
-// permission on the subscribed topics; to upgrade a classic group, on the topics of all members. It fills in Owner,
-// User, TopicsVersion and CheckTopic of r. It waits for a commit only if the request or the response carries a change.
+// permission on the subscribed topics. A join that upgrades a classic group requires describe permission on the topics
+// of all members. It fills in Owner, User, TopicsVersion and CheckTopic of r. It waits for a commit only if something
+// has changed.
 func (c *Coordinator) ConsumerHeartbeat(
 	caller *broker.Caller, group string, r *groups.ConsumerRequest,
 ) (a groups.ConsumerResponse, err error) {
@@ -35,7 +36,8 @@ func (c *Coordinator) ConsumerHeartbeat(
 	r.Owner, r.User, r.TopicsVersion = caller.Meter.Owner(), caller.User().Name, c.node.Catalog().TopicsVersion()
 	r.CheckTopic = func(name string) error { return caller.CheckTopic(api.PermissionDescribe, name) }
 	leaves := r.Epoch < groups.JoinEpoch
-	// Each step calls outdated under the state machine's lock, so no newer heartbeat can come between check and step.
+	// A client that has disconnected may have sent a newer heartbeat on another connection. Each step checks for that
+	// under the state machine's lock, so that no newer heartbeat can come between the check and the step.
 	outdated := func() bool { return !leaves && caller.Meter.Gone() }
 	listen := func(m *txn.Machine, now time.Time) (step groups.Step) {
 		if !outdated() {
@@ -43,6 +45,8 @@ func (c *Coordinator) ConsumerHeartbeat(
 		}
 		return step
 	}
+	// There are up to three steps: update the member, compute the target assignment, and move the member towards it.
+	// Find the first one that this heartbeat needs.
 	step := peek(c, listen)
 	if step == groups.StepRegister {
 		err := c.register(caller, group, r, outdated)
@@ -70,26 +74,28 @@ func (c *Coordinator) ConsumerHeartbeat(
 	return a, err
 }
 
-// register adds, updates or removes the member that sent a heartbeat, unless outdated returns true, and waits for the
-// commit. Upgrading a classic group parses all its members while other groups wait, so an upgrade counts against the
-// caller's limit on concurrent expensive requests.
+// register adds, updates or removes the member that sent a KIP-848 heartbeat, and waits for the commit. It fails if
+// isStale reports that the client has disconnected.
 func (c *Coordinator) register(
-	caller *broker.Caller, group string, r *groups.ConsumerRequest, outdated func() bool,
+	caller *broker.Caller, group string, r *groups.ConsumerRequest, isStale func() bool,
 ) error {
 	memory := c.measure(func(m *txn.Machine) int { return m.UpgradeMemory(group) })
+	// A join that upgrades a classic group parses all its members while other groups wait. So it needs memory, and one
+	// of the user's slots for slow requests.
 	if memory > 0 && r.Epoch == groups.JoinEpoch {
 		leave, err := caller.Meter.EnterScan()
 		if err != nil {
 			return c.groupError(err)
 		}
 		defer leave()
+		// On return, release the memory that is taken below.
 		defer caller.Meter.Keep(caller.Meter.Taken())
 		if err := caller.Meter.Take(memory); err != nil {
 			return c.joinError(err)
 		}
 	}
 	return c.write(caller, api.PermissionRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
-		if outdated() {
+		if isStale() {
 			return statelog.Change{}, errClientGone
 		}
 		return m.Register(now, group, r)
@@ -126,6 +132,7 @@ func checkHeartbeat(caller *broker.Caller, group string, r *groups.ConsumerReque
 	if err := r.Check(group); err != nil || r.Pattern == nil || *r.Pattern == "" {
 		return err
 	}
+	// The regex is only compiled, so it needs a budget of 0 steps for matching.
 	_, err := limit.NewPattern(*r.Pattern, 0)
 	return err
 }
@@ -148,6 +155,7 @@ func (c *Coordinator) assign(caller *broker.Caller, group string, r *groups.Cons
 	if plan == nil {
 		return nil
 	}
+	// On return, release the memory that plan.Run takes.
 	defer caller.Meter.Keep(caller.Meter.Taken())
 	switch err := plan.Run(&plannedTopics{c.catalog(), caller}, caller.Meter.Take); {
 	case errors.Is(err, errcode.InvalidPattern):
@@ -157,7 +165,7 @@ func (c *Coordinator) assign(caller *broker.Caller, group string, r *groups.Cons
 	case err != nil:
 		return nil
 	}
-	_ = c.runner.Peek(func(m *txn.Machine, _ time.Time) error { // without a machine, the next step fails
+	_ = c.runner.Peek(func(m *txn.Machine, _ time.Time) error { // if this fails, so does the request's next step
 		m.Install(plan)
 		return nil
 	})
@@ -165,8 +173,8 @@ func (c *Coordinator) assign(caller *broker.Caller, group string, r *groups.Cons
 }
 
 // plannedTopics implements [groups.Topics], the view of the topics from which an assignment is computed. A regex
-// matches only topics that client may describe. Lookups by name or id ignore client's permissions, because they also
-// serve the subscriptions of other members.
+// matches only topics that the requesting client may describe. Lookups by name or id ignore its permissions, because
+// they also serve the subscriptions of other members.
 type plannedTopics struct {
 	*topicCatalog
 	client *broker.Caller
@@ -175,6 +183,7 @@ type plannedTopics struct {
 // topicCatalog implements [groups.Catalog]: it translates between topic names and ids without checking permissions.
 type topicCatalog struct{ system broker.Caller }
 
+// catalog returns a translator between topic names and ids that checks no permissions.
 func (c *Coordinator) catalog() *topicCatalog { return &topicCatalog{c.broker.System()} }
 
 func (c *topicCatalog) Lookup(name string) (assignor.Topic, bool) {
@@ -194,6 +203,7 @@ func (p *plannedTopics) Match(expression string) (names []string, err error) {
 		return nil, err
 	}
 	for t := range p.client.Topics("") {
+		// There may be many topics, so let other connections run in between.
 		p.client.Meter.Yield()
 		if !pattern.Matches(t.Name) {
 			continue

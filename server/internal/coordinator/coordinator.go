@@ -58,7 +58,9 @@ type Options struct {
 // Node is the part of replication.Node that the coordinator uses. The simulator provides its own implementation.
 type Node interface {
 	statelog.Replica
+	// RefusalOfRecords returns why the leader refuses all appends to users' topics, such as a full disk, or nil.
 	RefusalOfRecords() error
+	// Clocks returns the range of times that a majority of the nodes show, in Unix milliseconds.
 	Clocks(context.Context) (low, high int64)
 }
 
@@ -121,6 +123,8 @@ func (c *Coordinator) now() time.Time { return c.scheduler.Now() }
 // newMachine returns an empty state machine, into which the runner then loads the records of __consumer_offsets.
 func (c *Coordinator) newMachine() *txn.Machine {
 	limits, node := c.limits, c.node
+	// A leader can reload its state within one Raft term. The election time and the share groups' record locks survive
+	// that, and are reset only in a new term.
 	if term := node.Term(); term != c.term {
 		c.term, c.elected, c.locks = term, c.now(), new(share.Locks)
 	}
@@ -135,6 +139,7 @@ func (c *Coordinator) newMachine() *txn.Machine {
 		Locks:     c.locks,
 		Dropped:   c.drops.add,
 	})
+	// Expiry uses the clocks of a majority of the nodes, so that one wrong clock cannot delete anything early.
 	low, high := node.Clocks(limits.Stopping)
 	m.SetClock(c.now(), low, high)
 	machine := txn.New(m, txn.Config{
@@ -166,30 +171,30 @@ func (c *Coordinator) Wait() {
 	c.logDrops()
 }
 
-// read checks the caller's permission on a group and calls look with the state machine. It returns once the state that
-// look has seen is known to be committed and up to date.
+// read checks the caller's permission on a group, and calls fn with the coordinator's locked state. It returns once the
+// state that fn has seen is known to be committed and up to date.
 func (c *Coordinator) read(
-	caller *broker.Caller, permission api.Permission, group string, look func(*txn.Machine, time.Time) error,
+	caller *broker.Caller, permission api.Permission, group string, fn func(*txn.Machine, time.Time) error,
 ) error {
 	if err := caller.CheckGroup(permission, group); err != nil {
 		return err
 	}
-	return c.groupError(c.runner.Read(c.limits.Stopping, look))
+	return c.groupError(c.runner.Read(c.limits.Stopping, fn))
 }
 
-// write checks the caller's permission on a group, calls decide with the state machine, and waits until the change
-// that decide returns is committed. An error from decide is returned as it is, except that Overloaded becomes
-// CoordinatorUnavailable.
+// write checks the caller's permission on a group, calls fn with the coordinator's locked state, and waits until the
+// records that fn returns are committed. It appends them even if fn also returns an error. That error is passed on,
+// except that Overloaded becomes CoordinatorUnavailable.
 func (c *Coordinator) write(
 	caller *broker.Caller, permission api.Permission, group string,
-	decide func(*txn.Machine, time.Time) (statelog.Change, error),
+	fn func(*txn.Machine, time.Time) (statelog.Change, error),
 ) error {
 	if err := caller.CheckGroup(permission, group); err != nil {
 		return err
 	}
 	var refused error
 	err := c.runner.Write(c.limits.Aborted, func(m *txn.Machine, now time.Time) (change statelog.Change, _ error) {
-		change, refused = decide(m, now)
+		change, refused = fn(m, now)
 		return change, nil
 	})
 	if err != nil || errors.Is(refused, errcode.Overloaded) {
@@ -198,29 +203,29 @@ func (c *Coordinator) write(
 	return refused
 }
 
-// tryPeek calls look with the state machine and returns its result, which may be stale or uncommitted. It fails if no
-// state machine is loaded, for example because this node is not the leader.
-func tryPeek[T any](c *Coordinator, look func(*txn.Machine, time.Time) T) (value T, err error) {
+// tryPeek calls fn with the coordinator's locked state, and returns its result. It does not wait for replication, so
+// the result may be stale or uncommitted. It fails if the state is not loaded, for example on a follower.
+func tryPeek[T any](c *Coordinator, fn func(*txn.Machine, time.Time) T) (value T, err error) {
 	err = c.runner.Peek(func(m *txn.Machine, now time.Time) error {
-		value = look(m, now)
+		value = fn(m, now)
 		return nil
 	})
 	return value, err
 }
 
-// peek calls look with the state machine and returns its result, which may be stale or uncommitted. If no state
-// machine is loaded, peek returns the zero value. The caller must not assume that its next read or write fails in that
-// case, because either may load a new state machine.
-func peek[T any](c *Coordinator, look func(*txn.Machine, time.Time) T) T {
-	value, _ := tryPeek(c, look)
+// peek calls fn with the coordinator's locked state, and returns its result, which may be stale or uncommitted. If the
+// state is not loaded, for example on a follower, peek returns the zero value. The caller cannot rely on a later step
+// to fail in that case, because that step may load the state.
+func peek[T any](c *Coordinator, fn func(*txn.Machine, time.Time) T) T {
+	value, _ := tryPeek(c, fn)
 	return value
 }
 
-// measure loads the state machine and returns the result of size, or 0 if the load fails. Requests use it to estimate
-// the size of a response, so that they can reserve the memory before they build it.
-func (c *Coordinator) measure(size func(*txn.Machine) int) int {
+// measure estimates the size of a response, so that a request can reserve the memory before it builds the response. It
+// loads the coordinator's state if necessary, and calls sizeOf with it. It returns 0 if the load fails.
+func (c *Coordinator) measure(sizeOf func(*txn.Machine) int) int {
 	_ = c.runner.Load(c.limits.Stopping) // the request's read tries again
-	return peek(c, func(m *txn.Machine, _ time.Time) int { return size(m) })
+	return peek(c, func(m *txn.Machine, _ time.Time) int { return sizeOf(m) })
 }
 
 // groupError converts a replication or resource-limit error to an error code that Kafka's clients expect from a
@@ -239,6 +244,7 @@ func (c *Coordinator) groupError(err error) error {
 }
 
 // Memory returns the bytes that group members and committed offsets use on this node.
+// Both are 0 if the coordinator's state is not loaded, as on a follower.
 func (c *Coordinator) Memory() (members, offsets int64) {
 	_ = c.runner.Peek(func(m *txn.Machine, _ time.Time) error {
 		members, offsets = m.Memory()
@@ -254,7 +260,8 @@ func (c *Coordinator) maintain() {
 	var last *txn.Machine // only its address is used
 	var lastExpiry time.Time
 	for c.scheduler.Sleep(c.limits.Stopping, loadInterval) == nil {
-		// After a load, expiry waits for one interval, so that members that could not be saved have time to rejoin.
+		// A different state machine means that the state was just loaded from the log. Expiry then waits for one
+		// interval, so that members that could not be saved have time to rejoin.
 		if m := c.readClock(); m != last {
 			last, lastExpiry = m, c.now()
 		}

@@ -55,7 +55,7 @@ type PartitionLag struct {
 	end uint64 // the offset up to which Lag counts
 }
 
-// groupOffset is the offset of a group in a partition.
+// groupOffset is a group's committed offset and lag in one partition. For a share group, it is the start offset.
 type groupOffset struct {
 	api.GroupOffset
 	queue *QueueState // contains GroupOffset.Queue; nil unless the group is a share group
@@ -79,8 +79,8 @@ type progress struct {
 
 var errProgressUnknown = errcode.New(errcode.NotCoordinator, "the leader has changed while it measured the lag: retry")
 
-// confirmedProgress returns a group's offsets and lags. Unlike progressOf, it fails if the state machine was missing or
-// replaced during the call, because the group would then wrongly appear to have no lag.
+// confirmedProgress returns a group's offsets and lags. It fails if the coordinator's state was not loaded, or was
+// reloaded during the call, for example at a change of leader. The group would then wrongly appear to have no lag.
 func (c *Coordinator) confirmedProgress(caller *broker.Caller, d *groups.Description) (progress, error) {
 	identify := func(m *txn.Machine, _ time.Time) *txn.Machine { return m }
 	machine := peek(c, identify)
@@ -108,6 +108,7 @@ func (c *Coordinator) progressOf(caller *broker.Caller, d *groups.Description) (
 		}
 		if err == nil && o.Next >= 0 {
 			next := uint64(o.Next)
+			// Lag counts up to the last stable offset, and excludes the records below the log start offset.
 			g.offsets = append(g.offsets, groupOffset{GroupOffset: api.GroupOffset{
 				Topic: p.Topic, Partition: p.Index, Offset: next, Metadata: o.Metadata,
 				End: b.Stable, Lag: b.Stable - min(max(next, b.Start), b.Stable),
@@ -128,8 +129,10 @@ func totalLag(offsets []groupOffset) (lag uint64) {
 // server's own status and metrics, so it checks no permissions.
 func (c *Coordinator) Lags() []Lag {
 	lags := c.withoutGaps(c.topicLags())
+	// For share groups, also measure the age of the oldest unfinished record. That reads the log, within a budget. So
+	// the worst partition of each (group, topic) pair comes first, then the second worst, and so on.
 	var queues []*QueueState
-	for rank := range maxPartitionLags { // so that each pair gets an age before any pair gets a second one
+	for rank := range maxPartitionLags {
 		for _, l := range lags {
 			if rank < len(l.Partitions) && l.Partitions[rank].Queue != nil {
 				queues = append(queues, l.Partitions[rank].Queue)
@@ -156,6 +159,7 @@ func (c *Coordinator) withoutGaps(lags []Lag) []Lag {
 				End:       p.end,
 				Committed: true,
 			}
+			// Share groups, for which Queue is set, keep their lag.
 			if p.Queue == nil && r.isGap(unread) {
 				l.Lag -= p.Lag
 				p.Lag = 0
@@ -188,6 +192,7 @@ func (c *Coordinator) topicLags() (lags []Lag) {
 				sum.Lag += p.Lag
 			}
 			lags = append(lags, sum)
+			// Discard the smaller half now and then, to bound the memory.
 			if len(lags) == 2*maxLags {
 				lags = largest(lags)
 			}
@@ -264,6 +269,7 @@ func (c *Coordinator) recordLags() {
 		sample := lagsAt{c.now(), c.largestLags()}
 		h := &c.history
 		h.mu.Lock()
+		// Drop the oldest sample if the history is full.
 		h.samples = append(slices.Delete(h.samples, 0, max(len(h.samples)+1-maxSamples, 0)), sample)
 		h.mu.Unlock()
 	}

@@ -28,7 +28,8 @@ type Pending[T any] struct {
 }
 
 // begin starts a JoinGroup or SyncGroup request without waiting for its response. It requires read permission on the
-// group. decide runs under the state machine's lock, and receives the callback that completes the request.
+// group. The last argument handles the request: it runs under the state machine's lock, and receives the callback that
+// delivers the response.
 func begin[T any](
 	c *Coordinator, caller *broker.Caller, group string,
 	decide func(*txn.Machine, time.Time, func(T, error)) statelog.Change,
@@ -59,7 +60,7 @@ func (p *Pending[T]) Wait(caller *broker.Caller) (none T, err error) {
 	ctx, cancel := caller.Meter.Watch(p.coordinator.broker.Limits.Stopping)
 	defer cancel()
 	err = p.coordinator.scheduler.Await(ctx, p.done)
-	if err != nil && err == ctx.Err() { // the machine may still set the value
+	if err != nil && err == ctx.Err() { // p.value may still be written, so do not read it
 		return none, errcode.NotCoordinator
 	}
 	return p.value, err
@@ -70,6 +71,7 @@ func (p *Pending[T]) Wait(caller *broker.Caller) (none T, err error) {
 func (c *Coordinator) Join(caller *broker.Caller, group string, r groups.JoinRequest) *Pending[groups.JoinResponse] {
 	r.Owner = caller.Meter.Owner()
 	if caller.MayUseGroup(api.PermissionRead, group) && c.hasConsumers(group) {
+		// A join in a KIP-848 group does not wait for other members, so the result is complete at once.
 		a, err := c.joinConsumers(caller, group, &r)
 		p := &Pending[groups.JoinResponse]{coordinator: c, value: a, done: make(chan error, 1)}
 		p.done <- err
@@ -102,6 +104,7 @@ func (c *Coordinator) joinConsumers(
 		return refusal, err
 	}
 	j.Heartbeat.TopicsVersion = c.node.Catalog().TopicsVersion()
+	// As for a KIP-848 heartbeat: add the member, compute the target assignment, and move the member towards it.
 	err = c.write(caller, api.PermissionRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
 		if caller.Meter.Gone() {
 			return statelog.Change{}, errClientGone
@@ -142,8 +145,8 @@ func (c *Coordinator) Heartbeat(caller *broker.Caller, group string, s groups.Se
 	if err := caller.CheckGroup(api.PermissionRead, group); err != nil {
 		return err
 	}
-	// In a mixed group, the classic members may be the only ones that are running, so they too must notice new
-	// partitions.
+	// In a KIP-848 group, the classic members may be the only ones that are running, so their heartbeats too must
+	// trigger a new assignment when partitions are added.
 	r := groups.ConsumerRequest{Member: s.ID, TopicsVersion: c.node.Catalog().TopicsVersion()}
 	needsAssignment := false
 	heartbeat := func(m *txn.Machine, now time.Time) error {
@@ -159,6 +162,7 @@ func (c *Coordinator) Heartbeat(caller *broker.Caller, group string, s groups.Se
 	if err == nil {
 		return nil
 	}
+	// Repeat the heartbeat, and this time wait until the state that it has seen is committed.
 	return c.read(caller, api.PermissionRead, group, heartbeat)
 }
 

@@ -38,6 +38,7 @@ func (o *Offset) name() string { return fmt.Sprint(o.Partition.Topic(), "/", o.P
 // resolve looks up the partition of each offset. It sets Err if the partition does not exist, or if the caller does not
 // have the permission on its topic. It returns an error if this node cannot serve the request at all.
 func (c *Coordinator) resolve(caller *broker.Caller, permission api.Permission, offsets []Offset) error {
+	// Load the coordinator's state before looking up topics.
 	if err := c.runner.Load(c.limits.Stopping); err != nil { // otherwise a name could still mean a deleted topic
 		return c.groupError(err)
 	}
@@ -61,9 +62,9 @@ func isNodeError(err error) bool {
 // topic, and charges the offsets' memory to the caller. Only Sender and Retention need to be set in r. Unless Commit
 // returns an error, it reports the result for each offset in its Err field.
 //
-// A commit by a non-member is written to the server's log, because that is how tools reset a group. However, consumers
-// with manually assigned partitions send such commits all the time. So if repeated is true, which means that the
-// connection's previous commit was for the same group, only a commit that rewinds an offset is logged.
+// Tools reset a group by committing as a non-member, so such a commit produces a log message for operators. However,
+// consumers with manually assigned partitions send such commits all the time. The last argument says that the
+// connection's previous commit was for the same group. In that case, only a commit that rewinds an offset is logged.
 func (c *Coordinator) Commit(
 	caller *broker.Caller, group string, r groups.CommitRequest, offsets []Offset, repeated bool,
 ) error {
@@ -113,10 +114,11 @@ func (c *Coordinator) logOffsets(
 	}
 }
 
-// commit is the common part of plain and transactional offset commits. It checks permissions, copies the valid offsets
-// into r, commits the change that decide returns, and sets Err for each offset that failed.
+// commit is the common part of plain and transactional offset commits. It checks permissions, and copies the valid
+// offsets into r. It then calls makeChange, and commits the records that it returns. It sets Err for each offset that
+// has failed, even if they all fail for the same reason.
 func (c *Coordinator) commit(caller *broker.Caller, group string, r *groups.CommitRequest, offsets []Offset,
-	decide func(*txn.Machine, time.Time) (statelog.Change, error)) error {
+	makeChange func(*txn.Machine, time.Time) (statelog.Change, error)) error {
 	if err := caller.CheckGroup(api.PermissionRead, group); err != nil {
 		return err
 	}
@@ -134,13 +136,14 @@ func (c *Coordinator) commit(caller *broker.Caller, group string, r *groups.Comm
 		p := o.partition()
 		r.Offsets[p] = o.Offset
 		if _, known := r.TopicIDs[p.Topic]; !known {
+			// The lookup fails only if the topic was just deleted.
 			t, _ := c.node.Catalog().Lookup(p.Topic)
 			r.TopicIDs[p.Topic] = caller.TopicID(broker.Topic(t))
 		}
 	}
 	refused := c.reserveCommitMemory(caller, group, r)
 	if refused == nil {
-		refused = c.write(caller, api.PermissionRead, group, decide)
+		refused = c.write(caller, api.PermissionRead, group, makeChange)
 	}
 	for i := range offsets {
 		offsets[i].Err = cmp.Or(offsets[i].Err, refused, offsets[i].Check())
@@ -178,8 +181,9 @@ func (c *Coordinator) Fetch(caller *broker.Caller, group string, sender *groups.
 	})
 }
 
-// FetchAll returns all committed offsets of a group in the topics that the caller may describe, sorted by topic and
-// partition. refused is an error for this group, as from [Coordinator.Fetch]. failed is a resource-limit error.
+// FetchAll serves an OffsetFetch for all topics that the caller may describe, and sorts the offsets by topic and
+// partition. The first error concerns only this group, such as a missing permission. The second error means that the
+// whole request has hit a resource limit.
 func (c *Coordinator) FetchAll(
 	caller *broker.Caller, group string, sender *groups.Sender,
 ) (offsets []Offset, refused, failed error) {
@@ -208,6 +212,7 @@ func (c *Coordinator) FetchAll(
 	}
 	for _, p := range slices.SortedFunc(maps.Keys(all), comparePartitions) {
 		ref := broker.Named(p.Topic, p.Index)
+		// If the partition numbers differ, the offset belongs to a deleted topic of the same name.
 		if number, err := caller.Resolve(api.PermissionDescribe, &ref); err == nil && number == p.Number {
 			offsets = append(offsets, Offset{Partition: ref, Offset: all[p], Unstable: unstable[p]})
 		}
@@ -222,9 +227,9 @@ func comparePartitions(a, b groups.Partition) int {
 var errForbiddenOffsets = errcode.New(errcode.GroupForbidden,
 	"the group has offsets in a topic that the user may not read")
 
-// Delete deletes an empty group and its offsets. It requires delete permission on the group. For a group that is not
-// reserved, a grant on any topic can imply that permission. So unless an explicit ACL allows the deletion, the caller
-// also needs read permission on each topic in which the group has offsets.
+// Delete deletes an empty group and its offsets. It requires delete permission on the group. A user can have that
+// permission implicitly, through a permission on any one topic. So unless an ACL on the group allows the deletion, the
+// caller also needs read permission on each topic in which the group has offsets.
 func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 	leave, err := caller.Meter.EnterScan()
 	if err != nil {
@@ -258,6 +263,7 @@ func (c *Coordinator) Delete(caller *broker.Caller, group string) error {
 	if slices.ContainsFunc(partitions, func(p groups.Partition) bool { return forbidden(p.Number) }) {
 		return errForbiddenOffsets
 	}
+	// A large group takes several log entries to delete.
 	for more := true; more; {
 		deleteSome := func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
 			if shares {
@@ -305,6 +311,7 @@ func (c *Coordinator) DeleteOffsets(caller *broker.Caller, group string, offsets
 	}
 	slices.SortFunc(partitions, comparePartitions)
 	partitions = slices.Compact(partitions)
+	// Each round deletes as many offsets as fit into one log entry.
 	for {
 		var subscribed map[string]bool
 		deleteSome := func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
@@ -315,6 +322,7 @@ func (c *Coordinator) DeleteOffsets(caller *broker.Caller, group string, offsets
 				return change, err
 			}
 			partitions = slices.DeleteFunc(partitions, func(p groups.Partition) bool { return subscribed[p.Topic] })
+			// true keeps the group, even if this deletes its last offset.
 			change, partitions = m.Delete(now, group, partitions, true)
 			return change, nil
 		}
@@ -340,8 +348,10 @@ func (c *Coordinator) Expire() {
 	c.expireIDs()
 	for _, d := range c.list() {
 		if d.Kind == groups.Share {
+			// Delete the share group's state for partitions that no longer exist.
 			c.forgetQueues(d.Name)
 		}
+		// Each round deletes as many offsets as fit into one log entry.
 		for peek(c, func(m *txn.Machine, now time.Time) bool { return len(m.Expired(now, d.Name, c.deleted)) > 0 }) {
 			err := c.runner.Write(c.limits.Stopping, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
 				change, _ := m.Delete(now, d.Name, m.Expired(now, d.Name, c.deleted), false)

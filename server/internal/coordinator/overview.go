@@ -132,6 +132,7 @@ func (c *Coordinator) describeGroup(caller *broker.Caller, s api.GroupSelection)
 		Offsets:   []api.GroupOffset{},
 		Truncated: truncated || len(offsets) > api.MaxGroupOffsets,
 	}
+	// The history has the lag of all topics together, so it is shown only to a caller that may describe them all.
 	if g.Hidden == 0 {
 		g.History = c.history.of(s.Group)
 	}
@@ -139,6 +140,7 @@ func (c *Coordinator) describeGroup(caller *broker.Caller, s api.GroupSelection)
 	var queues []*QueueState
 	memory := len(g.Members) * jsonItemMemory
 	for _, o := range offsets[:min(len(offsets), api.MaxGroupOffsets)] {
+		// The offsets' metadata is returned only to a request for a single topic.
 		if s.Topic == "" {
 			o.Metadata = ""
 		}
@@ -151,6 +153,8 @@ func (c *Coordinator) describeGroup(caller *broker.Caller, s api.GroupSelection)
 	if !caller.Meter.TryTake(memory) { // waiting would hold g in memory that is not accounted for
 		return api.Group{}, limit.ErrExhausted
 	}
+	// For a share group, fill in the age of each partition's oldest unfinished record. g.Offsets points to these
+	// states.
 	c.measureAges(queues)
 	slices.SortFunc(g.Offsets, func(a, b api.GroupOffset) int {
 		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
@@ -171,6 +175,7 @@ func (c *Coordinator) inspect(caller *broker.Caller, name string) (d groups.Desc
 	case d.State == groups.Dead:
 		return d, g, explainRefusal(name, errcode.UnknownGroup)
 	}
+	// Reserve the memory for a copy of the group's offsets.
 	count := c.measure(func(m *txn.Machine) int { return m.Size(name).Offsets })
 	each := limit.GrowthFactor * offsetMemory
 	if d.Kind == groups.Share {
@@ -192,6 +197,7 @@ func membersOf(caller *broker.Caller, d *groups.Description) (_ []api.GroupMembe
 	members, assigned := []api.GroupMember{}, 0
 	shown := d.Members[:min(len(d.Members), api.MaxGroupMembers)]
 	for _, m := range shown {
+		// Only one of the next three blocks finds partitions: for a KIP-848 group, a share group, or a classic group.
 		all := []api.Assignment{}
 		if c := m.Consumer; c != nil {
 			remaining := max(api.MaxGroupOffsets-assigned, 0)
@@ -207,6 +213,7 @@ func membersOf(caller *broker.Caller, d *groups.Description) (_ []api.GroupMembe
 		}
 		d.Assigned(&m, func(topic []byte, partition int32) {
 			assigned++
+			// A classic assignment comes from a client, so its topic names may be invalid.
 			if assigned > api.MaxGroupOffsets || broker.CheckName(string(topic)) != nil {
 				return
 			}
@@ -258,6 +265,7 @@ func shareAssignment(caller *broker.Caller, m *share.Member, assigned *int) []ap
 }
 
 // subscriptionOf returns the subscription of a member, with at most maxTopics names. It returns nil in a classic group.
+// Topics that the caller may not describe are omitted, and Hidden is then set.
 func subscriptionOf(caller *broker.Caller, m *groups.Member, maxTopics int) (_ *api.Subscription, truncated bool) {
 	s := &api.Subscription{Topics: []string{}}
 	var names []string

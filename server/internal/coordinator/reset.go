@@ -48,6 +48,7 @@ func (c *Coordinator) resetGroup(caller *broker.Caller, r api.Reset) (result api
 	case shares:
 		err = c.MoveQueues(caller, r.Group, offsets)
 	default:
+		// Commit as a non-member (generation -1), which succeeds only if the group has no members.
 		err = c.Commit(caller, r.Group, groups.CommitRequest{Sender: groups.Sender{Generation: -1}}, offsets, false)
 	}
 	refused := firstRefusal(offsets)
@@ -123,6 +124,7 @@ func (c *Coordinator) planReset(caller *broker.Caller, r *api.Reset, base progre
 	if err := caller.Meter.Take(len(offsets) * jsonItemMemory); err != nil {
 		return nil, err
 	}
+	// Look up timestamps, and limit each offset to its partition's range. EachPartition visits them in any order.
 	failures := make([]error, len(offsets)) // the message should name the first partition, and not the quickest
 	err = caller.EachPartition(len(offsets), func(i int) error {
 		failures[i] = target.clamp(caller, &offsets[i])
@@ -131,8 +133,9 @@ func (c *Coordinator) planReset(caller *broker.Caller, r *api.Reset, base progre
 	return offsets, cmp.Or(cmp.Or(failures...), err)
 }
 
-// topicsToReset returns the sorted topics to which a reset applies: those that the request names, or else those in
-// base. base holds the offsets of r.ToGroup if the reset copies that group, and otherwise the group's own offsets.
+// topicsToReset returns the sorted topics to which an offset reset applies. If the request names none, they are the
+// topics in base.offsets. These are the group's own offsets or, if the reset copies another group, that group's
+// offsets.
 func topicsToReset(r *api.Reset, base progress) ([]string, error) {
 	topics := r.Topics
 	switch {
@@ -158,8 +161,8 @@ func topicsToReset(r *api.Reset, base progress) ([]string, error) {
 
 // resetTarget describes the new offsets that an offset reset asks for.
 type resetTarget struct {
-	// byTopic holds the new offset of each partition to reset. If it is nil, all partitions are reset to time or, if
-	// time is nil too, to offset.
+	// byTopic holds the new offset of each partition to reset. If it is nil, one of the next two fields applies to all
+	// partitions: the time if it is set, and otherwise the offset.
 	byTopic map[string]map[int32]groups.Offset
 	time    *time.Time
 	offset  int64
@@ -179,6 +182,7 @@ func targetOf(r *api.Reset, base progress) (t resetTarget, err error) {
 	t = resetTarget{byTopic: map[string]map[int32]groups.Offset{}, exact: len(r.Offsets) > 0}
 	wanted := r.Offsets
 	if !t.exact {
+		// Copying another group's offsets is a shift by 0. The sum is kept between 0 and math.MaxInt64.
 		shift := *cmp.Or(r.Shift, new(int64))
 		for _, o := range base.offsets {
 			next := int64(o.Offset) + min(shift, math.MaxInt64-int64(o.Offset))
@@ -194,6 +198,7 @@ func targetOf(r *api.Reset, base progress) (t resetTarget, err error) {
 }
 
 // parseTarget parses the destination of an offset reset: earliest, latest, an offset, or an RFC 3339 time.
+// Earliest and latest become the offsets 0 and math.MaxInt64, which are later clamped to each partition's range.
 func parseTarget(to string) (resetTarget, error) {
 	switch to {
 	case api.Earliest, "start":
@@ -228,18 +233,19 @@ func (t *resetTarget) add(o api.NewOffset) error {
 	return nil
 }
 
-// offsetsIn returns the requested offsets for the partitions of a topic. They may still be out of range. If only is not
-// empty, it must be sorted, and restricts the result to these partitions.
-func (t *resetTarget) offsetsIn(topic broker.Topic, only []int32) (offsets []Offset, err error) {
-	for _, index := range append(slices.Sorted(maps.Keys(t.byTopic[topic.Name])), only...) {
+// offsetsIn returns the offsets to which a reset asks to move the partitions of a topic. They may still be out of
+// range. indexes is a sorted list of the partitions to reset, or empty for all of them.
+func (t *resetTarget) offsetsIn(topic broker.Topic, indexes []int32) (offsets []Offset, err error) {
+	for _, index := range append(slices.Sorted(maps.Keys(t.byTopic[topic.Name])), indexes...) {
 		if index < 0 || int(index) >= len(topic.Partitions) {
 			return nil, errcode.New(errcode.UnknownTopic, "topic %q has no partition %d", topic.Name, index)
 		}
 	}
 	for i := range topic.Partitions {
-		if _, selected := slices.BinarySearch(only, int32(i)); len(only) > 0 && !selected {
+		if _, selected := slices.BinarySearch(indexes, int32(i)); len(indexes) > 0 && !selected {
 			continue
 		}
+		// Without a list of offsets by partition, all partitions get the same offset.
 		wanted, listed := t.byTopic[topic.Name][int32(i)]
 		if t.byTopic == nil {
 			wanted.Next = t.offset

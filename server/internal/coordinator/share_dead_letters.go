@@ -50,6 +50,7 @@ func (c *Coordinator) prepareDeadLetters(r *share.AckRequest, bytesLeft int) {
 func (c *Coordinator) deliverable(m *txn.Machine, group string, all []share.DeadLetters) []share.DeadLetters {
 	return slices.DeleteFunc(all, func(l share.DeadLetters) bool {
 		name := m.Shares.Settings(group).DeadLetters.Topic
+		// A nil batch means that the group had no dead-letter topic. That is out of date if it has one now.
 		if l.Batch == nil {
 			return name != ""
 		}
@@ -109,6 +110,7 @@ func (c *Coordinator) flushDeadLetters(group string, retry bool) error {
 	if len(deadLetters) == 0 {
 		return refused
 	}
+	// Block topic deletions until the append is done.
 	defer c.broker.KeepTopics()()
 	err := c.runner.Write(c.limits.Stopping, func(m *txn.Machine, _ time.Time) (statelog.Change, error) {
 		return m.Shares.WriteDeadLetters(group, c.deliverable(m, group, deadLetters)), nil
@@ -117,7 +119,7 @@ func (c *Coordinator) flushDeadLetters(group string, retry bool) error {
 }
 
 // composeDeadLetters builds batches of dead letters for up to share.MaxQueues failed records, with a total size of at
-// most bytesLeft. It skips dead letters that cannot be written, and returns the first such error along with the rest.
+// most bytesLeft. It skips dead letters that cannot be written, so it can return both batches and the first error.
 func (c *Coordinator) composeDeadLetters(
 	group string, dead []share.DeadLetter, bytesLeft int,
 ) (all []share.DeadLetters, refused error) {
@@ -128,8 +130,10 @@ func (c *Coordinator) composeDeadLetters(
 		return nil, err
 	}
 	if settings.Topic == "" {
+		// The group no longer has a dead-letter topic. A result without a batch makes it drop the records.
 		return []share.DeadLetters{{Of: dead[:min(len(dead), share.MaxQueues)]}}, nil
 	}
+	// Use the permissions of the user who configured the dead-letter topic.
 	writer := c.broker.AsUser(settings.User)
 	defer writer.Meter.Close()
 	o := deadLetterBuilder{
@@ -207,6 +211,8 @@ func (o *deadLetterBuilder) add(l share.DeadLetter) error {
 		deadLetter, err = o.originals.find(l.Partition, l.Offset)
 	}
 	if err == nil {
+		// Clear the original's timestamp, so that the dead letter gets the current time, and replace any __dlq.*
+		// headers.
 		deadLetter.Timestamp = 0
 		deadLetter.Headers = slices.DeleteFunc(slices.Clone(deadLetter.Headers), isReserved)
 		deadLetter.Headers = append(deadLetter.Headers, o.headers(l, topic, index)...)
@@ -279,7 +285,7 @@ type recordFinder struct {
 	partition uint32
 	from, end uint64
 	records   batch.Reader
-	record    batch.Record // the next one in the batch, if has is set
+	record    batch.Record // the next one in the batch, if hasRecord is set
 	hasRecord bool
 }
 
@@ -291,6 +297,8 @@ func (f *recordFinder) find(number uint32, offset uint64) (_ batch.Record, err e
 	for err == nil && f.hasRecord && f.record.Offset < offset {
 		f.hasRecord, err = f.records.Next(&f.record)
 	}
+	// The cached batch can only be read forwards, so a lower offset needs a new read. So does any offset after an
+	// error.
 	f.from = offset
 	if err != nil {
 		f.end = 0
@@ -303,6 +311,7 @@ func (f *recordFinder) find(number uint32, offset uint64) (_ batch.Record, err e
 
 // open caches a copy of the batch that contains offset, and reads its first record.
 func (f *recordFinder) open(number uint32, offset uint64) (err error) {
+	// Release the memory of the previous batch.
 	f.caller.Meter.FreeRequest()
 	*f = recordFinder{caller: f.caller, partition: number}
 	var b batch.Framed

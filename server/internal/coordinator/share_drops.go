@@ -34,8 +34,8 @@ func newDropReport() *dropReport {
 	return &dropReport{totals: map[share.State]uint64{share.Rejected: 0, share.Exhausted: 0, share.Expired: 0}}
 }
 
-// add counts dropped jobs. It runs on the replication node's goroutine, which must not block, so it leaves the logging
-// to logDrops.
+// add counts jobs that a share group has given up on without a dead letter. It runs on the replication node's
+// goroutine, which must not block, so it only queues them for logDrops to log.
 func (r *dropReport) add(drops []share.Drop) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -49,7 +49,8 @@ func (r *dropReport) add(drops []share.Drop) {
 	}
 }
 
-// takeUnlogged returns and clears the drops that are not logged yet, and the number of jobs omitted from that list.
+// takeUnlogged returns and clears the reports of abandoned share group jobs that are not logged yet. It also returns
+// the number of jobs that did not fit into that list.
 func (r *dropReport) takeUnlogged() (drops []share.Drop, omitted uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -66,21 +67,22 @@ func (c *Coordinator) DropTotals() map[share.State]uint64 {
 	return maps.Clone(c.drops.totals)
 }
 
-// DroppedJobs returns, by share group, the number of jobs that were given up on without a dead letter, and that no
-// operator has redriven or dismissed yet. It returns nil on a follower, and checks no permissions.
+// DroppedJobs returns, by share group, the number of jobs that the group has given up on without a dead letter. Jobs
+// that an operator has since requeued or dismissed do not count. It returns nil on a follower, and checks no
+// permissions.
 func (c *Coordinator) DroppedJobs() map[string]int {
 	return peek(c, func(m *txn.Machine, _ time.Time) map[string]int { return m.Shares.Dropped() })
 }
 
-// watchDrops runs until the server stops, and logs the jobs that share groups drop. It also looks for unfinished jobs
-// whose records were removed, so that their loss is reported even while no worker is running.
+// watchDrops runs until the server stops, and logs the jobs that share groups give up on without a dead letter. It also
+// looks for unfinished jobs whose records were removed, so that their loss is reported even while no worker is running.
 func (c *Coordinator) watchDrops() {
 	for c.scheduler.Sleep(c.limits.Stopping, dropInterval) == nil {
 		names := peek(c, func(m *txn.Machine, _ time.Time) []string { return m.Shares.Names() })
 		slices.Sort(names)
 		for _, group := range names {
-			// The next round tries again. A queue that begins late still begins at offset 0, so it reports all expired
-			// jobs.
+			// Begin to track partitions that were added to the group's topics. After an error, the next round tries
+			// again. No loss goes unreported, because tracking always begins at offset 0.
 			_ = c.startAddedQueues(group)
 			c.expireJobs(group)
 		}
@@ -104,7 +106,7 @@ func (c *Coordinator) startAddedQueues(group string) error {
 			var refused error
 			start := func(m *txn.Machine, now time.Time) (change statelog.Change, _ error) {
 				if added := m.Shares.Added(group, topic.Partitions); len(added) > 0 {
-					// The group exists and keeps its owner, so none is passed.
+					// The owner of the memory quota can be "", because it matters only for a new group.
 					change, refused = m.Shares.Start(now, group, "", added)
 				}
 				return change, nil
@@ -120,7 +122,7 @@ func (c *Coordinator) startAddedQueues(group string) error {
 
 // expireJobs marks a share group's unfinished records below the log start offsets as expired.
 func (c *Coordinator) expireJobs(group string) {
-	_ = c.runner.Peek(func(m *txn.Machine, _ time.Time) error { // without a machine, there are no jobs
+	_ = c.runner.Peek(func(m *txn.Machine, _ time.Time) error { // fails only if no groups are loaded
 		m.Shares.Expire(group, c.logStart)
 		return nil
 	})
@@ -132,7 +134,7 @@ func (c *Coordinator) logStart(partition uint32) uint64 {
 	return u.Start
 }
 
-// logDrops logs warnings about the jobs that share groups have dropped since the last call.
+// logDrops logs warnings about the jobs that share groups have given up on, without a dead letter, since the last call.
 func (c *Coordinator) logDrops() {
 	const message = "share group dropped jobs; zue-client group failed lists them"
 	drops, omitted := c.drops.takeUnlogged()

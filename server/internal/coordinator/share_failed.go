@@ -22,8 +22,8 @@ const (
 	maxShownRanges, partitionRanges = 55_000, 4
 	// rangeMemory estimates the memory, in bytes, for one range of failed offsets in a response.
 	rangeMemory = 200
-	// searchBytes limits how much of the log a redrive reads to learn which failed records compaction has removed.
-	// Each offset range that the redrive reads or finds counts as at least minSearchBytes.
+	// Before failed jobs are delivered again, the log is read to learn which of their records compaction has removed.
+	// searchBytes limits that read. Each offset range that is read or found counts as at least minSearchBytes.
 	searchBytes, minSearchBytes = 256 << 20, 16 << 10
 )
 
@@ -63,9 +63,10 @@ type failedQueue struct {
 	failures  []share.Failure
 }
 
-// failedQueues returns the failed jobs of a share group by partition, limited to query.Topic if that is set. result
-// counts the jobs that are not listed: those whose offsets are no longer known, and those whose dead letters are not
-// written yet. The caller must have the given permission on the group and on each topic with failed jobs.
+// failedQueues returns the records on which a share group has given up, by partition, limited to query.Topic if that is
+// set. The second result only counts further failed records: those whose offsets are no longer known, and those whose
+// dead letters are not written yet. The caller must have the given permission on the group and on each topic with
+// failed records.
 func (c *Coordinator) failedQueues(
 	caller *broker.Caller, permission api.Permission, query api.JobQuery,
 ) (found []failedQueue, result api.FailedJobs, err error) {
@@ -93,6 +94,7 @@ func (c *Coordinator) failedQueues(
 	if err != nil {
 		return nil, result, err
 	}
+	// A listing may skip topics that the caller cannot see, but a change for the whole group must not.
 	if hidden > 0 && query.Topic == "" && permission != api.PermissionDescribe {
 		return nil, result, errcode.New(errcode.TopicForbidden,
 			"the group also reads topics that the user may not read: name a topic")
@@ -100,6 +102,7 @@ func (c *Coordinator) failedQueues(
 	if query.Topic != "" {
 		queues = slices.DeleteFunc(queues, func(q Queue) bool { return q.Partition.Topic() != query.Topic })
 	}
+	// Include the records that retention has removed since the last periodic check.
 	c.expireJobs(query.Group)
 	err = c.runner.Read(c.limits.Stopping, func(m *txn.Machine, _ time.Time) error {
 		if m.Summary(query.Group).Kind != groups.Share {
@@ -166,7 +169,8 @@ func (c *Coordinator) redrive(caller *broker.Caller, query api.JobQuery) (api.Fa
 	return result, err
 }
 
-// forgetJobs removes dropped jobs, and optionally dead-lettered ones, from a share group's list of failed jobs.
+// forgetJobs lets an operator dismiss the jobs that a share group has given up on without a dead letter. With
+// query.DeadLettered, it also dismisses those that have one. It returns the dismissed jobs.
 func (c *Coordinator) forgetJobs(caller *broker.Caller, query api.JobsToForget) (api.FailedJobs, error) {
 	queues, _, err := c.failedQueues(caller, api.PermissionRead, query.JobQuery)
 	if err != nil {
@@ -179,8 +183,9 @@ func (c *Coordinator) forgetJobs(caller *broker.Caller, query api.JobsToForget) 
 	return api.FailedJobs{Jobs: jobs}, err
 }
 
-// changeFailures calls decide for each partition with failed jobs, appends the resulting changes, and waits until all
-// of them are committed. It returns the jobs that decide reported as affected.
+// changeFailures applies an operator's action, such as a redelivery, to a share group's failed jobs. It runs the
+// callback once for each partition, and waits until all resulting changes are committed. It returns the jobs that the
+// callback has reported as affected.
 func (c *Coordinator) changeFailures(
 	queues []failedQueue, decide func(m *share.Machine, partition uint32) (statelog.Change, []share.Failure),
 ) (_ api.JobList, err error) {
@@ -223,6 +228,7 @@ func (s *recordSearch) divide(q failedQueue, start uint64) (present []share.Rang
 			return nil, nil, err
 		}
 		present = append(present, found...)
+		// The gaps around the ranges that were found are the removed records.
 		for _, r := range found {
 			if f.First < r.First {
 				removed = append(removed, share.Failure{First: f.First, End: r.First, State: f.State})
@@ -237,7 +243,7 @@ func (s *recordSearch) divide(q failedQueue, start uint64) (present []share.Rang
 }
 
 // find returns the offsets in [first, end) that compaction has not removed. It reads the log only if the topic is
-// compacted.
+// compacted. Once s.budget is used up, it assumes that all remaining offsets have records.
 func (s *recordSearch) find(p broker.PartitionRef, first, end uint64) (found []share.Range, err error) {
 	reader := shareReader{caller: s.caller}
 	for first < end && s.budget > 0 && s.caller.Compacted(p) {
@@ -247,6 +253,7 @@ func (s *recordSearch) find(p broker.PartitionRef, first, end uint64) (found []s
 		next, err := s.caller.Batches(span, func(batches []batch.Framed) {
 			for i := 0; i < len(batches) && unreadable == nil; i++ {
 				var ranges []share.Range
+				// Decode the batch to learn which offsets it still has.
 				_, ranges, unreadable = reader.cutCompacted(&batches[i], []share.Range{{First: first, End: end}})
 				s.budget -= len(batches[i].Body) + broker.DecompressedSize(batches[i].Body) + len(ranges)*minSearchBytes
 				for _, r := range ranges {

@@ -37,8 +37,8 @@ type ShareFetch struct {
 	Reset *share.Reset
 	// Decompressed makes batches count for MaxBytes with their length after decompression.
 	Decompressed bool
-	// Existing makes the request fail unless the group exists and already has delivery state for the topic. Like
-	// Holder.Receipts, it may be set only if Partitions lists all partitions of a single topic.
+	// If Existing is true, the request fails unless the group has read the topic before. Both Existing and
+	// Holder.Receipts require that Partitions lists all partitions of a single topic.
 	Existing bool
 
 	// Settings and Unfinished are results: the group's settings, and the counts of its locked and delayed records.
@@ -86,6 +86,7 @@ func (c *Coordinator) ShareFetch(caller *broker.Caller, request *ShareFetch) err
 		f.acks = &share.AckRequest{Group: f.Group}
 	}
 	err := f.run()
+	// run clears f.acks once the acknowledgements are committed.
 	if f.acks != nil {
 		for i := range f.Acks {
 			f.Acks[i].Err = cmp.Or(f.Acks[i].Err, err)
@@ -108,7 +109,7 @@ func (f *shareFetch) run() error {
 		if err := cmp.Or(f.caller.CheckGroup(api.PermissionRead, f.Group), f.resolve()); err != nil {
 			return err
 		}
-		a, err := f.step()
+		a, err := f.ackAndAcquire()
 		if err != nil {
 			return err
 		}
@@ -117,12 +118,14 @@ func (f *shareFetch) run() error {
 		}
 		f.Settings = a.Settings
 		f.Unfinished = a.Unfinished
-		// If the group or its delivery state is deleted while the request waits, the request must not recreate it,
-		// because it might then deliver all jobs a second time.
+		// If the group or its delivery state is deleted while an HTTP worker (Holder.Receipts) waits, the request must
+		// not recreate it, because it might then deliver all jobs a second time. So what exists now must exist in later
+		// rounds.
 		f.Existing = f.Holder.Receipts && a.Exists
 		f.continues = f.continues || f.Existing && len(a.Missing) < len(f.bounds)
 		delivered := f.deliver(&a)
-		// Start all missing queues now. If a later request did that, it would skip the records that arrive in between.
+		// Set the start offsets of all partitions that the group has never read. If a later request did that, it would
+		// skip the records that arrive in between.
 		for missing := range slices.Chunk(a.Missing, share.MaxQueues) {
 			if err = f.startQueues(missing, &a.Settings); err != nil {
 				break
@@ -136,8 +139,8 @@ func (f *shareFetch) run() error {
 		case len(a.Missing) > 0 || a.Incomplete:
 			continue
 		}
-		// Locked offsets without a record were a gap, and records may follow it. A very long gap takes several
-		// requests.
+		// If offsets were locked but none had a record, they were a gap, as compaction leaves it. Records may follow,
+		// so try again without waiting. A very long gap takes several requests.
 		skipped := len(a.Deliveries) > 0 && c.now().Sub(deadline) < c.limits.Timeouts.Fetch
 		if !skipped && !f.await(&a, deadline.Sub(c.now())) {
 			return nil
@@ -180,6 +183,7 @@ func (f *shareFetch) prepareAcks() {
 // end offsets. It sets Err for the other partitions.
 func (f *shareFetch) resolve() error {
 	f.readable, f.bounds = f.readable[:0], f.bounds[:0]
+	// A request that only acknowledges reads no partitions.
 	if f.MaxRecords <= 0 || f.MaxBytes <= 0 {
 		return nil
 	}
@@ -205,12 +209,13 @@ func (f *shareFetch) resolve() error {
 	return nil
 }
 
-// step applies the acknowledgements and acquires offsets in one change. If it has done either, it waits until the
-// change is committed and this node is confirmed to be the leader still.
-func (f *shareFetch) step() (a share.Acquisition, err error) {
+// ackAndAcquire applies a share fetch's acknowledgements, and locks further offsets for it, in one log entry. If it has
+// done either, it waits until the entry is committed and this node has confirmed that it is still the leader.
+func (f *shareFetch) ackAndAcquire() (a share.Acquisition, err error) {
 	c := f.coordinator
 	var committed chan error
 	if f.acks != nil && len(f.acks.DeadLetters) > 0 {
+		// Block topic deletions until the dead letters are appended.
 		defer c.broker.KeepTopics()()
 	}
 	err = c.runner.Begin(c.limits.Aborted, func(m *txn.Machine, now time.Time) (change statelog.Change) {
@@ -236,9 +241,11 @@ func (f *shareFetch) step() (a share.Acquisition, err error) {
 		err = c.scheduler.Await(context.Background(), committed)
 	}
 	if err != nil {
+		// Unlock the offsets, because they will not be delivered.
 		f.settle(a.Deliveries)
 		return a, c.broker.Error(err)
 	}
+	// Report the results of the acknowledgements, and clear them so that the next round does not repeat them.
 	for i := 0; f.acks != nil && i < len(f.Acks); i++ {
 		f.Acks[i].Err = f.acks.Acks[i].Err
 	}
@@ -270,6 +277,7 @@ func (f *shareFetch) deliver(a *share.Acquisition) bool {
 			p.Err = nil // deliver what was read; the next request runs into the error again
 		}
 	}
+	// Give back the locked offsets that have no record, or did not fit into the response.
 	f.settle(a.Deliveries)
 	f.caller.CountSent(records)
 	return records > 0
@@ -288,10 +296,11 @@ func (f *shareFetch) settle(deliveries []share.Delivery) {
 	})
 }
 
-// await waits up to wait for records to be appended or released, and reports whether the fetch should try again. It
-// returns false at once if a partition has an error.
-func (f *shareFetch) await(a *share.Acquisition, wait time.Duration) bool {
+// await waits for at most maxWait until records are appended or released, and reports whether the share fetch should
+// try again. It returns false at once if a partition has an error.
+func (f *shareFetch) await(a *share.Acquisition, maxWait time.Duration) bool {
 	hasError := func(p SharePartition) bool { return p.Err != nil }
+	// a.Freed is a context that is canceled when records are released. It is nil if there is nothing to wait for.
 	if a.Freed == nil || len(f.bounds) == 0 || slices.ContainsFunc(f.Partitions, hasError) {
 		return false
 	}
@@ -303,7 +312,7 @@ func (f *shareFetch) await(a *share.Acquisition, wait time.Duration) bool {
 			Stable:    a.Settings.Committed,
 		}
 	}
-	return f.caller.Await(a.Freed, wait, positions)
+	return f.caller.Await(a.Freed, maxWait, positions)
 }
 
 // queueSearch is a partition in which a share group's start offset must be looked up by timestamp, because
@@ -350,10 +359,12 @@ func (f *shareFetch) startQueues(missing []int, settings *share.Settings) error 
 				return c.broker.Error(err)
 			}
 		}
+		// The default is "latest".
 		offset := bounds.Until(settings)
 		switch {
 		case p.Ref.Index() >= width:
-			offset = 0 // all records of an added partition are jobs, so those before its log start offset have expired
+			// The partition was added after the group began to read the topic, so the group must not skip any record.
+			offset = 0 // records below the log start offset are then reported as expired
 		case reset.Earliest:
 			offset = bounds.Start
 		case reset.Age != nil && p.Err == nil:
@@ -408,7 +419,7 @@ func (c *Coordinator) EndShareSession(group string, h share.Holder) {
 	if c.limits.Stopping.Err() != nil {
 		return
 	}
-	_ = c.runner.Peek(func(m *txn.Machine, _ time.Time) error { // without a machine, the locks run out
+	_ = c.runner.Peek(func(m *txn.Machine, _ time.Time) error { // if this fails, the locks time out instead
 		m.Shares.EndSession(group, h)
 		c.options.Observer.SessionEnded(h)
 		return nil

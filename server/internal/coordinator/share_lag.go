@@ -16,17 +16,17 @@ import (
 // Each read counts as at least minAgeBytes.
 const ageBytes, minAgeBytes = 64 << 20, 16 << 10
 
-// QueueState is the state of a share group in one partition. backlog is the range from the first unfinished offset to
-// the end; the timestamp of its first record gives the age of the backlog.
+// QueueState is the state of a share group in one partition, for lag reports.
 type QueueState struct {
 	api.QueueState
+	// backlog is the range from the first unfinished offset to the end. Its first record gives the age of the lag.
 	backlog broker.Span
 }
 
 // queueProgress returns a share group's start offset and lag in each partition that the caller may describe. It does
 // not measure the ages of records.
 func (c *Coordinator) queueProgress(caller *broker.Caller, group string) (g progress) {
-	queues, hidden, _ := c.namedQueues(caller, group) // confirmedProgress notices a missing machine
+	queues, hidden, _ := c.namedQueues(caller, group) // fails only if no groups are loaded; g is then empty
 	committed := peek(c, func(m *txn.Machine, _ time.Time) bool {
 		g.members = m.Size(group).Members
 		c.measureQueues(m, group, queues)
@@ -103,10 +103,12 @@ func (r *ageReader) firstTimestamp(s broker.Span) (ms int64, empty bool) {
 	return ms, !found && s.From >= s.End
 }
 
-// search returns the timestamp of the first record in b whose offset is at least from. If it cannot read the batch, it
-// returns broker.NoTime and true. It does not wait for memory, because metrics matter most during an overload.
-func (r *ageReader) search(b *batch.Framed, from uint64) (ms int64, found bool) {
+// search returns the timestamp of the first record in b at or after minOffset. If it cannot read the batch, it returns
+// broker.NoTime and true, so that the caller stops searching. It does not wait for memory, because metrics matter most
+// during an overload.
+func (r *ageReader) search(b *batch.Framed, minOffset uint64) (ms int64, found bool) {
 	memory := broker.DecompressedSize(b.Body)
+	// The caller has already subtracted minAgeBytes for this read.
 	r.budget -= max(len(b.Body)+memory-minAgeBytes, 0)
 	if !r.caller.Meter.TryTake(memory) {
 		return broker.NoTime, true
@@ -115,7 +117,7 @@ func (r *ageReader) search(b *batch.Framed, from uint64) (ms int64, found bool) 
 	records, err := batch.Open(b.Body, b.Offset, memory)
 	var rec batch.Record
 	for more := err == nil; more; {
-		if more, err = records.Next(&rec); more && rec.Offset >= from {
+		if more, err = records.Next(&rec); more && rec.Offset >= minOffset {
 			return rec.Timestamp, true
 		}
 	}

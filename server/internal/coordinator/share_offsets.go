@@ -81,7 +81,8 @@ func (c *Coordinator) measureQueues(m *txn.Machine, group string, queues []Queue
 }
 
 // AllQueues returns a share group's progress in all partitions that the caller may describe, sorted by topic and
-// partition. refused is an error for this group, as from [Coordinator.Queues]. failed is a resource-limit error.
+// partition. The first error concerns only this group, such as a missing permission. The second error means that the
+// whole request has hit a resource limit.
 func (c *Coordinator) AllQueues(caller *broker.Caller, group string) (queues []Queue, refused, failed error) {
 	leave, err := caller.Meter.EnterScan()
 	if err != nil {
@@ -109,6 +110,7 @@ func (c *Coordinator) namedQueues(caller *broker.Caller, group string) (queues [
 		return nil, 0, err
 	}
 	for _, number := range numbers {
+		// The partition of a deleted topic has the name "", and matches neither case below.
 		topic, index, _ := caller.PartitionName(number)
 		ref := broker.Named(topic, index)
 		switch found, err := caller.Resolve(api.PermissionDescribe, &ref); {
@@ -149,7 +151,7 @@ func (c *Coordinator) MoveQueues(caller *broker.Caller, group string, offsets []
 	for more := true; more; more = len(positions) > 0 {
 		part := positions[:min(len(positions), share.MaxMoves(group))]
 		err := c.write(caller, api.PermissionRead, group, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
-			m.Shares.Expire(group, c.logStart) // the move would hide the jobs that have expired since the last search
+			m.Shares.Expire(group, c.logStart) // report jobs lost to retention before the reset hides them
 			return m.Shares.Move(now, group, caller.Meter.Owner(), part)
 		})
 		if err != nil {
@@ -193,6 +195,7 @@ func (c *Coordinator) RemoveQueues(caller *broker.Caller, group string, topics [
 		if r.Err = cmp.Or(caller.CheckTopic(api.PermissionRead, r.Name), err); r.Err != nil {
 			continue
 		}
+		// The topic keeps this error unless the group has state in one of its partitions.
 		r.Err = errcode.New(errcode.UnknownTopic, "There is no offset information to delete.")
 		for _, number := range t.Partitions {
 			if _, found := slices.BinarySearch(queues, number); found {
@@ -201,6 +204,7 @@ func (c *Coordinator) RemoveQueues(caller *broker.Caller, group string, topics [
 			}
 		}
 	}
+	// Each round deletes as many partitions as fit into one log entry.
 	for more := true; more; {
 		removeSome := func(m *txn.Machine, _ time.Time) (change statelog.Change, err error) {
 			if d := m.Summary(group); d.Kind != groups.Share {

@@ -37,9 +37,10 @@ type shareReader struct {
 	full         bool             // no further batch may be added
 }
 
-// read returns the batches that contain the offsets in d.Locked, as many as fit into the response, and sets d.Found and
-// d.Examined. If none of these offsets has a record, read advances d.Examined to the next record below until.
-func (r *shareReader) read(p broker.PartitionRef, d *share.Delivery, until uint64) (framed []byte, err error) {
+// read returns the batches with the offsets that a share fetch has locked (d.Locked), as many as fit into the response.
+// It sets d.Found to the offsets that have a record, and d.Examined to the offset up to which it has read. If none has
+// a record, it skips ahead to the next record, but not beyond endOffset.
+func (r *shareReader) read(p broker.PartitionRef, d *share.Delivery, endOffset uint64) (framed []byte, err error) {
 	for _, locked := range d.Locked {
 		for d.Examined < locked.End && !r.full && err == nil {
 			span := broker.Span{
@@ -58,6 +59,7 @@ func (r *shareReader) read(p broker.PartitionRef, d *share.Delivery, until uint6
 					framed, refused = r.add(framed, &batches[i], d)
 				}
 			})
+			// Stop if a read makes no progress.
 			r.full = r.full || failed == nil && next == span.From // the node has lost its log
 			if err = cmp.Or(failed, refused); err == nil && !r.full {
 				d.Examined = max(d.Examined, min(next, locked.End))
@@ -65,14 +67,15 @@ func (r *shareReader) read(p broker.PartitionRef, d *share.Delivery, until uint6
 		}
 	}
 	if len(d.Found) == 0 && !r.full && err == nil {
-		d.Examined = r.skipGap(p, d.Examined, until)
+		d.Examined = r.skipGap(p, d.Examined, endOffset)
 	}
 	return framed, err
 }
 
-// add appends the acquired records of batch b to framed, and notes their offsets in d. If they do not fit into the
-// response, it sets r.full instead.
-func (r *shareReader) add(framed []byte, b *batch.Framed, d *share.Delivery) ([]byte, error) {
+// add appends the acquired records of batch b to out, which holds a response's batches in Kafka's format. It notes
+// their offsets in d. If they do not fit into the response, it sets r.full instead. The first batch may exceed the size
+// limit.
+func (r *shareReader) add(out []byte, b *batch.Framed, d *share.Delivery) ([]byte, error) {
 	body, found, err := r.cut(b, d.Locked)
 	size := len(body)
 	if r.decompressed {
@@ -80,20 +83,21 @@ func (r *shareReader) add(framed []byte, b *batch.Framed, d *share.Delivery) ([]
 	}
 	switch {
 	case err != nil:
-		return framed, err
+		return out, err
 	case len(found) == 0:
-		return framed, nil
+		return out, nil
 	case r.hasBatch && size > r.bytesLeft:
 		r.full = true
-		return framed, nil
+		return out, nil
 	case len(body) > maxForwardedBytes && r.caller.Forwarded():
-		return framed, errcode.New(errcode.Overloaded,
+		return out, errcode.New(errcode.Overloaded,
 			"the batch at offset %d has %d bytes, which cannot pass between nodes: ask the leader", b.Offset, len(body))
 	}
 	if err := r.caller.Meter.Take((1 + limit.GrowthFactor) * len(body)); err != nil {
-		return framed, err
+		return out, err
 	}
 	checksum := b.Checksum
+	// If cut has built a smaller batch, that batch needs a new checksum.
 	if &body[0] != &b.Body[0] {
 		checksum = batch.Checksum(body)
 	}
@@ -104,17 +108,19 @@ func (r *shareReader) add(framed []byte, b *batch.Framed, d *share.Delivery) ([]
 	r.bytesLeft -= batch.FrameSize + size
 	r.hasBatch = true
 	r.full = r.bytesLeft <= 0
-	return append(batch.AppendFrameInEpoch(framed, b.Offset, broker.BatchEpoch(b), checksum, len(body)), body...), nil
+	return append(batch.AppendFrameInEpoch(out, b.Offset, broker.BatchEpoch(b), checksum, len(body)), body...), nil
 }
 
-// cut returns the offsets in locked for which batch b has a record, and a batch body with only these records. The body
-// of a compressed or compacted batch is returned whole.
+// cut reduces batch b to the records that a share fetch has locked. It returns the new batch body, and the locked
+// offsets that have a record in b. The body of a compressed or compacted batch is returned whole.
 func (r *shareReader) cut(b *batch.Framed, locked []share.Range) (body []byte, found []share.Range, err error) {
 	h, _ := batch.ParseHeader(b.Body) // the log has verified the batch
+	// Skip the locked ranges that end before the batch.
 	first, _ := slices.BinarySearchFunc(locked, b.Offset+1, func(l share.Range, end uint64) int {
 		return cmp.Compare(l.End, end)
 	})
 	locked = locked[first:]
+	// If the batch has fewer records than offsets, compaction has removed some.
 	if h.Count != h.LastOffsetDelta+1 {
 		return r.cutCompacted(b, locked)
 	}
@@ -138,8 +144,8 @@ func (r *shareReader) cut(b *batch.Framed, locked []share.Range) (body []byte, f
 	return body, found, err
 }
 
-// cutCompacted returns the whole body of batch b, and the offsets in locked for which b has a record. It decodes the
-// batch, because the header does not say which records compaction has removed.
+// cutCompacted finds out which of the locked offsets still have a record in batch b, and returns them with the
+// unchanged body of b. It decodes the batch, because the header does not say which records compaction has removed.
 func (r *shareReader) cutCompacted(
 	b *batch.Framed, locked []share.Range,
 ) (body []byte, found []share.Range, err error) {
@@ -164,34 +170,35 @@ func (r *shareReader) cutCompacted(
 	return b.Body, found, nil
 }
 
-// skipGap returns the offset of the first record in [from, until), or until if there is none. If it fails or runs for
-// longer than gapTime, it returns the offset that it has reached.
-func (r *shareReader) skipGap(p broker.PartitionRef, from, until uint64) uint64 {
-	for began := r.now(); from < until && r.now().Sub(began) < gapTime; {
-		record := until
-		span := broker.Span{Partition: p, From: from, End: until, Committed: r.committed, Bytes: gapBytes}
+// skipGap skips offsets without records, as compaction and aborted transactions leave them. It returns the offset of
+// the first record in [from, endOffset), or endOffset if there is none. If it fails or runs for longer than gapTime, it
+// returns the offset that it has reached.
+func (r *shareReader) skipGap(p broker.PartitionRef, from, endOffset uint64) uint64 {
+	for began := r.now(); from < endOffset && r.now().Sub(began) < gapTime; {
+		record := endOffset
+		span := broker.Span{Partition: p, From: from, End: endOffset, Committed: r.committed, Bytes: gapBytes}
 		next, err := r.caller.Batches(span, func(batches []batch.Framed) {
-			for i := 0; i < len(batches) && record == until; i++ {
-				record = r.firstRecord(&batches[i], from, until)
+			for i := 0; i < len(batches) && record == endOffset; i++ {
+				record = r.firstRecord(&batches[i], from, endOffset)
 			}
 		})
-		if record < until || err != nil || next == from {
+		if record < endOffset || err != nil || next == from {
 			return min(record, next)
 		}
-		from = min(next, until)
+		from = min(next, endOffset)
 	}
 	return from
 }
 
-// firstRecord returns the offset of a batch's first record in [from, until), or else until. If it cannot read the
-// batch, it returns from.
-func (r *shareReader) firstRecord(b *batch.Framed, from, until uint64) uint64 {
-	_, found, err := r.cutCompacted(b, []share.Range{{First: from, End: until}})
+// firstRecord returns the offset of a batch's first record in [startOffset, endOffset), or endOffset if there is none.
+// If it cannot read the batch, it returns startOffset, so that the caller skips nothing.
+func (r *shareReader) firstRecord(b *batch.Framed, startOffset, endOffset uint64) uint64 {
+	_, found, err := r.cutCompacted(b, []share.Range{{First: startOffset, End: endOffset}})
 	switch {
 	case err != nil:
-		return from
+		return startOffset
 	case len(found) == 0:
-		return until
+		return endOffset
 	}
 	if planted.Bug("gap ends too late") {
 		return found[0].First + 1

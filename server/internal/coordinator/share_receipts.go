@@ -48,8 +48,8 @@ func (c *Coordinator) handleQueues() {
 type Receive struct {
 	Group, Topic string
 	MaxRecords   int
-	// Reset, if not nil, overrides the group's share.auto.offset.reset. Existing makes the request fail unless the
-	// group already has delivery state for the topic.
+	// Reset, if not nil, overrides the group's share.auto.offset.reset. If Existing is true, the request fails unless
+	// the group has read the topic before.
 	Reset    *share.Reset
 	Existing bool
 	// Wait is how long the request waits for a record. A follower does not send it to the leader, but waits itself.
@@ -109,12 +109,15 @@ func (p *ReceivedPartition) Records(caller *broker.Caller, visit func(rec *batch
 // Receive locks and returns records for an HTTP worker, and creates the share group if necessary. It works on any node,
 // and requires read permission on the group and on the topic.
 func (c *Coordinator) Receive(caller *broker.Caller, r Receive) (Received, error) {
+	// On the leader, the first call does all the waiting. A follower waits here, and asks the leader again when it sees
+	// an append, or after receivePoll.
 	for deadline := c.now().Add(r.Wait); ; r.Wait = deadline.Sub(c.now()) {
 		led, ends := caller.Leads(), c.endsOf(r.Topic)
 		got, err := broker.Call(caller, receiveJobs, r)
 		if err != nil || len(got.Partitions) > 0 || led || deadline.Sub(c.now()) <= 0 {
 			return got, err
 		}
+		// Do not recreate the group if it is deleted during the wait.
 		r.Existing = true
 		poll, cancel := context.WithTimeout(context.Background(), receivePoll)
 		again := caller.Await(poll, deadline.Sub(c.now()), ends)
@@ -128,6 +131,7 @@ func (c *Coordinator) Receive(caller *broker.Caller, r Receive) (Received, error
 // endsOf returns the end offsets of a topic's partitions, so that a follower can wait for new records. On the leader,
 // it returns nil.
 func (c *Coordinator) endsOf(topic string) (ends []catalog.Position) {
+	// Term is 0 unless this node is the leader.
 	if c.node.Term() != 0 {
 		return nil
 	}
@@ -176,6 +180,7 @@ func (c *Coordinator) receive(caller *broker.Caller, r Receive) (got Received, e
 		f.Partitions = append(f.Partitions, SharePartition{Ref: t.Partition((first + i) % len(t.Partitions))})
 	}
 	err = c.ShareFetch(caller, &f)
+	// The fetch would have created a missing group, so the name must belong to a group of another type.
 	if errors.Is(err, errcode.UnknownGroup) && !f.Existing {
 		return got, errcode.New(errcode.InvalidGroup,
 			"group %.250q is not a share group: delete it, or use another name", r.Group)
@@ -236,8 +241,9 @@ type Acknowledged struct {
 	Lock    time.Duration
 }
 
-// Acknowledge applies an HTTP worker's acknowledgements and appends atomically. It requires read permission on the
-// group and on the topics of the acknowledged records, and write permission on the topics of the appends.
+// Acknowledge applies an HTTP worker's acknowledgements, and atomically appends any new records that the worker sends
+// with them. It requires read permission on the group and on the topics of the acknowledged records, and write
+// permission on the topics of the new records.
 func (c *Coordinator) Acknowledge(caller *broker.Caller, a Acknowledgement) (Acknowledged, error) {
 	if err := a.check(); err != nil {
 		return Acknowledged{}, err
@@ -288,6 +294,7 @@ func (c *Coordinator) acknowledge(caller *broker.Caller, a Acknowledgement) (res
 	}
 	c.prepareDeadLetters(r, share.MaxBatchBytes-a.appendBytes())
 	if len(r.Appends)+len(r.DeadLetters) > 0 {
+		// Block topic deletions until the batches are appended.
 		defer c.broker.KeepTopics()()
 	}
 	var refused error

@@ -33,6 +33,7 @@ func (c *Coordinator) listOpenTransactions(caller *broker.Caller, _ api.None) (a
 	list := api.TransactionList{Count: len(open), Transactions: []api.Transaction{}}
 	for i, size := 0, 0; i < len(open) && size < maxListedBytes; i++ {
 		t := describeTransaction(caller, &open[i])
+		// Estimate the size in JSON. A partition index is assumed to need as many bytes as an escaped character.
 		memory := escapeFactor*(len(t.ID)+len(open[i].Partitions)) + (1+len(t.Partitions))*jsonItemMemory
 		if err := caller.Meter.Take(memory); err != nil {
 			return api.TransactionList{}, err
@@ -57,6 +58,7 @@ func describeTransaction(caller *broker.Caller, d *txn.Description) api.Transact
 			t.Partitions[topic] = append(t.Partitions[topic], index)
 		}
 	}
+	// As in Kafka, a transaction that commits offsets includes a partition of __consumer_offsets.
 	if d.WithOffsets && caller.Allows(api.PermissionDescribe, wire.OffsetsTopic) {
 		t.Partitions[wire.OffsetsTopic] = []int32{0}
 	}

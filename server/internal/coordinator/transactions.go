@@ -60,13 +60,14 @@ func (c *Coordinator) EndTransaction(caller *broker.Caller, r txn.Request, outco
 	})
 }
 
-// end commits the change returned by decide, which ends any open transaction of r.ID with the given outcome. Aborts,
-// and commits without offsets, succeed even on a full disk. If decide needs a new producer id, end stores one in
-// r.NewID and calls decide again.
+// end is the common part of EndTxn and InitProducerId, which both end any open transaction of r.ID. The callback
+// computes the records to append and the next producer epoch, and end commits the records. Aborts, and commits without
+// consumer offsets, succeed even on a full disk.
 func (c *Coordinator) end(caller *broker.Caller, r *txn.Request, outcome txn.State,
 	decide func(*txn.Machine, time.Time) (statelog.Change, txn.Producer, error)) (txn.Producer, error) {
 	var next txn.Producer
 	change := func(m *txn.Machine, now time.Time) (change statelog.Change, err error) {
+		// runner.Force appends even on a full disk, so refuse everything here that is not allowed then.
 		full := errors.Is(c.node.Refusal(), core.ErrDiskFull) && !m.EndsWithoutFreeSpace(r.ID, outcome)
 		if d, _ := m.Transaction(now, r.ID); full && d.State == txn.Ongoing {
 			return change, core.ErrDiskFull
@@ -83,6 +84,7 @@ func (c *Coordinator) end(caller *broker.Caller, r *txn.Request, outcome txn.Sta
 	}
 	err := c.runner.Force(c.limits.Aborted, change)
 	if errors.Is(err, txn.ErrNeedsProducerID) {
+		// The transactional id is new, or needs to replace its producer id. Allocate one, and try again.
 		id, failed := c.broker.NewProducerID(caller)
 		if failed != nil {
 			return txn.NoProducer, c.groupError(failed)
@@ -161,6 +163,7 @@ func (c *Coordinator) AddOffsets(
 func (c *Coordinator) Append(caller *broker.Caller, r txn.Request, a *broker.Append) {
 	forbidden := caller.CheckTransactionalID(api.PermissionWrite, r.ID)
 	var batches []*broker.Batch
+	// Collect the transactional batches. They must all come from the same producer id and epoch.
 	var partitions []uint32
 	var mixed error
 	for i := range a.Batches {
@@ -186,6 +189,7 @@ func (c *Coordinator) Append(caller *broker.Caller, r txn.Request, a *broker.App
 	if refused == nil && len(batches) > 0 {
 		missing, refused = c.admit(r, partitions)
 	}
+	// missing lists the partitions that are not in the transaction, in the same order as the batches.
 	for _, b := range batches {
 		b.Err = c.appendError(refused)
 		if refused == nil && len(missing) > 0 && missing[0] == b.To.Number() {
@@ -210,6 +214,7 @@ func (c *Coordinator) admit(r txn.Request, partitions []uint32) (missing []uint3
 		err := c.runner.Read(c.limits.Stopping, check)
 		return missing, err
 	}
+	// Add the partitions without waiting for the commit. Followed lets the caller's batches share the log entry.
 	var refused error
 	err = c.runner.Begin(c.limits.Stopping, func(m *txn.Machine, now time.Time) (change statelog.Change) {
 		change, refused = m.Add(now, r, partitions, false)
@@ -219,6 +224,7 @@ func (c *Coordinator) admit(r txn.Request, partitions []uint32) (missing []uint3
 	if err != nil || refused == nil {
 		return nil, err
 	}
+	// The refusal may rest on stale state, so try again, and this time wait for the commit.
 	return nil, c.runner.Write(c.limits.Stopping, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
 		return m.Add(now, r, partitions, false)
 	})
@@ -300,6 +306,7 @@ const timeoutInterval = 250 * time.Millisecond
 func (c *Coordinator) abortOverdue() {
 	for c.scheduler.Sleep(c.limits.Stopping, timeoutInterval) == nil {
 		for ids := peek(c, (*txn.Machine).Overdue); len(ids) > 0; ids = peek(c, (*txn.Machine).Overdue) {
+			// Force appends even on a full disk.
 			err := c.runner.Force(c.limits.Stopping, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
 				return m.AbortOverdue(now), nil
 			})
@@ -313,6 +320,7 @@ func (c *Coordinator) abortOverdue() {
 
 // expireIDs deletes the transactional ids that have expired.
 func (c *Coordinator) expireIDs() {
+	// Each round writes a limited number of tombstones. The condition is a dry run that checks whether any are left.
 	for len(peek(c, (*txn.Machine).ExpireIDs).Control) > 0 {
 		err := c.runner.Write(c.limits.Stopping, func(m *txn.Machine, now time.Time) (statelog.Change, error) {
 			return m.ExpireIDs(now), nil

@@ -54,8 +54,8 @@ type consumerProfile struct {
 
 // ownership is the current assignment of a KIP-848 group member: its epochs, and the partitions that it holds.
 type ownership struct {
-	// epoch is the member epoch, and previous is the epoch in the request that advanced it. The member may have missed
-	// responses, so every epoch from previous to epoch is accepted.
+	// epoch is the member epoch. The field previous holds the epoch that the member sent in the heartbeat that advanced
+	// it. The member may have missed responses, so both epochs and all in between are accepted.
 	epoch, previous int32
 	// The member may read the partitions in assigned, and must give up those in revoking. Both are sorted.
 	assigned, revoking []holding
@@ -129,16 +129,19 @@ func (c *consumer) noteHeartbeat(r *ConsumerRequest) {
 		c.epoch = r.Epoch
 	}
 	c.maxClaimableEpoch = 0
+	// A heartbeat omits the owned partitions if they have not changed.
 	if r.Owned == nil {
 		return
 	}
+	// Once the member has given up the revoked partitions, only its session timeout applies.
 	if !stillReads(r.Owned, c.revoking) {
 		c.revokeBy = c.expires // a member that reports in time is not removed while the cluster cannot store the report
 	}
+	// Responses repeat the assignment until the member has reported exactly these partitions.
 	c.reported = samePartitions(c.assigned, r.Owned)
 }
 
-func (c *consumer) restartSession() { c.expires = c.group.after(c.session) }
+func (c *consumer) restartSession() { c.expires = c.group.tickAfter(c.session) }
 
 // updatedProfile returns the member's identity and timeouts as they will be after heartbeat r. Fields that r omits keep
 // their values, unless r joins the group.
@@ -158,6 +161,7 @@ func (c *consumer) updatedProfile(r *ConsumerRequest) (p consumerProfile) {
 		session:    settings.duration(sessionTimeout),
 		interval:   settings.duration(heartbeatInterval),
 	}
+	// A member that uses the classic protocol chooses its own session timeout and heartbeat interval.
 	if r.classic != nil {
 		p.classic, p.session, p.interval = r.classic, r.classicSession, 0
 	}
@@ -181,14 +185,15 @@ func (c *consumer) memory(p *consumerProfile, target []assignor.Partition) int64
 	return int64(memberMemory + 2*text + partitionMemory*c.partitionCount(target))
 }
 
-// partitionCount returns the size of the union of target and the partitions that the member holds.
+// partitionCount returns how many distinct partitions the member either holds or has in the given target assignment.
 func (c *consumer) partitionCount(target []assignor.Partition) int {
 	return len(c.assigned) + len(c.revoking) + c.countNotHeld(target)
 }
 
-// setProfile replaces the member's profile and subscription, and charges their memory to p.owner. If that would exceed
-// the quota, it changes nothing and returns false. all is the member's group.
+// setProfile replaces a KIP-848 member's identity, timeouts and subscription, and charges their memory to p.owner. If
+// that would exceed the quota, it changes nothing and returns false. The first argument holds the members of its group.
 func (c *consumer) setProfile(all *consumers, p consumerProfile, s *subscription) bool {
+	// Members with equal subscriptions share one copy, which is charged and saved only when it first appears.
 	g, former, unknown := c.group, c.subscription, all.subscriptions[s.key] == nil
 	if unknown && !g.tryCharge(&s.charge, p.owner, s.bytes) {
 		return false
@@ -202,6 +207,7 @@ func (c *consumer) setProfile(all *consumers, p consumerProfile, s *subscription
 	if unknown {
 		g.saveSubscription(s)
 	}
+	// The member may have switched protocols, so update the group's counts of classic members.
 	c.countClassic(-1)
 	c.consumerProfile, c.subscription = p, all.subscribe(s)
 	c.countClassic(1)
@@ -246,6 +252,8 @@ func (c *consumer) rejoin(r *ConsumerRequest) error {
 	if c.epoch == StaticLeaveEpoch {
 		c.epoch = JoinEpoch
 	}
+	// The member must acknowledge its partitions again. It has one rebalance timeout to do so before they can be
+	// revoked.
 	for i := range c.assigned {
 		c.assigned[i].offered = true
 	}
@@ -264,8 +272,9 @@ func (c *consumer) pause() {
 	c.savePartitions()
 }
 
-// stillReads reports whether a member whose heartbeat lists owned may still be reading a partition in held. If owned is
-// nil, the heartbeat omitted the list, so the member is assumed to read all of them.
+// stillReads reports whether a member may still be reading any of the partitions in the second list. The first list has
+// the partitions that its heartbeat reports as owned. If that list is nil, the heartbeat has omitted it, so the member
+// is assumed to read all of them.
 func stillReads(owned []assignor.Partition, held []holding) bool {
 	return slices.ContainsFunc(held, func(h holding) bool { return owned == nil || contains(owned, h.Partition) })
 }
@@ -279,14 +288,17 @@ func (c *consumer) offTarget() bool {
 func (c *consumer) canStep(r *ConsumerRequest) bool {
 	switch {
 	case slices.ContainsFunc(c.assigned, r.acknowledges):
+		// The heartbeat confirms a newly assigned partition.
 		return true
 	case len(c.revoking) > 0:
+		// Nothing else can happen until the member has given up the revoked partitions.
 		return !stillReads(r.Owned, c.revoking)
 	case c.epoch != c.group.consumers.assignedEpoch:
 		return true
 	case !c.offTarget():
 		return false
 	}
+	// Progress means revoking a partition, or taking one that no other member holds any more.
 	_, surplus := c.split(r)
 	return len(surplus) > 0 || slices.ContainsFunc(c.target, c.group.consumers.free)
 }
@@ -297,9 +309,11 @@ func (all *consumers) free(p assignor.Partition) bool {
 	return !held
 }
 
-// split divides the member's assigned partitions into those to keep and those to revoke. A partition outside the target
-// assignment is kept while the member has not acknowledged it yet, but only until offerDeadline.
+// split divides the member's assigned partitions into those to keep and those to revoke, because they are not in its
+// target assignment.
 func (c *consumer) split(r *ConsumerRequest) (kept, surplus []holding) {
+	// A partition that was offered to the member but not acknowledged is kept until offerDeadline. The client may be
+	// about to start reading it, so its absence from a heartbeat would not prove that the client has given it up.
 	mayTake := r.Epoch != JoinEpoch && c.group.machine.now.Before(c.offerDeadline)
 	if planted.Bug("offered partition released") {
 		mayTake = false
@@ -325,6 +339,7 @@ func (c *consumer) step(r *ConsumerRequest) {
 	}
 	// A classic member is always saved, because JoinGroup has no field from which a new leader could learn its epoch.
 	unsaved := c.epoch == JoinEpoch || c.classic != nil
+	// Note the newly assigned partitions that this heartbeat lists as owned for the first time.
 	for i, h := range c.assigned {
 		if r.acknowledges(h) {
 			c.assigned[i].offered, unsaved = false, true
@@ -334,7 +349,8 @@ func (c *consumer) step(r *ConsumerRequest) {
 		unsaved = c.move(r) || unsaved
 	}
 	if unsaved {
-		c.group.tryCharge(&c.charge, c.owner, c.memory(&c.consumerProfile, c.target)) // it does not grow
+		// Refund the memory of the partitions that were given up. This cannot fail.
+		c.group.tryCharge(&c.charge, c.owner, c.memory(&c.consumerProfile, c.target))
 		c.savePartitions()
 	}
 }
@@ -344,15 +360,16 @@ func (r *ConsumerRequest) acknowledges(h holding) bool {
 	return h.offered && contains(r.Owned, h.Partition)
 }
 
-// move frees the partitions that the member has given up. It then revokes the partitions outside the target assignment
-// or, if there are none to wait for, advances the epoch and assigns new ones. It reports whether any partition changed.
+// move advances a KIP-848 member that has given up all revoked partitions. It frees those for other members, and
+// revokes any further partitions outside the target assignment. If the member reads none of these, it also gets the new
+// epoch and the free partitions of its target. move reports whether any partition has changed.
 func (c *consumer) move(r *ConsumerRequest) bool {
 	g, all, freed := c.group, c.group.consumers, len(c.revoking) > 0
 	all.release(c.revoking)
 	c.assigned, c.revoking = c.split(r)
 	changed := len(c.revoking) > 0
 	if stillReads(r.Owned, c.revoking) {
-		c.revokeBy = g.after(c.rebalance)
+		c.revokeBy = g.tickAfter(c.rebalance)
 	} else {
 		all.release(c.revoking)
 		c.revoking = nil
@@ -361,6 +378,7 @@ func (c *consumer) move(r *ConsumerRequest) bool {
 		}
 		changed = c.assignFree() || changed
 	}
+	// The member must acknowledge a changed assignment again.
 	c.reported = c.reported && !changed
 	return changed || freed
 }
@@ -372,6 +390,7 @@ func (c *consumer) assignFree() bool {
 	for _, p := range c.target {
 		if all.free(p) {
 			all.heldPartitions[p] = struct{}{}
+			// The partition counts as offered until a heartbeat lists it as owned.
 			c.assigned = append(c.assigned, holding{Partition: p, since: c.epoch, offered: true})
 			c.offerDeadline = c.group.machine.now.Add(c.rebalance)
 		}
@@ -390,6 +409,7 @@ func (c *consumer) response(r *ConsumerRequest) ConsumerResponse {
 	if awaitsPartitions || awaitsTarget {
 		a.Interval = min(a.Interval, waitingInterval)
 	}
+	// A client sends all fields of the heartbeat after an error, and then expects its assignment.
 	if !c.reported || r.full() {
 		a.Assignment = partitionsOf(c.assigned)
 	}

@@ -98,6 +98,7 @@ func (m *Machine) Plan(now time.Time, name string, r *ConsumerRequest) *Plan {
 		group: name, of: all, epoch: c.group.generation, installs: all.installs, topicsVersion: r.TopicsVersion,
 		assignor: assignors[all.assignor()], members: make([]plannedMember, 0, len(all.members)),
 	}
+	// A regex is evaluated with its user's permissions, so this request can refresh only the sender's own regex.
 	if s := c.subscription; s.unchangedBy(r) && s.needsMatch(now, r.TopicsVersion) {
 		p.unmatched, p.matches = s, matches{topicsVersion: r.TopicsVersion, at: now}
 	}
@@ -114,12 +115,13 @@ func (m *Machine) Plan(now time.Time, name string, r *ConsumerRequest) *Plan {
 	return p
 }
 
-// Run computes the new target assignment. It calls take to reserve memory before it allocates, and fails only if take
-// or topics.Match fails.
-func (p *Plan) Run(topics Topics, take func(bytes int) error) error {
-	if err := take(plannedMemberMemory * len(p.members)); err != nil {
+// Run computes a KIP-848 group's new target assignment, and stores it in p. It calls reserve before it allocates
+// memory, and fails only if that or topics.Match fails.
+func (p *Plan) Run(topics Topics, reserve func(bytes int) error) error {
+	if err := reserve(plannedMemberMemory * len(p.members)); err != nil {
 		return err
 	}
+	// Evaluate the requesting member's regex, if its matches are out of date.
 	if p.unmatched != nil {
 		names, err := topics.Match(p.unmatched.pattern)
 		if err != nil {
@@ -129,9 +131,10 @@ func (p *Plan) Run(topics Topics, take func(bytes int) error) error {
 	}
 	slices.SortFunc(p.members, comparePlanned)
 	g, names := p.subscriptions(topics)
+	// Look up the topics of each subscription, and count their partitions. A missing topic has none.
 	known, size := map[string]assignor.Topic{}, 0
 	for _, list := range names {
-		if err := take(plannedTopicMemory * len(list)); err != nil {
+		if err := reserve(plannedTopicMemory * len(list)); err != nil {
 			return err
 		}
 		var existing []assignor.Topic
@@ -148,7 +151,7 @@ func (p *Plan) Run(topics Topics, take func(bytes int) error) error {
 		}
 		g.Subscriptions = append(g.Subscriptions, existing)
 	}
-	if err := take(plannedPartitionMemory * size); err != nil {
+	if err := reserve(plannedPartitionMemory * size); err != nil {
 		return err
 	}
 	for i, target := range p.assignor(g) {
@@ -163,17 +166,19 @@ func (p *Plan) Run(topics Topics, take func(bytes int) error) error {
 // does not change when they restart with new member ids.
 func comparePlanned(a, b plannedMember) int {
 	if (a.instance == "") != (b.instance == "") {
+		// Reversed, so that the dynamic member, whose instance id is "", comes last.
 		return cmp.Compare(b.instance, a.instance)
 	}
 	return cmp.Or(cmp.Compare(a.instance, b.instance), cmp.Compare(a.id, b.id))
 }
 
-// subscriptions returns the assignor's input with only Members filled in, and the topic names of each distinct
-// subscription. A list of names may contain duplicates.
+// subscriptions prepares the assignor's input. It returns the topic names of each distinct subscription, possibly with
+// duplicates, and a group whose members refer to these lists by index. The caller fills in g.Subscriptions.
 func (p *Plan) subscriptions(topics Topics) (g assignor.Group, names [][]string) {
 	positions := map[*subscription]int{}
 	for _, m := range p.members {
 		s := m.subscription
+		// Use the new matches of the regex that this plan has just evaluated.
 		if s == p.unmatched {
 			m.matched = p.matches.names
 		}
@@ -209,10 +214,13 @@ func topicNames(topics Topics, partitions []assignor.Partition) (names []string)
 // it bumps the group epoch, the group's next change saves the epoch before any member learns of it.
 func (m *Machine) Install(p *Plan) {
 	g := m.groups[p.group]
+	// Discard the plan if the group was replaced, or another plan was installed, since the plan was made.
 	if g == nil || g.consumers != p.of || g.consumers.installs != p.installs {
 		return
 	}
 	all, epoch := g.consumers, p.epoch
+	// An assignment can change without a change of members, for example when partitions are added. It then needs a new
+	// epoch.
 	if epoch == all.assignedEpoch && slices.ContainsFunc(p.members, func(m plannedMember) bool { return m.changed }) {
 		if g.generation > epoch {
 			return // the next epoch has other members
@@ -225,10 +233,12 @@ func (m *Machine) Install(p *Plan) {
 	all.installs++
 	for _, planned := range p.members {
 		c := planned.member
+		// Skip members that have left or changed their subscription in the meantime.
 		if (planned.changed || c.overQuota) && all.members[c.id] == c && c.subscription == planned.subscription {
 			c.setTarget(planned.target)
 		}
 	}
+	// The partitions of removed members are now reassigned, so release the memory that was reserved for them.
 	if epoch == g.generation {
 		g.refund(&all.credit)
 	}
@@ -242,14 +252,15 @@ func (g *group) setMatches(s *subscription, m matches) {
 	s.matches = m
 	if !g.tryCharge(&s.charge, s.charge.owner, s.bytes+namesMemory(m.names)) {
 		s.matches.names = nil
-		g.tryCharge(&s.charge, s.charge.owner, s.bytes) // it does not grow
+		g.tryCharge(&s.charge, s.charge.owner, s.bytes) // cannot fail, because the charge does not grow
 	}
 }
 
-// setTarget sets the member's target assignment. The additional memory comes first from what removed members have left
-// behind, and then from the quota. If the target is too large, the member keeps its old one and is marked overQuota.
+// setTarget sets the member's target assignment, and charges the memory for it. If the target is too large, the member
+// keeps its old one and is marked overQuota.
 func (c *consumer) setTarget(target []assignor.Partition) {
 	g, bytes := c.group, c.memory(&c.consumerProfile, target)
+	// The group's credit is memory that stays reserved for the partitions of removed members. Use it before the quota.
 	inherited := min(max(bytes-c.charge.bytes, 0), g.consumers.credit.bytes)
 	c.overQuota = c.partitionCount(target) > maxMemberPartitions || !g.tryCharge(&c.charge, c.owner, bytes-inherited)
 	if !c.overQuota {

@@ -26,8 +26,8 @@ const (
 	controlVersion = 1
 )
 
-// controlKey returns the key of a group's control record in __consumer_offsets. Depending on kind, id is a member id,
-// the hash of a subscription, or empty.
+// controlKey returns the key of a record in __consumer_offsets that only Zue reads: one for a KIP-848 member, a
+// subscription, or a group's settings. id is the member id, the hash of the subscription, or empty for settings.
 func controlKey(kind int16, group, id string) []byte {
 	return append(kbin.AppendString(kbin.AppendInt16(nil, kind), group), id...)
 }
@@ -38,7 +38,7 @@ func (m *Machine) putControl(key, value []byte) {
 	m.change.Control = append(m.change.Control, batch.Record{Key: key, Value: value})
 }
 
-// deleteConsumerRecords writes tombstones for both records of the KIP-848 member with the given id.
+// deleteConsumerRecords writes tombstones for the saved profile and the saved assignment of a KIP-848 member.
 func (g *group) deleteConsumerRecords(id string) {
 	g.machine.putControl(controlKey(profileKind, g.name, id), nil)
 	g.machine.putControl(controlKey(partitionsKind, g.name, id), nil)
@@ -62,8 +62,8 @@ func (c *consumer) saveProfile() {
 	c.group.machine.putControl(controlKey(profileKind, c.group.name, c.id), b)
 }
 
-// decodeProfile decodes a record written by saveProfile. If the value is malformed, it returns the zero profile, whose
-// session times out at once.
+// decodeProfile decodes the saved identity and timeouts of a KIP-848 member, and the hash of its subscription. If the
+// value is malformed, it returns the zero profile, whose session times out at once.
 func decodeProfile(value []byte) (p consumerProfile, subscriptionKey []byte) {
 	b := kbin.Reader{Src: value}
 	duration := func() time.Duration { return time.Duration(b.Int32()) * time.Millisecond }
@@ -80,6 +80,7 @@ func decodeProfile(value []byte) (p consumerProfile, subscriptionKey []byte) {
 		interval:   interval,
 	}
 	subscriptionKey = b.Span(sha256.Size)
+	// Only a member that uses the classic protocol has more data: the protocols of its JoinGroup request.
 	var protocols []Protocol
 	for len(b.Src) > 0 && len(protocols) < maxProtocols {
 		protocols = append(protocols, Protocol{b.String(), bytes.Clone(b.Bytes())})
@@ -150,6 +151,7 @@ func appendHoldings(b []byte, held []holding) []byte {
 		}
 		held = held[n:]
 	}
+	// A partition count of 0 ends the list.
 	return append(b, 0)
 }
 
@@ -235,13 +237,15 @@ func (m *Machine) restoreConsumers(name string, epoch int32, saved savedConsumer
 			group:             g,
 			maxClaimableEpoch: epoch,
 		}
+		// Members share equal subscriptions, so only the first of them is charged.
 		if c.subscription.members == 1 {
 			g.forceCharge(c.subscription.charge)
 		}
 		c.ownership = decodePartitions(saved[savedKey{partitionsKind, id}])
 		c.assigned, c.revoking = all.claim(c.assigned), all.claim(c.revoking)
+		// Target assignments are not saved, so the member keeps its partitions until a new one is computed.
 		c.target = partitionsOf(c.assigned)
-		c.revokeBy = g.after(c.rebalance)
+		c.revokeBy = g.tickAfter(c.rebalance)
 		c.offerDeadline = m.now.Add(c.rebalance)
 		c.charge = memoryCharge{c.owner, c.memory(&c.consumerProfile, c.target)}
 		g.forceCharge(c.charge)

@@ -37,7 +37,7 @@ type ConsumerRequest struct {
 	// Owned has the partitions that the member reads.
 	Owned []assignor.Partition
 
-	// These fields are set only in the translation of a classic member's join.
+	// These fields are set only if the request was converted from a classic member's JoinGroup.
 	classic        *classicState
 	classicSession time.Duration
 }

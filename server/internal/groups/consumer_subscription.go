@@ -42,7 +42,7 @@ type matches struct {
 }
 
 // newSubscription returns a subscription to sorted topic names and to a regex, which may be empty. The regex matches
-// only topics that user may describe.
+// only topics that the given user may describe.
 func newSubscription(names []string, pattern, user string) *subscription {
 	s := &subscription{
 		names:   names,
@@ -59,10 +59,13 @@ func newSubscription(names []string, pattern, user string) *subscription {
 // namesMemory estimates the memory, in bytes, that a list of topic names occupies.
 func namesMemory(names []string) int64 {
 	const header = 24 // of a string, and for the rounding of its allocation
+	// The extra eighth allows for the allocator, which rounds sizes up.
 	return int64(namesBytes(names)*9/8 + header*len(names))
 }
 
 // unchangedBy reports whether heartbeat r leaves the subscription as it is.
+// Omitted fields count as unchanged. A regex must also come from the same user, whose permissions decide what it
+// matches.
 func (s *subscription) unchangedBy(r *ConsumerRequest) bool {
 	sameNames := r.Topics == nil || slices.Equal(r.Topics, s.names)
 	return sameNames && valueOr(r.Pattern, s.pattern) == s.pattern && (s.pattern == "" || r.User == s.user)
@@ -72,6 +75,8 @@ func (s *subscription) unchangedBy(r *ConsumerRequest) bool {
 func (s *subscription) unmatched() bool { return s.pattern != "" && s.matches.names == nil }
 
 // needsMatch reports whether the subscription has a pattern whose matches may be out of date.
+// They are out of date when topics have changed, and after matchInterval, because the user's permissions may have
+// changed.
 func (s *subscription) needsMatch(now time.Time, topicsVersion uint64) bool {
 	return s.pattern != "" && (s.matches.topicsVersion < topicsVersion || now.Sub(s.matches.at) >= matchInterval)
 }
@@ -108,6 +113,7 @@ func (g *group) unsubscribe(s *subscription) {
 	if s.members == 0 {
 		delete(g.consumers.subscriptions, s.key)
 		g.refund(&s.charge)
+		// Write a tombstone for the subscription's record.
 		g.machine.putControl(s.recordKey(g.name), nil)
 	}
 }

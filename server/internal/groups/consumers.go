@@ -71,7 +71,7 @@ type consumers struct {
 	// The group epoch and the version of the topic metadata for which the target assignment was computed.
 	assignedEpoch int32
 	topicsVersion uint64
-	installs      uint64 // number of assignments on this machine
+	installs      uint64 // number of target assignments applied since the group was loaded
 }
 
 // newConsumers returns the empty member set of a KIP-848 group with the given assignment epoch.
@@ -85,15 +85,18 @@ func newConsumers(epoch int32) *consumers {
 	}
 }
 
-// BeginHeartbeat is the fast path of a KIP-848 heartbeat. It restarts the member's session timeout, and returns the
-// first step that the request still needs. The response is valid only with StepNone. It changes no durable state.
+// BeginHeartbeat is the fast path of a KIP-848 heartbeat, and changes no durable state. It restarts the member's
+// session timeout. If nothing else needs to be done, it returns the response and StepNone. Otherwise it returns the
+// stage with which the caller must continue: updating the member, computing the assignment, or reconciling.
 func (m *Machine) BeginHeartbeat(now time.Time, name string, r *ConsumerRequest) (ConsumerResponse, Step) {
 	m.now = now
+	// The member joins (epoch 0) or leaves (a negative epoch).
 	if r.Epoch <= JoinEpoch {
 		return ConsumerResponse{}, StepRegister
 	}
 	c, err := m.findConsumer(name, r)
 	if err != nil || c.overQuota {
+		// The later stages report the error.
 		return ConsumerResponse{}, StepRegister
 	}
 	c.noteHeartbeat(r)
@@ -174,10 +177,12 @@ func (m *Machine) findConsumer(name string, r *ConsumerRequest) (*consumer, erro
 				"member %s has replaced member %s as instance %s", c.id, r.Member, *r.Instance)
 		}
 	}
+	// The request must use the member's protocol. Both classic fields are nil for the KIP-848 protocol.
 	if c == nil || c.classic != r.classic {
 		return nil, errcode.New(errcode.UnknownMember,
 			"group %s has no member %s: it must give up its partitions, and join again", name, r.Member)
 	}
+	// An older epoch is accepted if the member claims no partition that it has lost since.
 	missedResponse := r.Epoch >= c.previous && r.Epoch < c.epoch && c.countNotHeld(r.Owned) == 0
 	if r.Epoch > JoinEpoch && !c.hasEpoch(r.Epoch) && !missedResponse {
 		return nil, errcode.New(errcode.MemberFenced,
@@ -216,6 +221,7 @@ func (g *group) joinConsumer(r *ConsumerRequest) error {
 		return errcode.New(errcode.InstanceInUse,
 			"member %s still is instance %s: it must leave first, or its session must end", static.id, instance)
 	}
+	// A known member id with another instance id counts as a new member.
 	if c != nil && c.instance != instance {
 		g.removeConsumer(c)
 		c = nil
@@ -246,6 +252,7 @@ func (g *group) addConsumer(r *ConsumerRequest) error {
 		return errNoMemory
 	}
 	if g.consumers == nil {
+		// Stop waiting for classic members that were given an id, but have not joined with it yet.
 		for id := range g.expected {
 			g.stopExpecting(id)
 		}
@@ -271,7 +278,7 @@ func (all *consumers) insert(c *consumer) {
 	}
 }
 
-// removeConsumer removes a member, and frees its partitions.
+// removeConsumer removes a member of a KIP-848 group, frees its partitions, and bumps the group epoch.
 func (g *group) removeConsumer(c *consumer) {
 	all := g.consumers
 	all.release(c.assigned)
@@ -281,6 +288,7 @@ func (g *group) removeConsumer(c *consumer) {
 	delete(all.static, c.instance)
 	c.countClassic(-1)
 	g.refund(&c.charge)
+	// Keep the memory for its partitions reserved, so that other members can take them over even if the quota is full.
 	if all.credit.bytes == 0 {
 		all.credit.owner = c.owner
 	}
@@ -331,7 +339,8 @@ func (g *group) tickConsumers() {
 		}
 	}
 	if len(late) > maxRemovals {
-		g.after(0)
+		// Leave the rest to the next tick, to limit the size of the log entry.
+		g.tickAfter(0)
 	}
 	// Map order is random, but a simulation must be repeatable.
 	slices.SortFunc(late, func(a, b *consumer) int { return cmp.Compare(a.id, b.id) })

@@ -66,7 +66,9 @@ type initialRebalance struct {
 	end   time.Time // the delay is not extended beyond this time
 }
 
-// addGroup adds an empty group to the state machine. The caller must call finishUpdate on it.
+// addGroup adds an empty group to the state machine. If the name has committed offsets, the group continues with the
+// type and the generation that were kept with them. The caller must call finishUpdate, which saves the group or
+// schedules its removal.
 func (m *Machine) addGroup(name string) *group {
 	g := &group{
 		machine:         m,
@@ -94,12 +96,14 @@ func (g *group) unused() bool { return g.state == Empty && len(g.expected) == 0 
 func (g *group) finishUpdate() {
 	g.tryDowngrade()
 	offsets := g.machine.offsets[g.name]
-	// The next leader loads the saved state, which therefore must not be much larger than what the quotas account for.
+	// Save the group again when it has shrunk by a third. The next leader loads the saved state, which therefore must
+	// not be much larger than what the memory quotas account for.
 	shrunk := g.saved != Empty && g.chargedBytes < g.chargedAtSave/3*2
 	metaChanged := g.unused() && offsets != nil && offsets.groupMeta != g.groupMeta.kept()
 	if g.saved != g.phase() || shrunk || metaChanged {
 		g.save()
 	}
+	// Go maps never shrink, so copy them when most members have left.
 	n := len(g.members) + len(g.expected)
 	if n < g.peak/4 {
 		g.members = remake(g.members)
@@ -114,18 +118,20 @@ func (g *group) finishUpdate() {
 	}
 	switch {
 	case g.unused() && offsets != nil:
+		// An empty group continues to exist through its committed offsets alone.
 		delete(g.machine.groups, g.name)
 	case g.unused():
-		g.idle()
+		g.startIdling()
 	}
 }
 
-// idle schedules a group that has neither members nor offsets for removal after idleTime. Until then, the group exists
-// only in memory, and counts against no quota.
-func (g *group) idle() {
+// startIdling schedules a group that has neither members nor offsets for removal after idleTime. Until then, the group
+// exists only in memory, and counts against no quota.
+func (g *group) startIdling() {
 	m := g.machine
 	g.deadline, g.nextTickAt = m.now.Add(idleTime), m.now.Add(maxSession)
 	m.idle = append(m.idle, g)
+	// If there are too many such groups, remove the oldest at once.
 	if len(m.idle) > maxIdle {
 		m.idle[0].end()
 	}
@@ -174,8 +180,8 @@ func protocolsBytes(protocols []Protocol) (n int) {
 	return n
 }
 
-// tryCharge replaces the memory charge p with a charge of bytes to owner. If that would exceed the owner's quota, it
-// changes nothing and returns false.
+// tryCharge updates p, which records the memory quota that a part of the group uses, to the given owner and size. It
+// refunds the previous charge. If the new one would exceed the owner's quota, it changes nothing and returns false.
 func (g *group) tryCharge(p *memoryCharge, owner string, bytes int64) bool {
 	memory, more := g.machine.config.Members, bytes
 	if p.owner == owner {
@@ -195,8 +201,8 @@ func (g *group) tryCharge(p *memoryCharge, owner string, bytes int64) bool {
 // refund returns the memory of a charge to its owner's quota.
 func (g *group) refund(p *memoryCharge) { g.tryCharge(p, p.owner, 0) }
 
-// after returns the deadline that is d from now, and schedules a tick of the group for that time.
-func (g *group) after(d time.Duration) time.Time {
+// tickAfter returns the deadline that is d from now, and schedules a tick of the group for that time.
+func (g *group) tickAfter(d time.Duration) time.Time {
 	at := g.machine.now.Add(d)
 	if at.Before(g.nextTickAt) {
 		g.nextTickAt = at
@@ -208,7 +214,7 @@ func (g *group) after(d time.Duration) time.Time {
 func (g *group) passed(at time.Time) bool {
 	left := at.Sub(g.machine.now)
 	if left > 0 {
-		g.after(left)
+		g.tickAfter(left)
 	}
 	return left <= 0
 }
@@ -218,12 +224,14 @@ func (g *group) passed(at time.Time) bool {
 func (g *group) tick() {
 	g.nextTickAt = g.machine.now.Add(maxSession)
 	if g.consumers != nil {
+		// This is a KIP-848 group. The rest of the function is for classic groups.
 		g.forgetExpired()
 		g.tickConsumers()
 		return
 	}
 	for _, m := range g.sorted() {
-		waits := m.joined != nil || m.synced != nil
+		// A member cannot send heartbeats while its JoinGroup or SyncGroup waits, so only a new member times out then.
+		waits := m.waitingJoin != nil || m.waitingSync != nil
 		if g.members[m.id] == m && (m.fresh || !waits) && g.passed(m.expires) {
 			g.drop(m)
 			g.rebalance()
@@ -235,7 +243,8 @@ func (g *group) tick() {
 	case g.state != Joining:
 		g.dropUnsynced()
 	case f != nil && f.grown && now.Before(f.end):
-		f.grown, g.deadline = false, g.after(min(initialDelay, f.end.Sub(now)))
+		// Members are still arriving for the group's first rebalance, so extend the initial delay.
+		f.grown, g.deadline = false, g.tickAfter(min(initialDelay, f.end.Sub(now)))
 	default:
 		g.completeJoin()
 	}
@@ -254,10 +263,10 @@ func (g *group) dropUnsynced() {
 	}
 }
 
-// await holds a member's JoinGroup until the next generation begins, and starts a rebalance if none is in progress.
-func (g *group) await(m *member, respond func(JoinResponse, error)) {
+// holdJoin holds a member's JoinGroup until the next generation begins, and starts a rebalance if none is in progress.
+func (g *group) holdJoin(m *member, respond func(JoinResponse, error)) {
 	m.endJoin(errcode.Rebalancing) // an earlier request of the same member
-	m.joined = respond
+	m.waitingJoin = respond
 	g.joined++
 	g.rebalance()
 }
@@ -270,16 +279,18 @@ func (g *group) rebalance() {
 		g.tryCompleteJoin()
 	case len(g.members) == 0 && g.state == Empty:
 	case len(g.members) == 0:
+		// The last member has left, so begin an empty generation.
 		g.completeJoin()
 	case g.state == Empty:
+		// The first member has joined. Wait briefly for more, like Kafka's group.initial.rebalance.delay.ms.
 		g.state = Joining
-		g.deadline = g.after(initialDelay)
+		g.deadline = g.tickAfter(initialDelay)
 		g.forming = &initialRebalance{end: g.machine.now.Add(g.rebalanceTimeout())}
 	default:
 		if g.state == Syncing {
 			g.assign("", nil) // drops the assignments of the generation before, as Kafka does
 		}
-		g.state, g.deadline = Joining, g.after(g.rebalanceTimeout())
+		g.state, g.deadline = Joining, g.tickAfter(g.rebalanceTimeout())
 		for _, m := range g.sorted() {
 			m.endSync(errcode.Rebalancing)
 		}
@@ -298,6 +309,8 @@ func (g *group) rebalanceTimeout() time.Duration {
 }
 
 // tryCompleteJoin begins the next generation if all members have joined.
+// It does not cut a new group's initial delay short (g.forming), and it waits for new members that must repeat their
+// JoinGroup with the id that they were given (g.expected).
 func (g *group) tryCompleteJoin() {
 	if g.state == Joining && g.forming == nil && g.joined == len(g.members) && len(g.expected) == 0 {
 		g.completeJoin()
@@ -308,21 +321,22 @@ func (g *group) tryCompleteJoin() {
 // next generation, which may be empty, and responds to the waiting JoinGroup requests.
 func (g *group) completeJoin() {
 	for _, m := range g.members {
-		if m.joined == nil && m.Instance == nil {
+		if m.waitingJoin == nil && m.Instance == nil {
 			g.drop(m)
 		}
 	}
-	g.forming, g.deadline = nil, g.after(g.rebalanceTimeout())
+	g.forming, g.deadline = nil, g.tickAfter(g.rebalanceTimeout())
 	if g.joined == 0 && len(g.members) > 0 {
 		return // only static members are left, and none has rejoined, so none can lead
 	}
+	// g.skip jumps over numbers that clients may have seen already, for example from a previous coordinator.
 	g.generation, g.skip = g.generation+g.skip+1, 0
 	if len(g.members) == 0 {
 		g.refund(&g.assignments)
 		g.state, g.protocol, g.leader = Empty, "", ""
 		return
 	}
-	g.state, g.protocol, g.leader = Syncing, g.vote(), g.elect().id
+	g.state, g.protocol, g.leader = Syncing, g.selectProtocol(), g.elect().id
 	for _, m := range g.sorted() {
 		m.admitted, m.fresh, m.unsynced = true, false, true
 		m.endJoin(nil)
@@ -335,7 +349,7 @@ func (g *group) completeJoin() {
 func (g *group) elect() (leader *member) {
 	for _, m := range g.sorted() {
 		switch {
-		case m.joined == nil:
+		case m.waitingJoin == nil:
 		case m.id == g.leader:
 			return m
 		case leader == nil || leader.fresh && !m.fresh:
@@ -375,7 +389,8 @@ func (g *group) sync(m *member, r *SyncRequest, respond func(SyncResponse, error
 		}
 	}
 	m.endSync(errcode.Rebalancing) // an earlier request of the same member
-	m.synced, m.unsynced = respond, false
+	// Hold the request. If the assignments are known already, respond at once.
+	m.waitingSync, m.unsynced = respond, false
 	if g.state == Stable {
 		m.endSync(nil)
 	}
@@ -388,6 +403,7 @@ func (g *group) assign(owner string, assignments map[string][]byte) bool {
 	for id := range g.members {
 		size += len(assignments[id])
 	}
+	// Assignments count twice, because saving the group copies them.
 	if !g.tryCharge(&g.assignments, owner, 2*int64(size)) {
 		return false
 	}
@@ -414,8 +430,9 @@ func (g *group) supports(r *JoinRequest) bool {
 	return r.Type != "" && (g.state == Empty || r.Type == g.protocolType) && slices.ContainsFunc(r.Protocols, common)
 }
 
-// vote selects the group's protocol: among the protocols that all members support, the one that most members prefer.
-func (g *group) vote() (best string) {
+// selectProtocol selects the group's protocol: among the protocols that all members support, the one that most members
+// prefer.
+func (g *group) selectProtocol() (best string) {
 	votes := map[string]int{}
 	common := func(p Protocol) bool { return g.supporters[p.Name] == len(g.members) }
 	for _, m := range g.members {

@@ -95,10 +95,10 @@ type JoinRequest struct {
 	Profile
 	Member string // the member id; "" for a new member
 	Type   string // the protocol type, such as "consumer"
-	// Confirm makes a new member repeat its request with the id that it is given (KIP-394), so that a lost response
-	// leaves no orphaned member behind.
+	// If Confirm is true, a new member must repeat its request with the id that it is given (KIP-394), so that a lost
+	// response leaves no orphaned member behind.
 	Confirm bool
-	// CanSkip reports that the member understands [JoinResponse.Skip].
+	// CanSkip reports that the client understands the response's SkipAssignment field (KIP-814).
 	CanSkip bool
 }
 
@@ -191,7 +191,7 @@ type Machine struct {
 	config      Config
 	groups      map[string]*group            // omits the groups that have only offsets
 	idle        []*group                     // groups with neither members nor offsets, oldest first
-	unconfirmed map[string][]*expectedMember // by owner, the oldest first
+	unconfirmed map[string][]*expectedMember // members that got MEMBER_ID_REQUIRED, by user, oldest first
 	offsets     map[string]*groupOffsets     // by the name of the group
 	settings    map[string]overrides         // by the name of the group
 	clock       majorityClock
@@ -223,8 +223,8 @@ func New(c Config) *Machine {
 	return m
 }
 
-// update calls do with the named group, which it creates if necessary, and afterwards saves the group if it has
-// changed.
+// update runs a function that modifies the named group. It creates the group if necessary, and afterwards saves it if
+// it has changed.
 func (m *Machine) update(name string, do func(g *group)) {
 	g := m.groups[name]
 	if g == nil {
@@ -253,7 +253,7 @@ func (m *Machine) Tick(now time.Time) statelog.Change {
 	m.Shares.Tick(now, &m.change)
 	if m.unrestored != nil {
 		m.restoreAll()
-		return m.takeChange() // it must be empty: on a full disk, a failed append would drop each new machine
+		return m.takeChange() // must be empty: on a full disk, its append would fail and force another load
 	}
 	for len(m.idle) > 0 && !now.Before(m.idle[0].deadline) {
 		m.idle[0].end()
@@ -286,6 +286,7 @@ func (m *Machine) Close() {
 		}
 	}
 	for _, respond := range m.takeChange().Responses {
+		// Each callback already has its error. nil only says that no commit has failed.
 		respond(nil)
 	}
 }
@@ -295,9 +296,9 @@ func (m *Machine) Memory() (members, offsets int64) {
 	return m.config.Members.Taken(), m.config.Offsets.Taken()
 }
 
-// Join handles JoinGroup for a classic group. respond is called exactly once, as a part of the returned change or a
-// later one, usually when all members have joined. The group keeps r.Protocols. To join a KIP-848 group that has
-// members, use a [MixedJoin] instead.
+// Join handles JoinGroup for a classic group. respond is called exactly once, usually when all members have joined, so
+// a later operation may trigger it. The group keeps r.Protocols. To join a KIP-848 group that has members, use a
+// [MixedJoin] instead.
 func (m *Machine) Join(now time.Time, name string, r JoinRequest, respond func(JoinResponse, error)) statelog.Change {
 	m.now = now
 	err := r.check(name)
@@ -317,10 +318,10 @@ func (m *Machine) Join(now time.Time, name string, r JoinRequest, respond func(J
 	return m.takeChange()
 }
 
-// reply arranges for respond to be called with a and err once the current operation's records are committed. If the
-// commit fails, respond gets that error instead.
-func reply[T any](m *Machine, respond func(T, error), a T, err error) {
-	m.change.Responses = append(m.change.Responses, func(failed error) { respond(a, cmp.Or(failed, err)) })
+// reply delays a response until the records of the current operation are committed, and then passes it to respond. If
+// the commit fails, respond gets the commit's error instead of err.
+func reply[T any](m *Machine, respond func(T, error), response T, err error) {
+	m.change.Responses = append(m.change.Responses, func(failed error) { respond(response, cmp.Or(failed, err)) })
 }
 
 // check validates a JoinGroup request. The length limits ensure that each string fits into a response.
@@ -354,10 +355,11 @@ func distinct(protocols []Protocol) (first []Protocol) {
 	return first
 }
 
-// Sync handles SyncGroup. respond is called exactly once, as a part of the returned change or a later one. The group
-// leader's request carries the assignments of all members, which the group keeps; the other members wait for it.
+// Sync handles SyncGroup. The group leader's request carries the assignments of all members, which the group keeps. The
+// other members wait for that request. respond is called exactly once, possibly as a result of a later operation.
 func (m *Machine) Sync(now time.Time, name string, r SyncRequest, respond func(SyncResponse, error)) statelog.Change {
 	m.now = now
+	// In a KIP-848 group, the server assigns the partitions, so there is no group leader to wait for.
 	if m.HasConsumers(name) {
 		a, err := m.groups[name].syncClassic(&r)
 		reply(m, respond, a, err)
@@ -386,6 +388,7 @@ func (m *Machine) find(name string, s Sender) (*member, error) {
 
 // Heartbeat handles a classic member's Heartbeat request. errcode.Rebalancing tells the member to rejoin.
 func (m *Machine) Heartbeat(now time.Time, name string, s Sender) error {
+	// A KIP-848 group can have classic members too.
 	if m.HasConsumers(name) {
 		m.now = now
 		return m.groups[name].heartbeatClassic(s)
@@ -394,15 +397,15 @@ func (m *Machine) Heartbeat(now time.Time, name string, s Sender) error {
 }
 
 // keepAlive validates the sender of a heartbeat or an offset commit in a classic group, and restarts its session
-// timeout. It returns errcode.Rebalancing if the group's state equals busy.
-func (m *Machine) keepAlive(now time.Time, name string, s Sender, busy State) error {
+// timeout. busyState is the phase of a rebalance during which the request gets errcode.Rebalancing.
+func (m *Machine) keepAlive(now time.Time, name string, s Sender, busyState State) error {
 	m.now = now
 	member, err := m.find(name, s)
 	if err != nil {
 		return err
 	}
 	member.restartSession()
-	if member.group.state == busy {
+	if member.group.state == busyState {
 		return errcode.Rebalancing
 	}
 	return nil
@@ -426,6 +429,7 @@ func (m *Machine) Leave(now time.Time, name string, members []Sender) (c statelo
 		for _, s := range members {
 			refused = append(refused, g.leave(s))
 		}
+		// Rebalance if at least one member has left.
 		if slices.Contains(refused, nil) {
 			g.rebalance()
 		}
@@ -525,13 +529,15 @@ type Size struct {
 	Bytes            int // approximate size of the group's description
 }
 
-// Size returns the size of a group.
+// Size returns the counts from which the memory for a response about a group is estimated. For a share group, each
+// partition that it reads counts as one offset.
 func (m *Machine) Size(name string) (s Size) {
 	if m.Shares.Has(name) {
 		summary := m.Shares.Summary(name)
 		return Size{summary.Members, summary.Queues, m.Shares.MemberBytes(name)}
 	}
 	if g := m.groups[name]; g != nil {
+		// The memory charge counts each string twice, but a description has one copy.
 		s.Members, s.Bytes = len(g.members), int(g.chargedBytes/2)+len(g.protocolType)
 		if all := g.consumers; all != nil {
 			s.Members, s.Bytes = len(all.members), s.Bytes+int(all.subscribedBytes)

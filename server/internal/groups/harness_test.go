@@ -177,9 +177,9 @@ func (c *coordinator) commit(r *CommitRequest) (err error) {
 	return err
 }
 
-func (c *coordinator) Delete(keep bool, partitions ...Partition) {
+func (c *coordinator) Delete(keepGroup bool, partitions ...Partition) {
 	c.write(func(m *Machine, now time.Time) statelog.Change {
-		change, _ := m.Delete(now, "g", partitions, keep)
+		change, _ := m.Delete(now, "g", partitions, keepGroup)
 		return change
 	})
 }

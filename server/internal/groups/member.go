@@ -39,8 +39,8 @@ type member struct {
 	restored  bool      // it was loaded from the log, and has sent no request since
 
 	// The callbacks that respond to its waiting JoinGroup and SyncGroup requests, or nil.
-	joined func(JoinResponse, error)
-	synced func(SyncResponse, error)
+	waitingJoin func(JoinResponse, error)
+	waitingSync func(SyncResponse, error)
 }
 
 // newID returns the id of a new member in Kafka's form: its instance id or client id, and a UUID.
@@ -55,18 +55,18 @@ func newID(p *Profile) string {
 }
 
 // restartSession restarts the member's session timeout.
-func (m *member) restartSession() { m.expires = m.group.after(m.Session) }
+func (m *member) restartSession() { m.expires = m.group.tickAfter(m.Session) }
 
 // endJoin responds to the member's waiting JoinGroup request, if there is one. A nil err means success.
 func (m *member) endJoin(err error) {
 	g := m.group
-	if m.joined != nil {
+	if m.waitingJoin != nil {
 		a := g.joinResponse(m)
 		if errors.Is(err, errcode.UnknownMember) {
 			a.Member = "" // it must start again
 		}
-		reply(g.machine, m.joined, a, err)
-		m.joined = nil
+		reply(g.machine, m.waitingJoin, a, err)
+		m.waitingJoin = nil
 		g.joined--
 	}
 }
@@ -74,9 +74,9 @@ func (m *member) endJoin(err error) {
 // endSync responds to the member's waiting SyncGroup request, if there is one. A nil err means success.
 func (m *member) endSync(err error) {
 	g := m.group
-	if m.synced != nil {
-		reply(g.machine, m.synced, SyncResponse{g.protocolType, g.protocol, m.assignment}, err)
-		m.synced = nil
+	if m.waitingSync != nil {
+		reply(g.machine, m.waitingSync, SyncResponse{g.protocolType, g.protocol, m.assignment}, err)
+		m.waitingSync = nil
 		m.restartSession() // it could send no heartbeats while it waited
 	}
 }
@@ -114,12 +114,13 @@ func (g *group) find(s Sender) (*member, error) {
 		return nil, errcode.InstanceFenced
 	case m == nil || s.Instance != nil && static != m:
 		return nil, errcode.UnknownMember
-	// The previous coordinator began that generation, but did not save it.
+	// The member knows a later generation, which the previous coordinator began but did not save.
 	case s.Generation > g.generation && m.restored && g.state == Joining:
 		return nil, errcode.Rebalancing
 	case s.Generation != g.generation:
 		return nil, errcode.IllegalGeneration
 	default:
+		// A valid request confirms a member that was loaded from the log.
 		m.restored = false
 		return m, nil
 	}
@@ -130,12 +131,15 @@ func (g *group) find(s Sender) (*member, error) {
 func (g *group) join(r *JoinRequest, respond func(JoinResponse, error)) error {
 	switch {
 	case g.consumers != nil:
+		// The group has switched to KIP-848 since the request began. The client retries.
 		return errInterrupted
 	case !g.supports(r):
 		return errcode.InconsistentProtocol
 	}
+	// A new member confirms the id that it got with MEMBER_ID_REQUIRED by joining again.
 	confirms := g.expected[r.Member] != nil && r.Instance == nil
 	isNew := r.Member == "" || confirms
+	// An empty group of another type starts afresh as a classic group.
 	if isNew && g.kind != Classic {
 		g.groupMeta = groupMeta{}
 	}
@@ -153,6 +157,7 @@ func (g *group) join(r *JoinRequest, respond func(JoinResponse, error)) error {
 	same := slices.EqualFunc(m.Protocols, r.Protocols, func(a, b Protocol) bool {
 		return a.Name == b.Name && bytes.Equal(a.Metadata, b.Metadata)
 	})
+	// An unchanged member gets the current generation again. Only the leader of a stable group forces a rebalance.
 	missedResponse := same && (g.state == Syncing || g.state == Stable && m.id != g.leader)
 	if missedResponse {
 		m.restartSession()
@@ -166,11 +171,13 @@ func (g *group) join(r *JoinRequest, respond func(JoinResponse, error)) error {
 	g.countProtocols(m.Protocols, -1)
 	m.Profile = r.Profile
 	g.countProtocols(m.Protocols, 1)
-	g.await(m, respond)
+	g.holdJoin(m, respond)
 	return nil
 }
 
-// joinNew handles the join request of a member without an id.
+// joinNew handles a JoinGroup request without a member id. A restarted static member replaces its predecessor. A
+// dynamic member that supports KIP-394 (r.Confirm) only gets its new id, in r.Member, and must join again with it. Any
+// other member is added at once.
 func (g *group) joinNew(r *JoinRequest, respond func(JoinResponse, error)) error {
 	id := newID(&r.Profile)
 	switch {
@@ -198,12 +205,13 @@ func (g *group) add(r *JoinRequest, id string, respond func(JoinResponse, error)
 	if len(g.members) == 0 {
 		g.protocolType, g.leader = r.Type, id
 	}
+	// A new member extends the initial delay of the group's first rebalance.
 	if g.forming != nil {
 		g.forming.grown = true
 	}
 	g.insert(m)
-	m.expires = g.after(freshTimeout)
-	g.await(m, respond)
+	m.expires = g.tickAfter(freshTimeout)
+	g.holdJoin(m, respond)
 	return nil
 }
 
@@ -222,13 +230,16 @@ func (g *group) replace(r *JoinRequest, id string, respond func(JoinResponse, er
 	if leader == old.id {
 		g.leader = id
 	}
-	needsAssignment := g.state != Stable || g.vote() != g.protocol || !g.sameTopics(old, m)
+	needsAssignment := g.state != Stable || g.selectProtocol() != g.protocol || !g.sameTopics(old, m)
 	if needsAssignment || old.owesRebalance() {
-		g.await(m, respond)
+		g.holdJoin(m, respond)
 		return nil
 	}
+	// No rebalance is needed. Clearing g.saved forces a save with the new member id.
 	g.saved, m.admitted = "", true
 	a := g.joinResponse(m)
+	// A restarted group leader must not compute a new assignment. A client that does not know SkipAssignment (KIP-814)
+	// is told that its old id is still the leader.
 	if r.CanSkip {
 		a.Skip = g.leader == id
 	} else {
@@ -263,6 +274,8 @@ func (g *group) delete(m *member, err error) {
 func (g *group) drop(m *member) {
 	g.delete(m, errcode.UnknownMember)
 	g.refund(&m.charge)
+	// Force a save if the group's record may list the member. A large group skips this, because each save writes all
+	// members.
 	if m.admitted && len(g.members) < smallGroup {
 		g.saved = "" // otherwise the next coordinator would wait for the member
 	}
@@ -273,6 +286,7 @@ func (g *group) leave(s Sender) error {
 	if static := g.instance(s.Instance); static != nil && s.ID == "" {
 		s.ID = static.id
 	}
+	// The member may have been given its id, but not have joined with it yet.
 	if g.expected[s.ID] != nil {
 		g.stopExpecting(s.ID)
 		return nil
@@ -293,16 +307,17 @@ type expectedMember struct {
 	expires   time.Time
 }
 
-// expect delays the next generation, for at most d, until a new member joins with the given id. It returns false if the
-// owner's memory quota is exhausted.
+// expect registers a new member that gets its id with MEMBER_ID_REQUIRED. A rebalance waits for at most d until the
+// member joins again with that id. expect returns false if the memory quota of owner, the member's user, is exhausted.
 func (g *group) expect(id, owner string, d time.Duration) bool {
-	e := &expectedMember{group: g.name, id: id, expires: g.after(d)}
+	e := &expectedMember{group: g.name, id: id, expires: g.tickAfter(d)}
 	if !g.tryCharge(&e.charge, owner, g.memory(id, "", &Profile{})) {
 		return false
 	}
 	g.expected[id] = e
 	all := append(g.machine.unconfirmed[owner], e)
 	g.machine.unconfirmed[owner] = all
+	// Limit such members per user, across all groups, by forgetting the oldest.
 	if len(all) > maxUnconfirmed {
 		oldest := all[0]
 		g.machine.update(oldest.group, func(g *group) { g.forget(oldest.id) })
@@ -310,7 +325,8 @@ func (g *group) expect(id, owner string, d time.Duration) bool {
 	return true
 }
 
-// stopExpecting removes the pending join that expect registered for a member id, and refunds its memory.
+// stopExpecting stops waiting for a new member to repeat its JoinGroup after MEMBER_ID_REQUIRED, and refunds its
+// memory.
 func (g *group) stopExpecting(id string) {
 	e, unconfirmed := g.expected[id], g.machine.unconfirmed
 	delete(g.expected, id)

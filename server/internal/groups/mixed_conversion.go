@@ -65,6 +65,7 @@ func (g *group) upgrade(r *ConsumerRequest) error {
 	if err != nil {
 		return err
 	}
+	// Before changing anything, check that the converted members and the new one fit into the memory limits.
 	newcomer := &consumer{id: r.Member, group: g}
 	needed := all.charges()
 	needed[r.Owner] += newcomer.memory(new(newcomer.updatedProfile(r)), nil) + newcomer.updatedSubscription(r).bytes
@@ -114,8 +115,8 @@ func (g *group) translateMembers(checkTopic func(name string) error) (*consumers
 		all.insert(c)
 		claims = append(claims, ownedClaim{c, s.owned.resolve(g.machine.config.Catalog), s.generation})
 	}
-	// A cooperative member may still read partitions that no assignment has. The claim of a member that has missed a
-	// rebalance is stale.
+	// A cooperative member may still read partitions that are assigned to nobody, so mark them as pending revocation.
+	// If two members claim a partition, the one with the later generation wins.
 	slices.SortStableFunc(claims, func(a, b ownedClaim) int { return cmp.Compare(b.generation, a.generation) })
 	for _, claim := range claims {
 		c := claim.member
@@ -125,8 +126,8 @@ func (g *group) translateMembers(checkTopic func(name string) error) (*consumers
 	return all, nil
 }
 
-// parsePayloads returns the subscription and the assignment of a member, or the reason why its group cannot be
-// upgraded.
+// parsePayloads decodes the subscription and the assignment of a classic member, in order to upgrade its group to
+// KIP-848. An error says why the group cannot be upgraded.
 func (m *member) parsePayloads() (s classicSubscription, assigned namedPartitions, err error) {
 	g := m.group
 	if protocolsBytes(m.Protocols) > maxClassicProtocols {
@@ -137,6 +138,7 @@ func (m *member) parsePayloads() (s classicSubscription, assigned namedPartition
 	switch {
 	case !validSubscription || !validAssignment:
 		return s, nil, g.cannotUpgrade(reasonMalformed)
+	// The upgrade loses an assignment's user data, which is harmless only for the standard sticky assignors.
 	case len(userData) > 0 && !slices.Contains(stickyAssignors, g.protocol):
 		return s, nil, g.cannotUpgrade(reasonCustomAssignor)
 	}
@@ -144,7 +146,7 @@ func (m *member) parsePayloads() (s classicSubscription, assigned namedPartition
 }
 
 // asConsumer converts a classic member to a member of a KIP-848 group, without its partitions. It registers the
-// member's subscription in all.
+// member's subscription with the new group, which is the first argument.
 func (m *member) asConsumer(all *consumers, s *classicSubscription) *consumer {
 	g := m.group
 	subscription := newSubscription(s.topics, "", "")
@@ -160,13 +162,15 @@ func (m *member) asConsumer(all *consumers, s *classicSubscription) *consumer {
 		rebalance: max(m.Rebalance, initialDelay), session: m.Session,
 		classic: &classicState{protocols: m.Protocols, knowsEpoch: g.state == Stable && !m.unsynced},
 	}
+	// A member that was loaded from the log may know a later generation, which the previous coordinator did not save.
 	if m.restored {
 		c.maxClaimableEpoch = all.assignedEpoch
 	}
 	return c
 }
 
-// claimSince marks those of the partitions that no member holds as held, and returns them as assigned in epoch.
+// claimSince reserves partitions for a member, and skips those that a member holds already. It returns the reserved
+// partitions, with the given epoch as the member epoch in which they were assigned.
 func (all *consumers) claimSince(epoch int32, partitions []assignor.Partition) (held []holding) {
 	for _, p := range partitions {
 		if all.free(p) {
@@ -192,6 +196,7 @@ func (g *group) dropClassicMembers() {
 func (g *group) adoptConsumers(all *consumers) {
 	g.generationState = generationState{groupMeta: groupMeta{Consumer, consumerType, all.assignedEpoch}, state: Stable}
 	g.consumers = all
+	// Force a save of the group's own record.
 	g.saved = ""
 	saved := map[*subscription]bool{}
 	for _, c := range all.sorted() {
@@ -202,7 +207,7 @@ func (g *group) adoptConsumers(all *consumers) {
 		}
 		g.forceCharge(c.charge)
 		c.countClassic(1)
-		c.revokeBy = g.after(c.rebalance)
+		c.revokeBy = g.tickAfter(c.rebalance)
 		c.restartSession()
 		c.saveProfile()
 		c.savePartitions()
@@ -236,6 +241,7 @@ func (g *group) tryDowngrade() {
 	if !agreed {
 		return
 	}
+	// Build the classic members first, so that the group stays unchanged if they need too much memory.
 	var members []*member
 	for _, c := range all.sorted() {
 		members = append(members, c.asMember())
@@ -243,6 +249,7 @@ func (g *group) tryDowngrade() {
 	leader := members[0]
 	assignments := memoryCharge{owner: leader.Owner}
 	for _, m := range members {
+		// Assignments count twice, because saving the group copies them.
 		assignments.bytes += 2 * int64(len(m.assignment))
 	}
 	fitsEntry := g.chargedBytes+assignments.bytes <= maxConverted
@@ -258,6 +265,7 @@ func (g *group) tryDowngrade() {
 		state:     Stable,
 		leader:    leader.id,
 	}
+	// The next generation must be higher than all epochs so far.
 	g.skip = max(all.assignedEpoch-generation, 0) // former members may know these epochs
 	for _, m := range members {
 		g.forceCharge(m.charge)
@@ -265,7 +273,7 @@ func (g *group) tryDowngrade() {
 	}
 	g.assignments = assignments
 	g.forceCharge(assignments)
-	g.protocol = g.vote()
+	g.protocol = g.selectProtocol()
 	g.rebalance()
 }
 
@@ -310,8 +318,9 @@ func (all *consumers) charges() charges {
 	return p
 }
 
-// canExchange reports whether each owner's memory quota allows replacing its current charge with the needed one. It
-// leaves the quotas unchanged.
+// canExchange reports whether the memory quotas allow a group to be converted to another protocol. The arguments hold
+// the bytes that each user is charged before and after the conversion. It takes the difference only as a trial, and
+// gives it back before it returns.
 func (g *group) canExchange(current, needed charges) bool {
 	quota := g.machine.config.Members
 	for _, owner := range slices.Sorted(maps.Keys(needed)) {

@@ -45,8 +45,8 @@ type MixedJoin struct {
 }
 
 // Translate converts a classic JoinGroup request to the heartbeat with which the member joins a KIP-848 group. It calls
-// take to reserve memory before it parses the subscription.
-func (r *JoinRequest) Translate(group string, catalog Catalog, take func(bytes int) error) (*MixedJoin, error) {
+// reserve to obtain memory before it parses the subscription.
+func (r *JoinRequest) Translate(group string, catalog Catalog, reserve func(bytes int) error) (*MixedJoin, error) {
 	if err := r.check(group); err != nil {
 		return nil, err
 	}
@@ -57,7 +57,7 @@ func (r *JoinRequest) Translate(group string, catalog Catalog, take func(bytes i
 	case protocolsBytes(protocols) > maxClassicProtocols:
 		return nil, errcode.GroupFull
 	}
-	if err := take(translationFactor * protocolsBytes(protocols)); err != nil {
+	if err := reserve(translationFactor * protocolsBytes(protocols)); err != nil {
 		return nil, err
 	}
 	s, ok := parseSubscription(protocols)
@@ -98,16 +98,19 @@ func (m *Machine) RegisterClassic(now time.Time, name string, j *MixedJoin) (sta
 // joinClassic handles a classic member's JoinGroup in a KIP-848 group.
 func (g *group) joinClassic(j *MixedJoin) error {
 	r := &j.Heartbeat
+	// The member must offer a protocol that all classic members support.
 	isCommon := func(p Protocol) bool { return g.supporters[p.Name] == g.consumers.classicMembers }
 	switch {
 	case !slices.ContainsFunc(r.classic.protocols, isCommon):
 		return errcode.InconsistentProtocol
 	case j.mustConfirm:
+		// A new member only gets its id, and must join again with it (KIP-394).
 		if !g.expect(r.Member, r.Owner, r.classicSession) {
 			return errcode.GroupFull
 		}
 		return errcode.MemberIDRequired
 	case g.expected[r.Member] != nil && r.Instance == nil:
+		// This is the new member's second join.
 		g.stopExpecting(r.Member)
 	case !j.isNew:
 		c, err := g.identify(Sender{ID: r.Member, Instance: r.Instance})
@@ -128,8 +131,9 @@ func (m *Machine) ReconcileClassic(now time.Time, name string, j *MixedJoin) (st
 		return statelog.Change{}, JoinResponse{}, errInterrupted
 	}
 	m.now = now
+	// The member must confirm its new epoch with a SyncGroup request within the rebalance timeout.
 	c.classic.knowsEpoch = false
-	c.classic.syncBy = c.group.after(c.rebalance)
+	c.classic.syncBy = c.group.tickAfter(c.rebalance)
 	change, a, err := m.Reconcile(now, name, r)
 	response := JoinResponse{
 		Generation: a.Epoch,
@@ -181,8 +185,9 @@ func (g *group) keepClassicAlive(s Sender) (*consumer, error) {
 		return nil, errcode.Rebalancing
 	}
 	c.restartSession()
+	// The group can return to the classic protocol once all members are classic and have confirmed their epoch.
 	if !c.classic.knowsEpoch && g.consumers.allClassic() {
-		g.after(0) // the next tick may downgrade the group
+		g.tickAfter(0) // the next tick may downgrade the group
 	}
 	c.classic.knowsEpoch = true
 	return c, nil
@@ -201,6 +206,7 @@ func (g *group) syncClassic(r *SyncRequest) (SyncResponse, error) {
 	if !supported || valueOr(r.Type, consumerType) != consumerType {
 		return SyncResponse{}, errcode.InconsistentProtocol
 	}
+	// Cancel the deadline for this SyncGroup request.
 	c.classic.syncBy = time.Time{}
 	return SyncResponse{consumerType, protocol, c.encodeAssignment()}, nil
 }
@@ -215,8 +221,9 @@ func (g *group) heartbeatClassic(s Sender) error {
 	if !c.mustJoin() {
 		return nil
 	}
+	// The first such response starts the deadline for rejoining.
 	if c.classic.joinBy.IsZero() {
-		c.classic.joinBy = g.after(c.rebalance)
+		c.classic.joinBy = g.tickAfter(c.rebalance)
 	}
 	return errcode.Rebalancing
 }
@@ -240,8 +247,9 @@ func (c *consumer) missedRebalance() bool {
 	return c.classic != nil && (missed(c.classic.joinBy) || missed(c.classic.syncBy))
 }
 
-// leaveConsumers removes members of either protocol from a consumer group, and returns an error or nil for each.
-// If their tombstones do not fit into one change, the client must ask again for the remaining members.
+// leaveConsumers handles LeaveGroup in a KIP-848 group, and returns an error or nil for each member. If the members'
+// tombstones do not fit into one log entry, the remaining members get CoordinatorUnavailable, so that the client
+// retries.
 func (g *group) leaveConsumers(members []Sender) []error {
 	refused := slices.Repeat([]error{errcode.CoordinatorUnavailable}, len(members))
 	change, size := &g.machine.change, 0
@@ -260,6 +268,7 @@ func (g *group) leaveConsumer(s Sender) error {
 	if static := g.staticConsumer(valueOr(s.Instance, "")); static != nil && s.ID == "" {
 		s.ID = static.id
 	}
+	// The member may have been given its id, but not have joined with it yet.
 	if g.expected[s.ID] != nil {
 		g.stopExpecting(s.ID)
 	}

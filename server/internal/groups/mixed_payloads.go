@@ -62,7 +62,7 @@ func (n namedPartitions) resolve(catalog Catalog) []assignor.Partition {
 type classicSubscription struct {
 	topics     []string        // sorted and distinct
 	owned      namedPartitions // the member continues to read them during the rebalance
-	generation int32           // in which it got them; 0 or less if that is unknown
+	generation int32           // in which it got the owned partitions; 0 or less if that is unknown
 	rack       string
 }
 
@@ -70,6 +70,7 @@ type classicSubscription struct {
 // The owned partitions are those of all protocols, because some clients list them only in their cooperative protocols.
 func parseSubscription(protocols []Protocol) (s classicSubscription, ok bool) {
 	owned := namedPartitions{}
+	// Go backwards, so that s and ok end up with the result for the first protocol, which is the preferred one.
 	for _, p := range slices.Backward(protocols) {
 		s = classicSubscription{owned: owned}
 		ok = s.read(p.Metadata)
@@ -89,7 +90,7 @@ func (s *classicSubscription) read(metadata []byte) bool {
 	for ; topics > 0 && b.Ok(); topics-- {
 		s.topics = append(s.topics, b.String())
 	}
-	b.NullableBytes() // for the assignor
+	b.NullableBytes() // skip the assignor's user data
 	// kafka-go claims version 1, but sends only the fields of version 0.
 	if version == 0 || len(b.Src) == 0 {
 		return b.Ok()
@@ -104,8 +105,8 @@ func (s *classicSubscription) read(metadata []byte) bool {
 	return b.Ok()
 }
 
-// parseAssignment returns the content of an assignment, and reports whether it is well-formed. An empty assignment has
-// no partitions.
+// parseAssignment decodes a classic member's ConsumerProtocolAssignment, and reports whether it is well-formed. Zero
+// bytes are a valid assignment without partitions.
 func parseAssignment(assignment []byte) (partitions namedPartitions, userData []byte, ok bool) {
 	if len(assignment) == 0 {
 		return nil, nil, true

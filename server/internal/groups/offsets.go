@@ -52,7 +52,8 @@ func (o Offset) Check() error {
 	return nil
 }
 
-// memory returns the bytes to charge for a committed offset. Strings count twice, so that a response can copy them all.
+// memory returns the bytes to charge for a committed offset: a fixed overhead of 160, plus its strings. They count
+// twice, so that a response can copy them all.
 func (o Offset) memory(topic string) int64 { return int64(160 + 2*(len(topic)+len(o.Metadata))) }
 
 // partitionName identifies a partition by topic name and index, as the keys in __consumer_offsets do. Like the
@@ -83,8 +84,8 @@ type groupOffsets struct {
 	emptySince  int64 // when the last member left, in Unix milliseconds
 }
 
-// kept returns the metadata to keep for a group that has only offsets. It drops a long protocol type, which the fixed
-// memory charge for such a group does not cover.
+// kept returns the metadata to keep for a group that has committed offsets but no members. Such a group is charged a
+// fixed amount of memory, so an unusually long protocol type is dropped.
 func (h groupMeta) kept() groupMeta {
 	if len(h.protocolType) > maxKeptType {
 		h.protocolType = ""
@@ -92,8 +93,8 @@ func (h groupMeta) kept() groupMeta {
 	return h
 }
 
-// groupMemory returns the bytes to charge for a group that has offsets or settings. The name counts several times, so
-// that there is memory for a response that lists all groups.
+// groupMemory returns the bytes to charge for a group that has offsets or settings: a fixed overhead of 900, plus its
+// name. The name counts several times, so that there is memory for a response that lists all groups.
 func groupMemory(name string) int64 { return int64(900 + limit.GrowthFactor*len(name)) }
 
 // stored returns the offsets of a group, or nil.
@@ -134,6 +135,7 @@ func (m *Machine) removeOffset(group string, p partitionName) {
 		delete(m.offsets, group)
 		memory.Add(g.owner, -groupMemory(group))
 	case n < g.peak/2:
+		// Go maps never shrink, so copy this one to free memory.
 		g.byPartition, g.peak = remake(g.byPartition), n
 	}
 }
@@ -141,6 +143,7 @@ func (m *Machine) removeOffset(group string, p partitionName) {
 // Offset returns the offset of a group in a partition, if it has one.
 func (m *Machine) Offset(group string, p Partition) (Offset, bool) {
 	o, ok := m.stored(group)[p.name()]
+	// If the partition numbers differ, the offset belongs to another topic of the same name, such as a deleted one.
 	if !ok || o.number != p.Number {
 		return Offset{}, false
 	}
@@ -189,6 +192,7 @@ func (m *Machine) Commit(now time.Time, group string, r *CommitRequest) (c state
 	case h.kind == Share:
 		err = errcode.UnknownGroup
 	case r.Generation < 0 && (state == Empty || state == Dead):
+	// A non-member, such as an admin tool, may commit for a group without members.
 	case state == Dead:
 		err = errcode.UnknownGroup
 	case h.kind == Consumer:
@@ -210,7 +214,8 @@ func (m *Machine) Commit(now time.Time, group string, r *CommitRequest) (c state
 	m.scheduleSave(now, group)
 	stored := m.stored(group)
 	for p := range r.Offsets {
-		if stored[p.name()].number <= p.Number { // otherwise the topic was created again after the request has named it
+		// A recreated topic has higher partition numbers. Never replace its offset with one for the deleted topic.
+		if stored[p.name()].number <= p.Number {
 			c.Records = append(c.Records, r.record(group, p, now, m.clock.latest(now)))
 		}
 	}
@@ -249,10 +254,11 @@ func (m *Machine) growth(group string, r *CommitRequest) (n int64) {
 	return n
 }
 
-// Delete deletes a group's offsets in the given partitions, which must be distinct. If there are too many for one
-// change, it returns the rest for another call. An empty group is deleted with its last offset, unless keep is set.
+// Delete deletes a group's offsets in the given partitions, which must be distinct. If there are too many for one log
+// entry, it returns the rest for another call. A group without members is deleted with its last offset. If keepGroup is
+// true, it instead stays in memory until it has been unused for idleTime.
 func (m *Machine) Delete(
-	now time.Time, group string, partitions []Partition, keep bool,
+	now time.Time, group string, partitions []Partition, keepGroup bool,
 ) (c statelog.Change, rest []Partition) {
 	m.now = now
 	for size := 0; len(partitions) > 0 && size < maxChangeBytes; partitions = partitions[1:] {
@@ -264,13 +270,14 @@ func (m *Machine) Delete(
 	if len(c.Records) < len(m.stored(group)) || m.Summary(group).State != Empty {
 		return c, partitions
 	}
+	// The group has neither members nor offsets left, so delete its metadata record too.
 	if len(c.Records) > 0 {
 		c.Put(groupKey(group), nil)
 	}
 	switch g := m.groups[group]; {
-	case keep && g == nil:
-		m.addGroup(group).idle()
-	case !keep && g != nil:
+	case keepGroup && g == nil:
+		m.addGroup(group).startIdling()
+	case !keepGroup && g != nil:
 		g.end()
 	}
 	return c, nil
@@ -280,6 +287,8 @@ func (m *Machine) Delete(
 // offset's retention has ended. As in Kafka, retention does not end during a rebalance, or while a member may need the
 // offset.
 func (m *Machine) Expired(now time.Time, group string, deleted func(partition uint32) bool) (expired []Partition) {
+	// The time is known only as a range, from m.clock.low to present. Ages use the lower bound, so that nothing expires
+	// early.
 	g, state, present := m.offsets[group], m.Summary(group).State, m.clock.latest(now)
 	if g == nil {
 		return nil
@@ -294,6 +303,7 @@ func (m *Machine) Expired(now time.Time, group string, deleted func(partition ui
 		since, retention := o.at, o.retention
 		if retention == defaultRetention {
 			retention = m.config.Retention.Milliseconds()
+			// For a group without members, retention begins no earlier than when the last member left.
 			if state == Empty {
 				since = max(since, g.emptySince)
 			}
@@ -313,15 +323,16 @@ func (m *Machine) Expired(now time.Time, group string, deleted func(partition ui
 	return append(expired, slices.DeleteFunc(old, needed)...)
 }
 
-// majorityClock is the time according to a majority of the nodes: at the local time read, it was between low and high.
-// Expiry uses it, so that one wrong clock cannot delete offsets early.
+// majorityClock is the last reading of the clocks of a majority of the nodes. They showed times between low and high
+// when this node's clock showed readAt. Expiry uses it, so that one wrong clock cannot delete offsets early.
 type majorityClock struct {
 	low, high int64 // Unix milliseconds; 0: there was no reading
-	read      time.Time
+	readAt    time.Time
 }
 
-// SetClock tells the machine that the clocks of a majority now show between low and high, in Unix milliseconds. If low
-// is 0, the last reading stays.
+// SetClock records that the clocks of a majority of the nodes now show times between low and high, in Unix
+// milliseconds. Expiry uses these times instead of the local clock. If low is 0, the times are unknown, and the
+// previous reading is kept.
 func (m *Machine) SetClock(now time.Time, low, high int64) {
 	if low > 0 {
 		m.clock = majorityClock{low, high, now}
@@ -340,5 +351,6 @@ func (c *majorityClock) latest(now time.Time) int64 {
 	if c.low == 0 {
 		return unknownTime
 	}
-	return c.high + now.Sub(c.read).Milliseconds() + 1
+	// Add the time since the reading, rounded up.
+	return c.high + now.Sub(c.readAt).Milliseconds() + 1
 }

@@ -27,6 +27,7 @@ func (m *Machine) Prepare(
 	case h.kind == Share:
 		err = errcode.UnknownGroup
 	case r.Generation < 0 && (state == Empty || state == Dead || r.ID == "" && r.Instance == nil):
+	// A sender without a generation is accepted if the group has no members, or if it does not claim to be one.
 	case state == Dead:
 		err = errcode.UnknownGroup
 	case h.kind == Consumer:
@@ -58,9 +59,11 @@ func (m *Machine) CommitPending(now time.Time, pending []PendingOffset) (records
 		key.Int16() // offsetKind
 		group := key.String()
 		stored := m.stored(group)[partitionName{unique.Make(key.UnsafeString()), key.Int32()}]
+		// position orders the commits. A lower partition number means that the topic has been recreated since.
 		if o, _ := parseOffset(p.Value, p.Header, 0); o.position < stored.position || o.number < stored.number {
 			continue
 		}
+		// A group without members needs a metadata record once it has offsets.
 		m.scheduleSave(now, group)
 		headers := []batch.RecordHeader{{Key: headerKey, Value: p.Header}}
 		records = append(records, batch.Record{Key: p.Key, Value: p.Value, Headers: headers})

@@ -20,8 +20,8 @@ import (
 const (
 	// The first two bytes of a key in __consumer_offsets: Kafka's OffsetCommitKey and GroupMetadataKey.
 	offsetKind, groupKind = 1, 2
-	// The versions that Zue writes of Kafka's OffsetCommitValue, without and with an expiry time, and
-	// GroupMetadataValue.
+	// The versions of Kafka's record values that Zue writes: OffsetCommitValue 4, or 1 if the offset has its own expiry
+	// time, and GroupMetadataValue 3.
 	offsetVersion, expiringOffsetVersion, groupVersion = 4, 1, 3
 	// unknownTime is the timestamp that is stored when the cluster's time is not known. It lies in the future, so
 	// nothing expires early. The next check for expired offsets replaces it with the current time.
@@ -56,9 +56,9 @@ func groupKey(group string) []byte {
 	return (&kmsg.GroupMetadataKey{Version: groupKind, Group: group}).AppendTo(nil)
 }
 
-// record returns the __consumer_offsets record for the request's offset in partition p. at is the commit time according
-// to a majority of the nodes, in Unix milliseconds, from which retention counts.
-func (r *CommitRequest) record(group string, p Partition, now time.Time, at int64) batch.Record {
+// record returns the __consumer_offsets record for the request's offset in partition p. Retention counts from atMillis,
+// the Unix time of the commit according to a majority of the nodes.
+func (r *CommitRequest) record(group string, p Partition, now time.Time, atMillis int64) batch.Record {
 	o := r.Offsets[p]
 	v := kmsg.OffsetCommitValue{
 		Version:         offsetVersion,
@@ -71,16 +71,18 @@ func (r *CommitRequest) record(group string, p Partition, now time.Time, at int6
 	if r.Retention != nil {
 		v.Version, v.ExpireTimestamp = expiringOffsetVersion, v.CommitTimestamp+*r.Retention
 	}
+	// The key and the value have Kafka's format, so Zue's own fields go into a header.
 	header := kbin.AppendUint32(make([]byte, 0, 14+len(r.Owner)), p.Number)
-	header = kbin.AppendString(kbin.AppendInt64(header, at), r.Owner)
+	header = kbin.AppendString(kbin.AppendInt64(header, atMillis), r.Owner)
 	return batch.Record{
 		Key: OffsetKey(group, p), Value: v.AppendTo(make([]byte, 0, 48+len(o.Metadata))),
 		Headers: []batch.RecordHeader{{Key: headerKey, Value: header}},
 	}
 }
 
-// parseOffset decodes an offset commit record. position is the record's own offset in __consumer_offsets. ok is false
-// for a tombstone or a malformed record.
+// parseOffset decodes an offset commit record from its value, in Kafka's format, and the header with Zue's own fields.
+// position is the record's offset in __consumer_offsets, by which commits are ordered. ok is false for a tombstone or a
+// malformed record.
 func parseOffset(value, header []byte, position uint64) (o storedOffset, ok bool) {
 	var v kmsg.OffsetCommitValue
 	h := kbin.Reader{Src: header}
@@ -94,6 +96,7 @@ func parseOffset(value, header []byte, position uint64) (o storedOffset, ok bool
 	}
 	o.Offset, o.retention = Offset{v.Offset, v.LeaderEpoch, v.Metadata}, defaultRetention
 	if v.Version == expiringOffsetVersion {
+		// This version has an expiry time, but no leader epoch.
 		o.Epoch, o.retention = -1, v.ExpireTimestamp-v.CommitTimestamp
 	}
 	return o, true
@@ -123,12 +126,14 @@ func (m *Machine) Apply(r *batch.Record) error {
 	case kind == settingsKind:
 		m.applySettings(group, r.Value)
 	case m.unrestored == nil:
+	// The load is finished, so the remaining kinds of records are ignored.
 	case kind == profileKind || kind == partitionsKind || kind == subscriptionKind:
 		m.loadConsumers(group, savedKey{kind, string(key.Src)}, r.Value)
 	case kind != groupKind:
 	case r.Value == nil:
 		delete(m.unrestored, group)
 	default:
+		// The first tick rebuilds the group from its latest record.
 		m.unrestored[group] = savedGroup{bytes.Clone(r.Value), bytes.Clone(header)}
 	}
 	return nil
@@ -171,7 +176,8 @@ func (g *group) save() {
 	m.change.Put(groupKey(g.name), s.value, batch.RecordHeader{Key: headerKey, Value: s.header})
 }
 
-// classicBytes returns the length of the strings, protocols and assignments in a classic group.
+// classicBytes returns the length of the strings, protocols and assignments in a classic group. It derives the length
+// from the group's memory charge, which is a fixed amount per member plus twice that length.
 func (g *group) classicBytes() int64 {
 	return (g.chargedBytes - int64(len(g.members)+len(g.expected))*memberMemory) / 2
 }
@@ -180,6 +186,7 @@ func (g *group) classicBytes() int64 {
 // omits them if the record would exceed maxSaved.
 func (g *group) encodeMembers() savedGroup {
 	if g.classicBytes() <= maxSaved {
+		// Omit the members that still wait for their first generation.
 		s := g.encode(slices.DeleteFunc(g.sorted(), func(m *member) bool { return !m.admitted }), unknownTime)
 		if len(s.value)+len(s.header) <= maxSaved {
 			return s
@@ -200,6 +207,8 @@ func (g *group) encode(members []*member, emptySince int64) savedGroup {
 	if len(members) > 0 {
 		v.Protocol, v.Leader = &g.protocol, &g.leader
 	}
+	// The header holds what Kafka's format has no fields for: emptySince, the group type, whether a rebalance is in
+	// progress, and each member's quota owner and protocols.
 	header := kbin.AppendBool(append(kbin.AppendInt64(nil, emptySince), byte(g.kind)), g.saved == Joining)
 	for _, m := range members {
 		v.Members = append(v.Members, kmsg.GroupMetadataValueMember{
@@ -215,6 +224,7 @@ func (g *group) encode(members []*member, emptySince int64) savedGroup {
 		header = kbin.AppendArrayLen(kbin.AppendString(header, m.Owner), len(m.Protocols))
 		for _, p := range m.Protocols {
 			header = kbin.AppendString(header, p.Name)
+			// The metadata of the group's chosen protocol is in Subscription already.
 			if p.Name != g.protocol {
 				header = kbin.AppendBytes(header, p.Metadata)
 			}
@@ -254,6 +264,7 @@ func (s savedGroup) decode() decodedGroup {
 			Rebalance: time.Duration(o.RebalanceTimeoutMillis) * time.Millisecond,
 		}}
 		for range min(h.ArrayLen(), maxProtocols) {
+			// The metadata of the group's chosen protocol is in Kafka's value. That of the others is in Zue's header.
 			name, metadata := h.String(), o.Subscription
 			if name != d.protocol {
 				metadata = h.Bytes()
@@ -271,6 +282,7 @@ func (s savedGroup) decode() decodedGroup {
 // restoreAll rebuilds all classic and KIP-848 groups from the records that were buffered while the log was loaded.
 func (m *Machine) restoreAll() {
 	for name, saved := range m.unrestoredConsumers {
+		// A KIP-848 group needs only the epoch from its metadata record, and must not be restored again below.
 		if m.restoreConsumers(name, m.unrestored[name].decode().generation, saved) {
 			delete(m.unrestored, name)
 		}
@@ -287,6 +299,7 @@ func (m *Machine) restore(name string, saved savedGroup) {
 	s, offsets := saved.decode(), m.offsets[name]
 	if offsets != nil {
 		offsets.groupMeta, offsets.emptySince = s.groupMeta.kept(), s.emptySince
+		// An empty group exists through its committed offsets alone.
 		if len(s.members) == 0 {
 			return
 		}
@@ -297,6 +310,7 @@ func (m *Machine) restore(name string, saved savedGroup) {
 		g.saved, g.nextTickAt = "", m.now // the next tick deletes the record
 		return
 	}
+	// The next rebalance skips generation numbers, because the previous coordinator may not have saved its latest ones.
 	g.state, g.skip, g.protocol, g.leader = Stable, lostGenerations, s.protocol, s.leader
 	for _, o := range s.members {
 		o.charge = memoryCharge{o.Owner, g.memory(o.id, s.protocolType, &o.Profile)}
@@ -311,7 +325,8 @@ func (m *Machine) restore(name string, saved savedGroup) {
 	g.forceCharge(g.assignments)
 	if s.rebalancing {
 		g.rebalance()
-		// No member has this id, so the whole delay passes. Without memory for it, new members cause another rebalance.
+		// Members that were joining for the first time are not in the record. Give them returnDelay to come back, by
+		// waiting for a made-up member id. If there is no memory for that, they merely cause another rebalance.
 		g.expect(newID(&Profile{}), g.assignments.owner, returnDelay)
 	}
 	g.saved, g.chargedAtSave = g.phase(), g.chargedBytes

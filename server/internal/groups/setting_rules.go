@@ -85,7 +85,8 @@ var (
 // minHeartbeat is the shortest heartbeat interval that a group can configure.
 const minHeartbeat = 10 * time.Millisecond
 
-// numberRule defines an integer group setting with values from least to most. unit follows the range in messages.
+// numberRule defines an integer group setting with an inclusive range of valid values. unit is a suffix for error
+// messages, as in "from 1 to 10 milliseconds".
 func numberRule(name string, defaultValue, least, most int64, unit, doc string) *settingRule {
 	parse := func(s string) (string, bool) {
 		n, err := strconv.ParseInt(s, 10, 32)
@@ -95,7 +96,7 @@ func numberRule(name string, defaultValue, least, most int64, unit, doc string) 
 	return &settingRule{name, strconv.FormatInt(defaultValue, 10), doc, Number, parse, want}
 }
 
-// millisRule defines a group setting whose value is a duration in milliseconds, from least to most.
+// millisRule defines a group setting whose value is a number of milliseconds within an inclusive range.
 func millisRule(name string, defaultValue, least, most time.Duration, doc string) *settingRule {
 	return numberRule(name, defaultValue.Milliseconds(), least.Milliseconds(), most.Milliseconds(),
 		" milliseconds", doc)
@@ -117,6 +118,7 @@ var (
 		`^by_duration:(?i:P(?:(\d{1,4})D)?(?:T(?:(\d{1,5})H)?(?:(\d{1,7})M)?(?:(\d{1,9}(?:\.\d{0,9})?)S)?)?)$`)
 )
 
+// parseDeadLetterTopic returns s unchanged, and reports whether it is empty or a valid name of a non-internal topic.
 func parseDeadLetterTopic(s string) (string, bool) {
 	return s, topicName.MatchString(s) && !strings.HasPrefix(s, "__")
 }

@@ -47,7 +47,7 @@ func (s overrides) value(rule *settingRule) string {
 
 // number returns the value of a setting of the type Number.
 func (s overrides) number(rule *settingRule) int {
-	n, _ := strconv.Atoi(s.value(rule)) // the rule has accepted it
+	n, _ := strconv.Atoi(s.value(rule)) // the value was validated when it was set
 	return n
 }
 
@@ -101,6 +101,7 @@ func (m *Machine) Configure(
 	if err != nil {
 		return c, err
 	}
+	// Dead letters are written with the permissions of the user who last configured them.
 	if topic := next.value(deadLetterTopic); topic != "" && slices.ContainsFunc(changes, concernsDeadLetters) {
 		if err := by.MayWrite(topic); err != nil {
 			return c, err
@@ -109,6 +110,7 @@ func (m *Machine) Configure(
 	}
 	switch {
 	case len(next.values) == 0 && exists:
+		// All settings have their defaults again, so write a tombstone.
 		m.putControl(controlKey(settingsKind, group, ""), nil)
 	case len(next.values) == 0:
 	case (!exists || old.owner != by.Owner) && !m.config.Offsets.CanTake(by.Owner, groupMemory(group)):

@@ -13,7 +13,7 @@ const shareType, shareAssignor = "share", "simple"
 // shareSettings returns a group's settings, parsed into the form that package share uses.
 func (m *Machine) shareSettings(group string) share.Settings {
 	s := m.settings[group]
-	reset, _ := parseReset(s.value(shareReset)) // the rule has accepted it
+	reset, _ := parseReset(s.value(shareReset)) // the value was validated when it was set
 	return share.Settings{
 		Session: s.duration(shareSession), Heartbeat: s.duration(shareHeartbeat), Lock: s.duration(lockDuration),
 		Renew: s.value(shareRenew) == "true", DeliveryLimit: s.number(deliveryLimit), MaxLocks: s.number(maxLocks),
@@ -31,7 +31,7 @@ func (m *Machine) shareSettings(group string) share.Settings {
 func (s overrides) backoff() share.Backoff {
 	b := share.Backoff{First: s.duration(retryBackoff), Max: s.duration(maxRetryBackoff)}
 	_, b.Members = s.values[retryBackoff]
-	// The default maximum must not shorten a backoff that the group has chosen.
+	// The maximum caps the first delay only if the group has set the maximum explicitly.
 	if _, own := s.values[maxRetryBackoff]; own {
 		b.First = min(b.First, b.Max)
 	}

@@ -20,7 +20,7 @@ func (m *member) visitTopics(protocol string, visit func(topic []byte)) bool {
 	for range topics {
 		visit(b.Span(int(b.Int16())))
 	}
-	b.NullableBytes() // for the assignor
+	b.NullableBytes() // skip the assignor's user data
 	return b.Ok() && topics >= 0
 }
 
@@ -44,9 +44,10 @@ func (d *Description) Assigned(m *Member, visit func(topic []byte, partition int
 }
 
 // sameTopics reports whether two classic members subscribe to the same topics, in any order. It also returns true if
-// their metadata cannot be parsed. It compares sums of hashes, because sets could need much more memory than was
-// charged for the members.
+// their metadata cannot be parsed.
 func (g *group) sameTopics(a, b *member) bool {
+	// Add the hashes of one member's topics and subtract the other's, so that equal sets yield 0. Building the sets
+	// could need much more memory than was charged for the members.
 	seed, difference := maphash.MakeSeed(), uint64(0)
 	known := g.protocolType == consumerType &&
 		a.visitTopics(g.protocol, func(topic []byte) { difference += maphash.Bytes(seed, topic) }) &&

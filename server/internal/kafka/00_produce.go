@@ -25,6 +25,7 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.Produce, min: 0, max: 13, handle: produce, pipelined: true, streaming: true,
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{
 			text.since(3),
 			fixed(6),
@@ -36,6 +37,7 @@ func init() {
 // produceRequest is a Produce request in flight. It holds what is needed to encode the response once the append has
 // completed, while the connection continues to read further requests.
 type produceRequest struct {
+	// slot holds the response's position in the connection's queue, so that responses are sent in request order.
 	slot        conn.Slot
 	append      broker.Append
 	conn        *conn.Conn
@@ -52,10 +54,12 @@ type produceRequest struct {
 func produce(s *session, request kmsg.Request) error {
 	r := request.(*kmsg.ProduceRequest)
 	p := &produceRequest{conn: s.Conn, correlation: s.correlation, version: r.Version, noResponse: r.Acks == 0}
+	// On a follower, remember who the leader is, so that the response can redirect the client (KIP-951).
 	if r.Version >= 10 && !s.caller.Leads() {
 		p.brokers = new(s.brokers())
 	}
 	a := &p.append
+	// Behave like Kafka: each partition succeeds or fails on its own, and sloppy batch headers are corrected.
 	a.Independent, a.Lenient = true, true
 	a.Done = p.slot.Complete
 	count := 0
@@ -85,8 +89,11 @@ func produce(s *session, request kmsg.Request) error {
 	for i := range a.Batches {
 		a.Batches[i].Err = refused
 	}
+	// Queue the response, with the memory that the request holds until then. Last (no further request has arrived) and
+	// Alone (no other append is in flight) tell the broker whether to wait for more batches to write together.
 	a.Last = len(s.unread) == 0
 	a.Alone = s.Defer(&p.slot, p, len(s.frame)+count*broker.AppendOverhead+a.ResponseBytes)
+	// Enlarge the read buffer, because more Produce requests are likely to follow.
 	s.expectProduce()
 	if transactional {
 		s.options.Coordinator.Append(&s.caller, txn.Request{ID: orEmpty(r.TransactionID), V2: r.Version >= 12}, a)
@@ -103,6 +110,7 @@ func producedBatch(r *kmsg.ProduceRequest, records []byte) (body []byte, checksu
 	switch {
 	case err != nil && corruptFrame(records):
 		err = errcode.New(errcode.Checksum, "%w", err)
+	// The batch begins with its base offset, whose sign bit is set.
 	case err != nil && len(records) > batch.FrameSize && int8(records[0]) < 0:
 		err = errFirstOffset
 	case err != nil:
@@ -126,6 +134,7 @@ var errFirstOffset = errcode.New(errcode.InvalidRecord, "the first offset of a p
 // corruptFrame reports whether the header of the record batch in b has an impossible length or magic byte. For such a
 // batch, Kafka returns CORRUPT_MESSAGE instead of INVALID_RECORD.
 func corruptFrame(b []byte) bool {
+	// The byte positions of the header's length and magic fields, and the smallest length that Kafka accepts.
 	const lengthAt, lengthEnd, magicAt, shortest = 8, 12, 16, 14
 	if len(b) < lengthEnd {
 		return false
@@ -154,6 +163,7 @@ func (p *produceRequest) AppendTo(out []byte) []byte {
 			resp.Topics = append(resp.Topics, kmsg.ProduceResponseTopic{Topic: key.name, TopicID: key.id})
 		}
 		to := producedPartition(b, p.version)
+		// Tell the client where the leader is (KIP-951).
 		if to.ErrorCode == kerr.NotLeaderForPartition.Code && p.brokers != nil && p.brokers.leader >= 0 {
 			to.CurrentLeader.LeaderID, to.CurrentLeader.LeaderEpoch = p.brokers.leader, p.brokers.epoch
 			n := p.brokers.find(p.brokers.leader)
@@ -182,6 +192,7 @@ func producedPartition(b *broker.Batch, version int16) kmsg.ProduceResponseTopic
 	to.Partition, to.BaseOffset = b.To.Index(), -1
 	if b.Err == nil {
 		to.BaseOffset, to.LogStartOffset = int64(b.First), int64(b.Start)
+		// The response has a timestamp only if the broker assigned it, or if the batch is a retry of a stored one.
 		if b.LogAppendTime || b.Duplicate {
 			to.LogAppendTime = b.MaxTimestamp
 		}

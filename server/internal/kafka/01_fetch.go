@@ -29,6 +29,7 @@ func init() {
 	topic, topicID := text.until(12), fixed(16).since(13)
 	register(requestType{
 		key: kmsg.Fetch, min: 4, max: 18, handle: fetch, streaming: true,
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{
 			fixed(4).until(14), fixed(13), fixed(8).since(7),
 			structs(topic, topicID, structs(fixed(16), fixed(8).since(5), fixed(4).since(9), fixed(4).since(12))),
@@ -84,6 +85,7 @@ func fetch(s *session, request kmsg.Request) error {
 	for i := range partitions {
 		f.Partitions = append(f.Partitions, partitions[i].FetchPartition)
 	}
+	// Hand over any batches that were read ahead after the previous Fetch.
 	f.Use(s.prefetched)
 	s.prefetched = nil
 	s.longPoll = longPoll{f, r.Version, r.IsolationLevel != 0, inSession, hidesMarkers(r), replica}
@@ -91,6 +93,7 @@ func fetch(s *session, request kmsg.Request) error {
 		return err
 	}
 	if f.Waits() {
+		// A long wait follows, so let run move to a new goroutine with a small stack.
 		s.streaming = false
 		return nil
 	}
@@ -130,6 +133,7 @@ func (s *session) finishLongPoll() error {
 	e := fetchEncoder{longPoll: s.longPoll, caller: &s.caller}
 	s.longPoll, s.streaming = longPoll{}, true
 	defer e.Release()
+	// A "not leader" error is reported for each partition. Any other error closes the connection.
 	noLeader := e.Finish()
 	if noLeader != nil && !errors.Is(noLeader, errcode.NotLeader) {
 		return noLeader
@@ -139,6 +143,7 @@ func (s *session) finishLongPoll() error {
 	for i := range fetched {
 		p := &fetched[i]
 		p.Err = cmp.Or(noLeader, p.Err)
+		// A client that is redirected to another replica gets no records.
 		if e.replica >= 0 {
 			p.Batches, p.Bytes, p.Next = nil, 0, p.Offset
 		}
@@ -148,11 +153,13 @@ func (s *session) finishLongPoll() error {
 	}
 	if e.inSession {
 		if e.replica < 0 {
+			// Predict the client's next Fetch, so that its batches can be read ahead.
 			s.prefetched = e.Following()
 		}
 		fetched = s.fetchSession.incrementalResponse(&s.caller, fetched, e.replica >= 0)
 		e.session = s.fetchSession.id
 	}
+	// Send the encoded fields, and insert each partition's batches at its position in ends.
 	ends := e.encode(s.correlation, fetched)
 	s.TakeBuffer()
 	from := 0
@@ -295,6 +302,8 @@ func (e *fetchEncoder) topic(ref *broker.PartitionRef) {
 
 // partition appends the fields of a partition's response that precede its stored batches.
 func (e *fetchEncoder) partition(p *broker.Fetched) {
+	// aborted is the length of the list of aborted transactions: -1 for null, or 0. The list never has elements,
+	// because the server filters out aborted batches itself.
 	errorCode, start, end, aborted := code(p.Err), int64(p.Start), int64(p.End), -1
 	if errorCode == kerr.RequestTimedOut.Code {
 		errorCode = kerr.KafkaStorageError.Code // Java's consumer would throw an exception
@@ -314,6 +323,7 @@ func (e *fetchEncoder) partition(p *broker.Fetched) {
 	case p.Err != nil:
 		start, end = -1, -1
 	case p.OnlyGap():
+		// All records in the fetched range were removed or aborted. A synthetic batch moves the consumer past them.
 		gap = e.gapBatches(p)
 	}
 	if e.readCommitted && p.Err == nil {

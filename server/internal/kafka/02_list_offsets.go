@@ -18,6 +18,7 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.ListOffsets, min: 0, max: 11, handle: reply(listOffsets),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{
 			fixed(4),
 			fixed(1).since(2),
@@ -52,8 +53,10 @@ type (
 	listedOffset = kmsg.ListOffsetsResponseTopicPartition
 )
 
+// listOffsets handles ListOffsets. From version 1 on, a partition that is named twice gets INVALID_REQUEST.
 func listOffsets(s *session, r *kmsg.ListOffsetsRequest, resp *kmsg.ListOffsetsResponse) error {
-	_, stale := s.caller.ReadIndex(0)
+	// Wait until this node has caught up with the leader. If that fails, every partition gets the error.
+	_, catchUpErr := s.caller.ReadIndex(0)
 	asked := newPartitionSet[offsetQuery]()
 	for _, t := range r.Topics {
 		// In version 0, Kafka does not merge repeated topics or partitions.
@@ -73,10 +76,11 @@ func listOffsets(s *session, r *kmsg.ListOffsetsRequest, resp *kmsg.ListOffsetsR
 		})
 		all = appendPositions(all, i, len(t.partitions))
 	}
+	// EachPartition is a loop that lets downloads from tiered storage overlap. It may repeat a call for the same i.
 	return s.caller.EachPartition(len(all), func(i int) error {
 		at := all[i]
 		t := &asked.topics[at.topic]
-		p, refusal := t.partitions[at.partition], stale
+		p, refusal := t.partitions[at.partition], catchUpErr
 		if refusal == nil && asked.repeated[topicPartition{t.name, p.Partition}] {
 			refusal = kerr.InvalidRequest
 		}
@@ -129,9 +133,11 @@ func findOffset(
 	if committed {
 		end = bounds.Stable
 	}
-	offset, at := bounds.Start, int64(broker.NoTime)
+	offset, timestamp := bounds.Start, int64(broker.NoTime)
 	switch p.Timestamp {
 	case earliestLocalOffset, latestTieredOffset, earliestPendingOffset:
+		// local is the first offset that is not in tiered storage. If it is 0, nothing is tiered, so two of the three
+		// queries have no result.
 		local, err := c.LocalLogStartOffset(ref)
 		if err != nil || local == 0 && p.Timestamp != earliestLocalOffset {
 			return err
@@ -146,15 +152,16 @@ func findOffset(
 		return nil
 	default:
 		if p.Timestamp == maxTimestampOffset {
-			offset, at, err = c.LatestRecord(ref)
+			offset, timestamp, err = c.LatestRecord(ref)
 		} else {
-			offset, at, err = c.OffsetForTime(ref, p.Timestamp)
+			offset, timestamp, err = c.OffsetForTime(ref, p.Timestamp)
 		}
-		if err != nil || at == broker.NoTime || committed && offset >= end {
+		// There is no result if no record matches, or if a read_committed consumer may not see the record yet.
+		if err != nil || timestamp == broker.NoTime || committed && offset >= end {
 			return err
 		}
 	}
-	out.Offset, out.Timestamp = int64(offset), at
+	out.Offset, out.Timestamp = int64(offset), timestamp
 	if r.Version >= 4 {
 		out.LeaderEpoch = c.EpochAt(ref, offset)
 	}

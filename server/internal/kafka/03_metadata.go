@@ -26,6 +26,7 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.Metadata, min: 0, max: 13, handle: reply(metadata),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{
 			structs(fixed(16).since(10), text),
 			fixed(1).since(4),
@@ -45,6 +46,7 @@ const (
 // must not use it.
 const metadataByID = 12
 
+// metadata handles Metadata. It describes the live nodes, and either all topics or those requested by id or name.
 func metadata(s *session, r *kmsg.MetadataRequest, resp *kmsg.MetadataResponse) (err error) {
 	hasID := slices.ContainsFunc(r.Topics, func(t kmsg.MetadataRequestTopic) bool {
 		return t.TopicID != broker.TopicID{}
@@ -54,12 +56,14 @@ func metadata(s *session, r *kmsg.MetadataRequest, resp *kmsg.MetadataResponse) 
 		refuseMetadata(r, resp)
 		return nil
 	}
+	// Wait briefly until this node has the leader's latest topic changes.
 	s.catchUp()
 	c, b := &s.caller, s.brokers()
 	// If this node knows no leader, a rack-aware consumer should move to another node. librdkafka does so only after
 	// the connection has been closed.
 	s.closing = s.inRack && b.leader < 0
 	resp.ClusterID, resp.ControllerID, resp.Brokers = &b.clusterID, b.leader, b.nodes
+	// List the nodes that are down too, because librdkafka hangs if its coordinator disappears from the list.
 	if s.librdkafka && r.Version >= 13 && len(r.Topics) > 0 {
 		resp.Brokers = s.nodes(c.Nodes().Nodes)
 	}
@@ -130,6 +134,7 @@ func (s *session) findByName(r *kmsg.MetadataRequest) (found []foundTopic) {
 	slices.Sort(names)
 	names = slices.Compact(names)
 	var refused map[string]error
+	// Create nothing while the server is still creating the topics that are configured for its startup.
 	if s.options.AutoCreate && !s.caller.SettingUp() && (r.Version < 4 || r.AllowAutoTopicCreation) {
 		refused = autoCreate(&s.caller, names, s.options.DefaultPartitions)
 	}
@@ -162,6 +167,7 @@ func describeFound(c *broker.Caller, b *brokers, found []foundTopic, resp *kmsg.
 	for _, f := range found {
 		size += metadataMemory(orEmpty(f.name), f.partitions)
 	}
+	// Reserve memory for the response, capped at what one request may use.
 	if err := c.Meter.Take(min(size, c.Meter.Remaining())); err != nil {
 		return err
 	}
@@ -173,6 +179,7 @@ func describeFound(c *broker.Caller, b *brokers, found []foundTopic, resp *kmsg.
 
 // describeAll adds every topic that the user may describe to a Metadata response.
 func describeAll(c *broker.Caller, b *brokers, resp *kmsg.MetadataResponse) error {
+	// Visiting many topics is slow, so each user may run only a few such requests at once.
 	leave, err := c.Meter.EnterScan()
 	if err != nil {
 		return err
@@ -203,7 +210,7 @@ func metadataMemory(name string, partitions int) int {
 	return topicMemory + limit.TextFactor*len(name) + partitions*partitionMemory
 }
 
-// describe returns the metadata of a topic.
+// describe returns a topic's part of a Metadata response. All partitions have the same leader and replicas.
 func (b *brokers) describe(f foundTopic) kmsg.MetadataResponseTopic {
 	t := kmsg.NewMetadataResponseTopic()
 	t.ErrorCode, t.Topic, t.TopicID = code(f.err), f.name, f.id
@@ -229,13 +236,14 @@ func autoCreate(c *broker.Caller, names []string, partitions int) map[string]err
 	}
 	failed := c.ChangeTopics(changes, false)
 	refused := map[string]error{}
-	// Lag monitors need the offsets topic even before the first group does.
+	// __consumer_offsets is normally created for the first group, but lag monitors ask for it earlier.
 	wantsOffsets := slices.Contains(names, wire.OffsetsTopic) && c.Allows(api.PermissionDescribe, wire.OffsetsTopic)
 	if wantsOffsets && c.CreateOffsetsTopic() != nil {
 		refused[wire.OffsetsTopic] = kerr.LeaderNotAvailable
 	}
 	for _, ch := range changes {
 		refused[ch.Name] = ch.Err
+		// Report a retriable error unless this particular topic was refused.
 		if errors.Is(ch.Err, failed) || ch.Err == nil || errors.Is(ch.Err, errcode.TopicExists) {
 			refused[ch.Name] = kerr.LeaderNotAvailable // clients retry if this node does not have the topic yet
 		}

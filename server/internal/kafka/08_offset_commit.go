@@ -23,6 +23,7 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.OffsetCommit, min: 0, max: 10, handle: reply(offsetCommit), streaming: true,
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{
 			text, fixed(4).since(1), text.since(1), text.since(7), fixed(8).since(2).until(4),
 			structs(text.until(9), fixed(16).since(10),
@@ -31,6 +32,7 @@ func init() {
 	})
 }
 
+// offsetCommit handles OffsetCommit. An error that concerns the whole group is reported for every partition.
 func offsetCommit(s *session, r *kmsg.OffsetCommitRequest, resp *kmsg.OffsetCommitResponse) error {
 	var offsets []coordinator.Offset
 	for _, t := range r.Topics {
@@ -46,11 +48,14 @@ func offsetCommit(s *session, r *kmsg.OffsetCommitRequest, resp *kmsg.OffsetComm
 	if r.RetentionTimeMillis != -1 {
 		commit.Retention = &r.RetentionTimeMillis
 	}
+	// The last argument says that this connection has just committed for the same group. The coordinator then writes no
+	// log message about routine commits.
 	refused := s.options.Coordinator.Commit(&s.caller, r.Group, commit, offsets, s.committedTo == r.Group)
 	if refused == nil && len(offsets) > 0 && offsets[0].Err == nil {
 		s.committedTo = r.Group
 	}
 	for _, t := range r.Topics {
+		// Like Kafka, omit a readable topic for which the request lists no partitions.
 		if len(t.Partitions) == 0 && refused == nil &&
 			s.mayRead(partitionRef(r.Version >= offsetsByID, t.Topic, t.TopicID, 0)) {
 			continue
@@ -58,6 +63,7 @@ func offsetCommit(s *session, r *kmsg.OffsetCommitRequest, resp *kmsg.OffsetComm
 		topic := kmsg.OffsetCommitResponseTopic{Topic: t.Topic, TopicID: t.TopicID}
 		for i, p := range t.Partitions {
 			err := cmp.Or(refused, offsets[i].Err)
+			// Older versions have no codes for these two errors.
 			if r.Version < 9 && (errors.Is(err, errcode.UnknownGroup) || errors.Is(err, errcode.StaleEpoch)) {
 				err = errcode.IllegalGeneration
 			}

@@ -21,6 +21,7 @@ func init() {
 	topics := structs(text.until(9), fixed(16).since(10), values(fixed(4)))
 	register(requestType{
 		key: kmsg.OffsetFetch, min: 0, max: 10, handle: reply(offsetFetch),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{
 			text.until(7),
 			topics.until(7),
@@ -30,6 +31,7 @@ func init() {
 	})
 }
 
+// offsetFetch handles OffsetFetch, which can name several groups from version 8 on.
 func offsetFetch(s *session, r *kmsg.OffsetFetchRequest, resp *kmsg.OffsetFetchResponse) error {
 	if r.Version < 8 {
 		return s.fetchOneGroup(r, resp)
@@ -90,6 +92,7 @@ func (s *session) fetchGroup(
 		sender = &groups.Sender{ID: orEmpty(in.MemberID), Generation: in.MemberEpoch}
 	}
 	var refused error
+	// A null list of topics asks for all of the group's offsets.
 	if in.Topics == nil {
 		offsets, refused, err = s.options.Coordinator.FetchAll(&s.caller, in.Group, sender)
 		in.Topics = s.topicsOf(offsets)
@@ -100,6 +103,7 @@ func (s *session) fetchGroup(
 		refused = errcode.NotCoordinator // clients do not expect COORDINATOR_NOT_AVAILABLE here
 	}
 	out.Group, out.ErrorCode = in.Group, code(refused)
+	// Versions 0 and 1 have no error code for the group, so they report the error for each partition below.
 	if err != nil || refused != nil && r.Version >= 2 {
 		return out, err
 	}
@@ -114,6 +118,7 @@ func (s *session) fetchGroup(
 			case o.Unstable && r.RequireStable:
 				o.Offset, o.Err = noOffset, kerr.UnstableOffsetCommit
 			case !errors.Is(o.Err, errcode.TopicForbidden) && !errors.Is(o.Err, errcode.UnknownTopicID):
+				// An unknown partition is not an error. It just has no offset.
 				o.Err = nil
 			}
 			topic.Partitions = append(topic.Partitions, kmsg.OffsetFetchResponseGroupTopicPartition{
@@ -125,6 +130,7 @@ func (s *session) fetchGroup(
 		offsets = offsets[len(t.Partitions):]
 		size += len(t.Topic)
 	}
+	// Count the response against the memory limit.
 	return out, s.Meter.Take(limit.GrowthFactor * size)
 }
 

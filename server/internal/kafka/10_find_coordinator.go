@@ -18,10 +18,12 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.FindCoordinator, min: 0, max: 6, handle: reply(findCoordinator),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{text.until(3), fixed(1).since(1), values(text).since(4)},
 	})
 }
 
+// findCoordinator handles FindCoordinator, which can look up several keys from version 4 on.
 func findCoordinator(s *session, r *kmsg.FindCoordinatorRequest, resp *kmsg.FindCoordinatorResponse) error {
 	b := s.brokers()
 	if r.Version < 4 {
@@ -44,6 +46,7 @@ func findCoordinator(s *session, r *kmsg.FindCoordinatorRequest, resp *kmsg.Find
 		if err != nil {
 			out.ErrorCode, out.ErrorMessage = codeAndText(err)
 		}
+		// Count the response against the memory limit.
 		if err := s.Meter.Take(limit.GrowthFactor * (len(out.Host) + len(*out.ErrorMessage))); err != nil {
 			return err
 		}

@@ -22,6 +22,7 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.JoinGroup, min: 0, max: 9, handle: reply(joinGroup),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{
 			text,
 			fixed(4),
@@ -35,6 +36,7 @@ func init() {
 	})
 }
 
+// joinGroup handles JoinGroup. It blocks until the group's next generation begins, or the member is refused.
 func joinGroup(s *session, r *kmsg.JoinGroupRequest, resp *kmsg.JoinGroupResponse) error {
 	p := groups.Profile{
 		Instance: r.InstanceID, ClientID: s.clientID, ClientHost: s.clientHost(),
@@ -47,15 +49,19 @@ func joinGroup(s *session, r *kmsg.JoinGroupRequest, resp *kmsg.JoinGroupRespons
 	for _, o := range r.Protocols {
 		p.Protocols = append(p.Protocols, groups.Protocol{Name: o.Name, Metadata: slices.Clone(o.Metadata)})
 	}
+	// Copy these now, because awaitGroup zeroes r.
 	group, member := r.Group, r.MemberID
 	join := groups.JoinRequest{
 		Profile: p,
 		Member:  member,
 		Type:    r.ProtocolType,
+		// Newer clients can rejoin with the member id that they are given (KIP-394), and can be told to skip the
+		// assignment (KIP-814).
 		Confirm: r.Version >= 4,
 		CanSkip: r.Version >= 9,
 	}
 	out, refused := awaitGroup(s, r, s.options.Coordinator.Join(&s.caller, group, join))
+	// The group's leader computes the assignment, so it gets the list of members.
 	if refused == nil && out.Member == out.Leader {
 		described, err := s.options.Coordinator.Describe(&s.caller, group)
 		if err != nil {

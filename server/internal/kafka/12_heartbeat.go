@@ -10,6 +10,7 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.Heartbeat, min: 0, max: 4, handle: reply(heartbeat),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{text, fixed(4), text, text.since(3)},
 	})
 }

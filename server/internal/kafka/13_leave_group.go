@@ -10,10 +10,12 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.LeaveGroup, min: 0, max: 5, handle: reply(leaveGroup),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{text, text.until(2), structs(text, text, text.since(5)).since(3)},
 	})
 }
 
+// leaveGroup handles LeaveGroup. Before version 3, a request has a single member, whose error is that of the response.
 func leaveGroup(s *session, r *kmsg.LeaveGroupRequest, resp *kmsg.LeaveGroupResponse) error {
 	single := r.Version < 3
 	if single {

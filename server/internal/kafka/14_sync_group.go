@@ -16,10 +16,12 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.SyncGroup, min: 0, max: 5, handle: reply(syncGroup),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{text, fixed(4), text, text.since(3), text.since(5), text.since(5), structs(text, blob)},
 	})
 }
 
+// syncGroup handles SyncGroup. It blocks until the group's leader has sent the assignments, and returns this member's.
 func syncGroup(s *session, r *kmsg.SyncGroupRequest, resp *kmsg.SyncGroupResponse) error {
 	if r.Version >= 5 && (r.ProtocolType == nil || r.Protocol == nil) {
 		resp.ErrorCode = code(errcode.InconsistentProtocol)
@@ -37,5 +39,6 @@ func syncGroup(s *session, r *kmsg.SyncGroupRequest, resp *kmsg.SyncGroupRespons
 	if err == nil {
 		resp.ProtocolType, resp.Protocol, resp.MemberAssignment = &out.Type, &out.Protocol, out.Assignment
 	}
+	// Count the response against the memory limit.
 	return s.Meter.Take(2 * len(resp.MemberAssignment))
 }

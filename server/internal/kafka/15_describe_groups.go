@@ -14,10 +14,13 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.DescribeGroups, min: 0, max: 6, handle: reply(describeGroups),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{values(text), fixed(1).since(3)},
 	})
 }
 
+// describeGroups handles DescribeGroups. A group that is unknown or does not use the classic protocol is reported as
+// Dead.
 func describeGroups(s *session, r *kmsg.DescribeGroupsRequest, resp *kmsg.DescribeGroupsResponse) error {
 	all, err := s.options.Coordinator.Describe(&s.caller, r.Groups...)
 	for _, d := range all {

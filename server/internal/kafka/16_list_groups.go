@@ -18,14 +18,16 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.ListGroups, min: 0, max: 5, handle: reply(listGroups),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{values(text).since(4), values(text).since(5)},
 	})
 }
 
+// listGroups handles ListGroups, with its optional filters for type and state.
 func listGroups(s *session, r *kmsg.ListGroupsRequest, resp *kmsg.ListGroupsResponse) error {
 	all, err := s.options.Coordinator.List(&s.caller)
 	if errors.Is(err, errcode.NotCoordinator) {
-		resp.ErrorCode = s.codeWithoutList()
+		resp.ErrorCode = s.nonCoordinatorListCode()
 		return nil
 	}
 	if err != nil {
@@ -49,13 +51,14 @@ func listGroups(s *session, r *kmsg.ListGroupsRequest, resp *kmsg.ListGroupsResp
 			})
 		}
 	}
+	// Count the response against the memory limit.
 	return s.Meter.Take(limit.GrowthFactor * size)
 }
 
-// codeWithoutList returns the error code for ListGroups or ListTransactions on a node that is not acting as the
-// coordinator. A follower succeeds with an empty list. If there is no leader, or this node is the leader but its
-// coordinator is not ready, the client must retry.
-func (s *session) codeWithoutList() int16 {
+// nonCoordinatorListCode returns the error code for ListGroups or ListTransactions on a node that is not acting as the
+// coordinator. Clients ask all nodes, so a follower returns 0 and an empty list. The client must retry if there is no
+// leader, or if this node is the leader but has not loaded its groups yet.
+func (s *session) nonCoordinatorListCode() int16 {
 	if s.brokers().leaderErr != nil || s.caller.CheckLeader() == nil {
 		return kerr.CoordinatorLoadInProgress.Code // clients try again
 	}

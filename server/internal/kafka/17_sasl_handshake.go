@@ -18,7 +18,8 @@ func init() {
 	register(requestType{
 		key: kmsg.SASLHandshake, min: 0, max: 1, handle: reply(saslHandshake),
 		beforeAuth: true,
-		layout:     []field{text},
+		// The wire format, used to estimate a request's memory before decoding it.
+		layout: []field{text},
 	})
 }
 
@@ -32,12 +33,15 @@ type saslAuth struct {
 	bare        bool            // the next message has no header
 }
 
+// saslHandshake handles SASLHandshake. It lists the supported mechanisms, and remembers the one that the client chose.
 func saslHandshake(s *session, r *kmsg.SASLHandshakeRequest, resp *kmsg.SASLHandshakeResponse) error {
 	if s.sasl.begun {
 		resp.ErrorCode = kerr.IllegalSaslState.Code
 		return nil
 	}
+	// After version 0, the client sends its SASL messages bare, without a request header.
 	exchange := saslAuth{begun: true, bare: r.Version == 0}
+	// PLAIN reveals the password, so it is offered only with TLS.
 	if s.Encrypted() {
 		resp.SupportedMechanisms = []string{saslPlain}
 	}

@@ -18,6 +18,7 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.ApiVersions, min: 0, max: 5, handle: reply(apiVersions), beforeAuth: true,
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{text.since(3), text.since(3), text.since(5), fixed(4).since(5)},
 	})
 }
@@ -59,6 +60,7 @@ func (a *requestType) versions() kmsg.ApiVersionsResponseApiKey {
 	return kmsg.ApiVersionsResponseApiKey{ApiKey: int16(a.key), MinVersion: a.min, MaxVersion: a.max}
 }
 
+// apiVersions handles ApiVersions. It lists the supported requests, and the feature levels (KIP-584).
 func apiVersions(s *session, r *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersionsResponse) error {
 	resp.FinalizedFeaturesEpoch = -1
 	if resp.ErrorCode = code(s.checkClient(r)); resp.ErrorCode != 0 {
@@ -91,6 +93,7 @@ func (s *session) checkClient(r *kmsg.ApiVersionsRequest) error {
 	case r.Version >= 3 &&
 		!(validSoftware.MatchString(r.ClientSoftwareName) && validSoftware.MatchString(r.ClientSoftwareVersion)):
 		return kerr.InvalidRequest
+	// The client must name both the cluster and the node that it expects, or neither.
 	case r.Version >= 5 && (r.ClusterID == nil) != (r.NodeID == -1):
 		return kerr.InvalidRequest
 	case r.ClusterID == nil:

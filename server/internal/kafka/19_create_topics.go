@@ -25,6 +25,7 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.CreateTopics, min: 0, max: 7, handle: reply(createTopics),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{
 			structs(text, fixed(6), structs(fixed(4), values(fixed(4))), structs(text, text)),
 			fixed(4),
@@ -36,10 +37,12 @@ func init() {
 // createdMemory is the memory, in bytes, reserved for each topic's settings in a CreateTopics response.
 const createdMemory = 5 << 10
 
+// createTopics handles CreateTopics. From version 5 on, the response also describes each new topic and its settings.
 func createTopics(s *session, r *kmsg.CreateTopicsRequest, resp *kmsg.CreateTopicsResponse) error {
 	topics, repeated := withoutRepeats(r.Topics, func(t *kmsg.CreateTopicsRequestTopic) string { return t.Topic })
 	b, changes := s.brokers(), make([]broker.Change, len(topics))
 	if r.Version >= 5 {
+		// Count the response against the memory limit.
 		if err := s.Meter.Take(min(len(topics), api.MaxTopics) * createdMemory); err != nil {
 			return err
 		}
@@ -70,14 +73,16 @@ func createTopics(s *session, r *kmsg.CreateTopicsRequest, resp *kmsg.CreateTopi
 	return nil
 }
 
-// creation converts one topic of a CreateTopics request to a [broker.Change]. Validation errors are stored in the
-// returned change.
+// creation converts one topic of a CreateTopics request to a [broker.Change]. It stores a validation error in the
+// change's Err or Objection. An Objection is reported only if the topic's name and settings are valid, which matches
+// the order of Kafka's checks.
 func (b *brokers) creation(in *kmsg.CreateTopicsRequestTopic, defaultPartitions int) broker.Change {
 	partitions, factor := int(in.NumPartitions), int(in.ReplicationFactor)
 	c := broker.Change{Op: api.CreateTopic, Name: in.Topic}
 	switch {
 	case len(in.ReplicaAssignment) > 0:
 		partitions, c.Objection = len(in.ReplicaAssignment), b.checkNewAssignment(in)
+	// -1 selects the default. An invalid partition count takes precedence over a replication factor that is too high.
 	case factor == 0 || factor < -1 || factor > len(b.voters) && (partitions > 0 || partitions == -1):
 		c.Objection = fmt.Errorf(
 			"%w: %s of a partition are impossible: the cluster has %s, and each voter has one copy",

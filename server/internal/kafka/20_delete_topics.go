@@ -15,6 +15,7 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.DeleteTopics, min: 0, max: 6, handle: reply(deleteTopics),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{values(text).until(5), structs(text, fixed(16)).since(6), fixed(4)},
 	})
 }
@@ -26,6 +27,7 @@ type deletedTopic struct {
 	id    broker.TopicID
 }
 
+// deleteTopics handles DeleteTopics, which names each topic either by name or by id.
 func deleteTopics(s *session, r *kmsg.DeleteTopicsRequest, resp *kmsg.DeleteTopicsResponse) error {
 	var all []deletedTopic
 	for _, name := range r.TopicNames {
@@ -40,6 +42,7 @@ func deleteTopics(s *session, r *kmsg.DeleteTopicsRequest, resp *kmsg.DeleteTopi
 		out.ErrorCode, out.ErrorMessage = codeAndText(errNameOrID)
 		resp.Topics = append(resp.Topics, out)
 	}
+	// Wait briefly until this node has the leader's latest topic changes.
 	s.catchUp()
 	changes, responses := s.deletions(all)
 	_ = s.caller.ChangeTopics(changes, false) // errors are stored in each change
@@ -69,6 +72,8 @@ func (s *session) deletions(all []deletedTopic) (changes []broker.Change, respon
 		case in.named:
 			t, c.Err = s.topicToChange(in.name)
 			out.TopicID = s.caller.TopicID(t)
+			// repeated has a key for every requested topic, so it also reveals a topic that is given by both name and
+			// id.
 			if _, alsoByID := repeated[deletedTopic{id: out.TopicID}]; alsoByID {
 				c.Err = errRepeated
 			}

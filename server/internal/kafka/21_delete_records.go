@@ -15,6 +15,7 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.DeleteRecords, min: 0, max: 2, handle: reply(deleteRecords),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{structs(text, structs(fixed(12))), fixed(4)},
 	})
 }
@@ -22,6 +23,8 @@ func init() {
 // trimMemory is the approximate memory, in bytes, for one partition of a DeleteRecords request, including its error.
 const trimMemory = 256
 
+// deleteRecords handles DeleteRecords. It advances ("trims") each partition's log start offset, and returns the new
+// one.
 func deleteRecords(s *session, r *kmsg.DeleteRecordsRequest, resp *kmsg.DeleteRecordsResponse) error {
 	asked := newPartitionSet[kmsg.DeleteRecordsRequestTopicPartition]()
 	for _, t := range r.Topics {
@@ -31,6 +34,7 @@ func deleteRecords(s *session, r *kmsg.DeleteRecordsRequest, resp *kmsg.DeleteRe
 	}
 	var trims []*broker.Trim
 	for _, t := range asked.topics {
+		// Count the response against the memory limit.
 		if err := s.Meter.Take(len(t.partitions) * trimMemory); err != nil {
 			return err
 		}
@@ -59,7 +63,8 @@ func deleteRecords(s *session, r *kmsg.DeleteRecordsRequest, resp *kmsg.DeleteRe
 	return nil
 }
 
-// newTrim returns the request to remove the records before an offset.
+// newTrim prepares the deletion of a partition's records below offset, for DeleteRecords. The offset -1 (latestOffset)
+// deletes all records. As in Kafka, a topic whose cleanup.policy is only compact gets POLICY_VIOLATION.
 func newTrim(c *broker.Caller, p broker.PartitionRef, offset int64) *broker.Trim {
 	if c.OnlyCompacted(p) {
 		return &broker.Trim{Err: kerr.PolicyViolation}

@@ -19,10 +19,12 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.InitProducerID, min: 0, max: 5, handle: reply(initProducerID),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{text, fixed(4), fixed(10).since(3)},
 	})
 }
 
+// initProducerID handles InitProducerID. A producer without a transactional id always gets a new id, with epoch 0.
 func initProducerID(s *session, r *kmsg.InitProducerIDRequest, resp *kmsg.InitProducerIDResponse) error {
 	if r.TransactionalID != nil {
 		timeout := time.Duration(r.TransactionTimeoutMillis) * time.Millisecond

@@ -16,15 +16,19 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.OffsetForLeaderEpoch, min: 0, max: 4, handle: reply(offsetForLeaderEpoch),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{fixed(4).since(3), structs(text, structs(fixed(8), fixed(4).since(2)))},
 	})
 }
 
+// offsetForLeaderEpoch handles OffsetForLeaderEpoch. It returns the offset at which a leader epoch ends in each
+// partition.
 func offsetForLeaderEpoch(
 	s *session, r *kmsg.OffsetForLeaderEpochRequest, resp *kmsg.OffsetForLeaderEpochResponse,
 ) error {
 	c := &s.caller
-	_, stale := c.ReadIndex(0)
+	// Wait until this node has caught up with the leader. If that fails, every partition gets the error.
+	_, catchUpErr := c.ReadIndex(0)
 	var all []requestPosition
 	for i, t := range r.Topics {
 		partitions := make([]kmsg.OffsetForLeaderEpochResponseTopicPartition, len(t.Partitions))
@@ -39,8 +43,9 @@ func offsetForLeaderEpoch(
 		t := &r.Topics[at.topic]
 		p := &t.Partitions[at.partition]
 		ref, out := broker.Named(t.Topic, p.Partition), kmsg.NewOffsetForLeaderEpochResponseTopicPartition()
+		// Bounds is called only to check that the partition exists and that the user may describe it.
 		_, err := c.Bounds(ref)
-		if err = cmp.Or(stale, err, c.CheckEpoch(p.CurrentLeaderEpoch)); err == nil {
+		if err = cmp.Or(catchUpErr, err, c.CheckEpoch(p.CurrentLeaderEpoch)); err == nil {
 			out.EndOffset, err = c.EndOfEpoch(ref, p.LeaderEpoch)
 		}
 		if out.EndOffset >= 0 {

@@ -16,10 +16,12 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.AddPartitionsToTxn, min: 0, max: 3, handle: reply(addPartitionsToTxn), streaming: true,
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{text, fixed(10), structs(text, values(fixed(4)))},
 	})
 }
 
+// addPartitionsToTxn handles AddPartitionsToTxn, which adds either all of its partitions or none.
 func addPartitionsToTxn(s *session, r *kmsg.AddPartitionsToTxnRequest, resp *kmsg.AddPartitionsToTxnResponse) error {
 	var partitions []broker.PartitionRef
 	for _, t := range r.Topics {
@@ -32,6 +34,8 @@ func addPartitionsToTxn(s *session, r *kmsg.AddPartitionsToTxnRequest, resp *kms
 	for _, t := range r.Topics {
 		topic := kmsg.AddPartitionsToTxnResponseTopic{Topic: t.Topic}
 		for _, index := range t.Partitions {
+			// If any partition was refused, refused has an element for each. The valid ones get
+			// OPERATION_NOT_ATTEMPTED.
 			if len(refused) > 0 {
 				err, refused = cmp.Or(refused[0], error(kerr.OperationNotAttempted)), refused[1:]
 			}

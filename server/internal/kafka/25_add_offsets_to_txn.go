@@ -8,7 +8,8 @@ func init() {
 	register(requestType{
 		key: kmsg.AddOffsetsToTxn, min: 0, max: 4, handle: reply(addOffsetsToTxn),
 		streaming: true,
-		layout:    []field{text, fixed(10), text},
+		// The wire format, used to estimate a request's memory before decoding it.
+		layout: []field{text, fixed(10), text},
 	})
 }
 

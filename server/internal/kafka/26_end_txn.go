@@ -14,12 +14,15 @@ func init() {
 	register(requestType{
 		key: kmsg.EndTxn, min: 0, max: 5, handle: reply(endTxn),
 		streaming: true,
-		layout:    []field{text, fixed(11)},
+		// The wire format, used to estimate a request's memory before decoding it.
+		layout: []field{text, fixed(11)},
 	})
 }
 
+// endTxn handles EndTxn. It commits or aborts the transaction, and returns the producer id and epoch to use next.
 func endTxn(s *session, r *kmsg.EndTxnRequest, resp *kmsg.EndTxnResponse) error {
 	t, outcome := transaction(r.TransactionalID, r.ProducerID, r.ProducerEpoch), txn.Aborted
+	// Transaction version 2 (KIP-890) bumps the epoch after each transaction.
 	t.V2 = r.Version >= 5
 	if r.Commit {
 		outcome = txn.Committed

@@ -20,6 +20,7 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.TxnOffsetCommit, min: 0, max: 6, handle: reply(txnOffsetCommit), streaming: true,
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{
 			text, text, fixed(10), fixed(4).since(3), text.since(3), text.since(3),
 			structs(text.until(5), fixed(16).since(6), structs(fixed(12), fixed(4).since(2), text)),
@@ -27,6 +28,7 @@ func init() {
 	})
 }
 
+// txnOffsetCommit handles TxnOffsetCommit. An error that concerns the whole request is reported for every partition.
 func txnOffsetCommit(s *session, r *kmsg.TxnOffsetCommitRequest, resp *kmsg.TxnOffsetCommitResponse) error {
 	byID := r.Version >= 6
 	var offsets []coordinator.Offset
@@ -40,16 +42,19 @@ func txnOffsetCommit(s *session, r *kmsg.TxnOffsetCommitRequest, resp *kmsg.TxnO
 		}
 	}
 	in := transaction(r.TransactionalID, r.ProducerID, r.ProducerEpoch)
+	// Transaction version 2 (KIP-890) adds the group to the transaction implicitly.
 	in.V2 = r.Version >= 5
 	sender := groups.Sender{ID: r.MemberID, Instance: r.InstanceID, Generation: r.Generation}
 	refused := s.options.Coordinator.AddOffsets(&s.caller, in, r.Group, sender, offsets)
 	for _, t := range r.Topics {
+		// Like Kafka, omit a readable topic for which the request lists no partitions.
 		if len(t.Partitions) == 0 && refused == nil && s.mayRead(partitionRef(byID, t.Topic, t.TopicID, 0)) {
 			continue
 		}
 		topic := kmsg.TxnOffsetCommitResponseTopic{Topic: t.Topic, TopicID: t.TopicID}
 		for i, p := range t.Partitions {
 			err := cmp.Or(refused, offsets[i].Err)
+			// Older versions have no codes for these two errors.
 			if r.Version < 6 && (errors.Is(err, errcode.UnknownGroup) || errors.Is(err, errcode.StaleEpoch)) {
 				err = errcode.IllegalGeneration
 			}

@@ -13,6 +13,7 @@ func init() {
 	register(requestType{key: kmsg.DescribeACLs, min: 0, max: 3, handle: reply(describeACLs), layout: aclLayout})
 }
 
+// describeACLs handles DescribeACLs. It returns the ACLs that match the filter, grouped by resource.
 func describeACLs(s *session, r *kmsg.DescribeACLsRequest, resp *kmsg.DescribeACLsResponse) error {
 	if hasUnknown(r.ResourceType, r.ResourcePatternType, r.Operation, r.PermissionType) {
 		return errUnknownInACL
@@ -25,6 +26,7 @@ func describeACLs(s *session, r *kmsg.DescribeACLsRequest, resp *kmsg.DescribeAC
 	resp.ErrorCode, resp.ErrorMessage = codeAndTextOrEmpty(err)
 	found := slices.DeleteFunc(all, func(resp acl) bool { return !resp.matches(&filter) })
 	for i, f := range found {
+		// The ACLs are sorted by resource pattern, so a new pattern begins a new resource.
 		if i == 0 || f.grant.Pattern != found[i-1].grant.Pattern {
 			resp.Resources = append(resp.Resources, kmsg.DescribeACLsResponseResource{
 				ResourceType: f.ResourceType, ResourceName: f.ResourceName, ResourcePatternType: f.ResourcePatternType,

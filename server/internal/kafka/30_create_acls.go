@@ -20,10 +20,13 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.CreateACLs, min: 0, max: 3, handle: reply(createACLs),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{structs(aclLayout...)},
 	})
 }
 
+// createACLs handles CreateACLs. A malformed ACL fails on its own. If a valid ACL has no equivalent in Zue, such as a
+// DENY rule, none are created, because the others alone might allow too much.
 func createACLs(s *session, r *kmsg.CreateACLsRequest, resp *kmsg.CreateACLsResponse) error {
 	denied := s.checkACLs(api.PermissionAlter)
 	errs := make([]error, len(r.Creations))
@@ -82,6 +85,7 @@ func grantFor(c *kmsg.CreateACLsRequestCreation) (m auth.UserChange, err error) 
 	if c.ResourcePatternType == kmsg.ACLResourcePatternTypePrefixed {
 		g.Pattern += "*"
 	}
+	// Convert the result back to an ACL. Whatever differs from the original is something that Zue cannot express.
 	a := newACL(strings.TrimPrefix(c.Principal, principalPrefix), g)
 	var refused string
 	switch {

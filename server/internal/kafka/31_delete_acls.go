@@ -15,10 +15,12 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.DeleteACLs, min: 0, max: 3, handle: reply(deleteACLs),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{structs(aclLayout...)},
 	})
 }
 
+// deleteACLs handles DeleteACLs. It atomically revokes all ACLs that match any filter, and lists them by filter.
 func deleteACLs(s *session, r *kmsg.DeleteACLsRequest, resp *kmsg.DeleteACLsResponse) error {
 	all, err := s.allACLs(api.PermissionAlter)
 	resp.Results = make([]kmsg.DeleteACLsResponseResult, len(r.Filters))
@@ -37,6 +39,7 @@ func deleteACLs(s *session, r *kmsg.DeleteACLsRequest, resp *kmsg.DeleteACLsResp
 		}
 		for j := range all {
 			if found := &all[j]; found.matches(f) {
+				// Count the response against the memory limit.
 				if err := s.Meter.Take(aclMemory(found.user, found.grant)); err != nil {
 					return err
 				}

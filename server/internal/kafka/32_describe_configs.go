@@ -18,6 +18,7 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.DescribeConfigs, min: 0, max: 4, handle: reply(describeConfigs),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{structs(fixed(1), text, values(text)), fixed(1).since(1), fixed(1).since(3)},
 	})
 }
@@ -28,14 +29,17 @@ const (
 	extrasMemory = 350
 )
 
+// describeConfigs handles DescribeConfigs, for topics, groups and this broker.
 func describeConfigs(s *session, r *kmsg.DescribeConfigsRequest, resp *kmsg.DescribeConfigsResponse) error {
+	// Wait briefly until this node has the leader's latest topic changes.
 	s.catchUp()
 	b := s.brokers()
 	defaults := s.caller.DefaultSettings()
 	node := s.nodeConfigs(&b, defaults)
-	each, size := configMemory, 0
+	// Estimate the response's size in bytes from its number of settings.
+	bytesPerSetting, size := configMemory, 0
 	if r.IncludeSynonyms || r.IncludeDocumentation {
-		each += extrasMemory
+		bytesPerSetting += extrasMemory
 	}
 	for i := range r.Resources {
 		count := len(defaults)
@@ -45,8 +49,9 @@ func describeConfigs(s *session, r *kmsg.DescribeConfigsRequest, resp *kmsg.Desc
 		if wanted := len(r.Resources[i].ConfigNames); wanted > 0 {
 			count = min(count, wanted)
 		}
-		size += count * each
+		size += count * bytesPerSetting
 	}
+	// Count the response against the memory limit.
 	if err := s.Meter.Take(size); err != nil {
 		return err
 	}
@@ -144,6 +149,8 @@ func (s *session) checkResource(r configResource, permission api.Permission, b *
 func (c *config) describe(r *kmsg.DescribeConfigsRequest) kmsg.DescribeConfigsResponseResourceConfig {
 	out := kmsg.DescribeConfigsResponseResourceConfig{
 		Name: c.name, Value: new(c.value), ReadOnly: c.readOnly, Source: c.source, ConfigType: c.kind,
+		// Only version 0 has IsDefault. A topic's or group's setting is a default unless it is overridden. A broker's
+		// setting, which is read-only, must also have the built-in value.
 		IsDefault: !c.overridden() && (c.source == kmsg.ConfigSourceDefaultConfig || !c.readOnly),
 	}
 	if r.IncludeSynonyms {

@@ -9,10 +9,12 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.AlterConfigs, min: 0, max: 2, handle: reply(replaceConfigs),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{structs(fixed(1), text, structs(text, text)), fixed(1)},
 	})
 }
 
+// replaceConfigs handles AlterConfigs, which resets every setting that the request does not list.
 func replaceConfigs(s *session, r *kmsg.AlterConfigsRequest, resp *kmsg.AlterConfigsResponse) error {
 	all := make([]alteration, len(r.Resources))
 	for i, in := range r.Resources {

@@ -18,15 +18,18 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.AlterReplicaLogDirs, min: 0, max: 2, handle: reply(alterLogDirs),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{structs(text, structs(text, values(fixed(4))))},
 	})
 }
 
+// alterLogDirs handles AlterReplicaLogDirs. A node has only one log directory, so nothing moves: a partition succeeds
+// if it exists and its target is that directory.
 func alterLogDirs(s *session, r *kmsg.AlterReplicaLogDirsRequest, resp *kmsg.AlterReplicaLogDirsResponse) error {
 	inventory, refused := s.inventory(api.PermissionAlter)
-	var own string
+	var ownDir string
 	if refused == nil {
-		own, _, refused = inventory.Disk()
+		ownDir, _, refused = inventory.Disk()
 	}
 	targets := map[string]map[int32]string{} // if a partition is repeated, its last directory wins
 	for _, dir := range r.Dirs {
@@ -44,7 +47,7 @@ func alterLogDirs(s *session, r *kmsg.AlterReplicaLogDirsRequest, resp *kmsg.Alt
 		for _, index := range slices.Sorted(maps.Keys(targets[topic])) {
 			err := refused
 			if err == nil {
-				err = checkMove(inventory, topic, index, targets[topic][index] == own)
+				err = checkMove(inventory, topic, index, targets[topic][index] == ownDir)
 			}
 			out.Partitions = append(out.Partitions, kmsg.AlterReplicaLogDirsResponseTopicPartition{
 				Partition: index,

@@ -19,6 +19,7 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.DescribeLogDirs, min: 0, max: 5, handle: reply(describeLogDirs),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{structs(text, values(fixed(4)))},
 	})
 }
@@ -26,12 +27,15 @@ func init() {
 // sizeMemory is the approximate memory, in bytes, for one partition in a DescribeLogDirs response.
 const sizeMemory = 120
 
+// describeLogDirs handles DescribeLogDirs. It reports the node's only log directory, with the sizes of the requested
+// partitions, or of all partitions if r.Topics is nil.
 func describeLogDirs(s *session, r *kmsg.DescribeLogDirsRequest, resp *kmsg.DescribeLogDirsResponse) error {
 	inventory, err := s.inventory(api.PermissionDescribe)
 	if err != nil {
 		resp.ErrorCode = code(err)
 		return nil
 	}
+	// Visiting many topics is slow, so each user may run only a few such requests at once.
 	leave, err := s.Meter.EnterScan()
 	if err != nil {
 		return err
@@ -56,6 +60,7 @@ func describeLogDirs(s *session, r *kmsg.DescribeLogDirsRequest, resp *kmsg.Desc
 			continue
 		}
 		memory := topicMemory + limit.TextFactor*len(t.Name) + len(t.Partitions)*sizeMemory
+		// Reserve memory for the response, capped at what one request may use.
 		if err := s.Meter.Take(min(memory, s.Meter.Remaining())); err != nil {
 			return err
 		}

@@ -21,12 +21,16 @@ func init() {
 	register(requestType{
 		key: kmsg.SASLAuthenticate, min: 0, max: 2, handle: saslAuthenticate,
 		beforeAuth: true,
-		layout:     []field{blob},
+		// The wire format, used to estimate a request's memory before decoding it.
+		layout: []field{blob},
 	})
 }
 
+// saslAuthenticate handles one SASLAuthenticate request. If authentication fails, it sends the response and then
+// returns the error, which closes the connection.
 func saslAuthenticate(s *session, r kmsg.Request) error {
 	resp := r.ResponseKind().(*kmsg.SASLAuthenticateResponse)
+	// Disconnect an unauthenticated client that has skipped SASLHandshake.
 	if !s.sasl.begun && s.caller.Err != nil {
 		return &violation{s.caller.Err}
 	}
@@ -37,6 +41,7 @@ func saslAuthenticate(s *session, r kmsg.Request) error {
 	}
 	response, err := s.saslStep(string(r.(*kmsg.SASLAuthenticateRequest).SASLAuthBytes))
 	if errors.Is(err, errcode.Overloaded) {
+		// Send no response, because clients retry after a lost connection but not after an authentication error.
 		return err
 	}
 	resp.SASLAuthBytes = []byte(response)
@@ -62,6 +67,7 @@ func (s *session) saslStep(message string) (response string, err error) {
 		err = conn.ErrAuth
 	case s.sasl.scram != 0:
 		response, more, err = s.AuthSCRAM(s.sasl.scram, message)
+	// A PLAIN message has the user to act as, the user name and the password. Acting as another user is not allowed.
 	case len(fields) == 3 && (fields[0] == "" || fields[0] == fields[1]):
 		err = s.AuthPlain(fields[1], fields[2])
 	default:

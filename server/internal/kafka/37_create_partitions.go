@@ -21,11 +21,14 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.CreatePartitions, min: 0, max: 3, handle: reply(createPartitions),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{structs(text, fixed(4), structs(values(fixed(4)))), fixed(5)},
 	})
 }
 
+// createPartitions handles CreatePartitions, which raises the partition counts of topics.
 func createPartitions(s *session, r *kmsg.CreatePartitionsRequest, resp *kmsg.CreatePartitionsResponse) error {
+	// Wait briefly until this node has the leader's latest topic changes.
 	s.catchUp()
 	topics, repeated := withoutRepeats(r.Topics, func(t *kmsg.CreatePartitionsRequestTopic) string { return t.Topic })
 	b, changes := s.brokers(), make([]broker.Change, len(topics))
@@ -35,6 +38,7 @@ func createPartitions(s *session, r *kmsg.CreatePartitionsRequest, resp *kmsg.Cr
 			err = errRepeated
 		}
 		changes[i] = broker.Change{Op: api.GrowTopic, Name: in.Topic, Partitions: uint32(max(in.Count, 0)), Err: err}
+		// If this node does not know the topic, it leaves the checks to the leader.
 		if len(t.Partitions) > 0 {
 			changes[i].Objection = b.checkGrowth(in, len(t.Partitions))
 		}

@@ -7,6 +7,7 @@ import "github.com/twmb/franz-go/pkg/kmsg"
 func init() {
 	register(requestType{
 		key: kmsg.DeleteGroups, min: 0, max: 3, handle: reply(deleteGroups),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{values(text)},
 	})
 }

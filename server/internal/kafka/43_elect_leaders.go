@@ -18,6 +18,7 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.ElectLeaders, min: 0, max: 2, handle: reply(electLeaders),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{fixed(1).since(1), structs(text, values(fixed(4))), fixed(4)},
 	})
 }
@@ -28,6 +29,8 @@ const (
 	uncleanElection   = 1
 )
 
+// electLeaders handles ElectLeaders without electing anyone, because the Raft leader leads all partitions. Each
+// partition gets ELECTION_NOT_NEEDED or, if the cluster has no leader, the error that no leader is available.
 func electLeaders(s *session, r *kmsg.ElectLeadersRequest, resp *kmsg.ElectLeadersResponse) error {
 	inventory, refused := s.inventory(api.PermissionAlter)
 	empty := r.Topics != nil && len(r.Topics) == 0
@@ -63,6 +66,7 @@ func electLeaders(s *session, r *kmsg.ElectLeadersRequest, resp *kmsg.ElectLeade
 // electAll fills in the response to an ElectLeaders request for all topics. Every partition gets the error code of
 // outcome, except that partitions are omitted if outcome is ELECTION_NOT_NEEDED.
 func electAll(s *session, inventory *broker.Inventory, outcome *kerr.Error, resp *kmsg.ElectLeadersResponse) error {
+	// Visiting many topics is slow, so each user may run only a few such requests at once.
 	leave, err := s.Meter.EnterScan()
 	if err != nil {
 		return err
@@ -72,6 +76,7 @@ func electAll(s *session, inventory *broker.Inventory, outcome *kerr.Error, resp
 		if outcome == kerr.ElectionNotNeeded {
 			t.Partitions = nil
 		}
+		// Reserve memory for the response, capped at what one request may use.
 		if err := s.Meter.Take(min(metadataMemory(t.Name, len(t.Partitions)), s.Meter.Remaining())); err != nil {
 			return err
 		}

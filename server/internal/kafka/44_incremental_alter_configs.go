@@ -16,6 +16,7 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.IncrementalAlterConfigs, min: 0, max: 1, handle: reply(incrementalAlterConfigs),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{structs(fixed(1), text, structs(text, fixed(1), text)), fixed(1)},
 	})
 }

@@ -17,15 +17,19 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.AlterPartitionAssignments, min: 0, max: 1, handle: reply(alterReassignments),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{fixed(4), fixed(1).since(1), structs(text, structs(fixed(4), values(fixed(4))))},
 	})
 }
 
+// alterReassignments handles AlterPartitionReassignments. It only validates the request, because every voting node
+// already replicates every partition.
 func alterReassignments(
 	s *session, r *kmsg.AlterPartitionAssignmentsRequest, resp *kmsg.AlterPartitionAssignmentsResponse,
 ) error {
 	inventory, refused := s.inventory(api.PermissionAlter)
 	resp.ErrorCode, resp.ErrorMessage = codeAndText(refused)
+	// These special cases reproduce Kafka's responses to refused and empty requests.
 	resp.AllowReplicationFactorChange = r.AllowReplicationFactorChange || refused != nil || len(r.Topics) == 0
 	if refused == nil && len(r.Topics) == 0 {
 		resp.ErrorMessage = new("")

@@ -12,10 +12,12 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.ListPartitionReassignments, min: 0, max: 0, handle: reply(listReassignments),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{fixed(4), structs(text, values(fixed(4)))},
 	})
 }
 
+// listReassignments handles ListPartitionReassignments. Zue never moves partitions, so a successful response is empty.
 func listReassignments(
 	s *session, r *kmsg.ListPartitionReassignmentsRequest, resp *kmsg.ListPartitionReassignmentsResponse,
 ) error {

@@ -14,10 +14,12 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.OffsetDelete, min: 0, max: 0, handle: reply(offsetDelete),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{text, structs(text, structs(fixed(4)))},
 	})
 }
 
+// offsetDelete handles OffsetDelete, which deletes a group's committed offsets in the given partitions.
 func offsetDelete(s *session, r *kmsg.OffsetDeleteRequest, resp *kmsg.OffsetDeleteResponse) error {
 	var offsets []coordinator.Offset
 	for _, t := range r.Topics {
@@ -30,6 +32,7 @@ func offsetDelete(s *session, r *kmsg.OffsetDeleteRequest, resp *kmsg.OffsetDele
 		return nil
 	}
 	for _, t := range r.Topics {
+		// Like Kafka, omit a readable topic for which the request lists no partitions.
 		if len(t.Partitions) == 0 && s.mayRead(broker.Named(t.Topic, 0)) {
 			continue
 		}

@@ -16,10 +16,12 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.DescribeClientQuotas, min: 0, max: 1, handle: reply(describeClientQuotas),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{structs(text, fixed(1), text), fixed(1)},
 	})
 }
 
+// describeClientQuotas handles DescribeClientQuotas. Zue has no client quotas, so a valid request gets an empty list.
 func describeClientQuotas(
 	s *session, r *kmsg.DescribeClientQuotasRequest, resp *kmsg.DescribeClientQuotasResponse,
 ) error {
@@ -31,6 +33,7 @@ func describeClientQuotas(
 	return nil
 }
 
+// checkQuotaFilter validates the filter of a DescribeClientQuotas request.
 func checkQuotaFilter(components []kmsg.DescribeClientQuotasRequestComponent) error {
 	seen := map[string]bool{}
 	for _, c := range components {

@@ -17,10 +17,12 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.DescribeUserSCRAMCredentials, min: 0, max: 0, handle: reply(describeCredentials),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{structs(text)},
 	})
 }
 
+// describeCredentials handles DescribeUserSCRAMCredentials. A request without users asks for all that have a password.
 func describeCredentials(
 	s *session, r *kmsg.DescribeUserSCRAMCredentialsRequest, resp *kmsg.DescribeUserSCRAMCredentialsResponse,
 ) error {
@@ -44,6 +46,7 @@ func describeCredentials(
 		names = maps.Keys(users)
 	}
 	for _, name := range slices.Sorted(names) {
+		// Count the response against the memory limit.
 		if err := s.Meter.Take(elementMemory + limit.GrowthFactor*len(name)); err != nil {
 			return err
 		}

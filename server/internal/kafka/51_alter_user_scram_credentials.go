@@ -25,10 +25,13 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.AlterUserSCRAMCredentials, min: 0, max: 0, handle: reply(alterCredentials),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{structs(text, fixed(1)), structs(text, fixed(5), blob, blob)},
 	})
 }
 
+// alterCredentials handles AlterUserSCRAMCredentials. A request may name each user once. Invalid changes fail on their
+// own, and the valid ones are applied together.
 func alterCredentials(
 	s *session, r *kmsg.AlterUserSCRAMCredentialsRequest, resp *kmsg.AlterUserSCRAMCredentialsResponse,
 ) error {

@@ -19,6 +19,7 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.DescribeQuorum, min: 0, max: 2, handle: reply(describeQuorum),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{structs(text, structs(fixed(4)))},
 	})
 }
@@ -28,6 +29,8 @@ const quorumTopic = "__cluster_metadata"
 
 type replicaState = kmsg.DescribeQuorumResponseTopicPartitionReplicaState
 
+// describeQuorum handles DescribeQuorum. It presents Zue's Raft log as KRaft's metadata partition,
+// __cluster_metadata-0.
 func describeQuorum(s *session, r *kmsg.DescribeQuorumRequest, resp *kmsg.DescribeQuorumResponse) error {
 	q, err := s.caller.Quorum()
 	if errors.Is(err, errcode.ClusterForbidden) {
@@ -79,6 +82,7 @@ func quorumPartition(q *broker.Quorum) kmsg.DescribeQuorumResponseTopicPartition
 			LastFetchTimestamp:    -1,
 			LastCaughtUpTimestamp: -1,
 		}
+		// Lag is nil if the leader does not know where the replica's log ends.
 		if r.Lag != nil {
 			state.LogEndOffset, state.LastFetchTimestamp = int64(r.End), now-r.LastContactMillis
 		}

@@ -17,6 +17,7 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.UpdateFeatures, min: 0, max: 2, handle: reply(updateFeatures),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{fixed(4), structs(text, fixed(3)), fixed(1).since(1)},
 	})
 }
@@ -27,9 +28,12 @@ const (
 	unsafeDowngrade = 3
 )
 
+// updateFeatures handles UpdateFeatures. It changes nothing, and succeeds only if each feature already has the
+// requested level.
 func updateFeatures(s *session, r *kmsg.UpdateFeaturesRequest, resp *kmsg.UpdateFeaturesResponse) error {
 	err := s.caller.CheckCluster(api.PermissionAlter)
 	seen := map[string]bool{}
+	// Go backwards, because only the last update of each feature counts.
 	for i := len(r.FeatureUpdates) - 1; i >= 0 && err == nil; i-- {
 		if u := &r.FeatureUpdates[i]; !seen[u.Feature] {
 			seen[u.Feature] = true

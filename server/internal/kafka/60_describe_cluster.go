@@ -14,6 +14,7 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.DescribeCluster, min: 0, max: 2, handle: reply(describeCluster),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{fixed(1), fixed(1).since(1), fixed(1).since(2)},
 	})
 }
@@ -24,6 +25,7 @@ const (
 	controllerEndpoint = 2
 )
 
+// describeCluster handles DescribeCluster. It reports the leader as the controller, and nodes that are down as fenced.
 func describeCluster(s *session, r *kmsg.DescribeClusterRequest, resp *kmsg.DescribeClusterResponse) error {
 	resp.Default()
 	if r.EndpointType != brokerEndpoint {

@@ -18,12 +18,15 @@ func init() {
 	register(requestType{
 		key:    kmsg.DescribeProducers,
 		handle: reply(describeProducers),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{structs(text, values(fixed(4)))},
 	})
 }
 
+// describeProducers handles DescribeProducers, which lists the idempotent producers of each partition.
 func describeProducers(s *session, r *kmsg.DescribeProducersRequest, resp *kmsg.DescribeProducersResponse) error {
-	_, stale := s.caller.ReadIndex(0)
+	// Wait until this node has caught up with the leader. If that fails, every partition gets the error.
+	_, catchUpErr := s.caller.ReadIndex(0)
 	var asked []broker.PartitionRef
 	for _, t := range r.Topics {
 		for _, index := range t.Partitions {
@@ -39,7 +42,7 @@ func describeProducers(s *session, r *kmsg.DescribeProducersRequest, resp *kmsg.
 		_, topicErr := s.caller.Topic(t.Topic)
 		for i, index := range t.Partitions {
 			out := kmsg.DescribeProducersResponseTopicPartition{Partition: index}
-			err := cmp.Or(stale, broker.CheckName(t.Topic), found[i].Err)
+			err := cmp.Or(catchUpErr, broker.CheckName(t.Topic), found[i].Err)
 			out.ErrorCode, out.ErrorMessage = codeAndText(err)
 			if topicErr == nil && errors.Is(err, errcode.UnknownTopic) { // Kafka explains only an unknown topic
 				out.ErrorMessage = nil

@@ -14,6 +14,7 @@ func init() {
 	register(requestType{
 		key:    kmsg.DescribeTransactions,
 		handle: reply(describeTransactions),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{values(text)},
 	})
 }
@@ -22,6 +23,7 @@ func describeTransactions(
 	s *session, r *kmsg.DescribeTransactionsRequest, resp *kmsg.DescribeTransactionsResponse,
 ) error {
 	for _, d := range s.options.Coordinator.DescribeTransactions(&s.caller, r.TransactionalIDs) {
+		// Count the response against the memory limit.
 		if err := s.Meter.Take(len(d.Partitions) * elementMemory); err != nil {
 			return err
 		}
@@ -45,11 +47,13 @@ func (s *session) transactionTopics(
 	d *txn.Description,
 ) (topics []kmsg.DescribeTransactionsResponseTransactionStateTopic) {
 	found := newPartitionSet[int32]()
+	// The transaction stores cluster-wide partition numbers. Translate each to its topic and index.
 	for _, number := range d.Partitions {
 		if topic, index, ok := s.caller.PartitionName(number); ok {
 			found.add(topic, index, index)
 		}
 	}
+	// In Kafka, a transaction that commits consumer offsets includes a partition of __consumer_offsets.
 	if d.WithOffsets && s.caller.Allows(api.PermissionDescribe, wire.OffsetsTopic) {
 		found.add(wire.OffsetsTopic, 0, 0)
 	}

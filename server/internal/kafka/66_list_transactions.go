@@ -18,6 +18,7 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.ListTransactions, min: 0, max: 2, handle: reply(listTransactions),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{values(text), values(fixed(8)), fixed(8).since(1), text.since(2)},
 	})
 }
@@ -28,8 +29,10 @@ var transactionStates = []string{
 	"PrepareEpochFence",
 }
 
+// listTransactions handles ListTransactions, with its filters for state, producer id, duration and id pattern.
 func listTransactions(s *session, r *kmsg.ListTransactionsRequest, resp *kmsg.ListTransactionsResponse) error {
 	expression := orEmpty(r.TransactionalIDPattern)
+	// Limit the CPU time of the client's regular expression, in proportion to the memory budget for transactional ids.
 	pattern, err := limit.NewPattern(expression, patternSteps*s.Limits().Plan.Transactions)
 	if err != nil {
 		resp.ErrorCode = code(err)
@@ -50,11 +53,12 @@ func listTransactions(s *session, r *kmsg.ListTransactionsRequest, resp *kmsg.Li
 		if !producer || !state || d.Age.Milliseconds() < r.DurationFilterMillis {
 			return false
 		}
+		// Matching can be slow, so let other connections run.
 		s.Meter.Yield()
 		return expression == "" || pattern.Matches(d.ID)
 	})
 	if errors.Is(err, errcode.NotCoordinator) {
-		resp.ErrorCode = s.codeWithoutList()
+		resp.ErrorCode = s.nonCoordinatorListCode()
 		return nil
 	}
 	if err != nil {
@@ -74,6 +78,7 @@ func listTransactions(s *session, r *kmsg.ListTransactionsRequest, resp *kmsg.Li
 				TransactionState: d.State.String(),
 			})
 	}
+	// Count the response against the memory limit.
 	return s.Meter.Take(limit.GrowthFactor * size)
 }
 

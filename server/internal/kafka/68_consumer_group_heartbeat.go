@@ -22,6 +22,7 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.ConsumerGroupHeartbeat, min: 0, max: 1, handle: reply(consumerGroupHeartbeat),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{
 			text,
 			text,
@@ -41,6 +42,7 @@ func init() {
 // encoded length of a topic with a single partition.
 const assignedMemory = 22
 
+// consumerGroupHeartbeat handles ConsumerGroupHeartbeat (KIP-848).
 func consumerGroupHeartbeat(
 	s *session, r *kmsg.ConsumerGroupHeartbeatRequest, resp *kmsg.ConsumerGroupHeartbeatResponse,
 ) error {
@@ -59,6 +61,7 @@ func consumerGroupHeartbeat(
 	if r.RebalanceTimeoutMillis != -1 {
 		in.Rebalance = new(time.Duration(r.RebalanceTimeoutMillis) * time.Millisecond)
 	}
+	// A null list means that the owned partitions are unchanged, so keep it distinct from an empty list.
 	if r.Topics != nil {
 		in.Owned = []assignor.Partition{}
 	}
@@ -84,5 +87,6 @@ func consumerGroupHeartbeat(
 			Partitions: indexes,
 		})
 	}
+	// Count the response against the memory limit.
 	return s.Meter.Take(limit.GrowthFactor * assignedMemory * len(out.Assignment))
 }

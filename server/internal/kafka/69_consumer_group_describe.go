@@ -19,6 +19,7 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.ConsumerGroupDescribe, min: 0, max: 1, handle: reply(consumerGroupDescribe),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{values(text), fixed(1)},
 	})
 }
@@ -29,6 +30,8 @@ const classicMemberType, consumerMemberType int8 = 0, 1
 // hiddenTopics is Kafka's text for a group whose members read a topic that the client may not describe.
 const hiddenTopics = "The group has described topic(s) that the client is not authorized to describe."
 
+// consumerGroupDescribe handles ConsumerGroupDescribe. A group that does not use the KIP-848 protocol is reported as
+// not found.
 func consumerGroupDescribe(
 	s *session, r *kmsg.ConsumerGroupDescribeRequest, resp *kmsg.ConsumerGroupDescribeResponse,
 ) error {
@@ -104,5 +107,6 @@ func (s *session) describeConsumers(d *groups.Description, out *kmsg.ConsumerGro
 	out.AssignmentEpoch = d.AssignedEpoch
 	out.AssignorName = d.Protocol
 	out.Members = members
+	// Count the response against the memory limit.
 	return s.Meter.Take(limit.GrowthFactor * names)
 }

@@ -18,6 +18,7 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.ListConfigResources, min: 0, max: 1, handle: reply(listConfigResources),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{values(fixed(1)).since(1)},
 	})
 }
@@ -31,12 +32,15 @@ var resourceTypes = []kmsg.ConfigResourceType{
 	kmsg.ConfigResourceTypeGroupConfig,
 }
 
+// listConfigResources handles ListConfigResources. It lists the brokers, the topics, and the groups that override a
+// setting.
 func listConfigResources(s *session, r *kmsg.ListConfigResourcesRequest, resp *kmsg.ListConfigResourcesResponse) error {
 	inventory, err := s.inventory(api.PermissionDescribeConfigs)
 	unknown := func(kind int8) bool { return !slices.Contains(resourceTypes, kmsg.ConfigResourceType(kind)) }
 	if err == nil && slices.ContainsFunc(r.ResourceTypes, unknown) {
 		err = kerr.UnsupportedVersion
 	}
+	// Version 0 lists only client metrics subscriptions, of which Zue has none.
 	if err != nil || r.Version == 0 {
 		resp.ErrorCode = code(err)
 		return nil
@@ -56,6 +60,7 @@ func listConfigResources(s *session, r *kmsg.ListConfigResourcesRequest, resp *k
 			add(kind, strconv.Itoa(int(nodes[i].NodeID)))
 		}
 	}
+	// Visiting many topics is slow, so each user may run only a few such requests at once.
 	leave, err := s.Meter.EnterScan()
 	if err != nil {
 		return err
@@ -74,6 +79,7 @@ func listConfigResources(s *session, r *kmsg.ListConfigResourcesRequest, resp *k
 		}
 	}
 	if !wanted(kmsg.ConfigResourceTypeTopic) {
+		// Count the response against the memory limit.
 		return s.Meter.Take(size)
 	}
 	for t := range inventory.Topics() {

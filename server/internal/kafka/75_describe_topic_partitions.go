@@ -20,6 +20,7 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.DescribeTopicPartitions, handle: reply(describeTopicPartitions),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{structs(text), fixed(4), nullable(text, fixed(4))},
 	})
 }
@@ -29,6 +30,8 @@ const maxPagePartitions = 2000
 
 type describedTopic = kmsg.DescribeTopicPartitionsResponseTopic
 
+// describeTopicPartitions handles DescribeTopicPartitions. It returns one page of partitions, starting at the request's
+// cursor, and sets NextCursor if more follow.
 func describeTopicPartitions(
 	s *session, r *kmsg.DescribeTopicPartitionsRequest, resp *kmsg.DescribeTopicPartitionsResponse,
 ) error {
@@ -40,14 +43,17 @@ func describeTopicPartitions(
 	for _, t := range r.Topics {
 		names = append(names, t.Topic)
 	}
+	// The cursor must point into one of the requested topics.
 	if from.index < 0 || r.Cursor != nil && len(names) > 0 && !slices.Contains(names, from.topic) {
 		for _, name := range names {
 			resp.Topics = append(resp.Topics, newDescribedTopic(name, kerr.InvalidRequest))
 		}
 		return nil
 	}
+	// Wait briefly until this node has the leader's latest topic changes.
 	s.catchUp()
 	c, b := &s.caller, s.brokers()
+	// Visiting many topics is slow, so each user may run only a few such requests at once.
 	leave, err := c.Meter.EnterScan()
 	if err != nil {
 		return err
@@ -69,6 +75,7 @@ func describeTopicPartitions(
 			first = min(from.index, int32(len(t.Partitions)))
 		}
 		end := min(first+remaining, int32(len(t.Partitions)))
+		// Count the response against the memory limit.
 		if err := c.Meter.Take(metadataMemory(name, int(end-first))); err != nil {
 			return err
 		}
@@ -86,19 +93,20 @@ func describeTopicPartitions(
 	return nil
 }
 
-// namesFrom yields, sorted and without duplicates, the names that are greater than or equal to first. If names is
-// empty, it uses the names of all topics that the user may describe.
-func namesFrom(c *broker.Caller, names []string, first string) iter.Seq[string] {
+// namesFrom yields the topic names for a page that begins at startName, sorted and without duplicates. It takes them
+// from names or, if that is empty, from all topics that the user may describe.
+func namesFrom(c *broker.Caller, names []string, startName string) iter.Seq[string] {
 	if len(names) > 0 {
 		slices.Sort(names)
-		at, _ := slices.BinarySearch(names, first)
+		at, _ := slices.BinarySearch(names, startName)
 		return slices.Values(slices.Compact(names[at:]))
 	}
 	return func(yield func(string) bool) {
-		if _, err := c.Topic(first); err == nil && !yield(first) {
+		// c.Topics begins after the given name, so yield that name separately.
+		if _, err := c.Topic(startName); err == nil && !yield(startName) {
 			return
 		}
-		for t := range c.Topics(first) {
+		for t := range c.Topics(startName) {
 			if !yield(t.Name) {
 				return
 			}

@@ -16,6 +16,7 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.ShareGroupHeartbeat, min: 1, max: 1, handle: reply(shareGroupHeartbeat),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{text, text, fixed(4), text, values(text)},
 	})
 }
@@ -53,6 +54,7 @@ func shareGroupHeartbeat(s *session, r *kmsg.ShareGroupHeartbeatRequest, resp *k
 // allPartitions returns the partition indexes of t (0, 1, ...) for use in a response. It returns an error only if
 // memory for the response cannot be reserved.
 func (s *session) allPartitions(t assignor.Topic) ([]int32, error) {
+	// Reserve memory for the slice and for its encoded form, at 4 bytes per index.
 	if err := s.Meter.Take((1 + limit.GrowthFactor) * (assignedMemory + 4*int(t.Partitions))); err != nil {
 		return nil, err
 	}

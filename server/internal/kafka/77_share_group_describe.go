@@ -14,6 +14,7 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.ShareGroupDescribe, min: 1, max: 1, handle: reply(shareGroupDescribe),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{values(text), fixed(1)},
 	})
 }
@@ -60,16 +61,17 @@ func (s *session) describeShares(d *groups.Description, out *kmsg.ShareGroupDesc
 			SubscribedTopicNames: m.Share.Topics,
 		}
 		for _, assigned := range m.Share.Assigned {
-			t, unknown := s.caller.TopicByID(assigned.ID)
-			if errors.Is(unknown, errcode.TopicForbidden) {
-				out.ErrorCode, out.ErrorMessage = code(unknown), new(hiddenTopics)
+			t, lookupErr := s.caller.TopicByID(assigned.ID)
+			if errors.Is(lookupErr, errcode.TopicForbidden) {
+				out.ErrorCode, out.ErrorMessage = code(lookupErr), new(hiddenTopics)
 				return nil
 			}
 			indexes, err := s.allPartitions(assigned)
 			if err != nil {
 				return err
 			}
-			if unknown == nil {
+			// Skip a topic that has been deleted since it was assigned.
+			if lookupErr == nil {
 				member.Assignment.TopicPartitions = append(member.Assignment.TopicPartitions,
 					kmsg.ShareGroupDescribeResponseGroupMemberAssignmentTopicPartition{
 						TopicID:    assigned.ID,

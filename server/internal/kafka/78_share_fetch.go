@@ -23,6 +23,7 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.ShareFetch, min: 1, max: 2, handle: reply(shareFetch), streaming: true,
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{
 			text, text, fixed(24), fixed(2).since(2),
 			structs(fixed(16), structs(fixed(4), structs(fixed(16), values(fixed(1))))),
@@ -35,6 +36,8 @@ func init() {
 // backoff.
 const shareErrorPause = 100 * time.Millisecond
 
+// shareFetch handles ShareFetch (KIP-932). It updates the connection's share session, applies the request's
+// acknowledgements, and then acquires records from the session's partitions, unless the request closes the session.
 func shareFetch(s *session, r *kmsg.ShareFetchRequest, resp *kmsg.ShareFetchResponse) error {
 	acks, named := shareAcks{mayRenew: r.IsRenewAck}, []sharePartition{}
 	for _, t := range r.Topics {
@@ -55,6 +58,7 @@ func shareFetch(s *session, r *kmsg.ShareFetchRequest, resp *kmsg.ShareFetchResp
 		return nil
 	}
 	o := s.share
+	// Count the response against the memory limit.
 	if err := s.Meter.Take(len(o.partitions) * elementMemory); err != nil {
 		return err
 	}
@@ -79,16 +83,17 @@ func shareFetch(s *session, r *kmsg.ShareFetchRequest, resp *kmsg.ShareFetchResp
 	}
 	failed := func(p coordinator.SharePartition) bool { return p.Err != nil }
 	delivers := func(p coordinator.SharePartition) bool { return len(p.Locked) > 0 }
+	// Delay a response that has only errors, because some clients retry without a backoff. A shutdown ends the delay.
 	if err != nil || slices.ContainsFunc(f.Partitions, failed) && !slices.ContainsFunc(f.Partitions, delivers) {
 		_ = limit.Sleep(s.Limits().Stopping, min(f.Wait, shareErrorPause))
 	}
 	return nil
 }
 
-// updateShareSession checks a request, and opens or changes its session. It returns the partitions that are new in the
-// session.
+// updateShareSession validates a ShareFetch request, and opens or updates the connection's share session (KIP-932).
+// requested holds the partitions that the request lists. The result holds those that were not in the session yet.
 func (s *session) updateShareSession(
-	r *kmsg.ShareFetchRequest, named []sharePartition, hasAcks bool,
+	r *kmsg.ShareFetchRequest, requested []sharePartition, hasAcks bool,
 ) (added []sharePartition, err error) {
 	if err := s.checkShareSender(r.GroupID, r.MemberID); err != nil {
 		return nil, err
@@ -102,7 +107,7 @@ func (s *session) updateShareSession(
 			"the first request of a share session cannot have acknowledgements")
 	case r.ShareSessionEpoch == openEpoch:
 		s.openShareSession(*r.GroupID, *r.MemberID)
-		return s.changeShareSession(named, nil)
+		return s.changeShareSession(requested, nil)
 	}
 	if err := s.continueShareSession(*r.GroupID, *r.MemberID, r.ShareSessionEpoch); err != nil {
 		return nil, err
@@ -113,17 +118,18 @@ func (s *session) updateShareSession(
 			forgotten = append(forgotten, sharePartition{t.TopicID, index})
 		}
 	}
-	return s.changeShareSession(named, forgotten)
+	return s.changeShareSession(requested, forgotten)
 }
 
 // shareFetchTopics builds the topics of the ShareFetch response for the completed fetch f. It includes the partitions
-// that were just added to the session, and those with acknowledgements, records or an error. If failed is not nil, it
+// that were just added to the session, and those with acknowledgements, records or an error. If fetchErr is not nil, it
 // is reported for every fetched partition that has no error of its own.
 func shareFetchTopics(
-	f *coordinator.ShareFetch, added []sharePartition, failed error,
+	f *coordinator.ShareFetch, added []sharePartition, fetchErr error,
 ) (topics []kmsg.ShareFetchResponseTopic) {
 	type position struct{ topic, partition int }
 	topicAt, positions := map[[16]byte]int{}, map[sharePartition]position{}
+	// responseFor returns the partition's element of the response, and adds it if it is missing.
 	responseFor := func(p sharePartition) *kmsg.ShareFetchResponseTopicPartition {
 		at, known := positions[p]
 		if !known {
@@ -149,11 +155,11 @@ func shareFetchTopics(
 		clearLeaderHint(out, out.AcknowledgeErrorCode)
 	}
 	for _, p := range f.Partitions {
-		if cmp.Or(p.Err, failed) == nil && len(p.Locked) == 0 {
+		if cmp.Or(p.Err, fetchErr) == nil && len(p.Locked) == 0 {
 			continue
 		}
 		out := responseFor(sharePartition{p.Ref.ID(), p.Ref.Index()})
-		out.ErrorCode, out.ErrorMessage = shareCode(cmp.Or(p.Err, failed))
+		out.ErrorCode, out.ErrorMessage = shareCode(cmp.Or(p.Err, fetchErr))
 		clearLeaderHint(out, out.ErrorCode)
 		for _, r := range p.Locked {
 			out.Records = p.Batches

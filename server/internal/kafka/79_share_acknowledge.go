@@ -11,6 +11,7 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.ShareAcknowledge, min: 1, max: 2, handle: reply(shareAcknowledge), streaming: true,
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{
 			text,
 			text,
@@ -21,6 +22,8 @@ func init() {
 	})
 }
 
+// shareAcknowledge handles ShareAcknowledge (KIP-932) as a ShareFetch that has acknowledgements but fetches no
+// partitions.
 func shareAcknowledge(s *session, r *kmsg.ShareAcknowledgeRequest, resp *kmsg.ShareAcknowledgeResponse) error {
 	err := s.checkShareSender(r.GroupID, r.MemberID)
 	if err == nil {

@@ -18,10 +18,13 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.DescribeShareGroupOffsets, min: 0, max: 1, handle: reply(describeShareGroupOffsets),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{structs(text, structs(text, values(fixed(4))))},
 	})
 }
 
+// describeShareGroupOffsets handles DescribeShareGroupOffsets. A queue here is a share group's state in one partition.
+// A null list of topics asks for all of a group's partitions.
 func describeShareGroupOffsets(
 	s *session, r *kmsg.DescribeShareGroupOffsetsRequest, resp *kmsg.DescribeShareGroupOffsetsResponse,
 ) (err error) {
@@ -82,5 +85,6 @@ func (s *session) describeQueues(
 		last := &topics[len(topics)-1]
 		last.Partitions = append(last.Partitions, p)
 	}
+	// Count the response against the memory limit.
 	return topics, s.Meter.Take(limit.GrowthFactor * names)
 }

@@ -15,10 +15,13 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.AlterShareGroupOffsets, min: 0, max: 0, handle: reply(alterShareGroupOffsets),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{text, structs(text, structs(fixed(12)))},
 	})
 }
 
+// alterShareGroupOffsets handles AlterShareGroupOffsets, which sets a share group's start offset in each given
+// partition.
 func alterShareGroupOffsets(
 	s *session, r *kmsg.AlterShareGroupOffsetsRequest, resp *kmsg.AlterShareGroupOffsetsResponse,
 ) error {

@@ -13,10 +13,12 @@ import (
 func init() {
 	register(requestType{
 		key: kmsg.DeleteShareGroupOffsets, min: 0, max: 0, handle: reply(deleteShareGroupOffsets),
+		// The wire format, used to estimate a request's memory before decoding it.
 		layout: []field{text, structs(text)},
 	})
 }
 
+// deleteShareGroupOffsets handles DeleteShareGroupOffsets, which deletes a share group's state in the given topics.
 func deleteShareGroupOffsets(
 	s *session, r *kmsg.DeleteShareGroupOffsetsRequest, resp *kmsg.DeleteShareGroupOffsetsResponse,
 ) error {

@@ -18,6 +18,7 @@ import (
 // Zue stores permissions as grants of its users. Kafka's tools see each grant as an ACL that allows one operation from
 // all hosts. They do not see the grant that makes a user an administrator, which corresponds to Kafka's super.users.
 
+// principalPrefix precedes the user name in the principal of a Kafka ACL, as in "User:alice".
 const principalPrefix = "User:"
 
 // resourcePrefixes maps an ACL resource type to the prefix that marks it in a grant's pattern, as in "group:billing".
@@ -35,8 +36,10 @@ type acl struct {
 	grant api.Grant
 }
 
-// newACL converts a user's grant to a Kafka ACL that allows the operation from all hosts.
+// newACL converts a user's grant, a permission on a pattern of names, to a Kafka ACL that allows the operation from all
+// hosts. For example, the pattern "group:billing*" becomes a PREFIXED ACL on the group "billing".
 func newACL(user string, g api.Grant) acl {
+	// Mark the grant as having exactly Kafka's meaning, without the further permissions that Zue's own grants imply.
 	g.ACL = true
 	a := acl{user: user, grant: g}
 	a.Principal = principalPrefix + user
@@ -65,12 +68,14 @@ func (a *acl) change(op auth.UserOp) auth.UserChange {
 // aclFilter is the filter of DeleteACLs, and of DescribeACLs.
 type aclFilter = kmsg.DeleteACLsRequestFilter
 
+// matches reports whether a filter of DescribeACLs or DeleteACLs selects the ACL. A nil field matches everything.
 func (a *acl) matches(f *aclFilter) bool {
 	is := func(want *string, have string) bool { return want == nil || *want == have }
 	name := is(f.ResourceName, a.ResourceName)
 	switch f.ResourcePatternType {
 	case kmsg.ACLResourcePatternTypeAny:
 	case kmsg.ACLResourcePatternTypeMatch:
+		// MATCH also selects the wildcard and prefixed ACLs that apply to the named resource.
 		name = name ||
 			auth.Matches(strings.TrimPrefix(a.grant.Pattern, resourcePrefixes[a.ResourceType]), *f.ResourceName)
 	default:
@@ -107,6 +112,7 @@ func beyondKafka(
 // checkACLs checks that the user has the given permission on the cluster. It returns SECURITY_DISABLED if the cluster
 // has no users, and therefore no ACLs.
 func (s *session) checkACLs(permission api.Permission) error {
+	// A client can be anonymous only if the cluster has no users.
 	if s.Identity.Name == "" {
 		return fmt.Errorf("%w: the cluster has no users", kerr.SecurityDisabled)
 	}
@@ -136,6 +142,7 @@ func (s *session) allACLs(permission api.Permission) (all []acl, err error) {
 			if err := s.Meter.Take(aclMemory(u.Name, g)); err != nil {
 				return nil, err
 			}
+			// The grant that makes a user an administrator corresponds to Kafka's super.users, which is not an ACL.
 			if g != auth.Everything {
 				all = append(all, newACL(u.Name, g))
 			}

@@ -29,9 +29,9 @@ type brokers struct {
 
 type node = kmsg.MetadataResponseBroker
 
-// nodes converts all to Kafka broker entries with the addresses that this client should use. A server without an
-// advertised address gets the local address of this connection. As in Kafka, nodes that do not have the listener to
-// which the client connected are omitted.
+// nodes converts node statuses to Kafka broker entries, with the addresses that this client should use. A server
+// without an advertised address gets the local address of this connection. As in Kafka, a node is omitted if it does
+// not have the listener (main or external) to which the client connected.
 func (s *session) nodes(all []api.NodeStatus) (nodes []node) {
 	for _, n := range all {
 		address := cmp.Or(n.Address, s.LocalAddr().String())

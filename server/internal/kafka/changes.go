@@ -32,8 +32,8 @@ func codeAndReason(err error) (int16, *string) {
 // errRepeated refuses all changes of a topic that a request names more than once.
 var errRepeated = errcode.New(errcode.InvalidRequest, "the request names this topic more than once")
 
-// withoutRepeats deduplicates all by key, keeping the first element for each. The returned map contains every key, with
-// the value true if the key occurred more than once.
+// withoutRepeats returns the first element for each distinct key. The returned map contains every key, with the value
+// true if the key occurred more than once.
 func withoutRepeats[T any, K comparable](all []T, key func(*T) K) (first []*T, repeated map[K]bool) {
 	repeated = make(map[K]bool, len(all))
 	for i := range all {
@@ -57,9 +57,9 @@ func checkPartitions(count int) error {
 	return nil
 }
 
-// topicToChange looks up a topic that an admin request wants to change. Call catchUp first. It reports an unknown topic
-// only if this node has caught up. In all other failures it returns the zero Topic and no error, and leaves the
-// decision to the leader.
+// topicToChange looks up a topic that an admin request wants to change. Call catchUp first. The only error is "unknown
+// topic", and only if this node has caught up with the leader. If the lookup fails in any other way, the result is the
+// zero Topic and nil, because the change is checked again when it is applied.
 func (s *session) topicToChange(name string) (broker.Topic, error) {
 	t, err := s.caller.Topic(name)
 	if errors.Is(err, errcode.UnknownTopic) && s.caller.CaughtUp() {

@@ -71,23 +71,26 @@ func (s *session) updateSession(r *kmsg.FetchRequest) (partitions []sessionParti
 	case current.topicIDs != byID:
 		return nil, false, kerr.FetchSessionTopicIDError
 	}
+	// This is an incremental fetch. If it removes the last partition, the session ends.
 	partitions = forgetPartitions(mergePartitions(current.partitions, r), r)
 	if len(partitions) == 0 {
 		s.endSession()
 		return mergePartitions(nil, r), false, nil
 	}
+	// The epoch increases by one, and wraps from MaxInt32 to 1.
 	if !s.keepSession(fetchSession{current.id, current.epoch%math.MaxInt32 + 1, current.topicIDs, partitions}) {
 		return nil, false, kerr.FetchSessionIDNotFound // the client starts again, and then fetches without a session
 	}
 	return partitions, true, nil
 }
 
-// keepSession makes next the connection's fetch session. If there is not enough memory for it, keepSession returns
-// false and leaves the connection without a fetch session.
+// keepSession replaces the connection's fetch session (KIP-227). If there is not enough memory for the new one, it
+// returns false and leaves the connection without a fetch session.
 func (s *session) keepSession(next fetchSession) bool {
 	s.fetchSession = next
 	if !s.reserveSessionMemory() {
 		s.fetchSession = fetchSession{}
+		// The failed attempt released the share session's memory too, so reserve that again.
 		s.reserveSessionMemory()
 		return false
 	}
@@ -108,8 +111,8 @@ func (s *session) reserveSessionMemory() bool {
 // endSession discards the connection's fetch session and releases its memory.
 func (s *session) endSession() { s.keepSession(fetchSession{}) }
 
-// mergePartitions applies the offsets and limits of a request to partitions, and appends new partitions. If the request
-// names a partition more than once, the last entry counts.
+// mergePartitions updates the partitions of a fetch session (KIP-227) with the offsets and limits in a Fetch request,
+// and appends the partitions that are new. If the request names a partition more than once, the last entry counts.
 func mergePartitions(partitions []sessionPartition, r *kmsg.FetchRequest) []sessionPartition {
 	if len(r.Topics) == 0 {
 		return partitions
@@ -134,6 +137,7 @@ func mergePartitions(partitions []sessionPartition, r *kmsg.FetchRequest) []sess
 	if len(partitions) == 0 {
 		return added
 	}
+	// Update the partitions that the session already has. Those that remain in the map are new.
 	for i := range partitions {
 		if k, changed := at[partitions[i].Ref]; changed {
 			partitions[i].FetchPartition = added[k].FetchPartition
@@ -177,6 +181,7 @@ func (f *fetchSession) incrementalResponse(
 		a := fetched[i]
 		p.topic = cmp.Or(a.Ref.Topic(), p.topic)
 		if p.topic != "" && errors.Is(a.Err, errcode.UnknownTopicID) { // the topic was deleted during the session
+			// If the name still exists, the topic was recreated with another id.
 			_, a.Err = c.Topic(p.topic)
 			a.Err = cmp.Or(a.Err, error(kerr.InconsistentTopicID))
 		}
@@ -186,6 +191,7 @@ func (f *fetchSession) incrementalResponse(
 		}
 		p.start, p.stable, p.end = a.Start, a.Stable, a.End
 		if a.Err != nil {
+			// Make the next response include the partition again.
 			p.end = notSent
 		}
 		if a.Bytes > 0 {

@@ -51,18 +51,20 @@ func (s *session) expectProduce() {
 	}
 }
 
-// longestRequest returns the length of the longest request for which the server has the memory.
+// longestRequest returns the size limit for a Kafka request, in bytes. While a request's buffer grows by the factor
+// frameGrowth, the old and the new buffer must both fit in the memory budget for one request.
 func (s *session) longestRequest() int {
 	return int(min(maxRequest, s.Limits().Plan.Request*frameGrowth/(frameGrowth+1)))
 }
 
-// readFrame reads the next request into s.frame.
+// readFrame reads the next request into s.frame. s.unread must begin with the request's 4-byte length.
 func (s *session) readFrame() error {
 	n := int(binary.BigEndian.Uint32(s.unread))
 	most := s.longestRequest()
 	if s.Unauthenticated() {
 		most = conn.MaxUnauthenticatedFrame
 	}
+	// A bare SASL message has no request header, so it can be shorter.
 	if n < minRequest && !s.sasl.bare || n > most {
 		if n > most && !s.Unauthenticated() { // otherwise more memory would not help
 			s.Limits().Requests.TooLarge.Add()
@@ -71,6 +73,7 @@ func (s *session) readFrame() error {
 	}
 	s.unread = s.unread[4:]
 	if n > len(s.unread) {
+		// Allow more time for a larger request.
 		timeout := s.Limits().Timeouts.Frame + time.Duration(n)*time.Second/minRate
 		if err := s.SetReadDeadline(time.Now().Add(timeout)); err != nil {
 			return err
@@ -83,6 +86,7 @@ func (s *session) readFrame() error {
 			}
 		}
 		free := s.frame[len(s.frame):min(cap(s.frame), n)]
+		// Use the bytes that were read ahead before reading from the socket.
 		read := copy(free, s.unread)
 		s.unread = s.unread[read:]
 		var err error
@@ -104,10 +108,12 @@ func (s *session) growFrame(n int) error {
 	if len(s.frame) == 0 {
 		size = min(n, freeFrame)
 	}
+	// Divide down from n, so that the last step ends exactly at n.
 	for size > max(limit.MaxPooled, len(s.frame)*frameGrowth) {
 		size = (size + frameGrowth - 1) / frameGrowth
 	}
 	var frame []byte
+	// Skip the remaining steps if the pool has a buffer for the whole request, and its memory is available now.
 	if size > limit.MaxPooled {
 		frame = limit.FindBuffer(n)
 	}
@@ -120,6 +126,7 @@ func (s *session) growFrame(n int) error {
 	frame = append(frame, s.frame...)
 	limit.PutBuffer(s.frame)
 	s.frame = frame
+	// Release the memory that was reserved for the old buffer.
 	s.Meter.Keep(cap(frame))
 	return nil
 }
@@ -131,10 +138,11 @@ func (s *session) dropFrame() {
 	s.frame = nil
 }
 
-// appendResponse appends a response with its header.
+// appendResponse appends an encoded Kafka response to out, preceded by its length and its header.
 func appendResponse(out []byte, correlation int32, resp kmsg.Response) []byte {
 	at := len(out)
 	out = binary.BigEndian.AppendUint32(append(out, 0, 0, 0, 0), uint32(correlation))
+	// A flexible header ends with an empty list of tagged fields. The header of ApiVersions never has one.
 	if resp.IsFlexible() && resp.Key() != int16(kmsg.ApiVersions) {
 		out = append(out, 0)
 	}

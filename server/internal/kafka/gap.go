@@ -31,8 +31,8 @@ func (e *fetchEncoder) gapBatches(p *broker.Fetched) []byte {
 	if e.hidesMarkers {
 		return appendBatch(nil, last, epoch, abortMarker(0))
 	}
-	// A fetch can begin in the middle of a batch, so consumers skip the records before their offset. The marker hides
-	// there, and its batch extends over the gap like a batch whose last records were compacted.
+	// This client might deliver the marker as a record. So put the marker just before the fetch offset, where consumers
+	// skip records, and let its batch span the removed offsets like a compacted batch.
 	first := int64(p.Offset) - 1
 	delta := min(last-first, math.MaxInt32-1)
 	batches := appendBatch(nil, first, epoch, abortMarker(int32(delta)))

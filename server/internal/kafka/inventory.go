@@ -16,6 +16,7 @@ func (s *session) inventory(permission api.Permission) (*broker.Inventory, error
 	return s.caller.Inventory(permission)
 }
 
+// errNoPartition is the error for an unknown topic or partition. Its message advises the user to list the topics.
 var errNoPartition = fmt.Errorf("%w: list the topics", kerr.UnknownTopicOrPartition)
 
 // checkPartition returns an error unless a partition exists.

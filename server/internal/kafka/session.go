@@ -41,8 +41,8 @@ type Options struct {
 }
 
 // Protocol returns the handler for Kafka connections on the server's port, which several protocols share. A Kafka
-// client is recognized by its first bytes: a length below 16 MiB and an API key below 256. Zue's native protocol would
-// read the key's zero byte as message type 0, which does not exist.
+// client is recognized by two zero bytes: the high bytes of its first request's length and API key. In Zue's native
+// protocol, byte 4 is the message type, which is never 0.
 func Protocol(o Options) conn.Protocol {
 	return conn.Protocol{
 		Starts:  func(start []byte) bool { return start[0] == 0 && start[4] == 0 },
@@ -108,6 +108,7 @@ func (s *session) run() {
 			return
 		}
 		if !s.streaming {
+			// The next request or record may take long to arrive, so wait for it on a fresh, small stack.
 			go s.run()
 			return
 		}
@@ -135,12 +136,15 @@ func (s *session) prepareWait() error {
 
 // handle reads, decodes and dispatches one request, whose length prefix must already be in s.unread.
 func (s *session) handle() error {
+	// Let other connections run first if this one has been busy for long.
 	s.Meter.TakeTimeSlice()
 	if err := s.readFrame(); err != nil {
 		return err
 	}
+	// Look up the user's current permissions.
 	s.caller = s.options.Access(&s.Identity, s.Meter)
-	// A node that was removed from the cluster must disconnect its clients, which would otherwise keep using it.
+	// Disconnect a client that sends too many requests without authenticating. A node that was removed from the cluster
+	// disconnects all clients, which would otherwise keep using it.
 	if err := cmp.Or(s.CountRequest(), s.caller.CheckMember()); err != nil {
 		return &violation{err}
 	}
@@ -215,10 +219,12 @@ func (s *session) end(err error) {
 	_ = s.AwaitResponses() // after an error, nothing more is written
 	switch {
 	case s.Stopped(err):
+		// The server is shutting down. Give the client time to read the last responses.
 		s.Linger()
 	case errors.As(err, new(*violation)):
 		s.Warn("closed the connection of a Kafka client", "err", err)
 	default:
+		// Log the error, unless the client simply disconnected.
 		s.Lost(err)
 	}
 }

@@ -110,11 +110,13 @@ var topicSettings = map[string]struct{ brokerName, doc string }{
 	"remote.copy.lag.bytes": {brokerName: "log.remote.copy.lag.bytes"},
 }
 
-// defaultSource returns where the default of a setting comes from.
+// defaultSource returns the source that DescribeConfigs reports for a topic setting that is not overridden: the cluster
+// for min.insync.replicas, the static broker configuration if the server's options set the default, and otherwise the
+// built-in default.
 func defaultSource(s *broker.Setting) kmsg.ConfigSource {
 	switch {
 	case s.Name == minInSync:
-		return kmsg.ConfigSourceDynamicDefaultBrokerConfig // the cluster has it
+		return kmsg.ConfigSourceDynamicDefaultBrokerConfig
 	case s.Configured:
 		return kmsg.ConfigSourceStaticBrokerConfig
 	}
@@ -163,6 +165,7 @@ func (c *config) overridden() bool {
 // synonyms returns the config synonyms for DescribeConfigs: the settings from which the value could come, in order of
 // precedence.
 func (c *config) synonyms() (all []synonym) {
+	// First comes the value itself, for a broker setting or an override. The broker-level default follows.
 	if c.topic == nil && c.group == nil || c.overridden() {
 		all = append(all, synonym{Name: c.name, Value: new(c.value), Source: c.source})
 	}
@@ -177,12 +180,13 @@ func (c *config) synonyms() (all []synonym) {
 		return all
 	}
 	name, source := topicSettings[c.name].brokerName, defaultSource(c.topic)
-	// Kafka has this default in log.retention.hours or log.roll.hours, and does not name it.
+	// Kafka takes these two defaults from log.retention.hours and log.roll.hours, and lists no synonym for them.
 	if name == "" || (c.name == "retention.ms" || c.name == "segment.ms") && source == kmsg.ConfigSourceDefaultConfig {
 		return all
 	}
 	all = append(all, synonym{Name: name, Value: new(c.topic.Default), Source: source})
 	if c.name == minInSync {
+		// Kafka also lists its built-in default, after the cluster-wide value.
 		all = append(all, synonym{Name: name, Value: new("1"), Source: kmsg.ConfigSourceDefaultConfig})
 	}
 	return all

@@ -33,6 +33,7 @@ type shareSession struct {
 	partitions []sharePartition
 }
 
+// sharePartition identifies a partition in the requests of share groups (KIP-932).
 type sharePartition struct {
 	topic broker.TopicID
 	index int32
@@ -66,6 +67,7 @@ func (s *session) checkShareSender(group, member *string) error {
 	return nil
 }
 
+// belongsTo reports whether o, which may be nil, is the session of the given member of a share group.
 func (o *shareSession) belongsTo(group, member string) bool {
 	return o != nil && o.group == group && o.holder.Name == member
 }
@@ -103,6 +105,7 @@ func (s *session) changeShareSession(named, forgotten []sharePartition) (added [
 	for _, p := range forgotten {
 		skip[p] = true
 	}
+	// skips drops forgotten partitions and duplicates: it returns false at most once for each partition.
 	skips := func(p sharePartition) bool {
 		skipped := skip[p]
 		skip[p] = true
@@ -111,12 +114,14 @@ func (s *session) changeShareSession(named, forgotten []sharePartition) (added [
 	kept := slices.DeleteFunc(o.partitions, skips)
 	added = slices.DeleteFunc(named, skips)
 	o.partitions = append(kept, added...)
+	// Free unused capacity.
 	if cap(o.partitions) > 2*len(o.partitions) {
 		o.partitions = slices.Clone(o.partitions)
 	}
 	if len(o.partitions) <= broker.MaxPartitions && s.reserveSessionMemory() {
 		return added, nil
 	}
+	// The fetch session shares its memory reservation with the share session, so it is dropped too.
 	s.fetchSession = fetchSession{}
 	s.endShareSession()
 	return nil, fmt.Errorf("%w: a session can have %d partitions, and needs memory: raise --max-memory",
@@ -167,12 +172,12 @@ func (a *shareAcks) add(p sharePartition, batches []ackBatch) {
 	}
 }
 
-// check returns an error unless b is well-formed and its offsets come after those in earlier. mayRenew allows the
-// acknowledge type RENEW.
-func (b *ackBatch) check(earlier []share.Ack, mayRenew bool) error {
+// check validates an acknowledgement batch of a share group. Its offsets must come after those in previousAcks.
+// mayRenew allows the acknowledge type RENEW.
+func (b *ackBatch) check(previousAcks []share.Ack, mayRenew bool) error {
 	from, highest := int64(0), int8(share.Reject)
-	if len(earlier) > 0 {
-		from = int64(earlier[len(earlier)-1].End)
+	if len(previousAcks) > 0 {
+		from = int64(previousAcks[len(previousAcks)-1].End)
 	}
 	if mayRenew {
 		highest = int8(share.Renew)
@@ -193,6 +198,7 @@ func (b *ackBatch) check(earlier []share.Ack, mayRenew bool) error {
 // the offset has no record) is treated as accept.
 func (b *ackBatch) appendTo(list []share.Ack) []share.Ack {
 	for i, kind := range b.types {
+		// Each range first extends to the end of the batch, and is shortened when a different outcome follows.
 		a := share.Ack{
 			First:   uint64(b.first) + uint64(i),
 			End:     uint64(b.last) + 1,
@@ -214,6 +220,7 @@ func (b *ackBatch) appendTo(list []share.Ack) []share.Ack {
 func shareCode(err error) (int16, *string) {
 	errorCode, text := codeAndText(err)
 	switch {
+	// The first two cases, and KAFKA_STORAGE_ERROR, keep their code.
 	case err == nil, errors.Is(err, errcode.NotLocked), errors.Is(err, errcode.InvalidRequest),
 		errors.Is(err, errcode.TopicForbidden):
 	case errors.Is(err, errcode.UnknownTopic), errors.Is(err, errcode.UnknownTopicID):

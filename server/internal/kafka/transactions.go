@@ -9,7 +9,7 @@ import (
 	"github.com/zue-log/zue/server/internal/txn"
 )
 
-// transaction returns the fields that all requests about a transaction have.
+// transaction returns a request to the transaction coordinator for a transactional id, a producer id and its epoch.
 func transaction(id string, producer int64, epoch int16) txn.Request {
 	return txn.Request{ID: id, Producer: txn.Producer{ID: producer, Epoch: epoch}}
 }

@@ -51,15 +51,15 @@ type Budget struct {
 
 	maxPerAccount int64 // in bytes
 
-	mu        sync.Mutex
-	shares    shares
-	holders   map[*Account]struct{}
-	waiters   []*Account // the oldest first
-	overdraft *Account   // the account that may exceed the budget, or nil
-	lastOwner string     // the owner that was last given the overdraft
-	revoked   bool       // the account with the overdraft was evicted
-	returned  time.Time  // when an account last returned the overdraft without being evicted
-	evicting  bool       // a timer will call evictOverdue
+	mu                  sync.Mutex
+	shares              shares
+	holders             map[*Account]struct{}
+	waiters             []*Account // the oldest first
+	overdraft           *Account   // the account that may exceed the budget, or nil
+	lastOwner           string     // the owner that was last given the overdraft
+	overdraftEvicted    bool       // the account with the overdraft was evicted
+	overdraftReturnedAt time.Time  // when an account last returned the overdraft without being evicted
+	evicting            bool       // a timer will call evictOverdue
 }
 
 // NewBudget returns a budget of size bytes, in which one account can hold at most maxPerAccount bytes. One account at a
@@ -89,20 +89,21 @@ type Account struct {
 	patience time.Duration // the remainder of clientPatience
 
 	// The budget's mutex guards these. Other goroutines change charged and overdrawn only while the account waits.
-	owner     string
-	charged   int64         // bytes within the budget
-	overdrawn int64         // bytes beyond it
-	wanted    int64         // additional bytes that the account is asking for
-	woken     chan struct{} // closed when the account is no longer a waiter
-	due       time.Time     // when the account becomes eligible for eviction
-	interrupt func()        // called at an eviction: see AwaitClient and OnEviction; may be nil
-	evicted   bool
+	owner       string
+	charged     int64         // bytes within the budget
+	overdrawn   int64         // bytes beyond it
+	wanted      int64         // additional bytes that the account is asking for
+	woken       chan struct{} // closed when the account is no longer a waiter
+	evictableAt time.Time     // when the account becomes eligible for eviction
+	interrupt   func()        // called at an eviction: see AwaitClient and OnEviction; may be nil
+	evicted     bool
 }
 
 // Open returns an empty account. owner is the user or client address whose share of the budget it uses.
 func (b *Budget) Open(owner string) *Account { return &Account{budget: b, owner: owner} }
 
-// SetOwner changes the owner of the account and its memory.
+// SetOwner makes the account's memory count towards the share of another user or client address, for example after the
+// client has authenticated.
 func (a *Account) SetOwner(owner string) {
 	b := a.budget
 	b.mu.Lock()
@@ -121,6 +122,7 @@ func (a *Account) Charged() bool { return a.granted() > 0 }
 
 // TryTake reserves n bytes if that is possible without waiting, and reports whether it did.
 func (a *Account) TryTake(n int64) bool {
+	// The shared budget is needed only if the account outgrows what it was granted, plus its free Allowance.
 	if a.used+n > a.granted()+Allowance {
 		b := a.budget
 		b.mu.Lock()
@@ -157,6 +159,7 @@ func (a *Account) Take(ctx context.Context, n int64) error {
 	if err := a.Err(); err != nil {
 		return err
 	}
+	// TryTake has stored the missing bytes in a.wanted. If the grant has not grown after the wait, the wait has failed.
 	before := a.granted()
 	a.wait(ctx)
 	if a.granted() == before {
@@ -166,22 +169,27 @@ func (a *Account) Take(ctx context.Context, n int64) error {
 	return nil
 }
 
-// wait blocks until the budget grants a.wanted more bytes, the account is evicted, or ctx ends.
+// wait blocks until the budget grants a.wanted more bytes of memory, or ctx ends. It also returns if the account is
+// evicted, that is, told to release the memory that it already holds.
 func (a *Account) wait(ctx context.Context) {
 	b, woken := a.budget, make(chan struct{})
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	// a.evictableAt is when the account may be evicted. Waiting has its own time limit, so save the time that is left
+	// for working, and restore it at the end.
 	workLeft := workPatience
 	if a.Charged() {
-		workLeft = time.Until(a.due)
+		workLeft = time.Until(a.evictableAt)
 	}
-	a.woken, a.due = woken, time.Now().Add(waitPatience)
+	a.woken, a.evictableAt = woken, time.Now().Add(waitPatience)
 	b.waiters = append(b.waiters, a)
 	if b.charge(a) { // nothing has changed for the others, of which there can be thousands
 		b.wake(a)
 	}
+	// One waiter at a time may exceed the budget, so that waiters cannot deadlock.
 	b.lendOverdraft()
 	if a.woken != nil {
+		// The account has not been granted the memory, so it really has to wait.
 		b.Delayed.Add()
 		b.evictOverdue()
 		b.mu.Unlock()
@@ -192,10 +200,10 @@ func (a *Account) wait(ctx context.Context) {
 		b.mu.Lock()
 		b.wake(a)
 	}
-	a.due = time.Now().Add(workLeft)
+	a.evictableAt = time.Now().Add(workLeft)
 }
 
-// GiveBack returns n bytes that the account has taken.
+// GiveBack releases n bytes that the account has reserved, and passes the free memory on to waiting requests.
 func (a *Account) GiveBack(n int64) {
 	a.used -= n
 	if n == 0 || !a.Charged() {
@@ -204,13 +212,15 @@ func (a *Account) GiveBack(n int64) {
 	b := a.budget
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	// keep is what the account still needs from the shared budget: nothing, if its free Allowance covers the rest.
 	keep := min(a.used, a.granted())
 	if a.used <= Allowance {
 		keep, a.evicted = 0, false
 		delete(b.holders, a)
 	}
-	// A busy connection may always keep the beginning of its next request. That must not keep the overdraft from
-	// others.
+	// Only one account at a time may exceed the budget (the overdraft). If this one exceeds it only slightly, by at
+	// most 1/64 of the budget, move those bytes into the budget. Otherwise a busy connection, which always holds the
+	// beginning of its next request, would never pass the overdraft on.
 	charged := min(keep, a.charged)
 	if keep-charged <= min(b.shares.size-b.shares.taken, b.shares.size/64) {
 		charged = keep
@@ -218,10 +228,10 @@ func (a *Account) GiveBack(n int64) {
 	b.shares.add(a.owner, charged-a.charged)
 	a.charged, a.overdrawn = charged, keep-charged
 	if b.overdraft == a && a.overdrawn == 0 {
-		if !b.revoked {
-			b.returned = time.Now()
+		if !b.overdraftEvicted {
+			b.overdraftReturnedAt = time.Now()
 		}
-		b.overdraft, b.revoked = nil, false
+		b.overdraft, b.overdraftEvicted = nil, false
 	}
 	b.dispatch()
 }
@@ -243,8 +253,9 @@ func (a *Account) Err() error {
 	return nil
 }
 
-// InTheWay reports whether other requests are waiting for memory while this account is the one that may exceed the
-// budget. If so, its request must skip optional waits, such as a long poll.
+// InTheWay reports whether this account is blocking requests that wait for memory. Only one account at a time may
+// exceed the budget, so the waiters depend on that account finishing. Its request must then skip optional waits, such
+// as a long poll.
 func (a *Account) InTheWay() bool {
 	if !a.Charged() {
 		return false
@@ -275,25 +286,29 @@ func (a *Account) OnEviction(interrupt func()) {
 // calls interrupt, which must end the wait and must not block.
 func (a *Account) AwaitClient(interrupt func()) {
 	if !a.Charged() {
+		// The account holds no shared memory, so there is nothing to reclaim.
 		return
 	}
 	a.budget.mu.Lock()
 	defer a.budget.mu.Unlock()
-	a.due, a.interrupt, a.evicted = time.Now().Add(a.patience), interrupt, false
+	a.evictableAt, a.interrupt, a.evicted = time.Now().Add(a.patience), interrupt, false
 }
 
-// Resume ends the wait that [Account.AwaitClient] began. transferred is the number of bytes that the client has sent or
-// read meanwhile, which earns it time for its next wait.
-func (a *Account) Resume(transferred int) {
+// Resume ends a wait for the client, which [Account.AwaitClient] began. transferredBytes is how much the client has
+// sent or read meanwhile.
+func (a *Account) Resume(transferredBytes int) {
 	if !a.Charged() {
 		return
 	}
 	a.budget.mu.Lock()
 	defer a.budget.mu.Unlock()
 	now := time.Now()
-	earned := time.Duration(min(int64(transferred), a.granted())) * transferTime / time.Duration(a.granted())
-	a.patience = min(clientPatience, max(a.due.Sub(now), 0)+earned)
-	a.due, a.interrupt, a.evicted = now.Add(workPatience), nil, false
+	// patience is how long the client may stall before its memory can be reclaimed. Waiting uses it up, and transfers
+	// earn it back: transferring as many bytes as the account holds earns transferTime.
+	earned := time.Duration(min(int64(transferredBytes), a.granted())) * transferTime / time.Duration(a.granted())
+	a.patience = min(clientPatience, max(a.evictableAt.Sub(now), 0)+earned)
+	// The server is working on the request again, which has its own time limit.
+	a.evictableAt, a.interrupt, a.evicted = now.Add(workPatience), nil, false
 }
 
 // charge tries to grant a.wanted more bytes to an account, and reports whether it did. The owner's share must be left
@@ -311,8 +326,9 @@ func (b *Budget) charge(a *Account) bool {
 		return false
 	}
 	if first {
+		// The account now holds shared memory, so start the time limits after which that memory can be reclaimed.
 		b.holders[a] = struct{}{}
-		a.due, a.patience = time.Now().Add(workPatience), clientPatience
+		a.evictableAt, a.patience = time.Now().Add(workPatience), clientPatience
 	}
 	return true
 }
@@ -351,9 +367,9 @@ func (b *Budget) wake(a *Account) {
 	b.waiters = slices.Delete(b.waiters, i, i+1)
 }
 
-// evictOverdue frees memory for waiting requests by interrupting accounts that have held theirs past their deadline. It
-// evicts only the account that may exceed the budget and, until half of the budget is free, accounts of the owner that
-// holds the most. It repeats every evictInterval while there are waiters. The caller holds b.mu.
+// evictOverdue frees memory for waiting requests by evicting accounts that have held theirs past their deadline. An
+// evicted account's request is interrupted, and must release its memory. evictOverdue repeats every evictInterval while
+// there are waiters. The caller holds b.mu.
 func (b *Budget) evictOverdue() {
 	if b.evicting || len(b.waiters) == 0 {
 		return
@@ -365,21 +381,24 @@ func (b *Budget) evictOverdue() {
 		b.evicting = false
 		b.evictOverdue()
 	})
-	now, largest := time.Now(), ""
+	// Find the owner (user or address) that holds the most memory.
+	now, largestOwner := time.Now(), ""
 	for owner, n := range b.shares.byOwner {
-		if n > b.shares.byOwner[largest] {
-			largest = owner
+		if n > b.shares.byOwner[largestOwner] {
+			largestOwner = owner
 		}
 	}
-	// If an owner's requests wait only for each other, and their queue moves, evicting them would only make clients
-	// send them again.
-	otherOwner := func(w *Account) bool { return w.owner != largest }
-	spareWaiters := now.Sub(b.returned) < waitPatience && !slices.ContainsFunc(b.waiters, otherOwner)
+	// Spare the waiting requests if they all belong to that owner, and their queue has recently moved. Evicting them
+	// would only make the client send them again.
+	otherOwner := func(w *Account) bool { return w.owner != largestOwner }
+	spareWaiters := now.Sub(b.overdraftReturnedAt) < waitPatience && !slices.ContainsFunc(b.waiters, otherOwner)
+	// Evict only the one account that may exceed the budget (the overdraft), and accounts of the largest owner until
+	// half of the budget is free.
 	excess := b.shares.taken - b.shares.size/2
 	for a := range b.holders {
 		spared := spareWaiters && a.woken != nil
-		candidate := a == b.overdraft || a.owner == largest && excess > 0
-		if now.Before(a.due) || spared || !candidate {
+		candidate := a == b.overdraft || a.owner == largestOwner && excess > 0
+		if now.Before(a.evictableAt) || spared || !candidate {
 			continue
 		}
 		excess -= a.charged
@@ -387,7 +406,7 @@ func (b *Budget) evictOverdue() {
 			continue
 		}
 		a.evicted = true
-		b.revoked = b.revoked || a == b.overdraft
+		b.overdraftEvicted = b.overdraftEvicted || a == b.overdraft
 		b.Evicted.Add()
 		b.wake(a)
 		if a.interrupt != nil {

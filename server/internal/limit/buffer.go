@@ -20,15 +20,20 @@ const (
 )
 
 var (
+	// buffers has a pool for each size class: four for each doubling from 4 KiB to 1 MiB (1<<20), and one for
+	// MaxPooled.
 	buffers [(20-unpooledBits)<<stepBits + 1]sync.Pool
 	large   sync.Pool // buffers of more than MaxPooled bytes
 )
 
-// poolFor returns the pool for a buffer of n bytes, or nil, and the size of that buffer.
+// poolFor rounds n up to a size class, and returns the pool for that class and its buffer size. Each doubling has four
+// classes, for example 5, 6, 7 and 8 KiB. If n is too small or too large for a pool, it returns nil and n.
 func poolFor(n int) (pool *sync.Pool, size int) {
 	if n <= 1<<unpooledBits || n > MaxPooled {
 		return nil, n
 	}
+	// top is the highest set bit of n-1, and selects the doubling. steps is the three highest bits (4 to 7), and
+	// selects the class within it.
 	top := bits.Len(uint(n-1)) - 1
 	steps := (n - 1) >> (top - stepBits)
 	return &buffers[(top-unpooledBits)<<stepBits+steps-1<<stepBits], (steps + 1) << (top - stepBits)

@@ -58,8 +58,11 @@ type Timeouts struct {
 	StuckWrite      time.Duration // for the disk, before the server counts as not alive
 }
 
-// Reached counts how often clients have reached the limits that have no counter of their own.
+// Reached counts, for the status and the metrics, how often clients have run into each of the server's limits.
 type Reached struct {
+	// Most counters are named after the resource that ran out. Busy is a user's limit of concurrent slow requests.
+	// Aborted is the limit of aborted transactions that await removal. Unread is the memory for responses that clients
+	// do not read. Panics counts the requests that have panicked.
 	Connections, Busy, Members, Offsets, Partitions, Producers, Sessions, Transactions, Aborted, Unread, Panics Counter
 }
 
@@ -121,7 +124,8 @@ func New(p Plan) *Limits {
 var errBusy = errcode.New(errcode.Overloaded,
 	"this client has too many slow requests in progress: retry, with fewer at a time")
 
-// Enter is like [Semaphore.Enter], and counts refusals and long waits. The error is an [errcode.Error].
+// Enter acquires one of the slots that g has for owner, a user or client address, and returns the function that
+// releases it. It counts failures and long waits for the metrics. The error is an [errcode.Error].
 func (l *Limits) Enter(ctx context.Context, g *Semaphore, owner string) (leave func(), err error) {
 	began := time.Now()
 	leave, err = g.Enter(ctx, owner)
@@ -148,6 +152,7 @@ type Window struct {
 // Take waits until n more bytes of appends may be in flight, and returns the amount to pass to GiveBack. If it has to
 // wait, it first calls beforeWait. If ctx ends, it reserves nothing and lets the append proceed.
 func (w *Window) Take(ctx context.Context, n int, beforeWait func()) (reserved int64) {
+	// An append that is larger than the whole limit takes all of it, or it could never proceed.
 	reserved = min(int64(n), w.size)
 	if !w.free.TryAcquire(reserved) {
 		w.Delayed.Add()

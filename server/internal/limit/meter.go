@@ -50,7 +50,8 @@ type Meter struct {
 	sessionOwner string
 }
 
-// NewMeter returns a meter without memory. The caller must close it.
+// NewMeter returns a meter that tracks one connection's use of resources, and charges it to owner, a user or client
+// address. The caller must close it.
 func (l *Limits) NewMeter(owner string) *Meter {
 	return &Meter{
 		limits: l, Account: l.Requests.Open(owner),
@@ -70,7 +71,8 @@ func (m *Meter) Take(n int) error {
 	return nil
 }
 
-// TryTake is like Take, but does not wait.
+// TryTake reserves n bytes of memory until the end of the current request, if that is possible without waiting. It
+// reports whether it did.
 func (m *Meter) TryTake(n int) bool {
 	free := m.Account.TryTake(int64(n))
 	if free {
@@ -99,7 +101,7 @@ func (m *Meter) Taken() int { return m.request }
 // Remaining returns how many more bytes the current request may reserve before it reaches the limit for one request.
 func (m *Meter) Remaining() int { return int(m.limits.Plan.Request) - m.request }
 
-// Keep releases the memory of the current request, except for n bytes.
+// Keep shrinks the current request's memory reservation to at most n bytes, and releases the rest.
 func (m *Meter) Keep(n int) {
 	if n < m.request {
 		m.Account.GiveBack(int64(m.request - n))
@@ -121,7 +123,7 @@ func (m *Meter) ReserveBatch(n int) error {
 	return nil
 }
 
-// FreeBatch releases the memory of ReserveBatch.
+// FreeBatch releases the memory that ReserveBatch has reserved for decompressing a batch.
 func (m *Meter) FreeBatch() {
 	m.Account.GiveBack(int64(m.batch))
 	m.batch = 0
@@ -147,7 +149,7 @@ func (m *Meter) HoldSession(n int) bool {
 	return m.session == n
 }
 
-// Close releases all memory.
+// Close releases all memory of the connection, including that of its fetch session.
 func (m *Meter) Close() {
 	m.HoldSession(0)
 	m.Account.Close()
@@ -176,8 +178,10 @@ func (m *Meter) Watch(parent context.Context) (context.Context, context.CancelFu
 // requests need this one's memory.
 func (m *Meter) EnterScan() (leave func(), err error) { return m.enter(m.limits.Scans) }
 
-// TryEnterScan is like EnterScan, but does not wait.
+// TryEnterScan acquires one of the user's [MaxScans] slots for slow requests, if one is free now. If so, the caller
+// must call leave.
 func (m *Meter) TryEnterScan() (leave func(), entered bool) {
+	// With a context that has already ended, Enter takes a free slot but does not wait for one.
 	ended, cancel := context.WithCancel(context.Background())
 	cancel()
 	leave, err := m.limits.Scans.Enter(ended, m.Account.owner)
@@ -187,8 +191,8 @@ func (m *Meter) TryEnterScan() (leave func(), entered bool) {
 // EnterChange acquires one of the user's [MaxChanges] slots for changing topics or users. It waits like EnterScan.
 func (m *Meter) EnterChange() (leave func(), err error) { return m.enter(m.limits.Changes) }
 
-// enter acquires one of the owner's slots in g. It gives up after a timeout, when the server stops, when the client
-// disconnects, or when the connection's account is evicted.
+// enter acquires one of the slots that g has for the connection's user. It gives up after a timeout, when the server
+// stops, when the client disconnects, or when other requests need this connection's memory.
 func (m *Meter) enter(g *Semaphore) (leave func(), err error) {
 	if err := m.Account.Err(); err != nil { // the request has taken too long already
 		return nil, err
@@ -212,7 +216,9 @@ func (m *Meter) TakeTimeSlice() {
 	if m.inTimeSlice() {
 		return
 	}
+	// Send the buffered responses before yielding.
 	_ = m.BeforeWait() // the connection's next write fails, too
+	// The semaphore limits how many of one user's connections wait in Go's run queue at a time.
 	if leave, err := l.TimeSlices.Enter(l.Aborted, m.Account.owner); err == nil {
 		runtime.Gosched()
 		leave()
@@ -235,14 +241,15 @@ func (m *Meter) Yield() {
 // inTimeSlice reports whether the connection may keep running without yielding the processor.
 func (m *Meter) inTimeSlice() bool { return time.Since(m.limits.Started) < m.timeSliceEnd }
 
-// PauseTimeSlice stops the clock of the connection's time slice, before a wait in which it needs hardly any processor
-// time. Otherwise a client that awaits each response would need a new time slice for each request. Pass the result to
-// [Meter.ResumeTimeSlice] after the wait.
+// PauseTimeSlice returns how much longer the connection may run before it must yield the processor. Call it before
+// waiting for the client, and pass the result to [Meter.ResumeTimeSlice] afterwards, so that the wait does not count.
+// Otherwise a client that awaits each response would have to yield before each request.
 func (m *Meter) PauseTimeSlice() (left time.Duration) {
 	return m.timeSliceEnd - time.Since(m.limits.Started)
 }
 
-// ResumeTimeSlice continues the time slice that [Meter.PauseTimeSlice] has paused.
-func (m *Meter) ResumeTimeSlice(left time.Duration) {
-	m.timeSliceEnd = time.Since(m.limits.Started) + left
+// ResumeTimeSlice lets the connection run for the remaining time, a result of [Meter.PauseTimeSlice], before it must
+// yield the processor to other connections.
+func (m *Meter) ResumeTimeSlice(remaining time.Duration) {
+	m.timeSliceEnd = time.Since(m.limits.Started) + remaining
 }

@@ -50,6 +50,8 @@ func NewPattern(expression string, steps int64) (*Pattern, error) {
 // maxUnicodeClasses bounds the classes such as \pL, each of which has hundreds of ranges.
 const maxUnicodeClasses = 8
 
+// ignoresCase finds a flag such as (?i) in a client's regular expression. beyondASCII finds a non-ASCII character, or
+// an escape such as \x{100} that can stand for one.
 var ignoresCase, beyondASCII = regexp.MustCompile(`\(\?[a-zA-Z]*i`), regexp.MustCompile(`[^[:ascii:]]|\\x\{`)
 
 // slowToParse reports whether a regular expression may be expensive to parse: it has many Unicode classes, or it
@@ -61,6 +63,7 @@ func slowToParse(expression string) bool {
 
 // expandedSize estimates the size of a regular expression with its counted repetitions, such as a{100}, written out.
 func expandedSize(r *syntax.Regexp) int {
+	// A character class stores each range as two runes.
 	size := max(len(r.Rune)/2, 1)
 	for _, sub := range r.Sub {
 		size += expandedSize(sub)

@@ -55,10 +55,10 @@ type shares struct {
 	byOwner     map[string]int64
 }
 
-// fits reports whether the owner would stay within its fair share after taking n more, even if a further amount spare
-// were no longer free.
-func (s *shares) fits(owner string, n, spare int64) bool {
-	return s.byOwner[owner]+n <= shareFactor*(s.size-s.taken-n-spare)
+// fits reports whether an owner may take n more units of the resource. Afterwards, the owner must hold at most
+// shareFactor times the amount that is still free. headroom is a further amount that does not count as free.
+func (s *shares) fits(owner string, n, headroom int64) bool {
+	return s.byOwner[owner]+n <= shareFactor*(s.size-s.taken-n-headroom)
 }
 
 // add adds n, which may be negative, to the owner's share.

@@ -24,6 +24,7 @@ func NewRate(perSecond, burst int) *Rate {
 func (r *Rate) Allows(owner string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	// The owner's token bucket is overdrawn if it needs longer to refill than an empty one would.
 	return time.Until(r.refilledAt[owner]) <= r.burst
 }
 
@@ -31,5 +32,6 @@ func (r *Rate) Allows(owner string) bool {
 func (r *Rate) Add(owner string, n int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	// Each unit postpones the time at which the owner's token bucket is full again.
 	r.refilledAt[owner] = time.Now().Add(max(time.Until(r.refilledAt[owner]), 0) + r.each*time.Duration(n))
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/zue-log/zue/server/internal/conn"
 )
 
-// maxIdleRun limits how many single-record appends a session collects before submitting them, while it has reserved no
-// memory for an input buffer.
+// maxIdleRun is how many single-record appends a connection collects before it submits them, while it still uses its
+// small initial input buffer. The limit is low because such a connection has reserved no memory.
 const maxIdleRun = 64
 
 // pendingAppend is an append in flight, with what is needed to encode its response.
@@ -22,6 +22,7 @@ type pendingAppend struct {
 	batches   [1]broker.Batch // for append, if it has only one
 }
 
+// pendingAppends recycles *pendingAppend values. Each is set up once to send its response when its append is done.
 var pendingAppends = sync.Pool{New: func() any {
 	p := new(pendingAppend)
 	p.append.Done = p.slot.Complete
@@ -39,6 +40,7 @@ func (s *session) deferResponse(size int) (p *pendingAppend, alone bool) {
 // AppendTo appends the encoded response to out, and recycles p. It implements [conn.Response].
 func (p *pendingAppend) AppendTo(out []byte) []byte {
 	a := &p.append
+	// p stands either for one batch request, or for p.singles single-record requests that each need a response.
 	switch {
 	case a.Err != nil:
 		e := refusal(a.Err, p.external)
@@ -83,6 +85,7 @@ func (s *session) handlePartitionAppend(m wire.PartitionAppendRequest) error {
 // addRecord buffers a record, so that consecutive single-record requests can be appended together. It first submits the
 // buffered records if the new one does not fit with them. size is the size of the record's request in bytes.
 func (s *session) addRecord(partition uint32, key, value []byte, size int) error {
+	// A connection that has reserved no memory for its input (inputBytes is 0) may buffer only a few records.
 	if !s.records.Fits(partition, size) || s.inputBytes == 0 && s.records.Len() == maxIdleRun {
 		s.submitRecords(false)
 	}
@@ -92,13 +95,14 @@ func (s *session) addRecord(partition uint32, key, value []byte, size int) error
 	return s.caller.AddRecord(&s.records, partition, key, value, size)
 }
 
-// submitRecords starts appending the buffered single records, if any. last reports that no further request has arrived.
-func (s *session) submitRecords(last bool) {
+// submitRecords starts appending the buffered single records, if any. noMoreInput says that the client has sent no
+// further request, which helps the node to decide how long to wait for more records.
+func (s *session) submitRecords(noMoreInput bool) {
 	if s.records.Len() == 0 {
 		return
 	}
 	p, alone := s.deferResponse(s.records.Bytes())
-	p.singles, p.append.Last, p.append.Alone = s.records.Len(), last, alone
+	p.singles, p.append.Last, p.append.Alone = s.records.Len(), noMoreInput, alone
 	s.caller.AppendRun(&s.records, &p.append)
 }
 

@@ -27,6 +27,7 @@ func (s *session) readPartition(r wire.PartitionReadRequest) error {
 	}
 	defer lease.Release()
 	m := wire.ReadResponse{Key: rec.Key, Value: rec.Value}
+	// The key is always copied into the output buffer, so reserve memory for a long one. A long value is not copied.
 	if len(m.Key) > limit.MaxCopy {
 		if err := s.Meter.Take(len(m.Key)); err != nil {
 			return err
@@ -54,6 +55,7 @@ func (s *session) fetch(m wire.FetchRequest) error {
 		return err
 	}
 	if f.Waits() {
+		// Free the request's buffer before the long poll.
 		if err := s.releaseInput(); err != nil {
 			return err
 		}
@@ -64,7 +66,8 @@ func (s *session) fetch(m wire.FetchRequest) error {
 	return s.sendFetched(f)
 }
 
-// sendFetched copies short records into the response, and writes long ones from the mapped file.
+// sendFetched writes the response to a fetch. It copies short batches into the output buffer, and sends long ones
+// straight from the memory-mapped segment.
 func (s *session) sendFetched(f *broker.Fetch) error {
 	size := 0
 	for i := range f.Response {
@@ -83,6 +86,7 @@ func (s *session) sendFetched(f *broker.Fetch) error {
 			}
 		}
 	}
+	// A fetch of the whole log has batches of any partition, so each is preceded by its partition and log-wide offset.
 	for _, b := range f.LogBatches {
 		s.TakeBuffer()
 		s.Out = wire.BatchPosition{Partition: b.Partition, GlobalOffset: b.GlobalOffset}.AppendTo(s.Out)
@@ -128,7 +132,8 @@ func readIndex(c *broker.Caller, m wire.ReadIndexRequest) (wire.ReadIndexRespons
 	return wire.ReadIndexResponse{End: bounds.Stable}, err
 }
 
-// snapshot starts a backup, and ends the session's previous one.
+// snapshot starts a backup, and responds with the list of files that the client can then download. It ends the
+// connection's previous backup, if any.
 func (s *session) snapshot(wire.SnapshotRequest) (err error) {
 	s.endBackup()
 	if s.backup, err = s.caller.StartBackup(); err != nil {
@@ -166,10 +171,12 @@ func (s *session) readSnapshot(m wire.SnapshotReadRequest) error {
 	if p.File != nil {
 		unreadable, err := s.SendFile(p.File, int64(m.Length))
 		if unreadable {
+			// The disk could not read the file, so request a repair.
 			p.Unreadable()
 		}
 		return err
 	}
+	// The range is not available as a file. It consists of memory-mapped bytes, followed by p.Rest.
 	for part := range slices.Chunk(p.Mapped, limit.MaxCopy) {
 		s.Out = p.AppendMapped(s.Out, part)
 		if err := s.FlushIfFull(); err != nil {

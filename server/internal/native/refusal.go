@@ -18,6 +18,7 @@ func refusal(err error, external bool) *wire.Error {
 	}
 	f := errcode.Of(err)
 	code := f.Kind.Code()
+	// CodeIOError is the default for unclassified errors. Replace it if the request could not be parsed.
 	switch {
 	case code != wire.CodeIOError:
 	case errors.As(err, new(*wire.MalformedError)), errors.As(err, new(*wire.FrameError)):

@@ -30,7 +30,7 @@ const (
 	atOnce
 )
 
-// requests has an entry for each type of request.
+// requests maps each frame type of Zue's protocol to the precondition for serving it, and to its handler.
 var requests = [256]request{
 	wire.TypeAppendRequest:          {atOnce, (*session).handleAppend},
 	wire.TypePartitionAppendRequest: {atOnce, parsed((*session).handlePartitionAppend)},
@@ -96,6 +96,7 @@ func (s *session) hello(m wire.HelloRequest) error {
 
 // authenticate handles one message of a SCRAM exchange. A failure closes the connection.
 func (s *session) authenticate(m wire.AuthRequest) error {
+	// With mechanism 0, the server chooses one for which the user has a credential.
 	response, _, err := s.AuthSCRAM(0, m.Message)
 	if err != nil {
 		return &finalRefusal{err}

@@ -71,6 +71,7 @@ func (s *session) serve() error {
 		case ok:
 			err = s.handle(f)
 		default:
+			// No complete frame is buffered, so read more input.
 			err = s.fill()
 		}
 		if err != nil {
@@ -91,7 +92,8 @@ func (s *session) limitFrames() {
 // fill reads more input from the client, after submitting the buffered records and flushing the responses. It fails if
 // the client pauses for too long within a frame.
 func (s *session) fill() error {
-	// All requests are read, so the session now waits for the disk or the client.
+	// If all requests have been handled, the session now waits for the disk or the client. That wait must not count as
+	// processor time. Full reports that the last read has filled the buffer, so that more input may be pending.
 	if s.dec.Buffered() == 0 && !s.dec.Full() {
 		left := s.Meter.PauseTimeSlice()
 		defer s.Meter.ResumeTimeSlice(left)
@@ -100,15 +102,18 @@ func (s *session) fill() error {
 	if err := s.releaseInput(); err != nil {
 		return err
 	}
+	// Backpressure: wait while too many of this connection's appends are in flight.
 	if err := s.AwaitWindow(); err != nil {
 		return err
 	}
+	// If the decoder is about to resize its buffer, reserve memory for both the old and the new one.
 	if now, next := s.dec.Memory(); next != now && s.inputBytes < now+next {
 		if err := s.Meter.Acquire(now + next - s.inputBytes); err != nil {
 			return err
 		}
 		s.inputBytes = now + next
 	}
+	// A read deadline applies only in the middle of a frame, so that idle clients stay connected.
 	if midFrame := s.dec.Buffered() > 0; midFrame || s.midFrame {
 		s.midFrame = midFrame
 		var deadline time.Time
@@ -119,6 +124,7 @@ func (s *session) fill() error {
 			return err
 		}
 	}
+	// After the read, release the reservation for the old buffer.
 	defer s.settleInput()
 	if err := s.dec.Fill(); err != nil {
 		return err
@@ -176,9 +182,11 @@ func (s *session) handle(f wire.Frame) error {
 		}
 	}
 	if s.records.Len() == 0 {
+		// Let other connections run if it is their turn, and load the client's current permissions.
 		s.Meter.TakeTimeSlice()
 		s.caller = s.access(&s.Identity, s.Meter)
 	}
+	// A client that sends too many requests without authenticating is disconnected.
 	if err := s.CountRequest(); err != nil {
 		return &finalRefusal{err}
 	}
@@ -197,10 +205,12 @@ func (s *session) conclude(err error) error {
 	if err == nil {
 		return s.FlushIfFull()
 	}
+	// A finalRefusal closes the connection. Any other error is sent after the responses to earlier appends.
 	if errors.As(err, new(*finalRefusal)) || s.awaitResponses() != nil {
 		return err
 	}
 	if errors.Is(s.caller.Err, errcode.Unauthenticated) {
+		// The client is not, or no longer, authenticated, so the limits for unauthenticated connections apply.
 		s.Restrict()
 	}
 	s.Out = appendRefusal(s.Out, refusal(err, s.External()), s.saidHello)
@@ -216,10 +226,12 @@ func (s *session) dispatch(r *request, f wire.Frame) error {
 			Message: fmt.Sprintf("%s is not a request that this server supports", f.Type),
 		}
 	case r.when != beforeAuth && errors.Is(s.caller.Err, auth.ErrReconnect):
+		// The client's certificate must be checked in a new TLS handshake, so close the connection.
 		return &finalRefusal{s.caller.Err}
 	case r.when != beforeAuth && errors.Is(s.caller.Err, errcode.Unauthenticated):
 		return s.caller.Err
 	case r.when == atOnce:
+		// Appends reserve their own memory, and the replication layer checks the leadership.
 		return r.serve(s, f.Payload)
 	}
 	var err error
@@ -232,6 +244,7 @@ func (s *session) dispatch(r *request, f wire.Frame) error {
 	if err != nil {
 		return err
 	}
+	// Reserve memory for the parsed request.
 	if err := s.Meter.Take(parsedFactor * len(f.Payload)); err != nil {
 		return err
 	}
@@ -239,7 +252,8 @@ func (s *session) dispatch(r *request, f wire.Frame) error {
 	return r.serve(s, f.Payload)
 }
 
-// end sends a last error response if the client needs one, and waits until the client has read its responses.
+// end finishes a session that err has ended. It sends a last error response if the client needs one, and gives the
+// client time to read its responses.
 func (s *session) end(err error) {
 	_ = s.awaitResponses() // after an error, nothing more is written
 	invalidFrame := errors.As(err, new(*wire.FrameError))

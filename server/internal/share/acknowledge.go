@@ -38,8 +38,8 @@ type Acks struct {
 	Err error
 }
 
-// AckRequest is a request to acknowledge records of a share group. Acks must have at most MaxQueues elements, and must
-// not contain a record twice.
+// AckRequest is a request to acknowledge records of a share group. The list Acks must have at most MaxQueues elements,
+// and must not contain a record twice.
 type AckRequest struct {
 	Group string
 	Acks  []Acks
@@ -54,8 +54,9 @@ type AckRequest struct {
 	DeadLetters []DeadLetters
 }
 
-// Acknowledge applies the acknowledgements in r, and returns the records to append. It sets Err in each element of
-// r.Acks that it rejects.
+// Acknowledge applies a share consumer's acknowledgements. It returns what must be appended to the log: the new
+// delivery state, together with the request's own batches and dead letters. It sets Err in each element of r.Acks that
+// it refuses. If r.Atomic is set, one refusal means that nothing is applied.
 func (m *Machine) Acknowledge(now time.Time, r *AckRequest) (c statelog.Change) {
 	m.now = now
 	settings, refused := m.config.Settings(r.Group), false
@@ -112,11 +113,13 @@ func (q *queue) check(acks *Acks, atomic bool, s *Settings) error {
 // acknowledge applies acknowledgements that have passed check: it renews or ends the locks on their offsets.
 func (q *queue) acknowledge(now time.Time, acks *Acks, s *Settings) {
 	for _, a := range acks.List {
-		q.update(a.First, a.End, func(r *run) (pending bool) {
+		// The callback reports whether the offsets stay in flight, that is, locked or ready for redelivery.
+		q.update(a.First, a.End, func(r *inFlightRun) (pending bool) {
 			if a.Outcome == Renew {
 				if planted.Bug("renewal too short") {
 					return true
 				}
+				// Other ranges may share the old lock, so replace it instead of extending it.
 				r.lock = &lock{holder: r.lock.holder, receipt: r.lock.receipt, until: q.group.tickAt(now.Add(s.Lock))}
 				return true
 			}
@@ -143,7 +146,8 @@ type DeadLetters struct {
 }
 
 // PredictDeadLetters returns the records that will need a dead letter if r is applied, because r rejects them or
-// releases them at the delivery limit. It changes nothing.
+// releases them at the delivery limit. It changes nothing. It lets the caller build the dead letters in advance, and
+// append them together with the acknowledgements.
 func (m *Machine) PredictDeadLetters(r *AckRequest) (doomed []DeadLetter) {
 	settings := m.config.Settings(r.Group)
 	if settings.DeadLetters.Topic == "" {
@@ -179,6 +183,7 @@ func appendDeadLetters(deadLetters []DeadLetter, partition uint32, dead []Dead) 
 func (m *Machine) UnwrittenDeadLetters() map[string]int {
 	counts := map[string]int{}
 	for name, g := range m.groups {
+		// g.offsets includes the offsets that wait for a dead letter.
 		if g.offsets == 0 {
 			continue
 		}
@@ -212,7 +217,7 @@ func (m *Machine) WriteDeadLetters(name string, all []DeadLetters) (c statelog.C
 // addDeadLetters adds batches of dead letters to c, and marks their original records as dead-lettered. It skips a batch
 // if one of its records no longer waits for a dead letter, or if c already has a batch for the same partition.
 func (m *Machine) addDeadLetters(c *statelog.Change, name string, all []DeadLetters) {
-	alive := func(l DeadLetter) bool {
+	notWaiting := func(l DeadLetter) bool {
 		q := m.queue(name, l.Partition)
 		if q == nil {
 			return true
@@ -224,12 +229,13 @@ func (m *Machine) addDeadLetters(c *statelog.Change, name string, all []DeadLett
 		taken := func(b *statelog.Batch) bool {
 			return deadLetters.Batch != nil && b.Partition == deadLetters.Batch.Partition
 		}
-		if slices.ContainsFunc(deadLetters.Of, alive) || slices.ContainsFunc(c.Batches, taken) {
+		if slices.ContainsFunc(deadLetters.Of, notWaiting) || slices.ContainsFunc(c.Batches, taken) {
 			continue
 		}
 		for _, l := range deadLetters.Of {
 			q := m.queue(name, l.Partition)
 			state := DeadLettered
+			// There is no batch if the group no longer has a dead-letter topic. The record then counts as dropped.
 			if deadLetters.Batch == nil {
 				state = dropReason(l.Rejected)
 			}

@@ -8,7 +8,8 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// Partition holds a partition's number, log start offset, last stable offset and end offset. The offsets may be stale.
+// Partition tells a share fetch which offsets a partition has. It holds the partition's cluster-wide number, its log
+// start offset, its last stable offset and its end offset. The offsets may be stale.
 type Partition struct {
 	Number             uint32
 	Start, Stable, End uint64
@@ -22,7 +23,8 @@ func (p *Partition) Until(s *Settings) uint64 {
 	return p.End
 }
 
-// Range is the offsets in [First, End) with their delivery count, which includes the current delivery.
+// Range is a range of offsets, [First, End), whose records have the same delivery count. The count includes the current
+// delivery.
 type Range struct {
 	First, End uint64
 	Deliveries int
@@ -53,8 +55,9 @@ type Delivery struct {
 	Start uint64
 }
 
-// Complete reports whether the read has found a record at each locked offset, and has not skipped beyond them. If not,
-// the caller must call [Machine.Settle].
+// Complete reports whether a share fetch has found a record at each offset that it locked, and has not read beyond the
+// last of them. If not, the caller must call [Machine.Settle], which unlocks the unread offsets and skips those without
+// a record.
 func (d *Delivery) Complete() bool {
 	return Count(d.Found) == Count(d.Locked) && d.Examined <= d.Locked[len(d.Locked)-1].End
 }
@@ -78,7 +81,8 @@ type Acquisition struct {
 	// Freed is set if the group exists and nothing was locked. It is canceled when records may have become available
 	// without an append, for example because they were released.
 	Freed context.Context
-	// Incomplete says that partitions were skipped because the change is full. The caller must not wait, but try again.
+	// Incomplete says that partitions were skipped because their state would not fit into the same log entry. The
+	// caller must try again at once, instead of waiting for records.
 	Incomplete bool
 	// Unfinished is set only if the fetch is from an HTTP worker and nothing was locked.
 	Unfinished Unfinished
@@ -99,9 +103,10 @@ func (g *group) unfinished(partitions []Partition) (u Unfinished) {
 	return u
 }
 
-// Acquire locks up to n offsets for consumer h, from at most MaxQueues of the partitions, in the given order. It adds
-// the state records that must be saved to c. The caller must not deliver anything until c and all earlier changes are
-// committed and the node's leadership is confirmed.
+// Acquire is the first half of a share fetch: it locks up to n offsets of the named group for consumer h, and the
+// caller then reads their records. It visits the partitions in the given order, and locks offsets in at most MaxQueues
+// of them. It adds the delivery state that must be saved to c. The caller must not deliver anything until c and all
+// earlier changes are committed and the node's leadership is confirmed.
 func (m *Machine) Acquire(
 	now time.Time, name string, h Holder, partitions []Partition, n int, c *statelog.Change,
 ) Acquisition {
@@ -124,6 +129,7 @@ func (m *Machine) Acquire(
 		}
 		if locked := acquirer.take(q, &partitions[i]); len(locked) > 0 {
 			a.Deliveries = append(a.Deliveries, Delivery{Position: i, Partition: q.partition, Locked: locked})
+			// Only the locks of HTTP workers (h.Receipts) are saved in the log.
 			q.unsaved = q.unsaved || h.Receipts
 		}
 		size += q.save(c)
@@ -133,6 +139,7 @@ func (m *Machine) Acquire(
 	case len(a.Deliveries) > 0:
 		g.tickAt(acquirer.lock.until)
 	default:
+		// Nothing was locked. Give the caller a context that is canceled when records become available.
 		if g.freed == nil {
 			g.freed, g.cancelFreed = context.WithCancel(context.Background())
 		}
@@ -163,10 +170,12 @@ type acquirer struct {
 
 // take locks offsets in one partition and returns them: first those that are ready for redelivery, and then new ones.
 func (t *acquirer) take(q *queue, p *Partition) (locked []Range) {
+	// Give up on the records that were removed, and make those whose retry delay has ended available.
 	q.expire(p.Start)
 	until := p.Until(t.settings)
 	undelivered := until - min(q.next, until)
 	t.unpark(q, undelivered)
+	// Lock the offsets that wait for redelivery.
 	for i := 0; i < len(q.pending) && t.left > 0; i++ {
 		r := q.pending[i]
 		if r.lock != nil || r.first >= until {
@@ -186,8 +195,9 @@ func (t *acquirer) take(q *queue, p *Partition) (locked []Range) {
 		q.pending[i].lock = t.lock
 		locked = t.add(locked, &q.pending[i])
 	}
+	// Lock offsets that were never delivered.
 	if n := t.capacity(q, undelivered); n > 0 {
-		r := run{first: q.next, end: q.next + uint64(n), lock: t.lock}
+		r := inFlightRun{first: q.next, end: q.next + uint64(n), lock: t.lock}
 		q.extend(r)
 		locked = t.add(locked, &r)
 	}
@@ -195,21 +205,23 @@ func (t *acquirer) take(q *queue, p *Partition) (locked []Range) {
 }
 
 // add appends the newly locked offsets of r to locked, and counts them against the fetch's limit.
-func (t *acquirer) add(locked []Range, r *run) []Range {
+func (t *acquirer) add(locked []Range, r *inFlightRun) []Range {
 	t.left -= r.length()
 	t.lockedAny = true
 	return AppendRange(locked, Range{r.first, r.end, r.failures + 1})
 }
 
-// unpark makes offsets whose retry delay has ended, and offsets that an operator has redriven, available for locking,
-// as many as the fetch wants. Retries alternate with other offsets, because a few slow jobs that are postponed again
-// and again could otherwise keep a worker from ever getting another job.
+// unpark makes withheld offsets available for locking, as many as the fetch wants. These are retries whose delay has
+// ended, and failed records that an operator has asked to deliver again (redriven). undelivered is the number of
+// records in the partition that were never delivered.
 func (t *acquirer) unpark(q *queue, undelivered uint64) {
 	retries := 0
 	if q.hasDue() {
-		// Delayed offsets have their memory already, and must get through when the limits for new offsets are reached.
+		// The memory for retries is already charged, so only the limit on locks applies to them.
 		retries = min(t.left, t.settings.MaxLocks-q.pendingCount)
-		q.group.full = q.group.full || retries <= 0
+		q.group.atLimit = q.group.atLimit || retries <= 0
+		// If the last fetch got retries, this one prefers other offsets. Otherwise a few slow jobs that are postponed
+		// again and again could keep a worker from ever getting another job.
 		if q.newFirst {
 			retries -= max(t.capacity(q, undelivered+q.parked.offsets[redriven]), 0)
 		}
@@ -221,20 +233,23 @@ func (t *acquirer) unpark(q *queue, undelivered uint64) {
 	q.unpark(redriven, min(stillWanted, t.capacity(q, q.parked.offsets[redriven])))
 }
 
-// capacity returns how many of the offered offsets, which are new or redriven, the fetch may lock within its own limit,
-// the limits on in-flight records and the memory quota. The result may be negative.
-func (t *acquirer) capacity(q *queue, offered uint64) int {
-	if t.left == 0 || offered == 0 {
+// capacity returns how many more offsets a share fetch may put in flight, given the number of candidates. It applies
+// the fetch's own limit, the limits of the partition and the group, and the memory quota. The result is 0 or negative
+// if a limit has been reached.
+func (t *acquirer) capacity(q *queue, candidates uint64) int {
+	if t.left == 0 || candidates == 0 {
 		return 0
 	}
 	g := q.group
-	n := int(min(uint64(t.left), offered))
+	n := int(min(uint64(t.left), candidates))
 	n = min(n, t.settings.MaxLocks-q.pendingCount, maxPending-g.offsets)
+	// Delivery also stops while too many records wait for their dead letters, or for a delayed retry.
 	n = min(n, MaxLocks-q.parked.deadCount(), maxDelayed-int(q.parked.offsets[delayed]))
 	for n > 0 && !g.hasMemoryFor(n) {
 		n /= 2
 	}
-	g.full = g.full || n <= 0
+	// At a limit, the next record that is finished must wake the waiting fetches.
+	g.atLimit = g.atLimit || n <= 0
 	return n
 }
 
@@ -243,8 +258,8 @@ func (g *group) hasMemoryFor(n int) bool {
 	if g.offsets+n <= minPending {
 		return true
 	}
-	// Require enough free quota to hold the offsets of all queues a second time. That memory then stays available for
-	// offset commits and new groups.
+	// After the n offsets are charged, the free quota must still be as large as the memory for the offsets of all share
+	// groups. That reserve stays available for offset commits and new groups.
 	return g.machine.config.Queues.CanTake(g.owner, int64(g.machine.offsets+2*n)*offsetMemory)
 }
 
@@ -262,15 +277,18 @@ func (m *Machine) Settle(name string, h Holder, deliveries []Delivery) (c statel
 	return c
 }
 
-// settle handles the offsets of one partition that h has locked but cannot deliver: it removes those without a record,
-// and unlocks those that were not read.
+// settle cleans up after a share fetch that could not deliver all offsets that it locked for consumer h in this
+// partition. It stops tracking the offsets without a record, such as compacted ones, and unlocks the offsets that the
+// fetch did not get to read.
 func (q *queue) settle(h Holder, d *Delivery) {
-	held := func(r *run) bool { return r.lock != nil && r.lock.holder == h }
-	q.expire(d.Start) // also splits the runs there
-	drop := func(r *run) (pending bool) {
+	held := func(r *inFlightRun) bool { return r.lock != nil && r.lock.holder == h }
+	q.expire(d.Start) // also splits the ranges at d.Start, the log start offset
+	// drop stops tracking offsets that have no record, unless another consumer has locked them.
+	drop := func(r *inFlightRun) (pending bool) {
 		if r.lock != nil && !held(r) {
 			return true
 		}
+		// Report a lost job if the offset is below the log start offset, or had a record at an earlier delivery.
 		if r.first < d.Start || r.retry {
 			q.fail(r.first, r.end, Expired)
 		}
@@ -279,13 +297,14 @@ func (q *queue) settle(h Holder, d *Delivery) {
 	}
 	found, end := d.Found, uint64(0)
 	for _, locked := range d.Locked {
+		// Drop the gaps around the records that were found, and unlock what lies after the end of the read.
 		first := locked.First
 		for len(found) > 0 && found[0].First < locked.End {
 			q.update(first, found[0].First, drop)
 			first, found = found[0].End, found[1:]
 		}
 		q.update(first, min(locked.End, d.Examined), drop)
-		q.update(max(first, d.Examined), locked.End, func(r *run) bool {
+		q.update(max(first, d.Examined), locked.End, func(r *inFlightRun) bool {
 			if held(r) {
 				q.unlock(r)
 			}
@@ -293,6 +312,7 @@ func (q *queue) settle(h Holder, d *Delivery) {
 		})
 		end = locked.End
 	}
+	// If the read continued past the locked offsets, it has found no records there, so skip those offsets too.
 	q.update(end, d.Examined, drop)
 	if end <= q.next && q.next < d.Examined {
 		q.next, q.unsaved = d.Examined, true

@@ -9,8 +9,8 @@ import (
 
 // This file keeps the list of the jobs on which a share group has given up, and redrives them.
 
-// Drop describes records of one partition on which a share group has given up, for one reason and without a dead
-// letter.
+// Drop reports records of one partition that a share group has given up on without writing a dead letter. They all have
+// the same reason, for example that a worker rejected them.
 type Drop struct {
 	Group     string
 	Partition uint32
@@ -40,17 +40,21 @@ func AddDrop(drops []Drop, d Drop) []Drop {
 	return append(drops, d)
 }
 
-// unlistedCounts counts the failed records whose offsets were evicted from a partition's full list of failures.
+// unlistedCounts counts the failed records whose offsets a share group has forgotten to save memory. It distinguishes
+// those that got a dead letter from those that were dropped without one.
 type unlistedCounts struct{ deadLettered, dropped uint64 }
 
-// fail records that the group has given up on the offsets in [first, end), with state as the reason. If the group's
-// list of failures is full, an old range is evicted from the partition that has the most.
+// fail adds the offsets in [first, end) to the list of records on which the share group has given up. state is the
+// reason, such as Rejected. If the list becomes too long, fail evicts an old range from the partition that has the most
+// ranges.
 func (q *queue) fail(first, end uint64, state State) {
 	before := q.parked.listed
-	q.park(span{first: first, end: end, state: state})
+	q.park(parkedSpan{first: first, end: end, state: state})
+	// Records without a dead letter are also reported in the server's log and metrics.
 	if state.dropped() {
 		q.drops = AddDrop(q.drops, Drop{q.group.name, q.partition, state, end - first, first, end - 1})
 	}
+	// Evict nothing if the partition's list has not grown or is very short, or if the group is within its limits.
 	if q.parked.listed <= max(before, minListed) || q.group.mayList(0) {
 		return
 	}
@@ -60,74 +64,80 @@ func (q *queue) fail(first, end uint64, state State) {
 			longest = other
 		}
 	}
-	if !longest.unlistOne() { // all its spans are redriven
-		q.unlistOne()
+	if !longest.evictFailure() { // an operator has requeued all its failed records
+		q.evictFailure()
 	}
 }
 
-// unlistOne evicts the least useful range from the partition's list of failures, and reports whether there was one. It
-// picks the first range if its records are gone. Otherwise it evicts dead-lettered records before dropped ones, of
-// which the list is the only trace.
-func (q *queue) unlistOne() bool {
+// evictFailure saves memory by forgetting one range of the partition's failed offsets, and reports whether there was
+// one. It picks the oldest range if its records have been removed from the topic. Otherwise it prefers records that
+// have a dead letter, because for the others this list is the only trace.
+func (q *queue) evictFailure() bool {
 	spans := q.parked.spans
-	at := slices.IndexFunc(spans, func(s span) bool { return s.state.failed() })
+	at := slices.IndexFunc(spans, func(s parkedSpan) bool { return s.state.failed() })
 	if at < 0 {
 		return false
 	}
 	removed := spans[at].end <= q.expiredUpTo
 	if !removed && q.parked.offsets[DeadLettered] > 0 {
-		at = slices.IndexFunc(spans, func(s span) bool { return s.state == DeadLettered })
+		at = slices.IndexFunc(spans, func(s parkedSpan) bool { return s.state == DeadLettered })
 	}
 	victim := spans[at]
+	// Keep a count, so that operators learn that the list is incomplete.
 	switch {
 	case victim.state.dropped():
 		q.unlisted.dropped += victim.length()
-	case !removed: // otherwise, no redrive misses these jobs
+	case !removed: // removed records could not be delivered again anyway
 		q.unlisted.deadLettered += victim.length()
 	}
+	// Setting the state unparked deletes the range from the list.
 	q.park(victim.withState(unparked))
 	q.saveLater()
 	return true
 }
 
-// mayList reports whether the group's list of failures may hold n more offset ranges than it does. The lists of one
-// quota owner get at most a quarter of the memory available to that owner, so that old failures never stop deliveries.
+// mayList reports whether the share group may remember n more ranges of failed offsets.
 func (g *group) mayList(n int) bool {
 	m := g.machine
+	// Three times the memory of all such ranges of the same user must still be free. They therefore use at most a
+	// quarter of what is available to the user, and old failures never stop deliveries.
 	return g.listed+n <= maxListed && m.config.Queues.CanTake(g.owner, 3*int64(m.listed[g.owner]+n)*spanMemory)
 }
 
-// expire marks the unfinished offsets below start, the log start offset, as Expired. It spares locked offsets, because
-// their workers have the records and may still finish them.
-func (q *queue) expire(start uint64) {
-	q.update(0, start, func(r *run) (pending bool) {
+// expire gives up on the unfinished offsets below logStart, because retention or a trim has removed their records. It
+// spares locked offsets, because their workers have the records and may still finish them.
+func (q *queue) expire(logStart uint64) {
+	// Offsets that are ready for redelivery.
+	q.update(0, logStart, func(r *inFlightRun) (pending bool) {
 		if r.lock == nil {
 			q.fail(r.first, r.end, Expired)
 		}
 		return r.lock != nil
 	})
-	if q.next < start {
-		q.fail(q.next, start, Expired)
-		q.next = start
+	// Offsets that were never delivered.
+	if q.next < logStart {
+		q.fail(q.next, logStart, Expired)
+		q.next = logStart
 	}
-	if q.expiredUpTo < start {
-		q.expiredUpTo = start
-		for _, s := range q.parked.find(0, start, State.awaitsWorker) {
+	// Offsets that wait for a later delivery. They are searched only when the log start offset has advanced.
+	if q.expiredUpTo < logStart {
+		q.expiredUpTo = logStart
+		for _, s := range q.parked.find(0, logStart, State.awaitsWorker) {
 			q.fail(s.first, s.end, Expired)
 		}
 	}
 }
 
-// Expire marks a group's unfinished offsets below the log start offsets as Expired. start returns the log start offset
-// of a partition. The next tick saves the result.
-func (m *Machine) Expire(name string, start func(partition uint32) uint64) {
+// Expire makes a share group give up on its unfinished records that retention or a trim has removed. logStartOf returns
+// the log start offset of a partition. The next tick saves the result.
+func (m *Machine) Expire(name string, logStartOf func(partition uint32) uint64) {
 	g := m.groups[name]
 	if g == nil {
 		return
 	}
 	for _, partition := range m.Partitions(name) { // in order, so that the records are the same in each simulation
 		q := g.queues[partition]
-		q.expire(start(partition))
+		q.expire(logStartOf(partition))
 		q.saveLater()
 	}
 }
@@ -149,7 +159,7 @@ func (m *Machine) Failures(name string, partition uint32) (listed []Failure, unl
 }
 
 // failures converts ranges of failed offsets to their exported form.
-func failures(spans []span) (all []Failure) {
+func failures(spans []parkedSpan) (all []Failure) {
 	for _, s := range spans {
 		all = append(all, Failure{s.first, s.end, s.state})
 	}
@@ -164,19 +174,20 @@ func (m *Machine) ListedSpans(name string) int {
 	return 0
 }
 
-// Redrive makes the failed offsets within ranges, which must be sorted, deliverable again with a delivery count of 0.
-// It returns the affected offsets with their former states.
+// Redrive makes a share group deliver records again on which it had given up, starting with a delivery count of 0. It
+// applies to the failed offsets within the given ranges, which must be sorted. It returns the affected offsets with
+// their former states.
 func (m *Machine) Redrive(name string, partition uint32, ranges []Range) (c statelog.Change, moved []Failure) {
 	q := m.queue(name, partition)
 	if q == nil {
 		return c, nil
 	}
-	// Each range can split a span twice. If the list has no space for that, the offsets between the ranges are
-	// redriven, too, and are listed as expired when a worker finds no records for them.
+	// Each range can split an element of the list of failures in three. If the list has no space for that, use one
+	// range that covers them all. The offsets in between have no records, so they fail again as expired.
 	if len(ranges) > 1 && !q.group.mayList(2*len(ranges)) {
 		ranges = []Range{{First: ranges[0].First, End: ranges[len(ranges)-1].End}}
 	}
-	var spans []span
+	var spans []parkedSpan
 	for _, r := range ranges {
 		spans = append(spans, q.parked.find(r.First, r.End, State.canBeRedriven)...)
 	}
@@ -186,8 +197,8 @@ func (m *Machine) Redrive(name string, partition uint32, ranges []Range) (c stat
 	return c, failures(spans)
 }
 
-// ForgetFailures removes the records that were dropped without a dead letter from a partition's list of failures. If
-// deadLettered is set, it removes the dead-lettered ones too. It returns the removed offsets.
+// ForgetFailures lets an operator dismiss the records of a partition on which a share group has given up. It always
+// forgets those without a dead letter and, if deadLettered is true, the others too. It returns their offsets.
 func (m *Machine) ForgetFailures(
 	name string, partition uint32, deadLettered bool,
 ) (c statelog.Change, forgotten []Failure) {
@@ -196,6 +207,7 @@ func (m *Machine) ForgetFailures(
 		return c, nil
 	}
 	wanted := State.dropped
+	// Also reset the counts of the failed records whose offsets were forgotten earlier to save memory.
 	unlisted := unlistedCounts{deadLettered: q.unlisted.deadLettered}
 	if deadLettered {
 		wanted = State.failed
@@ -206,6 +218,7 @@ func (m *Machine) ForgetFailures(
 		q.unsaved = true
 	}
 	spans := q.parked.find(0, math.MaxUint64, wanted)
+	// Setting the state unparked deletes the ranges from the list.
 	q.parkAll(spans, unparked)
 	q.save(&c)
 	return c, failures(spans)
@@ -217,8 +230,8 @@ func (q *queue) droppedCount() uint64 {
 	return offsets[Rejected] + offsets[Exhausted] + offsets[Expired] + q.unlisted.dropped
 }
 
-// Dropped returns, by group, the number of records that were given up on without a dead letter, and that no operator
-// has redriven or dismissed yet. Groups without any are omitted.
+// Dropped returns, by share group, the number of records that the group has given up on without a dead letter. Records
+// that an operator has since requeued or dismissed do not count. Groups with a count of 0 are omitted.
 func (m *Machine) Dropped() map[string]int {
 	counts := map[string]int{}
 	for name, g := range m.groups {

@@ -116,6 +116,7 @@ func (m *Machine) Heartbeat(now time.Time, name string, h *Heartbeat) (a Assignm
 	if err != nil {
 		return a, err
 	}
+	// A member that sends another epoch than its current one has missed a response, or is rejoining.
 	settings, missed := g.settings(), h.Epoch != o.Epoch
 	if o.Epoch != g.epoch {
 		o.Epoch, o.previous = g.epoch, h.Epoch
@@ -142,6 +143,7 @@ func (g *group) sender(name string, h *Heartbeat) (*member, error) {
 		return nil, errcode.New(errcode.GroupFull, "a group can have %d members", maxMembers)
 	case o == nil:
 		return &member{Member: Member{ID: h.Member}, owner: h.Owner}, nil
+	// The member may have missed responses, so each epoch from its previous to its current one is valid.
 	case h.Epoch > JoinEpoch && (h.Epoch < o.previous || h.Epoch > o.Epoch):
 		return nil, errcode.New(errcode.MemberFenced,
 			"the member has epoch %d, not %d: it must join again", o.Epoch, h.Epoch)
@@ -150,6 +152,7 @@ func (g *group) sender(name string, h *Heartbeat) (*member, error) {
 }
 
 // update applies a heartbeat to member o, adds o to the group if it is new, and reports whether its assignment changed.
+// A new subscription or assignment bumps the group epoch. update fails if the member would exceed its memory quota.
 func (g *group) update(o *member, h *Heartbeat) (moved bool, err error) {
 	next := o.Member
 	next.ClientID, next.ClientHost = h.ClientID, h.ClientHost
@@ -217,6 +220,7 @@ func (m *Machine) Members(name string) (all []Member) {
 func (m *Machine) MemberBytes(name string) (bytes int) {
 	if g := m.groups[name]; g != nil {
 		for _, o := range g.members {
+			// The memory charge counts each string twice, but a description has one copy.
 			bytes += int(o.chargedBytes / 2)
 		}
 	}

@@ -11,8 +11,9 @@ import (
 // it waits for a retry or a dead letter, or the group has given up on it. The numeric values are stored in the log.
 type State uint8
 
-// The reasons why an offset cannot be locked. Offsets in the unexported states still count as backlog. The exported
-// states are for failed offsets, on which the group has given up; "dropped" means that no dead letter was written.
+// The reasons why a share group withholds (parks) an offset from delivery. Offsets in the unexported states still count
+// as lag. The exported states are for offsets on which the group has given up; "dropped" means that no dead letter was
+// written.
 const (
 	unparked      State = iota // no longer parked; used only in edits, to remove offsets from the list
 	delayed                    // waits for its next delivery
@@ -54,28 +55,32 @@ func (s State) awaitsWorker() bool { return s == delayed || s == redriven }
 // canBeRedriven reports whether an operator can have a failed record in this state delivered again.
 func (s State) canBeRedriven() bool { return s.failed() && s != Expired }
 
-// span is a non-empty range of offsets, [first, end), that are parked (withheld from delivery) for the same reason.
-type span struct {
+// parkedSpan is a non-empty range of offsets, [first, end), that are parked (withheld from delivery) for the same
+// reason.
+type parkedSpan struct {
 	first, end uint64
 	due        time.Duration // for delayed offsets: the Machine.uptime at which they can be delivered
 	failures   int32         // the number of failed deliveries, if state.hasFailures()
 	state      State
 }
 
-func (s span) length() uint64 { return s.end - s.first }
+func (s parkedSpan) length() uint64 { return s.end - s.first }
 
 // within returns the intersection of s with [first, end). The intersection must not be empty.
-func (s span) within(first, end uint64) span {
+func (s parkedSpan) within(first, end uint64) parkedSpan {
 	s.first = max(s.first, first)
 	s.end = min(s.end, end)
 	return s
 }
 
-// withState returns a span of the same offsets in another state, without a failure count or a due time.
-func (s span) withState(state State) span { return span{first: s.first, end: s.end, state: state} }
+// withState returns the same range of offsets in another state, without its count of failed deliveries and its retry
+// time.
+func (s parkedSpan) withState(state State) parkedSpan {
+	return parkedSpan{first: s.first, end: s.end, state: state}
+}
 
 // appendSpan appends an offset range to a sorted list, and merges it into the last one if they are adjacent and alike.
-func appendSpan(sorted []span, s span) []span {
+func appendSpan(sorted []parkedSpan, s parkedSpan) []parkedSpan {
 	if len(sorted) == 0 {
 		return append(sorted, s)
 	}
@@ -91,14 +96,14 @@ func appendSpan(sorted []span, s span) []span {
 // parkedOffsets holds the offsets of a partition that a share group withholds from delivery: those that wait for a
 // retry or a dead letter, and those on which the group has given up.
 type parkedOffsets struct {
-	spans   []span             // sorted
+	spans   []parkedSpan       // sorted
 	offsets [stateCount]uint64 // number of offsets in each state
 	listed  int                // number of failed and redriven spans
 	nextDue time.Duration      // no delayed offset is due earlier
 
 	// The log stores a snapshot of spans, plus the edits that were made since. When there are too many edits, they are
 	// discarded and staleSnapshot is set, so that the next save writes a new snapshot.
-	edits         []span
+	edits         []parkedSpan
 	staleSnapshot bool
 }
 
@@ -112,13 +117,13 @@ func (p *parkedOffsets) search(offset uint64) int {
 	return sort.Search(len(p.spans), func(i int) bool { return p.spans[i].end > offset })
 }
 
-// find returns copies of the spans whose state satisfies wanted, clipped to the offsets in [first, end).
-func (p *parkedOffsets) find(first, end uint64, wanted func(State) bool) (found []span) {
+// find returns the ranges of withheld offsets within [first, end) for whose state the function matches returns true.
+func (p *parkedOffsets) find(first, end uint64, matches func(State) bool) (found []parkedSpan) {
 	for _, s := range p.spans[p.search(first):] {
 		if max(s.first, first) >= end {
 			break
 		}
-		if wanted(s.state) {
+		if matches(s.state) {
 			found = append(found, s.within(first, end))
 		}
 	}
@@ -130,36 +135,39 @@ func (p *parkedOffsets) firstInBacklog() uint64 {
 	if p.deadCount() == 0 && p.offsets[delayed]+p.offsets[redriven] == 0 {
 		return math.MaxUint64
 	}
-	at := slices.IndexFunc(p.spans, func(s span) bool { return s.state.inBacklog() })
+	at := slices.IndexFunc(p.spans, func(s parkedSpan) bool { return s.state.inBacklog() })
 	return p.spans[at].first
 }
 
-// park withholds the offsets of s from delivery, with s.state as the reason, and replaces any earlier reason. The state
-// unparked removes them from the list instead. The edit is recorded for the next save.
-func (q *queue) park(s span) {
+// park withholds the offsets of s from delivery, and replaces any earlier reason for that with s.state. As a special
+// case, if s.state is unparked, the offsets are no longer withheld.
+func (q *queue) park(s parkedSpan) {
 	p := &q.parked
 	q.setSpan(s)
 	q.unsaved = true
 	p.edits = append(p.edits, s)
-	// Each save writes all edits, and a snapshot writes all spans. The total is smallest if a snapshot is taken when
-	// the number of edits reaches about the square root of the number of spans.
+	// The log stores the withheld ranges as a snapshot plus a list of later edits, and each save rewrites that whole
+	// list. The fewest bytes are written if a new snapshot replaces the edits when their number reaches about the
+	// square root of the number of ranges.
 	if p.staleSnapshot || len(p.edits)*len(p.edits) >= len(p.spans) {
 		p.staleSnapshot = true
 		p.edits = nil
 	}
 }
 
-// parkAll sets the state of the sorted offset ranges in spans. It works backwards, so that each removal from the list
-// has few elements to shift.
-func (q *queue) parkAll(spans []span, state State) {
+// parkAll sets the reason why the given sorted offset ranges are withheld from delivery. If state is unparked, it
+// removes them from the list of withheld offsets instead. It works backwards, so that each removal has few elements to
+// shift.
+func (q *queue) parkAll(spans []parkedSpan, state State) {
 	for _, s := range slices.Backward(spans) {
 		q.park(s.withState(state))
 	}
 }
 
-// setSpan inserts s into the sorted list of offsets that are withheld from delivery, splitting and merging its
-// neighbors as needed. Unlike park, it records no edit, so it is also used to load saved state.
-func (q *queue) setSpan(s span) {
+// setSpan inserts s into the sorted list of offset ranges that are withheld from delivery, and splits or merges its
+// neighbors as needed. If s.state is unparked, it removes these offsets from the list instead. It changes only the
+// state in memory, and does not mark it as unsaved.
+func (q *queue) setSpan(s parkedSpan) {
 	p := &q.parked
 	// The spans in [from, to) overlap or touch s.
 	from := p.search(max(s.first, 1) - 1)
@@ -168,7 +176,8 @@ func (q *queue) setSpan(s span) {
 		q.countSpan(p.spans[to], -1)
 		to++
 	}
-	parts := make([]span, 0, 3)
+	// Replace them with up to three parts: what remains before s, s itself, and what remains after s.
+	parts := make([]parkedSpan, 0, 3)
 	if from < to && p.spans[from].first < s.first {
 		parts = append(parts, p.spans[from].within(0, s.first))
 	}
@@ -182,20 +191,24 @@ func (q *queue) setSpan(s span) {
 		q.countSpan(part, 1)
 	}
 	p.spans = shrink(slices.Replace(p.spans, from, to, parts...))
+	// Schedule a tick for the end of the retry delay. s.due counts from when the state was loaded.
 	if s.state == delayed {
 		p.nextDue = min(p.nextDue, s.due)
 		q.group.tickAt(q.group.machine.loadedAt.Add(s.due))
 	}
 }
 
-// countSpan adds a span to the counters and to the used memory if sign is 1, and removes it if sign is -1.
-func (q *queue) countSpan(s span, sign int) {
+// countSpan updates the counters and the memory quota when a range of offsets that are withheld from delivery is added
+// (sign is 1) or removed (sign is -1).
+func (q *queue) countSpan(s parkedSpan, sign int) {
 	g := q.group
 	q.parked.offsets[s.state] += uint64(sign) * s.length()
-	if s.state.hasFailures() { // each of these offsets can become a run or a span without asking for memory
+	// Offsets that wait for a retry or a dead letter are charged one by one.
+	if s.state.hasFailures() { // so the range can be split later without asking for more memory
 		g.addOffsets(sign * int(s.length()))
 		return
 	}
+	// All other offsets belong to the list of failures, which is charged by range.
 	q.parked.listed += sign
 	g.listed += sign
 	g.machine.listed[g.owner] += sign
@@ -205,10 +218,10 @@ func (q *queue) countSpan(s span, sign int) {
 	g.machine.config.Queues.Add(g.owner, int64(sign)*spanMemory)
 }
 
-// unpark makes the first n offsets that are in the given state, delayed or redriven, available for delivery. It skips
-// offsets whose retry delay has not ended.
+// unpark makes up to n withheld offsets available for delivery, the lowest first. state selects which: delayed for
+// retries whose delay has ended, or redriven for failed records that an operator has requeued.
 func (q *queue) unpark(state State, n int) {
-	var ready []span
+	var ready []parkedSpan
 	now := q.group.machine.uptime()
 	for _, s := range q.parked.spans {
 		if n <= 0 {
@@ -220,9 +233,10 @@ func (q *queue) unpark(state State, n int) {
 			n -= int(s.length())
 		}
 	}
+	// Move the offsets from the withheld list to the in-flight list.
 	q.parkAll(ready, unparked)
 	for _, s := range ready {
-		q.insert(run{first: s.first, end: s.end, failures: int(s.failures), retry: true})
+		q.insert(inFlightRun{first: s.first, end: s.end, failures: int(s.failures), retry: true})
 	}
 }
 
@@ -233,6 +247,7 @@ func (q *queue) hasDue() bool {
 	if p.offsets[delayed] == 0 {
 		return false
 	}
+	// nextDue is only a lower bound, so recompute it once it has passed.
 	if now := m.uptime(); p.nextDue <= now {
 		p.nextDue = math.MaxInt64
 		for _, s := range p.spans {

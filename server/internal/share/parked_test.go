@@ -195,7 +195,7 @@ func TestParkingAgainstModel(t *testing.T) {
 	var want [end]State
 	for range 1000 {
 		first := rng.Uint64N(end - 5)
-		edit := span{first: first, end: first + 1 + rng.Uint64N(5), state: State(rng.IntN(int(stateCount)))}
+		edit := parkedSpan{first: first, end: first + 1 + rng.Uint64N(5), state: State(rng.IntN(int(stateCount)))}
 		s.queue("g", 1).park(edit)
 		s.queue("g", 1).saveLater()
 		s.wait(0)

@@ -13,19 +13,20 @@ import (
 type Position struct {
 	Partition uint32
 	Offset    uint64
-	// Width is the number of partitions of the topic.
+	// Width is the topic's current partition count. It is saved so that the group can recognize partitions that are
+	// added later.
 	Width int32
 }
 
-// Start initializes a group's delivery state in up to MaxQueues partitions, and skips those that have state already. It
-// creates the group if necessary, and then charges the group's memory to owner.
+// Start sets the offsets at which a share group begins to read up to MaxQueues partitions. It skips partitions that the
+// group reads already. If the group does not exist, Start creates it, and charges its memory to the quota of owner.
 func (m *Machine) Start(now time.Time, name, owner string, positions []Position) (statelog.Change, error) {
 	return m.setPositions(now, name, owner, positions, false)
 }
 
-// MaxMoves returns how many partitions one call of [Machine.Move] can reset for the named group, so that the change
-// fits into one log entry. A reset partition has no in-flight offsets to save, so the result exceeds MaxQueues: it is
-// at least 10,000, unless the name is longer than 190 bytes.
+// MaxMoves returns in how many partitions the named share group's offsets can be reset atomically, that is, in one log
+// entry. The result depends on the name because each record's key contains it. For a name of up to 190 bytes, it is at
+// least 10,000.
 func MaxMoves(name string) int {
 	const recordsPerQueue, bytesBesidesName = 2, 64
 	return max(MaxQueues, MaxBatchBytes/(recordsPerQueue*(len(name)+bytesBesidesName)))
@@ -62,7 +63,8 @@ func (m *Machine) setPositions(
 		q := g.queues[p.Partition]
 		if q == nil {
 			q = g.addQueue(p.Partition)
-			q.width = p.Width // a move keeps it, so that a partition that has no queue yet still counts as added
+			// Remember the topic's partition count, to recognize partitions that are added later.
+			q.width = p.Width // a reset keeps the old count
 		} else if !move {
 			continue
 		}
@@ -73,13 +75,15 @@ func (m *Machine) setPositions(
 	return c, nil
 }
 
-// clearFor discards the partition's delivery state before a reset to offset. Failed records below offset stay in the
-// list of failures, because the reset will not deliver them again.
+// clearFor discards the partition's delivery state before the share group is reset to the given offset. Failed records
+// below that offset stay in the list of failures, because the reset will not deliver them again.
 func (q *queue) clearFor(offset uint64) {
 	q.clearPending()
+	// Earlier records that still wait for their dead letters will not get them, so list them as dropped.
 	for _, s := range q.parked.find(0, offset, State.dead) {
 		q.fail(s.first, s.end, dropReason(s.state == deadRejected))
 	}
+	// Forget all other unfinished records, and the failed records that will now be delivered again.
 	q.parkAll(q.parked.find(0, math.MaxUint64, State.inBacklog), unparked)
 	q.parkAll(q.parked.find(offset, math.MaxUint64, State.failed), unparked)
 }
@@ -188,27 +192,29 @@ type Progress struct {
 	Dropped uint64
 }
 
-// Backlog returns the number of offsets before until that are not done. Some may have no record.
-func (p *Progress) Backlog(until uint64) uint64 {
-	return uint64(p.Pending+p.Dead) + until - min(p.Next, until)
+// Backlog returns a share group's lag in the partition: the unfinished offsets that it has delivered, plus the
+// undelivered ones below endOffset. The count includes offsets without a record, such as compacted ones.
+func (p *Progress) Backlog(endOffset uint64) uint64 {
+	return uint64(p.Pending+p.Dead) + endOffset - min(p.Next, endOffset)
 }
 
-// Progress returns a group's progress in a partition, if the group has delivery state there. start is the log start
-// offset; offsets below it that are merely available for delivery are not counted.
-func (m *Machine) Progress(name string, partition uint32, start uint64) (p Progress, exists bool) {
+// Progress returns how far a share group has consumed a partition, and whether the group has begun to read it. Unlocked
+// offsets below logStart, the log start offset, do not count as deliverable, because their records are gone.
+func (m *Machine) Progress(name string, partition uint32, logStart uint64) (p Progress, exists bool) {
 	q := m.queue(name, partition)
 	if q == nil {
 		return p, false
 	}
-	return q.progress(start), true
+	return q.progress(logStart), true
 }
 
-// progress counts the partition's unfinished offsets. It ignores available offsets below start, the log start offset.
-func (q *queue) progress(start uint64) Progress {
+// progress counts the share group's unfinished offsets in the partition. Unlocked offsets below logStart, the log start
+// offset, do not count as deliverable, because their records are gone.
+func (q *queue) progress(logStart uint64) Progress {
 	p := Progress{
 		Partition: q.partition,
-		Start:     max(q.next, start),
-		Next:      max(q.next, start),
+		Start:     max(q.next, logStart),
+		Next:      max(q.next, logStart),
 		Dead:      q.parked.deadCount(),
 		Dropped:   q.droppedCount(),
 	}
@@ -216,7 +222,7 @@ func (q *queue) progress(start uint64) Progress {
 		if r.lock != nil {
 			p.Locked += r.length()
 		} else {
-			r.first = max(r.first, start)
+			r.first = max(r.first, logStart)
 		}
 		if r.first < r.end {
 			p.Start = min(p.Start, r.first)

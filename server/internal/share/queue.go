@@ -8,34 +8,35 @@ import (
 	"time"
 )
 
-// queue is the delivery state of one share group in one partition, which Kafka calls a share-partition. Each offset
-// below next is pending, parked or done.
+// queue is the delivery state of one share group in one partition, which Kafka calls a share-partition. An offset below
+// q.next is in q.pending or in q.parked, or else it is finished.
 type queue struct {
 	group        *group
 	partition    uint32
 	width        int32         // number of partitions that the topic had when the queue began
 	next         uint64        // the first offset that was never delivered
-	pending      []run         // the in-flight offsets, which are locked or available for redelivery; sorted
+	pending      []inFlightRun // the in-flight offsets, which are locked or available for redelivery; sorted
 	pendingCount int           // number of offsets in pending
 	parked       parkedOffsets // the offsets that wait for a retry or a dead letter, or have failed
-	unlisted     unlistedCounts
+	// unlisted counts the failed records whose offsets were forgotten to save memory.
+	unlisted unlistedCounts
 
 	expiredUpTo uint64 // the log start offset at the last search for expired parked offsets
-	drops       []Drop // since the last save
-	unsaved     bool   // its record is out of date
+	drops       []Drop // records given up on without a dead letter since the last save
+	unsaved     bool   // the state has changed since it was last written to the log
 	newFirst    bool   // the last fetch got retries, so the next one prefers new offsets
-	awaitsTick  bool   // it is in Machine.unsaved
+	awaitsTick  bool   // a later tick is scheduled to save it
 }
 
-// run is a non-empty range of in-flight offsets, [first, end), that have the same lock and delivery count.
-type run struct {
+// inFlightRun is a non-empty range of in-flight offsets, [first, end), that have the same lock and delivery count.
+type inFlightRun struct {
 	first, end uint64
 	failures   int   // number of failed deliveries
 	retry      bool  // the offsets were delivered before, so they are known to have had records
 	lock       *lock // nil: the offsets are available. A lock never changes, so runs can share it
 }
 
-func (r *run) length() int { return int(r.end - r.first) }
+func (r *inFlightRun) length() int { return int(r.end - r.first) }
 
 // lock is an acquisition lock, which reserves records for one consumer until it acknowledges them or the lock times
 // out.
@@ -49,6 +50,8 @@ type lock struct {
 	restored bool
 }
 
+// newLock returns an acquisition lock for consumer h. The lock of an HTTP worker (h.Receipts) also gets a hash of the
+// worker's name, under which it is saved in the log.
 func newLock(h Holder, until time.Time) *lock {
 	l := &lock{holder: h, until: until}
 	if h.Receipts {
@@ -75,8 +78,9 @@ func (l *lock) digest() uint64 {
 // durable reports whether the lock is saved in the log, as the locks of HTTP workers are. l may be nil.
 func (l *lock) durable() bool { return l.digest() != 0 }
 
-// heldBy reports whether a lock, which may be nil, belongs to the holder with a name.
+// heldBy reports whether the lock belongs to the named consumer. l may be nil.
 func (l *lock) heldBy(name string) bool {
+	// A lock that is saved in the log may have been loaded from there, and then has only the hash of the name.
 	if l.durable() {
 		return l.receipt == digestOf(name)
 	}
@@ -135,7 +139,8 @@ func (g *group) addOffsets(n int) {
 	g.offsets += n
 	g.machine.offsets += n
 	g.machine.config.Queues.Add(g.owner, int64(n)*offsetMemory)
-	if n < 0 && g.full {
+	// Fetches that have run into a limit on in-flight records may be able to continue now.
+	if n < 0 && g.atLimit {
 		g.wake()
 	}
 }
@@ -149,14 +154,14 @@ func (q *queue) start() uint64 {
 	return min(start, q.parked.firstInBacklog())
 }
 
-// extend adds a range of in-flight offsets that begins at or after q.next, and advances q.next past it.
-func (q *queue) extend(r run) {
+// extend adds offsets that were never delivered before to the in-flight offsets, and advances q.next past them.
+func (q *queue) extend(r inFlightRun) {
 	q.insert(r)
 	q.next = r.end
 }
 
 // insert adds a range to the in-flight offsets. It must not overlap any of them.
-func (q *queue) insert(r run) {
+func (q *queue) insert(r inFlightRun) {
 	q.pending = slices.Insert(q.pending, q.search(r.first), r)
 	q.pendingCount += r.length()
 	q.group.addOffsets(r.length())
@@ -164,7 +169,7 @@ func (q *queue) insert(r run) {
 
 // search returns the index of the first range in q.pending that contains offset or lies after it.
 func (q *queue) search(offset uint64) int {
-	at, found := slices.BinarySearchFunc(q.pending, offset, func(r run, offset uint64) int {
+	at, found := slices.BinarySearchFunc(q.pending, offset, func(r inFlightRun, offset uint64) int {
 		return cmp.Compare(r.end, offset)
 	})
 	if found {
@@ -185,16 +190,17 @@ func (q *queue) split(offset uint64) int {
 	return at + 1
 }
 
-// update calls change, in order, for each range of in-flight offsets within [first, end). change may modify anything
-// but the bounds of the range, and returns false to remove the range from q.pending.
-func (q *queue) update(first, end uint64, change func(*run) (pending bool)) {
+// update calls visit, in order, for each range of in-flight offsets within [first, end). It first splits the ranges
+// that cross these bounds. The callback may modify anything but the range's offsets, and returns false to remove the
+// range from q.pending.
+func (q *queue) update(first, end uint64, visit func(*inFlightRun) (pending bool)) {
 	if first >= end {
 		return
 	}
 	from := q.split(first)
 	to, kept, ended := q.split(end), from, 0
 	for _, r := range q.pending[from:to] {
-		if change(&r) {
+		if visit(&r) {
 			q.pending[kept] = r
 			kept++
 		} else {
@@ -227,20 +233,22 @@ func (q *queue) holds(holder string, first, end uint64) bool {
 
 // failsForGood reports whether outcome o makes the group give up on the records: o rejects them, or releases them on
 // their last allowed delivery.
-func (r *run) failsForGood(o Outcome, s *Settings) bool {
+func (r *inFlightRun) failsForGood(o Outcome, s *Settings) bool {
 	return o == Reject || o == Release && r.failures+1 >= s.DeliveryLimit
 }
 
 // unlock makes locked offsets available again, without counting a delivery attempt.
-func (q *queue) unlock(r *run) {
+func (q *queue) unlock(r *inFlightRun) {
+	// If the lock was saved in the log, its removal must be saved too.
 	q.unsaved = q.unsaved || r.lock.durable()
 	r.lock = nil
 	q.group.wake()
 }
 
-// endDelivery applies any outcome except Renew to a range of locked offsets. Offsets that are to be retried become
-// available after delay. It reports whether the range stays in q.pending, which it does only for an immediate retry.
-func (q *queue) endDelivery(r *run, o Outcome, delay time.Duration, s *Settings) (pending bool) {
+// endDelivery ends the lock on a range of offsets with any acknowledge type except Renew. If the records are to be
+// retried, they become available after the given delay. It reports whether the range stays in flight (in q.pending),
+// which it does only for an immediate retry.
+func (q *queue) endDelivery(r *inFlightRun, o Outcome, delay time.Duration, s *Settings) (pending bool) {
 	q.unsaved = true
 	if o == Accept {
 		return false
@@ -249,6 +257,7 @@ func (q *queue) endDelivery(r *run, o Outcome, delay time.Duration, s *Settings)
 		q.giveUp(r, o, s)
 		return false
 	}
+	// The remaining outcome, Postpone, retries without counting a failed delivery.
 	if o == Release {
 		r.failures++
 	}
@@ -257,7 +266,8 @@ func (q *queue) endDelivery(r *run, o Outcome, delay time.Duration, s *Settings)
 		q.unlock(r)
 		return true
 	}
-	q.park(span{
+	// Withhold the offsets until the delay has ended.
+	q.park(parkedSpan{
 		first:    r.first,
 		end:      r.end,
 		state:    delayed,
@@ -269,7 +279,7 @@ func (q *queue) endDelivery(r *run, o Outcome, delay time.Duration, s *Settings)
 
 // giveUp handles records that were rejected or have reached the delivery limit. They wait for their dead letters or, if
 // the group has no dead-letter topic, are dropped.
-func (q *queue) giveUp(r *run, o Outcome, s *Settings) {
+func (q *queue) giveUp(r *inFlightRun, o Outcome, s *Settings) {
 	if s.DeadLetters.Topic == "" {
 		q.fail(r.first, r.end, dropReason(o == Reject))
 		return
@@ -278,7 +288,7 @@ func (q *queue) giveUp(r *run, o Outcome, s *Settings) {
 	if o == Reject {
 		state = deadRejected
 	}
-	q.park(span{first: r.first, end: r.end, state: state, failures: int32(r.failures + 1)})
+	q.park(parkedSpan{first: r.first, end: r.end, state: state, failures: int32(r.failures + 1)})
 }
 
 // dropReason returns the state of a record that is given up on without a dead letter: Rejected, or else Exhausted,
@@ -290,10 +300,12 @@ func dropReason(rejected bool) State {
 	return Exhausted
 }
 
-// deadOffsets lists the offsets of r within [first, end), with the delivery count and the reason that their dead
-// letters would report after outcome o.
-func (r *run) deadOffsets(first, end uint64, o Outcome) (dead []Dead) {
+// deadOffsets describes the dead letters that are needed if the current delivery of the records in r fails for good. It
+// returns one element for each offset of r within [first, end).
+func (r *inFlightRun) deadOffsets(first, end uint64, o Outcome) (dead []Dead) {
 	for offset := max(first, r.first); offset < min(end, r.end); offset++ {
+		// The delivery count includes the current delivery. The last field is true if the consumer has rejected the
+		// record, and false if the record has reached the delivery limit.
 		dead = append(dead, Dead{offset, r.failures + 1, o == Reject})
 	}
 	return dead

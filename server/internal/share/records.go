@@ -26,7 +26,8 @@ const (
 	lockedFlag, retryFlag, runFlagBits = 1, 2, 2
 )
 
-// key returns the __consumer_offsets key for the partition's delivery state (queueKind) or its snapshot (snapshotKind).
+// key returns the key of one of a share-partition's two records in __consumer_offsets. kind is queueKind for its
+// delivery state, or snapshotKind for the list of its delayed and failed offsets.
 func (q *queue) key(kind byte) []byte {
 	key := append(make([]byte, 0, 8+len(q.group.name)), KeyPrefix, kind)
 	return kbin.AppendUint32(kbin.AppendString(key, q.group.name), q.partition)
@@ -40,11 +41,13 @@ func (q *queue) save(c *statelog.Change) (size int) {
 	}
 	before := len(c.Control)
 	c.Control = append(c.Control, batch.Record{Key: q.key(queueKind), Value: q.encode()})
+	// The list of delayed and failed offsets can be long, so it has its own record, which is rewritten less often.
 	if q.parked.staleSnapshot {
 		c.Control = append(c.Control, batch.Record{Key: q.key(snapshotKind), Value: q.encodeSnapshot()})
 	}
 	q.unsaved = false
 	q.parked.staleSnapshot = false
+	// Once c is committed, report the records on which the group has given up without a dead letter.
 	q.reportDrops(c)
 	return batch.Size(c.Control[before:], 0)
 }
@@ -57,8 +60,8 @@ func (q *queue) saveLater() {
 	}
 }
 
-// reportDrops arranges for the records that were dropped since the last save to be reported to [Config.Dropped] once c
-// is committed.
+// reportDrops arranges a call of [Config.Dropped] for when c is committed. The call reports the records that the group
+// has given up on, without a dead letter, since the last save.
 func (q *queue) reportDrops(c *statelog.Change) {
 	drops, report := q.drops, q.group.machine.config.Dropped
 	q.drops = nil
@@ -90,6 +93,8 @@ func (q *queue) encode() []byte {
 	b = kbin.AppendString(b, q.group.owner)
 	b = appendNumbers(b, uint64(q.width), q.next, q.unlisted.deadLettered, q.unlisted.dropped)
 	b = q.group.machine.appendSpans(b, q.parked.edits)
+	// Each range of in-flight offsets is stored as its distance from the previous range, its length and its status.
+	// Adjacent ranges with the same state are merged.
 	end := uint64(0)
 	for i := 0; i < len(q.pending); {
 		r := q.pending[i]
@@ -98,6 +103,7 @@ func (q *queue) encode() []byte {
 		}
 		b = appendNumbers(b, r.first-end, r.end-r.first)
 		b = appendNumbers(b, r.status())
+		// Only the locks of HTTP workers are saved, as a hash of the holder's name.
 		if r.lock.durable() {
 			b = binary.BigEndian.AppendUint64(b, r.lock.receipt)
 		}
@@ -107,7 +113,7 @@ func (q *queue) encode() []byte {
 }
 
 // status packs the count of failed deliveries and the locked and retry flags into one number, for saving.
-func (r *run) status() uint64 {
+func (r *inFlightRun) status() uint64 {
 	status := uint64(r.failures) << runFlagBits
 	if r.lock.durable() {
 		status |= lockedFlag
@@ -118,9 +124,9 @@ func (r *run) status() uint64 {
 	return status
 }
 
-// continuesWith reports whether next directly follows r and has the same saved state, so both can be saved as one
-// range.
-func (r *run) continuesWith(next *run) bool {
+// continuesWith reports whether two ranges of in-flight offsets can be saved as one: the second begins where r ends,
+// and has the same delivery count, flags and saved lock.
+func (r *inFlightRun) continuesWith(next *inFlightRun) bool {
 	return next.first == r.end && next.status() == r.status() && next.lock.digest() == r.lock.digest()
 }
 
@@ -135,11 +141,12 @@ func (q *queue) encodeSnapshot() []byte {
 
 // appendSpans encodes offset ranges with their states and remaining delays, and appends them to b. They need not be
 // sorted.
-func (m *Machine) appendSpans(b []byte, spans []span) []byte {
+func (m *Machine) appendSpans(b []byte, spans []parkedSpan) []byte {
 	b = appendNumbers(b, uint64(len(spans)))
 	if len(spans) == 0 {
 		return b
 	}
+	// Save an upper bound for the current time, so that the next leader can tell how much of each delay has passed.
 	_, savedAt := m.config.Clocks(m.now)
 	b = appendNumbers(b, uint64(savedAt))
 	end := uint64(0)
@@ -169,17 +176,18 @@ type recordKey struct {
 // that remained at savedAt, which is in Unix milliseconds.
 type savedSpans struct {
 	savedAt int64
-	spans   []span
+	spans   []parkedSpan
 }
 
-// Apply loads a share group record, whose key begins with KeyPrefix. After the load it ignores records, because the
-// state machine then changes its state before it writes them. A malformed record is an error, because any guess could
-// lose jobs or deliver accepted ones again.
+// Apply restores share group state from one record of __consumer_offsets while a leader loads that topic. Afterwards it
+// ignores records, because they only repeat changes that were already made in memory. A malformed record is an error,
+// because any guess could lose jobs or deliver accepted ones again.
 func (m *Machine) Apply(r *batch.Record) error {
 	if m.loading == nil {
 		return nil
 	}
 	b := kbin.Reader{Src: r.Key}
+	// The key begins with KeyPrefix and the kind of record. The conversion to byte keeps only the kind.
 	key := recordKey{byte(b.Int16()), b.String(), b.Uint32()}
 	known := b.Ok() && (key.kind == queueKind || key.kind == snapshotKind)
 	if !known || !m.load(key, r.Value) {
@@ -189,8 +197,9 @@ func (m *Machine) Apply(r *batch.Record) error {
 	return nil
 }
 
-// load applies one saved record, and reports whether it is well-formed. After compaction, a partition's state record
-// and its snapshot can come in either order, so they are combined later, by finishLoad.
+// load restores share group state from one saved record, and reports whether the record is well-formed. A partition has
+// two records: its delivery state, and a snapshot of its delayed and failed offsets. They can come in either order
+// after compaction, so their offset ranges wait in m.loading until finishLoad combines them.
 func (m *Machine) load(key recordKey, value []byte) bool {
 	if value == nil {
 		m.unload(key)
@@ -235,17 +244,20 @@ func (m *Machine) unload(key recordKey) {
 func (q *queue) decode(b *decoder) savedSpans {
 	q.clearPending()
 	q.next = 0
+	// The argument of b.number is the largest valid value.
 	q.width = int32(b.number(math.MaxInt32))
 	next := b.number(math.MaxInt64)
 	q.unlisted = unlistedCounts{b.number(math.MaxUint64), b.number(math.MaxUint64)}
 	edits := b.spans()
+	// The rest are ranges of in-flight offsets: the distance from the previous range, the length and the status.
 	for b.more() {
-		r := run{first: q.next + b.number(next-q.next)}
+		r := inFlightRun{first: q.next + b.number(next-q.next)}
 		r.end = r.first + b.number(min(next-r.first, uint64(maxPending-q.pendingCount)))
 		status := b.number(math.MaxInt16 << runFlagBits)
 		r.failures = int(status >> runFlagBits)
 		r.retry = status&retryFlag != 0
 		if status&lockedFlag != 0 {
+			// Only the locks of HTTP workers are saved, as a hash of the holder's name.
 			r.lock = &lock{holder: Holder{Receipts: true}, receipt: uint64(b.Int64()), restored: true}
 		}
 		if r.first == r.end {
@@ -260,6 +272,7 @@ func (q *queue) decode(b *decoder) savedSpans {
 
 // spans decodes a list of offset ranges that was encoded by appendSpans.
 func (b *decoder) spans() (saved savedSpans) {
+	// The argument of b.number is the largest valid value.
 	count := b.number(uint64(len(b.Src)))
 	if count == 0 {
 		return saved
@@ -267,7 +280,8 @@ func (b *decoder) spans() (saved savedSpans) {
 	saved.savedAt = int64(b.number(math.MaxInt64))
 	end := uint64(0)
 	for range count {
-		s := span{first: min(end+uint64(b.Varlong()), math.MaxInt64)}
+		// Each range begins at a signed distance from the end of the previous one.
+		s := parkedSpan{first: min(end+uint64(b.Varlong()), math.MaxInt64)}
 		s.end = s.first + b.number(math.MaxInt64-s.first)
 		s.state = State(b.number(uint64(stateCount - 1)))
 		if s.state.hasFailures() {
@@ -287,8 +301,9 @@ func (b *decoder) spans() (saved savedSpans) {
 	return saved
 }
 
-// finishLoad runs after all records are loaded. It combines each partition's snapshot with the later edits, and starts
-// the timers of retry delays and of restored locks.
+// finishLoad runs once a leader has read all saved share group records. It rebuilds each partition's delayed and failed
+// offsets from their snapshot and the later edits. It also starts the timers of retry delays, and gives each restored
+// lock a full timeout.
 func (m *Machine) finishLoad() {
 	m.loadedAt = m.now
 	for name, g := range m.groups {
@@ -307,9 +322,9 @@ func (m *Machine) finishLoad() {
 	m.loading = nil
 }
 
-// resolveOverlaps repairs loaded state in which an offset is both withheld from delivery and in flight or new. That can
-// happen only if salvaging a damaged log has removed a state record. The offset becomes deliverable, because delivering
-// a job again is better than losing it.
+// resolveOverlaps repairs a contradiction in loaded state: an offset that is withheld from delivery (parked) cannot
+// also be in flight or never delivered. The contradiction arises only if a state record was lost from a damaged log.
+// Such offsets are no longer withheld, because delivering a job again is better than losing it.
 func (q *queue) resolveOverlaps() {
 	anyState := func(State) bool { return true }
 	q.parkAll(q.parked.find(q.next, math.MaxUint64, anyState), unparked)
@@ -318,14 +333,14 @@ func (q *queue) resolveOverlaps() {
 	}
 }
 
-// maxClockLag is the safety margin by which the time saved with a retry delay may be too early. A leader knows the
-// other nodes' clocks only from their reports, and cannot tell how long a report was held up in the network or by a
-// pause of the leader's process.
+// maxClockLag is a safety margin that keeps retry delays from ending early after a change of leader. The new leader
+// subtracts it from the time that seems to have passed since a delay was saved. The saved time may be too early,
+// because it comes from the other nodes' clock reports, which the network or a pause of the process may have held up.
 const maxClockLag = 15 * time.Second
 
-// restoreSpans adds loaded offset ranges to q.parked, and returns them. It shortens their retry delays by the time that
-// has certainly passed since they were saved.
-func (q *queue) restoreSpans(saved savedSpans) []span {
+// restoreSpans adds ranges that were loaded from the log to the offsets that are withheld from delivery, and returns
+// them. It shortens their retry delays by the time that has certainly passed since they were saved.
+func (q *queue) restoreSpans(saved savedSpans) []parkedSpan {
 	m := q.group.machine
 	earliest, _ := m.config.Clocks(m.now)
 	passedMillis := max(earliest-saved.savedAt, 0)

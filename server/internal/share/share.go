@@ -88,7 +88,8 @@ type Backoff struct {
 }
 
 // after returns how long the locked offsets in r must wait for a retry if their current delivery fails.
-func (b Backoff) after(r *run) time.Duration {
+func (b Backoff) after(r *inFlightRun) time.Duration {
+	// Only HTTP workers have durable locks. Kafka's clients get no backoff unless b.Members is set.
 	if !r.lock.durable() && !b.Members {
 		return 0
 	}
@@ -117,17 +118,18 @@ type DeadLetterSettings struct {
 type Config struct {
 	// Members is the memory quota for members. Queues is the quota for groups and their delivery state.
 	Members, Queues *limit.Quota
-	// Settings returns the settings for the name of a group.
+	// Settings returns the settings of the named group.
 	Settings func(group string) Settings
-	// CheckName returns an error unless a new share group can have a name.
+	// CheckName returns an error if the name for a new share group is invalid or taken.
 	CheckName func(group string) error
-	// Locks carries record locks over a reload. It must be shared by all state machines of one Raft term, and no
-	// others.
+	// Locks passes record locks on to the next Machine when a leader reloads its state from the log. All Machines of
+	// one Raft term must share it, and no others.
 	Locks *Locks
 	// Clocks returns a lower and an upper bound for the current time in Unix milliseconds, or 0 and math.MaxInt64 if
 	// the time is unknown.
 	Clocks func(now time.Time) (earliest, latest int64)
-	// Dropped is called when a change that drops jobs is committed. The rules of [statelog.Change.Responses] apply.
+	// Dropped reports records that a group has given up on without a dead letter, once that is committed. It must not
+	// block: see [statelog.Change.Responses].
 	Dropped func([]Drop)
 }
 
@@ -139,7 +141,8 @@ type Machine struct {
 	offsets int            // sum of group.offsets
 	listed  map[string]int // sum of group.listed for each owner
 
-	// loading has the spans of the loaded records, by their keys. The first tick applies them, and sets it to nil.
+	// loading holds the delayed and failed offsets of each saved record while the log is being read. The first tick
+	// applies them, and sets loading to nil.
 	loading  map[recordKey]savedSpans
 	loadedAt time.Time // of the first tick
 	now      time.Time // of the last tick, acquisition or acknowledgement
@@ -148,7 +151,7 @@ type Machine struct {
 // uptime returns the time since the state was loaded. Retry delays are measured on this monotonic clock.
 func (m *Machine) uptime() time.Duration { return m.now.Sub(m.loadedAt) }
 
-// New returns a machine without groups.
+// New returns a state machine without share groups, which is ready to load their saved records.
 func New(c Config) *Machine {
 	c.Locks = cmp.Or(c.Locks, new(Locks))
 	return &Machine{
@@ -176,7 +179,7 @@ type group struct {
 	// freed is canceled when offsets become available without an append. It is nil until a fetch waits for that.
 	freed       context.Context
 	cancelFreed context.CancelFunc
-	full        bool // a fetch has hit a limit since the last wake, so finishing an offset must wake it
+	atLimit     bool // a fetch has hit a limit since the last wake, so finishing an offset must wake it
 }
 
 var errNoMemory = errcode.New(errcode.GroupFull,
@@ -199,6 +202,7 @@ func (m *Machine) open(now time.Time, name, owner string) (*group, error) {
 }
 
 // groupBytes returns the memory to charge for a share group itself, without its members and delivery state.
+// The name counts several times, to cover its copies in a response.
 func groupBytes(name string) int64 { return int64(groupMemory + limit.GrowthFactor*len(name)) }
 
 // addGroup adds an empty share group, and charges its memory to owner even if that exceeds the quota.
@@ -225,12 +229,13 @@ func (g *group) end() {
 
 func (g *group) settings() Settings { return g.machine.config.Settings(g.name) }
 
-// tickAt schedules a check of the group's timeouts for no later than at, and returns at.
-func (g *group) tickAt(at time.Time) time.Time {
-	if at.Before(g.nextTickAt) {
-		g.nextTickAt = at
+// tickAt makes sure that the group's timeouts are checked by the given deadline. It returns the deadline unchanged, so
+// that the caller can store it.
+func (g *group) tickAt(deadline time.Time) time.Time {
+	if deadline.Before(g.nextTickAt) {
+		g.nextTickAt = deadline
 	}
-	return at
+	return deadline
 }
 
 // wake wakes the fetches that are waiting for records of the group to become available.
@@ -238,7 +243,7 @@ func (g *group) wake() {
 	if g.freed != nil {
 		g.cancelFreed()
 	}
-	g.freed, g.cancelFreed, g.full = nil, nil, false
+	g.freed, g.cancelFreed, g.atLimit = nil, nil, false
 }
 
 // sortedQueues returns the group's per-partition states sorted by partition number, so that simulations are repeatable.
@@ -305,16 +310,18 @@ func (g *group) tick(now time.Time) {
 	}
 }
 
-// failLocks releases each lock for which ended returns true. That counts as a failed delivery, unless the lock was
-// restored from a former leader. The next tick saves the result.
-func (g *group) failLocks(ended func(*lock) bool) {
+// failLocks releases each of the group's record locks for which hasEnded returns true, for example because it has timed
+// out. That counts as a failed delivery, unless the lock was restored from a former leader. The next tick saves the
+// result.
+func (g *group) failLocks(hasEnded func(*lock) bool) {
 	if g.offsets == 0 {
 		return
 	}
 	settings := g.settings()
 	for _, q := range g.sortedQueues() {
-		q.update(0, q.next, func(r *run) (pending bool) {
-			if r.lock == nil || !ended(r.lock) {
+		// The callback reports whether the offsets stay in flight, that is, locked or ready for redelivery.
+		q.update(0, q.next, func(r *inFlightRun) (pending bool) {
+			if r.lock == nil || !hasEnded(r.lock) {
 				return true
 			}
 			if r.lock.restored { // the former leader may have stopped before the worker got the record
@@ -334,15 +341,16 @@ func (m *Machine) EndSession(group string, h Holder) {
 	}
 }
 
-// Locks carries record locks from a discarded state machine to its replacement in the same Raft term, so that a reload
-// does not give locked records to a second consumer. The zero value is empty.
+// Locks preserves the record locks of share groups while a leader discards its state and reloads it from the log, as it
+// does after a failed append. Most locks are not in the log, so a reload would otherwise give locked records to a
+// second consumer. The zero value is empty.
 type Locks struct{ runs []lockedRun }
 
 // lockedRun is a range of locked offsets, with its group and partition, that is carried over a reload of the state.
 type lockedRun struct {
 	group     string
 	partition uint32
-	run
+	inFlightRun
 }
 
 // Close wakes all waiting fetches, and stores the record locks in Config.Locks for the next state machine.
@@ -359,23 +367,24 @@ func (m *Machine) Close() {
 	}
 }
 
-// inheritLocks restores the record locks that the previous state machine of this Raft term has left in Config.Locks,
-// for offsets that are still unfinished.
+// inheritLocks restores the record locks that consumers held before this leader reloaded its state from the log, as it
+// does after a failed append. It restores them only for offsets that are still unfinished.
 func (m *Machine) inheritLocks() {
 	for _, h := range m.config.Locks.runs {
 		q := m.queue(h.group, h.partition)
 		if q == nil {
 			continue
 		}
-		if h.end > q.next+MaxLocks { // the lock follows a change that has failed, so its records were not delivered
+		if h.end > q.next+MaxLocks { // the lock depended on a failed append, so its records were not delivered
 			continue
 		}
+		// Fetches by Kafka's clients are not saved, so the loaded state may not have these offsets in flight yet.
 		if h.end > q.next {
-			q.extend(run{first: q.next, end: h.end})
+			q.extend(inFlightRun{first: q.next, end: h.end})
 		}
-		q.update(h.first, h.end, func(r *run) bool {
-			// The records decide which receipts are valid. A lock that contradicts them follows a change that has
-			// failed.
+		q.update(h.first, h.end, func(r *inFlightRun) bool {
+			// The digest identifies an HTTP worker's lock, which is saved in the log, and is 0 otherwise. If the
+			// digests differ, the old lock depended on an append that has failed, so the log wins.
 			if r.lock.digest() == h.lock.digest() {
 				r.lock = h.lock
 			}

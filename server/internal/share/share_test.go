@@ -307,10 +307,10 @@ func TestLargestChangeFitsIntoAnEntry(t *testing.T) {
 	for p := range uint32(MaxQueues) {
 		q := g.addQueue(p)
 		for i := range uint64(maxPending / MaxQueues) {
-			q.extend(run{first: i << 56, end: i<<56 + 1, failures: 1000, lock: &lock{receipt: 1}})
+			q.extend(inFlightRun{first: i << 56, end: i<<56 + 1, failures: 1000, lock: &lock{receipt: 1}})
 		}
 		for i := range uint64(maxListed/MaxQueues + minListed) {
-			q.park(span{first: i<<56 + 1, end: i<<56 + 1<<20, state: Expired})
+			q.park(parkedSpan{first: i<<56 + 1, end: i<<56 + 1<<20, state: Expired})
 		}
 		q.save(&c)
 	}

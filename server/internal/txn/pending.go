@@ -36,14 +36,15 @@ func pendingKey(id string, o groups.PendingOffset) []byte {
 	return append(kbin.AppendString([]byte(pendingPrefix), id), o.Key...)
 }
 
-// pendingRecord returns the record that stores a pending offset of a transactional id. bootstrap is the cluster's
-// current bootstrap id, by which a cluster that is restored from a backup recognizes the record as stale.
-func pendingRecord(id string, o groups.PendingOffset, bootstrap uint64) batch.Record {
-	value := kbin.AppendInt64([]byte{recordVersion}, int64(bootstrap))
+// pendingRecord returns the record that stores an offset commit of an open transaction. bootstrapID is a number that
+// changes when a cluster is restored from a backup, so that the restored cluster recognizes the record as stale.
+func pendingRecord(id string, o groups.PendingOffset, bootstrapID uint64) batch.Record {
+	value := kbin.AppendInt64([]byte{recordVersion}, int64(bootstrapID))
 	return batch.Record{Key: pendingKey(id, o), Value: kbin.AppendBytes(kbin.AppendBytes(value, o.Value), o.Header)}
 }
 
-// dropPending adds tombstones for all pending offsets of a transactional id to c, and returns these offsets.
+// dropPending adds tombstones to c for the offset commits that wait for the transaction of the given transactional id.
+// It returns these offsets.
 func (m *Machine) dropPending(c *statelog.Change, id string) (offsets []groups.PendingOffset) {
 	for _, key := range slices.Sorted(maps.Keys(m.pending[id])) {
 		o := m.pending[id][key].PendingOffset
@@ -53,7 +54,8 @@ func (m *Machine) dropPending(c *statelog.Change, id string) (offsets []groups.P
 	return offsets
 }
 
-// applyPending applies the record or the tombstone of a transaction's pending offset. key is without pendingPrefix.
+// applyPending applies the record, or the tombstone, of an offset commit that waits for its transaction. key holds the
+// transactional id followed by Kafka's OffsetCommitKey; the caller has removed pendingPrefix.
 func (m *Machine) applyPending(key, value []byte) error {
 	k, v := kbin.Reader{Src: key}, kbin.Reader{Src: value}
 	id := k.String()
@@ -62,6 +64,7 @@ func (m *Machine) applyPending(key, value []byte) error {
 	if value == nil {
 		return nil
 	}
+	// Another bootstrap id means that the cluster was restored since, which has aborted the transaction.
 	version, restored := v.Int8(), uint64(v.Int64()) != m.config.BootstrapID()
 	o := groups.PendingOffset{Key: []byte(name), Value: bytes.Clone(v.Bytes()), Header: bytes.Clone(v.Bytes())}
 	if !k.Ok() || !v.Ok() || version != recordVersion {
@@ -71,6 +74,7 @@ func (m *Machine) applyPending(key, value []byte) error {
 		m.pending[id] = map[string]pendingOffset{}
 	}
 	m.pending[id][name] = pendingOffset{o, restored}
+	// OffsetFetch reports the offset as unstable while the transaction is open.
 	if !restored {
 		m.unstable[name]++
 	}
@@ -80,6 +84,8 @@ func (m *Machine) applyPending(key, value []byte) error {
 // removePending forgets a pending offset of a transactional id, if it exists. key identifies the group and the
 // partition.
 func (m *Machine) removePending(id, key string) {
+	// m.unstable counts the open transactions with an offset for this key. Those that a restore has aborted were never
+	// counted.
 	if old, exists := m.pending[id][key]; exists && !old.restored {
 		m.unstable[key]--
 	}

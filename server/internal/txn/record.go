@@ -67,6 +67,7 @@ func (r *record) bumpEpoch() {
 }
 
 // memory returns the bytes to charge for a transactional id and its open transaction.
+// It is an estimate, in which the id and the offsets count several times because several copies of them exist.
 func (r *record) memory(id string) int64 {
 	return int64(idMemory + 2*len(id) + len(r.owner) + len(r.partitions)*partitionMemory + 3*r.offsetBytes)
 }
@@ -80,9 +81,11 @@ func (m *Machine) expire(c *statelog.Change, id string) {
 	c.Control = append(c.Control, batch.Record{Key: []byte(keyPrefix + id)})
 }
 
-// put adds the new state of a transactional id to c. If a transaction begins or ends, the record carries the
-// transaction marker as a header. A commit also adds the transaction's consumer offsets.
+// put adds the record with a transactional id's new state to c. If a transaction begins or ends, that record carries
+// the transaction marker as a header; unlike Kafka, Zue writes no markers into the partitions. A commit also turns the
+// transaction's pending consumer offsets into committed ones.
 func (m *Machine) put(c *statelog.Change, now time.Time, id string, next *record) {
+	// Use the upper bound for the current time, so that the id never expires early.
 	_, next.changedAt = m.Clocks(now)
 	var offsets []groups.PendingOffset
 	if next.state != Ongoing {
@@ -106,17 +109,18 @@ func (m *Machine) put(c *statelog.Change, now time.Time, id string, next *record
 	c.Control = append(c.Control, r)
 }
 
-// encode returns the stored form of a transactional id's state. bootstrap is the cluster's current bootstrap id, by
-// which a cluster that is restored from a backup recognizes producers that it must fence.
-func (r *record) encode(bootstrap uint64) []byte {
+// encode returns the stored form of a transactional id's state. bootstrapID is a number that changes when a cluster is
+// restored from a backup, so that the restored cluster recognizes the producers that it must fence.
+func (r *record) encode(bootstrapID uint64) []byte {
 	b := append(make([]byte, 0, 96), recordVersion, byte(r.state))
-	b = kbin.AppendInt64(b, int64(bootstrap))
+	b = kbin.AppendInt64(b, int64(bootstrapID))
 	b = kbin.AppendInt16(kbin.AppendInt64(b, r.producer.ID), r.producer.Epoch)
 	b = kbin.AppendInt16(kbin.AppendInt64(b, r.previous.ID), r.previous.Epoch)
 	b = kbin.AppendInt32(b, int32(r.timeout.Milliseconds()))
 	b = kbin.AppendInt64(kbin.AppendInt64(b, r.started), r.changedAt)
 	b = kbin.AppendBool(kbin.AppendString(b, r.owner), r.withOffsets)
 	b = kbin.AppendArrayLen(b, len(r.partitions))
+	// The partition numbers are sorted, and stored as differences.
 	last := uint32(0)
 	for _, p := range r.partitions {
 		b, last = kbin.AppendUvarint(b, p-last), p
@@ -124,8 +128,8 @@ func (r *record) encode(bootstrap uint64) []byte {
 	return kbin.AppendInt32(b, int32(r.offsetBytes))
 }
 
-// decode decodes a transactional id's state, and the bootstrap id of the cluster that wrote it. The result shares no
-// memory with value.
+// decode decodes a transactional id's state. It also returns the bootstrap id of the cluster that wrote it, which
+// differs from the current one after a restore from a backup. The result shares no memory with value.
 func decode(value []byte) (r record, bootstrap uint64, ok bool) {
 	b := kbin.Reader{Src: value}
 	version := b.Int8()
@@ -164,8 +168,10 @@ func (m *Machine) Apply(r *batch.Record) error {
 	if !ok {
 		return fmt.Errorf("the record of the transactional id %q is malformed", id)
 	}
+	// Another bootstrap id means that the cluster was restored since the record was written. A restore fences all
+	// producers, and aborts their transactions.
 	e := &idState{id: string(id), record: next, restored: bootstrap != m.config.BootstrapID()}
-	if e.restored && e.state == Ongoing { // the new cluster's first checkpoint has aborted it
+	if e.restored && e.state == Ongoing {
 		e.end(Aborted)
 	}
 	if old != nil && e.state == Ongoing {

@@ -49,8 +49,8 @@ type Request struct {
 // ValidID reports whether a transactional id can have this name: 1 to 1024 bytes of UTF-8.
 func ValidID(id string) bool { return id != "" && len(id) <= maxID && utf8.ValidString(id) }
 
-// renew switches next to the producer id r.NewID if its epochs are exhausted. It returns ErrNeedsProducerID if r has
-// none.
+// renew gives a transactional id the new producer id r.NewID, with epoch 0, if its current producer id has run out of
+// epochs. It returns ErrNeedsProducerID if that is necessary but r.NewID is nil.
 func (r *Request) renew(next *record) error {
 	switch {
 	case next.producer.Epoch < exhaustedEpoch:
@@ -62,13 +62,14 @@ func (r *Request) renew(next *record) error {
 	return nil
 }
 
-// isCurrent reports whether p is the transactional id's current producer id and epoch, and is not fenced.
+// isCurrent reports whether p is the transactional id's current producer id and epoch. No producer is current if the
+// epochs are exhausted, or if a restore of the cluster has fenced it (e.restored).
 func (e *idState) isCurrent(p Producer) bool {
 	return p == e.producer && p.Epoch < exhaustedEpoch && !e.restored
 }
 
-// isPrevious reports whether p is the producer from before the last epoch bump, and may retry because it has not
-// learned of the new epoch.
+// isPrevious reports whether p is the producer from before the last epoch bump, which may retry its request because it
+// has missed the response. That ends when the next transaction begins, or when the cluster is restored from a backup.
 func (e *idState) isPrevious(p Producer) bool {
 	return p == e.previous && p != NoProducer && e.state != Ongoing && !e.restored
 }
@@ -96,6 +97,7 @@ func (m *Machine) Init(
 	next := record{producer: Producer{Epoch: exhaustedEpoch}, previous: NoProducer}
 	switch e := m.ids[r.ID]; {
 	case e == nil, e.restored && r.Producer == NoProducer:
+	// The id is new, or predates a restore of the cluster. The exhausted epoch makes renew give it a new producer id.
 	case r.Producer == NoProducer:
 		next = e.record
 		if e.state == Ongoing {
@@ -107,6 +109,7 @@ func (m *Machine) Init(
 		next = e.record
 		next.bumpEpoch()
 	case e.isPrevious(r.Producer):
+		// This is a retry after a lost response, so the epoch was bumped already.
 		next = e.record
 	default:
 		return c, NoProducer, errcode.ProducerFenced
@@ -115,13 +118,14 @@ func (m *Machine) Init(
 		return c, NoProducer, err
 	}
 	next.end(Empty)
+	// A start time of -1 means that no transaction has begun.
 	next.timeout, next.started, next.owner = timeout, -1, owner
 	c, err = m.grow(now, r.ID, &next)
 	return c, next.producer, err
 }
 
-// grow returns the change that saves a transactional id's new state, which may need more memory than the old one. If
-// the owner's quota is full, the change also expires the owner's least recently used idle ids.
+// grow returns the records that save a transactional id's new state, which may need more memory than the old one. If
+// its user's memory quota is full, grow also deletes that user's least recently used ids without an open transaction.
 func (m *Machine) grow(now time.Time, id string, next *record) (c statelog.Change, err error) {
 	growth := next.memory(id)
 	if old := m.ids[id]; old != nil && old.owner == next.owner {
@@ -142,6 +146,7 @@ func (m *Machine) grow(now time.Time, id string, next *record) (c statelog.Chang
 			size += batch.Size(c.Control[before:], 0)
 		}
 	}
+	// Take was only a trial, so give the memory back.
 	m.config.Memory.Add(next.owner, -growth) // Apply charges for the records
 	m.put(&c, now, id, next)
 	return c, nil
@@ -190,6 +195,7 @@ func (m *Machine) Add(now time.Time, r Request, partitions []uint32, withOffsets
 	if err != nil || unchanged {
 		return c, err
 	}
+	// While too many aborted transactions wait to be purged from the log, open ones may not grow either.
 	if e.state == Ongoing && len(missing) > 0 && !m.config.MayBegin(e.producer.ID) {
 		return c, errAborted
 	}
@@ -212,6 +218,7 @@ func (m *Machine) AddOffsets(
 	if err != nil {
 		return c, err
 	}
+	// Before transaction version 2, the producer must send AddOffsetsToTxn first.
 	if !r.V2 && !e.withOffsets {
 		return c, errcode.NotInTransaction
 	}
@@ -230,6 +237,7 @@ func (m *Machine) AddOffsets(
 	if next.offsetBytes > maxOffsetBytes {
 		return c, errcode.CommitTooLarge
 	}
+	// Save the transactional id's own record only if it has changed.
 	if !e.withOffsets || next.offsetBytes != e.offsetBytes {
 		if c, err = m.grow(now, r.ID, &next); err != nil {
 			return c, err
@@ -250,6 +258,8 @@ func (m *Machine) End(now time.Time, r Request, outcome State) (c statelog.Chang
 			r.Producer.Epoch = e.producer.Epoch
 		}
 	}
+	// With transaction version 2 (KIP-890), EndTxn bumps the epoch, so a retry has the previous epoch. With version 1,
+	// a retry has the current epoch, but finds no open transaction.
 	retry := r.V2 && e != nil && e.isPrevious(r.Producer) && e.state != Empty
 	if !retry {
 		if _, err := m.current(&r); err != nil {
@@ -260,10 +270,12 @@ func (m *Machine) End(now time.Time, r Request, outcome State) (c statelog.Chang
 	next := e.record
 	switch {
 	case retry && e.state != outcome, !retry && e.state != Ongoing && outcome == Committed:
+		// A retry must ask for the same outcome, and only an open transaction can be committed.
 		return c, NoProducer, errcode.TransactionState
 	case retry && e.producer.Epoch < exhaustedEpoch:
 		return c, e.producer, nil
 	case !retry && e.state != Ongoing: // the client cannot know whether one of its requests is still on the way
+		// So version 2 allows an abort without an open transaction, which bumps the epoch.
 		next.started = now.UnixMilli()
 	}
 	next.end(outcome)
@@ -272,6 +284,7 @@ func (m *Machine) End(now time.Time, r Request, outcome State) (c statelog.Chang
 	} else {
 		next.previous = NoProducer // a retry by the previous producer must not mistake this outcome for its own
 	}
+	// Switch to a new producer id if the epochs are exhausted.
 	if err := r.renew(&next); err != nil {
 		return c, NoProducer, err
 	}

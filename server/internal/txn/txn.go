@@ -134,6 +134,8 @@ func (m *Machine) longestIdle(owner string) *list.Element {
 const maxAtOnce = 1000
 
 // Overdue returns the ids whose transactions have reached their timeouts, sorted by name.
+// A timeout counts from the start of the transaction or from this leader's election, whichever is later. The first call
+// that sees a transaction stores its deadline.
 func (m *Machine) Overdue(now time.Time) (ids []string) {
 	if planted.Bug("timeout too late") {
 		now = now.Add(-time.Second)
@@ -153,8 +155,9 @@ func (m *Machine) Overdue(now time.Time) (ids []string) {
 	return ids
 }
 
-// AbortOverdue aborts transactions that have timed out, and fences their producers. The change has only control
-// records, so [statelog.Leader.Force] can append it even on a full disk.
+// AbortOverdue aborts transactions that have timed out, and fences their producers. It stops at maxAtOnce records, and
+// leaves the rest to the next call. The result has only internal records, so [statelog.Leader.Force] can append it even
+// on a full disk.
 func (m *Machine) AbortOverdue(now time.Time) (c statelog.Change) {
 	for _, id := range m.Overdue(now) {
 		if len(c.Control) >= maxAtOnce {
@@ -172,6 +175,7 @@ func (m *Machine) AbortOverdue(now time.Time) (c statelog.Change) {
 // ExpireIDs returns tombstones for transactional ids that have been unused for longer than the retention. It limits
 // their number, so the caller must repeat the call until the change is empty.
 func (m *Machine) ExpireIDs(now time.Time) (c statelog.Change) {
+	// The current time is known only as a range. Ages use its lower bound, so that no id expires early.
 	earliest, latest := m.Clocks(now)
 	for _, owner := range slices.Sorted(maps.Keys(m.idle)) {
 		for at := m.idle[owner].Front(); at != nil && len(c.Control) < maxAtOnce; at = at.Next() {

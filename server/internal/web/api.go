@@ -43,17 +43,18 @@ func (s *Server) buildAPI() *http.ServeMux {
 		mux.Handle(op.HTTP, routeOf(op))
 	}
 
+	// Build the OpenAPI document only when it is first requested.
 	description := sync.OnceValue(func() []byte {
 		for _, op := range s.o.Operations {
 			routes.OpenAPI().AddOperation(routeOf(op).describe(routes.OpenAPI().Components.Schemas))
 		}
 		completeDescription(routes.OpenAPI())
-		b, _ := json.Marshal(routes.OpenAPI()) // a test reads it
+		b, _ := json.Marshal(routes.OpenAPI()) // cannot fail, as a test checks
 		return b
 	})
 	mux.HandleFunc("GET /v1/openapi.json", func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", jsonType)
-		_, _ = w.Write(description()) // see response
+		_, _ = w.Write(description()) // the connection records write errors
 	})
 	return mux
 }
@@ -157,6 +158,7 @@ func register[In, Out any](
 		MaxBodyBytes:  maxChangeBytes,
 		Middlewares:   huma.Middlewares{prepare},
 	}
+	// huma.Register does not return the description that it builds, so capture it with a hook.
 	var described *huma.Operation
 	routes.OpenAPI().OnAddOperation = []huma.AddOpFunc{func(_ *huma.OpenAPI, op *huma.Operation) { described = op }}
 	huma.Register(routes, op, func(ctx context.Context, in *In) (*Out, error) {

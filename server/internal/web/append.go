@@ -88,6 +88,7 @@ func appendRecords(x *session, in *TopicPath) (appended, error) {
 			`body: %w; send {"records":[{"value":"..."}]}, or use /v1/append for conditions`, err)
 	}
 	offsets, err := x.append([]newAppend{{Topic: in.Topic, Records: body.Records}})
+	// The URL already names the topic, so the response omits it.
 	for i := range offsets {
 		offsets[i].Topic = ""
 	}
@@ -138,6 +139,7 @@ func (x *session) newEntry(appends []newAppend) (*entry, error) {
 		return nil, err
 	}
 	if len(appends) > 0 {
+		// A follower first catches up, so that it maps keys to partitions with the current partition counts.
 		if err := x.caller.PrepareAppend(); err != nil {
 			return nil, err
 		}
@@ -192,8 +194,8 @@ func (a *newAppend) check() (partition int, err error) {
 
 var topicName = regexp.MustCompile(`^[a-zA-Z0-9._-]{1,249}$`)
 
-// add validates a, checks the write permission, and adds each record to the batch of its partition. now is the default
-// timestamp, in Unix milliseconds.
+// add validates the records that a request appends to one topic, checks the write permission, and adds each record to
+// the batch of its partition. now is the default timestamp, in Unix milliseconds.
 func (e *entry) add(c *broker.Caller, a *newAppend, now int64) error {
 	partition, err := a.check()
 	if err != nil {
@@ -211,6 +213,8 @@ func (e *entry) add(c *broker.Caller, a *newAppend, now int64) error {
 			return err
 		}
 	}
+	// A record goes to the partition that the append or the record names, or else to that of its key's hash. All
+	// remaining records go to one random partition.
 	keyless := rand.IntN(len(t.Partitions))
 	for i := range a.Records {
 		r, err := (*recordtext.Object)(&a.Records[i]).Record(now)
@@ -240,9 +244,9 @@ func (e *entry) add(c *broker.Caller, a *newAppend, now int64) error {
 	return nil
 }
 
-// expect makes the append conditional on the partition's end offset being end. It returns the partition's index, which
-// the client may omit if the topic has only one partition.
-func (e *entry) expect(t broker.Topic, partition int, end uint64) (int, error) {
+// expect implements "expected_offset": the append succeeds only if the partition's end offset equals expectedEnd. It
+// returns the partition's index, which the client may omit if the topic has only one partition.
+func (e *entry) expect(t broker.Topic, partition int, expectedEnd uint64) (int, error) {
 	if partition == recordtext.NoPartition && len(t.Partitions) > 1 {
 		return 0, errcode.New(errcode.InvalidPartitions, `"expected_offset" needs "partition", because %s has %s`,
 			t.Name, units.Count(len(t.Partitions), "partition"))
@@ -256,7 +260,7 @@ func (e *entry) expect(t broker.Topic, partition int, end uint64) (int, error) {
 		return 0, errcode.New(errcode.InvalidPartitions,
 			`only the first append to partition %d of %s can have "expected_offset"`, partition, t.Name)
 	}
-	e.batches[at].Conditional, e.batches[at].EndOffset = true, end
+	e.batches[at].Conditional, e.batches[at].EndOffset = true, expectedEnd
 	return partition, nil
 }
 
@@ -266,6 +270,7 @@ func (e *entry) batchFor(t broker.Topic, partition int) (int, error) {
 		return 0, errcode.New(errcode.InvalidPartitions, "partition %d: %s has only the partitions 0 to %d",
 			partition, t.Name, len(t.Partitions)-1)
 	}
+	// t.Partitions and e.numbers hold partition numbers that are unique across all topics.
 	if at := slices.Index(e.numbers, t.Partitions[partition]); at >= 0 {
 		return at, nil
 	}
@@ -289,7 +294,8 @@ func (e *entry) submit(c *broker.Caller) (err error) {
 	return err
 }
 
-// encode fills in the bodies of the batches. It passes 0 as the current time, so that a timestamp of 0 stays 0.
+// encode encodes each partition's records as a Kafka record batch. Package batch replaces a timestamp of 0 with the
+// current time that it is given, so encode gives it 0 to keep the client's timestamps.
 func (e *entry) encode() error {
 	total := 0
 	for i, records := range e.records {

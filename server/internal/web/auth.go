@@ -18,6 +18,7 @@ func (x *session) identifyCaller() error {
 	header := r.Header.Get("Authorization")
 	if !o.Users.AuthRequired() { // a node that has not caught up shows its status, but no records
 		x.caller = o.Access(&x.Identity, x.Meter)
+		// Check again, because the node may have learned of users in the meantime.
 		if !o.Users.AuthRequired() {
 			return nil
 		}
@@ -27,8 +28,10 @@ func (x *session) identifyCaller() error {
 			return nil
 		}
 	}
+	// Treat the connection as unauthenticated, with the stricter limits, until the new credentials are verified.
 	x.ClearIdentity()
 	x.Restrict()
+	// Another node is polling this one's status. It needs no user, and the connection ends after this request.
 	if r.URL.Path == nodePath && o.Keys.IsNodeToken(header) {
 		x.Admit()
 		x.caller, x.out.closing = o.Access(nil, x.Meter), true
@@ -41,6 +44,7 @@ func (x *session) identifyCaller() error {
 	return x.caller.Err
 }
 
+// errUsersOutdated replaces status 401 with a retriable error if this node's list of users may be out of date.
 var errUsersOutdated = errcode.New(errcode.Overloaded,
 	"this node does not know these credentials, but has not caught up with a leader, so they may be new: retry, or try another node")
 
@@ -54,6 +58,7 @@ func (x *session) authenticate(header string) error {
 	if !errors.Is(err, errcode.Unauthenticated) || errors.Is(err, auth.ErrNoAuth) {
 		return err
 	}
+	// The client has no identity yet, so catch up without one.
 	observer := o.Access(nil, x.Meter)
 	if !observer.CatchUp() {
 		return errUsersOutdated
@@ -114,8 +119,8 @@ func (x *session) checkOrigin() error {
 		return nil
 	}
 	own := origin == "" || origin == "http://"+r.Host || origin == "https://"+r.Host
-	follows := r.Header.Get("Sec-Fetch-Mode") == "navigate" && !x.isWrite() // a link
-	if !own || (site == "cross-site" || site == "same-site") && !follows {
+	followsLink := r.Header.Get("Sec-Fetch-Mode") == "navigate" && !x.isWrite() // a link
+	if !own || (site == "cross-site" || site == "same-site") && !followsLink {
 		return errcode.New(errcode.ClusterForbidden,
 			"another web page may not use this server, unless --http-origin lists it")
 	}

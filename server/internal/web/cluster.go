@@ -65,13 +65,14 @@ func status(x *session) (api.Status, error) {
 	return st, err
 }
 
-// node returns this node's status, and its append statistics after since (Unix milliseconds).
-func (s *Server) node(x *session, since int64) (node, error) {
+// node returns this node's status, and the samples of its append statistics that are newer than sinceMillis, a Unix
+// time.
+func (s *Server) node(x *session, sinceMillis int64) (node, error) {
 	st, err := status(x)
 	if err != nil {
 		return node{}, err
 	}
-	return node{Node: st.Cluster.Node, Address: st.Cluster.Address, Status: &st, Samples: s.history.after(since)}, nil
+	return node{Node: st.Cluster.Node, Address: st.Cluster.Address, Status: &st, Samples: s.history.after(sinceMillis)}, nil
 }
 
 // clusterQuery holds the query parameters of GET /v1/cluster.
@@ -150,6 +151,7 @@ func refusal(c *health.Cluster) string {
 		reachable := len(slices.DeleteFunc(slices.Clone(c.Nodes), func(n health.Node) bool { return n.Status == nil }))
 		return fmt.Sprintf("%s; %d of %s can be reached", c.Unready(), reachable, units.Count(len(c.Nodes), "node"))
 	}
+	// Extract the cause from a text of the form "appends are refused (<cause>): ...".
 	for _, r := range c.Leader.Refusals {
 		if cause, refused := strings.CutPrefix(r.Problem, "appends are refused ("); refused {
 			cause, _, _ = strings.Cut(cause, "): ")
@@ -176,6 +178,7 @@ func (s *Server) pollNode(ctx context.Context, n *node, since int64) {
 func (s *Server) get(ctx context.Context, url string, n *node) error {
 	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
+	// Limit the number of concurrent requests.
 	select {
 	case s.polls <- struct{}{}:
 		defer func() { <-s.polls }()

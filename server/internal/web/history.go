@@ -84,12 +84,13 @@ func (m *Metrics) read() counts {
 	}
 }
 
-// newSample computes throughput and latency from two snapshots of the metrics. took is the time between them.
-func newSample(now time.Time, took time.Duration, before, after *counts) sample {
+// newSample computes append throughput and latency from two snapshots of the metrics, and the time elapsed between
+// them.
+func newSample(now time.Time, elapsed time.Duration, before, after *counts) sample {
 	return sample{
 		Time:    now.UnixMilli(),
-		Records: (after.records - before.records) / took.Seconds(),
-		Bytes:   (after.bytes - before.bytes) / took.Seconds(),
+		Records: (after.records - before.records) / elapsed.Seconds(),
+		Bytes:   (after.bytes - before.bytes) / elapsed.Seconds(),
 		P50:     quantile(0.5, before.buckets, after.buckets), P99: quantile(0.99, before.buckets, after.buckets),
 	}
 }
@@ -102,6 +103,8 @@ func quantile(q float64, before, after []*dto.Bucket) float64 {
 	if n == 0 || count(n-1) == 0 {
 		return 0
 	}
+	// want is the rank of the quantile. low is the current bucket's lower bound in seconds, and below counts the
+	// observations in earlier buckets.
 	want, low, below := q*count(n-1), 0.0, 0.0
 	for i := range n {
 		if c := count(i); c >= want && c > below {

@@ -35,8 +35,8 @@ func (x *session) checkInput() error {
 	return checkEncoding(r.Header)
 }
 
-// checkQuery checks that each parameter has one value. An empty value is often a variable that a script has failed to
-// set.
+// checkQuery checks that each query parameter occurs once, is UTF-8 and is not empty, because an empty value often
+// comes from an unset variable in a script. Only "search" may be empty.
 func checkQuery(raw string) error {
 	if raw == "" {
 		return nil

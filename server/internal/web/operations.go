@@ -30,6 +30,8 @@ type route struct {
 	method, path string
 }
 
+// routeOf returns the HTTP route of an administrative operation. op.HTTP is its method and path, such as "GET
+// /v1/topics".
 func routeOf(op *broker.Operation) route {
 	method, path, _ := strings.Cut(op.HTTP, " ")
 	return route{op, method, path}
@@ -96,7 +98,7 @@ func (r route) serve(x *session) error {
 	x.out.WriteHeader(r.status())
 	if r.hasResult() {
 		x.out.header.Set("Content-Type", jsonType)
-		_, _ = x.out.Write(append(result, '\n')) // see response
+		_, _ = x.out.Write(append(result, '\n')) // the connection records write errors
 	}
 	return nil
 }
@@ -111,13 +113,14 @@ func (r route) prepare(x *session, members map[string]json.RawMessage) error {
 		}
 		return x.catchUp(Consistency{Stale: stale == "true"})
 	}
-	if !r.Changes() || string(members["dry_run"]) == "true" { // an operation without dry runs refuses the member
+	if !r.Changes() || string(members["dry_run"]) == "true" { // validation rejects dry_run where unsupported
 		return nil
 	}
 	if err := x.checkWritable(); err != nil {
 		return err
 	}
-	return x.caller.AwaitCurrent() // so a node that is cut off can say that nothing was applied
+	// Reach the leader first. A node that is cut off then fails here, where it is certain that nothing was applied.
+	return x.caller.AwaitCurrent()
 }
 
 // bodyMembers splits a JSON request body into its top-level fields. An empty body is treated as {}.
@@ -150,6 +153,8 @@ func (r route) addParameters(members map[string]json.RawMessage, request *http.R
 			return errcode.New(errcode.InvalidRequest, "body.%s: belongs in the path", name)
 		}
 		text := request.PathValue(name)
+		// A query parameter can supply a value that browsers would remove from a path, such as "..". The path then has
+		// "-".
 		if alias := r.alias(name); alias != "" && query.Has(alias) {
 			if text != "-" {
 				return errcode.New(errcode.Contradiction,
@@ -193,7 +198,8 @@ func parameterJSON(schema *huma.Schema, text string) json.RawMessage {
 	return encoded
 }
 
-// location returns the path of the resource that a request has created.
+// location returns the Location header for a newly created resource. It fills in the template r.Creates, such as
+// "/v1/topics/{topic}", from members, the fields of the request's JSON argument.
 func (r route) location(members map[string]json.RawMessage) string {
 	parent, member, _ := strings.Cut(strings.TrimSuffix(r.Creates, "}"), "{")
 	var name string
@@ -213,7 +219,7 @@ func (r route) describe(registry huma.Registry) *huma.Operation {
 	}
 	addParameter := func(in, name, doc string, required bool, schema *huma.Schema) {
 		schema.Nullable = false
-		if name != "search" { // see checkQuery
+		if name != "search" { // the only parameter that may be empty
 			forbidEmpty(schema)
 		}
 		op.Parameters = append(op.Parameters, &huma.Param{
@@ -227,6 +233,7 @@ func (r route) describe(registry huma.Registry) *huma.Operation {
 	}
 	whole := huma.SchemaFromType(registry, r.Argument)
 	body := &huma.Schema{Type: huma.TypeObject, AdditionalProperties: false, Properties: map[string]*huma.Schema{}}
+	// Each field of the operation's argument becomes a path parameter, a query parameter or a field of the body.
 	for _, name := range slices.Sorted(maps.Keys(whole.Properties)) {
 		schema, required := whole.Properties[name], slices.Contains(whole.Required, name)
 		switch {

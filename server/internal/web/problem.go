@@ -108,16 +108,17 @@ var uncertain = []errcode.Kind{
 	errcode.IO, errcode.QuorumFailed, errcode.Timeout, errcode.NotCoordinator, errcode.CoordinatorUnavailable,
 }
 
-// problemOf converts err to the body of an error response. If changes is true, the request may have been a write, and
-// the body says whether it may have been applied.
-func problemOf(err error, changes bool) problem {
+// problemOf converts err to the body of an error response (RFC 9457). If isWrite is true, the body also says whether
+// the write may have been applied despite the error.
+func problemOf(err error, isWrite bool) problem {
+	// The last problem type is the fallback.
 	f, t := errcode.Of(err), &problemTypes[len(problemTypes)-1]
 	hasKind := func(t problemType) bool { return slices.Contains(t.kinds, f.Kind) }
 	if i := slices.IndexFunc(problemTypes, hasKind); i >= 0 {
 		t = &problemTypes[i]
 	}
 	p := problem{Type: "urn:zue:problem:" + t.name, Title: t.title, Status: t.status, Detail: f.Message}
-	if changes {
+	if isWrite {
 		p.MaybeApplied = new(slices.Contains(uncertain, f.Kind) || t.status == http.StatusInternalServerError)
 	}
 	if e, ok := errors.AsType[*endsError](err); ok {
@@ -134,6 +135,7 @@ func (x *session) refuse(err error) {
 	w := &x.out
 	p := problemOf(err, x.request == nil || x.isWrite())
 	w.status, w.body = p.Status, w.body[:0]
+	// A browser that resumes a stream of server-sent events gets a temporary error as an event, so that it tries again.
 	reconnects := x.wantsStream() && x.request.Header.Get("Last-Event-ID") != ""
 	if reconnects && p.Status == http.StatusServiceUnavailable { // after any other status than 200, browsers give up
 		w.status = http.StatusOK

@@ -155,7 +155,7 @@ func (text receipt) parse() (coordinator.Receipt, error) {
 		return coordinator.Receipt{}, errcode.New(errcode.InvalidRequest,
 			"%.80q is not a receipt: send the text that receive returned", text)
 	}
-	position, _ := base64.RawURLEncoding.DecodeString(parts[2]) // the pattern has only its digits
+	position, _ := base64.RawURLEncoding.DecodeString(parts[2]) // the pattern allows only valid base64
 	return coordinator.Receipt{
 		Holder:    parts[1],
 		Partition: binary.BigEndian.Uint32(position),
@@ -199,6 +199,7 @@ func acknowledge(x *session, in *GroupPath) (out acknowledged, err error) {
 	if len(result.Invalid) > 0 {
 		return out, invalidReceipts(&a, result.Invalid)
 	}
+	// Copy the base offsets of the appended batches, from which the response computes each record's offset.
 	for i := range min(len(e.batches), len(result.Offsets)) {
 		e.batches[i].First = result.Offsets[i]
 	}

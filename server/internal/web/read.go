@@ -195,6 +195,8 @@ func appendCursor(dst []byte, c broker.Cursor) []byte {
 func parseCursor(text string) broker.Cursor {
 	var b [24]byte
 	_, _ = base64.RawURLEncoding.Decode(b[:], []byte(text))
+	// The fields are the position in the log, and three values that detect deleted records or a cursor from another
+	// read.
 	return broker.Cursor{
 		Global: binary.BigEndian.Uint64(b[0:]), Sum: binary.BigEndian.Uint64(b[8:]),
 		Check: binary.BigEndian.Uint32(b[16:]), Summed: binary.BigEndian.Uint32(b[20:]),
@@ -206,6 +208,7 @@ func parseCursor(text string) broker.Cursor {
 func (r *read) page(backward bool) (err error) {
 	w, began := &r.out, r.reader.Cursor()
 	w.header.Set("Content-Type", jsonType)
+	// The JSON is opened with the first record, so that an earlier error can still become an error response.
 	visit := r.visitor(func(dst []byte) []byte {
 		if r.found == 1 {
 			return append(dst, `{"records":[`...)
@@ -249,12 +252,12 @@ func (r *read) fill(visit broker.Visit) (remaining uint64, err error) {
 			wait = max(maxWait-time.Since(began), 0)
 		}
 		moved, err := r.forward(wait, visit)
-		waits := r.found == 0 && time.Since(began) < maxWait && !r.ended(moved)
+		keepWaiting := r.found == 0 && time.Since(began) < maxWait && !r.ended(moved)
 		switch {
-		case err != nil, r.full(), moved && !waits && time.Now().After(deadline):
+		case err != nil, r.full(), moved && !keepWaiting && time.Now().After(deadline):
 			_, remaining = r.reader.Remaining()
 			return remaining, err
-		case !moved && !waits:
+		case !moved && !keepWaiting:
 			// An open transaction may hold back further records, but asking again at once would not help.
 			return 0, nil
 		}
@@ -271,20 +274,23 @@ func parseWait(text string) time.Duration {
 	return min(d, time.Minute)
 }
 
+// errManyWaiting refuses a long poll or a stream if there is no memory left for reads that wait for records.
 var errManyWaiting = errcode.New(errcode.Overloaded,
 	"this client has too many waiting reads, or they have too many partitions: close some, or raise --max-memory")
 
-// forward passes the next records to visit, waiting for them for up to wait (at most pollTime), and reports whether the
-// reader advanced. Waiting releases the request's memory reservation, so the memory that the read keeps is counted
-// against the limit for fetch sessions instead.
-func (r *read) forward(wait time.Duration, visit broker.Visit) (moved bool, err error) {
-	if wait > 0 && !r.Meter.HoldSession(max(r.headMemory+r.reader.Memory()-freeWhileWaiting, 0)) {
+// forward passes the next records to visit, and reports whether the reader advanced. If there are none, it blocks for
+// at most maxWait or pollTime, whichever is shorter.
+func (r *read) forward(maxWait time.Duration, visit broker.Visit) (moved bool, err error) {
+	// A waiting request gives up its memory reservation, so count what the read keeps against the limit for fetch
+	// sessions.
+	if maxWait > 0 && !r.Meter.HoldSession(max(r.headMemory+r.reader.Memory()-freeWhileWaiting, 0)) {
 		return false, errManyWaiting
 	}
 	if r.scanned > 0 {
+		// Let other connections run during a long read.
 		r.Meter.TakeTimeSlice()
 	}
-	return r.reader.Forward(min(wait, pollTime), visit)
+	return r.reader.Forward(min(maxWait, pollTime), visit)
 }
 
 // ended reports whether the client has disconnected or the server is stopping. To save a system call, it checks the
@@ -300,6 +306,7 @@ func (r *read) follow() error {
 	w.beginStream()
 	appendID := func(dst []byte) []byte { return append(appendCursor(append(dst, "id: "...), r.reader.Cursor()), '\n') }
 	visit := r.visitor(func(dst []byte) []byte { return append(appendID(dst), "data: "...) }, "\n\n")
+	// Read once with a negligible wait. A wait above 0 also checks the memory limit for waiting reads.
 	if _, err := r.forward(time.Nanosecond, visit); err != nil && r.found == 0 && !errors.Is(err, errcode.NotLeader) {
 		return err
 	}
@@ -355,6 +362,7 @@ func (r *read) visitor(prefix func([]byte) []byte, suffix string) broker.Visit {
 		}
 		r.found++
 		rec := recordtext.Record{Record: *stored, Topic: topic, Partition: partition}
+		// The parameter "cut" asks for a preview with truncated keys and values.
 		if r.Cut.set {
 			rec.Record = cut(stored, int(r.Cut.value))
 		}
@@ -363,6 +371,7 @@ func (r *read) visitor(prefix func([]byte) []byte, suffix string) broker.Visit {
 			values = recordtext.TextValues
 		}
 		out := recordtext.AppendMembers(append(prefix(w.buffer()), '{'), &rec, values, spill)
+		// A truncated record also reports its original size.
 		if whole := sizeOf(stored); sizeOf(&rec.Record) < whole || len(rec.Headers) < len(stored.Headers) {
 			out = strconv.AppendInt(append(out, `,"size":`...), int64(whole), 10)
 		}

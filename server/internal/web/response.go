@@ -97,6 +97,7 @@ func (w *response) pause() error {
 	if len(w.body) > 0 {
 		if !w.begun {
 			w.closing = w.closing || w.http10
+			// The body's length is not known yet.
 			w.appendHead(-1)
 		}
 		w.appendChunk()
@@ -108,6 +109,7 @@ func (w *response) pause() error {
 // end sends the rest of the response.
 func (w *response) end() error {
 	w.conn.TakeBuffer()
+	// If the headers were already sent, finish the chunked body. Otherwise send everything with a Content-Length.
 	if w.begun {
 		w.appendChunk()
 		if !w.http10 && !w.headOnly {
@@ -120,6 +122,7 @@ func (w *response) end() error {
 		}
 	}
 	w.release()
+	// pause flushes the connection's output.
 	return w.pause()
 }
 
@@ -136,6 +139,7 @@ func (w *response) release() {
 // unknown.
 func (w *response) appendHead(length int) {
 	w.conn.TakeBuffer()
+	// 200 applies only if the handler has set no status.
 	w.WriteHeader(http.StatusOK)
 	w.begun, w.closing = true, w.closing || w.bodyUnread
 	out := strconv.AppendInt(append(w.conn.Out, "HTTP/1.1 "...), int64(w.status), 10)

@@ -9,6 +9,7 @@ import (
 // The JSON of records is written and read by package recordtext, so it has no Go types from which huma could derive its
 // schemas.
 
+// base64Pattern matches padded standard base64 in its canonical form, in which the unused bits of the last digit are 0.
 const base64Pattern = `^(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/][AQgw]==|[A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=)?$`
 
 // recordSchema returns the JSON schema of a record's optional key, value, headers and timestamp, without topic,

@@ -81,6 +81,7 @@ func (s *Server) serve(c *conn.Conn) {
 	defer c.CloseAfterPanic()
 	x := &session{Conn: c, server: s, out: response{conn: c, header: http.Header{}}}
 	x.ctx, x.in = context.WithValue(c.Limits().Stopping, sessionKey{}, x), bufio.NewReaderSize(x, inputBytes)
+	// Flush the partial response before any wait, so that streamed records reach the client at once.
 	c.Meter.BeforeWait = x.out.pause
 	c.LimitUnsent(2 * chunkBytes)
 	for x.next() {
@@ -104,10 +105,13 @@ func (x *session) next() bool {
 	if x.failure != nil {
 		x.refuse(x.failure)
 	}
+	// Do not keep a connection that is unauthenticated or beyond --max-connections (Extra), or if the server is
+	// stopping.
 	x.out.closing = x.out.closing || x.Unauthenticated() || x.Extra() || x.Limits().Stopping.Err() != nil
 	err := x.out.end()
 	x.server.o.Metrics.countResponse(x.out.status)
 	x.head, x.request, x.body, x.caller = nil, nil, nil, broker.Caller{}
+	// Release the memory reserved for the request, and for waiting for records.
 	x.Meter.FreeRequest()
 	x.Meter.HoldSession(0)
 	if err != nil {
@@ -115,6 +119,7 @@ func (x *session) next() bool {
 		return false
 	}
 	if x.out.closing {
+		// Give the client time to read the response.
 		x.Linger()
 	}
 	return !x.out.closing
@@ -130,6 +135,7 @@ func (x *session) Read(b []byte) (int, error) {
 	case inBody:
 		deadline = time.Now().Add(x.Limits().Timeouts.Frame)
 	}
+	// A connection beyond --max-connections keeps the deadline with which it was accepted.
 	if !x.Extra() {
 		_ = x.SetReadDeadline(deadline) // if it fails, so does Read
 	}
@@ -175,7 +181,7 @@ func (x *session) readHead() error {
 	if ambiguous(r, x.head) {
 		return errcode.New(errcode.InvalidRequest, "the headers are ambiguous about where the body ends")
 	}
-	*r = *r.WithContext(x.ctx) // in place, so that the copy is no garbage
+	*r = *r.WithContext(x.ctx) // in place, to avoid an allocation
 	x.request = r
 	return nil
 }
@@ -231,6 +237,7 @@ func (x *session) readBody() error {
 				return err
 			}
 			x.body = append(make([]byte, 0, size), x.body...)
+			// Release the memory that was reserved for the old buffer.
 			x.Meter.Keep(head + size)
 		}
 		var n int

@@ -138,9 +138,11 @@ func (s *Server) Protocol() conn.Protocol {
 	return conn.Protocol{
 		Starts: func(start []byte) bool { return slices.Contains(methods, string(start[:4])) },
 		Serve:  s.serve,
+		// Refusal is sent to a plaintext client if the server requires TLS.
 		Refusal: func(err error) []byte {
 			return fmt.Appendf(nil, "HTTP/1.0 400 Bad Request\r\n\r\n%v: use https\n", err)
 		},
+		// Accept HTTP even at the connection limit, so that metrics remain available.
 		Unlimited: true,
 	}
 }
@@ -199,6 +201,7 @@ func (s *Server) dispatch(x *session) {
 		routes = s.apiRoutes()
 	}
 	routes.ServeHTTP(&x.out, r)
+	// If no route matched, replace the router's plain-text error with one in the API's format.
 	switch {
 	case r.Pattern != "":
 	case x.out.status == http.StatusNotFound:
@@ -279,6 +282,7 @@ func (s *Server) runThrottled(x *session, do func() error) error {
 		return errcode.New(errcode.Overloaded, "the server is handling too many HTTP requests: retry")
 	}
 	defer s.working.Add(client, -1)
+	// Enter fails only if its context ends.
 	leave, _ := s.running.Enter(context.Background(), client+" "+x.request.Pattern)
 	defer leave()
 	return do()

@@ -53,7 +53,8 @@ var (
 	errHeaderField = errors.New("impossible header field")
 )
 
-// EntrySize returns the number of bytes that an entry takes in a segment.
+// EntrySize returns the number of bytes that an entry takes in a segment: its header, and its body padded to a multiple
+// of EntryAlign.
 func EntrySize(bodyLen uint32) int64 {
 	return EntryHeaderSize + (int64(bodyLen)+EntryAlign-1)&^(EntryAlign-1)
 }
@@ -72,11 +73,12 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // Checksum returns the CRC-32C of the seed (4 bytes) and b.
 func (s Seed) Checksum(b []byte) uint32 { return crc32.Update(uint32(s), castagnoli, b) }
 
-// Link computes the chain hash of h from before, the chain hash of the previous entry. It is an XXH64 that covers only
-// the fields of h that are equal on all nodes and that compaction does not change.
-func (h *EntryHeader) Link(before uint64) uint64 {
+// Link computes the chain hash of h, which covers this entry and, through previousHash, all earlier ones. It hashes
+// only the fields that are equal on all nodes and that compaction does not change. That is why it uses BornCRC, the
+// checksum of the body as it was first appended.
+func (h *EntryHeader) Link(previousHash uint64) uint64 {
 	var b [48]byte
-	le.PutUint64(b[0:], before)
+	le.PutUint64(b[0:], previousHash)
 	le.PutUint64(b[8:], h.Index)
 	le.PutUint64(b[16:], h.Offset)
 	le.PutUint64(b[24:], h.Term)
@@ -111,11 +113,12 @@ func (h *EntryHeader) Continues(p Position, gaps bool) error {
 	return nil
 }
 
-// CanEnd returns ErrBreak unless last, the declared end of a segment, is consistent with p, the log position after its
-// last entry. The two must be equal unless gaps is true, as for a cleaned segment, whose final entries may have been
-// removed.
-func CanEnd(p, last Position, gaps bool) error {
-	if p == last || gaps && p.Index < last.Index && p.Offset <= last.Offset && p.Term <= last.Term {
+// CanEnd checks the end that a segment declares, for example in its footer, against the log position after its last
+// entry. It returns ErrBreak if they differ. With allowGaps, the declared end may also be later, because compaction may
+// have removed the segment's final entries.
+func CanEnd(afterLastEntry, declared Position, allowGaps bool) error {
+	if afterLastEntry == declared || allowGaps && afterLastEntry.Index < declared.Index &&
+		afterLastEntry.Offset <= declared.Offset && afterLastEntry.Term <= declared.Term {
 		return nil
 	}
 	return ErrBreak
@@ -123,6 +126,7 @@ func CanEnd(p, last Position, gaps bool) error {
 
 // Holds returns ErrBreak unless the entry contains the record at offset.
 func (h *EntryHeader) Holds(offset uint64) error {
+	// For an offset before the entry, the subtraction wraps around to a large number.
 	if offset-h.Offset >= uint64(h.Span) {
 		return ErrBreak
 	}
@@ -146,8 +150,8 @@ func (h *EntryHeader) Put(b []byte, s Seed) {
 	le.PutUint32(b, s.Checksum(b[4:]))
 }
 
-// StampDurableIndex overwrites the DurableIndex field of the encoded entry header at the start of b, and updates its
-// checksum.
+// StampDurableIndex updates the encoded entry header at the start of b with the index up to which the log is now
+// synced, and recomputes the header's checksum.
 func StampDurableIndex(b []byte, s Seed, durableIndex uint64) {
 	at := b[unsafe.Offsetof(EntryHeader{}.DurableIndex):]
 	if le.Uint64(at) == durableIndex {
@@ -253,8 +257,8 @@ func BodyChecksum(kind uint8, body []byte) (uint32, error) {
 	return batch.Checksum(t), nil
 }
 
-// CheckBody verifies a body for which the entry's header has the checksum sum. If there is a table, CheckBody verifies
-// the table, and each batch. Errors wrap ErrBodyCRC.
+// CheckBody verifies an entry's body against sum, the checksum in the entry's header. For KindBatches, sum covers the
+// table of batches, and each batch is verified against the table. Errors wrap ErrBodyCRC.
 func CheckBody(kind uint8, body []byte, sum uint32) error {
 	if kind == KindBatches {
 		return checkBatches(body, sum)

@@ -24,10 +24,12 @@ var ErrMixed = errors.New("the state file and the segments are from different mo
 // docs/internals/fingerprint.md.
 type Fingerprints struct{ Present, Next uint64 }
 
-// OnlyFingerprint returns Fingerprints that accept only cleaned segments whose hashes add up to sum.
+// OnlyFingerprint returns the Fingerprints for a log in which no segment is being replaced: the present and the next
+// hash of its rewritten segments are both sum.
 func OnlyFingerprint(sum uint64) Fingerprints { return Fingerprints{sum, sum} }
 
-// Accept reports whether sum, the fingerprint of the cleaned segments on disk, is one that the state file expects.
+// Accept reports whether sum, the hash of the rewritten segments on disk, is one that the state file expects. The zero
+// Fingerprints accept any value.
 func (f Fingerprints) Accept(sum uint64) bool {
 	return f == Fingerprints{} || sum == f.Present || sum == f.Next
 }

@@ -38,7 +38,7 @@ type Point struct {
 	Before int64  // no earlier record in the segment has a larger timestamp
 }
 
-// Positions of the fields of a point by which points are searched.
+// Byte positions, within an encoded index [Point], of the fields by which the index can be searched.
 const (
 	PointOffset = pointCRCSize + int(unsafe.Offsetof(Point{}.Offset))
 	PointIndex  = pointCRCSize + int(unsafe.Offsetof(Point{}.Index))
@@ -61,6 +61,7 @@ func (h IndexHeader) Put(b []byte) {
 // ParseIndex decodes the header of an index file. It checks the checksums, and that the points are in order.
 func ParseIndex(b []byte) (h IndexHeader, err error) {
 	if len(b) >= IndexHeaderSize && IsZero(b[:IndexHeaderSize]) {
+		// The header is written only when the segment is sealed or the log is closed.
 		return h, ErrIndexOpen
 	}
 	_, err = binary.Decode(b, le, &h)

@@ -54,12 +54,12 @@ func magic(s string) (m [8]byte) {
 	return m
 }
 
-// check checks the preamble p of a structure with the bytes b. It returns bad if the magic number or the checksum is
-// wrong.
-func (p *Preamble) check(b []byte, magic [8]byte, name string, bad error) error {
+// check verifies the magic number, the checksum and the version of a header or footer. b has the encoded structure,
+// which begins with p, and name describes it in errors. A wrong magic number or checksum returns errInvalid.
+func (p *Preamble) check(b []byte, magic [8]byte, name string, errInvalid error) error {
 	switch {
 	case p.Magic != magic || p.CRC != batch.Checksum(b[4:]):
-		return bad
+		return errInvalid
 	case p.Version != Version:
 		return fmt.Errorf("%w: %s has version %d, this library supports version %d",
 			ErrVersion, name, p.Version, Version)
@@ -81,8 +81,9 @@ type Field struct {
 	Hex      bool // displayed in hexadecimal
 }
 
-// Fields lists the fields of a structure in the order of the file. The names come from the struct tags; "#" before a
-// name means that the field is displayed in hexadecimal. The tag of a Position has four names.
+// Fields lists the fields of an on-disk header or footer in file order, for annotating a hex dump. The names come from
+// the struct tags; "#" before a name means that the field is displayed in hexadecimal. The tag of a nested struct has
+// one name for each of its fields, separated by commas.
 func Fields(structure any) (fields []Field) {
 	at := 0
 	var add func(t reflect.Type, names []string)
@@ -109,14 +110,14 @@ func Fields(structure any) (fields []Field) {
 // StateName is the name of the state file.
 const StateName = "state"
 
-// SegmentName returns the file name of the segment whose first entry has the index first.
-func SegmentName(first uint64) string { return fmt.Sprintf("%020d.log", first) }
+// SegmentName returns the file name of the segment that starts at the entry firstIndex.
+func SegmentName(firstIndex uint64) string { return fmt.Sprintf("%020d.log", firstIndex) }
 
-// IndexName returns the file name of the sparse index of the segment whose first entry has the index first.
-func IndexName(first uint64) string { return fmt.Sprintf("%020d.index", first) }
+// IndexName returns the file name of the sparse index of the segment that starts at the entry firstIndex.
+func IndexName(firstIndex uint64) string { return fmt.Sprintf("%020d.index", firstIndex) }
 
-// PartitionsName returns the file name of the partition index of the segment whose first entry has the index first.
-func PartitionsName(first uint64) string { return fmt.Sprintf("%020d.partitions", first) }
+// PartitionsName returns the file name of the partition index of the segment that starts at the entry firstIndex.
+func PartitionsName(firstIndex uint64) string { return fmt.Sprintf("%020d.partitions", firstIndex) }
 
 // ParseName splits the name of a segment file (ext is ".log"), an index file (".index"), a partition index
 // (".partitions") or a summary (".summary").

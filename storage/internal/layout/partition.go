@@ -65,8 +65,9 @@ type Partitions struct {
 // ErrPartitions says that a partition index cannot be used.
 var ErrPartitions = errors.New("partition index is not valid")
 
-// Encode returns the part of a partition index file that precedes the encoded rows: the header, terms, and a [Fence]
-// for each block of rows. It computes Count and Terms itself.
+// Encode returns the part of a partition index file that precedes its rows, each of which locates one batch. That part
+// has the header, the positions at which Raft terms begin, and the first key and the checksum of each block of rows (a
+// [Fence]). Encode computes h.Count and h.Terms itself.
 func (h PartitionsHeader) Encode(terms []TermStart, rows []byte) []byte {
 	h.Count, h.Terms = uint32(len(rows)/PartitionRowSize), uint32(len(terms))
 	b, _ := binary.Append(make([]byte, PartitionsHeaderSize), le, terms) // fails only for other types
@@ -85,6 +86,7 @@ func ParsePartitions(b []byte) (h PartitionsHeader, p Partitions, err error) {
 	if _, err := binary.Decode(b, le, &h); err != nil {
 		return h, p, ErrPartitions
 	}
+	// Compute where the sections begin. The fences hold the first key and the checksum of each block of rows.
 	fences := PartitionsHeaderSize + int64(h.Terms)*TermStartSize
 	rows := fences + (int64(h.Count)+BlockRows-1)/BlockRows*FenceSize
 	if rows+int64(h.Count)*PartitionRowSize != int64(len(b)) {
@@ -98,7 +100,7 @@ func ParsePartitions(b []byte) (h PartitionsHeader, p Partitions, err error) {
 	return h, p, err
 }
 
-// ParseFence decodes the fence at the start of b.
+// ParseFence decodes the [Fence] at the start of b: the first key and the checksum of one block of a partition index.
 func ParseFence(b []byte) Fence {
 	b = b[:FenceSize]
 	return Fence{Partition: le.Uint32(b), Checksum: le.Uint32(b[4:]), Offset: le.Uint64(b[8:])}

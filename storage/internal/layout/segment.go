@@ -40,17 +40,17 @@ type Footer struct {
 	Zeros   uint64 `name:"#zeros"`
 }
 
-// EntryLimit returns the position up to which entries can extend in a segment file of the given size. The rest is
-// reserved for the footer.
+// EntryLimit returns the position up to which entries can extend in a segment file of the given size. Space for two
+// footers is reserved: the regular one after the entries, and one in the last sector, which a truncation writes.
 func EntryLimit(size int64) int64 { return size - 2*FooterSize }
 
-// SizeFor returns the size of a segment file that can hold need bytes of entries: a multiple of FooterSize, so that a
-// footer can be its last sector.
-func SizeFor(need int64) int64 { return FooterAt(SegmentHeaderSize+need) + 2*FooterSize }
+// SizeFor returns the size of a segment file that can hold entryBytes of entries. It includes the header, and space for
+// two footers: the regular one, and one in the last sector, which a truncation writes.
+func SizeFor(entryBytes int64) int64 { return FooterAt(SegmentHeaderSize+entryBytes) + 2*FooterSize }
 
-// FooterAt returns the position of the footer of a segment whose entries end at end. If entries were removed from the
-// end of the segment, the footer is after them.
-func FooterAt(end int64) int64 { return (end + FooterSize - 1) &^ (FooterSize - 1) }
+// FooterAt returns the file position of a segment's footer: entriesEnd, rounded up to a sector boundary. If truncated
+// entries are still in the file, entriesEnd must include them.
+func FooterAt(entriesEnd int64) int64 { return (entriesEnd + FooterSize - 1) &^ (FooterSize - 1) }
 
 // The reasons why a segment's header or footer is invalid.
 var (
@@ -59,15 +59,14 @@ var (
 	errFooter        = errors.New("not a footer")
 )
 
-// Gap returns the error for a segment that starts at the log position found, although the previous segment ends at
-// want.
-func Gap(want, found Position) error {
-	if found.Index <= want.Index {
+// Gap returns the error for a segment that does not start where the previous one ends.
+func Gap(previousEnd, start Position) error {
+	if start.Index <= previousEnd.Index {
 		return fmt.Errorf("the segment follows entry %d (offset %d) of a different log; "+
 			"this log continues after entry %d (offset %d)",
-			found.Index, found.Offset, want.Index, want.Offset)
+			start.Index, start.Offset, previousEnd.Index, previousEnd.Offset)
 	}
-	return fmt.Errorf("entries %d to %d are missing before this segment", want.Index+1, found.Index)
+	return fmt.Errorf("entries %d to %d are missing before this segment", previousEnd.Index+1, start.Index)
 }
 
 // Encode returns the header as it is stored in the file.
@@ -96,14 +95,14 @@ func (f Footer) Encode() []byte {
 	return b
 }
 
-// ParseFooter decodes and checks the footer at the start of b, which is at position at in the file. The error wraps
-// ErrVersion if the footer has another version. ParseFooter returns the decoded fields even with an error.
-func ParseFooter(b []byte, at int64) (f Footer, err error) {
+// ParseFooter decodes and checks the footer at the start of b, which was read from filePos. The error wraps ErrVersion
+// if the footer has another version. ParseFooter returns the decoded fields even with an error.
+func ParseFooter(b []byte, filePos int64) (f Footer, err error) {
 	if _, err := binary.Decode(b, le, &f); err != nil {
 		return f, errFooter
 	}
 	err = f.check(b[:FooterUsed], FooterMagic, "footer", errFooter)
-	if err == nil && (f.End < SegmentHeaderSize || at%FooterSize != 0 || f.End > at) {
+	if err == nil && (f.End < SegmentHeaderSize || filePos%FooterSize != 0 || f.End > filePos) {
 		err = errFooter
 	}
 	return f, err

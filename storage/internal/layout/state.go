@@ -12,8 +12,9 @@ import (
 	"github.com/zue-log/zue/storage/vfs"
 )
 
-// Positions and sizes in the state file, in bytes. Each part has its own page, so that a write to one cannot damage
-// another.
+// Positions and sizes in the state file, in bytes. The file has two copies of the state, the durable index (how far the
+// log is synced), and a hint (a few numbers that the caller saves without a sync). Each copy has its own page, so that
+// a write to one part cannot damage another.
 const (
 	stateHeaderSize  = 72
 	StateSlot        = 4096 // distance between the two copies of the state
@@ -216,7 +217,8 @@ func ReadState(fsys vfs.FS, path string) (StateFile, error) {
 	return s, f.Close()
 }
 
-// ParseState is like ReadState, for an open file. It returns I/O errors, too.
+// ParseState reads an open state file, and picks the newer valid one of its two copies of the state. It reports invalid
+// parts in the result's Copies and DurableIndexErr, and returns an error only for failed reads.
 func ParseState(f io.ReaderAt) (s StateFile, err error) {
 	read := func(pos, n int64) []byte {
 		b, e := ReadUpTo(f, pos, n)
@@ -240,6 +242,7 @@ func ParseState(f io.ReaderAt) (s StateFile, err error) {
 func ReadUpTo(f io.ReaderAt, pos, n int64) ([]byte, error) {
 	b := make([]byte, n)
 	if _, err := f.ReadAt(b, pos); err != nil && !errors.Is(err, io.EOF) {
+		// All zeros would look like a part that was never written. Make the bytes parse as damaged instead.
 		clear(b)
 		b[0] = 1
 		return b, err

@@ -8,7 +8,7 @@ import (
 	"github.com/zue-log/zue/storage/batch"
 )
 
-// Sizes in a summary, in bytes.
+// Sizes, in bytes, of the parts of a summary file, which lists the partitions in many adjacent segments.
 const (
 	SummaryHeaderSize = 60
 	SummarizedSize    = 68
@@ -20,8 +20,8 @@ var summaryMagic = magic("ZUESUMM\n")
 // ErrSummary says that a summary cannot be used.
 var ErrSummary = errors.New("summary is not valid")
 
-// SummaryName returns the file name of the summary whose first segment starts with the entry first.
-func SummaryName(first uint64) string { return fmt.Sprintf("%020d.summary", first) }
+// SummaryName returns the file name of the summary (an index over many segments) that starts at the entry firstIndex.
+func SummaryName(firstIndex uint64) string { return fmt.Sprintf("%020d.summary", firstIndex) }
 
 // SummaryHeader is the header of a summary file, which lists the partitions in each of many adjacent segments. It is
 // followed by a [Summarized] for each segment, a bitmap of the partitions (the filter), and the [Posting] values,
@@ -65,8 +65,8 @@ type Summary struct {
 	Postings []byte // encoded, and not verified
 }
 
-// EncodeHead encodes the header, the segments and the filter of a summary file. The caller writes the given number of
-// postings after them; s.Postings is ignored.
+// EncodeHead encodes the first part of a summary file: the header, the list of segments and the bitmap of partitions.
+// The caller must write the given number of postings, or (partition, segment) pairs, after it. s.Postings is ignored.
 func (s *Summary) EncodeHead(postings int) []byte {
 	h := SummaryHeader{
 		Segments: uint32(len(s.Segments)),
@@ -80,11 +80,13 @@ func (s *Summary) EncodeHead(postings int) []byte {
 	return b
 }
 
-// ParseSummary decodes and verifies the summary file b, except for its postings. Before it accesses the first n bytes,
-// it calls need(n), so that the caller can load them from disk.
-func ParseSummary(b []byte, need func(bytes int64)) (s Summary, err error) {
+// ParseSummary decodes and verifies the summary file b, an index of the partitions in many segments. Its postings, or
+// (partition, segment) pairs, stay encoded and unverified. Before it accesses the first n bytes, it calls load(n), so
+// that the caller can read them from the disk.
+func ParseSummary(b []byte, load func(bytes int64)) (s Summary, err error) {
 	var h SummaryHeader
-	need(SummaryHeaderSize)
+	load(SummaryHeaderSize)
+	// Words, the length of the bitmap of partitions, must be a power of two.
 	if _, err := binary.Decode(b, le, &h); err != nil || h.Segments == 0 || h.Words == 0 || h.Words&(h.Words-1) != 0 {
 		return s, ErrSummary
 	}
@@ -93,7 +95,7 @@ func ParseSummary(b []byte, need func(bytes int64)) (s Summary, err error) {
 	if postings+int64(h.Postings)*PostingSize != int64(len(b)) {
 		return s, ErrSummary
 	}
-	need(postings)
+	load(postings)
 	if err := h.check(b[:postings], summaryMagic, "summary", ErrSummary); err != nil {
 		return s, err
 	}
@@ -119,6 +121,7 @@ func ParseSummary(b []byte, need func(bytes int64)) (s Summary, err error) {
 // AppendTo appends the encoded posting to dst.
 func (s *Posting) AppendTo(dst []byte) []byte {
 	start := len(dst)
+	// Leave space for the checksum.
 	dst = le.AppendUint32(dst, 0)
 	dst = le.AppendUint32(dst, s.Partition)
 	dst = le.AppendUint32(dst, s.Segment)

@@ -9,9 +9,8 @@ type Walk struct {
 	Seed   Seed
 	Limit  int64 // entries end at this position at the latest
 	Gaps   bool  // entries may be missing, because the segment is a cleaned one
-	// At is the log position that the walk has reached. After damage Known is false, and the next entry has a higher
-	// index than At, but not necessarily the next one. Entry and Damage see the values from before the entry or the
-	// damage.
+	// At is the log position that the walk has reached. Known is false if damage has hidden an unknown number of
+	// entries after At. The callbacks Entry and Damage run before both fields are updated.
 	At    Position
 	Known bool
 
@@ -20,8 +19,8 @@ type Walk struct {
 	Damage func(d Damage) error
 	// Check is an optional further check of valid entries.
 	Check func(h EntryHeader, body []byte) error
-	// MayEnd decides whether the log may end at pos, where there is no valid entry for the reason why. If MayEnd is
-	// nil, the entries must extend to Limit.
+	// MayEnd decides whether the log may end at pos, where there is no valid entry. why says what is wrong there. If
+	// MayEnd is nil, the entries must extend to Limit.
 	MayEnd func(pos int64, why error) (bool, error)
 
 	// Unreadable is the last range that Beyond skipped because it could not be read, or nil.
@@ -36,9 +35,11 @@ type Damage struct {
 	Err      error  // the reason
 }
 
-// Run visits the entries and the damage from pos on. It returns the position where the entries end, which is Limit, or
-// a position that MayEnd accepted. why is then the reason that was passed to MayEnd.
-func (w *Walk) Run(pos int64) (stop int64, why error, err error) {
+// Run scans the segment from file position pos, and calls w.Entry for each valid entry and w.Damage for each damaged
+// range. It returns the position where the entries end. That is w.Limit, or the position of an invalid entry that
+// w.MayEnd has accepted as the end of the log. endReason then says why that entry is invalid.
+func (w *Walk) Run(pos int64) (stop int64, endReason error, err error) {
+	// tries counts the failed reads at pos. Setting it to -1 makes it 0 for the next position.
 	for tries := 0; pos < w.Limit; tries++ {
 		h, body, bad := w.EntryAt(pos)
 		switch {
@@ -105,7 +106,8 @@ func (w *Walk) EntryAt(pos int64) (h EntryHeader, body []byte, err error) {
 	return h, body, err
 }
 
-// follows checks that h is the next entry, or a later one if Known is false.
+// follows returns ErrBreak unless h can be the next entry of the scan. After damage, the exact position is unknown, so
+// any later entry is accepted.
 func (w *Walk) follows(h *EntryHeader) error {
 	if w.Known {
 		return h.Continues(w.At, w.Gaps)
@@ -116,8 +118,8 @@ func (w *Walk) follows(h *EntryHeader) error {
 	return nil
 }
 
-// damage visits the damaged range that starts at pos. h is the header there, or zero if it is invalid. It returns the
-// position where the walk continues.
+// damage determines how far the damage at file position pos extends, and reports it to w.Damage. h is the entry header
+// at pos, or zero if that is invalid. It returns the position where the scan continues.
 func (w *Walk) damage(pos int64, h EntryHeader, bad error) (next int64, err error) {
 	d := Damage{From: pos, Err: bad}
 	if w.Known {
@@ -128,17 +130,19 @@ func (w *Walk) damage(pos int64, h EntryHeader, bad error) (next int64, err erro
 	at, known := w.At, false
 	size := EntrySize(h.BodyLen)
 	fits := h.Kind != 0 && size <= w.Limit-pos
-	strange := errors.Is(bad, ErrBreak) // a valid entry, but not the next one
+	outOfOrder := errors.Is(bad, ErrBreak) // a valid entry, but not the next one
 	switch {
-	case fits && (w.follows(&h) == nil || strange && h.Index > w.At.Index):
+	case fits && (w.follows(&h) == nil || outOfOrder && h.Index > w.At.Index):
 		// The header is valid and continues the log, so the log position after the entry is known. Or the entry itself
 		// belongs elsewhere, but the next ones may follow it.
 		at, known = h.After(), true
 		next = pos + size
 		d.To = next
-	case fits && strange:
+	case fits && outOfOrder:
+		// The entry is intact, but has an old index. Search for the next header after it.
 		d.To = w.Resume(pos+size, &next)
 	default:
+		// The length cannot be trusted, so search from the next possible position of a header.
 		d.To = w.Resume(pos+EntryAlign, &next)
 	}
 	err = w.Damage(d)
@@ -146,13 +150,12 @@ func (w *Walk) damage(pos int64, h EntryHeader, bad error) (next int64, err erro
 	return next, err
 }
 
-// Resume finds where the walk can continue after damage. Starting at file position from, it searches for the header of
-// an entry later than w.At, and sets *next to its position, or to Limit if there is none. It returns the end of the
-// damaged range: normally *next, but the position after the last non-zero byte if no header was found and MayEnd is
-// set.
-func (w *Walk) Resume(from int64, next *int64) (to int64) {
+// Resume finds where the scan can continue after damage. Starting at fromPos, it searches the file for the header of an
+// entry later than w.At. It sets *next to that header's position, or to w.Limit if there is none. It returns the end of
+// the damaged range, which is normally *next.
+func (w *Walk) Resume(fromPos int64, next *int64) (to int64) {
 	*next = w.Limit
-	used := w.scan(from, func(at int64, h *EntryHeader) bool {
+	used := w.scan(fromPos, func(at int64, h *EntryHeader) bool {
 		if EntrySize(h.BodyLen) > w.Limit-at {
 			return true
 		}
@@ -160,6 +163,7 @@ func (w *Walk) Resume(from int64, next *int64) (to int64) {
 		return false
 	})
 	if *next == w.Limit && w.MayEnd != nil {
+		// No entry follows, and the log may end here. The trailing zeros are then unused space, not damage.
 		return min(used, w.Limit)
 	}
 	return *next
@@ -175,8 +179,9 @@ func (w *Walk) Beyond(pos int64, visit func(at int64, durableIndex uint64)) (use
 	})
 }
 
-// scan calls visit for each valid header of an entry after At, from pos on, until visit returns false. It returns the
-// position after the last byte that it has read and that is not zero, or that cannot be read.
+// scan searches the file from pos on for valid headers of entries later than w.At, and calls visit for each until visit
+// returns false. It skips unreadable blocks. It returns the position after the last non-zero byte that it has seen;
+// unreadable bytes count as non-zero.
 func (w *Walk) scan(pos int64, visit func(at int64, h *EntryHeader) bool) (used int64) {
 	pos = (pos + EntryAlign - 1) &^ (EntryAlign - 1)
 	used = pos

@@ -129,6 +129,7 @@ func Start(t testing.TB, version string, settings ...string) *Kafka {
 	dir, err := os.MkdirTemp("", "kafka")
 	require.NoError(t, err)
 	k, file := &Kafka{Address: fmt.Sprintf("127.0.0.1:%d", ports[0]), dir: dir}, filepath.Join(dir, "server.properties")
+	// Format the log directory with a fixed, arbitrary cluster id (-t).
 	format, lines := []string{"kafka.tools.StorageTool", "format", "-t", "enVlLWNvbXBhcmlzb24tMQ", "-c", file}, ""
 	for _, s := range settings {
 		if strings.HasPrefix(s, "--") {
@@ -184,7 +185,7 @@ func (k *Kafka) start(t testing.TB) {
 	started = true
 }
 
-// Crash kills Kafka, lets damage change its log directory, and starts it again.
+// Crash kills Kafka and starts it again. In between, it runs the callback, which may damage the log directory.
 func (k *Kafka) Crash(t testing.TB, damage func(logDir string)) {
 	t.Helper()
 	k.kill()

@@ -30,6 +30,7 @@ func Start(t testing.TB, o server.MemberOptions) *server.Member {
 // Stop stops a server, and closes the connections of its clients at once. Further calls have no effect.
 func Stop(t testing.TB, m *server.Member) {
 	t.Helper()
+	// An already cancelled context gives the clients no grace period.
 	now, cancel := context.WithCancel(context.Background())
 	cancel()
 	require.NoError(t, m.Stop(now))

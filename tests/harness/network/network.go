@@ -21,7 +21,8 @@ type Network struct {
 	links   map[[2]int]*link // by the numbers of sender and recipient
 }
 
-// New starts the proxies of nodes that do not run yet, and makes the nodes advertise them.
+// New puts a TCP proxy in front of each node, so that a test can cut the links between them. It adds a flag to each
+// node that advertises the proxy's address, so it must be called before the nodes start.
 func New(t testing.TB, nodes []*harness.Node) Network {
 	t.Helper()
 	n := Network{map[int]*proxy{}, map[[2]int]*link{}}
@@ -57,25 +58,26 @@ func (n Network) Direct(address string) string {
 	return address
 }
 
-// Start gives each node a cluster.conf with the proxies' addresses followed by lines, and starts the nodes.
-func (n Network) Start(nodes []*harness.Node, lines string) {
+// Start starts the nodes with a cluster.conf that lists the addresses of their proxies, and ends with extraConf.
+func (n Network) Start(nodes []*harness.Node, extraConf string) {
 	var addresses []string
 	for _, node := range nodes {
 		addresses = append(addresses, n.Advertised(node))
 	}
 	for _, node := range nodes {
-		node.Configure(harness.ClusterConf(addresses...) + lines)
+		node.Configure(harness.ClusterConf(addresses...) + extraConf)
 		node.Start()
 	}
 }
 
-// Cut blocks the connections that node from opens to node to, or unblocks them if cut is false.
-func (n Network) Cut(from, to int, cut bool) { n.links[[2]int{from, to}].setCut(cut) }
+// Cut blocks the connections that node fromID opens to node toID. If the last argument is false, it unblocks them.
+func (n Network) Cut(fromID, toID int, cut bool) { n.links[[2]int{fromID, toID}].setCut(cut) }
 
-// OneWay cuts all links from node id to other nodes if sends is true, and otherwise all links to it.
-func (n Network) OneWay(id int, sends bool) {
+// OneWay partitions a node in one direction. If outgoing is true, it blocks the connections that the node opens to its
+// peers, and otherwise those that its peers open to it.
+func (n Network) OneWay(id int, outgoing bool) {
 	for ends, k := range n.links {
-		if sends && ends[0] == id || !sends && ends[1] == id {
+		if outgoing && ends[0] == id || !outgoing && ends[1] == id {
 			k.setCut(true)
 		}
 	}
@@ -94,8 +96,8 @@ func (n Network) Heal() {
 	}
 }
 
-// proxy is a TCP proxy in front of a node, at the address that the node advertises. It finds out which node a
-// connection comes from, and passes it to the link between the two.
+// proxy is a TCP proxy in front of a node, at the address that the node advertises. It groups the incoming connections
+// into one link for each peer, so that a test can block the traffic from a single peer.
 type proxy struct {
 	listener net.Listener
 	target   string
@@ -104,7 +106,8 @@ type proxy struct {
 	tasks    sync.WaitGroup
 }
 
-// newProxy starts a proxy for the node at an address.
+// newProxy starts a TCP proxy that forwards to the address target until the test ends. links maps the id of each peer
+// to the set of its connections, which the test can block.
 func newProxy(t testing.TB, target string, links map[int]*link) *proxy {
 	t.Helper()
 	p := &proxy{listener: harness.Listen(t), target: target, links: links, clients: newLink()}
@@ -127,9 +130,10 @@ func (p *proxy) accept() {
 		if err != nil {
 			return
 		}
-		p.clients.keep(c) // until the link is known
+		p.clients.keep(c) // so that the cleanup closes c even if its sender is not yet identified
 		p.tasks.Go(func() {
 			defer p.clients.forget(c)
+			// k holds the connections from the same sender, which the test can block together.
 			k, first, err := p.identify(c)
 			if err == nil {
 				k.keep(c)
@@ -147,7 +151,7 @@ func (p *proxy) identify(c net.Conn) (k *link, first []byte, err error) {
 		return nil, nil, err
 	}
 	size := binary.LittleEndian.Uint32(first)
-	if size > 1<<10 {
+	if size > 1<<10 { // too large for the hello with which a node introduces itself
 		return p.clients, first, nil
 	}
 	first = append(first, make([]byte, size)...)
@@ -216,6 +220,7 @@ func (k *link) forget(c net.Conn) {
 
 // forward connects c to target, and copies data in both directions until either side closes. first holds the bytes that
 // were already read from c.
+// While the test has cut the link, all data is silently discarded.
 func (k *link) forward(c net.Conn, first []byte, target string) {
 	defer k.forget(c)
 	if k.isCut() { // drop all data

@@ -74,6 +74,7 @@ func Code(text string) string {
 	return "`" + text + "`"
 }
 
+// escaper escapes the characters that Markdown would interpret, and joins lines.
 var escaper = strings.NewReplacer(`\`, `\\`, "<", `\<`, "[", `\[`, "*", `\*`, "__", `\_\_`, "\n", " ")
 
 // Text returns plain text as one line of Markdown.

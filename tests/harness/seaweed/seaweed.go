@@ -116,7 +116,8 @@ func removeSockets(ports []int) {
 	}
 }
 
-// warmUp creates the bucket, and makes each kind of request once. The first ones can take many seconds.
+// warmUp sends each kind of S3 request once, because SeaweedFS can take many seconds for the first ones. The first
+// write also creates the bucket. The backup functions below serve only to generate requests, under the prefix "start".
 func (s *Server) warmUp() error {
 	ctx, b := s.t.Context(), s.Direct("start")
 	if err := repository.CheckAccess(ctx, b); err != nil {
@@ -217,10 +218,12 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request, transport http.Ro
 		return
 	}
 	if f.Stored {
+		// Let the request take effect, although the client gets an error.
 		forward.ServeHTTP(httptest.NewRecorder(), r)
 	}
 	code := map[int]string{http.StatusForbidden: "AccessDenied", http.StatusServiceUnavailable: "SlowDown"}[f.Status]
 	w.WriteHeader(f.Status)
+	// Echo the credentials, as some providers do, so that tests can check that Zue redacts them.
 	fmt.Fprintf(w, "<Error><Code>%s</Code><Message>not now, %s with %s</Message></Error>", code, AccessKey, SecretKey)
 }
 
@@ -237,7 +240,7 @@ type slowBody struct {
 	next time.Time // of the next read
 }
 
-// Read implements io.Reader.
+// Read implements io.Reader. It pauses as needed to deliver at most b.rate bytes per second.
 func (b *slowBody) Read(p []byte) (int, error) {
 	<-time.After(time.Until(b.next))
 	n, err := b.ReadCloser.Read(p)

@@ -19,6 +19,7 @@ import (
 // returns when each record is in its own object in o.Backup.Bucket, and the continuous backup has caught up.
 func Start(t testing.TB, o server.MemberOptions, records int) *server.Member {
 	t.Helper()
+	// Allow very short retention deadlines, and back up often, so that the test does not wait long.
 	o.Deadlines.Min, o.Backup.Interval = 100*time.Millisecond, 100*time.Millisecond
 	m := member.Start(t, o)
 	c, err := client.Dial(t.Context(), []string{m.Addr().String()}, client.Options{})

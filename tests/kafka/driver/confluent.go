@@ -22,7 +22,7 @@ func (confluent) version() string {
 // config adds the settings that all commands need.
 func (c confluent) config(settings kafka.ConfigMap) *kafka.ConfigMap {
 	settings["bootstrap.servers"] = strings.Join(c.servers, ",")
-	if version, _ := kafka.LibraryVersion(); version < 0x01070000 {
+	if version, _ := kafka.LibraryVersion(); version < 0x01070000 { // before librdkafka 1.7
 		// Otherwise, these versions can get stuck on a former coordinator: see docs/reference/clients.md.
 		settings["broker.address.ttl"] = 0
 	}
@@ -71,6 +71,7 @@ func (c confluent) produce(codec string, records iter.Seq[record]) error {
 	return err
 }
 
+// consume prints the first n records of partition 0 as JSON. It does not join a group.
 func (c confluent) consume(n int) error {
 	consumer, err := kafka.NewConsumer(c.config(kafka.ConfigMap{"group.id": "unused", "enable.auto.commit": false}))
 	if err != nil {

@@ -17,8 +17,8 @@ import (
 	"github.com/xdg-go/scram"
 )
 
-// saramaClient implements the driver's commands with sarama. It keeps the default of Config.Version, which is Kafka 1.0
-// in the old version of the library.
+// saramaClient implements the test driver's commands with the client library sarama. It leaves Config.Version at its
+// default, so the build with the old release of sarama speaks the protocol of Kafka 1.0.
 type saramaClient target
 
 func (saramaClient) version() string {

@@ -27,7 +27,7 @@ type Auth struct {
 	User, Password string
 }
 
-// flags adds the flags for the settings of a profile.
+// flags defines the connection and authentication flags, and binds them to the fields of p.
 func (p *Profile) flags(f *pflag.FlagSet) {
 	f.StringSliceVarP(&p.Nodes, "nodes", "b", nil,
 		"`host:port,...` of one or more nodes (default $ZUE_NODES, the current profile, or "+defaultNode+")")
@@ -68,6 +68,7 @@ func (l *Auth) Read(ctx context.Context, p Profile) (err error) {
 	l.User = p.User
 	switch {
 	case p.KeyFile != "":
+		// The server's admin key serves as the password, and the user name is derived from it.
 		l.Password, err = program.FirstLine(p.KeyFile, " \t\r\n")
 		l.User = api.KeyUser(l.Password)
 	case p.PasswordFile != "":

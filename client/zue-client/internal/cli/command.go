@@ -203,6 +203,7 @@ func WantArgs(names ...string) cobra.PositionalArgs {
 			return explainAddress(cmd, args, len(names), err)
 		}
 		if len(args) == len(names)+2 {
+			// Two surplus arguments may be a <host> <port>, as the commands append and read take them.
 			if address, invalid := parseAddress(args[0], args[1]); invalid == nil {
 				return fmt.Errorf("%w; to name a node, write --nodes %s", err, address)
 			}
@@ -211,9 +212,10 @@ func WantArgs(names ...string) cobra.PositionalArgs {
 	}
 }
 
-// explainAddress recognizes common mistakes in a command that takes n arguments beginning with <host> <port>, such as
-// writing "host:port". err is the result of checking the number of arguments, and may be nil.
-func explainAddress(cmd *cobra.Command, args []string, n int, err error) error {
+// explainAddress recognizes common mistakes in a command whose arguments begin with <host> <port>, such as writing
+// "host:port". wantArgs is the number of arguments that the command takes. err is the result of checking that number,
+// and may be nil.
+func explainAddress(cmd *cobra.Command, args []string, wantArgs int, err error) error {
 	if len(args) > 0 {
 		// SplitHostPort fails for an IPv6 address without brackets.
 		host, port, err := net.SplitHostPort(args[0])
@@ -221,7 +223,7 @@ func explainAddress(cmd *cobra.Command, args []string, n int, err error) error {
 			return program.Usagef("%q: must be two arguments: %s %s", args[0], host, port)
 		}
 	}
-	if len(args) > n && cmd.Name() == "append" {
+	if len(args) > wantArgs && cmd.Name() == "append" {
 		return fmt.Errorf("%w; write quotes around a key or value with spaces", err)
 	}
 	return err

@@ -80,9 +80,9 @@ func completeProfiles(*cobra.Command) []string {
 	return slices.Sorted(maps.Keys(all.Profiles))
 }
 
-// FromServer returns a shell completer that gets its values by calling list with the user's server. It offers nothing
-// if connecting would require a password prompt.
-func (a *App) FromServer(list func(ctx context.Context, s Server) []string) Completer {
+// FromServer returns a shell completer for values that come from the cluster, such as topic names. listValues fetches
+// them. The completer offers nothing if connecting would require a password prompt.
+func (a *App) FromServer(listValues func(ctx context.Context, s Server) []string) Completer {
 	return func(cmd *cobra.Command) []string {
 		ctx, cancel := context.WithTimeout(cmd.Context(), completionTimeout)
 		defer cancel()
@@ -90,7 +90,7 @@ func (a *App) FromServer(list func(ctx context.Context, s Server) []string) Comp
 		if err != nil || p.User != "" && p.PasswordFile == "" || a.Auth.Read(ctx, p) != nil {
 			return nil
 		}
-		return list(ctx, s)
+		return listValues(ctx, s)
 	}
 }
 

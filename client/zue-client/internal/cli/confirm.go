@@ -44,11 +44,11 @@ func (a *App) Confirm(ctx context.Context, s Server, yes bool, action string) er
 	return a.askUser(ctx, Printable(fmt.Sprintf("%s, in cluster %s?", action, where)))
 }
 
-// askUser asks a question on the terminal, and returns an error unless the answer is yes.
+// askUser asks the user to confirm a deletion, and returns an error unless the answer is yes.
 func (a *App) askUser(ctx context.Context, question string) error {
 	fmt.Fprintf(a.Stderr, "%s [y/N] ", question)
 	answer, size, err := NewLineReader(program.Interruptible(ctx, a.Stdin), maxMessage).Next()
-	if size == len(answer) {
+	if size == len(answer) { // size includes the newline, if there is one
 		fmt.Fprintln(a.Stderr) // the user has not ended the line
 	}
 	switch {

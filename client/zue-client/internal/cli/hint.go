@@ -33,6 +33,7 @@ func hint(err error) string {
 			return "to remove all records, use --before end"
 		}
 		if codeHints[refusal.Code] == hintCheckLog && errors.Is(err, client.ErrNotApplied) {
+			// The usual hint for this code says that the record may be in the log. Here it would be wrong.
 			// Only the request for a producer id has failed, so the record cannot be in the log.
 			return codeHints[wire.CodeInsufficientISR]
 		}
@@ -116,8 +117,8 @@ func (e *offsetError) hint() string {
 	return "the record has arrived in the meantime; try again"
 }
 
-// AddRange asks the server for the offsets of a partition, and adds them to an invalid_offset error. It returns other
-// errors unchanged.
+// AddRange adds the partition's valid range of offsets to an invalid_offset error, so that the user can be told what to
+// read instead. It returns err unchanged if it is another error, or if the range cannot be fetched.
 func AddRange(ctx context.Context, c *client.Client, p *client.Partition, err error) error {
 	var op *client.OpError
 	if !IsCode(err, wire.CodeInvalidOffset) || !errors.As(err, &op) {

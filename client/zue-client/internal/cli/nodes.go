@@ -80,12 +80,14 @@ func parseAddress(host, port string) (string, error) {
 	return net.JoinHostPort(host, strconv.FormatUint(n, 10)), nil
 }
 
-// ChooseServer resolves the addresses and authentication settings for a command. Flags take precedence. Missing
-// settings come from the profile that --profile names or, without that flag, from environment variables. The current
-// profile is used only if none of these sources provides an address.
+// ChooseServer resolves the addresses and authentication settings for a command. Each setting comes from the first of
+// these sources that has it:
+//  1. The flags.
+//  2. The saved profile that --profile names or, without that flag, the environment variables.
+//  3. The saved profile that "profile use" has made current, but only if the sources above provide no address.
 func (a *App) ChooseServer() (s Server, p Profile, err error) {
 	p, s.profile = a.fromFlags, a.profile
-	source := "--nodes"
+	source := "--nodes" // named in the error for an invalid address
 	if len(p.Nodes) == 0 {
 		source = NodesVariable
 	}

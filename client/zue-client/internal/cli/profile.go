@@ -33,22 +33,22 @@ type Profile struct {
 	KeyFile      string   `json:"key_file,omitempty"`
 }
 
-// or returns p with its unset fields filled in from other. It does not take over a password file that belongs to a
+// or returns p with its unset fields filled in from fallback. It does not take over a password file that belongs to a
 // different user.
-func (p Profile) or(other Profile) Profile {
+func (p Profile) or(fallback Profile) Profile {
 	if len(p.Nodes) == 0 {
-		p.Nodes = other.Nodes
+		p.Nodes = fallback.Nodes
 	}
-	p.TLS, p.CAFile = p.TLS || other.TLS, cmp.Or(p.CAFile, other.CAFile)
-	p.CertFile, p.CertKeyFile = cmp.Or(p.CertFile, other.CertFile), cmp.Or(p.CertKeyFile, other.CertKeyFile)
+	p.TLS, p.CAFile = p.TLS || fallback.TLS, cmp.Or(p.CAFile, fallback.CAFile)
+	p.CertFile, p.CertKeyFile = cmp.Or(p.CertFile, fallback.CertFile), cmp.Or(p.CertKeyFile, fallback.CertKeyFile)
 	if p.KeyFile != "" {
-		return p
+		return p // an admin key replaces the user and the password
 	}
 	if p.User == "" {
-		p.User, p.KeyFile = other.User, other.KeyFile
+		p.User, p.KeyFile = fallback.User, fallback.KeyFile
 	}
-	if p.User != "" && (other.User == "" || other.User == p.User) {
-		p.PasswordFile = cmp.Or(p.PasswordFile, other.PasswordFile)
+	if p.User != "" && (fallback.User == "" || fallback.User == p.User) {
+		p.PasswordFile = cmp.Or(p.PasswordFile, fallback.PasswordFile)
 	}
 	return p
 }
@@ -302,8 +302,10 @@ profile has a user but no password file, every command asks for the password.`,
 	})
 }
 
-// changedProfile returns old with the settings of the flags, and with absolute paths.
-func changedProfile(cmd *cobra.Command, given, old Profile) (p Profile, err error) {
+// changedProfile applies the flags of "profile set" to a saved profile. It validates the result, makes its paths
+// absolute, and refuses a password file or key file that other users can read.
+func changedProfile(cmd *cobra.Command, fromFlags, old Profile) (p Profile, err error) {
+	// Clear each saved setting whose flag was given, so that an empty flag value removes the setting.
 	for flag, setting := range map[string]*string{
 		"tls-ca":        &old.CAFile,
 		"tls-cert":      &old.CertFile,
@@ -315,11 +317,11 @@ func changedProfile(cmd *cobra.Command, given, old Profile) (p Profile, err erro
 			*setting = ""
 		}
 	}
-	if cmd.Flags().Changed("user") && given.User == "" {
+	if cmd.Flags().Changed("user") && fromFlags.User == "" {
 		old.User, old.PasswordFile = "", ""
 	}
 	old.TLS = old.TLS && !cmd.Flags().Changed("tls")
-	p = given.or(old)
+	p = fromFlags.or(old)
 	if p.Nodes, err = ParseNodes("--nodes", p.Nodes); err != nil {
 		return p, err
 	}

@@ -9,15 +9,15 @@ import (
 )
 
 // StartProgress draws a progress bar for the processing of standard input, unless the input is a terminal. If the size
-// of the input is known, the bar follows bytes. Otherwise it counts done, in the given unit, such as "records".
-func (a *App) StartProgress(what, unit string, done, bytes *atomic.Uint64) (stop func()) {
+// of the input is known, the bar shows bytesDone. Otherwise it shows itemsDone, in the given unit, such as "records".
+func (a *App) StartProgress(what, unit string, itemsDone, bytesDone *atomic.Uint64) (stop func()) {
 	if progress.IsTerminal(a.Stdin) {
 		return func() {}
 	}
 	if size := sizeOf(a.Stdin); size >= 0 {
-		return progress.Start(a.Stderr, what, "", size, func() int64 { return int64(bytes.Load()) })
+		return progress.Start(a.Stderr, what, "", size, func() int64 { return int64(bytesDone.Load()) })
 	}
-	return a.StartCounter(what, unit, done)
+	return a.StartCounter(what, unit, itemsDone)
 }
 
 // StartCounter draws the progress of work whose size is unknown.

@@ -8,12 +8,13 @@ import (
 // StallContext is a context that exceeds its deadline when an operation has made no progress for some time. Unlike a
 // fixed deadline, it lets many round trips, or a large transfer, finish on a slow link.
 type StallContext struct {
-	// The embedded context is the parent, and supplies Value. If ended supplied it, derived contexts would attach
-	// themselves directly to ended, and fail with context.Canceled instead of context.DeadlineExceeded.
+	// The embedded context is the parent, and supplies the Value method. If cancelCtx supplied it, derived contexts
+	// would attach themselves directly to cancelCtx, and fail with context.Canceled instead of
+	// context.DeadlineExceeded.
 	context.Context
-	ended   context.Context
-	timer   *time.Timer
-	timeout time.Duration
+	cancelCtx context.Context // supplies Done; timer cancels it
+	timer     *time.Timer
+	timeout   time.Duration
 }
 
 // WithStallTimeout returns a context that ends after timeout without a call of its method Progress. The caller must
@@ -28,12 +29,12 @@ func WithStallTimeout(parent context.Context, timeout time.Duration) (ctx *Stall
 }
 
 // Done implements context.Context.
-func (c *StallContext) Done() <-chan struct{} { return c.ended.Done() }
+func (c *StallContext) Done() <-chan struct{} { return c.cancelCtx.Done() }
 
 // Err implements context.Context.
 func (c *StallContext) Err() error {
-	err := c.ended.Err()
-	if err != nil && context.Cause(c.ended) == context.DeadlineExceeded {
+	err := c.cancelCtx.Err()
+	if err != nil && context.Cause(c.cancelCtx) == context.DeadlineExceeded {
 		return context.DeadlineExceeded
 	}
 	return err

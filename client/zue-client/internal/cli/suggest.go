@@ -24,13 +24,13 @@ func (a *App) suggestTopic(ctx context.Context, s Server, err error) error {
 	return err
 }
 
-// mostSimilar returns the name for which typed is most likely a typing mistake, or "" if there is none. Apart from
-// upper and lower case, it tolerates two wrong characters, or fewer if they would be half of the typed name.
-func mostSimilar(typed string, names []string) (best string) {
-	limit := min(2, (len(typed)-1)/2)
+// mostSimilar returns the name that the user most likely meant when they typed typedName, or "" if no name is close.
+// It ignores case, and allows an edit distance of at most 2 that is also less than half the length of typedName.
+func mostSimilar(typedName string, names []string) (best string) {
+	limit := min(2, (len(typedName)-1)/2)
 	for _, name := range names {
-		distance := levenshtein.ComputeDistance(strings.ToLower(typed), strings.ToLower(name))
-		if name != typed && distance <= limit {
+		distance := levenshtein.ComputeDistance(strings.ToLower(typedName), strings.ToLower(name))
+		if name != typedName && distance <= limit {
 			best = name
 			limit = distance - 1
 		}

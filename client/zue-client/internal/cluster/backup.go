@@ -67,8 +67,8 @@ has moved to that bucket are not included in the backups that this command write
 	return cmd
 }
 
-// openBackups opens the bucket or directory with the given name. If the client authenticates as a user, new files are
-// private, because the log of such a cluster contains credentials.
+// openBackups opens the bucket or directory with the given name. If the client authenticates, only their owner can
+// read new files, because the log of a cluster with users contains their credentials.
 func (a *app) openBackups(ctx context.Context, name string) (bucket.Bucket, error) {
 	if !location.IsURL(name) {
 		name = filepath.Clean(name)
@@ -80,9 +80,9 @@ func (a *app) openBackups(ctx context.Context, name string) (bucket.Bucket, erro
 	return b, nil
 }
 
-// backup backs up the log of s to the bucket into. If into is nil, it writes a tar archive to the path to, where "-"
-// means standard output. keep is the value of --keep.
-func (a *app) backup(ctx context.Context, s cli.Server, to string, into bucket.Bucket, keep int) error {
+// backup backs up the log of s to destBucket. If destBucket is nil, it writes a tar archive to destPath instead, where
+// "-" means standard output. keep is the number of backups to retain in the bucket, or 0 for all.
+func (a *app) backup(ctx context.Context, s cli.Server, destPath string, destBucket bucket.Bucket, keep int) error {
 	c, err := a.Dial(ctx, s, client.Options{})
 	if err != nil {
 		return err
@@ -110,26 +110,26 @@ func (a *app) backup(ctx context.Context, s cli.Server, to string, into bucket.B
 	}}
 	var r backup.Result
 	switch {
-	case into != nil:
-		r, err = backup.ToBucket(ctx, from, into, o)
-	case to == "-":
+	case destBucket != nil:
+		r, err = backup.ToBucket(ctx, from, destBucket, o)
+	case destPath == "-":
 		if r, err = backup.ToArchive(ctx, from, a.Stdout, o); err != nil {
 			err = cli.OutputError(err)
 		}
 	default:
-		r, err = a.archiveTo(ctx, from, to, o)
+		r, err = a.archiveTo(ctx, from, destPath, o)
 	}
 	if stopProgress != nil {
 		stopProgress()
 	}
 	if damage, ok := errors.AsType[*backup.DamageError](err); ok {
-		a.readDamage(ctx, c, damage)
+		a.readDamage(ctx, c, damage) // makes the server notice the damage and repair it
 	}
 	if err != nil {
 		return err
 	}
 	a.warnOfTiered(ctx, c)
-	return a.reportBackup(r, to)
+	return a.reportBackup(r, destPath)
 }
 
 // warnOfTiered warns if the cluster has records in tiered storage, because a backup does not include them.
@@ -159,6 +159,7 @@ func (a *app) archiveTo(
 	if err == nil {
 		err = failed
 	}
+	// The log of a cluster with users contains their credentials, so its archive stays private.
 	if err == nil && !a.Auth.HasCredentials() {
 		err = os.Chmod(f.Name(), 0o644) // CreateTemp lets only the owner read it
 	}

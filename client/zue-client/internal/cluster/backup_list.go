@@ -52,8 +52,8 @@ type backupListing struct {
 	Bytes       int64              `json:"bytes"`
 	BaseBackups []listedBaseBackup `json:"base_backups"`
 	Ranges      []restoreWindow    `json:"restorable"`
-	// Tiered counts the objects with tiered records, even if only a restore to an earlier time needs them. Bytes
-	// includes them.
+	// Tiered and TieredBytes are the number and size of the objects of tiered storage, including objects that only a
+	// restore to an earlier time needs. Bytes includes TieredBytes.
 	Tiered      int      `json:"tiered_objects,omitempty"`
 	TieredBytes int64    `json:"tiered_bytes,omitempty"`
 	Problems    []string `json:"problems"`
@@ -68,8 +68,8 @@ type listedBaseBackup struct {
 	Damaged   bool      `json:"damaged,omitempty"`
 }
 
-// restoreWindow is a period to any instant of which the backup can be restored. The offsets are the global end offsets
-// of a log that is restored to From and to Until.
+// restoreWindow is a period for point-in-time recovery: the backup can be restored to any instant between From and
+// Until. FromOffset and EndOffset are the end offsets of the log at these two times, counted across all partitions.
 type restoreWindow struct {
 	From       time.Time `json:"from"`
 	Until      time.Time `json:"until"`
@@ -77,7 +77,10 @@ type restoreWindow struct {
 	EndOffset  uint64    `json:"end_offset"`
 }
 
+// listBackups implements "backup list" for a bucket or directory. It fails if there is no backup, or if it finds
+// problems.
 func (a *app) listBackups(ctx context.Context, name string) error {
+	// If name refers to a single backup, list the location that contains it.
 	name, _ = repository.SplitLocation(name)
 	b, err := a.openBackups(ctx, name)
 	if err != nil {
@@ -88,7 +91,8 @@ func (a *app) listBackups(ctx context.Context, name string) error {
 		return err
 	}
 	if len(contents.BaseBackups) == 0 {
-		_, err := contents.Plan(repository.Point{}) // it says why
+		// planning a restore fails with an error that explains what is missing
+		_, err := contents.Plan(repository.Point{})
 		return err
 	}
 	problems := contents.Problems()
@@ -145,7 +149,8 @@ func (l *backupListing) String() string {
 	if l.Cluster != "" {
 		text += "\n"
 		for _, r := range l.Ranges {
-			from := r.From.Add(time.Second - 1).Truncate(time.Second) // so that restore accepts it
+			// round up, so that a restore accepts the printed time
+			from := r.From.Add(time.Second - 1).Truncate(time.Second)
 			until := slices.MaxFunc([]time.Time{from, r.Until}, time.Time.Compare)
 			text += fmt.Sprintf("restorable: from %s to %s, global offsets %d to %d\n",
 				from.Format(time.RFC3339), until.Format(time.RFC3339), r.FromOffset, r.EndOffset)

@@ -22,6 +22,7 @@ func (a *app) canStopCommand() *cobra.Command {
 	}, 1, a.canStop)
 }
 
+// canStop prints whether the cluster stays available if a node is stopped. If not, the command exits with code 1.
 func (a *app) canStop(ctx context.Context, s cli.Server, node uint16) error {
 	poll, _, err := a.pollCluster(ctx, s)
 	if err != nil {

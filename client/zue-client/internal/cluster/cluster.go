@@ -26,9 +26,10 @@ func (a *app) clusterCommand() *cobra.Command {
 	return cmd
 }
 
-// nodeCommand sets up cmd to take a node id of at least minID as its only argument, and to call do. It returns cmd.
+// nodeCommand sets up cmd to take a node id of at least minID as its only argument, and to pass it to action. It
+// returns cmd.
 func (a *app) nodeCommand(
-	cmd *cobra.Command, minID uint64, do func(ctx context.Context, s cli.Server, node uint16) error,
+	cmd *cobra.Command, minID uint64, action func(ctx context.Context, s cli.Server, node uint16) error,
 ) *cobra.Command {
 	cmd.Args = cli.WantArgs("id")
 	cmd.RunE = a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
@@ -36,7 +37,7 @@ func (a *app) nodeCommand(
 		if err != nil {
 			return err
 		}
-		return do(cmd.Context(), s, node)
+		return action(cmd.Context(), s, node)
 	})
 	return cmd
 }
@@ -63,6 +64,8 @@ func (a *app) transferCommand() *cobra.Command {
 	}, 0, a.transfer)
 }
 
+// transfer starts a transfer of the leadership to a node, and polls until that node is the leader. If node is 0, the
+// current leader chooses its successor.
 func (a *app) transfer(ctx context.Context, s cli.Server, node uint16) error {
 	return a.WithClient(ctx, s, client.Options{}, func(ctx context.Context, c *client.Client) error {
 		to, err := c.Transfer(ctx, node)

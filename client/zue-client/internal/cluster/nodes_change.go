@@ -102,7 +102,8 @@ func (a *app) join(ctx context.Context, s cli.Server, n newcomer, replace, force
 		return err
 	}
 	request := api.NewNode{Node: n.node, Address: n.address, Replace: replace, Force: force}
-	// The leader checks the node id too, but checkNewcomer would first advise starting a node with the wrong id.
+	// Check that the node id suits the request. The leader checks that too, but by then checkNewcomer could already
+	// have advised the user to start a node with the wrong id.
 	if poll.Leader != nil {
 		if reason := poll.AgainstNumber(request); reason != "" {
 			return errors.New(reason)
@@ -112,7 +113,7 @@ func (a *app) join(ctx context.Context, s cli.Server, n newcomer, replace, force
 	if err != nil {
 		return err
 	}
-	request.Incarnation = st.Cluster.Incarnation
+	request.Incarnation = st.Cluster.Incarnation // identifies the node's data directory, like Kafka's directory id
 	w := &stallDetector{timeout: a.Timeout}
 	for {
 		reason := "no node leads"
@@ -120,7 +121,8 @@ func (a *app) join(ctx context.Context, s cli.Server, n newcomer, replace, force
 			reason = err.Error()
 		} else if poll.Leader != nil {
 			if address, _ := poll.Listed(n.node); address != n.address {
-				// The leader checks this too, but it sees only the nodes that it can reach.
+				// The leader does not list the node yet, so request the change, unless there is a reason against it.
+				// The leader looks for such reasons too, but it sees only the nodes that it can reach.
 				if objection := poll.AgainstAdding(request); objection != "" {
 					return errors.New(objection)
 				}
@@ -132,6 +134,7 @@ func (a *app) join(ctx context.Context, s cli.Server, n newcomer, replace, force
 				}
 			}
 			p := poll.progress(n)
+			// A learner that has caught up also counts as joined, if the leader does not promote it soon.
 			if p.voter || p.ready && w.unchangedFor(p.state) >= promotionTime {
 				return a.printJoined(poll, n, p.voter)
 			}
@@ -197,24 +200,27 @@ type joinProgress struct {
 	state string // a description for the user, which changes whenever the node makes progress
 }
 
-// progress returns how far n has come in joining the cluster. The poll must have found a leader.
+// progress returns how far the new node n has come in joining the cluster, according to its own status and that of the
+// leader. The poll must have found a leader.
 func (poll *statusPoll) progress(n newcomer) joinProgress {
 	view, c := poll.Node(n.node), poll.Leader.Cluster
 	switch listed, _ := poll.Listed(n.node); {
 	case view == nil || listed != n.address:
 		return joinProgress{state: "the leader has not added it yet"}
 	case view.Err != nil:
-		for _, r := range c.Replicas { // the node may not have copied this client's user yet
+		// Users are stored in the log, so a node that is still catching up may not know this client's user yet.
+		for _, r := range c.Replicas {
 			if r.Node == n.node && r.Kind != "voter" && cli.IsCode(view.Err, wire.CodeUnauthenticated) {
 				state := fmt.Sprintf("it has the records before offset %d, and cannot authenticate this client", r.End)
 				return joinProgress{state: state}
 			}
 		}
 		return joinProgress{state: view.NoResponse()}
-	case c.Node == n.node:
+	case c.Node == n.node: // the new node is already the leader
 		return joinProgress{voter: true}
 	}
 	for _, r := range c.Replicas {
+		// While a machine is being replaced, two replicas have the same node id. Their incarnations tell them apart.
 		if r.Node != n.node || r.Incarnation != view.Status.Cluster.Incarnation {
 			continue
 		}
@@ -337,7 +343,8 @@ func (a *app) remove(ctx context.Context, s cli.Server, nodes []uint16) error {
 				return a.printRemoved(nodes, requested)
 			}
 			if len(left) > 0 && !poll.Leader.Cluster.Changing {
-				// The leader checks this too, but it sees only the nodes that it can reach.
+				// Look for reasons against the removal. The leader does so too, but it sees only the nodes that it can
+				// reach.
 				if objection := poll.AgainstRemoving(left); objection != "" && !requested {
 					return errors.New(objection)
 				}

@@ -37,12 +37,14 @@ lists the topics with the highest throughput.`,
 	return cmd
 }
 
+// status prints the status of a cluster or a single server. If check is set, any warning makes the command exit with
+// code 1.
 func (a *app) status(ctx context.Context, s cli.Server, check bool) error {
 	poll, asked, err := a.pollCluster(ctx, s)
 	var text []byte
 	var healthy bool
 	switch {
-	case errors.Is(err, errNoCluster):
+	case errors.Is(err, errNoCluster): // a single server, whose status is valid despite the error
 		asked.Warnings = append(asked.Warnings, health.BucketWarnings(asked.Bucket)...)
 		text, healthy = a.statusText(asked), asked.Failed == "" && len(asked.Warnings) == 0
 	case err != nil:
@@ -150,7 +152,7 @@ func addTransactions(t *cli.Table, st *api.TransactionsStatus) {
 		st.Open, name, units.Duration(time.Duration(st.Oldest.AgeSeconds)*time.Second))
 }
 
-// addTopics adds the busiest topics, unless there is only the default one.
+// addTopics adds the busiest topics to the output of status, unless the built-in topic "default" is the only one.
 func addTopics(t *cli.Table, topics *api.TopicsStatus) {
 	if topics.Count <= 1 {
 		return

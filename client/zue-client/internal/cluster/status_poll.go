@@ -27,7 +27,8 @@ type statusPoll struct{ health.Cluster }
 var errNoCluster = errors.New("this server is not part of a cluster")
 
 // pollCluster asks s for its status, and then every other node of its cluster. The second result is the status of s.
-// It fails only if s does not respond, or with errNoCluster if s is a single server; that status is then still valid.
+// It is an error if s does not respond, but not if another node does not. If s is a single server, pollCluster returns
+// its status together with errNoCluster.
 func (a *app) pollCluster(ctx context.Context, s cli.Server) (*statusPoll, client.Status, error) {
 	poll, asked, err := a.pollNodes(ctx, s)
 	if err == nil && asked.Role == api.RoleAlone {
@@ -55,7 +56,7 @@ func (a *app) pollNodes(ctx context.Context, s cli.Server) (*statusPoll, client.
 	setStatus(&poll.Nodes[0], &asked)
 	for a.discover(ctx, poll) { // each status may name more nodes
 	}
-	poll.addMembers()
+	poll.addMembers() // also list the members whose addresses are unknown
 	return &statusPoll{health.NewCluster(poll.Nodes)}, asked, nil
 }
 
@@ -64,8 +65,8 @@ func setStatus(n *health.Node, st *client.Status) {
 	n.Status, n.JSON, n.Received, n.Dialed = &st.Status, st.JSON, st.Received, st.Address
 }
 
-// discover asks the nodes that the statuses in poll mention, but that have not been asked yet, and adds them to poll.
-// It reports whether there were any such nodes.
+// discover finds the nodes that the statuses in poll mention but that have not been asked yet. It fetches their status
+// and adds them to poll. It reports whether there were any such nodes.
 func (a *app) discover(ctx context.Context, poll *statusPoll) bool {
 	var fresh []health.Node
 	for _, known := range poll.Nodes {
@@ -88,9 +89,9 @@ func (a *app) discover(ctx context.Context, poll *statusPoll) bool {
 	return len(fresh) > 0
 }
 
-// fetchStatus gets the status of n and stores it in n. It fails if the server at n's address is another node, or a
-// single server with a cluster id other than cluster.
-func (a *app) fetchStatus(ctx context.Context, n *health.Node, cluster string) error {
+// fetchStatus gets the status of n and stores it in n. It fails if the server at n's address has another node id, or is
+// a single server that does not belong to the cluster with the given clusterID.
+func (a *app) fetchStatus(ctx context.Context, n *health.Node, clusterID string) error {
 	if n.Address == "" {
 		return errors.New("it has announced no external address")
 	}
@@ -100,7 +101,7 @@ func (a *app) fetchStatus(ctx context.Context, n *health.Node, cluster string) e
 		return err
 	case st.Cluster.Node != n.ID:
 		return fmt.Errorf("%s is node %d", n.Address, st.Cluster.Node)
-	case st.Role == api.RoleAlone && st.Cluster.ID != cluster:
+	case st.Role == api.RoleAlone && st.Cluster.ID != clusterID:
 		return fmt.Errorf("%s: %w", n.Address, errNoCluster)
 	}
 	setStatus(n, st)
@@ -114,9 +115,9 @@ func (a *app) statusAt(parent context.Context, address string, timeout time.Dura
 	o := a.Auth.Options(client.Options{NoRetry: true, DialTimeout: timeout, StallTimeout: timeout})
 	c, err := client.Dial(ctx, []string{address}, o)
 	if cli.IsCode(err, wire.CodeOverloaded) && o.User != "" {
-		// A new node cannot authenticate users yet, and reports its status to anyone.
+		// A new node responds with this code because it cannot authenticate users yet. It reports its status to anyone.
 		o.User, o.Password = "", ""
-		ctx.Progress()
+		ctx.Progress() // restarts the timeout
 		c, err = client.Dial(ctx, []string{address}, o)
 	}
 	if err != nil {

@@ -49,7 +49,8 @@ Such records are always skipped if they precede the last record in tiered storag
 	return cmd
 }
 
-// verification is the result of "cluster verify", which compares the nodes' logs at the global offsets [From, To).
+// verification is the result of "cluster verify", which compares the nodes' logs in the range [From, To). All offsets
+// here are global offsets, which count the records of all partitions.
 type verification struct {
 	Same        bool     `json:"same"`
 	From        uint64   `json:"from"`
@@ -63,11 +64,13 @@ type verification struct {
 	Positions []nodePosition `json:"positions,omitempty"`
 	Records   []nodeRecord   `json:"records,omitempty"`
 
-	hashedFrom uint64           // from this global offset on, comparing chain hashes is sufficient
+	// from this offset on, the logs are compared by their hashes; before it, record by record
+	hashedFrom uint64
 	clients    []*client.Client // one for each of Nodes
 }
 
-// nodePosition describes the log entry that one node has at the global offset where the nodes' logs differ.
+// nodePosition describes the Raft log entry that one node has at the point where the nodes' logs differ. ChainHash
+// covers that entry and all earlier ones.
 type nodePosition struct {
 	Node      uint16 `json:"node"`
 	Index     uint64 `json:"index"`
@@ -77,6 +80,8 @@ type nodePosition struct {
 	ChainHash string `json:"chain_hash"` // 16 hexadecimal digits, because some JSON readers round 64-bit numbers
 }
 
+// verify implements "cluster verify". The command exits with code 1 if the nodes' logs differ, or if a node does not
+// respond.
 func (a *app) verify(ctx context.Context, s cli.Server, from, to uint64) error {
 	poll, v, err := a.compare(ctx, s, from, to)
 	// Retention and compaction may have removed entries since the nodes reported their offsets.
@@ -110,8 +115,11 @@ func hasLog(n *health.Node) bool {
 		n.Status.Role != api.RoleRemoved
 }
 
-// compare compares the logs of all reachable nodes at the global offsets [from, to), as far as all of them have
-// committed these records. It fails if fewer than two nodes have the log.
+// compare compares the logs of all reachable nodes at the offsets [from, to), which count the records of all
+// partitions. It stops at the last record that all nodes have committed, and fails if fewer than two have the log.
+//
+// Nodes have hashes only for the newer part of the log, which begins at v.hashedFrom. The older part is compared record
+// by record.
 func (a *app) compare(ctx context.Context, s cli.Server, from, to uint64) (*statusPoll, *verification, error) {
 	poll, _, err := a.pollCluster(ctx, s)
 	if err != nil {
@@ -141,7 +149,8 @@ func (a *app) compare(ctx context.Context, s cli.Server, from, to uint64) (*stat
 		ranges = append(ranges, fmt.Sprintf("node %d has global offsets %d to before %d",
 			n.ID, n.Status.FirstOffset, n.Status.CommittedOffset))
 	}
-	v.From = max(v.From, first, min(tiered, v.hashedFrom)) // fetches of the whole log begin after the tiered records
+	// Records up to the last one in tiered storage cannot be fetched, so skip them unless hashes cover them.
+	v.From = max(v.From, first, min(tiered, v.hashedFrom))
 	v.hashedFrom = min(max(v.hashedFrom, v.From), v.To)
 	switch {
 	case len(v.Nodes) < 2:
@@ -161,11 +170,12 @@ func (a *app) compare(ctx context.Context, s cli.Server, from, to uint64) (*stat
 	return poll, v, err
 }
 
-// compareHashes finds the first global offset from v.hashedFrom on at which the nodes' logs differ, if there is one,
-// and stores it in v. It uses binary search: an entry's chain hash covers all earlier entries, so hashes that differ at
+// compareHashes finds the first offset in [v.hashedFrom, v.To) at which the nodes' logs differ, if there is one, and
+// stores it in v. It uses binary search: an entry's chain hash covers all earlier entries, so hashes that differ at
 // one offset differ at all later ones.
 func (a *app) compareHashes(ctx context.Context, v *verification) error {
 	var failed error
+	// differ returns each node's entry at an offset if they are not all equal, and otherwise nil.
 	differ := func(offset uint64) []client.LogPosition {
 		positions, err := v.positionsAt(a.Limit(ctx), offset)
 		failed = errors.Join(failed, err)

@@ -23,15 +23,16 @@ import (
 // recover, salvage and state transfer. So verify reads these records from all nodes. Because nodes clean at different
 // times, a node may be missing deleted or overwritten records, but no others.
 
-// maxSuspects limits how many records verify remembers that some nodes are missing, while it looks for newer records
-// with their keys to prove that compaction removed them. With three nodes, this many take about 400 MB.
+// maxSuspects limits the memory of "cluster verify". A suspect is a record that some nodes are missing. It is
+// remembered until a newer record with the same key shows that compaction may have removed it. With three nodes, this
+// many suspects take about 400 MB.
 const maxSuspects = 1 << 20
 
-// nodeRecord is the record that a node has at a global offset.
+// nodeRecord describes, for the output of "cluster verify", the record that one node has where the nodes' logs differ.
 type nodeRecord struct {
 	Node      uint16 `json:"node"`
 	Missing   bool   `json:"missing,omitempty"`
-	Topic     string `json:"topic,omitempty"` // unless it was deleted, or no client may see it
+	Topic     string `json:"topic,omitempty"` // empty if the topic was deleted or is hidden from clients
 	Partition int    `json:"partition"`
 	Offset    uint64 `json:"offset"`
 	Hash      string `json:"hash,omitempty"` // of the key, the value, the headers and the timestamp
@@ -55,6 +56,7 @@ type logReader struct {
 	at   uint64 // global offset of the current record; math.MaxUint64 after the last one
 }
 
+// advance moves to the node's next record. At the end, it sets r.at to math.MaxUint64, which sorts after all offsets.
 func (r *logReader) advance(ctx context.Context) error {
 	if r.tail.Next(ctx) {
 		r.at = r.tail.GlobalOffset()
@@ -149,6 +151,7 @@ func (a *app) compareRecords(ctx context.Context, v *verification) error {
 		return c.found == nil, err
 	})
 	if err == nil && c.found == nil {
+		// Check that compaction or retention explains each record that only some nodes have.
 		err = c.findOverwrites(ctx)
 	}
 	if c.found != nil {
@@ -157,7 +160,8 @@ func (a *app) compareRecords(ctx context.Context, v *verification) error {
 	return err
 }
 
-// lastStableOffset returns the global offset up to which all nodes serve records.
+// lastStableOffset returns the offset in the whole log up to which every node serves records. An open transaction holds
+// it back.
 func (c *comparison) lastStableOffset(ctx context.Context) (uint64, error) {
 	stable := uint64(math.MaxUint64)
 	for i, cl := range c.clients {
@@ -172,20 +176,20 @@ func (c *comparison) lastStableOffset(ctx context.Context) (uint64, error) {
 
 // compare checks one global offset, given the readers of the nodes that have a record there. It sets c.found if the
 // records differ, or if a node is missing a record that neither retention nor compaction can have removed.
-func (c *comparison) compare(ctx context.Context, have []*logReader) error {
-	t := have[0].tail
-	c.clearSuspect(t)
-	if slices.ContainsFunc(have[1:], func(r *logReader) bool { return !sameRecord(t, r.tail) }) {
-		c.found = new(c.describe(have))
+func (c *comparison) compare(ctx context.Context, holders []*logReader) error {
+	t := holders[0].tail
+	c.clearSuspect(t) // this record explains why an older one with its key is missing from some nodes
+	if slices.ContainsFunc(holders[1:], func(r *logReader) bool { return !sameRecord(t, r.tail) }) {
+		c.found = new(c.describe(holders))
 		return nil
 	}
-	if len(have) == len(c.Nodes) {
+	if len(holders) == len(c.Nodes) {
 		return nil
 	}
 	c.Removed++
 	p, r := t.Partition(), t.Record()
 	if known, ok := c.topics[p.Topic()]; ok && !known.compacted && !known.removed(p.Number(), r.Offset) {
-		delete(c.topics, p.Topic()) // the record may have expired since
+		delete(c.topics, p.Topic()) // reload the cached log start offsets, because the record may have expired since
 	}
 	topic, err := c.topic(ctx, p.Topic())
 	switch {
@@ -193,13 +197,14 @@ func (c *comparison) compare(ctx context.Context, have []*logReader) error {
 		return err
 	case topic.removed(p.Number(), r.Offset):
 	case !topic.compacted || r.Key == nil:
-		c.found = new(c.describe(have))
-	case r.Value == nil: // a tombstone
+		c.found = new(c.describe(holders))
+	case r.Value == nil: // compaction can remove a tombstone even without a newer record
 	case len(c.suspects) == maxSuspects:
 		return fmt.Errorf("some nodes have compacted more than %d keys that others have not: "+
-			"retry later, or compare a part with --to %d", maxSuspects, have[0].at)
+			"retry later, or compare a part with --to %d", maxSuspects, holders[0].at)
 	default:
-		c.suspects[keyOf(t)] = c.describe(have)
+		// Compaction explains the absence only if a newer record with this key turns up. Remember it until then.
+		c.suspects[keyOf(t)] = c.describe(holders)
 	}
 	return nil
 }
@@ -256,8 +261,9 @@ func (c *comparison) clearSuspect(t *client.Tail) {
 	}
 }
 
-// findOverwrites searches the rest of the log for newer records with the keys in c.suspects, which some nodes are
-// missing. It sets c.found to the earliest suspect whose absence neither compaction nor retention explains.
+// findOverwrites checks the records in c.suspects, which are missing from some nodes. Compaction explains such a record
+// if the rest of the log has a newer one with the same key. findOverwrites sets c.found to the earliest suspect that
+// neither compaction nor retention explains.
 func (c *comparison) findOverwrites(ctx context.Context) error {
 	// A record that is appended during the first round may overwrite a suspect. The second round finds it.
 	from := c.hashedFrom
@@ -298,13 +304,14 @@ func sameRecord(a, b *client.Tail) bool {
 		same(x.Key, y.Key) && same(x.Value, y.Value) && slices.EqualFunc(x.Headers, y.Headers, sameHeader)
 }
 
-// describe returns what each node has at the global offset of the readers.
-func (c *comparison) describe(have []*logReader) difference {
-	d := difference{offset: have[0].at}
+// describe reports which record each node has at an offset where the logs differ. holders are the readers of the nodes
+// that have a record there. All other nodes are reported as missing it.
+func (c *comparison) describe(holders []*logReader) difference {
+	d := difference{offset: holders[0].at}
 	for _, node := range c.Nodes {
 		r := nodeRecord{Node: node, Missing: true}
-		if i := slices.IndexFunc(have, func(r *logReader) bool { return r.node == node }); i >= 0 {
-			p, record := have[i].tail.Partition(), have[i].tail.Record()
+		if i := slices.IndexFunc(holders, func(r *logReader) bool { return r.node == node }); i >= 0 {
+			p, record := holders[i].tail.Partition(), holders[i].tail.Record()
 			hash := sha256.Sum256(batch.Append(nil, []batch.Record{record}, 0))
 			r = nodeRecord{
 				Node:      node,

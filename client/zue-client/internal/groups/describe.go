@@ -16,6 +16,8 @@ import (
 	"github.com/zue-log/zue/net/wire"
 )
 
+// describeGroup implements "group describe" for the group args[0]. Settings can exist without their group, so the error
+// for an unknown group mentions them.
 func (a *app) describeGroup(ctx context.Context, c *client.Client, args []string) error {
 	g, err := c.Group(ctx, args[0])
 	if err != nil && !cli.IsCode(err, wire.CodeUnknownGroup) {
@@ -84,6 +86,7 @@ func partitionsOf(g *api.Group) []groupPartition {
 		for _, assigned := range m.Assignment {
 			for _, index := range assigned.Partitions {
 				k := key{assigned.Topic, index}
+				// -1, -1, 0: no committed offset, end offset or lag, unless the next loop finds them.
 				all[k] = groupPartition{assigned.Topic, index, -1, -1, 0, m.ClientID, hostOf(&m)}
 			}
 		}

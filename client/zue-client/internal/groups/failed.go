@@ -62,6 +62,8 @@ A job stays in the list until "group redrive" delivers it again, or "group forge
 	return cmd
 }
 
+// listFailedJobs implements "group failed". It prints the records ("jobs") on which the named share groups, or all of
+// them, have given up.
 func (a *app) listFailedJobs(ctx context.Context, c *client.Client, groups []string, topic string) error {
 	if len(groups) == 0 {
 		all, err := a.allGroups(ctx, c)
@@ -83,6 +85,7 @@ func (a *app) listFailedJobs(ctx context.Context, c *client.Client, groups []str
 		}
 		a.warnOfUnlisted(group, &response)
 		ranges = append(ranges, a.jobRanges(group, response.Jobs)...)
+		// Unwritten and Unlisted count failed jobs whose offsets the server cannot report.
 		complete = complete && response.Unwritten == 0 && response.Unlisted == 0
 	}
 	if len(ranges) == 0 && complete {
@@ -95,8 +98,8 @@ func (a *app) listFailedJobs(ctx context.Context, c *client.Client, groups []str
 	return a.PrintList(jobTable(ranges), items)
 }
 
-// warnOfUnlisted warns about failed jobs whose offsets are not in the response, either because their dead letters have
-// not been written yet or because the group had no memory for them.
+// warnOfUnlisted warns if a share group has given up on records ("jobs") whose offsets the server cannot report: either
+// they have not been written to the dead-letter topic yet, or the group had no memory left for their offsets.
 func (a *app) warnOfUnlisted(group string, response *api.FailedJobs) {
 	if response.Unwritten > 0 {
 		a.Warn("group %q has not written %s yet, and cannot list or redrive these jobs until then: "+
@@ -160,6 +163,8 @@ Jobs of deleted topics are not listed. redrive neither reads nor changes the dea
 	return cmd
 }
 
+// redrive implements "group redrive", which makes a share group deliver the records that it has given up on again. The
+// command exits with code 1 if the group no longer knows the offsets of some of them.
 func (a *app) redrive(ctx context.Context, c *client.Client, group, topic string) error {
 	response, err := c.RedriveJobs(ctx, api.JobQuery{Group: group, Topic: topic})
 	if err != nil {

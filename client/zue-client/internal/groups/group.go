@@ -50,24 +50,25 @@ unfinished records. Only Kafka clients are shown as its members.`,
 	return cmd
 }
 
-// admin sets cmd.RunE to connect to the cluster and call do, which sends group requests to the leader. It returns cmd.
+// admin sets cmd.RunE to connect to the cluster and run action, which sends group requests to the leader. It returns
+// cmd.
 func (a *app) admin(
-	cmd *cobra.Command, do func(ctx context.Context, c *client.Client, args []string) error,
+	cmd *cobra.Command, action func(ctx context.Context, c *client.Client, args []string) error,
 ) *cobra.Command {
 	cmd.RunE = a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) error {
 		return a.withLeader(cmd.Context(), s, func(ctx context.Context, c *client.Client) error {
-			return do(ctx, c, args)
+			return action(ctx, c, args)
 		})
 	})
 	return cmd
 }
 
-// withLeader connects to s and calls do, which sends group or transaction requests to the leader. Self-explanatory
-// error responses are reduced to the server's message.
+// withLeader connects to s and runs action, whose group or transaction requests the client routes to the leader. If the
+// error is self-explanatory, such as "unknown group", withLeader returns only the server's message.
 func (a *app) withLeader(
-	ctx context.Context, s cli.Server, do func(ctx context.Context, c *client.Client) error,
+	ctx context.Context, s cli.Server, action func(ctx context.Context, c *client.Client) error,
 ) error {
-	return plainRefusal(a.WithClient(ctx, s, client.Options{}, do))
+	return plainRefusal(a.WithClient(ctx, s, client.Options{}, action))
 }
 
 // plainRefusal reduces a self-explanatory error response, such as "unknown group", to the server's message. The name of
@@ -120,7 +121,7 @@ func (a *app) listGroups(ctx context.Context, c *client.Client) error {
 	for _, g := range all {
 		s := groupSummary{g.Name, g.Type, g.State, g.Members, &g.Lag}
 		lag := fmt.Sprint(g.Lag)
-		if g.Hidden > 0 {
+		if g.Hidden > 0 { // the group has offsets in topics that the user may not describe
 			s.Lag, lag = nil, "?"
 		}
 		items = append(items, s)

@@ -117,20 +117,22 @@ type resetOffset struct {
 	New       int64  `json:"new"`
 }
 
+// resetGroup implements "group reset", and prints the old and the new offset of each partition.
 func (a *app) resetGroup(ctx context.Context, c *client.Client, r api.Reset) error {
 	result, err := c.ResetGroup(ctx, r)
 	switch {
 	case errors.Is(err, client.ErrMaybeApplied), cli.IsCode(err, wire.CodeGroupNotEmpty):
 		return err
 	case cli.IsCode(err, wire.CodeUnknownGroup) && !r.Create:
-		if _, missing := c.Group(ctx, r.Group); missing == nil { // the refusal is about --to-group
+		// If the group to reset exists, the unknown group is that of --to-group.
+		if _, missing := c.Group(ctx, r.Group); missing == nil {
 			return err
 		}
 		return fmt.Errorf("%w; --create creates it", plainRefusal(err))
 	case err != nil:
 		return fmt.Errorf("nothing was changed: %w", plainRefusal(err))
 	}
-	if result.HasMembers {
+	if result.HasMembers { // only a dry run gets this far if the group has members
 		a.Warn("group %q has members: stop them first", r.Group)
 	}
 	if r.DryRun {

@@ -25,8 +25,8 @@ type bench struct {
 	Size      int     `json:"size_bytes"`
 	Clients   int     `json:"clients"`
 	Pipeline  int     `json:"pipeline"`
-	Rate      float64 `json:"rate_per_second"`  // 0: closed loop
-	Topics    int     `json:"topics,omitempty"` // number of topics to create and use; 0: those of the selection
+	Rate      float64 `json:"rate_per_second"`  // 0: as fast as possible
+	Topics    int     `json:"topics,omitempty"` // number of topics to create and use; 0: use --topic and --partition
 	selection *cli.Selection
 	Duration  time.Duration `json:"-"`
 }
@@ -93,10 +93,11 @@ type meter struct {
 	err    error // the first error
 }
 
+// newMeter returns a meter for latencies from 1 µs to 10 minutes, with 3 significant digits.
 func newMeter() *meter { return &meter{times: hdrhistogram.New(1000, int64(10*time.Minute), 3)} }
 
-// add records the result of an operation, and its latency since began.
-func (m *meter) add(began time.Time, err error) {
+// add records the failure or the latency of an operation that began at startTime.
+func (m *meter) add(startTime time.Time, err error) {
 	if err != nil {
 		m.failed++
 		if m.err == nil {
@@ -104,7 +105,7 @@ func (m *meter) add(began time.Time, err error) {
 		}
 		return
 	}
-	latency := min(max(time.Since(began), 1000), 10*time.Minute)
+	latency := min(max(time.Since(startTime), 1000), 10*time.Minute)
 	_ = m.times.RecordValue(int64(latency)) // never fails: the value is in range
 }
 
@@ -167,6 +168,7 @@ func (a *app) bench(ctx context.Context, s cli.Server, b bench) error {
 		meters[i] = newMeter()
 		p := pacer{until: began.Add(b.Duration)}
 		if b.Rate > 0 {
+			// The workers share the rate equally, and their starts are staggered.
 			p.step = time.Duration(float64(time.Second) * float64(workers) / b.Rate)
 			p.next = began.Add(p.step * time.Duration(i) / time.Duration(workers))
 		}
@@ -266,7 +268,7 @@ type worker struct {
 func (w *worker) work(ctx context.Context, a *app, b bench) {
 	value := make([]byte, b.Size)
 	n := len(w.partitions)
-	own := w.partitions[w.number%n].Via(w.client)
+	own := w.partitions[w.number%n].Via(w.client) // Via makes the partition use this worker's connection
 	if b.Workload == "produce" {
 		w.produce(ctx, a, b, own, value)
 		return
@@ -277,7 +279,7 @@ func (w *worker) work(ctx context.Context, a *app, b bench) {
 		if b.Workload == "read" {
 			_, err = own.Read(op, rand.Uint64N(w.ends[w.number%n]))
 			if cli.IsCode(err, wire.CodeInvalidOffset) || cli.IsCode(err, wire.CodeRecordNotFound) {
-				err = nil // the record was removed, and the server has looked for it
+				err = nil // the record was removed, but the lookup still counts as a read
 			}
 		} else {
 			p := own

@@ -215,6 +215,8 @@ func (a *app) dialConsumer(ctx context.Context, s cli.Server, o consumeOptions) 
 	return c, nil
 }
 
+// consume implements "zue-client consume" for the named topics. It also stops if the reader of its output goes away, as
+// in "consume | head".
 func (a *app) consume(ctx context.Context, s cli.Server, names []string, o consumeOptions) error {
 	c, err := a.dialConsumer(ctx, s, o)
 	if err != nil {
@@ -239,12 +241,13 @@ func (a *app) consume(ctx context.Context, s cli.Server, names []string, o consu
 	return err
 }
 
+// printTopics prints the selected records of the named topics, without joining a consumer group.
 func (c *consumer) printTopics(ctx context.Context, names []string) error {
 	src, err := c.find(ctx, names)
 	if err != nil {
 		return err
 	}
-	if c.options.last != math.MaxUint64 {
+	if c.options.last != math.MaxUint64 { // --last was given
 		if err := c.seekLast(ctx, src); err != nil {
 			return err
 		}
@@ -253,8 +256,8 @@ func (c *consumer) printTopics(ctx context.Context, names []string) error {
 }
 
 // print prints the records in the offset ranges of src, and advances the ranges. It flushes the output before each
-// wait for the server, and at the end. After each successful flush, it calls flushed, which may be nil.
-func (c *consumer) print(ctx context.Context, src *source, flushed func() error) error {
+// wait for the server, and at the end. After each successful flush, it calls afterFlush, which may be nil.
+func (c *consumer) print(ctx context.Context, src *source, afterFlush func() error) error {
 	if c.printed == c.options.count {
 		return nil
 	}
@@ -274,10 +277,10 @@ func (c *consumer) print(ctx context.Context, src *source, flushed func() error)
 	}
 	flush := func() error {
 		write()
-		if failed != nil || flushed == nil {
+		if failed != nil || afterFlush == nil {
 			return cli.OutputError(failed)
 		}
-		return flushed()
+		return afterFlush()
 	}
 	var record recordtext.Record
 	err := c.scan(ctx, src, c.options.follow, flush, func(t *client.Tail, _ int, _ uint64) bool {
@@ -321,6 +324,7 @@ a large topic, --partition makes the search faster.
 	return cmd
 }
 
+// get implements "zue-client get", which prints the newest record with the key o.key.
 func (a *app) get(ctx context.Context, s cli.Server, topic string, o consumeOptions) error {
 	c, err := a.dialConsumer(ctx, s, o)
 	if err != nil {

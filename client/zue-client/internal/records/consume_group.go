@@ -44,7 +44,9 @@ type assignment struct {
 	released   chan struct{} // closed after the last commit
 }
 
-// options returns the options of the Kafka client. The balancers are eager ones, so each assignment is complete.
+// options returns the options of a Kafka client that only joins the group and commits offsets. It fetches nothing,
+// because consume reads the records with Zue's own protocol. The balancers are eager ones, so each assignment lists all
+// partitions of the member.
 func (m *groupMember) options(group string, topics []string) []kgo.Opt {
 	fetchNothing := func(context.Context, map[string]map[int32]kgo.Offset) (map[string]map[int32]kgo.Offset, error) {
 		return nil, nil
@@ -67,6 +69,7 @@ func (m *groupMember) options(group string, topics []string) []kgo.Opt {
 	}
 }
 
+// onAssigned is the Kafka client's callback for a new assignment. It hands the partitions to the goroutine that prints.
 func (m *groupMember) onAssigned(_ context.Context, _ *kgo.Client, partitions map[string][]int32) {
 	a := &assignment{partitions: partitions, released: make(chan struct{})}
 	a.ctx, a.revoke = context.WithCancel(m.ctx)
@@ -85,7 +88,8 @@ func (m *groupMember) onRevoked(context.Context, *kgo.Client, map[string][]int32
 	}
 }
 
-// OnGroupManageError implements kgo.HookGroupManageError. The client joins again afterwards.
+// OnGroupManageError implements kgo.HookGroupManageError. It passes err to the goroutine that prints, unless an earlier
+// error is still waiting there. The Kafka client then rejoins the group by itself.
 func (m *groupMember) OnGroupManageError(err error) {
 	select {
 	case m.failed <- err:
@@ -168,7 +172,7 @@ func (c *consumer) printAssigned(a *assignment, kafka *kgo.Client, topics []stri
 		c.app.Warn("all partitions are assigned to other members of group %q", c.options.group)
 		return nil
 	}
-	// printed follows the ranges only after a flush, so no commit covers an unwritten record.
+	// printed is copied from src.ranges only after the output was flushed, so no commit covers an unwritten record.
 	var committed []offsetRange
 	first, printed := slices.Clone(src.ranges), slices.Clone(src.ranges)
 	due := time.Now().Add(commitInterval)

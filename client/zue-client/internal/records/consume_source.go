@@ -22,7 +22,7 @@ import (
 type source struct {
 	ranges  []offsetRange
 	topics  []string        // the topics that the user has named
-	fixed   bool            // scan must not extend the ranges
+	fixed   bool            // never extend the ranges to records that were appended later
 	growing []*client.Topic // topics whose new partitions are also read, with --follow
 }
 
@@ -53,7 +53,8 @@ type offsetRange struct {
 // but not --last.
 func (c *consumer) find(ctx context.Context, names []string) (*source, error) {
 	o := &c.options
-	end, err := c.client.Log().EndOffset(c.app.Limit(ctx)) // a follower may lag
+	// Asking for the end offset also makes a lagging follower catch up with the leader.
+	end, err := c.client.Log().EndOffset(c.app.Limit(ctx))
 	if err != nil {
 		return nil, err
 	}
@@ -93,7 +94,7 @@ func (c *consumer) find(ctx context.Context, names []string) (*source, error) {
 	return src, c.applySince(ctx, src.ranges)
 }
 
-// addTopic adds the selected partitions of a topic with all their records.
+// addTopic adds an offset range to src for each selected partition of a topic. The range covers all readable records.
 func (c *consumer) addTopic(ctx context.Context, src *source, name string) error {
 	ctx, cancel := context.WithTimeout(ctx, c.app.Timeout)
 	defer cancel()
@@ -112,18 +113,19 @@ func (c *consumer) addTopic(ctx context.Context, src *source, name string) error
 	}
 	for i, u := range usage {
 		if c.options.partitions == nil || slices.Contains(c.options.partitions, i) {
+			// u.End is the last stable offset. u.Withheld counts the later offsets, which an open transaction hides.
 			src.ranges = append(src.ranges, offsetRange{topic.Partitions()[i], u.First, u.End, u.End + u.Withheld})
 			c.warnOfTransaction(topic.Partitions()[i], u)
 		}
 	}
 	if c.options.partitions == nil {
-		src.growing = append(src.growing, topic)
+		src.growing = append(src.growing, topic) // --follow also reads partitions that are added later
 	}
 	return nil
 }
 
-// warnOfTransaction explains why the output ends or pauses before the end of a partition. It names only the first such
-// partition.
+// warnOfTransaction warns if an open transaction hides requested records of p, because the output then ends or pauses
+// early. It warns only once for all partitions.
 func (c *consumer) warnOfTransaction(p *client.Partition, u client.Usage) {
 	holdsBack := u.Withheld > 0 && c.options.to > u.End
 	if !holdsBack || c.warnedOfTransaction {
@@ -150,7 +152,8 @@ func (c *consumer) narrow(r *offsetRange) error {
 // searchesPerTimeout is the number of partitions whose searches by time share one --timeout.
 const searchesPerTimeout = 128
 
-// applySince applies --since to the ranges. Timestamps need not ascend, so --until cannot shorten them.
+// applySince advances the start of each range to the first record with a timestamp of --since or later. There is no
+// such shortcut for --until, because timestamps need not ascend.
 func (c *consumer) applySince(ctx context.Context, ranges []offsetRange) error {
 	since := c.options.since
 	if since.IsZero() {
@@ -185,8 +188,8 @@ func (r *offsetRange) String() string {
 }
 
 // tail returns an iterator over the records of src, in the order in which they were appended. With follow, it continues
-// past the ends of the ranges. It calls waiting before each wait for the server.
-func (c *consumer) tail(src *source, follow bool, waiting func() error) *client.Tail {
+// past the ends of the ranges. It calls beforeWait whenever it is about to wait for the server.
+func (c *consumer) tail(src *source, follow bool, beforeWait func() error) *client.Tail {
 	warnOfSkipped := func(p *client.Partition, first, next uint64) {
 		why := "retention has removed them"
 		if c.options.all {
@@ -194,9 +197,9 @@ func (c *consumer) tail(src *source, follow bool, waiting func() error) *client.
 		}
 		c.app.Warn("skipped %s of %s: %s", cli.Span("offset", first, next-1), p, why)
 	}
-	o := client.TailOptions{Cluster: c.cluster, MaxBytes: FetchBytes, Waiting: waiting, Skipped: warnOfSkipped}
+	o := client.TailOptions{Cluster: c.cluster, MaxBytes: FetchBytes, Waiting: beforeWait, Skipped: warnOfSkipped}
 	if c.options.group != "" {
-		o.Wait = commitInterval
+		o.Wait = commitInterval // beforeWait commits the group's offsets, so it must run this often
 	}
 	var from []client.Position
 	for _, r := range src.ranges {
@@ -216,23 +219,22 @@ func (c *consumer) tail(src *source, follow bool, waiting func() error) *client.
 type visitor[T any] func(t *client.Tail, rangeIndex int, offset uint64) T
 
 // scan calls visit for each record of src that passes the filters, until visit returns false. It advances the ranges
-// past the records that it has read. Before each wait for the server, it calls waiting, which may be nil. Unless follow
-// is set, a wait fails after --timeout.
-//
-// Compaction may remove an unread record in favor of a newer one beyond the end of its range. So if scan finds a gap in
-// the offsets, it extends the ranges to the current end offsets in order not to miss the key, unless src.fixed is set.
+// past the records that it has read. Whenever it is about to wait for the server, it calls beforeWait, which may be
+// nil. Unless follow is set, a wait fails after --timeout.
 func (c *consumer) scan(
-	ctx context.Context, src *source, follow bool, waiting func() error, visit visitor[bool],
+	ctx context.Context, src *source, follow bool, beforeWait func() error, visit visitor[bool],
 ) error {
 	for more := true; ; {
 		expected := c.read.Load() + src.offsets()
-		err := c.scanOnce(ctx, src, follow, waiting, func(t *client.Tail, rangeIndex int, offset uint64) bool {
+		err := c.scanOnce(ctx, src, follow, beforeWait, func(t *client.Tail, rangeIndex int, offset uint64) bool {
 			more = visit(t, rangeIndex, offset)
 			return more
 		})
 		if err != nil || !more || src.fixed || c.read.Load() >= expected {
 			return err
 		}
+		// There were fewer records than offsets. Compaction may have replaced an unread record by a newer one beyond
+		// the end of its range. Extend the ranges to the current end offsets, in order not to miss that key.
 		present, err := c.find(ctx, src.topics)
 		if err != nil {
 			return err
@@ -248,20 +250,21 @@ func (c *consumer) scan(
 	}
 }
 
-// scanOnce calls visit for each record of src that passes the filters, until visit returns false. Unlike scan, it never
-// extends the ranges.
+// scanOnce calls visit for each record of src that passes the filters, until visit returns false. It advances the start
+// of each offset range as it reads. Whenever it is about to wait for the server, it calls beforeWait, which may be nil.
 func (c *consumer) scanOnce(
-	ctx context.Context, src *source, follow bool, waiting func() error, visit visitor[bool],
+	ctx context.Context, src *source, follow bool, beforeWait func() error, visit visitor[bool],
 ) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+	// The timer enforces --timeout. It runs only during waits for the server, and never with follow.
 	stalled := time.AfterFunc(math.MaxInt64, func() { cancel(client.ErrStalled) })
 	defer stalled.Stop()
 	timing := false
 	t := c.tail(src, follow, func() (err error) {
 		stalled.Stop()
-		if waiting != nil {
-			err = waiting()
+		if beforeWait != nil {
+			err = beforeWait()
 		}
 		if !follow {
 			timing = true
@@ -283,6 +286,7 @@ func (c *consumer) scanOnce(
 		offset := t.Record().Offset
 		rangeIndex, known := rangeIndexes[t.Partition()]
 		if c.options.all {
+			// With --all, there is a single range, whose offsets count the records of all partitions.
 			offset, known = t.GlobalOffset(), true
 		}
 		if known { // otherwise the partition is new
@@ -310,12 +314,13 @@ func (c *consumer) seekLast(ctx context.Context, src *source) error {
 		rangeIndex int
 		offset     uint64
 	}
-	src.fixed = true // otherwise consume could print more records
+	src.fixed = true // do not extend the ranges later, because consume could then print more than --last records
 	if src.offsets() <= c.options.last {
 		return nil
 	}
 	locate := func(_ *client.Tail, rangeIndex int, offset uint64) location { return location{rangeIndex, offset} }
 	last, err := findLast(ctx, c, src, c.options.last, locate)
+	// Empty all ranges, and then move each start back to the oldest record that was found in that range.
 	src.skipToEnd()
 	for _, p := range slices.Backward(last) {
 		src.ranges[p.rangeIndex].from = p.offset
@@ -323,10 +328,12 @@ func (c *consumer) seekLast(ctx context.Context, src *source) error {
 	return err
 }
 
-// findLast finds the newest n records of src that pass the filters, and returns what keep returns for each, oldest
-// first. To avoid reading everything, it scans a window at the end of each range. The window starts with n offsets, and
-// grows until it contains n matching records or covers the range.
-func findLast[T any](ctx context.Context, c *consumer, src *source, n uint64, keep visitor[T]) (last []T, err error) {
+// findLast finds the newest n records of src that pass the filters. It calls extract for each, and returns the results,
+// oldest first. To avoid reading everything, it scans a window at the end of each range. The window starts with n
+// offsets, and grows until it contains n matching records or covers the range.
+func findLast[T any](
+	ctx context.Context, c *consumer, src *source, n uint64, extract visitor[T],
+) (last []T, err error) {
 	const growth = 16
 	windows := slices.Repeat([]uint64{n}, len(src.ranges))
 	for complete := n == 0; !complete; {
@@ -338,10 +345,10 @@ func findLast[T any](ctx context.Context, c *consumer, src *source, n uint64, ke
 		}
 		last = last[:0]
 		err := c.scan(ctx, trial, false, nil, func(t *client.Tail, rangeIndex int, offset uint64) bool {
-			if uint64(len(last)) == 2*n {
+			if uint64(len(last)) == 2*n { // only the newest n are needed, so drop the older half
 				last = slices.Delete(last, 0, int(n))
 			}
-			last = append(last, keep(t, rangeIndex, offset))
+			last = append(last, extract(t, rangeIndex, offset))
 			found[rangeIndex]++
 			return true
 		})

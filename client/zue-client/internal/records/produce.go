@@ -28,7 +28,8 @@ const (
 	// defaultBatchBytes is below Kafka's default of max.message.bytes, so that the batches can be mirrored.
 	defaultBatchBytes = 1_000_000
 	maxBatchBytes     = 8 << 20
-	// maxJSONLine is the length of the largest record if JSON must escape each byte.
+	// maxJSONLine limits an input line with --json. It fits the largest record even if every byte needs a 6-byte
+	// escape.
 	maxJSONLine = 6*wire.MaxRecord + 1<<10
 )
 
@@ -253,7 +254,8 @@ func (o *produceOptions) readValue(stdin io.Reader) ([]byte, error) {
 		defer file.Close()
 		input = file
 	}
-	return io.ReadAll(io.LimitReader(input, wire.MaxBatchBody)) // with this length, the record is too long
+	// A longer input is not truncated silently: even a value of this length is refused later as too large.
+	return io.ReadAll(io.LimitReader(input, wire.MaxBatchBody))
 }
 
 // addLine parses one input line into a record, and adds it to f. size is the line's length including its newline.
@@ -279,7 +281,9 @@ func (p *producer) addLine(f *filler, line []byte, size int) (err error) {
 	return f.add(&r.Record, p.partitionOf(&r, f.line), size)
 }
 
-// partitionOf chooses the partition for r, or returns nil if any partition will do. The line number is for warnings.
+// partitionOf chooses the partition for r, or returns nil if any partition will do. A partition that applies to the
+// whole input (p.only) comes first, then one that the JSON input line names, and then that of the key. The line number
+// is for warnings.
 func (p *producer) partitionOf(r *recordtext.Record, line uint64) (byKey *client.Partition) {
 	p.warnOfMissingPartition(r.Partition, line)
 	if p.only != nil {
@@ -304,8 +308,8 @@ func (p *producer) partitionOf(r *recordtext.Record, line uint64) (byKey *client
 	return named
 }
 
-// warnOfMissingPartition warns once if a line names a partition that the topic does not have, unless a flag overrides
-// the lines.
+// warnOfMissingPartition warns once if a JSON input line names a partition that the topic does not have. It does not
+// warn with --partition or --repartition, because the partition numbers in the input are then ignored.
 func (p *producer) warnOfMissingPartition(partition int, line uint64) {
 	if partition == recordtext.NoPartition || p.warnedOfMissing {
 		return

@@ -43,7 +43,8 @@ type round struct {
 	inputBytes int
 }
 
-// keep copies b into the round's arena and returns the copy. A nil slice stays nil.
+// keep copies b into r.arena, the buffer for all keys and values of one request, and returns the copy. A nil slice
+// stays nil.
 func (r *round) keep(b []byte) []byte {
 	if len(b) == 0 {
 		return b[:0:0]
@@ -56,12 +57,12 @@ func (r *round) keep(b []byte) []byte {
 // also wraps the input reader, so that it can hand over a partly filled round while it waits for input.
 type filler struct {
 	input io.Reader
-	// The sender receives from partial only while no round is in flight. By the time it receives a round, it has
-	// encoded the previous one, so the filler can alternate between two buffers: filling and sent.
-	full, partial        chan *round
+	// These channels lead to the sending goroutine, which takes a partial round only while no request is in flight.
+	full, partial chan *round
+	// Two buffers take turns. That is enough because the sender has encoded one round before it takes the next.
 	filling, sent        *round
-	maxBytes, maxRecords int
-	eager                bool // do not wait for a full round
+	maxBytes, maxRecords int  // the limits of one round
+	eager                bool // hand over a partial round while the input blocks
 
 	line uint64 // the number of the current line
 	now  int64  // when the latest input arrived, in Unix milliseconds; the default timestamp
@@ -95,7 +96,8 @@ func (f *filler) flush() {
 	}
 }
 
-// swap switches buffers after the sender has taken f.filling: the buffer sent before it is emptied and filled next.
+// swap exchanges the two record buffers after the sending goroutine has taken f.filling. That goroutine has finished
+// with the other buffer by then, so swap empties it for reuse.
 func (f *filler) swap() {
 	r := f.sent
 	*r = round{records: r.records[:0], partitions: r.partitions[:0], arena: r.arena[:0]}
@@ -190,8 +192,10 @@ func (p *producer) run(ctx context.Context) error {
 		now:        time.Now().UnixMilli(),
 	}
 	if p.only == nil && partitions > wire.MaxAppendBatches {
+		// Each record could go to another partition, and a request can carry only this many batches.
 		f.maxRecords = wire.MaxAppendBatches
 	}
+	// This goroutine parses the input into rounds, each with the records of one request. Another one sends them.
 	sendErr := make(chan error)
 	go func() {
 		err := p.sendAll(context.WithoutCancel(ctx), f.full, f.partial)
@@ -215,11 +219,12 @@ func (p *producer) run(ctx context.Context) error {
 	return p.report(err)
 }
 
-// sendAll sends each round of records that it receives as one append request, until full is closed or a request fails.
-// It then waits for the outstanding responses. It receives from partial only while no request is in flight.
-func (p *producer) sendAll(ctx context.Context, full, partial <-chan *round) (err error) {
-	for full != nil && err == nil {
-		takeFull, takePartial := full, partial
+// sendAll sends each group of records (round) that it receives as one append request, until fullRounds is closed or a
+// request fails. It then waits for the outstanding responses. It receives from partialRounds only while no request is
+// in flight, so that requests grow with the load.
+func (p *producer) sendAll(ctx context.Context, fullRounds, partialRounds <-chan *round) (err error) {
+	for fullRounds != nil && err == nil {
+		takeFull, takePartial := fullRounds, partialRounds
 		if len(p.pending) > 0 {
 			takePartial = nil
 		}
@@ -231,7 +236,7 @@ func (p *producer) sendAll(ctx context.Context, full, partial <-chan *round) (er
 			if open {
 				err = p.submit(ctx, r)
 			} else {
-				full = nil
+				fullRounds = nil
 			}
 		case r := <-takePartial:
 			err = p.submit(ctx, r)
@@ -273,7 +278,7 @@ func (p *producer) complete(ctx context.Context) error {
 	p.pending = slices.Delete(p.pending, 0, 1)
 	receipts, err := p.appender.Complete(ctx)
 	if errors.Is(err, client.ErrMaybeApplied) {
-		p.unknownLine = f.lastLine
+		p.unknownLine = f.lastLine // the lines up to this one may or may not be stored
 	}
 	if err != nil {
 		return err
@@ -295,7 +300,7 @@ func (p *producer) complete(ctx context.Context) error {
 
 // encode encodes the records of r into f.batches: one batch for each partition, ordered by their first records.
 func (p *producer) encode(r *round, f *pendingAppend) (err error) {
-	p.spread(r)
+	p.spread(r)                                // chooses partitions for the records that have none yet
 	members := map[*client.Partition][]int32{} // the positions of each partition's records in the round
 	for i := 0; i < len(r.partitions); {
 		to := r.partitions[i]
@@ -304,7 +309,7 @@ func (p *producer) encode(r *round, f *pendingAppend) (err error) {
 			f.batches = append(f.batches, client.PartitionBatch{
 				Partition:   to,
 				Conditional: p.options.conditional,
-				End:         p.options.end + p.submitted,
+				End:         p.options.end + p.submitted, // with --expect-offset, the offset that this batch must get
 			})
 		}
 		for ; i < len(r.partitions) && r.partitions[i] == to; i++ {
@@ -330,26 +335,27 @@ func (p *producer) encode(r *round, f *pendingAppend) (err error) {
 	return nil
 }
 
-// spread assigns partitions to the records of r that have none. Each partition gets an equally long run of consecutive
-// records, so that the log stores them in input order.
+// spread assigns partitions to the keyless records of one request. It gives consecutive records to the same partition,
+// so that the log stores them in input order. For example, 6 records over 3 partitions go to 0, 0, 1, 1, 2, 2.
 func (p *producer) spread(r *round) {
-	free := 0
+	keyless := 0
 	for _, to := range r.partitions {
 		if to == nil {
-			free++
+			keyless++
 		}
 	}
 	all, done := p.topic.Partitions(), 0
-	parts := min(free, len(all), maxSpread)
+	parts := min(keyless, len(all), maxSpread)
 	for i, to := range r.partitions {
 		if to == nil {
-			r.partitions[i] = all[(p.nextKeyless+done*parts/free)%len(all)]
+			r.partitions[i] = all[(p.nextKeyless+done*parts/keyless)%len(all)]
 			done++
 		}
 	}
 	p.nextKeyless += parts
 	if parts == maxSpread {
-		p.nextKeyless-- // the next round can be in flight together with this one only if they share a partition
+		// Start the next request with this one's last partition, because only requests that share one can be pipelined.
+		p.nextKeyless--
 	}
 }
 

@@ -83,7 +83,7 @@ func (a *app) copyTopic(ctx context.Context, sourceServer, targetServer cli.Serv
 	defer target.Close()
 	o.as = cmp.Or(o.as, name)
 	c := topicCopy{app: a, copyOptions: o, source: source, target: target, commits: map[string][]api.GroupOffset{}}
-	if o.groups { // before the bounds, so that no group has committed a later record
+	if o.groups { // before begin records the end offsets, so that no committed offset is beyond them
 		if err := c.findGroups(ctx, name); err != nil {
 			return fmt.Errorf("nothing was copied: %w", err)
 		}
@@ -145,7 +145,8 @@ func (c *topicCopy) begin(ctx context.Context, name string) (err error) {
 	if err := c.dropTieringWithoutBucket(ctx, c.target, own); err != nil {
 		return err
 	}
-	// The source is unique, so that a retry cannot take the topic of another run for its own.
+	// An imported topic has a label that says where it comes from. A random one lets this command check below that the
+	// topic is the one that it has created itself.
 	source := "topic-copy/" + rand.Text()
 	if err := c.target.BeginImport(ctx, c.as, source, len(c.bounds), own); err != nil {
 		return err
@@ -183,7 +184,8 @@ func (c *topicCopy) complete(ctx context.Context) (records int64, err error) {
 			return 0, err
 		}
 	}
-	if err := c.commitGroups(ctx); err != nil { // retention does not move the bounds before the finish
+	// Commit first: once the import is finished, retention could move the log start offsets past the groups' offsets.
+	if err := c.commitGroups(ctx); err != nil {
 		return 0, err
 	}
 	return im.Progress().Records, c.target.FinishImports(c.Limit(ctx), c.identity())
@@ -192,6 +194,8 @@ func (c *topicCopy) complete(ctx context.Context) (records int64, err error) {
 // retention holds a topic's retention.ms and retention.bytes. A negative number means no limit.
 type retention struct{ age, bytes int64 }
 
+// retentionOf returns the retention limits of a topic. Both are -1 (no limit) if cleanup.policy does not include
+// delete.
 func retentionOf(ctx context.Context, t *client.Topic) (r retention, err error) {
 	settings, err := t.Settings(ctx)
 	values := client.Settings{}
@@ -227,13 +231,14 @@ func (c *topicCopy) checkRetention(ctx context.Context) error {
 	return c.checkAge(ctx, copied.age)
 }
 
-// checkAge returns an error if records are older than the copy's retention. The original counts the age of a record
-// from its append, but an imported record also expires by its timestamp, which can be much older.
-func (c *topicCopy) checkAge(ctx context.Context, age int64) error {
-	if age < 0 {
+// checkAge returns an error if records of the original topic would expire as soon as they are copied. retentionMs is
+// the copy's retention.ms. The original counts a record's age from its append, but a copied record also expires by its
+// timestamp, which can be much older.
+func (c *topicCopy) checkAge(ctx context.Context, retentionMs int64) error {
+	if retentionMs < 0 {
 		return nil
 	}
-	oldest := time.UnixMilli(max(time.Now().UnixMilli()-age, 0))
+	oldest := time.UnixMilli(max(time.Now().UnixMilli()-retentionMs, 0))
 	for _, p := range c.original.Partitions() {
 		retained, err := p.OffsetForTime(c.Limit(ctx), oldest)
 		if err != nil {

@@ -52,8 +52,8 @@ func (c *topicCopy) findGroups(ctx context.Context, topic string) error {
 	return errors.Join(refusals...)
 }
 
-// commitGroups commits the offsets of the groups in the copy. An offset outside of its partition moves to the nearest
-// bound.
+// commitGroups commits the groups' offsets from the original topic for the new copy of that topic. It clamps each
+// offset to the range of offsets that was copied.
 func (c *topicCopy) commitGroups(ctx context.Context) error {
 	for group, offsets := range c.commits {
 		r := api.Reset{Group: group, Create: true}

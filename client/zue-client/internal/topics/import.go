@@ -77,10 +77,10 @@ func wholeName(flag, expression string) (*regexp.Regexp, error) {
 	return regexp.Compile("^(?:" + expression + ")$")
 }
 
-// withImporter adds the common import flags to cmd, and sets its RunE to connect to both Kafka and Zue and call do.
+// withImporter adds the common import flags to cmd, and sets its RunE to connect to both Kafka and Zue and run action.
 // It returns cmd.
 func (a *app) withImporter(
-	cmd *cobra.Command, f *importFlags, do func(context.Context, *importer.Importer) error,
+	cmd *cobra.Command, f *importFlags, action func(context.Context, *importer.Importer) error,
 ) *cobra.Command {
 	f.source.flags(cmd.Flags())
 	f.addSelection(cmd)
@@ -111,7 +111,7 @@ func (a *app) withImporter(
 		if err := im.CheckClusters(ctx); err != nil {
 			return err
 		}
-		err = do(ctx, im)
+		err = action(ctx, im)
 		if errors.As(err, new(*net.OpError)) && !errors.As(err, new(*client.OpError)) {
 			// Drop the error's type: it may come from Kafka, but the hints for network errors are about Zue.
 			return errors.New(err.Error())
@@ -297,6 +297,7 @@ start the import again.`,
 	return cmd
 }
 
+// abortImport implements "import abort", which deletes the selected topics whose import is unfinished.
 func (a *app) abortImport(ctx context.Context, s cli.Server, selection importer.Selection, yes bool) error {
 	c, err := a.Dial(ctx, s, client.Options{})
 	if err != nil {
@@ -315,6 +316,8 @@ func (a *app) abortImport(ctx context.Context, s cli.Server, selection importer.
 	if err := a.Confirm(ctx, s, yes || len(names) == 0, action); err != nil {
 		return err
 	}
+	// Pass the unique id of each topic's first partition, so that a topic that was re-created during the prompt is
+	// spared.
 	confirmed := map[string]uint32{}
 	for _, name := range names {
 		confirmed[name] = topics[name].Partitions[0].Number

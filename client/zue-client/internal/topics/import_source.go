@@ -49,6 +49,7 @@ func (s *kafkaSource) dial(ctx context.Context, timeout time.Duration) (*kgo.Cli
 	}
 	var l cli.Auth
 	if err := l.Read(ctx, s.Profile); err != nil {
+		// The message names flags such as --tls-ca, but those for the source are called --from-tls-ca and so on.
 		return nil, program.Usagef("%s", strings.ReplaceAll(err.Error(), "--", "--from-"))
 	}
 	user := scram.Auth{User: l.User, Pass: l.Password}

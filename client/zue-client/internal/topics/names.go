@@ -23,31 +23,33 @@ type topicNames struct {
 	settings client.Settings
 }
 
-// changeTopics calls change for the topic in t, or for chunks of the names on standard input, and prints the result.
-// doing and done are the verbs for the messages, such as "creating" and "created".
-func (a *app) changeTopics(ctx context.Context, s cli.Server, t topicNames, doing, done string,
-	change func(ctx context.Context, c *client.Client, names []string) error) error {
+// changeTopics implements "topic create" and "topic delete". It calls applyChange for the topic in t, or for chunks of
+// the names on standard input, and prints the result. progressVerb and pastVerb appear in the messages, and are for
+// example "creating" and "created".
+func (a *app) changeTopics(ctx context.Context, s cli.Server, t topicNames, progressVerb, pastVerb string,
+	applyChange func(ctx context.Context, c *client.Client, names []string) error) error {
 	c, err := a.Dial(ctx, s, client.Options{})
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	step := func(names []string) error { return change(a.Limit(ctx), c, names) }
+	step := func(names []string) error { return applyChange(a.Limit(ctx), c, names) }
 	if t.name != nil {
 		if err := step([]string{*t.name}); err != nil {
 			return err
 		}
-		return a.printChanged(fmt.Sprintf("%s topic %s\n", done, *t.name), done, 1, nil)
+		return a.printChanged(fmt.Sprintf("%s topic %s\n", pastVerb, *t.name), pastVerb, 1, nil)
 	}
 	var lines, bytes atomic.Uint64
-	stopProgress := a.StartProgress(doing, "topics", &lines, &bytes)
+	stopProgress := a.StartProgress(progressVerb, "topics", &lines, &bytes)
 	input := cli.NewLineReader(program.Interruptible(ctx, a.Stdin), api.MaxTopicName)
 	changed, refused, err := changeLines(input, step, func(l, b int) {
 		lines.Add(uint64(l))
 		bytes.Add(uint64(b))
 	})
 	stopProgress()
-	printErr := a.printChanged(fmt.Sprintf("%s %s\n", done, units.Count(changed, "topic")), done, changed, refused)
+	printErr := a.printChanged(fmt.Sprintf("%s %s\n", pastVerb, units.Count(changed, "topic")),
+		pastVerb, changed, refused)
 	if err == nil {
 		err = printErr
 	}
@@ -62,8 +64,9 @@ func (a *app) changeTopics(ctx context.Context, s cli.Server, t topicNames, doin
 	return nil
 }
 
-// printChanged prints text, or as JSON how many topics were changed, and which were refused.
-func (a *app) printChanged(text, done string, changed int, refused client.TopicErrors) error {
+// printChanged prints the result of "topic create" or "topic delete". With --json, it prints an object instead of text,
+// such as {"created": 2, "refused": []} for the pastVerb "created".
+func (a *app) printChanged(text, pastVerb string, changed int, refused client.TopicErrors) error {
 	type refusal struct {
 		Topic string `json:"topic"`
 		Error string `json:"error"`
@@ -72,14 +75,14 @@ func (a *app) printChanged(text, done string, changed int, refused client.TopicE
 	for i, r := range refused {
 		list[i] = refusal{r.Topic, r.Err.Error()}
 	}
-	return a.Print(text, map[string]any{done: changed, "refused": list})
+	return a.Print(text, map[string]any{pastVerb: changed, "refused": list})
 }
 
-// changeLines reads one topic name from each line of r, and passes the names to step in chunks. After each chunk, it
-// calls report with the number of names and of input bytes. It returns how many topics were changed, and the errors for
-// the topics that the server has refused.
+// changeLines creates or deletes the topics whose names it reads from r, one on each line, by passing chunks of names
+// to changeChunk. After each chunk, it calls onProgress with the number of names and of input bytes. It returns how
+// many topics were changed, and the errors for the topics that the server has refused.
 func changeLines(
-	r cli.LineReader, step func(names []string) error, report func(lines, bytes int),
+	r cli.LineReader, changeChunk func(names []string) error, onProgress func(lines, bytes int),
 ) (changed int, refused client.TopicErrors, err error) {
 	var names []string
 	size := 0
@@ -91,12 +94,12 @@ func changeLines(
 		size += n
 		if len(names) == cli.TopicsPerRequest || err != nil && len(names) > 0 {
 			var part client.TopicErrors
-			if failed := step(names); failed != nil && !errors.As(failed, &part) {
+			if failed := changeChunk(names); failed != nil && !errors.As(failed, &part) {
 				return changed, refused, failed
 			}
 			changed += len(names) - len(part)
 			refused = append(refused, part...)
-			report(len(names), size)
+			onProgress(len(names), size)
 			names, size = nil, 0
 		}
 		switch {

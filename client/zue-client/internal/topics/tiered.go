@@ -18,11 +18,12 @@ import (
 // confirmLossOfTiered asks for confirmation if new settings could delete records from a topic's tiered storage. It
 // guards against mistakes such as setting retention.ms instead of local.retention.ms.
 func (a *app) confirmLossOfTiered(ctx context.Context, s cli.Server, name string, settings client.Settings) error {
+	// Without asking the server, rule out the changes that would be harmless even for a topic with unlimited retention.
 	risky := maps.Clone(settings)
 	maps.DeleteFunc(risky, func(name, value string) bool {
 		return !keepsLess(api.Setting{Name: name, Value: "-1", Overridden: true}, value)
 	})
-	if len(risky) == 0 { // even for a topic without limits
+	if len(risky) == 0 {
 		return nil
 	}
 	var tiered uint64
@@ -38,6 +39,7 @@ func (a *app) confirmLossOfTiered(ctx context.Context, s cli.Server, name string
 		if err != nil || tiered == 0 {
 			return err
 		}
+		// Also rule out the changes that keep at least as much as the topic's current settings.
 		current, err := topic.Settings(ctx)
 		for _, old := range current {
 			if !keepsLess(old, risky[old.Name]) {
@@ -56,17 +58,18 @@ func (a *app) confirmLossOfTiered(ctx context.Context, s cli.Server, name string
 	return a.Confirm(ctx, s, false, fmt.Sprintf("set %s, which %s", cli.FormatSettings(risky), effect))
 }
 
-// keepsLess reports whether changing the setting old to value could make a tiered topic keep fewer records.
-func keepsLess(old api.Setting, value string) bool {
+// keepsLess reports whether changing a setting to newValue could make a topic in tiered storage keep fewer records.
+// A negative retention means no limit.
+func keepsLess(old api.Setting, newValue string) bool {
 	switch old.Name {
 	case "remote.storage.enable":
-		return !strings.EqualFold(value, "true")
+		return !strings.EqualFold(newValue, "true")
 	case "retention.ms", "retention.bytes":
-		if value == "" { // the server's default is unknown while the topic has its own value
+		if newValue == "" { // a reset to the server's default, which is unknown here and may be lower than an override
 			return old.Overridden
 		}
 		before, _ := strconv.ParseInt(old.Value, 10, 64)
-		after, _ := strconv.ParseInt(value, 10, 64) // SplitSettings has checked it
+		after, _ := strconv.ParseInt(newValue, 10, 64) // SplitSettings has checked it
 		return after >= 0 && (before < 0 || after < before)
 	}
 	return false

@@ -56,10 +56,10 @@ If max.compaction.lag.ms or segment.ms is below the server's --min-deadline, the
 For Kafka's other settings, such as message.timestamp.type, see docs/reference/settings-topics.md.
 `
 
-// namesCommand sets up cmd to take either a topic name or --stdin, plus any <setting>=<value> arguments, and to call do
-// with them. It returns cmd.
+// namesCommand sets up cmd to take either a topic name or --stdin, plus any <setting>=<value> arguments, and to pass
+// them to action. It returns cmd.
 func (a *app) namesCommand(
-	cmd *cobra.Command, do func(ctx context.Context, s cli.Server, t topicNames) error,
+	cmd *cobra.Command, action func(ctx context.Context, s cli.Server, t topicNames) error,
 ) *cobra.Command {
 	var fromStdin bool
 	var t topicNames
@@ -78,7 +78,9 @@ func (a *app) namesCommand(
 		}
 		return cli.WantArgs("name")(cmd, args)
 	}
-	cmd.RunE = a.OnServer(func(cmd *cobra.Command, s cli.Server, _ []string) error { return do(cmd.Context(), s, t) })
+	cmd.RunE = a.OnServer(func(cmd *cobra.Command, s cli.Server, _ []string) error {
+		return action(cmd.Context(), s, t)
+	})
 	return cmd
 }
 
@@ -202,10 +204,10 @@ func summarize(topic api.Topic) topicSummary {
 // retention returns text such as "forever", "7d" or "compact, 7d, 10GiB".
 func (s *topicSummary) retention() string {
 	if s.Importing {
-		return "being imported" // retention waits for the finish
+		return "being imported" // retention does not apply until the import is finished
 	}
 	if s.RetentionMs == "" {
-		return "-"
+		return "-" // the user is not allowed to see the settings
 	}
 	var limits []string
 	if strings.Contains(s.Policy, "compact") {

@@ -19,8 +19,8 @@ import (
 type trimOptions struct {
 	selection     cli.Selection
 	allPartitions bool
-	before        uint64 // remove the records with lower offsets
-	toEnd         bool   // "--before end": remove all records, regardless of before
+	beforeOffset  uint64 // remove the records with lower offsets
+	toEnd         bool   // "--before end": remove all records, and ignore beforeOffset
 	yes           bool
 }
 
@@ -47,7 +47,7 @@ Offsets do not change: the next record gets the same offset as it would have wit
 		RunE: a.OnServer(func(cmd *cobra.Command, s cli.Server, args []string) (err error) {
 			o.selection.Topic = args[0]
 			o.toEnd = before == "end"
-			o.before, err = strconv.ParseUint(before, 10, 64)
+			o.beforeOffset, err = strconv.ParseUint(before, 10, 64)
 			switch {
 			case before == "":
 				return program.Usagef("missing: --before")
@@ -119,7 +119,7 @@ func (o *trimOptions) startOffsets(
 	ctx context.Context, c *client.Client, topic *client.Topic, partitions []*client.Partition,
 ) ([]uint64, error) {
 	if len(partitions) == 1 && !o.toEnd {
-		return []uint64{o.before}, nil // the server refuses an offset beyond the end
+		return []uint64{o.beforeOffset}, nil // the server refuses an offset beyond the end
 	}
 	usage, err := cli.CurrentUsage(ctx, c, topic)
 	if err != nil {
@@ -129,13 +129,13 @@ func (o *trimOptions) startOffsets(
 	for i, p := range partitions {
 		offsets[i] = usage[p.Index()].End + usage[p.Index()].Withheld // includes the records of open transactions
 		if !o.toEnd {
-			offsets[i] = min(offsets[i], o.before)
+			offsets[i] = min(offsets[i], o.beforeOffset)
 		}
 	}
 	// An offset with one digit too many must not empty the whole topic.
-	if highest := slices.Max(offsets); highest < o.before {
+	if highest := slices.Max(offsets); highest < o.beforeOffset {
 		return nil, fmt.Errorf("--before %d: no partition of topic %q goes beyond offset %d; "+
-			"to delete all records, use --before end", o.before, topic.Name(), highest)
+			"to delete all records, use --before end", o.beforeOffset, topic.Name(), highest)
 	}
 	return offsets, nil
 }

@@ -87,7 +87,8 @@ so that a script can capture it. The server stores only a hash, so it cannot sho
 	return cmd
 }
 
-// tokenOwner returns the user that gets a new token.
+// tokenOwner returns the user that gets a new token: the command's argument, or else the authenticated user. A client
+// that authenticates with the admin key has no user account, so it needs the argument.
 func (a *app) tokenOwner(args []string) (string, error) {
 	switch {
 	case len(args) > 0:

@@ -78,10 +78,10 @@ func (a *app) withAction(cmd *cobra.Command, prepare prepareFunc, names ...strin
 	return cmd
 }
 
-// withNewPassword returns the implementation of a command that reads a new password, and calls set with the user's name
-// and that password. done begins the success message, such as "added user".
+// withNewPassword returns the implementation of a command that reads a new password, and calls setPassword with the
+// user's name and that password. successText begins the message that it prints, such as "added user".
 func (a *app) withNewPassword(
-	done string, set func(*client.Client, context.Context, string, string) error,
+	successText string, setPassword func(*client.Client, context.Context, string, string) error,
 ) prepareFunc {
 	return func(cmd *cobra.Command, args []string) (userAction, error) {
 		password, err := a.newPassword(cmd.Context(), args[0])
@@ -89,7 +89,7 @@ func (a *app) withNewPassword(
 			err = program.CheckPassword(password)
 		}
 		return func(ctx context.Context, c *client.Client) error {
-			return a.userChanged(set(c, ctx, args[0], password), done, args[0])
+			return a.userChanged(setPassword(c, ctx, args[0], password), successText, args[0])
 		}, err
 	}
 }
@@ -123,12 +123,13 @@ func (a *app) newPassword(ctx context.Context, name string) (string, error) {
 	return password, err
 }
 
-// userChanged returns err if it is not nil. Otherwise it prints done and the user's name, such as "deleted user ann".
-func (a *app) userChanged(err error, done, name string) error {
+// userChanged returns err if it is not nil. Otherwise it prints successText and the user's name, as in
+// "deleted user ann".
+func (a *app) userChanged(err error, successText, name string) error {
 	if err != nil {
 		return err
 	}
-	return a.Print(done+" "+name+"\n", map[string]string{"user": name})
+	return a.Print(successText+" "+name+"\n", map[string]string{"user": name})
 }
 
 func (a *app) listUsers(ctx context.Context, c *client.Client) error {
@@ -164,10 +165,10 @@ func (a *app) listUsers(ctx context.Context, c *client.Client) error {
 	return a.Print(t.String(), list)
 }
 
-// grantCommand builds the grant or the revoke command. done is the format of its success message, and change is the
-// client method that it calls.
+// grantCommand builds the grant or the revoke command. successFormat formats its message from the permission and the
+// topic pattern. method is Client.Grant or Client.Revoke.
 func (a *app) grantCommand(
-	name, short, done string, change func(*client.Client, context.Context, string, api.Grant) error,
+	name, short, successFormat string, method func(*client.Client, context.Context, string, api.Grant) error,
 ) *cobra.Command {
 	return a.withAction(&cobra.Command{
 		Use:   name,
@@ -193,8 +194,8 @@ revoke also removes the Kafka ACLs that "user list" shows.`,
 			if permission.String() == args[1] {
 				return func(ctx context.Context, c *client.Client) error {
 					user, pattern := args[0], args[2]
-					err := change(c, ctx, user, api.Grant{Permission: permission, Pattern: pattern})
-					return a.userChanged(err, fmt.Sprintf(done, permission, pattern), user)
+					err := method(c, ctx, user, api.Grant{Permission: permission, Pattern: pattern})
+					return a.userChanged(err, fmt.Sprintf(successFormat, permission, pattern), user)
 				}, nil
 			}
 		}

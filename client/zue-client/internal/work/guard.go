@@ -12,7 +12,7 @@ const (
 	throttlePause = 100 * time.Millisecond
 	// minProbeDelay and maxProbeDelay bound how long a job is postponed while the command seems to be broken.
 	minProbeDelay, maxProbeDelay = time.Second, time.Minute
-	// maxSpared limits the number of job names that failureGuard.spared remembers.
+	// maxSpared limits how many jobs the worker remembers whose failure did not count towards their delivery limit.
 	maxSpared = 10_000
 )
 
@@ -24,13 +24,14 @@ type failureGuard struct {
 	mu     sync.Mutex
 	worked bool // the command has accepted or rejected a job
 	streak failureStreak
-	// spared holds the jobs whose first delivery was not counted, so that their redelivery is not mistaken for a new
-	// job.
+	// spared holds the jobs whose first failure did not count towards their delivery limit. They come back with a
+	// delivery count of 1, and must not be mistaken for new jobs.
 	spared map[string]bool
 }
 
-// failureStreak describes the consecutive failures since the worker's command last accepted or rejected a job. With the
-// zero value, the command is not considered broken.
+// failureStreak describes the consecutive failures of the command that "zue-client work" runs for each job. It is used
+// to tell a broken command from bad jobs. A streak ends when the command accepts or rejects a job. With the zero
+// value, the command is not considered broken.
 type failureStreak struct {
 	neverWorked bool // the command has not accepted or rejected any job yet
 	failures    int
@@ -48,7 +49,8 @@ func (g *failureGuard) succeed() {
 	g.streak = failureStreak{}
 }
 
-// fail counts the failure of a job, and returns the streak that it belongs to.
+// fail records that the worker's command has failed for j, and returns the current streak of consecutive failures. The
+// caller uses the streak to decide whether the job is bad or the command is broken.
 func (g *failureGuard) fail(now time.Time, j *job) failureStreak {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -58,15 +60,17 @@ func (g *failureGuard) fail(now time.Time, j *job) failureStreak {
 	g.streak.failures++
 	g.streak.last = now
 	if j.deliveries > 1 {
-		return g.streak
+		return g.streak // a job that has failed before is no evidence of a broken command
 	}
+	// A failure is "spared" if it does not count towards the job's delivery limit. The job then comes back with a
+	// delivery count of 1, so g.spared remembers it in order not to count it as a new job again.
 	name := j.String()
 	if !g.spared[name] {
 		g.streak.newJobs++
 	}
 	delete(g.spared, name)
 	if g.spared == nil || len(g.spared) == maxSpared {
-		g.spared = map[string]bool{}
+		g.spared = map[string]bool{} // forgetting all jobs bounds the memory
 	}
 	if g.streak.spares(j) {
 		g.spared[name] = true
@@ -78,7 +82,7 @@ func (g *failureGuard) fail(now time.Time, j *job) failureStreak {
 func (g *failureGuard) throttles() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.streak.outlasts(0)
+	return g.streak.outlasts(0) // 0: however recently the failures began
 }
 
 // blamesCommand reports whether the failures suggest a broken command instead of bad jobs: the command has either never

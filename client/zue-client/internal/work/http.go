@@ -48,7 +48,8 @@ type httpClient struct {
 func (a *app) newHTTPClient(s cli.Server) *httpClient {
 	return &httpClient{app: a, nodes: s.Nodes, transport: &http.Transport{
 		DialContext: a.dialHTTP, TLSClientConfig: a.Auth.TLS, TLSHandshakeTimeout: a.AttemptTimeout(),
-		MaxIdleConnsPerHost: maxParallel, IdleConnTimeout: 30 * time.Second, // the server waits for a minute
+		// Drop idle connections before the server closes them, which it does after a minute.
+		MaxIdleConnsPerHost: maxParallel, IdleConnTimeout: 30 * time.Second,
 	}}
 }
 

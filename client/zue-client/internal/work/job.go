@@ -67,7 +67,8 @@ func (w *queueWorker) run(ctx context.Context, j *job) error {
 	renewing, stopRenewing := context.WithCancel(context.WithoutCancel(ctx))
 	var renewer sync.WaitGroup
 	var exited atomic.Bool
-	renewer.Go(func() { w.renew(renewing, j, &exited) }) // until the outcome is sent, which takes long on a full disk
+	// Renew the record's lock until the acknowledgement is sent, which can take long if the server's disk is full.
+	renewer.Go(func() { w.renew(renewing, j, &exited) })
 	defer renewer.Wait()
 	defer stopRenewing()
 	err := cmd.Wait()
@@ -75,7 +76,7 @@ func (w *queueWorker) run(ctx context.Context, j *job) error {
 
 	switch code := cmd.ProcessState.ExitCode(); {
 	case code == exitReject:
-		w.guard.succeed()
+		w.guard.succeed() // a deliberate rejection shows that the command works
 		w.app.Warn("%v: %v: rejecting the record", j, err)
 		return w.acknowledge(ctx, j, "reject", nil)
 	case code == exitCannotRun || code == exitNotFound:
@@ -100,7 +101,7 @@ func (w *queueWorker) accept(ctx context.Context, j *job, output []byte) error {
 	}
 	err := w.acknowledge(ctx, j, "accept", more)
 	if err == nil {
-		w.guard.succeed()
+		w.guard.succeed() // the command works, so forget its earlier failures
 		return nil
 	}
 	refusal, refused := errors.AsType[*httpError](err)
@@ -112,7 +113,7 @@ func (w *queueWorker) accept(ctx context.Context, j *job, output []byte) error {
 		// Only this job's output was refused. That of other jobs may be accepted.
 		return w.handleFailure(ctx, j, permanentError{err})
 	}
-	return w.abandon(ctx, j, err)
+	return w.abandon(ctx, j, err) // returns the job to the queue, and stops the worker
 }
 
 // handleFailure returns a failed job to the queue. The failure uses up one of the job's delivery attempts, unless the
@@ -122,6 +123,8 @@ func (w *queueWorker) handleFailure(ctx context.Context, j *job, cause error) er
 		w.app.Warn("%v: %v while work stops: this delivery does not count", j, cause)
 		return w.postpone(ctx, j, 0)
 	}
+	// The streak of consecutive failures shows whether the command is broken. With --count-all-failures, it stays
+	// empty.
 	var streak failureStreak
 	if !w.countAll {
 		streak = w.guard.fail(time.Now(), j)
@@ -197,9 +200,9 @@ func (w *queueWorker) environment(j *job) []string {
 	return all
 }
 
-// renew keeps renewing the lock on a job's record until ctx is canceled or the lock is lost. exited says whether the
-// command has finished, in which case a lost lock is expected.
-func (w *queueWorker) renew(ctx context.Context, j *job, exited *atomic.Bool) {
+// renew keeps renewing the lock on a job's record, each time after a third of its duration, until ctx is canceled or
+// the lock is lost. A lost lock shows as an invalid receipt, which is the token that identifies the delivery.
+func (w *queueWorker) renew(ctx context.Context, j *job, commandExited *atomic.Bool) {
 	for lock := j.lock; cli.Pause(ctx, lock/3) == nil; {
 		var response struct {
 			LockMillis int64 `json:"lock_ms"`
@@ -208,7 +211,7 @@ func (w *queueWorker) renew(ctx context.Context, j *job, exited *atomic.Bool) {
 		switch err := w.api.call(ctx, call); {
 		case err == nil:
 			lock = time.Duration(response.LockMillis) * time.Millisecond
-		case isInvalidReceipt(err) && exited.Load(): // the outcome may have ended the lock
+		case isInvalidReceipt(err) && commandExited.Load(): // expected, because acknowledging the job ends its lock
 			return
 		case isInvalidReceipt(err):
 			w.app.Warn("%v: the lock is lost, or the group allows no renewals: another worker may get the record", j)
@@ -219,11 +222,11 @@ func (w *queueWorker) renew(ctx context.Context, j *job, exited *atomic.Bool) {
 	}
 }
 
-// acknowledge sends the outcome of a job: "accept", "reject", "release" or "postpone". more holds additional members
-// for the JSON request. If the record's lock has been lost, acknowledge only prints a warning.
-func (w *queueWorker) acknowledge(ctx context.Context, j *job, outcome string, more map[string]any) error {
+// acknowledge sends the outcome of a job: "accept", "reject", "release" or "postpone". extraFields is added to the JSON
+// request. If the record's lock has been lost, acknowledge only prints a warning.
+func (w *queueWorker) acknowledge(ctx context.Context, j *job, outcome string, extraFields map[string]any) error {
 	body := map[string]any{outcome: []string{j.receipt}}
-	maps.Copy(body, more)
+	maps.Copy(body, extraFields)
 	call := w.newCall("acknowledge", body, nil)
 	finishing := context.WithoutCancel(ctx)
 	err := w.api.call(finishing, call)
@@ -243,6 +246,8 @@ func (w *queueWorker) acknowledge(ctx context.Context, j *job, outcome string, m
 	return fmt.Errorf("%s %v: %w", outcome, j, err)
 }
 
+// isInvalidReceipt reports whether the server has rejected the token (receipt) that identifies a delivery, for example
+// because the record's lock has expired.
 func isInvalidReceipt(err error) bool {
 	refusal, ok := errors.AsType[*httpError](err)
 	return ok && refusal.Type == "urn:zue:problem:invalid-receipt"

@@ -34,7 +34,7 @@ type workOptions struct {
 	parallel     int
 	count        uint64 // math.MaxUint64: no limit
 	untilEmpty   bool
-	countAll     bool
+	countAll     bool // --count-all-failures
 	giveUpAfter  time.Duration
 }
 
@@ -159,6 +159,7 @@ func (a *app) work(ctx context.Context, s cli.Server, o workOptions) (err error)
 			awaitJob()
 			continue
 		}
+		// Slow down while the command fails for every job.
 		if w.guard.throttles() && cli.Pause(taking, throttlePause) != nil {
 			break
 		}
@@ -181,11 +182,12 @@ func (a *app) work(ctx context.Context, s cli.Server, o workOptions) (err error)
 			}()
 		}
 		if len(jobs) == 0 && !w.waits() {
+			// The queue is empty, and --until-empty is set.
 			if running == 0 {
 				w.warnOfLocks()
 				break
 			}
-			awaitJob() // it may release its record
+			awaitJob() // if this job fails, its record returns to the queue
 		}
 	}
 	for running > 0 {
@@ -203,7 +205,8 @@ func (w *queueWorker) warnOfLocks() {
 	}
 }
 
-// waits reports whether the worker waits for further records.
+// waits reports whether the worker should wait for records if none is available. With --until-empty, it waits only if
+// the group will deliver more later, such as delayed retries.
 func (w *queueWorker) waits() bool { return !w.untilEmpty || w.expectsMore }
 
 // receiveResponse is the JSON response to POST /v1/queues/{group}/receive.
@@ -243,13 +246,15 @@ func (w *queueWorker) receive(ctx context.Context, limit uint64) (jobs []job, er
 		return nil, nil
 	case err != nil:
 		return nil, fmt.Errorf("receive records of %s for group %q: %w", w.topic, w.group, err)
-	case !w.waitsForCluster && !w.untilEmpty: // the first response proves that the addresses are correct
+	case !w.waitsForCluster && !w.untilEmpty:
+		// The first response proves that the addresses are correct, so from now on, wait out any outage.
 		w.waitsForCluster = true
 	}
 	w.groupExists = true
 	w.locked = response.Locked
 	lock := time.Duration(response.LockMillis) * time.Millisecond
-	// The locks of a lost response begin again when a new leader is elected, which takes at most --timeout.
+	// If a response was lost, records may be locked for this worker without its knowledge, and will come back when the
+	// locks expire. Allow --timeout more for that, because the election of a new leader restarts the locks.
 	mayOwnLocks := response.Locked > 0 && time.Since(w.lostResponseAt) < lock+w.app.Timeout
 	w.expectsMore = response.Delayed > 0 || mayOwnLocks
 	for _, d := range response.Deliveries {

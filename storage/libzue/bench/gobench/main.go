@@ -15,14 +15,17 @@ import (
 	"github.com/zue-log/zue/storage"
 )
 
+// The size of each record's value, and the number of records in a batch.
 const (
 	valueBytes = 100
 	batch      = 100
 )
 
+// value is the value of every record that the benchmark appends.
 var value = make([]byte, valueBytes)
 
-// cases has the same names as bench.c. Each case returns the CPU time at the start of the measured part.
+// cases maps the names of the benchmarks in bench.c to their Go equivalents. Each function returns the process's CPU
+// time at the end of its setup, so that the caller can exclude the setup from the measurement.
 var cases = map[string]func(log *storage.Log, records int) (time.Duration, error){
 	"append":      appendOne,
 	"append-100":  appendBatches,
@@ -105,7 +108,7 @@ func readEach(log *storage.Log, records int) (time.Duration, error) {
 	begin := cpuTime()
 	n := 0
 	for range records {
-		n = (n + 7919) % records
+		n = (n + 7919) % records // a prime stride scatters the reads
 		if _, _, err := log.ReadInto(uint64(n), buffer[:0]); err != nil {
 			return begin, err
 		}

@@ -25,10 +25,11 @@ const (
 	clientPath   = "/usr/bin/zue-client"
 )
 
-// programs lists the binaries to install. zue-server is linked last, so a machine that has its link has them all.
+// programs lists the binaries to install, in the order in which their symbolic links are created. zue-server is last,
+// so that its link shows that the installation is complete.
 var programs = []string{"zue-client", "zue-server"}
 
-// buildPattern matches the id of a build.
+// buildPattern matches a build id: the first 12 hex digits of a hash of the zue-server and zue-client binaries.
 var buildPattern = regexp.MustCompile(`^[0-9a-f]{12}$`)
 
 // build is one version of the zue-server and zue-client binaries, stored locally or on one of the cluster's machines.
@@ -79,6 +80,7 @@ func (c *Cluster) upload(ctx context.Context, n *node, b *build) error {
 	if ok, err := n.machine.Exists(dir); err != nil || ok {
 		return err
 	}
+	// Upload to a temporary directory, so that dir exists only once it is complete.
 	for _, program := range programs {
 		content, err := b.open(program)
 		if err != nil {
@@ -98,7 +100,7 @@ func (c *Cluster) upload(ctx context.Context, n *node, b *build) error {
 			return err
 		}
 	}
-	// A build that does not run on this machine must not replace one that does.
+	// Run the new server with --version, to reject a binary that does not work on this machine.
 	if _, err := n.versions(ctx, path.Join(dir+".new", "zue-server")); err != nil {
 		return err
 	}
@@ -127,7 +129,7 @@ func (r *countingReader) Read(p []byte) (int, error) {
 func (n *node) stageBuild(id string) ([]string, error) {
 	names := []string{currentBuild}
 	err := n.machine.StageLink(id, currentBuild)
-	if n.build == "" {
+	if n.build == "" { // the first installation also needs the links in /usr/bin
 		for _, program := range programs {
 			name := path.Join("/usr/bin", program)
 			names = append(names, name)
@@ -159,10 +161,10 @@ func (n *node) removeBuilds(keep ...string) error {
 // supported format level ("level") may differ.
 var versionPattern = regexp.MustCompile(`\b(format|protocol|peers|level) ([0-9]+)`)
 
-// versions runs the binary at the path server with --version on the node's machine, and returns the format and protocol
-// versions that it prints, by name.
-func (n *node) versions(ctx context.Context, server string) (map[string]string, error) {
-	out, err := n.machine.Run(ctx, server, "--version")
+// versions runs "serverBinary --version" on the node's machine, and returns the version numbers that it prints. The
+// keys are names such as "format" and "protocol".
+func (n *node) versions(ctx context.Context, serverBinary string) (map[string]string, error) {
+	out, err := n.machine.Run(ctx, serverBinary, "--version")
 	if err != nil {
 		return nil, err
 	}
@@ -171,16 +173,16 @@ func (n *node) versions(ctx context.Context, server string) (map[string]string, 
 		versions[match[1]] = match[2]
 	}
 	if len(versions) == 0 {
-		return nil, fmt.Errorf("%v: %s --version names no format: %q", n, server, out)
+		return nil, fmt.Errorf("%v: %s --version names no format: %q", n, serverBinary, out)
 	}
 	return versions, nil
 }
 
-// checkVersions returns an error if a rolling upgrade to the build id is impossible, because the build is incompatible
-// with the running servers or does not support the cluster's format level (like Kafka's metadata.version). The build
-// must already be uploaded to all machines.
+// checkVersions returns an error if a rolling upgrade to the binaries with the given build id is impossible. They must
+// have the same file format and protocol versions as the running servers, and must support the cluster's format level
+// (like Kafka's metadata.version). The build must already be uploaded to all machines.
 func (c *Cluster) checkVersions(ctx context.Context, id string) error {
-	var lowered uint8 // the build's highest level, if a running server knows a higher one
+	var lowered uint8 // for a downgrade, the highest format level that the build supports; otherwise 0
 	for _, n := range c.choose(running) {
 		old, err := n.versions(ctx, serverPath)
 		if err != nil {
@@ -193,7 +195,7 @@ func (c *Cluster) checkVersions(ctx context.Context, id string) error {
 		if highestLevel(next) < highestLevel(old) {
 			lowered = highestLevel(next)
 		}
-		delete(old, "level")
+		delete(old, "level") // the only version that may differ
 		for _, name := range sortedKeys(old) {
 			if version, ok := next[name]; ok && version != old[name] { // older programs may not print all versions
 				return fmt.Errorf("%v runs %s version %s, and build %s has version %s: "+

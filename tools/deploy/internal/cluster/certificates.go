@@ -62,8 +62,9 @@ func (n *node) certificate(dir string, ca []byte) ([]byte, error) {
 	return cert, nil
 }
 
-// issue returns a certificate and key for the node, signed by the CA in the PEM bundle ca whose key is in keyFile. If
-// the node already has a certificate from that CA with at least half a year left, issue returns it unchanged.
+// issue returns a TLS certificate and key for the node, as PEM. ca holds the certificates of all trusted CAs, and
+// keyFile has the private key of the CA that signs. If the node already has a certificate from that CA with at least
+// half a year left, issue returns it unchanged.
 func (n *node) issue(keyFile string, ca []byte) ([]byte, error) {
 	key, err := os.ReadFile(keyFile)
 	if err != nil {
@@ -74,7 +75,7 @@ func (n *node) issue(keyFile string, ca []byte) ([]byte, error) {
 		issuer := pki.Pair{Cert: pem.EncodeToMemory(block), Key: key}
 		parsed, err := tls.X509KeyPair(issuer.Cert, issuer.Key)
 		if err != nil {
-			continue
+			continue // the key belongs to another CA
 		}
 		if verify(n.installed.cert, issuer.Cert, n.Host(), now.Add(certificateLifetime/2)) == nil {
 			return n.installed.cert, nil

@@ -49,7 +49,7 @@ func (c *Cluster) planChange(n *node, join bool, initialVoters []byte, b *build)
 	if err != nil {
 		return change{}, err
 	}
-	if n.packaged {
+	if n.packaged { // a Debian package provides the binaries
 		return change{files: files}, nil
 	}
 	if b == nil && n.build == "" {
@@ -63,7 +63,7 @@ func (c *Cluster) planChange(n *node, join bool, initialVoters []byte, b *build)
 	return change{files, b}, nil
 }
 
-// dataPattern finds the data directory in the settings of a machine.
+// dataPattern extracts the data directory from a line of server.env such as "ZUE_ARGS=9000 /var/lib/zue/data".
 var dataPattern = regexp.MustCompile(`(?m)^ZUE_ARGS=\d+ (\S+)`)
 
 // checkDir returns an error if the node's data directory was changed in the inventory, but the old directory still
@@ -81,13 +81,13 @@ func (n *node) checkDir() error {
 		"correct dir, or stop the server and move the log", n, old, next)
 }
 
-// checkFlags returns an error if the inventory gives the node a flag that the binary at the path server does not have.
-// The server itself would only log a warning, because it receives its flags as environment variables.
-func (n *node) checkFlags(ctx context.Context, server string) error {
+// checkFlags returns an error if the node is configured with a flag that "serverBinary --help" does not list. The
+// server itself would only log a warning, because it receives its flags as environment variables.
+func (n *node) checkFlags(ctx context.Context, serverBinary string) error {
 	if len(n.Flags) == 0 {
 		return nil
 	}
-	help, err := n.machine.Run(ctx, server, "--help")
+	help, err := n.machine.Run(ctx, serverBinary, "--help")
 	if err != nil {
 		return err
 	}
@@ -120,6 +120,7 @@ func (c *Cluster) apply(ctx context.Context, n *node, ch change) error {
 	if err != nil {
 		return err
 	}
+	// Upload everything under temporary names. The restart renames the files while the server is stopped.
 	var staged, names []string
 	server := serverPath
 	if ch.build != nil {
@@ -143,7 +144,7 @@ func (c *Cluster) apply(ctx context.Context, n *node, ch change) error {
 	if err := c.restart(ctx, n, !ch.empty(), staged...); err != nil {
 		return err
 	}
-	n.installed = n.desired
+	n.installed = n.desired // the machine now has the new secrets and certificates
 	if len(names) > 0 {
 		c.event(n, "changed", "has new files: %s", strings.Join(names, ", "))
 	}
@@ -153,11 +154,13 @@ func (c *Cluster) apply(ctx context.Context, n *node, ch change) error {
 	before := n.build
 	n.build = ch.build.id
 	c.event(n, "installed", "uses build %s", n.build)
+	// Delete all builds except the new one and the previous one, which allows a rollback.
 	return n.removeBuilds(before, n.build)
 }
 
-// update brings the node's machine to its desired state, and starts or restarts the server if necessary. It takes the
-// same arguments as [Cluster.planChange].
+// update installs the configuration that the node should have, and starts or restarts its server if necessary. join
+// says whether the node joins an existing cluster. initialVoters is the cluster.conf of a new cluster, or nil. b has
+// the binaries to install, or is nil to keep the installed ones.
 func (c *Cluster) update(ctx context.Context, n *node, join bool, initialVoters []byte, b *build) error {
 	ch, err := c.planChange(n, join, initialVoters, b)
 	if err != nil {
@@ -190,17 +193,17 @@ func (n *node) createUser(ctx context.Context) (gid int64, err error) {
 	return n.runForNumber(ctx, "id -g zue")
 }
 
-// restart stops the node's systemd service if stop is true, and then enables and starts it. In between, it moves the
-// files that were uploaded under temporary names to the paths in staged. It returns when the server is listening.
-func (c *Cluster) restart(ctx context.Context, n *node, stop bool, staged ...string) error {
+// restart stops the node's systemd service if stopFirst is true, and then enables and starts it. In between, it renames
+// the files that were uploaded under temporary names to finalPaths. It returns when the server is listening.
+func (c *Cluster) restart(ctx context.Context, n *node, stopFirst bool, finalPaths ...string) error {
 	first := "start"
-	if stop && (n.active || n.settings != nil) { // otherwise there may be no service
+	if stopFirst && (n.active || n.settings != nil) { // otherwise there may be no service
 		first = "stop"
 	}
 	if n.active {
 		c.event(n, "restarting", "restarts")
 	}
-	_, err := n.machine.Run(ctx, append([]string{"sh", "-c", restartScript, "sh", first}, staged...)...)
+	_, err := n.machine.Run(ctx, append([]string{"sh", "-c", restartScript, "sh", first}, finalPaths...)...)
 	if failed, ok := errors.AsType[*machine.CommandError](err); ok {
 		failed.Command = "restart " + service
 		if failed.Exited { // the server's own log says why

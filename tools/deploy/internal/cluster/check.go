@@ -61,7 +61,9 @@ func (c *Cluster) checkMachine(ctx context.Context, n *node) (ahead time.Duratio
 	if err != nil {
 		return 0, err
 	}
+	// Assume that the machine read its clock halfway through the round trip.
 	ahead = time.Unix(0, clock).Sub(start.Add(time.Since(start) / 2))
+	// The data directory may not exist yet, so measure its nearest existing parent.
 	free, err := n.runForNumber(ctx,
 		`dir=$1; until [ -d "$dir" ]; do dir=$(dirname "$dir"); done; df -B1 --output=avail "$dir" | tail -n 1`)
 	if err != nil {

@@ -69,6 +69,7 @@ func Connect(ctx context.Context, inv *Inventory, auth *machine.Auth, opts Optio
 	for _, n := range inv.Nodes {
 		c.nodes = append(c.nodes, &node{Node: n})
 	}
+	// Each node keeps its own error in n.err.
 	_ = c.each(c.nodes, func(n *node) error {
 		if n.machine, n.err = machine.Dial(ctx, auth, n.String(), n.Route...); n.err == nil {
 			n.err = n.inspect(ctx)
@@ -120,16 +121,17 @@ func (c *Cluster) event(n *node, kind, format string, args ...any) {
 	c.opts.Report(e)
 }
 
-// progress periodically calls state during a slow step and reports any non-empty result, until stop is called.
-func (c *Cluster) progress(n *node, state func() string) (stop func()) {
+// progress prints progress messages during a slow step on node n, until stop is called. It periodically calls describe
+// for the message, and skips empty ones.
+func (c *Cluster) progress(n *node, describe func() string) (stop func()) {
 	return program.Repeat(progressDelay, func() {
-		if text := state(); text != "" {
+		if text := describe(); text != "" {
 			c.event(n, "progress", "%s", text)
 		}
 	})
 }
 
-// each calls do for several nodes at the same time, and joins the errors.
+// each runs the callback for all the given nodes in parallel, and joins the errors.
 func (c *Cluster) each(nodes []*node, do func(n *node) error) error {
 	errs := make([]error, len(nodes))
 	var tasks sync.WaitGroup

@@ -64,16 +64,18 @@ func (cr credentials) hasShortSecret() bool {
 // returns "" if they can. An expired certificate does not count as a conflict, so that it can be renewed.
 func conflict(a, b credentials) string { return cmp.Or(a.refuses(b), b.refuses(a)) }
 
-// refuses explains why a node with the credentials cr would reject a peer with other, or returns "" if it would not.
-func (cr credentials) refuses(other credentials) string {
-	switch proved := secrets(other.secret); {
-	case len(proved) == 0 || !slices.Contains(secrets(cr.secret), proved[0]):
+// refuses explains why a node with the credentials cr would reject a connection from a node with the credentials peer.
+// It returns "" if the node would accept the connection.
+func (cr credentials) refuses(peer credentials) string {
+	// A node authenticates itself with the first secret in its file, and accepts any secret in that file from others.
+	switch peerSecrets := secrets(peer.secret); {
+	case len(peerSecrets) == 0 || !slices.Contains(secrets(cr.secret), peerSecrets[0]):
 		return "it has another secret: use the cluster's secret, and change it with \"zue-deploy change-secret\""
-	case cr.tls == tlsRequired && other.tls == tlsOff:
+	case cr.tls == tlsRequired && peer.tls == tlsOff:
 		return "only one side would use TLS: " +
 			"first run \"zue-deploy up\" with the line \"tls\", and --tls=optional for all nodes"
-	case cr.tls != tlsOff && other.tls != tlsOff &&
-		errors.As(verify(other.cert, cr.ca, "", time.Now()), new(x509.UnknownAuthorityError)):
+	case cr.tls != tlsOff && peer.tls != tlsOff &&
+		errors.As(verify(peer.cert, cr.ca, "", time.Now()), new(x509.UnknownAuthorityError)):
 		return "it uses a different CA: add the new CA to ca.pem, replace the certificates or ca.key, " +
 			"and remove the old CA, with \"zue-deploy up\" after each step"
 	}
@@ -147,12 +149,15 @@ func (c *Cluster) planCredentials() (err error) {
 func (c *Cluster) reloadCredentials(ctx context.Context) error {
 	var changed []*node
 	for _, n := range c.choose(deployed) {
+		// A running server cannot change its TLS mode. So it keeps the mode, and its certificates if TLS is to be
+		// turned off.
 		next := n.desired
 		next.tls = n.installed.tls
 		if n.desired.tls == tlsOff {
 			next.ca, next.cert = n.installed.ca, n.installed.cert
 		}
-		// Incompatible credentials are left to a restart. So are short secrets, whose reload cannot be observed.
+		// Skip the node if its old and new credentials could not connect to each other. Also skip a short new secret:
+		// the server omits those from its status, so the reload could not be confirmed.
 		if conflict(n.installed, next) != "" || next.hasShortSecret() && !bytes.Equal(next.secret, n.installed.secret) {
 			continue
 		}
@@ -208,6 +213,7 @@ func (c *Cluster) waitLoaded(ctx context.Context, nodes []*node) error {
 // pendingReload compares the status of n's server with the secrets and the certificate on its machine. It describes
 // what the server has not loaded yet, or returns "" if the server is up to date.
 func (v *view) pendingReload(n *node) string {
+	// The status identifies each secret by a name that is derived from it.
 	var names []string
 	for _, secret := range secrets(n.installed.secret) {
 		names = append(names, api.KeyUser(secret))
@@ -215,7 +221,9 @@ func (v *view) pendingReload(n *node) string {
 	for _, one := range v.Nodes {
 		switch st := one.Status; {
 		case st == nil || len(v.Nodes) > 1 && one.ID != uint16(n.ID):
+			// No response, or the status of another node.
 		case st.Security.TLS == "":
+			// Only an old server reports no TLS mode at all.
 			return fmt.Sprintf("%v cannot reload files: upgrade it", n)
 		case !n.installed.hasShortSecret() && !slices.Equal(st.Security.Secrets, names):
 			return fmt.Sprintf("%v has not loaded its secrets", n)
@@ -256,6 +264,7 @@ func (c *Cluster) ChangeSecret(ctx context.Context) error {
 	if err := c.waitLoaded(ctx, c.nodes); err != nil {
 		return err
 	}
+	// The file has one secret per line. A node authenticates itself with the first one, and accepts all of them.
 	old, next := strings.Join(secrets(c.nodes[0].desired.secret), "\n")+"\n", NewSecret()
 	for _, step := range []struct{ secret, result string }{
 		{old + next, "accept the new secret"}, {next + old, "use the new secret"}, {next, "refuse the old secret"},

@@ -40,7 +40,8 @@ type Node struct {
 // DefaultDir is where a node stores its data unless the inventory sets the option "dir".
 const DefaultDir = "/var/lib/zue"
 
-// ParseInventory parses text, the content of the inventory file at path. The error lists every invalid line.
+// ParseInventory parses zue-deploy's configuration file, which lists the machines of a cluster. text is the content of
+// the file at path. The error lists every invalid line.
 func ParseInventory(path string, text []byte) (*Inventory, error) {
 	p := parser{File: conf.File{Path: path}}
 	files := map[string]*string{"secret": &p.inv.Secret, "tls": &p.inv.TLS, "programs": &p.inv.Programs}
@@ -54,8 +55,9 @@ func ParseInventory(path string, text []byte) (*Inventory, error) {
 	for words := range p.Lines(text) {
 		switch {
 		case words[0] == "node":
-			nodes = append(nodes, line{p.Line, words[1:]}) // "all" may follow
-		case words[0] == "all" && p.Once("all"):
+			// Parse it later, because the "all" line, with the defaults for all nodes, may still follow.
+			nodes = append(nodes, line{p.Line, words[1:]})
+		case words[0] == "all" && p.Once("all"): // Once reports a duplicate as an error
 			all, allLine = words[1:], p.Line
 		case files[words[0]] != nil:
 			p.file(words, files[words[0]])
@@ -70,7 +72,7 @@ func ParseInventory(path string, text []byte) (*Inventory, error) {
 		p.Line = n.number
 		p.node(n.words, common)
 	}
-	p.Line = 0
+	p.Line = 0 // the remaining errors concern the whole file
 	if len(nodes) == 0 {
 		p.Errorf("no nodes: add a line such as \"node 1 10.0.0.1:9000\"")
 	}
@@ -80,13 +82,15 @@ func ParseInventory(path string, text []byte) (*Inventory, error) {
 	return &p.inv, p.Err()
 }
 
-// parser is the state of ParseInventory.
+// parser holds the state of parsing zue-deploy's configuration file: the current line, the errors and the result so
+// far.
 type parser struct {
 	conf.File
 	inv Inventory
 }
 
-// file parses a line that names a file, and sets field to the name.
+// file parses a configuration line such as "secret zue.secret", and stores the path in *field. A relative path is
+// resolved against the directory of the configuration file. A repeated keyword is an error.
 func (p *parser) file(words []string, field *string) {
 	if len(words) != 2 {
 		p.Errorf("%s: must have one value, not %d", words[0], len(words)-1)
@@ -101,7 +105,8 @@ func (p *parser) file(words []string, field *string) {
 	}
 }
 
-// node parses the rest of an inventory line that begins with "node". common holds the defaults from the "all" line.
+// node parses a line such as "node 1 10.0.0.1:9000 dir=/srv/zue", without its first word, and adds the node to the
+// inventory. common holds the default options for all nodes.
 func (p *parser) node(words []string, common Node) {
 	if len(words) < 2 {
 		p.Errorf("node: must have a number and an address, such as \"node 1 10.0.0.1:9000\"")
@@ -120,7 +125,7 @@ func (p *parser) node(words []string, common Node) {
 		p.Errorf("address %q: must be host:port, such as 10.0.0.1:9000", n.Address)
 		return
 	}
-	if !p.Once("address " + n.Address) {
+	if !p.Once("address " + n.Address) { // Once reports a duplicate as an error
 		return
 	}
 	ssh := machine.Hop{User: "root", Address: net.JoinHostPort(host, "22")}
@@ -130,7 +135,7 @@ func (p *parser) node(words []string, common Node) {
 	for _, hop := range n.Route {
 		route = append(route, hop.Address)
 	}
-	p.Once("machine " + strings.Join(route, ",")) // a machine has only one service
+	p.Once("machine " + strings.Join(route, ",")) // two nodes cannot share a machine
 	if net.ParseIP(host) == nil && n.Flags["listen"] == "" {
 		p.Errorf("address %s: must have an IP address, or the node needs --listen=<address>", n.Address)
 	}
@@ -170,6 +175,7 @@ func (p *parser) options(n *Node, words []string) {
 		case name == "dir":
 			p.Errorf("dir %q: must be an absolute path below /", value)
 		case name == "ssh" && n.ID != 0:
+			// The last hop of a node's route is its own machine. Earlier hops are jump hosts.
 			n.Route[len(n.Route)-1] = p.hop(value)
 		case name == "jump":
 			var route []machine.Hop
@@ -236,7 +242,8 @@ const (
 	TLSName       = "zue-tls"
 )
 
-// Template returns an inventory with comments, for these machines, which are given as [user@]host[:ssh port].
+// Template returns the commented configuration file that "zue-deploy init" writes. It has a node on port 9000 for each
+// of the machines, which are given as [user@]host[:ssh port].
 func Template(machines []string, withTLS bool) string {
 	var nodes strings.Builder
 	for i, m := range machines {

@@ -23,17 +23,17 @@ func (v *view) level() (level uint8) {
 	return level
 }
 
-// checkLevel returns an error if the build id, which supports format levels up to highest, is too old for the formats
-// that the cluster already writes.
-func (c *Cluster) checkLevel(ctx context.Context, id string, highest uint8) error {
+// checkLevel prevents a downgrade to binaries that cannot read the cluster's data. It returns an error if the cluster's
+// format level (like Kafka's metadata.version) exceeds maxLevel, the highest level that the given build supports.
+func (c *Cluster) checkLevel(ctx context.Context, id string, maxLevel uint8) error {
 	v, err := c.fetchStatus(ctx)
 	if err != nil {
 		return fmt.Errorf("build %s knows format levels only up to %d, and the cluster's level is unknown: %w",
-			id, highest, err)
+			id, maxLevel, err)
 	}
-	if v.level() > highest {
+	if v.level() > maxLevel {
 		return fmt.Errorf("the cluster has format level %d, and build %s knows only levels up to %d: choose newer programs",
-			v.level(), id, highest)
+			v.level(), id, maxLevel)
 	}
 	return nil
 }

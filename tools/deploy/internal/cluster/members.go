@@ -40,15 +40,16 @@ func (c *Cluster) join(ctx context.Context, id core.NodeID, command string) erro
 	} else if !bootstrapped {
 		return errors.New("no node of the cluster is running: start the cluster with \"zue-deploy up\"")
 	}
+	// A cluster of one node first needs a restart with --join.
 	if err := c.prepareGrowth(ctx); err != nil {
 		return err
 	}
-	if !n.member || n.settings == nil { // a member need not restart
+	if !n.member || n.settings == nil { // skipped if an earlier attempt has already set up and added the node
 		if err := c.installNew(ctx, n); err != nil {
 			return err
 		}
 	}
-	n.waiting = !n.member // so that fetchStatus asks a member
+	n.waiting = !n.member // so that fetchStatus prefers other nodes, which know the cluster
 	stop := c.progress(nil, func() string {
 		v, err := c.fetchStatus(ctx)
 		if err != nil {
@@ -76,6 +77,7 @@ func (c *Cluster) prepareGrowth(ctx context.Context) error {
 		if own := v.Node(uint16(n.ID)); own == nil || own.Status == nil || !own.Status.BootstrapsAlone {
 			continue
 		}
+		// true selects --join. The nils keep cluster.conf and the binaries as they are.
 		if err := c.update(ctx, n, true, nil, nil); err != nil {
 			return err
 		}
@@ -94,6 +96,7 @@ func (c *Cluster) installNew(ctx context.Context, n *node) (err error) {
 			break
 		}
 	}
+	// true configures the server with --join, so it needs no cluster.conf.
 	return c.update(ctx, n, true, nil, b)
 }
 
@@ -152,7 +155,7 @@ func (c *Cluster) Remove(ctx context.Context, id core.NodeID) error {
 // disable stops the node's systemd service, and keeps it from starting at boot.
 func (c *Cluster) disable(ctx context.Context, n *node) error {
 	if n.settings == nil && !n.active {
-		return nil
+		return nil // the service was never set up
 	}
 	if _, err := n.machine.Run(ctx, "systemctl", "disable", "--now", service); err != nil {
 		return err

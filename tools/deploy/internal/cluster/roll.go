@@ -10,10 +10,10 @@ import (
 	"github.com/zue-log/zue/replication/core"
 )
 
-// Upgrade installs new binaries on all machines with a rolling restart, so that the cluster keeps accepting appends. to
-// is the id of a build that is already on a machine, for example to roll back, or "" for the local binaries. Upgrade
-// stops at the first problem. If it is repeated, it continues with the remaining nodes.
-func (c *Cluster) Upgrade(ctx context.Context, to string) error {
+// Upgrade installs new binaries on all machines with a rolling restart, so that the cluster keeps accepting appends.
+// buildID selects binaries that are already on a machine, for example to roll back, or is "" for the local binaries.
+// Upgrade stops at the first problem. If it is repeated, it continues with the remaining nodes.
+func (c *Cluster) Upgrade(ctx context.Context, buildID string) error {
 	if err := c.lock(ctx); err != nil {
 		return err
 	}
@@ -25,10 +25,10 @@ func (c *Cluster) Upgrade(ctx context.Context, to string) error {
 	}
 	var b *build
 	var err error
-	if to == "" {
+	if buildID == "" {
 		b, err = c.local()
 	} else {
-		b, err = c.findBuild(to)
+		b, err = c.findBuild(buildID)
 	}
 	if err != nil {
 		return err
@@ -39,13 +39,13 @@ func (c *Cluster) Upgrade(ctx context.Context, to string) error {
 	if err := c.checkMembers(ctx, c.nodes); err != nil {
 		return err
 	}
-	before := map[string]bool{}
+	oldBuilds := map[string]bool{}
 	for _, n := range c.nodes {
 		if n.packaged {
 			return fmt.Errorf("%v has the programs of a Debian package: "+
 				"upgrade the package on all machines, and then run \"zue-deploy restart\"", n)
 		} else if n.build != b.id {
-			before[n.build] = true
+			oldBuilds[n.build] = true
 		}
 	}
 	if err := c.each(c.nodes, func(n *node) error { return c.upload(ctx, n, b) }); err != nil {
@@ -54,7 +54,7 @@ func (c *Cluster) Upgrade(ctx context.Context, to string) error {
 	if err := c.checkVersions(ctx, b.id); err != nil {
 		return err
 	}
-	for _, old := range sortedKeys(before) {
+	for _, old := range sortedKeys(oldBuilds) {
 		c.event(nil, "upgrading", "upgrading from build %s to %s; \"zue-deploy upgrade --to %s\" goes back",
 			old, b.id, old)
 	}
@@ -67,6 +67,7 @@ func (c *Cluster) Upgrade(ctx context.Context, to string) error {
 	if err := c.waitReady(ctx, c.nodes); err != nil {
 		return err
 	}
+	// Tell the operator if the format level (like Kafka's metadata.version) can now be raised.
 	return c.suggestLevel(ctx)
 }
 
@@ -101,7 +102,9 @@ func (c *Cluster) Restart(ctx context.Context, ids []core.NodeID) error {
 
 // checkMembers returns an error if one of these nodes is not set up, or waits to join the cluster.
 func (c *Cluster) checkMembers(ctx context.Context, nodes []*node) error {
-	_, _ = c.bootstrapped(ctx) // servers that do not respond may need the restart
+	// This call sets n.waiting on the nodes. Its error is ignored, because the caller is about to restart the servers,
+	// which may fix one that does not respond.
+	_, _ = c.bootstrapped(ctx)
 	for _, n := range nodes {
 		if n.settings == nil {
 			return fmt.Errorf("%v is not set up yet: run \"zue-deploy up\"", n)
@@ -126,7 +129,9 @@ func (c *Cluster) roll(ctx context.Context, nodes []*node, b *build) error {
 		case ch.empty():
 			continue
 		case !c.canConnect(n):
-			changed = slices.Insert(changed, 0, n) // the others may need it before they can be stopped
+			// Outdated credentials cut this node off. Update it first, because the quorum may need it while others
+			// restart.
+			changed = slices.Insert(changed, 0, n)
 		default:
 			changed = append(changed, n)
 		}
@@ -149,7 +154,7 @@ func (c *Cluster) oneByOne(ctx context.Context, nodes []*node, restart func(n *n
 				return err
 			}
 		}
-		next = max(next, 0)
+		next = max(next, 0) // still -1 if the cluster has only one node, and it is running
 		if err := restart(left[next]); err != nil {
 			return err
 		}
@@ -176,6 +181,7 @@ func (c *Cluster) prepareNextStop(ctx context.Context, nodes []*node) (int, erro
 		return 0, err
 	}
 	if leads(n) {
+		// The target 0 lets the leader choose its successor.
 		if _, err := c.runOnAny(ctx, n, "cluster transfer", "0"); err != nil {
 			return 0, err
 		}

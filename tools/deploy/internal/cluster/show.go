@@ -39,13 +39,13 @@ type logLine struct {
 	text string
 }
 
-// Logs writes the latest journal lines of all servers to w, merged by time and prefixed with their node ids. since is a
-// time for journalctl, such as "10 min ago", or "". If w is nil, Logs reports each line as an event.
-func (c *Cluster) Logs(ctx context.Context, w io.Writer, lines int, since string) error {
+// Logs writes the latest journal lines of all servers to w, merged by time and prefixed with their node ids. sinceTime
+// is a time for journalctl, such as "10 min ago", or "". If w is nil, Logs passes each line to Options.Report instead.
+func (c *Cluster) Logs(ctx context.Context, w io.Writer, lines int, sinceTime string) error {
 	var mu sync.Mutex
 	var all []logLine
 	err := c.each(c.choose(reachable), func(n *node) error {
-		out, err := n.journal(ctx, lines, since)
+		out, err := n.journal(ctx, lines, sinceTime)
 		mu.Lock()
 		defer mu.Unlock()
 		time := ""
@@ -55,7 +55,7 @@ func (c *Cluster) Logs(ctx context.Context, w io.Writer, lines int, since string
 			}
 			_, message, ok := strings.Cut(text, "]: ")
 			if ok && (strings.HasPrefix(message, "time=") || strings.HasPrefix(message, "{")) {
-				text = message // the server's messages have the time themselves
+				text = message // drop the journal's prefix, because the server's own message has a timestamp
 			}
 			all = append(all, logLine{n, time, text})
 		}
@@ -75,13 +75,13 @@ func (c *Cluster) Logs(ctx context.Context, w io.Writer, lines int, since string
 	return errors.Join(err, c.unreachable(), buffered.Flush())
 }
 
-// journal returns the last lines of the server's systemd journal. Unless since is empty, it is passed to --since.
-func (n *node) journal(ctx context.Context, lines int, since string) (string, error) {
+// journal returns the last lines of the server's systemd journal. sinceTime is optional, for example "10 min ago".
+func (n *node) journal(ctx context.Context, lines int, sinceTime string) (string, error) {
 	args := []string{
 		"journalctl", "-u", service, "-q", "--no-pager", "--utc", "-o", "short-iso-precise", "-n", fmt.Sprint(lines),
 	}
-	if since != "" {
-		args = append(args, "--since", since)
+	if sinceTime != "" {
+		args = append(args, "--since", sinceTime)
 	}
 	return n.machine.Run(ctx, args...)
 }

@@ -33,8 +33,8 @@ type state struct {
 	// packaged means that a Debian package owns the binaries and the systemd unit, so zue-deploy leaves them alone.
 	packaged bool
 	active   bool // the server listens
-	// member means that the server belongs to the cluster, and waiting that it waits to be added. Both are set by
-	// [Cluster.bootstrapped], and both are false if the server does not respond.
+	// member is true if the server belongs to the cluster. waiting is true if it runs, but has yet to be added. Both
+	// are set by [Cluster.bootstrapped], and both are false if the server does not respond.
 	member, waiting bool
 	// settings is the content of /etc/zue/server.env if zue-deploy has written it, otherwise nil.
 	settings  []byte
@@ -53,13 +53,14 @@ func (n *node) inspect(ctx context.Context) error {
 		}
 		n.build = path.Base(target)
 	case !errors.Is(err, fs.ErrNotExist):
+		// The binary is not zue-deploy's symbolic link, so assume that a Debian package has installed it.
 		n.packaged = true
 	}
 	settings, err := n.machine.ReadFile(settingsPath)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	if bytes.HasPrefix(settings, []byte(header)) {
+	if bytes.HasPrefix(settings, []byte(header)) { // zue-deploy has written the file
 		n.settings = settings
 		if err := n.readCredentials(); err != nil {
 			return err
@@ -72,7 +73,8 @@ func (n *node) inspect(ctx context.Context) error {
 // so callers check again just before they rely on n.active.
 func (n *node) checkActive(ctx context.Context) error {
 	out, err := n.machine.Run(ctx, "systemctl", "is-active", service)
-	if out = strings.TrimSpace(out); out == "" { // otherwise the exit status only repeats it
+	// systemctl also fails if the service is merely inactive, so the error counts only if there is no output.
+	if out = strings.TrimSpace(out); out == "" {
 		return err
 	}
 	n.active = out == "active" // "activating" can also mean that the server fails again and again
@@ -109,7 +111,7 @@ func (n *node) files(join bool, initialVoters []byte) []file {
 		variable := strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
 		settings = fmt.Appendf(settings, "ZUE_%s=%s\n", variable, n.Flags[flag])
 	}
-	files := n.desired.files()
+	files := n.desired.files() // the secret and the certificates
 	if initialVoters != nil {
 		files = append(files, file{confPath, initialVoters, 0o644})
 	}
@@ -151,6 +153,7 @@ func (n *node) difference(f file) ([]string, error) {
 	if f.path == secretPath || f.path == certPath || f.path == caPath {
 		return lines, nil
 	}
+	// only adds the lines of a that are not in b.
 	only := func(sign string, a, b []byte) {
 		in := slices.Collect(strings.Lines(string(b)))
 		for line := range strings.Lines(string(a)) {

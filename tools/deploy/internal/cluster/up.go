@@ -19,6 +19,7 @@ func (c *Cluster) Up(ctx context.Context) error {
 	if err := c.planCredentials(); err != nil {
 		return err
 	}
+	// If any machine needs binaries, check early that they exist locally.
 	for _, n := range c.choose(reachable) {
 		if n.build == "" && !n.packaged {
 			if _, err := c.local(); err != nil {
@@ -42,6 +43,7 @@ func (c *Cluster) Up(ctx context.Context) error {
 	}
 	isMember := func(n *node) bool { return isSetUp(n) && !n.waiting }
 	members := c.choose(isMember)
+	// Apply changed settings with a rolling restart.
 	if err := c.roll(ctx, members, nil); err != nil {
 		return err
 	}
@@ -68,8 +70,9 @@ func (c *Cluster) bootstrapped(ctx context.Context) (bool, error) {
 		return nil
 	})
 	if bootstrapped.Load() {
-		return true, nil // a server that does not respond changes nothing
+		return true, nil // one member is proof enough, so errors from other servers do not matter
 	}
+	// There is no cluster yet, so no node is waiting to join one.
 	for _, n := range c.nodes {
 		n.waiting = false
 	}
@@ -137,7 +140,7 @@ func (c *Cluster) Plan(ctx context.Context) error {
 	for _, n := range c.choose(reachable) {
 		conf := initialVoters
 		if n.settings != nil {
-			conf = nil
+			conf = nil // a machine that is already set up keeps its cluster.conf
 		} else if bootstrapped {
 			c.event(n, "differs", "not part of the cluster: \"zue-deploy add %d\" adds it", n.ID)
 			continue

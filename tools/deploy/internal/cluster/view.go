@@ -24,16 +24,18 @@ const (
 // runOnAny runs a zue-client command, such as "cluster remove", on any machine with a running server, and returns its
 // output. If the ssh connection is lost, it tries the next machine.
 //
-// It tries the cluster's members first, ending with the node given as last, which may be nil. Nodes that wait to join
-// or have outdated credentials are the final resort, because they know only themselves.
-func (c *Cluster) runOnAny(ctx context.Context, last *node, command string, args ...string) (string, error) {
+// It prefers the cluster's members. leastPreferred, which may be nil, is tried after the other members, for example
+// because it is about to be stopped. Nodes that wait to join or have outdated credentials come last of all, because
+// they know only themselves.
+func (c *Cluster) runOnAny(ctx context.Context, leastPreferred *node, command string, args ...string) (string, error) {
 	member := func(n *node) bool { return running(n) && !n.waiting && c.canConnect(n) }
 	nodes := slices.Concat(
-		c.choose(func(n *node) bool { return member(n) && n != last }),
-		c.choose(func(n *node) bool { return member(n) && n == last }),
+		c.choose(func(n *node) bool { return member(n) && n != leastPreferred }),
+		c.choose(func(n *node) bool { return member(n) && n == leastPreferred }),
 		c.choose(func(n *node) bool { return running(n) && !member(n) }))
 	err := errors.New("no server is running: start the cluster with \"zue-deploy up\"")
 	for i, n := range nodes {
+		// Give the client the other nodes' addresses too.
 		line := slices.Clone(args)
 		for _, other := range slices.Concat(nodes[i+1:], nodes[:i]) {
 			line = append(line, "--nodes", other.Address)
@@ -48,16 +50,16 @@ func (c *Cluster) runOnAny(ctx context.Context, last *node, command string, args
 	return "", err
 }
 
-// runClient runs a zue-client command on the node's machine, against the server there. It authenticates with the
-// cluster secret whenever that is long enough, even if the node has no users yet: the first user may be replicated to
-// the node at any moment, and other nodes may require authentication already.
+// runClient runs a zue-client command on the node's machine, against the server there, and returns its output.
 func (c *Cluster) runClient(ctx context.Context, n *node, command string, args ...string) (string, error) {
 	line := slices.Concat([]string{clientPath}, strings.Fields(command), []string{"--nodes", n.Address}, args)
-	// The client connects to all nodes in the same way, also while the cluster changes over to TLS.
+	// The client uses TLS for all nodes or for none. So while TLS is optional, use it only if every node supports it.
 	plain := func(other *node) bool { return deployed(other) && other.installed.tls == tlsOff }
 	if n.installed.tls == tlsRequired || n.installed.tls == tlsOptional && !slices.ContainsFunc(c.nodes, plain) {
 		line = append(line, "--tls-ca", caPath)
 	}
+	// Authenticate with the cluster secret, unless it is too short to serve as a key. Do so even if this node has no
+	// users yet, because the first user may be replicated to it at any moment.
 	if len(n.installed.secret) > 0 && !n.installed.hasShortSecret() {
 		line = append(line, "--key-file", secretPath)
 	}
@@ -142,11 +144,11 @@ func (c *Cluster) waitReady(ctx context.Context, nodes []*node) error {
 }
 
 // wait polls check, which returns a reason to keep waiting, until that reason is "". It fails if check returns an
-// error, if the connection to a running server's machine is lost, or after Options.Timeout. what begins the message of
-// the last two errors, for example "the cluster is not ready".
-func (c *Cluster) wait(ctx context.Context, what string, check func() (reason string, err error)) error {
+// error, if the connection to a running server's machine is lost, or after Options.Timeout. errorPrefix says what was
+// not achieved, for example "the cluster is not ready".
+func (c *Cluster) wait(ctx context.Context, errorPrefix string, check func() (reason string, err error)) error {
 	start := time.Now()
-	next := start.Add(progressDelay)
+	nextMessageAt := start.Add(progressDelay)
 	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
 	for {
@@ -157,20 +159,21 @@ func (c *Cluster) wait(ctx context.Context, what string, check func() (reason st
 		for _, n := range c.choose(running) {
 			select {
 			case <-n.machine.Lost():
-				return fmt.Errorf("%s: %s; %v: the connection to the machine was lost", what, reason, n)
+				return fmt.Errorf("%s: %s; %v: the connection to the machine was lost", errorPrefix, reason, n)
 			default:
 			}
 		}
 		if now := time.Now(); now.Sub(start) > c.opts.Timeout {
-			return fmt.Errorf("%s after %v: %s. Correct this, and run the command again", what, c.opts.Timeout, reason)
-		} else if now.After(next) {
+			return fmt.Errorf("%s after %v: %s. Correct this, and run the command again", errorPrefix, c.opts.Timeout, reason)
+		} else if now.After(nextMessageAt) {
+			// Print the reason at growing intervals.
 			c.event(nil, "waiting", "waiting: %s", reason)
-			next = now.Add(2 * now.Sub(start))
+			nextMessageAt = now.Add(2 * now.Sub(start))
 		}
 		select {
 		case <-ticker.C:
 		case <-ctx.Done():
-			return fmt.Errorf("%s: %s: %w", what, reason, context.Cause(ctx))
+			return fmt.Errorf("%s: %s: %w", errorPrefix, reason, context.Cause(ctx))
 		}
 	}
 }

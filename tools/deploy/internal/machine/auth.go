@@ -129,13 +129,14 @@ func (a *Auth) algorithms(address string) (types []string) {
 	return slices.Compact(types)
 }
 
-// connect connects to an ssh server, directly, or through another one if via is not nil.
-func (a *Auth) connect(ctx context.Context, via *ssh.Client, to Hop) (*ssh.Client, *watchedConn, error) {
+// connect connects to an ssh server, through jumpHost unless that is nil. It also returns the underlying connection,
+// which records when data last arrived, so that the caller can detect a dead machine.
+func (a *Auth) connect(ctx context.Context, jumpHost *ssh.Client, to Hop) (*ssh.Client, *watchedConn, error) {
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	dial := new(net.Dialer).DialContext
-	if via != nil {
-		dial = via.DialContext
+	if jumpHost != nil {
+		dial = jumpHost.DialContext
 	}
 	dialling, stopDialling := context.WithTimeout(ctx, dialTimeout)
 	conn, err := dial(dialling, "tcp", to.Address)
@@ -144,6 +145,7 @@ func (a *Auth) connect(ctx context.Context, via *ssh.Client, to Hop) (*ssh.Clien
 		return nil, nil, err
 	}
 	nc := &watchedConn{Conn: conn}
+	// The ssh handshake takes no context, so interrupt it by closing the connection.
 	stop := context.AfterFunc(ctx, func() { _ = nc.Close() })
 	c, channels, requests, err := ssh.NewClientConn(nc, to.Address, &ssh.ClientConfig{
 		User: to.User, Auth: []ssh.AuthMethod{ssh.PublicKeysCallback(a.keys)},

@@ -39,13 +39,13 @@ type Hop struct {
 type Machine struct {
 	name    string
 	user    string
-	clients []*ssh.Client // one for each hop; the last one is the machine's
-	release func() bool   // detaches the connection from the context given to Dial
-	conn    *watchedConn  // the connection to the machine
-	closed  chan struct{}
-	lost    chan struct{} // closed when the connection has ended
-	watcher sync.WaitGroup
-	unwatch func() // ends the calls of watch
+	clients []*ssh.Client  // one for each hop; the last one is the machine's
+	release func() bool    // detaches the connection from the context given to Dial
+	conn    *watchedConn   // the connection to the machine
+	closed  chan struct{}  // closed by Close
+	lost    chan struct{}  // closed when the connection has ended
+	watcher sync.WaitGroup // the goroutines that send keepalives
+	unwatch func()         // stops the periodic check for a dead connection
 	sftp    *sftp.Client
 }
 
@@ -89,6 +89,7 @@ func Dial(ctx context.Context, auth *Auth, name string, route ...Hop) (*Machine,
 		last = next
 	}
 	m.release = context.AfterFunc(ctx, m.closeClients)
+	// Send keepalives, and close the connection if the machine stops responding.
 	m.watcher.Go(m.ping)
 	m.unwatch = program.Repeat(aliveInterval/2, m.watch)
 	if err := m.startSFTP(); err != nil {
@@ -135,10 +136,10 @@ func (m *Machine) Lost() <-chan struct{} { return m.lost }
 
 // Close ends the connection, and with it all commands.
 func (m *Machine) Close() {
-	m.release()
+	m.release() // detach from the context given to Dial
 	close(m.closed)
 	m.closeClients()
-	m.unwatch()
+	m.unwatch() // stop the periodic check for a dead connection
 	m.watcher.Wait()
 }
 
